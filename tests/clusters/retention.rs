@@ -82,6 +82,23 @@ fn await_texts(api: &Api, channel: &Channel, expected: &[&str]) {
     eventually(&what, || (texts(api, channel) == expected).then_some(()));
 }
 
+/// Starts a stream without a message, and returns the request that reads it.
+fn start_stream(api: &Api, from: &str, channel_id: &str) -> Value {
+    let body = json!({
+        "channel_id": channel_id, "channel_type": 2, "from_uid": from,
+        "client_msg_no": format!("{from}-{channel_id}"), "event_id": "1",
+        "event_type": "stream.snapshot", "payload": {"kind": "text", "text": "streamed"},
+    });
+    post(api, "/message/event", &body);
+    assert!(has_stream(api, &body));
+    body
+}
+
+fn has_stream(api: &Api, body: &Value) -> bool {
+    let reply = eventually("a read", || api.try_post_json("/message/eventsync", body).ok());
+    !reply["data"]["events"].as_array().unwrap().is_empty()
+}
+
 #[test]
 fn policies_and_expiry_are_on_time_despite_a_slow_clock() {
     let cluster = start(1);
@@ -92,6 +109,7 @@ fn policies_and_expiry_are_on_time_despite_a_slow_clock() {
             send(&api, "ann", room, text, expire);
         }
     }
+    let streams = ["a", "b", "c", "d"].map(|channel_id| start_stream(&api, "ann", channel_id));
     let [exempt, aged, ..] = &rooms;
     let mut command = Api::message("ann", aged, "command", b"command");
     command["header"] = json!({"sync_once": 1});
@@ -120,6 +138,12 @@ fn policies_and_expiry_are_on_time_despite_a_slow_clock() {
     await_texts(&other, exempt, &[TOMBSTONE, "lasting"]);
     await_texts(&other, aged, &[]);
     await_texts(&other, &commands, &[]);
+
+    assert!(streams.iter().all(|stream| has_stream(&other, stream)));
+    post(&api, "/cluster/retention", &json!({"max_age": 1}));
+    for stream in &streams {
+        eventually("a deleted stream", || (!has_stream(&other, stream)).then_some(()));
+    }
 }
 
 #[test]
@@ -132,6 +156,7 @@ fn erasure_survives_a_kill_and_a_fast_clock_removes_nothing() {
         ["ann", "bob", "cat"].into_iter().for_each(|uid| send(&api, uid, room, uid, 3_600));
     }
     send(&api, "ann", &Channel::person("bob"), "hello", 0);
+    let streams = ["al", "ann", "cat"].map(|uid| start_stream(&api, uid, "empty"));
     let register = json!({"uid": "ann", "token": "secret", "device_flag": 0, "device_level": 0});
     let leave = json!({"channel_id": rooms[0].id, "channel_type": 2, "subscribers": ["ann"]});
     let deny = |owner, uid| json!({"channel_id": owner, "channel_type": 1, "uids": [uid]});
@@ -172,6 +197,7 @@ fn erasure_survives_a_kill_and_a_fast_clock_removes_nothing() {
     assert!(lists(&api, ("/cluster/channels/eve/1/denylist", "ann")));
     rooms.iter().for_each(|room| assert_eq!(texts(&api, room), [TOMBSTONE, "bob", "cat"]));
     assert_eq!(texts(&api, &chat), [TOMBSTONE]);
+    assert_eq!(streams.map(|stream| has_stream(&api, &stream)), [true, false, true]);
     let erasures = get_manager(node, "/manager/erasures");
     assert_eq!(erasures["done_count"], 2);
     assert_eq!(erasures["data"][0]["groups_done"], erasures["group_count"]);

@@ -150,7 +150,11 @@ impl<'a> Draft<'a> {
             self.set(keys::HEAD.into(), &self.view.head.clone());
         }
         let View { channel, mut state, written, replaced, .. } = self.view;
-        if state == self.stored_state && written.is_empty() && replaced.is_empty() {
+        if state == self.stored_state
+            && written.is_empty()
+            && replaced.is_empty()
+            && self.deleted_streams.is_empty()
+        {
             return Ok(None);
         }
         let expected_counter = self.stored_state.counter;

@@ -1,5 +1,7 @@
 //! Finding and removing a user's data in channels.
 
+use std::collections::BTreeSet;
+
 use super::{
     Abort, ChannelSet, Store, StoreResult,
     draft::Draft,
@@ -16,6 +18,9 @@ use crate::model::{
 
 /// Reactions, hidden messages and sent messages per step, each.
 const STEP_ROWS_MAX: usize = 256;
+/// The position of an erasure that has only streams left. They have no seq, so a row holds the
+/// cursor.
+const IN_STREAMS: u64 = u64::MAX;
 
 pub(super) fn traces(
     store: &dyn Store,
@@ -28,9 +33,11 @@ pub(super) fn traces(
     }
     let count = SCAN_CHANNELS_MAX.min(4 * SCAN_CHANNELS_MAX / uids.len());
     let page = store.channels(ChannelSet::All, scan.after.as_ref(), count)?;
-    let (mut traces, mut size) = (Vec::new(), 0);
+    let (mut traces, mut size, mut stream_work) = (Vec::new(), 0, 0);
     for channel in &page {
         let view = View::open(store, channel, time)?;
+        let streaming = view.stream_senders(uids)?;
+        stream_work += view.work();
         // Emptying a group's allow list would let every member send.
         let allow = (channel.kind == kind::PERSON).then_some(List::Allow);
         for uid in uids {
@@ -38,12 +45,12 @@ pub(super) fn traces(
             for list in [List::Members, List::Recipients].into_iter().chain(allow) {
                 lists.extend(store.is_listed(channel, list, uid)?.then_some(list));
             }
-            if !lists.is_empty() || view.has_data_of(uid)? {
+            if !lists.is_empty() || streaming.contains(uid) || view.has_data_of(uid)? {
                 traces.push(Trace { channel: channel.clone(), uid: uid.clone(), lists });
                 size += channel.id.len() + uid.len();
             }
         }
-        if size >= PAGE_SIZE_FULL {
+        if size >= PAGE_SIZE_FULL || stream_work >= WORK_MAX {
             return Ok(Page::Traces { traces, next: Some(channel.clone()) });
         }
     }
@@ -51,6 +58,21 @@ pub(super) fn traces(
 }
 
 impl View<'_> {
+    /// Those of the users who have a stream, or all if there are too many streams to tell.
+    fn stream_senders(&self, uids: &[Name]) -> StoreResult<BTreeSet<Name>> {
+        let (mut senders, mut after) = (BTreeSet::new(), None);
+        while let Some((client_msg_no, head)) = self.next_stream(after.as_ref())? {
+            if self.work() >= WORK_MAX {
+                return Ok(uids.iter().cloned().collect());
+            }
+            if uids.contains(&head.from) {
+                senders.insert(head.from);
+            }
+            after = Some(client_msg_no);
+        }
+        Ok(senders)
+    }
+
     /// Tombstones count, so this may stay true after an erasure.
     fn has_data_of(&self, uid: &str) -> StoreResult<bool> {
         let first_reaction = || self.user_rows(UserIndex::Reactions, uid, self.state.swept).next();
@@ -61,13 +83,18 @@ impl View<'_> {
 }
 
 impl Draft<'_> {
-    /// Erases the user from a range of seqs above `after`. Returns its end, unless it was the last.
+    /// Erases the user from a range of seqs above `after`, and finally from the streams. Returns
+    /// the next position, if any.
     pub(super) fn erase(
         &mut self,
         uid: &str,
         keep_messages: bool,
         after: u64,
     ) -> StoreResult<Option<u64>> {
+        if after == IN_STREAMS && !keep_messages {
+            let cursor = self.view.get::<String>(&keys::stream_cursor(uid))?;
+            return self.erase_streams(uid, cursor.map(Name::from));
+        }
         let after = after.max(self.view.state.swept);
         let rows_of = |index| -> StoreResult<Vec<(u64, u64)>> {
             self.view.user_rows(index, uid, after).take(STEP_ROWS_MAX).collect()
@@ -93,6 +120,26 @@ impl Draft<'_> {
         let erased = User { hidden_count: user.hidden_count, ..User::default() };
         if user != erased {
             self.set(keys::user(uid), &erased);
+        }
+        if keep_messages { Ok(None) } else { self.erase_streams(uid, None) }
+    }
+
+    /// Deletes the user's streams that were not closed with a message.
+    fn erase_streams(&mut self, uid: &str, mut after: Option<Name>) -> StoreResult<Option<u64>> {
+        let (cursor, work_end) = (keys::stream_cursor(uid), self.view.work() + WORK_MAX);
+        while let Some((client_msg_no, head)) = self.view.next_stream(after.as_ref())? {
+            let stream = (client_msg_no.clone(), head.message_id);
+            if &*head.from == uid && !head.is_removed() && !self.closed_streams.contains(&stream) {
+                self.deleted_streams.insert(stream);
+            }
+            if self.is_full() || self.view.work() >= work_end {
+                self.put(cursor, &String::from(&*client_msg_no));
+                return Ok(Some(IN_STREAMS));
+            }
+            after = Some(client_msg_no);
+        }
+        if self.view.get::<String>(&cursor)?.is_some() {
+            self.delete(cursor);
         }
         Ok(None)
     }

@@ -19,13 +19,20 @@
 //! | `r` uid seq | slot | the user's reactions |
 //! | `h` uid seq | counter | the messages deleted for the user |
 //! | `x` uid counter | seq | the user's own part of the extras feed |
+//! | `e` hash of uid | `client_msg_no` | the last stream that a running erasure has examined |
+//! | `W` | Unix seconds | when retention last began to walk the streams |
+//! | `w` | `client_msg_no` | the last stream that this walk has examined, until it ends |
 //!
 //! A message and its `M` rows lead to all its other rows, so sweeping reads one range.
+
+use siphasher::sip128::SipHasher13;
 
 use super::{StoreResult, limits::ACTOR_SIZE_MAX, values::corrupt};
 
 pub(super) type Key = Vec<u8>;
 
+pub(super) const STREAM_WALK_TIME: &[u8] = b"W";
+pub(super) const STREAM_WALK_CURSOR: &[u8] = b"w";
 pub(super) const HEAD: &[u8] = b"C";
 pub(super) const PINS: &[u8] = b"L";
 
@@ -96,6 +103,11 @@ impl<'a> Part<'a> {
 
 pub(super) fn user(uid: &str) -> Key {
     [b"u", clamp(uid)].concat()
+}
+
+/// The uid is hashed because erasure accepts any length.
+pub(super) fn stream_cursor(uid: &str) -> Key {
+    [b"e".as_slice(), &SipHasher13::new().hash(uid.as_bytes()).as_bytes()].concat()
 }
 
 pub(super) fn new_expiry(seq: u64) -> Key {

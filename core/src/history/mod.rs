@@ -10,6 +10,7 @@ mod erase;
 mod feeds;
 mod keys;
 pub mod limits;
+mod orphan_streams;
 mod pins;
 mod reactions;
 mod read_viewed;

@@ -6,9 +6,8 @@ use super::{
     limits::{SCAN_CHANNELS_MAX, WORK_MAX},
     view::View,
 };
-use crate::model::{
-    change::{Change, ChangeKind, ChangeTime, Changed, ChannelScan, Due, Page, Policy},
-    message::Message,
+use crate::model::change::{
+    Change, ChangeKind, ChangeTime, Changed, ChannelScan, Due, Page, Policy,
 };
 
 pub(super) fn due(
@@ -17,15 +16,23 @@ pub(super) fn due(
     cluster: Policy,
     time: ChangeTime,
 ) -> StoreResult<Page> {
-    let is_unlimited = cluster == Policy::default();
-    let set = if is_unlimited { ChannelSet::Changed } else { ChannelSet::WithHistory };
+    let set = match cluster {
+        Policy { max_age: 0, max_count: 0 } => ChannelSet::Changed,
+        Policy { max_age: 0, .. } => ChannelSet::WithHistory,
+        Policy { .. } => ChannelSet::WithContent,
+    };
     let page = store.channels(set, scan.after.as_ref(), SCAN_CHANNELS_MAX)?;
     let mut next = page.get(SCAN_CHANNELS_MAX - 1);
     let (mut channels, mut work) = (Vec::new(), 0);
     for channel in &page {
         let view = View::open(store, channel, time)?;
-        let due = view.preview(view.state.policy.unwrap_or(cluster))?;
-        if due.through > due.floor || view.can_sweep()? || view.has_timer_work()? {
+        let policy = view.state.policy.unwrap_or(cluster);
+        let due = view.preview(policy)?;
+        if due.through > due.floor
+            || view.can_sweep()?
+            || view.has_timer_work()?
+            || view.has_orphan_work(policy.max_age)?
+        {
             channels.push(due);
         }
         work += view.work();
@@ -39,8 +46,8 @@ pub(super) fn due(
 
 impl View<'_> {
     /// A message may have been stored at the very end of its timestamp's second.
-    fn is_older(&self, message: &Message, max_age: u64) -> bool {
-        let stored_before = message.timestamp.max(0).cast_unsigned() + 1;
+    pub(super) fn is_older(&self, timestamp: i64, max_age: u64) -> bool {
+        let stored_before = timestamp.max(0).cast_unsigned() + 1;
         self.has_reached(stored_before.saturating_add(max_age))
     }
 
@@ -59,7 +66,7 @@ impl View<'_> {
         let mut through = floor.max(self.floor_by_count(policy)?);
         let is_next_old = |after| -> StoreResult<bool> {
             let next = self.messages(after, u64::MAX).next().transpose()?;
-            Ok(next.is_some_and(|message| self.is_older(&message, policy.max_age)))
+            Ok(next.is_some_and(|message| self.is_older(message.timestamp, policy.max_age)))
         };
         if policy.max_age > 0 && is_next_old(through)? {
             through += 1;
@@ -77,7 +84,7 @@ impl View<'_> {
         let (mut floor, work_end) = (self.state.floor, self.work() + WORK_MAX);
         for message in self.messages(floor, through) {
             let message = message?;
-            if !self.is_older(&message, max_age) {
+            if !self.is_older(message.timestamp, max_age) {
                 break;
             }
             floor = message.seq;
@@ -117,6 +124,7 @@ impl Draft<'_> {
         }
         has_more |= self.sweep()?;
         has_more |= self.run_timers()?;
+        has_more = has_more || self.delete_orphans(policy.max_age)?;
         Ok(has_more.then_some(self.view.state.swept))
     }
 }

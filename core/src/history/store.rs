@@ -9,6 +9,7 @@ use crate::model::{
     channel_info::List,
     id::{ChannelId, Name},
     message::SharedMessage,
+    stream::StreamHead,
 };
 
 /// A read failed, or a row is corrupt.
@@ -41,6 +42,12 @@ pub trait Store {
     fn last_sent(&self, channel: &ChannelId, uid: &str) -> StoreResult<u64>;
     /// The ID of the message that a stream extends, if there is such a stream.
     fn stream_anchor(&self, channel: &ChannelId, client_msg_no: &Name) -> StoreResult<Option<i64>>;
+    /// The `client_msg_no` and head of the channel's next stream in storage order.
+    fn next_stream(
+        &self,
+        channel: &ChannelId,
+        after: Option<&Name>,
+    ) -> StoreResult<Option<(Name, StreamHead)>>;
     /// The next channels in storage order. Fewer than `count_max` means that none follow.
     fn channels(
         &self,
@@ -58,6 +65,8 @@ pub enum ChannelSet {
     Changed,
     /// Those, and channels with messages.
     WithHistory,
+    /// Those, and channels with streams. Stream claims are in the empty channel.
+    WithContent,
     /// Those, and channels with lists.
     All,
 }

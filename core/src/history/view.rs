@@ -20,6 +20,7 @@ use crate::model::{
     change::{ChangeTime, HistoryState},
     id::{ChannelId, Name},
     message::{Message, SharedMessage},
+    stream::StreamHead,
 };
 
 pub(super) struct View<'a> {
@@ -107,6 +108,18 @@ impl<'a> View<'a> {
             self.charge(1 + message.size() / WORK_UNIT_SIZE);
             Ok(self.current(message))
         })
+    }
+
+    pub(super) fn next_stream(
+        &self,
+        after: Option<&Name>,
+    ) -> StoreResult<Option<(Name, StreamHead)>> {
+        // The empty channel holds claims, which have no content.
+        if self.channel.id.is_empty() {
+            return Ok(None);
+        }
+        self.charge(SEEK_WORK);
+        self.store.next_stream(self.channel, after)
     }
 
     pub(super) fn message(&self, seq: u64) -> StoreResult<Option<SharedMessage>> {

@@ -20,7 +20,7 @@
 //!
 //! An entry writes each changed part once; for text, only the last segment (about 1 KiB). Applying
 //! an event reads the header, substreams and last segments; clients read everything. Rows live as
-//! long as the message.
+//! long as the message or, without one, until `max_age` or an erasure deletes them.
 //!
 //! The empty channel holds claims, which map a client message number to its channel and are stored
 //! in that number's Raft group.

@@ -31,7 +31,8 @@ pub(crate) fn channel_ids(
     let tables: &[Table] = match set {
         ChannelSet::Changed => &[],
         ChannelSet::WithHistory => &[Table::Message],
-        ChannelSet::All => &[Table::Message, Table::List],
+        ChannelSet::WithContent => &[Table::Message, Table::Stream],
+        ChannelSet::All => &[Table::Message, Table::List, Table::Stream],
     };
     let KeyRange((mut from, end)) = KeyRange::with_prefix(&raft_group.0.to_be_bytes());
     if let Some(after) = after {
@@ -56,8 +57,8 @@ pub(crate) fn channel_ids(
     found.iter().take(count_max).map(parse).collect()
 }
 
-/// The lower bound of all later channels.
-fn beyond(prefix: &[u8]) -> Bound<Vec<u8>> {
+/// The lower bound of all later channels or streams.
+pub(crate) fn beyond(prefix: &[u8]) -> Bound<Vec<u8>> {
     match prefix_end(prefix) {
         Bound::Included(next) | Bound::Excluded(next) => Bound::Included(next),
         // Only for a prefix of 255s, which is no channel's.
@@ -78,8 +79,9 @@ fn prefixes(
         let mut skipped = 0;
         for key in source.keys(table, range) {
             let key = key?;
-            let prefix =
-                prefix_of(table, &key).ok_or_else(|| StorageError::corrupt(table.name(), "key"))?;
+            // All these tables have the same channel prefix.
+            let prefix = prefix_of(Table::Message, &key)
+                .ok_or_else(|| StorageError::corrupt(table.name(), "key"))?;
             if found.last().is_none_or(|last| last != prefix) {
                 found.push(prefix.to_vec());
                 skipped = 0;

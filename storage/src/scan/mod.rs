@@ -22,7 +22,7 @@ use jindou_core::model::{
     scan::{Scan, ScanPage, ScanQuery, TimeRange},
 };
 
-pub(crate) use self::enumerate::channel_ids;
+pub(crate) use self::enumerate::{beyond, channel_ids};
 use crate::{
     error::StorageError,
     keyspace::{

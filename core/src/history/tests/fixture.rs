@@ -1,11 +1,15 @@
 //! A store with one channel, in which a message's ID equals its seq.
 
-use std::{cell::Cell, ops::RangeInclusive, sync::Arc};
+use std::{
+    cell::Cell,
+    ops::{Bound, RangeInclusive},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 
 use super::*;
-use crate::model::{channel_info::List, id::RaftGroupId};
+use crate::model::{channel_info::List, id::RaftGroupId, stream::StreamHead};
 
 pub(super) const START_MS: i64 = 1_800_000_000_000;
 pub(super) const WINDOW_MS: i64 = 900_000;
@@ -23,6 +27,8 @@ pub(super) struct Fixture {
     pub(super) members: Vec<Name>,
     /// The anchor, and whether the stream is closed.
     pub(super) streams: BTreeMap<Name, (i64, bool)>,
+    /// The sender, and the time of the first event.
+    pub(super) stream_origins: BTreeMap<Name, (Name, i64)>,
     /// Channels that scans list after the first. They all share its rows.
     pub(super) aliases: Vec<ChannelId>,
     pub(super) oldest_webhook_ms: Option<i64>,
@@ -77,6 +83,23 @@ impl Store for Fixture {
 
     fn stream_anchor(&self, _: &ChannelId, client_msg_no: &Name) -> StoreResult<Option<i64>> {
         Ok(self.streams.get(client_msg_no).map(|(anchor, _)| *anchor))
+    }
+
+    fn next_stream(
+        &self,
+        _: &ChannelId,
+        after: Option<&Name>,
+    ) -> StoreResult<Option<(Name, StreamHead)>> {
+        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        Ok(self.streams.range::<Name, _>(range).next().map(|(name, &(message_id, is_closed))| {
+            self.scanned.update(|n| n + 1);
+            let (from, claimed_ms) = self.stream_origins[name].clone();
+            let size = if is_closed { StreamHead::REMOVED } else { 0 };
+            (
+                name.clone(),
+                StreamHead { from, message_id, size, claimed_ms, ..StreamHead::default() },
+            )
+        }))
     }
 
     fn channels(
@@ -148,6 +171,7 @@ impl Fixture {
         self.extras.extend(expiry_row(&message).map(|(key, value)| (key.into(), Some(value))));
         if message.is_stream() {
             self.streams.insert(message.client_msg_no.clone(), (id, false));
+            self.stream_origins.insert(message.client_msg_no.clone(), (message.from.clone(), 0));
         }
         self.sent.insert(message.from.clone(), seq);
         self.messages.insert(seq, Arc::new(message));

@@ -141,3 +141,90 @@ fn spared_messages_still_expire_and_are_erased() {
     assert!(store.messages[&2].is_deleted() && store.streams["2"].1);
     assert_eq!(store.tags(), "C");
 }
+
+/// Adds a stream without a message.
+fn add_stream(store: &mut Fixture, number: i64, from: &str) {
+    let name = Name::from(format!("s{number:04}"));
+    store.streams.insert(name.clone(), (number, false));
+    store.stream_origins.insert(name, (from.into(), START_MS + store.elapsed_ms));
+}
+
+fn is_traced(store: &Fixture, uid: &str) -> bool {
+    let page = store.query(&Query::Traces { scan: scan(None), uids: vec![uid.into()] });
+    let Ok(Page::Traces { traces, .. }) = page else { panic!() };
+    !traces.is_empty()
+}
+
+#[test]
+fn erasure_deletes_streams_without_a_message() {
+    let mut store = Fixture::default();
+    for (number, from) in [(0, "a"), (1, "b"), (2, "a")] {
+        add_stream(&mut store, number, from);
+    }
+    store.erase("a", true);
+    assert_eq!(store.streams.len(), 3);
+    assert!(is_traced(&store, "a"));
+    store.erase("a", false);
+    assert!(!is_traced(&store, "a") && is_traced(&store, "b"));
+
+    store.channel = Some(ChannelId::new("", 0));
+    assert!(!is_traced(&store, "b"), "claims are kept");
+}
+
+#[test]
+fn stream_erasure_is_bounded_and_restarts() {
+    let mut store = Fixture::default();
+    for number in 1..=3_000 {
+        add_stream(&mut store, number, if number > 2_500 { "a" } else { "b" });
+    }
+    assert!(is_traced(&store, "a"));
+    let step = store.run("a", Operation::Erase { keep_messages: false, after: 0 });
+    assert!(matches!(step, Ok(Changed::Step { next: Some(_) })));
+    assert_eq!(store.streams.len(), 3_000);
+
+    add_stream(&mut store, 0, "a");
+    store.erase("a", false);
+    assert!(store.streams.values().map(|(anchor, _)| *anchor).eq(1..=2_500));
+    assert_eq!(store.tags(), "");
+}
+
+#[test]
+fn max_age_deletes_only_old_streams_without_a_message() {
+    let mut store = Fixture { elapsed_ms: 999, ..Fixture::default() };
+    (0..3).for_each(|number| add_stream(&mut store, number, "a"));
+    store.elapsed_ms = 30_000;
+    // A younger message takes over stream 1.
+    store.send(|message| message.client_msg_no = "s0001".into());
+    add_stream(&mut store, 3, "a");
+    (store.elapsed_ms, store.skew_ms) = (60_998, 3_600_000);
+    assert_eq!(store.due(MINUTE), []);
+
+    store.elapsed_ms = 61_000;
+    store.run("", Operation::SetPolicy(Some(UNLIMITED))).unwrap();
+    store.run("", Operation::Maintain { cluster: MINUTE, through: 0 }).unwrap();
+    assert_eq!(store.streams.len(), 4);
+    store.run("", Operation::SetPolicy(None)).unwrap();
+    store.maintain(MINUTE);
+    assert!(store.streams.values().map(|(anchor, _)| *anchor).eq([1, 3]));
+    assert_eq!(store.due(MINUTE), []);
+}
+
+#[test]
+fn many_streams_are_walked_in_steps_and_rarely() {
+    let mut store = Fixture::default();
+    (2_500..3_000).for_each(|number| add_stream(&mut store, number, "a"));
+    store.elapsed_ms = 61_000;
+    (0..2_500).for_each(|number| add_stream(&mut store, number, "a"));
+    store.maintain(MINUTE);
+    assert!(store.streams.values().map(|(anchor, _)| *anchor).eq(0..2_500));
+    assert!(store.scanned.take() < 3_100);
+
+    store.elapsed_ms = 66_999;
+    assert_eq!((store.due(MINUTE).len(), store.scanned.take()), (0, 0));
+    for (elapsed_ms, tags) in [(122_000, "W"), (128_000, "")] {
+        store.elapsed_ms = elapsed_ms;
+        store.maintain(MINUTE);
+        assert!(store.streams.is_empty());
+        assert_eq!(store.tags(), tags);
+    }
+}

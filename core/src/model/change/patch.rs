@@ -56,7 +56,7 @@ pub struct Patch {
     /// the anchor that the patch was computed from, which a send may have changed since.
     #[rkyv(with = NamedTimes)]
     pub closed_streams: Vec<(Name, i64)>,
-    /// Likewise, streams of swept messages, which lose all their rows.
+    /// Likewise, streams without a stored message, which lose all their rows.
     #[rkyv(with = NamedTimes)]
     pub deleted_streams: Vec<(Name, i64)>,
     pub events: Vec<ChangeEvent>,

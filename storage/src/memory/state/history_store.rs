@@ -11,7 +11,7 @@ use jindou_core::{
         channel_info::List,
         id::{ChannelId, Name},
         message::SharedMessage,
-        stream::{StreamKey, StreamPart},
+        stream::{StreamHead, StreamKey, StreamPart},
     },
 };
 
@@ -70,6 +70,25 @@ impl Store for MemoryRows {
         Ok(if let Some(StreamPart::Head(head)) = first { Some(head.message_id) } else { None })
     }
 
+    fn next_stream(
+        &self,
+        channel: &ChannelId,
+        after: Option<&Name>,
+    ) -> StoreResult<Option<(Name, StreamHead)>> {
+        let order = |name: &Name| (name.len(), name.clone());
+        let streams = self.streams.iter().filter(|(key, _)| {
+            key.channel == *channel && Some(order(&key.client_msg_no)) > after.map(order)
+        });
+        Ok(streams.min_by_key(|(key, _)| order(&key.client_msg_no)).map(|(key, parts)| {
+            let head = if let Some(StreamPart::Head(head)) = parts.values().next() {
+                head.clone()
+            } else {
+                StreamHead::default()
+            };
+            (key.client_msg_no.clone(), head)
+        }))
+    }
+
     fn channels(
         &self,
         set: ChannelSet,
@@ -84,6 +103,9 @@ impl Store for MemoryRows {
         if set == ChannelSet::All {
             let lists = self.lists.iter().filter(|(_, items)| !items.is_empty());
             all.extend(lists.map(|((channel, _), _)| channel));
+        }
+        if matches!(set, ChannelSet::WithContent | ChannelSet::All) {
+            all.extend(self.streams.keys().map(|stream| &stream.channel));
         }
         all.retain(|channel| after.is_none_or(|after| key_order(channel) > key_order(after)));
         all.sort_by_key(|channel| key_order(channel));

@@ -13,12 +13,13 @@ use jindou_core::{
         channel_info::List,
         id::{ChannelId, Name, RaftGroupId},
         message::SharedMessage,
-        stream::{StreamKey, StreamPart},
+        stream::{StreamHead, StreamKey, StreamPart},
     },
 };
 
 use super::{Reader, Result};
 use crate::{
+    codec::channel_prefix,
     keyspace::{Table, history, index::lookup, list, message, sent, stream, webhook_event},
     scan::{self, KeyRange, RowSource as _},
 };
@@ -144,6 +145,27 @@ impl Store for HistoryStore<'_> {
         } else {
             None
         })
+    }
+
+    fn next_stream(
+        &self,
+        channel: &ChannelId,
+        after: Option<&Name>,
+    ) -> StoreResult<Option<(Name, StreamHead)>> {
+        let bounds = || {
+            let prefix = channel_prefix(stream::NAME, self.raft_group, channel)?.finish();
+            let (mut from, to) = KeyRange::with_prefix(&prefix).0;
+            if let Some(after) = after {
+                let after = StreamKey::new(channel.clone(), after.clone());
+                from = scan::beyond(&stream::prefix(self.raft_group, &after)?);
+            }
+            Ok((from, to))
+        };
+        let first = self.iter(Table::Stream, bounds, stream::decode).next().transpose()?;
+        Ok(first.map(|(_, key, part)| {
+            let head = if let StreamPart::Head(head) = part { head } else { StreamHead::default() };
+            (key.client_msg_no, head)
+        }))
     }
 
     fn channels(

@@ -10,7 +10,7 @@ use jindou_core::{
         channel_info::List,
         id::{ChannelId, Name, RaftGroupId},
         message::SharedMessage,
-        stream::{StreamKey, StreamPart},
+        stream::{StreamHead, StreamKey, StreamPart},
     },
 };
 
@@ -78,13 +78,25 @@ impl history::Store for View<'_> {
         Ok(if let Some(StreamPart::Head(head)) = first { Some(head.message_id) } else { None })
     }
 
+    fn next_stream(
+        &self,
+        channel: &ChannelId,
+        after: Option<&Name>,
+    ) -> StoreResult<Option<(Name, StreamHead)>> {
+        Ok(self.rows.streams.iter().find_map(|((key, ..), part)| {
+            let StreamPart::Head(head) = part else { return None };
+            let is_next = key.channel == *channel && Some(&key.client_msg_no) > after;
+            is_next.then(|| (key.client_msg_no.clone(), head.clone()))
+        }))
+    }
+
     fn channels(
         &self,
         set: ChannelSet,
         after: Option<&ChannelId>,
         count_max: usize,
     ) -> StoreResult<Vec<ChannelId>> {
-        let Store { histories, extras, messages, lists, raft_groups, .. } = self.rows;
+        let Store { histories, extras, messages, lists, streams, raft_groups, .. } = self.rows;
         let mut all: BTreeSet<_> =
             histories.keys().chain(extras.keys().map(|key| &key.0)).collect();
         if set != ChannelSet::Changed {
@@ -92,6 +104,9 @@ impl history::Store for View<'_> {
         }
         if set == ChannelSet::All {
             all.extend(lists.keys().map(|key| &key.0));
+        }
+        if matches!(set, ChannelSet::WithContent | ChannelSet::All) {
+            all.extend(streams.keys().map(|key| &key.0.channel));
         }
         all.retain(|id| Some(*id) > after && raft_groups.get(*id) == Some(&self.raft_group));
         Ok(all.into_iter().take(count_max).cloned().collect())

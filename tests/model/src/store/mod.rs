@@ -54,6 +54,7 @@ impl Store {
         for row in persist.rows {
             if let Row::ListItem { channel, .. }
             | Row::HistoryState { channel, .. }
+            | Row::Stream { stream: StreamKey { channel, .. }, .. }
             | Row::Extra { channel, .. } = &row
             {
                 self.raft_groups.insert(channel.clone(), raft_group);
