@@ -209,7 +209,7 @@ pub enum ControlResponse {
 pub struct RecoveryReport {
     /// Groups of which the node had a replica.
     pub kept: Vec<u16>,
-    /// Those whose replica was new or had lost its log, and may lack much data.
+    /// Those whose replica was new, had lost its log or had been moved away, and may lack much data.
     pub doubtful: Vec<u16>,
     /// Groups that restart empty.
     pub lost: Vec<u16>,

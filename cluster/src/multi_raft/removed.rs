@@ -6,13 +6,14 @@
 
 use std::{io, sync::Arc, time::Duration};
 
+use jindou_core::model::id::RaftGroupId;
 use jindou_storage::{Outcome, Storage, empty_snapshot};
 
 use crate::{
     METADATA_GROUP,
     adapter::{log_store::LogCore, storage_client::unexpected},
     group::{run_now, voting::VotingState},
-    multi_raft::{Groups, liveness::millis},
+    multi_raft::{Groups, GroupsError, liveness::millis},
     types::{GroupId, no_vote},
 };
 
@@ -45,8 +46,16 @@ impl Groups {
         });
     }
 
-    /// Each step leaves a replica that can be opened.
-    async fn delete_replica(&self, id: GroupId, storage: &Storage) -> io::Result<()> {
+    /// Whether this node stores entries or state of a group, which may be closed or belong to
+    /// another shard.
+    pub async fn has_data(&self, raft_group: RaftGroupId) -> Result<bool, GroupsError> {
+        let group = GroupId::of(raft_group);
+        let log = self.load_unless_empty(group).await;
+        log.map(|log| log.is_some()).map_err(|error| GroupsError::Storage { group, error })
+    }
+
+    /// A replica's log, or `None` if it has neither entries nor state.
+    async fn load_unless_empty(&self, id: GroupId) -> io::Result<Option<LogCore>> {
         let (client, raft_group) = (&self.0.storage, id.raft_group());
         let log = client.request(|to, done| to.log.load(id.0, 0, done));
         let state = client.request(|to, done| to.state.open_raft_group(raft_group, done));
@@ -56,9 +65,13 @@ impl Groups {
             return Err(unexpected(&log));
         };
         let log = LogCore::restore(stored)?;
-        if log.last().is_none() && state.rows.applied.is_none() {
-            return Ok(());
-        }
+        Ok((log.last().is_some() || state.rows.applied.is_some()).then_some(log))
+    }
+
+    /// Each step leaves a replica that can be opened.
+    async fn delete_replica(&self, id: GroupId, storage: &Storage) -> io::Result<()> {
+        let (client, raft_group) = (&self.0.storage, id.raft_group());
+        let Some(log) = self.load_unless_empty(id).await? else { return Ok(()) };
         let vote = log.vote().unwrap_or_else(no_vote);
         self.save_vote(id, &vote, VotingState::BLANK).await.map_err(io::Error::other)?;
         let steps = async {

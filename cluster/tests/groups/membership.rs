@@ -428,6 +428,22 @@ fn forced_recovery_with_only_a_fencing_vote_starts_empty() {
 }
 
 #[test]
+fn forced_recovery_finds_the_data_of_a_removed_replica() {
+    in_runtime(async || {
+        let mut cluster = Cluster::start().await;
+        cluster.write(10).await;
+        cluster.settled().await;
+        cluster.set_voters(&[1, 2]).await;
+        cluster.kill(1).await;
+        cluster.kill(2).await;
+        let groups = cluster.nodes[&3].groups.clone();
+        groups.close(RAFT_GROUP).await;
+        assert!(groups.has_data(RAFT_GROUP).await.unwrap());
+        assert!(groups.force_single_node(RAFT_GROUP, member(3).1.addr).await.unwrap().is_some());
+    });
+}
+
+#[test]
 fn address_change_reaches_all_members() {
     in_runtime(async || {
         let mut cluster = Cluster::start().await;
@@ -469,6 +485,7 @@ fn removed_replica_is_deleted_and_can_be_added_again() {
             [1, 2, 3].map(is_empty) == [false, false, true]
         })
         .await;
+        assert!(!cluster.nodes[&3].groups.has_data(RAFT_GROUP).await.unwrap());
         cluster.kill(3).await;
         cluster.boot(3).await;
         assert!(!cluster.status(3).unwrap().may_vote);

@@ -63,6 +63,13 @@ impl Control {
                     found.kept.push(raft_group);
                     found.doubtful.extend(group.non_voting.then_some(raft_group));
                 }
+                // A replica that was moved away is closed, but is recovered as the last copy.
+                None if group.is_none()
+                    && self.groups().has_data(RaftGroupId(raft_group)).await? =>
+                {
+                    found.kept.push(raft_group);
+                    found.doubtful.push(raft_group);
+                }
                 None => found.lost.push(raft_group),
             }
         }
