@@ -32,6 +32,14 @@ fn post(api: &Api, path: &str, fate: &str, mut body: Value) -> Value {
     eventually(path, || api.try_post_json(path, &body).ok())
 }
 
+fn stream_event(fate: &str) -> Value {
+    json!({
+        "channel_id": fate, "channel_type": 2,
+        "from_uid": fate, "client_msg_no": format!("{fate}-stream"), "event_id": "1",
+        "event_type": "stream.delta", "payload": {"kind": "text", "delta": marker(fate, "stream")},
+    })
+}
+
 /// Stores a channel's markers, and returns the message IDs.
 fn write(api: &Api, fate: &str) -> Vec<String> {
     post(api, "/channel", fate, json!({"subscribers": [fate, "reader"]}));
@@ -53,11 +61,7 @@ fn write(api: &Api, fate: &str) -> Vec<String> {
     });
     if markers(&[fate]).contains(&marker(fate, "stream")) {
         ids.push(send("stream", "{}"));
-        let event = json!({
-            "from_uid": fate, "client_msg_no": format!("{fate}-stream"), "event_id": "1",
-            "event_type": "stream.delta", "payload": {"kind": "text", "delta": marker(fate, "stream")},
-        });
-        post(api, "/message/event", fate, event);
+        post(api, "/message/event", fate, stream_event(fate));
     }
     ids
 }
@@ -149,6 +153,16 @@ fn single_node_purges_its_log_and_survives_a_crash() {
     assert_eq!(found_in(&node, ""), markers(&["live", "recalled"]).into_iter().collect());
     post(&api, "/message/revoke", "recalled", json!({"message_ids": recalled}));
     await_purge(&node);
+
+    // Retries store nothing, but put the content into the log again.
+    let payload = marker("recalled", "small");
+    let id =
+        api.send("recalled", &Channel::group("recalled"), "recalled-small", payload.as_bytes());
+    assert_eq!(id.to_string(), recalled[0]);
+    await_purge(&node);
+    api.try_post_json("/message/event", &stream_event("recalled")).unwrap_err();
+    await_purge(&node);
+
     let channel = Channel::group("live");
     api.send("live", &channel, "last", b"only in the write-ahead log");
     node.kill();

@@ -14,7 +14,10 @@ use std::{
 };
 
 pub use self::removals::Removals;
-pub(crate) use self::{pacer::Pacer, removals::removed_by};
+pub(crate) use self::{
+    pacer::Pacer,
+    removals::{Removal, removed_by},
+};
 use self::{removals::Totals, retry::Retry};
 use crate::{
     DiskLog, PartitionedState, StorageError, Volume,

@@ -50,11 +50,24 @@ pub struct Removals {
     waiter: OnceLock<Thread>,
 }
 
-/// The number of messages that rows delete; `None` if they remove no content at all.
-pub(crate) fn removed_by(rows: &[Row]) -> Option<u64> {
+/// Why an entry needs a purge.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Removal {
+    /// It removes content, and deletes this many messages.
+    Content(u64),
+    /// It may repeat removed content. That does not enable purging, because there may be none.
+    Retry,
+}
+
+/// `None` if the rows need no purge.
+pub(crate) fn removed_by(rows: &[Row]) -> Option<Removal> {
+    let mut retry = None;
     let counts = rows.iter().filter_map(|row| {
         if let Row::DeleteMessages { after, through, .. } = row {
-            return Some(through.saturating_sub(*after));
+            if after < through {
+                return Some(through - after);
+            }
+            retry = Some(Removal::Retry);
         }
         let removes = matches!(
             row,
@@ -65,7 +78,7 @@ pub(crate) fn removed_by(rows: &[Row]) -> Option<u64> {
         );
         removes.then_some(0)
     });
-    counts.reduce(u64::saturating_add)
+    counts.reduce(u64::saturating_add).map(Removal::Content).or(retry)
 }
 
 fn create_marker(root: Option<&Path>, name: &str) -> io::Result<()> {
@@ -94,7 +107,8 @@ impl Removals {
     }
 
     /// Called by a state thread before it commits a removal.
-    pub(crate) fn record(&self, deleted_messages: u64) -> io::Result<()> {
+    pub(crate) fn record(&self, removal: Removal) -> io::Result<()> {
+        let Removal::Content(deleted_messages) = removal else { return self.record_pending(0) };
         if !self.is_enabled() {
             create_marker(lock(&self.root).as_deref(), ENABLED_FILE)?;
             self.enable();
@@ -172,6 +186,8 @@ impl Removals {
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
+    use jindou_core::model::id::ChannelId;
+
     use super::*;
 
     #[test]
@@ -181,9 +197,9 @@ mod tests {
         let removals = open();
         let pending = || [removals.age(), open().age()].map(|age| age.is_some());
         assert_eq!(pending(), [false; 2]);
-        removals.record(0).unwrap();
+        removals.record(Removal::Content(0)).unwrap();
         removals.begin_purge();
-        removals.record(0).unwrap();
+        removals.record(Removal::Content(0)).unwrap();
         removals.finish_purge().unwrap();
         removals.begin_purge();
         assert_eq!(pending(), [true; 2]);
@@ -202,9 +218,19 @@ mod tests {
     }
 
     #[test]
+    fn retry_is_purged_only_once_enabled() {
+        let rows = [Row::DeleteMessages { channel: ChannelId::new("g", 2), after: 0, through: 0 }];
+        let removals = Removals::default();
+        removals.record(removed_by(&rows).unwrap()).unwrap();
+        assert!(!removals.is_enabled());
+        removals.enable();
+        assert!(removals.age().is_some());
+    }
+
+    #[test]
     fn restart_does_not_postpone_the_purge() {
         let (dir, hour) = (crate::tests::small_dir(), Duration::from_hours(1));
-        Removals::open(dir.path()).unwrap().record(0).unwrap();
+        Removals::open(dir.path()).unwrap().record(Removal::Content(0)).unwrap();
         let marker = File::create(dir.path().join(MARKER_FILE)).unwrap();
         marker.set_modified(SystemTime::now() - 2 * hour).unwrap();
         assert!(Removals::open(dir.path()).unwrap().age() > Some(hour));

@@ -10,13 +10,14 @@ use super::{pending::PreparedRows, sync_barrier::SyncBarrier, writer::StateWrite
 use crate::{
     completion::{CompletionSender, Done, Outcome},
     error::StorageError,
+    purge::Removal,
 };
 
 pub(super) enum Request {
     /// `removed` is the result of [`removed_by`](crate::purge::removed_by).
     Persist {
         rows: PreparedRows,
-        removed: Option<u64>,
+        removed: Option<Removal>,
         size: usize,
         from: CompletionSender,
     },

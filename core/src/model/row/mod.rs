@@ -203,7 +203,8 @@ pub enum Row {
     /// same.
     ReplaceMessage(SharedMessage),
     /// Deletes the messages with `after < seq <= through`. Those up to `after` must have been
-    /// deleted, and the same entry must leave the floor at or above `through`.
+    /// deleted, and the same entry must leave the floor at or above `through`. An empty range only
+    /// schedules a purge.
     DeleteMessages { channel: ChannelId, after: u64, through: u64 },
     /// Deletes the parts of a stream that were written before this row.
     DeleteStream(StreamKey),

@@ -137,6 +137,14 @@ fn apply_patch(state: &mut ApplyContext<'_>, patch: Patch) {
     report(state, &channel, patch.events, patch.has_webhook);
 }
 
+/// Schedules a purge for an entry that stores nothing but may repeat removed content, which would
+/// otherwise stay in the Raft log. Apply knows only whether the channel has ever changed.
+pub(super) fn schedule_purge(cache: &mut StateCache, channel: &ChannelId, rows: &mut Vec<Row>) {
+    if cache.loaded_channel(channel).is_some_and(|channel| channel.history().counter > 0) {
+        rows.push(Row::DeleteMessages { channel: channel.clone(), after: 0, through: 0 });
+    }
+}
+
 /// Deletes a stream's rows, including those that this entry has yet to write.
 fn reset_stream(
     state: &mut ApplyContext<'_>,

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
+    change::schedule_purge,
     erasure::reattach,
     outbox::push_to_outbox,
     stream::anchor_stream,
@@ -191,6 +192,7 @@ fn apply_message(
     let first = first.or_else(|| replica.dedupe.find(original?));
     if let Some((message_id, seq)) = first {
         ctx.metrics.deduplicated += 1;
+        schedule_purge(cache, &new.channel, &mut output.rows);
         // A channel's first message creates conversations, so its duplicate waits for them too.
         if seq == 1 {
             output.await_outbox(replica);

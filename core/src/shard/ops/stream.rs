@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{
+    change::schedule_purge,
     check_lease,
     table::{Incoming, Requires, commands, requests},
 };
@@ -180,7 +181,12 @@ fn apply_event(
     };
     let applied = match apply(stream) {
         Ok(applied) => applied,
-        Err(rejection) => return replied(Reply::StreamRejected(rejection)),
+        Err(rejection) => {
+            if stream.head.is_removed() {
+                schedule_purge(cache, &event.stream.channel, &mut output.rows);
+            }
+            return replied(Reply::StreamRejected(rejection));
+        }
     };
     mark_changed(&event.stream, output);
     ctx.metrics.stream_events += 1;

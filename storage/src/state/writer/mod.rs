@@ -250,8 +250,8 @@ impl StateWriter {
         }
         match request {
             Request::Persist { rows, removed, size, from } => {
-                if let Some(deleted_messages) = removed {
-                    self.record_removal(|removals| removals.record(deleted_messages));
+                if let Some(removal) = removed {
+                    self.record_removal(|removals| removals.record(removal));
                 }
                 self.reports.push((from, size));
                 self.commit_at.get_or_insert_with(|| Instant::now() + BATCH_DELAY);
