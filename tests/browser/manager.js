@@ -2,6 +2,7 @@
 'use strict';
 const assert = require('node:assert/strict');
 const readline = require('node:readline');
+const monitoring = require('./monitoring');
 const { agree, come, logIn, run, say } = require('./operators');
 
 const { JINDOU_API: api, JINDOU_MANAGER: manager, JINDOU_DYING: dying } = process.env;
@@ -11,7 +12,7 @@ const MEMBERS_AT_ONCE = 2_000;
 /** v2's addresses, and ours. */
 const PAGES = [
   '/', '/why', '/audit',
-  '/cluster/nodes', '/cluster/slots', '/cluster/channels', '/cluster/storage', '/cluster/config', '/cluster/log',
+  '/cluster/nodes', '/cluster/slots', '/cluster/channels', '/cluster/storage', '/cluster/backups', '/cluster/config', '/cluster/log',
   '/data/connection', '/data/user', '/data/device', '/data/message', '/data/channel', '/data/conversation', '/data/tag', '/data/plugin', '/data/ai',
   '/monitor/app', '/monitor/system', '/monitor/cluster', '/monitor/trace', '/monitor/logs', '/monitor/tester',
 ];
@@ -285,6 +286,9 @@ async function main(browser, people) {
     assert.notEqual(await title.textContent(), '没有这个页面', address);
   }
   say('held: every page on a phone');
+  await monitoring.errorsAreTranslated(page, phone.page);
+  await monitoring.settingsAndBackups(page);
+  await monitoring.longIds(page, post);
   await erasureFinishes(page);
 
   await page.goto(`${manager}/web/cluster/nodes`);
@@ -311,6 +315,7 @@ async function main(browser, people) {
   await page.getByText(/^Channels led by node \d+\./).filter({ hasNotText: `node ${dying}.` }).waitFor();
   assert.equal(await page.getByRole('alert').count(), 0);
   say('held: a node that is away is named, and the others stay');
+  await monitoring.deadNode(page);
 
   for (const person of people) {
     assert.deepEqual(person.complaints, []);

@@ -26,6 +26,8 @@ pub(crate) enum PeerQuery {
     Plugins(PluginRequest),
     /// A plugin install step. The reply distinguishes a rejection from a missing response.
     Install(InstallStep),
+    /// The effective settings.
+    Config,
 }
 
 /// A node whose result is missing.

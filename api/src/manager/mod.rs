@@ -1,9 +1,11 @@
-//! The manager's web UI and handlers: overview, search, diagnostics, audit log, dry runs and load
-//! tests.
+//! The manager's web UI and handlers: overview, alarms, configuration, search, diagnostics, audit
+//! log, dry runs and load tests.
 
 pub(crate) mod admin_routes;
+pub(crate) mod alarms;
 pub(crate) mod audit;
 pub(crate) mod bans;
+pub(crate) mod config;
 pub(crate) mod diagnostics;
 pub(crate) mod dry_run;
 pub(crate) mod load_test;

@@ -3,6 +3,7 @@
 use crate::{
     auth::{self, Access::Unrestricted, LoginBody},
     manager::{
+        config,
         diagnostics::{message_status, send_check},
         overview, web_ui,
     },
@@ -22,6 +23,8 @@ routes! { |api, req|
     get(Manager, "/metrics", "Metrics for Prometheus") => Ok(metrics::metrics(api).await),
     get(Manager, "/manager/overview", "Cluster overview")
         => overview::overview(api).await,
+    get(Manager, "/manager/config", "Effective settings of all nodes, without secrets")
+        => config::config(api).await,
     get(Manager, "/manager/why", "Diagnose why a user cannot send to a channel")
         .with("uid=u1&channel_id=g1&channel_type=2") => send_check::diagnose(api, req).await,
     get(Manager, "/manager/message", "Delivery and read status of a message")

@@ -17,16 +17,17 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
 const STEPS: usize = 13;
 
 /// Steps of `manager.js`.
-const MANAGER_STEPS: usize = 16;
+const MANAGER_STEPS: usize = 20;
 /// Steps of `plugins.js`.
 const PLUGIN_STEPS: usize = 6;
 /// The scripts and their package files.
-const SCRIPT_FILES: [&str; 7] = [
+const SCRIPT_FILES: [&str; 8] = [
     "package.json",
     "package-lock.json",
     ".npmrc",
     "main.js",
     "manager.js",
+    "monitoring.js",
     "operators.js",
     "plugins.js",
 ];
@@ -69,8 +70,15 @@ fn manager_administers_cluster() {
     let _exclusive = exclusive();
     let permissions = "*:r,slotMigrate:w,channelChange:w,userChange:w,nodeChange:w,retention:w";
     let users = format!("guest:guest:[*:r] op:op:[{permissions}]");
+    let backups = tempfile::tempdir().unwrap();
     // With more shards, an exchange of leaders could revert the slot move before the page shows it.
-    let nodes = Nodes::start(3, &[("WK_AUTH_USERS", &users), ("WK_SHARDS", "1")]);
+    let environment = [
+        ("WK_AUTH_USERS", users.as_str()),
+        ("WK_SHARDS", "1"),
+        ("WK_BACKUP_DESTINATION", backups.path().to_str().unwrap()),
+        ("WK_BACKUP_ARCHIVEON", "false"),
+    ];
+    let nodes = Nodes::start(3, &environment);
     let mut command = Command::new("node");
     command
         .arg("manager.js")

@@ -4,7 +4,10 @@
 mod status;
 mod unreported;
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use futures::future::join;
 use serde::Serialize;
@@ -12,7 +15,11 @@ use serde::Serialize;
 use self::status::{Disk, HotChannel, Throttled};
 use crate::{
     cluster::peer_query::{NodeError, PeerQuery},
-    manager::audit::EntryJson,
+    manager::{
+        alarms::{self, AlarmJson},
+        audit::EntryJson,
+        config::{Advice, AdviceKind},
+    },
     metrics::samples::{BEHIND_ENTRIES, query::Number},
     node::health::Warning,
     protocol::response::{ApiResult, json_response},
@@ -33,6 +40,8 @@ struct OverviewJson<'a> {
     version: String,
     slots: SlotsJson,
     nodes: Vec<NodeJson>,
+    alarms: Vec<AlarmJson>,
+    advice: Vec<AdviceJson>,
     failures: Vec<WarningJson>,
     hot: Vec<HotChannel>,
     throttled: Vec<&'a Throttled>,
@@ -96,6 +105,14 @@ struct WarningJson {
     count: u64,
 }
 
+#[derive(Serialize)]
+struct AdviceJson {
+    #[serde(flatten)]
+    advice: Advice,
+    /// Empty for the whole cluster.
+    node_ids: BTreeSet<String>,
+}
+
 /// Status reports by node ID.
 type Statuses = BTreeMap<u64, StatusReport>;
 
@@ -121,6 +138,8 @@ pub(crate) async fn overview(api: &ApiState) -> ApiResult {
         version: api.settings.version.to_string(),
         slots,
         nodes,
+        alarms: merged_alarms(api, &all),
+        advice: advice(&all, api.node.layout().group_count),
         failures: failures(&all),
         hot: hot(&all),
         throttled: throttled(&all),
@@ -199,6 +218,30 @@ fn stop(id: u64, leaders: &[&StatusReport], slots: &SlotsJson, others_lag: bool)
     let reasons: Vec<_> =
         checks.into_iter().filter(|(_, holds)| *holds).map(|(reason, _)| reason).collect();
     StopJson { safe: reasons.is_empty(), reasons }
+}
+
+fn merged_alarms(api: &ApiState, all: &Statuses) -> Vec<AlarmJson> {
+    // This node has no report while one of its shards is stuck.
+    let own = api.settings.node.0;
+    let unreported = if all.contains_key(&own) { Vec::new() } else { api.settings.alarms.list() };
+    let lists = all.iter().map(|(id, status)| (*id, &status.alarms)).chain([(own, &unreported)]);
+    alarms::merge(lists.flat_map(|(id, list)| list.iter().map(move |alarm| (id, alarm))))
+}
+
+/// Each piece of advice once, with the nodes that it applies to.
+fn advice(all: &Statuses, group_count: u16) -> Vec<AdviceJson> {
+    let mut nodes: BTreeMap<Advice, BTreeSet<String>> = BTreeMap::new();
+    for (id, status) in all {
+        for advice in &status.advice {
+            nodes.entry(advice.clone()).or_default().insert(id.to_string());
+        }
+    }
+    let holders = all.values().filter(|status| status.held > 0);
+    if holders.map(|status| u64::from(status.shards)).sum::<u64>() > u64::from(group_count) {
+        let subject = "cluster.groupCount".to_owned();
+        nodes.insert(Advice { kind: AdviceKind::FewGroups, subject }, BTreeSet::new());
+    }
+    nodes.into_iter().map(|(advice, node_ids)| AdviceJson { advice, node_ids }).collect()
 }
 
 /// Recent distinct warnings and errors.

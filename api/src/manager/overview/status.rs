@@ -8,7 +8,12 @@ use jindou_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{metrics::samples::query::Number, node::health::Warning, state::ApiState};
+use crate::{
+    manager::{alarms::Alarm, config::Advice},
+    metrics::samples::query::Number,
+    node::health::Warning,
+    state::ApiState,
+};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -40,6 +45,9 @@ pub(crate) struct StatusReport {
     pub(super) failures: Vec<Warning>,
     pub(super) hot: Vec<HotChannel>,
     pub(super) throttled: Vec<Throttled>,
+    pub(super) alarms: Vec<Alarm>,
+    pub(super) advice: Vec<Advice>,
+    pub(super) shards: u16,
 }
 
 /// Another node, as this one sees it.
@@ -158,6 +166,9 @@ impl ApiState {
             failures: self.node.recent_warnings(),
             hot,
             throttled,
+            alarms: self.settings.alarms.list(),
+            advice: self.settings.config.advice.clone(),
+            shards: self.node.shards(),
         })
     }
 

@@ -17,6 +17,7 @@ use crate::{
         ClusterView,
         tests::{raft_group_view, three_nodes},
     },
+    manager::config::ConfigReport,
     node::health::Warning,
     testing::Fixture,
 };
@@ -151,4 +152,37 @@ fn throttled_channels_of_all_nodes_are_listed_by_backlog_age() {
         status.throttled = vec![serde_json::from_value(remote.clone()).unwrap()]
     }));
     assert_eq!([&response["throttled"][0], &response["throttled"][1]], [&remote, &local]);
+}
+
+#[test]
+fn log_warnings_and_advice_are_not_alarms() {
+    let advice = |kind: &str| json!({"kind": kind, "subject": "demo.on"});
+    let mut fixture = fixture(|status| {
+        status.advice =
+            serde_json::from_value(json!([advice("newer"), advice("insecure")])).unwrap();
+        status.shards = 63;
+    });
+    let own = vec![serde_json::from_value(advice("insecure")).unwrap()];
+    fixture.api.state.settings.config = ConfigReport { settings: Vec::new(), advice: own }.into();
+    let response = overview(&fixture);
+    assert_eq!(response["alarms"], json!([]));
+    assert_eq!(
+        response["advice"],
+        json!([
+            {"kind": "insecure", "subject": "demo.on", "node_ids": ["1001", "1002"]},
+            {"kind": "few_groups", "subject": "cluster.groupCount", "node_ids": []},
+            {"kind": "other", "subject": "demo.on", "node_ids": ["1002"]},
+        ])
+    );
+}
+
+#[test]
+fn alarms_of_newer_peers_are_listed() {
+    let mut alarm =
+        json!({"kind": "newer", "critical": false, "node_id": null, "start": 5, "end": 9});
+    let response = overview(&fixture(|status| {
+        status.alarms = vec![serde_json::from_value(alarm.clone()).unwrap()];
+    }));
+    alarm["reported_by"] = json!(["1002"]);
+    assert_eq!(response["alarms"], json!([alarm]));
 }

@@ -8,6 +8,7 @@ use std::{
 use jindou_core::model::id::NodeId;
 
 use super::{
+    peers::PeerHistory,
     ring::{self, Ring, Window},
     series::{self, Counts},
 };
@@ -25,6 +26,7 @@ pub struct Samples(Mutex<State>);
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) ring: Ring,
+    pub(super) peers: BTreeMap<NodeId, PeerHistory>,
     /// The counters at the last sample.
     pub(super) last: Option<Counts>,
     /// When each peer began lagging in locally led groups, in Unix ms.

@@ -2,29 +2,36 @@
 //! (docs/reference/manager-api.md#samples).
 //!
 //! ```text
-//! every 5 s ─► series: counters become rates ─► ring
+//! every 5 s ─► series: counters become rates ─► ring ─► copies on the peers
 //! request ─► window ─► local ring and peers (over a day: Prometheus) ─► JSON
 //! ```
 
 pub(crate) mod history;
+mod peers;
 mod prometheus_query;
 pub(crate) mod query;
 mod ring;
 mod series;
 mod v2;
 
-use jindou_core::model::id::NodeId;
+use std::collections::BTreeMap;
+
+use jindou_core::{model::id::NodeId, request::ShardMetrics};
 use serde::Serialize;
 
 use self::{
     query::{Number, SampleQuery, Series},
-    ring::Window,
+    ring::{Ring, Window},
     series::{Counts, SERIES},
 };
 use crate::{
     auth::Caller,
-    cluster::peer_query::{NodeError, PeerQuery},
+    cluster::{
+        peer_query::{NodeError, PeerQuery},
+        stats::ClusterStats,
+    },
     metrics::varz,
+    node::stats::ProcessStats,
     protocol::response::{ApiError, ApiResult, json_response},
     request::ApiRequest,
     state::ApiState,
@@ -39,14 +46,21 @@ const RANGE_S: i64 = 300;
 /// The lag above which a node counts as behind. It exceeds the entries in flight under load.
 pub(crate) const BEHIND_ENTRIES: u64 = 1_000;
 
+/// The statistics that a sample is computed from.
+pub(crate) struct Reading {
+    pub(crate) shards: Vec<ShardMetrics>,
+    pub(crate) process: ProcessStats,
+    pub(crate) cluster: ClusterStats,
+}
+
 impl ApiState {
-    /// Implements [`crate::Api::take_sample`].
-    pub(crate) async fn take_sample(&self) {
-        let Ok(shards) = varz::shard_stats(self).await else { return };
-        let Ok(stats) = self.node.cluster_stats().await else { return };
+    /// Records a sample, unless a shard does not respond.
+    pub(crate) async fn take_sample(&self) -> Option<Reading> {
+        let shards = varz::shard_stats(self).await.ok()?;
+        let stats = self.node.cluster_stats().await.ok()?;
         let (now, io, process) = (self.node.now(), self.node.io(), self.node.process());
         let lag = stats.groups.lag_max;
-        let counts = Counts { mono_ms: now.mono_ms, shards, io, process, lag };
+        let counts = Counts { mono_ms: now.mono_ms, shards: shards.clone(), io, process, lag };
         let mut state = self.settings.samples.lock();
         for peer in &stats.peers {
             if peer.lag.is_some_and(|lag| lag > BEHIND_ENTRIES) {
@@ -60,19 +74,23 @@ impl ApiState {
             state.ring.put(now.unix_ms.div_euclid(1000), &sample, series::fold);
         }
         state.last = Some(counts);
+        Some(Reading { shards, process, cluster: stats })
     }
 
     /// This node's samples.
     pub(crate) fn local_samples(&self, selection: &SampleQuery) -> Vec<Series> {
-        let state = self.settings.samples.lock();
-        let named = SERIES.iter().enumerate().filter(|(_, (name, _))| selection.has(name));
-        let series = named.map(|(index, (name, _))| {
-            let values = state.ring.read(selection.window, index);
-            let values = values.into_iter().map(|value| value.map(Number)).collect();
-            Series { name: (*name).to_owned(), node_id: String::new(), values }
-        });
-        series.collect()
+        read_series(&self.settings.samples.lock().ring, selection)
     }
+}
+
+fn read_series(ring: &Ring, selection: &SampleQuery) -> Vec<Series> {
+    let named = SERIES.iter().enumerate().filter(|(_, (name, _))| selection.has(name));
+    let series = named.map(|(index, (name, _))| {
+        let values = ring.read(selection.window, index);
+        let values = values.into_iter().map(|value| value.map(Number)).collect();
+        Series { name: (*name).to_owned(), node_id: String::new(), values }
+    });
+    series.collect()
 }
 
 /// The samples of all nodes, or of one, by node.
@@ -93,6 +111,8 @@ async fn collect_series(
     let own = async { Ok(api.local_samples(&selection)) };
     let (responses, errors) =
         api.query_nodes(PeerQuery::Samples(selection.clone()), own, only).await;
+    let mut responses: BTreeMap<_, _> = responses.into_iter().collect();
+    api.fill_from_copies(&mut responses, &selection, only).await;
     let of_node = |(node, all): (NodeId, Vec<Series>)| {
         all.into_iter().map(move |series| Series { node_id: node.0.to_string(), ..series })
     };

@@ -166,3 +166,41 @@ fn range_is_clamped_to_one_day_without_prometheus() {
     let response = get(&measured(), "/manager/samples?range=259200&names=connections");
     assert_eq!((&response["step_s"], &response["count"]), (&json!(60), &json!(1440)));
 }
+
+#[test]
+fn history_of_a_peer_survives_its_crash_and_restart() {
+    let samples = std::sync::Arc::<crate::Samples>::default();
+    let at = |second: i64, values: Option<Value>| {
+        let response =
+            values.map(|values| json!([{"name": "users", "values": values}]).to_string());
+        let fixture = Fixture::configured(
+            |_, _| Reply::Metrics(Box::default()),
+            |node, settings| {
+                node.now_ms += second * 1000;
+                node.peer_responses = vec![(NodeId(1002), response.ok_or("down".to_owned()))];
+                settings.samples = samples.clone();
+            },
+        );
+        block_on(fixture.api.take_sample());
+        fixture
+    };
+    let chart = |fixture: &Fixture, range: u32, node: u32| {
+        get(fixture, &format!("/manager/samples?names=users&range={range}&node_id={node}"))
+    };
+    let users = |values: Value| json!([{"name": "users", "node_id": "1002", "values": values}]);
+
+    at(10, Some(json!([1, 2, 3])));
+    let crashed = at(15, None);
+    assert_eq!(chart(&crashed, 20, 1002)["series"], users(json!([1, 2, 3, null])));
+    assert_eq!(chart(&crashed, 20, 1002)["errors"][0]["node_id"], "1002");
+    assert_eq!(chart(&crashed, 20, 1001)["series"].as_array().unwrap().len(), 1);
+
+    let restarted = at(20, Some(json!([null, null, 6])));
+    assert_eq!(chart(&restarted, 15, 1002)["series"], users(json!([3, null, 6])));
+
+    let later = at(86_399, None);
+    assert_eq!(chart(&later, 86_400, 1002)["series"][0]["values"][0], 3);
+    assert_eq!(chart(&later, 300, 1002)["series"], json!([]));
+    at(86_420, None);
+    assert!(samples.lock().peers.is_empty());
+}

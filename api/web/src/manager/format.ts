@@ -3,7 +3,7 @@
 import { isChinese } from '../shared/language';
 import { t } from './words';
 
-const locale = isChinese ? 'zh-CN' : navigator.language.startsWith('zh') ? 'en' : navigator.language;
+const locale = isChinese ? 'zh-CN' : navigator.language.startsWith('en') ? navigator.language : 'en';
 const whole = new Intl.NumberFormat(locale, { maximumFractionDigits: 0 });
 const fine = new Intl.NumberFormat(locale, { maximumFractionDigits: 1 });
 const finer = new Intl.NumberFormat(locale, { maximumSignificantDigits: 2 });
@@ -51,6 +51,13 @@ export function span(seconds: Number): string {
     rest %= size;
     return many ? `${many} ${name}` : '';
   }).filter(Boolean).join(' ');
+}
+
+/** A span that the API has formatted, such as `1h2m3s`. */
+export function duration(text: string): string {
+  if (!/^(\d+[ydhms])+$/.test(text)) return text;
+  const sizes: Record<string, number> = { y: 365 * 86_400, d: 86_400, h: 3600, m: 60, s: 1 };
+  return span([...text.matchAll(/(\d+)(\D)/g)].reduce((sum, [, many, unit = '']) => sum + Number(many) * (sizes[unit] ?? 0), 0));
 }
 
 /** A time in ms: the clock alone for one of today. */

@@ -3,6 +3,8 @@
 import { useState } from 'preact/hooks';
 import { call, type Problem } from './api';
 import { useAsk, useRounds } from './ask';
+import type { Advice } from './ui/advice';
+import type { Alarm } from './ui/alarms';
 import type { AuditRow } from './ui/audit';
 import type { Slot } from './ui/slot-map';
 
@@ -54,8 +56,10 @@ export type Overview = {
   nodes: NodeRow[];
   failures: Failure[];
   hot: Hot[];
-  /** Absent when a node of an older release responds. */
+  /** These three are absent when a node of an older release responds. */
   throttled?: Throttled[];
+  alarms?: Alarm[];
+  advice?: Advice[];
   changes: AuditRow[];
   errors: unknown[];
 };

@@ -5,17 +5,18 @@ import { useEffect, useRef, useState } from 'preact/hooks';
 import { language } from '../shared/language';
 import { login, logOut } from './api';
 import { AuditPage } from './pages/audit';
+import { BackupsPage } from './pages/backups';
 import { BindingsPage } from './pages/bindings';
 import { ChannelsPage, LedChannelsPage } from './pages/channels';
 import { ConfigPage } from './pages/config';
 import { ConnectionsPage } from './pages/connections';
 import { ConversationsPage } from './pages/conversations';
 import { DevicesPage } from './pages/devices';
-import { LogsPage, NothingPage } from './pages/later';
 import { LogPage } from './pages/log';
 import { MessagesPage } from './pages/messages';
 import { AppMonitorPage, ClusterMonitorPage, SystemMonitorPage } from './pages/monitor';
 import { NodesPage } from './pages/nodes';
+import { NothingPage } from './pages/not-found';
 import { OverviewPage } from './pages/overview';
 import { PluginsPage } from './pages/plugins';
 import { SlotsPage } from './pages/slots';
@@ -24,6 +25,7 @@ import { StressPage } from './pages/stress';
 import { TagsPage } from './pages/tags';
 import { TracePage } from './pages/trace';
 import { UsersPage } from './pages/users';
+import { WarningsPage } from './pages/warnings';
 import { WhyPage } from './pages/why';
 import { at, go, path } from './router';
 import { ActDialog, Told } from './ui/act';
@@ -55,7 +57,9 @@ const menu = (): [string, Entry[]][] => [
     ['/cluster/slots', t('Slots'), SlotsPage],
     ['/cluster/channels', t('Channels by node'), LedChannelsPage],
     ['/cluster/storage', t('Storage'), StoragePage],
+    ['/cluster/backups', t('Backups'), BackupsPage],
     ['/cluster/config', t('Settings'), ConfigPage],
+    ['/monitor/logs', t('Log warnings'), WarningsPage],
     ['/audit', t('Audit log'), AuditPage],
   ]],
   [t('Charts'), [
@@ -69,7 +73,6 @@ const menu = (): [string, Entry[]][] => [
 /** Pages that others lead to. */
 const hidden: Entry[] = [
   ['/cluster/log', '', LogPage],
-  ['/monitor/logs', '', LogsPage],
 ];
 
 const groups = menu();
@@ -88,7 +91,7 @@ function Choices() {
   return (
     <div class="choices">
       {pick(t('Theme'), theme.value, (value) => (theme.value = value as Theme), [['', t('automatic')], ['light', t('light')], ['dark', t('dark')]])}
-      {pick('Language · 语言', language, speak, [['en', 'English'], ['zh', '中文']])}
+      {pick(t('Language'), language, speak, [['en', 'English'], ['zh', '中文']])}
     </div>
   );
 }

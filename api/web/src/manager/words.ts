@@ -1,7 +1,7 @@
 // The words of the manager. They are written in English where they are used; a phrase without Chinese does not compile.
 
 import { isChinese } from '../shared/language';
-import { chinese, refusals } from './chinese';
+import { chinese } from './chinese';
 
 export type Phrase = keyof typeof chinese;
 
@@ -10,6 +10,3 @@ export function t(phrase: Phrase, ...values: (string | number)[]): string {
   const text = isChinese ? chinese[phrase] : phrase;
   return values.length ? text.replace(/\{(\d)\}/g, (_, place: string) => String(values[Number(place)] ?? '')) : text;
 }
-
-/** Why a node refuses something, in the reader's language as far as there are words for it. */
-export const said = (refusal: string): string => (isChinese && refusals[refusal]) || refusal;

@@ -21,7 +21,7 @@ function Deed({ row }: { row: AuditRow }) {
 const columns = (): Column<AuditRow>[] => [
   { title: t('Time'), width: 120, cell: ({ time }) => <time title={fullMoment(time)}>{moment(time)}</time> },
   { title: t('Operator'), width: 120, from: 480, cell: ({ user }) => user },
-  { title: t('Action'), cell: (row) => <Deed row={row} /> },
+  { title: t('Action'), ids: (row) => objectOf(row).slice(0, 1), cell: (row) => <Deed row={row} /> },
   { title: t('Source'), width: 150, from: 860, cell: ({ address }) => address },
   { title: t('Result'), width: 180, from: 700, cell: (row) => <Outcome row={row} /> },
 ];

@@ -16,7 +16,7 @@ const EVERY_MS = 10_000;
 
 /** `there`: the plugins that answer now; `undefined`: that is not known. */
 const columns = (there: Set<string> | undefined): Column<Binding>[] => [
-  { title: t('User'), cell: ({ uid }) => <User uid={uid} /> },
+  { title: t('User'), ids: ({ uid }) => [uid], cell: ({ uid }) => <User uid={uid} /> },
   { title: t('Plugin'), cell: ({ plugin_no }) => plugin_no },
   { title: t('State'), width: 110, from: 560, cell: ({ plugin_no }) => there && (there.has(plugin_no) ? <State is="good">{t('running')}</State> : <State is="bad">{t('stopped')}</State>) },
   {

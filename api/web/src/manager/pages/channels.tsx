@@ -6,7 +6,7 @@ import { usePages } from '../ask';
 import { count, fromNs, moment, NONE } from '../format';
 import { nodes } from '../nodes';
 import { at, param } from '../router';
-import { channelType, channelTypes, PERSON } from '../ui/channels';
+import { channelIds, channelType, channelTypes, PERSON } from '../ui/channels';
 import { Members } from '../ui/members';
 import { ChannelActs } from '../ui/moderation';
 import { Facts, Gaps, NodeMark, OneNodeFilter, Page, Panel, Part, PickFilter, State, TextFilter, theNode, Trouble } from '../ui/parts';
@@ -47,7 +47,7 @@ function stateOf({ ban, disband }: Channel) {
 const name = (id: string, type: number) => (type === PERSON ? id.replace('@', ' ↔ ') : id);
 
 const common = (): Column<Channel>[] => [
-  { title: t('Channel'), cell: (one) => name(one.channel_id, one.channel_type) },
+  { title: t('Channel'), ids: channelIds, cell: (one) => name(one.channel_id, one.channel_type) },
   { title: t('Type'), width: 110, from: 540, cell: (one) => channelType(one.channel_type) },
 ];
 

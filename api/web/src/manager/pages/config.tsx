@@ -1,7 +1,8 @@
-// What the nodes have agreed on about their cluster.
+// What the nodes have agreed on about their cluster, and the settings of each.
 
 import { useAsk } from '../ask';
 import { Facts, Page, Part, Trouble } from '../ui/parts';
+import { EffectiveSettings } from '../ui/settings';
 import { t } from '../words';
 
 type Info = { version?: number; term?: number; slotCount?: number; slotReplicaCount?: number; nodes?: unknown[]; slots?: unknown[]; missing?: string };
@@ -19,10 +20,10 @@ function Rows({ title, rows = [] }: { title: string; rows: unknown[] | undefined
 export function ConfigPage() {
   const { data, problem } = useAsk<Info>('/cluster/info');
   return (
-    <Page title={t('Cluster configuration')} note={t('Configuration replicated across the cluster. Per-node settings come from the configuration file and environment.')}>
+    <Page title={t('Cluster configuration')}>
       <div class="flow">
         <Trouble problem={problem} />
-        {data?.missing && <p class="trouble">{data.missing}</p>}
+        {data?.missing && <div class="trouble">{t('Writes are blocked until a quorum is restored.')}<pre lang="en">{data.missing}</pre></div>}
         {data && (
           <>
             <Facts of={[
@@ -38,6 +39,7 @@ export function ConfigPage() {
             </Part>
           </>
         )}
+        <EffectiveSettings />
       </div>
     </Page>
   );

@@ -3,7 +3,7 @@
 import { useMemo, useState } from 'preact/hooks';
 import { call, type Problem, withQuery } from '../api';
 import { useRounds } from '../ask';
-import { bytes, count } from '../format';
+import { bytes, count, duration } from '../format';
 import { nodes } from '../nodes';
 import { param } from '../router';
 import { type Act, ActButton } from '../ui/act';
@@ -41,7 +41,7 @@ const SHARE = 0.02;
 export const deviceName = (device: string): string => device.replace('(主)', ` ${t('(master)')}`).replace('(从)', '').replace('未知', t('unknown'));
 
 const columns = (): Column<Connection>[] => [
-  { title: t('User'), cell: ({ uid }) => <User uid={uid} />, sort: ['uid', ({ uid }) => uid] },
+  { title: t('User'), ids: ({ uid }) => [uid], cell: ({ uid }) => <User uid={uid} />, sort: ['uid', ({ uid }) => uid] },
   { title: t('Node'), width: 96, cell: ({ node }) => <NodeMark id={node} />, sort: ['node', ({ node }) => node] },
   { title: t('Device'), width: 110, from: 540, cell: ({ device }) => deviceName(device) },
   { title: t('Source'), width: 190, from: 760, cell: ({ ip, port }) => <span class="code">{ip}:{port}</span> },
@@ -49,8 +49,8 @@ const columns = (): Column<Connection>[] => [
   { title: t('Messages out'), width: 116, from: 900, isNumber: true, cell: ({ out_msgs }) => count(out_msgs), sort: ['outMsg', (one) => one.out_msgs] },
   { title: t('Bytes in'), width: 96, from: 1060, isNumber: true, cell: (one) => bytes(one.in_packet_bytes), sort: ['inPacketBytes', (one) => one.in_packet_bytes] },
   { title: t('Bytes out'), width: 96, from: 1060, isNumber: true, cell: (one) => bytes(one.out_packet_bytes), sort: ['outPacketBytes', (one) => one.out_packet_bytes] },
-  { title: t('Connected for'), width: 124, from: 420, isNumber: true, cell: ({ uptime }) => uptime },
-  { title: t('Idle time'), width: 100, from: 980, isNumber: true, cell: ({ idle }) => idle },
+  { title: t('Connected for'), width: 124, from: 420, isNumber: true, cell: ({ uptime }) => duration(uptime) },
+  { title: t('Idle time'), width: 124, from: 980, isNumber: true, cell: ({ idle }) => duration(idle) },
 ];
 
 const keyOf = ({ node, id }: Connection) => `${node}-${id}`;
@@ -127,8 +127,8 @@ function Details({ one }: { one: Connection }) {
         [t('Device'), deviceName(one.device)],
         [t('Device ID'), one.device_id],
         [t('Source'), `${one.ip}:${one.port}`],
-        [t('Connected for'), one.uptime],
-        [t('Idle time'), one.idle],
+        [t('Connected for'), duration(one.uptime)],
+        [t('Idle time'), duration(one.idle)],
         [t('Messages in'), count(one.in_msgs)],
         [t('Messages out'), count(one.out_msgs)],
         [t('Bytes in'), bytes(one.in_packet_bytes)],

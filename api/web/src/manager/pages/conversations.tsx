@@ -5,7 +5,7 @@ import { withQuery } from '../api';
 import { usePages } from '../ask';
 import { count, moment } from '../format';
 import { param } from '../router';
-import { ChannelLink, channelType } from '../ui/channels';
+import { channelIds, ChannelLink, channelType } from '../ui/channels';
 import { Gaps, Page, TextFilter, Trouble, User } from '../ui/parts';
 import { type Column, Table } from '../ui/table';
 import { t } from '../words';
@@ -16,8 +16,8 @@ const LIMIT = 500;
 const keyOf = ({ uid, channel_type, channel_id }: Conversation) => `${uid} ${channel_type} ${channel_id}`;
 
 const columns = (): Column<Conversation>[] => [
-  { title: t('User'), width: 170, cell: ({ uid }) => <User uid={uid} /> },
-  { title: t('Channel'), cell: (one) => <ChannelLink id={one.channel_id} type={one.channel_type} /> },
+  { title: t('User'), ids: ({ uid }) => [uid], width: 170, cell: ({ uid }) => <User uid={uid} /> },
+  { title: t('Channel'), ids: channelIds, cell: (one) => <ChannelLink id={one.channel_id} type={one.channel_type} /> },
   { title: t('Type'), width: 110, from: 640, cell: (one) => channelType(one.channel_type) },
   { title: t('Unread'), width: 84, isNumber: true, cell: (one) => (one.unread_count ? count(one.unread_count) : <span class="muted">0</span>), sort: ['unread', (one) => one.unread_count] },
   { title: t('Read up to'), width: 100, from: 760, isNumber: true, cell: (one) => one.readed_to_msg_seq },

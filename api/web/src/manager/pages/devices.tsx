@@ -18,7 +18,7 @@ export const deviceFlag = ({ device_flag }: Device): string => ['App', 'Web', 'P
 export const deviceLevel = ({ device_level }: Device): string => (device_level === 1 ? t('master device') : t('slave device'));
 
 const columns = (): Column<Device>[] => [
-  { title: t('User'), cell: ({ uid }) => <User uid={uid} /> },
+  { title: t('User'), ids: ({ uid }) => [uid], cell: ({ uid }) => <User uid={uid} /> },
   { title: t('Device'), width: 90, cell: deviceFlag },
   { title: t('Level'), width: 140, from: 520, cell: deviceLevel },
   { title: t('Registered'), width: 130, from: 640, isNumber: true, cell: ({ created_at }) => moment(fromNs(created_at)) },

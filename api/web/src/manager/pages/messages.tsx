@@ -5,7 +5,7 @@ import { may, withQuery } from '../api';
 import { usePages } from '../ask';
 import { fullMoment, moment, payloadText, payloadWhole } from '../format';
 import { at, param } from '../router';
-import { ChannelLink, channelType, channelTypes } from '../ui/channels';
+import { channelIds, ChannelLink, channelType, channelTypes } from '../ui/channels';
 import { Events } from '../ui/events';
 import { Facts, Gaps, Page, Panel, Part, PickFilter, State, TextFilter, Trouble, User } from '../ui/parts';
 import { type Column, Table } from '../ui/table';
@@ -43,8 +43,8 @@ function changeOf(one: Message) {
 
 const columns = (): Column<Message>[] => [
   { title: t('Sent'), width: 124, from: 420, cell: ({ timestamp }) => moment(timestamp * 1000) },
-  { title: t('From'), width: 124, cell: ({ from_uid }) => <User uid={from_uid} /> },
-  { title: t('Channel'), width: 190, from: 680, cell: (one) => <ChannelLink id={one.channel_id} type={one.channel_type} /> },
+  { title: t('From'), ids: ({ from_uid }) => [from_uid], width: 124, cell: ({ from_uid }) => <User uid={from_uid} /> },
+  { title: t('Channel'), ids: channelIds, width: 190, from: 680, cell: (one) => <ChannelLink id={one.channel_id} type={one.channel_type} /> },
   { title: t('Seq'), width: 76, from: 560, isNumber: true, cell: ({ message_seq }) => message_seq },
   { title: t('Text'), cell: (one) => <>{changeOf(one)} {!isRemoved(one) && payloadText(one.payload).slice(0, SHOWN_MAX)}</> },
 ];

@@ -2,7 +2,7 @@
 
 import { useMemo } from 'preact/hooks';
 import { useAsk } from '../ask';
-import { NONE } from '../format';
+import { duration, NONE } from '../format';
 import { at, param } from '../router';
 import { type Act, ActButton } from '../ui/act';
 import { Facts, NodeMark, Page, Panel, Part, State, Trouble } from '../ui/parts';
@@ -42,7 +42,7 @@ const columns = (): Column<NodeInfo>[] => [
   { title: t('Membership'), width: 130, from: 640, cell: ({ status }) => joining(status) },
   { title: t('Role'), width: 90, from: 480, cell: role },
   { title: t('Leads'), width: 90, isNumber: true, cell: (node) => <>{node.slot_leader_count ?? 0}<span class="muted"> / {node.slot_count ?? 0}</span></>, sort: ['leads', (node) => node.slot_leader_count ?? 0] },
-  { title: t('Uptime'), width: 110, from: 720, isNumber: true, cell: ({ uptime }) => uptime ?? NONE },
+  { title: t('Uptime'), width: 110, from: 720, isNumber: true, cell: ({ uptime }) => duration(uptime ?? NONE) },
   { title: t('Version'), width: 150, from: 860, cell: ({ app_version }) => app_version ?? NONE },
   { title: t('Address'), from: 560, cell: ({ cluster_addr }) => cluster_addr },
 ];
@@ -84,7 +84,7 @@ function Details({ node }: { node: NodeInfo }) {
         [t('Membership'), joining(node.status)],
         [t('Role'), role(node)],
         [t('Slots'), t('leads {0} of {1}', node.slot_leader_count ?? 0, node.slot_count ?? 0)],
-        [t('Uptime'), node.uptime],
+        [t('Uptime'), duration(node.uptime ?? '')],
         [t('Version'), node.app_version],
         [t('Cluster address'), node.cluster_addr],
         [t('API address'), node.api_server_addr],

@@ -3,10 +3,12 @@
 import type { ComponentChildren } from 'preact';
 import { useMemo } from 'preact/hooks';
 import { useAsk } from '../ask';
-import { type Failure, type Hot, type NodeRow, type Overview, type Throttled, useOverview } from '../overview';
-import { bytes, count, fullMoment, microseconds, moment, NONE, percent, span } from '../format';
+import { type Hot, type NodeRow, type Overview, type Throttled, useOverview } from '../overview';
+import { bytes, count, microseconds, moment, NONE, percent, span } from '../format';
 import { nodes } from '../nodes';
 import { at } from '../router';
+import { ConfigAdvice } from '../ui/advice';
+import { Alarms, describeAlarm } from '../ui/alarms';
 import { Audited } from '../ui/audit';
 import { Spark, type Samples } from '../ui/chart';
 import { Gaps, NodeMark, Page, State, Trouble } from '../ui/parts';
@@ -23,7 +25,7 @@ const FREE_MIN = 0.1;
 type Finding = { is: 'bad' | 'busy'; text: ComponentChildren };
 
 /** What is not as it should be, the worst first. */
-function findings({ slots, nodes, throttled }: Overview): Finding[] {
+function findings({ slots, nodes, throttled, alarms = [] }: Overview): Finding[] {
   const found: Finding[] = [];
   const add = (is: Finding['is'], text: ComponentChildren) => found.push({ is, text });
   const unled = slots.count - slots.led;
@@ -43,6 +45,11 @@ function findings({ slots, nodes, throttled }: Overview): Finding[] {
   }
   if (throttled?.[0]) add('busy', t('Channel {0} is throttled: its senders are slowed or rejected.', throttled[0].channel_id));
   if (slots.moving > 0) add('busy', t('{0} slots are moving.', slots.moving));
+  // The alarms are listed below, so one is repeated only if the summary would otherwise understate it.
+  const alarm = alarms.find(({ end }) => end === null);
+  if (alarm && !found.some(({ is }) => is === 'bad' || !alarm.critical)) {
+    found.unshift({ is: alarm.critical ? 'bad' : 'busy', text: describeAlarm(alarm)[0] });
+  }
   return found;
 }
 
@@ -142,57 +149,6 @@ const columns = (): NodeColumn[] => [
   { isOld: true, title: t('Safe to stop?'), cell: ({ online, stop }) => (!online || !stop ? NONE : stop.safe ? <State is="good">{t('yes')}</State> : <State is="busy">{`${t('no')}: ${stop.reasons.map(whyNot).join(', ')}`}</State>) },
 ];
 
-type Matter = Failure & { nodes: string[] };
-
-/** What several nodes say alike, but for names and numbers, is one matter. Errors stand first. */
-function matters(failures: Failure[]): Matter[] {
-  const all = new Map<string, Matter>();
-  for (const one of failures) {
-    const key = one.text.replace(/"[^"]*"|\d+/g, '');
-    const { nodes = [], count = 0 } = all.get(key) ?? {};
-    const newest = all.get(key) ?? one;
-    all.set(key, { ...newest, count: count + one.count, nodes: [...nodes, one.node_id] });
-  }
-  return [...all.values()].toSorted((a, b) => Number(b.level === 'error') - Number(a.level === 'error'));
-}
-
-/** So many stand there; the others open. */
-const MATTERS = 4;
-
-function Matters({ of }: { of: Matter[] }) {
-  return (
-    <ul class="failures">
-      {of.map(({ nodes, time, level, text, count: many }) => (
-        <li key={text}>
-          <p class={level}>{text}</p>
-          <small class="row-of">
-            {[...new Set(nodes)].toSorted().map((id) => <NodeMark key={id} id={id} />)}
-            <time title={fullMoment(time)}>{moment(time)}</time>
-            {many > 1 && <span>{t('{0} times', count(many))}</span>}
-          </small>
-        </li>
-      ))}
-    </ul>
-  );
-}
-
-function Failures({ failures }: { failures: Failure[] }) {
-  const all = matters(failures);
-  return (
-    <section class="block">
-      <h2>{t('Recent warnings and errors')}</h2>
-      {all.length === 0 && <p class="empty">{t('No recent warnings.')}</p>}
-      <Matters of={all.slice(0, MATTERS)} />
-      {all.length > MATTERS && (
-        <details>
-          <summary>{t('{0} more', all.length - MATTERS)}</summary>
-          <Matters of={all.slice(MATTERS)} />
-        </details>
-      )}
-    </section>
-  );
-}
-
 function channelLink(channel_id: string, channel_type: number) {
   return <a href={at('/data/channel', { channel_id, channel_type, open: `${channel_type}/${channel_id}` })}>{channel_id}</a>;
 }
@@ -246,6 +202,7 @@ export function OverviewPage() {
             <Verdict overview={data} />
             <Gaps errors={data.errors.filter((error) => !isAway(error))} />
             {isOlder && <p class="muted">{t('This node runs an older release that does not report latency, disk usage, failures or admin actions.')}</p>}
+            {data.alarms && <Alarms alarms={data.alarms} now={data.time} />}
             {!!data.throttled?.length && <ThrottledChannels channels={data.throttled} />}
             <Figures nodes={data.nodes} isOlder={isOlder} />
             <section class="block">
@@ -253,7 +210,7 @@ export function OverviewPage() {
               <Table label={t('Nodes')} columns={shown} rows={data.nodes} keyOf={({ id }) => id} empty="" />
             </section>
             {!isOlder && <div class="columns">
-              <Failures failures={data.failures} />
+              {data.advice && <ConfigAdvice advice={data.advice} />}
               <Hottest hot={data.hot} />
               <section class="block">
                 <h2>{t('Recent admin actions')}</h2>

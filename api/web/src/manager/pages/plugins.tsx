@@ -9,7 +9,8 @@ import { at, param } from '../router';
 import { ActButton } from '../ui/act';
 import { Facts, Gaps, NodeFilter, NodeMark, Page, Panel, Part, State, Trouble } from '../ui/parts';
 import { type Column, Table } from '../ui/table';
-import { said, t } from '../words';
+import { said } from '../server-text';
+import { t } from '../words';
 
 type Plugin = {
   node_id: number;

@@ -3,12 +3,13 @@
 import { useMemo, useState } from 'preact/hooks';
 import { call, type Problem } from '../api';
 import { useAsk, useRounds } from '../ask';
-import { bytes, count, microseconds } from '../format';
+import { bytes, count, duration, microseconds } from '../format';
 import { param } from '../router';
 import { ActButton } from '../ui/act';
 import { Spark } from '../ui/chart';
 import { Facts, Page, Panel, Part, State, Trouble } from '../ui/parts';
 import { type Column, Table } from '../ui/table';
+import { localName, said } from '../server-text';
 import { t } from '../words';
 
 /** Rates are messages a minute, of each group or pair. */
@@ -83,7 +84,7 @@ function TaskForm({ task, set }: { task: Task; set: (task: Task) => void }) {
         <span>{t('Template')}</span>
         <select onChange={(event) => pick(event.currentTarget.value)}>
           <option value="">{t('custom')}</option>
-          {templates?.map(({ name }) => <option key={name}>{name}</option>)}
+          {templates?.map(({ name }) => <option key={name} value={name}>{localName(name)}</option>)}
         </select>
       </label>
       <Amount label={t('Simulated users')} value={task.online} set={(online) => set({ ...task, online })} />
@@ -132,7 +133,7 @@ function Figures({ no, runs }: { no: string; runs: boolean }) {
       <Trouble problem={problem} />
       <Spark values={reports.map(({ send_rate }) => send_rate)} />
       <Facts of={[
-        [t('Duration'), last.task_duration_desc],
+        [t('Duration'), duration(last.task_duration_desc)],
         [t('Simulated users'), t('{0} of {1}', count(last.online), count(last.online + last.offline))],
         [t('Messages sent'), `${count(last.send_rate)}/s, ${bytes(last.send_bytes_rate)}/s; ${count(last.send)}`],
         [t('Acknowledged'), count(last.send_success)],
@@ -152,7 +153,7 @@ function Details({ one }: { one: Tester }) {
   const rate = count(perSecond(task));
   return (
     <Panel title={no}>
-      <Facts of={[[t('Address'), addr], [t('State'), stateOf(one)], [status === 3 ? t('Reason') : t('Machine'), one.desc]]} />
+      <Facts of={[[t('Address'), addr], [t('State'), stateOf(one)], [status === 3 ? t('Reason') : t('Machine'), said(one.desc)]]} />
       <Figures no={no} runs={runs} />
       {runs ? (
         <p class="acts">

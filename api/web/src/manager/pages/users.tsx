@@ -21,7 +21,7 @@ const LIMIT = 200;
 const keyOf = ({ uid }: UserRow) => uid;
 
 const columns = (): Column<UserRow>[] => [
-  { title: t('User'), cell: ({ uid }) => uid },
+  { title: t('User'), ids: ({ uid }) => [uid], cell: ({ uid }) => uid },
   { title: t('Devices'), width: 90, from: 420, isNumber: true, cell: ({ device_count }) => count(device_count) },
   { title: t('Slot'), width: 70, from: 620, isNumber: true, cell: ({ slot }) => slot },
   { title: t('Registered'), width: 130, isNumber: true, cell: ({ created_at }) => moment(fromNs(created_at)) },

@@ -1,6 +1,7 @@
 // Acts, each with who, when, from where and what.
 
 import { fullMoment, moment } from '../format';
+import { said } from '../server-text';
 import { t } from '../words';
 import { State } from './parts';
 
@@ -48,6 +49,8 @@ export function actName(act: string): string {
     plugin_install: t('installed a plugin'),
     plugin_restart: t('restarted a plugin'),
     plugin_configure: t('configured a plugin'),
+    backup_begin: t('started a backup'),
+    backup_end: t('finished a backup'),
     stress_add: t('added a load tester'),
     stress_remove: t('deleted a load tester'),
     stress_start: t('started a load test'),
@@ -74,6 +77,7 @@ function thing(text: string): string {
 export function objectOf({ act, target, detail }: AuditRow): [what: string, how: string] {
   const isUser = /^(user|conn|plugin_bind|plugin_unbind)/.test(act);
   const what = isUser ? target : target === 'cluster' ? t('the cluster') : thing(target);
+  if (act === 'backup_end') return [target, detail.replace(/^backup /, '').replace(/^failed/, t('failed'))];
   const named = detail.replace(/^(\d+) users(?=: )/, (_, many: string) => t('{0} users', many));
   const how = act === 'slot_migrate' ? detail.replace(' to ', ' → ') : act.startsWith('channel') ? named : thing(detail);
   const phrases = new Map([
@@ -84,7 +88,7 @@ export function objectOf({ act, target, detail }: AuditRow): [what: string, how:
   return [what, phrases.get(`${act} ${detail}`) ?? how];
 }
 
-export const Outcome = ({ row }: { row: AuditRow }) => (row.ok ? <State is="good">{t('done')}</State> : <State is="bad">{row.msg || t('failed')}</State>);
+export const Outcome = ({ row }: { row: AuditRow }) => (row.ok ? <State is="good">{t('done')}</State> : <State is="bad">{said(row.msg) || t('failed')}</State>);
 
 /** The newest few, as sentences. */
 export function Audited({ rows }: { rows: AuditRow[] }) {

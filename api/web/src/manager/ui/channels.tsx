@@ -13,6 +13,11 @@ export function channelType(type: number): string {
 
 export const channelTypes = (): [string, string][] => [['', t('all')], ...Array.from({ length: 12 }, (_, place): [string, string] => [String(place + 1), channelType(place + 1)])];
 
+/** The lines of a channel's name in a table: a person channel may wrap between its users. */
+export const channelIds = ({ channel_id, channel_type }: { channel_id: string; channel_type: number }): string[] => (
+  channel_type === PERSON ? channel_id.replace('@', ' ↔@').split('@') : [channel_id]
+);
+
 /** A channel by its stored id: of persons that is `a@b`. */
 export function ChannelLink({ id, type }: { id: string; type: number }) {
   const name = type === PERSON ? id.replace('@', ' ↔ ') : id;

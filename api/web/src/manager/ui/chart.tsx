@@ -25,6 +25,8 @@ export type Chart = {
 const HEIGHT = 132;
 /** Room for values at the left. */
 const LEFT = 62;
+/** An older value, such as the last one of a stopped node, is not shown as current. */
+const CURRENT_SAMPLES = 3;
 const DASH = [4, 3];
 const KINDS = ['var(--accent)', 'var(--busy)', 'var(--bad)', 'var(--muted)'];
 /** Where lines of an axis may stand that counts bytes. */
@@ -71,7 +73,7 @@ function options(width: number, chart: Chart, series: Series[]): uPlot.Options {
 function Values({ chart, series, times }: { chart: Chart; series: Series[]; times: ArrayLike<number> }) {
   const at = pointed.value;
   const value = (one: Series) => {
-    const now = at === null ? one.values.findLast((v) => v !== null) : one.values[at];
+    const now = at === null ? one.values.slice(-CURRENT_SAMPLES).findLast((v) => v !== null) : one.values[at];
     return now === null || now === undefined ? NONE : chart.format(now);
   };
   return (

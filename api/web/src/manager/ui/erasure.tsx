@@ -53,7 +53,7 @@ export function EraseUser({ uid }: { uid: string }) {
 }
 
 const columns = (groups: number): Column<Erasure>[] => [
-  { title: t('User'), cell: ({ uid }) => <User uid={uid} /> },
+  { title: t('User'), ids: ({ uid }) => [uid], cell: ({ uid }) => <User uid={uid} /> },
   { title: t('Messages'), width: 110, from: 520, cell: ({ keep_messages }) => (keep_messages ? t('kept') : t('deleted')) },
   { title: t('Requested'), width: 140, from: 420, cell: ({ started_at_ms }) => moment(started_at_ms) },
   { title: t('Finished'), width: 140, from: 700, cell: ({ finished_at_ms }) => moment(finished_at_ms) },

@@ -74,7 +74,7 @@ function Uids({ owner, empty }: { owner: Owner; empty: string }) {
       <User uid={uid} />
     </span>
   );
-  const columns: Column<string>[] = [{ title: t('User'), cell: one }];
+  const columns: Column<string>[] = [{ title: t('User'), ids: (uid) => [uid], cell: one }];
   if (!data) return problem ? <Trouble problem={problem} /> : <p class="empty">{t('Loading …')}</p>;
   const isLong = data.length > FEW;
   return (

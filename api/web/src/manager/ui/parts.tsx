@@ -5,6 +5,7 @@ import { useEffect, useRef } from 'preact/hooks';
 import type { Problem } from '../api';
 import { at, param, path, setParams } from '../router';
 import { nodeColour, nodes, online } from '../nodes';
+import { said } from '../server-text';
 import { t } from '../words';
 
 /** A page with its title, filters beside it, and what stands below. */
@@ -28,8 +29,8 @@ export function Page({ title, note, filters, children }: { title: string; note?:
 export function explain(problem: Problem): string {
   if (problem.status === 0) return t('The node is not responding. Retrying.');
   if (problem.status === 404) return t('This node runs an older release that does not support {0}.', problem.path.split('?')[0] ?? '');
-  if (problem.status === 403) return problem.message || t('Permission denied.');
-  return problem.message || t('The node returned status {0}.', problem.status);
+  if (problem.status === 403) return said(problem.message) || t('Permission denied.');
+  return said(problem.message) || t('The node returned status {0}.', problem.status);
 }
 
 export const Trouble = ({ problem }: { problem: Problem | undefined }) => (problem ? <p class="trouble" role="alert">{explain(problem)}</p> : null);
@@ -38,9 +39,9 @@ export const Trouble = ({ problem }: { problem: Problem | undefined }) => (probl
 export function Gaps({ errors }: { errors: unknown[] | undefined }) {
   if (!errors?.length) return null;
   const text = (error: unknown) => {
-    if (typeof error === 'string') return error;
+    if (typeof error === 'string') return said(error);
     const { node_id, msg } = error as { node_id?: string; msg?: string };
-    return `${t('Node {0}', node_id ?? '?')}: ${msg || t('not responding')}`;
+    return `${t('Node {0}', node_id ?? '?')}: ${said(msg ?? '') || t('not responding')}`;
   };
   const shown = errors.slice(0, 4).map(text);
   const rest = errors.length - shown.length;

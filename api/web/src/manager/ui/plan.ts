@@ -1,6 +1,7 @@
 // What the cluster says it would do, in words.
 
-import { said, t } from '../words';
+import { said } from '../server-text';
+import { t } from '../words';
 import { PERSON } from './channels';
 
 export type PlanStep = { what: string; [detail: string]: unknown };

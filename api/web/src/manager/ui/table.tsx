@@ -4,6 +4,7 @@ import type { ComponentChildren, TargetedKeyboardEvent } from 'preact';
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks';
 import { param, setParams } from '../router';
 import { t } from '../words';
+import { layOut, TYPE, widthFor } from './column-layout';
 
 export type Column<Row> = {
   title: string;
@@ -12,6 +13,8 @@ export type Column<Row> = {
   width?: number;
   /** The table's width from which it is shown. The panel of a row tells the rest. */
   from?: number;
+  /** The user or channel IDs in a cell. The column grows to fit them. */
+  ids?: (row: Row) => string[];
   isNumber?: boolean;
   /** The name of this order in the address, and what rows are ordered by. */
   sort?: [string, (row: Row) => number | string];
@@ -37,8 +40,6 @@ const SPARE = 8;
 /** So many rows before the end, more are asked for. */
 const NEAR_END = 30;
 const DESC = 'Desc';
-/** The usual size of type, as in app.css. */
-const TYPE = 14;
 
 const touch = matchMedia('(max-width: 640px)');
 const huge = matchMedia('(min-width: 2400px)');
@@ -92,11 +93,17 @@ export function Table<Row>({ label, columns, rows, keyOf, opens, empty, scrolls,
   }, []);
   const order = param('sort');
   const all = useMemo(() => sorted(rows, columns, order), [rows, columns, order]);
-  const seen = columns.filter((column) => (column.from ?? 0) <= size.width);
   // Fewer rows than before end above the place that was looked at.
   const place = Math.min(top, Math.max(0, all.length * height - size.height));
   const first = scrolls ? Math.max(0, Math.floor(place / height) - SPARE) : 0;
   const end = scrolls ? Math.min(all.length, Math.ceil((place + size.height) / height) + SPARE) : all.length;
+  // ID columns only grow, so that they do not jitter during scrolling.
+  const widest = useRef(new Map<string, number>()).current;
+  for (const { title, ids } of columns) {
+    if (ids) widest.set(title, Math.max(widest.get(title) ?? 0, widthFor(all.slice(first, end).flatMap(ids))));
+  }
+  const offered = columns.filter((column) => (column.from ?? 0) <= size.width);
+  const seen = layOut(offered.map((column) => ({ ...column, needed: widest.get(column.title) })), size.width);
   useEffect(() => {
     if (onEnd && end + NEAR_END >= all.length) onEnd();
   });
@@ -146,7 +153,9 @@ export function Table<Row>({ label, columns, rows, keyOf, opens, empty, scrolls,
                   show(row);
                 }}
               >
-                {seen.map(({ title, cell, isNumber }) => <td key={title} class={isNumber ? 'number' : ''}>{cell(row)}</td>)}
+                {seen.map(({ title, cell, ids, isNumber }) => (
+                  <td key={title} class={isNumber ? 'number' : ''}>{ids ? <div class="ids" title={ids(row).join(' ')}>{cell(row)}</div> : cell(row)}</td>
+                ))}
               </tr>
             );
           })}

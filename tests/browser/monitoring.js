@@ -1,0 +1,60 @@
+// Steps of manager.js: alarms, advice, settings, backups, long IDs and language.
+'use strict';
+const assert = require('node:assert/strict');
+const { say } = require('./operators');
+
+const { JINDOU_MANAGER: manager, JINDOU_DYING: dying } = process.env;
+
+const open = (page, name) => page.getByRole('navigation').getByRole('link', { name, exact: true }).click();
+
+async function settingsAndBackups(page) {
+  await open(page, 'Overview');
+  await page.getByRole('region', { name: 'Configuration advice' }).getByRole('link', { name: 'auth.users' }).click();
+  const settings = page.getByRole('region', { name: 'Effective settings' });
+  await settings.getByRole('row', { name: 'auth.users *** environment' }).waitFor();
+  await page.getByRole('searchbox', { name: 'Setting' }).fill('nodeid');
+  await page.keyboard.press('Enter');
+  await settings.getByRole('row', { name: /^cluster\.nodeId .*\d/ }).waitFor();
+  await open(page, 'Backups');
+  await page.getByRole('region', { name: 'Backups' }).getByRole('cell', { name: 'full', exact: true }).first().waitFor();
+  say('held: advice leads to the settings, which hide secrets; backups are listed');
+}
+
+async function longIds(page, post) {
+  const [from, to] = ['0b9d6c2e-8f4a-4d0b-9c6e-d8a4b0c9e6d2', 'd4e8a0b6-2c9d-4e8b-a6d0-9b8c4e2a6d0b'];
+  await post('/message/send', { from_uid: from, channel_id: to, channel_type: 1, payload: 'aGk=' });
+  await page.goto(`${manager}/web/data/message?from_uid=${from}`);
+  const links = page.getByRole('row').getByRole('link', { name: from });
+  await links.nth(1).waitFor();
+  const isWhole = await links.evaluateAll((all) => all.map((link) => {
+    const [text, cell] = [link, link.closest('td')].map((element) => element.getBoundingClientRect());
+    return text.right <= cell.right && text.bottom <= cell.bottom + 2;
+  }));
+  assert.deepEqual(isWhole, [true, true]);
+  say('held: long IDs are not truncated');
+}
+
+async function errorsAreTranslated(english, chinese) {
+  const errors = ['slots 3, 19: 获取频道所在节点失败！', 'slot 4: server is busy'];
+  for (const [page, text] of [
+    [english, 'slots 3, 19: the slot has no leader · slot 4: server is busy'],
+    [chinese, '槽位 3, 19: 获取频道所在节点失败！ · 槽位 4: 服务器繁忙'],
+  ]) {
+    await page.route('**/cluster/devices*', (route) => route.fulfill({ json: { data: [], errors } }));
+    await page.goto(`${manager}/web/data/device`);
+    await page.getByText(text).waitFor();
+  }
+  say('held: errors appear in the language of the page');
+}
+
+async function deadNode(page) {
+  const [response] = await Promise.all([page.waitForResponse(/\/manager\/samples.*threads/), open(page, 'Machines')]);
+  assert.ok((await response.json()).errors.some(({ node_id }) => node_id === dying));
+  await page.getByRole('figure').filter({ hasText: 'Memory' }).getByTitle(dying, { exact: true }).waitFor();
+  await open(page, 'Overview');
+  const alarms = page.getByRole('region', { name: 'Alarms' }).getByRole('listitem');
+  await alarms.filter({ hasText: new RegExp(`Node ${dying} unreachable.*\\d\\d:\\d\\d – ongoing`) }).waitFor();
+  say('held: a dead node raises an alarm and stays in the charts');
+}
+
+module.exports = { deadNode, errorsAreTranslated, longIds, settingsAndBackups };
