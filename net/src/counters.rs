@@ -5,6 +5,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use jindou_core::util::histogram::AtomicHistogram;
+
 /// A number with one writer and any number of readers.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
@@ -121,6 +123,8 @@ pub struct Counters {
     /// Gauge: HTTP connections open.
     pub http_open: Counter,
     pub http_requests: Counter,
+    /// Time from the headers of a request to its response being ready.
+    pub http_durations: AtomicHistogram,
     /// Gauge: open outgoing links.
     pub links_open: Counter,
     /// Gauge: open incoming links.

@@ -7,18 +7,19 @@
 //!
 //! A metric is declared once, where it is exported. `reference` generates the documentation.
 
+mod backup;
 mod certificates;
 mod cluster;
 mod disk_space;
 mod flow;
 mod hooks;
+mod latency;
 mod rejections;
 mod retention;
 mod rotation;
 pub(crate) mod samples;
 mod scrape;
 mod shard;
-mod turns;
 mod v2;
 pub(crate) mod varz;
 
@@ -129,6 +130,7 @@ fn render(
     flow::put(&page, shards, io, settings)?;
     disk_space::put(&page, shards)?;
     hooks::put(&page, shards)?;
+    backup::put(&page, &settings.backups)?;
     let (logins_failed, logins_limited) = attempts.counts();
     let logins = [
         (
@@ -214,7 +216,7 @@ fn render(
         1,
     )?;
     let mut text = page.text()?;
-    TextEncoder::new().encode(turns::family(io).as_slice(), &mut text)?;
+    TextEncoder::new().encode(&latency::families(shards, io, process), &mut text)?;
     Ok(text)
 }
 

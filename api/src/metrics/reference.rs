@@ -20,6 +20,7 @@ See [Monitoring](../operate/monitoring.md) for Prometheus setup, alerts and labe
 
 /// Headings, each with the prefixes that follow `jindou_` in its metrics. The first match wins.
 const SECTIONS: &[(&str, &str)] = &[
+    ("Latency", "commit_ delivery_ http_request_ log_fsync_ send_ack_ shard_turn_"),
     (
         "Clients",
         "accept bytes closed connect frames online output protocol refus sends_limited sessions tls",
@@ -31,6 +32,7 @@ const SECTIONS: &[(&str, &str)] = &[
     ("Raft", "apply elections follower groups leader proposals slots voters"),
     ("Peers", "link peer"),
     ("Disk", "disk log_fsyncs purge scrub"),
+    ("Backups", "backup"),
     ("Webhooks and datasource", "datasource notice webhook"),
     ("HTTP", "http manager"),
 ];

@@ -176,6 +176,39 @@ fn disk_metrics_are_exported() {
 }
 
 #[test]
+fn histograms_are_cumulative_and_summed_over_shards() {
+    let fixture = Fixture::configured(
+        |_, _| {
+            let mut shard = Box::<ShardMetrics>::default();
+            for us in [1_000, 2_000, 60_000_000] {
+                shard.acks.record(us);
+            }
+            shard.commits.record(500);
+            shard.deliveries.record(3_000);
+            Reply::Metrics(shard)
+        },
+        |node, _| node.process.fsyncs.record(250),
+    );
+    let page = status_and_body(&fixture.call_manager("GET", "/metrics")).1;
+    for line in [
+        "# TYPE jindou_send_ack_seconds histogram",
+        r#"jindou_send_ack_seconds_bucket{le="0.000512"} 0"#,
+        r#"jindou_send_ack_seconds_bucket{le="0.001024"} 2"#,
+        r#"jindou_send_ack_seconds_bucket{le="0.002048"} 4"#,
+        r#"jindou_send_ack_seconds_bucket{le="16.777216"} 4"#,
+        r#"jindou_send_ack_seconds_bucket{le="+Inf"} 6"#,
+        "jindou_send_ack_seconds_count 6",
+        "jindou_send_ack_seconds_sum 120.006",
+        "jindou_commit_seconds_sum 0.001",
+        "jindou_delivery_seconds_sum 0.006",
+        "jindou_log_fsync_seconds_sum 0.00025",
+        "jindou_http_request_seconds_count 0",
+    ] {
+        assert!(page.lines().any(|found| found == line), "{line}\n{page}");
+    }
+}
+
+#[test]
 fn scrape_fails_instead_of_returning_partial_data() {
     let fixture = Fixture::with_responder(|_, _| Reply::Failed(Failure::Busy));
     assert_eq!(fixture.call_manager("GET", "/metrics").status, StatusCode::SERVICE_UNAVAILABLE);

@@ -92,7 +92,7 @@ fn apply(state: &dyn StateStorage, from: &CompletionSender, shared: &GroupShared
         Committed::Entry(bytes) => vec![row(bytes)],
         Committed::Membership(bytes) => vec![Row::Membership(bytes)],
     };
-    state.persist(Persist { raft_group, applied: log_id, rows }, from);
+    state.persist(Persist { raft_group, applied: log_id, time_ms: 0, rows }, from);
     shared.set_applied(log_id);
 }
 

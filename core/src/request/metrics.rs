@@ -231,10 +231,13 @@ pub struct ShardMetrics {
     /// Messages trimmed as a leader.
     #[rkyv(with = Skip)]
     pub messages_trimmed: u64,
-    /// Latency from receiving a send to acknowledging it.
+    /// Latency from routing a send to its result or timeout.
     #[rkyv(with = Skip)]
     pub acks: LatencyHistogram,
     /// Latency from proposing an entry to applying it locally.
     #[rkyv(with = Skip)]
     pub commits: LatencyHistogram,
+    /// Latency from a message's arrival at any node to each first RECV written here.
+    #[rkyv(with = Skip)]
+    pub deliveries: LatencyHistogram,
 }

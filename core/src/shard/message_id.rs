@@ -8,6 +8,15 @@ const COUNTER_BITS: u32 = 12;
 /// Headroom below the persisted limit, used when the counter overflows while the timestamp cannot
 /// advance.
 const HEADROOM_MS: i64 = 1_000;
+/// An ID at most this far ahead of the local clock is attributed to clock skew between nodes.
+const SKEW_MS_MAX: i64 = 100;
+
+/// The time since an ID was generated, in milliseconds. `None` if the ID is ahead of the clock, as
+/// it is for a minute after its node restarts.
+pub(crate) fn age_ms(id: i64, unix_ms: i64) -> Option<u64> {
+    let age_ms = unix_ms.saturating_sub((id >> (NODE_BITS + COUNTER_BITS)) + MESSAGE_EPOCH_MS);
+    (age_ms >= -SKEW_MS_MAX).then(|| u64::try_from(age_ms).unwrap_or(0))
+}
 
 /// The time between two IDs, in milliseconds.
 pub(crate) fn ms_between(id: i64, other: i64) -> u64 {
@@ -91,6 +100,16 @@ mod tests {
                 assert!(seen.insert(id));
             }
         }
+    }
+
+    #[test]
+    fn age_tolerates_skew_but_not_skipped_ids() {
+        const NOW_MS: i64 = 1_700_000_000_000;
+        let mut ids = MessageIds::new(NodeId(1023), ShardId(1), 2);
+        ids.set_times(0, i64::MAX);
+        let id = ids.next(NOW_MS);
+        let ages = [7, 0, -5, -60_000].map(|offset| age_ms(id, NOW_MS + offset));
+        assert_eq!(ages, [Some(7), Some(0), Some(0), None]);
     }
 
     /// Boards without a clock battery start in 1970 after every power loss.

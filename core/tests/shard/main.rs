@@ -23,6 +23,7 @@ mod group_size;
 mod imports;
 mod integrations;
 mod jsonrpc_dialects;
+mod latency_metrics;
 mod nodes;
 mod regressions;
 mod rejections;

@@ -16,7 +16,7 @@ use std::{
     pin::{Pin, pin},
     rc::Rc,
     task::{Context, Poll},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -220,6 +220,7 @@ impl<S: HttpService> Service<Request<Incoming>> for ConnectionService<S> {
     type Future = LocalBoxFuture<Result<Response<FullBody>, Infallible>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
+        let started_at = Instant::now();
         self.is_used.set(true);
         let hold = self.handle.hold();
         let handle = self.handle.clone();
@@ -242,6 +243,7 @@ impl<S: HttpService> Service<Request<Incoming>> for ConnectionService<S> {
             let answer = answer.await;
             let must_close = !is_consumed.get();
             handle.0.counters.http_requests.add(1);
+            handle.0.counters.http_durations.record(started_at.elapsed());
             let mut response = Response::new(FullBody { bytes: answer.body, _hold: hold });
             *response.status_mut() = answer.status;
             *response.headers_mut() = answer.headers;

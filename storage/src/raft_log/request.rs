@@ -8,14 +8,13 @@ use std::{
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     thread::Thread,
-    time::Duration,
 };
 
 use bytes::Bytes;
-use jindou_core::util::histogram::LatencyHistogram;
+use jindou_core::util::histogram::AtomicHistogram;
 
 use super::store::LogStore;
-use crate::{completion::Done, error::StorageError, mutex::lock};
+use crate::{completion::Done, error::StorageError};
 
 /// Queued bytes at which WAL-backed entries wake the log thread.
 const WAKE_SIZE: usize = 1 << 20;
@@ -82,17 +81,10 @@ pub(super) struct Shared {
     pub(super) write_count: AtomicU64,
     /// Unsaved commit positions. The lock is held only for a swap.
     pub(super) committed: Mutex<BTreeMap<u16, Bytes>>,
-    pub(super) fsyncs: Mutex<LatencyHistogram>,
+    /// Latencies of the commits that a caller waited for.
+    pub(super) fsyncs: AtomicHistogram,
     /// A caller is waiting for a queued request.
     pub(super) is_urgent: AtomicBool,
-}
-
-impl Shared {
-    /// Records the latency of a commit that a caller waited for.
-    pub(super) fn record_fsync(&self, took: Duration) {
-        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        lock(&self.fsyncs).record(took_us);
-    }
 }
 
 /// The sending end of the request queue.

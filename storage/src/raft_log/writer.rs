@@ -185,7 +185,7 @@ impl LogStorage for DiskLog {
     }
 
     fn fsyncs(&self) -> LatencyHistogram {
-        let commits = *lock(&self.sender.shared.fsyncs);
+        let commits = self.sender.shared.fsyncs.snapshot();
         self.wal_states.iter().fold(commits, |all, wal| all.merge(&wal.writes()))
     }
 }
@@ -440,7 +440,7 @@ impl LogWriter {
                 .for_each(|wal| wal.set_checkpoint(self.backlog.checkpoint(wal.number)));
         }
         if !done.is_empty() {
-            self.shared.record_fsync(begin.elapsed());
+            self.shared.fsyncs.record(begin.elapsed());
         }
         self.shared.write_count.fetch_add(self.store.last_commit() - before, Ordering::AcqRel);
         // Release queue space first, so that callers can retry on completion.

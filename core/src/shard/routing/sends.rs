@@ -371,6 +371,7 @@ impl Context {
         }
         for pending in overdue {
             self.routing.sends.forget(&pending);
+            self.metrics.acks.record(self.now.mono_us.saturating_sub(pending.since_us));
             fail_send(self, pending.task.origin, pending.task.message.id, Failure::Timeout);
         }
     }

@@ -22,7 +22,7 @@ use crate::{
         jsonrpc::{self, Dialect},
         outbound::Framing,
     },
-    shard::{context::Context, task::Task},
+    shard::{context::Context, message_id, task::Task},
 };
 
 /// The first protocol version that supports EVENT (docs/reference/client-protocol.md#event).
@@ -80,6 +80,7 @@ impl Sessions {
         let mut last = LastPacket::default();
         let order = ctx.routing.has_peers().then(|| ordering_key(message));
         let mut late = Vec::new();
+        let mut recv_count = 0;
         for conn in conns {
             let entry = match self.conns.get_mut(conn.index()) {
                 Some(Some(entry)) if entry.link.conn == *conn => entry,
@@ -116,6 +117,7 @@ impl Sessions {
             let batch = &mut self.batch;
             let size = write_recv(&mut ctx.out, *conn, live, message, &mut last, batch);
             let Some(size) = size else { continue };
+            recv_count += 1;
             entry.link.traffic.count_message_out(size);
             ctx.metrics.traffic.count_message_out(size);
             if ctx.settings.traces && message.channel.kind == kind::PERSON {
@@ -127,6 +129,9 @@ impl Sessions {
                 live.unacked.push(waiting, &mut ctx.unacked_size);
                 live.shrink_unacked(ctx, is_silent, is_over_budget);
             }
+        }
+        if let Some(age_ms) = message_id::age_ms(message.id, ctx.now.unix_ms) {
+            ctx.metrics.deliveries.record_many(age_ms.saturating_mul(1_000), recv_count);
         }
         if self.batch.is_full() {
             self.seal(ctx);

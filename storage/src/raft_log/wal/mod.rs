@@ -31,14 +31,14 @@ use std::{
     io, mem,
     ops::Range,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Instant,
 };
 
 use bytes::Bytes;
-use jindou_core::util::histogram::LatencyHistogram;
+use jindou_core::util::histogram::{AtomicHistogram, LatencyHistogram};
 use nix::errno::Errno;
 
 #[cfg(any(test, fuzzing))]
@@ -54,7 +54,6 @@ use self::{
 use super::request::{Request, RequestSender};
 use crate::{
     disk::fatal_error::FatalAlarm, error::StorageError, keyspace::raft_log::log_meta::WalRow,
-    mutex::lock,
 };
 
 /// The largest append that a WAL accepts, measured by [`entries_size`](super::entries_size). Use
@@ -78,7 +77,7 @@ pub(super) struct WalShared {
     /// Set by the purge, and cleared by the shard.
     needs_wipe: AtomicBool,
     /// Write latencies.
-    writes: Mutex<LatencyHistogram>,
+    writes: AtomicHistogram,
 }
 
 impl WalShared {
@@ -109,7 +108,7 @@ impl WalShared {
     }
 
     pub(super) fn writes(&self) -> LatencyHistogram {
-        *lock(&self.writes)
+        self.writes.snapshot()
     }
 }
 
@@ -275,8 +274,7 @@ impl Wal {
         }
         self.finish_wipe_if_done();
         if is_record {
-            let took_us = u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
-            lock(&self.shared.writes).record(took_us);
+            self.shared.writes.record(started_at.elapsed());
             self.sender.shared.write_count.fetch_add(1, Ordering::AcqRel);
         }
         self.alarm.raised().map_or(Ok(last), |failure| Err(failure.clone()))

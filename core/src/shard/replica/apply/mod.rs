@@ -213,11 +213,11 @@ impl Replicas {
         let bytes = match body {
             Committed::Entry(bytes) => bytes,
             Committed::Blank => {
-                self.persist(ctx, raft_group, log_id, Vec::new());
+                self.persist(ctx, raft_group, log_id, 0, Vec::new());
                 return true;
             }
             Committed::Membership(bytes) => {
-                self.persist(ctx, raft_group, log_id, vec![Row::Membership(bytes)]);
+                self.persist(ctx, raft_group, log_id, 0, vec![Row::Membership(bytes)]);
                 return true;
             }
         };
@@ -256,7 +256,7 @@ impl Replicas {
                             .index(log_id.index)
                             .reason(error),
                     );
-                    self.persist(ctx, raft_group, log_id, Vec::new());
+                    self.persist(ctx, raft_group, log_id, 0, Vec::new());
                     return true;
                 }
             },
@@ -346,7 +346,7 @@ impl Replicas {
             let new = std::mem::take(&mut output.webhook_events);
             events = state.webhook_queue.add(time_ms, new, &mut output.rows);
         }
-        self.persist(ctx, raft_group, log_id, std::mem::take(&mut output.rows));
+        self.persist(ctx, raft_group, log_id, time_ms, std::mem::take(&mut output.rows));
         output.queue_tasks(ctx, raft_group, log_id.index);
         // Queued last, so that sessions closed by this entry already count as offline.
         if !events.is_empty() && ctx.leads(raft_group) {
@@ -433,9 +433,10 @@ impl Replicas {
         ctx: &mut Context,
         raft_group: RaftGroupId,
         applied: LogId,
+        time_ms: i64,
         rows: Vec<Row>,
     ) {
-        let persist = Persist { raft_group, applied, rows };
+        let persist = Persist { raft_group, applied, time_ms, rows };
         self.state_queue_size += crate::effect::Outbox::persist_size(&persist);
         if let Some(state) = self.by_id.get_mut(&raft_group) {
             state.applied = applied.index;
