@@ -43,7 +43,10 @@ services:
   prometheus:
     image: prom/prometheus:v2.53.1
     restart: always
-    volumes: ["./prometheus.yml:/etc/prometheus/prometheus.yml:ro", "prometheus:/prometheus"]
+    volumes:
+      - ./prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ../monitoring/alerts.yml:/etc/prometheus/rules/jindou.yml:ro
+      - prometheus:/prometheus
 
 volumes:
   prometheus:

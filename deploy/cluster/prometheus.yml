@@ -1,5 +1,8 @@
 global:
   scrape_interval: 15s
+  evaluation_interval: 15s
+
+rule_files: ["rules/*.yml"]
 
 # One job per node. The manager's charts require the id label to match cluster.nodeId.
 scrape_configs:

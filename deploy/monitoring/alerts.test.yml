@@ -1,0 +1,437 @@
+# Run with: promtool test rules alerts.test.yml
+# Samples are one minute apart. Only the instances whose names start with "bad" may raise an alert.
+rule_files: [alerts.yml]
+
+tests:
+  - interval: 1m
+    input_series:
+      - { series: 'up{instance="bad",job="jindou"}', values: '0x5' }
+      - { series: 'up{instance="ok",job="jindou"}', values: '1x5' }
+      - { series: 'up{instance="restarted",job="jindou"}', values: '1 1 0 1' }
+      - { series: 'up{instance="unrelated",job="nginx"}', values: '0x5' }
+    alert_rule_test:
+      - alertname: NodeDown
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { instance: bad, job: jindou, severity: critical }
+            exp_annotations:
+              summary: The node cannot be scraped.
+              runbook_url: docs/operate/troubleshooting.md#nodedown
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_healthy{instance="bad"}', values: '0x5' }
+      - { series: 'jindou_healthy{instance="ok"}', values: '1 1 0 1' }
+    alert_rule_test:
+      - alertname: NodeUnhealthy
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: critical }
+            exp_annotations:
+              summary: The node is running but cannot serve.
+              runbook_url: docs/operate/troubleshooting.md#nodeunhealthy
+
+  - interval: 1m
+    input_series:
+      - { series: 'process_start_time_seconds{instance="bad",job="jindou"}', values: '0 60 120 180' }
+      - { series: 'process_start_time_seconds{instance="ok",job="jindou"}', values: '0 60 120 120' }
+      - { series: 'process_start_time_seconds{instance="unrelated",job="nginx"}', values: '0 60 120 180' }
+    alert_rule_test:
+      - alertname: NodeRestarts
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { instance: bad, job: jindou, severity: warning }
+            exp_annotations:
+              summary: The node restarted more than twice in an hour.
+              runbook_url: docs/operate/troubleshooting.md#noderestarts
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_groups_leaderless{instance="bad"}', values: '0 2 2' }
+      - { series: 'jindou_groups_leaderless{instance="ok"}', values: '0x5' }
+      - { series: 'jindou_groups_leaderless{instance="election"}', values: '0 0 2 0' }
+    alert_rule_test:
+      - alertname: GroupsUnavailable
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: critical }
+            exp_annotations:
+              summary: Raft groups have no working leader.
+              runbook_url: docs/operate/troubleshooting.md#groupsunavailable
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_peer_up{instance="bad",node="2"}', values: '0x10' }
+      - { series: 'jindou_peer_up{instance="bad",node="3"}', values: '0x10' }
+      - { series: 'jindou_peer_up{instance="bad_half",node="2"}', values: '1x10' }
+      - { series: 'jindou_peer_up{instance="bad_half",node="3"}', values: '0x10' }
+      - { series: 'jindou_peer_up{instance="bad_half",node="4"}', values: '0x10' }
+      - { series: 'jindou_peer_up{instance="ok",node="2"}', values: '1x10' }
+      - { series: 'jindou_peer_up{instance="ok",node="3"}', values: '0x10' }
+    alert_rule_test:
+      - alertname: NoMajority
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: critical }
+            exp_annotations:
+              summary: The node cannot reach a majority of the cluster.
+              runbook_url: docs/operate/troubleshooting.md#nomajority
+          - exp_labels: { instance: bad_half, severity: critical }
+            exp_annotations:
+              summary: The node cannot reach a majority of the cluster.
+              runbook_url: docs/operate/troubleshooting.md#nomajority
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_peer_up{instance="bad",node="2"}', values: '0x10' }
+      - { series: 'jindou_peer_up{instance="ok",node="2"}', values: '1x3 0x3' }
+    alert_rule_test:
+      - alertname: NodeNotReached
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { instance: bad, node: "2", severity: warning }
+            exp_annotations:
+              summary: Peer 2 is unreachable.
+              runbook_url: docs/operate/troubleshooting.md#nodenotreached
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_groups_short{instance="bad"}', values: '3x15' }
+      - { series: 'jindou_groups_short{instance="ok"}', values: '0x5 3x9' }
+    alert_rule_test:
+      - alertname: TooFewReplicas
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: Raft groups are under-replicated.
+              runbook_url: docs/operate/troubleshooting.md#toofewreplicas
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_follower_lag_entries{instance="bad",node="2"}', values: '20000x15' }
+      - { series: 'jindou_peer_up{instance="bad",node="2"}', values: '1x15' }
+      - { series: 'jindou_follower_lag_entries{instance="ok",node="2"}', values: '500x15' }
+      - { series: 'jindou_peer_up{instance="ok",node="2"}', values: '1x15' }
+      - { series: 'jindou_follower_lag_entries{instance="offline",node="2"}', values: '20000x15' }
+      - { series: 'jindou_peer_up{instance="offline",node="2"}', values: '0x15' }
+    alert_rule_test:
+      - alertname: FollowerBehind
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { instance: bad, node: "2", severity: warning }
+            exp_annotations:
+              summary: Peer 2 has high replication lag.
+              runbook_url: docs/operate/troubleshooting.md#followerbehind
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_leader_changes_total{instance="bad"}', values: '0+1x40' }
+      - { series: 'jindou_leader_changes_total{instance="ok"}', values: '0x30 20x9' }
+    alert_rule_test:
+      - alertname: LeadersChange
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: Leadership keeps changing.
+              runbook_url: docs/operate/troubleshooting.md#leaderschange
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_send_ack_seconds_bucket{instance="bad",le="1.048576"}', values: '0+950x30' }
+      - { series: 'jindou_send_ack_seconds_count{instance="bad"}', values: '0+1000x30' }
+      - { series: 'jindou_send_ack_seconds_bucket{instance="ok",le="1.048576"}', values: '0+995x30' }
+      - { series: 'jindou_send_ack_seconds_count{instance="ok"}', values: '0+1000x30' }
+      - { series: 'jindou_send_ack_seconds_bucket{instance="idle",le="1.048576"}', values: '5x30' }
+      - { series: 'jindou_send_ack_seconds_count{instance="idle"}', values: '9x30' }
+    alert_rule_test:
+      - alertname: SlowAcknowledgements
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: More than 1% of sends take over a second.
+              runbook_url: docs/operate/troubleshooting.md#slowacknowledgements
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_flow_backlog_age_seconds{instance="bad",shard="0"}', values: '0x5' }
+      - { series: 'jindou_flow_backlog_age_seconds{instance="bad",shard="1"}', values: '11x5' }
+      - { series: 'jindou_flow_backlog_age_seconds{instance="ok",shard="0"}', values: '8x5' }
+      - { series: 'jindou_flow_backlog_age_seconds{instance="ok",shard="1"}', values: '8x5' }
+    alert_rule_test:
+      - alertname: DeliveryBacklog
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: Group messages take more than 10 s to arrive.
+              runbook_url: docs/operate/troubleshooting.md#deliverybacklog
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_shed_total{instance="bad",shard="0"}', values: '0+5x10' }
+      - { series: 'jindou_shed_total{instance="ok",shard="0"}', values: '7x10' }
+    alert_rule_test:
+      - alertname: WorkRefused
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: Queues are full, and the node is shedding load.
+              runbook_url: docs/operate/troubleshooting.md#workrefused
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_flow_rejected_total{instance="bad",by="channel"}', values: '0+5x15' }
+      - { series: 'jindou_flow_rejected_total{instance="ok",by="channel"}', values: '0x9 7x5' }
+    alert_rule_test:
+      - alertname: SendsRejected
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { instance: bad, by: channel, severity: warning }
+            exp_annotations:
+              summary: Flow control is rejecting sends.
+              runbook_url: docs/operate/troubleshooting.md#sendsrejected
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_refused_total{instance="bad",shard="0"}', values: '0 0 1' }
+      - { series: 'jindou_refused_total{instance="ok",shard="0"}', values: '7 7 0' }
+    alert_rule_test:
+      - alertname: ConnectionsRefused
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: A connection limit has been reached.
+              runbook_url: docs/operate/troubleshooting.md#connectionsrefused
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_disk_stalled{instance="bad"}', values: '0x5 1 0 0' }
+      - { series: 'jindou_disk_stalled{instance="ok"}', values: '1 0x9' }
+    alert_rule_test:
+      - alertname: DiskStalled
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: critical }
+            exp_annotations:
+              summary: Disk writes stalled in the last 5 minutes.
+              runbook_url: docs/operate/troubleshooting.md#diskstalled
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_log_fsync_seconds_bucket{instance="bad",le="0.262144"}', values: '0+950x30' }
+      - { series: 'jindou_log_fsync_seconds_count{instance="bad"}', values: '0+1000x30' }
+      - { series: 'jindou_log_fsync_seconds_bucket{instance="ok",le="0.262144"}', values: '0+995x30' }
+      - { series: 'jindou_log_fsync_seconds_count{instance="ok"}', values: '0+1000x30' }
+    alert_rule_test:
+      - alertname: DiskSlow
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: More than 1% of fsyncs take over 260 ms.
+              runbook_url: docs/operate/troubleshooting.md#diskslow
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_disk_free_bytes{instance="bad"}', values: '3200-2x120' }
+      - { series: 'jindou_disk_size_bytes{instance="bad"}', values: '10000x120' }
+      - { series: 'jindou_disk_reserve_bytes{instance="bad"}', values: '500x120' }
+      - { series: 'jindou_disk_free_bytes{instance="ok"}', values: '3200-1x120' }
+      - { series: 'jindou_disk_size_bytes{instance="ok"}', values: '10000x120' }
+      - { series: 'jindou_disk_reserve_bytes{instance="ok"}', values: '500x120' }
+      - { series: 'jindou_disk_free_bytes{instance="mostly_free"}', values: '9000-10x120' }
+      - { series: 'jindou_disk_size_bytes{instance="mostly_free"}', values: '10000x120' }
+      - { series: 'jindou_disk_reserve_bytes{instance="mostly_free"}', values: '500x120' }
+    alert_rule_test:
+      - alertname: DiskFilling
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: The disk will reach its reserve within a day.
+              runbook_url: docs/operate/troubleshooting.md#diskfilling
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_disk_free_bytes{instance="bad"}', values: '900x10' }
+      - { series: 'jindou_disk_size_bytes{instance="bad"}', values: '10000x120' }
+      - { series: 'jindou_disk_free_bytes{instance="ok"}', values: '1100x10' }
+      - { series: 'jindou_disk_size_bytes{instance="ok"}', values: '10000x120' }
+    alert_rule_test:
+      - alertname: DiskFull
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: Less than 10% of the disk is free.
+              runbook_url: docs/operate/troubleshooting.md#diskfull
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_disk_low{instance="bad"}', values: '0 1' }
+      - { series: 'jindou_disk_low{instance="ok"}', values: '1 0' }
+    alert_rule_test:
+      - alertname: DiskReserveReached
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: critical }
+            exp_annotations:
+              summary: The node has reached its disk reserve.
+              runbook_url: docs/operate/troubleshooting.md#diskreservereached
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_disk_writes_blocked{instance="bad"}', values: '0 1' }
+      - { series: 'jindou_disk_writes_blocked{instance="ok"}', values: '1 0' }
+    alert_rule_test:
+      - alertname: WritesBlocked
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: critical }
+            exp_annotations:
+              summary: New data is rejected for lack of disk space.
+              runbook_url: docs/operate/troubleshooting.md#writesblocked
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_scrub_corrupt_files{instance="bad"}', values: '0 2' }
+      - { series: 'jindou_scrub_corrupt_files{instance="ok"}', values: '0 0' }
+    alert_rule_test:
+      - alertname: DataCorrupt
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: critical }
+            exp_annotations:
+              summary: A data file failed its checksum.
+              runbook_url: docs/operate/troubleshooting.md#datacorrupt
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_purge_lag_seconds{instance="bad"}', values: '44000x2' }
+      - { series: 'jindou_purge_lag_seconds{instance="ok"}', values: '43000x2' }
+    alert_rule_test:
+      - alertname: PurgeOverdue
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: Removed content has stayed on disk for over 12 hours.
+              runbook_url: docs/operate/troubleshooting.md#purgeoverdue
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_backup_failing{instance="bad"}', values: '1x10' }
+      - { series: 'jindou_backup_failing{instance="ok"}', values: '0x4 1 1 0' }
+    alert_rule_test:
+      - alertname: BackupFails
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: A scheduled backup, archiving or pruning is failing.
+              runbook_url: docs/operate/troubleshooting.md#backupfails
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_backup_last_success_timestamp_seconds{instance="bad"}', values: '60x170' }
+      - { series: 'jindou_backup_interval_seconds{instance="bad"}', values: '3600x170' }
+      - { series: 'jindou_backup_last_success_timestamp_seconds{instance="bad_never"}', values: '0x170' }
+      - { series: 'jindou_backup_interval_seconds{instance="bad_never"}', values: '3600x170' }
+      - { series: 'jindou_backup_last_success_timestamp_seconds{instance="ok"}', values: '0x59 3600x59 7200x59' }
+      - { series: 'jindou_backup_interval_seconds{instance="ok"}', values: '3600x170' }
+      - { series: 'jindou_backup_last_success_timestamp_seconds{instance="disabled"}', values: '0x170' }
+      - { series: 'jindou_backup_interval_seconds{instance="disabled"}', values: '0x170' }
+    alert_rule_test:
+      - alertname: BackupTooOld
+        eval_time: 160m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: critical }
+            exp_annotations:
+              summary: No backup has completed for 1.5 times backup.interval.
+              runbook_url: docs/operate/troubleshooting.md#backuptooold
+          - exp_labels: { instance: bad_never, severity: critical }
+            exp_annotations:
+              summary: No backup has completed for 1.5 times backup.interval.
+              runbook_url: docs/operate/troubleshooting.md#backuptooold
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_backup_archived_timestamp_seconds{instance="bad"}', values: '60x15' }
+      - { series: 'jindou_backup_archive_enabled{instance="bad"}', values: '1x15' }
+      - { series: 'jindou_backup_archived_timestamp_seconds{instance="ok"}', values: '0+59x15' }
+      - { series: 'jindou_backup_archive_enabled{instance="ok"}', values: '1x15' }
+      - { series: 'jindou_backup_archived_timestamp_seconds{instance="first_backup"}', values: '0x15' }
+      - { series: 'jindou_backup_archive_enabled{instance="first_backup"}', values: '1x15' }
+      - { series: 'jindou_backup_archived_timestamp_seconds{instance="disabled"}', values: '60x15' }
+      - { series: 'jindou_backup_archive_enabled{instance="disabled"}', values: '0x15' }
+    alert_rule_test:
+      - alertname: ArchiveBehind
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: The newest restorable time is more than 2 minutes old.
+              runbook_url: docs/operate/troubleshooting.md#archivebehind
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_tls_certificate_expiry_timestamp_seconds{instance="bad",certificate="client"}', values: '1123200x10' }
+      - { series: 'jindou_tls_certificate_expiry_timestamp_seconds{instance="ok",certificate="client"}', values: '1296000x10' }
+      - { series: 'jindou_tls_certificate_expiry_timestamp_seconds{instance="plaintext",certificate="client"}', values: '0x10' }
+      - { series: 'jindou_tls_certificate_expiry_timestamp_seconds{instance="bad_expired",certificate="client"}', values: '1x10' }
+    alert_rule_test:
+      - alertname: CertificateExpires
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { instance: bad, certificate: client, severity: warning }
+            exp_annotations:
+              summary: The client certificate expires within 14 days, or has expired.
+              runbook_url: docs/operate/troubleshooting.md#certificateexpires
+          - exp_labels: { instance: bad_expired, certificate: client, severity: warning }
+            exp_annotations:
+              summary: The client certificate expires within 14 days, or has expired.
+              runbook_url: docs/operate/troubleshooting.md#certificateexpires
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_tls_reload_failed{instance="bad"}', values: '1x10' }
+      - { series: 'jindou_tls_reload_failed{instance="ok"}', values: '0x5 1 0' }
+    alert_rule_test:
+      - alertname: CertificateRejected
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: New certificate files are invalid.
+              runbook_url: docs/operate/troubleshooting.md#certificaterejected
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_hook_verdicts_total{instance="bad",verdict="none_refused"}', values: '0+1x10' }
+      - { series: 'jindou_hook_verdicts_total{instance="ok",verdict="refuse"}', values: '0+1x10' }
+    alert_rule_test:
+      - alertname: HookFails
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { instance: bad, verdict: none_refused, severity: warning }
+            exp_annotations:
+              summary: A moderation hook or plugin returns no verdicts.
+              runbook_url: docs/operate/troubleshooting.md#hookfails
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_webhook_failures_total{instance="bad"}', values: '0+1x15' }
+      - { series: 'jindou_webhook_failures_total{instance="ok"}', values: '0x9 1x5' }
+    alert_rule_test:
+      - alertname: WebhookFails
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: The webhook receiver is failing.
+              runbook_url: docs/operate/troubleshooting.md#webhookfails
