@@ -28,7 +28,9 @@ while IFS='|' read -r package terms; do
   package=${package/ v/-}
   printf '\n---- %s: %s\n' "$package" "$terms"
   folder=$(echo "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"$package")
-  mapfile -t files < <(find "$folder" -type f -iregex '.*/\(licen[sc]e\|unlicense\|copying\|copyright\|notice\)[^/]*' ! -name '*.rs' | sort)
+  # zstd is used under its BSD licence; its COPYING is the GPL alternative.
+  mapfile -t files < <(find "$folder" -type f -iregex '.*/\(licen[sc]e\|unlicense\|copying\|copyright\|notice\)[^/]*' ! -name '*.rs' \
+    ! -path '*/zstd/COPYING' | sort)
   # A package without a text of its own has the standard one. 0BSD asks for none.
   ((${#files[@]})) || for term in $(grep -oE 'MIT|Apache-2.0' <<<"$terms"); do files+=("$standard/$term.txt"); done
   ((${#files[@]} == 0)) || texts "$package" "${files[@]}"

@@ -17,7 +17,8 @@ use crate::{code_references, dependencies, doc_links, shard_layering};
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("jindou-core", &["jindou-model"]),
     ("jindou-net", &["jindou-core", "jindou-model"]),
-    ("jindou-storage", &["jindou-core"]),
+    ("jindou-storage", &["jindou-core", "jindou-backup"]),
+    ("jindou-backup", &[]),
     ("jindou-cluster", &["jindou-core", "jindou-storage"]),
     ("jindou-api", &["jindou-core"]),
     ("jindou-allocator", &[]),
@@ -45,6 +46,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "jindou-core",
             "jindou-net",
             "jindou-storage",
+            "jindou-backup",
             "jindou-cluster",
             "jindou-api",
             "jindou-allocator",
