@@ -9,7 +9,7 @@ use std::{
 use anyhow::Context as _;
 use clap::Parser;
 use jindou::{
-    cli::{Cli, Command, banner, cluster, daemon, data, import},
+    cli::{Cli, Command, backup, banner, cluster, daemon, data, import, restore},
     config, logging, node, time_zone,
 };
 use jindou_storage::data_dir::DataDir;
@@ -28,7 +28,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             logging::print_fatal(&error);
-            ExitCode::FAILURE
+            backup::exit_code(&error).into()
         }
     }
 }
@@ -38,6 +38,12 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
         Some(Command::Bench { args }) => jindou_bench::run(args.iter().cloned()),
         Some(Command::Cluster(args)) => {
             cluster::run(args, &cli.sources(), &mut std::io::stdout().lock())
+        }
+        Some(Command::Backup(args)) => {
+            backup::run(args, &cli.sources(), &mut std::io::stdout().lock())
+        }
+        Some(Command::Restore(args)) => {
+            restore::run(args, &cli.sources(), &mut std::io::stdout().lock())
         }
         Some(Command::Data(args)) => data::run(args, &cli.sources(), &mut std::io::stdout().lock()),
         Some(Command::Import(args)) => import::run(args, &mut std::io::stdout().lock()),

@@ -1,6 +1,7 @@
 //! The command line (docs/reference/cli.md). Flags match v2.2.5 so that scripts and images
 //! work unchanged; boolean flags accept a value (`--ignoreMissingConfig=true`).
 
+pub mod backup;
 pub mod banner;
 pub mod cluster;
 pub mod daemon;
@@ -8,6 +9,7 @@ pub mod data;
 pub mod import;
 #[cfg(test)]
 mod reference;
+pub mod restore;
 mod secrets;
 
 use std::{ffi::OsString, path::PathBuf};
@@ -18,7 +20,10 @@ use clap::{
 };
 
 use crate::{
-    cli::{cluster::ClusterArgs, data::DataArgs, import::ImportArgs},
+    cli::{
+        backup::BackupArgs, cluster::ClusterArgs, data::DataArgs, import::ImportArgs,
+        restore::RestoreArgs,
+    },
     config::Sources,
 };
 
@@ -99,6 +104,10 @@ pub enum Command {
     Stop,
     /// Inspect and administer a running cluster
     Cluster(ClusterArgs),
+    /// Create, list, verify and prune backups of a running cluster
+    Backup(BackupArgs),
+    /// Restore a backup into an empty data directory, as a new cluster
+    Restore(RestoreArgs),
     /// Verify or repair the data directory of a stopped node
     Data(DataArgs),
     /// Import users, channels, messages and conversations from a running WuKongIM v2.2.5

@@ -15,7 +15,7 @@ const HEADER: &str = "\
 
 The options of `jindou` may come before or after a command. Its boolean flags take a value only
 after `=`, as in `--ignoreMissingConfig=true`. The exit status is 0 on success, 1 after an error and
-2 for an invalid command line.
+2 for an invalid command line. `backup` and `restore` have [more statuses](#jindou-backup).
 ";
 
 fn synopsis(arg: &Arg) -> String {

@@ -3,7 +3,7 @@
 
 use std::ffi::OsString;
 
-use super::{Cli, Command};
+use super::{Cli, Command, backup::BackupCommand};
 use crate::config::{SecretError, secret_variable};
 
 const MANAGER_TOKEN: &str = "WK_MANAGERTOKEN";
@@ -23,13 +23,21 @@ impl Cli {
     pub fn with_secrets(mut self) -> Result<Self, SecretError> {
         match &mut self.command {
             Some(Command::Cluster(args)) => fill(&mut args.token, MANAGER_TOKEN)?,
+            Some(Command::Backup(args)) => {
+                if let BackupCommand::Create(create) = &mut args.command {
+                    fill(&mut create.token, MANAGER_TOKEN)?;
+                }
+            }
             Some(Command::Import(args)) => {
                 fill(&mut args.token, MANAGER_TOKEN)?;
                 fill(&mut args.from_token, "JINDOU_IMPORT_FROM_TOKEN")?;
                 fill(&mut args.password, "JINDOU_IMPORT_PASSWORD")?;
             }
             Some(Command::Bench { args }) => fill_bench(args, secret_variable)?,
-            Some(Command::Config { .. } | Command::Stop | Command::Data(_)) | None => {}
+            Some(
+                Command::Config { .. } | Command::Stop | Command::Data(_) | Command::Restore(_),
+            )
+            | None => {}
         }
         Ok(self)
     }

@@ -31,15 +31,16 @@ const LISTED_MAX: usize = 20;
 /// # Errors
 /// The server is unreachable or rejects the request; for `status`, a slot has no leader.
 pub fn run(args: &ClusterArgs, sources: &Sources, out: &mut dyn Write) -> anyhow::Result<()> {
-    let server = AdminClient::resolve(args, || Ok(config::load(sources)?))?;
+    let (url, token) = (args.server.as_deref(), args.token.as_deref());
+    let server = AdminClient::resolve(url, token, || Ok(config::load(sources)?))?;
     server.execute(&args.command, out, POLL_INTERVAL)
 }
 
 /// The URL and manager token of the node to contact.
 #[derive(Debug, PartialEq, Eq)]
-struct AdminClient {
-    url: String,
-    token: Option<String>,
+pub(super) struct AdminClient {
+    pub(super) url: String,
+    pub(super) token: Option<String>,
 }
 
 /// The body of an API error response.
@@ -57,13 +58,14 @@ struct Unhealthy {
 impl AdminClient {
     /// The token from a flag or variable overrides the configuration. The configuration is
     /// read only for the local node: its token must not be sent to a server given with `--server`.
-    fn resolve(
-        args: &ClusterArgs,
+    pub(super) fn resolve(
+        server: Option<&str>,
+        token: Option<&str>,
         load: impl FnOnce() -> anyhow::Result<Config>,
     ) -> anyhow::Result<AdminClient> {
-        let given = args.token.clone().filter(|token| !token.trim().is_empty());
-        if let Some(url) = &args.server {
-            return Ok(AdminClient { url: url.clone(), token: given });
+        let given = token.filter(|token| !token.trim().is_empty()).map(str::to_owned);
+        if let Some(url) = server {
+            return Ok(AdminClient { url: url.to_owned(), token: given });
         }
         let config = load().context("failed to load the configuration, and --server is not set")?;
         let from_config = || {

@@ -365,13 +365,8 @@ fn error_responses_are_explained() {
 
 #[test]
 fn server_defaults_to_local_config() {
-    let args = |server: Option<&str>, token: Option<&str>| ClusterArgs {
-        server: server.map(str::to_owned),
-        token: token.map(str::to_owned),
-        command: ClusterCommand::Status,
-    };
     let with = |file: &'static str, token: Option<&str>| {
-        let server = AdminClient::resolve(&args(None, token), || Ok(config(file, &[]))).unwrap();
+        let server = AdminClient::resolve(None, token, || Ok(config(file, &[]))).unwrap();
         (server.url, server.token)
     };
     let found = |url: &str, token: Option<&str>| (url.to_owned(), token.map(str::to_owned));
@@ -384,9 +379,9 @@ fn server_defaults_to_local_config() {
     assert_eq!(with("httpAddr: '[::]:81'", None), found("http://[::1]:81", None));
 
     let must_not_load = || bail!("the configuration must not be read with --server");
-    let server = AdminClient::resolve(&args(Some("http://far:1"), None), must_not_load).unwrap();
+    let server = AdminClient::resolve(Some("http://far:1"), None, must_not_load).unwrap();
     assert_eq!(server, AdminClient { url: "http://far:1".to_owned(), token: None });
-    let error = AdminClient::resolve(&args(None, None), || bail!("broken")).unwrap_err();
+    let error = AdminClient::resolve(None, None, || bail!("broken")).unwrap_err();
     assert!(format!("{error:#}").contains("--server") && format!("{error:#}").contains("broken"));
 }
 
