@@ -12,7 +12,7 @@ export PATH="$PATH:$HOME/.cargo/bin:/usr/sbin"
 setup() {
   local missing=() pair apt
   for pair in cargo:rustup cc:gcc git:git node:nodejs npm:npm ip:iproute2 chromium:chromium valgrind:valgrind \
-    nginx:nginx mmdebstrap:mmdebstrap gpg:gpg mkfs.ext4:e2fsprogs mount:mount kill:procps; do
+    nginx:nginx mmdebstrap:mmdebstrap gpg:gpg mkfs.ext4:e2fsprogs mount:mount kill:procps prometheus:prometheus; do
     type -P "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
   done
   [ -e /usr/include/stdio.h ] || missing+=(libc6-dev)

@@ -1,0 +1,151 @@
+"""Runs SeaweedFS and Jindou on loopback ports."""
+
+import base64
+import contextlib
+import http.client
+import json
+import os
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+HOST = "127.0.0.1"
+TIMEOUT_S = 180
+BUCKET, ACCESS_KEY, SECRET_KEY = "backups", "test-access-key", "test-secret-key"
+MANAGER_TOKEN = "s3-test-manager-token"
+CHANNEL = {"channel_id": "group", "channel_type": 2}
+
+
+def request(port: int, method: str, path: str, body: bytes | None = None) -> bytes:
+    with contextlib.closing(http.client.HTTPConnection(HOST, port, timeout=TIMEOUT_S)) as connection:
+        connection.request(method, path, body, {"token": MANAGER_TOKEN, "Accept": "application/json"})
+        response = connection.getresponse()
+        if response.status >= 300:
+            raise OSError(f"{method} {path}: {response.status} {response.read()!r}")
+        return response.read()
+
+
+def wait_until(what: str, condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + TIMEOUT_S
+    while time.monotonic() < deadline:
+        with contextlib.suppress(OSError):
+            if condition():
+                return
+        time.sleep(0.2)
+    raise TimeoutError(f"timed out waiting for {what}")
+
+
+def can_bind(port: int) -> bool:
+    with contextlib.suppress(OSError), socket.create_server((HOST, port)):
+        return True
+    return False
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex((HOST, port)) == 0
+
+
+@contextlib.contextmanager
+def process(command: list[str], directory: Path, env: dict[str, str], ports: range) -> Iterator[subprocess.Popen[bytes]]:
+    # io_uring releases a killed node's sockets asynchronously.
+    wait_until(f"free ports from {ports.start}", lambda: all(map(can_bind, ports)))
+    with (directory / "output.log").open("ab") as log:
+        child = subprocess.Popen(command, cwd=directory, env=env, stdout=log, stderr=log)
+    try:
+        yield child
+    finally:
+        child.kill()
+        child.wait()
+
+
+class SeaweedFS:
+    """An S3 server that checks signatures. Its filer API gives direct access to the objects."""
+
+    LISTENERS = (*(f"{part}.port{kind}" for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")), "s3.port.https")
+
+    def __init__(self, binary: Path, directory: Path, port: int) -> None:
+        self.binary, self.directory, self.port_range = binary, directory, range(port, port + len(self.LISTENERS))
+        self.ports = dict(zip(self.LISTENERS, self.port_range, strict=True))
+        self.http, self.https = f"http://{HOST}:{self.ports['s3.port']}", f"https://{HOST}:{self.ports['s3.port.https']}"
+        self.ca_file = directory / "ca.pem"
+        directory.mkdir()
+        identity = {"name": "test", "credentials": [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]}
+        (directory / "s3.json").write_text(json.dumps({"identities": [{**identity, "actions": ["Read", "Write", "List"]}]}))
+        issued = f"-CA ca.pem -CAkey ca.key -addext subjectAltName=IP:{HOST} -addext basicConstraints=CA:FALSE"
+        for name, options in (("ca", ""), ("server", issued)):
+            command = f"openssl req -x509 -nodes -newkey rsa:2048 -subj /CN={name} -keyout {name}.key -out {name}.pem {options}"
+            subprocess.run(command.split(), cwd=directory, check=True, capture_output=True)
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[subprocess.Popen[bytes]]:
+        options = f"""-dir=. -ip={HOST} -ip.bind={HOST} -master.telemetry=false -master.peers=none -master.volumeSizeLimitMB=64
+            -volume.max=30 -filer.localSocket=filer.sock -s3 -s3.config=s3.json -s3.localSocket=s3.sock -s3.port.iceberg=0
+            -s3.cert.file=server.pem -s3.key.file=server.key"""
+        command = [str(self.binary), "-logtostderr", "server", *options.split(), *(f"-{name}={port}" for name, port in self.ports.items())]
+        with process(command, self.directory, {"HOME": str(self.directory)}, self.port_range) as child:
+            wait_until("SeaweedFS", lambda: is_listening(self.ports["s3.port"]) and is_listening(self.ports["s3.port.https"]))
+            wait_until("the bucket", lambda: self.file("PUT", "foreign/photo", b"photo"))
+            yield child
+
+    def file(self, method: str, key: str, body: bytes | None = None) -> bytes:
+        return request(self.ports["filer.port"], method, f"/buckets/{BUCKET}/{key}", body)
+
+    def keys(self, folder: str) -> list[str]:
+        entries = json.loads(self.file("GET", f"{folder}/"))["Entries"]
+        return [entry["FullPath"].removeprefix(f"/buckets/{BUCKET}/") for entry in entries]
+
+
+class Node:
+    """A single node. It inherits no environment, and so none of the user's AWS settings."""
+
+    def __init__(self, binary: Path, directory: Path, port: int, settings: dict[str, str]) -> None:
+        self.binary, self.directory, self.port = binary, directory, port
+        directory.mkdir()
+        self.env = settings | {
+            "HOME": str(directory),
+            "WK_MANAGERTOKEN": MANAGER_TOKEN,
+            "WK_EXTERNAL_IP": HOST,
+            "WK_HTTPADDR": f"{HOST}:{port}",
+            "WK_ADDR": f"tcp://{HOST}:{port + 1}",
+            "WK_WSADDR": f"ws://{HOST}:{port + 2}",
+            "WK_MANAGER_ADDR": f"{HOST}:{port + 3}",
+            "WK_DEMO_ADDR": f"{HOST}:{port + 4}",
+            "WK_CLUSTER_ADDR": f"tcp://{HOST}:{port + 5}",
+        }
+
+    @contextlib.contextmanager
+    def running(self, **settings: str) -> Iterator[None]:
+        with process([str(self.binary)], self.directory, self.env | settings, range(self.port, self.port + 6)):
+            wait_until("the node", lambda: request(self.port, "GET", "/health"))
+            yield
+
+    def run(self, line: str, status: int = 0, **settings: str) -> Any:
+        """Checks a command's exit status. Returns its JSON result, or all its output if it failed."""
+        command, env = [str(self.binary), *line.split(), "--json"], self.env | settings
+        done = subprocess.run(command, cwd=self.directory, env=env, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+        output = done.stdout + done.stderr
+        assert done.returncode == status, f"{line}: exit status {done.returncode}\n{output}"
+        assert SECRET_KEY not in output and "X-Amz-Signature" not in output, output
+        return output if status else json.loads(done.stdout)
+
+    def post(self, path: str, **body: object) -> Any:
+        return json.loads(request(self.port, "POST", path, json.dumps(CHANNEL | body).encode()))
+
+    def backup_status(self) -> Any:
+        return json.loads(request(self.port + 3, "GET", "/manager/backups"))
+
+    def messages(self) -> list[tuple[int, int, str]]:
+        page = self.post("/channel/messagesync", login_uid="user", start_message_seq=1, pull_mode=1, limit=1000)
+        return [(message["message_seq"], message["message_id"], message["payload"]) for message in page["messages"]]
+
+    def send(self, count: int) -> list[tuple[int, int, str]]:
+        """Stores incompressible messages and returns the whole history."""
+        expected = len(self.messages()) + count
+        for _ in range(count):
+            self.post("/message/send", from_uid="user", payload=base64.b64encode(os.urandom(20_000)).decode())
+        wait_until("the messages", lambda: len(self.messages()) == expected)
+        return self.messages()
