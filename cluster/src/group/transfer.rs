@@ -135,7 +135,27 @@ impl Groups {
         to: NodeId,
     ) -> Result<(), MembershipError> {
         if to != self.0.setup.node {
+            let committed = group.status().committed;
             self.probe_transfer_target(group, to).await?;
+            // A target that is far behind cannot take over, so each attempt would cost an election.
+            // Wait for it while still serving.
+            let is_behind = || {
+                !self.is_shutting_down()
+                    && group.status().matched.get(&to).copied().flatten() < committed
+            };
+            if is_behind() {
+                let deadline = Instant::now() + TRANSFER_TIMEOUT;
+                while is_behind() {
+                    group.ensure_leader()?;
+                    if Instant::now() >= deadline {
+                        let reason = "it is still catching up".into();
+                        return Err(MembershipError::TransferRejected(to, reason));
+                    }
+                    Runtime::sleep(POLL_INTERVAL).await;
+                }
+                // It may have begun to stop in the meantime.
+                self.probe_transfer_target(group, to).await?;
+            }
         }
         group.transfer(to).await
     }

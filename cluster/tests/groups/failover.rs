@@ -203,6 +203,33 @@ fn leadership_is_not_transferred_over_a_backlogged_link() {
 }
 
 #[test]
+fn leadership_is_not_transferred_to_a_voter_that_is_catching_up() {
+    in_runtime(async || {
+        let mut cluster = Cluster::start().await;
+        cluster.write(5).await;
+        let leader = cluster.leader().await;
+        let behind = NodeId(leader % 3 + 1);
+        let groups = cluster.nodes[&leader].groups.clone();
+        let status = || groups.status(RAFT_GROUP).unwrap();
+        let term = status().term;
+        cluster.world.borrow_mut().starved = Some(behind);
+        cluster.propose(leader);
+        until("the other two commit", || {
+            cluster.has_all(leader) && status().committed >= status().applied
+        })
+        .await;
+        let error = groups.transfer(RAFT_GROUP, behind).await.unwrap_err();
+        assert!(matches!(error, MembershipError::TransferRejected(..)), "{error}");
+        assert_eq!(status().term, term, "there was an election");
+
+        cluster.world.borrow_mut().starved = None;
+        cluster.settled().await;
+        groups.transfer(RAFT_GROUP, behind).await.unwrap();
+        assert_eq!(cluster.leader().await, behind.0);
+    });
+}
+
+#[test]
 fn stopping_node_rejects_leadership() {
     in_runtime(async || {
         let mut cluster = Cluster::start().await;

@@ -28,6 +28,8 @@ pub(crate) struct World {
     pub(crate) isolated: BTreeSet<NodeId>,
     pub(crate) frames: usize,
     pub(crate) is_backlogged: bool,
+    /// A node that receives no frame large enough to hold a proposal.
+    pub(crate) starved: Option<NodeId>,
     /// The maximum delay of each frame, ping and response.
     pub(crate) delay_max: Duration,
     rng_state: u64,
@@ -103,7 +105,8 @@ impl Transport for MockTransport {
             let mut world = world.borrow_mut();
             world.frames += 1;
             let delays = (!world.delay_max.is_zero()).then(|| (world.delay(), world.delay()));
-            (world.reach(from, to), delays)
+            let is_dropped = world.starved == Some(to) && frame.len() >= 500;
+            (world.reach(from, to).filter(|_| !is_dropped), delays)
         };
         let Some(target) = target else {
             return async move { Err(TransportError::Unreachable(to)) }.boxed_local();
@@ -219,6 +222,7 @@ impl Cluster {
             isolated: BTreeSet::new(),
             frames: 0,
             is_backlogged: false,
+            starved: None,
             delay_max: Duration::ZERO,
             rng_state: 7,
             start: Instant::now(),
