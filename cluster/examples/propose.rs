@@ -233,7 +233,10 @@ impl Bench {
                                 Vec::new()
                             }
                         };
-                        state.persist(Persist { raft_group, applied: log_id, rows }, &sender);
+                        state.persist(
+                            Persist { raft_group, applied: log_id, time_ms: 0, rows },
+                            &sender,
+                        );
                         shard.groups.applied(raft_group, log_id);
                     }
                     Event::Leading { leading: true, .. } => led.set(led.get() + 1),

@@ -245,7 +245,7 @@ async fn serve(
                     Committed::Blank | Committed::Entry(_) => Vec::new(),
                 };
                 let counts = rows.is_empty() && groups.is_leading(raft_group);
-                state.persist(Persist { raft_group, applied: log_id, rows }, &sender);
+                state.persist(Persist { raft_group, applied: log_id, time_ms: 0, rows }, &sender);
                 groups.applied(raft_group, log_id);
                 if counts {
                     shared.committed.set(shared.committed.get() + 1);

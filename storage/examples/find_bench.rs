@@ -133,7 +133,12 @@ fn persist(entry: u64) -> Persist {
             payload: Bytes::from_static(&[7; 64]),
         }))
     });
-    Persist { raft_group, applied: LogId { term: 1, node: 1, index }, rows: rows.collect() }
+    Persist {
+        raft_group,
+        applied: LogId { term: 1, node: 1, index },
+        time_ms: 0,
+        rows: rows.collect(),
+    }
 }
 
 /// Process CPU time, with 10 ms resolution.

@@ -219,7 +219,7 @@ fn persist(raft_group: RaftGroupId, index: u64, per_entry: u64) -> Persist {
     if index > window {
         rows.push(Row::Dedupe { index: index - window, records: None });
     }
-    Persist { raft_group, applied: LogId { term: 1, node: 1, index }, rows }
+    Persist { raft_group, applied: LogId { term: 1, node: 1, index }, time_ms: 0, rows }
 }
 
 fn resident_mb() -> u64 {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use jindou_core::model::id::RaftGroupId;
 
 use crate::{
+    backup::record,
     disk::{scrub::Progress, sync_marker},
     fjall_internals::{
         blob, data_files,
@@ -43,6 +44,14 @@ pub fn row(key: &[u8], value: &[u8]) {
             keyspace::decode(raw.table, &raw.key, &value).expect("an encoded row must decode");
         assert_eq!(raft_group_again, raft_group);
         assert_eq!(format!("{again:?}"), format!("{stored:?}"));
+    }
+    for row in [Some(value), None].into_iter().flat_map(|value| record::decode(key, value)) {
+        // Encoding rejects oversized names.
+        if let Ok(encoded) = record::encode(&row) {
+            let (key, value) = encoded.expect("a decoded row has a record");
+            let again = record::decode(&key, value.as_deref()).expect("a record must decode");
+            assert_eq!(format!("{again:?}"), format!("{row:?}"));
+        }
     }
     let _ = (
         legacy_install::parse_key(key),

@@ -47,6 +47,7 @@
 //! [`Storage::open`] provides the on-disk implementations. [`MemoryLog`] and [`MemoryState`] serve
 //! tests and the simulator, and pass the same contract tests.
 
+pub mod backup;
 mod codec;
 mod completion;
 pub mod data_dir;
@@ -61,6 +62,7 @@ pub mod memory;
 mod mutex;
 mod purge;
 pub mod raft_log;
+pub mod restore;
 pub mod salvage;
 mod scan;
 pub mod state;

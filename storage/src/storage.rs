@@ -11,6 +11,7 @@ use std::{
 use jindou_core::model::id::{NodeId, SlotLayout};
 
 use crate::{
+    backup::BackupReader,
     completion::Done,
     data_dir::{DataDir, sync_dir},
     disk::{
@@ -66,6 +67,7 @@ pub struct Storage {
     purge: Mutex<Option<PurgeThread>>,
     removals: Arc<Removals>,
     scrubber: Scrubber,
+    backup: Arc<BackupReader>,
     log: Arc<DiskLog>,
     state: Arc<PartitionedState>,
     dir: DataDir,
@@ -121,7 +123,9 @@ impl Storage {
         let scrubber =
             Scrubber::start(dir.root()).map_err(|source| OpenError::Thread { source })?;
         let (log, state) = (Arc::new(log), Arc::new(state));
-        Ok(Self { purge: Mutex::default(), removals, scrubber, log, state, dir, written_ms })
+        let backup = Arc::new(BackupReader::new(state.clone(), state_options.feed));
+        let purge = Mutex::default();
+        Ok(Self { purge, removals, scrubber, backup, log, state, dir, written_ms })
     }
 
     /// Starts clearing removed content out of all files; call it once. A purge completes only if
@@ -168,6 +172,11 @@ impl Storage {
         self.state.clone()
     }
 
+    /// A handle for reading snapshots and the change feed.
+    pub fn backup_reader(&self) -> Arc<BackupReader> {
+        self.backup.clone()
+    }
+
     /// The number of state partitions.
     pub fn partition_count(&self) -> u16 {
         self.state.count()
@@ -193,6 +202,7 @@ impl Storage {
     pub fn close(&self) {
         *lock(&self.purge) = None;
         self.scrubber.stop();
+        self.backup.close();
         self.state.stop();
         self.log.stop();
     }

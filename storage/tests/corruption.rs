@@ -124,7 +124,7 @@ fn make_state(dir: &Path) {
             Row::ClusterKey { key, value: vec![u8::try_from(index).unwrap(); 10_000].into() },
         ];
         let applied = LogId { term: 1, node: 1, index };
-        state.persist(Persist { raft_group: RAFT_GROUP, applied, rows }, &sender);
+        state.persist(Persist { raft_group: RAFT_GROUP, applied, time_ms: 0, rows }, &sender);
         // Many commits, so that memtables are sealed in between.
         wait(|done| state.sync(done)).unwrap();
     }

@@ -178,6 +178,7 @@ fn write_fixture(path: &Path) {
             let persist = Persist {
                 raft_group: RAFT_GROUP,
                 applied: LogId { term: 2, node: 1, index },
+                time_ms: 0,
                 rows: rows(index),
             };
             state.persist(persist, &sender);

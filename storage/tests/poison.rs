@@ -159,6 +159,7 @@ fn child_state() {
         let persist = Persist {
             raft_group: RaftGroupId(0),
             applied: LogId { term: 1, node: 1, index },
+            time_ms: 0,
             rows: vec![Row::ClusterKey { key: index.to_string(), value: entry(index) }],
         };
         state.persist(persist, &sender);

@@ -90,7 +90,7 @@ fn persist(number: u64, payload: &Bytes) -> Persist {
         times: Timestamps::default(),
     };
     let rows = vec![info, member("ann"), member("bob"), Row::Message(Arc::new(message))];
-    Persist { raft_group, applied: LogId { term: 1, node: 1, index }, rows }
+    Persist { raft_group, applied: LogId { term: 1, node: 1, index }, time_ms: 0, rows }
 }
 
 fn locate(number: u64) -> (RaftGroupId, u64) {

@@ -476,7 +476,10 @@ fn group_without_membership_fails_to_open() {
         let (log, state) = memory_stores();
         let (sender, _receiver) = completions(ShardId(0), Arc::new(|| {}));
         let applied = LogId { term: 1, node: 1, index: 5 };
-        state.persist(Persist { raft_group: RAFT_GROUP, applied, rows: Vec::new() }, &sender);
+        state.persist(
+            Persist { raft_group: RAFT_GROUP, applied, time_ms: 0, rows: Vec::new() },
+            &sender,
+        );
         let node = node(log, state);
         let rejected = node.groups.open(&[RAFT_GROUP]).await.unwrap_err();
         assert!(rejected.to_string().contains("membership is missing"), "{rejected}");

@@ -165,7 +165,7 @@ fn reads_from_before_snapshot_are_discarded() {
     let applied = LogId { term: 1, node: 1, index: 7 };
     let info = ChannelInfo { ban: true, ..ChannelInfo::default() };
     let rows = vec![Row::Info { channel: channel.clone(), info, times: Timestamps::default() }];
-    world.store.persist(Persist { raft_group, applied, rows });
+    world.store.persist(Persist { raft_group, applied, time_ms: 0, rows });
     world.install_snapshot(raft_group);
     world.release_reads();
     // The request either failed with the leader change or saw the snapshot's state.

@@ -314,7 +314,7 @@ fn applied(state: &MemoryState) -> Vec<(RaftGroupId, LogId)> {
 fn put_at(state: &MemoryState, raft_group: RaftGroupId, applied: LogId, index: u64) {
     let (sender, _) = completions(ShardId(0), Arc::new(|| {}));
     let rows = vec![Row::Dedupe { index, records: None }];
-    state.persist(Persist { raft_group, applied, rows }, &sender);
+    state.persist(Persist { raft_group, applied, time_ms: 0, rows }, &sender);
 }
 
 impl SimState {

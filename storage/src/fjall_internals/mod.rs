@@ -19,6 +19,7 @@
 //! 12. `rewrite`: the fields of `SuperVersion`, `clear`, `register_tables`, `MoveDown`, when versions
 //!     and dead blob files are released, and what starts a compaction.
 //! 13. `journal::retire`: the size at which journals rotate.
+//! 14. `detached`: an iterator owns its version, whose files are deleted only when it is dropped.
 //!
 //! Also check whether these defects of fjall 3.1.13 and lsm-tree 3.1.10 remain. They have not been
 //! reported upstream.
@@ -37,6 +38,7 @@
 pub(crate) mod blob;
 pub(crate) mod data_files;
 pub(crate) mod database;
+pub(crate) mod detached;
 pub(crate) mod engine_log;
 pub(crate) mod flush_scheduler;
 pub(crate) mod journal;

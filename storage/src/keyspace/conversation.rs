@@ -83,6 +83,14 @@ pub(crate) fn is_conversation(value: &[u8]) -> bool {
 
 /// Decodes any of the three row kinds.
 pub(crate) fn parse(key: &[u8], value: &[u8]) -> Result<(RaftGroupId, Row), StorageError> {
+    parse_change(key, Some(value))
+}
+
+/// Like [`parse`], but without a value the result is a deletion.
+pub(crate) fn parse_change(
+    key: &[u8],
+    value: Option<&[u8]>,
+) -> Result<(RaftGroupId, Row), StorageError> {
     let corrupt = || StorageError::corrupt(NAME, "key");
     let mut key = Cursor::new(key);
     let mut head = || Some((key.raft_group()?, key.name()?, key.u8()?));
@@ -93,14 +101,14 @@ pub(crate) fn parse(key: &[u8], value: &[u8]) -> Result<(RaftGroupId, Row), Stor
     }
     let row = if mark == Some(MARK_DEVICE) {
         let device_id = key.trailing_name().ok_or_else(corrupt)?;
-        Row::CommandDevice { uid, device_id, requested_ms: Some(decode_device(value)?) }
+        Row::CommandDevice { uid, device_id, requested_ms: value.map(decode_device).transpose()? }
     } else if mark == Some(MARK_POSITION) {
         let (device_id, id) = key.name().zip(key.trailing_name()).ok_or_else(corrupt)?;
-        let (channel, position) = (ChannelId { id, kind }, Some(decode_position(value)?));
+        let (channel, position) = (ChannelId { id, kind }, value.map(decode_position).transpose()?);
         Row::CommandPosition { uid, device_id, channel, position }
     } else {
         let channel = ChannelId { id: key.trailing_name().ok_or_else(corrupt)?, kind };
-        Row::Conversation { uid, channel, conversation: Some(decode(value)?) }
+        Row::Conversation { uid, channel, conversation: value.map(decode).transpose()? }
     };
     Ok((raft_group, row))
 }

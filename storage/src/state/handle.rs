@@ -27,6 +27,7 @@ use super::{
     writer::{COMMIT_TRIGGER_SIZE, Inbox, StateWriter, lower_priority},
 };
 use crate::{
+    backup::ChangeFeed,
     completion::{CompletionSender, Done},
     error::{OpenError, StorageError},
     idle::OnIdle,
@@ -65,6 +66,8 @@ pub struct StateOptions {
     pub on_idle: OnIdle,
     /// Where removals are recorded for the purge.
     pub removals: Arc<Removals>,
+    /// Where applied entries are retained for backups.
+    pub feed: Arc<ChangeFeed>,
 }
 
 impl StateOptions {
@@ -83,6 +86,7 @@ impl StateOptions {
             idle_timeout: Duration::from_secs(10),
             on_idle: OnIdle::default(),
             removals: Arc::default(),
+            feed: Arc::default(),
         }
     }
 }

@@ -303,7 +303,9 @@ mod tests {
         let mut store = StateStore::open(&options, FatalAlarm::panicking()).unwrap();
         let (applied, rows) = (LogId::default(), (1..=MESSAGE_COUNT).map(message).collect());
         let mut pending = Pending::default();
-        pending.add(PreparedRows::new(Persist { raft_group: RAFT_GROUP, applied, rows })).unwrap();
+        pending
+            .add(PreparedRows::new(Persist { raft_group: RAFT_GROUP, applied, time_ms: 0, rows }))
+            .unwrap();
         store.commit(pending).unwrap();
         for _ in 0..2 {
             // The completion marker is written last.

@@ -27,11 +27,11 @@ use jindou_core::model::{
     row::{Persist, RaftGroupRows, Read},
 };
 
-pub(crate) use self::store::table_options;
 pub use self::{
     handle::{DiskState, StateOptions},
     partition::{Partition, PartitionedState, Partitioning},
 };
+pub(crate) use self::{store::table_options, writer::lower_priority};
 use crate::completion::{CompletionSender, Done};
 
 /// Called on a state thread after an fsync, with the durable applied position of each Raft group

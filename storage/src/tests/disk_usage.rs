@@ -122,7 +122,7 @@ fn open_state(dir: &Path) -> DiskState {
 }
 
 fn persist(index: u64, rows: Vec<Row>) -> Persist {
-    Persist { raft_group: RAFT_GROUP, applied: LogId { term: 1, node: 1, index }, rows }
+    Persist { raft_group: RAFT_GROUP, applied: LogId { term: 1, node: 1, index }, time_ms: 0, rows }
 }
 
 /// A keyspace whose rows are all deleted has nothing in its tables.

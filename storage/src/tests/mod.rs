@@ -11,6 +11,7 @@
 mod disk_usage;
 mod log;
 mod log_purge;
+mod records;
 mod scan;
 mod state;
 mod wal;

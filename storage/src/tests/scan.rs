@@ -27,7 +27,7 @@ const ALL_TIMES: TimeRange = TimeRange { after_ns: -1, before_ns: i64::MAX, newe
 
 fn write(state: &dyn StateStorage, client: &Client, index: u64, rows: Vec<Row>) {
     let applied = LogId { term: 1, node: 1, index };
-    state.persist(Persist { raft_group: RAFT_GROUP, applied, rows }, &client.sender);
+    state.persist(Persist { raft_group: RAFT_GROUP, applied, time_ms: 0, rows }, &client.sender);
 }
 
 fn run_scan(

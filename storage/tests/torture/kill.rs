@@ -264,7 +264,7 @@ pub(crate) fn persist(raft_group: RaftGroupId, index: u64) -> Persist {
         .collect();
     rows.push(Row::Sent { channel: channel(), uid: "ann".into(), seq: index * BATCH });
     rows.push(Row::Received { source: RaftGroupId(1), index });
-    Persist { raft_group, applied: LogId { term: 1, node: 1, index }, rows }
+    Persist { raft_group, applied: LogId { term: 1, node: 1, index }, time_ms: 0, rows }
 }
 
 /// The applied index, last seq, sender's last seq and received index.

@@ -97,7 +97,9 @@ fn child_purges() {
         }
         println!("{index}");
         let (applied, rows) = (LogId { term: 1, node: 1, index }, history::rows(index).into());
-        storage.state().persist(Persist { raft_group: RAFT_GROUP, applied, rows }, &from);
+        storage
+            .state()
+            .persist(Persist { raft_group: RAFT_GROUP, applied, time_ms: 0, rows }, &from);
         if let Some(target) = log.purge_target(LOG).filter(|target| Some(*target) > purged) {
             log.purge_to(LOG, *purged.insert(target), Bytes::new(), from.done(0));
         }

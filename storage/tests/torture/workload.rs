@@ -137,7 +137,7 @@ fn persist(raft_group: RaftGroupId, index: u64) -> Persist {
             payload: entry(raft_group.0, index).slice(..20),
         })));
     }
-    Persist { raft_group, applied: applied(index), rows }
+    Persist { raft_group, applied: applied(index), time_ms: 0, rows }
 }
 
 /// Checks that the rows reflect exactly the entries up to the applied position.

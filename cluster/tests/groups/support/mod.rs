@@ -245,7 +245,7 @@ impl TestNode {
                                 rows.push(digest.row());
                             }
                         }
-                        let persist = Persist { raft_group, applied: log_id, rows };
+                        let persist = Persist { raft_group, applied: log_id, time_ms: 0, rows };
                         state.persist(persist, &sender);
                         groups.applied(raft_group, log_id);
                     }

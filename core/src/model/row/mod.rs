@@ -220,6 +220,8 @@ pub struct Persist {
     pub raft_group: RaftGroupId,
     /// The entry that produced the rows.
     pub applied: LogId,
+    /// When the entry was proposed, Unix ms; 0 for Raft's own entries.
+    pub time_ms: i64,
     /// The changes, in order.
     pub rows: Vec<Row>,
 }

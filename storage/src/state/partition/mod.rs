@@ -79,7 +79,7 @@ impl PartitionedState {
     }
 
     #[expect(clippy::indexing_slicing, reason = "the index is a remainder of the length")]
-    fn of(&self, raft_group: RaftGroupId) -> &DiskState {
+    pub(crate) fn of(&self, raft_group: RaftGroupId) -> &DiskState {
         &self.partitions[usize::from(Partition::of(raft_group, self.count()).index)]
     }
 }

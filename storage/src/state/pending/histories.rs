@@ -14,6 +14,7 @@ use jindou_core::{
 
 use super::{Change, ROW_OVERHEAD, keep_last, rewrites::ChannelRewrite};
 use crate::{
+    backup::record::RecordWriter,
     codec::{Writer, name_bytes},
     error::StorageError,
     keyspace::{Table, message, run, sent},
@@ -62,6 +63,21 @@ impl Appended {
             }
         }
         Self { values: values.finish(), items }
+    }
+
+    /// The rows as backup records.
+    pub(super) fn records(&self) -> Result<RecordWriter, StorageError> {
+        let mut records = RecordWriter::with_capacity(self.size());
+        for NewRow { channel, seq, kind } in &self.items {
+            match kind {
+                Kind::Message(range) => {
+                    let value = self.values.get(range.clone()).unwrap_or_default();
+                    records.message(channel, *seq, value)?;
+                }
+                Kind::SentBy(uid) => records.sent(channel, uid, *seq)?,
+            }
+        }
+        Ok(records)
     }
 
     /// Approximate memtable size if stored without runs.

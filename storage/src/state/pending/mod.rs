@@ -20,6 +20,7 @@ use self::{
 };
 use super::store::Tables;
 use crate::{
+    backup::feed,
     error::StorageError,
     keyspace::{self, RawRow, Table, index::lookup::IndexEntry},
 };
@@ -33,21 +34,27 @@ pub(super) const ROW_OVERHEAD: usize = 32;
 /// the local allocator while hot.
 pub(super) struct PreparedRows {
     pub(super) raft_group: RaftGroupId,
-    applied: LogId,
+    pub(super) applied: LogId,
+    time_ms: i64,
     appended: Appended,
     index_entries: Vec<IndexEntry>,
     others: Vec<Row>,
 }
 
 impl PreparedRows {
-    pub(super) fn new(Persist { raft_group, applied, mut rows }: Persist) -> Self {
+    pub(super) fn new(Persist { raft_group, applied, time_ms, mut rows }: Persist) -> Self {
         let appended = Appended::new(&rows);
         let mut index_entries = Vec::with_capacity(2 * messages_of(&rows).count());
         index_entries.extend(
             messages_of(&rows).flat_map(|message| IndexEntry::for_message(raft_group, message)),
         );
         rows.retain(|row| !matches!(row, Row::Message(_) | Row::Sent { .. }));
-        Self { raft_group, applied, appended, index_entries, others: rows }
+        Self { raft_group, applied, time_ms, appended, index_entries, others: rows }
+    }
+
+    /// Encodes the entry for the change feed, in the order in which [`Pending`] adds its rows.
+    pub(super) fn feed_entry(&self) -> Result<Vec<u8>, StorageError> {
+        feed::encode_entry(self.applied.index, self.time_ms, self.appended.records()?, &self.others)
     }
 }
 
@@ -88,7 +95,7 @@ pub(super) struct Pending {
 impl Pending {
     /// Adds an entry's rows and position.
     pub(super) fn add(&mut self, batch: PreparedRows) -> Result<(), StorageError> {
-        let PreparedRows { raft_group, applied, appended, index_entries, others } = batch;
+        let PreparedRows { raft_group, applied, appended, index_entries, others, .. } = batch;
         self.size += appended.size() as u64;
         self.histories.add(raft_group, appended, &mut self.owners)?;
         self.index_entries.extend(index_entries);
@@ -237,7 +244,12 @@ mod tests {
     const RAFT_GROUP: RaftGroupId = RaftGroupId(3);
 
     fn persist(index: u64, rows: Vec<Row>) -> Persist {
-        Persist { raft_group: RAFT_GROUP, applied: LogId { term: 1, node: 1, index }, rows }
+        Persist {
+            raft_group: RAFT_GROUP,
+            applied: LogId { term: 1, node: 1, index },
+            time_ms: 0,
+            rows,
+        }
     }
 
     fn pending(entries: &[Vec<Row>]) -> Pending {

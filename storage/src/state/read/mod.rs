@@ -1,5 +1,6 @@
 //! Serves reads from a snapshot of the state database.
 
+mod backup;
 mod history_store;
 mod id_lookup;
 

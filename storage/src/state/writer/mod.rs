@@ -5,6 +5,7 @@
 //! While a snapshot is being installed, that Raft group's requests are deferred; other groups are
 //! served between steps.
 
+mod backup;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ use super::{
     store::StateStore,
 };
 use crate::{
+    backup::ChangeFeed,
     completion::{CompletionSender, Done, Outcome, Responses},
     disk::fatal_error::FatalAlarm,
     error::{OpenError, StorageError},
@@ -70,6 +72,7 @@ pub(super) struct StateWriter {
     store: StateStore,
     installs: Installs,
     removals: Arc<Removals>,
+    feed: Arc<ChangeFeed>,
     /// Requests for Raft groups that are installing a snapshot.
     deferred: BTreeMap<RaftGroupId, Vec<Request>>,
     inbox: Inbox,
@@ -133,6 +136,7 @@ impl StateWriter {
             deferred: installs.replacing().map(|raft_group| (raft_group, Vec::new())).collect(),
             installs,
             removals: options.removals.clone(),
+            feed: options.feed.clone(),
             inbox,
             alarm,
             on_synced,
@@ -255,6 +259,7 @@ impl StateWriter {
                 }
                 self.reports.push((from, size));
                 self.commit_at.get_or_insert_with(|| Instant::now() + BATCH_DELAY);
+                self.add_to_feed(&rows);
                 if let Err(e) = self.pending.add(rows) {
                     // An applied row that cannot be encoded violates an internal invariant.
                     self.poison(&e.to_string());
@@ -329,6 +334,7 @@ impl StateWriter {
             Install::End => match self.installs.end(raft_group) {
                 Ok(()) => {
                     self.unsynced.remove(&raft_group);
+                    self.feed.reset(raft_group);
                     // Respond with the group's state once the install completes.
                     self.deferred
                         .insert(raft_group, vec![Request::Query(Query::Open, raft_group, done)]);

@@ -1,4 +1,4 @@
-//! Short tasks that the purge runs on the state thread, between commits.
+//! Short tasks that the purge and backups run on the state thread, between commits.
 
 use jindou_core::model::id::{LogId, RaftGroupId};
 
@@ -15,10 +15,20 @@ impl DiskState {
         &self,
         task: impl FnOnce(&mut StateWriter) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, StorageError> {
+        self.run_uncommitted(|writer| {
+            writer.commit();
+            writer.failure.clone().map_or_else(|| task(writer), Err)
+        })
+    }
+
+    /// Like [`Self::run`], but earlier rows may still be pending.
+    pub(super) fn run_uncommitted<T: Send + 'static>(
+        &self,
+        task: impl FnOnce(&mut StateWriter) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<T, StorageError> {
         let (sender, result) = flume::bounded(1);
         self.send(Request::Task(Box::new(move |writer| {
-            writer.commit();
-            let _ = sender.send(writer.failure.clone().map_or_else(|| task(writer), Err));
+            let _ = sender.send(task(writer));
         })));
         result.recv().unwrap_or(Err(StorageError::Closed))
     }

@@ -44,7 +44,7 @@ impl Harness {
     }
 
     fn persist(&self, raft_group: RaftGroupId, rows: Vec<Row>) {
-        let rows = PreparedRows::new(Persist { raft_group, applied: at(1), rows });
+        let rows = PreparedRows::new(Persist { raft_group, applied: at(1), time_ms: 0, rows });
         self.queue
             .send(Request::Persist { rows, removed: None, size: 0, from: self.sender.clone() })
             .unwrap();

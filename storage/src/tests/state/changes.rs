@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The Raft group of [`any_chat_read`].
-const CHAT_GROUP: RaftGroupId = RaftGroupId(0);
+pub(super) const CHAT_GROUP: RaftGroupId = RaftGroupId(0);
 const TIME: ChangeTime = ChangeTime { now_ms: 1_800_000_000_000, quorum_ms: 1_800_000_000_000 };
 
 fn trim(channel: ChannelId, floor: u64, after: u64, through: u64) -> Vec<Row> {
@@ -151,7 +151,7 @@ fn read(query: Query) -> Op {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+pub(super) enum Step {
     /// Messages of these sizes.
     Append(Vec<usize>),
     /// These three read nothing, so they also meet rows that are still pending.
@@ -188,7 +188,7 @@ const OPERATIONS: &[fn(u64, i64) -> Operation] = &[
     |after, _| Operation::Erase { keep_messages: false, after },
 ];
 
-fn any_step() -> impl Strategy<Value = Step> {
+pub(super) fn any_step() -> impl Strategy<Value = Step> {
     let size = || prop_oneof![8 => 0..600_usize, 1 => 2_000..9_000_usize];
     let new_size = prop_oneof![9 => size(), 1 => Just(70_000)];
     let part = prop::option::weighted(0.7, any_stream_part());
@@ -206,7 +206,12 @@ fn any_step() -> impl Strategy<Value = Step> {
 }
 
 /// The requests that a shard with the rows of `model` would send.
-fn requests(step: Step, channel: ChannelId, model: &MemoryState, client: &Client) -> Vec<Op> {
+pub(super) fn requests(
+    step: Step,
+    channel: ChannelId,
+    model: &MemoryState,
+    client: &Client,
+) -> Vec<Op> {
     model.read(CHAT_GROUP, Read::Channel(channel.clone()), client.done());
     let Rows::Channel(loaded) = rows(client) else { panic!("no channel") };
     let (last, old) = (loaded.last_seq, loaded.history);

@@ -1,5 +1,6 @@
 //! State store scenarios, run on disk and in memory.
 
+mod backup;
 mod bloom_filter;
 mod changes;
 mod index_partitions;
@@ -59,7 +60,7 @@ fn at(index: u64) -> LogId {
 }
 
 fn persist(raft_group: RaftGroupId, index: u64, rows: Vec<Row>) -> Persist {
-    Persist { raft_group, applied: at(index), rows }
+    Persist { raft_group, applied: at(index), time_ms: 0, rows }
 }
 
 fn group() -> ChannelId {
