@@ -642,6 +642,53 @@ retention:
   # (1s to 365d)
   #purgeTime: 24h
 
+backup:
+  # s3://BUCKET/PREFIX, or a directory that all nodes share, for scheduled backups; empty: disabled.
+  # The backup settings must be identical on all nodes
+  #destination: ""
+
+  # time from the end of a backup to the start of the next
+  # (1s to 365d)
+  #interval: 24h
+
+  # also archive changes every 2 s, for point-in-time restore
+  #archiveOn: true
+
+  # period that stays restorable; older backups in the destination are deleted, except the newest
+  # (1s to 3650d)
+  #retention: 7d
+
+  # uncompressed bytes that a backup reads from the cluster per second
+  # (1MiB to 1024GiB)
+  #rateMax: 32MiB
+
+  # memory for recent changes while a backup or archiving is active; an archive that falls further
+  # behind has a gap
+  # (1MiB to 64GiB)
+  #feedSizeMax: 64MiB
+
+  # random secret of at least 16 bytes, without which the backups cannot be restored; empty: no
+  # encryption
+  #encryptionKey: ""
+  s3:
+    # URL of the S3 service; empty: AWS_ENDPOINT_URL, or Amazon S3
+    #endpoint: ""
+
+    # region of the bucket; empty: AWS_REGION
+    #region: ""
+
+    # empty: AWS_ACCESS_KEY_ID, or ~/.aws/credentials
+    #accessKeyId: ""
+
+    # secret of accessKeyId
+    #secretAccessKey: ""
+
+    # only for temporary credentials
+    #sessionToken: ""
+
+    # PEM file with the trust roots for the endpoint
+    #caFile: ""
+
 # enable the /stress/* routes and page; unlike in v2.2.5, this never disables token authentication
 #stress: false
 

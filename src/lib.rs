@@ -2,6 +2,7 @@
 //!
 //! It is a library only so that tests can use it.
 
+pub mod backup;
 pub mod cli;
 pub mod config;
 pub mod logging;

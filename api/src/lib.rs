@@ -17,6 +17,7 @@
 
 mod auth;
 mod backend;
+mod backup;
 mod cluster;
 mod demo;
 mod docs;
@@ -47,10 +48,15 @@ pub use self::{
         plugin::install::{PLUGIN_CHUNK_SIZE, PLUGIN_SIZE_MAX, PLUGIN_TOO_LARGE, is_plugin_name},
         webhook::{OfflineEvent, notify_body, status_body},
     },
+    backup::{BackupSchedule, BackupStatus, BackupSummary, Backups, UNKNOWN_BACKUP_SESSION},
     cluster::{
         ClusterChange, ClusterView, LogEntryView, LogPage, LogQuery, NodeStatus, NodeView,
         RaftGroupView, Recovery, ReplicaRole, ReplicaView, Verification, next_leader,
         stats::{ClusterStats, GroupStats, PeerStats},
+    },
+    manager::{
+        alarms::Alarms,
+        config::{Advice, AdviceKind, ConfigReport, Setting, SettingSource},
     },
     metrics::samples::{PrometheusQuery, history::Samples, query::Series},
     node::{

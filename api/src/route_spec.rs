@@ -196,11 +196,14 @@ impl RouteSpec {
 
     /// Audits a destructive backend route, which has no dry run.
     pub(crate) const fn recorded(self, name: &'static str, describe: Describe) -> Self {
-        let mut route = self.audited(name, describe).destructive();
-        if let Some(action) = &mut route.action {
+        self.audited(name, describe).destructive().without_dry_run()
+    }
+
+    pub(crate) const fn without_dry_run(mut self) -> Self {
+        if let Some(action) = &mut self.action {
             action.has_dry_run = false;
         }
-        route
+        self
     }
 
     /// Exempts some requests of an audited route.

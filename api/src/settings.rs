@@ -12,6 +12,8 @@ use jindou_core::{
 
 use crate::{
     auth::{LoginSettings, secret::Secret},
+    backup::Backups,
+    manager::{alarms::Alarms, config::ConfigReport},
     metrics::samples::history::Samples,
     protocol::time::Zone,
     retention::RetentionStats,
@@ -146,12 +148,17 @@ pub struct ApiSettings {
     pub login: LoginSettings,
     /// The node's metric history, shared by all shards.
     pub samples: Arc<Samples>,
+    /// The alarms that this node has raised, shared by all shards.
+    pub alarms: Arc<Alarms>,
+    pub config: Arc<ConfigReport>,
     /// The bytes that each queue of a shard may hold.
     pub queue_limits: Usage,
     /// Counts HTTP sends that waited too long for admission; shared by all shards.
     pub admission_timeouts: Arc<AtomicU64>,
     /// Shared by all shards.
     pub retention_stats: Arc<RetentionStats>,
+    /// Shared by all shards.
+    pub backups: Arc<Backups>,
 }
 
 impl Default for ApiSettings {
@@ -192,9 +199,12 @@ impl Default for ApiSettings {
             plugin_uploads: PluginUploads::Off,
             login: LoginSettings::default(),
             samples: Arc::default(),
+            alarms: Arc::default(),
+            config: Arc::default(),
             queue_limits,
             admission_timeouts: Arc::default(),
             retention_stats: Arc::default(),
+            backups: Arc::default(),
         }
     }
 }

@@ -193,6 +193,10 @@ impl Node for Rc<MockNode> {
         async { Ok(Some(Verification::default())) }.boxed_local()
     }
 
+    fn read_for_backup(&self, request: String) -> LocalBoxFuture<'_, Result<Bytes, String>> {
+        Box::pin(async { Ok(request.into()) })
+    }
+
     fn logs(&self, query: LogQuery) -> LocalBoxFuture<'_, Result<LogPage, String>> {
         async move { (self.logs)(query) }.boxed_local()
     }

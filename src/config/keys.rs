@@ -248,6 +248,21 @@ keys! {
         EXPIRE_ON = flag("retention.expireOn", CORE.expire_on, "messages stored from now on are deleted after the seconds in their expire field, unless it is 0; identical on all nodes");
         PURGE_TIME = time("retention.purgeTime", "24h", s(1), s(365 * DAY), "time within which replaced, removed, expired and trimmed content leaves all files of this node; shorter times cause more disk writes");
     }
+    "Backups" {
+        BACKUP_DESTINATION = text("backup.destination", "", "s3://BUCKET/PREFIX, or a directory that all nodes share, for scheduled backups; empty: disabled. The backup settings must be identical on all nodes");
+        BACKUP_INTERVAL = time("backup.interval", "24h", s(1), s(365 * DAY), "time from the end of a backup to the start of the next");
+        BACKUP_ARCHIVE = flag("backup.archiveOn", true, "also archive changes every 2 s, for point-in-time restore");
+        BACKUP_RETENTION = time("backup.retention", "7d", s(1), s(3650 * DAY), "period that stays restorable; older backups in the destination are deleted, except the newest").security();
+        BACKUP_RATE = bytes("backup.rateMax", jindou_backup::DEFAULT_RATE_LIMIT, MIB, 1 << 40, "uncompressed bytes that a backup reads from the cluster per second");
+        BACKUP_FEED_SIZE = bytes("backup.feedSizeMax", "64MiB", MIB, 64 * GIB, "memory for recent changes while a backup or archiving is active; an archive that falls further behind has a gap");
+        BACKUP_KEY = text("backup.encryptionKey", "", "random secret of at least 16 bytes, without which the backups cannot be restored; empty: no encryption").secret().security();
+        S3_ENDPOINT = text("backup.s3.endpoint", "", "URL of the S3 service; empty: AWS_ENDPOINT_URL, or Amazon S3");
+        S3_REGION = text("backup.s3.region", "", "region of the bucket; empty: AWS_REGION");
+        S3_ACCESS_KEY_ID = text("backup.s3.accessKeyId", "", "empty: AWS_ACCESS_KEY_ID, or ~/.aws/credentials").secret();
+        S3_SECRET_ACCESS_KEY = text("backup.s3.secretAccessKey", "", "secret of accessKeyId").secret();
+        S3_SESSION_TOKEN = text("backup.s3.sessionToken", "", "only for temporary credentials").secret();
+        S3_CA_FILE = text("backup.s3.caFile", "", "PEM file with the trust roots for the endpoint");
+    }
     "Load testing" {
         STRESS = flag("stress", false, "enable the /stress/* routes and page; unlike in v2.2.5, this never disables token authentication").security();
         STRESS_TESTERS = list("stressTesters", "", "load tester URLs that the stress routes may call, such as http://10.0.0.9:9466; identical on all nodes; empty: none").security();

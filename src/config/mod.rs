@@ -22,6 +22,7 @@ mod parsing;
 #[cfg(test)]
 pub(crate) mod reference;
 mod render;
+mod report;
 mod schema;
 mod secret;
 pub mod sections;
@@ -37,11 +38,13 @@ use std::{collections::BTreeMap, io, path::PathBuf};
 pub use machine::Machine;
 pub use parsing::raw_config::RawConfig;
 pub use parsing::secret_file::SecretError;
-pub(crate) use parsing::secret_file::secret_variable;
+pub(crate) use parsing::secret_file::{secret_from_file, secret_variable};
+pub(crate) use parsing::value::{duration as parse_duration, size as parse_size};
 pub use render::example;
 pub use secret::{Secret, redact_url};
 pub use sections::{
     admission::Admission,
+    backup::Backup,
     client_jwt::{ClaimNames, ClientJwt, KeySource},
     cluster::{Cluster, Member, Role, TlsFiles},
     hooks::Hooks,
@@ -147,6 +150,9 @@ pub enum ConfigError {
     /// A secret is unreadable or invalid.
     #[error(transparent)]
     Secret(#[from] SecretError),
+    /// The backup destination or its key is unusable.
+    #[error("invalid backup settings: {0}")]
+    Backup(String),
     /// An invalid node ID.
     #[error("cluster.nodeId = {input:?}: must be a number from 1 to 1023, unique in the cluster")]
     NodeId {
@@ -224,6 +230,8 @@ pub struct Config {
     pub storage: Storage,
     /// Retention, expiry and purge.
     pub retention: Retention,
+    /// Scheduled backups and archiving.
+    pub backup: Backup,
     /// Messages and conversations.
     pub messaging: Messaging,
     /// Webhooks, the datasource and other external services.
@@ -333,6 +341,7 @@ impl Config {
             core: r.core_settings(),
             storage: Storage::read(r),
             retention: Retention::read(r),
+            backup: Backup::read(r)?,
             messaging: Messaging::read(r),
             integrations: Integrations::read(r),
             hooks: Hooks::read(r),

@@ -44,6 +44,7 @@ pub(super) struct NodeExecutor {
     pub(super) running: Arc<OnceLock<RunningShards>>,
     pub(super) cluster: Arc<ControlShared>,
     pub(super) mailboxes: Mailboxes,
+    pub(super) backups: Arc<jindou_api::Backups>,
     pub(super) webhooks: Webhooks,
     pub(super) hooks: Hooks,
     pub(super) shard: ShardId,
@@ -67,6 +68,7 @@ impl Executor for NodeExecutor {
             Effect::ClusterKey { key, value } => {
                 self.cluster.metadata.apply(&key, &value);
                 self.health.disk_space.on_cluster_key(&key, &value);
+                self.backups.on_cluster_key(&key, &value);
                 self.mailboxes.wake_all();
             }
             Effect::Warn(warning) => tracing::warn!(

@@ -1,5 +1,6 @@
 //! Node lifecycle: wires the components from the configuration, runs them and shuts them down.
 
+mod backup;
 mod certificate;
 mod cluster;
 mod disk_space;
@@ -11,7 +12,7 @@ mod http_api;
 mod integration_settings;
 mod listeners;
 mod process_metrics;
-mod random;
+pub(crate) mod random;
 mod restart;
 mod settings;
 mod shard;
@@ -25,6 +26,7 @@ use std::sync::Arc;
 use jindou_net::{Counters, ShardWaker, Stop};
 
 pub use self::{restart::Exit, settings::group_count_advice, signals::Signals};
+pub(crate) use self::{settings::slot_layout, startup::partitioning};
 use crate::config::Config;
 
 /// Runs a node until it is stopped or must restart, and returns after a clean drain. Calls

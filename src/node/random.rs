@@ -30,7 +30,7 @@ impl Random {
 }
 
 /// Reads 32 cryptographically secure bytes from the OS.
-pub(super) fn seed() -> io::Result<[u8; 32]> {
+pub(crate) fn seed() -> io::Result<[u8; 32]> {
     let mut seed = [0; 32];
     io::Read::read_exact(&mut fs::File::open("/dev/urandom")?, &mut seed)?;
     Ok(seed)

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use jindou_api::{
-    Addresses, ApiSettings, LoginSettings, ManagerUser, MetricsAccess, PluginUploads, Secret,
-    Version,
+    Addresses, ApiSettings, BackupSchedule, Backups, LoginSettings, ManagerUser, MetricsAccess,
+    PluginUploads, Secret, Version,
 };
 use jindou_core::{
     entry::DedupeWindow,
@@ -47,7 +47,7 @@ const NODE_COUNT: u16 = 3;
 
 /// The stored slot layout or, for a new cluster of machines like this one, just enough Raft groups
 /// for each shard to lead one ([decision 0002](../../docs/internals/decisions/0002-slots-and-groups.md)).
-pub(super) fn slot_layout(config: &Config, stored: Option<SlotLayout>) -> SlotLayout {
+pub(crate) fn slot_layout(config: &Config, stored: Option<SlotLayout>) -> SlotLayout {
     let slot_count = config.cluster.slot_count;
     match (stored, config.cluster.group_count) {
         (Some(stored), _) => SlotLayout { slot_count, ..stored },
@@ -215,10 +215,27 @@ pub(super) fn api(config: &Config) -> ApiSettings {
         plugin_uploads: plugin_uploads(config),
         login: login(config),
         samples: Arc::default(),
+        alarms: Arc::default(),
+        config: Arc::new(config.report()),
         queue_limits: queue_limits(config),
         admission_timeouts: Arc::default(),
         retention_stats: Arc::default(),
+        backups: Arc::new(Backups::new(backup_schedule(config))),
         zone: crate::time_zone::offset,
+    }
+}
+
+fn backup_schedule(config: &Config) -> BackupSchedule {
+    let backup = &config.backup;
+    if !backup.is_scheduled() {
+        return BackupSchedule::default();
+    }
+    BackupSchedule {
+        destination: crate::config::redact_url(&backup.repository.destination),
+        interval_s: backup.interval.as_secs(),
+        retention_s: backup.retention.as_secs(),
+        archive_on: backup.archive_on,
+        encrypted: !backup.repository.encryption_key.is_empty(),
     }
 }
 

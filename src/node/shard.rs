@@ -28,6 +28,7 @@ use jindou_storage::{Storage, completions};
 
 use super::{
     RunningShards,
+    backup::BackupService,
     cluster::{ClusterAdmin, ClusterParts, Inbound, LinkTransport, NodeHost},
     disk_space,
     executor::{NodeExecutor, drain_completions},
@@ -90,6 +91,7 @@ pub(super) struct ShardDeps {
     pub(super) is_tls_everywhere: bool,
     /// Signalled by each shard when it accepts clients, and once by the health monitor.
     pub(super) serving: flume::Sender<()>,
+    pub(super) backups: BackupService,
     pub(super) webhooks: Webhooks,
     pub(super) hooks: Hooks,
     pub(super) plugins: jindou_plugins::PluginService,
@@ -145,7 +147,7 @@ async fn try_run(
     let core = CoreMachine(Shard::new(id, parts.settings.clone(), seed));
     let waker = handle.waker();
     let (completions, completed) = completions(id, Arc::new(move || waker.wake()));
-    let inbound = Rc::new(Inbound::new(&handle, &parts.health));
+    let inbound = Rc::new(Inbound::new(&handle, &parts.health, parts.backups.server.clone()));
     let links = parts.cluster.links(&handle, inbound.clone());
     let groups = Groups::new(Setup {
         node: parts.settings.node,
@@ -153,7 +155,7 @@ async fn try_run(
         state: parts.storage.state(),
         wal: parts.storage.take_wal(),
         completions: completions.clone(),
-        sink: sink(&handle, &parts.cluster, parts.health.clone()),
+        sink: sink(&handle, &parts),
         transport: Rc::new(LinkTransport(links.clone())),
         router: parts.router.clone(),
         positions: parts.cluster.positions.clone(),
@@ -186,6 +188,7 @@ async fn try_run(
         running: parts.running.clone(),
         cluster: parts.cluster.common.clone(),
         mailboxes: parts.cluster.mailboxes.clone(),
+        backups: parts.api.backups.clone(),
         webhooks: parts.webhooks.clone(),
         hooks: parts.hooks.clone(),
         shard: id,
@@ -221,6 +224,7 @@ async fn try_run(
         }
         driving.await;
     }
+    parts.backups.on_shard_stopped(&control);
     close(&groups, || drain_completions(&completed, &groups, &handle)).await;
     Ok(())
 }
@@ -243,14 +247,16 @@ async fn close(groups: &Groups, poll_completions: impl Fn() -> bool) {
 
 /// Forwards Raft group events to the shard's inbox. Stored metadata is applied at once, before any
 /// peer handshake.
-fn sink(handle: &Handle, cluster: &ClusterParts, health: Arc<NodeHealth>) -> Sink {
-    let (handle, mailboxes) = (handle.clone(), cluster.mailboxes.clone());
-    let cluster = cluster.common.clone();
+fn sink(handle: &Handle, parts: &ShardDeps) -> Sink {
+    let (handle, mailboxes) = (handle.clone(), parts.cluster.mailboxes.clone());
+    let cluster = parts.cluster.common.clone();
+    let (health, backups) = (parts.health.clone(), parts.api.backups.clone());
     Rc::new(move |event| {
         if let Event::RaftGroupOpened { raft_group: METADATA_GROUP, rows } = &event {
             for (key, value) in &rows.cluster {
                 cluster.metadata.apply(key, value);
                 health.disk_space.on_cluster_key(key, value);
+                backups.on_cluster_key(key, value);
             }
             mailboxes.wake_all();
         }
@@ -356,6 +362,7 @@ fn serve(
     let node = ShardNode {
         handle: handle.clone(),
         admin: admin.clone(),
+        backups: parts.backups.attach(control, host),
         shared: shared.clone(),
         random: RefCell::new(random::Random::new()),
     };

@@ -9,6 +9,7 @@ use jindou_storage::Storage;
 
 use super::{
     Exit, Signals,
+    backup::BackupService,
     cluster::Mailboxes,
     health::NodeHealth,
     restart::RestartHandle,
@@ -28,6 +29,7 @@ pub(super) struct RunningNode {
     pub(super) reload: Option<flume::Sender<()>>,
     pub(super) plugins: PluginService,
     pub(super) storage: Arc<Storage>,
+    pub(super) backups: BackupService,
     pub(super) webhooks: Webhooks,
 }
 
@@ -58,6 +60,7 @@ impl RunningNode {
         if result.is_err() {
             watchdog.arm(ShutdownCause::FatalError);
         }
+        self.backups.finish();
         plugins.close();
         storage.close();
         webhooks.finish();

@@ -29,7 +29,7 @@ pub(crate) use self::{
     caller::Caller,
     login::{LoginBody, login},
     logout::logout,
-    permissions::{Access, CHANNELS, CONTENTS, RETENTION, USERS, VIEW},
+    permissions::{Access, BACKUP, CHANNELS, CONTENTS, RETENTION, USERS, VIEW},
 };
 pub use self::{
     rate_limit::AuthAttempts,

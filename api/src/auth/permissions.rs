@@ -12,6 +12,8 @@ pub(crate) const CHANNELS: &str = "channelChange";
 pub(crate) const USERS: &str = "userChange";
 /// The permission to set the cluster's retention policy.
 pub(crate) const RETENTION: &str = "retention";
+/// The permission to read all data, including tokens. It is a write, so that `*:r` excludes it.
+pub(crate) const BACKUP: &str = "backup";
 
 /// A route's access requirement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -93,6 +93,10 @@ pub trait Node {
     ) -> LocalBoxFuture<'_, Result<Option<Verification>, String>> {
         async { Err("verification is not available for this request".to_owned()) }.boxed_local()
     }
+    /// Serves a backup coordinator's request. Both it and the response are opaque to the API.
+    fn read_for_backup(&self, _request: String) -> LocalBoxFuture<'_, Result<Bytes, String>> {
+        async { Err("backups are not available for this request".to_owned()) }.boxed_local()
+    }
     /// The members on the other side of a history fork.
     fn diverged_members(&self) -> Vec<NodeId> {
         Vec::new()

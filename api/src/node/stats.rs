@@ -125,6 +125,7 @@ pub struct IoStats {
     /// Gauge: HTTP connections open.
     pub http_open: u64,
     pub http_requests: u64,
+    pub http_durations: LatencyHistogram,
     /// Bytes from other nodes.
     pub link_bytes_in: u64,
     /// Bytes to other nodes.

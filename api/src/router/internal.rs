@@ -42,10 +42,12 @@ impl Api {
         handler(&self.state, &req).await.unwrap_or_else(ApiError::into_response)
     }
 
-    /// Samples this node. Call it every 5 s on one shard. Skips the sample if statistics are
-    /// unavailable.
+    /// Samples this node, evaluates its alarms and copies its peers' samples. Call it every 5 s on
+    /// one shard.
     pub async fn take_sample(&self) {
-        self.state.take_sample().await;
+        let reading = self.state.take_sample().await;
+        self.state.evaluate_alarms(reading.as_ref());
+        self.state.copy_peer_samples().await;
     }
 
     /// Forwards an HTTP request to a plugin on any node. 0 means this node.

@@ -24,6 +24,7 @@ impl Api {
             PeerQuery::Samples(selected) => {
                 serde_json::to_string(&self.state.local_samples(&selected))
             }
+            PeerQuery::Config => serde_json::to_string(&self.state.settings.config.settings),
             PeerQuery::Status => serde_json::to_string(&self.state.local_status().await?),
             PeerQuery::Varz { conn_limit } => {
                 let text = varz::local_varz(&self.state, conn_limit)

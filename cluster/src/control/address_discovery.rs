@@ -58,7 +58,8 @@ impl Control {
             );
         }
         // A node on a copied data directory has no links yet.
-        let (_, addr) = self.settings().seed.clone().filter(|(seed, _)| *seed == node)?;
+        self.settings().seed.as_ref().filter(|(seed, _)| *seed == node)?;
+        let addr = self.dialable_configured_addr(node)?.clone();
         self.request_address(addr, request, STATUS_TIMEOUT).await.ok().map(|(_, response)| response)
     }
 

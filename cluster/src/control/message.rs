@@ -162,6 +162,9 @@ pub enum ControlResponse {
         cluster_id: u64,
         secret: Vec<u8>,
         nodes: Vec<(u64, Member)>,
+        /// In a restored cluster: message IDs must be later than this Unix time in ms.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        ids_after_ms: Option<i64>,
     },
     /// To [`ControlRequest::Groups`].
     Groups {

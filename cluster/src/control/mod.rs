@@ -66,7 +66,7 @@ pub use self::{
     log_line::LogLine,
     quorum_status::{Voters, describe_quorum_loss},
     reconcile::cluster_view::{ClusterView, NodeReport},
-    recovery::disk_rollback::DiskPositions,
+    recovery::{disk_rollback::DiskPositions, from_backup},
 };
 
 /// Control-plane state shared by all shards of a node.
@@ -186,7 +186,7 @@ impl Control {
             let known = [
                 metadata.announced.get(node),
                 Some(&member.addr),
-                own.configured_addr(*node),
+                self.dialable_configured_addr(*node),
                 metadata.relayed.get(node),
             ];
             for addr in known.into_iter().flatten() {

@@ -69,6 +69,11 @@ pub(super) fn read(path: &Path) -> Result<String, Fault> {
     if text.trim().is_empty() { Err(Fault::Empty) } else { Ok(text.to_owned()) }
 }
 
+/// Reads the secret of a subcommand from the file that `flag` names.
+pub(crate) fn secret_from_file(flag: &str, path: &Path) -> Result<String, SecretError> {
+    read(path).map_err(|fault| fault.of(flag))
+}
+
 /// Reads the secret of a subcommand from the variable `name` or the file that `name_FILE` names.
 pub(crate) fn secret_variable(name: &str) -> Result<Option<String>, SecretError> {
     let file_name = format!("{name}{SUFFIX}");

@@ -38,7 +38,7 @@ pub(in crate::config) fn integer(text: &str) -> Option<i64> {
 
 /// Parses a size: an integer with an optional unit `B`, `K`, `KB`, `KiB`, `M`, … `GiB` (powers of
 /// 1024, case-insensitive).
-pub(in crate::config) fn size(text: &str) -> Option<i64> {
+pub(crate) fn size(text: &str) -> Option<i64> {
     let text = text.trim();
     let cut = text
         .find(|c: char| c.is_ascii_alphabetic() && !text.to_ascii_lowercase().starts_with("0x"))
@@ -66,7 +66,7 @@ pub(in crate::config) fn format_size(n: u64) -> String {
 
 /// Parses a Go duration (`500ms`, `1h30m`, `1.5s`), with `d` for 24 hours. A bare number is
 /// nanoseconds, as in `cast`. Returns `None` if invalid or negative.
-pub(in crate::config) fn duration(text: &str) -> Option<Duration> {
+pub(crate) fn duration(text: &str) -> Option<Duration> {
     let text = text.trim();
     let text = text.strip_prefix('+').unwrap_or(text);
     if text.is_empty() {

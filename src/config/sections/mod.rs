@@ -1,6 +1,7 @@
 //! Typed settings, grouped by the component that uses them.
 
 pub(crate) mod admission;
+pub(crate) mod backup;
 pub(crate) mod client_jwt;
 pub(crate) mod cluster;
 pub(crate) mod hooks;

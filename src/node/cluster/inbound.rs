@@ -22,12 +22,16 @@ use jindou_net::{
     link::{HelloInfo, LinkError, LinkInbound, LinkRejection, Links, RejectionCode, Responder},
 };
 
-use crate::node::health::NodeHealth;
+use crate::{
+    backup::protocol::LINK_PREFIX,
+    node::{backup::BackupServer, health::NodeHealth},
+};
 
 /// The handler for a shard's incoming link traffic.
 pub(in crate::node) struct Inbound {
     handle: Handle,
     health: Arc<NodeHealth>,
+    backups: Arc<BackupServer>,
     /// The last known incarnation of each peer.
     incarnations: RefCell<BTreeMap<NodeId, u64>>,
     /// Set later, because both depend on the links.
@@ -35,9 +39,13 @@ pub(in crate::node) struct Inbound {
 }
 
 impl Inbound {
-    pub(in crate::node) fn new(handle: &Handle, health: &Arc<NodeHealth>) -> Self {
+    pub(in crate::node) fn new(
+        handle: &Handle,
+        health: &Arc<NodeHealth>,
+        backups: Arc<BackupServer>,
+    ) -> Self {
         let (handle, health) = (handle.clone(), health.clone());
-        Self { handle, health, incarnations: RefCell::default(), inner: OnceCell::new() }
+        Self { handle, health, backups, incarnations: RefCell::default(), inner: OnceCell::new() }
     }
 
     /// Attaches the Raft groups and the control plane.
@@ -73,9 +81,12 @@ impl LinkInbound for Inbound {
 
     fn control(&self, from: HelloInfo, body: Bytes, respond: Responder) {
         let Some((_, control)) = self.inner.get() else { return };
-        let control = control.clone();
+        let (control, backups) = (control.clone(), self.backups.clone());
         drop(Runtime::spawn(async move {
-            respond(control.handle_peer_request(from.node, from.is_proven, &body).await);
+            respond(match body.strip_prefix(LINK_PREFIX) {
+                Some(request) => backups.serve_peer(from, request).await,
+                None => control.handle_peer_request(from.node, from.is_proven, &body).await,
+            });
         }));
     }
 

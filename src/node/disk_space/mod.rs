@@ -69,6 +69,12 @@ impl DiskSpace {
         self.state().space.is_low
     }
 
+    /// Whether less than twice the reserve is free.
+    pub(super) fn is_near_reserve(&self) -> bool {
+        let space = self.state().space;
+        space.free / 2 < space.reserve
+    }
+
     /// The nodes that have reported reaching their reserve.
     pub(super) fn low_nodes(&self) -> Vec<NodeId> {
         self.state().low_nodes.iter().copied().collect()

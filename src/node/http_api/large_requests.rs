@@ -338,6 +338,10 @@ impl Node for WorkerNode {
         Box::pin(self.shard.try_run(async move |node| node.verify(raft_group).await))
     }
 
+    fn read_for_backup(&self, request: String) -> BorrowedFuture<'_, Result<Bytes, String>> {
+        Box::pin(self.shard.try_run(async move |node| node.read_for_backup(request).await))
+    }
+
     fn diverged_members(&self) -> Vec<NodeId> {
         self.diverged.borrow().clone()
     }

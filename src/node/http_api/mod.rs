@@ -4,7 +4,7 @@ pub(crate) mod large_requests;
 pub(crate) mod load_testers;
 pub(crate) mod local_auth;
 pub(crate) mod prometheus;
-mod request_pool;
+pub(crate) mod request_pool;
 
 use std::{
     cell::RefCell,
@@ -33,6 +33,7 @@ use jindou_storage::Storage;
 
 use super::{
     RunningShards,
+    backup::ShardServer,
     cluster::ClusterAdmin,
     health::NodeHealth,
     http_api::{
@@ -48,6 +49,7 @@ use super::{
 pub(super) struct ShardNode {
     pub(super) handle: Handle,
     pub(super) admin: ClusterAdmin,
+    pub(super) backups: ShardServer,
     pub(super) shared: NodeShared,
     /// Generates a `client_msg_no` when the backend omits it; seeded by the OS.
     pub(super) random: RefCell<random::Random>,
@@ -177,6 +179,14 @@ impl Node for ShardNode {
         Box::pin(async move { Ok(admin.verify(raft_group).await?) })
     }
 
+    fn read_for_backup(&self, request: String) -> LocalBoxFuture<Result<Bytes, String>> {
+        let backups = self.backups.clone();
+        Box::pin(async move {
+            let request = serde_json::from_str(&request).map_err(|error| error.to_string())?;
+            Ok(backups.serve(request).await)
+        })
+    }
+
     fn diverged_members(&self) -> Vec<NodeId> {
         self.admin.diverged_members()
     }
@@ -291,6 +301,7 @@ fn io(counters: &Counters) -> IoStats {
         http_accepted: counters.http_accepted.get(),
         http_open: counters.http_open.get(),
         http_requests: counters.http_requests.get(),
+        http_durations: counters.http_durations.snapshot(),
         link_bytes_in: counters.link_bytes_in.get(),
         link_bytes_out: counters.link_bytes_out.get(),
         link_output_size: counters.link_output_size.get(),

@@ -6,16 +6,16 @@ use anyhow::Context as _;
 
 /// The shards' handle to a pool that answers requests `Q` with responses `R`.
 #[derive(Clone)]
-pub(super) struct RequestPool<Q, R>(flume::Sender<(Q, flume::Sender<R>)>);
+pub(in crate::node) struct RequestPool<Q, R>(flume::Sender<(Q, flume::Sender<R>)>);
 
-pub(super) enum PoolError {
+pub(in crate::node) enum PoolError {
     Full,
     Stopped,
 }
 
 impl<Q: Send + 'static, R: Send + 'static> RequestPool<Q, R> {
     /// Spawns the threads, which skip cancelled requests.
-    pub(super) fn start(
+    pub(in crate::node) fn start(
         name: &str,
         thread_count: usize,
         queue_len_max: usize,
@@ -37,7 +37,7 @@ impl<Q: Send + 'static, R: Send + 'static> RequestPool<Q, R> {
         Ok(Self(requests))
     }
 
-    pub(super) async fn call(&self, request: Q) -> Result<R, PoolError> {
+    pub(in crate::node) async fn call(&self, request: Q) -> Result<R, PoolError> {
         let (reply, response) = flume::bounded(1);
         self.0.try_send((request, reply)).map_err(|_| PoolError::Full)?;
         response.into_recv_async().await.map_err(|_| PoolError::Stopped)

@@ -11,8 +11,10 @@ use jindou_storage::Outcome;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Control, ControlError, bootstrap::negotiation::ClusterIdentity, message::RecoveryReport,
-    recovery::history::Span,
+    Control, ControlError,
+    bootstrap::negotiation::ClusterIdentity,
+    message::RecoveryReport,
+    recovery::{from_backup::Restored, history::Span},
 };
 use crate::{multi_raft::Groups, repair::NODE_RECORD_GROUP};
 
@@ -55,6 +57,9 @@ pub(super) struct NodeRecord {
     pub(super) directory_id: Option<u64>,
     /// See [`super::recovery::content_epoch`].
     pub(super) content_epoch: u64,
+    /// Set if the cluster was restored from a backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) restored: Option<Restored>,
 }
 
 impl NodeRecord {

@@ -40,6 +40,7 @@ use crate::{
     request::{Failure, Reply, Request, RequestToken, Target},
 };
 
+pub use self::erasure::records as erasure_records;
 pub(super) use self::message::EarlySends;
 use self::{
     admin::leader_shards,

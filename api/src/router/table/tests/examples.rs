@@ -40,6 +40,7 @@ const REJECTED: &[(&str, &str)] = &[
     ("/pluginlogs/{plugin}", "plugin not found"),
     ("/cluster/channels/{id}/{type}/migrate", "slot"),
     ("/cluster/channels/{id}/{type}/config", "not found"),
+    ("/backup/read", "unknown backup session"),
 ];
 
 /// An empty page of the scanned row type.

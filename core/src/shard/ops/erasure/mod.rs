@@ -1,7 +1,7 @@
 //! Serves the requests of user erasure. [`crate::model::erasure`] describes the protocol.
 
 mod apply;
-mod records;
+pub mod records;
 
 pub(super) use self::apply::reattach;
 use self::records::{DONE, RUNNING};

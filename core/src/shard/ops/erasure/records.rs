@@ -12,13 +12,13 @@ use crate::{
 };
 
 /// Key prefixes, followed by the uid.
-pub(super) const RUNNING: &str = "erasure/running/";
-pub(super) const DONE: &str = "erasure/done/";
+pub const RUNNING: &str = "erasure/running/";
+pub const DONE: &str = "erasure/done/";
 /// The epoch of the latest claim in this Raft group.
 pub(super) const EPOCH: &str = "erasure/epoch";
 
 /// The key of the lowest epoch that is accepted from a Raft group.
-pub(super) fn seal_key(source: RaftGroupId) -> String {
+pub fn seal_key(source: RaftGroupId) -> String {
     format!("erasure/seal/{}", source.0)
 }
 
@@ -63,7 +63,7 @@ pub(super) fn delete_key(state: &mut ApplyContext<'_>, key: String) {
     }
 }
 
-fn encode(erasure: &Erasure) -> Bytes {
+pub fn encode(erasure: &Erasure) -> Bytes {
     let mut value = vec![u8::from(erasure.keep_messages)];
     value.extend(erasure.groups_done.to_le_bytes());
     value.extend(erasure.epoch.to_le_bytes());
@@ -72,7 +72,7 @@ fn encode(erasure: &Erasure) -> Bytes {
     value.into()
 }
 
-fn decode(uid: &str, value: &[u8]) -> Option<Erasure> {
+pub fn decode(uid: &str, value: &[u8]) -> Option<Erasure> {
     let (keep_messages, rest) = value.split_first()?;
     let (groups_done, rest) = rest.split_first_chunk()?;
     let (epoch, rest) = rest.split_first_chunk()?;

@@ -1,0 +1,77 @@
+//! A node's part in backups: it serves coordinators ([`crate::backup`]), and is one itself while it
+//! leads the metadata group and `backup.destination` is set.
+
+mod coordinator;
+mod jobs;
+mod local;
+mod server;
+
+use std::{rc::Rc, sync::Arc};
+
+use jindou_cluster::{Router, control::Control};
+use jindou_storage::Storage;
+
+pub(super) use self::server::{BackupServer, ShardServer};
+use self::{coordinator::Coordinator, local::LocalTransport};
+use super::{
+    cluster::{ClusterParts, NodeHost},
+    health::NodeHealth,
+};
+use crate::config::Config;
+
+/// The handle to a node's backup threads. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct BackupService {
+    pub(super) server: Arc<BackupServer>,
+    coordinator: Option<Arc<Coordinator>>,
+}
+
+impl BackupService {
+    /// Spawns the threads. Call it before the shards start.
+    ///
+    /// # Errors
+    /// A thread cannot be spawned.
+    pub(super) fn start(
+        config: &Config,
+        storage: &Storage,
+        cluster: &ClusterParts,
+        router: &Router,
+        health: &Arc<NodeHealth>,
+        published: &Arc<jindou_api::Backups>,
+    ) -> anyhow::Result<Self> {
+        let (settings, reader) = (&config.backup, storage.backup_reader());
+        let server = BackupServer::start(reader, cluster, settings.feed_size_max)?;
+        if !settings.is_scheduled() {
+            return Ok(Self { server, coordinator: None });
+        }
+        let transport = LocalTransport::new(server.clone());
+        let coordinator = Arc::new(Coordinator::new(config, transport, router, health, published));
+        coordinator.keep_feed();
+        jobs::spawn(&coordinator)?;
+        Ok(Self { server, coordinator: Some(coordinator) })
+    }
+
+    /// Connects a shard, and returns its handler for requests from the API.
+    pub(super) fn attach(&self, control: &Control, host: &Rc<NodeHost>) -> ShardServer {
+        let shard =
+            ShardServer { node: self.server.clone(), control: control.clone(), host: host.clone() };
+        if let Some(coordinator) = &self.coordinator {
+            coordinator.transport.attach(&shard);
+        }
+        shard
+    }
+
+    /// Records the final positions of a shard that applies no more entries.
+    pub(super) fn on_shard_stopped(&self, control: &Control) {
+        if let Some(coordinator) = &self.coordinator {
+            coordinator.transport.on_shard_stopped(control.reports());
+        }
+    }
+
+    /// Archives a single node's last changes. Call it after the shards stop and before storage does.
+    pub(super) fn finish(&self) {
+        if let Some(coordinator) = &self.coordinator {
+            coordinator.finish();
+        }
+    }
+}
