@@ -1,0 +1,172 @@
+//! Chooses the backup, archive runs and cut for a restore.
+
+use std::{collections::BTreeMap, ops::ControlFlow};
+
+use crate::{
+    BackupInfo, Error,
+    catalog::{Catalog, Timeline},
+    cut::{Checkpoint, Cut, Dependencies},
+    manifest::{Document, Manifest, Run},
+    observer::Meter,
+    repository::Repository,
+    segment::{Event, Replay},
+    time,
+};
+
+/// The point to restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// The end of the archive, or the newest backup if that is later.
+    Latest,
+    /// Everything acknowledged before this time (Unix ms), and nothing proposed after it.
+    Time(u64),
+    /// The backup with this ID, without the archive.
+    Backup(String),
+}
+
+/// What [`restore`](crate::restore()) will read.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The base backup.
+    pub backup: BackupInfo,
+    /// The restored point, in Unix ms.
+    pub time_ms: u64,
+    pub(crate) manifest: Manifest,
+    pub(crate) runs: Vec<Run>,
+    pub(crate) cut: Cut,
+}
+
+impl From<Timeline<'_>> for Plan {
+    fn from(timeline: Timeline<'_>) -> Self {
+        Self {
+            backup: timeline.backup.info.clone(),
+            time_ms: timeline.window().to_ms,
+            manifest: timeline.backup.clone(),
+            runs: timeline.runs.into_iter().cloned().collect(),
+            cut: timeline.cut,
+        }
+    }
+}
+
+/// Resolves a target. It fails instead of choosing an earlier point than was requested.
+pub fn plan(repository: &Repository, target: &Target) -> Result<Plan, Error> {
+    match target {
+        Target::Latest => plan_latest(Catalog::load(repository)?),
+        Target::Time(time_ms) => plan_time(repository, *time_ms),
+        Target::Backup(id) => {
+            let backup = Manifest::load(repository, id)?;
+            let backup = backup.ok_or_else(|| Error::UnknownBackup(id.clone()))?;
+            Ok(Timeline::new(&backup, &[]).into())
+        }
+    }
+}
+
+fn plan_latest(mut catalog: Catalog) -> Result<Plan, Error> {
+    // An unreadable document may be the newest.
+    if let Some(error) = catalog.corrupt.pop() {
+        return Err(error);
+    }
+    let latest = catalog.latest().ok_or(Error::NoBackup)?;
+    if let Some(run) = catalog.unreachable_run() {
+        return Err(Error::NotRestorable(format!(
+            "the backup or archive run before {} is missing; the latest restorable time is {}",
+            Run::object(&run.id),
+            time::format(latest.window().to_ms),
+        )));
+    }
+    Ok(latest.into())
+}
+
+fn plan_time(repository: &Repository, time_ms: u64) -> Result<Plan, Error> {
+    let mut catalog = Catalog::load(repository)?;
+    let covering = catalog.timelines().rfind(|timeline| {
+        let window = timeline.window();
+        (window.from_ms..=window.to_ms).contains(&time_ms)
+    });
+    let Some(mut timeline) = covering else {
+        return Err(catalog.corrupt.pop().unwrap_or_else(|| outside_windows(&catalog, time_ms)));
+    };
+    if let Some(last) = timeline.runs.iter().position(|run| run.end.time_ms >= time_ms) {
+        timeline.runs.truncate(last + 1);
+    }
+    let cut = cut_at(repository, &timeline, time_ms)?;
+    Ok(Plan { time_ms, cut, ..timeline.into() })
+}
+
+fn outside_windows(catalog: &Catalog, time_ms: u64) -> Error {
+    let windows = catalog.windows();
+    let before = windows.iter().map(|window| window.to_ms).rfind(|end| *end < time_ms);
+    let after = windows.iter().map(|window| window.from_ms).find(|start| *start > time_ms);
+    let nearest = match (before.map(time::format), after.map(time::format)) {
+        (None, None) => return Error::NoBackup,
+        (Some(before), None) => format!("the latest restorable time is {before}"),
+        (None, Some(after)) => format!("the earliest restorable time is {after}"),
+        (Some(before), Some(after)) => {
+            format!("the nearest restorable times are {before} and {after}")
+        }
+    };
+    let time = time::format(time_ms);
+    Error::NotRestorable(format!("no backup or archive covers {time}; {nearest}"))
+}
+
+/// The greatest consistent cut without an entry after `time_ms`, up to the first checkpoint that
+/// has everything acknowledged by then.
+fn cut_at(repository: &Repository, timeline: &Timeline<'_>, time_ms: u64) -> Result<Cut, Error> {
+    let mut cut = timeline.backup.checkpoint.cut.clone();
+    let mut runs = timeline.runs.iter().peekable();
+    while let Some(run) = runs.next_if(|run| run.newest_entry_ms <= time_ms) {
+        cut.include(&run.end.cut);
+    }
+    let mut replay = Replay { repository, position: cut.clone() };
+    let mut search = Search {
+        time_ms,
+        cut,
+        limits: BTreeMap::new(),
+        dependencies: Dependencies::default(),
+        is_complete: false,
+    };
+    for run in runs {
+        let visit = |event: Event<'_>| Ok(search.visit(event));
+        replay.read((&run.feed, &run.end.cut), &mut Meter::new(&(), 0), visit)?;
+        if search.is_complete {
+            break;
+        }
+        search.reach(&run.end);
+    }
+    let Search { mut cut, limits, dependencies, .. } = search;
+    limits.into_iter().for_each(|(group, limit)| cut.set(group, cut.get(group).min(limit)));
+    Ok(dependencies.round_down(cut))
+}
+
+struct Search {
+    time_ms: u64,
+    /// The union of the checkpoints so far.
+    cut: Cut,
+    /// By group, the index before its first entry that is too new.
+    limits: BTreeMap<u16, u64>,
+    dependencies: Dependencies,
+    is_complete: bool,
+}
+
+impl Search {
+    fn visit(&mut self, event: Event<'_>) -> ControlFlow<()> {
+        match event {
+            Event::Checkpoint(checkpoint) => self.reach(&checkpoint),
+            Event::Entry(group, entry) => {
+                self.dependencies.add(group, &entry);
+                if entry.time_ms > self.time_ms {
+                    self.limits.entry(group).or_insert(entry.index.saturating_sub(1));
+                }
+            }
+        }
+        if self.is_complete { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    fn reach(&mut self, checkpoint: &Checkpoint) {
+        self.cut.include(&checkpoint.cut);
+        self.is_complete = checkpoint.time_ms >= self.time_ms;
+        if self.limits.is_empty() {
+            self.dependencies.forget_through(&self.cut);
+        }
+    }
+}

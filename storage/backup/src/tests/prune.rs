@@ -1,0 +1,126 @@
+//! Retention, alone and beside other writers.
+
+use std::{collections::BTreeSet, thread, time::Duration};
+
+use super::{FULL, Fixture, INCREMENTAL, KEEP_ONE, archive::check_window, for_seeds, midway};
+use crate::{
+    Error, PruneOptions, Source, Target,
+    catalog::Catalog,
+    manifest::{Document, Manifest},
+    pending::Pending,
+    time::{HOUR_MS, MINUTE_MS, new_id},
+};
+
+fn assert_no_garbage(fixture: &Fixture) {
+    let Catalog { backups, runs, .. } = Catalog::load(&fixture.repository).unwrap();
+    let series = backups.iter().flat_map(Manifest::series).chain(runs.iter().map(|run| &run.feed));
+    let named = series.flat_map(|series| (0..series.objects).map(|number| series.object(number)));
+    assert_eq!(BTreeSet::from_iter(fixture.objects("data/")), named.collect());
+}
+
+#[test]
+fn retained_period_stays_restorable_and_nothing_else_remains() {
+    for_seeds(3, |seed| {
+        let fixture = Fixture::new(seed);
+        // A checkpoint every 20 minutes, and a backup every hour.
+        let times = fixture.archive(14, |count| {
+            if count % 3 == 0 {
+                let is_full = fixture.model.state().random(2) == 0;
+                fixture.backup(if is_full { &FULL } else { &INCREMENTAL });
+            }
+            fixture.model.state().clock_ms += 20 * MINUTE_MS;
+        });
+        let options = PruneOptions { keep_for: Duration::from_secs(90 * 60), ..KEEP_ONE };
+        let (before, runs) = (fixture.objects(""), fixture.objects("archive/").len());
+        let dry_run = fixture.prune(&PruneOptions { dry_run: true, ..options });
+        assert_eq!(fixture.objects(""), before);
+        assert_eq!((dry_run.removed.len(), dry_run.kept.len()), (3, 2));
+        assert_eq!(
+            fixture.prune(&PruneOptions { keep: 4, dry_run: true, ..options }).kept.len(),
+            4
+        );
+        assert_eq!(fixture.prune(&options), dry_run);
+        assert!(fixture.objects("archive/").len() < runs);
+        let window = fixture.list().windows[0];
+        assert!(window.from_ms < fixture.model.now_ms() - 90 * MINUTE_MS);
+        assert_eq!(window.to_ms, times[13]);
+        check_window(&fixture, window);
+        fixture.model.state().clock_ms += 1000 * HOUR_MS;
+        assert_eq!(fixture.prune(&PruneOptions { keep: 0, ..options }).kept.len(), 1);
+        assert_eq!(fixture.list().windows[0].to_ms, times[13]);
+        assert_no_garbage(&fixture);
+        fixture.assert_intact();
+    });
+}
+
+#[test]
+fn long_backup_survives_the_expiry_of_its_parent() {
+    let fixture = Fixture::new(2);
+    let parent = fixture.backup(&FULL).id;
+    let observer = midway(|| {
+        fixture.model.state().clock_ms += 5 * HOUR_MS;
+        // A heartbeat precedes the second poll.
+        let polls = fixture.model.state().polls;
+        fixture.model.wait_until(|state| state.polls >= polls + 2);
+        fixture.backup(&FULL);
+        assert_eq!(fixture.prune(&KEEP_ONE).removed, [parent.as_str()]);
+    });
+    let backup = fixture.create(&INCREMENTAL, &observer).unwrap();
+    assert_eq!(backup.parent.as_ref(), Some(&parent));
+    assert_eq!(fixture.prune(&KEEP_ONE).kept, [backup.id.as_str()]);
+    fixture.restore_backup(&backup);
+    assert_no_garbage(&fixture);
+}
+
+#[test]
+fn backup_that_prune_gave_up_on_does_not_complete() {
+    let fixture = Fixture::new(1);
+    let observer = midway(|| {
+        let later_ms = fixture.model.now_ms() + 2 * HOUR_MS;
+        assert!(crate::prune(&fixture.repository, &KEEP_ONE, later_ms, &()).unwrap().objects > 0);
+    });
+    assert!(fixture.create(&FULL, &observer).is_err());
+    assert!(matches!(fixture.restore(&Target::Latest), Err(Error::NoBackup)));
+}
+
+#[test]
+fn objects_of_crashed_writers_are_deleted_after_a_delay() {
+    let fixture = Fixture::new(0);
+    let started_ms = fixture.model.now_ms();
+    let (id, run) = (new_id(started_ms), new_id(started_ms));
+    let unrelated = "data/notes/today.txt";
+    for name in
+        [&*format!("data/{id}/feed.000000"), &format!("data/{run}/archive.000000"), unrelated]
+    {
+        fixture.repository.put(name, b"contents").unwrap();
+    }
+    Pending { id, started_ms, uses: Vec::new() }.store(&fixture.repository).unwrap();
+    fixture.model.state().clock_ms += 59 * MINUTE_MS;
+    assert_eq!(fixture.prune(&KEEP_ONE).objects, 0);
+    fixture.model.state().clock_ms += 2 * MINUTE_MS;
+    assert_eq!(fixture.prune(&KEEP_ONE).objects, 1);
+    fixture.model.state().clock_ms += HOUR_MS;
+    assert_eq!(fixture.prune(&KEEP_ONE).objects, 1);
+    assert_eq!(fixture.objects(""), [unrelated]);
+}
+
+#[test]
+fn two_coordinators_back_up_and_prune_concurrently() {
+    for_seeds(3, |seed| {
+        let fixture = Fixture::new(seed);
+        fixture.backup(&FULL);
+        thread::scope(|scope| {
+            for options in [&FULL, &INCREMENTAL] {
+                let fixture = &fixture;
+                scope.spawn(move || {
+                    for _ in 0..4 {
+                        fixture.backup(options);
+                        fixture.prune(&KEEP_ONE);
+                    }
+                });
+            }
+        });
+        fixture.assert_intact();
+        fixture.restore(&Target::Latest).unwrap();
+    });
+}
