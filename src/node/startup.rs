@@ -23,6 +23,7 @@ use jindou_storage::{
 
 use super::{
     RunningShards,
+    backup::BackupService,
     certificate::Certificates,
     cluster::{ClusterParts, ClusterSettings},
     disk_space, disk_watchdog,
@@ -122,15 +123,17 @@ pub(super) fn start(
         &shard_set,
         health.datasource_failures.clone(),
     )?;
+    let (api, router) = (settings::api(config), Router::new(node, shard_count, layout.group_count));
+    let backups = BackupService::start(config, &storage, &cluster, &router, &health, &api.backups)?;
     let cpus = allowed_cpus().unwrap_or_default();
     let parts = ShardDeps {
         cpus: cpus.clone().into(),
         settings: core,
-        api: settings::api(config),
+        api,
         http: settings::http(config),
         storage: storage.clone(),
         removed_replica_time: config.retention.purge_time / 8,
-        router: Router::new(node, shard_count, layout.group_count),
+        router,
         health: health.clone(),
         admission: Admission::with_fd_limit(
             fd_budget.clients(),
@@ -152,6 +155,7 @@ pub(super) fn start(
         serving: notify_when_ready(shard_count, serving)?,
         tls,
         is_tls_everywhere: config.listen.tls == Tls::Own,
+        backups: backups.clone(),
         webhooks: webhooks.clone(),
         hooks,
         plugins: plugins.clone(),
@@ -196,6 +200,7 @@ pub(super) fn start(
         reload,
         plugins,
         storage,
+        backups,
         webhooks,
     })
 }
@@ -232,6 +237,14 @@ fn notify_when_ready(
     Ok(sender)
 }
 
+/// The requested number of state partitions.
+pub(crate) fn partitioning(config: &Config, group_count: u16) -> Partitioning {
+    match config.storage.partition_count {
+        Some(count) => Partitioning::AtLeast(count.min(group_count)),
+        None => Partitioning::Auto { shard_count: settings::shard_count(config), group_count },
+    }
+}
+
 /// Opens the data directory and forwards sync notifications to their shards. A storage failure stops
 /// the node, and no further write is acknowledged.
 fn open_storage(
@@ -254,11 +267,7 @@ fn open_storage(
             }
         }
     };
-    let (shard_count, group_count) = (settings::shard_count(config), layout.group_count);
-    let partitioning = match config.storage.partition_count {
-        Some(count) => Partitioning::AtLeast(count.min(group_count)),
-        None => Partitioning::Auto { shard_count, group_count },
-    };
+    let shard_count = settings::shard_count(config);
     let on_synced = {
         let running = running.clone();
         move |moved: &[(RaftGroupId, LogId)]| {
@@ -280,7 +289,7 @@ fn open_storage(
         path: config.data_dir.clone(),
         node: NodeId(config.cluster.node_id.into()),
         layout,
-        partitioning,
+        partitioning: partitioning(config, layout.group_count),
         state_cache_size: config.storage.cache_max,
         open_count_max: fd_budget.open_count,
         wal_count,

@@ -10,12 +10,15 @@
 //!        install/   incoming snapshots
 //!        purge.pending   removed content may still be in a file (`purge/removals.rs`)
 //!        purge.enabled   this node has removed content
+//!        restore.tmp/    an unfinished restore (`staging.rs`)
 //!        scrub.progress, before-repair-*/     see `disk/scrub.rs`, `salvage/swap.rs`
 //! ```
 //!
 //! A directory with data but no FORMAT file belongs to another application, and is rejected without
 //! modification. FORMAT is written first, and atomically (temporary file, fsync, rename, directory
 //! fsync).
+
+pub(crate) mod staging;
 
 use std::{
     fmt::Write as _,
@@ -40,6 +43,7 @@ pub(crate) const FORMAT_FILE: &str = "FORMAT";
 /// Written beside [`FORMAT_FILE`] and renamed. A crash before the rename leaves it behind.
 const FORMAT_TEMP_FILE: &str = "FORMAT.new";
 const LOCK_FILE: &str = "LOCK";
+const STAGING_DIR: &str = "restore.tmp";
 const FORMAT_SIZE_MAX: u64 = 4096;
 /// Appended to the listing of a directory that looks like WuKongIM's.
 const V2_SUFFIX: &str = "; possibly WuKongIM v2";
@@ -58,6 +62,12 @@ pub enum DirError {
         /// Some of the file names, and their likely origin.
         found: String,
     },
+    /// A restore found data in the directory.
+    #[error("{path} is not empty ({found}) and was left untouched; restore into an empty directory")]
+    NotEmpty { path: PathBuf, found: String },
+    /// A restore is running, or was interrupted.
+    #[error("{path} holds an unfinished restore; wait for it, or run `jindou restore` again")]
+    UnfinishedRestore { path: PathBuf },
     /// A newer build wrote the directory.
     #[error(
         "{path} is in format {found} and this build reads up to {FORMAT_VERSION}; it was left untouched; run the newer build"
@@ -236,6 +246,9 @@ impl Format {
                 file.take(FORMAT_SIZE_MAX).read_to_string(&mut text).map_err(io_error_at(&path))?;
             }
             Err(e) if matches!(e.kind(), io::ErrorKind::NotFound) => {
+                if root.join(STAGING_DIR).exists() {
+                    return Err(DirError::UnfinishedRestore { path: root.to_owned() });
+                }
                 return match list_foreign_files(root)? {
                     Some(found) => Err(DirError::Foreign { path: root.to_owned(), found }),
                     None => Ok(None),
@@ -377,7 +390,8 @@ fn list_foreign_files(root: &Path) -> Result<Option<String>, DirError> {
         let name = name.to_string_lossy();
         // Ignore leftovers of an interrupted first startup, mkfs's directory, and logs, which
         // deployments put next to the data.
-        let is_ours = [LOCK_FILE, FORMAT_TEMP_FILE, "lost+found", "logs"].contains(&&*name);
+        let is_ours =
+            [LOCK_FILE, FORMAT_TEMP_FILE, STAGING_DIR, "lost+found", "logs"].contains(&&*name);
         if !is_ours && !is_ignorable(&name) {
             names.push(name.into_owned());
         }

@@ -10,6 +10,7 @@
 )]
 
 mod address_change;
+mod backup;
 mod bench;
 mod bootstrap;
 mod drain;
@@ -22,6 +23,7 @@ mod restore;
 mod retention;
 mod revised_reads;
 mod scale_out;
+mod scheduled_backups;
 mod shards;
 mod upgrade;
 mod verify;

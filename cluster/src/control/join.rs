@@ -26,7 +26,10 @@ impl Control {
         let response = self.request_address(addr.clone(), &request, JOIN_TIMEOUT).await;
         let (_, response) = response.map_err(failed)?;
         match response {
-            ControlResponse::Joined { cluster_id, secret, nodes } => {
+            ControlResponse::Joined { cluster_id, secret, nodes, ids_after_ms } => {
+                if let Some(ids_after_ms) = ids_after_ms {
+                    self.skip_restored_ids(ids_after_ms).await?;
+                }
                 let nodes = nodes.into_iter().map(|(id, member)| (NodeId(id), member)).collect();
                 let joined = Some(JoinCredentials { cluster_id, secret: secret.clone() });
                 self.persist_record(|record| (record.agreed, record.joined) = (None, joined))
@@ -143,6 +146,7 @@ impl Control {
             cluster_id: metadata.cluster_id,
             secret: metadata.secret.as_deref().unwrap_or_default().to_vec(),
             nodes: metadata.nodes.iter().map(|(id, member)| (id.0, member.clone())).collect(),
+            ids_after_ms: self.record(|record| Some(record.restored.as_ref()?.ids_after_ms)),
         })
     }
 }

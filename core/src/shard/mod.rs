@@ -77,6 +77,7 @@ use crate::{
     settings::Settings,
 };
 
+pub use ops::erasure_records;
 pub use replica::SYSTEM_UID_PREFIX;
 
 /// The ID of the metadata group, which replicates the cluster's own state.

@@ -21,6 +21,7 @@ use std::{
 use bytes::Bytes;
 use jindou_core::model::id::{LogId, NodeId, RaftGroupId, SlotLayout};
 
+pub(crate) use self::rebuild::{clamp_cursor, write_log};
 pub use self::{
     inventory::{Inventory, SalvagedGroup},
     log::GroupLog,

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     DiskLog, DiskState, LogOptions, LogStorage as _, OnFatal, StateOptions, StateStorage as _,
+    StorageError,
     data_dir::sync_dir,
     fjall_internals::{
         data_files,
@@ -73,7 +74,10 @@ pub(super) fn write(
     failures.try_recv().map_or(Ok(()), |failure| Err(failure.into()))
 }
 
-fn write_log(store: &DiskLog, logs: &BTreeMap<u16, GroupLog>) -> Result<()> {
+pub(crate) fn write_log(
+    store: &DiskLog,
+    logs: &BTreeMap<u16, GroupLog>,
+) -> std::result::Result<(), StorageError> {
     for (group, log) in logs {
         let GroupLog { vote, committed, purged, entries } = log.clone();
         if let Some(vote) = vote {
@@ -208,28 +212,37 @@ fn drop_lost_references(row: &mut Row, inventory: &Inventory) -> bool {
     #[expect(clippy::wildcard_enum_match_arm, reason = "other rows tolerate a missing message")]
     match row {
         Row::Sent { channel, seq, .. } => *seq = last(channel).min(*seq),
-        Row::Conversation { channel, conversation: Some(conversation), .. } => {
-            conversation.read_to = conversation.read_to.min(last(channel));
-            conversation.deleted_to = conversation.deleted_to.min(last(channel));
-            // A hidden conversation stores a marker in this field.
-            if !conversation.is_hidden() {
-                conversation.fetched_to = conversation.fetched_to.min(last(channel));
-            }
-        }
-        Row::CommandPosition { channel, position: Some(at), .. }
-            if at.read_to.max(at.pushed_to).max(at.fetched_to) > last(channel) =>
-        {
-            *at = CommandPosition::at(at.read_to.min(last(channel)));
-        }
         Row::Dedupe { records, .. } => {
             let all = records.iter().flat_map(|records| records.iter().copied());
             let retained: Vec<_> =
                 all.filter(|record| !inventory.lost_ids.contains_key(&record.id)).collect();
             *records = (!retained.is_empty()).then_some(retained);
         }
-        _ => return false,
+        _ => return clamp_cursor(row, last),
     }
     true
+}
+
+/// Lowers the positions of a conversation or device to its channel's last seq. Returns whether the
+/// row changed.
+pub(crate) fn clamp_cursor(row: &mut Row, last: impl Fn(&ChannelId) -> u64) -> bool {
+    if let Row::Conversation { channel, conversation: Some(conversation), .. } = row {
+        let before = *conversation;
+        conversation.read_to = conversation.read_to.min(last(channel));
+        conversation.deleted_to = conversation.deleted_to.min(last(channel));
+        // A hidden conversation stores a marker in this field.
+        if !conversation.is_hidden() {
+            conversation.fetched_to = conversation.fetched_to.min(last(channel));
+        }
+        *conversation != before
+    } else if let Row::CommandPosition { channel, position: Some(at), .. } = row
+        && at.read_to.max(at.pushed_to).max(at.fetched_to) > last(channel)
+    {
+        *at = CommandPosition::at(at.read_to.min(last(channel)));
+        true
+    } else {
+        false
+    }
 }
 
 /// Keeps a Raft group's webhook queue free of gaps. Lost events become empty ones, which delivery

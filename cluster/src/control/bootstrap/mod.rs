@@ -150,7 +150,9 @@ impl Control {
         if self.record(|record| record.notes == 0) {
             self.create_record(has_groups).await?;
         }
+        self.bootstrap_if_restored().await?;
         let record = self.record(Clone::clone);
+        bootstrap.ignore(record.restored.unwrap_or_default().ignored_addrs);
         record.founding.iter().for_each(|plan| self.seed_metadata(plan));
         if let Some(recovering) = record.recovering {
             self.metadata().pin(recovering.cluster_id, self.settings().node);
@@ -173,7 +175,8 @@ impl Control {
     /// A node that last ran as a single-node cluster becomes leader immediately. If another listed
     /// node has the same cluster ID, the cluster has since grown and this disk is an outdated copy.
     async fn reject_outdated_copy(&self, record: &NodeRecord) -> Result<(), ControlError> {
-        let Some(cluster_id) = record.alone_in else { return Ok(()) };
+        // A restored node may still list the nodes of the cluster that was backed up.
+        let (Some(cluster_id), None) = (record.alone_in, &record.restored) else { return Ok(()) };
         let own = self.settings();
         let listed: Vec<_> = own.members.iter().chain(&own.seed).cloned().collect();
         let probed = self.probe_nodes(&listed, &Introduction::default()).await;

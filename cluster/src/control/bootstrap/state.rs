@@ -26,6 +26,8 @@ pub(in crate::control) struct BootstrapState {
     /// node would look empty, and others might bootstrap a cluster with it.
     loaded: OnceLock<()>,
     start: OnceLock<StartMode>,
+    /// Configured addresses that a restored node must not dial. Set before `loaded`.
+    ignored_addrs: OnceLock<Vec<String>>,
     /// The node that dialled this empty node as a member since the last poll, and its cluster ID.
     claimed_by: Mutex<Option<(NodeId, u64)>>,
     /// Differing Raft group counts seen since the last poll.
@@ -48,6 +50,14 @@ impl BootstrapState {
 
     pub(super) fn opened_count(&self) -> u16 {
         self.opened.load(Ordering::Acquire)
+    }
+
+    pub(super) fn ignore(&self, addrs: Vec<String>) {
+        let _ = self.ignored_addrs.set(addrs);
+    }
+
+    pub(in crate::control) fn ignores(&self, addr: &str) -> bool {
+        self.ignored_addrs.get().into_iter().flatten().any(|ignored| ignored == addr)
     }
 
     pub(super) fn finish_loading(&self, shard_count: u16) {

@@ -1,9 +1,10 @@
-//! Recovery from a disk rollback and from permanent quorum loss.
+//! Recovery from a disk rollback, from permanent quorum loss and from a backup.
 
 pub(crate) mod content_epoch;
 pub(crate) mod disk_rollback;
 mod forced;
 mod fork_guard;
+pub mod from_backup;
 pub(crate) mod history;
 mod restore;
 

@@ -1,0 +1,276 @@
+//! Builds a data directory from a backup, with any number of Raft groups
+//! (docs/operate/backup-and-recovery.md).
+//!
+//! Most rows belong to a channel or user, and go straight to its new group. The others describe an
+//! old group. They are collected, and translated once all changes have been replayed:
+//!
+//! | Rows | In the new cluster |
+//! |---|---|
+//! | Deduplication records | Copied to each group that shares slots with the old one (`dedupe`) |
+//! | Outbox | Unreceived changes become the first log entries of their target (`outbox`) |
+//! | Webhook events | Renumbered, or discarded (`webhooks`) |
+//! | Erasures | Unfinished ones start over (`erasures`) |
+//! | Online devices | Kept only with the webhook events, so that they are reported offline |
+//! | Send permit switch | Discarded; a group sets it again before it issues a permit |
+//! | Metadata keys | Left to the caller, like the Raft state |
+
+mod cursors;
+mod dedupe;
+mod erasures;
+mod outbox;
+mod state_writer;
+#[cfg(test)]
+mod tests;
+mod webhooks;
+
+use std::{collections::BTreeMap, io, path::PathBuf};
+
+use bytes::Bytes;
+use jindou_backup::{Entry, Sink, SinkError, records};
+use jindou_core::{
+    entry::ConversationChange,
+    model::{
+        id::{MESSAGE_EPOCH_MS, NodeId, RaftGroupId, SlotLayout},
+        row::{Row, TimeIndexed},
+    },
+    shard::METADATA_GROUP,
+};
+
+use self::{
+    cursors::Cursors, dedupe::DedupeWindows, erasures::Erasures, outbox::Outboxes,
+    state_writer::StateWriter, webhooks::WebhookQueues,
+};
+use crate::{
+    OpenError, Partitioning, StorageError,
+    backup::record,
+    data_dir::{DirError, staging::Staging},
+    salvage::RebuildPlan,
+};
+
+type Result<T> = std::result::Result<T, RestoreError>;
+
+/// The bits below a message ID's timestamp.
+const ID_TIME_SHIFT: u32 = 22;
+/// Imported IDs may be arbitrary. Those over a year after the backup are not taken for timestamps.
+const ID_LEAD_MAX_MS: i64 = 365 * 24 * 3_600_000;
+
+/// Why a restore failed. The data directory is left empty.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error("the backup has an invalid {0}")]
+    Invalid(&'static str),
+    #[error(transparent)]
+    Dir(#[from] DirError),
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Options for [`Restore::begin`].
+#[derive(Clone, Debug)]
+pub struct RestoreOptions {
+    /// The data directory. Must be missing or empty.
+    pub path: PathBuf,
+    pub node: NodeId,
+    pub layout: SlotLayout,
+    pub partitioning: Partitioning,
+    /// The backup's Raft groups, without the metadata group.
+    pub old_group_count: u16,
+    /// The restored point in time, in Unix ms.
+    pub time_ms: i64,
+    /// Deduplication records per new group.
+    pub dedupe_count_max: u64,
+    pub keeps_webhooks: bool,
+}
+
+/// What the caller needs to create the Raft state.
+#[derive(Debug, Default)]
+pub struct Regrouped {
+    /// The highest log index that a row refers to.
+    pub last_index: u64,
+    /// What each group must apply, in order, before it serves.
+    pub changes: BTreeMap<RaftGroupId, Vec<ConversationChange>>,
+    /// The old cluster's metadata keys.
+    pub metadata: BTreeMap<String, Bytes>,
+    /// The latest timestamp of a message ID, in Unix ms.
+    pub id_time_ms: i64,
+    /// Pending webhook events, whether or not they were kept.
+    pub webhook_count: u64,
+}
+
+/// A restore in progress. Dropping it deletes what it has written.
+pub struct Restore {
+    options: RestoreOptions,
+    regrouped: Regrouped,
+    cursors: Cursors,
+    dedupe: DedupeWindows,
+    erasures: Erasures,
+    outboxes: Outboxes,
+    webhooks: WebhookQueues,
+    // Dropped before its directory.
+    writer: StateWriter,
+    staging: Staging,
+}
+
+/// The restored rows, which still lack their Raft state.
+pub struct Uncommitted {
+    writer: StateWriter,
+    staging: Staging,
+}
+
+impl Restore {
+    /// Locks the data directory and creates empty databases in it.
+    pub fn begin(options: RestoreOptions) -> Result<Self> {
+        let staging = Staging::create(&options.path, options.node, options.layout)?;
+        Ok(Self {
+            regrouped: Regrouped::default(),
+            cursors: Cursors::default(),
+            dedupe: DedupeWindows::default(),
+            erasures: Erasures::default(),
+            outboxes: Outboxes::default(),
+            webhooks: WebhookQueues::new(options.keeps_webhooks.then(|| staging.dir().root()))?,
+            writer: StateWriter::open(staging.dir(), options.layout, options.partitioning)?,
+            options,
+            staging,
+        })
+    }
+
+    /// Adds a row of an old group's snapshot.
+    fn add(&mut self, source: RaftGroupId, row: Row) -> Result<()> {
+        let layout = self.options.layout;
+        let raft_group = match &row {
+            Row::Message(message) | Row::ReplaceMessage(message) => {
+                self.observe_id(message.id);
+                layout.group_of(&message.channel.id)
+            }
+            Row::Sent { channel, .. }
+            | Row::Info { channel, .. }
+            | Row::ListItem { channel, .. }
+            | Row::HistoryState { channel, .. }
+            | Row::Extra { channel, .. }
+            | Row::DeleteMessages { channel, .. } => layout.group_of(&channel.id),
+            Row::Device { uid, .. }
+            | Row::DeleteDevice { uid, .. }
+            | Row::Conversation { uid, .. }
+            | Row::CommandDevice { uid, .. }
+            | Row::CommandPosition { uid, .. } => layout.group_of(uid),
+            Row::Stream { stream, .. } | Row::DeleteStream(stream) => {
+                stream.raft_group(layout.group_count)
+            }
+            Row::TimeIndex { target, .. } | Row::DeleteTimeIndex { target, .. } => match target {
+                TimeIndexed::Channel(channel) => layout.group_of(&channel.id),
+                TimeIndexed::User(uid) | TimeIndexed::Device(uid, _) => layout.group_of(uid),
+            },
+            Row::ClusterKey { key, value } => return self.set_key(source, key, value),
+            Row::DeleteClusterKey { key } => return self.set_key(source, key, &Bytes::new()),
+            Row::Webhook { number, row: Some(row) } => {
+                return self.webhooks.add(source, *number, row);
+            }
+            Row::WebhookQueueHead(head) => {
+                self.webhooks.set_head(source, *head);
+                return Ok(());
+            }
+            Row::Dedupe { index, records } => {
+                self.dedupe.set(source, *index, records.as_deref());
+                return Ok(());
+            }
+            Row::Outbox { target, index, changes } => {
+                self.outboxes.set(source, *target, *index, changes.clone());
+                return Ok(());
+            }
+            Row::Received { source: sender, index } => {
+                self.outboxes.set_received(*sender, source, *index);
+                return Ok(());
+            }
+            Row::Webhook { row: None, .. } | Row::Membership(_) => return Ok(()),
+        };
+        self.writer.push(raft_group, row)
+    }
+
+    /// Adds a row of an entry that followed the snapshots.
+    fn replay(&mut self, source: RaftGroupId, row: Row) -> Result<()> {
+        self.cursors.track(&row, &mut self.writer)?;
+        self.add(source, row)
+    }
+
+    fn observe_id(&mut self, id: i64) {
+        let time_ms = (id >> ID_TIME_SHIFT) + MESSAGE_EPOCH_MS;
+        if time_ms - ID_LEAD_MAX_MS <= self.options.time_ms.max(MESSAGE_EPOCH_MS) {
+            self.regrouped.id_time_ms = self.regrouped.id_time_ms.max(time_ms);
+        }
+    }
+
+    /// An empty value deletes the key. The names are part of the backup format.
+    fn set_key(&mut self, source: RaftGroupId, key: &str, value: &Bytes) -> Result<()> {
+        if key.starts_with("erasure/") {
+            self.erasures.set(source, key, value)?;
+        } else if source == METADATA_GROUP {
+            match value.is_empty() {
+                true => self.regrouped.metadata.remove(key),
+                false => self.regrouped.metadata.insert(key.to_owned(), value.clone()),
+            };
+        } else if let Some((_, uid)) = key.strip_prefix("online/").and_then(|k| k.split_once('/')) {
+            if self.options.keeps_webhooks {
+                let row = match value.is_empty() {
+                    true => Row::DeleteClusterKey { key: key.to_owned() },
+                    false => Row::ClusterKey { key: key.to_owned(), value: value.clone() },
+                };
+                self.writer.push(self.options.layout.group_of(uid), row)?;
+            }
+        } else if key != "permits" {
+            return Err(RestoreError::Invalid("Raft group key"));
+        }
+        Ok(())
+    }
+
+    /// Translates the rows that describe old groups, after the last record.
+    pub fn regroup(mut self) -> Result<(Uncommitted, Regrouped)> {
+        self.cursors.write(&mut self.writer)?;
+        self.erasures.write(&mut self.writer)?;
+        let regrouped = Regrouped {
+            last_index: self.dedupe.write(&self.options, &mut self.writer)?,
+            changes: self.outboxes.unreceived(self.options.layout)?,
+            webhook_count: self.webhooks.write(&mut self.writer)?,
+            ..self.regrouped
+        };
+        Ok((Uncommitted { writer: self.writer, staging: self.staging }, regrouped))
+    }
+}
+
+impl Uncommitted {
+    /// Adds the metadata keys and the Raft state, and makes the data directory usable and durable.
+    pub fn commit(mut self, metadata: BTreeMap<String, Bytes>, plan: &RebuildPlan) -> Result<()> {
+        for (key, value) in metadata {
+            self.writer.push(METADATA_GROUP, Row::ClusterKey { key, value })?;
+        }
+        self.writer.close(self.staging.dir(), plan)?;
+        Ok(self.staging.commit()?)
+    }
+}
+
+/// A backup numbers the metadata group 0, and the others from 1.
+fn old_group(number: u16) -> RaftGroupId {
+    number.checked_sub(1).map_or(METADATA_GROUP, RaftGroupId)
+}
+
+impl Sink for Restore {
+    fn snapshot_record(
+        &mut self,
+        group: u16,
+        key: &[u8],
+        value: &[u8],
+    ) -> std::result::Result<(), SinkError> {
+        Ok(self.add(old_group(group), record::decode(key, Some(value))?)?)
+    }
+
+    fn entry(&mut self, group: u16, entry: &Entry<'_>) -> std::result::Result<(), SinkError> {
+        for change in records(entry.records) {
+            let change = change?;
+            self.replay(old_group(group), record::decode(change.key, change.value)?)?;
+        }
+        Ok(())
+    }
+}
