@@ -80,6 +80,13 @@ pub fn run(args: &RestoreArgs, sources: &Sources, out: &mut dyn Write) -> anyhow
         writeln!(out, "{} already has data; nothing was restored.", config.data_dir.display())?;
         return Ok(());
     }
+    let cluster = &config.cluster;
+    // Without it, the node would advertise its entry in the list, and joining nodes would dial that.
+    ensure!(
+        cluster.server_addr.is_some() || cluster.init_nodes.is_empty(),
+        "cluster.initNodes may list the old cluster: set cluster.serverAddr (WK_CLUSTER_SERVERADDR) \
+         to this machine's address, for the restore and for the node"
+    );
     let from = args.repository.config(args.from.as_deref(), config.backup.repository.clone())?;
     let repository = Repository::open(&from)?;
     let target = match (&args.backup, args.at) {
@@ -105,6 +112,12 @@ pub fn run(args: &RestoreArgs, sources: &Sources, out: &mut dyn Write) -> anyhow
         "Node {node_id} will start as a new cluster with {slots} slots in {raft_groups} Raft \
          groups. To add nodes, start them on empty directories with cluster.seed set to it."
     )?;
+    if let Some(addr) = &cluster.server_addr {
+        writeln!(out, "They will dial {addr} (cluster.serverAddr), which must be this machine.")?;
+    }
+    if config.backup.repository.destination == from.destination {
+        writeln!(out, "Change backup.destination: it accepts only the old cluster's backups.")?;
+    }
     Ok(())
 }
 

@@ -66,6 +66,10 @@ impl Backup {
     fn start(&self, node: &mut Node, shard_count: &str, group_count: u16) {
         let old: Vec<String> = (0..5).map(|index| self.cluster.member(index)).collect();
         node.set("WK_CLUSTER_INITNODES", &old.join(" "));
+        // It would advertise an old node's address.
+        let refused = cli(node, &["restore"]).env_remove("WK_CLUSTER_SERVERADDR").output().unwrap();
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("serverAddr"), "{refused:?}");
+        node.set_reachable();
         node.set("WK_SHARDS", shard_count);
         node.set("WK_CLUSTER_GROUPCOUNT", &group_count.to_string());
         assert_eq!(restore(node, &self.destination, &[])["raft_groups"], group_count);
