@@ -63,7 +63,9 @@ pub enum DirError {
         found: String,
     },
     /// A restore found data in the directory.
-    #[error("{path} is not empty ({found}) and was left untouched; restore into an empty directory")]
+    #[error(
+        "{path} is not empty ({found}) and was left untouched; restore into an empty directory"
+    )]
     NotEmpty { path: PathBuf, found: String },
     /// A restore is running, or was interrupted.
     #[error("{path} holds an unfinished restore; wait for it, or run `jindou restore` again")]
