@@ -109,6 +109,8 @@ fn create(
     destination: &repository::Config,
     config: Config,
 ) -> anyhow::Result<BackupInfo> {
+    // The command often runs on a node's host, where it must not delay the shards.
+    jindou_net::make_background_thread(&jindou_net::allowed_cpus().unwrap_or_default());
     let rate_limit = args.rate_limit.unwrap_or(config.backup.rate_max);
     let options = CreateOptions { full: args.full, rate_limit, ..CreateOptions::default() };
     let server =

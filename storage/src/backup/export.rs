@@ -1,6 +1,6 @@
 //! Reads a Raft group's rows at one applied index as pages of records, in ascending key order.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, thread};
 
 use bytes::Bytes;
 
@@ -14,6 +14,8 @@ use crate::{
 
 /// A page ends with the row that reaches this size. Pages share peer links with Raft.
 const PAGE_SIZE: usize = 256 << 10;
+/// Bytes read between yields, so that a shard on the same CPU does not wait for a scheduler tick.
+const YIELD_SIZE: usize = 32 << 10;
 
 pub(crate) struct Export {
     pub(crate) index: u64,
@@ -31,7 +33,11 @@ impl Export {
         {
             if let Some(row) = rows.next() {
                 let (key, value) = self.alarm.check_read(row.map_err(read_error))?;
+                let before = page.bytes.len();
                 page.stored(*table, &key, &value)?;
+                if page.bytes.len() / YIELD_SIZE > before / YIELD_SIZE {
+                    thread::yield_now();
+                }
             } else {
                 self.tables.pop_front();
             }

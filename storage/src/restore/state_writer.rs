@@ -24,6 +24,8 @@ const QUEUE_SIZE_MAX: usize = 8 << 20;
 /// Nothing waits for these syncs; they only limit the dirty pages.
 const SYNC_SIZE: u64 = 64 << 20;
 const CACHE_SIZE: u64 = 8 << 20;
+/// Half a node's. Several memtables are alive at once, and they are most of a restore's memory.
+const MEMTABLE_SIZE: u64 = 16 << 20;
 /// A failed state thread sends no completion, so it is probed after this long.
 const FAILURE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -47,6 +49,7 @@ impl StateWriter {
             // The node purges the content that replayed entries remove.
             removals: Arc::new(Removals::open(dir.root())?),
             cache_size: CACHE_SIZE,
+            memtable_size_max: MEMTABLE_SIZE,
             sync_size_max: SYNC_SIZE,
             ..StateOptions::new(dir.state(), dir.install())
         };

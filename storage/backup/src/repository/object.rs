@@ -4,14 +4,17 @@
 //! |---|---|
 //! | 4 | `JDB1` |
 //! | 4 | Uncompressed length |
-//! | any | A zstd frame, encrypted with AES-256-GCM if the repository has a key |
+//! | any | One or more zstd frames, encrypted with AES-256-GCM if the repository has a key |
 //! | 16 + 16 | If encrypted: the GCM tag and a random salt |
 //! | 16 | XXH3-128 of all preceding bytes, seeded with the XXH3-64 of the name |
 //!
 //! Each write has its own key, `HMAC-SHA256(repository key, salt)`, so the nonce is zero. The name
 //! is the associated data: a renamed object is corrupt, with or without encryption.
 
-use std::io::Cursor;
+use std::{
+    io::{self, Cursor},
+    thread,
+};
 
 use ring::{
     aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
@@ -27,6 +30,8 @@ const HEADER_BYTES: usize = 8;
 const MAX_TRAILER_BYTES: usize = 48;
 /// The fastest regular level, because scheduled backups share a node's CPUs.
 const ZSTD_LEVEL: i32 = 1;
+/// Compressing this much takes less than a millisecond.
+const FRAME_BYTES: usize = 128 << 10;
 
 /// The key of a repository.
 #[derive(Clone)]
@@ -66,11 +71,7 @@ pub(super) fn encode(name: &str, data: &[u8], key: Option<&Key>) -> Result<Vec<u
     object.extend(MAGIC);
     object.extend(length.to_le_bytes());
 
-    let mut frame = Cursor::new(&mut object);
-    frame.set_position(HEADER_BYTES as u64);
-    zstd::bulk::Compressor::new(ZSTD_LEVEL)
-        .and_then(|mut compressor| compressor.compress_to_buffer(data, &mut frame))
-        .map_err(|error| unavailable("compress", name, error))?;
+    compress(data, &mut object).map_err(|error| unavailable("compress", name, error))?;
 
     if let Some(key) = key {
         key.encrypt(name, random()?, &mut object)
@@ -78,6 +79,22 @@ pub(super) fn encode(name: &str, data: &[u8], key: Option<&Key>) -> Result<Vec<u
     }
     object.extend(checksum(name, &object));
     Ok(object)
+}
+
+/// Yields after each frame: a shard on the same CPU would otherwise wait for the next scheduler tick
+/// at each step of a send. Streaming one frame instead would copy the data and compress it slower.
+fn compress(data: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
+    let mut compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)?;
+    // Empty data is one empty frame.
+    for start in (0..data.len().max(1)).step_by(FRAME_BYTES) {
+        let input = data.get(start..data.len().min(start + FRAME_BYTES)).unwrap_or_default();
+        out.reserve(zstd::zstd_safe::compress_bound(input.len()));
+        let mut frame = Cursor::new(&mut *out);
+        frame.set_position(frame.get_ref().len() as u64);
+        compressor.compress_to_buffer(input, &mut frame)?;
+        thread::yield_now();
+    }
+    Ok(())
 }
 
 /// Overwrites `object` if it is encrypted.

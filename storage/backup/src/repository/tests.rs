@@ -45,6 +45,15 @@ fn objects_are_stored_listed_and_deleted() {
     assert!(names(&repository, "d/x/").is_empty() && !dir.path().join("d/x").exists());
 }
 
+#[test]
+fn objects_of_several_frames_round_trip() {
+    for size in [128 << 10, (128 << 10) + 1, 400_000] {
+        let data: Vec<u8> = (0..=250).cycle().take(size).collect();
+        let mut stored = object::encode("a", &data, None).unwrap();
+        assert!(object::decode("a", &mut stored, None).unwrap() == data, "{size}");
+    }
+}
+
 /// The fixtures were written by a separate implementation. Never regenerate them.
 #[test]
 fn version_1_stays_readable() {
