@@ -478,6 +478,8 @@ impl Plugins {
         } else {
             self.state().unsupervised.insert(no.clone());
         }
+        // Subscribe first: a supervised plugin must get every message sent after it is listed as running.
+        self.0.handler.changed();
         let before = self.state().connections.insert(no.clone(), link.clone());
         if let Some(before) = before.filter(|before| !Arc::ptr_eq(before, link)) {
             tracing::warn!(plugin = no, "plugin connected twice; stopping the older instance");

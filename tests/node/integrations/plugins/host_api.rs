@@ -57,8 +57,10 @@ fn plugin_replies_for_bound_user() {
         assert_eq!(String::from_utf8(response.1).unwrap(), format!("to robot: {text}"));
     };
     expect_reply("are you there?");
-    // Messages sent while the plugin is down are delivered after it restarts.
+    // Messages sent while the plugin is down are delivered after it restarts. `Receive` has no
+    // acknowledgement, so one that is written before the node notices the exit would be lost.
     kill_plugin(&node);
+    wait_for(&node, "the exit", |plugin| !is_running(plugin) || plugin["restarts"] == 1);
     expect_reply("and now?");
 }
 
