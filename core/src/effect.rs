@@ -32,6 +32,9 @@ use crate::{
 /// fences earlier leaders by skipping a multiple of this; skipped terms have no leader.
 pub const TERMS_SKIPPED: u64 = 1 << 20;
 
+/// The queued output in bytes above which a connection is [`Event::Backlogged`].
+pub const BACKLOGGED_SIZE: usize = 64 << 10;
+
 /// The current time, supplied by the driver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
@@ -121,6 +124,8 @@ pub enum Event {
     /// The socket was closed by the peer, failed, or exceeded its output limit. This is the
     /// connection's last event.
     Closed { conn: ConnId },
+    /// The output that waits for a connection rose above [`BACKLOGGED_SIZE`], or fell to it.
+    Backlogged { conn: ConnId, is_backlogged: bool },
     /// From another shard of this node.
     Envelope(Envelope),
     /// From this shard's API.

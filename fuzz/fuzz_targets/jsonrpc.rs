@@ -1,9 +1,10 @@
-//! Fuzzes the JSON-RPC scanner, decoders and payload embedding.
+//! Fuzzes the JSON-RPC scanner, decoders and payload embedding, and the JSON of rooms.
 #![no_main]
 
 use jindou_core::protocol::{
     frame::RecvHead,
     jsonrpc::{Dialect, Scan, Scanner, decode, decode_reply, encode_error, encode_recv},
+    room::{Intent, is_command},
 };
 use libfuzzer_sys::fuzz_target;
 
@@ -36,6 +37,8 @@ fuzz_target!(|data: &[u8]| {
         }
     }
     let _ = decode(data);
+    let _ = Intent::decode(0, &String::from_utf8_lossy(data));
+    assert!(Intent::from_payload(data).is_none() || is_command(data));
     // With any payload, a recv must be one complete object in UTF-8.
     let mut recv = Vec::new();
     encode_recv(&mut recv, Dialect::V3, &RecvHead::default(), data);

@@ -39,6 +39,7 @@ const COMPONENTS: &[(&str, &[&str])] = &[
     ("channel", &["cache", "replica", "system_accounts"]),
     ("webhook", &["cache", "replica", "presence"]),
     ("changes", &["cache", "replica", "delivery"]),
+    ("rooms", &["cache", "delivery", "session"]),
 ];
 
 /// Returns unlisted components, and dependencies that the table does not allow.

@@ -1,7 +1,7 @@
 //! Conversion of JSON values to field types.
 
 use bytes::Bytes;
-use jindou_core::protocol::go_json::decode_base64;
+use jindou_core::{model::room::Credential, protocol::go_json::decode_base64};
 use serde_json::{Value as Schema, json};
 
 use super::{
@@ -113,6 +113,20 @@ impl Field for String {
         } else {
             errors.type_mismatch(value, Self::KIND);
         }
+    }
+}
+
+/// A secret string. Parse errors are logged, so they must not quote a secret sent as a number (G19).
+impl Field for Credential {
+    const KIND: &'static str = String::KIND;
+
+    fn schema() -> Schema {
+        json!({"type": "string", "format": "password"})
+    }
+
+    fn read(&mut self, value: Value<'_>, errors: &mut FieldErrors) {
+        let is_number = matches!(value, Value::Number(_));
+        self.0.read(if is_number { Value::Number("(redacted)") } else { value }, errors);
     }
 }
 

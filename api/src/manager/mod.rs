@@ -1,5 +1,5 @@
 //! The manager's web UI and handlers: overview, alarms, configuration, search, diagnostics, audit
-//! log, dry runs and load tests.
+//! log, dry runs, rooms and load tests.
 
 pub(crate) mod admin_routes;
 pub(crate) mod alarms;
@@ -10,6 +10,7 @@ pub(crate) mod diagnostics;
 pub(crate) mod dry_run;
 pub(crate) mod load_test;
 pub(crate) mod overview;
+pub(crate) mod rooms;
 pub(crate) mod routes;
 pub(crate) mod search;
 pub(crate) mod web_ui;

@@ -16,6 +16,7 @@ mod hooks;
 mod latency;
 mod rejections;
 mod retention;
+mod rooms;
 mod rotation;
 pub(crate) mod samples;
 mod scrape;
@@ -130,6 +131,7 @@ fn render(
     flow::put(&page, shards, io, settings)?;
     disk_space::put(&page, shards)?;
     hooks::put(&page, shards)?;
+    rooms::put(&page, shards)?;
     backup::put(&page, &settings.backups)?;
     let (logins_failed, logins_limited) = attempts.counts();
     let logins = [

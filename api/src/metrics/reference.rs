@@ -26,6 +26,7 @@ const SECTIONS: &[(&str, &str)] = &[
         "accept bytes closed connect frames online output protocol refus sends_limited sessions tls",
     ),
     ("Messages", "dedupe events message retries stream_ unacked"),
+    ("Rooms", "room"),
     ("Flow control", "flow queue shed"),
     ("Hooks", "hook"),
     ("Plugins", "plugin"),

@@ -1,7 +1,7 @@
 use http::header::CONTENT_TYPE;
 use jindou_core::{
     model::id::{NodeId, RaftGroupId},
-    request::{Failure, Reply, Traffic},
+    request::{Failure, Reply, RoomMetrics, Traffic},
 };
 
 use super::*;
@@ -217,4 +217,16 @@ fn scrape_fails_instead_of_returning_partial_data() {
         |node, _| node.cluster_stats = Err("shard 1 of this node does not answer".to_owned()),
     );
     assert_eq!(fixture.call_manager("GET", "/metrics").status, StatusCode::SERVICE_UNAVAILABLE);
+}
+
+#[test]
+fn room_metrics_are_exported() {
+    let fixture = Fixture::with_responder(|_, _| {
+        let rooms = RoomMetrics { viewers: 5, refused: 6, skipped: 7 };
+        Reply::Metrics(Box::new(ShardMetrics { rooms, ..ShardMetrics::default() }))
+    });
+    let page = status_and_body(&fixture.call_manager("GET", "/metrics")).1;
+    for (name, value) in [("viewers", 5), ("refused_total", 6), ("skipped_total", 7)] {
+        assert!(page.contains(&format!("jindou_room_{name}{{shard=\"1\"}} {value}\n")), "{name}");
+    }
 }

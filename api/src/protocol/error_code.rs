@@ -1,4 +1,4 @@
-//! The machine-readable errors of message changes (docs/reference/http-api.md#message-changes).
+//! The machine-readable errors of message changes and rooms (docs/reference/http-api.md#message-changes).
 
 use http::StatusCode;
 
@@ -6,6 +6,7 @@ use http::StatusCode;
 pub(crate) enum ErrorCode {
     InvalidRequest,
     MessageNotFound,
+    RoomNotFound,
     VersionConflict,
     ContentEpochConflict,
     IdempotencyConflict,
@@ -20,6 +21,7 @@ impl ErrorCode {
         match self {
             Self::InvalidRequest => "invalid_request",
             Self::MessageNotFound => "message_not_found",
+            Self::RoomNotFound => "room_not_found",
             Self::VersionConflict => "version_conflict",
             Self::ContentEpochConflict => "content_epoch_conflict",
             Self::IdempotencyConflict => "idempotency_conflict",
@@ -32,7 +34,7 @@ impl ErrorCode {
     pub(crate) fn status(self) -> StatusCode {
         match self {
             Self::InvalidRequest => StatusCode::BAD_REQUEST,
-            Self::MessageNotFound => StatusCode::NOT_FOUND,
+            Self::MessageNotFound | Self::RoomNotFound => StatusCode::NOT_FOUND,
             Self::VersionConflict | Self::ContentEpochConflict | Self::IdempotencyConflict => {
                 StatusCode::CONFLICT
             }

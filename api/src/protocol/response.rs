@@ -254,6 +254,7 @@ pub(crate) fn write_result(reply: &Reply, storage_error: &'static str) -> ApiRes
         | Reply::Page(_)
         | Reply::Revised(_)
         | Reply::Erasure(_)
+        | Reply::Room(_)
         | Reply::Failed(_) => Err(ApiError::from_reply(reply, storage_error)),
     }
 }

@@ -15,6 +15,7 @@ use crate::model::{
     id::{ChannelId, Name, OptionalName},
     import::{Import, ImportUpdate},
     message::is_stream,
+    room::RoomCommand,
     stream::{StreamAppend, StreamEvent},
 };
 
@@ -28,7 +29,7 @@ pub use rkyv_with::{AsCount, AsStr, AsStrList, NamedTimes, Shared};
 
 /// The newest entry format that this release advertises and writes. Each format adds commands
 /// ([`Command::format`]), which leaders write once all nodes support it (decision 0014).
-pub const FORMAT: u8 = 7;
+pub const FORMAT: u8 = 8;
 
 /// The metadata key of the format that all nodes support (one byte). If absent, the format is 1.
 pub const FORMAT_KEY: &str = "cluster/format";
@@ -319,6 +320,8 @@ pub enum Command {
     },
     /// A step of a user erasure.
     Erasure(Box<ErasureCommand>),
+    /// Changes a room's settings or bars.
+    Room(Box<RoomCommand>),
 }
 
 /// A channel's claim on a `client_msg_no`.

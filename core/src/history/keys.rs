@@ -22,6 +22,7 @@
 //! | `e` hash of uid | `client_msg_no` | the last stream that a running erasure has examined |
 //! | `W` | Unix seconds | when retention last began to walk the streams |
 //! | `w` | `client_msg_no` | the last stream that this walk has examined, until it ends |
+//! | `o` … | see [`crate::model::room::Room`] | a room's settings and bars |
 //!
 //! A message and its `M` rows lead to all its other rows, so sweeping reads one range.
 

@@ -12,6 +12,7 @@ pub mod import;
 pub mod jwt;
 pub mod member_set;
 pub mod message;
+pub mod room;
 pub mod row;
 pub mod scan;
 mod slot_layout;

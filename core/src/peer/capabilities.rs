@@ -15,8 +15,10 @@ use crate::{
 
 /// This release's capability level; the first release has 0. 1: [`Envelope::Missed`]; 2:
 /// [`Envelope::Undelivered`]; 3: [`ShardRequest::JwtLogin`], [`Envelope::SendRewritten`]; 4: flow
-/// control; 5: atomic updates and import updates; 6: send permits; 7: message changes.
-pub const CAPABILITY_LEVEL: u64 = 7;
+/// control; 5: atomic updates and import updates; 6: send permits; 7: message changes; 8: rooms.
+pub const CAPABILITY_LEVEL: u64 = 8;
+/// The level of rooms, which are used from entry format 8.
+pub(crate) const ROOMS: u64 = 8;
 /// The level of `Request::Change` and `Request::Query`, which are used from entry format 7.
 pub(crate) const CHANGES: u64 = 7;
 /// The level of [`ShardResponse::Permit`] and its revocation, which are used from entry format 6.
@@ -70,6 +72,7 @@ pub fn required_level(envelope: &Envelope) -> u64 {
         Envelope::Credit { .. }
         | Envelope::Stalled { .. }
         | Envelope::UndeliveredOmitted { .. } => FLOW_CONTROL,
+        Envelope::RoomWatch(_) => ROOMS,
         Envelope::RateUsage(_) => NODE_LOCAL,
         Envelope::Sent { outcome, .. } => match outcome {
             SendOutcome::Done { .. } | SendOutcome::Retry => 0,
@@ -146,6 +149,7 @@ fn reply_level(reply: &Reply) -> u64 {
         | Reply::PendingWebhooks { .. } => 2,
         Reply::DeviceDigests(_) => IMPORT_UPDATES,
         Reply::Changed(_) | Reply::Page(_) | Reply::Revised(_) | Reply::Erasure(_) => CHANGES,
+        Reply::Room(_) => ROOMS,
         Reply::Throttled(_) => NODE_LOCAL,
         Reply::Failed(failure) => match failure {
             Failure::Timeout
@@ -175,6 +179,7 @@ fn content_level(content: &BatchContent) -> u64 {
         | BatchContent::CloseSessions { .. }
         | BatchContent::SendBan { .. }
         | BatchContent::SystemAccounts { .. } => 0,
+        BatchContent::Room(_) => ROOMS,
         BatchContent::DeviceRegistered { .. } => 2,
         BatchContent::BulkPush { .. }
         | BatchContent::Members(_)

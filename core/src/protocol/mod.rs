@@ -22,4 +22,5 @@ pub(crate) mod notification;
 pub mod outbound;
 pub mod proxy;
 pub mod reason_code;
+pub mod room;
 pub mod websocket;

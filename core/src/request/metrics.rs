@@ -123,6 +123,17 @@ pub struct FlowMetrics {
     pub credit_waits: u64,
 }
 
+/// Room metrics of one shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RoomMetrics {
+    /// Gauge: joined connections, counted once per room.
+    pub viewers: u64,
+    /// Viewers' sends that a room's limits rejected, counted by its leader.
+    pub refused: u64,
+    /// Deliveries to viewers that were skipped.
+    pub skipped: u64,
+}
+
 /// Counters and gauges of one shard. Each is exported as a metric.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ShardMetrics {
@@ -211,6 +222,8 @@ pub struct ShardMetrics {
     pub hooks: HookMetrics,
     #[rkyv(with = Skip)]
     pub flow: FlowMetrics,
+    #[rkyv(with = Skip)]
+    pub rooms: RoomMetrics,
     /// Gauge: the state of the whole node.
     #[rkyv(with = Skip)]
     pub disk: DiskStatus,

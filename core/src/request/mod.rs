@@ -16,6 +16,7 @@ use crate::{
         erasure::ErasureRequest,
         id::{ChannelId, ConnId, Name, NodeId, RaftGroupId, ShardId},
         import::{Import, ImportUpdate},
+        room::RoomRequest,
         row::{MessageSelector, SummaryQuery, UnreadRange},
         scan::Scan,
         stream::{StreamEvent, StreamKey},
@@ -25,8 +26,8 @@ use crate::{
 pub use self::{
     history::{ReadAs, RevisedReply, Selection, Visibility},
     metrics::{
-        CodeCounts, ConnectionInfo, FlowMetrics, HookMetrics, RateLimitMetrics, ShardMetrics,
-        Traffic,
+        CodeCounts, ConnectionInfo, FlowMetrics, HookMetrics, RateLimitMetrics, RoomMetrics,
+        ShardMetrics, Traffic,
     },
     reply::{Failure, OnlineItem, Reply},
 };
@@ -339,6 +340,8 @@ pub enum Request {
     },
     /// User erasure. Each variant documents its target and reply.
     Erasure(Box<ErasureRequest>),
+    /// Rooms. Each variant documents its target and reply.
+    Room(Box<RoomRequest>),
 }
 
 /// A write to a metadata key.

@@ -14,6 +14,7 @@ use crate::{
         id::{ChannelId, Name, ShardAddr},
         import::DeviceDigest,
         message::SharedMessage,
+        room::RoomReply,
         row::{Conversation, Summary},
         scan::ScanPage,
         stream::{EventAck, StreamError, StreamHead, StreamView},
@@ -134,4 +135,5 @@ pub enum Reply {
     /// Messages or summaries with revisions or floors; see [`Self::unpack`].
     Revised(Box<RevisedReply>),
     Erasure(Box<ErasureReply>),
+    Room(Box<RoomReply>),
 }

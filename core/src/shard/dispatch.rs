@@ -5,11 +5,11 @@ use super::{
     channel::Authorizer,
     routing::Caller,
     sources, system_accounts,
-    task::{Completion, FanOut, Task},
+    task::{Completion, FanOut, RoomTask, Task},
     webhook::{self, Sources},
 };
 use crate::{
-    model::{id::ChannelId, webhook_event::webhook_flag},
+    model::{channel_info::List, id::ChannelId, webhook_event::webhook_flag},
     peer::envelope::{BatchContent, Part},
 };
 
@@ -79,6 +79,10 @@ impl Shard {
                         self.delivery.send_batch(ctx, session.shard(), kick, completion);
                     }
                 }
+                for (room, eviction) in updates.evictions {
+                    let parts = (&mut *ctx, &mut self.delivery);
+                    self.rooms.audiences.evict(parts, (&room, completion), eviction);
+                }
                 for channel in updates.flags_changed {
                     self.update_session_flags(&channel, completion);
                 }
@@ -128,12 +132,36 @@ impl Shard {
                 }
                 webhook::on_unacked(ctx, &uid, messages, lost.is_some());
             }
+            Task::Room(task) => self.on_room_task(*task),
             Task::Status(change) => webhook::on_status(ctx, &mut self.replicas, *change),
             Task::NewWebhookEvents { raft_group, events } => {
                 self.webhook.feed_new(ctx, sources!(self), raft_group, events);
             }
             Task::Dispatched { raft_group, incarnation, number } => {
                 self.webhook.on_dispatched(ctx, sources!(self), (raft_group, incarnation, number));
+            }
+        }
+    }
+
+    fn on_room_task(&mut self, task: RoomTask) {
+        let Self { ctx, rooms, delivery, .. } = self;
+        match task {
+            RoomTask::Request(channel, request) => {
+                rooms.on_request((ctx, &mut self.sessions, delivery), channel, request);
+            }
+            RoomTask::Disconnected(conn) => rooms.on_disconnected(conn),
+            RoomTask::Publish { room, message, sender, completion } => {
+                let channel = self.cache.loaded_channel(&room);
+                let is_skippable = sender.is_some()
+                    && !self.system_accounts.is_system(&message.from)
+                    && channel.is_some_and(|channel| !channel.has(List::Members, &message.from));
+                let message = (message, sender, is_skippable);
+                rooms.audiences.on_message((ctx, delivery), (&room, completion), message);
+                delivery.completions.release(ctx, completion);
+            }
+            RoomTask::Revised(room, messages) => rooms.audiences.on_revised(&room, messages),
+            RoomTask::MembersChanged { room, added, removed } => {
+                rooms.audiences.on_members_changed((ctx, delivery), &room, (added, removed));
             }
         }
     }
@@ -179,6 +207,13 @@ impl Shard {
             | BatchContent::EvictMembers { .. }
             | BatchContent::DeliverCached { .. }
             | BatchContent::FindOnlineCached { .. } => {}
+            BatchContent::Room(batch) => {
+                self.rooms.on_batch(
+                    (ctx, &mut self.sessions, &mut self.delivery),
+                    &batch,
+                    completion,
+                );
+            }
             BatchContent::Kick { conn, text } => self.sessions.kick(ctx, conn, text.as_deref()),
             BatchContent::CloseSessions { conns, raft_groups } => {
                 self.sessions.close_for_resync(ctx, conns, &raft_groups);

@@ -117,6 +117,7 @@ impl Shard {
         }
         self.send_gate.return_waiting(ctx, raft_group);
         self.changes.resign(ctx, raft_group);
+        self.rooms.audiences.forget_raft_group(ctx, raft_group);
         self.replicas.resign(ctx, raft_group);
         self.presence.end(raft_group);
         self.delivery.leave_raft_group(ctx, raft_group);
@@ -132,6 +133,7 @@ impl Shard {
             self.sessions.close_for_resync(ctx, Vec::new(), &[raft_group]);
         }
         ctx.routing.set_leader(raft_group, leader, term);
+        self.rooms.audiences.forget_raft_group(ctx, raft_group);
         self.delivery.reclaim_batches(ctx, raft_group);
         // Reroute queued deliveries for a Raft group that another shard now leads.
         if ctx.routing.shard_of(raft_group) != Some(ctx.me()) {
@@ -173,6 +175,7 @@ impl Shard {
     fn on_node_lost(&mut self, node: NodeId) {
         let ctx = &mut self.ctx;
         ctx.routing.set_dead(node);
+        self.rooms.audiences.forget_node(node);
         self.presence.miss_sessions_of(ctx, node);
         for (shard, content) in self.delivery.drop_session_batches(ctx, node) {
             self.delivery.miss_content(ctx, shard, content);
@@ -201,6 +204,7 @@ impl Shard {
         ctx.routing.set_up(node, (incarnation, shard_count), ctx.now.clock_ms());
         if is_new {
             self.presence.forget_sessions_of(ctx, node);
+            self.rooms.audiences.forget_node(node);
             self.delivery.drop_session_batches(ctx, node);
             self.delivery.reroute_batches(ctx, node);
         }
@@ -230,6 +234,7 @@ impl Shard {
             // This must precede any login, because an announcement replaces the leader's session
             // list.
             announce(ctx, &self.sessions, &moved);
+            self.rooms.on_routes_changed(ctx, &moved);
             for (conn, id) in ctx.retry_requests(&moved) {
                 self.sessions.set_login_id(conn, id);
             }

@@ -3,7 +3,7 @@
 use super::{Shard, context::Context};
 use crate::{
     memory_budget::{Queue, Usage},
-    request::{FlowMetrics, HookMetrics, ShardMetrics},
+    request::{FlowMetrics, HookMetrics, RoomMetrics, ShardMetrics},
 };
 
 impl Shard {
@@ -25,6 +25,10 @@ impl Shard {
             hooks: HookMetrics { waiting: count(self.ctx.hooks.count()), ..self.ctx.metrics.hooks },
             disk: self.ctx.disk,
             flow: self.flow_metrics(),
+            rooms: RoomMetrics {
+                viewers: count(self.rooms.viewer_count()),
+                ..self.ctx.metrics.rooms
+            },
             webhooks_queued: led().map(|(_, raft_group)| raft_group.webhook_queue().count()).sum(),
             webhook_queue_size: led()
                 .map(|(_, raft_group)| raft_group.webhook_queue().size())
@@ -38,7 +42,7 @@ impl Shard {
         let (waiting_size, windowed_size) = flow.sizes();
         let mut usage = Usage::default();
         usage.set(Queue::Sends, routing.sends_size());
-        usage.set(Queue::Requests, routing.requests_size());
+        usage.set(Queue::Requests, routing.requests_size() + self.rooms.waiting_size());
         usage.set(Queue::Admission, waiting_size);
         usage.set(Queue::Delivery, windowed_size + self.delivery.size());
         usage.set(Queue::Membership, self.delivery.membership_size());

@@ -17,6 +17,7 @@
 //! | `replica` | proposed, committed and applied entries; the outbox to other Raft groups |
 //! | `ops` | no replicated state: it defines each request and command, by resource |
 //! | `delivery` | fan-out of messages to sessions on any node |
+//! | `rooms` | viewers on this shard; the shards that watch each room led here |
 //! | `cache` | cached rows and in-flight storage reads |
 //! | `webhook` | pending webhook events |
 //! | `system_accounts` | the list of system accounts |
@@ -37,6 +38,7 @@ mod presence;
 mod rate_limit;
 mod replica;
 mod responses;
+mod rooms;
 mod routing;
 mod session;
 mod system_accounts;
@@ -59,6 +61,7 @@ use self::{
     ops::EarlySends,
     presence::Presence,
     replica::{Replicas, RetainedMessage},
+    rooms::Rooms,
     session::Sessions,
     system_accounts::SystemAccounts,
     task::Completion,
@@ -98,6 +101,7 @@ pub struct Shard {
     changes: Changes,
     replicas: Replicas,
     delivery: Delivery,
+    rooms: Rooms,
     cache: StateCache,
     webhook: Webhook,
     system_accounts: SystemAccounts,
@@ -145,6 +149,7 @@ impl Shard {
             changes: Changes::default(),
             replicas: Replicas::new(proposer),
             delivery: Delivery::default(),
+            rooms: Rooms::default(),
             cache: StateCache::default(),
             webhook: Webhook::default(),
             system_accounts: SystemAccounts::default(),
@@ -194,6 +199,7 @@ impl Shard {
             self.delivery.write_slices(&mut self.ctx, &mut self.sessions);
             self.sessions.retransmit_unacked(&mut self.ctx);
         }
+        self.rooms.step((&mut self.ctx, &mut self.sessions, &mut self.delivery), is_congested);
         self.admit_waiting();
         let completions = &mut self.delivery.completions;
         self.replicas.flush(&mut self.ctx, |raft_group, applied| {
@@ -210,7 +216,9 @@ impl Shard {
         std::mem::swap(&mut self.ctx.out, outbox);
         // `is_busy` scans every replica, which is too expensive to do on each turn.
         self.may_be_busy = !checks_busy || self.is_busy();
-        let has_output = self.delivery.has_pushes() || self.sessions.is_retransmitting();
+        let has_output = self.delivery.has_pushes()
+            || self.sessions.is_retransmitting()
+            || self.rooms.write_due_ms().is_some_and(|due_ms| due_ms <= now.mono_ms);
         let more = self.has_work() || (has_output && !is_congested);
         let retry_ms = (has_output && is_congested).then_some(now.mono_ms + CONGESTION_MS);
         StepOutcome { more, wake_at_ms: self.wake_at_ms(retry_ms) }
@@ -241,6 +249,7 @@ impl Shard {
             || self.replicas.has_work()
             || self.ctx.flow.has_work()
             || self.sessions.has_resumable()
+            || self.rooms.has_work()
     }
 
     /// Fills the channel windows that have room, then rejects the sends that cannot wait any longer.
@@ -267,6 +276,9 @@ impl Shard {
             // Handled by `step`, which has the bytes.
             Event::Bytes { .. } => {}
             Event::Closed { conn } => self.sessions.on_closed(ctx, conn),
+            Event::Backlogged { conn, is_backlogged } => {
+                self.rooms.on_backlogged(&self.sessions, conn, is_backlogged);
+            }
             Event::Envelope(envelope) => self.on_envelope(envelope),
             Event::Request { token, to, request } => self.on_request(token, to, request),
             Event::RaftGroupOpened { raft_group, rows } => {
@@ -420,6 +432,9 @@ impl Shard {
                     self.resync_if_dropped(raft_group);
                 }
             }
+            Envelope::RoomWatch(watch) => {
+                self.rooms.audiences.on_watch(ctx, (&mut self.cache, &mut self.delivery), watch);
+            }
             Envelope::RateUsage(spent) => {
                 let now_us = rate_limit::now_us(ctx);
                 ctx.limits.merge_usage(&spent, now_us);
@@ -444,6 +459,7 @@ impl Shard {
             self.changes.expire(ctx);
             self.changes.sync_commands.flush(ctx, &mut self.cache, &mut self.delivery);
             ctx.flow.forget_idle(ctx.now.mono_ms);
+            self.send_gate.room_limits.expire(ctx.now.mono_ms);
             self.delivery.housekeeping(ctx);
             let completions = &mut self.delivery.completions;
             let delivered =
@@ -473,6 +489,8 @@ impl Shard {
             routing.next_deadline_ms(),
             routing.next_due_ms(),
             self.delivery.receipts_due_ms(),
+            self.rooms.tick_due_ms(),
+            self.rooms.write_due_ms().filter(|due_ms| *due_ms > self.ctx.now.mono_ms),
             self.cache.retry_at_ms(),
             self.cache.idle_at_ms(),
             self.replicas.deltas_due_ms(),
@@ -497,6 +515,7 @@ impl Shard {
             && self.ctx.routing.send_count() == 0
             && self.ctx.hooks.count() == 0
             && !self.sessions.is_draining()
+            && !self.rooms.has_requests()
             && (self.ctx.is_draining_in_minority() || is_done())
     }
 

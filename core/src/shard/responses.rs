@@ -166,6 +166,9 @@ impl Shard {
             (ReadPurpose::Summaries(read), Rows::Viewed(rows)) => {
                 self.cache.on_summaries(ctx, read, *rows);
             }
+            (ReadPurpose::RoomBacklog(room, number), rows) => {
+                self.rooms.audiences.on_backlog(ctx, (&room, number), rows);
+            }
             (ReadPurpose::Plan(number), rows) => {
                 self.changes.on_planned(ctx, &mut self.replicas, number, rows);
             }

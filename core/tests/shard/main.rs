@@ -27,4 +27,5 @@ mod latency_metrics;
 mod nodes;
 mod regressions;
 mod rejections;
+mod rooms;
 mod world;

@@ -61,7 +61,7 @@ fn go_view(request: &RpcRequest<'_>) -> (&'static str, Value) {
             let view = json!({"MessageID": ack.message_id, "MessageSeq": ack.message_seq});
             ("RECVACK", flags(ack.flags, view))
         }
-        RpcCall::EnableUpdates(_) => unreachable!("v2.2.5 has no such call"),
+        RpcCall::EnableUpdates(_) | RpcCall::Sub(_) => unreachable!("v2.2.5 has no such call"),
         RpcCall::Ping => ("PING", flags(Flags::default(), json!({}))),
         RpcCall::Disconnect { reason, text } => {
             let view = json!({"ReasonCode": reason, "Reason": text});
@@ -100,6 +100,15 @@ fn client_frames_decode_like_v2() {
                     panic!("{decoded:?}");
                 };
                 assert_eq!(send.payload, b"{\"type\":1}");
+                continue;
+            }
+            // They join and leave rooms.
+            "subscribe" | "unsubscribe" => {
+                let Ok(RpcRequest { call: RpcCall::Sub(sub), .. }) = decoded else {
+                    panic!("{decoded:?}");
+                };
+                assert_eq!((&*sub.sub_no, &*sub.channel_id, sub.channel_type), ("s", "g", 2));
+                assert_eq!(sub.action, u8::from(name == "unsubscribe"));
                 continue;
             }
             // The decoder waits for the rest of a truncated object.

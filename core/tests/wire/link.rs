@@ -11,6 +11,7 @@ use jindou_core::{
         command_position::CommandPosition,
         id::{ChannelId, ConnId, Name, NodeId, RaftGroupId, SessionAddr, ShardAddr, ShardId},
         message::Message,
+        room::Credential,
         row::{Conversation, Summary, SummaryQuery, UnreadRange},
         scan::{MessageFilter, Scan, ScanPage, ScanQuery, ScanRows},
         stream::{
@@ -20,8 +21,9 @@ use jindou_core::{
     },
     peer::{
         envelope::{
-            AnnouncedSession, BatchContent, Envelope, Epoch, Except, JwtLogin, Login, MemberDelta,
-            Origin, Part, Receipt, RemoteLookup, SendOutcome, SendTask, SetVersion, ShardRequest,
+            AnnouncedSession, BatchContent, Envelope, Epoch, EventPosition, Except, JoinBatch,
+            JoinVerdict, Joiner, JwtLogin, Login, MemberDelta, Origin, Part, Receipt, RemoteLookup,
+            RoomBatch, RoomEvent, RoomWatch, SendOutcome, SendTask, SetVersion, ShardRequest,
             ShardResponse,
         },
         link,
@@ -159,6 +161,30 @@ impl Sample {
             BatchContent::SendBan { conn, banned: self.flag },
             BatchContent::DeviceRegistered { conn },
         ]
+    }
+
+    fn room_contents(&self) -> impl Iterator<Item = BatchContent> {
+        let (message, number, uids) = (Arc::new(self.message()), self.number, self.names.clone());
+        let verdicts = [JoinVerdict::Viewer, JoinVerdict::Member, JoinVerdict::Rejected(Code::Ban)];
+        let events = [
+            RoomEvent::Subscribed { kick_count: 1, last_seq: number },
+            RoomEvent::Joined { number, verdicts: self.some(verdicts.into()), backlog: 50 },
+            RoomEvent::Backlog(vec![message.clone()]),
+            RoomEvent::Message {
+                message,
+                sender: self.some(self.session()),
+                is_skippable: self.flag,
+            },
+            RoomEvent::Members { is_reset: self.flag, added: uids.clone(), removed: Vec::new() },
+            RoomEvent::Kicked { kick_count: number, uids },
+            RoomEvent::Count(7),
+            RoomEvent::Closed,
+        ];
+        events.into_iter().map(move |event| {
+            let (channel, position) = (self.channel(), EventPosition { term: 2, number });
+            let (shards, event) = (vec![ShardId(3)], Arc::new(event));
+            BatchContent::Room(Box::new(RoomBatch { channel, position, shards, event }))
+        })
     }
 
     fn requests(&self) -> Vec<Request> {
@@ -460,7 +486,7 @@ impl Sample {
         for response in self.shard_responses() {
             all.push(Envelope::Response { id: number, response: Box::new(response) });
         }
-        for content in self.contents() {
+        for content in self.contents().into_iter().chain(self.room_contents()) {
             let receipt = self.some(Receipt { from, epoch, begin: number, number });
             all.push(Envelope::DeliveryBatch { receipt, content });
         }
@@ -478,6 +504,16 @@ impl Sample {
             device_id: self.name.clone(),
             age_ms: self.time(),
         };
+        let joiners = vec![Joiner { uid: self.name.clone(), ticket: Credential("1.a".into()) }];
+        all.push(Envelope::RoomWatch(Box::new(RoomWatch {
+            from,
+            channel: self.channel(),
+            feed: number,
+            viewers: 1,
+            kick_count: 2,
+            last_seq: 3,
+            joins: self.some(JoinBatch { number, joiners }),
+        })));
         all.extend([
             Envelope::SessionClosed { session: self.session(), uid: self.name.clone() },
             Envelope::Delivered { by: from, number, later: vec![number; 2] },

@@ -316,6 +316,13 @@ impl Handle {
         self.on_sent(send.conn, send.write, send.buffer, true)
     }
 
+    pub(crate) fn report_backlog(&self, conn: ConnId) {
+        let change = self.0.conns.borrow_mut().backlog_change(conn);
+        if let Some(event) = change {
+            self.push(event);
+        }
+    }
+
     fn count_send(&self, size: usize) {
         self.0.counters.sends.add(1);
         self.0.counters.bytes_out.add(size as u64);
@@ -330,6 +337,7 @@ impl Handle {
         ok: bool,
     ) -> Option<PendingSend> {
         let sent = self.0.conns.borrow_mut().on_sent(conn, write, buffer, ok);
+        self.report_backlog(conn);
         match sent {
             SendOutcome::Again(write, buffer) => return Some(PendingSend { conn, write, buffer }),
             SendOutcome::Done => {}

@@ -229,6 +229,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
                         self.handle.0.counters.closed_slow.add(1);
                         self.handle.push(Event::Closed { conn });
                     }
+                    self.handle.report_backlog(conn);
                 }
                 Effect::Close { conn } => {
                     self.handle.0.conns.borrow_mut().close(conn, now.mono_ms);

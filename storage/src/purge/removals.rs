@@ -17,6 +17,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use jindou_core::model::room::is_room_key;
 use jindou_core::model::row::Row;
 
 use crate::{data_dir::sync_dir, mutex::lock};
@@ -69,13 +70,9 @@ pub(crate) fn removed_by(rows: &[Row]) -> Option<Removal> {
             }
             retry = Some(Removal::Retry);
         }
-        let removes = matches!(
-            row,
-            Row::ReplaceMessage(_)
-                | Row::DeleteStream(_)
-                | Row::DeleteDevice { .. }
-                | Row::Extra { value: None, .. }
-        );
+        let removes =
+            matches!(row, Row::ReplaceMessage(_) | Row::DeleteStream(_) | Row::DeleteDevice { .. })
+                || matches!(row, Row::Extra { key, value: None, .. } if !is_room_key(key));
         removes.then_some(0)
     });
     counts.reduce(u64::saturating_add).map(Removal::Content).or(retry)

@@ -82,7 +82,7 @@ pub(crate) fn check_query(req: &ApiRequest, known: &[&str]) -> Result<(), ApiErr
     }
 }
 
-pub(super) fn missing(name: &str) -> ApiError {
+pub(crate) fn missing(name: &str) -> ApiError {
     invalid(format_args!("{name} is required"))
 }
 

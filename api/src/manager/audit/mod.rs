@@ -6,6 +6,7 @@ mod source;
 use std::net::IpAddr;
 
 use jindou_core::{
+    model::channel_info::kind,
     request::{Reply, Request, Target},
     shard::METADATA_GROUP,
 };
@@ -22,6 +23,7 @@ use crate::{
         connection::EndBody,
         ids::is_blank,
         plugin::{BindingBody, UninstallBody},
+        room::input::{KickBody, RoomBody},
     },
     cluster::{MigrateBody, ReplaceBody},
     manager::{
@@ -113,6 +115,32 @@ pub(crate) fn channel(req: &ApiRequest) -> (String, String) {
 pub(crate) fn whole_channel(req: &ApiRequest) -> (String, String) {
     let body = req.parse_body::<DeleteBody>().unwrap_or_default();
     (format!("channel {} ({})", body.channel_id, body.channel_type), String::new())
+}
+
+/// Describes a change to a room's settings, without the secret's value (G19).
+pub(crate) fn room_update(req: &ApiRequest) -> (String, String) {
+    let RoomBody { channel_id, rate, slow_mode, muted, backlog, secret } =
+        req.parse_body().unwrap_or_default();
+    let muted = muted.map(i64::from);
+    let numbers =
+        [("rate", rate), ("slow_mode", slow_mode), ("muted", muted), ("backlog", backlog)];
+    let numbers =
+        numbers.into_iter().filter_map(|(name, value)| Some(format!("{name} {}", value?)));
+    let secret =
+        secret.map(|secret| if secret.0.is_empty() { "secret removed" } else { "secret set" });
+    let changes: Vec<String> = numbers.chain(secret.map(str::to_owned)).collect();
+    (room_target(&channel_id), changes.join(", "))
+}
+
+/// Describes a kick from a room. The duration comes first, because long strings are truncated.
+pub(crate) fn room_kick(req: &ApiRequest) -> (String, String) {
+    let KickBody { channel_id, uids, seconds } = req.parse_body().unwrap_or_default();
+    let duration = seconds.map(|seconds| format!("{seconds} s, ")).unwrap_or_default();
+    (room_target(&channel_id), duration + &format_uids(&uids))
+}
+
+fn room_target(id: &str) -> String {
+    format!("channel {id} ({})", kind::LIVE)
 }
 
 /// Joins uids. The count comes first, because long strings are truncated.

@@ -228,6 +228,7 @@ fn client(mut socket: TcpStream, transport: Transport, shared: &Shared, fault: F
                             put(framing, &mut out, |out| jsonrpc::encode_ping_result(out, &id))
                         }
                         RpcCall::Recvack(_)
+                        | RpcCall::Sub(_)
                         | RpcCall::EnableUpdates(_)
                         | RpcCall::Disconnect { .. } => {}
                     }

@@ -12,6 +12,7 @@ use crate::{
         command_position::CommandPosition,
         id::{ChannelId, LogId, Name, RaftGroupId},
         message::SharedMessage,
+        room::Room,
         scan::{Scan, ScanPage},
         stream::{StreamKey, StreamPart, StreamView},
         webhook_event::{QueuedWebhook, WebhookQueueHead},
@@ -153,6 +154,8 @@ pub struct ChannelRows {
     /// The seq of its last message, even if that was trimmed; 0 when it never had one.
     pub last_seq: u64,
     pub history: HistoryState,
+    /// From [`Room::load`].
+    pub room: Option<Box<Room>>,
 }
 
 /// The rows of a user.

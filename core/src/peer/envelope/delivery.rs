@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rkyv::{Archive, Deserialize, Serialize, with};
 use smallvec::SmallVec;
 
-use super::{Epoch, MemberDelta, Part, Parts, SetVersion};
+use super::{Epoch, MemberDelta, Part, Parts, RoomBatch, SetVersion};
 use crate::{
     entry::{AsStr, AsStrList, Shared},
     model::{
@@ -106,6 +106,8 @@ pub enum BatchContent {
         channel: ChannelId,
         set: SetVersion,
     },
+    /// From a room's leader to the shards of its viewers.
+    Room(Box<RoomBatch>),
 }
 
 impl BatchContent {
@@ -113,6 +115,9 @@ impl BatchContent {
     pub(crate) fn channel(&self) -> Option<&ChannelId> {
         if let Self::FindOnline { channel, .. } | Self::FindOnlineCached { channel, .. } = self {
             return Some(channel);
+        }
+        if let Self::Room(batch) = self {
+            return Some(&batch.channel);
         }
         self.message().map(|message| &message.channel)
     }
@@ -128,6 +133,7 @@ impl BatchContent {
             | Self::Push { message, .. }
             | Self::BulkPush { message, .. }
             | Self::DeliverCached { message, .. } => Some(message),
+            Self::Room(batch) => batch.event.message(),
             Self::FindOnline { .. }
             | Self::FindOnlineCached { .. }
             | Self::Kick { .. }
@@ -160,6 +166,7 @@ impl BatchContent {
             Self::FindOnline { channel, .. } | Self::FindOnlineCached { channel, .. } => {
                 RECORD + channel.id.len()
             }
+            Self::Room(batch) => RECORD + batch.channel.id.len() + batch.event.size(),
             Self::Kick { .. } | Self::SendBan { .. } | Self::DeviceRegistered { .. } => RECORD,
         }
     }
@@ -205,6 +212,14 @@ impl Except {
         match self {
             Self::None | Self::Sender(_) => self,
             Self::Since { ms, sender } => Self::Since { ms: clock_ms.saturating_sub(ms), sender },
+        }
+    }
+
+    pub(crate) fn sender(self) -> Option<SessionAddr> {
+        match self {
+            Self::None => None,
+            Self::Sender(sender) => Some(sender),
+            Self::Since { sender, .. } => sender,
         }
     }
 

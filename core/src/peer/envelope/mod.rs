@@ -13,6 +13,7 @@
 mod delivery;
 mod recipients;
 mod request;
+mod room;
 mod send;
 
 use std::{net::IpAddr, sync::Arc};
@@ -32,6 +33,7 @@ pub use self::{
     delivery::{BatchContent, Conns, Except, Receipt},
     recipients::{MemberDelta, Part, Parts, SetVersion, Uids},
     request::{JwtLogin, Login, RemoteLookup, ShardRequest, ShardResponse},
+    room::{EventPosition, JoinBatch, JoinVerdict, Joiner, RoomBatch, RoomEvent, RoomWatch},
     send::{Epoch, Origin, Rewrite, SendOutcome, SendTask},
 };
 
@@ -200,4 +202,6 @@ pub enum Envelope {
     /// To the sender of a delivery batch: it is waiting for an unreachable node and should not hold
     /// its channel's window.
     Stalled { by: ShardAddr, number: u64 },
+    /// To a room's leader, from a shard with viewers.
+    RoomWatch(Box<RoomWatch>),
 }

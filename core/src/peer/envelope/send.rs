@@ -20,7 +20,7 @@ pub enum Origin {
         session: SessionAddr,
         /// Echoed in SENDACK.
         client_seq: u32,
-        /// Echoed in SENDACK.
+        /// The low four bits are echoed in SENDACK. The highest marks a viewer of the channel.
         flags: u8,
         /// The number of the JSON-RPC request in its session; 0 for binary clients.
         rpc: u64,
@@ -32,7 +32,21 @@ pub enum Origin {
     },
 }
 
+/// Earlier releases ignore this bit of [`Origin::Session::flags`].
+const VIEWER: u8 = 0x80;
+
 impl Origin {
+    /// Records that the sending connection has joined the channel's room.
+    pub(crate) fn mark_viewer(&mut self) {
+        if let Self::Session { flags, .. } = self {
+            *flags |= VIEWER;
+        }
+    }
+
+    pub(crate) fn is_viewer(&self) -> bool {
+        matches!(self, Self::Session { flags, .. } if flags & VIEWER != 0)
+    }
+
     /// The sending session, which gets no RECV for its own message.
     pub fn session(&self) -> Option<SessionAddr> {
         match self {

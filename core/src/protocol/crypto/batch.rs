@@ -38,6 +38,20 @@ impl UnsealedPacket {
     }
 }
 
+/// An unsealed RECV whose copies are sealed for many connections.
+#[derive(Debug)]
+pub(crate) struct SealTemplate {
+    packet: UnsealedPacket,
+    /// The signed fields that precede the payload.
+    head: Vec<u8>,
+}
+
+impl SealTemplate {
+    pub(crate) fn new(packet: UnsealedPacket, head: &RecvHead<'_>) -> Self {
+        Self { packet, head: with_signed_recv(head, |parts| parts.concat()) }
+    }
+}
+
 /// The inputs for one message key.
 #[derive(Clone, Copy)]
 pub(super) struct Job<'a> {
@@ -95,6 +109,14 @@ impl SealBatch {
         let payload = packet.payload.as_ref().map(|range| range.start + shift..range.end + shift);
         let packet = UnsealedPacket { cipher, key_at: packet.key_at + shift, payload };
         self.pending.push(PendingPacket { packet, head: head.clone() });
+    }
+
+    /// Queues a copy of a template's packet that starts at `offset`.
+    pub(crate) fn push_template(&mut self, template: &SealTemplate, cipher: Cipher, offset: usize) {
+        let UnsealedPacket { key_at, payload, .. } = &template.packet;
+        let payload = payload.as_ref().map(|range| range.start + offset..range.end + offset);
+        let packet = UnsealedPacket { cipher, key_at: key_at + offset, payload };
+        self.push_signed(packet, &[&template.head]);
     }
 
     /// Queues a packet whose key covers `parts` followed by the payload.

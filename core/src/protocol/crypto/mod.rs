@@ -22,6 +22,7 @@ use aes::{
 use base64_simd::{Out, STANDARD};
 use md5::{Digest, Md5};
 
+pub(crate) use self::batch::SealTemplate;
 pub use self::{
     batch::{SealBatch, UnsealedPacket},
     key_exchange::{ClientKey, KeyError, ServerKey},

@@ -3,13 +3,14 @@
 use std::borrow::Cow;
 
 use super::{
-    RpcCall, RpcConnect, RpcError, RpcId, RpcRequest, RpcSend,
+    RpcCall, RpcConnect, RpcError, RpcId, RpcRequest, RpcSend, RpcSub,
     value::{Members, Object, text},
 };
 use crate::protocol::{
     frame::{Recvack, VERSION_LATEST},
     go_json::first_value,
     notification::decode_opt_in,
+    room::param_text,
 };
 
 /// Parses one complete object, as delimited by [`Scanner`](super::Scanner).
@@ -128,8 +129,10 @@ impl<'a> Probe<'a> {
             "send" => self.params("send", "SendParams", send)?,
             "ping" => RpcCall::Ping,
             "disconnect" => self.params("disconnect", "DisconnectParams", disconnect)?,
-            "subscribe" => return self.fail("unknown packet type: jsonrpc.SubscribeRequest"),
-            "unsubscribe" => return self.fail("unknown packet type: jsonrpc.UnsubscribeRequest"),
+            "subscribe" => self.params("subscribe", "SubscribeParams", |params| sub(params, 0))?,
+            "unsubscribe" => {
+                self.params("unsubscribe", "UnsubscribeParams", |params| sub(params, 1))?
+            }
             other => return self.fail(format!("jsonrpc: unknown method: {other}")),
         };
         Ok(RpcRequest { id: Some(reply_id), call })
@@ -200,6 +203,16 @@ fn send<'a>(params: &Object<'a>) -> Result<RpcCall<'a>, String> {
         channel_type: low_byte(params.number("channelType", "channel_type", "int")?),
         topic: params.str("topic", "topic")?,
         payload: params.payload()?,
+    }))
+}
+
+fn sub<'a>(params: &Object<'a>, action: u8) -> Result<RpcCall<'a>, String> {
+    Ok(RpcCall::Sub(RpcSub {
+        action,
+        sub_no: params.str("subNo", "sub_no")?,
+        channel_id: params.str("channelId", "channel_id")?,
+        channel_type: low_byte(params.number("channelType", "channel_type", "int")?),
+        param: param_text(params.get("param", "param").unwrap_or_default()),
     }))
 }
 

@@ -4,7 +4,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 
 use super::{Dialect, RpcId, embed::is_embeddable, value::SETTING_NAMES};
 use crate::protocol::{
-    frame::{Event, Flags, RecvHead, Sendack},
+    frame::{Event, Flags, RecvHead, Sendack, Suback},
     reason_code::Code,
 };
 
@@ -83,6 +83,26 @@ pub fn encode_send_result<'a>(
         put(out, ",\"reason_code\":");
         number(out, ack.reason);
     }
+    put(out, "}}");
+}
+
+/// Appends the response to subscribe or unsubscribe. A rejection is an error in both dialects.
+pub fn encode_sub_result<'a>(out: &mut Vec<u8>, id: impl Into<RpcId<'a>>, ack: &Suback<'_>) {
+    if ack.reason != u8::from(Code::Success) {
+        let name = Code::from_u8(ack.reason).map_or("Rejected", Code::name);
+        return encode_error(out, Some(id), ack.reason, name);
+    }
+    reply(out, &id.into());
+    put(out, ",\"result\":{\"subNo\":");
+    string(out, ack.sub_no);
+    put(out, ",\"channelId\":");
+    string(out, ack.channel_id);
+    put(out, ",\"channelType\":");
+    number(out, ack.channel_type);
+    put(out, ",\"action\":");
+    number(out, ack.action);
+    put(out, ",\"reasonCode\":");
+    number(out, ack.reason);
     put(out, "}}");
 }
 

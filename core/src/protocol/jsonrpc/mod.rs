@@ -9,7 +9,7 @@ mod embed;
 pub(super) mod encode;
 mod id;
 mod scan;
-mod value;
+pub(super) mod value;
 
 use std::borrow::Cow;
 
@@ -20,7 +20,7 @@ pub use client::{
 pub use decode::decode;
 pub use encode::{
     ConnectResult, encode_connect_result, encode_disconnect, encode_error, encode_event,
-    encode_ping_result, encode_recv, encode_send_result,
+    encode_ping_result, encode_recv, encode_send_result, encode_sub_result,
 };
 pub use id::RpcId;
 pub use scan::{Scan, Scanner};
@@ -73,6 +73,8 @@ pub enum RpcCall<'a> {
     Ping,
     /// The `message_updates.enable` event.
     EnableUpdates(bool),
+    /// The subscribe and unsubscribe requests.
+    Sub(RpcSub<'a>),
     /// The disconnect request, which has no response or effect in v2.2.5.
     Disconnect {
         /// As given, low eight bits.
@@ -115,6 +117,19 @@ pub struct RpcSend<'a> {
     pub topic: Cow<'a, str>,
     /// Decoded from base64, or JSON text (docs/reference/client-protocol.md#json-rpc).
     pub payload: Vec<u8>,
+}
+
+/// Params of subscribe and unsubscribe.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RpcSub<'a> {
+    /// As in a SUB frame.
+    pub action: u8,
+    pub sub_no: Cow<'a, str>,
+    pub channel_id: Cow<'a, str>,
+    /// Channel type, low eight bits.
+    pub channel_type: u8,
+    /// Empty or JSON text.
+    pub param: Cow<'a, str>,
 }
 
 /// An invalid request. Respond once with [`encode_error`] and continue, or close the connection if

@@ -47,7 +47,9 @@ impl<'de> Visitor<'de> for TextVisitor {
 }
 
 /// An object's members in order, with unparsed values.
-pub(super) struct Members<'a>(pub(super) Vec<(Cow<'a, str>, &'a RawValue)>);
+pub(in crate::protocol) struct Members<'a>(
+    pub(in crate::protocol) Vec<(Cow<'a, str>, &'a RawValue)>,
+);
 
 impl<'de> Deserialize<'de> for Members<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -239,7 +241,7 @@ pub(super) const SETTING_NAMES: [(&str, u8); 4] = [
 ];
 
 /// The content of a JSON string; `None` if the value is something else.
-pub(super) fn text(value: &str) -> Option<Cow<'_, str>> {
+pub(in crate::protocol) fn text(value: &str) -> Option<Cow<'_, str>> {
     if !value.starts_with('"') {
         return None;
     }

@@ -14,12 +14,13 @@ use crate::{
             person_peer,
         },
         member_set::{Difference, MemberSet},
+        room::Room,
         row::{ChannelRows, Row, TimeIndexed, Timestamps},
     },
     peer::envelope::{DeliveryPlan, Epoch, Part, SendTask, Uids},
     protocol::reason_code::Code,
     settings::Settings,
-    shard::flow::UNKNOWN_RECIPIENTS,
+    shard::flow::{ROOM_RECIPIENTS, UNKNOWN_RECIPIENTS},
     util::map::{Map, Set},
 };
 
@@ -39,6 +40,7 @@ pub(crate) struct Channel {
     pub(crate) last_seq: u64,
     /// `None` until the channel is patched.
     history: Option<Box<HistoryState>>,
+    pub(crate) room: Option<Box<Room>>,
     lists: Option<Box<Lists>>,
     /// Recipients by Raft group; built on demand.
     plan: Option<DeliveryPlan>,
@@ -96,6 +98,7 @@ impl Channel {
             times: rows.times,
             last_seq: rows.last_seq,
             history: (rows.history != HistoryState::default()).then(|| Box::new(rows.history)),
+            room: rows.room,
             lists,
             plan: None,
             gate: VecDeque::new(),
@@ -112,7 +115,8 @@ impl Channel {
         });
         let cursors = self.missing_cursors.as_ref().map_or(0, |missing| missing.size());
         let history = self.history.as_deref().map_or(0, size_of_val);
-        184 + self.id.id.len() + history + (listed + cursors).min(CHARGED_SIZE_MAX)
+        let room = self.room.as_deref().map_or(0, Room::size);
+        192 + self.id.id.len() + history + (listed + cursors + room).min(CHARGED_SIZE_MAX)
     }
 
     pub(crate) fn history(&self) -> HistoryState {
@@ -359,7 +363,12 @@ impl Channel {
         } else if self.id.id.ends_with(COMMAND_SUFFIX) {
             UNKNOWN_RECIPIENTS
         } else {
-            self.lists.as_ref().map_or(0, |lists| lists.members.len() + lists.recipients.len())
+            let viewers = if self.room.is_some() { ROOM_RECIPIENTS } else { 0 };
+            viewers
+                + self
+                    .lists
+                    .as_ref()
+                    .map_or(0, |lists| lists.members.len() + lists.recipients.len())
         }
     }
 

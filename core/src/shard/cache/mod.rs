@@ -96,6 +96,8 @@ pub(crate) enum ReadPurpose {
     WebhookEvents(RaftGroupId, u64),
     /// A Raft group's oldest webhook events, for expiry.
     OldestWebhookEvents(RaftGroupId, u64),
+    /// A room's latest messages, and the number of the read.
+    RoomBacklog(ChannelId, u64),
 }
 
 /// The result of a read.
@@ -119,6 +121,7 @@ impl ReadPurpose {
             | Self::Users(..)
             | Self::Stream(_)
             | Self::Plan(_)
+            | Self::RoomBacklog(..)
             | Self::WebhookEvents(..)
             | Self::OldestWebhookEvents(..) => None,
         }
@@ -156,6 +159,7 @@ impl Reads {
             | ReadPurpose::Messages(_)
             | ReadPurpose::Summaries(_)
             | ReadPurpose::Plan(_)
+            | ReadPurpose::RoomBacklog(..)
             | ReadPurpose::WebhookEvents(..)
             | ReadPurpose::OldestWebhookEvents(..) => return,
         };
@@ -373,6 +377,7 @@ impl StateCache {
                     | ReadPurpose::Messages(_)
                     | ReadPurpose::Summaries(_)
                     | ReadPurpose::Plan(_)
+                    | ReadPurpose::RoomBacklog(..)
                     | ReadPurpose::WebhookEvents(..)
                     | ReadPurpose::OldestWebhookEvents(..) => {
                         return Some(Loaded::Rows(purpose, rows));
@@ -427,6 +432,7 @@ impl StateCache {
             | ReadPurpose::Messages(_)
             | ReadPurpose::Summaries(_)
             | ReadPurpose::Plan(_)
+            | ReadPurpose::RoomBacklog(..)
             | ReadPurpose::WebhookEvents(..)
             | ReadPurpose::OldestWebhookEvents(..) => false,
         };

@@ -99,7 +99,7 @@ pub(in crate::shard) fn notify(
 }
 
 impl Audience {
-    /// One delivery for each view of the channel.
+    /// One delivery for each view of the channel. Also notifies the viewers of a room.
     fn deliveries(&self, ctx: &mut Context, notification: Notification) -> Vec<PendingDelivery> {
         let users = match &self.user {
             None if self.channel.kind == kind::PERSON => {
@@ -112,7 +112,11 @@ impl Audience {
             recipients: user.map(|uid| Part::plan(vec![uid], ctx.settings.raft_group_count)),
             except: Except::None,
         };
-        users.into_iter().map(delivery).collect()
+        let deliveries: Vec<PendingDelivery> = users.into_iter().map(delivery).collect();
+        for delivery in deliveries.iter().filter(|delivery| delivery.recipients.is_none()) {
+            ctx.publish_to_viewers(&delivery.message, None);
+        }
+        deliveries
     }
 }
 

@@ -4,13 +4,15 @@
 mod admission;
 mod command_cursors;
 mod permissions;
+mod room_limits;
 mod visitors;
 
 use std::sync::Arc;
 
 use self::{
     command_cursors::Cursors,
-    permissions::{bypasses_lists, check_member, check_open, check_person},
+    permissions::{bypasses_lists, check_lists, check_member, check_open, check_person},
+    room_limits::RoomLimits,
 };
 use crate::{
     entry::{Command, NewMessage},
@@ -55,6 +57,7 @@ pub(crate) struct SendGate {
     /// The latest remote lookup of this turn, and its request ID.
     last_lookup: Option<(RemoteLookup, u64)>,
     pub(crate) cursors: Cursors,
+    pub(crate) room_limits: RoomLimits,
 }
 
 /// The receive state of one shard's sends to one Raft group.
@@ -254,6 +257,16 @@ impl SendGate {
             ctx.metrics.shed += 1;
             return self.request_retry(ctx, raft_group, task, epoch);
         }
+        let is_from_viewer = code == Code::Success && task.origin.is_viewer();
+        let (code, charge) =
+            match is_from_viewer.then(|| self.room_limits.check(ctx, authorizer, task)) {
+                None => (code, None),
+                Some(Ok(charge)) => (code, charge),
+                Some(Err(code)) => {
+                    ctx.metrics.rooms.refused += 1;
+                    (code, None)
+                }
+            };
         let now_us = rate_limit::now_us(ctx);
         let is_counted = code == Code::Success && authorizer.is_rate_limited(ctx, task);
         let code = match is_counted && !ctx.limits.channels.has_room(&message.channel, now_us) {
@@ -272,10 +285,14 @@ impl SendGate {
             // A dry run has an empty recipient list.
             let has_recipients = task.recipients.as_ref().is_none_or(|plan| !plan.is_empty());
             if code == Code::Success && has_recipients {
+                self.room_limits.charge(ctx, task, charge);
                 let mut message = message.clone();
                 message.timestamp = ctx.now.unix_ms.div_euclid(1000);
                 let message: SharedMessage = message.into();
                 let recipients = task.recipients.clone();
+                if recipients.is_none() {
+                    ctx.publish_to_viewers(&message, task.origin.session());
+                }
                 let except = task.origin.session().into();
                 ctx.tasks.push_back(Task::DeliverUnstored {
                     raft_group,
@@ -305,6 +322,7 @@ impl SendGate {
         if !is_accepted {
             return self.request_retry(ctx, raft_group, task, epoch);
         }
+        self.room_limits.charge(ctx, task, charge);
         if is_counted {
             ctx.limits.channels.spend(&message.channel, 1, now_us);
         }
@@ -406,7 +424,15 @@ impl Authorizer<'_> {
                 sender: message.from.clone(),
                 channel: base,
             }),
-            None => Verdict::Decided(check_member(channel, sender)),
+            None => {
+                // The sender's shard may not have received a kick yet.
+                let is_viewer = task.origin.is_viewer()
+                    && channel
+                        .room
+                        .as_ref()
+                        .is_some_and(|room| !room.is_barred(sender, ctx.timestamp_ms()));
+                Verdict::Decided(check_lists(channel, sender, is_viewer))
+            }
         }
     }
 }

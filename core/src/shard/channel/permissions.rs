@@ -22,9 +22,14 @@ pub(super) fn check_open(channel: &Channel) -> Code {
 
 /// Whether `sender` may write to a channel with lists (docs/concepts/messages.md#sender-lists).
 pub(super) fn check_member(channel: &Channel, sender: &str) -> Code {
+    check_lists(channel, sender, false)
+}
+
+/// Like [`check_member`]; a viewer counts as a member.
+pub(super) fn check_lists(channel: &Channel, sender: &str, is_viewer: bool) -> Code {
     if channel.has(List::Deny, sender) {
         Code::InBlacklist
-    } else if !channel.has(List::Members, sender) {
+    } else if !is_viewer && !channel.has(List::Members, sender) {
         Code::SubscriberNotExist
     } else if channel.list(List::Allow).is_some_and(|allow| !allow.is_empty())
         && !channel.has(List::Allow, sender)

@@ -60,6 +60,7 @@ pub(super) fn is_bulk(ctx: &Context, content: &BatchContent) -> bool {
             !is_pair(base.kind) || has_large_payload(message)
         }
         BatchContent::BulkPush { .. }
+        | BatchContent::Room(_)
         | BatchContent::DeliverCached { .. }
         | BatchContent::Members(_)
         | BatchContent::EvictMembers { .. }

@@ -97,7 +97,7 @@ struct Undelivered {
 
 impl Completions {
     /// Counts a message against its channel's window until the returned completion, held once, is released.
-    pub(super) fn enter_window(
+    pub(crate) fn enter_window(
         &mut self,
         ctx: &mut Context,
         (message, recipients): (&SharedMessage, usize),

@@ -42,6 +42,8 @@ impl Delivery {
             }
             // Sent again when the node reconnects.
             BatchContent::SystemAccounts { .. } => {}
+            // The shard catches up when it subscribes again.
+            BatchContent::Room(_) => {}
             // At worst, the device receives acknowledged command messages again.
             BatchContent::DeviceRegistered { .. } => {}
             BatchContent::Deliver { .. }

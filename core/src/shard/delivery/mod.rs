@@ -42,7 +42,7 @@ use super::{
     cache::StateCache,
     context::Context,
     flow::{self, FairQueue},
-    task::{Completion, FanOut, Task},
+    task::{Completion, FanOut, RoomTask, Task},
 };
 use crate::{
     memory_budget::Queue,
@@ -228,6 +228,12 @@ impl Delivery {
             }
         };
         self.deliver_plan(ctx, &message, &plan, (except, completion));
+        // A redelivery looks like a delayed first delivery, so the viewers' shards deduplicate.
+        if base.kind == kind::LIVE && message.channel != base {
+            self.completions.hold(completion);
+            let (room, message, sender) = (base.clone(), message.clone(), except.sender());
+            ctx.queue_room_task(RoomTask::Publish { room, message, sender, completion });
+        }
         if message.is_stored() && message.channel != base {
             ctx.tasks.push_back(Task::CommandDelivered { base, seq: message.seq });
         }
@@ -382,6 +388,7 @@ impl Delivery {
             | BatchContent::CloseSessions { .. }
             | BatchContent::SendBan { .. }
             | BatchContent::SystemAccounts { .. }
+            | BatchContent::Room(_)
             | BatchContent::DeviceRegistered { .. } => return Some(content),
         }
         None

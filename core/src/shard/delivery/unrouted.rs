@@ -217,6 +217,7 @@ impl Delivery {
                 | BatchContent::DeviceRegistered { .. }
                 | BatchContent::SystemAccounts { .. }
                 | BatchContent::BulkPush { .. }
+                | BatchContent::Room(_)
                 | BatchContent::DeliverCached { .. }
                 | BatchContent::Members(_)
                 | BatchContent::EvictMembers { .. }

@@ -37,6 +37,8 @@ const CONGESTED_DELIVERIES: usize = 2 << 10;
 const CHANNEL_DELIVERIES_MAX: usize = SHARD_DELIVERIES_MAX / 8;
 /// Assumed when another Raft group has the member list, as for command messages.
 pub(crate) const UNKNOWN_RECIPIENTS: usize = 1 << 10;
+/// Assumed for a room's viewers, which many shards serve in parallel.
+pub(crate) const ROOM_RECIPIENTS: usize = 1 << 10;
 /// The longest wait for admission.
 const WAIT_MS_MAX: u64 = 2_000;
 /// How often waiting sends are checked for timeouts, and how many are rejected at a time.

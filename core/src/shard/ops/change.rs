@@ -11,6 +11,7 @@ use super::{
 use crate::{
     model::{
         change::{CHANGES_FORMAT, ChangeEvent, ChangeResult, Patch, Query},
+        channel_info::kind,
         id::{ChannelId, Name},
         message::SharedMessage,
         row::{ChannelView, Read, Row},
@@ -23,6 +24,7 @@ use crate::{
         cache::{StateCache, stream::Stream},
         changes::{self, notifications::notify, results},
         replica::{ApplyContext, Outcome, RowKey},
+        task::RoomTask,
     },
 };
 
@@ -112,6 +114,9 @@ fn apply_patch(state: &mut ApplyContext<'_>, patch: Patch) {
         for uid in ChannelView::changed_readers(&patch.extras) {
             cache.invalidate_user_view(&channel, uid);
         }
+    }
+    if channel.kind == kind::LIVE && (!messages.is_empty() || new.floor != old.floor) {
+        ctx.queue_room_task(RoomTask::Revised(channel.clone(), messages.clone()));
     }
     replica.redelivery.remove_content(&channel, &messages, &patch.closed_streams);
     if ctx.leads(position.raft_group) {

@@ -4,6 +4,7 @@
 use super::{
     outbox::push_to_outbox,
     permit::revoke_permits,
+    room::close_if_disbanded,
     table::{Incoming, Requires, commands, requests},
     uids_size,
 };
@@ -204,8 +205,9 @@ fn set_info(state: &mut ApplyContext<'_>, channel: ChannelId, info: Option<Chann
         };
         channel.set_info(info, time_ms, &mut output.rows);
     });
+    close_if_disbanded(state, &channel);
     if channel.kind == kind::PERSON {
-        output.session_updates.flags_changed.push(channel);
+        state.output.session_updates.flags_changed.push(channel);
     }
 }
 
@@ -217,6 +219,7 @@ fn disband(state: &mut ApplyContext<'_>, channel: &ChannelId) {
             channel.set_info(ChannelInfo { disband: true, ..info }, time_ms, &mut output.rows);
         }
     });
+    close_if_disbanded(state, channel);
 }
 
 /// Changes the member or deny list, and updates the conversations of added and removed users.
@@ -231,7 +234,7 @@ fn change_list_v3(
     let time_ms = state.position.time_ms;
     let ApplyContext { ctx, cache, replica, output, .. } = state;
     freeze_recipients(ctx, cache, replica, channel);
-    let mut actions = Vec::new();
+    let (mut actions, first_row) = (Vec::new(), output.rows.len());
     cache.change_channel(channel, |channel| {
         let (removed, added) = channel.list_diff(list, change, uids);
         let rows = &mut output.rows;
@@ -257,6 +260,7 @@ fn change_list_v3(
             List::Allow | List::Recipients => {}
         }
     });
+    ctx.report_room_members(channel, output.rows.get(first_row..).unwrap_or_default());
     // The lists of a command channel are those of its base.
     let is_command = channel.command_base().is_some();
     if is_command || matches!(channel.kind, kind::PERSON | kind::LIVE) {

@@ -173,9 +173,11 @@ fn import_list(
     uids: &[Name],
 ) {
     revoke_permits(state, channel, list, change, uids);
+    let first_row = state.output.rows.len();
     state.cache.change_channel(channel, |channel| {
         channel.change_list(list, change, uids, state.position.time_ms, &mut state.output.rows);
     });
+    state.ctx.report_room_members(channel, state.output.rows.get(first_row..).unwrap_or_default());
 }
 
 /// Appends the messages that continue the channel's sequence, and replies with its last seq. No seq

@@ -224,6 +224,7 @@ fn apply_message(
         output.webhook_events.push((event, Some(message.clone())));
     }
     let base = message.channel.command_base();
+    let is_for_all = recipients.is_none();
     let recipients = match recipients {
         Some(uids) => Some(Part::plan(uids, raft_group_count)),
         None => (leads && base.is_none()).then(|| channel.plan(&ctx.settings)),
@@ -254,6 +255,9 @@ fn apply_message(
         if ctx.settings.traces {
             let step = TraceRecord::new(Action::Persist, &message, &message.from, None);
             ctx.out.effects.push(Effect::Trace(step.into()));
+        }
+        if is_for_all {
+            ctx.publish_to_viewers(&message, sender);
         }
         output.deliveries.push(PendingDelivery { message, recipients, except: sender.into() });
     } else if ctx.routing.has_peers() {

@@ -15,6 +15,7 @@ mod message;
 mod metadata;
 mod outbox;
 mod permit;
+mod room;
 mod stream;
 mod table;
 mod user;

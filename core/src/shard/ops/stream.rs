@@ -197,6 +197,7 @@ fn apply_event(
             let channel = cache.loaded_channel(&event.stream.channel);
             let channel = channel.filter(|channel| channel.id.command_base().is_none());
             let recipients = channel.map(|channel| channel.plan(&ctx.settings));
+            ctx.publish_to_viewers(&message, None);
             output.deliveries.push(PendingDelivery { message, recipients, except: Except::None });
         } else {
             replica.redelivery.push((index, ctx.now.clock_ms()), message, None);

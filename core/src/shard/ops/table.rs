@@ -217,6 +217,8 @@ table! {
         SetClusterKey, WriteClusterKey, SwapClusterKeys, AppendClusterKey, ChangeSystemAccounts,
         // outbox.rs
         FromOutbox, OutboxDone,
+        // room.rs
+        Room,
         // stream.rs
         StreamEvent, AppendEvent, ClaimStream,
         // user.rs
@@ -247,6 +249,8 @@ table! {
         // metadata.rs
         ReadClusterKeys, WriteClusterKeys, SwapClusterKeys, AppendClusterKey, ChangeSystemAccounts,
         CacheSystemAccounts,
+        // room.rs
+        Room,
         // stream.rs
         StreamEvent, ClaimStream, ReadClaim, Streams,
         // user.rs

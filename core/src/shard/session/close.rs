@@ -14,7 +14,10 @@ use crate::{
         reason_code::Code,
         websocket::CloseCode,
     },
-    shard::{context::Context, task::Task},
+    shard::{
+        context::Context,
+        task::{RoomTask, Task},
+    },
 };
 
 impl Sessions {
@@ -119,6 +122,9 @@ impl Sessions {
             Session::Live(live) => {
                 self.session_count -= 1;
                 self.window.on_session_end(live);
+                // SENDs that arrived with the close still come from a viewer.
+                self.submit_sends(ctx);
+                ctx.queue_room_task(RoomTask::Disconnected(conn));
                 live.uid.clone()
             }
         };

@@ -11,6 +11,7 @@
 //! ([`crate::effect::Effect::Close`]). CONNECT is handled in `connect`, SEND in `submit`, RECV in
 //! `push` and `retransmit`, and disconnection in `close`.
 
+mod broadcast;
 mod close;
 mod connect;
 mod departed;
@@ -23,11 +24,13 @@ mod read;
 mod recvack;
 mod retransmit;
 mod submit;
+mod subscribe;
 mod unacked;
 mod window;
 
 use std::{cmp::Reverse, collections::BinaryHeap, net::SocketAddr, ops::Range, sync::Arc};
 
+pub(crate) use self::broadcast::Broadcast;
 use self::{
     departed::Departed,
     drain::Drain,

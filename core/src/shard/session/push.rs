@@ -170,7 +170,7 @@ impl Live {
 }
 
 /// The fields of a RECV other than its message key and payload.
-fn head_of<'a>(message: &'a Message, receiver: &str) -> RecvHead<'a> {
+pub(super) fn head_of<'a>(message: &'a Message, receiver: &str) -> RecvHead<'a> {
     let mut flags = Flags::from_bits(message.flags);
     flags.dup = false;
     if *message.from == *receiver {
@@ -245,6 +245,15 @@ pub(super) fn write_recv(
     Some(size)
 }
 
+pub(super) fn event_of(message: &Message) -> Event<'_> {
+    Event {
+        id: &message.stream_no,
+        kind: &message.topic,
+        timestamp: message.timestamp,
+        data: &message.payload,
+    }
+}
+
 /// Writes an EVENT and returns its size. Clients that do not support EVENT are skipped.
 fn write_event(
     out: &mut Outbox,
@@ -263,12 +272,7 @@ fn write_event(
         out.effects.push(Effect::Write { conn, range: range.clone() });
         return Some(range.len());
     }
-    let event = Event {
-        id: &message.stream_no,
-        kind: &message.topic,
-        timestamp: message.timestamp,
-        data: &message.payload,
-    };
+    let event = event_of(message);
     let range = write(out, conn, live, |out| {
         if json.is_some() {
             jsonrpc::encode_event(out, &event);

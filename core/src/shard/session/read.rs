@@ -10,9 +10,9 @@ use crate::{
     model::id::ConnId,
     protocol::{
         forwarded::Forwarded,
-        frame::{self, Frame, FrameError},
+        frame::{self, Frame, FrameError, Sub},
         inbound::{Incoming, WireError},
-        jsonrpc::{self, RpcCall, RpcRequest},
+        jsonrpc::{self, RpcCall, RpcRequest, RpcSub},
         notification::decode_opt_in,
         websocket::{CloseCode, HEAD_SIZE_MAX},
     },
@@ -189,6 +189,10 @@ impl Sessions {
                 on_recvack(ctx, link, (ack.flags, ack.message_id));
                 ReadAction::Next
             }
+            (Session::Live(_), Frame::Sub(sub)) => {
+                self.on_sub(ctx, link.conn, (&sub, None));
+                ReadAction::Next
+            }
             (Session::Live(_), Frame::Ping) => {
                 ctx.metrics.pings += 1;
                 link.write_frame(ctx, &Frame::Pong);
@@ -210,7 +214,6 @@ impl Sessions {
                 | Frame::Recv(_)
                 | Frame::Pong
                 | Frame::Disconnect(_)
-                | Frame::Sub(_)
                 | Frame::Suback(_),
             ) => ReadAction::Next,
         }
@@ -248,6 +251,12 @@ impl Sessions {
             }
             (Session::Live(_), RpcCall::EnableUpdates(is_enabled)) => {
                 link.enable_updates(ctx, is_enabled);
+                ReadAction::Next
+            }
+            (Session::Live(_), RpcCall::Sub(call)) => {
+                let RpcSub { action, channel_type, ref sub_no, ref channel_id, ref param } = call;
+                let sub = Sub { setting: 0, sub_no, channel_id, channel_type, action, param };
+                self.on_sub(ctx, link.conn, (&sub, Some(id.into_owned())));
                 ReadAction::Next
             }
             (Session::Live(_), RpcCall::Ping) => {

@@ -5,7 +5,10 @@ use std::{collections::VecDeque, net::IpAddr};
 
 use bytes::Bytes;
 
-use super::{ConnState, Live, Sessions};
+use super::{
+    ConnState, Live, Sessions,
+    subscribe::{may_be_intent, queue_live_send},
+};
 use crate::{
     effect::Effect,
     model::{
@@ -25,6 +28,7 @@ use crate::{
     shard::{
         context::{Context, Reason, Rejected},
         hooks, rate_limit,
+        task::ClientSend,
     },
 };
 
@@ -109,11 +113,11 @@ pub(super) fn submit(
     let mut payload = Vec::new();
     let mut is_signed = false;
     match &live.cipher {
-        Some(cipher) if code == Code::Success => {
+        Some(cipher) if code == Code::Success || may_be_intent(send.channel_type, flags) => {
             if cipher.open(send.payload, &mut payload).is_ok() {
                 unchecked.keys.push(cipher, send);
                 is_signed = true;
-            } else {
+            } else if code == Code::Success {
                 code = Code::PayloadDecodeError;
             }
         }
@@ -188,7 +192,7 @@ pub(super) fn submit_rpc(
         payload: send.payload.into(),
     };
     let hook_session = live.hook_session(ctx, link.conn);
-    route_or_reject(ctx, message, (origin, code), hook_session);
+    dispatch(ctx, ClientSend { message, origin, code, hook_session });
 }
 
 /// Rejects a SEND that exceeds the frame size limit; only its client seq was decoded. Without a
@@ -228,14 +232,19 @@ fn is_invalid_channel(ctx: &Context, channel_id: &str, channel_type: u8) -> bool
     is_invalid_uid || channel_id.len() > ctx.settings.channel_id_size_max
 }
 
+fn dispatch(ctx: &mut Context, send: ClientSend) {
+    match send.origin.session() {
+        Some(session) if send.message.channel.kind == kind::LIVE => {
+            queue_live_send(ctx, session.conn, send);
+        }
+        _ => route(ctx, send),
+    }
+}
+
 /// Routes a message to its channel's Raft group, through moderation if hooks are active, or rejects
 /// it.
-fn route_or_reject(
-    ctx: &mut Context,
-    message: Message,
-    (origin, mut code): (Origin, Code),
-    hook_session: Option<Box<SenderSession>>,
-) {
+pub(super) fn route(ctx: &mut Context, send: ClientSend) {
+    let ClientSend { message, origin, mut code, hook_session } = send;
     if !message.fits_in_frame(!ctx.settings.encryption_off) {
         code = Code::NotAllowSend;
     }
@@ -269,7 +278,7 @@ impl Sessions {
                     code = Code::PayloadDecodeError;
                 }
             }
-            route_or_reject(ctx, message, (origin, code), hook_session);
+            dispatch(ctx, ClientSend { message, origin, code, hook_session });
         }
     }
 

@@ -71,6 +71,8 @@ struct Conn {
     output: Vec<u8>,
     /// Bytes in flight, or 0.
     sending_size: usize,
+    /// Whether the state machine was last told that the output is backlogged.
+    is_backlogged: bool,
     /// `None` for plaintext.
     tls: Option<Box<ConnTls>>,
     /// Counts against the connection limits.
@@ -201,6 +203,7 @@ impl ConnTable {
             reading: true,
             output: Vec::new(),
             sending_size: 0,
+            is_backlogged: false,
             tls: tls.map(Box::new),
             permit,
         }));

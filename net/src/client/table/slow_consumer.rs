@@ -11,7 +11,11 @@
 
 use std::cmp::Reverse;
 
-use jindou_core::{model::id::ConnId, util::map::Map};
+use jindou_core::{
+    effect::{BACKLOGGED_SIZE, Event},
+    model::id::ConnId,
+    util::map::Map,
+};
 
 use super::{Conn, ConnTable, Phase};
 use crate::{settings::NetSettings, sys};
@@ -52,6 +56,14 @@ impl Conn {
 }
 
 impl ConnTable {
+    /// The event for the state machine, if a connection's output has crossed [`BACKLOGGED_SIZE`].
+    pub(crate) fn backlog_change(&mut self, id: ConnId) -> Option<Event> {
+        let conn = self.get(id).filter(|conn| conn.phase == Phase::Open)?;
+        let is_backlogged = conn.backlog_size() > BACKLOGGED_SIZE;
+        (std::mem::replace(&mut conn.is_backlogged, is_backlogged) != is_backlogged)
+            .then_some(Event::Backlogged { conn: id, is_backlogged })
+    }
+
     /// Whether fan-out should wait.
     pub(crate) fn is_congested(&self) -> bool {
         self.output_size > self.settings.output_total_size_max / 2

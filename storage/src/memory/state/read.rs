@@ -9,6 +9,7 @@ use jindou_core::{
         command_position::CommandPosition,
         id::{ChannelId, Name},
         message::SharedMessage,
+        room::Room,
         row::{ChannelRows, MessageSelector, Read, Rows, Summary, SummaryQuery, UserRows},
         stream::{StreamPart, StreamView},
         webhook_event::{QueuedWebhook, WebhookRecord, WebhookRow},
@@ -25,6 +26,10 @@ impl MemoryRows {
     pub(super) fn read(&self, read: Read) -> Rows {
         match read {
             Read::Channel(channel) => Rows::Channel(ChannelRows {
+                room: match Room::load(self, &channel) {
+                    Ok(room) => room,
+                    Err(error) => return Rows::Failed(error.0),
+                },
                 info: self.infos.get(&channel).map(|(info, _)| *info),
                 times: self.infos.get(&channel).map(|(_, times)| *times).unwrap_or_default(),
                 members: self.list(&channel, List::Members),

@@ -13,6 +13,7 @@ use jindou_core::{
         channel_info::List,
         id::{ChannelId, Name, RaftGroupId},
         message::{Message, SharedMessage},
+        room::Room,
         row::{
             ChannelRows, MessageSelector, RaftGroupRows, Read, Rows, Summary, SummaryQuery,
             UserRows,
@@ -188,6 +189,8 @@ impl Reader {
             times: info.map(|(_, times)| times).unwrap_or_default(),
             last_seq: self.last_seq(raft_group, channel, history.floor)?,
             history,
+            room: Room::load(&HistoryStore { reader: self, raft_group }, channel)
+                .map_err(|error| StorageError::Read(error.0.into()))?,
             ..ChannelRows::default()
         };
         let prefix = list::prefix(raft_group, channel)?;

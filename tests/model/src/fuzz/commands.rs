@@ -9,6 +9,7 @@ use jindou_core::{
         channel_info::Flag,
         erasure::{ErasureCommand, ErasureStep, Fence},
         id::RaftGroupId,
+        room::{Credential, RoomChange, RoomCommand, RoomUpdate},
         stream::StreamAppend,
     },
 };
@@ -20,7 +21,7 @@ use crate::fuzz::{
 };
 
 /// The number of variants that [`command`] generates.
-const KINDS: u8 = 34;
+const KINDS: u8 = 35;
 
 pub(crate) fn command(input: &mut Input<'_>) -> Command {
     match input.byte() % KINDS {
@@ -116,6 +117,7 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
         31 => Command::ImportUpdate(Box::new(import_update(input))),
         32 => changes::command(input),
         33 => Command::Erasure(Box::new(erasure(input))),
+        34 => Command::Room(Box::new(room(input))),
         _ => Command::Once {
             key: std::array::from_fn(|_| input.byte()),
             count: u32::from(input.byte()),
@@ -158,6 +160,20 @@ fn erasure(input: &mut Input<'_>) -> ErasureCommand {
         8 => step(ErasureStep::DeleteKeys { prefix: text(input) }),
         _ => step(ErasureStep::Seal),
     }
+}
+
+fn room(input: &mut Input<'_>) -> RoomCommand {
+    let change = match input.bit() {
+        true => RoomChange::Kick { uids: input.names(), seconds: input.byte().into() },
+        false => RoomChange::Update(RoomUpdate {
+            rate: input.bit().then(|| input.byte().into()),
+            slow_mode: input.bit().then(|| input.byte().into()),
+            is_muted: input.bit().then(|| input.bit()),
+            backlog: input.bit().then(|| input.byte()),
+            secret: input.bit().then(|| Credential(text(input))),
+        }),
+    };
+    RoomCommand { channel: input.channel(), change }
 }
 
 fn text(input: &mut Input<'_>) -> String {

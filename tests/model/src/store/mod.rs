@@ -12,6 +12,7 @@ use jindou_core::{
         command_position::CommandPosition,
         id::{ChannelId, LogId, Name, RaftGroupId},
         message::SharedMessage,
+        room::Room,
         row::{
             ChannelRows, Conversation, DedupeRecord, Device, MessageSelector, Persist,
             RaftGroupRows, Read, Row, Rows, Summary, Timestamps, UserRows,
@@ -215,6 +216,10 @@ impl Store {
                 Rows::Webhooks(stored.collect())
             }
             Read::Channel(channel) => Rows::Channel(ChannelRows {
+                room: match Room::load(&self.view(raft_group), channel) {
+                    Ok(room) => room,
+                    Err(error) => return Rows::Failed(error.0),
+                },
                 info: self.infos.get(channel).copied(),
                 times: Timestamps::default(),
                 members: self.list(channel, List::Members),

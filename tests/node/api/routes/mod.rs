@@ -69,6 +69,10 @@ const API: &[(&str, &str)] = &[
     ("GET", "/docs/health"),
     ("GET", "/debug/pprof/"),
     ("GET", "/debug/pprof/heap"),
+    // Jindou extensions.
+    ("POST", "/room"),
+    ("GET", "/room"),
+    ("POST", "/room/kick"),
 ];
 
 /// On both ports.
@@ -157,6 +161,11 @@ const MANAGER: &[(&str, &str)] = &[
     ("GET", "/web"),
     ("GET", "/web/"),
     ("GET", "/web/cluster/nodes"),
+    // Jindou extensions.
+    ("GET", "/manager/rooms"),
+    ("GET", "/manager/room"),
+    ("POST", "/manager/room"),
+    ("POST", "/manager/room/kick"),
 ];
 
 /// Go's profiling routes, which return 501.
@@ -265,7 +274,7 @@ const FIELDS: &str = "uid uids token device_flag device_level plugin_no channel_
     pull_mode message_ids message_id message_seqs message_seq event_summary_mode include_event_meta \
     last_message_seq version last_msg_seqs msg_count only_unread exclude_channel_types channels unread conn_id \
     node_id op_node_id username password addr no task migrate_from migrate_to config event_id event_type \
-    event_key visibility occurred_at from_msg_event_seq stream setting topic \
+    event_key visibility occurred_at from_msg_event_seq stream setting topic rate slow_mode muted backlog secret seconds \
     messages conversations devices list readed_to_msg_seq deleted_to_msg_seq created_at updated_at timestamp";
 
 /// Values of every kind, as JSON text.

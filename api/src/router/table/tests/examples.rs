@@ -12,6 +12,7 @@ use jindou_core::{
         change::{Changed, Due, FeedPage, Operation, Page, Query},
         erasure::{ErasureReply, ErasureRequest},
         import::Import,
+        room::{RoomReply, RoomRequest, RoomSettings, RoomStatus},
         row::{MessageSelector, Summary},
         scan::{Scan, ScanPage, ScanQuery, ScanRows},
         stream::EventAck,
@@ -138,6 +139,17 @@ fn reply(request: &Request) -> Reply {
                 ErasureReply::List { running_count: 0, done_count: 0, erasures: Vec::new() }
             }
             _ => return Reply::Done,
+        })),
+        Request::Room(request) => Reply::Room(Box::new(match **request {
+            RoomRequest::Change(_) => return Reply::Done,
+            RoomRequest::List(_) => RoomReply::List(Vec::new()),
+            RoomRequest::Read(_) => RoomReply::Status(RoomStatus {
+                settings: RoomSettings::default(),
+                has_secret: false,
+                is_closed: false,
+                viewers: 0,
+                bars: 0,
+            }),
         })),
         Request::Scan(scan) => scanned(scan),
         Request::Change(change) => Reply::Changed(Box::new(Ok(changed(&change.operation)))),

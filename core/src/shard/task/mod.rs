@@ -1,8 +1,11 @@
 //! Tasks: work that one component of a shard requests from another. They run in order, before the
 //! next event. A task that needs an uncached row waits in the cache.
 
+mod room;
+
 use std::sync::Arc;
 
+pub(crate) use self::room::{ClientSend, Eviction, IntentReply, RoomTask, ViewerRequest};
 use super::{
     changes::notifications::SyncCommand,
     presence::StatusChange,
@@ -114,6 +117,7 @@ pub(crate) enum Task {
         /// The connection, if it has closed. `None`: it is silent and its queue has overflowed.
         lost: Option<ConnId>,
     },
+    Room(Box<RoomTask>),
     /// A session began or ended.
     Status(Box<StatusChange>),
     /// An entry has created webhook events.
@@ -142,6 +146,8 @@ pub(crate) struct SessionUpdates {
     pub(crate) kicked: Vec<(Name, u8, bool)>,
     /// Users whose sessions must all close.
     pub(crate) erased: Vec<Name>,
+    /// Rooms that lose viewers.
+    pub(crate) evictions: Vec<(ChannelId, Eviction)>,
 }
 
 impl SessionUpdates {
@@ -151,6 +157,7 @@ impl SessionUpdates {
             + self.system_account_changes
             + self.kicked.len()
             + self.erased.len()
+            + self.evictions.len()
     }
 
     /// Kicks a device whose token is revoked or replaced. This also applies to a duplicate command,

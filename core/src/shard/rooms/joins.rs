@@ -1,0 +1,302 @@
+//! Joins and leaves. The leader authorizes joins in batches, one at a time for each shard and room.
+//! A connection's later requests wait behind its join, so that they take effect in order.
+
+use std::collections::VecDeque;
+
+use super::{fan_out::Output, feed::Feed, viewers::Watched};
+use crate::{
+    memory_budget::Queue,
+    model::{
+        channel_info::kind,
+        id::{ChannelId, ConnId},
+        room::ROOMS_FORMAT,
+    },
+    peer::envelope::{JoinBatch, JoinVerdict, Joiner},
+    protocol::{jsonrpc::RpcId, reason_code::Code, room::Intent},
+    shard::{
+        context::Context,
+        session::Sessions,
+        task::{IntentReply, ViewerRequest},
+    },
+    util::map::Map,
+};
+
+/// Limits on one batch. Its replies are written in one turn.
+const BATCH_COUNT_MAX: usize = 128;
+const BATCH_SIZE_MAX: usize = 64 << 10;
+/// A batch gets at least this long for its response. Otherwise a long queue would send only requests
+/// that time out in flight, and never recover.
+const BATCH_TIMEOUT_MS_MIN: u64 = 1_000;
+/// Waiting joins and leaves per connection. Further ones get code 15.
+const CONNECTION_COUNT_MAX: u32 = 256;
+/// The bytes charged per waiting request in addition to its strings.
+const REQUEST_OVERHEAD: usize = 384;
+
+/// Per-connection state that spans rooms.
+#[derive(Debug, Default)]
+pub(super) struct Connections {
+    pub(super) watched: Watched,
+    /// The number of waiting requests.
+    waiting: Map<ConnId, u32>,
+    pub(super) waiting_size: usize,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    request: ViewerRequest,
+    size: usize,
+    deadline_ms: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct JoinQueue {
+    waiting: VecDeque<Waiting>,
+    in_flight: Option<InFlight>,
+}
+
+/// The requests at the front of the queue, whose joins the leader is authorizing.
+#[derive(Debug)]
+struct InFlight {
+    batch: JoinBatch,
+    request_count: usize,
+    deadline_ms: u64,
+    /// The term of the leader that it was last sent to.
+    term: Option<u64>,
+}
+
+impl ViewerRequest {
+    fn conn(&self) -> ConnId {
+        let (Self::Intent { conn, .. } | Self::Send(conn, _)) = self;
+        *conn
+    }
+
+    fn size(&self) -> usize {
+        REQUEST_OVERHEAD
+            + match self {
+                Self::Intent { intent, reply: IntentReply::Sub { sub_no, rpc_id, .. }, .. } => {
+                    let ticket =
+                        if let Intent::Join { ticket, .. } = intent { &*ticket.0 } else { "" };
+                    let id = rpc_id.as_ref().map_or("", |(RpcId::Text(id) | RpcId::Number(id))| id);
+                    ticket.len() + sub_no.len() + id.len()
+                }
+                Self::Intent { reply: IntentReply::Send(send), .. } | Self::Send(_, send) => {
+                    send.message.size()
+                }
+            }
+    }
+}
+
+impl JoinQueue {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// The batch to send to the leader of this term. An earlier leader's response no longer counts,
+    /// because this one would not know that it has to catch the new viewers up.
+    pub(super) fn batch_for(&mut self, ctx: &mut Context, term: u64) -> Option<JoinBatch> {
+        let in_flight = self.in_flight.as_mut()?;
+        if in_flight.term.replace(term) != Some(term) {
+            in_flight.batch.number = ctx.next_number();
+        }
+        Some(in_flight.batch.clone())
+    }
+
+    fn pop(&mut self, connections: &mut Connections) -> Option<ViewerRequest> {
+        let Waiting { request, size, .. } = self.waiting.pop_front()?;
+        connections.waiting_size -= size;
+        let conn = request.conn();
+        if let Some(count) = connections.waiting.get_mut(&conn) {
+            *count -= 1;
+            if *count == 0 {
+                connections.waiting.swap_remove(&conn);
+            }
+        }
+        if self.waiting.is_empty() {
+            self.waiting = VecDeque::new();
+        }
+        Some(request)
+    }
+}
+
+/// Whether a channel is certainly not a room.
+pub(super) fn is_never_room(ctx: &Context, channel: &ChannelId) -> bool {
+    channel.kind != kind::LIVE
+        || channel.id.len() > ctx.settings.channel_id_size_max
+        || (1..ROOMS_FORMAT).contains(&ctx.format)
+}
+
+/// Completes a request to a channel that is not a room.
+pub(super) fn pass_through(out: &mut Output<'_>, channel: &ChannelId, request: ViewerRequest) {
+    match request {
+        ViewerRequest::Send(_, send) => Sessions::route_live_send(out.ctx, send, false),
+        ViewerRequest::Intent { conn, reply, .. } => {
+            out.sessions.reply_to_intent(out.ctx, (conn, channel), reply, None);
+        }
+    }
+}
+
+impl Feed {
+    pub(super) fn on_request(
+        &mut self,
+        (out, connections): (&mut Output<'_>, &mut Connections),
+        request: ViewerRequest,
+    ) {
+        let conn = request.conn();
+        let waiting_count = connections.waiting.get(&conn).copied().unwrap_or(0);
+        if waiting_count == 0 && self.can_decide(out.sessions, &request) {
+            return self.complete((out, connections), request, None);
+        }
+        let is_full = waiting_count >= CONNECTION_COUNT_MAX
+            || connections.waiting_size >= out.ctx.settings.budget.limit(Queue::Requests) / 2;
+        // The connection's send window limits its SENDs.
+        if is_full && let ViewerRequest::Intent { reply, .. } = request {
+            let code = Some(Code::SystemError);
+            return out.sessions.reply_to_intent(out.ctx, (conn, &self.channel), reply, code);
+        }
+        let size = request.size() + self.channel.id.len();
+        connections.waiting.insert(conn, waiting_count + 1);
+        connections.waiting_size += size;
+        let deadline_ms = out.ctx.now.mono_ms + out.ctx.settings.request_ms;
+        self.joins.waiting.push_back(Waiting { request, size, deadline_ms });
+    }
+
+    fn has_viewer(&self, conn: ConnId) -> bool {
+        self.fan_out.viewers.contains_key(&conn)
+    }
+
+    /// Whether a request needs no response from the leader.
+    fn can_decide(&self, sessions: &Sessions, request: &ViewerRequest) -> bool {
+        match request {
+            ViewerRequest::Send(..) => true,
+            ViewerRequest::Intent { conn, intent: Intent::Join { .. }, .. } => {
+                (self.is_room && sessions.uid_of(*conn).is_none())
+                    || (self.has_viewer(*conn) && !self.fan_out.is_closing())
+            }
+            ViewerRequest::Intent { intent: Intent::Leave | Intent::Malformed, .. } => self.is_room,
+        }
+    }
+
+    /// Carries a request out and answers it. A new viewer without a verdict has timed out.
+    fn complete(
+        &mut self,
+        (out, connections): (&mut Output<'_>, &mut Connections),
+        request: ViewerRequest,
+        verdict: Option<JoinVerdict>,
+    ) {
+        let (conn, intent, reply) = match request {
+            ViewerRequest::Send(conn, send) => {
+                return Sessions::route_live_send(out.ctx, send, self.has_viewer(conn));
+            }
+            ViewerRequest::Intent { conn, intent, reply } => (conn, intent, reply),
+        };
+        let code = match intent {
+            _ if !self.is_room => Code::SystemError,
+            Intent::Malformed => Code::PayloadDecodeError,
+            Intent::Leave => {
+                self.remove(connections, conn);
+                Code::Success
+            }
+            Intent::Join { wants_count, .. } => {
+                let code = self.join((out.sessions, connections), conn, verdict);
+                self.fan_out.set_wants_count(conn, wants_count);
+                code
+            }
+        };
+        out.sessions.reply_to_intent(out.ctx, (conn, &self.channel), reply, Some(code));
+    }
+
+    fn join(
+        &mut self,
+        (sessions, connections): (&Sessions, &mut Connections),
+        conn: ConnId,
+        verdict: Option<JoinVerdict>,
+    ) -> Code {
+        match (verdict, sessions.uid_of(conn)) {
+            _ if self.has_viewer(conn) && !self.fan_out.is_closing() => Code::Success,
+            (Some(JoinVerdict::Rejected(code)), _) => code,
+            // The room was reopened, but its earlier viewers are still being removed.
+            _ if self.fan_out.is_closing() => Code::SystemError,
+            (None, _) | (_, None) => Code::SystemError,
+            _ if !connections.watched.try_add(conn, &self.channel.id) => Code::RateLimit,
+            (Some(verdict), Some(uid)) => {
+                self.fan_out.add(conn, uid, verdict == JoinVerdict::Member);
+                Code::Success
+            }
+        }
+    }
+
+    /// Completes the requests that need no response or have timed out, then sends the next batch.
+    pub(super) fn advance_joins(
+        &mut self,
+        (out, connections): (&mut Output<'_>, &mut Connections),
+    ) {
+        let now_ms = out.ctx.now.mono_ms;
+        self.joins.in_flight.take_if(|sent| sent.deadline_ms <= now_ms);
+        while self.joins.in_flight.is_none()
+            && let Some(first) = self.joins.waiting.front()
+            && (first.deadline_ms <= now_ms || self.can_decide(out.sessions, &first.request))
+            && let Some(request) = self.joins.pop(connections)
+        {
+            self.complete((out, connections), request, None);
+        }
+        if is_never_room(out.ctx, &self.channel) {
+            self.joins.in_flight = None;
+            while let Some(request) = self.joins.pop(connections) {
+                pass_through(out, &self.channel, request);
+            }
+        }
+        if self.joins.in_flight.is_some() || self.joins.is_empty() || self.fan_out.is_replaying() {
+            return;
+        }
+        let (mut joiners, mut request_count, mut size) = (Vec::new(), 0, 0);
+        for waiting in self.joins.waiting.iter().take(BATCH_COUNT_MAX) {
+            if let ViewerRequest::Intent { conn, intent: Intent::Join { ticket, .. }, .. } =
+                &waiting.request
+            {
+                let uid =
+                    out.sessions.uid_of(*conn).cloned().unwrap_or_else(|| out.ctx.empty_name());
+                size += uid.len() + ticket.0.len();
+                joiners.push(Joiner { uid, ticket: ticket.clone() });
+            }
+            request_count += 1;
+            if size >= BATCH_SIZE_MAX {
+                break;
+            }
+        }
+        let batch = JoinBatch { number: 0, joiners };
+        let oldest_ms = self.joins.waiting.front().map_or(0, |first| first.deadline_ms);
+        let deadline_ms = oldest_ms.max(now_ms + BATCH_TIMEOUT_MS_MIN);
+        self.joins.in_flight = Some(InFlight { batch, request_count, deadline_ms, term: None });
+        self.watch(out.ctx);
+    }
+
+    /// Handles the leader's response. `verdicts` is `None` if the channel is not a room.
+    pub(super) fn on_joined(
+        &mut self,
+        (out, connections): (&mut Output<'_>, &mut Connections),
+        number: u64,
+        (verdicts, backlog): (Option<&[JoinVerdict]>, u8),
+    ) {
+        let Some(in_flight) = self.joins.in_flight.take_if(|sent| sent.batch.number == number)
+        else {
+            return;
+        };
+        let quorum_ms = out.ctx.change_time().quorum_ms;
+        let recent =
+            self.backlog.as_ref().map(|known| known.after(0, quorum_ms)).unwrap_or_default();
+        let older = recent.len().saturating_sub(backlog.into());
+        self.fan_out.set_replay(recent.into_iter().skip(older));
+        let mut verdicts = verdicts.map(<[JoinVerdict]>::iter);
+        for _ in 0..in_flight.request_count {
+            let Some(request) = self.joins.pop(connections) else { break };
+            let Some(verdicts) = &mut verdicts else {
+                pass_through(out, &self.channel, request);
+                continue;
+            };
+            let is_join =
+                matches!(request, ViewerRequest::Intent { intent: Intent::Join { .. }, .. });
+            let verdict = if is_join { verdicts.next().copied() } else { None };
+            self.complete((out, connections), request, verdict);
+        }
+    }
+}

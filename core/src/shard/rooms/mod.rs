@@ -1,0 +1,236 @@
+//! Rooms: delivery to viewers, who are held in memory on their own shards (decision 0027).
+//!
+//! ```text
+//! viewer's shard ──RoomWatch: count, joins──► room's leader
+//!       ▲                                          │ RoomBatch: one per node
+//!       └────────── one shard of its node ◄────────┘
+//! ```
+//! The leader knows shards, not viewers. All its events travel as delivery batches, so a shard sees
+//! joins, messages, member changes and kicks in the leader's order.
+
+mod audience;
+mod backlog;
+mod fan_out;
+mod feed;
+mod joins;
+mod viewers;
+
+use std::{cmp::Reverse, collections::BinaryHeap};
+
+use self::{
+    audience::Audiences,
+    fan_out::Output,
+    feed::Feed,
+    joins::{Connections, is_never_room, pass_through},
+};
+use super::{
+    context::Context,
+    delivery::Delivery,
+    session::Sessions,
+    task::{Completion, ViewerRequest},
+};
+use crate::{
+    model::id::{ChannelId, ConnId, Name, RaftGroupId, ShardAddr},
+    peer::envelope::{BatchContent, RoomBatch},
+    util::map::{Map, Set},
+};
+
+/// The interval between renewals, count updates and timeout checks.
+const TICK_MS: u64 = 250;
+/// The work of one turn, as for other fan-out (`delivery/pushes.rs`).
+const STEP_COST: usize = 256;
+
+#[derive(Debug, Default)]
+pub(crate) struct Rooms {
+    pub(crate) audiences: Audiences,
+    /// By room ID.
+    feeds: Map<Name, Feed>,
+    connections: Connections,
+    backlogged: Set<ConnId>,
+    /// The feeds with output, by due time and then in turns. An entry is stale unless it matches
+    /// [`Feed::scheduled_ms`].
+    schedule: BinaryHeap<Reverse<(u64, u64, Name)>>,
+    last_turn: u64,
+    /// The feeds that have changed in this turn.
+    touched: Set<Name>,
+    next_tick_ms: u64,
+}
+
+/// The other components that rooms use.
+pub(crate) type Parts<'a> = (&'a mut Context, &'a mut Sessions, &'a mut Delivery);
+
+fn output<'a>((ctx, sessions, delivery): Parts<'a>, backlogged: &'a Set<ConnId>) -> Output<'a> {
+    Output { ctx, sessions, completions: &mut delivery.completions, backlogged }
+}
+
+impl Rooms {
+    /// Joined connections, counted once per room.
+    pub(crate) fn viewer_count(&self) -> usize {
+        self.feeds.values().map(|feed| feed.fan_out.viewers.len()).sum()
+    }
+
+    /// Bytes of waiting joins.
+    pub(crate) fn waiting_size(&self) -> usize {
+        self.connections.waiting_size
+    }
+
+    /// Whether a join or leave, or a SEND behind one, is waiting.
+    pub(crate) fn has_requests(&self) -> bool {
+        self.connections.waiting_size > 0
+    }
+
+    pub(crate) fn on_request(
+        &mut self,
+        parts: Parts<'_>,
+        channel: ChannelId,
+        request: ViewerRequest,
+    ) {
+        let out = &mut output(parts, &self.backlogged);
+        let is_send = matches!(request, ViewerRequest::Send(..));
+        if is_never_room(out.ctx, &channel) || (is_send && !self.feeds.contains_key(&channel.id)) {
+            return pass_through(out, &channel, request);
+        }
+        self.touched.insert(channel.id.clone());
+        let feed = self.feeds.entry(channel.id.clone());
+        let feed = feed.or_insert_with(|| Feed::new(out.ctx, channel));
+        feed.on_request((out, &mut self.connections), request);
+    }
+
+    pub(crate) fn on_disconnected(&mut self, conn: ConnId) {
+        self.backlogged.swap_remove(&conn);
+        for room in self.connections.watched.take(conn) {
+            if let Some(feed) = self.feeds.get_mut(&room) {
+                feed.fan_out.remove(conn);
+            }
+        }
+    }
+
+    pub(crate) fn on_backlogged(&mut self, sessions: &Sessions, conn: ConnId, is_backlogged: bool) {
+        if is_backlogged && sessions.uid_of(conn).is_some() {
+            self.backlogged.insert(conn);
+        } else {
+            self.backlogged.swap_remove(&conn);
+        }
+    }
+
+    /// Passes a leader's event on to the other shards that it names, and applies it here if named.
+    pub(crate) fn on_batch(&mut self, parts: Parts<'_>, batch: &RoomBatch, completion: Completion) {
+        let (ctx, sessions, delivery) = parts;
+        let (me, shard_count) = (ctx.me(), ctx.settings.shard_count);
+        for &shard in batch.shards.iter().filter(|id| **id != me.shard && id.0 < shard_count) {
+            let (channel, event) = (batch.channel.clone(), batch.event.clone());
+            let copy = RoomBatch { channel, position: batch.position, shards: vec![shard], event };
+            let to = ShardAddr { shard, ..me };
+            delivery.send_batch(ctx, to, BatchContent::Room(Box::new(copy)), completion);
+        }
+        if batch.shards.contains(&me.shard)
+            && let Some(feed) = self.feeds.get_mut(&batch.channel.id)
+        {
+            let out = &mut output((ctx, sessions, delivery), &self.backlogged);
+            feed.on_event((out, &mut self.connections), (batch.position, &batch.event), completion);
+            self.touched.insert(batch.channel.id.clone());
+        }
+    }
+
+    /// Subscribes to the new leaders of these Raft groups.
+    pub(crate) fn on_routes_changed(&mut self, ctx: &mut Context, raft_groups: &Set<RaftGroupId>) {
+        for (room, feed) in &mut self.feeds {
+            if raft_groups.contains(&ctx.raft_group_of(room)) && !feed.is_unused() {
+                feed.watch(ctx);
+            }
+        }
+    }
+
+    /// Runs timers, writes a slice of the output that is due, and sends the next batches of joins.
+    pub(crate) fn step(&mut self, (ctx, sessions, delivery): Parts<'_>, is_congested: bool) {
+        if self.feeds.is_empty() && self.audiences.is_empty() {
+            return;
+        }
+        if self.next_tick_ms <= ctx.now.mono_ms {
+            self.next_tick_ms = ctx.now.mono_ms + TICK_MS;
+            self.audiences.tick(ctx, delivery);
+            self.tick(ctx);
+        }
+        for index in 0..self.touched.len() {
+            self.reschedule(self.touched.get_index(index).cloned(), ctx.now.mono_ms);
+        }
+        if !is_congested {
+            self.write((ctx, sessions, delivery));
+        }
+        let out = &mut output((ctx, sessions, delivery), &self.backlogged);
+        for room in self.touched.drain(..) {
+            if let Some(feed) = self.feeds.get_mut(&room) {
+                feed.advance_joins((out, &mut self.connections));
+            }
+        }
+    }
+
+    fn tick(&mut self, ctx: &mut Context) {
+        self.feeds.retain(|room, feed| {
+            if feed.is_unused() {
+                if feed.is_room {
+                    feed.watch(ctx);
+                }
+                return false;
+            }
+            feed.fan_out.skip_overdue(ctx);
+            feed.renew(ctx);
+            if !feed.joins.is_empty() || feed.fan_out.due_ms().is_some() {
+                self.touched.insert(room.clone());
+            }
+            true
+        });
+        if self.feeds.is_empty() {
+            // Frees the tables of a large audience.
+            (self.connections, self.schedule) = Default::default();
+        }
+    }
+
+    fn reschedule(&mut self, room: Option<Name>, now_ms: u64) {
+        if let Some(room) = room
+            && let Some(feed) = self.feeds.get_mut(&room)
+            && let Some(due_ms) = feed.fan_out.due_ms().map(|due_ms| due_ms.max(now_ms))
+            && feed.scheduled_ms.is_none_or(|scheduled_ms| due_ms < scheduled_ms)
+        {
+            feed.scheduled_ms = Some(due_ms);
+            self.last_turn += 1;
+            self.schedule.push(Reverse((due_ms, self.last_turn, room)));
+        }
+    }
+
+    fn write(&mut self, (ctx, sessions, delivery): Parts<'_>) {
+        let (now_ms, mut left) = (ctx.now.mono_ms, STEP_COST);
+        while left > 0
+            && self.write_due_ms().is_some_and(|due_ms| due_ms <= now_ms)
+            && let Some(Reverse((due_ms, _, room))) = self.schedule.pop()
+        {
+            let feed = self.feeds.get_mut(&room);
+            let Some(feed) = feed.filter(|feed| feed.scheduled_ms == Some(due_ms)) else {
+                continue;
+            };
+            feed.scheduled_ms = None;
+            let out = &mut output((ctx, sessions, delivery), &self.backlogged);
+            let on_removed = |conn| self.connections.watched.remove(conn, &room);
+            let cost = feed.fan_out.write(out, (&feed.channel, left), on_removed);
+            left = left.saturating_sub(cost.max(1));
+            if !feed.joins.is_empty() {
+                self.touched.insert(room.clone());
+            }
+            self.reschedule(Some(room), now_ms);
+        }
+    }
+
+    /// Whether [`Self::step`] has to look at changes that were made after it ran.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.touched.is_empty()
+    }
+
+    /// When there is output to write.
+    pub(crate) fn write_due_ms(&self) -> Option<u64> {
+        self.schedule.peek().map(|Reverse((due_ms, ..))| *due_ms)
+    }
+
+    pub(crate) fn tick_due_ms(&self) -> Option<u64> {
+        (!self.feeds.is_empty() || !self.audiences.is_empty()).then_some(self.next_tick_ms)
+    }
+}

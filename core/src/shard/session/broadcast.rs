@@ -1,0 +1,163 @@
+//! Messages for many viewers. Each is encoded once per wire format, and only encryption is repeated
+//! per connection. They are never acknowledged or retransmitted.
+
+use smallvec::SmallVec;
+
+use super::{
+    Live, Sessions,
+    push::{EVENT_VERSION_MIN, event_of, head_of},
+};
+use crate::{
+    model::{
+        id::{ConnId, Name},
+        message::{Message, SharedMessage},
+    },
+    protocol::{
+        crypto::{Cipher, SealTemplate},
+        frame::{Flags, Frame, encode, encode_recv, encode_unsealed_recv},
+        jsonrpc::{self, Dialect},
+        outbound::Framing,
+    },
+    shard::context::Context,
+};
+
+/// A message and the packets that have been encoded from it.
+#[derive(Debug)]
+pub(crate) struct Broadcast {
+    pub(crate) message: SharedMessage,
+    /// `None` if the message cannot be sent in that format.
+    packets: SmallVec<[(WireFormat, Option<Packet>); 1]>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct WireFormat {
+    json: Option<Dialect>,
+    is_encrypted: bool,
+    version: u8,
+    framing: Framing,
+    has_updates_enabled: bool,
+}
+
+#[derive(Debug)]
+struct Packet {
+    bytes: Vec<u8>,
+    /// Present if `bytes` still needs encryption.
+    seal: Option<SealTemplate>,
+}
+
+impl Broadcast {
+    pub(crate) fn new(message: SharedMessage) -> Self {
+        Self { message, packets: SmallVec::new() }
+    }
+
+    /// The work of writing it to one connection: 1, plus 1 per KiB.
+    pub(crate) fn cost(&self) -> usize {
+        1 + (self.message.payload.len() >> 10)
+    }
+
+    fn packet(&mut self, format: WireFormat, cipher: Option<&Cipher>) -> Option<&Packet> {
+        let index = self.packets.iter().position(|(known, _)| *known == format);
+        let index = index.unwrap_or_else(|| {
+            self.packets.push((format, encode_packet(&self.message, format, cipher)));
+            self.packets.len() - 1
+        });
+        self.packets.get(index)?.1.as_ref()
+    }
+}
+
+#[cold]
+fn encode_packet(message: &Message, format: WireFormat, cipher: Option<&Cipher>) -> Option<Packet> {
+    let WireFormat { json, version, framing, .. } = format;
+    let mut bytes = Vec::new();
+    let start = framing.start(&mut bytes);
+    let mut unsealed = None;
+    let mut head = head_of(message, "");
+    head.flags = Flags { no_persist: true, red_dot: false, ..head.flags };
+    if message.is_notification() {
+        head.message_seq = 0;
+    }
+    match (json, cipher) {
+        _ if message.is_event() && message.is_notification() && !format.has_updates_enabled => {
+            return None;
+        }
+        (Some(_), _) if message.is_event() => jsonrpc::encode_event(&mut bytes, &event_of(message)),
+        (None, _) if message.is_event() && version < EVENT_VERSION_MIN => return None,
+        (None, _) if message.is_event() => {
+            encode(&Frame::Event(event_of(message)), version, &mut bytes).ok()?;
+        }
+        (Some(dialect), _) => jsonrpc::encode_recv(&mut bytes, dialect, &head, &message.payload),
+        (None, None) => encode_recv(&mut bytes, version, &head, None, &message.payload).ok()?,
+        (None, Some(cipher)) => {
+            let packet = encode_unsealed_recv(&mut bytes, version, &head, cipher, &message.payload);
+            unsealed = Some(packet.ok()?);
+        }
+    }
+    let end = bytes.len();
+    framing.end(&mut bytes, start);
+    let seal = unsealed.map(|mut packet| {
+        // The framing may have moved the packet.
+        packet.move_to(end, bytes.len());
+        SealTemplate::new(packet, &head)
+    });
+    Some(Packet { bytes, seal })
+}
+
+impl Live {
+    fn wire_format(&self) -> WireFormat {
+        WireFormat {
+            json: self.json,
+            is_encrypted: self.cipher.is_some() && self.json.is_none(),
+            version: self.version,
+            framing: self.framing,
+            has_updates_enabled: self.has_updates_enabled,
+        }
+    }
+}
+
+impl Sessions {
+    /// The user of an authenticated connection.
+    pub(crate) fn uid_of(&self, conn: ConnId) -> Option<&Name> {
+        Some(&self.find(conn)?.session.live()?.uid)
+    }
+
+    /// Writes messages to one connection as a single write.
+    pub(crate) fn broadcast<'a>(
+        &mut self,
+        ctx: &mut Context,
+        conn: ConnId,
+        messages: impl IntoIterator<Item = &'a mut Broadcast>,
+    ) {
+        let Some(Some(entry)) = self.conns.get_mut(conn.index()) else { return };
+        let link = &mut entry.link;
+        let Some(live) = link.session.live().filter(|_| link.conn == conn) else { return };
+        let format = live.wire_format();
+        let cipher = live.cipher.as_ref().filter(|_| format.is_encrypted);
+        let start = ctx.out.bytes.len();
+        for broadcast in messages {
+            // After a failover, the new leader does not know which session sent a message.
+            if live.history.as_ref().is_some_and(|history| history.has_sent(broadcast.message.id)) {
+                continue;
+            }
+            let is_event = broadcast.message.is_event();
+            let Some(Packet { bytes, seal }) = broadcast.packet(format, cipher) else { continue };
+            if let (Some(template), Some(cipher)) = (seal, cipher) {
+                self.batch.push_template(template, *cipher, ctx.out.bytes.len());
+            }
+            ctx.out.bytes.extend_from_slice(bytes);
+            for traffic in [&mut link.traffic, &mut ctx.metrics.traffic] {
+                if is_event {
+                    traffic.count_event_out(bytes.len());
+                } else {
+                    traffic.count_message_out(bytes.len());
+                }
+            }
+            ctx.metrics.events_pushed += u64::from(is_event);
+        }
+        if ctx.out.bytes.len() > start {
+            ctx.out.push_write(conn, start..ctx.out.bytes.len());
+        }
+        if self.batch.is_full() {
+            self.seal(ctx);
+        }
+    }
+}
