@@ -13,7 +13,7 @@ const MEMBERS_AT_ONCE = 2_000;
 const PAGES = [
   '/', '/why', '/audit',
   '/cluster/nodes', '/cluster/slots', '/cluster/channels', '/cluster/storage', '/cluster/backups', '/cluster/config', '/cluster/log',
-  '/data/connection', '/data/user', '/data/device', '/data/message', '/data/channel', '/data/conversation', '/data/tag', '/data/plugin', '/data/ai',
+  '/data/connection', '/data/user', '/data/device', '/data/message', '/data/channel', '/data/room', '/data/room?open=show', '/data/conversation', '/data/tag', '/data/plugin', '/data/ai',
   '/monitor/app', '/monitor/system', '/monitor/cluster', '/monitor/trace', '/monitor/logs', '/monitor/tester',
 ];
 const answers = readline.createInterface({ input: process.stdin })[Symbol.asyncIterator]();
@@ -99,6 +99,78 @@ async function moderateUser(page) {
   await page.getByText(/\bmuted a user: ann/).waitFor();
   await page.getByText(/\bbanned a channel: Channel town \(2\)/).waitFor();
   say('held: an operator keeps a user out and quiet, and the list of changes says so');
+}
+
+/** Joins a room over JSON-RPC, from a page of its own. */
+async function joinRoom(browser, uid, channelId) {
+  const { ws_addr: address } = await (await fetch(`${api}/route?uid=${uid}`)).json();
+  await post('/user/token', { uid, token: uid, device_flag: 1 });
+  const page = await browser.newPage();
+  await page.goto(`${api}/health`);
+  const reply = await page.evaluate(({ address, uid, channelId }) => new Promise((resolve, reject) => {
+    const socket = (globalThis.socket = new WebSocket(address));
+    const call = (method, params) => socket.send(JSON.stringify({ jsonrpc: '2.0', id: method, method, params }));
+    socket.onclose = () => reject(new Error('connection closed'));
+    socket.onopen = () => call('connect', { uid, token: uid, deviceFlag: 1 });
+    socket.onmessage = ({ data }) => {
+      const response = JSON.parse(data);
+      if (response.error || response.id === 'subscribe') resolve(response);
+      else if (response.id === 'connect') call('subscribe', { subNo: '1', channelId, channelType: 9 });
+    };
+  }), { address, uid, channelId });
+  assert.equal(reply.result?.reasonCode, 1, JSON.stringify(reply));
+  return page;
+}
+
+async function moderateRoom(browser, page) {
+  const panel = page.getByRole('complementary');
+  const fact = (name, value) => panel.locator('.facts div').filter({ hasText: new RegExp(`^${name}${value}$`) }).waitFor();
+  const save = async () => {
+    await panel.getByRole('button', { name: 'Save …' }).click();
+    await agree(page, 'Update room show', 'The settings apply immediately.');
+  };
+  await page.getByRole('link', { name: 'Rooms' }).click();
+  await page.getByLabel('Room ID').fill('show');
+  await page.getByLabel('Room ID').press('Enter');
+  await panel.getByText('This room does not exist yet.').waitFor();
+  await panel.getByLabel('Backlog').fill('51');
+  await panel.getByRole('button', { name: 'Create …' }).click();
+  await page.getByRole('dialog').getByText('backlog must be 0 to 50').waitFor();
+  await page.getByRole('button', { name: 'Cancel' }).click();
+  await panel.getByLabel('Backlog').fill('10');
+  await panel.getByRole('button', { name: 'Create …' }).click();
+  await agree(page, 'Create room show', 'The settings apply immediately.');
+
+  const viewer = await joinRoom(browser, 'fan', 'show');
+  await page.getByRole('region', { name: 'Rooms' }).getByRole('row', { name: 'show 1' }).waitFor();
+  await fact('Viewers', 1);
+
+  // Saving keeps a concurrent change to another field.
+  const secret = 'a secret of the show';
+  await panel.getByLabel('Mute all viewers').check();
+  await panel.getByLabel('New secret').fill(secret);
+  await post('/room', { channel_id: 'show', rate: 30 });
+  await save();
+  await fact('Ticket required', 'yes');
+  const room = await (await fetch(`${api}/room?channel_id=show`)).json();
+  assert.deepEqual(room, { channel_id: 'show', rate: 30, slow_mode: 0, muted: 1, backlog: 10, viewers: 1 });
+  await panel.getByLabel('Remove the secret').check();
+  await save();
+  await fact('Ticket required', 'no');
+
+  await panel.getByLabel('Users to kick').fill('fan, troll');
+  await panel.getByRole('button', { name: 'Kick out …' }).click();
+  await agree(page, 'Kick fan, troll from room show', 'unable to rejoin for 10 min');
+  await fact('Barred users', 2);
+  await page.getByText('No room has viewers.').waitFor();
+  await viewer.close();
+  await post('/channel/delete', { channel_id: 'show', channel_type: 9 });
+  await fact('State', 'closed');
+
+  await page.getByRole('link', { name: 'Audit log' }).click();
+  await page.getByText('10 min, 2 users: fan, troll').waitFor();
+  await page.getByText('muted 1, secret set').waitFor();
+  assert.ok(!(await page.content()).includes(secret));
 }
 
 async function changedMessages(page) {
@@ -241,6 +313,7 @@ async function main(browser, people) {
   assert.ok(await ban.isDisabled());
   await moderateChannel(page);
   await moderateUser(page);
+  await moderateRoom(browser, page);
   await changedMessages(page);
   await retention(page);
   await startErasure(page);

@@ -22,6 +22,7 @@ mod purge;
 mod restore;
 mod retention;
 mod revised_reads;
+mod rooms;
 mod scale_out;
 mod scheduled_backups;
 mod shards;

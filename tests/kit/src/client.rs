@@ -76,7 +76,7 @@ impl Transport {
     /// All transports.
     pub const ALL: [Self; 4] = [Self::Tcp, Self::Ws, Self::Json, Self::JsonTcp];
 
-    fn is_json(self) -> bool {
+    pub(crate) fn is_json(self) -> bool {
         matches!(self, Self::Json | Self::JsonTcp)
     }
 }
@@ -168,6 +168,8 @@ pub struct Ack {
 /// RECV, decrypted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Received {
+    /// `dup` is always clear, so that a retransmission equals the original.
+    pub flags: Flags,
     pub id: i64,
     pub seq: u32,
     pub from: String,
@@ -184,6 +186,11 @@ pub enum Event {
         cipher: Option<Cipher>,
     },
     Ack(Ack),
+    /// SUBACK, or the response to `subscribe` or `unsubscribe`.
+    Suback {
+        sub_no: String,
+        reason: u8,
+    },
     Recv(Received),
     Pong,
     /// EVENT.
@@ -292,6 +299,11 @@ impl Client {
     /// The uid of the session.
     pub fn uid(&self) -> &str {
         &self.login.uid
+    }
+
+    /// The protocol and transport of the session.
+    pub(crate) fn transport(&self) -> Transport {
+        self.login.transport
     }
 
     /// Encodes a SEND. Also returns the client_seq that its SENDACK will carry.

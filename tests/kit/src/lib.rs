@@ -22,6 +22,7 @@ mod listener;
 pub mod node;
 pub mod ports;
 mod purge_load;
+pub mod room;
 pub mod shim;
 pub mod socket;
 pub mod volume;

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::{
     client::{Ack, Channel, Event, Received, SUCCESS},
+    room::SUB_NO_PREFIX,
     socket::{Chunk, Reader, Writer},
 };
 
@@ -102,6 +103,7 @@ impl Listener {
                 seq: f.message_seq,
                 reason: f.reason,
             }),
+            Frame::Suback(f) => Event::Suback { sub_no: f.sub_no.to_owned(), reason: f.reason },
             Frame::Recv(f) => {
                 let mut payload = Vec::new();
                 match &self.cipher {
@@ -112,6 +114,7 @@ impl Listener {
                     None => payload.extend_from_slice(f.payload),
                 }
                 Event::Recv(Received {
+                    flags: Flags { dup: false, ..f.flags },
                     id: f.message_id,
                     seq: f.message_seq,
                     from: f.from_uid.to_owned(),
@@ -170,6 +173,10 @@ impl Listener {
                 Event::Connack { reason: reason(&result["reasonCode"])?, cipher: None }
             }
             (Some("ping"), _) if result.is_object() => Event::Pong,
+            (Some(sub_no), _) if sub_no.starts_with(SUB_NO_PREFIX) => Event::Suback {
+                sub_no: sub_no.to_owned(),
+                reason: reason(error.get("code").unwrap_or(&result["reasonCode"]))?,
+            },
             (Some(client_seq), _) if result.is_object() => Event::Ack(Ack {
                 client_seq: client_seq.parse().map_err(|_| malformed())?,
                 id: id(&result["messageId"])?,
@@ -177,6 +184,12 @@ impl Listener {
                 reason: reason(&result["reasonCode"])?,
             }),
             (None, Some("recv")) => Event::Recv(Received {
+                flags: Flags {
+                    no_persist: params["header"]["noPersist"] == true,
+                    red_dot: params["header"]["redDot"] == true,
+                    sync_once: params["header"]["syncOnce"] == true,
+                    dup: false,
+                },
                 id: id(&params["messageId"])?,
                 seq: number(&params["messageSeq"])?,
                 from: text(&params["fromUid"]),

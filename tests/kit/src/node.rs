@@ -224,6 +224,14 @@ impl Node {
         Api::new(self.api_address())
     }
 
+    /// The value of an integer metric, summed over all labels.
+    pub fn metric(&self, name: &str) -> u64 {
+        let page = http::request(&self.manager(), "GET", "/metrics", b"").unwrap().text();
+        let series = page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+        let values = series.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap());
+        values.reduce(|sum, value| sum + value).unwrap_or_else(|| panic!("no metric {name}"))
+    }
+
     /// `WK_ROOTDIR`.
     pub fn data(&self) -> PathBuf {
         self.dir().join("data")

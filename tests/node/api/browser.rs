@@ -15,13 +15,14 @@ use crate::integrations::plugin_upload;
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
 /// Steps that `main.js` must report.
 const STEPS: usize = 13;
-
+/// Steps of `room.js`.
+const ROOM_STEPS: usize = 7;
 /// Steps of `manager.js`.
 const MANAGER_STEPS: usize = 20;
 /// Steps of `plugins.js`.
 const PLUGIN_STEPS: usize = 6;
 /// The scripts and their package files.
-const SCRIPT_FILES: [&str; 8] = [
+const SCRIPT_FILES: [&str; 10] = [
     "package.json",
     "package-lock.json",
     ".npmrc",
@@ -29,7 +30,9 @@ const SCRIPT_FILES: [&str; 8] = [
     "manager.js",
     "monitoring.js",
     "operators.js",
+    "person.js",
     "plugins.js",
+    "room.js",
 ];
 
 /// Prints the replay command if the test fails.
@@ -46,19 +49,29 @@ impl Drop for Replay {
 #[test]
 fn demo_page_chat() {
     let _replay = Replay("demo_page_chat");
+    run_demo_script("main.js", STEPS);
+}
+
+#[test]
+fn demo_page_room() {
+    let _replay = Replay("demo_page_room");
+    run_demo_script("room.js", ROOM_STEPS);
+}
+
+fn run_demo_script(script: &str, steps: usize) {
     let chromium = chromium();
     let program = npm("browser", &repository("tests/browser"), &SCRIPT_FILES);
     let _exclusive = exclusive();
     let mut node = Node::start();
     let mut command = Command::new("node");
     command
-        .arg("main.js")
+        .arg(script)
         .current_dir(program)
         .env("JINDOU_API", format!("http://{}", node.api_address()))
         .env("JINDOU_DEMO", format!("http://{}", node.demo()))
         .env("JINDOU_CHROMIUM", chromium)
         .env("JINDOU_FOLDER", node.dir());
-    run_client(&mut node, &mut command, STEPS, SCRIPT_TIMEOUT);
+    run_client(&mut node, &mut command, steps, SCRIPT_TIMEOUT);
 }
 
 /// One of three nodes is killed while the manager is open.

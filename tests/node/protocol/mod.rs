@@ -1,8 +1,9 @@
-//! The client protocol: sessions, ordering, conformance and SDKs.
+//! The client protocol: sessions, ordering, rooms, conformance and SDKs.
 
 mod burst;
 mod conformance;
 mod ordering;
+mod rooms;
 pub(crate) mod sdk;
 mod sessions;
 mod shard_affinity;

@@ -41,6 +41,20 @@ fn npm_wukongimjssdk_edits_and_sees_an_offline_recall() {
     run_client(&mut node, &mut program, 6, ROUND_TRIP_TIMEOUT);
 }
 
+#[test]
+fn npm_sdks_watch_a_room() {
+    let files = ["package.json", "package-lock.json", ".npmrc", "story.js", "rooms.js"];
+    let installed = npm("sdk-rooms", &repository("tests/sdk/js"), &files);
+    let mut node = Node::start();
+    let mut program = Command::new("node");
+    program
+        .arg("rooms.js")
+        .current_dir(installed)
+        .env("JINDOU_API", format!("http://{}", node.api_address()))
+        .env("JINDOU_WS", format!("ws://{}", node.ws()));
+    run_client(&mut node, &mut program, 5, ROUND_TRIP_TIMEOUT);
+}
+
 fn npm_round_trip(run: &str, program: &str, target: &str) {
     let dir = repository("tests/sdk/js");
     let files = ["package.json", "package-lock.json", ".npmrc", "story.js", program];

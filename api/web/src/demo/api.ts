@@ -6,9 +6,12 @@ const CALL_MS = 15_000;
 const PAGE = 30;
 /** Rows of one page of a feed. */
 const FEED_PAGE = 200;
+/** Messages that a new room replays on joining. */
+const BACKLOG = 50;
 
 export const PERSON = 1;
 export const GROUP = 2;
+export const LIVE = 9;
 
 /** What names a chat: the other person's uid, or a group's id. */
 export type Address = { id: string; type: number };
@@ -109,9 +112,10 @@ export class Api {
     return (wss_addr || ws_addr).replace('://:', `://${new URL(this.base).hostname}:`);
   }
 
-  /** All chats of the user, each with its last message. */
-  conversations(): Promise<Conversation[]> {
-    return this.call('/conversation/sync', { uid: this.uid, msg_count: 1 });
+  /** All chats of the user, each with its last message. The rooms that the user hosts are left out. */
+  async conversations(): Promise<Conversation[]> {
+    const all = await this.call<Conversation[]>('/conversation/sync', { uid: this.uid, msg_count: 1 });
+    return all.filter(({ channel_type }) => channel_type !== LIVE);
   }
 
   /** One chat as the user sees it. */
@@ -212,6 +216,21 @@ export class Api {
   /** Adds members; makes the group if there is none. */
   addMembers(id: string, subscribers: string[]): Promise<unknown> {
     return this.call('/channel/subscriber_add', { channel_id: id, channel_type: GROUP, subscribers });
+  }
+
+  async isRoom(id: string): Promise<boolean> {
+    try {
+      await this.call(`/room?channel_id=${encodeURIComponent(id)}`);
+      return true;
+    } catch (error) {
+      if (error instanceof ApiError && error.code === 'room_not_found') return false;
+      throw error;
+    }
+  }
+
+  /** An existing room keeps its settings. */
+  async ensureRoom(id: string): Promise<void> {
+    if (!(await this.isRoom(id))) await this.call('/room', { channel_id: id, backlog: BACKLOG });
   }
 
   leave(id: string): Promise<unknown> {

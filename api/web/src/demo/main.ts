@@ -3,7 +3,8 @@
 import { h, render } from 'preact';
 import { language } from '../shared/language';
 import { Api } from './api';
-import { explain, Session } from './session';
+import { explain } from './errors';
+import { Session } from './session';
 import { App } from './view/app';
 import { Login } from './view/login';
 import { words } from './words';

@@ -1,7 +1,7 @@
 // What a user who has logged in does: keeps up with the server, reads and writes.
 
 import type { EventNotification, RecvMessage } from 'easyjssdk';
-import { type Address, type Api, ApiError, GROUP } from './api';
+import { type Address, type Api, ApiError, GROUP, LIVE } from './api';
 import { Changes, type Edit } from './changes';
 import {
   change, type Chat, Chats, cutAtHole, hear, keyOf, lastLoaded, type Line, lineOf, merge, shorten, summarize,
@@ -9,8 +9,10 @@ import {
 } from './chats';
 import { Connection, isRefusal, newNumber, type Status } from './connection';
 import { type Content, contentOf, payloadOf } from './content';
+import { explain } from './errors';
 import { pictureOf } from './picture';
 import { People } from './people';
+import { Room } from './room';
 import { Streams, writeStream } from './streams';
 import { words } from './words';
 
@@ -21,13 +23,6 @@ const AGAIN_MS = 5000;
 /** Pages that are loaded at once after a long absence. */
 const PAGES_MAX = 10;
 const READ = 'unreadClear';
-
-export function explain(error: unknown): string {
-  if (!(error instanceof ApiError)) return String(error);
-  if (error.kind === 'guarded') return words.guarded;
-  if (error.code === 'message_not_found') return words.gone;
-  return error.kind === 'away' ? `${words.unreachable} ${error.message}` : error.message;
-}
 
 /** The chat that the page's address names, so that going back leads to the list. */
 function addressed(): Address | undefined {
@@ -46,6 +41,7 @@ export class Session {
   status: Status = 'connecting';
   error = '';
   open: Chat | undefined;
+  room: Room | undefined;
   editing: Edit | undefined;
   private isSeeingEnd = true;
   /** The first line, while what comes before it is loaded. */
@@ -54,7 +50,7 @@ export class Session {
   private readonly connection: Connection;
 
   /** `changed`: there is something new to show. `ended`: the user has to log in again. */
-  constructor(readonly api: Api, token: string, address: string, private readonly changed: () => void, ended: (why: string) => void) {
+  constructor(readonly api: Api, private readonly token: string, address: string, private readonly changed: () => void, ended: (why: string) => void) {
     this.people = new People(api);
     this.changes = new Changes(api, changed);
     this.streams = new Streams(api, this.chats, changed);
@@ -78,14 +74,16 @@ export class Session {
     this.enter();
   }
 
-  /** Opens a chat, or goes back to the list. */
+  /** Opens a chat or a room, or goes back to the list. */
   choose(address: Address | undefined): void {
     location.hash = address ? keyOf(address) : '';
   }
 
   private enter(): void {
     const address = addressed();
-    const chat = address && this.chats.of(address);
+    const isRoom = address?.type === LIVE;
+    this.watch(isRoom ? address.id : undefined);
+    const chat = address && !isRoom ? this.chats.of(address) : undefined;
     if (chat === this.open) return;
     this.open = chat;
     this.editing = undefined;
@@ -98,6 +96,15 @@ export class Session {
       void this.attempt(() => this.load(chat));
     }
     this.changed();
+  }
+
+  /** Leaves the open room, and joins this one. */
+  private watch(id: string | undefined): void {
+    if (id === this.room?.id) return;
+    this.room?.close();
+    this.room = id ? new Room(this.api, this.token, id, this.changed) : undefined;
+    this.error = '';
+    void this.room?.join();
   }
 
   /** Shows a failure of the API; the page goes on. */
@@ -168,6 +175,8 @@ export class Session {
 
   private got(message: RecvMessage): void {
     const { channelId: id, channelType: type, messageSeq: seq, fromUid: from, timestamp: time, clientMsgNo: clientNo = '' } = message;
+    // A host also receives a room's messages here, as a member.
+    if (type === LIVE) return;
     if (message.header?.syncOnce) return this.commanded(from, message.payload);
     // What is not stored has no place among the lines.
     if (!seq) return;
@@ -310,6 +319,12 @@ export class Session {
   async join(id: string): Promise<void> {
     await this.attempt(() => this.api.addMembers(id, [this.api.uid]));
     if (!this.error) this.choose({ id, type: GROUP });
+  }
+
+  /** Opens a room, creating it if necessary. */
+  async openRoom(id: string): Promise<void> {
+    await this.attempt(() => this.api.ensureRoom(id));
+    if (!this.error) this.choose({ id, type: LIVE });
   }
 
   async invite(chat: Chat, uid: string): Promise<void> {

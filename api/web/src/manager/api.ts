@@ -10,9 +10,9 @@ const KEPT = 'manager-login';
 
 export type Login = { username: string; token: string; exp: number; permissions: string };
 
-/** A call that failed. Status 0: nobody answered. */
+/** A failed call. `status` is 0 without a response, and `code` is set by routes that have error codes. */
 export class Problem extends Error {
-  constructor(readonly status: number, message: string, readonly path: string) {
+  constructor(readonly status: number, message: string, readonly path: string, readonly code?: string) {
     super(message);
   }
 }
@@ -68,9 +68,10 @@ function read<T>(path: string, status: number, text: string, cause: string | nul
   } catch {
     throw new Problem(isFine ? 502 : status, '', path);
   }
+  if (isFine) return value as T;
+  const { msg, code } = value as { msg?: unknown; code?: string };
   // Where v2's text does not say what is wrong, a header does.
-  if (!isFine) throw new Problem(status, cause ?? String((value as { msg?: unknown }).msg ?? ''), path);
-  return value as T;
+  throw new Problem(status, cause ?? String(msg ?? ''), path, code);
 }
 
 /** Sends a file, as long as that takes, and tells how much of it has left, from 0 to 1. */

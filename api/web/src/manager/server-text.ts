@@ -35,6 +35,7 @@ const TO_CHINESE: Pattern[] = [
   [/^shard (\d+) of this node is not responding$/, '该节点的分片 $1 没有响应'],
   [/^scan timed out after (\d+) s$/, '扫描在 $1 秒后超时'],
   [/^(\w+) is longer than (\d+) bytes$/, '$1 超过 $2 字节'],
+  [/^(\w+) must be (\d+) to (\d+)$/, '$1 必须在 $2 到 $3 之间'],
   [/^(".*") is not listed in stressTesters$/, '$1 不在 stressTesters 中'],
 ];
 

@@ -19,6 +19,7 @@ import { NodesPage } from './pages/nodes';
 import { NothingPage } from './pages/not-found';
 import { OverviewPage } from './pages/overview';
 import { PluginsPage } from './pages/plugins';
+import { RoomsPage } from './pages/rooms';
 import { SlotsPage } from './pages/slots';
 import { StoragePage } from './pages/storage';
 import { StressPage } from './pages/stress';
@@ -46,6 +47,7 @@ const menu = (): [string, Entry[]][] => [
     ['/data/user', t('Users'), UsersPage],
     ['/data/device', t('Devices'), DevicesPage],
     ['/data/channel', t('Channels'), ChannelsPage],
+    ['/data/room', t('Rooms'), RoomsPage],
     ['/data/message', t('Messages'), MessagesPage],
     ['/data/conversation', t('Conversations'), ConversationsPage],
     ['/data/tag', t('Recipients'), TagsPage],

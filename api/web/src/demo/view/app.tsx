@@ -4,6 +4,7 @@ import { keyOf } from '../chats';
 import type { Session } from '../session';
 import { words } from '../words';
 import { List } from './list';
+import { RoomView } from './room';
 import { Talk } from './talk';
 
 function Nothing({ text }: { text: string }) {
@@ -11,11 +12,13 @@ function Nothing({ text }: { text: string }) {
 }
 
 export function App({ session, leave }: { session: Session; leave: () => void }) {
-  const { open } = session;
+  const { open, room } = session;
   return (
-    <div id="chat" class={open ? 'talking' : ''}>
+    <div id="chat" class={open || room ? 'talking' : ''}>
       <List session={session} leave={leave} />
-      {open ? <Talk key={keyOf(open)} session={session} chat={open} /> : <Nothing text={session.error || words.nothingOpen} />}
+      {open && <Talk key={keyOf(open)} session={session} chat={open} />}
+      {room && <RoomView key={room.id} session={session} room={room} />}
+      {!open && !room && <Nothing text={session.error || words.nothingOpen} />}
     </div>
   );
 }

@@ -10,7 +10,7 @@ import { Bubble } from './line';
 import { dayOf, Icon } from './parts';
 
 /** How near to the end counts as being there, in pixels. */
-const NEAR_END = 40;
+export const NEAR_END = 40;
 /** So near to the first line, older ones are loaded. */
 const NEAR_TOP = 300;
 /** Lines of one person that follow each other within this stand together, in seconds. */

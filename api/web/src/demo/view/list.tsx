@@ -1,11 +1,13 @@
 // The chats of the user, and the way to new ones.
 
 import { useEffect, useState } from 'preact/hooks';
-import { GROUP, PERSON } from '../api';
+import { GROUP, LIVE, PERSON } from '../api';
 import { latest } from '../changes';
 import { type Chat, keyOf, type Line, unreadOf } from '../chats';
+import { explain } from '../errors';
 import { type Known, lookUp } from '../people';
-import { explain, type Session } from '../session';
+import { isRoomId } from '../room';
+import type { Session } from '../session';
 import { words } from '../words';
 import { Face, shortTime, Sign } from './parts';
 
@@ -13,7 +15,7 @@ import { Face, shortTime, Sign } from './parts';
 const TYPING_MS = 200;
 const JOINERS = /[@#&]/;
 
-export function summaryOf({ content }: Line): string {
+export function summaryOf({ content }: Pick<Line, 'content'>): string {
   if (content.kind === 'text') return content.text;
   if (content.kind === 'removed') return content.isRecalled ? words.recalled : words.deleted;
   return content.kind === 'picture' ? `[${words.picture}]` : words.other(content.type);
@@ -81,6 +83,11 @@ function Offers({ session, name, done }: { session: Session; name: string; done:
         <Face name={name} type={GROUP} />
         <span class="name">{(offer.open ?? words.openGroup)(name)}</span>
         <span class="digest">{offer.group}</span>
+      </button>
+      <button type="button" class="entry" disabled={!isRoomId(name)} onClick={open(() => void session.openRoom(name))}>
+        <Face name={name} type={LIVE} />
+        <span class="name">{words.watchRoom(name)}</span>
+        <span class="digest">{isRoomId(name) ? words.roomHint : words.badRoomId}</span>
       </button>
     </div>
   );

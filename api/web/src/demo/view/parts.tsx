@@ -1,6 +1,6 @@
 // Small parts that several views show.
 
-import { GROUP } from '../api';
+import { PERSON } from '../api';
 import { language } from '../../shared/language';
 import { words } from '../words';
 
@@ -61,7 +61,7 @@ function hueOf(name: string): number {
 export function Face({ name, type, isOnline }: { name: string; type: number; isOnline?: boolean }) {
   const [letter = '?'] = name;
   return (
-    <span class={type === GROUP ? 'face group' : 'face'} style={{ '--hue': String(hueOf(name)) }} aria-hidden="true">
+    <span class={type === PERSON ? 'face' : 'face group'} style={{ '--hue': String(hueOf(name)) }} aria-hidden="true">
       {letter.toUpperCase()}
       {isOnline && <i class="dot" />}
     </span>

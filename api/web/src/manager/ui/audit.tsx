@@ -1,6 +1,6 @@
 // Acts, each with who, when, from where and what.
 
-import { fullMoment, moment } from '../format';
+import { fullMoment, moment, span } from '../format';
 import { said } from '../server-text';
 import { t } from '../words';
 import { State } from './parts';
@@ -37,6 +37,8 @@ export function actName(act: string): string {
     channel_trim: t('trimmed history'),
     channel_retention: t('set the retention policy'),
     cluster_retention: t('set the retention policy'),
+    room_update: t('configured a room'),
+    room_kick: t('kicked users from a room'),
     user_erase: t('erased a user'),
     user_ban: t('banned a user from logging in'),
     user_unban: t('unbanned a user'),
@@ -78,6 +80,11 @@ export function objectOf({ act, target, detail }: AuditRow): [what: string, how:
   const isUser = /^(user|conn|plugin_bind|plugin_unbind)/.test(act);
   const what = isUser ? target : target === 'cluster' ? t('the cluster') : thing(target);
   if (act === 'backup_end') return [target, detail.replace(/^backup /, '').replace(/^failed/, t('failed'))];
+  if (act === 'room_update') return [what, detail.replace('secret set', t('secret set')).replace('secret removed', t('secret removed'))];
+  if (act === 'room_kick') {
+    const bar = (_: string, seconds: string, many?: string) => `${span(Number(seconds))}, ${many ? `${t('{0} users', many)}: ` : ''}`;
+    return [what, detail.replace(/^(\d+) s, (?:(\d+) users: )?/, bar)];
+  }
   const named = detail.replace(/^(\d+) users(?=: )/, (_, many: string) => t('{0} users', many));
   const how = act === 'slot_migrate' ? detail.replace(' to ', ' → ') : act.startsWith('channel') ? named : thing(detail);
   const phrases = new Map([

@@ -4,6 +4,7 @@ import { at } from '../router';
 import { t } from '../words';
 
 export const PERSON = 1;
+export const LIVE = 9;
 
 /** Kinds by their numbers in the protocol. */
 export function channelType(type: number): string {

@@ -26,9 +26,12 @@ function name(list: List): string {
 
 type Owner = { channel: string; type: number; list: List };
 
+/** Names a few users, or counts many. */
+export const describeUsers = (uids: string[]): string => (uids.length > NAMED ? t('{0} users', count(uids.length)) : uids.join(', '));
+
 /** Puts users on a list, or takes them off. */
 function change({ channel, type, list }: Owner, uids: string[], isAdded: boolean, onDone: () => void): Act {
-  const who = uids.length > NAMED ? t('{0} users', count(uids.length)) : uids.join(', ');
+  const who = describeUsers(uids);
   return {
     title: isAdded ? t('{0} of {1}: add {2}', name(list), channel, who) : t('{0} of {1}: remove {2}', name(list), channel, who),
     verb: isAdded ? t('Add') : t('Remove'),
@@ -42,7 +45,7 @@ function change({ channel, type, list }: Owner, uids: string[], isAdded: boolean
 }
 
 /** Names as people write or paste them, by commas or lines. They may have blanks in them. */
-const namesIn = (text: string): string[] => [...new Set(text.split(/[\n,，]/).map((name) => name.trim()).filter(Boolean))];
+export const namesIn = (text: string): string[] => [...new Set(text.split(/[\n,，]/).map((name) => name.trim()).filter(Boolean))];
 
 /** What has been written or picked goes when it has been acted on, and by no other act. */
 function Change({ owner, picked, unpick }: { owner: Owner; picked: string[]; unpick: () => void }) {

@@ -28,7 +28,7 @@ export function Page({ title, note, filters, children }: { title: string; note?:
 /** What went wrong, in words that say what to do. */
 export function explain(problem: Problem): string {
   if (problem.status === 0) return t('The node is not responding. Retrying.');
-  if (problem.status === 404) return t('This node runs an older release that does not support {0}.', problem.path.split('?')[0] ?? '');
+  if (problem.status === 404 && !problem.code) return t('This node runs an older release that does not support {0}.', problem.path.split('?')[0] ?? '');
   if (problem.status === 403) return said(problem.message) || t('Permission denied.');
   return said(problem.message) || t('The node returned status {0}.', problem.status);
 }
