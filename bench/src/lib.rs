@@ -74,7 +74,7 @@ pub fn run(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
         Command::Compare(args) => return compare::compare(&args),
         Command::Agent(args) => return distributed::agent(&args),
         Command::Tester(args) => return tester::tester(args),
-        Command::GroupWorker => return scale::group::worker::serve(),
+        Command::Worker => return scale::worker::serve(),
     };
     let common = workload.common();
     let is_planned = matches!(workload, Workload::Send(_) | Workload::Fanout(_));
@@ -82,8 +82,8 @@ pub fn run(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     match common.target.server_kind {
         ServerKind::Im => {}
         ServerKind::Nats | ServerKind::Centrifugo => anyhow::ensure!(
-            matches!(workload, Workload::Fanout(_)) && common.agents.is_empty(),
-            "NATS and Centrifugo targets support only fanout, without agents"
+            matches!(workload, Workload::Fanout(_) | Workload::Room(_)) && common.agents.is_empty(),
+            "NATS and Centrifugo targets support only fanout and room, without agents"
         ),
         ServerKind::JetStream => anyhow::ensure!(
             matches!(workload, Workload::Send(_)) && common.agents.is_empty(),
@@ -145,6 +145,7 @@ fn measure(workload: &Workload, rate: Option<f64>) -> anyhow::Result<Report> {
         Workload::Neighbours(args) => neighbours::neighbours(args),
         Workload::Manager(args) => manager::manager(args),
         Workload::Group(args) => scale::group::run(args),
+        Workload::Room(args) => scale::room::run(args),
         Workload::Overload(args) => scale::overload::run(args),
     }
 }

@@ -1,4 +1,4 @@
-//! `jindou bench group` and `overload` against real nodes, at a tiny scale. Only counts are checked.
+//! `jindou bench group`, `overload` and `room` against real nodes, at a tiny scale. Only counts are checked.
 
 use std::process::Command;
 
@@ -36,4 +36,22 @@ fn scale_workloads_verify_every_delivery() {
     let report = bench(&cluster.0, "overload -n 2 -k 1 --warmup 0s --prove 4");
     assert!(report["settings"]["rate"].as_f64() > report["peak_per_s"].as_f64(), "{report:#}");
     assert!(report["unrelated"]["during"]["sends"]["accepted"].as_u64() > Some(0), "{report:#}");
+}
+
+#[test]
+fn room_workload_accounts_for_every_delivery() {
+    let cluster = TestCluster::start(3);
+    let room = "room --viewers 7 --per-worker 4 --senders 2 --rate 8";
+    // The fewest and most messages that the room may accept.
+    for (options, accepted) in
+        [("--rpc", 8..=8), ("--hosts --room-rate 1", 8..=8), ("--room-rate 1", 1..=7)]
+    {
+        let report = bench(&cluster.0, &format!("{room} {options}"));
+        let count = |pointer| report.pointer(pointer).and_then(Value::as_u64).unwrap();
+        assert!(accepted.contains(&count("/sends/accepted")), "{report:#}");
+        assert_eq!(count("/sends/accepted") + count("/sends/rejected"), 8, "{report:#}");
+        assert!(count("/delivered") > 0, "{report:#}");
+        let expected = 7 * count("/sends/accepted");
+        assert_eq!(count("/delivered") + count("/check/skipped"), expected, "{report:#}");
+    }
 }

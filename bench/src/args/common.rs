@@ -18,7 +18,7 @@ const METRICS: &str = "http://127.0.0.1:5300/metrics";
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CommonArgs {
     /// Client endpoint: tcp://HOST:PORT or ws://HOST:PORT[/PATH], or tls:// and wss:// for TLS.
-    /// Several nodes (tcp://HOST:PORT,HOST:PORT) are used round-robin. `fanout` also supports
+    /// Several nodes (tcp://HOST:PORT,HOST:PORT) are used round-robin. `fanout` and `room` also support
     /// nats://HOST:PORT and centrifugo://HOST:PORT, and `send` supports jetstream://HOST:PORT
     #[arg(long, default_value = TARGET, value_name = "URL")]
     pub(crate) target: Target,
@@ -129,7 +129,7 @@ pub(crate) struct CommonArgs {
     #[arg(long, value_name = "PID")]
     pub(crate) pid: Vec<u32>,
 
-    /// Server metrics URL, used for fsync counts and, without --pid, bytes written. For `group` and
+    /// Server metrics URL, used for fsync counts and, without --pid, bytes written. For `group`, `room` and
     /// `overload`, one URL per node, separated by commas [default: http://127.0.0.1:5300/metrics
     /// with --pid and the default --target]
     #[arg(long, value_name = "URL")]

@@ -10,6 +10,7 @@ mod load;
 mod manager;
 mod neighbours;
 mod requests;
+mod room;
 mod scale;
 mod send;
 mod storm;
@@ -31,6 +32,7 @@ pub(crate) use load::{Arrivals, Guarantees, Load, Pairs, Until};
 pub(crate) use manager::ManagerArgs;
 pub(crate) use neighbours::{Disturbance, NeighboursArgs};
 pub(crate) use requests::{RequestsArgs, Route};
+pub(crate) use room::RoomArgs;
 pub(crate) use scale::{GroupArgs, Observation, OverloadArgs, Via};
 pub(crate) use send::SendArgs;
 pub(crate) use storm::StormArgs;
@@ -59,9 +61,9 @@ pub(crate) enum Command {
     Agent(AgentArgs),
     /// Generate load for the stress test page of a Jindou or WuKongIM manager
     Tester(TesterArgs),
-    /// A child process of `group`
+    /// A child process of `group` or `room`
     #[command(hide = true)]
-    GroupWorker,
+    Worker,
 }
 
 /// The workloads.
@@ -89,6 +91,8 @@ pub(crate) enum Workload {
     Group(GroupArgs),
     /// Offer a multiple of the peak send rate, and measure goodput and unrelated users
     Overload(OverloadArgs),
+    /// Benchmark a live room: joins, delivery order and latency, and skipped messages
+    Room(RoomArgs),
 }
 
 impl Workload {
@@ -104,6 +108,7 @@ impl Workload {
             Workload::Neighbours(args) => &args.common,
             Workload::Manager(args) => &args.common,
             Workload::Group(args) => &args.common,
+            Workload::Room(args) => &args.common,
             Workload::Overload(args) => &args.send.common,
         }
     }
@@ -120,6 +125,7 @@ impl Workload {
             Workload::Neighbours(args) => &mut args.common,
             Workload::Manager(args) => &mut args.common,
             Workload::Group(args) => &mut args.common,
+            Workload::Room(args) => &mut args.common,
             Workload::Overload(args) => &mut args.send.common,
         }
     }
@@ -131,6 +137,7 @@ impl Workload {
             Workload::Fanout(args) => Some(&args.load),
             Workload::Idle(_)
             | Workload::Group(_)
+            | Workload::Room(_)
             | Workload::Overload(_)
             | Workload::Day(_)
             | Workload::Storm(_)
@@ -211,7 +218,7 @@ mod tests {
         let argv = std::iter::once("bench").chain(line.split_whitespace());
         match Bench::try_parse_from(argv)?.command {
             Command::Run(workload) => Ok(workload),
-            Command::Compare(_) | Command::Agent(_) | Command::Tester(_) | Command::GroupWorker => {
+            Command::Compare(_) | Command::Agent(_) | Command::Tester(_) | Command::Worker => {
                 panic!("{line}")
             }
         }

@@ -8,16 +8,17 @@ pub(crate) mod third_party;
 use std::{str, sync::Arc};
 
 use base64_simd::STANDARD;
+use jindou_core::model::channel_info::kind;
 use jindou_core::protocol::{
     crypto::{Cipher, ClientKey},
-    frame::{self, Connect, Flags, Frame, Recv, Recvack, Send},
+    frame::{self, Connect, Flags, Frame, Recv, Recvack, Send, Sub},
     inbound::{Inbound, Incoming, Transport},
     jsonrpc::{self, RpcRecv, RpcReply},
     websocket::{Opcode, client_request, message_end_masked, message_start},
 };
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
+use serde_json::{json, value::RawValue};
 
 use crate::{
     client::{any::ServerKind, state::ClientState},
@@ -35,6 +36,8 @@ pub(crate) struct Profile {
     pub(crate) server_kind: ServerKind,
     /// The channel that NATS and Centrifugo clients subscribe to.
     pub(crate) channel: String,
+    /// The room that clients join. They count as connected once they have.
+    pub(crate) room: Option<String>,
     /// The JetStream streams of the run.
     pub(crate) streams: Vec<String>,
     pub(crate) ws: bool,
@@ -111,6 +114,9 @@ pub(crate) enum CloseReason {
     /// A CONNACK with an error code.
     #[error("CONNECT was rejected: {}", describe_reason(*.0))]
     Rejected(u8),
+    /// A SUBACK with a permanent error.
+    #[error("joining the room was rejected: {}", describe_reason(*.0))]
+    JoinRejected(u8),
     /// DISCONNECT.
     #[error("disconnected by the server: {}", describe_reason(*.0))]
     Kicked(u8),
@@ -266,6 +272,34 @@ impl Session {
         });
     }
 
+    /// Joins the profile's room, or completes the login if there is none.
+    pub(crate) fn join(&mut self, profile: &Profile, sink: &mut impl Sink) {
+        let Some(room) = &profile.room else { return self.state.set_connected(sink) };
+        let sub = Sub { sub_no: "j", channel_id: room, channel_type: kind::LIVE, ..Sub::default() };
+        self.packet(profile, |out| match profile.rpc {
+            true => {
+                let params = json!({ "subNo": "j", "channelId": room, "channelType": kind::LIVE });
+                let request = json!({ "method": "subscribe", "id": "j", "params": params });
+                out.extend_from_slice(request.to_string().as_bytes());
+            }
+            false => put(out, &Frame::Sub(sub), profile),
+        });
+    }
+
+    fn on_suback(
+        &mut self,
+        reason: u8,
+        profile: &Profile,
+        sink: &mut impl Sink,
+    ) -> Result<(), CloseReason> {
+        match reason {
+            SUCCESS => self.state.set_connected(sink),
+            OUTCOME_UNKNOWN => self.join(profile, sink),
+            other => return Err(CloseReason::JoinRejected(other)),
+        }
+        Ok(())
+    }
+
     /// Writes one packet, framed as one message on WebSocket.
     fn packet(&mut self, profile: &Profile, write: impl FnOnce(&mut Vec<u8>)) {
         if !profile.ws {
@@ -315,12 +349,12 @@ impl Session {
                 if !connack.server_key.is_empty() && profile.needs_cipher {
                     self.agree(connack.server_key, connack.salt, profile)?;
                 }
-                self.state.set_connected(sink);
+                self.join(profile, sink);
             }
             Frame::Pong => self.pong(sink),
             Frame::Disconnect(disconnect) => return Err(CloseReason::Kicked(disconnect.reason)),
             Frame::Event(event) => sink.on_event(self.state.conn_id, event.id),
-            Frame::Suback(_) => {}
+            Frame::Suback(ack) => self.on_suback(ack.reason, profile, sink)?,
             Frame::Connect(_)
             | Frame::Send(_)
             | Frame::Recvack(_)
@@ -374,12 +408,13 @@ impl Session {
             }
             (Some("disconnect"), _) => return Err(CloseReason::Kicked(reason(reply.params))),
             (Some(_), _) => {}
+            (None, "j") => self.on_suback(reason(reply.result.or(reply.error)), profile, sink)?,
             (None, _) if reply.error.is_some() && !self.state.is_connected => {
                 return Err(CloseReason::Rejected(reason(reply.error)));
             }
             (None, "p") => self.pong(sink),
             (None, "c") => match reason(reply.result) {
-                SUCCESS => self.state.set_connected(sink),
+                SUCCESS => self.join(profile, sink),
                 other => return Err(CloseReason::Rejected(other)),
             },
             (None, id) => {

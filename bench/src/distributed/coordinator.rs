@@ -127,6 +127,7 @@ fn agent_args(
         | Workload::Neighbours(_)
         | Workload::Manager(_)
         | Workload::Group(_)
+        | Workload::Room(_)
         | Workload::Overload(_)
         | Workload::Day(_)
         | Workload::Storm(_)

@@ -366,6 +366,16 @@ impl<'a> Engine<'a> {
         }
     }
 
+    /// Makes a connected client join the room of `profile`, which replaces the engine's profile.
+    /// `sink` receives `on_connected` again.
+    pub(crate) fn join(&mut self, conn_id: usize, profile: &'a Profile, sink: &mut impl Sink) {
+        self.profile = profile;
+        if let Some(AnyClient::Im(client)) = self.client(conn_id) {
+            client.session.join(profile, sink);
+            self.mark_dirty(conn_id);
+        }
+    }
+
     /// PINGs every client.
     pub(crate) fn ping_all(&mut self) {
         for conn_id in 0..self.conns.len() {

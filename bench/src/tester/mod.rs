@@ -82,7 +82,7 @@ pub(crate) fn tester(args: TesterArgs) -> anyhow::Result<()> {
 pub fn serve(listener: &TcpListener, argv: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     match try_parse(argv).map_err(anyhow::Error::msg)? {
         Command::Tester(args) => serve_with(listener, args),
-        Command::Run(_) | Command::Compare(_) | Command::Agent(_) | Command::GroupWorker => {
+        Command::Run(_) | Command::Compare(_) | Command::Agent(_) | Command::Worker => {
             bail!("expected the tester subcommand")
         }
     }

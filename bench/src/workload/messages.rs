@@ -74,6 +74,7 @@ impl Plan {
             | Workload::Neighbours(_)
             | Workload::Manager(_)
             | Workload::Group(_)
+            | Workload::Room(_)
             | Workload::Overload(_)
             | Workload::Day(_)
             | Workload::Storm(_)

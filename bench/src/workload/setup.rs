@@ -109,6 +109,7 @@ pub(crate) fn profile(
     Ok(Profile {
         server_kind: common.target.server_kind,
         channel: String::new(),
+        room: None,
         streams: Vec::new(),
         ws: common.target.ws,
         rpc: common.rpc,

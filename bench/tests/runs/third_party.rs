@@ -57,6 +57,6 @@ fn third_party_fanout_is_measured_and_verified() {
     let (verdict, _) = bench_raw(&server, &line);
     assert_eq!(
         verdict.unwrap_err(),
-        "NATS and Centrifugo targets support only fanout, without agents"
+        "NATS and Centrifugo targets support only fanout and room, without agents"
     );
 }

@@ -5,9 +5,11 @@ pub(crate) mod group;
 mod metrics;
 pub(crate) mod overload;
 mod reconnect;
+pub(crate) mod room;
 mod senders;
 mod tag;
 mod unrelated;
+pub(crate) mod worker;
 
 use std::{
     ops::Range,

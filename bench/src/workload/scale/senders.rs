@@ -8,7 +8,7 @@ use std::{
 
 use serde::Serialize;
 
-use super::{reconnect::Pool, tag::Tag};
+use super::{reconnect::Pool, tag::Tag, worker::Accepted};
 use crate::{
     client::{SendResult, Sink},
     engine::{
@@ -90,6 +90,11 @@ pub(super) struct Log {
 }
 
 impl Log {
+    pub(super) fn accepted(&self) -> Accepted {
+        let accepted = self.records.iter().enumerate().filter(|(_, record)| record.is_accepted());
+        accepted.map(|(index, record)| (index, record.due)).collect()
+    }
+
     /// Whether a client has been online without interruption since `time`.
     pub(super) fn stayed_online(&self, at: usize, time: u64) -> bool {
         self.online_since.get(at).copied().flatten().is_some_and(|since| since <= time)

@@ -2,9 +2,9 @@
 
 mod audit;
 mod backend;
+pub(super) mod members;
 mod plan;
 mod report;
-pub(crate) mod worker;
 
 use std::{
     thread::{scope, sleep},
@@ -15,15 +15,14 @@ use anyhow::ensure;
 
 use audit::Findings;
 use plan::Plan;
-use worker::{Accepted, Worker};
 
-use super::{Applied, join, observe, reconnect::Pool, senders::Senders, tag::Tag};
+use super::{Applied, join, observe, reconnect::Pool, senders::Senders, tag::Tag, worker::Worker};
 use crate::{
     args::{GroupArgs, Sizes, Via},
     client::Profile,
     engine::nanos,
     report::Report,
-    workload::setup::{Shares, prepare, profile},
+    workload::setup::{prepare, profile},
 };
 
 /// Each HTTP sender is a thread.
@@ -42,10 +41,7 @@ pub(crate) fn run(args: &GroupArgs) -> anyhow::Result<Report> {
         backend::create_groups(plan)?;
     }
     let online = args.groups * args.online;
-    let mut workers = Shares::new(online, 1, online.div_ceil(args.per_worker))?
-        .parts()
-        .map(|(first, count)| Worker::start(plan, first..first + count, clock))
-        .collect::<anyhow::Result<Vec<_>>>()?;
+    let mut workers = Worker::start_all(common, plan.run, (online, args.per_worker), clock)?;
     let profile = Profile {
         verify: 0,
         sync_once: args.via == Via::Command,
@@ -118,14 +114,9 @@ fn apply(
         anyhow::Ok((log?, join(churn)??))
     })?;
     sleep(Duration::from_nanos(span.end).saturating_sub(clock.elapsed()));
-    let accepted = log.records.iter().enumerate().filter(|(_, record)| record.is_accepted());
-    let accepted: Accepted = accepted.map(|(index, record)| (index, record.due)).collect();
+    let accepted = log.accepted();
     let mut findings = Findings::new()?;
-    scope(|scope| {
-        let calls: Vec<_> =
-            workers.iter_mut().map(|worker| scope.spawn(|| worker.verify(&accepted))).collect();
-        calls.into_iter().try_for_each(|call| findings.merge(join(call)??))
-    })?;
+    Worker::call_all(workers, &accepted)?.into_iter().try_for_each(|part| findings.merge(part))?;
     let report = report::build(plan.args, &log, &findings, &churn)?;
     Ok(Applied { report, span, accepted: accepted.len() as u64 })
 }
