@@ -141,7 +141,7 @@ def main() -> None:
             reports = [reports[index] for reports in rounds]
             failures = [f"FAILED {text}" for report in reports for text in report["failures"]]
             has_failed |= bool(failures)
-            title = f"{name}: {run.peer or 'Jindou'}, {run.nodes} node(s), {run.arguments.removesuffix(ALONE)}"
+            title = f"{name}: {run.peer or 'Jindou'}, {run.nodes} node(s), {run.arguments.removesuffix(ALONE).strip()} {options.extra}"
             print(title, summarize(reports), *failures, sep="\n  ", flush=True)
     sys.exit(int(has_failed))
 

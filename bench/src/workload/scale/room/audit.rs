@@ -20,6 +20,8 @@ pub(super) struct Counts {
     pub(super) disconnects: u64,
     /// Viewers that were disconnected at the end.
     pub(super) offline: u64,
+    /// Viewers that stayed connected and received nothing.
+    pub(super) starved: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -46,6 +48,7 @@ impl Findings {
         self.counts.wrong_payloads += other.counts.wrong_payloads;
         self.counts.disconnects += other.counts.disconnects;
         self.counts.offline += other.counts.offline;
+        self.counts.starved += other.counts.starved;
         self.longest_pause = self.longest_pause.max(other.longest_pause);
         self.seen.extend(other.seen);
         self.delay.merge(&other.delay)
@@ -153,8 +156,11 @@ impl Audit {
             viewer.longest_pause.max(at_end)
         });
         let offline = (self.viewers.len() - self.joined_count) as u64;
+        let is_starved =
+            |viewer: &&Viewer| !viewer.was_disconnected && viewer.received_at.is_none();
+        let starved = self.viewers.iter().filter(is_starved).count() as u64;
         Findings {
-            counts: Counts { skipped, wrong_payloads, offline, ..self.counts },
+            counts: Counts { skipped, wrong_payloads, offline, starved, ..self.counts },
             delay: self.delay.clone(),
             longest_pause: pauses.max().unwrap_or(0),
             seen: self.messages.keys().copied().collect(),
@@ -217,14 +223,15 @@ mod tests {
 
     #[test]
     fn counts_skipped_reordered_and_duplicate_messages() {
-        let mut audit = Audit::new(7, 3, true).unwrap();
+        let mut audit = Audit::new(7, 4, true).unwrap();
         receive(&mut audit, 0, &[(0, 1), (1, 11), (2, 21), (3, 31)]);
         receive(&mut audit, 1, &[(0, 1), (2, 21), (1, 22), (2, 23), (3, 31)]);
         receive(&mut audit, 2, &[(0, 1)]);
         assert!(!audit.has_all(&accepted()));
         let findings = audit.findings(&accepted(), 0);
-        let expected = Counts { skipped: 3, out_of_order: 1, duplicates: 1, ..Counts::default() };
-        assert_eq!((findings.counts, findings.longest_pause), (expected, 29));
+        let expected =
+            Counts { skipped: 7, out_of_order: 1, duplicates: 1, starved: 1, ..Counts::default() };
+        assert_eq!((findings.counts, findings.longest_pause), (expected, 30));
     }
 
     #[test]

@@ -7,8 +7,8 @@ pub(super) mod viewers;
 
 use std::time::Instant;
 
-use anyhow::{Context, ensure};
-use jindou_core::model::channel_info::kind;
+use anyhow::{Context, bail, ensure};
+use jindou_core::model::{channel_info::kind, room::VIEWER_PAYLOAD_SIZE_MAX};
 use serde_json::json;
 
 use audit::Findings;
@@ -21,6 +21,7 @@ use crate::{
     client::{Profile, any::ServerKind},
     engine::{nanos, schedule::Schedule},
     report::Report,
+    stats::process,
     workload::setup::{api, create_channel, prepare, profile},
 };
 
@@ -67,12 +68,21 @@ fn room_id(args: &RoomArgs, run: u32) -> String {
 }
 
 fn validate(args: &RoomArgs, is_im: bool) -> anyhow::Result<()> {
-    let RoomArgs { common, viewers, senders, hosts, rate, duration, .. } = args;
+    let RoomArgs { common, viewers, senders, hosts, rate, size, duration, .. } = args;
     ensure!(common.threads == 1, "room uses worker processes: set --per-worker, not --threads");
     ensure!(
         is_im || *senders == 1 && !hosts,
         "NATS and Centrifugo targets support one sender, without --hosts"
     );
+    ensure!(common.prove.is_none(), "room does not verify history: --prove does not apply");
+    ensure!(!duration.is_zero(), "--duration must be above 0");
+    ensure!(
+        !is_im || *hosts || *size <= VIEWER_PAYLOAD_SIZE_MAX,
+        "viewers can send at most {VIEWER_PAYLOAD_SIZE_MAX} bytes: lower --size or add --hosts"
+    );
+    if let Some(pid) = common.pid.iter().find(|pid| process::cpu(**pid).is_none()) {
+        bail!("--pid {pid}: no such process");
+    }
     let messages = rate * duration.as_secs_f64();
     ensure!(messages.max(*senders as f64) <= MESSAGES_MAX, "more than {MESSAGES_MAX} messages");
     let deliveries = messages.max(1.0) * *viewers as f64;

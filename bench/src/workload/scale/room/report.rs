@@ -68,7 +68,7 @@ pub(super) fn build(
     }
     let (sends, acks, delay) =
         (Outcomes::count(&log.records), acks.summary(), findings.delay.summary());
-    let Counts { skipped, out_of_order, duplicates, wrong_payloads, disconnects, offline } =
+    let Counts { skipped, out_of_order, duplicates, wrong_payloads, disconnects, offline, starved } =
         findings.counts;
     let RoomArgs { common, viewers, rate, size, .. } = args;
     let longest_pause_ms = findings.longest_pause / 1_000_000;
@@ -84,6 +84,8 @@ pub(super) fn build(
         "curves": { "recv": findings.delay.curve() },
     });
     let echoes = common.target.server_kind == ServerKind::Centrifugo;
+    // Only a failover may skip the messages of exempt senders.
+    let must_deliver = args.hosts && disconnects == 0;
     let failures = failures(&[
         (out_of_order, "deliveries were out of order"),
         (duplicates, "deliveries were duplicates"),
@@ -91,7 +93,9 @@ pub(super) fn build(
         (phantoms, "rejected messages were delivered"),
         (if echoes { 0 } else { log.own_received }, "messages came back to their sender"),
         (offline, "viewers could not rejoin"),
-        (u64::from(delay.count == 0), "run without any delivery"),
+        (starved, "viewers received nothing"),
+        (if must_deliver { skipped } else { 0 }, "deliveries of hosts' messages are missing"),
+        (u64::from(sends.accepted == 0), "run without any acknowledgement"),
     ]);
     let title =
         format!("room       {viewers} viewers, {rate}/s of {size} B, {}", describe_target(common));
