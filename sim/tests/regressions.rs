@@ -245,3 +245,9 @@ fn g13_sends_through_an_earlier_release_wait_for_a_throttled_channel() {
         assert_no_violations(&without_changes(seed));
     }
 }
+
+/// The checker must not count the mock hook's stalls as failover time.
+#[test]
+fn g13_allows_for_hook_stalls() {
+    holds_as_generated(7100250);
+}

@@ -263,7 +263,7 @@ impl ShardLoop {
         });
     }
 
-    /// The mock hook passes a message or appends a random suffix, and occasionally times out.
+    /// The mock hook passes a message or appends a random suffix, and occasionally stalls.
     fn moderate(&mut self, ModerationRequest { number, message, .. }: ModerationRequest) {
         let rng = &mut self.hook;
         let mut verdict = Verdict::Pass;
@@ -272,10 +272,11 @@ impl ShardLoop {
             verdict =
                 Verdict::Rewrite([&*message.payload, CHANGED, added.as_bytes()].concat().into());
         }
-        let delay_ms = if rng.chance(2) { 2_000 } else { rng.between(0, 30) };
+        let delay =
+            if rng.chance(2) { HOOK_STALL } else { Duration::from_millis(rng.between(0, 30)) };
         let mailbox = self.mailbox.clone();
         spawn(async move {
-            sleep(Duration::from_millis(delay_ms)).await;
+            sleep(delay).await;
             mailbox.push(Event::Moderated { number, verdict });
         });
     }
@@ -347,6 +348,8 @@ impl ShardLoop {
 }
 
 const WEBHOOK_LATENCY: Duration = Duration::from_millis(20);
+/// The mock hook's occasional delay, which also holds up the sender's later messages.
+pub const HOOK_STALL: Duration = Duration::from_secs(2);
 
 /// The first release does not know these envelopes.
 fn is_new(envelope: &Envelope) -> bool {
