@@ -183,7 +183,9 @@ impl AckedMessages {
         for group in 0..GROUPS {
             let wanted: Vec<&[u8]> =
                 self.messages.iter().filter(|(of, _)| *of == group).map(|(_, p)| &p[..]).collect();
-            let stored = api.history("ann", &Channel::group(&self.group(group)));
+            // Reads fail during an election, which a busy machine can cause.
+            let channel = Channel::group(&self.group(group));
+            let stored = eventually("the history", || api.try_history("ann", &channel, 1).ok());
             let stored: Vec<&[u8]> = stored.iter().map(|message| &message.payload[..]).collect();
             assert_eq!(stored, wanted, "group {group}");
         }
