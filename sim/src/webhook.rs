@@ -1,8 +1,9 @@
-//! A mock webhook receiver that accepts and records events.
+//! A mock webhook receiver that accepts and records events. It also records the mock hook's stalls.
 
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
+    time::Duration,
 };
 
 use jindou_core::model::{
@@ -11,7 +12,7 @@ use jindou_core::model::{
 };
 
 use crate::{
-    history::{History, Offline, Status, reported_online},
+    history::{History, HookStall, Offline, Status, reported_online},
     runtime::Executor,
 };
 
@@ -22,6 +23,7 @@ pub struct WebhookReceiver {
     /// ones.
     last: RefCell<BTreeMap<RaftGroupId, u64>>,
     offline: RefCell<Vec<Offline>>,
+    hook_stalls: RefCell<Vec<HookStall>>,
 }
 
 impl WebhookReceiver {
@@ -44,6 +46,12 @@ impl WebhookReceiver {
         }
     }
 
+    pub fn record_hook_stall(&self, sender: &str, delay: Duration) {
+        let start = Executor::current().now_ns();
+        let end = start + u64::try_from(delay.as_nanos()).expect("a short delay");
+        self.hook_stalls.borrow_mut().push(HookStall { sender: sender.to_owned(), start, end });
+    }
+
     /// The users last reported online.
     pub fn online(&self) -> BTreeSet<String> {
         let statuses = self.statuses.borrow();
@@ -60,6 +68,7 @@ impl WebhookReceiver {
     pub fn drain_into(&self, history: &mut History) {
         history.statuses = self.statuses.take();
         history.offline = self.offline.take();
+        history.hook_stalls = self.hook_stalls.take();
     }
 }
 

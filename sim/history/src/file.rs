@@ -9,9 +9,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Attempt, ChangeLog, Conversation, Fault, History, Listing, Logout, Membership, Offline,
-    Placement, Position, Presence, Probe, Push, Read, RequestTimeout, Session, Status, Stream,
-    Unacked,
+    Attempt, ChangeLog, Conversation, Fault, History, HookStall, Listing, Logout, Membership,
+    Offline, Placement, Position, Presence, Probe, Push, Read, RequestTimeout, Session, Status,
+    Stream, Unacked,
 };
 
 /// Bytes as base64 text.
@@ -41,6 +41,7 @@ enum Line {
     Conversation(Conversation),
     Presence(Presence),
     Fault(Fault),
+    HookStall(HookStall),
     Silence(RequestTimeout),
     Probe(Probe),
     Spread(Placement),
@@ -67,6 +68,7 @@ pub fn save(history: &History, path: &Path) -> io::Result<()> {
         .chain(history.conversations.into_iter().map(Line::Conversation))
         .chain(history.presences.into_iter().map(Line::Presence))
         .chain(history.faults.into_iter().map(Line::Fault))
+        .chain(history.hook_stalls.into_iter().map(Line::HookStall))
         .chain(history.silences.into_iter().map(Line::Silence))
         .chain(history.probes.into_iter().map(Line::Probe))
         .chain(history.spreads.into_iter().map(Line::Spread))
@@ -100,6 +102,7 @@ pub fn load(path: &Path) -> io::Result<History> {
             Line::Conversation(one) => history.conversations.push(one),
             Line::Presence(one) => history.presences.push(one),
             Line::Fault(one) => history.faults.push(one),
+            Line::HookStall(one) => history.hook_stalls.push(one),
             Line::Silence(one) => history.silences.push(one),
             Line::Probe(one) => history.probes.push(one),
             Line::Spread(one) => history.spreads.push(one),

@@ -36,8 +36,8 @@ pub use checks::{
 };
 pub use file::{base64, load, save};
 pub use record::{
-    Attempt, Conversation, Counts, Fault, Kind, Membership, Outcome, Placement, Position, Presence,
-    Push, RATE_LIMITED, Read, RequestTimeout, Session, Stored, TRY_AGAIN,
+    Attempt, Conversation, Counts, Fault, HookStall, Kind, Membership, Outcome, Placement,
+    Position, Presence, Push, RATE_LIMITED, Read, RequestTimeout, Session, Stored, TRY_AGAIN,
 };
 
 /// All recorded operations, observations and faults.
@@ -52,6 +52,8 @@ pub struct History {
     pub conversations: Vec<Conversation>,
     pub presences: Vec<Presence>,
     pub faults: Vec<Fault>,
+    /// Ordered by start.
+    pub hook_stalls: Vec<HookStall>,
     pub silences: Vec<RequestTimeout>,
     pub probes: Vec<Probe>,
     pub spreads: Vec<Placement>,

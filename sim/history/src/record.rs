@@ -189,6 +189,14 @@ pub struct Presence {
     pub online: Vec<String>,
 }
 
+/// A time in which the mock hook held up a sender's messages.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct HookStall {
+    pub sender: String,
+    pub start: u64,
+    pub end: u64,
+}
+
 /// An injected fault.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Fault {

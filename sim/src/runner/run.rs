@@ -16,7 +16,6 @@ use crate::{
     cluster::Cluster,
     faults::FaultInjector,
     history::{self, Violation},
-    node::shard::HOOK_STALL,
     runner::{
         case::Case,
         trace::{Trace, TraceLevel},
@@ -144,12 +143,7 @@ async fn exercise(case: &Case, cluster: &Rc<Cluster>) -> Result<Outcome, Violati
     }
     cluster.trace.record(|| "faults and new sends have stopped".to_owned());
     let (history, undrained) = world.settle(clients).await;
-    let mut limits =
-        history::Limits { has_back_to_back_faults: true, ..history::Limits::default() };
-    if case.features.contains(&WorkloadFeature::Hook) {
-        // A message and its retry can both stall in the hook.
-        limits.failover += 2 * HOOK_STALL;
-    }
+    let limits = history::Limits { has_back_to_back_faults: true, ..history::Limits::default() };
     let mut violations = history::check_within(&history, &limits);
     violations.extend(compare(cluster).await);
     violations.extend(false_fork_alarms(cluster));

@@ -184,12 +184,17 @@ impl fmt::Display for Gaps {
     }
 }
 
-fn longest(waits: &Waits<'_>, from: u64, to: u64) -> Gaps {
-    let one = |waits: &Vec<(u64, u64)>| {
+/// Examines the waits that overlap `from..=to`. `measure` gets the channel and the wait.
+fn longest(
+    waits: &Waits<'_>,
+    (from, to): (u64, u64),
+    measure: impl Fn(&str, (u64, u64)) -> u64,
+) -> Gaps {
+    let one = |(channel, waits): (&&str, &Vec<(u64, u64)>)| {
         let overlap = waits.iter().filter(|(start, end)| *end >= from && *start <= to);
-        overlap.map(|(start, end)| end - start).max().unwrap_or(0)
+        overlap.map(|wait| measure(channel, *wait)).max().unwrap_or(0)
     };
-    let mut all: Vec<u64> = waits.values().map(one).collect();
+    let mut all: Vec<u64> = waits.iter().map(one).collect();
     all.sort_unstable();
     let at = |share: usize| {
         let place = (all.len() * share).div_ceil(100).max(1) - 1;
@@ -202,7 +207,8 @@ fn longest(waits: &Waits<'_>, from: u64, to: u64) -> Gaps {
 pub fn gaps(history: &History) -> Vec<Gaps> {
     let facts = Facts::build(history, &mut Findings::default());
     let waits = waits(&facts);
-    history.faults.iter().map(|fault| longest(&waits, fault.start, until(history, fault))).collect()
+    let periods = history.faults.iter().map(|fault| (fault.start, until(history, fault)));
+    periods.map(|period| longest(&waits, period, |_, (start, end)| end - start)).collect()
 }
 
 /// The end of the period attributed to a fault.
@@ -228,11 +234,28 @@ fn check_failover(
     }
     let to = until(history, fault);
     // A gap that extends into the next fault is attributed to that fault.
-    let last = if limits.has_back_to_back_faults { to.saturating_sub(just) } else { to };
-    let gaps = longest(waits, fault.start, last);
+    let last = if limits.has_back_to_back_faults { to } else { u64::MAX };
+    let gaps = longest(waits, (fault.start, to), |channel, (start, end)| {
+        let end = end.min(last);
+        end - start - stalled_time(history, channel, (start, end))
+    });
     if gaps.p99 > limits.failover {
         findings.add("G13", format!("after {:?} of {:?}: {gaps}", fault.kind, fault.nodes));
     }
+}
+
+/// The part of a wait in which the hook held up one of the channel's senders.
+fn stalled_time(history: &History, channel: &str, (mut from, to): (u64, u64)) -> u64 {
+    let mut total = 0;
+    for stall in &history.hook_stalls {
+        let (start, end) = (stall.start.max(from), stall.end.min(to));
+        let is_held = |sent: &Attempt| sent.channel == channel && sent.sender == stall.sender;
+        if start < end && history.attempts.iter().any(is_held) {
+            total += end - start;
+            from = end;
+        }
+    }
+    total
 }
 
 /// G13: readers on other nodes stay connected when one node fails or stops. Checked only until

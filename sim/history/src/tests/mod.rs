@@ -505,6 +505,22 @@ fn g13_detects_slow_failover() {
     assert!(failover(4 * S).is_empty());
 }
 
+#[test]
+fn g13_deducts_only_the_time_that_the_sender_was_stalled() {
+    let failover = |sender: &'static str, starts: &'static [u64]| {
+        rules(clustered(), move |h| {
+            late(h, 3, 2 * S, 8 * S);
+            h.pushes[2].at = 8 * S;
+            let stall = |at| HookStall { sender: sender.into(), start: at * S, end: (at + 2) * S };
+            h.hook_stalls = starts.iter().copied().map(stall).collect();
+        })
+    };
+    assert!(failover("ann", &[2, 5]).is_empty());
+    assert_eq!(failover("eve", &[2, 5]), ["G13"]);
+    assert_eq!(failover("ann", &[2, 2]), ["G13"]);
+    assert_eq!(failover("ann", &[0, 2, 8]), ["G13"]);
+}
+
 /// Bob's connection to node 1 closes during a fault on `node`.
 fn loses_bob(kind: Kind, node: u16) -> Vec<&'static str> {
     rules(clustered(), move |h| {

@@ -274,6 +274,9 @@ impl ShardLoop {
         }
         let delay =
             if rng.chance(2) { HOOK_STALL } else { Duration::from_millis(rng.between(0, 30)) };
+        if delay == HOOK_STALL {
+            self.common.receiver.record_hook_stall(&message.from, delay);
+        }
         let mailbox = self.mailbox.clone();
         spawn(async move {
             sleep(delay).await;
@@ -349,7 +352,7 @@ impl ShardLoop {
 
 const WEBHOOK_LATENCY: Duration = Duration::from_millis(20);
 /// The mock hook's occasional delay, which also holds up the sender's later messages.
-pub const HOOK_STALL: Duration = Duration::from_secs(2);
+const HOOK_STALL: Duration = Duration::from_secs(2);
 
 /// The first release does not know these envelopes.
 fn is_new(envelope: &Envelope) -> bool {
