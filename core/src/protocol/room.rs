@@ -85,19 +85,27 @@ pub fn is_command(payload: &[u8]) -> bool {
     match serde_json::from_str(&payload) {
         Ok(Members(members)) => has_command_type(&members),
         Err(_) => {
-            // Lenient parsers skip a byte order mark and leading comments.
+            // Lenient parsers skip a byte order mark, leading comments and unknown escapes.
             payload.trim_start().starts_with(['{', '\u{feff}', '/', '#'])
                 && payload.contains('{')
-                && payload.contains("99")
-                && (payload.contains("type") || payload.contains("\\u"))
+                && (payload.replace('\\', "").contains("type") || payload.contains("\\u00"))
         }
     }
 }
 
 fn has_command_type(members: &[(Cow<'_, str>, &RawValue)]) -> bool {
     let is_command = |value: &RawValue| {
-        let number = param_text(value.get()).trim().parse::<f64>();
-        number.is_ok_and(|number| (COMMAND_TYPE..COMMAND_TYPE + 1.0).contains(&number))
+        let text = param_text(value.get());
+        let text = text.trim_matches(|c: char| c.is_whitespace() || c.is_control());
+        match text.parse::<f64>() {
+            // A conversion to 32 bits may wrap.
+            Ok(number) => {
+                (COMMAND_TYPE..COMMAND_TYPE + 1.0).contains(&number)
+                    || (number.is_finite() && number.abs() > f64::from(u32::MAX - 99))
+            }
+            // Lenient conversions accept a suffix or hexadecimal.
+            Err(_) => text.starts_with(['+', '.', '0', '9']) && text.contains(['9', 'x', 'X']),
+        }
     };
     members.iter().any(|(name, value)| name == "type" && is_command(value))
 }
@@ -177,6 +185,11 @@ mod tests {
             r#"{"type":"99"}"#,
             r#"{"\u0074ype":99,"\ud800":0}"#,
             r#"{"type":1,"type":99}"#,
+            r#"{"type":4294967395}"#,
+            r#"{"type":-4294967197}"#,
+            r#"{"type":"99d"}"#,
+            r#"{"type":"0x63"}"#,
+            r#"{"ty\pe":0x63}"#,
             "/**/{type:99}",
             "{type:99,cmd:'roomLeft'}",
             r#"{"type":99} trailing"#,
@@ -184,9 +197,14 @@ mod tests {
             assert!(is_command(payload.as_bytes()), "{payload}");
         }
         assert!(is_command(b"{\"type\":99,\"x\":\"\xff\"}"));
-        for payload in
-            ["", "type {x} costs 99", r#"{"type":1,"content":"{\"type\":99}"}"#, r#"{"type":990}"#]
-        {
+        for payload in [
+            "",
+            "type {x} costs 99",
+            r#"{"type":1,"content":"{\"type\":99}"}"#,
+            r#"{"type":990}"#,
+            r#"{"type":"text"}"#,
+            r#"{"type":"3d_box"}"#,
+        ] {
             assert!(!is_command(payload.as_bytes()), "{payload}");
         }
     }

@@ -27,5 +27,6 @@ mod latency_metrics;
 mod nodes;
 mod regressions;
 mod rejections;
+mod revoked_senders;
 mod rooms;
 mod world;

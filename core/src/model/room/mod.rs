@@ -32,6 +32,8 @@ pub const BAR_COUNT_MAX: usize = 100_000;
 pub const WATCHED_COUNT_MAX: usize = 16;
 /// The payload bytes of a viewer's message.
 pub const VIEWER_PAYLOAD_SIZE_MAX: usize = 4 << 10;
+/// The bytes of its `client_msg_no`, topic and stream number, which every viewer also receives.
+pub const VIEWER_HEADER_SIZE_MAX: usize = 1 << 10;
 /// The rooms in one [`RoomReply::List`].
 pub const LIST_COUNT_MAX: usize = 100;
 

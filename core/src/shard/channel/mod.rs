@@ -37,7 +37,7 @@ use crate::{
         cache::{Channel, Gated, StateCache},
         context::Context,
         rate_limit,
-        replica::{Replicas, Waiter},
+        replica::{Replicas, Waiter, digest_of, other_digest_of},
         routing::{Caller, Destination, Requester},
         system_accounts::SystemAccounts,
         task::Task,
@@ -66,6 +66,8 @@ struct Inflow {
     epoch: Epoch,
     /// The number of the last send accepted in this epoch.
     last: Option<u64>,
+    /// The highest number accepted in earlier epochs. Sends up to it are retransmissions.
+    earlier_last: Option<u64>,
     /// Sends of this epoch and earlier ones are rejected.
     rejected: Option<Epoch>,
 }
@@ -103,14 +105,16 @@ impl SendGate {
         (task, epoch, after): (Arc<SendTask>, Epoch, u64),
     ) {
         let raft_group = task.message.channel.raft_group(ctx.settings.raft_group_count);
-        let fresh = Inflow { epoch, last: None, rejected: None };
+        let fresh = Inflow { epoch, last: None, earlier_last: None, rejected: None };
         let inflow = self.inflows.entry((raft_group, task.from)).or_insert(fresh);
         if inflow.epoch != epoch {
             if epoch.is_at_or_before(inflow.epoch) {
                 // The sender has since retransmitted it in a later epoch.
                 return;
             }
-            *inflow = Inflow { epoch, last: None, rejected: inflow.rejected };
+            let is_same_process = epoch.incarnation == inflow.epoch.incarnation;
+            let earlier_last = inflow.earlier_last.max(inflow.last).filter(|_| is_same_process);
+            *inflow = Inflow { epoch, last: None, earlier_last, rejected: inflow.rejected };
         }
         let follows = match inflow.last {
             Some(last) => after == last,
@@ -280,7 +284,12 @@ impl SendGate {
             if is_counted && code == Code::Success {
                 ctx.limits.channels.spend(&message.channel, 1, now_us);
             }
-            let done = SendOutcome::Done { message_id: message.id, seq: 0, code };
+            // The sending shard handles a retransmission that is rate limited.
+            let is_denied = message.is_stored() && code != Code::RateLimit;
+            let done = is_denied
+                .then(|| self.earlier_outcome(ctx, authorizer.replicas, (raft_group, task)))
+                .flatten()
+                .unwrap_or(SendOutcome::Done { message_id: message.id, seq: 0, code });
             self.respond(ctx, raft_group, (task, epoch), done);
             // A dry run has an empty recipient list.
             let has_recipients = task.recipients.as_ref().is_none_or(|plan| !plan.is_empty());
@@ -329,6 +338,26 @@ impl SendGate {
         if message.channel.kind == kind::VISITORS {
             authorizer.open_for_visitor(ctx, &message.channel);
         }
+    }
+
+    /// The response to a denied send that was accepted before its sender lost permission. A retry
+    /// returns the original (G4), and a rejection must be definite (G5).
+    #[cold]
+    fn earlier_outcome(
+        &self,
+        ctx: &Context,
+        replicas: &Replicas,
+        (raft_group, task): (RaftGroupId, &SendTask),
+    ) -> Option<SendOutcome> {
+        let (replica, new) = (replicas.get(raft_group)?, new_message(ctx, task, false));
+        let other = other_digest_of(&new, replica.dedupe.has_plain());
+        let mut digests = [Some(digest_of(&new)), other, task.original].into_iter().flatten();
+        if let Some((message_id, seq)) = digests.find_map(|digest| replica.dedupe.find(digest)) {
+            return Some(SendOutcome::Done { message_id, seq, code: Code::Success });
+        }
+        let earlier_last = self.inflows.get(&(raft_group, task.from))?.earlier_last?;
+        let unknown = SendOutcome::Done { message_id: new.id, seq: 0, code: Code::SystemError };
+        (task.number <= earlier_last && replica.is_in_flight(new.id)).then_some(unknown)
     }
 
     /// Requests retransmission of this send and all later ones.

@@ -9,7 +9,7 @@ use crate::{
         channel_info::List,
         id::{ChannelId, Name},
         message::flag,
-        room::{RoomSettings, VIEWER_PAYLOAD_SIZE_MAX},
+        room::{RoomSettings, VIEWER_HEADER_SIZE_MAX, VIEWER_PAYLOAD_SIZE_MAX},
     },
     peer::envelope::SendTask,
     protocol::{reason_code::Code, room::is_command},
@@ -82,7 +82,10 @@ impl RoomLimits {
         else {
             return Ok(None);
         };
+        let header_size =
+            message.client_msg_no.len() + message.topic.len() + message.stream_no.len();
         if settings.is_muted
+            || header_size > VIEWER_HEADER_SIZE_MAX
             || message.payload.len() > VIEWER_PAYLOAD_SIZE_MAX
             || message.flags & flag::SYNC_ONCE != 0
             || is_command(&message.payload)

@@ -215,6 +215,17 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
+    /// Whether a message has been accepted but not yet applied. Scans all such commands.
+    pub(crate) fn is_in_flight(&self, message_id: i64) -> bool {
+        let proposed = self.proposals.iter().map(|proposal| &proposal.batch);
+        let applying = self.applying.iter().map(|applying| &applying.batch);
+        let batches = proposed.chain(applying).chain([&self.accumulator]);
+        batches.flat_map(|batch| &batch.commands).any(|command| {
+            matches!(command, Command::Message(message) if message.id == message_id)
+                || matches!(command, Command::MessageTo { message, .. } if message.id == message_id)
+        })
+    }
+
     fn new(rows: RaftGroupRows) -> Self {
         let outbox =
             rows.outbox.into_iter().map(|(target, index, row)| ((target, index), row)).collect();

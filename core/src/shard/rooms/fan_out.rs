@@ -167,7 +167,7 @@ impl FanOut {
 
     /// Sets the backlog for the viewers that are added next.
     pub(super) fn set_replay(&mut self, messages: impl Iterator<Item = SharedMessage>) {
-        self.replay = messages.map(Broadcast::new).collect();
+        self.replay = messages.map(Broadcast::replay).collect();
     }
 
     pub(super) fn add(&mut self, conn: ConnId, uid: &str, is_member: bool) {

@@ -25,6 +25,8 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Broadcast {
     pub(crate) message: SharedMessage,
+    /// A backlog message also goes to the connection that sent it.
+    is_replay: bool,
     /// `None` if the message cannot be sent in that format.
     packets: SmallVec<[(WireFormat, Option<Packet>); 1]>,
 }
@@ -47,12 +49,16 @@ struct Packet {
 
 impl Broadcast {
     pub(crate) fn new(message: SharedMessage) -> Self {
-        Self { message, packets: SmallVec::new() }
+        Self { message, is_replay: false, packets: SmallVec::new() }
+    }
+
+    pub(crate) fn replay(message: SharedMessage) -> Self {
+        Self { is_replay: true, ..Self::new(message) }
     }
 
     /// The work of writing it to one connection: 1, plus 1 per KiB.
     pub(crate) fn cost(&self) -> usize {
-        1 + (self.message.payload.len() >> 10)
+        1 + (self.message.size() >> 10)
     }
 
     fn packet(&mut self, format: WireFormat, cipher: Option<&Cipher>) -> Option<&Packet> {
@@ -135,7 +141,8 @@ impl Sessions {
         let start = ctx.out.bytes.len();
         for broadcast in messages {
             // After a failover, the new leader does not know which session sent a message.
-            if live.history.as_ref().is_some_and(|history| history.has_sent(broadcast.message.id)) {
+            let history = live.history.as_ref().filter(|_| !broadcast.is_replay);
+            if history.is_some_and(|history| history.has_sent(broadcast.message.id)) {
                 continue;
             }
             let is_event = broadcast.message.is_event();

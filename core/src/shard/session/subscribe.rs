@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Whether a SEND may be a join or leave. Those are exempt from send bans and rate limits.
+/// Whether a SEND may be a join or leave. Send bans and rate limits never reject those.
 pub(super) fn may_be_intent(channel_type: u8, flags: u8) -> bool {
     channel_type == kind::LIVE && flags & flag::NO_PERSIST != 0
 }

@@ -154,6 +154,13 @@ impl Nodes {
         }
     }
 
+    /// Commits only the oldest held entry of a Raft group.
+    pub(crate) fn commit_oldest(&mut self, raft_group: RaftGroupId) {
+        let index = self.held.iter().position(|held| held.1 == raft_group).unwrap();
+        let (.., entry) = self.held.remove(index).unwrap();
+        self.append(raft_group, entry);
+    }
+
     pub(crate) fn release_commits(&mut self) {
         self.hold_commits = false;
         for (node, raft_group, proposal, entry) in std::mem::take(&mut self.held) {

@@ -35,9 +35,31 @@ fn forbidden_messages_are_refused_unless_a_member_sends_them() {
     };
     assert_eq!(try_all(&mut nodes), ["=11", "=11", "=11", "=1"]);
     nodes.update_room(RoomUpdate { is_muted: Some(true), ..RoomUpdate::default() });
-    assert_eq!(try_all(&mut nodes), ["=11"; 4]);
+    assert_eq!(nodes.say(ann, "e"), ["=11"]);
+    assert_eq!(try_all(&mut nodes), ["=11", "=11", "=11", "=1"], "G4: the last is a retry");
     nodes.change_room_list(List::Members, ListChange::Add, "ann");
     assert_eq!(try_all(&mut nodes), ["=1"; 4]);
+}
+
+#[test]
+fn header_strings_are_limited() {
+    let mut nodes = cluster(RoomUpdate::default());
+    let ann = nodes.viewer(1, "ann");
+    for (topic_size, expected) in [(513, "=11"), (512, "=1")] {
+        let params = json!({"channelId": ROOM, "channelType": 9, "payload": {},
+                            "clientMsgNo": "n".repeat(512), "topic": "t".repeat(topic_size)});
+        nodes.write(ann, &json!({"method": "send", "id": "a", "params": params}));
+        assert_eq!(nodes.seen(ann), [expected]);
+    }
+}
+
+#[test]
+fn backlog_includes_the_connections_own_messages() {
+    let mut nodes = cluster(RoomUpdate { backlog: Some(5), ..RoomUpdate::default() });
+    let ann = nodes.viewer(1, "ann");
+    nodes.say(ann, "a");
+    nodes.write_sub(ann, "unsubscribe", ROOM, Value::Null);
+    assert_eq!(nodes.join(ann, Value::Null), ["=1", "=1", "1"]);
 }
 
 #[test]
