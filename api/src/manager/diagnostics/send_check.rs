@@ -16,7 +16,10 @@ use serde_json::{Value, json};
 
 use crate::{
     auth::{CHANNELS, USERS},
-    backend::ids::{is_blank, send_channel},
+    backend::{
+        ids::{is_blank, send_channel},
+        room::read_status,
+    },
     manager::bans,
     protocol::response::{ApiError, ApiResult, json_response},
     request::ApiRequest,
@@ -124,6 +127,14 @@ impl SendAttempt<'_> {
     }
 }
 
+/// A viewer needs no membership, and granting one would exempt it from the room's limits.
+fn adjust_for_viewer(checks: &mut Vec<CheckJson>, is_muted: bool) {
+    if let Some(member) = checks.iter_mut().find(|check| check.rule == "member") {
+        (member.ok, member.reason, member.fix) = (None, None, None);
+    }
+    checks.extend(is_muted.then(|| check("other", true, Code::NotAllowSend, None)));
+}
+
 /// GET /manager/why.
 pub(crate) async fn diagnose(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let (uid, channel_id) = (req.query.text("uid"), req.query.text("channel_id"));
@@ -154,6 +165,12 @@ pub(crate) async fn diagnose(api: &ApiState, req: &ApiRequest) -> ApiResult {
         check("send_ban", own.send_ban, Code::SendBan, may_send),
     ];
     checks.extend(attempt.channel_checks(code));
+    if channel_type == kind::LIVE
+        && code == Code::SubscriberNotExist
+        && let Ok(room) = read_status(api, channel_id).await
+    {
+        adjust_for_viewer(&mut checks, room.settings.is_muted);
+    }
     let allowed = checks.iter().all(|check| check.ok != Some(false));
     Ok(json_response(&DiagnosisJson { allowed, checks }))
 }
@@ -167,7 +184,10 @@ mod tests {
         reason = "tests"
     )]
 
-    use jindou_core::model::channel_info::ChannelInfo;
+    use jindou_core::model::{
+        channel_info::ChannelInfo,
+        room::{RoomReply, RoomRequest, RoomSettings, RoomStatus},
+    };
 
     use super::*;
     use crate::testing::Fixture;
@@ -184,6 +204,19 @@ mod tests {
                 assert_eq!((&**from, channel.id.contains('g') || channel.kind == 1), ("a", true));
                 Reply::Sent { message_id: 1, seq: 0, code }
             }
+            Request::Room(room) => Reply::Room(Box::new(match &**room {
+                RoomRequest::Read(id) if id.ends_with("stage") => RoomReply::Status(RoomStatus {
+                    settings: RoomSettings {
+                        is_muted: id.starts_with("muted"),
+                        ..RoomSettings::default()
+                    },
+                    has_secret: false,
+                    is_closed: false,
+                    viewers: 1,
+                    bars: 0,
+                }),
+                _ => RoomReply::NotFound,
+            })),
             _ => Reply::Done,
         });
         let (status, body) = fixture.get_manager(&format!("/manager/why?uid=a&{target}"));
@@ -220,6 +253,18 @@ mod tests {
         assert_eq!(failed_checks(&person)[0]["fix"], Value::Null);
         let other = diagnosis(Code::RateLimit, ChannelInfo::default(), group);
         assert_eq!(failed_checks(&other)[0]["rule"], "other");
+    }
+
+    #[test]
+    fn viewer_needs_no_membership() {
+        let [room, muted, ordinary] = ["stage", "muted-stage", "g"].map(|id| {
+            let target = format!("channel_id={id}&channel_type=9");
+            diagnosis(Code::SubscriberNotExist, ChannelInfo::default(), &target)
+        });
+        assert_eq!(room["allowed"], true);
+        let refusal = json!({"rule": "other", "ok": false, "reason": 11, "fix": null});
+        assert_eq!(failed_checks(&muted), [&refusal]);
+        assert_eq!(failed_checks(&ordinary)[0]["rule"], "member");
     }
 
     #[test]
