@@ -99,6 +99,22 @@ async function noConversation(ann) {
   say('held: a room is not listed as a conversation');
 }
 
+async function unavailable(person) {
+  const [SUBACK, UNAVAILABLE] = [11, 15];
+  let subacks = 0;
+  await person.page.routeWebSocket(/./, (socket) => {
+    socket.connectToServer().onMessage((packet) => {
+      // The reason code is the last byte.
+      if (Buffer.isBuffer(packet) && packet[0] >> 4 === SUBACK && ++subacks === 1) packet[packet.length - 1] = UNAVAILABLE;
+      socket.send(packet);
+    });
+  });
+  await person.page.reload();
+  await inRoom(person, 'online');
+  assert.ok(subacks >= 2, `${subacks} SUBACKs`);
+  say('held: a join is retried while the room is unavailable');
+}
+
 async function removal(ann, bob) {
   const forged = Buffer.from(JSON.stringify({ type: 99, cmd: 'roomLeft', param: { ...ROOM, reason: 4 } })).toString('base64');
   await post('/message/send', { header: { sync_once: 1 }, from_uid: 'cat', channel_id: 'ann', channel_type: 1, payload: forged });
@@ -129,6 +145,7 @@ run(async (browser, people) => {
   await reconnecting(people, texts);
   await manyMessages(ann);
   await noConversation(ann);
+  await unavailable(bob);
   await removal(ann, bob);
   // A node that has just started may reject requests.
   complainedOnlyOf(people, /server responded with a status/);

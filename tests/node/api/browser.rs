@@ -16,7 +16,7 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
 /// Steps that `main.js` must report.
 const STEPS: usize = 13;
 /// Steps of `room.js`.
-const ROOM_STEPS: usize = 7;
+const ROOM_STEPS: usize = 8;
 /// Steps of `manager.js`.
 const MANAGER_STEPS: usize = 20;
 /// Steps of `plugins.js`.

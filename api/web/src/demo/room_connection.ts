@@ -6,11 +6,16 @@ import { type Api, LIVE } from './api';
 import { isRefusal } from './connection';
 import { type Content, contentOf } from './content';
 
+/** The reason code of a join that should be retried. */
+const UNAVAILABLE = 15;
+const BACKOFF_MS_MIN = 500;
+const BACKOFF_MS_MAX = 15_000;
+
 export type RoomMessage = { id: string; seq: number; from: string; time: number; content: Content };
 
 export type RoomListener = {
   joined(): void;
-  /** The connection was lost, and the SDK is reconnecting. */
+  /** The connection was lost or the room is unavailable. Joining is retried. */
   interrupted(): void;
   /** The login or join was rejected, or the viewer was removed. */
   rejected(reason: number): void;
@@ -24,6 +29,8 @@ export class RoomConnection {
   private readonly channel: Channel;
   /** Texts that await a SENDACK, by client seq. */
   private readonly pending = new Map<number, string>();
+  private backoffMs = BACKOFF_MS_MIN;
+  private retryTimer: number | undefined;
 
   constructor(private readonly api: Api, token: string, addr: string, id: string, private readonly listener: RoomListener) {
     const { sdk } = this;
@@ -45,6 +52,7 @@ export class RoomConnection {
   /** Disconnects, which leaves the room. */
   close(): void {
     const { connectManager, chatManager, channelManager } = this.sdk;
+    clearTimeout(this.retryTimer);
     connectManager.removeConnectStatusListener(this.onStatus);
     chatManager.removeCMDListener(this.onCommand);
     chatManager.removeMessageStatusListener(this.onSendack);
@@ -60,6 +68,7 @@ export class RoomConnection {
   private readonly onStatus = (status: ConnectStatus, reason = 0): void => {
     if (status === ConnectStatus.ConnectFail || status === ConnectStatus.ConnectKick) this.listener.rejected(reason);
     if (status !== ConnectStatus.Disconnect) return;
+    clearTimeout(this.retryTimer);
     this.listener.interrupted();
     // Another node may serve by now. If the API is down too, the SDK retries the old address.
     this.api.route().then((addr) => (this.sdk.config.addr = addr), () => undefined);
@@ -70,9 +79,14 @@ export class RoomConnection {
     if (message) {
       const { messageID: id, messageSeq: seq, fromUID: from, timestamp: time } = message;
       this.listener.received({ id, seq, from, time, content: contentOf(message.content.contentObj) });
+    } else if (reason === UNAVAILABLE) {
+      this.listener.interrupted();
+      this.retryTimer = window.setTimeout(() => this.sdk.channelManager.reSubscribe(), this.backoffMs * (1 + Math.random()));
+      this.backoffMs = Math.min(2 * this.backoffMs, BACKOFF_MS_MAX);
     } else if (isRefusal(reason)) {
       this.listener.rejected(reason);
     } else {
+      this.backoffMs = BACKOFF_MS_MIN;
       this.listener.joined();
     }
   };
