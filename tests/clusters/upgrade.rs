@@ -11,7 +11,12 @@ use std::{
     thread,
 };
 
-use jindou_testkit::{client::Channel, node::Node, server_binary};
+use jindou_testkit::{
+    api::Api,
+    client::{Channel, Client, SUCCESS, Transport},
+    node::Node,
+    server_binary,
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -61,6 +66,17 @@ fn assert_changes_unavailable(node: &Node, body: &Value) {
     }
 }
 
+fn assert_room_works(nodes: &[Node]) {
+    let api = nodes[0].api();
+    let room = api.room("show", json!({"backlog": 1}));
+    api.post_with_retries("/message/send", &Api::message("host", &room, "hello", b"hello"));
+    for (index, node) in nodes.iter().enumerate() {
+        let mut viewer = Client::connect(node, &format!("viewer{index}"), Transport::Tcp);
+        assert_eq!(viewer.join(&room, &json!({})), SUCCESS);
+        assert_eq!(viewer.receive().payload, b"hello");
+    }
+}
+
 #[test]
 fn rolling_upgrade_loses_nothing() {
     let earlier = match std::env::var("JINDOU_FROM") {
@@ -81,10 +97,15 @@ fn rolling_upgrade_loses_nothing() {
     let recalls = prepare_recalls(&cluster.0[0]);
     let probe = cluster.0[0].api().try_post("/message/revoke", &json!({})).unwrap();
     let lacks_changes = probe.status == 404;
+    let lacks_rooms = cluster.0[0].api().try_post("/room", &json!({})).unwrap().status == 404;
     for index in 0..3 {
         cluster.await_replicas(index, 3);
         for upgraded in cluster.0[..index].iter().filter(|_| lacks_changes) {
             recalls.iter().for_each(|body| assert_changes_unavailable(upgraded, body));
+        }
+        for upgraded in cluster.0[..index].iter().filter(|_| lacks_rooms) {
+            let reply = upgraded.api().try_post("/room", &json!({"channel_id": "show"})).unwrap();
+            assert_eq!(reply.status, 503, "{}", reply.text());
         }
         large.cycle(&addresses);
         let mut running = addresses.clone();
@@ -133,4 +154,5 @@ fn rolling_upgrade_loses_nothing() {
         CHANGE_ROUTES.iter().for_each(|path| node.api().post_with_retries(path, body));
         assert_eq!(payload(), br#"{"type":1006,"content":""}"#);
     }
+    assert_room_works(&cluster.0);
 }

@@ -13,7 +13,7 @@ use crate::{
     cluster::{Cluster, FAULT},
     net::with_network,
     scenarios::Scenario,
-    workload::{Plan, Size, World, limits},
+    workload::{Plan, RoomClients, Size, World, limits},
 };
 use jindou_history::{Kind, check_within, gaps, save, summary};
 use jindou_testkit::{SeededRng, eventually, shim};
@@ -160,6 +160,7 @@ pub fn run_scenario(scenario: &Scenario, seed: u64, time: Duration) -> Result<()
         };
         let world = World::new(cluster.endpoints(), Plan::new(Size::standard(), &mut rng));
         let artifacts = RunArtifacts::new(&world, scenario.name, seed);
+        let room = RoomClients::start(&world, seed);
         let clients = world.run(&mut rng);
         eventually("the first acknowledgements", || (world.acked() >= WARMUP_ACKS).then_some(()));
         let start = Instant::now();
@@ -171,6 +172,7 @@ pub fn run_scenario(scenario: &Scenario, seed: u64, time: Duration) -> Result<()
                 break;
             }
         }
+        let mut violations = room.finish();
         let history = world.settle(clients);
         for (fault, gaps) in history.faults.iter().zip(gaps(&history)) {
             let (kind, nodes) = (fault.kind, &fault.nodes);
@@ -182,7 +184,7 @@ pub fn run_scenario(scenario: &Scenario, seed: u64, time: Duration) -> Result<()
             "  {attempts} attempts, {} acknowledged, {pushes} pushes, {reads} reads",
             world.acked()
         );
-        let violations = check_within(&history, &limits());
+        violations.extend(check_within(&history, &limits()));
         if violations.is_empty() {
             if std::env::var_os("JINDOU_KEEP").is_some() {
                 let (history, logs) = (artifacts.save(), cluster.keep().join(" "));

@@ -6,6 +6,7 @@ mod backend;
 mod plan;
 mod prober;
 mod reader;
+mod room;
 mod writer;
 
 use std::{
@@ -33,6 +34,7 @@ use jindou_history::{Fault, History, Kind, Limits, Outcome, Placement, Push, Req
 use backend::{Backend, Work};
 pub use plan::{Plan, Size};
 use reader::Reader;
+pub use room::RoomClients;
 use writer::Writer;
 
 /// A connection is abandoned after this long without a response to its pings.

@@ -26,7 +26,7 @@ fn with_ticket(uid: &str) -> Value {
 }
 
 fn await_metric(node: &Node, name: &str, value: u64) {
-    eventually(&format!("{name} = {value}"), || (node.metric(name) == value).then_some(()));
+    eventually(&format!("{name} = {value} (G20)"), || (node.metric(name) == value).then_some(()));
 }
 
 #[track_caller]
@@ -92,7 +92,7 @@ fn ticketed_room_serves_viewers_and_survives_restart() {
     assert!(!file_search::search(&logs, &[room.id]).is_empty(), "the room's messages are traced");
     let secrets = [SECRET.to_owned(), ticket("ann"), ticket("bob")];
     for path in [logs, node.dir().join("out.log")] {
-        assert_eq!(file_search::search(&path, &secrets), [].into());
+        assert_eq!(file_search::search(&path, &secrets), [].into(), "G19");
     }
 }
 
