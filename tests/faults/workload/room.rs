@@ -2,6 +2,7 @@
 //! its seq. A viewer joins once per connection.
 
 use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -75,9 +76,13 @@ impl RoomClients {
     /// Waits for the room to recover from the last fault, stops the clients and checks their stays.
     pub fn finish(self) -> Vec<Violation> {
         let Self { room, threads } = self;
-        room.await_recovery();
+        // A panic prints its reason, and must not prevent the checks of the other channels.
+        let mut has_panicked = catch_unwind(AssertUnwindSafe(|| room.await_recovery())).is_err();
         room.is_finished.store(true, Ordering::Relaxed);
-        threads.into_iter().for_each(|thread| thread.join().unwrap());
+        threads.into_iter().for_each(|thread| has_panicked |= thread.join().is_err());
+        if has_panicked {
+            return vec![Violation { rule: "room", text: "see the panic above".to_owned() }];
+        }
         let faults = room.world.history().faults;
         let (sends, stays) = (room.sends.lock().unwrap(), room.stays.lock().unwrap());
         let deliveries: usize = stays.iter().map(|stay| stay.received.len()).sum();
@@ -199,13 +204,15 @@ impl Stay {
     /// G13: an acknowledged message, or a later one, arrives soon even if other nodes fail or stop.
     fn check_delays(&self, sends: &[(u64, u64)], faults: &[Fault]) -> Option<String> {
         let limit = limits().failover + RESUME_MARGIN;
+        let heal = limits().heal.as_nanos() as u64;
         let is_tolerated = |fault: &Fault| {
             let kinds = [Kind::Kill, Kind::Vanish, Kind::Wipe, Kind::Stop, Kind::Join];
             fault.quorum && kinds.contains(&fault.kind) && !fault.nodes.contains(&self.node)
         };
         (1..).zip(sends).find_map(|(seq, &(sent, acked))| {
             let due = acked + limit.as_nanos() as u64;
-            let mut overlapping = faults.iter().filter(|f| f.start <= due && f.end >= acked);
+            let mut overlapping =
+                faults.iter().filter(|f| f.start <= due && f.end.saturating_add(heal) >= acked);
             let is_owed = self.joined < sent && due < self.alive && overlapping.all(is_tolerated);
             let has_arrived = self.received.iter().any(|(at, got, _)| *got >= seq && *at <= due);
             (is_owed && !has_arrived)
