@@ -51,7 +51,8 @@ pub const fn cause(code: Code) -> &'static str {
         Code::DiskFull => "insufficient disk space",
         Code::RateLimit => "rate limit exceeded",
         Code::NotAllowSend => {
-            "message exceeds the 1 MiB frame limit after encryption and base64 encoding"
+            "message exceeds the 1 MiB frame limit after encryption and base64 encoding, or a \
+             room or hook forbids it"
         }
         Code::ClientKeyIsEmpty => "the client key is missing or unusable",
         Code::Unknown
