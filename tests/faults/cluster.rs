@@ -178,9 +178,14 @@ impl<'n> Cluster<'n> {
     /// Cuts off the second half of what a write-ahead log holds, or of the log's journal if there is none.
     pub fn truncate_log(&self, index: usize, leaves_zeros: bool) {
         let wal = self.nodes[index].data().join("data/log.0.wal");
-        let path = if wal.exists() { wal } else { self.nodes[index].log_journal() };
+        let is_wal = wal.exists();
+        let path = if is_wal { wal } else { self.nodes[index].log_journal() };
         let bytes = fs::read(&path).unwrap();
-        let used = bytes.iter().rposition(|byte| ![0, 0xff].contains(byte)).unwrap();
+        let used = if is_wal {
+            current_wal_size(&bytes)
+        } else {
+            bytes.iter().rposition(|byte| *byte != 0).unwrap()
+        };
         let file = fs::File::options().write(true).open(path).unwrap();
         file.set_len(used as u64 / 2).unwrap();
         // Once the ring has wrapped, its second half may hold nothing that is needed.
@@ -335,4 +340,20 @@ impl<'n> Cluster<'n> {
     pub fn keep(&mut self) -> Vec<String> {
         self.nodes.iter_mut().map(|node| node.keep().display().to_string()).collect()
     }
+}
+
+/// The end of the last process's records in a write-ahead log. Those of an earlier process can follow
+/// with another salt, and losing them is harmless.
+fn current_wal_size(wal: &[u8]) -> usize {
+    let mut salts = wal.chunks(WAL_BLOCK_SIZE).map(|block| &block[..8]);
+    let salt = salts.clone().find(|salt| *salt != [0xff; 8]).unwrap();
+    (salts.rposition(|other| other == salt).unwrap() + 1) * WAL_BLOCK_SIZE
+}
+
+const WAL_BLOCK_SIZE: usize = 4096;
+
+#[test]
+fn wal_size_excludes_records_of_an_earlier_process() {
+    let wal = [7, 7, 3, 3, 3, 3, 0xff].map(|salt| [salt; WAL_BLOCK_SIZE]).concat();
+    assert_eq!(current_wal_size(&wal), 2 * WAL_BLOCK_SIZE);
 }
