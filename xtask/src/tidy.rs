@@ -60,6 +60,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("jindou-model", &["jindou-core"]),
     ("jindou-testkit", &["jindou-core", "jindou-history"]),
+    ("jindou-features", &["jindou", "jindou-model", "jindou-sim", "jindou-testkit"]),
     ("xtask", &[]),
     // Replaces a dependency of openraft (cluster/histogram).
     ("base2histogram", &[]),
