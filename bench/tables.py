@@ -29,7 +29,7 @@ def write(data: Data) -> str:
     for title, kinds in PEERS.items():
         peers = [name for name, server in data["servers"].items() if server["kind"] in kinds]
         if loads := [name for name in data["loads"] if any(run["server"] in peers for run in runs(data, name))]:
-            parts.append(compare_peers(data, title, loads, [*nodes, *peers], notes))
+            parts.append(compare_peers(data, title, loads, peers, notes))
     if notes:
         parts.append("".join(f"{number}) {text}  \n" for number, text in enumerate(notes, 1)))
     return "\n".join(parts)

@@ -468,7 +468,8 @@ cluster:
   # (0 to 3000)
   #pongMaxTick: 0
 
-  # how long a send or request waits for its slot's leader; capped at 5 s
+  # how long a send or request waits for its slot's leader, at most 5 s; longer values, including
+  # v2.2.5's default, are accepted and mean 5 s
   # (100ms to 1h)
   #reqTimeout: 10s
 

@@ -204,7 +204,7 @@ keys! {
         SLOT_REPLICAS = int("cluster.slotReplicaCount", "0", 0, 7, "replicas of each slot; 0: derived from the node count (1, 2, 3, 3, then 5)");
         CHANNEL_REPLICAS = int("cluster.channelReplicaCount", "0", 0, 7, "replicas of each channel; channels are stored in slots, so the larger of this and slotReplicaCount applies");
         _ = int("cluster.pongMaxTick", "0", 0, 3000, "a node is considered down after 1.5 s of silence, regardless of this setting").unimplemented();
-        REQ_TIMEOUT = time("cluster.reqTimeout", "10s", ms(100), s(3600), "how long a send or request waits for its slot's leader; capped at 5 s");
+        REQ_TIMEOUT = time("cluster.reqTimeout", "10s", ms(100), s(3600), "how long a send or request waits for its slot's leader, at most 5 s; longer values, including v2.2.5's default, are accepted and mean 5 s");
         _ = int("cluster.channelDestoryAfterIdleTick", "3600", 1, ANY, "idle time before a channel is evicted from memory, in units of 100 ms").unimplemented();
         CLUSTER_TLS_CERT = text("cluster.tls.certFile", "", "PEM certificate chain of this node, valid for the host of cluster.serverAddr and for both server and client authentication; with keyFile and caFile it enables peer TLS, on all nodes or none");
         CLUSTER_TLS_KEY = text("cluster.tls.keyFile", "", "PEM private key for cluster.tls.certFile");
