@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Packs one binary as a tarball, a Debian package and an image, with checksums, below target/packages: build.sh [BINARY [VERSION]]
-# Without a binary it makes one by profiled.sh. Runs as root on Debian 12 with binutils, bolt-22 and buildah.
+# Packs one binary as a tarball, a Debian package and an image, with checksums: build.sh [BINARY [VERSION]]
+# Writes to $JINDOU_PACKAGES, by default target/packages. Without a binary, it builds one with profiled.sh.
+# Runs as root on Debian 12 with binutils, bolt-22 and buildah.
 set -euo pipefail
 binary=${1:+$(realpath "$1")}
 cd "$(dirname "$0")/../.."
@@ -9,8 +10,8 @@ if [ -z "$binary" ]; then
 fi
 version=${2:-$("$binary" --version | cut -d' ' -f2)}
 arch=$(dpkg --print-architecture)
-mkdir -p target/packages
-out=$(realpath target/packages)
+out=$(realpath -m "${JINDOU_PACKAGES:-target/packages}")
+mkdir -p "$out"
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

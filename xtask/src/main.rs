@@ -2,6 +2,8 @@
 //!
 //! `sim` runs an optimized build of the deterministic simulator (`sim/`).
 //!
+//! `release-check` runs the long checks before a release.
+//!
 //! `tidy` checks crate layering (ARCHITECTURE.md), the purity of `core`, manifests, dependency
 //! policy and documentation links. `cargo test -p xtask` runs the same
 //! checks.
@@ -9,6 +11,7 @@
 mod code_references;
 mod dependencies;
 mod doc_links;
+mod release_check;
 mod shard_layering;
 mod tidy;
 
@@ -20,26 +23,23 @@ use std::{
 fn main() -> ExitCode {
     let mut args = env::args().skip(1);
     let outcome = match args.next().as_deref() {
-        Some("tidy") => tidy::check(),
+        Some("tidy") => tidy::check().map(|violations| {
+            violations.iter().for_each(|violation| eprintln!("{violation}"));
+            if violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        }),
         Some("sim") => return simulate(args),
+        Some("release-check") => release_check::run(&tidy::root(), args),
         Some(_) | None => {
-            eprintln!("usage: cargo xtask tidy | sim [--seed N | --seeds COUNT | …]");
+            eprintln!(
+                "usage: cargo xtask tidy | sim [OPTION]... | release-check [OPTION]... [CHECK]..."
+            );
             return ExitCode::from(2);
         }
     };
-    match outcome {
-        Ok(violations) if violations.is_empty() => ExitCode::SUCCESS,
-        Ok(violations) => {
-            for violation in violations {
-                eprintln!("{violation}");
-            }
-            ExitCode::FAILURE
-        }
-        Err(error) => {
-            eprintln!("xtask: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    outcome.unwrap_or_else(|error| {
+        eprintln!("xtask: {error:#}");
+        ExitCode::FAILURE
+    })
 }
 
 /// Runs the simulator with its own profile, which is optimized but rebuilds quickly.

@@ -87,7 +87,7 @@ const IMPURE: &[&str] = &[
 /// Crates that would bring a runtime, a clock or randomness into `core`.
 const BANNED_IN_CORE: &[&str] = &["tokio", "monoio", "async-std", "smol", "fjall", "openraft"];
 
-fn root() -> PathBuf {
+pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().map_or_else(PathBuf::new, Path::to_path_buf)
 }
 

@@ -1,0 +1,92 @@
+//! The command line of `release-check`.
+
+use std::{
+    fs,
+    hash::{DefaultHasher, Hash, Hasher},
+    path::PathBuf,
+};
+
+use anyhow::{Context, Result, bail};
+
+pub(super) fn usage(names: &[&str]) -> String {
+    format!(
+        "\
+usage: cargo xtask release-check [OPTION]... [CHECK]...
+
+Runs the named checks, or all: {}.
+A check that has passed for this commit with the same options is not repeated.
+
+--again          repeat such checks
+
+These options make checks cheaper. The table marks the affected results as reduced.
+
+--short          run 100 seeds, one fault scenario and one overload workload, and skip profile optimization
+--dev            build with the dev profile
+--binary FILE    test this server instead of building one
+--previous FILE  upgrade from this server instead of building the previous release",
+        names.join(", ")
+    )
+}
+
+#[derive(Default)]
+pub(super) struct Options {
+    /// The selected checks. Empty selects all.
+    pub(super) names: Vec<String>,
+    pub(super) repeats_passes: bool,
+    pub(super) parameters: Parameters,
+}
+
+/// The options that change what a check runs. The default is the full release check.
+#[derive(Default)]
+pub(super) struct Parameters {
+    pub(super) is_short: bool,
+    pub(super) is_dev: bool,
+    pub(super) binary: Option<Binary>,
+    pub(super) previous: Option<Binary>,
+}
+
+/// A prebuilt server.
+pub(super) struct Binary {
+    path: PathBuf,
+    content_hash: u64,
+}
+
+impl Options {
+    pub(super) fn parse(mut args: impl Iterator<Item = String>, known: &[&str]) -> Result<Self> {
+        let mut options = Self::default();
+        while let Some(arg) = args.next() {
+            let mut binary = || Binary::open(&args.next().context("missing FILE")?).map(Some);
+            match arg.as_str() {
+                "--again" => options.repeats_passes = true,
+                "--short" => options.parameters.is_short = true,
+                "--dev" => options.parameters.is_dev = true,
+                "--binary" => options.parameters.binary = binary()?,
+                "--previous" => options.parameters.previous = binary()?,
+                name if known.contains(&name) => options.names.push(arg),
+                _ => bail!("unknown check or option: {arg}"),
+            }
+        }
+        Ok(options)
+    }
+}
+
+impl Binary {
+    fn open(path: &str) -> Result<Self> {
+        let content = fs::read(path).with_context(|| format!("failed to read {path}"))?;
+        Ok(Self { path: fs::canonicalize(path)?, content_hash: hash(&content) })
+    }
+
+    /// A shell assignment of the path. The comment makes the script, which is the key of a stored
+    /// pass, differ when the file's content does.
+    pub(super) fn assign_to(&self, variable: &str) -> String {
+        let path = self.path.to_string_lossy().replace('\'', r"'\''");
+        format!("{variable}='{path}' # content {:016x}", self.content_hash)
+    }
+}
+
+/// May change with the toolchain, which only causes checks to be repeated.
+pub(super) fn hash(value: &impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
