@@ -19,6 +19,7 @@ mod cross_shard;
 mod encryption;
 mod fairness;
 mod flow_control;
+mod fuzz_smoke;
 mod group_size;
 mod imports;
 mod integrations;
