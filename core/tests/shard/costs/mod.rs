@@ -18,11 +18,11 @@ fn typical_workload() {
 
 #[test]
 fn instruction_counts_match_baseline() {
-    if !callgrind::is_supported() {
-        return println!(
-            "skipped: the baseline requires a debug build and a CPU with AVX2 and AES"
-        );
-    }
+    assert!(
+        callgrind::is_supported(),
+        "the baseline requires a debug build and an x86-64 CPU with AVX2 and AES; \
+         elsewhere, pass `--skip instruction_counts_match_baseline`"
+    );
     let known = fs::read_to_string(COUNTS).unwrap();
     let counts = callgrind::count("costs::typical_workload", trace::PARTS.len());
     let (mut all, mut changed) = (String::new(), String::new());
@@ -42,7 +42,7 @@ fn instruction_counts_match_baseline() {
     assert!(
         changed.is_empty(),
         "instruction counts changed by over {CHANGE_MAX}%:\n{changed}If intended, update the baseline:\n\
-         JINDOU_COUNTS=write cargo test -p jindou-core --test shard costs"
+         JINDOU_COUNTS=write cargo test --workspace --test shard costs"
     );
 }
 
