@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{cache::StateCache, context::Context, task::Task};
 use crate::{
     effect::Effect,
+    entry::FORMAT,
     model::{
         id::{ChannelId, RaftGroupId, ShardId},
         row::{ChannelRows, Rows},
@@ -16,7 +17,7 @@ use crate::{
 pub(crate) fn context(settings: Settings) -> Context {
     let (node, raft_group_count) = (settings.node, settings.raft_group_count);
     let mut ctx = Context::new(ShardId(0), Arc::new(settings), [7; 32]);
-    ctx.format = 3;
+    ctx.format = FORMAT;
     for raft_group in (0..raft_group_count).map(RaftGroupId) {
         ctx.routing.set_leader(raft_group, Some(node), 1);
         ctx.routing.become_leader(raft_group);

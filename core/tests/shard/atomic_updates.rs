@@ -64,9 +64,8 @@ fn swap_retried_after_failover_keeps_first_outcome() {
 
 #[test]
 fn atomic_updates_need_entry_format_5() {
-    let mut world = World::new(1);
+    let mut world = World::in_format(4, Default::default());
     let ban = Request::SetFlag { channel: ChannelId::new("g", 2), flag: Flag::Ban, value: true };
-    world.set_format(4);
     for request in [ban.clone(), swap(&[("a", "", "1")])] {
         assert_eq!(world.request_wait("g", request), Reply::Failed(Failure::Unsupported));
     }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use crate::world::World;
 use jindou_core::{
-    entry::{DeviceAction, DeviceChange},
+    entry::{Command, DedupeWindow, DeviceAction, DeviceChange, Entry, EntryHeader},
     model::{
         channel_info::{List, ListChange},
         command_position::CommandPosition,
@@ -19,6 +19,15 @@ use jindou_model::store::Store;
 fn on_one_and_three_shards(scenario: impl Fn(World)) {
     scenario(World::new(1));
     scenario(World::new(3));
+}
+
+fn in_format_1(scenario: impl Fn(World)) {
+    for shard_count in [1, 3] {
+        scenario(World::in_format(
+            1,
+            Settings { shard_count, raft_group_count: 8, ..Settings::default() },
+        ));
+    }
 }
 
 #[test]
@@ -94,7 +103,6 @@ fn g4_duplicate_gets_original_seq_and_no_push() {
 fn g4_different_payload_is_not_a_duplicate() {
     on_one_and_three_shards(|mut world| {
         let (ann, bob) = (world.connect("ann"), world.connect("bob"));
-        world.set_format(3);
         for payload in ["cGFpZA==", "c2VudA==", "cGFpZA=="] {
             world.send_payload(ann, "bob", 1, "order", payload);
         }
@@ -111,7 +119,7 @@ fn g4_different_payload_is_not_a_duplicate() {
 
 #[test]
 fn g4_deduplication_survives_format_upgrade() {
-    on_one_and_three_shards(|mut world| {
+    in_format_1(|mut world| {
         let ann = world.connect("ann");
         let before = world.send_wait(ann, "bob", 1, "before");
         world.set_format(3);
@@ -183,7 +191,7 @@ fn g9_removed_member_gets_no_later_messages() {
         assert_eq!(world.received(bob), [1]);
         assert_eq!(world.send_wait(bob, "g", 2, "3").0, 3);
         let row = (("bob").into(), ChannelId::new("g", 2));
-        assert!(!world.store.conversations.contains_key(&row));
+        assert!(world.store.conversations[&row].has_left());
     });
 }
 
@@ -204,16 +212,23 @@ fn visitor_gets_a_conversation() {
     });
 }
 
+/// Commits a removal as 0.1.0 wrote it, which deletes the row without a tombstone.
+pub(crate) fn delete_visitor_conversation(world: &mut World, channel: &ChannelId) {
+    let (list, change, uids) = (List::Members, ListChange::Remove, vec![channel.id.clone()]);
+    let commands = vec![Command::ChangeList { channel: channel.clone(), list, change, uids }];
+    let (time_ms, window) = (world.now.unix_ms, DedupeWindow::default());
+    let entry = Entry { head: EntryHeader { proposer: 1, proposal: 1, time_ms, window }, commands };
+    let raft_group = channel.raft_group(world.settings.raft_group_count);
+    world.commit_foreign(raft_group, entry.encode().unwrap());
+}
+
 #[test]
 fn missing_visitor_conversation_is_created_on_next_message() {
     on_one_and_three_shards(|mut world| {
         let channel = ChannelId::new("guest", 10);
         let guest = world.connect("guest");
         world.send_wait(guest, "guest", 10, "1");
-        // Reproduce the state left by 0.1.0, where a removal deletes the row without a tombstone.
-        let (list, change, uids) = (List::Members, ListChange::Remove, vec!["guest".into()]);
-        let request = Request::ChangeList { channel: channel.clone(), list, change, uids };
-        world.request_wait("guest", request);
+        delete_visitor_conversation(&mut world, &channel);
         let row = ("guest".into(), channel.clone());
         assert!(!world.store.conversations.contains_key(&row));
         world.api_send("staff", channel, "2");
@@ -538,7 +553,7 @@ fn g18_sessions_per_user_are_limited() {
 
 #[test]
 fn devices_share_user_cursor_before_format_3() {
-    on_one_and_three_shards(|mut world| {
+    in_format_1(|mut world| {
         let id = format!("{}____cmd", person_channel("ann", "bob"));
         let channel = ChannelId::new(id, 1);
         for number in ["1", "2"] {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use crate::world::{Client, World};
 use jindou_core::{
-    entry::FORMAT,
     model::{
         channel_info::{List, ListChange},
         id::{ChannelId, Name},
@@ -52,7 +51,6 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 fn clients(world: &mut World) -> Vec<Client> {
-    world.set_format(FORMAT);
     USERS.iter().map(|uid| world.connect(uid)).collect()
 }
 

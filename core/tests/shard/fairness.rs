@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::world::{Client, World};
+use crate::{
+    chat::delete_visitor_conversation,
+    world::{Client, World},
+};
 use jindou_core::{
     effect::{Effect, Event, Inbox, Now, Outbox},
     model::{
@@ -152,10 +155,7 @@ fn loading_visitor_does_not_block_sends() {
     let mut world = World::new(1);
     let (guest, channel) = (world.connect("guest"), ChannelId::new("guest", 10));
     world.send_wait(guest, "guest", 10, "1");
-    // Reproduce the state left by 0.1.0: the visitor has no conversation for the chat.
-    let (list, change, uids) = (List::Members, ListChange::Remove, vec!["guest".into()]);
-    let request = Request::ChangeList { channel: channel.clone(), list, change, uids };
-    world.request_wait("guest", request);
+    delete_visitor_conversation(&mut world, &channel);
     // Finish any work that would load the visitor after the restart.
     world.advance(3_000);
     world.restart();

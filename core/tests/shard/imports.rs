@@ -10,6 +10,7 @@ use jindou_core::{
         row::{Conversation, MessageSelector},
     },
     request::{Failure, Reply, Request},
+    settings::Settings,
 };
 
 fn messages(seqs: std::ops::RangeInclusive<u64>) -> Request {
@@ -101,7 +102,6 @@ fn conversations(world: &mut World) -> Vec<(ChannelId, Conversation)> {
 #[test]
 fn reimport_restores_removed_members_conversation() {
     let mut world = World::new(2);
-    world.set_format(3);
     import_members(&mut world);
     import_conversation(&mut world, 7);
     let request = Request::ChangeList {
@@ -139,7 +139,10 @@ fn conversations_are_imported_verbatim_and_lists_create_none() {
 
 #[test]
 fn removals_need_entry_format_5_and_have_no_side_effects() {
-    let mut world = World::new(2);
+    let mut world = World::in_format(
+        4,
+        Settings { shard_count: 2, raft_group_count: 8, ..Settings::default() },
+    );
     import_members(&mut world);
     import_conversation(&mut world, 7);
     let (channel, list) = (ChannelId::new("g", 2), List::Members);
@@ -148,7 +151,6 @@ fn removals_need_entry_format_5_and_have_no_side_effects() {
         ImportUpdate::RemoveConversations { uid: "ann".into(), channels: vec![channel.clone()] },
     ]
     .map(|update| Request::ImportUpdate(Box::new(update)));
-    world.set_format(4);
     for request in [conversation.clone(), Request::DeviceDigests { uid: "ann".into() }] {
         assert_eq!(world.request_wait("ann", request), Reply::Failed(Failure::Unsupported));
     }

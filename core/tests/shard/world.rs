@@ -10,6 +10,7 @@ use std::{
 use jindou_core::{
     disk_space::DiskStatus,
     effect::{Committed, Effect, Event, Inbox, Now, Outbox, Port, ReadId},
+    entry::FORMAT,
     model::{
         channel_info::ChannelInfo,
         hook::{ModerationRequest, Verdict},
@@ -65,6 +66,8 @@ pub(crate) struct World {
     next_conn: u32,
     next_token: u64,
     term: u64,
+    /// The entry format that the node starts with.
+    format: u8,
     pub(crate) now: Now,
 }
 
@@ -96,6 +99,21 @@ impl World {
         store: Store,
         logs: BTreeMap<RaftGroupId, Vec<bytes::Bytes>>,
         leading: bool,
+    ) -> Self {
+        Self::start(settings, store, logs, leading, FORMAT)
+    }
+
+    /// A node in a cluster that has not been upgraded to the current entry format.
+    pub(crate) fn in_format(format: u8, settings: Settings) -> Self {
+        Self::start(settings, Store::default(), BTreeMap::new(), true, format)
+    }
+
+    fn start(
+        settings: Settings,
+        store: Store,
+        logs: BTreeMap<RaftGroupId, Vec<bytes::Bytes>>,
+        leading: bool,
+        format: u8,
     ) -> Self {
         let settings = Arc::new(settings);
         let count = settings.shard_count;
@@ -131,12 +149,13 @@ impl World {
             next_conn: 0,
             next_token: 0,
             term: 0,
+            format,
             now: Now { unix_ms: 1_700_000_000_000, mono_ms: 1_000, ..Now::default() },
             settings,
         };
         for shard in 0..world.shards.len() {
             world.event(shard, Event::IdRangeReserved { after_ms: 0, until_ms: i64::MAX });
-            world.event(shard, Event::Format(1));
+            world.event(shard, Event::Format(format));
         }
         for raft_group in (0..world.settings.raft_group_count).map(RaftGroupId) {
             world.open_raft_group(raft_group);
@@ -373,7 +392,7 @@ impl World {
     pub(crate) fn restart(&mut self) {
         let settings = (*self.settings).clone();
         let old = std::mem::replace(self, Self::with(settings.clone()));
-        *self = Self::recover(settings, old.store, old.logs);
+        *self = Self::start(settings, old.store, old.logs, true, old.format);
     }
 
     /// Gains or loses leadership of all Raft groups.

@@ -6,7 +6,6 @@ mod patches;
 mod queue;
 
 use jindou_core::{
-    entry::FORMAT,
     model::{
         change::{Change, ChangeResult, Changed, Operation},
         id::ChannelId,
@@ -29,7 +28,6 @@ fn world(configure: impl FnOnce(&mut Settings)) -> World {
     let mut settings = Settings { shard_count: 2, raft_group_count: 4, ..Settings::default() };
     configure(&mut settings);
     let mut world = World::with(settings);
-    world.set_format(FORMAT);
     world.create_group("g", &["ann", "bob"]);
     world
 }

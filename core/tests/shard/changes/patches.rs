@@ -16,7 +16,6 @@ fn sweep(world: &mut World) {
 
 fn restart(world: &mut World) {
     world.restart();
-    world.set_format(FORMAT);
     world.advance(100);
 }
 
@@ -129,9 +128,10 @@ fn only_the_leader_marks_messages_as_expiring() {
     for (expire_on, format, expire, expected) in
         [(true, 7, 9, 1), (false, 7, 9, 0), (true, 6, 9, 0), (true, 7, 0, 0)]
     {
-        let mut world =
-            World::with(Settings { expire_on, raft_group_count: 1, ..Settings::default() });
-        world.set_format(format);
+        let mut world = World::in_format(
+            format,
+            Settings { expire_on, raft_group_count: 1, ..Settings::default() },
+        );
         let flags = if expected == 0 { flag::EXPIRES } else { 0 };
         world.call(send(ApiSend { expire, flags, ..message("1") }));
         assert_eq!(world.call(import(2)), Reply::LastSeq(2));

@@ -10,8 +10,7 @@ use super::*;
 
 #[test]
 fn changes_and_queries_need_entry_format_7() {
-    let mut world = World::new(1);
-    world.set_format(6);
+    let mut world = World::in_format(6, Settings::default());
     let id = world.store_message("1");
     for request in [change(revoke(id)), Request::Query(Box::new(Query::State(group())))] {
         assert_eq!(world.call(request), Reply::Failed(Failure::Unsupported));

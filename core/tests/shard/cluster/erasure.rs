@@ -2,7 +2,7 @@
 
 use jindou_core::{
     model::{
-        change::{CHANGES_FORMAT, Change, Operation},
+        change::{Change, Operation},
         channel_info::{List, ListChange},
         erasure::{ErasureCommand, ErasureReply, ErasureRequest, ErasureStep, Fence},
         id::{ChannelId, RaftGroupId, person_channel},
@@ -65,13 +65,11 @@ fn logins_and_tokens_are_refused_until_the_end_even_after_a_restart() {
     let (token_auth, jwt_on, raft_group_count) = (true, true, GROUP_COUNT);
     let mut world =
         World::with(Settings { raft_group_count, token_auth, jwt_on, ..Settings::default() });
-    world.set_format(CHANGES_FORMAT);
     let register =
         Request::SetToken { uid: "ann".into(), device_flag: 0, device_level: 0, token: "t".into() };
     world.request_wait("ann", register.clone());
     assert_eq!(world.request_wait("ann", start(false)), Reply::Done);
     world.restart();
-    world.set_format(CHANGES_FORMAT);
     let (client, _) = world.try_connect("ann", "d", 0, "eyJhbGciOiJFUzI1NiJ9.e30.c2ln");
     world.complete_token_check(Ok(TokenGrant { level: 0, until_ms: world.now.unix_ms + 60_000 }));
     assert_eq!(world.take_output(client)[0]["error"]["code"], 2);
@@ -87,7 +85,6 @@ fn logins_and_tokens_are_refused_until_the_end_even_after_a_restart() {
 #[test]
 fn finished_erasure_is_forgotten_after_30_days() {
     let mut world = World::new(1);
-    world.set_format(CHANGES_FORMAT);
     for request in [start(false), claim(), finish(1)] {
         world.request_wait("ann", request);
     }
@@ -134,7 +131,6 @@ fn stale_job_cannot_touch_a_new_registration() {
 #[test]
 fn drain_waits_for_a_change_that_preceded_the_seal() {
     let mut world = World::new(2);
-    world.set_format(CHANGES_FORMAT);
     world.api_send("ann", ChannelId::new("room", 2), "1");
     world.hold_reads = true;
     world.request("room", erase_from_room(1));
@@ -152,7 +148,6 @@ fn repeated_start_restarts_only_to_delete_kept_messages() {
         [(true, true, Reply::Done), (false, true, Reply::Done), (true, false, fenced(0))]
     {
         let mut world = World::new(1);
-        world.set_format(CHANGES_FORMAT);
         for request in [start(first), claim(), start(second)] {
             world.request_wait("ann", request);
         }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use jindou_core::{
-    entry::FORMAT,
     model::{
         change::{Change, Operation},
         id::ChannelId,
@@ -86,7 +85,6 @@ fn shown(reply: Reply) -> (u64, Vec<Shown>) {
 /// A group with five messages, and their IDs.
 fn world() -> (World, Vec<i64>) {
     let mut world = World::new(1);
-    world.set_format(FORMAT);
     world.create_group("g", &USERS);
     let ids = (0..5).map(|_| sent_id(&world.request_wait("g", send()))).collect();
     (world, ids)

@@ -1,11 +1,8 @@
 //! A deterministic, typical workload that exercises the shard logic and codecs.
 
-use jindou_core::{
-    entry::FORMAT,
-    protocol::{
-        crypto::{Cipher, ClientKey},
-        frame::{Connect, Flags, Frame, Recvack, Send, VERSION_LATEST, decode, encode},
-    },
+use jindou_core::protocol::{
+    crypto::{Cipher, ClientKey},
+    frame::{Connect, Flags, Frame, Recvack, Send, VERSION_LATEST, decode, encode},
 };
 use serde_json::json;
 
@@ -33,7 +30,6 @@ pub(super) fn counted(part: &mut dyn FnMut()) {
 /// Runs all phases. Setup is not measured.
 pub(super) fn run() {
     let mut world = World::new(1);
-    world.set_format(FORMAT);
     let mut people: Vec<BinaryClient> = Vec::new();
     let names: Vec<String> = (0..MEMBERS).map(|n| format!("user-{n}")).collect();
     counted(&mut || {

@@ -20,7 +20,6 @@ const BUSY: u64 = 15;
 fn world(hook_fail_open: ChannelTypeSet) -> (World, Client, Client) {
     let mut world =
         World::with(Settings { raft_group_count: 8, hook_fail_open, ..Settings::default() });
-    world.set_format(4);
     world.create_group("g", &["ann", "bob"]);
     world.create_group("h", &["ann", "bob"]);
     let (ann, bob) = (world.connect("ann"), world.connect("bob"));

@@ -65,7 +65,6 @@ fn acknowledged_event_is_deleted() {
     // Without tokens every device is a slave, so even connected users have no master session.
     assert_eq!(events, ["notify 1", "notify 2", "offline 1 bob,eve", "offline 2 bob,eve"]);
     assert_eq!(world.store.webhooks.len(), 2);
-    world.set_format(3);
     let group = ChannelId::new("g", 2);
     let pending = |world: &mut World, first| {
         let request = Request::PendingWebhooks { channel: ChannelId::new("g", 2), first };
@@ -236,14 +235,12 @@ fn status_events_carry_counts_after_change() {
 #[test]
 fn user_absent_after_restart_is_reported_offline() {
     let mut world = world(|settings| settings.webhook_flags = 0);
-    world.set_format(3);
     world.connect("ann");
     world.connect("bob");
     let dispatches = take_dispatched(&mut world).0;
     acknowledge(&mut world, &dispatches);
     for again in [false, true] {
         world.restart();
-        world.set_format(3);
         world.connect("ann");
         world.advance(29_000);
         assert_eq!(take_dispatched(&mut world).1.last().unwrap(), "ann-0-1-1-1");
@@ -257,7 +254,10 @@ fn user_absent_after_restart_is_reported_offline() {
 
 #[test]
 fn session_from_before_upgrade_is_reported_offline_after_restart() {
-    let mut world = world(|settings| settings.webhook_flags = 0);
+    let mut world = World::in_format(
+        1,
+        Settings { status_webhook_on: true, shard_count: 3, ..Settings::default() },
+    );
     world.connect("ann");
     world.connect("bob");
     let dispatches = take_dispatched(&mut world).0;
@@ -375,7 +375,6 @@ fn second_master_device_suppresses_offline_event() {
 #[test]
 fn master_login_invalidates_cached_unread_count() {
     let (mut world, clients) = with_master_devices(&[]);
-    world.set_format(3);
     world.send_wait(clients[0], "ann", 1, "1");
     let channel = ChannelId::new(person_channel("ann", "bob"), 1);
     let cached = |world: &mut World, seq| {
