@@ -63,7 +63,7 @@ impl<'n> Cluster<'n> {
         for _ in 0..count {
             let index = cluster.prepare(environment);
             if let Some(size) = volume_size {
-                cluster.volumes.push(Volume::mount(&cluster.nodes[index].data(), size)?);
+                cluster.volumes.push(Volume::mount(&cluster.nodes[index].data(), size));
             }
         }
         if count > 1 {

@@ -4,14 +4,13 @@ use std::{
     ffi::OsString,
     io::Write as _,
     net::{Ipv4Addr, SocketAddr, TcpListener},
-    sync::PoisonError,
 };
 
 use jindou_bench::http::Api;
 use serde_json::{Value, json};
 
 use crate::{
-    ClosedPort, RUN_LOCK, bench, eventually,
+    ClosedPort, bench, eventually,
     mock::{Fault, MockServer},
 };
 
@@ -76,7 +75,6 @@ fn tester(tcp: u16, http: u16) -> (SocketAddr, impl Fn(&str, Option<Value>) -> (
 
 #[test]
 fn stop_aborts_connection_phase() {
-    let _turn = RUN_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let server = MockServer::start(Fault::None);
     // This listener never accepts.
     let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -89,7 +87,6 @@ fn stop_aborts_connection_phase() {
 
 #[test]
 fn manager_runs_stress_test() {
-    let _turn = RUN_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let server = MockServer::start(Fault::None);
     let api_url = format!("http://127.0.0.1:{}", server.http);
     let (address, request) = tester(server.tcp, server.http);

@@ -22,7 +22,6 @@ mod workloads;
 use std::{
     ffi::OsString,
     net::{Ipv4Addr, SocketAddr},
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -69,7 +68,6 @@ fn bench(server: &MockServer, line: &str) -> (Result<(), String>, Value) {
 
 /// Like [`bench`], without appending `--http`.
 fn bench_raw(server: &MockServer, line: &str) -> (Result<(), String>, Value) {
-    let _turn = RUN_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let file = tempfile::NamedTempFile::new().unwrap();
     let line = line
         .replace("TCP", &format!("tcp://127.0.0.1:{}", server.tcp))
@@ -83,6 +81,3 @@ fn bench_raw(server: &MockServer, line: &str) -> (Result<(), String>, Value) {
 /// Runs end by count, not by time: the machine may be busy.
 const SHORT: &str = "--warmup 0s --duration 60s --messages 600";
 const FAULTY: &str = "--warmup 0s --duration 60s --messages 600 --drain 1s";
-
-/// Serializes runs, because they measure wall time.
-static RUN_LOCK: Mutex<()> = Mutex::new(());

@@ -1,11 +1,12 @@
 //! Installs and runs test clients written in other languages.
 
 use std::{
-    fs,
+    env,
+    fs::{self, File},
     io::{BufRead, BufReader, Write},
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    sync::{Mutex, PoisonError, mpsc},
+    sync::mpsc,
     thread,
     time::{Duration, Instant},
 };
@@ -17,11 +18,21 @@ pub fn repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap().join(path)
 }
 
+/// Finds a program on `PATH`, or among those that `./test.sh setup` has unpacked.
+pub fn tool(name: &str) -> PathBuf {
+    let (path, unpacked) =
+        (env::var_os("PATH").unwrap(), crate::profile_dir().with_file_name("tools"));
+    let more = ["/usr/sbin".into(), unpacked.join("usr/bin"), unpacked.join("usr/sbin")];
+    let mut candidates = env::split_paths(&path).chain(more).map(|dir| dir.join(name));
+    let found = candidates.find(|path| path.is_file());
+    found.unwrap_or_else(|| panic!("{name} is missing: run ./test.sh setup"))
+}
+
 /// Returns a dependency directory, running `install` unless it is cached for the same `inputs`.
-/// Installations are serialized.
+/// Concurrent tests wait for the one that installs it.
 pub fn installed(name: &str, inputs: &[&Path], install: impl FnOnce(&Path)) -> PathBuf {
-    static ONE: Mutex<()> = Mutex::new(());
-    let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock = File::create(crate::scratch_dir().join(format!("{name}.lock"))).unwrap();
+    lock.lock().unwrap();
     let dir = crate::scratch_dir().join(name);
     let stamp = dir.join("made-from");
     let expected: String = inputs.iter().map(|path| fs::read_to_string(path).unwrap()).collect();
@@ -39,7 +50,7 @@ pub fn installed(name: &str, inputs: &[&Path], install: impl FnOnce(&Path)) -> P
 pub fn python(name: &str, requirements: &str) -> PathBuf {
     let requirements = repository(requirements);
     let dir = installed(name, &[&requirements], |dir| {
-        run_checked(Command::new("python3").args(["-m", "venv"]).arg(dir));
+        run_checked(Command::new("/usr/bin/python3").args(["-m", "venv"]).arg(dir));
         let mut pip = Command::new(dir.join("bin/pip"));
         run_checked(pip.args(["install", "--quiet", "--no-input", "-r"]).arg(&requirements));
     });
@@ -62,6 +73,23 @@ pub fn npm(name: &str, dir: &Path, files: &[&str]) -> PathBuf {
         }
         run_checked(Command::new("npm").args(["ci", "--ignore-scripts"]).current_dir(target));
     })
+}
+
+/// A command that runs a script of `tests/sdk/js`, with the npm SDKs installed.
+pub fn js_sdk_script(script: &str) -> Command {
+    let files = [
+        "package.json",
+        "package-lock.json",
+        ".npmrc",
+        "easy.js",
+        "editing.js",
+        "main.js",
+        "rooms.js",
+        "story.js",
+    ];
+    let mut command = Command::new("node");
+    command.arg(script).current_dir(npm("sdk-js", &repository("tests/sdk/js"), &files));
+    command
 }
 
 /// Runs a client process, killing and restarting the node at its request. It must report exactly

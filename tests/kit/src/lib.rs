@@ -105,7 +105,9 @@ impl Drop for SeededRng {
         if let Some(test) = self.test.filter(|_| std::thread::panicking()) {
             let seed = self.seed;
             let target = test_target();
-            eprintln!("replay: JINDOU_SEED={seed} cargo test --test {target} {test} -- --exact");
+            eprintln!(
+                "replay: JINDOU_SEED={seed} cargo test --workspace --test {target} {test} -- --exact"
+            );
         }
     }
 }

@@ -13,6 +13,8 @@ use nix::{
     sys::statvfs::statvfs,
 };
 
+use crate::external_clients::tool;
+
 const BLOCK_SIZE: u64 = 4096;
 
 /// A mounted file system. Dropping it unmounts it and discards its contents.
@@ -23,24 +25,21 @@ pub struct Volume {
 
 impl Volume {
     /// Mounts a new file system of `size` bytes at `path`, which is created. The image is sparse, so an unused
-    /// size costs nothing. Returns `None`, and prints why, if this process may not mount.
-    pub fn mount(path: &Path, size: u64) -> Option<Self> {
+    /// size costs nothing. Needs root.
+    pub fn mount(path: &Path, size: u64) -> Self {
         fs::create_dir_all(path).unwrap();
         // The loop device keeps the image alive after it is unlinked, until the unmount.
         let image = tempfile::NamedTempFile::new_in(crate::scratch_dir()).unwrap();
         image.as_file().set_len(size).unwrap();
         // No blocks are reserved for root, so the file system is equally full for every user.
-        let mut format = Command::new("mkfs.ext4");
+        let mut format = Command::new(tool("mkfs.ext4"));
         format.args(["-q", "-m0", "-b4096", "-Elazy_itable_init,lazy_journal_init"]);
         let mut mount = Command::new("mount");
         mount.args(["-t", "ext4", "-o", "loop,noinit_itable"]).arg(image.path()).arg(path);
-        match run(format.arg(image.path())).and_then(|()| run(&mut mount)) {
-            Ok(()) => Some(Self { path: path.to_owned() }),
-            Err(error) => {
-                eprintln!("skipped: cannot mount a file system: {error}");
-                None
-            }
-        }
+        run(format.arg(image.path())).unwrap();
+        run(&mut mount)
+            .unwrap_or_else(|error| panic!("this test needs root to mount a file system: {error}"));
+        Self { path: path.to_owned() }
     }
 
     /// The mount point.

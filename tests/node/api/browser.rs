@@ -1,11 +1,11 @@
 //! Tests the web UI in a real browser. See `tests/browser/README.md`.
 
-use std::{fs, path::PathBuf, process::Command, time::Duration};
+use std::{fs, process::Command, time::Duration};
 
 use jindou_testkit::{
     cluster::Nodes,
-    copy_dir, exclusive,
-    external_clients::{npm, repository, run_checked, run_client},
+    copy_dir,
+    external_clients::{npm, repository, run_checked, run_client, tool},
     node::Node,
 };
 
@@ -35,33 +35,18 @@ const SCRIPT_FILES: [&str; 10] = [
     "room.js",
 ];
 
-/// Prints the replay command if the test fails.
-struct Replay(&'static str);
-
-impl Drop for Replay {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("replay: cargo test --test node browser::{} -- --nocapture", self.0);
-        }
-    }
-}
-
 #[test]
 fn demo_page_chat() {
-    let _replay = Replay("demo_page_chat");
     run_demo_script("main.js", STEPS);
 }
 
 #[test]
 fn demo_page_room() {
-    let _replay = Replay("demo_page_room");
     run_demo_script("room.js", ROOM_STEPS);
 }
 
 fn run_demo_script(script: &str, steps: usize) {
-    let chromium = chromium();
     let program = npm("browser", &repository("tests/browser"), &SCRIPT_FILES);
-    let _exclusive = exclusive();
     let mut node = Node::start();
     let mut command = Command::new("node");
     command
@@ -69,7 +54,7 @@ fn run_demo_script(script: &str, steps: usize) {
         .current_dir(program)
         .env("JINDOU_API", format!("http://{}", node.api_address()))
         .env("JINDOU_DEMO", format!("http://{}", node.demo()))
-        .env("JINDOU_CHROMIUM", chromium)
+        .env("JINDOU_CHROMIUM", tool("chromium"))
         .env("JINDOU_FOLDER", node.dir());
     run_client(&mut node, &mut command, steps, SCRIPT_TIMEOUT);
 }
@@ -77,10 +62,7 @@ fn run_demo_script(script: &str, steps: usize) {
 /// One of three nodes is killed while the manager is open.
 #[test]
 fn manager_administers_cluster() {
-    let _replay = Replay("manager_administers_cluster");
-    let chromium = chromium();
     let program = npm("browser", &repository("tests/browser"), &SCRIPT_FILES);
-    let _exclusive = exclusive();
     let permissions = "*:r,slotMigrate:w,channelChange:w,userChange:w,nodeChange:w,retention:w";
     let users = format!("guest:guest:[*:r] op:op:[{permissions}]");
     let backups = tempfile::tempdir().unwrap();
@@ -99,17 +81,14 @@ fn manager_administers_cluster() {
         .env("JINDOU_API", format!("http://{}", nodes.node(1).api_address()))
         .env("JINDOU_MANAGER", format!("http://{}", nodes.node(1).manager()))
         .env("JINDOU_DYING", nodes.endpoints()[0].node.to_string())
-        .env("JINDOU_CHROMIUM", chromium)
+        .env("JINDOU_CHROMIUM", tool("chromium"))
         .env("JINDOU_FOLDER", nodes.node(1).dir());
     run_client(&mut nodes.node_mut(0), &mut command, MANAGER_STEPS, SCRIPT_TIMEOUT);
 }
 
 #[test]
 fn manager_administers_plugins() {
-    let _replay = Replay("manager_administers_plugins");
-    let chromium = chromium();
     let program = npm("browser", &repository("tests/browser"), &SCRIPT_FILES);
-    let _exclusive = exclusive();
     let environment = [
         ("WK_AUTH_USERS", "guest:guest:[*:r] admin:admin:*"),
         ("WK_PLUGIN_UPLOADON", "true"),
@@ -125,7 +104,7 @@ fn manager_administers_plugins() {
         .current_dir(program)
         .env("JINDOU_MANAGER", format!("http://{}", nodes.node(0).manager()))
         .env("JINDOU_PLUGIN", plugin)
-        .env("JINDOU_CHROMIUM", chromium)
+        .env("JINDOU_CHROMIUM", tool("chromium"))
         .env("JINDOU_FOLDER", nodes.node(0).dir());
     run_client(&mut nodes.node_mut(0), &mut command, PLUGIN_STEPS, SCRIPT_TIMEOUT);
 }
@@ -142,12 +121,4 @@ fn committed_assets_match_sources() {
         copy_dir(&dir.join(name), &target.join(name));
     }
     run_checked(Command::new("npm").args(["run", "--silent", "check"]).current_dir(target));
-}
-
-/// The path of the Chromium binary.
-fn chromium() -> PathBuf {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let names = ["chromium", "chromium-browser", "google-chrome"];
-    let mut all = std::env::split_paths(&path).flat_map(|dir| names.map(|name| dir.join(name)));
-    all.find(|path| path.is_file()).expect("Chromium is missing: run ./test.sh setup")
 }

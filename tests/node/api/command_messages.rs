@@ -5,7 +5,7 @@ use std::time::Duration;
 use jindou_testkit::{
     client::{Client, Login, Transport},
     cluster::Nodes,
-    eventually, exclusive,
+    eventually,
     node::Node,
 };
 use serde_json::{Value, json};
@@ -32,7 +32,6 @@ fn command(nodes: &Nodes, node: usize, payload: &str) {
 
 #[test]
 fn each_device_gets_each_command_once() {
-    let _exclusive = exclusive();
     let nodes = ["1", "2", "3"].map(|shards| Node::prepare(&[("WK_SHARDS", shards)]));
     let nodes = Nodes::start_prepared(nodes.into());
     let (phone, desktop) = (Some("phone"), Some("desktop"));

@@ -10,7 +10,7 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use jindou_testkit::{api::Api, client::Channel, env_number, exclusive, node::Node};
+use jindou_testkit::{api::Api, client::Channel, env_number, node::Node};
 use serde_json::{Value, json};
 
 /// The user that has all the conversations.
@@ -50,7 +50,6 @@ fn summarize(all: &[Value]) -> BTreeMap<String, (u64, u64, Vec<u64>)> {
 
 #[test]
 fn syncs_many_conversations() {
-    let _exclusive = exclusive();
     let count = env_number("JINDOU_CHANNELS").unwrap_or(CHANNELS) as usize;
     let node = Node::start_with(&[("WK_CONVERSATION_USERMAXCOUNT", &count.to_string())]);
     let api = node.api();
@@ -168,7 +167,6 @@ fn ids(rows: &[Value]) -> Vec<usize> {
 
 #[test]
 fn manager_pages_through_large_store() {
-    let _exclusive = exclusive();
     let channels = env_number("JINDOU_CHANNELS").unwrap_or(CHANNELS) as usize;
     let node = Node::start();
     let api = node.api();

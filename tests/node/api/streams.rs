@@ -6,7 +6,7 @@ use std::{sync::mpsc, thread};
 use jindou_testkit::{
     api::Api,
     client::{Channel, Client, Event, Transport},
-    eventually, exclusive,
+    eventually,
     node::Node,
 };
 use serde_json::{Value, json};
@@ -64,7 +64,6 @@ fn delta(client: &mut Client) -> String {
 
 #[test]
 fn stream_resumes_after_kill() {
-    let _exclusive = exclusive();
     let mut node = Node::start();
     let api = node.api();
     let send = json!({

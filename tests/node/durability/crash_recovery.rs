@@ -14,11 +14,10 @@ use crate::{
     shim,
 };
 use jindou_history::assert_holds;
-use jindou_testkit::{SeededRng, client::Transport, copy_dir, env_number, exclusive, node::Node};
+use jindou_testkit::{SeededRng, client::Transport, copy_dir, env_number, node::Node};
 
 #[test]
 fn g1_to_g7_survive_random_kills() {
-    let _exclusive = exclusive();
     let rng = SeededRng::new("durability::crash_recovery::g1_to_g7_survive_random_kills");
     let rounds = env_number("JINDOU_ROUNDS").unwrap_or(5);
     run_with_kills(rng, Node::start(), rounds, |_| {});
@@ -27,7 +26,6 @@ fn g1_to_g7_survive_random_kills() {
 /// The page cache survives SIGKILL, so `shim/lossy.c` discards writes that were not fsynced.
 #[test]
 fn g1_to_g7_survive_power_failures() {
-    let _exclusive = exclusive();
     let rng = SeededRng::new("durability::crash_recovery::g1_to_g7_survive_power_failures");
     let rounds = env_number("JINDOU_ROUNDS").unwrap_or(5);
     let mut node = Node::prepare(&[("WK_STORAGE_PARTITIONCOUNT", "2")]);
@@ -50,7 +48,6 @@ fn g1_to_g7_survive_power_failures() {
 
 #[test]
 fn g1_graceful_stop_is_lossless_and_timely() {
-    let _exclusive = exclusive();
     let mut rng =
         SeededRng::new("durability::crash_recovery::g1_graceful_stop_is_lossless_and_timely");
     let node = Arc::new(RwLock::new(Node::start()));

@@ -24,7 +24,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start(count: usize) -> Option<Self> {
+    fn start(count: usize) -> Self {
         let settings = [
             ("WK_STORAGE_DISKRESERVE", "64MiB"),
             ("WK_SHARDS", "2"),
@@ -32,7 +32,7 @@ impl Cluster {
         ];
         let nodes: Vec<Node> = (0..count).map(|_| Node::prepare(&settings)).collect();
         let volumes = nodes.iter().map(|node| Volume::mount(&node.data(), 512 * MIB));
-        Some(Self { volumes: volumes.collect::<Option<_>>()?, nodes: Nodes::start_prepared(nodes) })
+        Self { volumes: volumes.collect(), nodes: Nodes::start_prepared(nodes) }
     }
 
     fn await_blocked(&self, value: u64) {
@@ -40,16 +40,8 @@ impl Cluster {
     }
 }
 
-/// The sum over all labels.
-fn metric(node: &Node, name: &str) -> u64 {
-    let page = http::request(&node.manager(), "GET", "/metrics", b"").unwrap().text();
-    let series = page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
-    let values = series.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap());
-    values.reduce(|sum, value| sum + value).expect(name)
-}
-
 fn await_metric(node: &Node, name: &str, value: u64) {
-    eventually(&format!("{name} = {value}"), || (metric(node, name) == value).then_some(()));
+    eventually(&format!("{name} = {value}"), || (node.metric(name) == value).then_some(()));
 }
 
 /// Writes that add data are rejected, and everything else works.
@@ -92,7 +84,7 @@ fn assert_rejects_only_new_data(node: &Node, room: &Channel) {
     api.get("/health");
     let ready = http::request(&node.api_address(), "GET", "/readyz", b"").unwrap();
     assert!(ready.text().contains("writes that add data are rejected"), "{}", ready.text());
-    assert!(metric(node, "jindou_disk_rejected_total") >= 5);
+    assert!(node.metric("jindou_disk_rejected_total") >= 5);
 }
 
 /// An explicit trim and a policy each remove one of three messages.
@@ -129,8 +121,8 @@ fn write_until_rejected(node: &Node, uid: &str) -> usize {
 }
 
 #[test]
-fn full_cluster_serves_restarts_and_resumes() {
-    let Some(cluster) = Cluster::start(3) else { return };
+fn full_cluster_serves_restarts_and_resumes_as_root() {
+    let cluster = Cluster::start(3);
     let Cluster { nodes, volumes } = &cluster;
     let room = room_with_one_message(&nodes.node(0));
     let archive = nodes.node(0).api().group("archive", &["ann"]);
@@ -177,8 +169,8 @@ fn full_cluster_serves_restarts_and_resumes() {
 }
 
 #[test]
-fn one_full_disk_of_three_stops_no_writes() {
-    let Some(cluster) = Cluster::start(3) else { return };
+fn one_full_disk_of_three_stops_no_writes_as_root() {
+    let cluster = Cluster::start(3);
     let Cluster { nodes, volumes } = &cluster;
     let room = room_with_one_message(&nodes.node(0));
     volumes[0].fill(RESERVE / 4);
@@ -187,7 +179,7 @@ fn one_full_disk_of_three_stops_no_writes() {
     await_metric(&nodes.node(0), "jindou_disk_replication_paused", 1);
     // It may keep the metadata group.
     eventually("the leadership transfer", || {
-        (metric(&nodes.node(0), "jindou_groups_leading") <= 1).then_some(())
+        (nodes.node(0).metric("jindou_groups_leading") <= 1).then_some(())
     });
 
     // More than its disk holds goes through the full node, before and after a restart.
@@ -209,7 +201,7 @@ fn one_full_disk_of_three_stops_no_writes() {
     volumes[0].fill(RESERVE);
     volumes[1].fill(RESERVE * 3 / 4);
     cluster.await_blocked(1);
-    assert_eq!(metric(&nodes.node(0), "jindou_disk_replication_paused"), 1);
+    assert_eq!(nodes.node(0).metric("jindou_disk_replication_paused"), 1);
     nodes.node_mut(1).kill();
     await_metric(&nodes.node(0), "jindou_disk_replication_paused", 0);
     for chat in &chats {
@@ -223,14 +215,14 @@ fn one_full_disk_of_three_stops_no_writes() {
 }
 
 #[test]
-fn single_node_resumes_well_above_reserve() {
-    let Some(cluster) = Cluster::start(1) else { return };
+fn single_node_resumes_well_above_reserve_as_root() {
+    let cluster = Cluster::start(1);
     let (node, volume) = (cluster.nodes.node(0), &cluster.volumes[0]);
     let room = room_with_one_message(&node);
     volume.fill(RESERVE - MIB);
     cluster.await_blocked(1);
     volume.fill(RESERVE + 8 * MIB);
-    eventually("a poll", || (metric(&node, "jindou_disk_free_bytes") > RESERVE).then_some(()));
+    eventually("a poll", || (node.metric("jindou_disk_free_bytes") > RESERVE).then_some(()));
     assert_rejects_only_new_data(&node, &room);
     volume.fill(RESERVE + 20 * MIB);
     cluster.await_blocked(0);

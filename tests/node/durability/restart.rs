@@ -9,7 +9,7 @@ use std::{thread, time::Instant};
 use jindou_testkit::{
     api::Stored,
     client::{Channel, Client, SUCCESS, Transport},
-    env_number, exclusive,
+    env_number,
     node::Node,
 };
 
@@ -18,7 +18,6 @@ const IN_FLIGHT: u64 = 250;
 
 #[test]
 fn killed_node_recovers_all_messages() {
-    let _exclusive = exclusive();
     let each = env_number("JINDOU_MESSAGES").unwrap_or(20_000) / WRITERS;
     let mut node = Node::start();
     let start = Instant::now();

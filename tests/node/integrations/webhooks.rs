@@ -18,7 +18,7 @@ use jindou_testkit::{
     SeededRng, TEST_TIMEOUT,
     client::{Channel, Client, Login, Transport},
     cluster::Nodes,
-    env_number, eventually, exclusive,
+    env_number, eventually,
     grpc_receiver::{GrpcReceiver, Outcome},
     http_receiver::{Receiver, RecordedRequest},
     node::Node,
@@ -63,7 +63,6 @@ fn events_survive_kills_in_cluster() {
 }
 
 fn run_with_kills(mut rng: SeededRng, node_count: usize) {
-    let _exclusive = exclusive();
     let mut receiver = Receiver::start();
     let nodes = Nodes::start(
         node_count,

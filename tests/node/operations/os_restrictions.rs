@@ -92,9 +92,8 @@ fn exec_node_with_ring_limit() {
 /// As on Linux 5.7 to 5.11 without CAP_IPC_LOCK.
 #[test]
 fn falls_back_when_ring_memory_is_low() {
-    if probe(DriverChoice::Auto, 1).unwrap().kind == DriverKind::Epoll {
-        return println!("skipped: io_uring is unavailable");
-    }
+    let driver = probe(DriverChoice::Auto, 1).unwrap().kind;
+    assert_eq!(driver, DriverKind::IoUring, "this test needs io_uring");
     for (entry_count, expected) in
         [("1000", "using small io_uring rings"), ("100", "cannot allocate io_uring rings")]
     {
@@ -140,9 +139,7 @@ fn systemd_unit_allows_required_sockets() {
 /// Several small nodes on one machine must not all be pinned to its first CPU.
 #[test]
 fn small_node_is_unpinned_by_default() {
-    if allowed_cpus().unwrap().len() < 2 {
-        return println!("skipped: only one CPU");
-    }
+    assert!(allowed_cpus().unwrap().len() >= 2, "this test needs two CPUs");
     let cpus_of = |pinning| {
         let node = Node::start_with(&[("WK_SHARDS", "1"), ("WK_PINNING", pinning)]);
         let cpus = |task: &str| {

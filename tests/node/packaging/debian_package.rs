@@ -8,17 +8,8 @@ use jindou_testkit::{
     server_binary,
 };
 
-/// The exit code of `install.py` when it cannot bootstrap Debian.
-const NO_DEBIAN: i32 = 77;
-
 #[test]
-fn installs_upgrades_and_removes() {
-    let has_tool = Command::new("mmdebstrap").arg("--version").output().is_ok();
-    if !has_tool {
-        println!("skipped: mmdebstrap is missing; run ./test.sh setup");
-        return;
-    }
-
+fn installs_upgrades_and_removes_as_root() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (licences, packages) = (dir.path().join("licences.txt"), dir.path().join("packages"));
     std::fs::create_dir(&packages).unwrap();
@@ -32,10 +23,5 @@ fn installs_upgrades_and_removes() {
     let ports = Ports::reserve();
     let mut install = Command::new("/usr/bin/python3");
     install.arg("-B").arg(repository("tests/guide/install.py")).arg(packages);
-    let ended = install.arg(ports.first().to_string()).status().unwrap();
-    if ended.code() == Some(NO_DEBIAN) {
-        println!("skipped: cannot bootstrap Debian on this machine");
-        return;
-    }
-    assert!(ended.success(), "{install:?} ended with {ended}");
+    run_checked(install.arg(ports.first().to_string()));
 }

@@ -3,14 +3,12 @@
 use std::process::Command;
 
 use jindou_testkit::{
-    exclusive,
     external_clients::{python, repository},
     server_binary,
 };
 
 fn run_scenarios(more: &[&str]) {
     let python = python("venv-conformance", "tests/conformance/requirements.txt");
-    let _exclusive = exclusive();
     let output = Command::new(python)
         .arg(repository("tests/conformance/run.py"))
         .arg("--bin")

@@ -5,7 +5,6 @@ use std::thread;
 use jindou_testkit::{
     TEST_TIMEOUT,
     client::{Client, Event, SUCCESS, Transport},
-    exclusive,
     node::Node,
 };
 
@@ -38,7 +37,6 @@ fn g6_sends_keep_connection_order() {
 
 #[test]
 fn g6_recvs_arrive_in_seq_order() {
-    let _exclusive = exclusive();
     let node = Node::start();
     let (senders, receivers) = (["s0", "s1", "s2"], ["r0", "r1", "r2", "r3"]);
     let to = node.api().group("busy", &[&senders[..], &receivers[..]].concat());

@@ -3,7 +3,7 @@
 use std::{process::Command, time::Duration};
 
 use jindou_testkit::{
-    external_clients::{npm, python, repository, run_checked, run_client},
+    external_clients::{js_sdk_script, python, repository, run_checked, run_client},
     node::Node,
 };
 
@@ -14,28 +14,30 @@ pub const STEPS: usize = 11;
 
 #[test]
 fn npm_wukongimjssdk_round_trip() {
-    npm_round_trip("js", "main.js", "");
+    round_trip("js", "", &mut js_sdk_script("main.js"));
+}
+
+#[test]
+fn npm_wukongimjssdk_round_trip_on_epoll() {
+    let node = Node::start_with(&[("WK_TOKENAUTHON", "true"), ("WK_DRIVER", "epoll")]);
+    round_trip_on(node, "js", "", &mut js_sdk_script("main.js"));
 }
 
 #[test]
 fn npm_easyjssdk_round_trip() {
-    npm_round_trip("easy", "easy.js", "");
+    round_trip("easy", "", &mut js_sdk_script("easy.js"));
 }
 
 #[test]
 fn npm_easyjssdk_round_trip_in_v3_dialect() {
-    npm_round_trip("easy3", "easy.js", "/?jsonrpcDialect=v3");
+    round_trip("easy3", "/?jsonrpcDialect=v3", &mut js_sdk_script("easy.js"));
 }
 
 #[test]
 fn npm_wukongimjssdk_edits_and_sees_an_offline_recall() {
-    let files = ["package.json", "package-lock.json", ".npmrc", "story.js", "editing.js"];
-    let installed = npm("sdk-editing", &repository("tests/sdk/js"), &files);
     let mut node = Node::start_with(&[("WK_TOKENAUTHON", "true"), ("WK_PEERCHANNELIDON", "true")]);
-    let mut program = Command::new("node");
+    let mut program = js_sdk_script("editing.js");
     program
-        .arg("editing.js")
-        .current_dir(installed)
         .env("JINDOU_API", format!("http://{}", node.api_address()))
         .env("JINDOU_WS", format!("ws://{}", node.ws()));
     run_client(&mut node, &mut program, 6, ROUND_TRIP_TIMEOUT);
@@ -43,23 +45,12 @@ fn npm_wukongimjssdk_edits_and_sees_an_offline_recall() {
 
 #[test]
 fn npm_sdks_watch_a_room() {
-    let files = ["package.json", "package-lock.json", ".npmrc", "story.js", "rooms.js"];
-    let installed = npm("sdk-rooms", &repository("tests/sdk/js"), &files);
     let mut node = Node::start();
-    let mut program = Command::new("node");
+    let mut program = js_sdk_script("rooms.js");
     program
-        .arg("rooms.js")
-        .current_dir(installed)
         .env("JINDOU_API", format!("http://{}", node.api_address()))
         .env("JINDOU_WS", format!("ws://{}", node.ws()));
     run_client(&mut node, &mut program, 5, ROUND_TRIP_TIMEOUT);
-}
-
-fn npm_round_trip(run: &str, program: &str, target: &str) {
-    let dir = repository("tests/sdk/js");
-    let files = ["package.json", "package-lock.json", ".npmrc", "story.js", program];
-    let installed = npm(&format!("sdk-{run}"), &dir, &files);
-    round_trip(run, target, Command::new("node").arg(program).current_dir(installed));
 }
 
 #[test]
@@ -83,7 +74,10 @@ fn crate_wukong_easy_sdk_round_trip() {
 /// Runs a client against a node with token authentication, restarting the node at its request.
 /// `target` is the path and query of the WebSocket URL.
 fn round_trip(run: &str, target: &str, program: &mut Command) {
-    let mut node = Node::start_with(&[("WK_TOKENAUTHON", "true")]);
+    round_trip_on(Node::start_with(&[("WK_TOKENAUTHON", "true")]), run, target, program);
+}
+
+fn round_trip_on(mut node: Node, run: &str, target: &str, program: &mut Command) {
     program
         .env("JINDOU_API", format!("http://{}", node.api_address()))
         .env("JINDOU_WS", format!("ws://{}{target}", node.ws()))

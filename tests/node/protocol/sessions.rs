@@ -13,7 +13,7 @@ use jindou_testkit::{
     TEST_TIMEOUT,
     api::Api,
     client::{Channel, Client, Login, LoginError, SUCCESS, Transport},
-    eventually, exclusive, http,
+    eventually, http,
     node::Node,
     raise_file_limit, server_binary,
 };
@@ -143,7 +143,6 @@ fn descriptor_exhaustion_loses_no_messages() {
     const IDLE_COUNT: usize = 400;
     /// Enough for the log to create new tables.
     const SEND_COUNT: usize = 250;
-    let _exclusive = exclusive();
     raise_file_limit(4096);
     let mut node = Node::prepare(&[("WK_SHARDS", "2")]);
     let mut shell = Command::new("sh");
@@ -184,7 +183,6 @@ fn descriptor_exhaustion_loses_no_messages() {
 fn all_10_000_valid_connects_succeed() {
     const COUNT: u32 = 10_000;
     const DIALS: usize = 64;
-    let _exclusive = exclusive();
     raise_file_limit(4096);
     let node = Node::start();
     let (next, lost) = (AtomicU32::new(0), AtomicU32::new(0));

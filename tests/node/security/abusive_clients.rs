@@ -15,7 +15,7 @@ use jindou_testkit::{
     TEST_TIMEOUT,
     chat_pairs::{PACE, Pair, StopGuard, chat},
     client::{Client, Login, LoginError, Transport},
-    env_number, exclusive, http,
+    env_number, http,
     node::Node,
     raise_file_limit,
     socket::retry_interrupted,
@@ -111,7 +111,6 @@ fn send_oversized(node: &Node, token: &str) {
 
 #[test]
 fn normal_users_are_served_under_abuse() {
-    let _exclusive = exclusive();
     raise_file_limit(16_384);
     let time = Duration::from_secs(env_number("JINDOU_SECONDS").unwrap_or(2));
     let (signer, untrusted) = (Signer::secret("1"), Signer::secret("1"));

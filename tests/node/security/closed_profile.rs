@@ -70,7 +70,7 @@ fn closed_profile_secures_every_listener() {
 
 /// A local proxy such as nginx may omit forwarding headers, so the node checks the socket's owner.
 #[test]
-fn other_local_user_is_not_an_operator() {
+fn other_local_user_is_not_an_operator_as_root() {
     let node = Node::start();
     let (api, path) = (node.api_address(), "/cluster/nodes/1001/resume");
     assert_ne!(http::request(&api, "POST", path, b"{}").unwrap().status, 403);
@@ -78,10 +78,7 @@ fn other_local_user_is_not_an_operator() {
     // `setfsuid` affects only this thread.
     let status = thread::spawn(move || {
         setfsuid(other);
-        if setfsuid(other) != other {
-            println!("skipped: changing the user requires root");
-            return 403;
-        }
+        assert_eq!(setfsuid(other), other, "this test needs root to change its user");
         http::request(&api, "POST", path, b"{}").unwrap().status
     });
     assert_eq!(status.join().unwrap(), 403);

@@ -10,7 +10,7 @@ use std::{
 use jindou_testkit::{
     SeededRng, TEST_TIMEOUT,
     client::{Channel, Client, Event, Login, Transport},
-    eventually, exclusive, http,
+    eventually, http,
     node::Node,
     raise_file_limit,
 };
@@ -262,7 +262,6 @@ fn g11_half_open_connection_goes_offline() {
 #[test]
 fn g17_10_000_silent_connections_are_closed() {
     const COUNT: usize = 10_000;
-    let _exclusive = exclusive();
     raise_file_limit(COUNT as u64 + 1000);
     let mut node = Node::start();
     let mut pair = Pair::new(&node);
@@ -291,7 +290,6 @@ fn g17_10_000_silent_connections_are_closed() {
 #[test]
 fn g18_slow_reader_loses_only_its_connection() {
     const BYTES_MAX: usize = 200 << 20;
-    let _exclusive = exclusive();
     let mut node = Node::start();
     let mut pair = Pair::new(&node);
     // This client logs in and never reads, not even its CONNACK.

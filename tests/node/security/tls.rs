@@ -6,7 +6,6 @@ use std::{
     io::{Read, Write},
     net::TcpStream,
     path::{Path, PathBuf},
-    process::Command,
     sync::Arc,
     time::Duration,
 };
@@ -14,8 +13,8 @@ use std::{
 use jindou_testkit::{
     SeededRng, TEST_TIMEOUT,
     client::{Channel, Client, Transport},
-    eventually, exclusive,
-    external_clients::{npm, repository, run_client},
+    eventually,
+    external_clients::{js_sdk_script, run_client},
     http,
     node::Node,
     raise_file_limit,
@@ -212,17 +211,13 @@ fn trusted_proxy_header_applies_on_every_client_port() {
 #[test]
 fn npm_wukongimjssdk_round_trip_over_tls() {
     let files = TlsFiles::new();
-    let names = ["package.json", "package-lock.json", ".npmrc", "story.js", "main.js"];
-    let dir = npm("sdk-js", &repository("tests/sdk/js"), &names);
     let mut node = files.node(&[("WK_TOKENAUTHON", "true")]);
     node.launch();
     node.wait_ready();
     let route = http::request(&node.api_address(), "GET", "/route?uid=ann", b"").unwrap().json();
     assert_eq!(route["wss_addr"], format!("wss://{}", node.wss()));
-    let mut program = Command::new("node");
+    let mut program = js_sdk_script("main.js");
     program
-        .arg("main.js")
-        .current_dir(dir)
         .env("NODE_EXTRA_CA_CERTS", files.ca())
         .env("JINDOU_API", format!("http://{}", node.api_address()))
         .env("JINDOU_WS", route["wss_addr"].as_str().unwrap())
@@ -268,7 +263,6 @@ fn certificate_reloads_and_invalid_key_is_rejected() {
 #[test]
 fn hostile_handshakes_are_isolated() {
     const SILENT: usize = 2500;
-    let _exclusive = exclusive();
     raise_file_limit(8192);
     let files = TlsFiles::new();
     let mut node = files.node(&[]);

@@ -14,7 +14,7 @@ use jindou_testkit::{
     SeededRng,
     chat_pairs::{PACE, Pair, StopGuard, chat},
     client::{Client, SUCCESS, Transport},
-    env_number, eventually, exclusive,
+    env_number, eventually,
     node::Node,
     ports::Ports,
 };
@@ -177,7 +177,6 @@ fn slow_or_flooding_plugin_is_isolated() {
 /// A release build gives meaningful latencies (`JINDOU_SECONDS`).
 #[test]
 fn messaging_continues_while_plugin_fails() {
-    let _exclusive = exclusive();
     let time = Duration::from_secs(env_number("JINDOU_SECONDS").unwrap_or(2));
     let node = start_with_plugin("PersistAfter");
     let group = node.api().group("g", &["eve"]);

@@ -17,7 +17,6 @@ use jindou_testkit::{
     TEST_TIMEOUT,
     client::{Channel, Client, Login, Transport},
     cluster::Nodes,
-    exclusive,
     node::Node,
 };
 use nix::{
@@ -216,7 +215,6 @@ fn aborted_import_resumes_and_completes() {
 #[test]
 fn cluster_import_and_export_survive_node_failure() {
     let source = replay();
-    let _single = exclusive();
     let cluster = Nodes::start(3, &[("WK_CLUSTER_GROUPCOUNT", "4")]);
     thread::scope(|scope| {
         scope.spawn(|| cluster.restart(1, Duration::from_secs(1)));

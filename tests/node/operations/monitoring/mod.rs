@@ -9,7 +9,7 @@ use jindou_testkit::{
     client::{Channel, Client, Transport},
     cluster::Nodes,
     eventually,
-    external_clients::repository,
+    external_clients::{repository, tool},
     node::Node,
 };
 use serde_json::Value;
@@ -22,14 +22,6 @@ const RUNBOOK: &str = "docs/operate/troubleshooting.md";
 
 fn read(path: &str) -> String {
     fs::read_to_string(repository(path)).unwrap()
-}
-
-fn is_installed(program: &str) -> bool {
-    let is_found = Command::new(program).arg("--version").output().is_ok();
-    if !is_found {
-        println!("skipped: {program} is missing; run ./test.sh setup");
-    }
-    is_found
 }
 
 fn items(array: &Value) -> impl Iterator<Item = &Value> {
@@ -54,15 +46,13 @@ fn every_alert_has_a_test_and_a_troubleshooting_entry() {
 
 #[test]
 fn promtool_accepts_rules_and_example_configurations() {
-    if !is_installed("promtool") {
-        return;
-    }
     for args in [
         ["test", "rules", RULE_TESTS],
         ["check", "config", "deploy/single/prometheus.yml"],
         ["check", "config", "deploy/cluster/prometheus.yml"],
     ] {
-        let run = Command::new("promtool").args(args).current_dir(repository("")).output().unwrap();
+        let run =
+            Command::new(tool("promtool")).args(args).current_dir(repository("")).output().unwrap();
         let output = [run.stdout, run.stderr].concat();
         assert!(run.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output));
     }
@@ -70,9 +60,6 @@ fn promtool_accepts_rules_and_example_configurations() {
 
 #[test]
 fn dashboard_and_alerts_work_on_a_scraped_cluster() {
-    if !is_installed("prometheus") {
-        return;
-    }
     let shared = tempfile::tempdir().unwrap();
     let nodes = prepare_nodes(shared.path());
     let prometheus = Prometheus::start(&nodes);

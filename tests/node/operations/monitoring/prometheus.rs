@@ -5,7 +5,13 @@ use std::{
     process::{Child, Command},
 };
 
-use jindou_testkit::{eventually, external_clients::repository, http, node::Node, ports::Ports};
+use jindou_testkit::{
+    eventually,
+    external_clients::{repository, tool},
+    http,
+    node::Node,
+    ports::Ports,
+};
 use serde_json::{Value, json};
 
 pub struct Prometheus {
@@ -25,7 +31,7 @@ impl Prometheus {
         });
         fs::create_dir(&dir).unwrap();
         fs::write(dir.join("config.yml"), config.to_string()).unwrap();
-        let process = Command::new("prometheus")
+        let process = Command::new(tool("prometheus"))
             .args(["--config.file=config.yml", "--storage.tsdb.path=data"])
             .arg(format!("--web.listen-address={}", ports.address(0)))
             .stderr(fs::File::create(dir.join("log")).unwrap())

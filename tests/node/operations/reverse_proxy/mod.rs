@@ -15,7 +15,7 @@ use jindou_testkit::{
     TEST_TIMEOUT,
     client::{Channel, Client, Login, Transport},
     eventually,
-    external_clients::{npm, repository, run_client},
+    external_clients::{js_sdk_script, repository, run_client, tool},
     http,
     node::Node,
     ports::Ports,
@@ -33,16 +33,13 @@ struct ReverseProxy {
 }
 
 impl ReverseProxy {
-    /// Returns `None` if nginx is unavailable.
-    fn start(node: &Node) -> Option<Self> {
+    fn start(node: &Node) -> Self {
         Self::start_for([node; 3])
     }
 
-    fn start_for(nodes: [&Node; 3]) -> Option<Self> {
-        let Ok(version) = Command::new("nginx").arg("-V").output() else {
-            println!("skipped: nginx is missing; run ./test.sh setup");
-            return None;
-        };
+    fn start_for(nodes: [&Node; 3]) -> Self {
+        let binary = tool("nginx");
+        let version = Command::new(&binary).arg("-V").output().unwrap();
         let ports = Ports::reserve();
         let file = std::env::var_os("JINDOU_NGINX_CONF")
             .map_or(repository("deploy/cluster/nginx.conf"), Into::into);
@@ -70,15 +67,16 @@ impl ReverseProxy {
         let text = text.replace("\nhttp {\n", &format!("\nhttp {{\n  access_log off; {own}\n"));
         fs::write(dir.join("nginx.conf"), text).unwrap();
         let is_dynamic = String::from_utf8_lossy(&version.stderr).contains("--with-stream=dynamic");
-        let module = "load_module /usr/lib/nginx/modules/ngx_stream_module.so;";
+        let module = binary.with_file_name("../lib/nginx/modules/ngx_stream_module.so");
+        let module = &format!("load_module {};", module.display());
         let more = format!("{} daemon off; pid nginx.pid;", if is_dynamic { module } else { "" });
-        let mut command = Command::new("nginx");
+        let mut command = Command::new(binary);
         command.arg("-p").arg(&dir).args(["-c", "nginx.conf", "-g", &more]);
         command.stderr(fs::File::create(dir.join("error.log")).unwrap());
         let nginx = command.spawn().unwrap();
         let proxy = Self { nginx, ports };
         eventually("nginx", || TcpStream::connect(proxy.api()).ok());
-        Some(proxy)
+        proxy
     }
 
     fn api(&self) -> String {
@@ -124,15 +122,9 @@ fn dial(from: &str, to: &str) -> TcpStream {
 #[test]
 fn npm_wukongimjssdk_round_trip_through_proxy() {
     let mut node = Node::start_with(&[("WK_TOKENAUTHON", "true")]);
-    let Some(proxy) = ReverseProxy::start(&node) else {
-        return;
-    };
-    let names = ["package.json", "package-lock.json", ".npmrc", "story.js", "main.js"];
-    let dir = npm("sdk-js", &repository("tests/sdk/js"), &names);
-    let mut program = Command::new("node");
+    let proxy = ReverseProxy::start(&node);
+    let mut program = js_sdk_script("main.js");
     program
-        .arg("main.js")
-        .current_dir(dir)
         .env("JINDOU_API", format!("http://{}", proxy.api()))
         .env("JINDOU_WS", format!("ws://{}", proxy.ws()))
         .env("JINDOU_RUN", "gateway");
@@ -143,9 +135,7 @@ fn npm_wukongimjssdk_round_trip_through_proxy() {
 fn proxy_serves_all_ports_and_forwards_client_address() {
     // Trust only the proxy, as docs/operate/security.md advises: the clients also use loopback addresses.
     let node = Node::start_with(&[("WK_TRUSTEDPROXIES", "127.0.0.1")]);
-    let Some(proxy) = ReverseProxy::start(&node) else {
-        return;
-    };
+    let proxy = ReverseProxy::start(&node);
     let [mut ann, mut bob] =
         [("ann", Transport::Tcp), ("bob", Transport::Ws)].map(|(uid, transport)| {
             Client::login_at(&proxy.tcp(), &proxy.ws(), &Login::new(uid, transport)).unwrap()

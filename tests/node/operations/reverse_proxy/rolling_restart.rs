@@ -69,10 +69,7 @@ fn restart_each(nodes: &Nodes, proxy: &ReverseProxy) {
 #[test]
 fn nginx_always_has_a_node_left() {
     let nodes = Nodes::start(3, &[]);
-    let Some(proxy) = ReverseProxy::start_for([&nodes.node(0), &nodes.node(1), &nodes.node(2)])
-    else {
-        return;
-    };
+    let proxy = ReverseProxy::start_for([&nodes.node(0), &nodes.node(1), &nodes.node(2)]);
     thread::scope(|scope| {
         let restarts = scope.spawn(|| restart_each(&nodes, &proxy));
         let (proxy, is_done) = (&proxy, || restarts.is_finished());
