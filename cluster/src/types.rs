@@ -86,13 +86,13 @@ pub(crate) struct TypeConfig;
 pub(crate) type LeaderId = leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type RaftLogId = openraft::LogId<LeaderId>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
-pub(crate) type Payload = EntryPayload<EntryBytes, u64, Node>;
+pub(crate) type Payload = EntryPayload<EntryBytes, Membership>;
 pub(crate) type RaftEntry = openraft::Entry<LeaderId, Payload>;
 pub(crate) type Membership = openraft::Membership<u64, Node>;
-pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, u64, Node>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, u64, Node>;
+pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, Membership>;
 pub(crate) type Snapshot =
-    openraft::Snapshot<LeaderId, u64, Node, crate::adapter::state_machine::SnapshotData>;
+    openraft::Snapshot<LeaderId, Membership, crate::adapter::state_machine::SnapshotData>;
 pub(crate) type Raft = openraft::Raft<TypeConfig, crate::adapter::state_machine::StateMachine>;
 
 impl RaftTypeConfig for TypeConfig {
@@ -103,6 +103,8 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, Node>;
     type Payload = Payload;
     type Entry = RaftEntry;
     type AsyncRuntime = Runtime;

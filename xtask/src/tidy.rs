@@ -62,8 +62,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("jindou-testkit", &["jindou-core", "jindou-history"]),
     ("jindou-features", &["jindou", "jindou-model", "jindou-sim", "jindou-testkit"]),
     ("xtask", &[]),
-    // Replaces a dependency of openraft (cluster/histogram).
-    ("base2histogram", &[]),
 ];
 
 /// Tokens banned in `core/src` because they imply a clock, I/O, threads, randomness or

@@ -13,10 +13,11 @@ use std::{
     io,
     ops::{Bound, RangeBounds},
     rc::Rc,
+    vec,
 };
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _, stream};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use jindou_storage::{LogState as Stored, Outcome};
 use openraft::{
     EntryPayload, LogState, RaftLogReader,
@@ -30,8 +31,12 @@ use crate::{
         entry_size,
     },
     group::voting::VotingState,
-    types::{GroupId, RaftEntry, RaftLogId, TypeConfig, Vote},
+    types::{EntryBytes, GroupId, RaftEntry, RaftLogId, TypeConfig, Vote},
 };
+
+/// openraft collects committed entries long before it applies them, and limits only their count.
+/// Once this many bytes are waiting, it gets further entries without their payloads.
+const PREFETCH_SIZE_MAX: usize = 1 << 20;
 
 /// The in-memory state of a group's log.
 #[derive(Debug, Default)]
@@ -49,6 +54,8 @@ pub(crate) struct LogCore {
     tail_size: usize,
     /// Bytes that were appended since the last purge.
     grown_size: usize,
+    /// Payload bytes that openraft holds for the state machine.
+    prefetched_size: usize,
 }
 
 impl LogCore {
@@ -214,6 +221,17 @@ impl LogCore {
         })
     }
 
+    /// Counts an entry that openraft will hold until it is applied, or drops its payload.
+    fn prefetch(&mut self, mut entry: RaftEntry) -> RaftEntry {
+        if let EntryPayload::Normal(bytes) = &mut entry.payload {
+            if self.prefetched_size >= PREFETCH_SIZE_MAX {
+                *bytes = EntryBytes::default();
+            }
+            self.prefetched_size += bytes.0.len();
+        }
+        entry
+    }
+
     /// The index of the first cached entry.
     fn tail_first(&self) -> u64 {
         self.tail.front().map_or(u64::MAX, |first| first.log_id.index)
@@ -324,6 +342,29 @@ impl LogStore {
         Ok(())
     }
 
+    /// Takes over a committed entry from openraft, and reads it again if its payload was dropped.
+    /// `reread` keeps the rest of that read for the following entries.
+    pub(crate) async fn take_prefetched(
+        &self,
+        entry: RaftEntry,
+        reread: &mut vec::IntoIter<RaftEntry>,
+    ) -> io::Result<RaftEntry> {
+        let EntryPayload::Normal(EntryBytes(bytes)) = &entry.payload else { return Ok(entry) };
+        if !bytes.is_empty() {
+            let mut core = self.core.borrow_mut();
+            // The replay at startup does not prefetch.
+            core.prefetched_size = core.prefetched_size.saturating_sub(bytes.len());
+            return Ok(entry);
+        }
+        let (index, is_same) = (entry.log_id.index, |read: &RaftEntry| read.log_id == entry.log_id);
+        if let Some(read) = reread.find(is_same) {
+            return Ok(read);
+        }
+        let last = self.core.borrow().committed.map_or(index, |last| last.index.max(index));
+        *reread = self.read_some(index, last + 1, self.limits.read_size_max).await?.into_iter();
+        reread.find(is_same).ok_or_else(|| gap_error(index))
+    }
+
     /// Reads existing entries in `start..end`: up to `size_max` bytes, and at least one.
     async fn read_some(&self, start: u64, end: u64, size_max: usize) -> io::Result<Vec<RaftEntry>> {
         let tail_first = {
@@ -375,8 +416,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(entries)
     }
 
-    /// Reads in batches, so that applying a long log does not hold it all in memory. The range must
-    /// not be purged.
+    /// Reads entries for the state machine, which passes each to [`LogStore::take_prefetched`]. The
+    /// range must not be purged.
     async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug>(
         &mut self,
         range: RB,
@@ -405,6 +446,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 Err(error) => Some((Err(error), (end, Vec::new().into_iter()))),
             }
         })
+        .map_ok(|entry| reader.core.borrow_mut().prefetch(entry))
         .right_stream()
     }
 

@@ -29,8 +29,8 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 
@@ -47,7 +47,7 @@ use crate::{
         wire::{WireError, WireVote},
     },
     group::{ballot::Ballot, lease::Acks, shared::SnapshotId},
-    types::{GroupId, NO_NODE, Node, RaftEntry, RaftLogId, Snapshot, TypeConfig, Vote},
+    types::{GroupId, NO_NODE, Node, RaftEntry, Snapshot, TypeConfig, Vote},
 };
 
 /// The maximum number of in-flight AppendEntries per group and target.
@@ -253,7 +253,7 @@ impl ReplicaClient {
         &self,
         request: AppendEntriesRequest<TypeConfig>,
         timeout: Duration,
-    ) -> impl Future<Output = Result<AppendEntriesResponse<TypeConfig>, RpcError>> + use<> {
+    ) -> impl Future<Output = Result<AppendResult<TypeConfig>, RpcError>> + use<> {
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let own = request.vote;
@@ -261,22 +261,26 @@ impl ReplicaClient {
         let (acks, target, sent) = (self.acks.clone(), self.target, Instant::now());
         let response = self.send(RPCTypes::AppendEntries, request, timeout);
         async move {
-            match response.await? {
-                RaftResponse::Appended => {
+            match (response.await?, prev) {
+                (RaftResponse::Appended, _) => {
                     acks.record(target, &own, sent);
-                    Ok(AppendEntriesResponse::Success)
+                    Ok(Ok(last))
                 }
                 // The match must lie between the previous entry and the last one sent.
-                RaftResponse::AppendedTo(to) if (prev..=last).contains(&to.map(Into::into)) => {
+                (RaftResponse::AppendedTo(to), _)
+                    if (prev..=last).contains(&to.map(Into::into)) =>
+                {
                     acks.record(target, &own, sent);
-                    Ok(AppendEntriesResponse::PartialSuccess(to.map(Into::into)))
+                    Ok(Ok(to.map(Into::into)))
                 }
                 // Nothing can conflict with the beginning of the log.
-                RaftResponse::Conflict if prev.is_some() => Ok(AppendEntriesResponse::Conflict),
-                RaftResponse::HigherVote(vote) if is_higher(&vote, &own) => {
-                    Ok(AppendEntriesResponse::HigherVote(vote.into()))
+                (RaftResponse::Conflict, Some(log_id)) => {
+                    Ok(Err(AppendError::Conflict { log_id, hint: None }))
                 }
-                other => Err(network_error(format!("unexpected response: {other:?}"))),
+                (RaftResponse::HigherVote(vote), _) if is_higher(&vote, &own) => {
+                    Ok(Err(AppendError::HigherVote(vote.into())))
+                }
+                (other, _) => Err(network_error(format!("unexpected response: {other:?}"))),
             }
         }
     }
@@ -311,7 +315,9 @@ impl ReplicaClient {
                     if last_log_id <= log_end {
                         self.ballot.record_abstention(round, self.target);
                     }
-                    if self.ballot.wait_for_half(round).await {
+                    // openraft never cancels a request, and each retry repeats the round.
+                    let half = Runtime::timeout(timeout, self.ballot.wait_for_half(round));
+                    if half.await == Ok(true) {
                         let (vote, vote_granted) = (own, true);
                         return Ok(VoteResponse { vote, vote_granted, last_log_id: None });
                     }
@@ -392,7 +398,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
         self.append(request, option.hard_ttl()).await
     }
 
@@ -401,10 +407,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>,
-    >
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -423,17 +426,16 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
             })
             .enumerate()
             .map(move |(number, request)| {
-                let prev = request.prev_log_id;
-                let last = request.entries.last().map(|entry| entry.log_id).or(prev);
+                let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
                 let size = request.entries.iter().map(payload_size).sum();
                 if number == 0 && size > ANNOUNCED_SIZE {
                     self.announce(request.vote, timeout);
                 }
                 let appended = self.append(request, timeout);
                 (size, async move {
-                    let response = appended.await?;
-                    let whole = is_full_success(&response, last);
-                    Ok((response.into_stream_result(prev, last), whole))
+                    let result = appended.await?;
+                    let whole = result == Ok(last);
+                    Ok((result, whole))
                 })
             });
         let responses = pipeline(calls);
@@ -495,14 +497,6 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
 /// Whether a vote requires stepping down: it is higher and names another node.
 fn is_higher(vote: &WireVote, own: &Vote) -> bool {
     vote.term < NUMBER_MAX && vote.node != own.leader_id.node_id && Vote::from(*vote) > *own
-}
-
-fn is_full_success(response: &AppendEntriesResponse<TypeConfig>, last: Option<RaftLogId>) -> bool {
-    match response {
-        AppendEntriesResponse::Success => true,
-        AppendEntriesResponse::PartialSuccess(to) => *to == last,
-        AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => false,
-    }
 }
 
 #[cfg(test)]

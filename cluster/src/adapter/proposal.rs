@@ -37,9 +37,8 @@ struct PendingProposal<T> {
 }
 
 /// Accompanies a proposal through openraft, and reports failure if dropped without a result (the
-/// group stopped). Boxed, because openraft keeps a ring of 8,192 per group and eventually touches
-/// all of it.
-pub(crate) struct WriteResponder<T>(Option<Box<PendingProposal<T>>>);
+/// group stopped).
+pub(crate) struct WriteResponder<T>(Option<PendingProposal<T>>);
 
 impl<T> PendingProposal<T> {
     fn complete(self, verdict: Verdict) {
@@ -73,7 +72,7 @@ pub(crate) fn responder<C: RaftTypeConfig>(
     proposal: u64,
     entry: Bytes,
 ) -> WriteResponder<ClientWriteResult<C>> {
-    WriteResponder(Some(Box::new(PendingProposal {
+    WriteResponder(Some(PendingProposal {
         group,
         proposal,
         entry,
@@ -91,5 +90,5 @@ pub(crate) fn responder<C: RaftTypeConfig>(
                 | ClientWriteError::PreconditionFailed(_),
             ) => Verdict::Failed,
         },
-    })))
+    }))
 }

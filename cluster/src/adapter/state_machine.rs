@@ -15,7 +15,10 @@ use openraft::{
 };
 
 use crate::{
-    adapter::storage_client::{StorageClient, unexpected},
+    adapter::{
+        log_store::LogStore,
+        storage_client::{StorageClient, unexpected},
+    },
     codec::{
         log_record::entry_size,
         wire::{decode_stored_membership, encode_stored_membership},
@@ -31,26 +34,24 @@ use crate::{
 const BATCH_SIZE_MAX: usize = 4 << 20;
 /// The same limit in entries.
 const BATCH_COUNT_MAX: usize = 256;
+
 /// openraft's snapshot payload.
 #[derive(Debug)]
 pub(crate) enum SnapshotData {
-    /// A point-in-time view of a local group's rows. Boxed, like the next variant, because openraft
-    /// keeps a ring of 4,096 commands per group, each of which could hold one.
-    Reader(Box<SnapshotReader>),
+    /// A point-in-time view of a local group's rows.
+    Reader(SnapshotReader),
     /// A peer's snapshot, whose chunks are all staged in the state store.
-    Staged(Box<StagedSnapshot>),
+    Staged(SnapshotId),
     /// Only a position, which is all that purging the log needs.
     Position,
 }
 
-/// Identifies a fully received snapshot.
-#[derive(Debug)]
-pub(crate) struct StagedSnapshot(pub(crate) SnapshotId);
-
 /// The state machine adapter of one group.
+#[derive(Clone)]
 pub(crate) struct StateMachine {
     shared: Rc<GroupShared>,
     storage: Rc<StorageClient>,
+    log: LogStore,
     membership: StoredMembership,
 }
 
@@ -58,9 +59,10 @@ impl StateMachine {
     pub(crate) fn new(
         shared: Rc<GroupShared>,
         storage: Rc<StorageClient>,
+        log: LogStore,
         membership: StoredMembership,
     ) -> Self {
-        Self { shared, storage, membership }
+        Self { shared, storage, log, membership }
     }
 
     /// Converts an entry to an event. Caches memberships, which openraft reads after the batch.
@@ -99,7 +101,7 @@ impl StateMachine {
             last_log_id: Some(to_raft(applied)),
             last_membership: membership_of(reader.membership.as_deref())?,
         };
-        Ok(Some(Snapshot { meta, snapshot: SnapshotData::Reader(Box::new(reader)) }))
+        Ok(Some(Snapshot { meta, snapshot: SnapshotData::Reader(reader) }))
     }
 
     /// Stages all of a reader's rows in the state store.
@@ -154,7 +156,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         self.storage.wait_for_state(&self.shared).await;
         let (mut last, mut count, mut size) = (None, 0, 0);
+        let mut reread = Vec::new().into_iter();
         while let Some((entry, responder)) = entries.try_next().await? {
+            let entry = self.log.take_prefetched(entry, &mut reread).await?;
             self.shared.pass_barrier(entry.log_id.index).await;
             self.shared.ensure_open()?;
             last = Some(entry.log_id.index);
@@ -196,11 +200,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder::Rows(Self {
-            shared: self.shared.clone(),
-            storage: self.storage.clone(),
-            membership: self.membership.clone(),
-        })
+        SnapshotBuilder::Rows(self.clone())
     }
 
     async fn install_snapshot(
@@ -210,9 +210,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> io::Result<()> {
         self.shared.ensure_open()?;
         match snapshot {
-            SnapshotData::Reader(reader) => self.stage(*reader).await?,
-            SnapshotData::Staged(staged) => {
-                let StagedSnapshot(transfer) = *staged;
+            SnapshotData::Reader(reader) => self.stage(reader).await?,
+            SnapshotData::Staged(transfer) => {
                 let incoming = self.shared.incoming.borrow();
                 if incoming.as_ref().map(|incoming| incoming.transfer) != Some(transfer) {
                     return Err(io::Error::other("staged snapshot was discarded"));
@@ -289,7 +288,7 @@ mod tests {
     use openraft::AsyncRuntime as _;
 
     use super::*;
-    use crate::{Runtime, types::GroupId};
+    use crate::{Runtime, adapter::log_store::LogLimits, types::GroupId};
 
     #[test]
     fn closed_group_dispatches_no_entries() {
@@ -300,8 +299,10 @@ mod tests {
         let counted = dispatched.clone();
         let sink = Rc::new(move |_| counted.set(counted.get() + 1));
         let shared = Rc::new(GroupShared::new(GroupId::of(RaftGroupId(3)), 1, sink, None));
+        let limits = LogLimits { tail_size_max: 0, read_size_max: 0 };
+        let log = LogStore::new(shared.group, storage_client.clone(), Rc::default(), limits);
         let mut machine =
-            StateMachine::new(shared.clone(), storage_client, StoredMembership::default());
+            StateMachine::new(shared.clone(), storage_client, log, StoredMembership::default());
         shared.close();
         let log_id = to_raft(LogId { term: 1, node: 1, index: 0 });
         let entry = RaftEntry { log_id, payload: EntryPayload::Blank };

@@ -1,9 +1,10 @@
-//! Runs openraft's storage test suite against our log store and state machine.
+//! Tests of our log store and state machine, including openraft's storage test suite.
 
 #![expect(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 
 use std::{
     cell::RefCell,
+    collections::BTreeMap,
     fs::File,
     path::Path,
     rc::Rc,
@@ -15,19 +16,21 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::{TryStreamExt as _, stream};
 use jindou_core::{
     effect::{Committed, Event},
     model::{
-        id::{NodeId, RaftGroupId, ShardId, SlotLayout},
+        id::{LogId, NodeId, RaftGroupId, ShardId, SlotLayout},
         row::{Persist, Row},
     },
 };
 use jindou_storage::{
     Completion, CompletionSender, LogStorage, MemoryLog, MemoryState, Outcome, StateStorage,
-    Storage, StorageOptions, Wal, completions,
+    Storage, StorageOptions, Wal, completions, wait,
 };
 use openraft::{
-    AsyncRuntime, StorageError,
+    AsyncRuntime, EntryPayload, RaftLogReader as _, StorageError,
+    storage::{RaftLogStorageExt as _, RaftStateMachine as _},
     testing::log::{StoreBuilder, Suite},
 };
 
@@ -40,8 +43,9 @@ use crate::{
         storage_client::StorageClient,
         wal::WalWriter,
     },
+    codec::log_record::entry_size,
     group::shared::GroupShared,
-    types::{GroupId, TypeConfig},
+    types::{EntryBytes, GroupId, RaftEntry, TypeConfig, to_raft},
 };
 
 /// Alternates between two nodes, with fresh groups for each test. The snapshot transfer test builds
@@ -136,7 +140,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
         });
         let limits = LogLimits { tail_size_max: self.tail_size_max, read_size_max: 400 };
         let store = LogStore::new(group, storage_client.clone(), core, limits);
-        Ok(((), store, StateMachine::new(shared, storage_client, membership)))
+        Ok(((), store.clone(), StateMachine::new(shared, storage_client, store, membership)))
     }
 }
 
@@ -145,6 +149,34 @@ fn check(nodes: [NodeStorage; 2], wals: [Option<(Wal, File)>; 2], tail_size_max:
     Runtime::new(1).block_on(async move {
         WALS.set(wals.map(|wal| wal.map(|wal| WalWriter::new(wal).unwrap())));
         Suite::test_all(builder).await.expect("the suite passes");
+    });
+}
+
+#[test]
+fn entries_that_wait_to_be_applied_are_limited_in_bytes() {
+    let nodes = [memory(), memory()];
+    let builder = Builder { nodes, built: AtomicU16::new(0), tail_size_max: 0 };
+    let payload = |index: u64| Bytes::from(index.to_be_bytes().repeat(32 << 10));
+    Runtime::new(1).block_on(async {
+        let ((), mut store, mut machine) = builder.build().await.unwrap();
+        let entries = (0..40).map(|index| RaftEntry {
+            log_id: to_raft(LogId { term: 1, node: 1, index }),
+            payload: EntryPayload::Normal(EntryBytes(payload(index))),
+        });
+        store.blocking_append(entries).await.unwrap();
+        for range in [0..20, 20..40] {
+            let waiting: Vec<_> = store.entries_stream(range).await.try_collect().await.unwrap();
+            let size: usize = waiting.iter().map(entry_size).sum();
+            assert!((1 << 20..2 << 20).contains(&size), "{size}");
+            let waiting = waiting.into_iter().map(|entry| Ok((entry, None)));
+            machine.apply(stream::iter(waiting)).await.unwrap();
+        }
+        let opened = wait(|done| builder.nodes[0].1.open_raft_group(RaftGroupId(0), done));
+        let Ok(Outcome::RaftGroup(opened)) = opened else {
+            panic!("the group could not be opened")
+        };
+        let applied: BTreeMap<_, _> = opened.rows.cluster.into_iter().collect();
+        assert!((0..40).all(|index| applied[&format!("entry {index}")] == payload(index)));
     });
 }
 

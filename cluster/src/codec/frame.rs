@@ -9,7 +9,7 @@ use bytes::Bytes;
 use openraft::{
     EntryPayload,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
+        AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
         VoteResponse,
     },
 };
@@ -226,13 +226,13 @@ pub(crate) fn check_membership(membership: &Membership) -> Result<(), WireError>
     Ok(())
 }
 
-impl From<AppendEntriesResponse<TypeConfig>> for RaftResponse {
-    fn from(response: AppendEntriesResponse<TypeConfig>) -> Self {
-        match response {
-            AppendEntriesResponse::Success => Self::Appended,
-            AppendEntriesResponse::PartialSuccess(to) => Self::AppendedTo(to.map(Into::into)),
-            AppendEntriesResponse::Conflict => Self::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
+impl From<AppendResult<TypeConfig>> for RaftResponse {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
+        match result {
+            // openraft accepts all entries of a request or none.
+            Ok(_) => Self::Appended,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
         }
     }
 }
@@ -252,7 +252,7 @@ pub(crate) fn vote_to_wire(request: &VoteRequest<TypeConfig>, pre: bool) -> Raft
     RaftRequest::Vote {
         vote: request.vote.into(),
         last: request.last_log_id.map(Into::into),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
         pre,
     }
 }

@@ -45,6 +45,8 @@ const LEASE_MS_MAX: u64 = 3_600_000;
 #[derive(Default)]
 pub(super) struct Lease {
     expires_ms: Cell<u64>,
+    /// Vote requests that openraft may still grant.
+    pending_vote_count: Cell<usize>,
 }
 
 impl Lease {
@@ -69,6 +71,14 @@ impl Lease {
 
     pub(super) fn revoke(&self) {
         self.expires_ms.set(0);
+    }
+
+    /// Prevents renewals while openraft decides on a vote request. Must not be cancelled.
+    pub(super) async fn suspend_during<T>(&self, vote: impl Future<Output = T>) -> T {
+        self.pending_vote_count.update(|count| count + 1);
+        let response = vote.await;
+        self.pending_vote_count.update(|count| count - 1);
+        response
     }
 }
 
@@ -100,6 +110,13 @@ impl Group {
         let node = self.shared.node;
         let server = self.raft().server_metrics();
         let server = server.borrow_watched();
+        // The metrics show a granted vote only after its response may have been sent.
+        let may_have_voted = self.lease.pending_vote_count.get() > 0
+            || self.log.borrow().vote() != Some(server.vote);
+        // openraft transfers the leadership of a removed leader on its own.
+        if may_have_voted || !self.has_member(node) {
+            return 0;
+        }
         let acked = |voter: u64| {
             let (since, acked_ms) = liveness.ack_streak(voter)?;
             (self.acks.last(voter, &server.vote)? >= since).then_some(acked_ms)

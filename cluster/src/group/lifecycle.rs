@@ -2,9 +2,13 @@
 
 use std::{cell::Cell, rc::Rc};
 
-use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{async_runtime::watch::WatchReceiver, metrics::RaftServerMetrics};
 
-use crate::{adapter::runtime::spawn, group::Group, types::Raft};
+use crate::{
+    adapter::runtime::spawn,
+    group::Group,
+    types::{Raft, TypeConfig},
+};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
@@ -56,6 +60,18 @@ impl Lifecycle {
     }
 }
 
+/// The server metrics that a group follows. The time of the last leader contact is not among them,
+/// because it changes with every append.
+fn role(metrics: &RaftServerMetrics<TypeConfig>) -> impl PartialEq + use<> {
+    let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
+    (
+        metrics.vote,
+        metrics.state,
+        metrics.current_leader,
+        memberships.map(|stored| *stored.log_id()),
+    )
+}
+
 impl Group {
     /// Attaches a new openraft instance.
     pub(crate) fn attach_raft(self: &Rc<Self>, raft: Raft) {
@@ -78,15 +94,17 @@ impl Group {
         let instance = self.lifecycle.instance();
         let mut changes = self.raft().server_metrics();
         while self.lifecycle.instance() == instance {
+            let seen = role(&changes.borrow_watched());
             self.update_membership();
             self.update_leadership();
+            self.renew_lease();
             self.drive_single_node();
             // Fenced by a learner. A sole voter has no election timer, and no other replica will
             // campaign.
             if self.membership.is_sole_voter() && self.is_fenced() {
                 self.elect_if_sole_voter().await;
             }
-            if changes.changed().await.is_err() {
+            if changes.wait_until(|metrics| role(metrics) != seen).await.is_err() {
                 break;
             }
         }

@@ -12,9 +12,10 @@ use jindou_core::{
     model::id::{NodeId, RaftGroupId},
 };
 use openraft::{
-    AsyncRuntime, ChangeMembers, Instant as _, ServerState,
+    AsyncRuntime, ChangeMembers, Instant as _, Precondition, ServerState,
     async_runtime::watch::WatchReceiver,
     errors::{ClientWriteError, RaftError},
+    raft::ClientWriteResponse,
 };
 
 use crate::{
@@ -27,7 +28,7 @@ use crate::{
         single_node::OpenraftGuard,
     },
     multi_raft::Groups,
-    types::{METADATA_GROUP, Node, RaftLogId},
+    types::{METADATA_GROUP, Membership, Node, Payload, Raft, RaftLogId, TypeConfig},
 };
 
 /// A learner is promoted once it is at most this many entries behind.
@@ -111,6 +112,14 @@ impl MembershipState {
     }
 }
 
+type ChangeResult =
+    Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
+
+/// Keeps only the newer voter set, and removes the other voters from the group.
+async fn leave_joint(raft: Raft) -> ChangeResult {
+    raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false).await
+}
+
 impl Group {
     pub(crate) fn is_sole_voter(&self) -> bool {
         self.membership.is_sole_voter()
@@ -178,15 +187,15 @@ impl Group {
         Err(MembershipError::NotLeader { leader: metrics.current_leader.map(NodeId) })
     }
 
-    async fn change_membership(
+    /// Runs a change in its own task, because openraft continues it even if the caller is cancelled.
+    async fn run_change(
         self: &Rc<Self>,
-        changes: ChangeMembers<u64, Node>,
+        change: impl AsyncFnOnce(Raft) -> ChangeResult + 'static,
     ) -> Result<(), MembershipError> {
         let (raft, guard) = (self.raft(), OpenraftGuard::new(self));
-        // openraft continues the change even if the caller is cancelled.
         let change = Runtime::spawn(async move {
             let _guard = guard;
-            raft.change_membership(changes, false).await
+            change(raft).await
         });
         let Ok(changed) = change.await;
         match changed {
@@ -198,12 +207,38 @@ impl Group {
         }
     }
 
+    /// Changes learners or addresses.
+    async fn change_nodes(
+        self: &Rc<Self>,
+        changes: ChangeMembers<u64, Node>,
+    ) -> Result<(), MembershipError> {
+        self.run_change(async move |raft| raft.change_membership(changes, false).await).await
+    }
+
+    /// Replaces the voters through joint consensus. openraft would add or remove one voter in a
+    /// single step, but [`crate::group::ballot`] relies on both old voters of a two-voter group
+    /// having the change before the third can form a majority with one of them.
+    async fn replace_voters(self: &Rc<Self>, voters: BTreeSet<u64>) -> Result<(), MembershipError> {
+        let current = self.raft().server_metrics().borrow_watched().membership_config.clone();
+        let sets = current.get_joint_config().last().cloned().into_iter().chain([voters]);
+        let nodes: BTreeMap<_, _> = current.nodes().map(|(id, node)| (*id, node.clone())).collect();
+        let joint = Membership::new(sets.collect(), nodes)
+            .map_err(|error| MembershipError::Failed(error.to_string()))?;
+        let unchanged =
+            Precondition::LastMembershipLogId { last_membership_log_id: *current.log_id() };
+        self.run_change(async move |raft| {
+            raft.append_membership(joint, Payload::Blank, [unchanged]).await?;
+            leave_joint(raft).await
+        })
+        .await
+    }
+
     /// Leaves a joint configuration that an earlier leader or call did not complete.
     async fn finish_joint(self: &Rc<Self>) -> Result<(), MembershipError> {
         if !self.status().joint {
             return Ok(());
         }
-        self.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new())).await
+        self.run_change(leave_joint).await
     }
 
     /// Adds missing nodes as learners and updates the addresses of existing members.
@@ -220,7 +255,7 @@ impl Group {
             .map(|(id, node)| (id.0, node.clone()))
             .collect();
         if !moved.is_empty() {
-            self.change_membership(ChangeMembers::SetNodes(moved)).await?;
+            self.change_nodes(ChangeMembers::SetNodes(moved)).await?;
         }
         let new: BTreeMap<u64, Node> = desired
             .iter()
@@ -230,7 +265,7 @@ impl Group {
         if new.is_empty() {
             return Ok(());
         }
-        self.change_membership(ChangeMembers::AddNodes(new)).await
+        self.change_nodes(ChangeMembers::AddNodes(new)).await
     }
 
     /// Waits until a node has nearly all of the leader's log, including the current membership
@@ -307,7 +342,7 @@ impl Groups {
             let stays = before.voters.iter().any(|id| target.contains(&id.0));
             if !stays {
                 target.insert(own.0);
-                group.change_membership(ChangeMembers::ReplaceAllVoters(target.clone())).await?;
+                group.replace_voters(target.clone()).await?;
                 target.remove(&own.0);
             }
             let target = |id: NodeId| target.contains(&id.0);
@@ -319,7 +354,7 @@ impl Groups {
         }
         let same = before.voters.iter().map(|id| id.0).eq(target.iter().copied());
         if !same {
-            group.change_membership(ChangeMembers::ReplaceAllVoters(target.clone())).await?;
+            group.replace_voters(target.clone()).await?;
         }
         // The metadata group has permanent learners.
         let mut removed: Vec<NodeId> = before.members.keys().copied().collect();
@@ -365,7 +400,7 @@ impl Groups {
         if removed.is_empty() {
             return Ok(());
         }
-        group.change_membership(ChangeMembers::RemoveNodes(removed)).await
+        group.change_nodes(ChangeMembers::RemoveNodes(removed)).await
     }
 
     /// Notifies removed nodes once, because replication to a node stops before it receives the

@@ -59,13 +59,18 @@ impl Group {
 
     async fn fence_leaders(&self, term: u64) -> Result<(), FrameError> {
         let vote = fencing_vote(term, self.shared.node, self.positions.generation());
-        let request = VoteRequest::<TypeConfig> {
-            vote,
-            // openraft does not vote for a candidate with a shorter log.
-            last_log_id: Some(RaftLogId { leader_id: vote.leader_id, index: u64::MAX }),
-            leadership_transfer: true,
-        };
-        self.raft().vote(request).await.map(drop).map_err(FrameError::from)
+        // openraft does not vote for a candidate with a shorter log.
+        let last_log_id = Some(RaftLogId { leader_id: vote.leader_id, index: u64::MAX });
+        // Bypassing openraft's lease requires its exact vote, which a queued frame may change.
+        let mut leadership_transfer_from = self.log.borrow().vote();
+        loop {
+            let request = VoteRequest::<TypeConfig> { vote, last_log_id, leadership_transfer_from };
+            let own = self.raft().vote(request).await?.vote;
+            if own >= vote {
+                return Ok(());
+            }
+            leadership_transfer_from = Some(own);
+        }
     }
 
     /// Whether a replica has fenced the earlier leaders and no candidate has campaigned since.

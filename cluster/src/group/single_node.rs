@@ -366,10 +366,15 @@ impl Groups {
         let before = group.raft();
         let membership =
             StoredMembership::clone(&before.server_metrics().borrow_watched().membership_config);
-        let state = StateMachine::new(group.shared.clone(), group.storage.clone(), membership);
+        let store = group.store.clone();
+        let state = StateMachine::new(
+            group.shared.clone(),
+            group.storage.clone(),
+            store.clone(),
+            membership,
+        );
         group.lifecycle.detach();
         let _ = before.shutdown().await;
-        let store = group.store.clone();
         let raft = self.start_raft(store, group.ballot.clone(), group.acks.clone(), state).await?;
         if !group.is_running() {
             // Closing the group only shut down the previous instance.

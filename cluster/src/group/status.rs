@@ -72,7 +72,7 @@ impl Group {
         GroupStatus {
             voters,
             voter_sets: sets.iter().map(|set| set.iter().copied().map(NodeId).collect()).collect(),
-            learners: members.learner_ids().map(NodeId).collect(),
+            learners: members.non_write_voter_ids().map(NodeId).collect(),
             members: members.nodes().map(|(id, node)| (NodeId(*id), node.clone())).collect(),
             joint: sets.len() > 1,
             changing: sets.len() > 1 || committed_set_count > 1,

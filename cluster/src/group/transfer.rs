@@ -111,7 +111,8 @@ impl Group {
         }
         let leader_id = LeaderId { term: own.leader_id.term + 1, node_id: successor.0 };
         let vote = Vote { leader_id, committed: false };
-        let request = VoteRequest::<TypeConfig> { vote, last_log_id, leadership_transfer: true };
+        let request =
+            VoteRequest::<TypeConfig> { vote, last_log_id, leadership_transfer_from: Some(own) };
         let _ = self.raft().vote(request).await;
     }
 }

@@ -33,7 +33,7 @@ use crate::{
         shared::GroupShared,
         voting::VotingState,
     },
-    multi_raft::{Groups, GroupsError},
+    multi_raft::{Groups, GroupsError, Options},
     placement,
     types::{GroupId, METADATA_GROUP, Node, Raft},
 };
@@ -51,7 +51,7 @@ enum Opener {
 }
 
 struct Loaded {
-    core: Rc<RefCell<LogCore>>,
+    store: LogStore,
     state_machine: StateMachine,
     shared: Rc<GroupShared>,
     /// There was nothing on disk.
@@ -110,13 +110,8 @@ impl Groups {
         let inner = &self.0;
         let node = inner.setup.node.0;
         let options = &inner.setup.options;
-        let Loaded { core, state_machine, shared, fresh } =
+        let Loaded { store, state_machine, shared, fresh } =
             self.load(id, opener).await.map_err(storage)?;
-        let limits = LogLimits {
-            tail_size_max: options.tail_size_max,
-            read_size_max: options.read_size_max,
-        };
-        let store = LogStore::new(id, inner.storage.clone(), core.clone(), limits);
         let (ballot, acks) = (Rc::<Ballot>::default(), Rc::<Acks>::default());
         inner.registry.track_applied(shared.clone());
         let started =
@@ -125,7 +120,7 @@ impl Groups {
         let raft = started?;
         // Any promise made before the restart has expired by then.
         let startup_hold_until = (!fresh).then(|| inner.liveness.started + inner.liveness.promise);
-        let vote = core.borrow().vote();
+        let vote = store.core().borrow().vote();
         let seed = options.seed ^ (node << 20) ^ u64::from(id.0);
         let group = Group::start(GroupParts {
             shared,
@@ -203,7 +198,9 @@ impl Groups {
                 ),
             ));
         }
-        let core = Rc::new(RefCell::new(core));
+        let Options { tail_size_max, read_size_max, .. } = inner.setup.options;
+        let limits = LogLimits { tail_size_max, read_size_max };
+        let store = LogStore::new(id, inner.storage.clone(), Rc::new(RefCell::new(core)), limits);
         let membership = membership_of(opened.membership.as_deref())?;
         // The first entry of every log is a membership.
         if opened.rows.applied.is_some() && membership.log_id().is_none() {
@@ -216,8 +213,9 @@ impl Groups {
         let sink = inner.setup.sink.clone();
         let shared = Rc::new(GroupShared::new(id, inner.setup.node.0, sink, rows.applied));
         shared.emit(Event::RaftGroupOpened { raft_group, rows: Box::new(rows) });
-        let state_machine = StateMachine::new(shared.clone(), inner.storage.clone(), membership);
-        Ok(Loaded { core, state_machine, shared, fresh })
+        let state_machine =
+            StateMachine::new(shared.clone(), inner.storage.clone(), store.clone(), membership);
+        Ok(Loaded { store, state_machine, shared, fresh })
     }
 
     /// Initializes all open, uninitialized groups with these members. Every node must pass the same

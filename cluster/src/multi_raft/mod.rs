@@ -180,7 +180,8 @@ impl Groups {
             allow_log_reversion: Some(true),
             // `group::election` replaces openraft's timers.
             enable_tick: false,
-            backoff: BACKOFF.into(),
+            enable_elect: false,
+            backoff: Some(BACKOFF.into()),
             snapshot_policy: SnapshotPolicy::Never,
             // Purged by `Groups::synced` only.
             max_in_snapshot_log_to_keep: u64::MAX,

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{Disk, StateDigest, TestNode, entry, in_runtime, pass_through, until};
+use crate::support::{Disk, StateDigest, TestNode, entry, in_real_time, pass_through, until};
 use jindou_cluster::{NoPeers, Options};
 use jindou_core::model::id::{NodeId, RaftGroupId, SlotLayout};
 use jindou_storage::{Outcome, Storage, StorageOptions, wait};
@@ -52,7 +52,7 @@ fn victim() {
     let Some(path) = std::env::var_os(DIR).map(PathBuf::from) else {
         return;
     };
-    in_runtime(async move || {
+    in_real_time(async move || {
         let storage = open(&path);
         let node = boot(&storage).await;
         // The first line may start with the test's name.
@@ -116,7 +116,7 @@ fn committed_entries_survive_sigkill() {
         victim.wait().unwrap();
         confirmed.extend(reader.join().unwrap());
         let (path, confirmed) = (path.clone(), confirmed.clone());
-        in_runtime(async move || {
+        in_real_time(async move || {
             let storage = open(&path);
             let node = boot(&storage).await;
             for raft_group in RAFT_GROUPS {

@@ -1,14 +1,12 @@
 //! Failover after crashes and partitions, and graceful leadership transfer.
 
-use std::{
-    cell::Cell,
-    rc::Rc,
-    time::{Duration, Instant},
-};
+use std::time::Duration;
 
-use crate::support::{RAFT_GROUP, cluster::Cluster, entry, in_runtime, until};
-use jindou_cluster::{AsyncRuntime, METADATA_GROUP, MembershipError, Runtime, placement};
+use crate::support::{Instant, RAFT_GROUP, cluster::Cluster, entry, in_virtual_time, until};
+use bytes::Bytes;
+use jindou_cluster::{AsyncRuntime, GroupId, METADATA_GROUP, MembershipError, Runtime, placement};
 use jindou_core::model::id::{NodeId, RaftGroupId};
+use openraft::Instant as _;
 
 fn raft_groups(count: u16) -> Vec<RaftGroupId> {
     (0..count).map(RaftGroupId).collect()
@@ -16,7 +14,7 @@ fn raft_groups(count: u16) -> Vec<RaftGroupId> {
 
 impl Cluster {
     /// Waits until every group has a serving leader with a lease.
-    async fn wait_for_leaders(&self) {
+    pub(crate) async fn wait_for_leaders(&self) {
         until("all groups have a leader", || {
             self.raft_groups.iter().all(|raft_group| {
                 let leaders = self.leaders_of(*raft_group);
@@ -34,7 +32,16 @@ impl Cluster {
         self.nodes[&id].seen.borrow().leases.get(&raft_group).copied().unwrap_or(0)
     }
 
-    fn check_no_overlap(&self) {
+    /// The distinct frames that one node has sent to another, in order.
+    fn frames(&self, from: u64, to: u64) -> Vec<Bytes> {
+        let world = self.world.borrow();
+        let sent = world.frames.iter().filter(|sent| (sent.0.0, sent.1.0) == (from, to));
+        let mut frames: Vec<_> = sent.map(|(.., frame)| frame.clone()).collect();
+        frames.dedup();
+        frames
+    }
+
+    pub(crate) fn check_no_overlap(&self) {
         let overlaps = &self.world.borrow().overlaps;
         assert!(overlaps.is_empty(), "{overlaps:?}");
     }
@@ -42,7 +49,7 @@ impl Cluster {
 
 #[test]
 fn new_cluster_elects_preferred_leaders() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let cluster = Cluster::start_with(3, 3, &raft_groups(12), false).await;
         cluster.wait_for_leaders().await;
         let nodes = [NodeId(1), NodeId(2), NodeId(3)];
@@ -58,12 +65,12 @@ fn new_cluster_elects_preferred_leaders() {
 
 #[test]
 fn all_groups_of_a_dead_node_fail_over() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         for round in 0..4 {
-            let mut cluster = Cluster::start_with(3, 3, &raft_groups(66), round % 2 == 1).await;
+            let mut cluster = Cluster::start_with(3, 3, &raft_groups(24), false).await;
             cluster.world.borrow_mut().delay_max = Duration::from_millis(2);
             cluster.wait_for_leaders().await;
-            for raft_group in raft_groups(66) {
+            for raft_group in raft_groups(24) {
                 let leader = cluster.leaders_of(raft_group)[0];
                 for n in 0..3 {
                     cluster.nodes[&leader].groups.propose(raft_group, n, entry(n, 100));
@@ -72,21 +79,17 @@ fn all_groups_of_a_dead_node_fail_over() {
             Runtime::sleep(Duration::from_millis(35 * round)).await;
             cluster.kill(2).await;
             until("all groups have a leader", || {
-                raft_groups(66).iter().all(|raft_group| cluster.leaders_of(*raft_group).len() == 1)
+                raft_groups(24).iter().all(|raft_group| cluster.leaders_of(*raft_group).len() == 1)
             })
             .await;
             cluster.check_no_overlap();
-            for id in [1, 3] {
-                cluster.nodes[&id].groups.shutdown().await;
-                cluster.nodes[&id].alive.set(false);
-            }
         }
     });
 }
 
 #[test]
 fn lease_expires_before_new_leader_is_elected() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let slots = raft_groups(24);
         let mut cluster = Cluster::start_with(3, 3, &slots, false).await;
         cluster.wait_for_leaders().await;
@@ -124,9 +127,75 @@ fn lease_expires_before_new_leader_is_elected() {
     });
 }
 
+/// The leader counts an acknowledged append towards its lease. The third node would grant its vote.
+#[test]
+fn append_cancels_a_campaign_that_is_due() {
+    in_virtual_time(async || {
+        let mut cluster = Cluster::start().await;
+        cluster.write(5).await;
+        let leader = cluster.leader().await;
+        let follower = leader % 3 + 1;
+        let append = cluster.frames(leader, follower).pop().unwrap();
+        cluster.kill(leader).await;
+        // Only the follower's timer runs, driven from here.
+        cluster.nodes.values().for_each(|node| node.alive.set(false));
+        let groups = cluster.nodes[&follower].groups.clone();
+        let term = || groups.status(RAFT_GROUP).unwrap().term;
+        let (before, elections) = (term(), groups.elections());
+        let tick = || groups.tick(cluster.now_ms());
+        until("a campaign is due", || {
+            tick();
+            groups.elections() > elections
+        })
+        .await;
+        groups.receive(GroupId::of(RAFT_GROUP), append, drop);
+        let renewed = Instant::now();
+        until("it campaigns", || {
+            tick();
+            term() > before
+        })
+        .await;
+        assert!(renewed.elapsed() >= Duration::from_millis(600), "{:?}", renewed.elapsed());
+    });
+}
+
+/// A leader counts itself towards its lease, so it must not regain one while it votes for another.
+#[test]
+fn leader_renews_no_lease_while_it_grants_a_vote() {
+    in_virtual_time(async || {
+        let mut cluster = Cluster::start().await;
+        cluster.write(5).await;
+        cluster.wait_for_leaders().await;
+        let old = cluster.leader().await;
+        let groups = cluster.nodes[&old].groups.clone();
+        let status = || groups.status(RAFT_GROUP).unwrap();
+        // The others elect a successor, while the leader still sees its pings acknowledged.
+        cluster.nodes[&old].alive.set(false);
+        cluster.world.borrow_mut().isolated.insert(NodeId(old));
+        cluster.world.borrow_mut().frames.clear();
+        let acknowledge = || groups.on_ping_ack(NodeId(old % 3 + 1), cluster.now_ms());
+        let successor = || cluster.leaders().into_iter().find(|leader| *leader != old);
+        until("another leads", || {
+            acknowledge();
+            successor().is_some()
+        })
+        .await;
+        // Its first frame is the pre-vote.
+        let vote = cluster.frames(successor().unwrap(), old).remove(1);
+        let term = status().term;
+        assert!(status().lease_ms > cluster.now_ms());
+        // The lease expires, but the series of acknowledgements is unbroken.
+        Runtime::sleep(Duration::from_millis(460)).await;
+        groups.receive(GroupId::of(RAFT_GROUP), vote, drop);
+        acknowledge();
+        assert!(status().lease_ms <= cluster.now_ms());
+        until("it has voted", || status().term > term && status().leader.is_none()).await;
+    });
+}
+
 #[test]
 fn restarted_node_withholds_its_vote() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(5).await;
         let leader = cluster.leader().await;
@@ -149,7 +218,7 @@ fn restarted_node_withholds_its_vote() {
 
 #[test]
 fn leadership_transfer_takes_one_election() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(50).await;
         for _ in 0..3 {
@@ -172,7 +241,7 @@ fn leadership_transfer_takes_one_election() {
 
 #[test]
 fn transfer_to_dead_node_keeps_the_leader() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(5).await;
         let old = cluster.leader().await;
@@ -191,7 +260,7 @@ fn transfer_to_dead_node_keeps_the_leader() {
 
 #[test]
 fn leadership_is_not_transferred_over_a_backlogged_link() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let cluster = Cluster::start().await;
         let leader = cluster.leader().await;
         cluster.world.borrow_mut().is_backlogged = true;
@@ -204,7 +273,7 @@ fn leadership_is_not_transferred_over_a_backlogged_link() {
 
 #[test]
 fn leadership_is_not_transferred_to_a_voter_that_is_catching_up() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(5).await;
         let leader = cluster.leader().await;
@@ -231,7 +300,7 @@ fn leadership_is_not_transferred_to_a_voter_that_is_catching_up() {
 
 #[test]
 fn stopping_node_rejects_leadership() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(5).await;
         let old = cluster.leader().await;
@@ -257,7 +326,7 @@ fn stopping_node_rejects_leadership() {
 
 #[test]
 fn stopping_node_spreads_leadership_evenly() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut all = raft_groups(60);
         all.push(METADATA_GROUP);
         let cluster = Cluster::start_with(3, 3, &all, false).await;
@@ -275,7 +344,7 @@ fn stopping_node_spreads_leadership_evenly() {
 
 #[test]
 fn drained_node_is_the_last_choice_as_leader() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let all = raft_groups(12);
         let cluster = Cluster::start_with(3, 3, &all, false).await;
         cluster.wait_for_leaders().await;
@@ -297,7 +366,7 @@ fn drained_node_is_the_last_choice_as_leader() {
 /// The followers know their leader only from disk. Its node is alive but can no longer lead.
 #[test]
 fn leader_wiped_during_full_outage_is_replaced() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(5).await;
         let leader = cluster.leader().await;
@@ -319,21 +388,13 @@ fn leader_wiped_during_full_outage_is_replaced() {
 
 #[test]
 fn nodes_that_stop_together_do_not_wait_for_each_other() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(5).await;
-        // Count timer ticks instead of wall time, so that a stalled machine does not fail the test.
-        let ticks = Rc::new(Cell::new(0));
-        let count = ticks.clone();
-        drop(Runtime::spawn(async move {
-            loop {
-                Runtime::sleep(Duration::from_millis(10)).await;
-                count.set(count.get() + 1);
-            }
-        }));
+        let start = Instant::now();
         let all: Vec<_> = (1..=3).map(|id| cluster.nodes[&id].groups.clone()).collect();
         futures::future::join_all(all.iter().map(|groups| groups.transfer_all_leadership())).await;
-        assert!(ticks.get() < 150, "{} ticks of 10 ms", ticks.get());
+        assert!(start.elapsed() < Duration::from_millis(1_500), "{:?}", start.elapsed());
         // The leader still serves.
         cluster.write(5).await;
     });

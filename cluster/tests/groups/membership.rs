@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use crate::support::{
     RAFT_GROUP,
     cluster::{Cluster, NodeStorage, member},
-    entry, in_runtime, until,
+    entry, in_real_time, in_virtual_time, until,
 };
 use jindou_cluster::{AsyncRuntime, GroupStatus, METADATA_GROUP, MembershipError, Runtime};
 use jindou_core::model::id::{NodeId, RaftGroupId};
@@ -39,7 +39,7 @@ fn nodes(ids: &[u64]) -> Vec<NodeId> {
 
 #[test]
 fn each_voter_can_be_replaced() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(400).await;
         cluster.sync();
@@ -70,7 +70,7 @@ fn each_voter_can_be_replaced() {
 
 #[test]
 fn single_replica_grows_to_three_and_uses_leases() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start_with(1, 1, &[RAFT_GROUP], false).await;
         cluster.write(10).await;
         assert_eq!(cluster.nodes[&1].seen.borrow().leases[&RAFT_GROUP], u64::MAX);
@@ -90,7 +90,7 @@ fn single_replica_grows_to_three_and_uses_leases() {
 
 #[test]
 fn groups_open_only_where_placed() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut raft_groups: Vec<_> = (0..8).map(RaftGroupId).collect();
         raft_groups.push(METADATA_GROUP);
         let cluster = Cluster::start_with(6, 3, &raft_groups, false).await;
@@ -123,12 +123,12 @@ fn groups_open_only_where_placed() {
 
 #[test]
 fn wiped_node_does_not_vote_until_readded() {
-    in_runtime(async || wiped(false).await);
+    in_virtual_time(async || wiped(false).await);
 }
 
 #[test]
 fn wiped_node_stays_non_voting_after_restart() {
-    in_runtime(async || wiped(true).await);
+    in_virtual_time(async || wiped(true).await);
 }
 
 async fn wiped(restarts: bool) {
@@ -172,7 +172,7 @@ async fn wiped(restarts: bool) {
 /// Its partial log ends at a membership in which it was the only voter.
 #[test]
 fn wiped_first_node_restarted_during_catch_up_does_not_lead() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start_with(1, 1, &[RAFT_GROUP], false).await;
         cluster.write(2_000).await;
         cluster.boot(2).await;
@@ -182,19 +182,11 @@ fn wiped_first_node_restarted_during_catch_up_does_not_lead() {
         cluster.stores.remove(&1);
         cluster.write(10).await;
         cluster.world.borrow_mut().delay_max = Duration::from_millis(20);
-        for attempt in 1.. {
-            cluster.boot(1).await;
-            let end = || cluster.status(1).and_then(|status| status.last_log);
-            until("a part of the log", || end().is_some()).await;
-            let end = end();
-            cluster.kill(1).await;
-            if end < Some(2_000) {
-                break;
-            }
-            // After a stall the whole log may arrive at once.
-            assert!(attempt < 100, "{end:?}");
-            cluster.stores.remove(&1);
-        }
+        cluster.boot(1).await;
+        let end = || cluster.status(1).and_then(|status| status.last_log);
+        until("a part of the log", || end().is_some()).await;
+        assert!(end() < Some(2_000));
+        cluster.kill(1).await;
         cluster.boot(1).await;
         cluster.write(10).await;
         assert_ne!(cluster.leader().await, 1);
@@ -204,7 +196,7 @@ fn wiped_first_node_restarted_during_catch_up_does_not_lead() {
 
 #[test]
 fn rolled_back_node_regains_no_vote_by_bootstrapping() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let leader = cluster.leader().await;
@@ -224,7 +216,7 @@ fn rolled_back_node_regains_no_vote_by_bootstrapping() {
 
 #[test]
 fn g2_stale_leader_cannot_commit_with_rolled_back_replica() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let leader = cluster.leader().await;
@@ -244,7 +236,7 @@ fn g2_stale_leader_cannot_commit_with_rolled_back_replica() {
 
 #[test]
 fn g2_stale_leader_cannot_commit_with_wiped_replica() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let before = cluster.leader().await;
@@ -278,7 +270,7 @@ fn g2_stale_leader_cannot_commit_with_wiped_replica() {
 
 #[test]
 fn sole_voter_is_reelected_after_wiped_learner_fences_it() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start_with(1, 1, &[RAFT_GROUP], false).await;
         cluster.write(10).await;
         let term = cluster.status(1).unwrap().term;
@@ -298,12 +290,12 @@ fn sole_voter_is_reelected_after_wiped_learner_fences_it() {
 
 #[test]
 fn two_nodes_survive_one_wipe() {
-    in_runtime(async || wipe_one_of_two(false).await);
+    in_virtual_time(async || wipe_one_of_two(false).await);
 }
 
 #[test]
 fn two_nodes_survive_full_restart_with_one_wiped() {
-    in_runtime(async || wipe_one_of_two(true).await);
+    in_virtual_time(async || wipe_one_of_two(true).await);
 }
 
 async fn wipe_one_of_two(both_start: bool) {
@@ -328,7 +320,7 @@ async fn wipe_one_of_two(both_start: bool) {
 
 #[test]
 fn two_nodes_survive_one_rollback() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start_with(2, 2, &[RAFT_GROUP], false).await;
         cluster.write(10).await;
         let leader = cluster.leader().await;
@@ -349,7 +341,7 @@ fn two_nodes_survive_one_rollback() {
 /// Its followers would not campaign while its node is alive.
 #[test]
 fn rolled_back_leader_transfers_leadership() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let leader = cluster.leader().await;
@@ -362,7 +354,7 @@ fn rolled_back_leader_transfers_leadership() {
 /// The old two-voter set needs the wiped node, so the other two do not form a joint majority.
 #[test]
 fn growth_to_three_survives_leader_disk_loss() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start_with(2, 2, &[RAFT_GROUP], false).await;
         cluster.write(10).await;
         cluster.boot(3).await;
@@ -385,9 +377,37 @@ fn growth_to_three_survives_leader_disk_loss() {
     });
 }
 
+/// The new leader is a voter of the old set only. openraft makes it transfer leadership once it has
+/// left the group.
+#[test]
+fn leader_that_removes_itself_gives_up_its_lease() {
+    in_virtual_time(async || {
+        let mut cluster = Cluster::start_with(4, 4, &[RAFT_GROUP], false).await;
+        cluster.write(10).await;
+        let first = cluster.leader().await;
+        let leaving = first % 4 + 1;
+        let desired: Vec<_> = (1..=4).filter(|id| *id != leaving).map(member).collect();
+        let others = desired.iter().map(|(id, _)| *id).filter(|id| id.0 != first);
+        cluster.world.borrow_mut().isolated.extend(others);
+        let groups = cluster.nodes[&first].groups.clone();
+        drop(Runtime::spawn(async move {
+            let _ = groups.change_voters(RAFT_GROUP, &desired).await;
+        }));
+        until("joint consensus", || cluster.status(leaving).unwrap().joint).await;
+        cluster.kill(first).await;
+        cluster.world.borrow_mut().isolated.clear();
+        assert_eq!(cluster.leader().await, leaving);
+        cluster.wait_for_leaders().await;
+        let groups = cluster.nodes[&leaving].groups.clone();
+        groups.set_learners(RAFT_GROUP, &[]).await.unwrap();
+        until("another leads", || cluster.leaders().iter().any(|id| *id != leaving)).await;
+        cluster.check_no_overlap();
+    });
+}
+
 #[test]
 fn fenced_leader_does_not_report_skipped_terms() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let leader = cluster.leader().await;
@@ -405,7 +425,7 @@ fn fenced_leader_does_not_report_skipped_terms() {
 
 #[test]
 fn forced_recovery_with_only_a_fencing_vote_starts_empty() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let leader = cluster.leader().await;
@@ -429,7 +449,7 @@ fn forced_recovery_with_only_a_fencing_vote_starts_empty() {
 
 #[test]
 fn forced_recovery_finds_the_data_of_a_removed_replica() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         cluster.settled().await;
@@ -445,7 +465,7 @@ fn forced_recovery_finds_the_data_of_a_removed_replica() {
 
 #[test]
 fn address_change_reaches_all_members() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let leader = cluster.leader().await;
@@ -468,7 +488,7 @@ fn address_change_reaches_all_members() {
 
 #[test]
 fn removed_replica_is_deleted_and_can_be_added_again() {
-    in_runtime(async || {
+    in_real_time(async || {
         let mut cluster = Cluster::start_on(true).await;
         cluster.write(20).await;
         cluster.set_voters(&[1, 2]).await;

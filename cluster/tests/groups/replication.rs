@@ -1,15 +1,17 @@
 //! Replication, catch-up and snapshots with three replicas.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::support::{RAFT_GROUP, TestNode, cluster::Cluster, entry, in_runtime, until};
+use crate::support::{
+    RAFT_GROUP, TestNode, cluster::Cluster, entry, in_real_time, in_virtual_time, until,
+};
 use jindou_cluster::{AsyncRuntime, Runtime};
 use jindou_core::model::id::NodeId;
 use jindou_storage::{Outcome, wait};
 
 #[test]
 fn three_replicas_elect_a_leader_and_converge() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(500).await;
         let leader = cluster.leader().await;
@@ -18,13 +20,13 @@ fn three_replicas_elect_a_leader_and_converge() {
             assert_eq!(node.groups.ready(), 1);
             assert_eq!(node.failed(), []);
         }
-        assert!(cluster.world.borrow().frames > 0);
+        assert!(!cluster.world.borrow().frames.is_empty());
     });
 }
 
 #[test]
 fn proposal_on_follower_fails() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(1).await;
         let leader = cluster.leader().await;
@@ -37,14 +39,12 @@ fn proposal_on_follower_fails() {
 
 #[test]
 fn dead_leader_is_replaced_and_catches_up_from_the_log() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(100).await;
         let dead = cluster.leader().await;
         cluster.kill(dead).await;
-        let start = Instant::now();
         let successor = cluster.leader().await;
-        eprintln!("another leads after {:?}", start.elapsed());
         assert_ne!(successor, dead);
         assert!(cluster.nodes[&successor].groups.elections() > 0);
         cluster.write(100).await;
@@ -57,12 +57,12 @@ fn dead_leader_is_replaced_and_catches_up_from_the_log() {
 
 #[test]
 fn follower_behind_purged_log_gets_a_snapshot() {
-    in_runtime(async || snapshot_to_lagging_follower(false, 0).await);
+    in_virtual_time(async || snapshot_to_lagging_follower(false, 0).await);
 }
 
 #[test]
 fn multi_chunk_snapshot_replaces_rows_on_disk() {
-    in_runtime(async || snapshot_to_lagging_follower(true, 12).await);
+    in_real_time(async || snapshot_to_lagging_follower(true, 12).await);
 }
 
 async fn snapshot_to_lagging_follower(on_disk: bool, padding_rows: usize) {
@@ -111,7 +111,7 @@ fn hash(node: &TestNode) -> u128 {
 
 #[test]
 fn minority_commits_nothing_and_converges_later() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let old = cluster.leader().await;
@@ -140,51 +140,35 @@ fn minority_commits_nothing_and_converges_later() {
 
 #[test]
 fn commit_index_is_piggybacked_on_entries() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
-        let (leader, before) = (cluster.leader().await, cluster.world.borrow().frames);
+        let (leader, before) = (cluster.leader().await, cluster.world.borrow().frames.len());
         for _ in 0..100 {
             cluster.propose(leader);
             until("it is committed", || cluster.has_all(leader)).await;
         }
-        let frames = cluster.world.borrow().frames - before;
-        // One for each entry and follower; after a stall a heartbeat.
-        assert!((100..300).contains(&frames), "{frames} frames for 100 entries");
+        let frames = cluster.world.borrow().frames.len() - before;
+        // One for each entry and follower, and the heartbeats of a new leader.
+        assert!((200..210).contains(&frames), "{frames} frames for 100 entries");
         cluster.settled().await;
     });
 }
 
-/// Counts the frames in 1.5 s during which this thread never stalled. Leaders send heartbeats after
-/// a stall, so the preceding 0.5 s must be free of stalls too.
-async fn count_idle_frames(cluster: &Cluster) -> usize {
-    let frames = || cluster.world.borrow().frames;
-    let (mut before, mut ticks) = (frames(), 0);
-    while ticks < 200 {
-        let start = Instant::now();
-        Runtime::sleep(Duration::from_millis(10)).await;
-        ticks = if start.elapsed() < Duration::from_millis(100) { ticks + 1 } else { 0 };
-        if ticks == 50 {
-            before = frames();
-        }
-    }
-    frames() - before
-}
-
 #[test]
 fn idle_group_sends_nothing_and_accepts_proposals() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
-        assert_eq!(count_idle_frames(&cluster).await, 0, "an idle group sends no frames");
+        Runtime::sleep(Duration::from_millis(500)).await;
+        cluster.world.borrow_mut().frames.clear();
+        Runtime::sleep(Duration::from_secs(60)).await;
+        assert_eq!(cluster.world.borrow().frames, [], "an idle group sends no frames");
         let leader = cluster.leader().await;
-        let start = Instant::now();
         cluster.propose(leader);
         until("it is committed", || cluster.has_all(leader)).await;
-        eprintln!("committed after {:?}", start.elapsed());
         // The followers learn of the commit without another proposal.
         cluster.settled().await;
-        eprintln!("known to all after {:?}", start.elapsed());
         assert_eq!(cluster.nodes[&leader].failed(), []);
     });
 }

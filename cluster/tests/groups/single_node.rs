@@ -7,11 +7,12 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use crate::support::{
-    Disk, Interceptor, RAFT_GROUP, StateDigest, TestNode, entry, in_runtime, pass_through, until,
+    Disk, Interceptor, RAFT_GROUP, StateDigest, TestNode, entry, in_virtual_time, pass_through,
+    until,
 };
 use futures::FutureExt as _;
 use jindou_cluster::{AsyncRuntime, LogContent, METADATA_GROUP, NoPeers, Node, Options, Runtime};
@@ -69,14 +70,12 @@ fn summary(digest: &StateDigest) -> (u64, u64) {
 
 #[test]
 fn fresh_node_leads_all_groups_and_commits() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let (log, state) = memory_stores();
         let node = node(log, state);
         let raft_groups: Vec<_> = (0..64).map(RaftGroupId).chain([METADATA_GROUP]).collect();
-        let start = Instant::now();
         node.open_single_node(&raft_groups).await;
         until("all lead", || node.leading_count() == 65).await;
-        eprintln!("65 groups lead after {:?}", start.elapsed());
         assert_eq!((node.groups.ready(), node.groups.count()), (65, 65));
         assert_eq!((node.router.ready(), node.router.count()), (65, 65));
         for raft_group in &raft_groups {
@@ -91,7 +90,7 @@ fn fresh_node_leads_all_groups_and_commits() {
 
 #[test]
 fn entries_commit_in_proposal_order() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let (log, state) = memory_stores();
         let node = node(log, state);
         node.open_single_node(&[RAFT_GROUP]).await;
@@ -154,7 +153,7 @@ fn restart_replays_committed_entries_exactly_once() {
             persisted_upto: AtomicU64::new(persisted_upto),
         });
         let stores = (log.clone(), state.clone());
-        in_runtime(async move || {
+        in_virtual_time(async move || {
             let node = node(stores.0, stores.1);
             node.open_single_node(&[RAFT_GROUP]).await;
             until("it leads", || node.is_leading(RAFT_GROUP)).await;
@@ -167,7 +166,7 @@ fn restart_replays_committed_entries_exactly_once() {
         state.persisted_upto.store(u64::MAX, Ordering::Relaxed);
         for restart in 1..=2u64 {
             let stores = (log.clone(), state.clone());
-            in_runtime(async move || {
+            in_virtual_time(async move || {
                 let node = node(stores.0, stores.1);
                 node.open_single_node(&[RAFT_GROUP]).await;
                 until("it leads", || node.is_leading(RAFT_GROUP)).await;
@@ -185,7 +184,7 @@ fn restart_replays_committed_entries_exactly_once() {
 
 #[test]
 fn nothing_commits_before_fsync() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let log = Arc::new(MemoryLog::with_manual_fsync());
         let node = node(log.clone(), Arc::new(MemoryState::new()));
         let syncs = Rc::new(Cell::new(true));
@@ -216,7 +215,7 @@ fn crash_loses_only_uncommitted_entries() {
     let log = Arc::new(MemoryLog::with_manual_fsync());
     let state = Arc::new(MemoryState::new());
     let stores = (log.clone(), state.clone());
-    let confirmed = in_runtime(async move || {
+    let confirmed = in_virtual_time(async move || {
         let node = node(stores.0.clone(), stores.1);
         let synced = stores.0.clone();
         let rounds = Rc::new(Cell::new(0));
@@ -245,7 +244,7 @@ fn crash_loses_only_uncommitted_entries() {
     });
     log.crash();
     let synced = log.clone();
-    in_runtime(async move || {
+    in_virtual_time(async move || {
         let node = node(synced.clone(), state);
         drop(Runtime::spawn(async move {
             loop {
@@ -263,7 +262,7 @@ fn crash_loses_only_uncommitted_entries() {
 
 #[test]
 fn failed_fsync_stops_group_and_fails_proposals() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let (node, broken) = node_with_faulty_disk();
         node.open_single_node(&[RAFT_GROUP]).await;
         until("it leads", || node.is_leading(RAFT_GROUP)).await;
@@ -289,7 +288,7 @@ fn failed_fsync_stops_group_and_fails_proposals() {
 
 #[test]
 fn transient_read_error_is_retried() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let reads = Rc::new(Cell::new(0));
         let counted = reads.clone();
         let intercept: Interceptor = Rc::new(move |response| {
@@ -317,7 +316,7 @@ fn transient_read_error_is_retried() {
 
 #[test]
 fn rollback_reopens_and_fences_a_failed_group() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let (node, broken) = node_with_faulty_disk();
         node.groups.open(&[RAFT_GROUP]).await.unwrap();
         let members = [1, 2].map(|id| (NodeId(id), Node::default())).into();
@@ -336,7 +335,7 @@ fn rollback_reopens_and_fences_a_failed_group() {
 
 #[test]
 fn proposal_to_unopened_group_fails() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let (log, state) = memory_stores();
         let node = node(log, state);
         node.open_single_node(&[RAFT_GROUP]).await;
@@ -350,7 +349,7 @@ fn log_is_purged_to_durable_state_and_restart_succeeds() {
     const SIZES: [usize; 3] = [64, 1_024, 64];
     let (log, state) = memory_stores();
     let stores = (log.clone(), state.clone());
-    in_runtime(async move || {
+    in_virtual_time(async move || {
         let node = node(stores.0, stores.1);
         node.open_single_node(&[RAFT_GROUP]).await;
         until("it leads", || node.is_leading(RAFT_GROUP)).await;
@@ -374,7 +373,7 @@ fn log_is_purged_to_durable_state_and_restart_succeeds() {
             .await;
         }
     });
-    in_runtime(async move || {
+    in_virtual_time(async move || {
         let node = node(log, state);
         node.open_single_node(&[RAFT_GROUP]).await;
         until("it leads", || node.is_leading(RAFT_GROUP)).await;
@@ -391,7 +390,7 @@ fn log_is_purged_to_durable_state_and_restart_succeeds() {
 /// A single node bypasses openraft, which must catch up with the log before a membership change.
 #[test]
 fn membership_change_follows_direct_writes() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let (log, state) = memory_stores();
         let node = node(log, state);
         node.open_single_node(&[RAFT_GROUP]).await;
@@ -418,7 +417,7 @@ fn membership_change_follows_direct_writes() {
 /// The caller may be cancelled at any point, and the change may still complete.
 #[test]
 fn cancelled_membership_change_loses_no_entry() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         for polls in 1..=25 {
             let (log, state) = memory_stores();
             let node = node(log, state);
@@ -450,7 +449,7 @@ fn cancelled_membership_change_loses_no_entry() {
 
 #[test]
 fn group_closes_during_membership_change() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let (log, state) = memory_stores();
         let node = node(log, state);
         for round in 0..10 {
@@ -472,7 +471,7 @@ fn group_closes_during_membership_change() {
 
 #[test]
 fn group_without_membership_fails_to_open() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let (log, state) = memory_stores();
         let (sender, _receiver) = completions(ShardId(0), Arc::new(|| {}));
         let applied = LogId { term: 1, node: 1, index: 5 };
@@ -488,7 +487,7 @@ fn group_without_membership_fails_to_open() {
 
 #[test]
 fn slow_shard_applies_every_entry() {
-    in_runtime(async || {
+    in_virtual_time(async || {
         let (log, state) = memory_stores();
         let node = node(log, state);
         node.open_single_node(&[RAFT_GROUP]).await;

@@ -9,20 +9,24 @@
 mod instant;
 mod join;
 mod mpsc;
+mod mutex;
+mod oneshot;
 mod sleep;
 mod watch;
 
 use std::{cell::Cell, convert::Infallible, future::Future, time::Duration};
 
 use futures::future::LocalBoxFuture;
+use monoio::{FusionDriver, RuntimeBuilder};
 use openraft::{AsyncRuntime, Instant as _};
-use openraft_rt_monoio::MonoioRuntime;
 use rand::{SeedableRng as _, rngs::SmallRng};
 
 pub(crate) use self::instant::Instant;
 use self::{
     join::JoinHandle,
     mpsc::LocalMpsc,
+    mutex::Mutex,
+    oneshot::LocalOneshot,
     sleep::{Elapsed, Sleep, Timeout},
     watch::LocalWatch,
 };
@@ -60,7 +64,7 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) {
 
 /// openraft's runtime, backed by monoio or a simulation.
 #[derive(Debug)]
-pub struct Runtime(Option<MonoioRuntime>);
+pub struct Runtime;
 
 impl AsyncRuntime for Runtime {
     type JoinError = Infallible;
@@ -72,8 +76,8 @@ impl AsyncRuntime for Runtime {
     type ThreadLocalRng = SmallRng;
     type Mpsc = LocalMpsc;
     type Watch = LocalWatch;
-    type Oneshot = <MonoioRuntime as AsyncRuntime>::Oneshot;
-    type Mutex<T: 'static> = <MonoioRuntime as AsyncRuntime>::Mutex<T>;
+    type Oneshot = LocalOneshot;
+    type Mutex<T: 'static> = Mutex<T>;
 
     fn spawn<T>(future: T) -> JoinHandle<T::Output>
     where
@@ -108,20 +112,23 @@ impl AsyncRuntime for Runtime {
     fn thread_rng() -> SmallRng {
         match SIMULATION.get() {
             Some(simulation) => SmallRng::seed_from_u64(simulation.random_u64()),
-            None => SmallRng::from_rng(&mut MonoioRuntime::thread_rng()),
+            None => SmallRng::from_rng(&mut rand::rng()),
         }
     }
 
-    fn new(threads: usize) -> Self {
-        Self(SIMULATION.get().is_none().then(|| MonoioRuntime::new(threads)))
+    fn new(_threads: usize) -> Self {
+        Self
     }
 
+    /// For tests: a shard thread builds its own monoio runtime.
     fn block_on<F, T>(&mut self, future: F) -> T
     where
         F: Future<Output = T>,
     {
         let Some(simulation) = SIMULATION.get() else {
-            return self.0.get_or_insert_with(|| MonoioRuntime::new(1)).block_on(future);
+            let runtime = RuntimeBuilder::<FusionDriver>::new().enable_all().build();
+            #[expect(clippy::expect_used, reason = "the trait cannot return an error")]
+            return runtime.expect("monoio starts").block_on(future);
         };
         let mut done = None;
         simulation.block_on(Box::pin(async { done = Some(future.await) }));

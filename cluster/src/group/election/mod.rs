@@ -17,8 +17,8 @@ use openraft::{
 
 use self::timer::Candidacy;
 use crate::{
-    adapter::runtime::{Instant, spawn},
-    group::Group,
+    adapter::runtime::Instant,
+    group::{Group, run_now},
     placement,
     types::{TypeConfig, Vote},
 };
@@ -120,17 +120,19 @@ impl Group {
     /// Starts a pre-vote, followed by an election if it succeeds.
     fn campaign(self: &Rc<Self>) {
         let group = self.clone();
-        spawn(async move {
+        run_now(async move {
             // Release openraft's own lease, which is configured as infinite so that idle groups
             // accept proposals. `vote_blocked_until` provides its protection instead.
-            let Ok(vote) = group.raft().with_raft_state(|state| *state.vote_ref()).await else {
-                return;
-            };
-            if vote.committed {
+            let vote = group.log.borrow().vote();
+            if let Some(vote) = vote.filter(|vote| vote.committed) {
                 let release_lease = TransferLeaderRequest::<TypeConfig>::new(vote, u64::MAX, None);
                 let _ = group.raft().handle_transfer_leader(release_lease).await;
             }
-            let _ = group.raft().trigger().elect(true).await;
+            // Nothing may suspend between this check and the submission. An append that is
+            // submitted later cancels the pre-vote, or is rejected if the election has begun.
+            if group.may_vote() && group.vote_blocked_until(group.shared.node).is_none() {
+                let _ = group.raft().trigger().elect(true).await;
+            }
         });
     }
 

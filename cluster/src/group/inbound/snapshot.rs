@@ -5,7 +5,7 @@ use jindou_storage::Outcome;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::{
-    adapter::state_machine::{SnapshotData, StagedSnapshot},
+    adapter::state_machine::SnapshotData,
     codec::frame::{RaftResponse, check_membership, is_plausible},
     group::{
         Group,
@@ -114,8 +114,7 @@ impl Group {
             (incoming.vote, incoming.meta.clone())
         };
         let membership = meta.last_membership.clone();
-        let staged = SnapshotData::Staged(Box::new(StagedSnapshot(transfer)));
-        let snapshot = Snapshot { meta, snapshot: staged };
+        let snapshot = Snapshot { meta, snapshot: SnapshotData::Staged(transfer) };
         let response = self.raft().install_full_snapshot(vote, snapshot).await;
         self.clear_incoming_snapshot(transfer);
         if response.is_ok() {

@@ -76,9 +76,13 @@ impl Group {
         if bound || !self.may_vote() {
             return Ok(self.vote_rejection());
         }
-        // Mark it as a leadership transfer to bypass openraft's own lease, which is infinite.
-        let request = VoteRequest::<TypeConfig> { vote, last_log_id, leadership_transfer: true };
-        Ok(self.raft().vote(request).await?.into())
+        // Mark it as a transfer by the current leader to bypass openraft's own lease, which is
+        // infinite. If openraft has a newer leader by then, it rejects the request.
+        let leadership_transfer_from = self.log.borrow().vote();
+        let request = VoteRequest::<TypeConfig> { vote, last_log_id, leadership_transfer_from };
+        let response = self.lease.suspend_during(self.raft().vote(request)).await;
+        self.renew_lease();
+        Ok(response?.into())
     }
 }
 

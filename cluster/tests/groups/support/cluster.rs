@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -16,9 +16,12 @@ use jindou_cluster::{
 };
 use jindou_core::model::id::{NodeId, RaftGroupId, SlotLayout};
 use jindou_storage::{LogStorage, MemoryLog, MemoryState, Outcome, Storage, StorageOptions, wait};
+use openraft::Instant as _;
 use tempfile::TempDir;
 
-use super::{Disk, RAFT_GROUP, ShardRecord, StateDigest, TestNode, entry, pass_through, until};
+use super::{
+    Disk, Instant, RAFT_GROUP, ShardRecord, StateDigest, TestNode, entry, pass_through, until,
+};
 
 const PING_INTERVAL: Duration = Duration::from_millis(100);
 const LINK_TIMEOUT_MS: u64 = 600;
@@ -26,7 +29,8 @@ const LINK_TIMEOUT_MS: u64 = 600;
 pub(crate) struct World {
     pub(crate) nodes: BTreeMap<NodeId, Groups>,
     pub(crate) isolated: BTreeSet<NodeId>,
-    pub(crate) frames: usize,
+    /// Every frame that was sent, with its sender and destination.
+    pub(crate) frames: Vec<(NodeId, NodeId, Bytes)>,
     pub(crate) is_backlogged: bool,
     /// A node that receives no frame large enough to hold a proposal.
     pub(crate) starved: Option<NodeId>,
@@ -103,7 +107,7 @@ impl Transport for MockTransport {
         let (sender, receiver) = oneshot::channel();
         let (target, delays) = {
             let mut world = world.borrow_mut();
-            world.frames += 1;
+            world.frames.push((from, to, frame.clone()));
             let delays = (!world.delay_max.is_zero()).then(|| (world.delay(), world.delay()));
             let is_dropped = world.starved == Some(to) && frame.len() >= 500;
             (world.reach(from, to).filter(|_| !is_dropped), delays)
@@ -140,6 +144,8 @@ pub(crate) struct Cluster {
     wiped: BTreeSet<u64>,
     on_disk: bool,
     pub(crate) next: u64,
+    /// The digest of the proposals before `next`, extended when it is read.
+    expected: RefCell<StateDigest>,
     pub(crate) raft_groups: Vec<RaftGroupId>,
 }
 
@@ -220,7 +226,7 @@ impl Cluster {
         let world = World {
             nodes: BTreeMap::new(),
             isolated: BTreeSet::new(),
-            frames: 0,
+            frames: Vec::new(),
             is_backlogged: false,
             starved: None,
             delay_max: Duration::ZERO,
@@ -237,6 +243,7 @@ impl Cluster {
             stores: BTreeMap::new(),
             wiped: BTreeSet::new(),
             next: 0,
+            expected: RefCell::default(),
             raft_groups: raft_groups.to_vec(),
         };
         for id in 1..=node_count {
@@ -333,8 +340,8 @@ impl Cluster {
     }
 
     fn expected(&self) -> (u64, u64) {
-        let mut expected = StateDigest::default();
-        for proposal in 0..self.next {
+        let mut expected = self.expected.borrow_mut();
+        for proposal in expected.count..self.next {
             expected.step(&entry(proposal, 500));
         }
         (expected.count, expected.hash)

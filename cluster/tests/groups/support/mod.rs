@@ -1,6 +1,7 @@
 //! A mock shard that counts entries. It replaces core, net and the wiring in these tests.
 
 pub(crate) mod cluster;
+mod virtual_time;
 
 use std::{
     cell::{Cell, RefCell},
@@ -15,6 +16,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::{StreamExt, channel::mpsc};
 use jindou_cluster::{
     AsyncRuntime, Groups, Node, Options, Router, Runtime, Setup, Transport, control::DiskPositions,
+    simulate,
 };
 use jindou_core::{
     effect::{Committed, Event},
@@ -27,6 +29,11 @@ use jindou_storage::{
     Completion, CompletionSender, LogStorage, Outcome, StateStorage, Storage, StorageError, Wal,
     completions,
 };
+
+use self::virtual_time::VirtualTime;
+
+/// An instant on the test's clock.
+pub(crate) type Instant = <Runtime as AsyncRuntime>::Instant;
 
 pub(crate) type StorageResult = Result<Outcome, StorageError>;
 
@@ -318,8 +325,19 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// Runs a test in a fresh runtime. On return, its tasks and timers are dropped abruptly, as in a
-/// process exit.
-pub(crate) fn in_runtime<O: Send + 'static>(test: impl AsyncFnOnce() -> O + Send + 'static) -> O {
+/// process exit. Storage must be in memory, because the clock does not wait for other threads.
+pub(crate) fn in_virtual_time<O: Send + 'static>(
+    test: impl AsyncFnOnce() -> O + Send + 'static,
+) -> O {
+    let thread = std::thread::spawn(move || {
+        simulate(&VirtualTime);
+        Runtime::new(1).block_on(test())
+    });
+    thread.join().unwrap()
+}
+
+/// The same on monoio, for tests with storage on disk.
+pub(crate) fn in_real_time<O: Send + 'static>(test: impl AsyncFnOnce() -> O + Send + 'static) -> O {
     std::thread::spawn(move || Runtime::new(1).block_on(test())).join().unwrap()
 }
 
