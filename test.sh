@@ -1,88 +1,93 @@
 #!/usr/bin/env bash
-# Runs the tests.
+# Runs the tests. Further arguments go to `cargo nextest run`, such as part of a test's name.
 #
-#   ./test.sh         install missing system packages, then run every test
-#   ./test.sh quick   run the tests that start no node: the check after an edit
-#   ./test.sh setup   only install missing system packages
+#   ./test.sh [all]   install missing tools, then run every test
+#   ./test.sh AREA    test one directory: core, net, storage, cluster, api, bench, src, sim or xtask
+#   ./test.sh SUITE   run one black-box suite: node, clusters or faults
+#   ./test.sh setup   only install missing tools
 set -euo pipefail
 cd "$(dirname "$0")"
-export PATH="$PATH:$HOME/.cargo/bin:/usr/sbin"
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+export PATH="$target/tools/bin:$PATH:$HOME/.cargo/bin:/usr/sbin:$target/tools/usr/bin:$target/tools/usr/sbin"
+source tests/step.sh
 
-# Installs missing Debian packages. The tests themselves install only under target/.
-setup() {
-  local missing=() pair apt
-  for pair in cargo:rustup cc:gcc git:git node:nodejs npm:npm ip:iproute2 chromium:chromium valgrind:valgrind \
-    nginx:nginx mmdebstrap:mmdebstrap gpg:gpg mkfs.ext4:e2fsprogs mount:mount kill:procps prometheus:prometheus; do
-    type -P "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
-  done
-  [ -e /usr/include/stdio.h ] || missing+=(libc6-dev)
-  [ -e /usr/lib/nginx/modules/ngx_stream_module.so ] || missing+=(libnginx-mod-stream)
-  /usr/bin/python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3 python3-venv)
-  ((${#missing[@]})) || return 0
-
-  if ! command -v apt-get >/dev/null; then
-    echo "warning: some tests need the equivalents of these Debian packages: ${missing[*]}" >&2
-    return 0
-  fi
-  echo "== installing system packages: ${missing[*]}"
-  apt=(env DEBIAN_FRONTEND=noninteractive apt-get -q -o DPkg::Lock::Timeout=600)
-  if ((EUID != 0)); then
-    sudo true
-    apt=(sudo "${apt[@]}")
-  fi
-  # Automatic updates hold apt's locks on a new machine, and `update` does not wait for its lock.
-  for _ in {1..60}; do
-    "${apt[@]}" update && break
-    sleep 10
-  done
-  "${apt[@]}" install -y --no-install-recommends ca-certificates "${missing[@]}"
-}
-
-# Always selects the whole workspace: -p would rebuild dependencies with other features.
-cargo_test() { cargo test --workspace --locked "$@"; }
-
-integration_targets() {
+# Prints cargo's arguments for the packages under a directory, and for their tests.
+select_directory() {
   cargo metadata --no-deps --format-version 1 | python3 -c '
 import json, sys
-packages = json.load(sys.stdin)["packages"]
-print(*sorted({t["name"] for p in packages for t in p["targets"] if t["kind"] == ["test"]}))'
+metadata, words = json.load(sys.stdin), {"--package=jindou-features"}
+for package in metadata["packages"]:
+    if package["manifest_path"].startswith(metadata["workspace_root"] + "/" + sys.argv[1] + "/"):
+        words.add("--package=" + package["name"])
+        for target in package["targets"]:
+            kind = target["kind"][0]
+            if target["test"]:
+                words.add("--lib" if kind == "lib" else "--" + kind + "=" + target["name"])
+print(*sorted(words))' "$1"
 }
 
-# Simulator runs use virtual time, so they can take the CPU time that the other tests leave idle.
-all() {
-  local simulated=() others=() targets name simulator status=0
-  local log=${CARGO_TARGET_DIR:-target}/simulator-tests.log
-  targets=$(integration_targets)
-  for name in $targets; do
-    case $name in
-      seeds | regressions | injected_bugs) simulated+=(--test "$name") ;;
-      *) others+=(--test "$name") ;;
-    esac
-  done
+has() { type -P "$@" >/dev/null; }
+has_root() { [[ $EUID = 0 && -e /dev/net/tun && -e /dev/loop-control ]] && unshare --net --mount true; }
+has_io_uring() { python3 -c 'import ctypes as c; exit(c.CDLL(None).syscall(425, 1, c.create_string_buffer(120)) < 0)'; }
+has_nginx() { [[ -e $(dirname "$(type -P nginx)")/../lib/nginx/modules/ngx_stream_module.so ]]; }
+has_baseline_cpu() { grep -w avx2 /proc/cpuinfo | grep -qw aes; }
 
-  cargo_test --no-run
-  cargo_test --doc || status=1
-  nice -n 19 cargo test --workspace --locked --no-fail-fast "${simulated[@]}" >"$log" 2>&1 &
-  simulator=$!
-  cargo_test --no-fail-fast --lib --bins "${others[@]}" || status=1
-  wait "$simulator" || status=1
-  cat "$log"
-  ((status == 0)) || echo "error: some tests failed; search the output for FAILED" >&2
-  return "$status"
+# Skips the tests of a filterset unless a probe succeeds. Without this, they fail.
+needs() {
+  local what=$1 tests=$2
+  shift 2
+  "$@" 2>/dev/null && return
+  if [[ ${CI:-} ]]; then
+    echo "error: CI skips no test, and some need $what" >&2
+    exit 1
+  fi
+  cargo nextest list --locked --cargo-quiet "${selection[@]}" -T oneline -E "$tests" | sed "s|.*|SKIP &: needs $what|"
+  runnable+=" - ($tests)"
 }
 
-# Most tests wait more than they compute.
-export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(nproc)))}
+find_skips() {
+  needs "root, with network namespaces and loop devices" 'test(/(^|::)root::|_as_root$/)' has_root
+  needs mmdebstrap 'test(debian_package::)' has mmdebstrap
+  needs "Node.js and npm" 'test(/::npm_|browser::/)' has node npm
+  needs Chromium 'test(/browser::(demo|manager)_/)' has chromium
+  needs "Python with venv" 'test(/::pypi_|conformance::/)' /usr/bin/python3 -c 'import ensurepip, venv'
+  needs "nginx with its stream module" 'test(reverse_proxy::)' has_nginx
+  needs Prometheus 'test(/monitoring::(promtool|dashboard_and_alerts)_/)' has prometheus promtool
+  needs valgrind 'test(instruction_counts)' has valgrind
+  needs "a CPU with AVX2 and AES" 'test(instruction_counts)' has_baseline_cpu
+  needs io_uring 'test(falls_back_when_ring_memory_is_low)' has_io_uring
+  needs "two CPUs" 'test(small_node_is_unpinned)' test "$(nproc)" -ge 2
+  needs "16,384 open files (ulimit -Hn)" 'test(/abusive_clients::|hostile_input::/)' test "$(ulimit -Hn)" -ge 16384
+}
 
-case ${1:-all} in
-  all)
-    setup
-    all
-    ;;
-  quick) cargo_test --lib --bin xtask --test shard --test wire ;;
-  setup) setup ;;
+area=${1:-all}
+shift || true
+step tools tests/setup.sh
+case $area in
+  all) selection=(--workspace --tests) ;;
+  core | net | storage | cluster | api | bench | sim | xtask) read -ra selection < <(select_directory "$area") ;;
+  src) selection=(--lib --bins -p jindou -p jindou-features) ;;
+  node | clusters | faults) selection=(--workspace --test "$area") ;;
+  setup) exit ;;
   *)
-    echo "usage: ./test.sh [quick | setup]" >&2
+    sed -n '2,7s/^# \?//p' "$0" >&2
     exit 2
     ;;
 esac
+
+step build cargo test --locked --no-run "${selection[@]}"
+if [[ $area = all && $# = 0 ]]; then
+  step "documentation examples" cargo test --locked --quiet --workspace --doc
+fi
+runnable='all()'
+skips=$(mktemp)
+trap 'rm "$skips"' EXIT
+find_skips >"$skips"
+
+# Most tests wait more than they compute.
+export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((2 * $(nproc)))}
+status=0
+cargo nextest run --locked --cargo-quiet "${selection[@]}" -E "$runnable" "$@" || status=$?
+cat "$skips"
+((status == 0)) || echo "replay a failed test with: ./test.sh $area NAME --no-capture" >&2
+exit "$status"

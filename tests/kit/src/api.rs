@@ -22,11 +22,13 @@ const PAGE: usize = 5000;
 pub struct Api {
     address: String,
     timeout: Duration,
+    /// Further header lines.
+    headers: String,
 }
 
 impl Api {
     pub fn new(address: String) -> Self {
-        Self { address, timeout: TEST_TIMEOUT }
+        Self { address, timeout: TEST_TIMEOUT, headers: String::new() }
     }
 
     /// Sets the request timeout.
@@ -34,10 +36,19 @@ impl Api {
         Self { timeout, ..self }
     }
 
+    /// Authenticates with the manager token.
+    pub fn with_token(self, token: &str) -> Self {
+        Self { headers: format!("token: {token}\r\n"), ..self }
+    }
+
+    fn request(&self, method: &str, path: &str, body: &[u8]) -> io::Result<Reply> {
+        let request = http::encode(&self.address, method, path, &self.headers, body);
+        http::exchange(self.timeout, &self.address, &request)
+    }
+
     /// A POST whose outcome may stay unknown.
     pub fn try_post(&self, path: &str, body: &Value) -> io::Result<Reply> {
-        let body = body.to_string();
-        http::request_within(self.timeout, &self.address, "POST", path, body.as_bytes())
+        self.request("POST", path, body.to_string().as_bytes())
     }
 
     /// A POST whose outcome may stay unknown; anything but 200 is an error.
@@ -47,7 +58,7 @@ impl Api {
 
     /// A GET; anything but 200 is an error.
     pub fn try_get_json(&self, path: &str) -> io::Result<Value> {
-        json_if_ok(http::request_within(self.timeout, &self.address, "GET", path, b"")?)
+        json_if_ok(self.request("GET", path, b"")?)
     }
 
     /// A POST that must return 200.
@@ -68,7 +79,7 @@ impl Api {
 
     /// A GET that must return 200.
     pub fn get(&self, path: &str) -> Value {
-        let reply = http::request(&self.address, "GET", path, b"").unwrap();
+        let reply = self.request("GET", path, b"").unwrap();
         assert_eq!(reply.status, 200, "{path}: {}", reply.text());
         reply.json()
     }

@@ -45,12 +45,23 @@ pub fn request_within(
     path: &str,
     body: &[u8],
 ) -> io::Result<Reply> {
+    exchange(timeout, address, &encode(address, method, path, "", body))
+}
+
+/// Encodes a request. Each line of `headers` ends with CRLF.
+pub(crate) fn encode(
+    address: &str,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &[u8],
+) -> Vec<u8> {
     let head = format!(
-        "{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\
+        "{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{headers}\
          Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",
         body.len()
     );
-    exchange(timeout, address, &[head.as_bytes(), body].concat())
+    [head.as_bytes(), body].concat()
 }
 
 /// Writes raw bytes and reads one response until the connection closes.

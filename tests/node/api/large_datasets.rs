@@ -127,6 +127,9 @@ fn id(channels: usize, channel: usize, index: usize) -> usize {
     1 + index * channels + channel
 }
 
+/// Without a token, the node would read the kernel's socket table for every import request.
+const TOKEN: &str = "import";
+
 /// Populates histories through the import API.
 fn fill(api: &Api, channels: usize) {
     thread::scope(|scope| {
@@ -168,8 +171,8 @@ fn ids(rows: &[Value]) -> Vec<usize> {
 #[test]
 fn manager_pages_through_large_store() {
     let channels = env_number("JINDOU_CHANNELS").unwrap_or(CHANNELS) as usize;
-    let node = Node::start();
-    let api = node.api();
+    let node = Node::start_with(&[("WK_MANAGERTOKEN", TOKEN)]);
+    let api = node.api().with_token(TOKEN);
     let started = Instant::now();
     fill(&api, channels);
     println!("written in {:?}", started.elapsed());
