@@ -241,6 +241,22 @@ fn no_check_passes_on_a_filter_that_matches_nothing() -> Result<()> {
 }
 
 #[test]
+fn overload_reports_the_goodput_at_twice_the_peak() -> Result<()> {
+    let log = "\
+burst, round 1
+  sends      accepted 200, rejected 0
+overload-2, round 1
+  load       goodput_percent 62, peak_per_s 10,786
+overload-5, round 1
+  load       goodput_percent 40, peak_per_s 10,786";
+    let checks = release_checks(COMMIT, &[])?;
+    let overload = checks.iter().find(|check| check.name == "overload").context("no check")?;
+    let expected = "workloads: 3; 62% of the peak throughput at twice the load";
+    assert_eq!((overload.figure)(log).as_deref(), Some(expected));
+    Ok(())
+}
+
+#[test]
 fn test_settings_are_not_inherited() {
     let names = ["JINDOU_SCENARIO", "WK_SHARDS", "JINDOU_COMMIT", "CARGO_TARGET_DIR", "PATH"];
     assert_eq!(names.map(is_withheld), [true, true, false, false, false]);
