@@ -341,7 +341,7 @@ impl Cluster {
         let start = ProcessConfig {
             settings: self.settings(node, machine),
             has_congestion: self.limits.borrow().are_tiny,
-            runs_jobs: self.features.contains(&WorkloadFeature::Changes),
+            runs_jobs: self.features.iter().any(|feature| feature.needs_jobs()),
             clock: machine.clock,
             open_stores: Box::new(move |process| {
                 disk.open(process, Arc::new(move || on_fatal.notify()))

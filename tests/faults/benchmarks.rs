@@ -23,7 +23,7 @@ use crate::{
     cluster::Cluster,
     net::{Network, with_network},
     runner::{RunArtifacts, WARMUP_ACKS},
-    workload::{Plan, Size, World},
+    workload::{World, plan},
 };
 use jindou_history::{Gaps, History, Kind, Outcome, check, gaps, summary};
 
@@ -149,15 +149,13 @@ fn failover(table: &mut Table, network: &Network, nodes: usize, kind: Kind, roun
     let seed = env_number("JINDOU_SEED").unwrap_or_default() + round;
     let mut rng = SeededRng::seeded(seed);
     let mut cluster = Cluster::start(network, nodes, &[]);
-    let size = Size { rate: 100.0, ..Size::standard() };
     let victim = rng.between(0, nodes as u64) as usize;
     let endpoints = cluster.endpoints();
     if matches!(kind, Kind::Pause | Kind::Cut) {
         endpoints.write().unwrap().remove(victim);
     }
-    let world = World::new(endpoints, Plan::new(size, &mut rng));
+    let world = World::start(endpoints, plan(100, Vec::new(), seed), seed);
     let keep = RunArtifacts::new(&world, &format!("benchmark-{kind:?}"), seed);
-    let clients = world.run(&mut rng);
     eventually("the first acknowledgements", || (world.acked() >= 5 * WARMUP_ACKS).then_some(()));
     let fault = world.fault(kind, vec![cluster.id(victim)], true);
     match kind {
@@ -183,7 +181,7 @@ fn failover(table: &mut Table, network: &Network, nodes: usize, kind: Kind, roun
     table.add(&format!("{kind:?}: time to serve again, s"), start.elapsed().as_secs_f64());
     thread::sleep(Duration::from_secs(5));
     world.healed(fault);
-    let history = world.settle(clients);
+    let history = world.settle();
     let Gaps { p50, p99, max, .. } = gaps(&history)[0];
     for (name, gap) in [("p50", p50), ("p99", p99), ("max", max)] {
         let name = format!("{kind:?}: longest acknowledgement gap, {name}, ms");

@@ -13,7 +13,7 @@ use crate::{
     cluster::{Cluster, FAULT},
     net::with_network,
     scenarios::Scenario,
-    workload::{Plan, RoomClients, Size, World, limits},
+    workload::{JOB_ENVIRONMENT, World, default_rate, features, limits, plan},
 };
 use jindou_history::{Kind, check_within, gaps, save, summary};
 use jindou_testkit::{SeededRng, eventually, shim};
@@ -145,6 +145,9 @@ pub fn run_scenario(scenario: &Scenario, seed: u64, time: Duration) -> Result<()
         println!("{}, seed {seed}", scenario.name);
         let mut rng = SeededRng::seeded(seed);
         let mut environment = ENVIRONMENT.to_vec();
+        if !time.is_zero() {
+            environment.extend(JOB_ENVIRONMENT);
+        }
         let library = scenario.disk_faults.then(|| shim::library("faulty"));
         if let Some(library) = &library {
             environment.push(("LD_PRELOAD", library.to_str().unwrap()));
@@ -158,10 +161,9 @@ pub fn run_scenario(scenario: &Scenario, seed: u64, time: Duration) -> Result<()
         else {
             return Ok(());
         };
-        let world = World::new(cluster.endpoints(), Plan::new(Size::standard(), &mut rng));
+        let features = features(!time.is_zero(), network.switch().is_none());
+        let world = World::start(cluster.endpoints(), plan(default_rate(), features, seed), seed);
         let artifacts = RunArtifacts::new(&world, scenario.name, seed);
-        let room = RoomClients::start(&world, seed);
-        let clients = world.run(&mut rng);
         eventually("the first acknowledgements", || (world.acked() >= WARMUP_ACKS).then_some(()));
         let start = Instant::now();
         loop {
@@ -172,8 +174,7 @@ pub fn run_scenario(scenario: &Scenario, seed: u64, time: Duration) -> Result<()
                 break;
             }
         }
-        let mut violations = room.finish();
-        let history = world.settle(clients);
+        let history = world.settle();
         for (fault, gaps) in history.faults.iter().zip(gaps(&history)) {
             let (kind, nodes) = (fault.kind, &fault.nodes);
             println!("  {kind:?} of {nodes:?}: longest acknowledgement gap {gaps}");
@@ -184,7 +185,7 @@ pub fn run_scenario(scenario: &Scenario, seed: u64, time: Duration) -> Result<()
             "  {attempts} attempts, {} acknowledged, {pushes} pushes, {reads} reads",
             world.acked()
         );
-        violations.extend(check_within(&history, &limits()));
+        let violations = check_within(&history, &limits());
         if violations.is_empty() {
             if std::env::var_os("JINDOU_KEEP").is_some() {
                 let (history, logs) = (artifacts.save(), cluster.keep().join(" "));

@@ -29,6 +29,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("jindou-bench", &["jindou-core"]),
     ("jindou-history", &[]),
+    ("jindou-workload", &["jindou-history"]),
     (
         "jindou-sim",
         &[
@@ -37,6 +38,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "jindou-cluster",
             "jindou-api",
             "jindou-history",
+            "jindou-workload",
             "jindou-model",
         ],
     ),
@@ -54,6 +56,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "jindou-plugins",
             "jindou-bench",
             "jindou-history",
+            "jindou-workload",
             "jindou-model",
             "jindou-testkit",
         ],

@@ -9,9 +9,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Attempt, ChangeLog, Conversation, Fault, History, HookStall, Listing, Logout, Membership,
-    Offline, Placement, Position, Presence, Probe, Push, Read, RequestTimeout, Session, Status,
-    Stream, Unacked,
+    Attempt, ChangeLog, Conversation, Erasure, Fault, History, HookStall, Listing, Logout,
+    Membership, Offline, Placement, Position, Presence, Probe, Push, Read, RequestTimeout, RoomLog,
+    Session, Status, Stream, Unacked,
 };
 
 /// Bytes as base64 text.
@@ -53,6 +53,8 @@ enum Line {
     Offline(Offline),
     NeverOnline(String),
     Changes(ChangeLog),
+    Room(RoomLog),
+    Erasure(Erasure),
     Settled(u64),
 }
 
@@ -79,7 +81,12 @@ pub fn save(history: &History, path: &Path) -> io::Result<()> {
         .chain(history.unacked.into_iter().map(Line::Unacked))
         .chain(history.offline.into_iter().map(Line::Offline))
         .chain(history.never_online.into_iter().map(Line::NeverOnline))
-        .chain([Line::Changes(history.changes), Line::Settled(history.settled)]);
+        .chain(history.erasures.into_iter().map(Line::Erasure))
+        .chain([
+            Line::Changes(history.changes),
+            Line::Room(history.room),
+            Line::Settled(history.settled),
+        ]);
     let mut out = BufWriter::new(File::create(path)?);
     for line in lines {
         serde_json::to_writer(&mut out, &line)?;
@@ -114,6 +121,8 @@ pub fn load(path: &Path) -> io::Result<History> {
             Line::Offline(one) => history.offline.push(one),
             Line::NeverOnline(uid) => history.never_online.push(uid),
             Line::Changes(log) => history.changes = log,
+            Line::Room(log) => history.room = log,
+            Line::Erasure(one) => history.erasures.push(one),
             Line::Settled(at) => history.settled = at,
         }
     }

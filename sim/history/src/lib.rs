@@ -21,8 +21,8 @@ mod record;
 mod tests;
 
 use crate::checks::{
-    availability, changes, channel_log, conversation_list, delivery, health, offline, presence,
-    stream, unread, webhook,
+    availability, changes, channel_log, conversation_list, delivery, erasure, health, offline,
+    presence, room, stream, unread, webhook,
 };
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -30,14 +30,17 @@ pub use checks::{
     availability::{Gaps, gaps},
     changes::{ChangeCall, ChangeLog, ChangeOp, ChannelView, MessageView},
     conversation_list::{ListEntry, Listing},
+    erasure::{Erasure, ErasureState, ErasureView, Item, ItemKind, StateRead},
     health::Probe,
+    room::{Kick, RoomLog, RoomSend, RoomSettings, RoomStatus, RoomUpdate, Stay},
     stream::{Append, Stream, StreamOp, StreamSeen},
     webhook::{Logout, Offline, Status, Unacked, reported_online},
 };
 pub use file::{base64, load, save};
 pub use record::{
-    Attempt, Conversation, Counts, Fault, HookStall, Kind, Membership, Outcome, Placement,
-    Position, Presence, Push, RATE_LIMITED, Read, RequestTimeout, Session, Stored, TRY_AGAIN,
+    Attempt, BARRED, Conversation, Counts, Fault, HookStall, Kind, Membership, NOT_ALLOWED,
+    Outcome, Placement, Position, Presence, Push, RATE_LIMITED, Read, RequestTimeout, SUCCESS,
+    Session, Stored, TRY_AGAIN,
 };
 
 /// All recorded operations, observations and faults.
@@ -64,10 +67,19 @@ pub struct History {
     pub unacked: Vec<Unacked>,
     pub offline: Vec<Offline>,
     pub changes: ChangeLog,
+    pub room: RoomLog,
+    pub erasures: Vec<Erasure>,
     /// Users that never connect, if `msg.offline` is enabled.
     pub never_online: Vec<String>,
     /// When the cluster settled, or 0 if the run did not wait for that.
     pub settled: u64,
+}
+
+impl History {
+    /// Whether no fault or recovery period overlaps this interval.
+    fn is_fault_free(&self, from: u64, to: u64, limits: &Limits) -> bool {
+        !self.faults.iter().any(|fault| fault.overlaps(from, to, limits))
+    }
 }
 
 /// Time limits of the guarantees.
@@ -128,6 +140,8 @@ pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     conversation_list::check(&facts, &mut findings);
     stream::check(history, &mut findings);
     changes::check(&history.changes, &mut findings);
+    room::check(history, limits, &mut findings);
+    erasure::check(history, limits, &mut findings);
     webhook::check(history, limits, &mut findings);
     offline::check(&facts, &mut findings);
     availability::check(&facts, limits, &mut findings);

@@ -6,7 +6,7 @@ use ::base64::{Engine, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::file::base64;
+use super::{Limits, file::base64};
 
 /// A stored message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +68,29 @@ pub enum Outcome {
     Unknown,
 }
 
+impl Outcome {
+    /// The outcome that a SENDACK reports.
+    pub fn of_sendack(reason: u8, at: u64, id: i64, seq: u32) -> Self {
+        match reason {
+            SUCCESS => Self::Acked { at, id, seq: Some(seq) },
+            reason => Self::Refused { reason },
+        }
+    }
+
+    pub(super) fn acked(self) -> Option<u64> {
+        match self {
+            Self::Acked { at, .. } => Some(at),
+            Self::Refused { .. } | Self::Unknown => None,
+        }
+    }
+}
+
+/// The reason code for success.
+pub const SUCCESS: u8 = 1;
+/// The user is kicked or barred from a room.
+pub const BARRED: u8 = 4;
+/// The definite rejection of a message that is too large, or is sent to a muted room.
+pub const NOT_ALLOWED: u8 = 11;
 /// The retryable error. The outcome is unknown, because a leader that lost its quorum may already
 /// have replicated the message.
 pub const TRY_AGAIN: u8 = 15;
@@ -87,10 +110,7 @@ impl Attempt {
     }
 
     pub(super) fn acked(&self) -> Option<u64> {
-        match self.outcome {
-            Outcome::Acked { at, .. } => Some(at),
-            Outcome::Refused { .. } | Outcome::Unknown => None,
-        }
+        self.outcome.acked()
     }
 }
 
@@ -208,6 +228,13 @@ pub struct Fault {
     pub end: u64,
     /// Whether a quorum remained available during the fault.
     pub quorum: bool,
+}
+
+impl Fault {
+    /// Whether the fault or the recovery from it overlaps this interval.
+    pub(super) fn overlaps(&self, from: u64, to: u64, limits: &Limits) -> bool {
+        self.start <= to && self.end.saturating_add(limits.heal.as_nanos() as u64) >= from
+    }
 }
 
 /// Kinds of faults.

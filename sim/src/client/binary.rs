@@ -2,12 +2,12 @@
 
 use jindou_core::protocol::{
     crypto::{Cipher, ClientKey},
-    frame::{Connect, Flags, Frame, Recv, Recvack, Send, VERSION_LATEST, encode},
+    frame::{Connect, Flags, Frame, Recv, Recvack, Send, Sub, VERSION_LATEST, encode},
     inbound::{Inbound, Incoming, Transport},
 };
 
-use super::{Channel, Codec, Login, SUCCESS, ServerPacket};
-use crate::history::Stored;
+use super::{Channel, Codec, Login, ServerPacket};
+use crate::history::{SUCCESS, Stored};
 
 pub(super) struct Binary {
     inbound: Inbound,
@@ -57,6 +57,11 @@ impl Codec for Binary {
         append_payload(&bytes(&Frame::Send(Send { msg_key, payload: &[], ..send })), &ciphertext)
     }
 
+    fn join(&self, room: &Channel) -> Vec<u8> {
+        let (channel_id, channel_type) = (&*room.id, room.kind);
+        bytes(&Frame::Sub(Sub { sub_no: "join", channel_id, channel_type, ..Sub::default() }))
+    }
+
     fn acknowledge(&self, message: &Stored) -> Vec<u8> {
         let (message_id, message_seq) = (message.id, message.seq);
         bytes(&Frame::Recvack(Recvack { flags: Flags::default(), message_id, message_seq }))
@@ -85,6 +90,7 @@ impl Codec for Binary {
                     id: ack.message_id,
                     seq: ack.message_seq,
                 },
+                Frame::Suback(ack) => ServerPacket::Joined(ack.reason),
                 Frame::Recv(recv) => received(&recv, self.cipher.as_ref().expect("logged in")),
                 Frame::Disconnect(_) => ServerPacket::End,
                 _ => ServerPacket::Other,

@@ -3,8 +3,8 @@
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
 
-use super::{Channel, Codec, Login, SUCCESS, ServerPacket};
-use crate::history::Stored;
+use super::{Channel, Codec, Login, ServerPacket};
+use crate::history::{SUCCESS, Stored};
 
 #[derive(Default)]
 pub(super) struct Json {
@@ -26,6 +26,11 @@ impl Codec for Json {
             "header": {"redDot": true}, "channelId": to.id, "channelType": to.kind,
             "clientMsgNo": client_msg_no, "payload": BASE64_STANDARD.encode(payload),
         }}))
+    }
+
+    fn join(&self, room: &Channel) -> Vec<u8> {
+        let params = json!({"subNo": "join", "channelId": room.id, "channelType": room.kind});
+        bytes(&json!({"method": "subscribe", "id": "join", "params": params}))
     }
 
     fn acknowledge(&self, message: &Stored) -> Vec<u8> {
@@ -64,6 +69,10 @@ fn decode(object: &Value) -> ServerPacket {
         (Some("event"), _) | (None, "ping") => ServerPacket::Other,
         (Some(other), _) => panic!("unexpected method {other}"),
         (None, "connect") => ServerPacket::Login(reason == SUCCESS),
+        (None, "join") => match object["error"]["code"].as_u64() {
+            Some(code) => ServerPacket::Joined(u8::try_from(code).expect("a code")),
+            None => ServerPacket::Joined(reason),
+        },
         (None, client_seq) => ServerPacket::Ack {
             client_seq: client_seq.parse().expect("the number of a send"),
             reason,

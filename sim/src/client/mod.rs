@@ -6,86 +6,16 @@ pub mod socket;
 
 use std::{collections::VecDeque, rc::Rc, time::Duration};
 
-pub use jindou_core::model::channel_info::kind::{GROUP, PERSON};
+use futures::future::LocalBoxFuture;
+use jindou_core::model::id::NodeId;
+use jindou_workload::{Channel, Connection, Event, Login};
 
 use crate::{
     client::socket::{Socket, SocketEvent},
+    cluster::Cluster,
     history::Stored,
-    node::Process,
-    runtime::{SimRng, timeout},
+    runtime::{Executor, ProcessId, SimRng, timeout},
 };
-
-/// The success reason code.
-pub const SUCCESS: u8 = 1;
-
-/// A channel from one user's perspective.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Channel {
-    /// The group ID or the other user's uid.
-    pub id: String,
-    /// [`PERSON`] or [`GROUP`].
-    pub kind: u8,
-}
-
-impl Channel {
-    /// A person channel.
-    pub fn person(uid: &str) -> Self {
-        Self { id: uid.to_owned(), kind: PERSON }
-    }
-
-    /// A group channel.
-    pub fn group(id: &str) -> Self {
-        Self { id: id.to_owned(), kind: GROUP }
-    }
-
-    /// Builds a channel from the fields of a response.
-    pub fn from_response(id: &str, kind: u64) -> Self {
-        let kind = if kind == u64::from(PERSON) { PERSON } else { GROUP };
-        Self { id: id.to_owned(), kind }
-    }
-
-    /// The canonical name, which is the same for all members.
-    pub fn name(&self, uid: &str) -> String {
-        if self.kind != PERSON {
-            return self.id.clone();
-        }
-        let mut pair = [uid, self.id.as_str()];
-        pair.sort_unstable();
-        pair.join("@")
-    }
-}
-
-/// Login parameters.
-pub struct Login<'a> {
-    pub uid: &'a str,
-    /// The device's name.
-    pub device: &'a str,
-    /// The device flag.
-    pub flag: u8,
-    pub token: &'a str,
-    /// Binary frames instead of JSON-RPC.
-    pub is_binary: bool,
-}
-
-/// An event received by a client.
-#[derive(Debug)]
-pub enum Event {
-    /// The response to a send.
-    Ack {
-        client_seq: u64,
-        /// [`SUCCESS`] or an error code.
-        reason: u8,
-        id: i64,
-        /// The message's seq in its channel.
-        seq: u32,
-    },
-    /// An incoming message.
-    Recv { channel: Channel, message: Stored, at: u64 },
-    /// A pong or a stream event.
-    Other,
-    /// The connection closed.
-    Closed,
-}
 
 /// A decoded server packet.
 enum ServerPacket {
@@ -97,6 +27,8 @@ enum ServerPacket {
         id: i64,
         seq: u32,
     },
+    /// The reason code of a join.
+    Joined(u8),
     Recv {
         channel: Channel,
         message: Stored,
@@ -110,6 +42,7 @@ enum ServerPacket {
 trait Codec {
     fn login(&mut self, login: &Login<'_>) -> Vec<u8>;
     fn send(&self, client_seq: u64, to: &Channel, client_msg_no: &str, payload: &[u8]) -> Vec<u8>;
+    fn join(&self, room: &Channel) -> Vec<u8>;
     fn acknowledge(&self, message: &Stored) -> Vec<u8>;
     fn ping(&self) -> Vec<u8>;
     fn read(&mut self, bytes: Vec<u8>) -> Vec<ServerPacket>;
@@ -117,10 +50,14 @@ trait Codec {
 
 /// A session.
 pub struct Client {
+    cluster: Rc<Cluster>,
+    /// The node and process that accepted it.
+    server: (NodeId, ProcessId),
     socket: Rc<Socket>,
     codec: Box<dyn Codec>,
     /// Packets received but not yet consumed.
     received: VecDeque<(ServerPacket, u64)>,
+    client_seq: u64,
     last_received: u64,
     is_closed: bool,
 }
@@ -128,51 +65,38 @@ pub struct Client {
 impl Client {
     /// Logs in on a random shard of a node. Returns `None` on rejection or timeout.
     pub async fn login(
-        process: &Process,
+        cluster: &Rc<Cluster>,
+        node: NodeId,
         login: &Login<'_>,
-        mut rng: SimRng,
-        limit: Duration,
+        is_binary: bool,
+        rng: &mut SimRng,
     ) -> Option<Self> {
+        let process = cluster.process(node)?;
+        let mut rng = SimRng::new(rng.next(), "socket");
         let mailbox = rng.pick(&process.mailboxes).clone();
         if !mailbox.accepts_clients() {
             return None;
         }
-        let mut codec: Box<dyn Codec> = if login.is_binary {
+        let mut codec: Box<dyn Codec> = if is_binary {
             Box::new(binary::Binary::new(rng.seed()))
         } else {
             Box::<json::Json>::default()
         };
         let socket = Socket::connect(process.process, &mailbox, rng);
         socket.write(codec.login(login));
-        let received = VecDeque::new();
-        let mut client = Self { socket, codec, received, last_received: 0, is_closed: false };
-        let response = timeout(limit, client.receive()).await;
+        let mut client = Self {
+            cluster: cluster.clone(),
+            server: (node, process.process),
+            socket,
+            codec,
+            received: VecDeque::new(),
+            client_seq: 0,
+            last_received: 0,
+            is_closed: false,
+        };
+        let response = timeout(login.timeout, client.receive()).await;
         // On failure, dropping the client closes the connection.
         matches!(response, Ok(Some((ServerPacket::Login(true), _)))).then_some(client)
-    }
-
-    /// Sends a message, numbered `client_seq` on this connection.
-    pub fn send(&self, client_seq: u64, to: &Channel, client_msg_no: &str, payload: &[u8]) {
-        self.socket.write(self.codec.send(client_seq, to, client_msg_no, payload));
-    }
-
-    pub fn ping(&self) {
-        self.socket.write(self.codec.ping());
-    }
-
-    /// Whether the node has applied backpressure to this connection since then.
-    pub fn was_paused_since(&self, since_ns: u64) -> bool {
-        self.socket.was_paused_since(since_ns)
-    }
-
-    /// The arrival time of the last consumed packet.
-    pub fn last_received(&self) -> u64 {
-        self.last_received
-    }
-
-    /// Whether a close from the node has been consumed.
-    pub fn is_closed(&self) -> bool {
-        self.is_closed
     }
 
     fn take(&mut self, (input, at): (SocketEvent, u64)) {
@@ -195,24 +119,65 @@ impl Client {
         (!self.is_closed).then_some((packet, at))
     }
 
-    /// Returns the next event, acknowledging every message.
-    pub async fn next(&mut self) -> Event {
+    /// Returns the next event. Messages are acknowledged, except in a room.
+    async fn next_event(&mut self) -> Event {
         let Some((packet, at)) = self.receive().await else { return Event::Closed };
         match packet {
             ServerPacket::Recv { channel, message } => {
-                self.socket.write(self.codec.acknowledge(&message));
+                if !channel.is_room() {
+                    self.socket.write(self.codec.acknowledge(&message));
+                }
                 Event::Recv { channel, message, at }
             }
             ServerPacket::Ack { client_seq, reason, id, seq } => {
-                Event::Ack { client_seq, reason, id, seq }
+                Event::Ack { client_seq, reason, id, seq, at }
             }
+            ServerPacket::Joined(reason) => Event::Joined { reason, at },
             ServerPacket::Login(_) | ServerPacket::Other | ServerPacket::End => Event::Other,
         }
     }
+}
 
-    /// Takes the received messages without acknowledging them, as when a device drops off the
-    /// network.
-    pub fn unread(&mut self) -> Vec<Stored> {
+impl Connection for Client {
+    fn send(&mut self, to: &Channel, client_msg_no: &str, payload: &[u8]) -> u64 {
+        self.client_seq += 1;
+        self.socket.write(self.codec.send(self.client_seq, to, client_msg_no, payload));
+        self.client_seq
+    }
+
+    fn join(&mut self, room: &Channel) {
+        self.socket.write(self.codec.join(room));
+    }
+
+    fn ping(&mut self) {
+        self.socket.write(self.codec.ping());
+    }
+
+    fn next(&mut self, wait: Duration) -> LocalBoxFuture<'_, Option<Event>> {
+        Box::pin(async move { timeout(wait, self.next_event()).await.ok() })
+    }
+
+    /// The arrival time of the last consumed packet.
+    fn last_received(&self) -> u64 {
+        self.last_received
+    }
+
+    /// After a timeout or a node failure, this is the last receive time.
+    fn end_time(&self, is_timed_out: bool) -> u64 {
+        let is_over = is_timed_out || self.is_closed || !self.is_node_alive();
+        if is_over { self.last_received } else { Executor::current().now_ns() }
+    }
+
+    fn is_node_alive(&self) -> bool {
+        let (node, process) = self.server;
+        self.cluster.process(node).is_some_and(|running| running.process == process)
+    }
+
+    fn was_paused_since(&self, since: u64) -> bool {
+        self.socket.was_paused_since(since)
+    }
+
+    fn take_unacked(&mut self) -> Vec<Stored> {
         while let Some(input) = self.socket.take() {
             self.take(input);
         }

@@ -19,7 +19,7 @@ use std::{
 
 use jindou_cluster::simulate;
 
-use super::{Thread, clock::Clock, rng::SimRng};
+use super::{SimRng, Thread, clock::Clock};
 
 /// A simulated process, or [`WORLD`] for the network, disks and clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,7 +3,6 @@
 mod clock;
 mod executor;
 mod notify;
-mod rng;
 
 use std::{
     fmt,
@@ -15,12 +14,12 @@ use std::{
 
 use futures::future::LocalBoxFuture;
 use jindou_cluster::Simulation;
+pub use jindou_workload::SimRng;
 
 pub use self::{
     clock::Clock,
     executor::{Executor, ProcessId, WORLD},
     notify::Notify,
-    rng::SimRng,
 };
 
 /// The current process's monotonic time, in nanoseconds.

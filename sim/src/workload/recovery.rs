@@ -4,12 +4,9 @@
 use std::time::Duration;
 
 use jindou_core::{memory_budget::Queue, request::ShardMetrics};
+use jindou_workload::{BURST_GROUP, BURST_WRITERS, RETRY_DELAY, WorkloadFeature, nanos};
 
-use super::{
-    RETRY_DELAY, WorkloadFeature, World,
-    plan::{BURST_GROUP, BURST_WRITERS},
-    session::nanos,
-};
+use super::World;
 use crate::{
     history::{Attempt, Outcome, Violation},
     runtime::sleep,
@@ -82,7 +79,7 @@ impl World {
             let Some(text) = self.symptom(&baseline).await else { continue };
             self.cluster.trace.record(|| format!("not normal: {text}"));
             normal_since = self.now();
-            if normal_since > start.max(self.bursts.finished_at()) + nanos(limit) {
+            if normal_since > start.max(self.workload.bursts.finished_at()) + nanos(limit) {
                 return Err(not_recovered(limit, &text));
             }
         }
@@ -93,14 +90,14 @@ impl World {
         Baseline {
             resets: self.cluster.link_resets(),
             terms: self.cluster.terms(),
-            attempts: self.history.borrow().attempts.len(),
+            attempts: self.history.lock().attempts.len(),
         }
     }
 
     /// Describes any abnormal condition.
     async fn symptom(&self, baseline: &Baseline) -> Option<String> {
         let backlog = self.find_in_shards(backlog).await;
-        let count = self.bursts.unfinished();
+        let count = self.workload.bursts.unfinished();
         let unfinished = || (count > 0).then(|| format!("{count} burst messages unacknowledged"));
         self.disruption(baseline).or(backlog).or_else(unfinished)
     }
@@ -114,11 +111,11 @@ impl World {
         if terms != baseline.terms {
             return Some(format!("terms changed from {:x?} to {terms:x?}", baseline.terms));
         }
-        if self.has_feature(WorkloadFeature::Hook) {
+        if self.cluster.features.contains(&WorkloadFeature::Hook) {
             // The simulated hook makes sends time out regardless of load.
             return None;
         }
-        let history = self.history.borrow();
+        let history = self.history.lock();
         let mut attempts = history.attempts[baseline.attempts..].iter();
         let Attempt { client_msg_no, channel, sent, outcome, .. } =
             attempts.find(|attempt| attempt.channel != BURST_GROUP && !is_prompt(attempt))?;

@@ -1,155 +1,114 @@
-//! Generates the workload's users and channels from a seed.
+//! The size, pace and features of the workload on real nodes.
 
 use std::time::Duration;
 
-use jindou_testkit::{
-    SeededRng,
-    client::{Channel, Transport},
-};
+use jindou_history::Limits;
+use jindou_testkit::env_number;
+use jindou_workload::{ReaderPlan, SimRng, Tuning, WorkloadFeature, WorkloadPlan, WriterPlan};
 
+const WRITER_COUNT: usize = 10;
+const READER_COUNT: usize = 9;
+const GROUP_COUNT: usize = 30;
+const CHAT_COUNT: usize = 20;
+/// The groups in which two readers leave and rejoin.
+const CHURN_GROUP_COUNT: usize = 3;
 /// Offline members of the large group: too many for the member list to travel with each message.
 const LARGE_GROUP_OFFLINE: usize = 300;
 
-/// How a writer sends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SendMethod {
-    Client(Transport),
-    Http,
+/// A connection is abandoned after this long without a response to its pings.
+pub const KEEPALIVE_TIMEOUT: Duration =
+    Duration::from_secs(if cfg!(debug_assertions) { 10 } else { 3 });
+
+/// The node settings that [`features`] needs in a long run.
+pub const JOB_ENVIRONMENT: [(&str, &str); 2] =
+    [("WK_RETENTION_EXPIREON", "true"), ("WK_RETENTION_INTERVAL", "5s")];
+
+/// The features of a scenario. Only a long run waits for background jobs, and only a backend on the
+/// nodes' host may erase users.
+pub fn features(is_long: bool, is_loopback: bool) -> Vec<WorkloadFeature> {
+    use WorkloadFeature::{Blocks, Changes, Erasure, ReadMarks, ReusedMsgNo, Rooms, Streams};
+    let mut features = vec![ReusedMsgNo, ReadMarks, Streams, Blocks, Rooms];
+    features.extend(is_long.then_some(Changes));
+    features.extend((is_long && is_loopback).then_some(Erasure));
+    features
 }
 
-pub struct WriterPlan {
-    pub uid: String,
-    pub method: SendMethod,
-    /// Used round-robin.
-    pub channels: Vec<Channel>,
-}
-
-pub struct ReaderPlan {
-    pub uid: String,
-    pub channels: Vec<Channel>,
-}
-
-/// The scale of the workload.
-#[derive(Clone, Copy, Debug)]
-pub struct Size {
-    pub writers: usize,
-    pub readers: usize,
-    pub groups: usize,
-    pub persons: usize,
-    /// Total sends per second.
-    pub rate: f64,
-}
-
-impl Size {
-    /// 50 channels plus the large group, at 100 sends/s in release builds and fewer in debug
-    /// builds.
-    pub fn standard() -> Self {
-        let rate = jindou_testkit::env_number("JINDOU_FAULTS_RATE").map(|rate| rate as f64);
-        let rate = rate.unwrap_or(if cfg!(debug_assertions) { 40.0 } else { 100.0 });
-        Self { writers: 10, readers: 9, groups: 30, persons: 20, rate }
+/// Time limits for the guarantees; longer for debug builds, which are slow on a busy machine.
+pub fn limits() -> Limits {
+    let limits = Limits::default();
+    if !cfg!(debug_assertions) {
+        return limits;
+    }
+    Limits {
+        failover: Duration::from_secs(10),
+        heal: Duration::from_secs(30),
+        response: Duration::from_secs(15),
+        ..limits
     }
 }
 
-/// The clients.
-pub struct Plan {
-    pub writers: Vec<WriterPlan>,
-    pub readers: Vec<ReaderPlan>,
-    /// Group channels and their members.
-    pub groups: Vec<(Channel, Vec<String>)>,
-    /// The writer and reader of each person channel.
-    pub persons: Vec<(String, String)>,
-    /// Group channels and the readers that leave and rejoin them.
-    pub churn: Vec<(Channel, Vec<String>)>,
-    /// Users in no channel, which only connect and disconnect.
-    pub visitors: Vec<String>,
-    /// The interval between one writer's sends.
-    pub pace: Duration,
+/// Total sends per second: 100 in release builds and fewer in debug builds.
+pub fn default_rate() -> u32 {
+    let rate = env_number("JINDOU_FAULTS_RATE").map(|rate| rate as u32);
+    rate.unwrap_or(if cfg!(debug_assertions) { 40 } else { 100 })
 }
 
-impl Plan {
-    pub fn new(size: Size, rng: &mut SeededRng) -> Self {
-        let method = |n: usize| match n % 10 {
-            3 => SendMethod::Client(Transport::Ws),
-            5 => SendMethod::Client(Transport::Json),
-            7 | 9 => SendMethod::Http,
-            _ => SendMethod::Client(Transport::Tcp),
-        };
-        let writer =
-            |n| WriterPlan { uid: format!("w{n}"), method: method(n), channels: Vec::new() };
-        let reader = |n| ReaderPlan { uid: format!("r{n}"), channels: Vec::new() };
-        let mut plan = Self {
-            writers: (0..size.writers).map(writer).collect(),
-            readers: (0..size.readers).map(reader).collect(),
-            groups: Vec::new(),
-            persons: Vec::new(),
-            churn: Vec::new(),
-            visitors: vec!["v0".to_owned(), "v1".to_owned()],
-            pace: Duration::from_secs_f64(size.writers as f64 / size.rate),
-        };
-        for n in 0..size.groups {
-            plan.add_group(n, rng);
-        }
-        plan.add_large_group();
-        for n in 0..size.persons {
-            let writer = &mut plan.writers[n % size.writers];
-            let reader = &mut plan.readers[(n / size.writers * 5 + n) % size.readers];
-            writer.channels.push(Channel::person(&reader.uid));
-            reader.channels.push(Channel::person(&writer.uid));
-            plan.persons.push((writer.uid.clone(), reader.uid.clone()));
-        }
-        for writer in &mut plan.writers {
-            shuffle(&mut writer.channels, rng);
-        }
-        plan
+fn tuning() -> Tuning {
+    Tuning {
+        limits: limits(),
+        heartbeat_timeout: KEEPALIVE_TIMEOUT,
+        request_timeout: Duration::from_secs(if cfg!(debug_assertions) { 17 } else { 8 }),
+        sync_timeout: Duration::from_secs(3),
+        read_interval: Duration::from_millis(30),
+        visit_max_s: 22,
+        absence_max_s: 30,
+        send_window: 32,
+        send_backlog: Duration::from_secs(20),
+        padding_max: 216,
+        rotates_nodes: true,
+        has_late_requests: false,
     }
+}
 
-    /// A group of all writers, all readers and many offline members. It gets half of all joins and leaves.
-    fn add_large_group(&mut self) {
-        let group = Channel::group("large");
-        let mut members = Vec::new();
-        for writer in &mut self.writers {
-            writer.channels.push(group.clone());
-            members.push(writer.uid.clone());
-        }
-        for reader in &mut self.readers {
-            reader.channels.push(group.clone());
-            members.push(reader.uid.clone());
-        }
-        members.extend((0..LARGE_GROUP_OFFLINE).map(|n| format!("offline{n}")));
-        for reader in self.readers.iter().take(self.churn.len()) {
-            self.churn.push((group.clone(), vec![reader.uid.clone()]));
-        }
-        self.groups.push((group, members));
-    }
-
-    fn add_group(&mut self, n: usize, rng: &mut SeededRng) {
-        let group = Channel::group(&format!("g{n}"));
-        let mut members = Vec::new();
+/// 50 channels and a large group, at `rate` sends per second in total.
+pub fn plan(rate: u32, features: Vec<WorkloadFeature>, seed: u64) -> WorkloadPlan {
+    let mut rng = SimRng::new(seed, "plan");
+    let writer =
+        |n| WriterPlan { uid: format!("w{n}"), by_http: matches!(n, 7 | 9), channels: Vec::new() };
+    let reader = |n| ReaderPlan { uid: format!("r{n}"), devices: vec![0], channels: Vec::new() };
+    let mut plan = WorkloadPlan {
+        writers: (0..WRITER_COUNT).map(writer).collect(),
+        readers: (0..READER_COUNT).map(reader).collect(),
+        visitors: vec!["v0".to_owned(), "v1".to_owned()],
+        send_interval: Duration::from_secs(WRITER_COUNT as u64) / rate,
+        resets_members: true,
+        features,
+        tuning: tuning(),
+        ..WorkloadPlan::default()
+    };
+    let mut readers = Vec::from_iter(0..READER_COUNT);
+    for n in 0..GROUP_COUNT {
         // Writers are assigned evenly, regardless of the seed.
-        for step in 0..3 {
-            let count = self.writers.len();
-            let writer = &mut self.writers[(3 * n + step) % count];
-            writer.channels.push(group.clone());
-            members.push(writer.uid.clone());
+        let (id, writers) = (format!("g{n}"), [0, 1, 2].map(|step| (3 * n + step) % WRITER_COUNT));
+        shuffle(&mut readers, &mut rng);
+        plan.add_group(&id, &writers, &readers[..4]);
+        if n < CHURN_GROUP_COUNT {
+            readers[..2].iter().for_each(|reader| plan.add_churn(&id, *reader));
         }
-        let mut readers: Vec<usize> = (0..self.readers.len()).collect();
-        shuffle(&mut readers, rng);
-        readers.truncate(4);
-        for index in &readers {
-            let reader = &mut self.readers[*index];
-            reader.channels.push(group.clone());
-            members.push(reader.uid.clone());
-        }
-        if n < 3 {
-            let moving = readers[..2].iter().map(|index| self.readers[*index].uid.clone());
-            self.churn.push((group.clone(), moving.collect()));
-        }
-        self.groups.push((group, members));
     }
+    // The large group has every client, and gets half of all joins and leaves.
+    let offline = (0..LARGE_GROUP_OFFLINE).map(|n| format!("offline{n}"));
+    plan.add_group("large", &Vec::from_iter(0..WRITER_COUNT), &readers).extend(offline);
+    readers[..2 * CHURN_GROUP_COUNT].iter().for_each(|reader| plan.add_churn("large", *reader));
+    for n in 0..CHAT_COUNT {
+        plan.add_chat(n % WRITER_COUNT, (n / WRITER_COUNT * 5 + n) % READER_COUNT);
+    }
+    plan.writers.iter_mut().for_each(|writer| shuffle(&mut writer.channels, &mut rng));
+    plan
 }
 
-fn shuffle<T>(all: &mut [T], rng: &mut SeededRng) {
+fn shuffle<T>(all: &mut [T], rng: &mut SimRng) {
     for index in (1..all.len()).rev() {
-        all.swap(index, rng.between(0, index as u64 + 1) as usize);
+        all.swap(index, rng.below(index + 1));
     }
 }

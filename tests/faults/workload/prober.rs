@@ -1,11 +1,11 @@
 //! Records a node's reported health, and whether it serves writes.
 
-use std::time::Duration;
+use std::{thread, time::Duration};
 
 use jindou_history::Probe;
 use jindou_testkit::{api::Api, client::Channel, node::Endpoint};
 
-use super::{Phase, World};
+use super::World;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) fn run(world: &World, endpoint: &Endpoint) {
     let api = Api::new(endpoint.http.clone()).with_timeout(TIMEOUT);
     let mut number = 0;
-    while world.phase() == Phase::Running {
+    while world.is_running() {
         let (at, is_healthy) = (world.now(), api.try_get_json("/health").is_ok());
         let message = Api::message(
             "prober",
@@ -26,10 +26,8 @@ pub(super) fn run(world: &World, endpoint: &Endpoint) {
         let is_served = api
             .try_post("/message/send", &message)
             .is_ok_and(|reply| matches!(reply.status, 200 | 507));
-        world.record(|history| {
-            history.probes.push(Probe { node: endpoint.node, at, is_healthy, is_served })
-        });
+        world.history.lock().probes.push(Probe { node: endpoint.node, at, is_healthy, is_served });
         number += u32::from(is_served);
-        world.sleep(Phase::Running, INTERVAL);
+        thread::sleep(INTERVAL);
     }
 }

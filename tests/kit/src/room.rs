@@ -1,5 +1,7 @@
 //! Creating, joining and leaving rooms.
 
+use std::io;
+
 use jindou_core::protocol::frame::{self, Frame, Sub};
 use serde_json::{Value, json};
 
@@ -61,17 +63,27 @@ impl Client {
         self.subscribe(room, LEAVE, "")
     }
 
-    fn subscribe(&mut self, room: &Channel, action: u8, param: &str) -> u8 {
-        let expected = sub_no(room, action);
+    /// Requests to join a room without a ticket, and does not wait for the response.
+    pub fn send_join(&self, room: &Channel) -> io::Result<()> {
+        self.send_subscription(room, JOIN, "")
+    }
+
+    fn send_subscription(&self, room: &Channel, action: u8, param: &str) -> io::Result<()> {
         let packet = if self.transport().is_json() {
+            let id = sub_no(room, action);
             let params = json!({
-                "subNo": expected, "channelId": room.id, "channelType": room.kind, "param": param,
+                "subNo": id, "channelId": room.id, "channelType": room.kind, "param": param,
             });
-            request(if action == JOIN { "subscribe" } else { "unsubscribe" }, &expected, &params)
+            request(if action == JOIN { "subscribe" } else { "unsubscribe" }, &id, &params)
         } else {
             sub_frame(room, action, param)
         };
-        self.write(&[packet]).unwrap();
+        self.write(&[packet])
+    }
+
+    fn subscribe(&mut self, room: &Channel, action: u8, param: &str) -> u8 {
+        self.send_subscription(room, action, param).unwrap();
+        let expected = sub_no(room, action);
         self.find("SUBACK", |event| match event {
             Event::Suback { sub_no, reason } if *sub_no == expected => Some(*reason),
             _ => None,

@@ -44,10 +44,9 @@ pub struct Unacked {
 }
 
 pub(crate) fn check(history: &History, limits: &Limits, findings: &mut Findings) {
-    let heal = limits.heal.as_nanos() as u64;
     check_statuses(history, findings);
-    check_logouts(history, heal, findings);
-    check_unacked(history, heal, findings);
+    check_logouts(history, limits, findings);
+    check_unacked(history, limits, findings);
 }
 
 /// Each user's last reported status is correct, even if the user's node crashed.
@@ -77,13 +76,14 @@ pub fn reported_online(statuses: &[Status]) -> BTreeMap<&str, bool> {
 }
 
 /// No session survives a logout of all devices.
-fn check_logouts(history: &History, heal: u64, findings: &mut Findings) {
+fn check_logouts(history: &History, limits: &Limits, findings: &mut Findings) {
+    let heal = limits.heal.as_nanos() as u64;
     for Logout { uid, sent, answered } in &history.logouts {
         let Some(due) = answered.map(|at| at + heal) else { continue };
         let stays = |closed: Option<u64>| closed.is_none_or(|closed| closed > due);
         let mut sessions = history.sessions.iter().filter(|session| session.uid == *uid);
         let left = sessions.find(|session| session.open < *sent && stays(session.closed));
-        if let Some(session) = left.filter(|_| is_fault_free(history, heal, (*sent, due))) {
+        if let Some(session) = left.filter(|_| history.is_fault_free(*sent, due, limits)) {
             let (node, open) = (session.node, session.open);
             let text = format!(
                 "{uid} is still connected to {node} since {open}, despite a logout at {sent}"
@@ -99,13 +99,14 @@ const RECONNECT_GRACE: u64 = 1_000_000_000;
 
 /// `msg.offline` also covers messages that a master device never acknowledged, unless the user
 /// reconnects.
-fn check_unacked(history: &History, heal: u64, findings: &mut Findings) {
+fn check_unacked(history: &History, limits: &Limits, findings: &mut Findings) {
+    let heal = limits.heal.as_nanos() as u64;
     let notified: BTreeSet<_> =
         history.offline.iter().map(|event| (event.id, &event.uid)).collect();
     for Unacked { uid, at, ids, .. } in &history.unacked {
         let soon = *at..at + RECONNECT_GRACE;
         let is_back = history.sessions.iter().any(|s| s.uid == *uid && soon.contains(&s.open));
-        if is_back || !is_fault_free(history, heal, (*at, at + heal)) {
+        if is_back || !history.is_fault_free(*at, at + heal, limits) {
             continue;
         }
         for id in ids {
@@ -117,10 +118,4 @@ fn check_unacked(history: &History, heal: u64, findings: &mut Findings) {
             }
         }
     }
-}
-
-/// Whether no fault or recovery period overlaps this interval.
-fn is_fault_free(history: &History, heal: u64, (from, to): (u64, u64)) -> bool {
-    let touches = |start: u64, end: u64| start <= to && end.saturating_add(heal) >= from;
-    !history.faults.iter().any(|fault| touches(fault.start, fault.end))
 }

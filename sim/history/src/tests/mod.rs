@@ -2,7 +2,9 @@
 
 mod apps;
 mod changes;
+mod erasure;
 mod overload;
+mod room;
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The simulator's only source of randomness.
+//! The only source of randomness in the workload and the simulator.
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};

@@ -6,11 +6,9 @@ use std::{
     time::Duration,
 };
 
-use super::{NodeSelector, Phase, RETRY_DELAY, WorkloadFeature, World, number, session};
-use crate::{
-    client::{Channel, Event},
-    history::{Read, Session, Stored, Unacked},
-};
+use jindou_history::{Read, Session, Stored, Unacked};
+
+use crate::{Channel, Event, NodeSelector, Phase, RETRY_DELAY, Workload, WorkloadFeature, session};
 
 /// The seqs a reader has seen: all up to `contiguous`, and those in `above`.
 #[derive(Default)]
@@ -41,32 +39,32 @@ struct Reader {
 const RECONNECT_DELAY: Duration = Duration::from_secs(3);
 
 /// Runs one device until the workload finishes.
-pub(super) async fn run(world: Rc<World>, at: usize, flag: u8) {
-    let uid = world.plan.readers[at].uid.clone();
-    let route = NodeSelector::new(&world, at + usize::from(flag));
+pub(crate) async fn run(workload: Rc<Workload>, at: usize, flag: u8) {
+    let uid = workload.plan.readers[at].uid.clone();
+    let route = NodeSelector::new(&workload, at + usize::from(flag));
     let mut reader = Reader { at, flag, route, known: BTreeMap::new() };
     while let Some(mut conn) = reader.route.session(&uid, flag, Phase::Settling).await {
         let open = Session {
             uid: uid.clone(),
-            connection: world.connection(),
-            node: number(conn.node),
-            open: world.now(),
+            connection: workload.connection(),
+            node: conn.node,
+            open: workload.now(),
             closed: None,
         };
         reader.catch_up().await;
-        world.listening.update(|count| count + 1);
+        workload.listening.update(|count| count + 1);
         let is_lost = reader.listen(&mut conn, &open).await;
-        world.listening.update(|count| count - 1);
-        if world.phase() == Phase::Finished && conn.is_node_alive(&world) {
-            world.record(|h| h.sessions.push(open));
+        workload.listening.update(|count| count - 1);
+        if workload.phase() == Phase::Finished && conn.client.is_node_alive() {
+            workload.record(|h| h.sessions.push(open));
             return;
         }
-        let closed = Some(conn.end_time(&world));
-        world.record(|h| h.sessions.push(Session { closed, ..open }));
+        let closed = Some(conn.end_time());
+        workload.record(|h| h.sessions.push(Session { closed, ..open }));
         reader.route.fail_over();
         drop(conn);
         if is_lost {
-            world.pause(Phase::Running, RECONNECT_DELAY).await;
+            workload.pause(Phase::Running, RECONNECT_DELAY).await;
         }
     }
 }
@@ -74,36 +72,36 @@ pub(super) async fn run(world: Rc<World>, at: usize, flag: u8) {
 impl Reader {
     /// Receives until the session ends. Returns whether the device caused the disconnect.
     async fn listen(&mut self, conn: &mut session::Session, session: &Session) -> bool {
-        let world = self.route.world.clone();
+        let workload = self.route.workload.clone();
         let mut offline_at = self.next_offline_at();
-        while world.phase() < Phase::Finished {
-            if world.phase() == Phase::Running && world.now() >= offline_at {
+        while workload.phase() < Phase::Finished {
+            if workload.phase() == Phase::Running && workload.now() >= offline_at {
                 if self.go_offline(conn, session).await {
                     return true;
                 }
                 offline_at = self.next_offline_at();
             }
-            match conn.next(&self.route, Duration::from_millis(250)).await {
+            match conn.next(Duration::from_millis(250)).await {
                 Some(Event::Recv { channel, message, at }) => {
                     let name = channel.name(&session.uid);
                     self.known.entry(name).or_default().add(message.seq);
-                    world.pushed(&session.uid, session.connection, &channel, (message, at));
+                    workload.pushed(&session.uid, session.connection, &channel, (message, at));
                 }
                 Some(Event::Closed) => return false,
                 Some(Event::Other) | None => {}
-                Some(other @ Event::Ack { .. }) => panic!("{}: {other:?}", session.uid),
+                Some(other) => panic!("{}: {other:?}", session.uid),
             }
         }
         false
     }
 
     fn sleeps(&self) -> bool {
-        self.route.world.has_feature(WorkloadFeature::Sleep)
+        self.route.workload.has_feature(WorkloadFeature::Sleep)
     }
 
     /// Whether this is a master device with offline webhooks enabled.
     fn is_master(&self) -> bool {
-        self.flag == 0 && self.route.world.has_feature(WorkloadFeature::Webhooks)
+        self.flag == 0 && self.route.workload.has_feature(WorkloadFeature::Webhooks)
     }
 
     /// When the device next goes offline.
@@ -111,55 +109,60 @@ impl Reader {
         if !self.sleeps() && !self.is_master() {
             return u64::MAX;
         }
-        self.route.world.now() + self.route.rng.between(1_000, 8_000) * 1_000_000
+        self.route.workload.now() + self.route.rng.between(1_000, 8_000) * 1_000_000
     }
 
     /// Suspends the device. It either resumes on the same connection or loses it with all unread
     /// input. Returns whether it was lost.
     async fn go_offline(&mut self, conn: &mut session::Session, session: &Session) -> bool {
-        let world = self.route.world.clone();
+        let workload = self.route.workload.clone();
         let is_tunnel = self.is_master() && (!self.sleeps() || self.route.rng.chance(50));
         let (min_ms, max_ms) = if is_tunnel { (500, 4_000) } else { (6_000, 12_000) };
         let time = Duration::from_millis(self.route.rng.between(min_ms, max_ms));
-        world.listening.update(|count| count - 1);
-        conn.sleep(&world, time).await;
-        world.listening.update(|count| count + 1);
+        workload.listening.update(|count| count - 1);
+        conn.sleep(time).await;
+        workload.listening.update(|count| count + 1);
         if is_tunnel {
             let (uid, connection) = (session.uid.clone(), session.connection);
-            let mut missed = conn.client.unread();
+            let mut missed = conn.client.take_unacked();
             missed.retain(|message| message.from != uid);
-            let ids = missed.iter().map(|message| message.id).collect();
-            world.cluster.trace.record(|| format!("{uid} disconnects with {ids:?} unacknowledged"));
-            world.record(|h| h.unacked.push(Unacked { uid, connection, at: world.now(), ids }));
+            let ids: Vec<_> = missed.iter().map(|message| message.id).collect();
+            workload.trace(|| format!("{uid} disconnects with {ids:?} unacknowledged"));
+            workload
+                .record(|h| h.unacked.push(Unacked { uid, connection, at: workload.now(), ids }));
         }
         is_tunnel
     }
 
     /// Syncs every channel from its first gap, through any responsive node.
     async fn catch_up(&mut self) {
-        let world = self.route.world.clone();
-        for channel in &world.plan.readers[self.at].channels {
-            while world.phase() < Phase::Finished && !self.read(channel).await {
-                world.pause(Phase::Settling, RETRY_DELAY).await;
+        let workload = self.route.workload.clone();
+        for channel in &workload.plan.readers[self.at].channels {
+            while workload.phase() < Phase::Finished && !self.read(channel).await {
+                workload.pause(Phase::Settling, RETRY_DELAY).await;
             }
         }
     }
 
     async fn read(&mut self, of: &Channel) -> bool {
-        let world = self.route.world.clone();
-        let uid = &world.plan.readers[self.at].uid;
+        let workload = self.route.workload.clone();
+        let uid = &workload.plan.readers[self.at].uid;
         let channel = of.name(uid);
         let from = self.known.entry(channel.clone()).or_default().contiguous + 1;
-        let node = *self.route.rng.pick(&world.cluster.nodes());
-        let start = world.now();
-        let Some(messages) = world.history(node, uid, of, from).await else { return false };
+        let node = self.route.random_node();
+        let start = workload.now();
+        let timeout = workload.plan.tuning.sync_timeout;
+        let Some(messages) = workload.messages(node, uid, of, from, timeout).await else {
+            return false;
+        };
+        let messages: Vec<_> = messages.iter().map(Stored::read).collect();
         let known = self.known.entry(channel.clone()).or_default();
         for Stored { seq, .. } in &messages {
             known.add(*seq);
         }
-        let (reader, end) = (uid.clone(), world.now());
+        let (reader, end) = (uid.clone(), workload.now());
         let read = Read { channel, reader, start, end, from, settled: false, messages };
-        world.record(|h| h.reads.push(read));
+        workload.record(|h| h.reads.push(read));
         true
     }
 }

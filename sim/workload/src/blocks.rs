@@ -4,23 +4,25 @@
 use std::{rc::Rc, time::Duration};
 
 use futures::future::join;
+use jindou_history::SUCCESS;
 use serde_json::json;
 
-use super::{NodeSelector, Phase, RETRY_DELAY, World, session::Session};
-use crate::client::{Channel, PERSON, SUCCESS};
+use crate::{
+    Channel, NodeSelector, Phase, RETRY_DELAY, Workload, channel::PERSON, session::Session,
+};
 
-pub(super) const SENDER: &str = "stranger";
+pub(crate) const SENDER: &str = "stranger";
 
-pub(super) async fn run(world: Rc<World>) {
-    let mut sender = Sender { route: NodeSelector::new(&world, 0), session: None, count: 0 };
-    let mut backend = NodeSelector::new(&world, 1);
-    while world.phase() == Phase::Running {
+pub(crate) async fn run(workload: Rc<Workload>) {
+    let mut sender = Sender { route: NodeSelector::new(&workload, 0), session: None, count: 0 };
+    let mut backend = NodeSelector::new(&workload, 1);
+    while workload.phase() == Phase::Running {
         let recipient = Channel::person(&format!("blocker{}", sender.count));
         // Without this message, the first lookup races with the block.
         if backend.rng.chance(70) {
             sender.send(&recipient).await;
         }
-        world.pause(Phase::Running, Duration::from_millis(backend.rng.between(0, 1_000))).await;
+        workload.pause(Phase::Running, Duration::from_millis(backend.rng.between(0, 1_000))).await;
         let (is_blocked, _) = join(block(&mut backend, &recipient), sender.send(&recipient)).await;
         let is_accepted = sender.send(&recipient).await == Some(SUCCESS);
         assert!(!(is_blocked && is_accepted), "{} got a message after blocking", recipient.id);
@@ -30,12 +32,12 @@ pub(super) async fn run(world: Rc<World>) {
 /// Returns whether the block was acknowledged before the workload ended.
 async fn block(route: &mut NodeSelector, recipient: &Channel) -> bool {
     let body = json!({"channel_id": recipient.id, "channel_type": PERSON, "uids": [SENDER]});
-    while route.world.phase() == Phase::Running {
-        if route.world.post(route.node(), "/channel/blacklist_add", &body).await.is_some() {
+    while route.workload.phase() == Phase::Running {
+        if route.workload.post(route.node(), "/channel/blacklist_add", &body).await.is_some() {
             return true;
         }
         route.fail_over();
-        route.world.pause(Phase::Running, RETRY_DELAY).await;
+        route.workload.pause(Phase::Running, RETRY_DELAY).await;
     }
     false
 }
@@ -54,8 +56,8 @@ impl Sender {
             Some(session) => session,
             None => self.route.session(SENDER, 0, Phase::Running).await?,
         };
-        session.client.send(self.count, to, &format!("{SENDER}-{}", self.count), b"hello");
-        let reason = session.await_sendack(&self.route).await;
+        session.client.send(to, &format!("{SENDER}-{}", self.count), b"hello");
+        let reason = session.await_sendack().await;
         match reason {
             Some(_) => self.session = Some(session),
             None => self.route.fail_over(),

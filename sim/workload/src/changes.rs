@@ -5,25 +5,20 @@ use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use futures::future::join;
-use jindou_core::model::{id::NodeId, message::TOMBSTONE_PAYLOAD};
+use jindou_history::{ChangeCall, ChangeOp, ChannelView, MessageView, Stored};
 use serde_json::{Value, json};
 
-use super::{NodeSelector, Phase, RETRY_DELAY, World, session::nanos};
-use crate::{
-    client::Channel,
-    history::{ChangeCall, ChangeOp, ChannelView, MessageView, Stored},
-    runtime::sleep,
-};
+use crate::{Channel, NodeSelector, Phase, RETRY_DELAY, Workload, api::TOMBSTONE_PAYLOAD, nanos};
 
 const CHANNEL: &str = "edited";
 const UID: &str = "editor";
 /// The time allowed for a healthy cluster to enforce the policy, including the maximum age.
 const RETENTION_TIMEOUT: Duration = Duration::from_secs(40);
 
-pub(super) async fn run(world: Rc<World>) {
-    let (mut first, mut second) = (Editor::new(&world, 0), Editor::new(&world, 1));
+pub(crate) async fn run(workload: Rc<Workload>) {
+    let (mut first, mut second) = (Editor::new(&workload, 0), Editor::new(&workload, 1));
     let (max_age, max_count) = *first.route.rng.pick(&[(0, 0), (0, 5), (6, 0), (6, 8)]);
-    world.record(|h| (h.changes.max_age, h.changes.max_count) = (max_age, max_count));
+    workload.record(|h| (h.changes.max_age, h.changes.max_count) = (max_age, max_count));
     first.post("/channel", json!({"subscribers": [UID]})).await.expect("a channel");
     // This also waits for a rolling upgrade.
     let policy = json!({"max_age": max_age, "max_count": max_count});
@@ -34,32 +29,21 @@ pub(super) async fn run(world: Rc<World>) {
     join(first.work(), second.work()).await;
 
     // A message that is dated in the future delays trimming by age.
-    let ages = max_age > 0 && world.history.borrow().changes.one_clock_wrong.is_none();
+    let ages = max_age > 0 && workload.history.lock().changes.one_clock_wrong.is_none();
     let left_max = if ages { Some(0) } else { (max_count > 0).then_some(max_count) };
-    let end = world.now() + nanos(RETENTION_TIMEOUT);
-    for node in world.cluster.nodes() {
+    let end = workload.now() + nanos(RETENTION_TIMEOUT);
+    for node in workload.env.nodes() {
         while first.read(node).await.is_none()
             || left_max.is_some_and(|max| first.messages.len() as u64 > max)
         {
-            assert!(world.now() < end, "retention left {:?}", first.messages);
-            sleep(Duration::from_millis(500)).await;
+            assert!(workload.now() < end, "retention left {:?}", first.messages);
+            workload.sleep(Duration::from_millis(500)).await;
         }
-    }
-}
-
-impl World {
-    /// Records that a node's wall clock is wrong from now on.
-    pub fn record_clock_jump(&self) {
-        let log = &mut self.history.borrow_mut().changes;
-        if log.one_clock_wrong.is_some() || self.cluster.nodes().len() == 1 {
-            log.many_clocks_wrong.get_or_insert(self.now());
-        }
-        log.one_clock_wrong.get_or_insert(self.now());
     }
 }
 
 struct Editor {
-    world: Rc<World>,
+    workload: Rc<Workload>,
     route: NodeSelector,
     /// The text and `expire` of its messages.
     sent: Vec<(String, u64)>,
@@ -83,10 +67,10 @@ fn decimal(value: &Value) -> u64 {
 }
 
 impl Editor {
-    fn new(world: &Rc<World>, first_node: usize) -> Self {
+    fn new(workload: &Rc<Workload>, first_node: usize) -> Self {
         Self {
-            world: world.clone(),
-            route: NodeSelector::new(world, first_node),
+            workload: workload.clone(),
+            route: NodeSelector::new(workload, first_node),
             sent: Vec::new(),
             messages: Vec::new(),
             cursor: Value::Null,
@@ -95,12 +79,12 @@ impl Editor {
     }
 
     async fn work(&mut self) {
-        let world = self.world.clone();
-        while world.phase() == Phase::Running {
+        let workload = self.workload.clone();
+        while workload.phase() == Phase::Running {
             self.change().await;
-            let node = *self.route.rng.pick(&world.cluster.nodes());
+            let node = self.route.random_node();
             self.read(node).await;
-            world
+            workload
                 .pause(Phase::Running, Duration::from_millis(self.route.rng.between(0, 500)))
                 .await;
         }
@@ -111,7 +95,7 @@ impl Editor {
         let body = in_channel(body);
         loop {
             if let Some((status, response)) =
-                self.world.request(self.route.node(), path, &body).await
+                self.workload.request(self.route.node(), path, &body).await
             {
                 match (status, response["code"].as_str()) {
                     (200, _) => return Some(response),
@@ -121,19 +105,19 @@ impl Editor {
                 }
             }
             self.route.fail_over();
-            sleep(RETRY_DELAY).await;
+            self.workload.sleep(RETRY_DELAY).await;
         }
     }
 
     fn record(&self, op: ChangeOp, sent: u64, is_acked: bool) {
-        let call = ChangeCall { op, sent, acked: is_acked.then(|| self.world.now()) };
-        self.world.cluster.trace.record(|| format!("{call:?}"));
-        self.world.record(|h| h.changes.calls.push(call));
+        let call = ChangeCall { op, sent, acked: is_acked.then(|| self.workload.now()) };
+        self.workload.trace(|| format!("{call:?}"));
+        self.workload.record(|h| h.changes.calls.push(call));
     }
 
     async fn send(&mut self, (text, expire): (String, u64)) {
-        let sent = self.world.now();
-        let mut body = World::message(UID, &Channel::group(CHANNEL), &text, text.as_bytes());
+        let sent = self.workload.now();
+        let mut body = Workload::message(UID, &Channel::group(CHANNEL), &text, text.as_bytes());
         body["expire"] = expire.into();
         let response = self.post("/message/send", body).await.expect("sends do not conflict");
         let id = response["data"]["message_id"].as_i64().expect("a message ID");
@@ -141,7 +125,7 @@ impl Editor {
     }
 
     async fn change(&mut self) {
-        let (sent, rng) = (self.world.now(), &mut self.route.rng);
+        let (sent, rng) = (self.workload.now(), &mut self.route.rng);
         let text = format!("{:x}", rng.next());
         if !self.sent.is_empty() && rng.chance(10) {
             let earlier = rng.pick(&self.sent).clone();
@@ -181,10 +165,10 @@ impl Editor {
         }
     }
 
-    async fn sync_feed(&mut self, node: NodeId) -> Option<()> {
+    async fn sync_feed(&mut self, node: u16) -> Option<()> {
         loop {
             let body = in_channel(json!({"update_cursor": self.cursor, "limit": 2}));
-            let mut page = self.world.post(node, "/channel/messageupdates", &body).await?;
+            let mut page = self.workload.post(node, "/channel/messageupdates", &body).await?;
             assert_eq!(page["reset_required"], false, "no fault loses acknowledged changes");
             for update in page["updates"].as_array().expect("a list") {
                 self.feed.insert(decimal(&update["message_seq"]), decimal(&update["version"]));
@@ -196,11 +180,11 @@ impl Editor {
         }
     }
 
-    async fn read(&mut self, node: NodeId) -> Option<()> {
-        let start = self.world.now();
+    async fn read(&mut self, node: u16) -> Option<()> {
+        let start = self.workload.now();
         self.sync_feed(node).await?;
         let body = in_channel(json!({"start_message_seq": 1, "limit": 1_000, "pull_mode": 1}));
-        let page = self.world.post(node, "/channel/messagesync", &body).await?;
+        let page = self.workload.post(node, "/channel/messagesync", &body).await?;
         let messages = page["messages"].as_array().expect("a list").iter().map(|message| {
             let Stored { seq, id, payload, .. } = Stored::read(message);
             // A hook's addition starts with a zero byte.
@@ -213,9 +197,9 @@ impl Editor {
         self.messages = messages.collect();
         let floor = page["min_available_seq"].as_u64().map_or(0, |seq| seq - 1);
         let view =
-            ChannelView { start, end: self.world.now(), floor, messages: self.messages.clone() };
-        self.world.cluster.trace.record(|| format!("node {} returns {view:?}", node.0));
-        self.world.record(|h| h.changes.views.push(view));
+            ChannelView { start, end: self.workload.now(), floor, messages: self.messages.clone() };
+        self.workload.trace(|| format!("node {node} returns {view:?}"));
+        self.workload.record(|h| h.changes.views.push(view));
         Some(())
     }
 }

@@ -2,21 +2,17 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-use super::{
-    Phase, RETRY_DELAY, World,
-    backend::Backend,
-    plan::{BURST_GROUP, BURST_WRITERS},
-    session::nanos,
+use crate::{
+    BURST_GROUP, BURST_WRITERS, Channel, Phase, RETRY_DELAY, Workload, backend::Backend, nanos,
     writer::IDLE_WAIT,
 };
-use crate::{client::Channel, runtime::sleep};
 
 /// How many times a member leaves and rejoins during one burst.
 const CHURN_COUNT: usize = 3;
 
 /// The schedule of the burst writers, and their progress.
 #[derive(Default)]
-pub(super) struct Bursts {
+pub struct Bursts {
     /// When the latest burst starts.
     start: Cell<u64>,
     /// Messages per writer, over all bursts so far.
@@ -29,51 +25,51 @@ pub(super) struct Bursts {
 
 impl Bursts {
     /// When a writer that has generated `count` messages generates the next.
-    pub(super) fn due(&self, count: usize) -> u64 {
+    pub(crate) fn due(&self, count: usize) -> u64 {
         if count < self.quota.get() { self.start.get() } else { u64::MAX }
     }
 
-    pub(super) fn finish_one(&self, now: u64) {
+    pub(crate) fn finish_one(&self, now: u64) {
         self.finished.update(|count| count + 1);
         self.finished_at.set(now);
     }
 
-    pub(super) fn unfinished(&self) -> usize {
+    pub fn unfinished(&self) -> usize {
         self.quota.get() * BURST_WRITERS.len() - self.finished.get()
     }
 
-    pub(super) fn finished_at(&self) -> u64 {
+    pub fn finished_at(&self) -> u64 {
         self.finished_at.get()
     }
 }
 
-impl World {
+impl Workload {
     /// Schedules a burst of `count` messages per burst writer. Returns when it starts.
     pub async fn burst(&self, count: usize) {
         self.bursts.start.set(self.now() + nanos(IDLE_WAIT));
         self.bursts.quota.update(|quota| quota + count);
-        sleep(IDLE_WAIT).await;
-        self.cluster.trace.record(|| format!("burst of {count} messages per writer"));
+        self.sleep(IDLE_WAIT).await;
+        self.trace(|| format!("burst of {count} messages per writer"));
     }
 }
 
 /// Removes and adds online and offline members during each burst.
-pub(super) async fn churn(world: Rc<World>) {
-    let (mut backend, group) = (Backend::new(&world), Channel::group(BURST_GROUP));
-    let uids = [&world.plan.readers[0].uid, &world.plan.never_online[0]];
+pub(crate) async fn churn(workload: Rc<Workload>) {
+    let (mut backend, group) = (Backend::new(&workload), Channel::group(BURST_GROUP));
+    let uids = [&workload.plan.readers[0].uid, &workload.plan.never_online[0]];
     let mut handled = 0;
-    while world.phase() == Phase::Running {
-        let start = world.bursts.start.get();
+    while workload.phase() == Phase::Running {
+        let start = workload.bursts.start.get();
         if start == handled {
-            sleep(RETRY_DELAY).await;
+            workload.sleep(RETRY_DELAY).await;
             continue;
         }
         handled = start;
-        sleep(Duration::from_nanos(start.saturating_sub(world.now()))).await;
+        workload.sleep(Duration::from_nanos(start.saturating_sub(workload.now()))).await;
         for _ in 0..CHURN_COUNT {
             let uid = *backend.route.rng.pick(&uids);
             for added in [false, true] {
-                sleep(Duration::from_millis(backend.route.rng.between(0, 40))).await;
+                workload.sleep(Duration::from_millis(backend.route.rng.between(0, 40))).await;
                 backend.change(&group, uid, added).await;
             }
         }

@@ -3,15 +3,12 @@
 
 use std::{rc::Rc, time::Duration};
 
+use jindou_history::{Append, Attempt, Outcome, Stream, StreamOp};
 use serde_json::{Value, json};
 
-use super::{
-    Phase, World,
-    backend::{ApiCall, Backend},
-};
 use crate::{
-    client::Channel,
-    history::{Append, Attempt, Outcome, Stream, StreamOp},
+    Channel, Phase, Workload,
+    backend::{ApiCall, Backend},
 };
 
 /// The sender's uid.
@@ -39,22 +36,22 @@ impl Ids {
 }
 
 struct Bot {
-    world: Rc<World>,
+    workload: Rc<Workload>,
     backend: Backend,
     group: Channel,
     client_msg_no: String,
 }
 
 /// Streams until the running phase ends.
-pub(super) async fn run(world: Rc<World>) {
-    let (mut backend, mut count) = (Backend::new(&world), 0);
-    while world.phase() == Phase::Running {
+pub(crate) async fn run(workload: Rc<Workload>) {
+    let (mut backend, mut count) = (Backend::new(&workload), 0);
+    while workload.phase() == Phase::Running {
         let wait = Duration::from_millis(backend.route.rng.between(200, 3_000));
-        world.pause(Phase::Running, wait).await;
+        workload.pause(Phase::Running, wait).await;
         count += 1;
-        let (group, _) = backend.route.rng.pick(&world.plan.groups).clone();
+        let (group, _) = backend.route.rng.pick(&workload.plan.groups).clone();
         let client_msg_no = format!("stream-{count}");
-        let mut bot = Bot { world: world.clone(), backend, group, client_msg_no };
+        let mut bot = Bot { workload: workload.clone(), backend, group, client_msg_no };
         if bot.send().await {
             bot.stream().await;
         }
@@ -66,7 +63,7 @@ impl Bot {
     /// Sends the stream's message. Returns whether it was acknowledged.
     async fn send(&mut self) -> bool {
         let number = &self.client_msg_no;
-        let mut body = World::message(BOT, &self.group, number, number.as_bytes());
+        let mut body = Workload::message(BOT, &self.group, number, number.as_bytes());
         body["is_stream"] = 1.into();
         let requests = self.backend.post_with_retry("/message/send", &body, Phase::Draining).await;
         let is_there = requests.last().is_some_and(|requests| requests.response.is_some());
@@ -79,13 +76,13 @@ impl Bot {
                 sender: BOT.to_owned(),
                 client_msg_no: number.clone(),
                 payload: number.as_bytes().to_vec(),
-                connection: self.world.connection(),
+                connection: self.workload.connection(),
                 place: 0,
                 wanted,
                 sent,
                 outcome: response.map_or(Outcome::Unknown, acked),
             };
-            self.world.record(|h| h.attempts.push(attempt));
+            self.workload.record(|h| h.attempts.push(attempt));
         }
         is_there
     }
@@ -108,7 +105,7 @@ impl Bot {
         let (channel, client_msg_no) = (self.group.id.clone(), self.client_msg_no.clone());
         let ids_differ = ids == Ids::Unique;
         let stream = Stream { channel, client_msg_no, ids_differ, appends, seen: Vec::new() };
-        self.world.record(|h| h.streams.push(stream));
+        self.workload.record(|h| h.streams.push(stream));
     }
 
     async fn append(&mut self, event_id: &str, words: StreamOp) -> Append {
@@ -130,8 +127,8 @@ impl Bot {
         let requests = self.backend.post_with_retry("/message/event", &body, Phase::Settling).await;
         let is_answered = requests.last().is_some_and(|requests| requests.response.is_some());
         let tries = u32::try_from(requests.len()).expect("few tries");
-        let trace = &self.world.cluster.trace;
-        trace.record(|| format!("{} {event_id}: {words:?}, {tries} tries", self.client_msg_no));
+        self.workload
+            .trace(|| format!("{} {event_id}: {words:?}, {tries} tries", self.client_msg_no));
         Append { words, tries, is_answered }
     }
 }

@@ -2,42 +2,38 @@
 
 use std::{rc::Rc, time::Duration};
 
-use jindou_core::protocol::reason_code::Code;
+use jindou_history::{Attempt, NOT_ALLOWED, Outcome, RATE_LIMITED, SUCCESS, TRY_AGAIN};
 use serde_json::Value;
 
-use super::{NodeSelector, Phase, RETRY_DELAY, World, session::nanos};
-use crate::{
-    client::SUCCESS,
-    history::{Attempt, Outcome, RATE_LIMITED, TRY_AGAIN},
-};
+use crate::{NodeSelector, Phase, RETRY_DELAY, Workload, nanos};
 
 /// The sender's uid.
-pub(super) const LARGE: &str = "large";
+pub(crate) const LARGE: &str = "large";
 /// Exceeds the frame limit.
 const TOO_LARGE: usize = (1 << 20) + 1;
 
-fn attempt(world: &World, client_msg_no: &str, size: usize) -> Attempt {
+fn attempt(workload: &Workload, client_msg_no: &str, size: usize) -> Attempt {
     Attempt {
-        channel: world.plan.groups[0].0.id.clone(),
+        channel: workload.plan.groups[0].0.id.clone(),
         sender: LARGE.to_owned(),
         client_msg_no: client_msg_no.to_owned(),
         payload: vec![b'x'; size],
-        connection: world.connection(),
+        connection: workload.connection(),
         place: 1,
-        wanted: world.now(),
-        sent: world.now(),
+        wanted: workload.now(),
+        sent: workload.now(),
         outcome: Outcome::Unknown,
     }
 }
 
 /// Sends an oversized payload over a connection until it is definitely rejected.
-pub(super) async fn by_session(world: Rc<World>) {
-    let mut route = NodeSelector::new(&world, 0);
+pub(crate) async fn by_session(workload: Rc<Workload>) {
+    let mut route = NodeSelector::new(&workload, 0);
     while let Some(mut session) = route.session(LARGE, 0, Phase::Draining).await {
-        let mut attempt = attempt(&world, "by session", TOO_LARGE);
-        let (group, _) = &world.plan.groups[0];
-        session.client.send(1, group, &attempt.client_msg_no, &attempt.payload);
-        if let Some(reason) = session.await_sendack(&route).await {
+        let mut attempt = attempt(&workload, "by session", TOO_LARGE);
+        let (group, _) = &workload.plan.groups[0];
+        session.client.send(group, &attempt.client_msg_no, &attempt.payload);
+        if let Some(reason) = session.await_sendack().await {
             assert_ne!(reason, SUCCESS, "an oversized payload was accepted");
             attempt.outcome = Outcome::Refused { reason };
         }
@@ -45,12 +41,12 @@ pub(super) async fn by_session(world: Rc<World>) {
             attempt.outcome,
             Outcome::Unknown | Outcome::Refused { reason: TRY_AGAIN | RATE_LIMITED }
         );
-        world.record(|h| h.attempts.push(attempt));
+        workload.record(|h| h.attempts.push(attempt));
         if is_final {
             return;
         }
         route.fail_over();
-        world.pause(Phase::Draining, RETRY_DELAY).await;
+        workload.pause(Phase::Draining, RETRY_DELAY).await;
     }
 }
 
@@ -60,33 +56,33 @@ fn is_too_long(response: &Value) -> bool {
 }
 
 /// Sends a payload near the limit over HTTP.
-pub(super) async fn by_http(world: Rc<World>) {
-    let mut route = NodeSelector::new(&world, 0);
+pub(crate) async fn by_http(workload: Rc<Workload>) {
+    let mut route = NodeSelector::new(&workload, 0);
     let size = usize::try_from(route.rng.between(700_000, 1_000_000)).expect("a size");
     let wait = Duration::from_millis(route.rng.between(500, 5_000));
-    world.pause(Phase::Running, wait).await;
-    let end = world.now() + nanos(Duration::from_secs(60));
-    let (group, _) = &world.plan.groups[0];
-    while world.now() < end {
-        let mut attempt = attempt(&world, "by http", size);
-        let body = World::message(LARGE, group, &attempt.client_msg_no, &attempt.payload);
-        let response = world.request(route.node(), "/message/send", &body).await;
+    workload.pause(Phase::Running, wait).await;
+    let end = workload.now() + nanos(Duration::from_secs(60));
+    let (group, _) = &workload.plan.groups[0];
+    while workload.now() < end {
+        let mut attempt = attempt(&workload, "by http", size);
+        let body = Workload::message(LARGE, group, &attempt.client_msg_no, &attempt.payload);
+        let response = workload.request(route.node(), "/message/send", &body).await;
         attempt.outcome = match response {
             Some((200, response)) => {
                 let id = response["data"]["message_id"].as_i64().expect("an id");
-                Outcome::Acked { at: world.now(), id, seq: None }
+                Outcome::Acked { at: workload.now(), id, seq: None }
             }
             Some((400, response)) if is_too_long(&response) => {
-                Outcome::Refused { reason: Code::NotAllowSend.into() }
+                Outcome::Refused { reason: NOT_ALLOWED }
             }
             _ => Outcome::Unknown,
         };
         let is_final = attempt.outcome != Outcome::Unknown;
-        world.record(|h| h.attempts.push(attempt));
+        workload.record(|h| h.attempts.push(attempt));
         if is_final {
             return;
         }
         route.fail_over();
-        world.pause(Phase::Finished, RETRY_DELAY).await;
+        workload.pause(Phase::Finished, RETRY_DELAY).await;
     }
 }
