@@ -1,5 +1,5 @@
 //! Deliberate bugs, injected at the core's I/O interfaces. The simulator must detect each of them
-//! (`sim/tests/injected_bugs.rs`; see the table in docs/internals/simulator.md).
+//! (`sim/tests/sim/injected_bugs.rs`; see the table in docs/internals/simulator.md).
 
 use std::{collections::BTreeSet, sync::Arc};
 

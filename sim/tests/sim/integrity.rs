@@ -1,7 +1,5 @@
 //! Scenarios that the random cases leave out: history forks, replica verification, and seed-joined nodes that all move.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
 use jindou_cluster::control::{Control, message::ControlResponse};

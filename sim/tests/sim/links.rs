@@ -1,7 +1,5 @@
 //! Simulated links satisfy the contract of real links.
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
-
 use jindou_model::link_contract as contract;
 
 use std::{cell::RefCell, collections::VecDeque, ops::Range, rc::Rc, time::Duration};

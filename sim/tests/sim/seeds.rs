@@ -1,7 +1,5 @@
 //! The seeds run for every change. To run more: `cargo xtask sim --seeds 10000`.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
 use std::sync::Mutex;
 
 use jindou_sim::{

@@ -1,0 +1,10 @@
+//! Tests that run whole clusters in the simulator (docs/internals/simulator.md).
+
+#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
+
+mod injected_bugs;
+mod integrity;
+mod links;
+mod regressions;
+mod replay;
+mod seeds;
