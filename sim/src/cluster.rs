@@ -330,12 +330,12 @@ impl Cluster {
         let machine = machines.get_mut(&node).expect("node exists");
         assert!(machine.process.is_none(), "node must be stopped");
         let mut members = machine.init_nodes.clone();
-        if self.injected_bug == Some(InjectedBug::FoundsUnheard) {
+        if self.injected_bug == Some(InjectedBug::BootstrapWithoutPeers) {
             // Treat unreachable nodes as empty and leave them out.
             members.retain(|(other, _)| *other == node || running.contains(other));
         }
         let stale_metadata =
-            machine.lost.take().filter(|_| self.injected_bug == Some(InjectedBug::BlankVotes));
+            machine.lost.take().filter(|_| self.injected_bug == Some(InjectedBug::WipedNodeVotes));
         let (disk, fatal) = (machine.disk.clone(), Arc::new(Notify::default()));
         let (on_fatal, groups_fatal) = (fatal.clone(), fatal.clone());
         let start = ProcessConfig {

@@ -35,11 +35,11 @@ pub enum InjectedBug {
     /// Deduplication is disabled.
     NoDedupe,
     /// Deduplication records are lost on restart.
-    DedupeForgotten,
+    DedupeLost,
     /// The last entry before a crash is applied again, as if it were new.
     AppliedTwice,
     /// The outbox is lost on restart.
-    OutboxForgotten,
+    OutboxLost,
     /// A snapshot comes without one of its rows.
     SnapshotLosesRow,
     /// A leader's lease never expires.
@@ -51,45 +51,45 @@ pub enum InjectedBug {
     /// A replica applies an entry after the one that follows it.
     EntriesSwapped,
     /// Links occasionally drop an envelope without resetting.
-    LinkForgets,
+    LinkDrops,
     /// Links reorder envelopes.
-    LinkDisorder,
+    LinkReorders,
     /// A node that lost its disk votes as if it had not.
-    BlankVotes,
+    WipedNodeVotes,
     /// A new entry format is used before all nodes support it.
     FormatTooEarly,
     /// Empty nodes bootstrap a cluster without contacting all listed members.
-    FoundsUnheard,
+    BootstrapWithoutPeers,
     /// Links to another cluster are accepted.
     ForeignLinks,
     /// Disk rollbacks are not detected.
-    OldDiskVotes,
+    RollbackUndetected,
     /// Address changes are not announced, and configured addresses are not tried.
-    AddressUntold,
+    AddressNotAnnounced,
     /// Conversation lists are paginated by row update time instead of by last message.
-    ListsByTouch,
+    ListsByUpdateTime,
     /// The API ignores `message_seq` when marking a conversation read.
-    SeenOverlooked,
+    ReadSeqIgnored,
     /// Conversation deletions are ignored.
-    DeletionForgotten,
+    DeletionIgnored,
     /// Deduplication uses only `client_msg_no` and ignores the payload.
-    NumberAlone,
+    DedupeIgnoresPayload,
     /// The API accepts payloads too large for an encrypted frame.
-    TooLargeTaken,
+    OversizedPayloadAccepted,
     /// A stream delta with a reused event ID is dropped as a duplicate.
-    EventIdsCount,
+    DeltaDeduplicated,
     /// A substream close with a reused event ID is dropped as a duplicate.
-    CloseIgnored,
+    CloseDeduplicated,
     /// Stream snapshots are ignored.
     SnapshotIgnored,
     /// Reported online statuses are lost on restart.
-    StatusForgotten,
+    StatusLost,
     /// A logout of all devices covers only three device flags, as in v2.
-    DevicesLeft,
+    LogoutIncomplete,
     /// Messages unacknowledged by a master device count as delivered.
-    UnackedUntold,
+    UnackedNotReported,
     /// Deduplication records only the hook-modified payload.
-    OriginalForgotten,
+    DedupeAfterRewrite,
     /// Every message carries the member list, and no window limits delivery batches or their retransmission.
     RetransmissionLoop,
     /// Edited and removed messages keep their stored content.
@@ -105,34 +105,34 @@ impl InjectedBug {
         Self::FsyncIgnored,
         Self::PurgeTooEarly,
         Self::NoDedupe,
-        Self::DedupeForgotten,
+        Self::DedupeLost,
         Self::AppliedTwice,
-        Self::OutboxForgotten,
+        Self::OutboxLost,
         Self::SnapshotLosesRow,
         Self::StaleReads,
         Self::PromiseBroken,
         Self::PresenceNotAnnounced,
         Self::EntriesSwapped,
-        Self::LinkForgets,
-        Self::LinkDisorder,
-        Self::BlankVotes,
+        Self::LinkDrops,
+        Self::LinkReorders,
+        Self::WipedNodeVotes,
         Self::FormatTooEarly,
-        Self::FoundsUnheard,
+        Self::BootstrapWithoutPeers,
         Self::ForeignLinks,
-        Self::OldDiskVotes,
-        Self::AddressUntold,
-        Self::ListsByTouch,
-        Self::SeenOverlooked,
-        Self::DeletionForgotten,
-        Self::NumberAlone,
-        Self::TooLargeTaken,
-        Self::EventIdsCount,
-        Self::CloseIgnored,
+        Self::RollbackUndetected,
+        Self::AddressNotAnnounced,
+        Self::ListsByUpdateTime,
+        Self::ReadSeqIgnored,
+        Self::DeletionIgnored,
+        Self::DedupeIgnoresPayload,
+        Self::OversizedPayloadAccepted,
+        Self::DeltaDeduplicated,
+        Self::CloseDeduplicated,
         Self::SnapshotIgnored,
-        Self::StatusForgotten,
-        Self::DevicesLeft,
-        Self::UnackedUntold,
-        Self::OriginalForgotten,
+        Self::StatusLost,
+        Self::LogoutIncomplete,
+        Self::UnackedNotReported,
+        Self::DedupeAfterRewrite,
         Self::RetransmissionLoop,
         Self::ReplacementLost,
         Self::OwnClockTrusted,
@@ -146,16 +146,16 @@ impl InjectedBug {
     /// The workload feature needed to trigger this bug.
     pub fn required_feature(self) -> Option<WorkloadFeature> {
         match self {
-            Self::SeenOverlooked | Self::DeletionForgotten => Some(WorkloadFeature::ReadMarks),
-            Self::NumberAlone => Some(WorkloadFeature::ReusedMsgNo),
-            Self::TooLargeTaken => Some(WorkloadFeature::Large),
-            Self::EventIdsCount | Self::CloseIgnored | Self::SnapshotIgnored => {
+            Self::ReadSeqIgnored | Self::DeletionIgnored => Some(WorkloadFeature::ReadMarks),
+            Self::DedupeIgnoresPayload => Some(WorkloadFeature::ReusedMsgNo),
+            Self::OversizedPayloadAccepted => Some(WorkloadFeature::Large),
+            Self::DeltaDeduplicated | Self::CloseDeduplicated | Self::SnapshotIgnored => {
                 Some(WorkloadFeature::Streams)
             }
-            Self::StatusForgotten | Self::DevicesLeft | Self::UnackedUntold => {
+            Self::StatusLost | Self::LogoutIncomplete | Self::UnackedNotReported => {
                 Some(WorkloadFeature::Webhooks)
             }
-            Self::OriginalForgotten => Some(WorkloadFeature::Hook),
+            Self::DedupeAfterRewrite => Some(WorkloadFeature::Hook),
             Self::RetransmissionLoop => Some(WorkloadFeature::Bursts),
             Self::ReplacementLost | Self::OwnClockTrusted => Some(WorkloadFeature::Changes),
             _ => None,
@@ -165,9 +165,9 @@ impl InjectedBug {
     /// Alters the rows loaded when a Raft group opens.
     pub(crate) fn mutate_opened(self, opened: &mut OpenedRaftGroup) {
         match self {
-            Self::DedupeForgotten => opened.rows.dedupe.clear(),
-            Self::OutboxForgotten => opened.rows.outbox.clear(),
-            Self::StatusForgotten => {
+            Self::DedupeLost => opened.rows.dedupe.clear(),
+            Self::OutboxLost => opened.rows.outbox.clear(),
+            Self::StatusLost => {
                 opened.rows.cluster.retain(|(key, _)| !key.starts_with("online/"));
             }
             _ => {}
@@ -185,12 +185,12 @@ impl InjectedBug {
 
     pub(crate) fn mutate_api_settings(self, settings: &mut ApiSettings) {
         // The API then checks plaintext sizes, although the shards still encrypt.
-        settings.encryption_off |= self == Self::TooLargeTaken;
+        settings.encryption_off |= self == Self::OversizedPayloadAccepted;
     }
 
     /// Alters an HTTP request body.
     pub(crate) fn mutate_body(self, body: &mut Value) {
-        if self == Self::SeenOverlooked
+        if self == Self::ReadSeqIgnored
             && let Some(fields) = body.as_object_mut()
         {
             fields.remove("message_seq");
@@ -201,15 +201,15 @@ impl InjectedBug {
     /// `client_msg_no` and event ID.
     pub(crate) fn mutate_request(self, request: &mut Request, known: &mut BTreeSet<(Name, Name)>) {
         match request {
-            Request::QuitDevices { device_flags, .. } if self == Self::DevicesLeft => {
+            Request::QuitDevices { device_flags, .. } if self == Self::LogoutIncomplete => {
                 device_flags.truncate(3);
             }
             Request::StreamEvent(event) => {
                 let id = (event.stream.client_msg_no.clone(), event.event_id.clone());
                 let is_known = !known.insert(id);
                 let is_ignored = match (self, &event.action) {
-                    (Self::EventIdsCount, EventAction::Append(_))
-                    | (Self::CloseIgnored, EventAction::End { .. }) => is_known,
+                    (Self::DeltaDeduplicated, EventAction::Append(_))
+                    | (Self::CloseDeduplicated, EventAction::End { .. }) => is_known,
                     (Self::SnapshotIgnored, EventAction::Snapshot) => true,
                     _ => false,
                 };
@@ -224,7 +224,11 @@ impl InjectedBug {
     /// Alters a shard's reply to the API.
     pub(crate) fn mutate_reply(self, request: &Request, reply: &mut Reply) {
         match (self, request, reply) {
-            (Self::ListsByTouch, Request::Summaries { items, .. }, Reply::Summaries(summaries)) => {
+            (
+                Self::ListsByUpdateTime,
+                Request::Summaries { items, .. },
+                Reply::Summaries(summaries),
+            ) => {
                 let is_place = |item: &SummaryQuery| item.read_to == SummaryQuery::METADATA_ONLY;
                 let places = items.iter().zip(summaries).filter(|(item, _)| is_place(item));
                 for message in places.flat_map(|(_, summary)| &mut summary.recents) {
@@ -232,8 +236,8 @@ impl InjectedBug {
                     (message.timestamp, message.id) = (0, 0);
                 }
             }
-            (Self::ListsByTouch, _, Reply::CachedSummaries(known)) => known.fill(None),
-            (Self::DeletionForgotten, _, Reply::Conversations(rows)) => {
+            (Self::ListsByUpdateTime, _, Reply::CachedSummaries(known)) => known.fill(None),
+            (Self::DeletionIgnored, _, Reply::Conversations(rows)) => {
                 rows.iter_mut().for_each(|(_, row)| row.deleted_to = 0);
             }
             _ => {}
@@ -278,18 +282,18 @@ impl InjectedBug {
     /// Alters an effect. Returns `false` to drop it.
     pub(crate) fn mutate_effect(self, effect: &mut Effect) -> bool {
         if let Effect::Dispatch(Dispatch { incarnation: 0, .. }) = effect {
-            return self != Self::UnackedUntold;
+            return self != Self::UnackedNotReported;
         }
         let (Effect::Send { envelope, .. } | Effect::Forward { envelope, .. }) = effect else {
             return true;
         };
-        if self == Self::NumberAlone
+        if self == Self::DedupeIgnoresPayload
             && let Envelope::Send { task, .. } = envelope
         {
             // Stream messages are deduplicated by `client_msg_no` only.
             Arc::make_mut(task).message.setting |= setting::STREAM;
         }
-        if self == Self::OriginalForgotten {
+        if self == Self::DedupeAfterRewrite {
             if let Envelope::SendRewritten { task, rewrite } = envelope {
                 let (epoch, after) = (rewrite.epoch, rewrite.after);
                 *envelope = Envelope::Send { task: task.clone(), epoch, after };

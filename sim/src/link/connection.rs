@@ -210,11 +210,11 @@ impl Link {
         let due_ns = sent_ns + network.fabric.delay_ns(from.node, to.node);
         let due_ns = due_ns.max(pipe.last_ns.get());
         pipe.last_ns.set(due_ns);
-        if network.triggers_bug(&frame, InjectedBug::LinkForgets) {
+        if network.triggers_bug(&frame, InjectedBug::LinkDrops) {
             return;
         }
         let place = pipe.queue.borrow().len();
-        let overtakes = place > 0 && network.triggers_bug(&frame, InjectedBug::LinkDisorder);
+        let overtakes = place > 0 && network.triggers_bug(&frame, InjectedBug::LinkReorders);
         pipe.queue.borrow_mut().insert(place - usize::from(overtakes), frame);
         let link = self.clone();
         executor.after(to.process, due_ns - executor.now_ns(), move || link.arrive(is_forward));

@@ -52,7 +52,8 @@ impl Gate {
         }
         let authorize = |host: &Self, guest: &Self, cluster_id: u64| {
             let (guest_node, node) = (guest.common.settings.node, host.common.settings.node);
-            let is_blind = matches!(bug, Some(InjectedBug::OldDiskVotes | InjectedBug::BlankVotes));
+            let is_blind =
+                matches!(bug, Some(InjectedBug::RollbackUndetected | InjectedBug::WipedNodeVotes));
             let seen = if is_blind { 0 } else { guest.positions.peer_position(node) };
             if is_peer && is_authenticated && own_id == other_id && !is_blind {
                 let merged = host.positions.merge_history(guest_node, &guest.positions.history());

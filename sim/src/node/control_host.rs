@@ -95,7 +95,7 @@ impl Host for SimHost {
     }
 
     fn set_peer(&self, node: NodeId, mut addresses: Vec<String>) {
-        if self.common.injected_bug == Some(InjectedBug::AddressUntold) {
+        if self.common.injected_bug == Some(InjectedBug::AddressNotAnnounced) {
             addresses.truncate(1);
         }
         self.links.set_peer(node, addresses);
@@ -131,7 +131,7 @@ impl Host for SimHost {
             read_request(&request),
             Ok(ControlRequest::Here { .. } | ControlRequest::Addresses { .. })
         );
-        if is_address && self.common.injected_bug == Some(InjectedBug::AddressUntold) {
+        if is_address && self.common.injected_bug == Some(InjectedBug::AddressNotAnnounced) {
             return async { Err(HostError::Link("injected failure".into())) }.boxed_local();
         }
         self.links

@@ -68,7 +68,7 @@ pub struct ProcessConfig {
     pub members: Vec<(NodeId, String)>,
     /// `cluster.seed`.
     pub seed: Option<(NodeId, String)>,
-    /// For [`InjectedBug::BlankVotes`]: the metadata known before the disk was wiped.
+    /// For [`InjectedBug::WipedNodeVotes`]: the metadata known before the disk was wiped.
     pub stale_metadata: Option<Metadata>,
     pub rng: SimRng,
     /// The newest entry format that the release supports.
@@ -239,7 +239,7 @@ impl Process {
     }
 }
 
-/// [`InjectedBug::BlankVotes`]: creates the groups as in a new cluster, without vote state.
+/// [`InjectedBug::WipedNodeVotes`]: creates the groups as in a new cluster, without vote state.
 async fn vote_as_before(control: &Control, groups: &Groups, raft_groups: &[RaftGroupId]) {
     // Wait until the empty disk has been loaded.
     sleep(Duration::from_millis(100)).await;

@@ -98,7 +98,7 @@ fn witnesses_detect_a_fork_while_the_restored_node_is_down() {
 fn replica_rejects_a_forked_leader_that_passed_the_handshake() {
     for seed in [3, 15, 27] {
         simulate(
-            &Case { injected_bug: Some(InjectedBug::OldDiskVotes), ..case(seed) },
+            &Case { injected_bug: Some(InjectedBug::RollbackUndetected), ..case(seed) },
             async |cluster| {
                 fork(cluster, seed).await;
                 restart(cluster, NodeId(3)).await;
