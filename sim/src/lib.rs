@@ -37,8 +37,8 @@ pub mod workload;
 pub use jindou_history as history;
 pub use runner::{
     case::Case,
-    run::{Outcome, run_case},
+    run::{Outcome, run_case, run_script},
     shrink::shrink,
-    sweep::{first_to_find, sweep},
+    sweep::sweep,
     trace::TraceLevel,
 };

@@ -12,8 +12,8 @@ use std::{
 };
 
 use jindou_sim::{
-    Case, Outcome, TraceLevel, first_to_find, injected_bugs::InjectedBug, run_case,
-    runner::trace::capture_logs, shrink, sweep,
+    Case, Outcome, TraceLevel, injected_bugs::InjectedBug, run_case, runner::trace::capture_logs,
+    shrink, sweep,
 };
 
 #[global_allocator]
@@ -25,9 +25,9 @@ guarantees G1 to G16.
 
 cargo xtask sim --seed N [--trace | --effects] [--shrink]    run, trace or shrink one seed
 cargo xtask sim --seeds COUNT [--from N]                     run many seeds on all cores
-cargo xtask sim --planted COUNT                              find the first seed that detects each injected bug
 
---with FAULT    inject a bug, named as in sim/src/injected_bugs.rs";
+--bug NAME     run the scenario of a bug in sim/src/injected_bugs/mod.rs instead of a random case
+--no-inject    run that scenario without its bug";
 
 struct Options {
     seed: Option<u64>,
@@ -35,13 +35,22 @@ struct Options {
     from: u64,
     detail: TraceLevel,
     shrinks: bool,
-    bug_search_count: u64,
-    with: Option<InjectedBug>,
+    bug: Option<InjectedBug>,
+    injects: bool,
 }
 
 impl Options {
-    fn case(&self, seed: u64) -> Case {
-        self.with.map_or_else(|| Case::from_seed(seed), |bug| Case::with_bug(seed, bug))
+    fn run(&self, seed: u64) -> (Case, Outcome) {
+        let Some(bug) = self.bug else {
+            let case = Case::from_seed(seed);
+            let case = if self.shrinks { shrink(&case) } else { case };
+            let outcome = run_case(&case, self.detail);
+            return (case, outcome);
+        };
+        let mut scenario = bug.scenario(seed);
+        scenario.case.injected_bug.take_if(|_| !self.injects);
+        let outcome = scenario.run(self.detail);
+        (scenario.case, outcome)
     }
 }
 
@@ -52,24 +61,28 @@ fn options(mut args: impl Iterator<Item = String>) -> Option<Options> {
         from: 0,
         detail: TraceLevel::None,
         shrinks: false,
-        bug_search_count: 0,
-        with: None,
+        bug: None,
+        injects: true,
     };
     while let Some(arg) = args.next() {
         let mut number = || args.next()?.replace('_', "").parse().ok();
         match arg.as_str() {
             "--seed" => options.seed = Some(number()?),
             "--seeds" => options.count = number()?,
-            "--planted" => options.bug_search_count = number()?,
             "--from" => options.from = number()?,
             "--trace" => options.detail = TraceLevel::Events,
             "--effects" => options.detail = TraceLevel::Effects,
             "--shrink" => options.shrinks = true,
-            "--with" => options.with = Some(InjectedBug::named(&args.next()?)?),
+            "--bug" => options.bug = Some(InjectedBug::named(&args.next()?)?),
+            "--no-inject" => options.injects = false,
             _ => return None,
         }
     }
-    (options.seed.is_some() || options.count + options.bug_search_count > 0).then_some(options)
+    let is_valid = match options.seed {
+        Some(_) => !(options.shrinks && options.bug.is_some()),
+        None => options.count > 0 && !options.shrinks && options.detail == TraceLevel::None,
+    };
+    is_valid.then_some(options)
 }
 
 fn main() -> ExitCode {
@@ -79,37 +92,16 @@ fn main() -> ExitCode {
     };
     let is_success = match options.seed {
         Some(seed) => run_one(seed, &options),
-        None if options.bug_search_count > 0 => find_injected_bugs(&options),
         None => run_many(&options),
     };
     if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Prints the first seed and rule that detect each injected bug, or only the selected one.
-fn find_injected_bugs(options: &Options) -> bool {
-    let mut is_success = true;
-    let wanted = |bug: &&InjectedBug| options.with.is_none_or(|with| with == **bug);
-    for bug in InjectedBug::ALL.iter().filter(wanted) {
-        match first_to_find(*bug, options.from..options.from + options.bug_search_count) {
-            Some((seed, found)) => println!("{bug:?}: seed {seed}, {found}"),
-            None => {
-                is_success = false;
-                println!("{bug:?}: not found by {} seeds", options.bug_search_count);
-            }
-        }
-    }
-    is_success
-}
-
 fn run_one(seed: u64, options: &Options) -> bool {
-    let mut case = options.case(seed);
-    if options.shrinks {
-        case = shrink(&case);
-    }
     if options.detail == TraceLevel::Effects {
         capture_logs();
     }
-    let outcome = run_case(&case, options.detail);
+    let (case, outcome) = options.run(seed);
     outcome.lines.iter().for_each(|line| println!("{line}"));
     println!("{case:?}");
     println!(
@@ -134,7 +126,7 @@ fn run_many(options: &Options) -> bool {
     let broken: Mutex<BTreeMap<u64, Outcome>> = Mutex::default();
     let lock = || broken.lock().unwrap_or_else(PoisonError::into_inner);
     sweep(from..from + count, |seed| {
-        let outcome = run_case(&options.case(seed), TraceLevel::None);
+        let (_, outcome) = options.run(seed);
         time_ns.fetch_add(outcome.time_ns, Ordering::Relaxed);
         if let Some(first) = outcome.violations.first() {
             println!("seed {seed}: {first}");
@@ -167,19 +159,9 @@ fn run_many(options: &Options) -> bool {
         println!("  {rule}: {} seeds, first {first:?}", seeds.len());
     }
     if let Some(seed) = broken.keys().next() {
-        let with = options.with.map(|bug| format!(" --with {bug:?}")).unwrap_or_default();
-        println!("replay: cargo xtask sim --seed {seed}{with} --trace");
+        let bug = options.bug.map(|bug| format!(" --bug {bug:?}")).unwrap_or_default();
+        let no_inject = if options.injects { "" } else { " --no-inject" };
+        println!("replay: cargo xtask sim --seed {seed}{bug}{no_inject} --trace");
     }
     broken.is_empty()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sweep_injects_the_selected_bug() {
-        let args = ["--seeds", "1", "--with", "EntriesSwapped"].map(String::from);
-        assert_eq!(options(args.into_iter()).map(|options| run_many(&options)), Some(false));
-    }
 }

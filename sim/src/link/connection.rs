@@ -67,7 +67,7 @@ impl Inner {
     fn triggers_bug(&self, frame: &Frame, bug: InjectedBug) -> bool {
         self.injected_bug == Some(bug)
             && matches!(frame, Frame::Envelope(..))
-            && self.rng.borrow_mut().chance(2)
+            && self.rng.borrow_mut().chance(10)
     }
 }
 

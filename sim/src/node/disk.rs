@@ -13,13 +13,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use jindou_cluster::repair::NODE_RECORD_GROUP;
 use jindou_core::model::{
     id::{LogId, RaftGroupId, ShardId},
     row::{Persist, Read, Row},
 };
 use jindou_storage::{
-    CompletionSender, Done, LogFull, LogStorage, MemoryLog, MemoryState, Outcome, StateStorage,
-    StorageError, completions, wait,
+    CompletionSender, Done, LogFull, LogStorage, MemoryLog, MemoryState, OpenedRaftGroup, Outcome,
+    StateStorage, StorageError, completions, wait,
 };
 
 use crate::{
@@ -28,6 +29,8 @@ use crate::{
 };
 
 const MICROSECOND: u64 = 1_000;
+/// More Raft groups than any case has.
+const RAFT_GROUP_COUNT_MAX: u16 = 8;
 
 /// A disk's current latency and error rate.
 #[derive(Clone, Copy, Debug)]
@@ -139,6 +142,23 @@ impl Disk {
         *lock(&self.knobs.profile) = DiskProfile::HEALTHY;
     }
 
+    /// The worst power loss: the log and the state of even Raft groups keep no unsynced write. The process must be
+    /// killed next.
+    pub fn lose_unsynced(&self) {
+        self.log.crash_after(0);
+        self.state.crash_after(0);
+    }
+
+    /// Makes the applied state durable.
+    pub fn sync_state(&self) {
+        wait(|done| self.state.sync(done)).expect("a memory store syncs");
+    }
+
+    /// Whether the applied state has outbox rows that their target has not acknowledged.
+    pub fn has_outbox_rows(&self) -> bool {
+        opened(&self.state).any(|(_, opened)| !opened.rows.outbox.is_empty())
+    }
+
     /// Rewinds the applied position by one entry but keeps the rows.
     fn rewind_applied(&self) {
         for (raft_group, applied) in applied(&self.state) {
@@ -248,7 +268,8 @@ impl LogStorage for SimLog {
     }
 
     fn save_vote(&self, group: u16, vote: Bytes, done: Done) {
-        if self.knobs.injected_bug == Some(InjectedBug::VoteNotSaved) {
+        if group != NODE_RECORD_GROUP && self.knobs.injected_bug == Some(InjectedBug::VoteNotSaved)
+        {
             return done.respond(Ok(Outcome::Done));
         }
         self.memory.save_vote(group, vote, done);
@@ -300,14 +321,18 @@ struct SimState {
     free_ns: Mutex<u64>,
 }
 
-/// The applied position of each Raft group, durable or not.
-fn applied(state: &MemoryState) -> Vec<(RaftGroupId, LogId)> {
-    let raft_groups = (0..u16::from(u8::MAX)).map(RaftGroupId);
+/// The resident rows of each Raft group, durable or not.
+fn opened(state: &MemoryState) -> impl Iterator<Item = (RaftGroupId, Box<OpenedRaftGroup>)> {
     let of = |raft_group| match wait(|done| state.open_raft_group(raft_group, done)) {
-        Ok(Outcome::RaftGroup(opened)) => opened.rows.applied.map(|applied| (raft_group, applied)),
+        Ok(Outcome::RaftGroup(opened)) => Some((raft_group, opened)),
         _ => None,
     };
-    raft_groups.filter_map(of).collect()
+    (0..RAFT_GROUP_COUNT_MAX).map(RaftGroupId).filter_map(of)
+}
+
+/// The applied position of each Raft group, durable or not.
+fn applied(state: &MemoryState) -> Vec<(RaftGroupId, LogId)> {
+    opened(state).filter_map(|(raft_group, of)| Some((raft_group, of.rows.applied?))).collect()
 }
 
 /// Sets a group's applied position and deletes one entry's deduplication records.

@@ -99,13 +99,17 @@ impl Case {
         }
     }
 
-    /// The case for a seed, with an injected bug that the checker should detect.
-    pub fn with_bug(seed: u64, with_bug: InjectedBug) -> Self {
-        let mut case = Self { injected_bug: Some(with_bug), ..Self::unconstrained(seed) };
-        let feature =
-            with_bug.required_feature().filter(|feature| !case.features.contains(feature));
-        case.features.extend(feature.filter(|feature| case.allows(*feature)));
-        case
+    /// A small case for a script: one Raft group, few clients, and no faults or features.
+    pub fn minimal(seed: u64, node_count: usize) -> Self {
+        Self {
+            node_count,
+            raft_group_count: 1,
+            startup: Startup::Together,
+            faults: Vec::new(),
+            features: Vec::new(),
+            client_count_max: 2,
+            ..Self::unconstrained(seed)
+        }
     }
 
     fn allows(&self, feature: WorkloadFeature) -> bool {

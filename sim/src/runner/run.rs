@@ -18,6 +18,7 @@ use crate::{
     history::{self, Violation},
     runner::{
         case::Case,
+        script::{self, Controller, Script},
         trace::{Trace, TraceLevel},
     },
     runtime::{Executor, SimRng, sleep, timeout},
@@ -69,6 +70,15 @@ fn catch_panics() {
 
 /// Runs a case, tracing at the given level.
 pub fn run_case(case: &Case, detail: TraceLevel) -> Outcome {
+    run(case, None, detail)
+}
+
+/// Like [`run_case`], with a script that runs before the faults of the case. The case must allow two readers.
+pub fn run_script(case: &Case, script: &Script<'_>, detail: TraceLevel) -> Outcome {
+    run(case, Some(script), detail)
+}
+
+fn run(case: &Case, script: Option<&Script<'_>>, detail: TraceLevel) -> Outcome {
     catch_panics();
     PANIC.with(|panic| panic.borrow_mut().take());
     let executor = Executor::new(SimRng::new(case.seed, "executor"));
@@ -76,7 +86,7 @@ pub fn run_case(case: &Case, detail: TraceLevel) -> Outcome {
     let trace = Trace::begin(detail);
     let recorded = trace.clone();
     let result = catch_unwind(AssertUnwindSafe(|| {
-        executor.block_on(async { timeout(TIME_MAX, run_cluster(case, trace)).await })
+        executor.block_on(async { timeout(TIME_MAX, run_cluster(case, script, trace)).await })
     }));
     let mut outcome = match result {
         Ok(Ok(outcome)) => outcome,
@@ -97,11 +107,12 @@ fn failure(rule: &'static str, text: String) -> Outcome {
     Outcome { violations: vec![Violation { rule, text }], ..Outcome::default() }
 }
 
-async fn run_cluster(case: &Case, trace: Rc<Trace>) -> Outcome {
+async fn run_cluster(case: &Case, script: Option<&Script<'_>>, trace: Rc<Trace>) -> Outcome {
     let cluster = Cluster::bootstrap(case, trace.clone()).await;
     trace.record(|| "all nodes are ready".to_owned());
-    let outcome = exercise(case, &cluster).await;
-    let outcome = outcome.unwrap_or_else(|Violation { rule, text }| failure(rule, text));
+    let outcome = exercise(case, script, &cluster).await;
+    let mut outcome = outcome.unwrap_or_else(|Violation { rule, text }| failure(rule, text));
+    outcome.violations.extend(false_fork_alarms(&cluster));
     for violation in &outcome.violations {
         trace.record(|| format!("violation: {violation}"));
     }
@@ -112,9 +123,17 @@ async fn run_cluster(case: &Case, trace: Rc<Trace>) -> Outcome {
 }
 
 /// Runs clients and faults, then checks the history. An error is a violation that ends the run early.
-async fn exercise(case: &Case, cluster: &Rc<Cluster>) -> Result<Outcome, Violation> {
+async fn exercise(
+    case: &Case,
+    script: Option<&Script<'_>>,
+    cluster: &Rc<Cluster>,
+) -> Result<Outcome, Violation> {
     let (seed, has_bursts) = (case.seed, case.features.contains(&WorkloadFeature::Bursts));
-    let mut plan = WorkloadPlan::new(&mut SimRng::new(seed, "plan"), case.client_count_max);
+    let mut rng = SimRng::new(seed, "plan");
+    let generate = || WorkloadPlan::new(&mut rng, case.client_count_max);
+    let mut plans = std::iter::repeat_with(generate);
+    let plan = if script.is_some() { plans.find_map(script::adapt_plan) } else { plans.next() };
+    let mut plan = plan.expect("plans are endless");
     if case.has_tiny_limits {
         plan.add_offline_members();
     }
@@ -125,6 +144,9 @@ async fn exercise(case: &Case, cluster: &Rc<Cluster>) -> Result<Outcome, Violati
     let clients = world.run();
     if has_bursts {
         world.check_burst(BURST_WHEN_HEALTHY).await?;
+    }
+    if let Some(script) = script {
+        script(Controller { cluster: cluster.clone(), world: world.clone(), seed }).await?;
     }
     let mut rng = SimRng::new(seed, "pauses");
     let mut faults = FaultInjector::new(&world, SimRng::new(seed, "faults"));
@@ -139,14 +161,14 @@ async fn exercise(case: &Case, cluster: &Rc<Cluster>) -> Result<Outcome, Violati
     if has_bursts {
         world.check_recovery().await?;
     } else {
-        sleep(Duration::from_millis(rng.between(1_000, 5_000))).await;
+        let ms = if script.is_some() { 1_000 } else { rng.between(1_000, 5_000) };
+        sleep(Duration::from_millis(ms)).await;
     }
     cluster.trace.record(|| "faults and new sends have stopped".to_owned());
     let (history, undrained) = world.settle(clients).await;
     let limits = history::Limits { has_back_to_back_faults: true, ..history::Limits::default() };
     let mut violations = history::check_within(&history, &limits);
     violations.extend(compare(cluster).await);
-    violations.extend(false_fork_alarms(cluster));
     violations.extend(undrained);
     let acked =
         |attempt: &&history::Attempt| matches!(attempt.outcome, history::Outcome::Acked { .. });

@@ -9,7 +9,7 @@ use std::{
 use tracing::Level;
 use tracing_subscriber::fmt::MakeWriter;
 
-use crate::runtime::Executor;
+use crate::{runner::marks::Marks, runtime::Executor};
 
 /// Trace verbosity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,12 +32,13 @@ thread_local! {
 pub struct Trace {
     detail: TraceLevel,
     lines: RefCell<Vec<String>>,
+    pub marks: Marks,
 }
 
 impl Trace {
     /// Starts the trace of a new run on this thread.
     pub fn begin(detail: TraceLevel) -> Rc<Self> {
-        let trace = Rc::new(Self { detail, lines: RefCell::default() });
+        let trace = Rc::new(Self { detail, ..Self::default() });
         CURRENT.with(|current| current.replace(Some(trace.clone())));
         trace
     }

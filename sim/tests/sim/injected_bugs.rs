@@ -1,71 +1,48 @@
-//! Checks that the simulator detects injected bugs. This covers those that need few seeds;
-//! `cargo xtask sim --planted 2000` covers all. Code changes can shift which seed detects a bug, so
-//! each search continues from the listed seed.
+//! The simulator detects every injected bug.
 
-use jindou_sim::{
-    Case, TraceLevel, faults::FaultScenario, first_to_find, injected_bugs::InjectedBug, run_case,
-    runner::case::Startup,
-};
+use std::{process::Command, sync::Mutex};
 
-/// Seeds to try per bug.
-const COUNT: u64 = 300;
+use jindou_sim::{TraceLevel, injected_bugs::InjectedBug, sweep};
 
-/// The first seed known to detect each bug.
-const FOUND: &[(InjectedBug, u64)] = &[
-    (InjectedBug::EntriesSwapped, 0),
-    (InjectedBug::NoDedupe, 1),
-    (InjectedBug::SnapshotLosesRow, 1),
-    (InjectedBug::StaleReads, 1),
-    (InjectedBug::AppliedTwice, 5),
-    (InjectedBug::OutboxLost, 10),
-    (InjectedBug::DedupeIgnoresPayload, 0),
-    (InjectedBug::DeltaDeduplicated, 0),
-    (InjectedBug::CloseDeduplicated, 0),
-    (InjectedBug::SnapshotIgnored, 0),
-    (InjectedBug::ListsByUpdateTime, 0),
-    (InjectedBug::ReadSeqIgnored, 2),
-    (InjectedBug::DeletionIgnored, 2),
-    (InjectedBug::DedupeAfterRewrite, 18),
-    (InjectedBug::StatusLost, 0),
-    (InjectedBug::OversizedPayloadAccepted, 5),
-    (InjectedBug::UnackedNotReported, 6),
-    (InjectedBug::ReplacementLost, 0),
-];
+/// Seeds to try per bug. Each scenario detects its bug on most seeds.
+const SEED_COUNT: u64 = 12;
 
-#[test]
-fn retransmission_loop_prevents_recovery() {
-    let mut cases = (0..30).map(|seed| Case::with_bug(seed, InjectedBug::RetransmissionLoop));
-    let found = cases.find(|case| {
-        let violations = run_case(case, TraceLevel::None).violations;
-        violations.iter().any(|violation| violation.rule == "recovery")
-    });
-    let control = found
-        .map(|case| run_case(&Case { injected_bug: None, ..case }, TraceLevel::None).violations);
-    assert_eq!(control, Some(Vec::new()), "a case must fail with the fault and pass without it");
-}
-
-#[test]
-fn trusting_one_clock_removes_messages_early() {
-    let mut cases = (0..COUNT).map(|seed| Case {
-        node_count: 3,
-        raft_group_count: 1,
-        startup: Startup::Together,
-        faults: vec![FaultScenario::ClockJump],
-        ..Case::with_bug(seed, InjectedBug::OwnClockTrusted)
-    });
-    let found = cases.find(|case| {
-        let violations = run_case(case, TraceLevel::None).violations;
-        violations.iter().any(|violation| violation.rule == "retention")
-    });
-    let control = found
-        .map(|case| run_case(&Case { injected_bug: None, ..case }, TraceLevel::None).violations);
-    assert_eq!(control, Some(Vec::new()), "a case must fail with the bug and pass without it");
-}
-
-#[test]
-fn injected_bugs_are_detected() {
-    for (bug, seed) in FOUND {
-        let found = first_to_find(*bug, *seed..seed + COUNT);
-        assert!(found.is_some(), "{bug:?} is not found by {COUNT} seeds from {seed} on");
+/// Finds a seed that violates the scenario's rule with the bug, and no rule without it.
+fn check(bug: InjectedBug) -> Result<(), String> {
+    let replay = |seeds| format!("replay: cargo xtask sim --bug {bug:?} {seeds}");
+    for seed in 0..SEED_COUNT {
+        let mut scenario = bug.scenario(seed);
+        let violations = scenario.run(TraceLevel::None).violations;
+        if violations.iter().any(|violation| scenario.is_expected(violation)) {
+            scenario.case.injected_bug = None;
+            let Some(violation) = scenario.run(TraceLevel::None).violations.pop() else {
+                return Ok(());
+            };
+            let replay = replay(format!("--no-inject --seed {seed} --trace"));
+            return Err(format!("the scenario of {bug:?} fails without it: {violation}\n{replay}"));
+        }
     }
+    let (rule, replay) = (bug.scenario(0).rule, replay(format!("--seeds {SEED_COUNT}")));
+    Err(format!("{bug:?} does not violate {rule}\n{replay}"))
+}
+
+#[test]
+fn every_bug_is_detected_by_its_scenario() {
+    let failures = Mutex::new(Vec::new());
+    sweep(0..InjectedBug::ALL.len() as u64, |index| {
+        let result = check(InjectedBug::ALL[usize::try_from(index).unwrap()]);
+        failures.lock().unwrap().extend(result.err());
+    });
+    let failures = failures.into_inner().unwrap();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn command_line_runs_a_scenario_with_and_without_its_bug() {
+    let exit_code = |extra: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_jindou-sim"));
+        command.args(["--bug", "AckBeforeFsync", "--seeds", "4"]).args(extra);
+        command.output().unwrap().status.code()
+    };
+    assert_eq!([exit_code(&[]), exit_code(&["--no-inject"])], [Some(1), Some(0)]);
 }

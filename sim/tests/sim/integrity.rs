@@ -3,28 +3,20 @@
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
 use jindou_cluster::control::{Control, message::ControlResponse};
-use jindou_core::model::id::{NodeId, RaftGroupId};
+use jindou_core::model::id::NodeId;
 use jindou_sim::{
     Case, TraceLevel,
     cluster::Cluster,
     injected_bugs::InjectedBug,
-    runner::{case::Startup, trace::Trace},
+    runner::{script::RAFT_GROUP, trace::Trace},
     runtime::{Executor, SimRng, sleep, timeout},
     workload::{WorkloadPlan, World},
 };
 
-const RAFT_GROUP: RaftGroupId = RaftGroupId(0);
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 fn case(seed: u64) -> Case {
-    Case {
-        node_count: 3,
-        raft_group_count: 1,
-        startup: Startup::Together,
-        faults: Vec::new(),
-        features: Vec::new(),
-        ..Case::unconstrained(seed)
-    }
+    Case::minimal(seed, 3)
 }
 
 fn simulate<T>(case: &Case, scenario: impl AsyncFnOnce(&Rc<Cluster>) -> T) -> T {

@@ -1,10 +1,16 @@
 //! Tests that run whole clusters in the simulator (docs/internals/simulator.md).
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::wildcard_enum_match_arm,
+    reason = "tests"
+)]
 
 mod injected_bugs;
 mod integrity;
 mod links;
+mod probe;
 mod regressions;
 mod replay;
 mod seeds;

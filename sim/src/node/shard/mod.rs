@@ -6,7 +6,6 @@ mod mailbox;
 
 use std::{
     cell::RefCell,
-    fmt,
     rc::Rc,
     sync::{Arc, PoisonError},
     time::Duration,
@@ -35,7 +34,7 @@ use crate::{
     injected_bugs::InjectedBug,
     link::{Gate, Handling, Links, Network},
     node::{control_host::SimHost, disk::Stores, limits::is_output_congested},
-    runner::trace::Trace,
+    runner::{marks::Io, trace::Trace},
     runtime::{Notify, SimRng, sleep, spawn, timeout, yield_now},
     webhook::WebhookReceiver,
 };
@@ -204,7 +203,7 @@ impl ShardLoop {
                 bug.mutate_events(&mut inbox.events);
             }
             for event in &inbox.events {
-                self.detail("<-", event);
+                self.observe(Io::Event(event));
                 if let Event::Remote { envelope, .. } = event
                     && link::required_level(envelope) > 0
                 {
@@ -247,9 +246,13 @@ impl ShardLoop {
         }
     }
 
-    fn detail(&self, way: &str, what: &impl fmt::Debug) {
-        let (node, shard) = (self.common.settings.node.0, self.mailbox.id.0);
-        self.common.trace.detail(|| format!("    {node}.{shard} {way} {what:?}"));
+    fn observe(&self, io: Io<'_>) {
+        let (node, shard) = (self.common.settings.node, self.mailbox.id.0);
+        self.common.trace.marks.observe(node, io);
+        self.common.trace.detail(|| match io {
+            Io::Event(event) => format!("    {}.{shard} <- {event:?}", node.0),
+            Io::Effect(effect) => format!("    {}.{shard} -> {effect:?}", node.0),
+        });
     }
 
     /// Delivers a webhook event immediately and acknowledges it after a delay.
@@ -286,7 +289,7 @@ impl ShardLoop {
 
     fn perform(&mut self, outbox: &mut Outbox) {
         for mut effect in outbox.effects.drain(..) {
-            self.detail("->", &effect);
+            self.observe(Io::Effect(&effect));
             if self.common.injected_bug.is_some_and(|bug| !bug.mutate_effect(&mut effect)) {
                 continue;
             }

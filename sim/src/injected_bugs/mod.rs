@@ -1,5 +1,6 @@
-//! Deliberate bugs, injected at the core's I/O interfaces. The simulator must detect each of them
-//! (`sim/tests/sim/injected_bugs.rs`; see the table in docs/internals/simulator.md).
+//! Deliberate bugs, injected at the I/O interfaces of production code. Each has a [`Scenario`] that detects it.
+
+mod scenarios;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -19,11 +20,23 @@ use jindou_core::{
 use jindou_storage::OpenedRaftGroup;
 use serde_json::Value;
 
-use crate::workload::WorkloadFeature;
+pub use self::scenarios::Scenario;
 
-/// An injectable bug. The variant names are the values of `--with`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum InjectedBug {
+macro_rules! injected_bugs {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        /// An injectable bug. The variant names are the values of `--bug`.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum InjectedBug {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl InjectedBug {
+            pub const ALL: &[Self] = &[$(Self::$name,)*];
+        }
+    };
+}
+
+injected_bugs! {
     /// The log acknowledges writes before fsync.
     AckBeforeFsync,
     /// Votes are not persisted.
@@ -99,67 +112,9 @@ pub enum InjectedBug {
 }
 
 impl InjectedBug {
-    pub const ALL: [Self; 36] = [
-        Self::AckBeforeFsync,
-        Self::VoteNotSaved,
-        Self::FsyncIgnored,
-        Self::PurgeTooEarly,
-        Self::NoDedupe,
-        Self::DedupeLost,
-        Self::AppliedTwice,
-        Self::OutboxLost,
-        Self::SnapshotLosesRow,
-        Self::StaleReads,
-        Self::PromiseBroken,
-        Self::PresenceNotAnnounced,
-        Self::EntriesSwapped,
-        Self::LinkDrops,
-        Self::LinkReorders,
-        Self::WipedNodeVotes,
-        Self::FormatTooEarly,
-        Self::BootstrapWithoutPeers,
-        Self::ForeignLinks,
-        Self::RollbackUndetected,
-        Self::AddressNotAnnounced,
-        Self::ListsByUpdateTime,
-        Self::ReadSeqIgnored,
-        Self::DeletionIgnored,
-        Self::DedupeIgnoresPayload,
-        Self::OversizedPayloadAccepted,
-        Self::DeltaDeduplicated,
-        Self::CloseDeduplicated,
-        Self::SnapshotIgnored,
-        Self::StatusLost,
-        Self::LogoutIncomplete,
-        Self::UnackedNotReported,
-        Self::DedupeAfterRewrite,
-        Self::RetransmissionLoop,
-        Self::ReplacementLost,
-        Self::OwnClockTrusted,
-    ];
-
     /// Parses a variant name.
     pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|bug| format!("{bug:?}") == name)
-    }
-
-    /// The workload feature needed to trigger this bug.
-    pub fn required_feature(self) -> Option<WorkloadFeature> {
-        match self {
-            Self::ReadSeqIgnored | Self::DeletionIgnored => Some(WorkloadFeature::ReadMarks),
-            Self::DedupeIgnoresPayload => Some(WorkloadFeature::ReusedMsgNo),
-            Self::OversizedPayloadAccepted => Some(WorkloadFeature::Large),
-            Self::DeltaDeduplicated | Self::CloseDeduplicated | Self::SnapshotIgnored => {
-                Some(WorkloadFeature::Streams)
-            }
-            Self::StatusLost | Self::LogoutIncomplete | Self::UnackedNotReported => {
-                Some(WorkloadFeature::Webhooks)
-            }
-            Self::DedupeAfterRewrite => Some(WorkloadFeature::Hook),
-            Self::RetransmissionLoop => Some(WorkloadFeature::Bursts),
-            Self::ReplacementLost | Self::OwnClockTrusted => Some(WorkloadFeature::Changes),
-            _ => None,
-        }
+        Self::ALL.iter().copied().find(|bug| format!("{bug:?}") == name)
     }
 
     /// Alters the rows loaded when a Raft group opens.
