@@ -18,6 +18,8 @@ pub enum Queue {
     Redelivery,
     /// RECVs retained for retransmission until their RECVACK.
     Unacked,
+    /// Rooms' backlogs, and messages that wait to be written to viewers.
+    Rooms,
     /// Rows that wait for the storage thread.
     Storage,
     /// Output that client sockets have not accepted yet.
@@ -27,7 +29,7 @@ pub enum Queue {
 }
 
 impl Queue {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Sends,
         Self::Requests,
         Self::Admission,
@@ -35,6 +37,7 @@ impl Queue {
         Self::Membership,
         Self::Redelivery,
         Self::Unacked,
+        Self::Rooms,
         Self::Storage,
         Self::ClientOutput,
         Self::LinkOutput,
@@ -50,6 +53,7 @@ impl Queue {
             Self::Membership => "membership",
             Self::Redelivery => "redelivery",
             Self::Unacked => "unacked",
+            Self::Rooms => "rooms",
             Self::Storage => "storage",
             Self::ClientOutput => "client_output",
             Self::LinkOutput => "link_output",
@@ -59,10 +63,10 @@ impl Queue {
     /// Its share, in 32nds of the budget.
     const fn share(self) -> usize {
         match self {
-            Self::Admission => 1,
+            Self::Admission | Self::Rooms => 1,
             Self::Sends | Self::Requests | Self::Delivery | Self::Storage => 2,
-            Self::Redelivery => 3,
-            Self::Membership | Self::Unacked | Self::LinkOutput => 4,
+            Self::Membership | Self::Redelivery => 3,
+            Self::Unacked | Self::LinkOutput => 4,
             Self::ClientOutput => 8,
         }
     }
@@ -92,6 +96,10 @@ pub struct Usage([usize; Queue::ALL.len()]);
 impl Usage {
     pub fn get(&self, queue: Queue) -> usize {
         self.0.get(queue as usize).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn add(&mut self, queue: Queue, size: usize) {
+        self.set(queue, self.get(queue) + size);
     }
 
     pub fn set(&mut self, queue: Queue, size: usize) {

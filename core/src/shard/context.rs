@@ -7,8 +7,8 @@ use rand_chacha::ChaCha12Rng;
 use rand_core::{RngCore as _, SeedableRng as _};
 
 use super::{
-    flow::Flow, hooks::Hooks, message_id::MessageIds, rate_limit::SendLimits, routing::Routing,
-    task::Task, top_channels::TopChannels,
+    flow::Flow, hooks::Hooks, memory::Memory, message_id::MessageIds, rate_limit::SendLimits,
+    routing::Routing, schedule::Status, task::Task, top_channels::TopChannels,
 };
 use crate::{
     disk_space::DiskStatus,
@@ -60,8 +60,7 @@ pub(crate) struct Context {
     pub(crate) metrics: ShardMetrics,
     pub(crate) top_channels: TopChannels,
     pub(crate) flow: Flow,
-    /// Bytes that all sessions retain for retransmission.
-    pub(crate) unacked_size: usize,
+    pub(crate) memory: Memory,
     pub(crate) limits: SendLimits,
     /// Sends that wait for a verdict.
     pub(crate) hooks: Hooks,
@@ -135,6 +134,7 @@ impl Rejected {
 impl Context {
     pub(crate) fn new(id: ShardId, settings: Arc<Settings>, seed: [u8; 32]) -> Self {
         let mut rng = ChaCha12Rng::from_seed(seed);
+        let memory = Memory::new(settings.budget);
         Self {
             id,
             now: Now::default(),
@@ -151,11 +151,11 @@ impl Context {
             callers: Set::default(),
             rejection_log: RejectionLog::default(),
             empty: "".into(),
-            routing: Routing::new(&settings),
+            routing: Routing::new(&settings, &memory),
             metrics: ShardMetrics::default(),
             top_channels: TopChannels::default(),
-            flow: Flow::new(&settings),
-            unacked_size: 0,
+            flow: Flow::new(&settings, &memory),
+            memory,
             limits: SendLimits::new(&settings),
             hooks: Hooks::new(settings.has_hook),
             acks: VecDeque::new(),
@@ -163,6 +163,42 @@ impl Context {
             out: Outbox::default(),
             settings,
         }
+    }
+
+    pub(crate) fn report(&self, status: &mut Status) {
+        let Self {
+            id: _,
+            settings: _,
+            now: _,
+            clock: _,
+            rng: _,
+            ids: _,
+            incarnation: _,
+            number: _,
+            event_mask: _,
+            format: _,
+            draining: _,
+            disk: _,
+            is_overloaded: _,
+            callers,
+            rejection_log: _,
+            empty: _,
+            routing,
+            metrics: _,
+            top_channels: _,
+            flow,
+            memory: _,
+            limits,
+            hooks,
+            acks: _,
+            tasks: _,
+            out: _,
+        } = self;
+        status.delays_shutdown_if(|| !callers.is_empty());
+        routing.report(self, status);
+        flow.report(status);
+        limits.report(status);
+        hooks.report(status);
     }
 
     /// This shard's address.

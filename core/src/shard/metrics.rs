@@ -2,7 +2,7 @@
 
 use super::{Shard, context::Context};
 use crate::{
-    memory_budget::{Queue, Usage},
+    memory_budget::Queue,
     request::{FlowMetrics, HookMetrics, RoomMetrics, ShardMetrics},
 };
 
@@ -38,17 +38,13 @@ impl Shard {
     }
 
     fn flow_metrics(&self) -> FlowMetrics {
-        let Context { flow, routing, now, .. } = &self.ctx;
-        let (waiting_size, windowed_size) = flow.sizes();
-        let mut usage = Usage::default();
-        usage.set(Queue::Sends, routing.sends_size());
-        usage.set(Queue::Requests, routing.requests_size() + self.rooms.waiting_size());
-        usage.set(Queue::Admission, waiting_size);
-        usage.set(Queue::Delivery, windowed_size + self.delivery.size());
-        usage.set(Queue::Membership, self.delivery.membership_size());
-        usage.set(Queue::Redelivery, self.replicas.undelivered_size());
-        usage.set(Queue::Unacked, self.ctx.unacked_size);
-        usage.set(Queue::Storage, self.replicas.state_queue_size());
+        let Context { flow, memory, now, .. } = &self.ctx;
+        let mut usage = memory.usage();
+        // These are limited by windows or by eviction, and have no account.
+        usage.add(Queue::Delivery, flow.in_flight_size() + self.delivery.pushes_size());
+        usage.add(Queue::Membership, self.delivery.membership_size());
+        usage.add(Queue::Redelivery, self.replicas.undelivered_size());
+        usage.add(Queue::Storage, self.replicas.state_queue_size());
         FlowMetrics {
             usage,
             backlog_age_ms: flow.backlog_age_ms(now.mono_ms),

@@ -21,6 +21,9 @@
 //! | `cache` | cached rows and in-flight storage reads |
 //! | `webhook` | pending webhook events |
 //! | `system_accounts` | the list of system accounts |
+//!
+//! `schedule` collects their pending work and runs their timers, `memory` accounts for their queues,
+//! and `invariants` verifies their bookkeeping in tests.
 
 mod cache;
 mod changes;
@@ -31,6 +34,8 @@ mod dispatch;
 mod failover;
 mod flow;
 mod hooks;
+mod invariants;
+mod memory;
 mod message_id;
 mod metrics;
 mod ops;
@@ -40,6 +45,7 @@ mod replica;
 mod responses;
 mod rooms;
 mod routing;
+mod schedule;
 mod session;
 mod system_accounts;
 mod task;
@@ -86,12 +92,6 @@ pub use replica::SYSTEM_UID_PREFIX;
 /// The ID of the metadata group, which replicates the cluster's own state.
 pub const METADATA_GROUP: RaftGroupId = RaftGroupId(u16::MAX);
 
-/// The interval between housekeeping passes while any work is pending.
-const HOUSEKEEPING_MS: u64 = 500;
-
-/// How soon fan-out is tried again while client sockets are congested.
-const CONGESTION_MS: u64 = 2;
-
 /// One core's share of a node. It is confined to one thread and advances only in [`Shard::step`].
 pub struct Shard {
     ctx: Context,
@@ -107,8 +107,6 @@ pub struct Shard {
     system_accounts: SystemAccounts,
     early_sends: EarlySends,
     next_housekeeping_ms: u64,
-    /// Whether housekeeping may be needed.
-    may_be_busy: bool,
 }
 
 /// Borrows the state from which webhook events are built.
@@ -142,8 +140,8 @@ impl Shard {
         let mut ctx = Context::new(id, settings, seed);
         let proposer = ctx.rng.next_u64();
         Self {
+            sessions: Sessions::new(&ctx.memory),
             ctx,
-            sessions: Sessions::default(),
             presence: Presence::default(),
             send_gate: SendGate::default(),
             changes: Changes::default(),
@@ -155,7 +153,6 @@ impl Shard {
             system_accounts: SystemAccounts::default(),
             early_sends: EarlySends::default(),
             next_housekeeping_ms: 0,
-            may_be_busy: false,
         }
     }
 
@@ -214,14 +211,7 @@ impl Shard {
         self.cache.shrink(&self.ctx);
         self.sessions.seal(&mut self.ctx);
         std::mem::swap(&mut self.ctx.out, outbox);
-        // `is_busy` scans every replica, which is too expensive to do on each turn.
-        self.may_be_busy = !checks_busy || self.is_busy();
-        let has_output = self.delivery.has_pushes()
-            || self.sessions.is_retransmitting()
-            || self.rooms.write_due_ms().is_some_and(|due_ms| due_ms <= now.mono_ms);
-        let more = self.has_work() || (has_output && !is_congested);
-        let retry_ms = (has_output && is_congested).then_some(now.mono_ms + CONGESTION_MS);
-        StepOutcome { more, wake_at_ms: self.wake_at_ms(retry_ms) }
+        self.outcome(checks_busy, is_congested)
     }
 
     /// Unregisters a session. Queued messages will not reach it, although their `msg.offline` lookup
@@ -242,19 +232,9 @@ impl Shard {
         }
     }
 
-    /// Whether there is work that needs neither an event nor room in client sockets.
-    fn has_work(&self) -> bool {
-        self.delivery.has_jobs()
-            || self.delivery.completions.has_urgent_receipts()
-            || self.replicas.has_work()
-            || self.ctx.flow.has_work()
-            || self.sessions.has_resumable()
-            || self.rooms.has_work()
-    }
-
     /// Fills the channel windows that have room, then rejects the sends that cannot wait any longer.
     fn admit_waiting(&mut self) {
-        if self.ctx.flow.shed_at_ms().is_some() || self.ctx.flow.has_work() {
+        if self.ctx.flow.has_queues() {
             while self.send_gate.admit_next(&mut self.ctx, authorizer!(self)) {
                 self.run_tasks();
             }
@@ -440,83 +420,6 @@ impl Shard {
                 ctx.limits.merge_usage(&spent, now_us);
             }
         }
-    }
-
-    fn run_timers(&mut self) {
-        let ctx = &mut self.ctx;
-        rate_limit::sync_usage(ctx);
-        hooks::expire_moderation(ctx);
-        self.sessions.run_timers(ctx);
-        while let Some(finished) = self.ctx.take_overdue_request() {
-            self.on_finished(finished);
-        }
-        let ctx = &mut self.ctx;
-        self.cache.retry_reads(ctx);
-        if ctx.now.mono_ms >= self.next_housekeeping_ms {
-            self.next_housekeeping_ms = ctx.now.mono_ms + HOUSEKEEPING_MS;
-            self.replicas.expire_waiters(ctx);
-            ctx.expire_sends();
-            self.changes.expire(ctx);
-            self.changes.sync_commands.flush(ctx, &mut self.cache, &mut self.delivery);
-            ctx.flow.forget_idle(ctx.now.mono_ms);
-            self.send_gate.room_limits.expire(ctx.now.mono_ms);
-            self.delivery.housekeeping(ctx);
-            let completions = &mut self.delivery.completions;
-            let delivered =
-                |raft_group, applied| completions.report_delivered_if_needed(raft_group, applied);
-            self.replicas.maintain_outboxes(ctx, delivered);
-            self.webhook.housekeeping(ctx, sources!(self));
-            self.replicas.expire_replies(ctx.now.mono_ms);
-        }
-    }
-
-    /// Whether housekeeping is needed even if no event arrives.
-    fn is_busy(&self) -> bool {
-        self.ctx.routing.send_count() > 0
-            || self.delivery.counts().1 > 0
-            || self.replicas.is_busy(self.next_housekeeping_ms.saturating_sub(HOUSEKEEPING_MS))
-            || self.changes.is_busy()
-            || self.webhook.is_busy(&self.replicas)
-    }
-
-    /// The earliest timer deadline.
-    fn wake_at_ms(&self, retry_ms: Option<u64>) -> Option<u64> {
-        let routing = &self.ctx.routing;
-        let due = [
-            retry_ms,
-            self.ctx.flow.shed_at_ms(),
-            self.sessions.wake_at_ms(),
-            routing.next_deadline_ms(),
-            routing.next_due_ms(),
-            self.delivery.receipts_due_ms(),
-            self.rooms.tick_due_ms(),
-            self.rooms.write_due_ms().filter(|due_ms| *due_ms > self.ctx.now.mono_ms),
-            self.cache.retry_at_ms(),
-            self.cache.idle_at_ms(),
-            self.replicas.deltas_due_ms(),
-            self.ctx.limits.sync_at_ms(),
-            self.ctx.hooks.due_ms(),
-            self.may_be_busy.then_some(self.next_housekeeping_ms),
-        ];
-        due.into_iter().flatten().min()
-    }
-
-    /// Whether the shard has no unanswered send or write, no push in flight, no client left to
-    /// drain, and no pending offline check for a disconnected client.
-    pub fn is_idle(&self) -> bool {
-        let is_done = || {
-            self.delivery.in_flight_count() == 0
-                && !self.ctx.routing.has_offline_checks()
-                && self.replicas.are_idle(&self.ctx)
-        };
-        !self.delivery.has_jobs()
-            && !self.delivery.has_pushes()
-            && self.ctx.caller_count() == 0
-            && self.ctx.routing.send_count() == 0
-            && self.ctx.hooks.count() == 0
-            && !self.sessions.is_draining()
-            && !self.rooms.has_requests()
-            && (self.ctx.is_draining_in_minority() || is_done())
     }
 
     /// A one-line summary of pending work, for logging.

@@ -15,7 +15,7 @@ use crate::{
     util::map::{Map, Set},
 };
 
-use super::context::Context;
+use super::{context::Context, schedule::Status};
 
 const SECOND_US: u64 = 1_000_000;
 /// The maximum number of users, addresses or channels tracked. Further ones within the same second
@@ -137,9 +137,9 @@ impl SendLimits {
         Ok(())
     }
 
-    /// When the next usage update is due.
-    pub(crate) fn sync_at_ms(&self) -> Option<u64> {
-        (!self.spent.is_empty()).then(|| (self.synced_us + SYNC_US).div_ceil(1_000))
+    pub(crate) fn report(&self, status: &mut Status) {
+        status
+            .wake_at((!self.spent.is_empty()).then(|| (self.synced_us + SYNC_US).div_ceil(1_000)));
     }
 
     /// Applies usage reported by another shard of this node.

@@ -241,7 +241,7 @@ impl From<Option<SessionAddr>> for Except {
 }
 
 /// Identifies a delivery batch for ordering and acknowledgement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Receipt {
     /// The shard that retains the batch.
     pub from: ShardAddr,

@@ -133,6 +133,18 @@ impl<K: Hash + Eq + Clone, V, W> ClockCache<K, V, W> {
         }
     }
 
+    /// Verifies its size, and visits the waiters of all values.
+    pub(crate) fn check_invariants(&self, mut visit: impl FnMut(&W)) {
+        let mut total = 0;
+        for entry in self.entries.values() {
+            match entry {
+                CacheEntry::Loading { waiters, .. } => waiters.iter().for_each(&mut visit),
+                CacheEntry::Ready { size, .. } => total += size,
+            }
+        }
+        assert_eq!(self.size, total, "bytes in a cache");
+    }
+
     /// All loaded values.
     pub(crate) fn loaded_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
         self.entries.iter_mut().filter_map(|(key, entry)| match entry {

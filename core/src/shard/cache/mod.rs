@@ -23,7 +23,7 @@ use self::{
     stream::Stream,
     user::User,
 };
-use super::{context::Context, routing::Caller, task::Task};
+use super::{context::Context, invariants::Audit, routing::Caller, schedule::Status, task::Task};
 use crate::{
     effect::{Effect, ReadId},
     model::{
@@ -399,9 +399,22 @@ impl StateCache {
         Some(Loaded::Woken(woken))
     }
 
-    /// The time of the next retry of a failed load.
-    pub(crate) fn retry_at_ms(&self) -> Option<u64> {
-        self.reads.failed.front().map(|(due, _)| *due)
+    pub(crate) fn report(&self, status: &mut Status) {
+        let Self { channels: _, users: _, streams: _, history: _, reads, used_ms: _, is_idle: _ } =
+            self;
+        status.wake_at(reads.failed.front().map(|(due_ms, _)| *due_ms));
+        status.wake_at(self.idle_at_ms());
+    }
+
+    pub(crate) fn check_invariants(&self, audit: &mut Audit) {
+        let mut record_hold = |task: &Task| {
+            if let Task::FanOut(fan_out) = task {
+                audit.holds.push(fan_out.completion);
+            }
+        };
+        self.channels.check_invariants(&mut record_hold);
+        self.users.check_invariants(&mut record_hold);
+        self.streams.check_invariants(&mut record_hold);
     }
 
     /// Retries the failed loads that are due.
@@ -479,7 +492,7 @@ impl StateCache {
     }
 
     /// The time at which the caches become idle and are shrunk.
-    pub(crate) fn idle_at_ms(&self) -> Option<u64> {
+    fn idle_at_ms(&self) -> Option<u64> {
         let rows = self.channels.size().max(self.users.size()).max(self.streams.size());
         let size = rows.max(self.history.size());
         let is_large = size > IDLE_SIZE;

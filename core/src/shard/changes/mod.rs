@@ -17,12 +17,13 @@ use self::notifications::SyncCommands;
 use super::{
     cache::{ReadPurpose, StateCache, failure_of},
     context::Context,
+    memory::{Charge, Memory},
     replica::{Outcome, Replicas, Waiter},
     routing::Caller,
+    schedule::Status,
 };
 use crate::{
     entry::{COMMAND_SIZE_MAX, Command},
-    memory_budget::Queue,
     model::{
         change::{Change, ChangeBatch, ChangeResult, Patch, Plan},
         id::{ChannelId, RaftGroupId},
@@ -75,13 +76,13 @@ struct Pending {
     change: Change,
     /// It is rejected if it is still queued at this time (`Now::mono_ms`).
     deadline_ms: u64,
+    charge: Charge,
 }
 
-/// The callers and total size of all unanswered changes.
+/// The callers of all unanswered changes.
 #[derive(Debug, Default)]
 struct Load {
     callers: Set<Caller>,
-    size: usize,
 }
 
 /// The approximate size of a change in bytes.
@@ -92,7 +93,6 @@ pub(super) fn size_of(change: &Change) -> usize {
 impl Load {
     fn reply(&mut self, ctx: &mut Context, pending: &Pending, reply: Reply) {
         self.callers.swap_remove(&pending.caller);
-        self.size -= size_of(&pending.change);
         ctx.reply(pending.caller, reply);
     }
 
@@ -111,7 +111,7 @@ impl Load {
 impl ChannelQueue {
     fn pop_if(&mut self, condition: impl FnOnce(&Pending) -> bool) -> Option<Pending> {
         let pending = self.waiting.pop_front_if(|pending| condition(pending))?;
-        self.size -= size_of(&pending.change);
+        self.size -= pending.charge.size();
         Some(pending)
     }
 
@@ -129,10 +129,10 @@ impl Changes {
         if self.load.callers.contains(&caller) {
             return;
         }
-        let size_max = ctx.settings.budget.limit(Queue::Requests) / 2;
+        let size_max = ctx.memory.changes.limit();
         let is_full = |count, size, share| count >= COUNT_MAX / share || size > size_max / share;
         let queue = self.queues.get(&change.channel);
-        if is_full(self.load.callers.len(), self.load.size, 1)
+        if is_full(self.load.callers.len(), ctx.memory.changes.used(), 1)
             || queue.is_some_and(|queue| is_full(queue.waiting.len(), queue.size, CHANNEL_SHARE))
         {
             ctx.metrics.shed += 1;
@@ -142,12 +142,12 @@ impl Changes {
             self.ready.insert(change.channel.clone());
         }
         let queue = self.queues.entry(change.channel.clone()).or_default();
-        queue.size += size_of(&change);
-        self.load.size += size_of(&change);
+        let charge = ctx.memory.changes.charge(size_of(&change));
+        queue.size += charge.size();
         self.load.callers.insert(caller);
         // Reject it before the caller times out, so that the outcome is known.
         let deadline_ms = ctx.now.mono_ms + ctx.settings.request_ms * 4 / 5;
-        queue.waiting.push_back(Pending { caller, change, deadline_ms });
+        queue.waiting.push_back(Pending { caller, change, deadline_ms, charge });
     }
 
     pub(crate) fn has_ready(&self) -> bool {
@@ -224,7 +224,7 @@ impl Changes {
     fn requeue(&mut self, changes: Vec<Pending>) {
         for pending in changes.into_iter().rev() {
             let queue = self.queues.entry(pending.change.channel.clone()).or_default();
-            queue.size += size_of(&pending.change);
+            queue.size += pending.charge.size();
             queue.waiting.push_front(pending);
         }
     }
@@ -305,9 +305,32 @@ impl Changes {
         queued.chain(in_flight).any(|pending| is_match(&pending.change))
     }
 
-    /// Whether housekeeping is needed even if no event arrives.
-    pub(crate) fn is_busy(&self) -> bool {
-        !self.queues.is_empty() || !self.sync_commands.is_empty()
+    pub(crate) fn report(&self, status: &mut Status) {
+        // A ready channel waits for its window, which only an event can open.
+        let Self { queues, ready: _, batches: _, load: _, sync_commands } = self;
+        status.needs_housekeeping_if(|| !queues.is_empty() || !sync_commands.is_empty());
+    }
+
+    pub(crate) fn check_invariants(&self, memory: &Memory) {
+        let size_of = |pending: &Pending| size_of(&pending.change);
+        let (mut count, mut size) = (0, 0);
+        for queue in self.queues.values() {
+            assert_eq!(
+                queue.size,
+                queue.waiting.iter().map(size_of).sum::<usize>(),
+                "bytes of a channel's changes"
+            );
+            count += queue.waiting.len();
+            size += queue.size;
+        }
+        for batch in self.batches.values() {
+            count += batch.changes.len();
+            size += batch.changes.iter().map(size_of).sum::<usize>();
+        }
+        assert_eq!(self.load.callers.len(), count, "unanswered changes");
+        assert_eq!(memory.changes.used(), size, "bytes of unanswered changes");
+        let served = self.ready.len() + self.batches.len();
+        assert_eq!(self.queues.len(), served, "channels whose changes are served");
     }
 }
 

@@ -17,6 +17,7 @@ use crate::{
     shard::{
         context::Context,
         flow::has_large_payload,
+        memory::Charge,
         routing::ON_ROUTE_CHANGE,
         task::{Completion, FanOut, Task},
     },
@@ -33,10 +34,10 @@ pub(super) struct RetainedBatch {
     pub(super) recipients: Option<(Parts, Except)>,
     /// The time of the first delivery attempt (`Now::clock_ms`).
     pub(super) queued_ms: i64,
-    /// Its part of [`Delivery::direct_size`].
-    size: usize,
-    /// Its part of [`Delivery::stalled_size`].
-    pub(super) stalled_size: usize,
+    /// `None` for a bulk batch.
+    pub(super) direct: Option<Charge>,
+    /// Set once it has left its channel's window.
+    pub(super) stalled: Option<Charge>,
 }
 
 /// Excludes newer sessions from a delayed, repeated or rerouted delivery, because they may already
@@ -214,26 +215,23 @@ impl Delivery {
             return self.miss_content(ctx, to, content);
         }
         self.completions.hold(completion);
-        let size = if is_bulk { 0 } else { content.size() };
-        self.count += 1;
-        self.direct_size += size;
+        let direct = (!is_bulk).then(|| ctx.memory.direct.charge(content.size()));
+        self.retained_count += 1;
         let begin = ctx.next_number();
         let outgoing = self.outgoing.entry(to).or_insert_with(|| Outgoing::new(to, begin));
         let queued_ms = ctx.now.clock_ms();
         let mut retained =
-            RetainedBatch { content, completion, recipients, queued_ms, size, stalled_size: 0 };
+            RetainedBatch { content, completion, recipients, queued_ms, direct, stalled: None };
         if !own && !peer.is_some_and(|peer| peer.up) {
             outgoing.due_ms = Some(ON_ROUTE_CHANGE);
-            retained.stall(ctx, &mut self.completions, &mut self.stalled_size);
+            retained.stall(ctx, &mut self.completions);
         }
         outgoing.push(ctx, retained);
     }
 
     /// Accounts for a batch that is no longer retained.
     pub(super) fn release_batch(&mut self, ctx: &mut Context, retained: &RetainedBatch) {
-        self.count -= 1;
-        self.direct_size -= retained.size;
-        self.stalled_size -= retained.stalled_size;
+        self.retained_count -= 1;
         self.completions.release(ctx, retained.completion);
     }
 
@@ -277,7 +275,7 @@ impl Delivery {
         for (to, outgoing) in &mut self.outgoing {
             if to.node == node {
                 outgoing.extract(|retained| {
-                    retained.stall(ctx, &mut self.completions, &mut self.stalled_size);
+                    retained.stall(ctx, &mut self.completions);
                     false
                 });
                 outgoing.due_ms = Some(ON_ROUTE_CHANGE);

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     model::{
         id::{NodeId, RaftGroupId, ShardAddr},
-        message::SharedMessage,
+        message::{Message, SharedMessage},
     },
     peer::{
         capabilities,
@@ -21,6 +21,7 @@ use crate::{
     },
     shard::{
         context::Context,
+        invariants::Audit,
         task::{Completion, Task},
     },
     util::map::Map,
@@ -284,7 +285,7 @@ impl Completions {
         std::mem::take(&mut self.is_urgent)
     }
 
-    pub(crate) fn has_urgent_receipts(&self) -> bool {
+    pub(super) fn has_urgent_receipts(&self) -> bool {
         self.is_urgent
     }
 
@@ -352,6 +353,51 @@ impl Completions {
         let is_unreported =
             undelivered.entries.is_empty() && undelivered.reported < undelivered.last;
         is_unreported.then(|| undelivered.report(applied)).flatten()
+    }
+
+    /// The messages that occupy a channel's window.
+    pub(crate) fn windowed(&self) -> impl Iterator<Item = &Message> {
+        self.messages.values().map(|windowed| &*windowed.message)
+    }
+
+    /// Compares the reference counts with the holds in `audit`. Those of entries, callers and
+    /// batches may be lower, because a snapshot or a new epoch discards them.
+    pub(super) fn check_invariants(&self, audit: &mut Audit) {
+        audit.holds.extend(self.pending_closes.holds());
+        audit.holds.extend(self.messages.values().map(|windowed| windowed.parent));
+        let mut holds: Map<Completion, u32> = Map::default();
+        for mut completion in audit.holds.drain(..) {
+            if let Completion::Batch(receipt) = &mut completion {
+                // The epoch determines it.
+                receipt.begin = 0;
+            }
+            *holds.entry(completion).or_default() += 1;
+        }
+        let holds_of = |completion: Completion| holds.get(&completion).copied().unwrap_or(0);
+        for (number, windowed) in &self.messages {
+            assert_eq!(windowed.count, holds_of(Completion::Message(*number)), "holds of a window");
+        }
+        let check = |completion: Completion, count: u32| {
+            assert!(count <= holds_of(completion), "{completion:?} will never complete");
+        };
+        for (raft_group, undelivered) in &self.entries {
+            for (index, count) in &undelivered.entries {
+                check(Completion::Entry(*raft_group, *index), *count);
+            }
+        }
+        for ((raft_group, index), count) in &self.callers {
+            check(Completion::Callers(*raft_group, *index), *count);
+        }
+        for (from, IncomingStream { epoch, first, counts, .. }) in &self.batches {
+            for (offset, (count, _)) in (0..).zip(counts) {
+                let number = first.wrapping_add(offset);
+                check(
+                    Completion::Batch(Receipt { from: *from, epoch: *epoch, begin: 0, number }),
+                    *count,
+                );
+            }
+        }
+        assert_eq!(self.owed_count > 0, !self.owed.is_empty(), "owed receipts");
     }
 }
 

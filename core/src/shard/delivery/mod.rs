@@ -11,9 +11,12 @@
 //! exchanging deliveries and pushes would deadlock.
 //!
 //! On a node without peers only bulk batches are numbered, because channel windows wait for them.
+//!
+//! docs/internals/delivery.md explains why no session misses a message (G8).
 
 mod batches;
 mod completion;
+mod invariants;
 mod jobs;
 mod lookup;
 mod member_cache;
@@ -42,10 +45,10 @@ use super::{
     cache::StateCache,
     context::Context,
     flow::{self, FairQueue},
+    schedule::Status,
     task::{Completion, FanOut, RoomTask, Task},
 };
 use crate::{
-    memory_budget::Queue,
     model::{
         channel_info::kind::{self, is_pair},
         id::{ChannelId, ConnId, RaftGroupId, ShardAddr, pair_of},
@@ -87,13 +90,8 @@ pub(crate) struct Delivery {
     returned: Map<(RaftGroupId, ShardAddr), Epoch>,
     /// Sessions on unreachable shards that have missed pushes.
     missed: Map<ShardIncarnation, Missed>,
-    /// The number of unacknowledged batches plus unrouted deliveries.
-    count: usize,
-    unrouted_count: usize,
-    /// Bytes of retained batches, except bulk ones, which channel windows limit.
-    direct_size: usize,
-    /// Bytes of batches that wait for an unreachable node outside their channel windows.
-    stalled_size: usize,
+    /// The number of batches in `outgoing`.
+    retained_count: usize,
 }
 
 impl Delivery {
@@ -103,37 +101,47 @@ impl Delivery {
 
     /// Whether the backlog is large enough to apply backpressure to senders.
     pub(crate) fn is_overloaded(&self, ctx: &Context) -> bool {
-        self.jobs.direct_count() + self.untracked_pushes > JOBS_MAX
-            || self.direct_size > ctx.settings.budget.limit(Queue::Delivery) / 2
+        self.jobs.direct_count() + self.untracked_pushes > JOBS_MAX || ctx.memory.direct.is_full()
     }
 
-    /// Bytes queued here, apart from what channel windows account for.
-    pub(crate) fn size(&self) -> usize {
-        let unrouted: usize = self.unrouted.values().map(UnroutedQueue::size).sum();
-        self.direct_size
-            + self.stalled_size
-            + unrouted
-            + self.pushes.iter().map(Push::size).sum::<usize>()
+    pub(crate) fn report(&self, ctx: &Context, status: &mut Status) {
+        let Self {
+            jobs,
+            online_indexes: _,
+            pushes,
+            untracked_pushes: _,
+            recipients_left: _,
+            held: _,
+            targets: _,
+            remote_targets: _,
+            remote_parts: _,
+            completions,
+            receipts_due_ms,
+            outgoing: _,
+            unrouted,
+            returned: _,
+            missed: _,
+            retained_count,
+        } = self;
+        status.has_work |= jobs.len() > 0 || completions.has_urgent_receipts();
+        status.has_output |= !pushes.is_empty();
+        status.wake_at(*receipts_due_ms);
+        status.needs_housekeeping_if(|| *retained_count > 0 || !unrouted.is_empty());
+        // Unrouted deliveries do not count, so that a leaderless Raft group does not affect the others.
+        status.delays_shutdown_if(|| {
+            jobs.len() + pushes.len() > 0 || (*retained_count > 0 && !ctx.is_draining_in_minority())
+        });
     }
 
-    pub(crate) fn has_pushes(&self) -> bool {
-        !self.pushes.is_empty()
+    /// Bytes of the messages that wait to be written to many connections.
+    pub(crate) fn pushes_size(&self) -> usize {
+        self.pushes.iter().map(Push::size).sum()
     }
 
-    /// Whether there is work that needs no event.
-    pub(crate) fn has_jobs(&self) -> bool {
-        self.jobs.len() > 0
-    }
-
-    /// The numbers of queued local deliveries and of retained batches.
+    /// The numbers of queued local deliveries, and of retained batches and unrouted deliveries.
     pub(crate) fn counts(&self) -> (usize, usize) {
-        (self.jobs.len() + self.pushes.len(), self.count)
-    }
-
-    /// The number of unacknowledged batches. Unrouted deliveries are excluded, so that a leaderless
-    /// Raft group does not affect the others.
-    pub(crate) fn in_flight_count(&self) -> usize {
-        self.count - self.unrouted_count
+        let unrouted: usize = self.unrouted.values().map(UnroutedQueue::len).sum();
+        (self.jobs.len() + self.pushes.len(), self.retained_count + unrouted)
     }
 
     /// Whether deliveries to this Raft group are waiting for a leader. Later ones must not overtake

@@ -18,7 +18,10 @@ use crate::{
         envelope::{BatchContent, Envelope, Epoch, Part, Receipt, SetVersion},
     },
     settings::Settings,
-    shard::{context::Context, flow::FairQueue},
+    shard::{
+        context::Context,
+        flow::{Backoff, FairQueue, NumberedQueue},
+    },
 };
 
 /// Retransmission timeout. It doubles each time it expires, so that a slow link is not flooded.
@@ -34,11 +37,10 @@ pub(super) fn window_of(settings: &Settings) -> usize {
 pub(super) struct Outgoing {
     to: ShardAddr,
     pub(super) epoch: u32,
-    /// The numbers of the first batch of this epoch and of the first in `sent`.
+    /// The number of the first batch of this epoch.
     begin: u64,
-    first: u64,
-    /// `None`: completed, rerouted, or never retransmitted.
-    sent: VecDeque<Option<RetainedBatch>>,
+    /// An empty slot: completed, rerouted, or never retransmitted.
+    sent: NumberedQueue<RetainedBatch>,
     /// The sizes of the latest batches, which have not been credited yet, and their sum.
     in_flight: VecDeque<usize>,
     in_flight_size: usize,
@@ -49,7 +51,7 @@ pub(super) struct Outgoing {
     /// Nothing is sent until the stream is restarted at this time.
     pub(super) due_ms: Option<u64>,
     progress_ms: u64,
-    timeout_ms: u64,
+    timeout: Backoff<TIMEOUT_MS, TIMEOUT_MS_MAX>,
 }
 
 impl Outgoing {
@@ -58,8 +60,7 @@ impl Outgoing {
             to,
             epoch: 0,
             begin,
-            first: begin,
-            sent: VecDeque::new(),
+            sent: NumberedQueue::starting_at(begin),
             in_flight: VecDeque::new(),
             in_flight_size: 0,
             control: VecDeque::new(),
@@ -67,7 +68,7 @@ impl Outgoing {
             members: MemberCache::default(),
             due_ms: None,
             progress_ms: 0,
-            timeout_ms: TIMEOUT_MS,
+            timeout: Backoff::FIRST,
         }
     }
 
@@ -85,10 +86,6 @@ impl Outgoing {
 
     fn has_credit(&self, ctx: &Context) -> bool {
         self.due_ms.is_none() && self.in_flight_size < window_of(&ctx.settings)
-    }
-
-    fn next_number(&self) -> u64 {
-        self.first.wrapping_add(self.sent.len() as u64)
     }
 
     pub(super) fn push(&mut self, ctx: &mut Context, retained: RetainedBatch) {
@@ -176,9 +173,9 @@ impl Outgoing {
         retained: Option<RetainedBatch>,
     ) {
         let epoch = Epoch { incarnation: ctx.incarnation, count: self.epoch };
-        let (begin, number) = (self.begin, self.next_number());
+        let (begin, number) = (self.begin, self.sent.next_number());
         let receipt = Some(Receipt { from: ctx.me(), epoch, begin, number });
-        self.sent.push_back(retained);
+        self.sent.push(retained);
         if !self.is_local(ctx) {
             let size = content.size();
             self.in_flight.push_back(size);
@@ -190,10 +187,9 @@ impl Outgoing {
 
     /// Starts the next epoch: everything that is not completed is sent again, under new numbers.
     pub(super) fn restart(&mut self, ctx: &mut Context) {
-        self.first = self.next_number();
-        self.begin = self.first;
+        self.begin = self.sent.next_number();
         self.epoch += 1;
-        for retained in std::mem::take(&mut self.sent).into_iter().rev().flatten() {
+        for retained in self.sent.take_all().rev() {
             self.requeue(retained);
         }
         self.in_flight.clear();
@@ -206,20 +202,20 @@ impl Outgoing {
     /// Restarts a stream on which the receiver has reported nothing for too long. Rings lose nothing.
     pub(super) fn check_timeout(&mut self, ctx: &mut Context) {
         let is_waiting = !self.is_empty() && self.due_ms.is_none() && !self.is_local(ctx);
-        if is_waiting && self.progress_ms + self.timeout_ms <= ctx.now.mono_ms {
-            self.timeout_ms = (2 * self.timeout_ms).min(TIMEOUT_MS_MAX);
+        if is_waiting && self.progress_ms + self.timeout.delay_ms() <= ctx.now.mono_ms {
+            self.timeout.double();
             self.restart(ctx);
         }
     }
 
     /// The batches up to this number have been received. Numbers of earlier epochs have no effect.
     pub(super) fn on_credit(&mut self, ctx: &mut Context, number: u64) {
-        let after = self.next_number().wrapping_sub(number).wrapping_sub(1);
+        let after = self.sent.next_number().wrapping_sub(number).wrapping_sub(1);
         let credited =
             usize::try_from(after).ok().and_then(|n| self.in_flight.len().checked_sub(n));
         if let Some(count) = credited.filter(|count| *count > 0 || after == 0) {
             self.in_flight_size -= self.in_flight.drain(..count).sum::<usize>();
-            (self.progress_ms, self.timeout_ms) = (ctx.now.mono_ms, TIMEOUT_MS);
+            (self.progress_ms, self.timeout) = (ctx.now.mono_ms, Backoff::FIRST);
             self.pump(ctx);
         }
     }
@@ -231,23 +227,10 @@ impl Outgoing {
         number: u64,
         later: &[u64],
     ) -> Vec<RetainedBatch> {
-        let (first, len) = (self.first, self.sent.len());
-        let position =
-            |number: u64| usize::try_from(number.wrapping_sub(first)).ok().filter(|at| *at < len);
-        let mut completed = Vec::new();
-        for position in later.iter().filter_map(|number| position(*number)) {
-            completed.extend(self.sent.get_mut(position).and_then(Option::take));
-        }
-        if let Some(position) = position(number) {
-            completed.extend(self.sent.drain(..=position).flatten());
-            self.first = number.wrapping_add(1);
-        }
-        while self.sent.pop_front_if(|retained| retained.is_none()).is_some() {
-            self.first = self.first.wrapping_add(1);
-        }
-        if self.sent.is_empty() && self.sent.capacity() > 1_024 {
-            self.sent = VecDeque::new();
-        }
+        let mut completed: Vec<_> =
+            later.iter().filter_map(|number| self.sent.take(*number)).collect();
+        completed.extend(self.sent.take_through(number));
+        self.sent.trim();
         if !completed.is_empty() {
             self.progress_ms = ctx.now.mono_ms;
         }
@@ -264,7 +247,7 @@ impl Outgoing {
         &mut self,
         mut visit: impl FnMut(&mut RetainedBatch) -> bool,
     ) -> Vec<RetainedBatch> {
-        let sent = self.sent.iter_mut();
+        let sent = self.sent.slots_mut();
         let mut removed: Vec<RetainedBatch> =
             sent.filter_map(|retained| retained.take_if(&mut visit)).collect();
         let mut filter = |queue: &mut VecDeque<RetainedBatch>| {
@@ -278,7 +261,19 @@ impl Outgoing {
     }
 
     pub(super) fn find(&mut self, number: u64) -> Option<&mut RetainedBatch> {
-        self.sent.get_mut(usize::try_from(number.wrapping_sub(self.first)).ok()?)?.as_mut()
+        self.sent.get_mut(number)
+    }
+
+    pub(super) fn retained(&self) -> impl Iterator<Item = &RetainedBatch> {
+        self.sent.iter().chain(&self.control).chain(self.messages.iter())
+    }
+
+    pub(super) fn check_invariants(&self) {
+        self.messages.check_invariants();
+        let size: usize = self.in_flight.iter().sum();
+        assert_eq!(self.in_flight_size, size, "bytes in a credit window");
+        let will_be_sent = !self.has_unsent() || self.due_ms.is_some() || size > 0;
+        assert!(will_be_sent, "batches wait for credit that is not owed");
     }
 
     pub(super) fn members_size(&self) -> usize {

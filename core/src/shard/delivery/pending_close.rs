@@ -63,6 +63,11 @@ impl PendingCloses {
         awaited.map(|close| &mut close.missed)
     }
 
+    /// The completions that the waiting messages hold.
+    pub(super) fn holds(&self) -> impl Iterator<Item = Completion> {
+        self.in_flight.values().flat_map(|close| &close.missed).map(|missed| missed.completion)
+    }
+
     /// Completes a request: the sessions are closed or unreachable.
     pub(super) fn end(&mut self, number: u64) -> Vec<MissedMessage> {
         self.in_flight.swap_remove(&number).map(|close| close.missed).unwrap_or_default()

@@ -31,7 +31,7 @@ pub(super) struct Push {
     written: usize,
     /// Part of the batch at the front of its queue.
     is_batched: bool,
-    completion: Completion,
+    pub(super) completion: Completion,
 }
 
 impl Push {
@@ -48,7 +48,7 @@ impl Push {
     }
 
     /// The shard that retains it until it is written.
-    fn source(&self) -> Option<ShardAddr> {
+    pub(super) fn source(&self) -> Option<ShardAddr> {
         if let Completion::Batch(receipt) = self.completion { Some(receipt.from) } else { None }
     }
 }

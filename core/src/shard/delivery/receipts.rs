@@ -31,11 +31,6 @@ impl Delivery {
         }
         self.receipts_due_ms = (self.completions.owed_count() > 0).then_some(due_ms);
     }
-
-    /// The deadline at which receipts are sent without piggybacking.
-    pub(crate) fn receipts_due_ms(&self) -> Option<u64> {
-        self.receipts_due_ms
-    }
 }
 
 /// Whether this turn already sends an envelope to `shard`.
@@ -114,7 +109,7 @@ mod tests {
             ctx.send_to(ShardAddr { shard, ..SENDER }, Envelope::Resumed { from: ctx.me() });
             assert_eq!(sends_receipt(&mut ctx, &mut delivery), is_same_shard);
         }
-        assert_eq!(delivery.receipts_due_ms(), None);
+        assert_eq!(delivery.receipts_due_ms, None);
     }
 
     #[test]
@@ -123,7 +118,7 @@ mod tests {
         for now_ms in [0, DELAY_MS_MAX - 1] {
             ctx.now.mono_ms = now_ms;
             assert!(!sends_receipt(&mut ctx, &mut delivery));
-            assert_eq!(delivery.receipts_due_ms(), Some(DELAY_MS_MAX));
+            assert_eq!(delivery.receipts_due_ms, Some(DELAY_MS_MAX));
         }
         ctx.now.mono_ms = DELAY_MS_MAX;
         assert!(sends_receipt(&mut ctx, &mut delivery));

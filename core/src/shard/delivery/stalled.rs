@@ -3,7 +3,6 @@
 
 use super::{Completions, Delivery, batches::RetainedBatch};
 use crate::{
-    memory_budget::Queue,
     model::{channel_info::kind::is_pair, id::ShardAddr, message::Message},
     peer::{capabilities, envelope::Envelope},
     shard::{context::Context, flow::has_large_payload, task::Completion},
@@ -30,23 +29,16 @@ impl Completions {
 }
 
 impl RetainedBatch {
-    /// Takes a batch out of its channel's window, unless `total`, the bytes of such batches,
-    /// exceeds the budget.
-    pub(super) fn stall(
-        &mut self,
-        ctx: &mut Context,
-        completions: &mut Completions,
-        total: &mut usize,
-    ) {
-        let has_room = *total < ctx.settings.budget.limit(Queue::Delivery) / 2;
-        let Some(message) = self.content.message().filter(|_| has_room && self.stalled_size == 0)
-        else {
+    /// Takes a batch out of its channel's window, unless such batches have used up their budget.
+    pub(super) fn stall(&mut self, ctx: &mut Context, completions: &mut Completions) {
+        let can_stall = self.stalled.is_none() && !ctx.memory.stalled.is_full();
+        let Some(message) = self.content.message().filter(|_| can_stall) else {
             return;
         };
         // Member sets are shared with the channel.
-        self.stalled_size =
+        let size =
             if self.content.has_member_sets() { message.size() } else { self.content.size() };
-        *total += self.stalled_size;
+        self.stalled = Some(ctx.memory.stalled.charge(size));
         let completion = completions.outside_window(ctx, message, self.completion);
         completions.hold(completion);
         completions.release(ctx, std::mem::replace(&mut self.completion, completion));
@@ -59,7 +51,7 @@ impl Delivery {
         if let Some(retained) =
             self.outgoing.get_mut(&by).and_then(|outgoing| outgoing.find(number))
         {
-            retained.stall(ctx, &mut self.completions, &mut self.stalled_size);
+            retained.stall(ctx, &mut self.completions);
         }
     }
 }

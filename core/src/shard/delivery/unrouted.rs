@@ -1,14 +1,13 @@
 //! Deliveries to Raft groups whose leader has changed or is unknown. They are reclaimed, queued,
 //! and sent to the next leader ahead of any later delivery.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::sync::Arc;
 
 use super::{
     Delivery,
     batches::{RetainedBatch, exclude_newer_sessions},
 };
 use crate::{
-    memory_budget::Queue,
     model::{
         id::{ChannelId, RaftGroupId, ShardAddr},
         message::SharedMessage,
@@ -16,6 +15,8 @@ use crate::{
     peer::envelope::{BatchContent, Envelope, Epoch, Except, Part, Receipt, Uids},
     shard::{
         context::Context,
+        invariants::Audit,
+        memory::{BudgetQueue, Budgeted, Memory},
         routing::{RETENTION_MS, RETRY_MS, RETRY_MS_MAX},
         task::Completion,
     },
@@ -38,6 +39,13 @@ struct Unrouted {
     except: Except,
     completion: Completion,
     since_ms: u64,
+    size: usize,
+}
+
+impl Budgeted for Unrouted {
+    fn size(&self) -> usize {
+        self.size
+    }
 }
 
 #[derive(Debug)]
@@ -47,11 +55,8 @@ pub(super) enum DeliveryTarget {
 }
 
 /// The deliveries waiting for one Raft group's leader, in order.
-#[derive(Debug, Default)]
-pub(super) struct UnroutedQueue {
-    queue: VecDeque<Unrouted>,
-    size: usize,
-}
+#[derive(Debug)]
+pub(super) struct UnroutedQueue(BudgetQueue<Unrouted>);
 
 impl DeliveryTarget {
     /// The size in bytes, excluding memory shared with the preceding target.
@@ -71,27 +76,37 @@ impl DeliveryTarget {
 }
 
 impl UnroutedQueue {
+    fn new(memory: &Memory) -> Self {
+        Self(BudgetQueue::new(&memory.unrouted))
+    }
+
+    /// Adds a delivery and sets its size.
     fn push(&mut self, unrouted: Unrouted) {
-        let before = self.queue.back().map(|last| &last.to);
-        self.size += unrouted.message.size() + unrouted.to.size(before);
-        self.queue.push_back(unrouted);
+        let size = unrouted.message.size() + unrouted.to.size(self.0.back().map(|last| &last.to));
+        self.0.push_back(Unrouted { size, ..unrouted });
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
     }
 
     fn is_full(&self) -> bool {
-        self.queue.len() > COUNT_MAX || self.size > SIZE_MAX
+        self.0.len() > COUNT_MAX || self.0.size() > SIZE_MAX
     }
 
-    /// Whether the oldest delivery has timed out, or the queue exceeds its limit by more than
-    /// `overdraft` bytes.
-    fn should_drop(&self, now_ms: u64, overdraft: usize) -> bool {
+    /// Whether the oldest delivery has timed out, or the queue exceeds its own limit by more than the
+    /// budget.
+    fn should_drop(&self, now_ms: u64) -> bool {
         let timeout_ms = if self.is_full() { FAILOVER_MS } else { RETENTION_MS };
-        self.size.saturating_sub(SIZE_MAX) > overdraft
-            || self.queue.len() > FAILOVER_COUNT_MAX
-            || self.queue.front().is_some_and(|first| first.since_ms + timeout_ms <= now_ms)
+        self.0.size().saturating_sub(SIZE_MAX) > self.0.account().limit()
+            || self.0.len() > FAILOVER_COUNT_MAX
+            || self.0.front().is_some_and(|first| first.since_ms + timeout_ms <= now_ms)
     }
 
-    pub(super) fn size(&self) -> usize {
-        self.size
+    /// Records its holds, and returns its bytes.
+    pub(super) fn audit(&self, audit: &mut Audit) -> usize {
+        audit.holds.extend(self.0.iter().map(|unrouted| unrouted.completion));
+        self.0.audit()
     }
 }
 
@@ -297,10 +312,12 @@ impl Delivery {
         };
         self.completions.hold(completion);
         let except = exclude_newer_sessions(except, ctx.now.clock_ms());
-        let unrouted = Unrouted { message, to, except, completion, since_ms: ctx.now.mono_ms };
-        self.unrouted.entry(raft_group).or_default().push(unrouted);
-        self.count += 1;
-        self.unrouted_count += 1;
+        let unrouted =
+            Unrouted { message, to, except, completion, since_ms: ctx.now.mono_ms, size: 0 };
+        self.unrouted
+            .entry(raft_group)
+            .or_insert_with(|| UnroutedQueue::new(&ctx.memory))
+            .push(unrouted);
         self.expire_unrouted(ctx, raft_group);
         ctx.routing.schedule_retry(ctx.now.mono_ms + RETRY_MS);
     }
@@ -308,19 +325,12 @@ impl Delivery {
     /// Drops a queue that has overflowed or timed out. The affected sessions are closed, so that
     /// their clients resync.
     fn expire_unrouted(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
-        let overdraft = ctx.settings.budget.limit(Queue::Delivery);
-        if !self
-            .unrouted
-            .get(&raft_group)
-            .is_some_and(|queue| queue.should_drop(ctx.now.mono_ms, overdraft))
-        {
+        if !self.unrouted.get(&raft_group).is_some_and(|queue| queue.should_drop(ctx.now.mono_ms)) {
             return;
         }
         // The rest is for the same sessions. Dropping it too closes them once rather than once per message.
-        let lost = self.unrouted.swap_remove(&raft_group).unwrap_or_default().queue;
-        self.count -= lost.len();
-        self.unrouted_count -= lost.len();
-        for unrouted in lost {
+        let lost = self.unrouted.swap_remove(&raft_group);
+        for unrouted in lost.iter().flat_map(|lost| lost.0.iter()) {
             ctx.metrics.shed += 1;
             self.completions.release(ctx, unrouted.completion);
         }
@@ -346,12 +356,10 @@ impl Delivery {
         if ctx.routing.live_shard_of(raft_group).is_none() {
             return;
         }
-        let Some(waiting) = self.unrouted.swap_remove(&raft_group) else {
+        let Some(UnroutedQueue(mut waiting)) = self.unrouted.swap_remove(&raft_group) else {
             return;
         };
-        self.count -= waiting.queue.len();
-        self.unrouted_count -= waiting.queue.len();
-        for Unrouted { message, to, except, completion, .. } in waiting.queue {
+        while let Some(Unrouted { message, to, except, completion, .. }) = waiting.pop_front() {
             match to {
                 DeliveryTarget::Uids(uids) => {
                     self.deliver_parts(
@@ -374,14 +382,17 @@ impl Delivery {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{id::Name, message::Message};
+    use crate::{
+        memory_budget::Budget,
+        model::{id::Name, message::Message},
+    };
 
     #[test]
     fn queue_limit_counts_recipient_lists() {
         let uid: Name = "u".repeat(4_096).into();
         let list = || -> Arc<[Name]> { vec![uid.clone(); 256].into() };
         let waiting = |next: &dyn Fn() -> Arc<[Name]>| {
-            let mut queue = UnroutedQueue::default();
+            let mut queue = UnroutedQueue::new(&Memory::new(Budget::default()));
             for _ in 0..100 {
                 queue.push(Unrouted {
                     message: Arc::new(Message::example()),
@@ -389,12 +400,13 @@ mod tests {
                     except: Except::None,
                     completion: Completion::None,
                     since_ms: 0,
+                    size: 0,
                 });
-                if queue.should_drop(FAILOVER_MS, usize::MAX) {
-                    return queue.queue.len() - 1;
+                if queue.should_drop(FAILOVER_MS) {
+                    return queue.len() - 1;
                 }
             }
-            queue.queue.len()
+            queue.len()
         };
         assert_eq!(waiting(&list), 7, "each list takes 1 MiB");
         let members = list();

@@ -78,6 +78,15 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
         self.queues.values().flatten()
     }
 
+    pub(crate) fn check_invariants(&self) {
+        assert_eq!(
+            self.len,
+            self.queues.values().map(VecDeque::len).sum::<usize>(),
+            "items in a queue"
+        );
+        assert_eq!(self.turns.len(), self.queues.len(), "keys that get a turn");
+    }
+
     /// Removes all items; those of one key stay in order.
     pub(crate) fn take(&mut self) -> impl Iterator<Item = T> + use<K, T> {
         std::mem::take(self).queues.into_values().flatten()

@@ -3,12 +3,21 @@
 //! A channel has a window of messages that are admitted but have not reached all their sessions. Sends beyond it wait
 //! here, before commit, and their senders take turns. Sends that wait too long are rejected.
 
+mod backoff;
 mod fair_queue;
+mod invariants;
 mod meter;
+mod numbered_queue;
 
 use std::{cmp::Reverse, collections::VecDeque, sync::Arc};
 
-pub(crate) use self::{fair_queue::FairQueue, meter::Meter};
+pub(crate) use self::{
+    backoff::Backoff, fair_queue::FairQueue, meter::Meter, numbered_queue::NumberedQueue,
+};
+use super::{
+    memory::{Account, Charge, Memory},
+    schedule::Status,
+};
 use crate::{
     memory_budget::Queue,
     model::{
@@ -73,7 +82,7 @@ pub(crate) struct Flow {
     queued: Set<ChannelId>,
     ready: Set<ChannelId>,
     load: Load,
-    waiting_size: usize,
+    admission: Account,
     next_shed_ms: u64,
 }
 
@@ -100,13 +109,20 @@ struct Window {
     /// When each delivery in flight started.
     started_ms: VecDeque<u64>,
     delivered: Meter<BACKLOG_MS>,
-    /// By sender, with the time of arrival.
-    waiting: FairQueue<(ShardAddr, Option<SessionAddr>, Name), (Attempt, u64)>,
+    /// By sender.
+    waiting: FairQueue<(ShardAddr, Option<SessionAddr>, Name), WaitingSend>,
     /// A send has timed out since the queue was last empty: this is overload rather than a burst.
     is_overloaded: bool,
     /// Shards that have yet to confirm rejections. Nothing is admitted until they have.
     unconfirmed: usize,
     report_until_ms: u64,
+}
+
+#[derive(Debug)]
+struct WaitingSend {
+    attempt: Attempt,
+    since_ms: u64,
+    _charge: Charge,
 }
 
 impl Window {
@@ -155,7 +171,7 @@ impl Window {
 }
 
 impl Flow {
-    pub(crate) fn new(settings: &Settings) -> Self {
+    pub(crate) fn new(settings: &Settings, memory: &Memory) -> Self {
         let size_max = settings.budget.limit(Queue::Delivery) / 2;
         let window_max = settings.channel_window_max;
         Self {
@@ -163,9 +179,15 @@ impl Flow {
             queued: Set::default(),
             ready: Set::default(),
             load: Load { deliveries: 0, size: 0, size_max, window_max },
-            waiting_size: 0,
+            admission: memory.admission.clone(),
             next_shed_ms: 0,
         }
+    }
+
+    pub(crate) fn report(&self, status: &mut Status) {
+        let Self { channels: _, queued, ready, load: _, admission: _, next_shed_ms } = self;
+        status.has_work |= !ready.is_empty();
+        status.wake_at((!queued.is_empty()).then_some(*next_shed_ms));
     }
 
     // ---- admission ----
@@ -189,9 +211,9 @@ impl Flow {
             return true;
         }
         let sender = (task.from, task.origin.session(), task.message.from.clone());
-        window.waiting.push(sender, ((task.clone(), epoch), now_ms));
+        let (attempt, _charge) = ((task.clone(), epoch), self.admission.charge(task.size()));
+        window.waiting.push(sender, WaitingSend { attempt, since_ms: now_ms, _charge });
         window.report_until_ms = now_ms + REPORT_MS;
-        self.waiting_size += task.size();
         self.queued.insert(channel.clone());
         false
     }
@@ -222,9 +244,8 @@ impl Flow {
         while let Some(channel) = self.ready.last() {
             if let Some(window) = self.channels.get_mut(channel)
                 && window.has_room(&self.load, now_ms)
-                && let Some(((task, epoch), _)) = window.waiting.pop()
+                && let Some(WaitingSend { attempt: (task, epoch), .. }) = window.waiting.pop()
             {
-                self.waiting_size -= task.size();
                 window.admit(&mut self.load, &task, epoch);
                 return Some((task, epoch));
             }
@@ -266,12 +287,12 @@ impl Flow {
         is_definite: impl Fn(NodeId) -> bool,
     ) -> Vec<Attempt> {
         let mut shed = Vec::new();
-        if self.shed_at_ms().is_none_or(|due_ms| now_ms < due_ms) {
+        if self.queued.is_empty() || now_ms < self.next_shed_ms {
             return shed;
         }
         self.next_shed_ms = now_ms + SHED_INTERVAL_MS;
         let wait_ms = WAIT_MS_MAX.min(settings.request_ms * 2 / 5);
-        let size_max = settings.budget.limit(Queue::Admission);
+        let size_max = self.admission.limit();
         self.queued.retain(|channel| {
             let Some(window) = self.channels.get_mut(channel) else {
                 return false;
@@ -286,21 +307,18 @@ impl Flow {
             let limit = window.limit(&self.load, now_ms);
             window.waiting.serve_all(|sends| {
                 let is_prompt =
-                    sends.front().is_some_and(|((task, _), _)| is_definite(task.from.node));
+                    sends.front().is_some_and(|send| is_definite(send.attempt.0.from.node));
                 let wait_ms = if is_prompt { wait_ms } else { settings.request_ms * 4 / 5 };
                 while shed.len() < SHED_COUNT_MAX {
-                    let expired = sends.pop_front_if(|(_, since_ms)| *since_ms + wait_ms <= now_ms);
+                    let expired = sends.pop_front_if(|send| send.since_ms + wait_ms <= now_ms);
                     window.is_overloaded |= expired.is_some();
-                    let is_trimmed =
-                        (is_prompt && window.is_overloaded) || self.waiting_size > size_max / 2;
-                    let is_excess =
-                        self.waiting_size > size_max || (is_trimmed && sends.len() > limit);
-                    let Some((attempt, _)) = expired.or_else(|| sends.pop_back_if(|_| is_excess))
-                    else {
+                    let size = self.admission.used();
+                    let is_trimmed = (is_prompt && window.is_overloaded) || size > size_max / 2;
+                    let is_excess = size > size_max || (is_trimmed && sends.len() > limit);
+                    let Some(send) = expired.or_else(|| sends.pop_back_if(|_| is_excess)) else {
                         break;
                     };
-                    self.waiting_size -= attempt.0.size();
-                    shed.push(attempt);
+                    shed.push(send.attempt);
                 }
             });
             // Its limit also depends on the other channels.
@@ -310,12 +328,9 @@ impl Flow {
         shed
     }
 
-    pub(crate) fn shed_at_ms(&self) -> Option<u64> {
-        (!self.queued.is_empty()).then_some(self.next_shed_ms)
-    }
-
-    pub(crate) fn has_work(&self) -> bool {
-        !self.ready.is_empty()
+    /// Whether any channel may have sends to admit or reject.
+    pub(crate) fn has_queues(&self) -> bool {
+        !self.queued.is_empty() || !self.ready.is_empty()
     }
 
     /// Suspends admission until the matching [`Self::on_confirmed`].
@@ -339,9 +354,8 @@ impl Flow {
             for (_, task) in std::mem::take(&mut window.admitted) {
                 window.vacate(&mut self.load, &task.message);
             }
-            waiting.extend(window.waiting.take().map(|(attempt, _)| attempt));
+            waiting.extend(window.waiting.take().map(|send| send.attempt));
         }
-        self.waiting_size -= waiting.iter().map(|(task, _)| task.size()).sum::<usize>();
         waiting
     }
 
@@ -375,9 +389,9 @@ impl Flow {
 
     // ---- metrics ----
 
-    /// Bytes of waiting sends, and of messages in flight.
-    pub(crate) fn sizes(&self) -> (usize, usize) {
-        (self.waiting_size, self.load.size)
+    /// Bytes of messages in flight.
+    pub(crate) fn in_flight_size(&self) -> usize {
+        self.load.size
     }
 
     pub(crate) fn backlog_age_ms(&self, now_ms: u64) -> u64 {

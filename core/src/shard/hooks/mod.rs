@@ -9,7 +9,10 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::{
     context::{Context, Reason},
+    flow::NumberedQueue,
+    invariants::Audit,
     replica::digest,
+    schedule::Status,
 };
 use crate::{
     effect::Effect,
@@ -33,10 +36,8 @@ const SIZE_MAX: usize = 64 << 20;
 pub(crate) struct Hooks {
     /// Whether any hook is active.
     is_enabled: bool,
-    /// The number of the first send in `queue`.
-    first: u64,
-    /// In arrival order, which is also deadline order. `None` marks a released send.
-    queue: VecDeque<Option<AwaitingVerdict>>,
+    /// In arrival order, which is also deadline order.
+    queue: NumberedQueue<AwaitingVerdict>,
     /// The numbers of the waiting sends for each key, in submission order.
     by_key: Map<OrderingKey, VecDeque<u64>>,
     count: usize,
@@ -90,21 +91,32 @@ impl Hooks {
     }
 
     /// The earliest verdict deadline.
-    pub(crate) fn due_ms(&self) -> Option<u64> {
-        self.queue.iter().flatten().next().map(|waiting| waiting.due_ms)
+    fn due_ms(&self) -> Option<u64> {
+        self.queue.front().map(|waiting| waiting.due_ms)
     }
 
-    fn get_mut(&mut self, number: u64) -> Option<&mut AwaitingVerdict> {
-        let index = usize::try_from(number.checked_sub(self.first)?).ok()?;
-        self.queue.get_mut(index)?.as_mut()
+    pub(crate) fn report(&self, status: &mut Status) {
+        let Self { is_enabled: _, queue: _, by_key: _, count, size: _, bypass_log: _ } = self;
+        status.wake_at(self.due_ms());
+        status.delays_shutdown_if(|| *count > 0);
+    }
+
+    pub(crate) fn check_invariants(&self, audit: &mut Audit) {
+        assert_eq!(self.count, self.queue.iter().count(), "sends under moderation");
+        assert_eq!(self.count > 0, self.due_ms().is_some(), "moderation has no deadline");
+        let indexed: usize = self.by_key.values().map(VecDeque::len).sum();
+        assert_eq!(self.count, indexed, "sends under moderation, by key");
+        let size: usize = self.queue.iter().map(|waiting| waiting.message.size()).sum();
+        assert_eq!(self.size, size, "bytes under moderation");
+        audit.sends.extend(self.queue.iter().map(|waiting| waiting.conn));
     }
 
     fn push(&mut self, waiting: AwaitingVerdict) -> u64 {
-        let number = self.first + u64::try_from(self.queue.len()).unwrap_or(0);
+        let number = self.queue.next_number();
         self.by_key.entry(waiting.key()).or_default().push_back(number);
         self.count += 1;
         self.size += waiting.message.size();
-        self.queue.push_back(Some(waiting));
+        self.queue.push(Some(waiting));
         number
     }
 
@@ -112,9 +124,8 @@ impl Hooks {
     fn take_decided(&mut self, key: &OrderingKey) -> Option<(AwaitingVerdict, Verdict)> {
         let numbers = self.by_key.get_mut(key)?;
         let number = *numbers.front()?;
-        let verdict = self.get_mut(number)?.verdict.take()?;
-        let index = usize::try_from(number - self.first).ok()?;
-        let waiting = self.queue.get_mut(index).and_then(Option::take)?;
+        let verdict = self.queue.get_mut(number)?.verdict.take()?;
+        let waiting = self.queue.take(number)?;
         if let Some(numbers) = self.by_key.get_mut(key) {
             numbers.pop_front();
             if numbers.is_empty() {
@@ -123,13 +134,7 @@ impl Hooks {
         }
         self.count -= 1;
         self.size -= waiting.message.size();
-        while let Some(None) = self.queue.front() {
-            self.queue.pop_front();
-            self.first += 1;
-        }
-        if self.queue.is_empty() && self.queue.capacity() > 1_024 {
-            self.queue = VecDeque::new();
-        }
+        self.queue.trim();
         Some((waiting, verdict))
     }
 }
@@ -186,7 +191,7 @@ pub(crate) fn moderate(
 
 /// Handles a hook's verdict. A late verdict is ignored.
 pub(crate) fn on_moderated(ctx: &mut Context, number: u64, verdict: Verdict) {
-    if let Some(waiting) = ctx.hooks.get_mut(number)
+    if let Some(waiting) = ctx.hooks.queue.get_mut(number)
         && waiting.verdict.is_none()
     {
         waiting.verdict = Some(verdict);
@@ -198,7 +203,7 @@ pub(crate) fn on_moderated(ctx: &mut Context, number: u64, verdict: Verdict) {
 /// Applies the fallback verdict to sends whose deadline has passed.
 pub(crate) fn expire_moderation(ctx: &mut Context) {
     while ctx.hooks.due_ms().is_some_and(|due_ms| due_ms <= ctx.now.mono_ms) {
-        on_moderated(ctx, ctx.hooks.first, Verdict::Unknown);
+        on_moderated(ctx, ctx.hooks.queue.first_number(), Verdict::Unknown);
     }
 }
 

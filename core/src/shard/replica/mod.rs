@@ -40,7 +40,7 @@ pub(crate) use self::{
     dedupe::{digest, digest_of_request},
     redelivery::RetainedMessage,
 };
-use super::{METADATA_GROUP, context::Context, routing::Caller, task::Task};
+use super::{METADATA_GROUP, context::Context, routing::Caller, schedule::Status, task::Task};
 use crate::{
     effect::{Committed, Effect},
     entry::{Command, ConversationChange, EntryHeader},
@@ -351,24 +351,32 @@ impl Replicas {
         self.all().filter(|(raft_group, _)| ctx.leads(*raft_group))
     }
 
-    /// Whether there is work that needs no event.
-    pub(crate) fn has_work(&self) -> bool {
-        !self.dirty.is_empty() || self.deferred_rows.any() || self.deferred_entries.any()
-    }
-
-    /// Whether housekeeping is needed even if no event arrives, given the time of its last run.
-    pub(crate) fn is_busy(&self, last_run_ms: u64) -> bool {
-        self.by_id.values().any(|raft_group| {
-            !raft_group.proposals.is_empty()
-                || !raft_group.sending.is_empty()
-                || !raft_group.to_delete.is_empty()
-                || last_run_ms < raft_group.quiet_ms
-        })
-    }
-
-    /// Whether no caller is waiting on any replica.
-    pub(crate) fn are_idle(&self, ctx: &Context) -> bool {
-        self.all().all(|(raft_group, state)| state.is_idle(ctx.leads(raft_group)))
+    /// `housekeeping_ms` is the time of the last housekeeping pass.
+    pub(crate) fn report(&self, ctx: &Context, housekeeping_ms: u64, status: &mut Status) {
+        let Self {
+            by_id,
+            dirty,
+            deltas: _,
+            proposer: _,
+            reply_cache: _,
+            deferred_rows,
+            deferred_entries,
+            state_queue_size: _,
+        } = self;
+        status.has_work |= !dirty.is_empty() || deferred_rows.any() || deferred_entries.any();
+        status.wake_at(self.deltas_due_ms());
+        status.needs_housekeeping_if(|| {
+            by_id.values().any(|state| {
+                !state.proposals.is_empty()
+                    || !state.sending.is_empty()
+                    || !state.to_delete.is_empty()
+                    || housekeeping_ms < state.quiet_ms
+            })
+        });
+        status.delays_shutdown_if(|| {
+            !ctx.is_draining_in_minority()
+                && self.all().any(|(raft_group, state)| !state.is_idle(ctx.leads(raft_group)))
+        });
     }
 
     /// A summary of pending work, for logging.

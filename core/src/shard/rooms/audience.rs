@@ -40,7 +40,7 @@ pub(crate) struct Audiences {
     last_event: u64,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Audience {
     subscribers: Map<ShardAddr, Subscriber>,
     backlog: Backlog,
@@ -197,6 +197,14 @@ impl Audiences {
         self.rooms.is_empty()
     }
 
+    pub(super) fn backlogs(&self) -> impl Iterator<Item = &Backlog> {
+        self.rooms.values().map(|audience| &audience.backlog)
+    }
+
+    pub(super) fn backlogs_mut(&mut self) -> impl Iterator<Item = &mut Backlog> {
+        self.rooms.values_mut().map(|audience| &mut audience.backlog)
+    }
+
     pub(crate) fn viewer_count(&self, ctx: &Context, channel: &ChannelId) -> u32 {
         self.rooms.get(channel).map_or(0, |audience| audience.viewer_count(ctx))
     }
@@ -299,7 +307,11 @@ impl Audiences {
     fn load_backlog(&mut self, ctx: &mut Context, cache: &mut StateCache, watch: Box<RoomWatch>) {
         let (channel, number) = (watch.channel.clone(), ctx.next_number());
         let loading = Some((number, [(watch.from, watch)].into_iter().collect()));
-        self.rooms.insert(channel.clone(), Audience { loading, ..Audience::default() });
+        let (subscribers, backlog) = (Map::default(), Backlog::new(&ctx.memory));
+        self.rooms.insert(
+            channel.clone(),
+            Audience { subscribers, backlog, loading, published_count: 0 },
+        );
         let raft_group = ctx.raft_group_of(&channel.id);
         let purpose = ReadPurpose::RoomBacklog(channel.clone(), number);
         let count_max = BACKLOG_MAX.into();

@@ -3,8 +3,6 @@
 //! A *sweep* takes the queued messages and visits every viewer once, over many turns, so that each
 //! connection gets them in one write. A write costs about twenty times as much as a message in it.
 
-use std::collections::VecDeque;
-
 use super::viewers::{Viewer, Viewers};
 use crate::{
     model::{
@@ -15,6 +13,8 @@ use crate::{
     shard::{
         context::Context,
         delivery::Completions,
+        invariants::Audit,
+        memory::{BudgetQueue, Budgeted, Memory},
         session::{Broadcast, Sessions},
         task::Completion,
     },
@@ -34,6 +34,9 @@ const VIEWER_COST_MIN: usize = 8;
 const VIEWER_COST_MAX: usize = 32;
 /// A viewer's message that has waited this long for a sweep is skipped: the shard is overloaded.
 const QUEUE_MS_MAX: u64 = 2_000;
+/// Viewers' messages and backlogs may fill this fraction of the shard's budget for output. The rest is
+/// reserved for exempt senders.
+const SKIPPABLE_DIVISOR: usize = 2;
 /// The time between the end of a sweep with a viewer count and the start of the next.
 const COUNT_INTERVAL_MS: u64 = 2_000;
 
@@ -57,9 +60,21 @@ struct Queued {
     completion: Completion,
 }
 
+impl Budgeted for Broadcast {
+    fn size(&self) -> usize {
+        size_of::<Queued>() + Message::size(&self.message)
+    }
+}
+
+impl Budgeted for Queued {
+    fn size(&self) -> usize {
+        self.broadcast.size()
+    }
+}
+
 #[derive(Debug)]
 struct Sweep {
-    messages: Vec<Queued>,
+    messages: BudgetQueue<Queued>,
     /// The position after its last message.
     end: u64,
     count: Option<(u32, Broadcast)>,
@@ -68,15 +83,15 @@ struct Sweep {
     viewer_cost: usize,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct FanOut {
     pub(super) viewers: Viewers,
-    queue: VecDeque<Queued>,
+    queue: BudgetQueue<Queued>,
     next_position: u64,
     sweep: Option<Sweep>,
     next_sweep_ms: u64,
     /// The backlog, and the new viewers that have yet to receive it. No sweep starts until they have.
-    replay: Vec<Broadcast>,
+    replay: BudgetQueue<Broadcast>,
     replaying: Set<ConnId>,
     /// The viewers in the cluster, or 0 if unknown.
     count: u32,
@@ -139,6 +154,42 @@ fn write_to<'a>(
 }
 
 impl FanOut {
+    pub(super) fn new(memory: &Memory) -> Self {
+        Self {
+            viewers: Viewers::default(),
+            queue: BudgetQueue::new(&memory.room_output),
+            next_position: 0,
+            sweep: None,
+            next_sweep_ms: 0,
+            replay: BudgetQueue::new(&memory.room_output),
+            replaying: Set::default(),
+            count: 0,
+            has_counters: false,
+            is_count_due: false,
+            next_count_ms: 0,
+            closing: Vec::new(),
+        }
+    }
+
+    /// Whether the output of all rooms on this shard leaves space for a message.
+    fn has_space(&self, message: &Broadcast, is_skippable: bool) -> bool {
+        let account = self.queue.account();
+        let divisor = if is_skippable { SKIPPABLE_DIVISOR } else { 1 };
+        account.used() + message.size() <= account.limit() / divisor
+    }
+
+    /// Records its holds, and returns the bytes that it should have charged to the budget.
+    pub(super) fn audit(&self, audit: &mut Audit) -> usize {
+        assert!(
+            self.replaying.iter().all(|conn| self.viewers.contains_key(conn)),
+            "replay to a former viewer"
+        );
+        let queues = || self.sweep.iter().map(|sweep| &sweep.messages).chain([&self.queue]);
+        audit.holds.extend(queues().flat_map(|queue| queue.iter()).map(|queued| queued.completion));
+        audit.holds.extend(&self.closing);
+        self.replay.audit() + queues().map(BudgetQueue::audit).sum::<usize>()
+    }
+
     pub(super) fn is_closing(&self) -> bool {
         !self.closing.is_empty()
     }
@@ -165,9 +216,22 @@ impl FanOut {
 
     // ---- viewers ----
 
-    /// Sets the backlog for the viewers that are added next.
-    pub(super) fn set_replay(&mut self, messages: impl Iterator<Item = SharedMessage>) {
-        self.replay = messages.map(Broadcast::replay).collect();
+    /// Sets the backlog for the viewers that are added next: the newest of these messages that fit.
+    /// [`Self::drop_unused_replay`] must follow.
+    pub(super) fn set_replay(&mut self, messages: impl DoubleEndedIterator<Item = SharedMessage>) {
+        self.replay = BudgetQueue::new(self.queue.account());
+        for message in messages.rev().map(Broadcast::replay) {
+            if !self.has_space(&message, true) {
+                break;
+            }
+            self.replay.insert(0, message);
+        }
+    }
+
+    pub(super) fn drop_unused_replay(&mut self) {
+        if !self.is_replaying() && !self.replay.is_empty() {
+            self.replay = BudgetQueue::new(self.queue.account());
+        }
     }
 
     pub(super) fn add(&mut self, conn: ConnId, uid: &str, is_member: bool) {
@@ -196,10 +260,10 @@ impl FanOut {
             return;
         };
         if self.replaying.swap_remove(&conn) {
-            out.sessions.broadcast(out.ctx, conn, &mut self.replay);
+            out.sessions.broadcast(out.ctx, conn, self.replay.iter_mut());
         }
-        let sweeping = self.sweep.iter_mut().flat_map(|sweep| &mut sweep.messages);
-        write_to(out, (conn, viewer), sweeping.chain(&mut self.queue), None);
+        let sweeping = self.sweep.iter_mut().flat_map(|sweep| sweep.messages.iter_mut());
+        write_to(out, (conn, viewer), sweeping.chain(self.queue.iter_mut()), None);
         (viewer.is_member, viewer.next_position) = (is_member, self.next_position);
     }
 
@@ -214,11 +278,16 @@ impl FanOut {
         if self.viewers.is_empty() || self.is_closing() {
             return;
         }
+        let broadcast = Broadcast::new(message);
+        if !self.has_space(&broadcast, is_skippable) {
+            out.ctx.metrics.rooms.skipped += self.viewers.len() as u64;
+            return;
+        }
         // An overloaded shard slows the exempt senders down, but not the viewers.
         let completion = if is_skippable { Completion::None } else { completion };
         out.completions.hold(completion);
         self.queue.push_back(Queued {
-            broadcast: Broadcast::new(message),
+            broadcast,
             position: self.next_position,
             sender,
             is_skippable,
@@ -244,6 +313,7 @@ impl FanOut {
             let before = self.queue.len();
             self.queue.retain(|queued| !(queued.is_skippable && is_overdue(queued)));
             ctx.metrics.rooms.skipped += ((before - self.queue.len()) * self.viewers.len()) as u64;
+            self.queue.shrink_if_empty();
         }
     }
 
@@ -276,12 +346,10 @@ impl FanOut {
         while cost < allowance
             && let Some(conn) = self.replaying.pop()
         {
-            out.sessions.broadcast(out.ctx, conn, &mut self.replay);
+            out.sessions.broadcast(out.ctx, conn, self.replay.iter_mut());
             cost += viewer_cost;
         }
-        if !self.is_replaying() {
-            self.replay = Vec::new();
-        }
+        self.drop_unused_replay();
         cost
     }
 
@@ -289,11 +357,12 @@ impl FanOut {
         self.skip_overdue(ctx);
         let (now_ms, viewer_count) = (ctx.now.mono_ms, self.viewers.len());
         let cost_max = (SWEEP_COST / viewer_count.max(1)).clamp(VIEWER_COST_MIN, VIEWER_COST_MAX);
-        let (mut messages, mut cost) = (Vec::new(), 0);
+        let (mut messages, mut cost) = (BudgetQueue::new(self.queue.account()), 0);
         while let Some(queued) = self.queue.pop_front_if(|_| cost < cost_max) {
             cost += queued.broadcast.cost();
-            messages.push(queued);
+            messages.push_back(queued);
         }
+        self.queue.shrink_if_empty();
         let count = (self.is_count_due && self.next_count_ms <= now_ms).then(|| {
             self.is_count_due = false;
             let count = self.count.max(u32::try_from(viewer_count).unwrap_or(u32::MAX));
@@ -329,7 +398,7 @@ impl FanOut {
             if sweep.count.is_some() {
                 self.next_count_ms = out.ctx.now.mono_ms + COUNT_INTERVAL_MS;
             }
-            for queued in sweep.messages {
+            for queued in sweep.messages.iter() {
                 out.completions.release(out.ctx, queued.completion);
             }
         }

@@ -50,8 +50,8 @@ impl Feed {
         Self {
             channel,
             id: ctx.next_number(),
-            fan_out: FanOut::default(),
-            joins: JoinQueue::default(),
+            fan_out: FanOut::new(&ctx.memory),
+            joins: JoinQueue::new(&ctx.memory),
             is_room: false,
             backlog: None,
             position: EventPosition::default(),
@@ -127,7 +127,7 @@ impl Feed {
                 self.on_joined((out, connections), *number, (verdicts.as_deref(), *backlog));
             }
             RoomEvent::Backlog(messages) => {
-                self.backlog.insert(Backlog::default()).fill(messages.clone());
+                self.backlog.insert(Backlog::new(&out.ctx.memory)).fill(messages.clone());
             }
             RoomEvent::Message { message, sender, is_skippable } => {
                 if message.is_stored() && message.channel == self.channel {

@@ -1,11 +1,8 @@
 //! Joins and leaves. The leader authorizes joins in batches, one at a time for each shard and room.
 //! A connection's later requests wait behind its join, so that they take effect in order.
 
-use std::collections::VecDeque;
-
 use super::{fan_out::Output, feed::Feed, viewers::Watched};
 use crate::{
-    memory_budget::Queue,
     model::{
         channel_info::kind,
         id::{ChannelId, ConnId},
@@ -15,6 +12,8 @@ use crate::{
     protocol::{jsonrpc::RpcId, reason_code::Code, room::Intent},
     shard::{
         context::Context,
+        invariants::Audit,
+        memory::{BudgetQueue, Budgeted, Memory},
         session::Sessions,
         task::{IntentReply, ViewerRequest},
     },
@@ -38,7 +37,21 @@ pub(super) struct Connections {
     pub(super) watched: Watched,
     /// The number of waiting requests.
     waiting: Map<ConnId, u32>,
-    pub(super) waiting_size: usize,
+}
+
+impl Connections {
+    /// Whether a join or leave, or a SEND behind one, is waiting.
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    pub(super) fn check_waiting<'a>(&self, queues: impl Iterator<Item = &'a JoinQueue>) {
+        let mut counts: Map<ConnId, u32> = Map::default();
+        for waiting in queues.flat_map(|queue| queue.waiting.iter()) {
+            *counts.entry(waiting.request.conn()).or_default() += 1;
+        }
+        assert_eq!(self.waiting, counts, "waiting joins by connection");
+    }
 }
 
 #[derive(Debug)]
@@ -48,9 +61,15 @@ struct Waiting {
     deadline_ms: u64,
 }
 
-#[derive(Debug, Default)]
+impl Budgeted for Waiting {
+    fn size(&self) -> usize {
+        self.size
+    }
+}
+
+#[derive(Debug)]
 pub(super) struct JoinQueue {
-    waiting: VecDeque<Waiting>,
+    waiting: BudgetQueue<Waiting>,
     in_flight: Option<InFlight>,
 }
 
@@ -87,6 +106,20 @@ impl ViewerRequest {
 }
 
 impl JoinQueue {
+    pub(super) fn new(memory: &Memory) -> Self {
+        Self { waiting: BudgetQueue::new(&memory.joins), in_flight: None }
+    }
+
+    /// Records its SENDs, and returns the bytes that it should have charged to the budget.
+    pub(super) fn audit(&self, audit: &mut Audit) -> usize {
+        let requests = self.waiting.iter().map(|waiting| &waiting.request);
+        let sends = requests.filter(|request| {
+            !matches!(request, ViewerRequest::Intent { reply: IntentReply::Sub { .. }, .. })
+        });
+        audit.sends.extend(sends.map(ViewerRequest::conn));
+        self.waiting.audit()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -102,8 +135,7 @@ impl JoinQueue {
     }
 
     fn pop(&mut self, connections: &mut Connections) -> Option<ViewerRequest> {
-        let Waiting { request, size, .. } = self.waiting.pop_front()?;
-        connections.waiting_size -= size;
+        let request = self.waiting.pop_front()?.request;
         let conn = request.conn();
         if let Some(count) = connections.waiting.get_mut(&conn) {
             *count -= 1;
@@ -111,9 +143,7 @@ impl JoinQueue {
                 connections.waiting.swap_remove(&conn);
             }
         }
-        if self.waiting.is_empty() {
-            self.waiting = VecDeque::new();
-        }
+        self.waiting.shrink_if_empty();
         Some(request)
     }
 }
@@ -146,8 +176,7 @@ impl Feed {
         if waiting_count == 0 && self.can_decide(out.sessions, &request) {
             return self.complete((out, connections), request, None);
         }
-        let is_full = waiting_count >= CONNECTION_COUNT_MAX
-            || connections.waiting_size >= out.ctx.settings.budget.limit(Queue::Requests) / 2;
+        let is_full = waiting_count >= CONNECTION_COUNT_MAX || out.ctx.memory.joins.is_full();
         // The connection's send window limits its SENDs.
         if is_full && let ViewerRequest::Intent { reply, .. } = request {
             let code = Some(Code::SystemError);
@@ -155,7 +184,6 @@ impl Feed {
         }
         let size = request.size() + self.channel.id.len();
         connections.waiting.insert(conn, waiting_count + 1);
-        connections.waiting_size += size;
         let deadline_ms = out.ctx.now.mono_ms + out.ctx.settings.request_ms;
         self.joins.waiting.push_back(Waiting { request, size, deadline_ms });
     }
@@ -298,5 +326,6 @@ impl Feed {
             let verdict = if is_join { verdicts.next().copied() } else { None };
             self.complete((out, connections), request, verdict);
         }
+        self.fan_out.drop_unused_replay();
     }
 }

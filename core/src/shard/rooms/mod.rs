@@ -12,6 +12,7 @@ mod audience;
 mod backlog;
 mod fan_out;
 mod feed;
+mod invariants;
 mod joins;
 mod viewers;
 
@@ -26,6 +27,7 @@ use self::{
 use super::{
     context::Context,
     delivery::Delivery,
+    schedule::Status,
     session::Sessions,
     task::{Completion, ViewerRequest},
 };
@@ -69,14 +71,25 @@ impl Rooms {
         self.feeds.values().map(|feed| feed.fan_out.viewers.len()).sum()
     }
 
-    /// Bytes of waiting joins.
-    pub(crate) fn waiting_size(&self) -> usize {
-        self.connections.waiting_size
-    }
-
-    /// Whether a join or leave, or a SEND behind one, is waiting.
-    pub(crate) fn has_requests(&self) -> bool {
-        self.connections.waiting_size > 0
+    pub(crate) fn report(&self, ctx: &Context, status: &mut Status) {
+        let Self {
+            audiences,
+            feeds,
+            connections,
+            backlogged: _,
+            schedule: _,
+            last_turn: _,
+            touched,
+            next_tick_ms,
+        } = self;
+        // Feeds that changed after `step` ran.
+        status.has_work |= !touched.is_empty();
+        match self.write_due_ms() {
+            Some(due_ms) if due_ms <= ctx.now.mono_ms => status.has_output = true,
+            due_ms => status.wake_at(due_ms),
+        }
+        status.wake_at((!feeds.is_empty() || !audiences.is_empty()).then_some(*next_tick_ms));
+        status.delays_shutdown_if(|| connections.has_waiting());
     }
 
     pub(crate) fn on_request(
@@ -150,6 +163,8 @@ impl Rooms {
             self.next_tick_ms = ctx.now.mono_ms + TICK_MS;
             self.audiences.tick(ctx, delivery);
             self.tick(ctx);
+            let copies = self.feeds.values_mut().filter_map(|feed| feed.backlog.as_mut());
+            backlog::rebalance(&ctx.memory, self.audiences.backlogs_mut().chain(copies));
         }
         for index in 0..self.touched.len() {
             self.reschedule(self.touched.get_index(index).cloned(), ctx.now.mono_ms);
@@ -220,17 +235,8 @@ impl Rooms {
         }
     }
 
-    /// Whether [`Self::step`] has to look at changes that were made after it ran.
-    pub(crate) fn has_work(&self) -> bool {
-        !self.touched.is_empty()
-    }
-
     /// When there is output to write.
-    pub(crate) fn write_due_ms(&self) -> Option<u64> {
+    fn write_due_ms(&self) -> Option<u64> {
         self.schedule.peek().map(|Reverse((due_ms, ..))| *due_ms)
-    }
-
-    pub(crate) fn tick_due_ms(&self) -> Option<u64> {
-        (!self.feeds.is_empty() || !self.audiences.is_empty()).then_some(self.next_tick_ms)
     }
 }

@@ -68,6 +68,15 @@ impl Watched {
         }
     }
 
+    pub(super) fn contains(&self, conn: ConnId, room: &Name) -> bool {
+        self.0.get(&conn).is_some_and(|rooms| rooms.contains(room))
+    }
+
+    /// Joined connections, counted once per room.
+    pub(super) fn count(&self) -> usize {
+        self.0.values().map(SmallVec::len).sum()
+    }
+
     pub(super) fn take(&mut self, conn: ConnId) -> SmallVec<[Name; 1]> {
         self.0.swap_remove(&conn).unwrap_or_default()
     }

@@ -11,10 +11,9 @@ mod sends;
 
 pub(crate) use self::requests::{Caller, Destination, FinishedRequest, Requester};
 use self::{requests::PendingRequests, sends::Sends};
-use super::context::Context;
+use super::{context::Context, invariants::Audit, memory::Memory, schedule::Status};
 use crate::{
     effect::{Effect, RemoteTarget, TERMS_SKIPPED},
-    memory_budget::Budget,
     model::id::{NodeId, RaftGroupId, ShardAddr, ShardId},
     peer::envelope::Envelope,
     settings::Settings,
@@ -73,7 +72,6 @@ pub(crate) struct PeerNode {
 pub(crate) struct Routing {
     node: NodeId,
     shard_count: u16,
-    budget: Budget,
     leaders: RaftGroupMap<Leader>,
     /// The Raft groups that this shard leads or is about to lead.
     led: RaftGroupMap<Leadership>,
@@ -93,11 +91,10 @@ pub(crate) struct Routing {
 }
 
 impl Routing {
-    pub(crate) fn new(settings: &Settings) -> Self {
+    pub(crate) fn new(settings: &Settings, memory: &Memory) -> Self {
         Self {
             node: settings.node,
             shard_count: settings.shard_count,
-            budget: settings.budget,
             leaders: RaftGroupMap::default(),
             led: RaftGroupMap::default(),
             peers: Map::default(),
@@ -105,9 +102,36 @@ impl Routing {
             awaiting_resume: Map::default(),
             moved: Set::default(),
             due_ms: 0,
-            requests: PendingRequests::default(),
+            requests: PendingRequests::new(memory),
             sends: Sends::default(),
         }
+    }
+
+    #[inline]
+    pub(crate) fn report(&self, ctx: &Context, status: &mut Status) {
+        let Self {
+            node: _,
+            shard_count: _,
+            leaders: _,
+            led: _,
+            peers: _,
+            early_versions: _,
+            awaiting_resume: _,
+            moved: _,
+            due_ms,
+            requests,
+            sends,
+        } = self;
+        status.wake_at((*due_ms != ON_ROUTE_CHANGE).then_some(*due_ms));
+        requests.report(ctx, status);
+        status.needs_housekeeping_if(|| sends.count > 0);
+        status.delays_shutdown_if(|| sends.count > 0);
+    }
+
+    pub(crate) fn check_invariants(&self, memory: &Memory, audit: &mut Audit) {
+        self.requests.check_invariants(self.due_ms);
+        self.sends.check_invariants(memory, self.due_ms);
+        audit.sends.extend(self.conns_with_pending_sends());
     }
 
     // ---- lookups ----
@@ -376,11 +400,6 @@ impl Routing {
     /// Schedules a retry no later than `due_ms`.
     pub(crate) fn schedule_retry(&mut self, due_ms: u64) {
         self.due_ms = self.due_ms.min(due_ms);
-    }
-
-    /// The earliest scheduled retry.
-    pub(crate) fn next_due_ms(&self) -> Option<u64> {
-        (self.due_ms < ON_ROUTE_CHANGE).then_some(self.due_ms)
     }
 
     /// Returns whether a retry is due, and if so clears the timer. Each component must then

@@ -5,7 +5,6 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::{Context, ON_ROUTE_CHANGE, RETRY_MS, Routing};
 use crate::{
-    memory_budget::Queue,
     model::{
         id::{ChannelId, ConnId, Name, NodeId, RaftGroupId, ShardAddr},
         message::SharedMessage,
@@ -16,7 +15,11 @@ use crate::{
     },
     protocol::reason_code::Code,
     request::{Failure, Reply, RequestToken},
-    shard::task::Task,
+    shard::{
+        memory::{Account, Charge, Memory},
+        schedule::Status,
+        task::Task,
+    },
     util::map::{Map, Set},
 };
 
@@ -100,21 +103,39 @@ struct PendingRequest {
     /// Whether the last response was "not leader".
     rejected: bool,
     transmissions: u32,
+    _charge: Charge,
 }
 
 /// All requests that await a response.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct PendingRequests {
     open: Map<u64, PendingRequest>,
     deadlines: VecDeque<(u64, u64)>,
-    size: usize,
+    account: Account,
 }
 
 impl PendingRequests {
-    fn remove(&mut self, id: u64) -> Option<PendingRequest> {
-        let removed = self.open.swap_remove(&id);
-        self.size -= removed.as_ref().map_or(0, |removed| removed.request.size());
-        removed
+    pub(super) fn new(memory: &Memory) -> Self {
+        Self { open: Map::default(), deadlines: VecDeque::new(), account: memory.requests.clone() }
+    }
+
+    #[inline]
+    pub(super) fn report(&self, ctx: &Context, status: &mut Status) {
+        status.wake_at(self.deadlines.front().map(|(due_ms, _)| *due_ms));
+        // The offline check of a connection that closed with unacknowledged messages.
+        let is_offline_check =
+            |open: &PendingRequest| matches!(open.requester, Requester::Unacked { .. });
+        status.delays_shutdown_if(|| {
+            !ctx.is_draining_in_minority() && self.open.values().any(is_offline_check)
+        });
+    }
+
+    pub(super) fn check_invariants(&self, retry_ms: u64) {
+        let size: usize = self.open.values().map(|open| open.request.size()).sum();
+        assert_eq!(self.account.used(), size, "bytes of pending requests");
+        assert!(self.deadlines.len() >= self.open.len(), "a request has no deadline");
+        let mut due = self.open.values().filter_map(|open| open.due_ms);
+        assert!(due.all(|due_ms| retry_ms <= due_ms), "a request's retry is not scheduled");
     }
 }
 
@@ -130,12 +151,7 @@ pub(crate) struct FinishedRequest {
 impl Routing {
     /// Whether the pending-request limit is reached, so that new requests must be rejected.
     pub(crate) fn is_request_queue_full(&self) -> bool {
-        self.requests.open.len() >= COUNT_MAX
-            || self.requests.size >= self.budget.limit(Queue::Requests)
-    }
-
-    pub(crate) fn requests_size(&self) -> usize {
-        self.requests.size
+        self.requests.open.len() >= COUNT_MAX || self.requests.account.is_full()
     }
 
     /// Requests without a response.
@@ -144,21 +160,9 @@ impl Routing {
         self.requests.open.len()
     }
 
-    /// Whether an offline check is pending for a connection that closed with unacknowledged
-    /// messages.
-    pub(crate) fn has_offline_checks(&self) -> bool {
-        let mut open = self.requests.open.values();
-        open.any(|open| matches!(open.requester, Requester::Unacked { .. }))
-    }
-
-    /// The earliest request deadline.
-    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
-        self.requests.deadlines.front().map(|(due, _)| *due)
-    }
-
     /// Cancels a request whose response is no longer needed.
     pub(crate) fn cancel_request(&mut self, id: u64) {
-        self.requests.remove(id);
+        self.requests.open.swap_remove(&id);
     }
 
     /// The requests addressed directly to a shard of `node`.
@@ -180,6 +184,7 @@ impl Context {
         requester: Requester,
     ) -> u64 {
         let open = PendingRequest {
+            _charge: self.routing.requests.account.charge(request.size()),
             request: Arc::new(request),
             to,
             requester,
@@ -192,7 +197,6 @@ impl Context {
 
     fn start_request(&mut self, open: PendingRequest) -> u64 {
         let id = self.next_number();
-        self.routing.requests.size += open.request.size();
         self.routing.requests.open.insert(id, open);
         self.routing
             .requests
@@ -299,7 +303,7 @@ impl Context {
         {
             response = ShardResponse::Reply(Reply::Failed(Failure::Timeout));
         }
-        let open = self.routing.requests.remove(id);
+        let open = self.routing.requests.open.swap_remove(&id);
         Ok(open.map(|PendingRequest { requester, request, .. }| FinishedRequest {
             id,
             requester,
@@ -317,7 +321,7 @@ impl Context {
             }
             self.routing.requests.deadlines.pop_front();
             let Some(PendingRequest { request, requester, due_ms, rejected, .. }) =
-                self.routing.requests.remove(id)
+                self.routing.requests.open.swap_remove(&id)
             else {
                 continue;
             };
@@ -351,7 +355,7 @@ impl Context {
         for id in affected.map(|(id, _)| *id).collect::<Vec<u64>>() {
             if let Some(open) = self.routing.requests.open.get(&id)
                 && let Requester::Session(conn) = open.requester
-                && let Some(login) = self.routing.requests.remove(id)
+                && let Some(login) = self.routing.requests.open.swap_remove(&id)
             {
                 logins.push((conn, self.start_request(login)));
             } else {

@@ -6,12 +6,11 @@
 //! keep their order, and those already stored are deduplicated by client message number or message
 //! ID (G4, G6).
 
-use std::{collections::VecDeque, sync::Arc};
+use std::sync::Arc;
 
 use super::{Context, ON_ROUTE_CHANGE, RETRY_MS, RETRY_MS_MAX, Routing};
 use crate::{
     effect::Now,
-    memory_budget::Queue,
     model::{
         id::{ConnId, Name, NodeId, RaftGroupId},
         message::Message,
@@ -22,7 +21,10 @@ use crate::{
     },
     protocol::reason_code::Code,
     request::{Failure, Reply},
-    shard::flow::{Meter, has_large_payload},
+    shard::{
+        flow::{Backoff, Meter, NumberedQueue, has_large_payload},
+        memory::{Charge, Memory},
+    },
     util::map::RaftGroupMap,
 };
 
@@ -47,6 +49,7 @@ struct PendingSend {
     /// The arrival time (`Now::mono_us`).
     since_us: u64,
     transmissions: u32,
+    _charge: Charge,
 }
 
 /// The pending sends to one Raft group.
@@ -54,23 +57,19 @@ struct PendingSend {
 struct SendQueue {
     /// The number of times the queue has been retransmitted.
     epoch: u32,
-    /// The number of the first send in `queue`.
-    first: u64,
     /// The number of the last send transmitted in this epoch.
     last: Option<u64>,
-    /// `None` marks a send that was answered out of order.
-    queue: VecDeque<Option<PendingSend>>,
+    queue: NumberedQueue<PendingSend>,
     /// The next retransmission time. Nothing is transmitted until then.
     due_ms: Option<u64>,
-    backoff_ms: u64,
+    backoff: Backoff<RETRY_MS, RETRY_MS_MAX>,
 }
 
 /// All pending sends of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Sends {
     queues: RaftGroupMap<SendQueue>,
-    count: usize,
-    size: usize,
+    pub(super) count: usize,
     /// Bytes of large payloads in flight, and recently stored.
     large_size: usize,
     large_stored: Meter<LARGE_WINDOW_MS>,
@@ -108,19 +107,24 @@ impl Sends {
     fn forget(&mut self, pending: &PendingSend) {
         self.count -= 1;
         self.large_size -= large_size_of(&pending.task.message);
-        self.size -= pending.task.size();
     }
-}
 
-impl SendQueue {
-    fn shrink(&mut self) {
-        while matches!(self.queue.front(), Some(None)) {
-            self.queue.pop_front();
-            self.first = self.first.wrapping_add(1);
+    pub(super) fn check_invariants(&self, memory: &Memory, retry_ms: u64) {
+        let (mut count, mut size, mut large_size) = (0, 0, 0);
+        for state in self.queues.values() {
+            assert!(
+                state.due_ms.is_none_or(|due_ms| retry_ms <= due_ms),
+                "a send's retry is not scheduled"
+            );
+            for PendingSend { task, .. } in state.queue.iter() {
+                count += 1;
+                size += task.size();
+                large_size += large_size_of(&task.message);
+            }
         }
-        if self.queue.is_empty() && self.queue.capacity() > 1_024 {
-            self.queue = VecDeque::new();
-        }
+        assert_eq!(self.count, count, "pending sends");
+        assert_eq!(memory.sends.used(), size, "bytes of pending sends");
+        assert_eq!(self.large_size, large_size, "bytes of large payloads");
     }
 }
 
@@ -130,13 +134,9 @@ impl Routing {
         self.sends.count
     }
 
-    pub(crate) fn sends_size(&self) -> usize {
-        self.sends.size
-    }
-
     /// Connections that have a pending send.
     pub(crate) fn conns_with_pending_sends(&self) -> impl Iterator<Item = ConnId> {
-        let pending = self.sends.queues.values().flat_map(|to| to.queue.iter().flatten());
+        let pending = self.sends.queues.values().flat_map(|to| to.queue.iter());
         pending.filter_map(|pending| pending.task.origin.session()).map(|session| session.conn)
     }
 
@@ -199,7 +199,7 @@ impl Context {
         let size = SendTask::size_of(&message, recipients.as_deref());
         let large_size = large_size_of(&message);
         let quarters = if size <= SMALL_SEND && origin.session().is_some() { 4 } else { 3 };
-        if self.routing.sends.size >= self.settings.budget.limit(Queue::Sends) / 4 * quarters
+        if self.memory.sends.used() >= self.memory.sends.limit() / 4 * quarters
             || (large_size > 0 && self.routing.sends.sheds_large(self.now.mono_ms))
         {
             self.metrics.shed += 1;
@@ -217,23 +217,22 @@ impl Context {
         let deadline_ms = self.now.mono_ms + self.settings.request_ms;
         let state = self.routing.sends.queues.get_or_insert_with(raft_group, || SendQueue {
             epoch: 0,
-            first: begin,
             last: None,
-            queue: VecDeque::new(),
+            queue: NumberedQueue::starting_at(begin),
             due_ms: None,
-            backoff_ms: RETRY_MS,
+            backoff: Backoff::FIRST,
         });
-        let number = state.first.wrapping_add(u64::try_from(state.queue.len()).unwrap_or(0));
+        let number = state.queue.next_number();
         let task = SendTask { message, recipients, trusted, origin, from, number, original };
         let task = Arc::new(task);
-        state.queue.push_back(Some(PendingSend {
+        state.queue.push(Some(PendingSend {
             task: task.clone(),
             deadline_ms,
             since_us: self.now.mono_us,
             transmissions: u32::from(reachable && state.due_ms.is_none()),
+            _charge: self.memory.sends.charge(size),
         }));
         self.routing.sends.count += 1;
-        self.routing.sends.size += size;
         self.routing.sends.large_size += large_size;
         if state.due_ms.is_some() {
             return;
@@ -260,12 +259,11 @@ impl Context {
         };
         match outcome {
             SendOutcome::Done { message_id, seq, code } => {
-                let index = usize::try_from(number.wrapping_sub(state.first)).unwrap_or(usize::MAX);
-                let Some(pending) = state.queue.get_mut(index).and_then(Option::take) else {
+                let Some(pending) = state.queue.take(number) else {
                     return;
                 };
-                state.backoff_ms = RETRY_MS;
-                state.shrink();
+                state.backoff = Backoff::FIRST;
+                state.queue.trim();
                 self.routing.sends.forget(&pending);
                 if code == Code::Success {
                     self.routing.sends.on_stored(&pending, self.now);
@@ -284,9 +282,9 @@ impl Context {
                 if !current || state.due_ms.is_some() {
                     return;
                 }
-                let due_ms = self.now.mono_ms + state.backoff_ms;
+                let due_ms = self.now.mono_ms + state.backoff.delay_ms();
                 state.due_ms = Some(due_ms);
-                state.backoff_ms = (2 * state.backoff_ms).min(RETRY_MS_MAX);
+                state.backoff.double();
                 self.routing.schedule_retry(due_ms);
             }
         }
@@ -305,9 +303,9 @@ impl Context {
         state.due_ms = None;
         state.epoch += 1;
         let epoch = Epoch { incarnation, count: state.epoch };
-        state.queue.iter_mut().flatten().for_each(|pending| pending.transmissions += 1);
+        state.queue.slots_mut().flatten().for_each(|pending| pending.transmissions += 1);
         let tasks: Vec<Arc<SendTask>> =
-            state.queue.iter().flatten().map(|pending| pending.task.clone()).collect();
+            state.queue.iter().map(|pending| pending.task.clone()).collect();
         state.last = tasks.last().map(|task| task.number);
         let mut after = None;
         for task in tasks {
@@ -360,14 +358,13 @@ impl Context {
         let now = self.overdue_ms();
         let mut overdue = Vec::new();
         for (_, state) in self.routing.sends.queues.iter_mut() {
-            for index in 0..state.queue.len() {
-                match state.queue.get_mut(index) {
-                    Some(Some(pending)) if pending.deadline_ms > now => break,
-                    Some(pending) => overdue.extend(pending.take()),
-                    None => break,
+            for slot in state.queue.slots_mut() {
+                if slot.as_ref().is_some_and(|pending| pending.deadline_ms > now) {
+                    break;
                 }
+                overdue.extend(slot.take());
             }
-            state.shrink();
+            state.queue.trim();
         }
         for pending in overdue {
             self.routing.sends.forget(&pending);

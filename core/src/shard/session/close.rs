@@ -140,9 +140,9 @@ impl Sessions {
 
 impl Session {
     /// Empties the unacknowledged queue. Returns its messages if they should raise offline events.
-    fn take_unacked(&mut self, ctx: &mut Context) -> Option<Vec<SharedMessage>> {
+    fn take_unacked(&mut self, ctx: &Context) -> Option<Vec<SharedMessage>> {
         let live = self.live_mut()?;
-        let messages = live.unacked.take_all(&mut ctx.unacked_size);
+        let messages = live.unacked.take_all();
         (ctx.has_offline_events() && live.is_master()).then_some(messages)
     }
 }

@@ -220,7 +220,7 @@ impl Sessions {
             since_ms: ctx.now.clock_ms(),
             until_ms: if let Jwt::Valid { until_ms } = jwt { until_ms } else { u64::MAX },
             history: None,
-            unacked: UnackedQueue::default(),
+            unacked: UnackedQueue::new(&ctx.memory.unacked),
             rpc_sends: None,
             waiting: 0,
             waiting_size: 0,

@@ -1,60 +1,137 @@
 //! Master sessions that have just closed. Their presence owner counts them as online until it learns
 //! of that, so messages already on their way must raise `msg.offline` here.
 
-use std::collections::VecDeque;
-
 use crate::{
     model::{
         id::{ConnId, Name},
         message::SharedMessage,
     },
-    shard::{context::Context, task::Task},
+    shard::{
+        context::Context,
+        memory::{BudgetQueue, Budgeted, Memory},
+        task::Task,
+    },
     util::map::{Map, Set},
 };
 
 /// Longer than a push is queued or retransmitted.
 const RETENTION_MS: u64 = 30_000;
-const COUNT_MAX: usize = 65_536;
+/// The oldest records are dropped beyond this fraction of the budget for unacknowledged RECVs.
+const BUDGET_DIVISOR: usize = 4;
 
-#[derive(Default)]
 pub(crate) struct Departed {
-    /// The uid, and the IDs of the messages already reported.
-    sessions: Map<ConnId, (Name, Set<i64>)>,
-    expiries: VecDeque<(u64, ConnId)>,
+    /// Oldest first.
+    queue: BudgetQueue<Departure>,
+    /// Each connection's position in `queue`, counting the records that have expired.
+    positions: Map<ConnId, usize>,
+    expired_count: usize,
+}
+
+struct Departure {
+    conn: ConnId,
+    uid: Name,
+    /// The IDs of the messages already reported.
+    reported: Set<i64>,
+    due_ms: u64,
+}
+
+impl Budgeted for Departure {
+    /// Includes the overhead of the hash tables.
+    fn size(&self) -> usize {
+        size_of::<Self>() + 32 + self.uid.len() + 24 * self.reported.len()
+    }
 }
 
 impl Departed {
+    pub(super) fn new(memory: &Memory) -> Self {
+        Self {
+            queue: BudgetQueue::new(&memory.unacked),
+            positions: Map::default(),
+            expired_count: 0,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
     pub(super) fn insert(&mut self, conn: ConnId, uid: Name, now_ms: u64) {
-        self.sessions.insert(conn, (uid, Set::default()));
-        self.expiries.push_back((now_ms + RETENTION_MS, conn));
+        self.positions.insert(conn, self.expired_count + self.queue.len());
+        let due_ms = now_ms + RETENTION_MS;
+        self.queue.push_back(Departure { conn, uid, reported: Set::default(), due_ms });
         self.expire(now_ms);
     }
 
     pub(super) fn expire(&mut self, now_ms: u64) {
-        while let Some(&(due_ms, conn)) = self.expiries.front()
-            && (due_ms <= now_ms || self.expiries.len() > COUNT_MAX)
+        let size_max = self.queue.account().limit() / BUDGET_DIVISOR;
+        while let is_full = self.queue.size() > size_max
+            && let Some(oldest) = self.queue.pop_front_if(|first| is_full || first.due_ms <= now_ms)
         {
-            self.expiries.pop_front();
-            self.sessions.swap_remove(&conn);
+            self.positions.swap_remove(&oldest.conn);
+            self.expired_count += 1;
         }
+        self.queue.shrink_if_empty();
+    }
+
+    fn index_of(&self, conn: ConnId) -> Option<usize> {
+        Some(self.positions.get(&conn)? - self.expired_count)
     }
 
     /// Handles a push to a connection that no longer exists.
     #[cold]
     pub(super) fn on_push(&self, ctx: &mut Context, conn: ConnId, message: &SharedMessage) {
-        if let Some((uid, reported)) = self.sessions.get(&conn)
+        if let Some(departure) = self.index_of(conn).and_then(|index| self.queue.get(index))
             && message.is_stored()
-            && !reported.contains(&message.id)
+            && !departure.reported.contains(&message.id)
         {
-            let (uid, messages) = (uid.clone(), vec![message.clone()]);
+            let (uid, messages) = (departure.uid.clone(), vec![message.clone()]);
             ctx.tasks.push_back(Task::Unacknowledged { uid, messages, lost: Some(conn) });
         }
     }
 
     /// Removes the messages that were already reported for `conn`, and records the others.
     pub(crate) fn deduplicate(&mut self, conn: ConnId, messages: &mut Vec<SharedMessage>) {
-        if let Some((_, reported)) = self.sessions.get_mut(&conn) {
-            messages.retain(|message| reported.insert(message.id));
+        if let Some(index) = self.index_of(conn) {
+            self.queue.update(index, |departure| {
+                messages.retain(|message| departure.reported.insert(message.id));
+            });
         }
+    }
+
+    /// The bytes that it should have charged to the budget.
+    pub(super) fn audit(&self) -> usize {
+        assert_eq!(self.positions.len(), self.queue.len(), "departed sessions");
+        self.queue.audit()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        memory_budget::Budget,
+        model::{id::ShardId, message::Message},
+    };
+
+    #[test]
+    fn reported_ids_count_towards_the_limit() {
+        let memory = Memory::new(Budget(1 << 20));
+        let mut departed = Departed::new(&memory);
+        let conn = |index| ConnId::new(ShardId(0), index, 1);
+        let report = |departed: &mut Departed, index| {
+            let mut messages =
+                (0..100).map(|id| Message { id, ..Message::example() }.into()).collect();
+            departed.deduplicate(conn(index), &mut messages);
+            messages.len()
+        };
+        for index in 0..100 {
+            departed.insert(conn(index), "ann".into(), 0);
+            assert_eq!(report(&mut departed, index), 100);
+        }
+        departed.expire(0);
+        assert!((1..=memory.unacked.limit() / BUDGET_DIVISOR).contains(&memory.unacked.used()));
+        assert_eq!([report(&mut departed, 0), report(&mut departed, 99)], [100, 0]);
+        departed.expire(RETENTION_MS);
+        assert_eq!(memory.unacked.used(), 0);
     }
 }

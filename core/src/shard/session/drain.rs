@@ -37,11 +37,6 @@ impl Sessions {
         self.drain = Some(Drain { end_ms: now + SERVE_MS, poll_ms: now, share });
     }
 
-    /// Whether connections remain to be drained.
-    pub(crate) fn is_draining(&self) -> bool {
-        self.drain.is_some()
-    }
-
     /// Closes the next connections that have no pending send, or all connections at the deadline.
     pub(super) fn continue_drain(&mut self, ctx: &mut Context) {
         let now = ctx.now.mono_ms;

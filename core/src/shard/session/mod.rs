@@ -17,6 +17,7 @@ mod connect;
 mod departed;
 mod drain;
 mod idle_timeout;
+mod invariants;
 mod notifications;
 mod push;
 mod push_history;
@@ -40,7 +41,7 @@ use self::{
     unacked::UnackedQueue,
     window::{Reading, SendWindow},
 };
-use super::context::Context;
+use super::{context::Context, memory::Memory, schedule::Status};
 use crate::{
     effect::{Effect, Outbox, Port},
     model::{
@@ -61,7 +62,6 @@ use crate::{
 };
 
 /// The connections of this shard. Has no access to channel state.
-#[derive(Default)]
 pub(crate) struct Sessions {
     conns: Vec<Option<Box<Conn>>>,
     connection_count: u64,
@@ -250,6 +250,23 @@ impl Traffic {
 }
 
 impl Sessions {
+    pub(crate) fn new(memory: &Memory) -> Self {
+        Self {
+            conns: Vec::new(),
+            connection_count: 0,
+            session_count: 0,
+            idle_timers: BinaryHeap::new(),
+            server_key: None,
+            drain: None,
+            departed: Departed::new(memory),
+            next_retry_scan_ms: 0,
+            retry_cursor: None,
+            window: SendWindow::default(),
+            unchecked: Unchecked::default(),
+            batch: SealBatch::default(),
+        }
+    }
+
     /// Registers an accepted socket.
     pub(crate) fn open(&mut self, ctx: &Context, conn: ConnId, port: Port, peer: SocketAddr) {
         let transport = match port {
@@ -324,12 +341,27 @@ impl Sessions {
         }
     }
 
-    /// The earliest timer deadline.
-    pub(crate) fn wake_at_ms(&self) -> Option<u64> {
-        let idle = self.idle_timers.peek().map(|Reverse((due, _))| *due);
-        let drain = self.drain.as_ref().map(Drain::due_ms);
-        let retry = (self.session_count > 0).then_some(self.next_retry_scan_ms);
-        [idle, drain, retry].into_iter().flatten().min()
+    pub(crate) fn report(&self, status: &mut Status) {
+        let Self {
+            conns: _,
+            connection_count: _,
+            session_count,
+            idle_timers,
+            server_key: _,
+            drain,
+            departed,
+            next_retry_scan_ms,
+            retry_cursor,
+            window,
+            unchecked: _,
+            batch: _,
+        } = self;
+        status.has_work |= !window.resumable.is_empty();
+        status.has_output |= retry_cursor.is_some();
+        status.wake_at(idle_timers.peek().map(|Reverse((due_ms, _))| *due_ms));
+        status.wake_at(drain.as_ref().map(Drain::due_ms));
+        status.wake_at((*session_count > 0 || !departed.is_empty()).then_some(*next_retry_scan_ms));
+        status.delays_shutdown_if(|| drain.is_some());
     }
 
     pub(crate) fn infos(&self, ctx: &Context) -> Vec<ConnectionInfo> {

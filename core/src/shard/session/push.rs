@@ -9,7 +9,6 @@ use super::{
 };
 use crate::{
     effect::{Effect, Outbox},
-    memory_budget::Queue,
     model::{
         channel_info::kind,
         id::{ConnId, SYSTEM_UID},
@@ -76,7 +75,7 @@ impl Sessions {
             return self.push_notification(ctx, message, conns);
         }
         let charge = UnackedPush::charge_of(message, sharers);
-        let is_over_budget = ctx.unacked_size > ctx.settings.budget.limit(Queue::Unacked);
+        let is_over_budget = ctx.memory.unacked.is_full();
         let mut last = LastPacket::default();
         let order = ctx.routing.has_peers().then(|| ordering_key(message));
         let mut late = Vec::new();
@@ -126,7 +125,7 @@ impl Sessions {
             }
             if message.is_stored() {
                 let waiting = UnackedPush::new(message.clone(), charge, ctx.now.mono_ms);
-                live.unacked.push(waiting, &mut ctx.unacked_size);
+                live.unacked.push(waiting);
                 live.shrink_unacked(ctx, is_silent, is_over_budget);
             }
         }
@@ -160,7 +159,7 @@ impl Live {
         if !self.unacked.exceeds(count_max, size_max) {
             return;
         }
-        let (messages, count) = self.unacked.shrink((count_max, size_max), &mut ctx.unacked_size);
+        let (messages, count) = self.unacked.shrink(count_max, size_max);
         ctx.metrics.retries_dropped += u64::try_from(count).unwrap_or(u64::MAX);
         if is_silent && self.is_master() {
             let uid = self.uid.clone();

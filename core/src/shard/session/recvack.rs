@@ -64,7 +64,7 @@ pub(super) fn on_recvack(
     let Some(live) = link.session.live_mut().filter(|_| !flags.no_persist) else {
         return;
     };
-    let Some(message) = live.unacked.acknowledge(message_id, &mut ctx.unacked_size) else {
+    let Some(message) = live.unacked.acknowledge(message_id) else {
         return;
     };
     if ctx.settings.traces && message.channel.kind == kind::PERSON {

@@ -12,10 +12,6 @@ const SLICE_COST: usize = 64 << 10;
 const VISIT_COST: usize = 32;
 
 impl Sessions {
-    pub(crate) fn is_retransmitting(&self) -> bool {
-        self.retry_cursor.is_some()
-    }
-
     /// Continues the scan, if one is in progress.
     pub(crate) fn retransmit_unacked(&mut self, ctx: &mut Context) {
         let mut left = SLICE_COST;
@@ -44,13 +40,13 @@ impl ConnState {
         };
         live.expire_history(now);
         while *left > 0
-            && let Some(mut waiting) = live.unacked.pop_due(due_ms, &mut ctx.unacked_size)
+            && let Some(mut waiting) = live.unacked.pop_due(due_ms)
         {
             *left = left.saturating_sub(waiting.message.size());
             if waiting.retries >= ctx.settings.retry_count_max {
                 ctx.metrics.retries_dropped += 1;
                 if live.is_master() {
-                    live.unacked.push_exhausted(waiting, &mut ctx.unacked_size);
+                    live.unacked.push_exhausted(waiting);
                 }
                 continue;
             }
@@ -64,7 +60,7 @@ impl ConnState {
                 self.traffic.count_message_out(size);
                 ctx.metrics.traffic.count_message_out(size);
             }
-            live.unacked.push(waiting, &mut ctx.unacked_size);
+            live.unacked.push(waiting);
         }
     }
 }

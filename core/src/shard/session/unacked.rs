@@ -1,9 +1,10 @@
 //! RECVs of one connection that wait for their RECVACK (docs/reference/client-protocol.md#recvack), oldest push first;
 //! bounded by count and by bytes.
 
-use std::collections::VecDeque;
-
-use crate::model::message::SharedMessage;
+use crate::{
+    model::message::SharedMessage,
+    shard::memory::{Account, BudgetQueue, Budgeted},
+};
 
 /// A RECV that awaits its RECVACK.
 #[derive(Debug)]
@@ -29,115 +30,127 @@ impl UnackedPush {
     }
 }
 
+impl Budgeted for UnackedPush {
+    #[inline]
+    fn size(&self) -> usize {
+        self.message.payload.len()
+    }
+
+    #[inline]
+    fn charge(&self) -> usize {
+        self.charge as usize
+    }
+}
+
 /// How far an acknowledgement is searched for if its RECV has probably been dropped.
 const STALE_SEARCH: usize = 8;
 
-/// A connection's unacknowledged pushes. Methods keep `total`, the charges of all connections, up
-/// to date.
-#[derive(Debug, Default)]
+/// A connection's unacknowledged pushes.
+#[derive(Debug)]
 pub(super) struct UnackedQueue {
-    queue: VecDeque<UnackedPush>,
+    queue: BudgetQueue<UnackedPush>,
     lag: Option<Box<Lag>>,
-    /// Total payload bytes.
-    size: usize,
 }
 
 /// State that only a client that is far behind needs.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Lag {
     /// Pushes that have exhausted their retries. They are retained until acknowledged or reported
     /// as offline events.
-    exhausted: VecDeque<UnackedPush>,
+    exhausted: BudgetQueue<UnackedPush>,
     /// The highest message id dropped by [`UnackedQueue::shrink`].
     dropped_id: i64,
 }
 
 impl UnackedQueue {
+    pub(super) fn new(account: &Account) -> Self {
+        Self { queue: BudgetQueue::new(account), lag: None }
+    }
+
     /// The number of unacknowledged pushes.
     pub(super) fn count(&self) -> usize {
         self.queue.len() + self.lag.as_ref().map_or(0, |lag| lag.exhausted.len())
     }
 
-    fn charge(&mut self, waiting: &UnackedPush, total: &mut usize) {
-        self.size += waiting.message.payload.len();
-        *total += waiting.charge as usize;
+    /// Their payload bytes.
+    fn size(&self) -> usize {
+        self.queue.size() + self.lag.as_ref().map_or(0, |lag| lag.exhausted.size())
     }
 
-    fn refund(&mut self, waiting: &UnackedPush, total: &mut usize) {
-        self.size -= waiting.message.payload.len();
-        *total -= waiting.charge as usize;
+    fn lag_mut(&mut self) -> &mut Lag {
+        let account = self.queue.account();
+        self.lag.get_or_insert_with(|| {
+            Box::new(Lag { exhausted: BudgetQueue::new(account), dropped_id: 0 })
+        })
+    }
+
+    /// The bytes that it should have charged to the budget.
+    pub(super) fn audit(&self) -> usize {
+        self.queue.audit() + self.lag.as_ref().map_or(0, |lag| lag.exhausted.audit())
     }
 
     /// Adds a push that was just written.
-    pub(super) fn push(&mut self, waiting: UnackedPush, total: &mut usize) {
-        self.charge(&waiting, total);
+    pub(super) fn push(&mut self, waiting: UnackedPush) {
         self.queue.push_back(waiting);
     }
 
     /// Adds a push that will not be retransmitted again.
-    pub(super) fn push_exhausted(&mut self, waiting: UnackedPush, total: &mut usize) {
-        self.charge(&waiting, total);
-        self.lag.get_or_insert_default().exhausted.push_back(waiting);
+    pub(super) fn push_exhausted(&mut self, waiting: UnackedPush) {
+        self.lag_mut().exhausted.push_back(waiting);
     }
 
     /// Removes and returns an acknowledged message. Unknown IDs are ignored.
-    pub(super) fn acknowledge(
-        &mut self,
-        message_id: i64,
-        total: &mut usize,
-    ) -> Option<SharedMessage> {
+    pub(super) fn acknowledge(&mut self, message_id: i64) -> Option<SharedMessage> {
         // Clients acknowledge in order: nearly always it is the first. A full search for each dropped one would slow
         // an overloaded shard down further.
         let is_stale = self.lag.as_ref().is_some_and(|lag| message_id <= lag.dropped_id);
         let reach = if is_stale { STALE_SEARCH } else { usize::MAX };
         let is_match = |waiting: &UnackedPush| waiting.message.id == message_id;
-        let take = |queue: &mut VecDeque<UnackedPush>| {
+        let take = |queue: &mut BudgetQueue<UnackedPush>| {
             let index = queue.iter().take(reach).position(is_match)?;
             queue.remove(index)
         };
-        let waiting = match self.queue.pop_front_if(|first| is_match(first)) {
+        let waiting = match self.queue.pop_front_if(is_match) {
             Some(first) => first,
             None => take(&mut self.queue).or_else(|| take(&mut self.lag.as_mut()?.exhausted))?,
         };
-        self.refund(&waiting, total);
         if self.queue.is_empty() {
             self.lag.take_if(|lag| lag.exhausted.is_empty());
-            if self.queue.capacity() > 32 {
-                self.queue = VecDeque::new();
-            }
+            self.queue.shrink_if_empty();
         }
         Some(waiting.message)
     }
 
     /// Removes the oldest push, starting with those that have exhausted their retries.
-    fn pop_oldest(&mut self, total: &mut usize) -> Option<SharedMessage> {
+    fn pop_oldest(&mut self) -> Option<SharedMessage> {
         let exhausted = self.lag.as_mut().and_then(|lag| lag.exhausted.pop_front());
         let waiting = exhausted.or_else(|| self.queue.pop_front())?;
-        self.refund(&waiting, total);
         Some(waiting.message)
     }
 
     /// Removes and returns all messages, oldest push first.
-    pub(super) fn take_all(&mut self, total: &mut usize) -> Vec<SharedMessage> {
-        std::iter::from_fn(|| self.pop_oldest(total)).collect()
+    pub(super) fn take_all(&mut self) -> Vec<SharedMessage> {
+        std::iter::from_fn(|| self.pop_oldest()).collect()
     }
 
+    #[inline]
     pub(super) fn exceeds(&self, count_max: usize, size_max: usize) -> bool {
-        self.count() > count_max || (self.size > size_max && self.count() > 1)
+        let count = self.count();
+        count > count_max || (count > 1 && self.size() > size_max)
     }
 
     /// Drops the oldest pushes until the rest fit the limits. Also returns how many of them still
     /// had retries left.
     pub(super) fn shrink(
         &mut self,
-        (count_max, size_max): (usize, usize),
-        total: &mut usize,
+        count_max: usize,
+        size_max: usize,
     ) -> (Vec<SharedMessage>, usize) {
         let (mut dropped, repeated) = (Vec::new(), self.queue.len());
         while self.exceeds(count_max, size_max)
-            && let Some(message) = self.pop_oldest(total)
+            && let Some(message) = self.pop_oldest()
         {
-            let lag = self.lag.get_or_insert_default();
+            let lag = self.lag_mut();
             lag.dropped_id = lag.dropped_id.max(message.id);
             dropped.push(message);
         }
@@ -145,10 +158,8 @@ impl UnackedQueue {
     }
 
     /// Removes the first push if it was written at or before `pushed_ms`.
-    pub(super) fn pop_due(&mut self, pushed_ms: u64, total: &mut usize) -> Option<UnackedPush> {
-        let waiting = self.queue.pop_front_if(|first| first.pushed_ms <= pushed_ms)?;
-        self.refund(&waiting, total);
-        Some(waiting)
+    pub(super) fn pop_due(&mut self, pushed_ms: u64) -> Option<UnackedPush> {
+        self.queue.pop_front_if(|first| first.pushed_ms <= pushed_ms)
     }
 }
 
@@ -157,47 +168,43 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::model::message::Message;
+    use crate::{memory_budget::Budget, model::message::Message, shard::memory::Memory};
 
-    fn queue(ids: impl Iterator<Item = i64>, total: &mut usize) -> UnackedQueue {
-        let mut queue = UnackedQueue::default();
+    fn queue(ids: impl Iterator<Item = i64>) -> UnackedQueue {
+        let mut queue = UnackedQueue::new(&Memory::new(Budget::default()).unacked);
         for (pushed_ms, id) in (1..).zip(ids) {
             let message =
                 Arc::new(Message { id, payload: vec![0; 10].into(), ..Message::example() });
-            queue.push(UnackedPush::new(message, 1, pushed_ms), total);
+            queue.push(UnackedPush::new(message, 1, pushed_ms));
         }
         queue
     }
 
-    fn take_due(queue: &mut UnackedQueue, pushed_ms: u64, total: &mut usize) -> Vec<UnackedPush> {
-        std::iter::from_fn(|| queue.pop_due(pushed_ms, total)).collect()
+    fn take_due(queue: &mut UnackedQueue, pushed_ms: u64) -> Vec<UnackedPush> {
+        std::iter::from_fn(|| queue.pop_due(pushed_ms)).collect()
     }
 
     #[test]
     fn limits_drop_oldest_and_keep_newest() {
-        let total = &mut 0;
-        let mut waiting = queue(1..=10, total);
+        let mut waiting = queue(1..=10);
         let mut shrink = |count_max, size_max| -> Vec<i64> {
-            let (dropped, count) = waiting.shrink((count_max, size_max), total);
+            let (dropped, count) = waiting.shrink(count_max, size_max);
             assert_eq!(dropped.len(), count);
             dropped.iter().map(|message| message.id).collect()
         };
         assert_eq!(shrink(8, 1_000), [1, 2]);
         assert_eq!(shrink(8, 35), [3, 4, 5, 6, 7]);
         assert_eq!(shrink(8, 0), [8, 9], "one push remains regardless of size");
-        assert!(
-            waiting.acknowledge(10, total).is_some() && waiting.acknowledge(10, total).is_none()
-        );
-        assert_eq!((waiting.count(), waiting.size, *total), (0, 0, 0));
+        assert!(waiting.acknowledge(10).is_some() && waiting.acknowledge(10).is_none());
+        assert_eq!((waiting.count(), waiting.size(), waiting.queue.account().used()), (0, 0, 0));
     }
 
     #[test]
     fn pops_only_due_pushes() {
-        let total = &mut 0;
-        let mut waiting = queue(1..=4, total);
-        let due: Vec<i64> = take_due(&mut waiting, 2, total).iter().map(|u| u.message.id).collect();
+        let mut waiting = queue(1..=4);
+        let due: Vec<i64> = take_due(&mut waiting, 2).iter().map(|u| u.message.id).collect();
         assert_eq!(due, [1, 2]);
-        assert_eq!((waiting.count(), waiting.size), (2, 20));
+        assert_eq!((waiting.count(), waiting.size()), (2, 20));
     }
 
     #[test]
@@ -205,29 +212,28 @@ mod tests {
         let ids = |messages: &[SharedMessage]| -> Vec<i64> {
             messages.iter().map(|message| message.id).collect()
         };
-        let total = &mut 0;
-        let mut waiting = queue(1..=6, total);
-        for exhausted in take_due(&mut waiting, 4, total) {
-            waiting.push_exhausted(exhausted, total);
+        let mut waiting = queue(1..=6);
+        for exhausted in take_due(&mut waiting, 4) {
+            waiting.push_exhausted(exhausted);
         }
-        assert_eq!((waiting.count(), waiting.size), (6, 60));
-        let due: Vec<UnackedPush> = take_due(&mut waiting, u64::MAX, total);
+        assert_eq!((waiting.count(), waiting.size()), (6, 60));
+        let due: Vec<UnackedPush> = take_due(&mut waiting, u64::MAX);
         assert_eq!(due.iter().map(|unacked| unacked.message.id).collect::<Vec<i64>>(), [5, 6]);
-        due.into_iter().for_each(|unacked| waiting.push(unacked, total));
-        let (dropped, count) = waiting.shrink((5, 1_000), total);
+        due.into_iter().for_each(|unacked| waiting.push(unacked));
+        let (dropped, count) = waiting.shrink(5, 1_000);
         assert_eq!(
             (ids(&dropped), count),
             (vec![1], 0),
             "already counted when its retries ran out"
         );
-        assert!(waiting.acknowledge(3, total).is_some() && waiting.acknowledge(3, total).is_none());
-        let (dropped, count) = waiting.shrink((1, 1_000), total);
+        assert!(waiting.acknowledge(3).is_some() && waiting.acknowledge(3).is_none());
+        let (dropped, count) = waiting.shrink(1, 1_000);
         assert_eq!((ids(&dropped), count), (vec![2, 4, 5], 1));
         dropped
             .into_iter()
             .take(1)
-            .for_each(|message| waiting.push_exhausted(UnackedPush::new(message, 1, 0), total));
-        assert_eq!(ids(&waiting.take_all(total)), [2, 6]);
-        assert_eq!((waiting.count(), waiting.size, *total), (0, 0, 0));
+            .for_each(|message| waiting.push_exhausted(UnackedPush::new(message, 1, 0)));
+        assert_eq!(ids(&waiting.take_all()), [2, 6]);
+        assert_eq!((waiting.count(), waiting.size(), waiting.queue.account().used()), (0, 0, 0));
     }
 }

@@ -6,7 +6,6 @@ use std::collections::VecDeque;
 use super::{ConnState, Live, Sessions};
 use crate::{
     effect::Effect,
-    memory_budget::Queue,
     model::id::ConnId,
     shard::{context::Context, flow::Meter},
 };
@@ -39,9 +38,9 @@ pub(super) enum Reading {
 #[derive(Debug, Default)]
 pub(super) struct SendWindow {
     /// Connections with unacknowledged sends.
-    senders: usize,
+    pub(super) senders: usize,
     acknowledged: Meter<LATENCY_MS>,
-    resumable: VecDeque<ConnId>,
+    pub(super) resumable: VecDeque<ConnId>,
 }
 
 impl SendWindow {
@@ -51,7 +50,7 @@ impl SendWindow {
         let window = || {
             let measured = self.acknowledged.recent(ctx.now.mono_ms);
             let min = WINDOW_MIN / usize::from(ctx.settings.shard_count.clamp(1, 4));
-            measured.max(min).min(ctx.settings.budget.limit(Queue::Sends) / 4)
+            measured.max(min).min(ctx.memory.sends.limit() / 4)
         };
         live.waiting as usize * divisor >= ctx.settings.connection_window_max
             || (size >= SHARE_MIN && size * self.senders >= window())
@@ -102,10 +101,6 @@ impl ConnState {
 }
 
 impl Sessions {
-    pub(crate) fn has_resumable(&self) -> bool {
-        !self.window.resumable.is_empty()
-    }
-
     /// Processes the buffered frames of connections that have room again, then resumes their sockets.
     pub(crate) fn resume(&mut self, ctx: &mut Context) {
         for _ in 0..RESUMED_PER_STEP_MAX {

@@ -185,7 +185,7 @@ pub(crate) struct FanOut {
 }
 
 /// The party to notify when a delivery completes.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Completion {
     /// No notification is needed.
     None,

@@ -3,6 +3,7 @@
 mod delivery;
 mod failover;
 mod joining;
+mod memory;
 mod sending;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};

@@ -1,0 +1,124 @@
+//! All rooms of a shard share one part of the memory budget (G18).
+
+use jindou_core::{
+    memory_budget::{Budget, Queue},
+    model::id::{RaftGroupId, ShardId},
+};
+
+use super::*;
+
+const BUDGET: Budget = Budget(8 << 20);
+const LIMIT: usize = BUDGET.limit(Queue::Rooms);
+const ROOM_COUNT: usize = 16;
+/// Node 0 leads everything, and the viewers are on this one.
+const VIEWING: usize = 1;
+
+/// Rooms with one viewer each.
+fn watched_rooms(update: RoomUpdate) -> (Nodes, Vec<(String, Client)>) {
+    let mut nodes = Nodes::with(&[1, 1, 1], 3, 2, |all| all.budget = BUDGET);
+    (0..2).for_each(|number| nodes.lead(RaftGroupId(number), 0));
+    nodes.advance(2_000);
+    let rooms = (0..ROOM_COUNT).map(|number| {
+        let id = format!("room{number}");
+        let create = change(ChannelId::new(&*id, kind::LIVE), RoomChange::Update(update.clone()));
+        assert_eq!(nodes.request_wait(0, &id, create), Reply::Done);
+        let viewer = nodes.connect(VIEWING, &format!("viewer{number}"));
+        nodes.write_sub(viewer, "subscribe", &id, Value::Null);
+        assert_eq!(nodes.seen(viewer), ["=1"]);
+        (id, viewer)
+    });
+    let rooms = rooms.collect();
+    (nodes, rooms)
+}
+
+fn post_to(nodes: &mut Nodes, room: &str, number: &str, size: usize) {
+    let (channel, payload) = (ChannelId::new(room, kind::LIVE), vec![b'x'; size].into());
+    let request = Request::Send(Box::new(ApiSend { channel, payload, ..post(number) }));
+    nodes.request(0, Target::Id(room.into()), request);
+}
+
+/// Lets messages travel without waiting for a congested node to become idle.
+fn settle(nodes: &mut Nodes) {
+    (0..20).for_each(|_| _ = nodes.turn(usize::MAX));
+}
+
+fn used(nodes: &mut Nodes, node: usize) -> usize {
+    let token = nodes.request(node, Target::Shard(ShardId(0)), Request::Metrics);
+    settle(nodes);
+    let Some(Reply::Metrics(metrics)) = nodes.take_reply(token) else { panic!("no metrics") };
+    metrics.flow.usage.get(Queue::Rooms)
+}
+
+fn seqs(range: impl Iterator<Item = usize>) -> Vec<String> {
+    range.map(|seq| seq.to_string()).collect()
+}
+
+#[test]
+fn g18_backlogs_shrink_to_fit_the_budget() {
+    let (mut nodes, rooms) = watched_rooms(RoomUpdate { backlog: Some(50), ..Default::default() });
+    for (room, viewer) in &rooms {
+        (0..20).for_each(|number| post_to(&mut nodes, room, &number.to_string(), 1_000));
+        assert_eq!(nodes.seen(*viewer), seqs(1..=20));
+        for node in [0, VIEWING] {
+            let used = used(&mut nodes, node);
+            assert!((20_000..=LIMIT).contains(&used), "{used} bytes on node {node}");
+        }
+        nodes.advance(250);
+    }
+
+    // Early and late rooms alike keep their newest messages.
+    let ann = nodes.connect(VIEWING, "ann");
+    for (room, _) in &rooms {
+        nodes.write_sub(ann, "subscribe", room, Value::Null);
+        let backlog = nodes.seen(ann).split_off(1);
+        assert!(backlog.len() >= 4, "{room}: {backlog:?}");
+        assert_eq!(backlog, seqs(21 - backlog.len()..=20));
+        nodes.write_sub(ann, "unsubscribe", room, Value::Null);
+        assert_eq!(nodes.seen(ann), ["=1"]);
+    }
+
+    rooms.iter().for_each(|(_, viewer)| nodes.disconnect(*viewer));
+    nodes.advance(1_000);
+    assert_eq!([used(&mut nodes, 0), used(&mut nodes, VIEWING)], [0, 0]);
+}
+
+#[test]
+fn g18_queued_output_skips_viewers_messages_first_and_spares_members() {
+    let (mut nodes, rooms) = watched_rooms(RoomUpdate { rate: Some(1_000), ..Default::default() });
+    let (ann, bob) = (nodes.connect(2, "ann"), nodes.connect(VIEWING, "bob"));
+    let (first, first_viewer) = rooms[0].clone();
+    let (channel, uids) = (ChannelId::new(&*first, kind::LIVE), vec!["bob".into()]);
+    let add = Request::ChangeList { channel, list: List::Members, change: ListChange::Add, uids };
+    assert_eq!(nodes.request_wait(0, &first, add), Reply::Done);
+
+    for (room, _) in &rooms {
+        nodes.write_sub(ann, "subscribe", room, Value::Null);
+        assert_eq!(nodes.seen(ann), ["=1"]);
+    }
+    nodes.congested = Some(VIEWING);
+    for (room, _) in &rooms {
+        (0..50).for_each(|number| nodes.send(ann, room, kind::LIVE, &number.to_string()));
+        settle(&mut nodes);
+    }
+    let of_viewers = used(&mut nodes, VIEWING);
+    assert!((1..LIMIT / 2).contains(&of_viewers), "{of_viewers} bytes");
+
+    // Exempt senders have a reserve, but no more than that.
+    for (room, _) in &rooms {
+        post_to(&mut nodes, room, "exempt", 15_000);
+        settle(&mut nodes);
+    }
+    let of_all = used(&mut nodes, VIEWING);
+    assert!((of_viewers + 15_000..=LIMIT).contains(&of_all), "{of_all} bytes");
+    post_to(&mut nodes, &first, "skipped", 15_000);
+    settle(&mut nodes);
+
+    nodes.congested = None;
+    nodes.advance(500);
+    assert_eq!(nodes.seen(bob), seqs(1..=52), "G8");
+    assert_eq!(nodes.seen(first_viewer), seqs(1..=51));
+    let received: usize = rooms[1..].iter().map(|(_, viewer)| nodes.seen(*viewer).len()).sum();
+    let skipped = (ROOM_COUNT - 1) * 51 - received + 1;
+    assert_eq!(nodes.room_metrics(first_viewer).skipped, skipped as u64);
+    assert_eq!(used(&mut nodes, VIEWING), 0);
+}
