@@ -59,7 +59,6 @@ pub(crate) struct MockNode {
     pub(crate) manager_token: Option<Secret>,
     /// Logout records by key.
     pub(crate) logouts: Rc<RefCell<BTreeMap<String, Bytes>>>,
-    pub(crate) has_older_nodes: bool,
     pub(crate) content_epoch: Cell<u64>,
     /// The peers' responses to every query.
     pub(crate) peer_responses: Vec<(NodeId, Result<String, String>)>,
@@ -214,10 +213,6 @@ impl Node for Rc<MockNode> {
         all.iter().filter(|(key, _)| key.starts_with(prefix)).map(|(_, v)| v.clone()).collect()
     }
 
-    fn has_older_nodes(&self) -> bool {
-        self.has_older_nodes
-    }
-
     fn content_epoch(&self) -> u64 {
         self.content_epoch.get()
     }
@@ -316,7 +311,6 @@ impl Fixture {
             login_key: Ok(Secret::new("drawn")),
             manager_token: None,
             logouts: Rc::default(),
-            has_older_nodes: false,
             content_epoch: Cell::default(),
             peer_responses: Vec::new(),
             mono_ms: 0,

@@ -186,7 +186,8 @@ pub enum Event {
     /// cluster member keeps serving while it transfers leadership, and then through the new
     /// leaders, so that clients see no errors.
     Drain,
-    /// All nodes support this entry format. It never decreases.
+    /// All nodes support this entry format. It never decreases. Until it reaches that of the previous
+    /// release, only the metadata group is written.
     Format(u8),
     /// The nodes' clocks were sampled. [`ClusterTime::Unknown`] precedes the Raft groups.
     ClusterTime(ClusterTime),

@@ -19,6 +19,7 @@ pub mod memory_budget;
 pub mod model;
 pub mod peer;
 pub mod protocol;
+pub mod release;
 pub mod request;
 pub mod settings;
 pub mod shard;

@@ -12,7 +12,6 @@ use futures::channel::oneshot;
 use jindou_cluster::{METADATA_GROUP, control::metadata::Metadata, placement};
 use jindou_core::{
     effect::Event,
-    entry::FORMAT,
     model::{
         id::{NodeId, RaftGroupId, ShardAddr},
         webhook_event::webhook_flag,
@@ -25,7 +24,7 @@ use serde_json::Value;
 use crate::{
     injected_bugs::InjectedBug,
     link::{Network, fabric::Fabric},
-    node::{Process, ProcessConfig, disk::Disk, limits::Limits, shard::ShardThread},
+    node::{NEWEST_FORMAT, Process, ProcessConfig, disk::Disk, limits::Limits, shard::ShardThread},
     runner::{
         case::{Case, Startup},
         trace::Trace,
@@ -64,8 +63,6 @@ pub struct Cluster {
     /// The network between the nodes.
     pub fabric: Rc<Fabric>,
     pub trace: Rc<Trace>,
-    /// Every node has run the newest release from the beginning.
-    pub is_newest: bool,
     /// Client behaviour in addition to sending and reading.
     pub features: Vec<WorkloadFeature>,
     /// The webhook receiver.
@@ -85,6 +82,11 @@ const FIRST: u64 = 1;
 impl Cluster {
     /// Bootstraps the cluster of a case. Returns when all started nodes are serving.
     pub async fn bootstrap(case: &Case, trace: Rc<Trace>) -> Rc<Self> {
+        Self::bootstrap_in_format(case, trace, case.first_format()).await
+    }
+
+    /// Like [`Self::bootstrap`], with nodes that read this entry format until they are upgraded.
+    pub async fn bootstrap_in_format(case: &Case, trace: Rc<Trace>, format: u8) -> Rc<Self> {
         let Case { seed, node_count, raft_group_count, injected_bug, .. } = *case;
         let fabric = Rc::new(Fabric::new(SimRng::new(seed, "wires")));
         let network = Network::new(
@@ -96,7 +98,6 @@ impl Cluster {
         let cluster = Rc::new(Self {
             fabric,
             trace,
-            is_newest: case.first_format() == FORMAT,
             features: case.features.clone(),
             receiver: Rc::default(),
             network,
@@ -113,7 +114,7 @@ impl Cluster {
         });
         let nodes: Vec<NodeId> = (FIRST..).take(node_count).map(NodeId).collect();
         for node in &nodes {
-            cluster.add_machine(*node, case.first_format());
+            cluster.add_machine(*node, format);
         }
         if case.startup == Startup::SingleNode {
             cluster.launch(nodes[0]);
@@ -185,7 +186,7 @@ impl Cluster {
     /// Adds a node with `through` as its seed. Returns its ID.
     pub fn add_node(&self, through: NodeId) -> NodeId {
         let node = NodeId(self.machines.borrow().keys().map(|node| node.0).max().unwrap_or(0) + 1);
-        self.add_machine(node, FORMAT);
+        self.add_machine(node, NEWEST_FORMAT);
         let mut machines = self.machines.borrow_mut();
         let address = machines[&through].address.clone();
         machines.get_mut(&node).expect("node exists").join = Some((through, address));
@@ -405,11 +406,7 @@ impl Cluster {
     /// flight, and entries waiting for evicted rows.
     fn settings(&self, node: NodeId, machine: &Machine) -> Settings {
         let (mut usual, mut rng) = (Settings::default(), self.rng.borrow_mut());
-        // The first release has no flow control. Tiny limits would make its mock emit envelopes
-        // that are dropped.
-        if machine.format == FORMAT {
-            self.limits.borrow_mut().apply(&mut usual);
-        }
+        self.limits.borrow_mut().apply(&mut usual);
         let has_webhooks = self.features.contains(&WorkloadFeature::Webhooks);
         Settings {
             node,
@@ -492,7 +489,7 @@ impl Cluster {
 
     /// Upgrades a node to the newest release from its next start.
     pub fn upgrade(&self, node: NodeId) {
-        self.machines.borrow_mut().get_mut(&node).expect("node exists").format = FORMAT;
+        self.machines.borrow_mut().get_mut(&node).expect("node exists").format = NEWEST_FORMAT;
     }
 
     /// Stops a node gracefully: transfers leadership, drains clients and exits.

@@ -140,9 +140,6 @@ pub(super) fn decode(mut response: Bytes) -> Result<(usize, Bytes), SourceError>
         GAP => Err(SourceError::Gap),
         UNAVAILABLE | ISOLATED => Err(SourceError::Unavailable(reason())),
         REJECTED => Err(SourceError::Rejected(reason())),
-        b'{' => Err(SourceError::Rejected(
-            "backups are not supported until all nodes are upgraded".to_owned(),
-        )),
         _ => Err(malformed()),
     }
 }

@@ -2,12 +2,11 @@
 
 use bytes::Bytes;
 use jindou_backup::{MAX_PAGE_BYTES, Source as _, SourceError};
-use jindou_cluster::control::message::{ControlResponse, read_request, to_bytes};
 use proptest::{collection::vec, prelude::*};
 
 use super::{
     ClusterSource, Transport,
-    protocol::{self, CHUNK_SIZE_MAX, LINK_PREFIX, Leader, Member, Operation, Read, Request},
+    protocol::{self, CHUNK_SIZE_MAX, Leader, Member, Operation, Read, Request},
     remote::fallback_url,
 };
 
@@ -55,13 +54,6 @@ fn large_page_is_joined_even_if_it_grows_but_not_if_it_shrinks() {
     };
     assert!(read(&page.repeat(2)).unwrap() == page);
     assert!(read(b"").is_err());
-}
-
-#[test]
-fn older_release_is_recognized_by_its_rejection() {
-    let response = to_bytes(&ControlResponse::reject(read_request(LINK_PREFIX).unwrap_err()));
-    let result = protocol::decode(response);
-    assert!(matches!(result, Err(SourceError::Rejected(reason)) if reason.contains("upgraded")));
 }
 
 #[test]

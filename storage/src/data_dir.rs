@@ -36,7 +36,7 @@ use crate::salvage::swap;
 /// The format that this build writes, and the newest it reads. Opening an older directory raises
 /// its version before any other change, so older builds reject it from then on. Data migrations are
 /// in `state/migrate/`; docs/internals/storage-formats.md lists the formats.
-pub const FORMAT_VERSION: u32 = 10;
+pub const FORMAT_VERSION: u32 = jindou_core::release::CURRENT.data_format;
 
 const FORMAT_MAGIC: &str = "jindou";
 pub(crate) const FORMAT_FILE: &str = "FORMAT";

@@ -42,14 +42,13 @@ impl<'a> Revocation<'a> {
 
 impl ApiState {
     /// Whether the user exists and still has the password used at login. Tokens without a
-    /// fingerprint come from external signers with `jwt.secret`, or from the previous release; the
-    /// latter stay valid until all nodes are upgraded.
+    /// fingerprint come from external signers with `jwt.secret`.
     pub(super) fn is_same_password(&self, claims: &Claims, key: &Secret) -> bool {
         let login = &self.settings.login;
         // A user is listed twice while their password is rotated.
         login.users.iter().filter(|user| user.name == claims.username).any(|user| {
             if claims.pwd.is_empty() {
-                return login.key.is_some() || self.node.has_older_nodes();
+                return login.key.is_some();
             }
             jwt::password_fingerprint(key.reveal(), &user.name, user.password.reveal())
                 .is_some_and(|fingerprint| same(fingerprint.as_bytes(), claims.pwd.as_bytes()))

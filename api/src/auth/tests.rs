@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use jindou_core::{
     model::scan::{ScanPage, ScanRows},
-    request::{Failure, Reply, Request},
+    request::{Reply, Request},
 };
 use serde_json::{Value, json};
 
@@ -275,21 +275,19 @@ fn foreign_token() -> HeaderMap {
 }
 
 #[test]
-fn token_without_fingerprint_needs_jwt_secret_or_upgrade() {
-    let send_request = |has_older_nodes, key: Option<Secret>| {
+fn token_without_fingerprint_needs_jwt_secret() {
+    let send_request = |key: Option<Secret>| {
         let fixture = Fixture::configured(
             |_, _| Reply::Done,
-            |node, settings| {
-                node.has_older_nodes = has_older_nodes;
+            |_, settings| {
                 settings.login.users = vec![user("admin", &[("*", "*")])];
                 settings.login.key = key;
             },
         );
         fixture.call_manager_with("GET", "/varz/setting", "", foreign_token()).status.as_u16()
     };
-    assert_eq!(send_request(false, None), 401);
-    assert_eq!(send_request(true, None), 200);
-    assert_eq!(send_request(false, Some(Secret::new("drawn"))), 200);
+    assert_eq!(send_request(None), 401);
+    assert_eq!(send_request(Some(Secret::new("drawn"))), 200);
 }
 
 /// A mock of the metadata group's keys.
@@ -304,13 +302,8 @@ impl MockMetadata {
                 let found = all.iter().filter(|(key, _)| key.starts_with(prefix));
                 Reply::ClusterKeys(found.map(|(k, v)| (k.clone(), v.clone())).collect())
             }
-            // As during a rolling upgrade.
-            Request::SwapClusterKeys(_) => Reply::Failed(Failure::Unsupported),
-            Request::WriteClusterKeys { entries } => {
-                for write in entries {
-                    if write.if_absent && self.0.borrow().contains_key(&write.key) {
-                        continue;
-                    }
+            Request::SwapClusterKeys(swap) => {
+                for write in &swap.changes {
                     self.0.borrow_mut().remove(&write.key);
                     if !write.value.is_empty() {
                         let value = Bytes::copy_from_slice(&write.value);

@@ -207,10 +207,6 @@ async fn validate_drain(api: &ApiState, req: &ApiRequest) -> ValidatedChange {
     if status == NodeStatus::Leaving {
         return Err(ApiError::Static("the node is being removed"));
     }
-    // A node on an older release would transfer leadership back.
-    if api.node.has_older_nodes() {
-        return Err(ApiError::Static("all nodes must be upgraded to this release first"));
-    }
     let led = || view.raft_groups.iter().filter(|raft_group| raft_group.leader == Some(node));
     let can_lead =
         |other: &NodeId| *other != node && view.is_online(*other) && !is_drained(&view, *other);

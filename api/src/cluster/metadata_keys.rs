@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use jindou_core::{
     entry::{KeyChange, KeySwap},
-    request::{ClusterWrite, Failure, Reply, Request, Target},
+    request::{Failure, Reply, Request, Target},
     shard::METADATA_GROUP,
 };
 
@@ -43,10 +43,7 @@ impl ApiState {
                 return Ok(false);
             }
             let swap = KeySwap { changes, prefix: prefix.to_owned(), count_max: count_max as u64 };
-            let mut reply = request(Request::SwapClusterKeys(Box::new(swap.clone()))).await;
-            if reply == Reply::Failed(Failure::Unsupported) {
-                reply = request(during_upgrade(swap)).await;
-            }
+            let reply = request(Request::SwapClusterKeys(Box::new(swap))).await;
             if reply == Reply::Done {
                 return Ok(true);
             }
@@ -63,14 +60,4 @@ impl ApiState {
             |keys: &Keys| Ok(Vec::from_iter(keys.get(key).map(|_| (key.to_owned(), Vec::new()))));
         self.update_cluster_keys(key, 0, delete).await.map(drop)
     }
-}
-
-/// Older entry formats support only one precondition: that a key is absent.
-fn during_upgrade(swap: KeySwap) -> Request {
-    let write = |KeyChange { key, expected, value }| ClusterWrite {
-        key,
-        value,
-        if_absent: expected.is_empty(),
-    };
-    Request::WriteClusterKeys { entries: swap.changes.into_iter().map(write).collect() }
 }

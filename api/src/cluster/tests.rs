@@ -418,12 +418,6 @@ fn drain_reports_when_stopping_loses_quorum() {
     view.raft_groups[0].leader = Some(NodeId(1001));
     let plan = dry_run(&with_view(view), "nodes/1002/drain");
     assert_eq!(plan["plan"].as_array().unwrap().last().unwrap()["may_stop"], false);
-    let older = Fixture::configured(
-        |_, request| unreachable!("{request:?}"),
-        |node, _| (node.cluster, node.has_older_nodes) = (Ok(three_nodes()), true),
-    );
-    let rejected = err("all nodes must be upgraded to this release first");
-    assert_eq!(older.post("/cluster/nodes/1002/drain", ""), rejected);
 }
 
 #[test]

@@ -114,8 +114,6 @@ pub trait Node {
     /// Reads the local copy of the metadata values under `prefix`, which starts with
     /// [`jindou_core::entry::LOGOUT_PREFIX`].
     fn logouts(&self, prefix: &str) -> Vec<Bytes>;
-    /// Whether a node on the previous release may still be a member.
-    fn has_older_nodes(&self) -> bool;
     /// The local copy of the content epoch, which rises when a restore may have lost changes.
     fn content_epoch(&self) -> u64 {
         0

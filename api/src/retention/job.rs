@@ -31,7 +31,7 @@ impl Job<'_> {
         self.api.node.now().mono_ms
     }
 
-    /// See [`ErasureReply::LedGroups`]. Fails during a rolling upgrade.
+    /// See [`ErasureReply::LedGroups`].
     pub(super) async fn led_groups(self) -> Result<Vec<(RaftGroupId, bool)>, ApiError> {
         let reply = read(self.api, Target::Shard(self.shard), ErasureRequest::LedGroups).await?;
         let ErasureReply::LedGroups(groups) = reply else { return Err(unexpected()) };

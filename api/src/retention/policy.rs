@@ -5,15 +5,13 @@ use jindou_core::{
     model::{
         change::{Change, Operation, Page, Policy, Query},
         cluster_time::AGE_LIMIT_KEY,
-        erasure::ErasureRequest,
-        id::{COMMAND_SUFFIX, ChannelId, ShardId},
+        id::{COMMAND_SUFFIX, ChannelId},
     },
     request::{ClusterWrite, Reply, Request, Target},
     shard::METADATA_GROUP,
 };
 use serde_json::json;
 
-use super::job;
 use crate::{
     backend::change::{
         error::{from_reply, invalid, unavailable, unexpected},
@@ -61,11 +59,6 @@ pub(super) async fn cluster_policy(api: &ApiState) -> Result<Policy, ApiError> {
     Ok(Policy { max_age, max_count })
 }
 
-/// Fails during a rolling upgrade, which requests for metadata keys do not.
-async fn check_supported(api: &ApiState) -> Result<(), ApiError> {
-    job::read(api, Target::Shard(ShardId(0)), ErasureRequest::LedGroups).await.map(drop)
-}
-
 /// A channel and the channel that stores its command messages.
 pub(super) fn with_commands(channel: ChannelId) -> impl Iterator<Item = ChannelId> {
     let commands = || ChannelId::new([&channel.id, COMMAND_SUFFIX].concat(), channel.kind);
@@ -76,7 +69,6 @@ pub(super) fn with_commands(channel: ChannelId) -> impl Iterator<Item = ChannelI
 /// GET /cluster/retention.
 pub(super) async fn get_cluster(api: &ApiState, req: &ApiRequest) -> ApiResult {
     input::check_query(req, &[])?;
-    check_supported(api).await?;
     let Policy { max_age, max_count } = cluster_policy(api).await?;
     Ok(json_response(&json!({"max_age": max_age, "max_count": max_count})))
 }
@@ -103,7 +95,6 @@ async fn announce_age_limit(api: &ApiState, max_age: u64) -> Result<(), ApiError
 }
 
 async fn write_key(api: &ApiState, key: &str, value: Vec<u8>) -> Result<(), ApiError> {
-    check_supported(api).await?;
     let entries = vec![ClusterWrite { key: key.to_owned(), value, if_absent: false }];
     let request = Request::WriteClusterKeys { entries };
     let reply = api.node.request(Target::RaftGroup(METADATA_GROUP), request).await;

@@ -9,7 +9,7 @@ use jindou_core::{
         erasure::ErasureReply,
         id::ChannelId,
     },
-    request::{Failure, Reply, Request},
+    request::{Reply, Request},
 };
 use serde_json::Value;
 
@@ -60,26 +60,6 @@ fn anonymous_callers_can_neither_erase_nor_set_the_cluster_policy() {
     for path in ["/user/erase", "/cluster/retention"] {
         let response = Fixture::no_requests().call_from_remote("POST", path, r#"{"uid":"ann"}"#);
         assert_eq!(response.status, 403, "{path}");
-    }
-}
-
-#[test]
-fn routes_are_unavailable_during_a_rolling_upgrade() {
-    let api = Fixture::with_responder(|_, request| {
-        assert!(matches!(request, Request::Erasure(_) | Request::Change(_) | Request::Query(_)));
-        Reply::Failed(Failure::Unsupported)
-    });
-    for (path, body, query) in [
-        ("/cluster/retention", "{}", ""),
-        (
-            "/channel/retention",
-            r#"{"channel_id":"g","channel_type":2}"#,
-            "channel_id=g&channel_type=2",
-        ),
-        ("/user/erase", r#"{"uid":"ann"}"#, "uid=ann"),
-    ] {
-        let (posted, read) = (api.post(path, body), api.get(&format!("{path}?{query}")));
-        assert_eq!((posted.0, read.0), (503, 503), "{path}");
     }
 }
 

@@ -3,7 +3,10 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::AsStr;
-use crate::model::id::{ChannelId, Name};
+use crate::{
+    model::id::{ChannelId, Name},
+    release::format,
+};
 
 /// A change to a user's conversation row, sent from one Raft group to another.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -91,7 +94,7 @@ pub enum DeviceAction {
         channel: ChannelId,
         seq: u64,
     },
-    /// Passes expired command messages up to `seq`. Requires entry format 7.
+    /// Passes expired command messages up to `seq`.
     Skip {
         /// The command channel.
         channel: ChannelId,
@@ -124,13 +127,13 @@ impl ConversationAction {
             | Self::ReadTo { .. }
             | Self::DeleteTo { .. }
             | Self::Remove
-            | Self::AckTo { .. } => 1,
+            | Self::AckTo { .. } => format::INITIAL,
             Self::Join { .. }
             | Self::Leave
             | Self::Hide
             | Self::Show
-            | Self::CreateCursor { .. } => 3,
-            Self::RevokePermit => 6,
+            | Self::CreateCursor { .. } => format::DEVICES,
+            Self::RevokePermit => format::PERMITS,
         }
     }
 }

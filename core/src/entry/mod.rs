@@ -27,9 +27,8 @@ pub use compare_and_swap::{KeyChange, KeySwap};
 pub use conversation::{ConversationAction, ConversationChange, DeviceAction, DeviceChange};
 pub use rkyv_with::{AsCount, AsStr, AsStrList, NamedTimes, Shared};
 
-/// The newest entry format that this release advertises and writes. Each format adds commands
-/// ([`Command::format`]), which leaders write once all nodes support it (decision 0014).
-pub const FORMAT: u8 = 8;
+/// The newest entry format that this build reads. Leaders write it once all nodes do (decision 0014).
+pub const FORMAT: u8 = crate::release::CURRENT.entry_format;
 
 /// The metadata key of the format that all nodes support (one byte). If absent, the format is 1.
 pub const FORMAT_KEY: &str = "cluster/format";
@@ -130,7 +129,7 @@ pub enum Command {
         channel: ChannelId,
     },
     /// Updates a channel list and, through the outbox, the affected conversations. For members and
-    /// deny lists, [`Self::ChangeListV3`] replaces it once all nodes support that.
+    /// deny lists, only old logs have it instead of [`Self::ChangeListV3`].
     ChangeList {
         channel: ChannelId,
         list: List,
@@ -201,11 +200,11 @@ pub enum Command {
         #[rkyv(with = AsStrList)]
         uids: Vec<Name>,
     },
-    /// Appends an event to a stream.
+    /// Only in old logs; replaced by [`Self::AppendEvent`].
     StreamEvent(Box<StreamEvent>),
     /// Claims a `client_msg_no` for a channel's stream.
     ClaimStream(Box<StreamClaim>),
-    /// Creates the recipients' cursors for a channel's command messages.
+    /// Only in old logs; replaced by [`Self::CreateCursorsAfter`].
     CreateCursors {
         base: ChannelId,
         /// Recipients without a cursor, as far as the leader knows.
@@ -224,7 +223,7 @@ pub enum Command {
         #[rkyv(with = AsStr)]
         uid: Name,
     },
-    /// Queues a webhook event for a session that opened or closed.
+    /// Only in old logs; replaced by [`Self::NotifyPresence`].
     NotifyStatus {
         /// [`crate::model::webhook_event::WebhookRecord::Status`].
         #[rkyv(with = AsStr)]
@@ -266,9 +265,10 @@ pub enum Command {
         /// Command messages up to this seq were sent before they joined.
         read_to: u64,
     },
-    /// Appends an event to a stream, with format 3 semantics.
+    /// Appends an event to a stream.
     AppendEvent(Box<StreamAppend>),
-    /// Like [`Command::NotifyStatus`], and also records which devices were reported online.
+    /// Queues a webhook event for a session that opened or closed, and records which devices were
+    /// reported online.
     NotifyPresence {
         /// [`crate::model::webhook_event::WebhookRecord::Status`]; empty if already reported.
         #[rkyv(with = AsStr)]

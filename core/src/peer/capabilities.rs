@@ -1,62 +1,32 @@
-//! Capability negotiation between nodes of different releases.
+//! Which envelopes a node of another release can decode.
 //!
-//! Variants are only ever appended to [`Envelope`]. When a node comes up, each shard advertises its
-//! capability level to that node's shards in a greeting. A peer is never sent an envelope above its
-//! level.
+//! Variants are only ever appended to [`Envelope`], and a new one is sent only once the cluster has
+//! enabled its entry format. The simulator checks that against [`required_format`].
 
 use crate::{
-    entry::ConversationAction,
     model::stream::StreamError,
     peer::envelope::{
         BatchContent, Envelope, RemoteLookup, SendOutcome, ShardRequest, ShardResponse,
     },
+    release::{self, format},
     request::{Failure, Reply},
 };
 
-/// This release's capability level; the first release has 0. 1: [`Envelope::Missed`]; 2:
-/// [`Envelope::Undelivered`]; 3: [`ShardRequest::JwtLogin`], [`Envelope::SendRewritten`]; 4: flow
-/// control; 5: atomic updates and import updates; 6: send permits; 7: message changes; 8: rooms.
-pub const CAPABILITY_LEVEL: u64 = 8;
-/// The level of rooms, which are used from entry format 8.
-pub(crate) const ROOMS: u64 = 8;
-/// The level of `Request::Change` and `Request::Query`, which are used from entry format 7.
-pub(crate) const CHANGES: u64 = 7;
-/// The level of [`ShardResponse::Permit`] and its revocation, which are used from entry format 6.
-pub(crate) const PERMITS: u64 = 6;
-/// The level of `Request::SetFlag` and `Request::SwapClusterKeys`.
-pub(crate) const ATOMIC_UPDATES: u64 = 5;
-/// The level of `Request::ImportUpdate` and `Request::DeviceDigests`.
-pub(crate) const IMPORT_UPDATES: u64 = 5;
-/// The level of [`Envelope::Credit`], cached member sets and bulk pushes.
-pub(crate) const FLOW_CONTROL: u64 = 4;
-/// The level of [`Envelope::SendRewritten`].
-pub(crate) const HOOK_REWRITES: u64 = 3;
-/// The level of envelopes that never leave their node.
-pub(crate) const NODE_LOCAL: u64 = u64::MAX;
 /// The response ID of a greeting, which matches no pending request.
 const GREETING: u64 = u64::MAX;
 
-/// Advertises this release's capability level. The first release ignores it as a stale response.
+/// Advertises the capability level, without which 0.3.0 would treat this node as the first release.
+/// Later releases ignore it as a stale response.
 pub fn greeting() -> Envelope {
     Envelope::Response {
         id: GREETING,
-        response: Box::new(ShardResponse::Reply(Reply::LastSeq(CAPABILITY_LEVEL))),
+        response: Box::new(ShardResponse::Reply(Reply::LastSeq(release::CURRENT.capability_level))),
     }
 }
 
-/// The capability level in a greeting, or `None` for any other envelope.
-pub fn advertised_level(envelope: &Envelope) -> Option<u64> {
-    if let Envelope::Response { id: GREETING, response } = envelope
-        && let ShardResponse::Reply(Reply::LastSeq(level)) = **response
-    {
-        return Some(level);
-    }
-    None
-}
-
-/// The level ([`CAPABILITY_LEVEL`]) that a node needs to decode this envelope. This match and those
-/// below are exhaustive so that a new variant cannot default to 0.
-pub fn required_level(envelope: &Envelope) -> u64 {
+/// The first entry format whose nodes all decode this envelope. This match and those below are
+/// exhaustive, so that a new variant cannot default to an old format.
+pub fn required_format(envelope: &Envelope) -> u8 {
     match envelope {
         Envelope::Send { .. }
         | Envelope::SessionClosed { .. }
@@ -65,63 +35,56 @@ pub fn required_level(envelope: &Envelope) -> u64 {
         | Envelope::OutboxAck { .. }
         | Envelope::Leader { .. }
         | Envelope::Resumed { .. }
-        | Envelope::Announce { .. } => 0,
-        Envelope::Missed { .. } => 1,
-        Envelope::Undelivered { .. } => 2,
-        Envelope::SendRewritten { .. } => HOOK_REWRITES,
+        | Envelope::Announce { .. } => format::INITIAL,
+        Envelope::Missed { .. } => format::DEVICES,
+        Envelope::Undelivered { .. } => format::DEVICES,
+        Envelope::SendRewritten { .. } => format::HOOKS,
         Envelope::Credit { .. }
         | Envelope::Stalled { .. }
-        | Envelope::UndeliveredOmitted { .. } => FLOW_CONTROL,
-        Envelope::RoomWatch(_) => ROOMS,
-        Envelope::RateUsage(_) => NODE_LOCAL,
+        | Envelope::UndeliveredOmitted { .. } => format::ATOMIC_UPDATES,
+        Envelope::RoomWatch(_) => format::ROOMS,
+        Envelope::RateUsage(_) => format::NODE_LOCAL,
         Envelope::Sent { outcome, .. } => match outcome {
-            SendOutcome::Done { .. } | SendOutcome::Retry => 0,
+            SendOutcome::Done { .. } | SendOutcome::Retry => format::INITIAL,
         },
-        Envelope::Request { request, .. } => request_level(request),
-        Envelope::Response { response, .. } => response_level(response),
-        Envelope::DeliveryBatch { content, .. } => content_level(content),
+        Envelope::Request { request, .. } => request_format(request),
+        Envelope::Response { response, .. } => response_format(response),
+        Envelope::DeliveryBatch { content, .. } => content_format(content),
         Envelope::Outbox { changes, .. } => {
-            changes.iter().map(|change| action_level(change.action)).max().unwrap_or(0)
+            changes.iter().map(|change| change.action.format()).max().unwrap_or(format::INITIAL)
         }
     }
 }
 
-/// The level that all nodes support once the cluster writes this entry format, even before their
-/// greetings arrive.
-pub(crate) fn level_implied_by(format: u8) -> u64 {
-    if format >= 3 { 2 } else { 0 }
-}
-
-/// The level that a node needs to decode this request.
-pub(crate) fn request_level(request: &ShardRequest) -> u64 {
+fn request_format(request: &ShardRequest) -> u8 {
     match request {
         ShardRequest::Login(_) | ShardRequest::Offline { .. } | ShardRequest::Recipients { .. } => {
-            0
+            format::INITIAL
         }
-        ShardRequest::JwtLogin(_) => 3,
-        ShardRequest::Online { .. } => FLOW_CONTROL,
+        ShardRequest::JwtLogin(_) => format::HOOKS,
+        ShardRequest::Online { .. } => format::ATOMIC_UPDATES,
         ShardRequest::Lookup(lookup) => match lookup {
             RemoteLookup::Person { .. }
             | RemoteLookup::Member { .. }
-            | RemoteLookup::Commands { .. } => 0,
+            | RemoteLookup::Commands { .. } => format::INITIAL,
         },
-        ShardRequest::Api(request) => request.level(),
+        ShardRequest::Api(request) => request.format(),
     }
 }
 
-fn response_level(response: &ShardResponse) -> u64 {
+fn response_format(response: &ShardResponse) -> u8 {
     match response {
         ShardResponse::LoginAccepted { .. }
         | ShardResponse::Code(_)
         | ShardResponse::NotLeader
         | ShardResponse::CreateSenderCursor
-        | ShardResponse::Uids(_) => 0,
-        ShardResponse::Permit { .. } => PERMITS,
-        ShardResponse::Reply(reply) => reply_level(reply),
+        | ShardResponse::Uids(_) => format::INITIAL,
+        ShardResponse::Permit { .. } => format::PERMITS,
+        ShardResponse::Reply(reply) => reply_format(reply),
     }
 }
 
-fn reply_level(reply: &Reply) -> u64 {
+fn reply_format(reply: &Reply) -> u8 {
     match reply {
         Reply::Done
         | Reply::Rejected(_)
@@ -142,35 +105,37 @@ fn reply_level(reply: &Reply) -> u64 {
         | Reply::Event(_)
         | Reply::StreamClaim(_)
         | Reply::Streams(_)
-        | Reply::Scanned(_) => 0,
+        | Reply::Scanned(_) => format::INITIAL,
         Reply::CommandPositions(_)
         | Reply::Busiest(_)
         | Reply::Unread(_)
-        | Reply::PendingWebhooks { .. } => 2,
-        Reply::DeviceDigests(_) => IMPORT_UPDATES,
-        Reply::Changed(_) | Reply::Page(_) | Reply::Revised(_) | Reply::Erasure(_) => CHANGES,
-        Reply::Room(_) => ROOMS,
-        Reply::Throttled(_) => NODE_LOCAL,
+        | Reply::PendingWebhooks { .. } => format::DEVICES,
+        Reply::DeviceDigests(_) => format::ATOMIC_UPDATES,
+        Reply::Changed(_) | Reply::Page(_) | Reply::Revised(_) | Reply::Erasure(_) => {
+            format::CHANGES
+        }
+        Reply::Room(_) => format::ROOMS,
+        Reply::Throttled(_) => format::NODE_LOCAL,
         Reply::Failed(failure) => match failure {
             Failure::Timeout
             | Failure::NoLeader
             | Failure::Busy
             | Failure::Storage
-            | Failure::TooLarge => 0,
-            Failure::Conflict => ATOMIC_UPDATES,
-            Failure::Unsupported | Failure::DiskFull => NODE_LOCAL,
+            | Failure::TooLarge => format::INITIAL,
+            Failure::Conflict => format::ATOMIC_UPDATES,
+            Failure::Unsupported | Failure::DiskFull => format::NODE_LOCAL,
         },
         Reply::StreamRejected(rejection) => match rejection {
             StreamError::Closed
             | StreamError::Mismatch
             | StreamError::TooLarge
             | StreamError::TooManySubstreams
-            | StreamError::Unclaimed => 0,
+            | StreamError::Unclaimed => format::INITIAL,
         },
     }
 }
 
-fn content_level(content: &BatchContent) -> u64 {
+fn content_format(content: &BatchContent) -> u8 {
     match content {
         BatchContent::Deliver { .. }
         | BatchContent::FanOut { .. }
@@ -178,32 +143,15 @@ fn content_level(content: &BatchContent) -> u64 {
         | BatchContent::Kick { .. }
         | BatchContent::CloseSessions { .. }
         | BatchContent::SendBan { .. }
-        | BatchContent::SystemAccounts { .. } => 0,
-        BatchContent::Room(_) => ROOMS,
-        BatchContent::DeviceRegistered { .. } => 2,
+        | BatchContent::SystemAccounts { .. } => format::INITIAL,
+        BatchContent::Room(_) => format::ROOMS,
+        BatchContent::DeviceRegistered { .. } => format::DEVICES,
         BatchContent::BulkPush { .. }
         | BatchContent::Members(_)
         | BatchContent::EvictMembers { .. }
         | BatchContent::DeliverCached { .. }
         | BatchContent::FindOnline { .. }
-        | BatchContent::FindOnlineCached { .. } => FLOW_CONTROL,
-    }
-}
-
-fn action_level(action: ConversationAction) -> u64 {
-    match action {
-        ConversationAction::OpenIfAbsent { .. }
-        | ConversationAction::Reopen { .. }
-        | ConversationAction::ReadTo { .. }
-        | ConversationAction::DeleteTo { .. }
-        | ConversationAction::Remove
-        | ConversationAction::AckTo { .. } => 0,
-        ConversationAction::Join { .. }
-        | ConversationAction::Leave
-        | ConversationAction::Hide
-        | ConversationAction::Show
-        | ConversationAction::CreateCursor { .. } => 2,
-        ConversationAction::RevokePermit => PERMITS,
+        | BatchContent::FindOnlineCached { .. } => format::ATOMIC_UPDATES,
     }
 }
 
@@ -213,13 +161,15 @@ mod tests {
     use crate::{model::id::ConnId, request::Request};
 
     #[test]
-    fn required_level_includes_nested_types() {
+    fn required_format_includes_nested_types() {
         let content = BatchContent::DeviceRegistered { conn: ConnId(7) };
-        assert_eq!(required_level(&Envelope::DeliveryBatch { receipt: None, content }), 2);
         let response = Box::new(ShardResponse::Reply(Reply::Unread(None)));
-        assert_eq!(required_level(&Envelope::Response { id: 1, response }), 2);
         let request = ShardRequest::Api(Request::Unread { uid: "ann".into(), new: None });
-        assert_eq!(request_level(&request), level_implied_by(3));
-        assert_eq!(required_level(&greeting()), 0);
+        let formats = [
+            required_format(&Envelope::DeliveryBatch { receipt: None, content }),
+            required_format(&Envelope::Response { id: 1, response }),
+            request_format(&request),
+        ];
+        assert_eq!(formats, [format::DEVICES; 3]);
     }
 }

@@ -13,7 +13,7 @@ use rkyv::{
     ser::{Positional, Writer},
 };
 
-pub use super::capabilities::{CAPABILITY_LEVEL, advertised_level, greeting, required_level};
+pub use super::capabilities::{greeting, required_format};
 use super::envelope::Envelope;
 
 /// The only supported record version.

@@ -1,4 +1,4 @@
-//! Messages between shards, and their encoding and capability negotiation on links between nodes.
+//! Messages between shards, and their encoding on links between nodes.
 
 pub(crate) mod capabilities;
 pub mod envelope;

@@ -1,9 +1,5 @@
 //! History requests and replies with the fields that their released encodings lack: the reader,
 //! floors and revisions.
-//!
-//! Neither side consults the entry format, which a node may not have learned yet. A leader uses
-//! [`Reply::Revised`] only for data that needs entry format 7, so every node can decode it. Once
-//! the API has received such a reply, it may send [`ReadAs`].
 
 use rkyv::{Archive, Deserialize, Serialize, with};
 

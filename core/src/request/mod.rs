@@ -262,8 +262,7 @@ pub enum Request {
         uids: Vec<Name>,
     },
     /// By uid → [`Reply::CommandPositions`] of one device, or [`Reply::Done`] if the device was
-    /// just registered and the caller must retry. Acts as [`Self::CommandConversations`] until all
-    /// nodes support device cursors.
+    /// just registered and the caller must retry.
     CommandPositions {
         #[rkyv(with = AsStr)]
         uid: Name,
@@ -272,7 +271,7 @@ pub enum Request {
         device_id: Name,
     },
     /// By uid → [`Reply::Done`], or [`Reply::Rejected`] for a push to a device without its own
-    /// cursors. Changes the user's cursors until all nodes support device cursors.
+    /// cursors.
     ChangeDevice(Box<DeviceChange>),
     /// Each shard → [`Reply::Busiest`].
     Busiest,

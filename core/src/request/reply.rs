@@ -52,7 +52,7 @@ pub enum Failure {
     /// A condition of a compare-and-swap did not hold.
     #[error("conflicting concurrent update")]
     Conflict,
-    /// The cluster does not write the entry format of this request yet.
+    /// The cluster has not enabled the entry format of this request yet.
     #[error("not supported until all nodes are upgraded")]
     Unsupported,
     /// The request adds data, and the cluster is out of disk space.

@@ -14,7 +14,7 @@ use crate::{
     disk_space::DiskStatus,
     effect::{Effect, Now, Outbox},
     model::{
-        change::{CHANGES_FORMAT, ChangeTime},
+        change::ChangeTime,
         channel_info::kind,
         cluster_time::ClusterClock,
         id::{ConnId, Name, RaftGroupId, SessionAddr, ShardAddr, ShardId},
@@ -22,6 +22,7 @@ use crate::{
     },
     peer::envelope::{Envelope, Origin},
     protocol::reason_code::Code,
+    release::{self, format},
     request::{Reply, Request, RequestToken, ShardMetrics},
     settings::Settings,
     util::{
@@ -45,7 +46,7 @@ pub(crate) struct Context {
     number: u64,
     /// The message events that consumers other than the webhook receiver subscribe to.
     pub(crate) event_mask: u8,
-    /// The entry format that this shard may write; 0 until it is known.
+    /// The entry format that all members are known to read.
     pub(crate) format: u8,
     pub(crate) draining: bool,
     pub(crate) disk: DiskStatus,
@@ -144,7 +145,8 @@ impl Context {
             rng,
             ids: MessageIds::new(settings.node, id, settings.shard_count),
             event_mask: 0,
-            format: 0,
+            // Every release reads it, and raising the format needs it.
+            format: format::IDEMPOTENCY,
             draining: false,
             disk: DiskStatus::default(),
             is_overloaded: false,
@@ -206,6 +208,11 @@ impl Context {
         ShardAddr { node: self.settings.node, shard: self.id }
     }
 
+    /// The entry format that all linked nodes read. Links reject releases before the previous one.
+    pub(crate) fn peer_format(&self) -> u8 {
+        self.format.max(release::PREVIOUS.entry_format)
+    }
+
     /// The times for changes, retention and expiry.
     pub(crate) fn change_time(&self) -> ChangeTime {
         ChangeTime { now_ms: self.timestamp_ms(), quorum_ms: self.clock.quorum_ms(self.now) }
@@ -213,9 +220,6 @@ impl Context {
 
     /// The Unix time in ms for new entries.
     pub(crate) fn timestamp_ms(&self) -> i64 {
-        if self.format < CHANGES_FORMAT {
-            return self.now.unix_ms;
-        }
         self.clock.timestamp_ms(self.now, self.settings.expire_on)
     }
 
@@ -224,15 +228,12 @@ impl Context {
     pub(crate) fn awaits_clock(&self) -> bool {
         let is_peer_up =
             |shard: &ShardAddr| shard.node != self.settings.node && self.routing.is_up(shard.node);
-        self.clock.is_unknown()
-            && self.format >= CHANGES_FORMAT
-            && self.routing.shards_alive().iter().any(is_peer_up)
+        self.clock.is_unknown() && self.routing.shards_alive().iter().any(is_peer_up)
     }
 
     /// Whether a request must be retried, because it is unknown which messages have expired.
     pub(crate) fn defers_for_clock(&self, request: &Request) -> bool {
         self.clock.is_unknown()
-            && self.format >= CHANGES_FORMAT
             && (self.settings.expire_on || self.awaits_clock())
             && matches!(
                 request,

@@ -129,9 +129,6 @@ impl Shard {
         if !ctx.routing.is_newer(raft_group, leader, term) {
             return;
         }
-        if ctx.routing.may_have_missed_before(raft_group, term, ctx.now.mono_ms) {
-            self.sessions.close_for_resync(ctx, Vec::new(), &[raft_group]);
-        }
         ctx.routing.set_leader(raft_group, leader, term);
         self.rooms.audiences.forget_raft_group(ctx, raft_group);
         self.delivery.reclaim_batches(ctx, raft_group);
@@ -195,12 +192,6 @@ impl Shard {
             self.next_housekeeping_ms = 0;
         }
         let is_new = known.is_some_and(|known| known.incarnation != incarnation);
-        if is_new {
-            let suspect = ctx.routing.suspect_groups_of(node, ctx.now.mono_ms);
-            if !suspect.is_empty() {
-                self.sessions.close_for_resync(ctx, Vec::new(), &suspect);
-            }
-        }
         ctx.routing.set_up(node, (incarnation, shard_count), ctx.now.clock_ms());
         if is_new {
             self.presence.forget_sessions_of(ctx, node);

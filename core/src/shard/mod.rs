@@ -79,10 +79,7 @@ use crate::{
         id::{Name, RaftGroupId, SessionAddr, ShardId},
         webhook_event::webhook_flag,
     },
-    peer::{
-        capabilities,
-        envelope::{Envelope, Rewrite},
-    },
+    peer::envelope::{Envelope, Rewrite},
     settings::Settings,
 };
 
@@ -288,15 +285,7 @@ impl Shard {
                 }
             }
             Event::Peer { node, state } => self.on_peer(node, state),
-            Event::Remote { from, envelope } => match capabilities::advertised_level(&envelope) {
-                Some(version) => {
-                    if ctx.routing.set_envelope_version(from, version) {
-                        self.delivery.share_missed(ctx, from);
-                        self.replicas.share_undelivered(ctx, from);
-                    }
-                }
-                None => self.on_envelope(envelope),
-            },
+            Event::Remote { envelope, .. } => self.on_envelope(envelope),
             Event::Committed { raft_group, log_id, body } => {
                 self.replicas.on_committed(ctx, &mut self.cache, raft_group, (log_id, body));
             }
@@ -313,12 +302,7 @@ impl Shard {
                 ctx.draining = true;
                 self.sessions.start_drain(ctx);
             }
-            Event::Format(format) => {
-                if ctx.format < 3 && format >= 3 {
-                    self.webhook.enable_online_records(ctx);
-                }
-                ctx.format = ctx.format.max(format);
-            }
+            Event::Format(format) => self.replicas.on_format(ctx, format),
             Event::IdRangeReserved { after_ms, until_ms } => {
                 self.on_id_range_reserved(after_ms, until_ms)
             }

@@ -1,18 +1,17 @@
-//! Flag updates and compare-and-swap: conditions, retries across a failover, and mixed clusters.
+//! Flag updates and compare-and-swap: conditions, and retries across a failover.
 
 use jindou_core::{
     entry::{KeyChange, KeySwap},
-    model::{channel_info::Flag, id::ChannelId},
     request::{Failure, Reply, Request, Target},
     shard::METADATA_GROUP,
 };
 
-use crate::{nodes::Nodes, world::World};
+use crate::nodes::Nodes;
 
 const CONFLICT: Reply = Reply::Failed(Failure::Conflict);
 
 /// Each change is a key, its expected value and its new value. At most two keys may exist.
-fn swap(changes: &[(&str, &str, &str)]) -> Request {
+pub(crate) fn swap(changes: &[(&str, &str, &str)]) -> Request {
     let change = |&(key, expected, value): &(&str, &str, &str)| KeyChange {
         key: format!("k/{key}"),
         expected: expected.into(),
@@ -60,15 +59,4 @@ fn swap_retried_after_failover_keeps_first_outcome() {
     nodes.advance(1_000);
     assert_eq!(tokens.map(|token| nodes.take_reply(token)), [Some(Reply::Done), Some(CONFLICT)]);
     assert_eq!(commit(nodes, &[("a", "", "3")]), Reply::Done, "a retry wrote the key again");
-}
-
-#[test]
-fn atomic_updates_need_entry_format_5() {
-    let mut world = World::in_format(4, Default::default());
-    let ban = Request::SetFlag { channel: ChannelId::new("g", 2), flag: Flag::Ban, value: true };
-    for request in [ban.clone(), swap(&[("a", "", "1")])] {
-        assert_eq!(world.request_wait("g", request), Reply::Failed(Failure::Unsupported));
-    }
-    world.set_format(5);
-    assert_eq!(world.request_wait("g", ban), Reply::Done);
 }

@@ -4,10 +4,9 @@ use std::net::IpAddr;
 
 use crate::world::World;
 use jindou_core::{
-    entry::{Command, DedupeWindow, DeviceAction, DeviceChange, Entry, EntryHeader},
+    entry::{Command, DedupeWindow, Entry, EntryHeader},
     model::{
         channel_info::{List, ListChange},
-        command_position::CommandPosition,
         id::{ChannelId, person_channel},
     },
     protocol::{cidr::Cidr, reason_code::Code},
@@ -19,15 +18,6 @@ use jindou_model::store::Store;
 fn on_one_and_three_shards(scenario: impl Fn(World)) {
     scenario(World::new(1));
     scenario(World::new(3));
-}
-
-fn in_format_1(scenario: impl Fn(World)) {
-    for shard_count in [1, 3] {
-        scenario(World::in_format(
-            1,
-            Settings { shard_count, raft_group_count: 8, ..Settings::default() },
-        ));
-    }
 }
 
 #[test]
@@ -114,22 +104,6 @@ fn g4_different_payload_is_not_a_duplicate() {
             .collect();
         assert_eq!(seqs, [1, 2, 1]);
         assert_eq!(world.received(bob), [1, 2]);
-    });
-}
-
-#[test]
-fn g4_deduplication_survives_format_upgrade() {
-    in_format_1(|mut world| {
-        let ann = world.connect("ann");
-        let before = world.send_wait(ann, "bob", 1, "before");
-        world.set_format(3);
-        assert_eq!(world.send_wait(ann, "bob", 1, "before"), before);
-        let after = world.send_wait(ann, "bob", 1, "after");
-        // The next leader does not know the new format yet.
-        world.restart();
-        let ann = world.connect("ann");
-        assert_eq!(world.send_wait(ann, "bob", 1, "after"), after);
-        assert_eq!(world.send_wait(ann, "bob", 1, "before"), before);
     });
 }
 
@@ -549,33 +523,4 @@ fn g18_sessions_per_user_are_limited() {
     let (again, response) = world.try_connect("ann", "a", 0, "");
     assert_eq!(response["result"]["reasonCode"], 1);
     assert!(world.is_closed(first) && !world.is_closed(again));
-}
-
-#[test]
-fn devices_share_user_cursor_before_format_3() {
-    in_format_1(|mut world| {
-        let id = format!("{}____cmd", person_channel("ann", "bob"));
-        let channel = ChannelId::new(id, 1);
-        for number in ["1", "2"] {
-            let sent = world.api_send("ann", channel.clone(), number);
-            assert!(matches!(sent, Reply::Sent { seq: 1.., .. }), "{sent:?}");
-        }
-        let request = Request::CommandPositions { uid: "bob".into(), device_id: "phone".into() };
-        let change = |action| {
-            let (uid, device_id) = ("bob".into(), "phone".into());
-            Request::ChangeDevice(Box::new(DeviceChange { uid, device_id, action }))
-        };
-        let Reply::Conversations(rows) = world.request_wait("bob", request.clone()) else {
-            panic!("expected the user's cursors");
-        };
-        assert_eq!((rows.len(), rows[0].1.read_to), (1, 0));
-        let positions = vec![(channel.clone(), 2)];
-        for action in [DeviceAction::MarkFetched { positions }, DeviceAction::AckFetched] {
-            assert_eq!(world.request_wait("bob", change(action)), Reply::Done);
-        }
-        world.set_format(3);
-        assert_eq!(world.request_wait("bob", request.clone()), Reply::Done);
-        let positions = vec![(channel, CommandPosition::at(2))];
-        assert_eq!(world.request_wait("bob", request), Reply::CommandPositions(positions));
-    });
 }

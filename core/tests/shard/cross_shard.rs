@@ -72,11 +72,6 @@ fn g7_system_account_waits_for_every_shard() {
 #[test]
 fn g7_shared_lookup_is_per_recipient_and_never_stale() {
     let mut nodes = Nodes::new(&[2], 1, 8);
-    // With permits, the list change would wait for the frozen shard.
-    nodes.format = 5;
-    nodes.restart_with(0, |_| {});
-    (0..8).for_each(|raft_group| nodes.lead(RaftGroupId(raft_group), 0));
-    nodes.advance(1_000);
     let shard_of = |id: &str| ShardId::of(RaftGroupId::of(id, 8), 2);
     let is_apart = |uid: &String| {
         shard_of("ann") == shard_of(uid) && shard_of(uid) != shard_of(&person_channel("ann", uid))
@@ -87,20 +82,26 @@ fn g7_shared_lookup_is_per_recipient_and_never_stale() {
         let sessions = [nodes.connect_as(0, uid, "one"), nodes.connect_as(0, uid, "two")];
         sessions.into_iter().find(|session| session.conn.shard() == channel_shard).unwrap()
     });
-    assert_eq!(nodes.send_wait(ann, &uid, 1, "0").0, 1);
+    let deny_list = |owner: &str, change, uid: &str| Request::ChangeList {
+        channel: ChannelId::new(owner, 1),
+        list: List::Deny,
+        change,
+        uids: vec![uid.into()],
+    };
+    for (owner, denied) in [("ann", uid.as_str()), (&uid, "ann")] {
+        let deny = deny_list(owner, ListChange::Add, denied);
+        assert_eq!(nodes.request_wait(0, owner, deny), Reply::Done);
+    }
+    assert_eq!(nodes.send_wait(ann, &uid, 1, "0").0, 4);
 
     // The first lookup completes, and its response waits in a ring.
     nodes.frozen_shard = Some((0, ShardId(1 - channel_shard.0)));
     nodes.send(ann, &uid, 1, "1");
     nodes.run();
     nodes.frozen_shard = Some((0, channel_shard));
-    let deny = Request::ChangeList {
-        channel: ChannelId::new(uid.as_str(), 1),
-        list: List::Deny,
-        change: ListChange::Add,
-        uids: vec!["ann".into()],
-    };
-    let token = nodes.request_at((0, shard_of(&uid)), Target::Id(uid.as_str().into()), deny);
+    // This revokes no permit, so it does not wait for the frozen shard.
+    let allow = deny_list(&uid, ListChange::Remove, "ann");
+    let token = nodes.request_at((0, shard_of(&uid)), Target::Id(uid.as_str().into()), allow);
     nodes.run();
     assert_eq!(nodes.take_reply(token), Some(Reply::Done));
 
@@ -115,6 +116,6 @@ fn g7_shared_lookup_is_per_recipient_and_never_stale() {
         acks.sort();
         acks
     };
-    assert_eq!(reasons(ann), [("1".into(), 1), ("2".into(), 4), ("3".into(), 4)]);
-    assert_eq!(reasons(bob), [("4".into(), 1)]);
+    assert_eq!(reasons(ann), [("1".into(), 4), ("2".into(), 1), ("3".into(), 1)]);
+    assert_eq!(reasons(bob), [("4".into(), 4)]);
 }

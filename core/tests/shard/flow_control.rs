@@ -374,21 +374,6 @@ fn evicted_member_sets_are_sent_again() {
 }
 
 #[test]
-fn older_release_gets_member_lists() {
-    let mut group = Group::new(300, |_| {});
-    group.nodes.first_release.insert(1);
-    group.nodes.restart_with(1, |all| all.inline_members_max = usize::MAX);
-    let reader = group.nodes.connect(1, &member(READERS));
-    group.nodes.lead(group.nodes.raft_group_of(&member(READERS)), 1);
-    group.readers = vec![reader, group.nodes.connect(1, "guest")];
-    group.nodes.lead(group.nodes.raft_group_of("guest"), 0);
-    group.nodes.advance(2_000);
-    group.send(20);
-    group.nodes.advance(1_000);
-    group.assert_delivered(20);
-}
-
-#[test]
 fn disconnect_at_any_stage_of_a_delivery_raises_msg_offline() {
     for member_count in [READERS, 300] {
         let mut group = Group::new(member_count, |all| all.webhook_flags = webhook_flag::OFFLINE);

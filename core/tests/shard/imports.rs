@@ -9,8 +9,7 @@ use jindou_core::{
         message::SharedMessage,
         row::{Conversation, MessageSelector},
     },
-    request::{Failure, Reply, Request},
-    settings::Settings,
+    request::{Reply, Request},
 };
 
 fn messages(seqs: std::ops::RangeInclusive<u64>) -> Request {
@@ -138,11 +137,8 @@ fn conversations_are_imported_verbatim_and_lists_create_none() {
 }
 
 #[test]
-fn removals_need_entry_format_5_and_have_no_side_effects() {
-    let mut world = World::in_format(
-        4,
-        Settings { shard_count: 2, raft_group_count: 8, ..Settings::default() },
-    );
+fn removals_have_no_side_effects() {
+    let mut world = World::new(2);
     import_members(&mut world);
     import_conversation(&mut world, 7);
     let (channel, list) = (ChannelId::new("g", 2), List::Members);
@@ -151,10 +147,6 @@ fn removals_need_entry_format_5_and_have_no_side_effects() {
         ImportUpdate::RemoveConversations { uid: "ann".into(), channels: vec![channel.clone()] },
     ]
     .map(|update| Request::ImportUpdate(Box::new(update)));
-    for request in [conversation.clone(), Request::DeviceDigests { uid: "ann".into() }] {
-        assert_eq!(world.request_wait("ann", request), Reply::Failed(Failure::Unsupported));
-    }
-    world.set_format(5);
     assert_eq!(world.request_wait("g", member), Reply::Done);
     let reply = world.request_wait("g", Request::ReadList { channel, list });
     assert!(matches!(reply, Reply::List(members) if members.len() == 1));

@@ -26,6 +26,7 @@ mod integrations;
 mod jsonrpc_dialects;
 mod latency_metrics;
 mod nodes;
+mod old_formats;
 mod regressions;
 mod rejections;
 mod revoked_senders;

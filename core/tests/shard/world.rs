@@ -66,8 +66,6 @@ pub(crate) struct World {
     next_conn: u32,
     next_token: u64,
     term: u64,
-    /// The entry format that the node starts with.
-    format: u8,
     pub(crate) now: Now,
 }
 
@@ -99,21 +97,6 @@ impl World {
         store: Store,
         logs: BTreeMap<RaftGroupId, Vec<bytes::Bytes>>,
         leading: bool,
-    ) -> Self {
-        Self::start(settings, store, logs, leading, FORMAT)
-    }
-
-    /// A node in a cluster that has not been upgraded to the current entry format.
-    pub(crate) fn in_format(format: u8, settings: Settings) -> Self {
-        Self::start(settings, Store::default(), BTreeMap::new(), true, format)
-    }
-
-    fn start(
-        settings: Settings,
-        store: Store,
-        logs: BTreeMap<RaftGroupId, Vec<bytes::Bytes>>,
-        leading: bool,
-        format: u8,
     ) -> Self {
         let settings = Arc::new(settings);
         let count = settings.shard_count;
@@ -149,13 +132,12 @@ impl World {
             next_conn: 0,
             next_token: 0,
             term: 0,
-            format,
             now: Now { unix_ms: 1_700_000_000_000, mono_ms: 1_000, ..Now::default() },
             settings,
         };
         for shard in 0..world.shards.len() {
             world.event(shard, Event::IdRangeReserved { after_ms: 0, until_ms: i64::MAX });
-            world.event(shard, Event::Format(format));
+            world.event(shard, Event::Format(FORMAT));
         }
         for raft_group in (0..world.settings.raft_group_count).map(RaftGroupId) {
             world.open_raft_group(raft_group);
@@ -363,14 +345,6 @@ impl World {
         self.run();
     }
 
-    /// Sets the entry format that all nodes support.
-    pub(crate) fn set_format(&mut self, format: u8) {
-        for shard in 0..self.shards.len() {
-            self.event(shard, Event::Format(format));
-        }
-        self.run();
-    }
-
     /// Reports that the cluster is out of disk space.
     pub(crate) fn fill_disk(&mut self) {
         let status = DiskStatus { is_low: true, rejects_writes: true, ..DiskStatus::default() };
@@ -392,7 +366,7 @@ impl World {
     pub(crate) fn restart(&mut self) {
         let settings = (*self.settings).clone();
         let old = std::mem::replace(self, Self::with(settings.clone()));
-        *self = Self::start(settings, old.store, old.logs, true, old.format);
+        *self = Self::recover(settings, old.store, old.logs);
     }
 
     /// Gains or loses leadership of all Raft groups.

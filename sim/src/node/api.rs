@@ -130,10 +130,6 @@ impl Node for ApiNode {
         Vec::new()
     }
 
-    fn has_older_nodes(&self) -> bool {
-        false
-    }
-
     fn query_prometheus(
         &self,
         _: PrometheusQuery,

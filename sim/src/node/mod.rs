@@ -25,8 +25,8 @@ use jindou_cluster::{
     placement,
 };
 use jindou_core::{
-    entry::FORMAT,
     model::id::{NodeId, RaftGroupId, ShardId},
+    release::PREVIOUS,
     settings::Settings,
 };
 use jindou_storage::{Completion, Outcome, completions};
@@ -44,6 +44,10 @@ use crate::{
     runtime::{Clock, Executor, Notify, ProcessId, SimRng, sleep, spawn},
     webhook::WebhookReceiver,
 };
+
+/// The format of upgraded nodes. It is the one after the previous release's even if this build adds
+/// none, so that every upgrade raises the format.
+pub const NEWEST_FORMAT: u8 = PREVIOUS.entry_format + 1;
 
 /// The range of intervals between state store syncs.
 const SYNC_MIN_MS: u64 = 500;
@@ -140,7 +144,11 @@ impl Process {
             seed,
             fingerprint: 1,
             replica_count: None,
-            format: if injected_bug == Some(InjectedBug::FormatTooEarly) { FORMAT } else { format },
+            format: if injected_bug == Some(InjectedBug::FormatTooEarly) {
+                NEWEST_FORMAT
+            } else {
+                format
+            },
             version: format!("reads {format}"),
             written_ms: None,
             directory_id: None,

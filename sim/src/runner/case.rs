@@ -1,10 +1,10 @@
 //! Generates a case from a seed: cluster size, faults and workload.
 
-use jindou_core::entry::FORMAT;
+use jindou_core::release::PREVIOUS;
 
 use crate::{
-    faults::FaultScenario, injected_bugs::InjectedBug, link::Capacity, runtime::SimRng,
-    workload::WorkloadFeature,
+    faults::FaultScenario, injected_bugs::InjectedBug, link::Capacity, node::NEWEST_FORMAT,
+    runtime::SimRng, workload::WorkloadFeature,
 };
 
 /// How the nodes are first started.
@@ -81,10 +81,6 @@ impl Case {
         let mut feature_rng = SimRng::new(seed, "habits");
         let mut features = WorkloadFeature::COMMON.to_vec();
         features.retain(|_| feature_rng.chance(25));
-        if faults.contains(&FaultScenario::Upgrade) {
-            // Older releases behave differently for most features.
-            features.retain(|feature| *feature == WorkloadFeature::Blocks);
-        }
         Self {
             seed,
             node_count,
@@ -114,9 +110,7 @@ impl Case {
 
     fn allows(&self, feature: WorkloadFeature) -> bool {
         // Bursts need scaled-down links, which large payloads do not fit.
-        let conflicts =
-            feature == WorkloadFeature::Bursts && self.features.contains(&WorkloadFeature::Large);
-        !conflicts && !self.faults.contains(&FaultScenario::Upgrade)
+        feature != WorkloadFeature::Bursts || !self.features.contains(&WorkloadFeature::Large)
     }
 
     /// The limits of the links; `None`: unlimited.
@@ -131,7 +125,11 @@ impl Case {
 
     /// The newest entry format supported by the nodes' initial release.
     pub fn first_format(&self) -> u8 {
-        if self.faults.contains(&FaultScenario::Upgrade) { 1 } else { FORMAT }
+        if self.faults.contains(&FaultScenario::Upgrade) {
+            PREVIOUS.entry_format
+        } else {
+            NEWEST_FORMAT
+        }
     }
 
     /// Shrink candidates, largest reductions first.

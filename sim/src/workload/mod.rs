@@ -28,8 +28,6 @@ impl World {
     /// Creates the channels in a ready cluster.
     pub async fn new(cluster: Rc<Cluster>, mut plan: WorkloadPlan, rng: SimRng) -> Rc<Self> {
         plan.features.clone_from(&cluster.features);
-        // In older releases, a member removed by a reset keeps the conversation.
-        plan.resets_members = cluster.is_newest;
         let env = Rc::new(SimEnvironment { cluster: cluster.clone(), rng: RefCell::new(rng) });
         let history = SharedHistory::default();
         let workload = Workload::new(env, plan, history.clone()).await;

@@ -14,3 +14,4 @@ mod probe;
 mod regressions;
 mod replay;
 mod seeds;
+mod upgrades;

@@ -313,7 +313,7 @@ impl Backend {
     }
 
     pub(crate) async fn change(&mut self, group: &Channel, uid: &str, added: bool) {
-        let is_replaced = !added && self.workload.plan.resets_members && self.route.rng.chance(50);
+        let is_replaced = !added && self.route.rng.chance(50);
         let is_add = added || is_replaced;
         let path = if is_add { "/channel/subscriber_add" } else { "/channel/subscriber_remove" };
         let mut named = vec![uid.to_owned()];

@@ -148,8 +148,6 @@ pub struct WorkloadPlan {
     pub visitors: Vec<String>,
     /// The interval between one writer's sends.
     pub send_interval: Duration,
-    /// Half of the removals replace the member list.
-    pub resets_members: bool,
     pub features: Vec<WorkloadFeature>,
     pub tuning: Tuning,
 }

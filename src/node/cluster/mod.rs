@@ -49,7 +49,7 @@ pub(super) use self::{
     host::NodeHost,
     inbound::{Inbound, LinkTransport},
     mailbox::Mailboxes,
-    secrets::{has_older_nodes, logouts, manager_token},
+    secrets::{logouts, manager_token},
     settings::ClusterSettings,
 };
 use super::{health::NodeHealth, random, shard::ShardDeps};

@@ -48,10 +48,6 @@ impl ClusterAdmin {
         logouts(self.control.metadata(), prefix)
     }
 
-    pub(in crate::node) fn has_older_nodes(&self) -> bool {
-        has_older_nodes(self.control.metadata())
-    }
-
     pub(in crate::node) fn manager_token(&self) -> Option<Secret> {
         manager_token(self.control.metadata())
     }
@@ -129,9 +125,4 @@ pub(in crate::node) fn logouts(metadata: &SharedMetadata, prefix: &str) -> Vec<B
         let from = metadata.logouts.range(prefix.to_owned()..);
         from.take_while(|(key, _)| key.starts_with(prefix)).map(|(_, v)| v.clone()).collect()
     })
-}
-
-/// Whether a member may predate entry format 4, and so may neither honour a drain nor bind logins to passwords.
-pub(in crate::node) fn has_older_nodes(metadata: &SharedMetadata) -> bool {
-    metadata.read(|metadata| metadata.format < 4)
 }

@@ -362,10 +362,6 @@ impl Node for WorkerNode {
         cluster::logouts(&self.shard.cluster.metadata, prefix)
     }
 
-    fn has_older_nodes(&self) -> bool {
-        cluster::has_older_nodes(&self.shard.cluster.metadata)
-    }
-
     fn content_epoch(&self) -> u64 {
         self.shard.cluster.metadata.content_epoch()
     }

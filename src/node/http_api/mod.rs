@@ -213,10 +213,6 @@ impl Node for ShardNode {
         self.admin.content_epoch()
     }
 
-    fn has_older_nodes(&self) -> bool {
-        self.admin.has_older_nodes()
-    }
-
     fn query_prometheus(
         &self,
         query: PrometheusQuery,

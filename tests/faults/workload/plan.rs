@@ -81,7 +81,6 @@ pub fn plan(rate: u32, features: Vec<WorkloadFeature>, seed: u64) -> WorkloadPla
         readers: (0..READER_COUNT).map(reader).collect(),
         visitors: vec!["v0".to_owned(), "v1".to_owned()],
         send_interval: Duration::from_secs(WRITER_COUNT as u64) / rate,
-        resets_members: true,
         features,
         tuning: tuning(),
         ..WorkloadPlan::default()

@@ -9,8 +9,7 @@ use crate::state::ApiState;
 
 /// Returns an unpacked reply. An empty `reader` has no floor or deletions.
 ///
-/// Older nodes cannot decode a request that names the reader. It is therefore omitted until a
-/// channel reports per-user views, which only an upgraded cluster has. That one read is repeated.
+/// The reader is omitted until some channel reports per-user views. That one read is repeated.
 pub(crate) async fn read_as(
     api: &ApiState,
     (reader, channel): (&str, &ChannelId),

@@ -7,7 +7,7 @@ use jindou_core::{
         channel_info::{ChannelInfo, Flag, kind},
         id::ChannelId,
     },
-    request::{Failure, Reply, Request, Target},
+    request::{Reply, Request, Target},
 };
 
 use crate::{
@@ -77,15 +77,7 @@ async fn write(
         return response;
     }
     let target = Target::Id(channel.id.clone());
-    let request = Request::SetFlag { channel: channel.clone(), flag, value };
-    let reply = api.node.request(target.clone(), request).await;
-    if reply != Reply::Failed(Failure::Unsupported) {
-        return write_result(&reply, "");
-    }
-    // During a rolling upgrade, all flags can only be written together.
-    let info = read_flags(api, channel.clone()).await?.with(flag, value);
-    let (reset, members) = (false, Vec::new());
-    let request = Request::WriteChannel { channel, info: Some(info), reset, members };
+    let request = Request::SetFlag { channel, flag, value };
     write_result(&api.node.request(target, request).await, "")
 }
 

@@ -1,28 +1,16 @@
 #![expect(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests")]
 
 use http::{HeaderMap, header::AUTHORIZATION};
-use jindou_core::{
-    model::channel_info::ChannelInfo,
-    request::{Failure, Reply, Request},
-};
+use jindou_core::request::{Reply, Request};
 
 use crate::{
     auth::testing::admin_token,
     testing::{Fixture, err, status_and_body, success},
 };
 
-const BEFORE: ChannelInfo =
-    ChannelInfo { large: true, ban: true, disband: false, send_ban: true, allow_stranger: true };
-
 fn fixture() -> Fixture {
     Fixture::with_responder(|_, request| match request {
-        Request::SetFlag { .. } => Reply::Failed(Failure::Unsupported),
-        Request::ReadInfo { .. } => Reply::Info(Some(BEFORE)),
-        Request::WriteChannel { info: Some(_), reset: false, members, .. }
-            if members.is_empty() =>
-        {
-            Reply::Done
-        }
+        Request::SetFlag { .. } => Reply::Done,
         other => unreachable!("{other:?}"),
     })
 }
@@ -34,18 +22,18 @@ fn post(fixture: &Fixture, target: &str, body: &str) -> (u16, String) {
 }
 
 #[test]
-fn other_flags_are_preserved_during_upgrade() {
+fn each_route_sets_one_flag() {
     let channel = r#"{"channel_id":"g1","channel_type":2}"#;
     let user = r#"{"uid":"u1"}"#;
-    for (target, body, id, info) in [
-        ("channel/unban", channel, "g1-2", ChannelInfo { ban: false, ..BEFORE }),
-        ("channel/ban", channel, "g1-2", BEFORE),
-        ("channel/disband", channel, "g1-2", ChannelInfo { disband: true, ..BEFORE }),
-        ("channel/restore", channel, "g1-2", BEFORE),
-        ("user/ban", user, "u1-1", BEFORE),
-        ("user/unban", user, "u1-1", ChannelInfo { ban: false, ..BEFORE }),
-        ("user/mute", user, "u1-1", BEFORE),
-        ("user/unmute", user, "u1-1", ChannelInfo { send_ban: false, ..BEFORE }),
+    for (target, body, id, change) in [
+        ("channel/unban", channel, "g1-2", "Ban, value: false"),
+        ("channel/ban", channel, "g1-2", "Ban, value: true"),
+        ("channel/disband", channel, "g1-2", "Disband, value: true"),
+        ("channel/restore", channel, "g1-2", "Disband, value: false"),
+        ("user/ban", user, "u1-1", "Ban, value: true"),
+        ("user/unban", user, "u1-1", "Ban, value: false"),
+        ("user/mute", user, "u1-1", "SendBan, value: true"),
+        ("user/unmute", user, "u1-1", "SendBan, value: false"),
     ] {
         let fixture = fixture();
         assert_eq!(post(&fixture, &format!("/manager/{target}"), body), success(), "{target}");
@@ -55,7 +43,7 @@ fn other_flags_are_preserved_during_upgrade() {
             requests.contains(&format!("id: \"{name}\", kind: {kind}")),
             "{target}: {requests}"
         );
-        assert!(requests.contains(&format!("{info:?}")), "{target}: {requests}");
+        assert!(requests.contains(&format!("flag: {change}")), "{target}: {requests}");
     }
 }
 

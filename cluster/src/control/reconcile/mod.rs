@@ -31,7 +31,7 @@ use super::{
         clock_skew::warn_clock_skew,
         cluster_view::{ClusterView, NodeReport},
         exchange_backoff::ExchangeBackoff,
-        format_upgrade::format_upgrade,
+        format_upgrade::{format_upgrade, warn_writes_suspended},
         group_limit::warn_group_limit,
         plan::{plan, plan_shards},
     },
@@ -53,6 +53,8 @@ const INIT_NODES_CHECK_DELAY_MS: u64 = 60_000;
 struct Warnings {
     /// Nodes with clock skew.
     skewed: BTreeSet<NodeId>,
+    /// Members for which writes are suspended.
+    unconfirmed: Vec<u64>,
     /// The cluster rejected this node's addresses.
     is_address_rejected: bool,
     /// The largest total of shards that exceeded the group count.
@@ -188,6 +190,15 @@ impl Control {
         let observed = self.observe_cluster().await;
         warn_clock_skew(&observed, &mut warnings.skewed);
         warn_group_limit(&observed, self.settings().group_count, &mut warnings.shard_count);
+        warn_writes_suspended(&metadata, &observed, &mut warnings.unconfirmed);
+        if let Some(format) = format_upgrade(&metadata, &observed) {
+            tracing::info!(format, "all nodes support a newer entry format; enabling it");
+            let entries = vec![(FORMAT_KEY.to_owned(), vec![format])];
+            if let Err(reason) = self.write(entries, false).await {
+                tracing::debug!(%reason, "failed to write the entry format; retrying");
+            }
+            return true;
+        }
         let steps = plan(&metadata, &observed, |n| self.settings().replicas(n));
         if steps.is_empty() {
             return self.finish_transitions(&metadata, &observed).await
@@ -336,7 +347,7 @@ impl Control {
         })
     }
 
-    /// Once placement has converged, completes joins, removals and format upgrades.
+    /// Once placement has converged, completes joins and removals.
     async fn finish_transitions(&self, metadata: &Metadata, observed: &ClusterView) -> bool {
         if observed.leader_reports.len() <= usize::from(self.settings().group_count) {
             // Some groups did not report, so their membership is unknown.
@@ -366,10 +377,6 @@ impl Control {
                 }
                 MemberStatus::Joining | MemberStatus::Joined | MemberStatus::Leaving => {}
             }
-        }
-        if let Some(format) = format_upgrade(metadata, observed) {
-            tracing::info!(format, "all nodes support a newer entry format; enabling it");
-            entries.push((FORMAT_KEY.to_owned(), vec![format]));
         }
         if entries.is_empty() {
             return false;

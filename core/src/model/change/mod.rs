@@ -9,6 +9,3 @@ mod query;
 mod state;
 
 pub use self::{operation::*, patch::*, query::*, state::*};
-
-/// The first entry format that has patches.
-pub const CHANGES_FORMAT: u8 = 7;

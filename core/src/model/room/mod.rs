@@ -16,9 +16,6 @@ use crate::{
     model::id::{ChannelId, Name, RaftGroupId, names_size},
 };
 
-/// The first entry format with [`RoomCommand`].
-pub const ROOMS_FORMAT: u8 = 8;
-
 pub const RATE: RangeInclusive<u16> = 1..=1_000;
 pub const SLOW_MODE_MAX: u16 = 3_600;
 pub const BACKLOG_MAX: u8 = 50;

@@ -162,8 +162,7 @@ pub enum Envelope {
         sessions: Vec<AnnouncedSession>,
     },
     /// From a presence owner to all reachable nodes: unreachable sessions missed pushes. Any node
-    /// that reaches their node notifies it (G8), even after the owner fails. Not sent to
-    /// first-release nodes ([`crate::peer::link::advertised_level`]).
+    /// that reaches their node notifies it (G8), even after the owner fails.
     Missed {
         /// The shard that has the sessions.
         at: ShardAddr,

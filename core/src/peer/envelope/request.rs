@@ -85,8 +85,7 @@ pub enum ShardRequest {
     },
     /// Returns a channel's recipients.
     Recipients { channel: ChannelId },
-    /// Like [`Self::Login`], with a verified JWT. Sent only to nodes that support it
-    /// ([`crate::peer::link::advertised_level`]).
+    /// Like [`Self::Login`], with a verified JWT.
     JwtLogin(Box<JwtLogin>),
     /// Returns the members of this set that have a master session: the complement of
     /// [`Self::Offline`] for large channels. Between nodes it travels as a delivery batch, in order

@@ -32,7 +32,7 @@ pub enum Origin {
     },
 }
 
-/// Earlier releases ignore this bit of [`Origin::Session::flags`].
+/// A bit of [`Origin::Session::flags`].
 const VIEWER: u8 = 0x80;
 
 impl Origin {

@@ -8,10 +8,7 @@ use std::sync::Arc;
 use super::{Authorizer, SendGate};
 use crate::{
     model::id::{ChannelId, RaftGroupId, ShardAddr},
-    peer::{
-        capabilities,
-        envelope::{Epoch, SendOutcome, SendTask, ShardRequest},
-    },
+    peer::envelope::{Epoch, SendOutcome, SendTask, ShardRequest},
     protocol::reason_code::Code,
     shard::{
         context::Context,
@@ -66,17 +63,14 @@ impl SendGate {
     /// Rejects the sends that cannot wait any longer.
     pub(crate) fn shed(&mut self, ctx: &mut Context) {
         let mut notified = Set::default();
-        let is_definite = |node| ctx.routing.node_supports(node, capabilities::FLOW_CONTROL);
-        for (task, epoch) in ctx.flow.shed(&ctx.settings, ctx.now.mono_ms, is_definite) {
+        for (task, epoch) in ctx.flow.shed(&ctx.settings, ctx.now.mono_ms) {
             let (channel, from) = (&task.message.channel, task.from);
             let raft_group = channel.raft_group(ctx.settings.raft_group_count);
             if !self.is_current(raft_group, from, epoch) || !ctx.routing.is_up(from.node) {
                 self.request_retry(ctx, raft_group, &task, epoch);
                 continue;
             }
-            // An earlier release would report a definite rejection even if a previous transmission was stored.
-            let is_definite = ctx.routing.node_supports(from.node, capabilities::FLOW_CONTROL);
-            let code = if is_definite { Code::RateLimit } else { Code::SystemError };
+            let code = Code::RateLimit;
             let outcome = SendOutcome::Done { message_id: task.message.id, seq: 0, code };
             self.respond(ctx, raft_group, (&task, epoch), outcome);
             ctx.metrics.flow.rejected_by_channel += 1;
@@ -84,7 +78,7 @@ impl SendGate {
         }
         for (channel, from, epoch) in notified {
             ctx.flow.await_confirmation(&channel);
-            // An empty lookup, which any shard of any release answers immediately.
+            // An empty lookup, which any shard answers immediately.
             let probe = ShardRequest::Offline { uids: Arc::default() };
             ctx.request(
                 probe,

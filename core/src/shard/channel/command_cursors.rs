@@ -11,8 +11,7 @@
 //! created by the message's own entry, which knows the seq up to which the sender needs nothing.
 //!
 //! A cursor lasts as long as the membership: joining or leaving deletes it, and the next command
-//! message creates one that starts after the existing messages. Until all nodes support
-//! [`Command::CreateCursorsAfter`], it starts at the first message.
+//! message creates one that starts after the existing messages.
 //!
 //! Person and agent channels need no lookup: the entry of the first command message creates both
 //! cursors.
@@ -50,12 +49,11 @@ impl Cursors {
     pub(crate) fn on_remote_lookup(
         &mut self,
         ctx: &mut Context,
-        (cache, replicas): (&mut StateCache, &mut Replicas),
+        cache: &mut StateCache,
         (caller, request): (Caller, &Arc<ShardRequest>),
         (sender, trusted, base): (&Name, bool, &ChannelId),
     ) {
-        // Cursor creation depends on the entry format, which will be known shortly.
-        if !ctx.has_lease(base.raft_group(ctx.settings.raft_group_count)) || ctx.format == 0 {
+        if !ctx.has_lease(base.raft_group(ctx.settings.raft_group_count)) {
             return ctx.respond(caller, ShardResponse::NotLeader);
         }
         let Some(channel) = cache.channel(ctx, base, || caller.replay(request)) else {
@@ -93,9 +91,6 @@ impl Cursors {
             cursors.reset_deferred(sender);
         }
         self.begin(cache, base, &uids, vec![(caller, request.clone())]);
-        if ctx.format < 3 {
-            return self.propose(ctx, (cache, replicas), base, uids, None);
-        }
         // The existing command messages are in another Raft group.
         let channel = command_channel(base);
         let to = Destination::RaftGroup(channel.raft_group(ctx.settings.raft_group_count));
@@ -112,7 +107,7 @@ impl Cursors {
         (base, uids): (&ChannelId, Vec<Name>),
         seq: Option<u64>,
     ) {
-        if seq.is_some() {
+        if let Some(seq) = seq {
             self.propose(ctx, (cache, replicas), base, uids, seq);
         } else {
             self.on_created(ctx, cache, base, false);
@@ -137,7 +132,7 @@ impl Cursors {
         if uids.is_empty() {
             return;
         }
-        let read_to = (ctx.format >= 3).then(|| command_seq.saturating_sub(1));
+        let read_to = command_seq.saturating_sub(1);
         self.begin(cache, base, &uids, Vec::new());
         self.propose(ctx, (cache, replicas), base, uids, read_to);
     }
@@ -153,22 +148,17 @@ impl Cursors {
         self.0.insert(base.clone(), waiting);
     }
 
-    /// Proposes cursors that start after `read_to`. With `None` (before format 3), they start at
-    /// the first message.
+    /// Proposes cursors that start after `read_to`.
     fn propose(
         &mut self,
         ctx: &mut Context,
         (cache, replicas): (&mut StateCache, &mut Replicas),
         base: &ChannelId,
         uids: Vec<Name>,
-        read_to: Option<u64>,
+        read_to: u64,
     ) {
         let raft_group = base.raft_group(ctx.settings.raft_group_count);
-        let channel = base.clone();
-        let command = match read_to {
-            Some(read_to) => Command::CreateCursorsAfter { base: channel, uids, read_to },
-            None => Command::CreateCursors { base: channel, uids },
-        };
+        let command = Command::CreateCursorsAfter { base: base.clone(), uids, read_to };
         let waiter = Waiter::Cursors { base: base.clone() };
         if !replicas.offer(ctx, raft_group, [(command, waiter)]) {
             self.on_created(ctx, cache, base, false);

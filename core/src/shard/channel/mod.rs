@@ -17,7 +17,6 @@ use self::{
 use crate::{
     entry::{Command, NewMessage},
     model::{
-        change::CHANGES_FORMAT,
         channel_info::{
             List,
             kind::{self, is_pair},
@@ -26,11 +25,8 @@ use crate::{
         message::{SharedMessage, flag},
         webhook_event::webhook_flag,
     },
-    peer::{
-        capabilities::PERMITS,
-        envelope::{
-            Envelope, Epoch, RemoteLookup, SendOutcome, SendTask, ShardRequest, ShardResponse,
-        },
+    peer::envelope::{
+        Envelope, Epoch, RemoteLookup, SendOutcome, SendTask, ShardRequest, ShardResponse,
     },
     protocol::reason_code::Code,
     shard::{
@@ -246,9 +242,7 @@ impl SendGate {
     ) {
         let rejected = self.inflows.get(&(raft_group, task.from)).is_some_and(|i| i.rejects(epoch));
         let message = &task.message;
-        // Deduplication rules depend on the entry format, which will be known shortly.
-        let is_format_unknown = ctx.format == 0 && message.is_stored();
-        if code == Code::SystemError || rejected || is_format_unknown {
+        if code == Code::SystemError || rejected {
             return self.request_retry(ctx, raft_group, task, epoch);
         }
         if code != Code::Success
@@ -321,7 +315,7 @@ impl SendGate {
             None => Command::Message(new),
         };
         let sent = (command, Waiter::Send(task.clone(), epoch));
-        let is_accepted = match task.original.filter(|_| ctx.format >= 4) {
+        let is_accepted = match task.original {
             Some(original) => {
                 let changed = Command::Rewritten { original: original.to_le_bytes() };
                 authorizer.replicas.offer(ctx, raft_group, [(changed, Waiter::Detached), sent])
@@ -489,8 +483,7 @@ pub(crate) fn on_remote_lookup(
     let code = match lookup {
         RemoteLookup::Person { sender, .. } => {
             let code = check_person(channel, sender, ctx.settings.person_allow_off);
-            let can_cache =
-                caller.from != ctx.me() && ctx.routing.node_supports(caller.from.node, PERMITS);
+            let can_cache = caller.from != ctx.me();
             if code == Code::Success
                 && can_cache
                 && replicas.ensure_permits_enabled(ctx, raft_group)
@@ -519,9 +512,8 @@ fn new_message(ctx: &Context, task: &SendTask, creates_sender_cursor: bool) -> N
     };
     // Several messages may share a client message number, such as an order number. A stream is
     // identified by its number alone.
-    let dedupes_by_content = ctx.format >= 3 && !message.is_stream();
-    let by_content = if dedupes_by_content { flag::BY_CONTENT } else { 0 };
-    let expires = message.expire > 0 && ctx.settings.expire_on && ctx.format >= CHANGES_FORMAT;
+    let by_content = if message.is_stream() { 0 } else { flag::BY_CONTENT };
+    let expires = message.expire > 0 && ctx.settings.expire_on;
     NewMessage {
         id: message.id,
         channel: message.channel.clone(),

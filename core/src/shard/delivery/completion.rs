@@ -15,10 +15,7 @@ use crate::{
         id::{NodeId, RaftGroupId, ShardAddr},
         message::{Message, SharedMessage},
     },
-    peer::{
-        capabilities,
-        envelope::{BatchContent, Envelope, Epoch, Part, Receipt},
-    },
+    peer::envelope::{BatchContent, Envelope, Epoch, Part, Receipt},
     shard::{
         context::Context,
         invariants::Audit,
@@ -66,9 +63,7 @@ impl IncomingStream {
     }
 
     fn send_credit(&mut self, ctx: &mut Context, to: ShardAddr) {
-        if to.node != ctx.settings.node
-            && ctx.routing.node_supports(to.node, capabilities::FLOW_CONTROL)
-        {
+        if to.node != ctx.settings.node {
             self.uncredited = 0;
             let (by, number) = (ctx.me(), self.next_number().wrapping_sub(1));
             ctx.send_to(to, Envelope::Credit { by, number });

@@ -131,8 +131,7 @@ impl Delivery {
         conns: &[ConnId],
         raft_groups: &[RaftGroupId],
     ) {
-        let peer =
-            ctx.routing.peer(other).filter(|peer| peer.up && peer.envelope_version >= Some(1));
+        let peer = ctx.routing.peer(other).filter(|peer| peer.up);
         if let Some(peer) = peer
             && other != at.node
         {

@@ -13,10 +13,7 @@ use super::{
 };
 use crate::{
     model::id::{ChannelId, ShardAddr},
-    peer::{
-        capabilities,
-        envelope::{BatchContent, Envelope, Epoch, Part, Receipt, SetVersion},
-    },
+    peer::envelope::{BatchContent, Envelope, Epoch, Part, Receipt, SetVersion},
     settings::Settings,
     shard::{
         context::Context,
@@ -125,17 +122,14 @@ impl Outgoing {
         }
     }
 
-    /// Converts a batch to the form that the receiver supports. `None`: the member deltas it needs
+    /// Converts a batch to the form that crosses a link. `None`: the member deltas it needs
     /// have filled the window.
     fn encode(&mut self, ctx: &mut Context, content: BatchContent) -> Option<BatchContent> {
         if self.is_local(ctx) {
             return Some(content);
         }
-        let is_current =
-            |ctx: &Context| ctx.routing.node_supports(self.to.node, capabilities::FLOW_CONTROL);
         if let BatchContent::Deliver { message, parts, except } = &content
             && content.has_member_sets()
-            && is_current(ctx)
         {
             let sets = parts.iter().map(|part| self.sync(ctx, &message.channel, part));
             let sets = sets.collect::<Option<_>>()?;
@@ -143,13 +137,6 @@ impl Outgoing {
         } else if let BatchContent::FindOnline { id, channel, part } = content {
             let set = self.sync(ctx, &channel, &part)?;
             Some(BatchContent::FindOnlineCached { id, channel, set })
-        } else if let BatchContent::BulkPush { message, conns } = &content
-            && !is_current(ctx)
-        {
-            Some(BatchContent::Push {
-                message: message.clone(),
-                conns: conns.iter().copied().collect(),
-            })
         } else {
             Some(content)
         }
@@ -234,7 +221,7 @@ impl Outgoing {
         if !completed.is_empty() {
             self.progress_ms = ctx.now.mono_ms;
         }
-        // Completion implies receipt, and is the only credit that earlier releases give.
+        // Completion implies receipt.
         for number in later.iter().chain([&number]) {
             self.on_credit(ctx, *number);
         }

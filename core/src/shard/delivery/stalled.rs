@@ -4,7 +4,7 @@
 use super::{Completions, Delivery, batches::RetainedBatch};
 use crate::{
     model::{channel_info::kind::is_pair, id::ShardAddr, message::Message},
-    peer::{capabilities, envelope::Envelope},
+    peer::envelope::Envelope,
     shard::{context::Context, flow::has_large_payload, task::Completion},
 };
 
@@ -19,7 +19,6 @@ impl Completions {
     ) -> Completion {
         if let Completion::Batch(receipt) = completion
             && (!is_pair(message.channel.kind) || has_large_payload(message))
-            && ctx.routing.node_supports(receipt.from.node, capabilities::FLOW_CONTROL)
         {
             let (by, number) = (ctx.me(), receipt.number);
             ctx.send_to(receipt.from, Envelope::Stalled { by, number });

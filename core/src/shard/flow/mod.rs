@@ -21,7 +21,7 @@ use super::{
 use crate::{
     memory_budget::Queue,
     model::{
-        id::{ChannelId, Name, NodeId, SessionAddr, ShardAddr},
+        id::{ChannelId, Name, SessionAddr, ShardAddr},
         message::Message,
     },
     peer::envelope::{Epoch, SendTask},
@@ -278,14 +278,7 @@ impl Flow {
 
     /// Removes the sends to reject: those that have waited too long, and those beyond the budget. In an overloaded
     /// channel each sender keeps one window of sends, so that a flood is rejected promptly and others are not.
-    ///
-    /// A node that cannot report a definite rejection gains nothing from a prompt one: its sends wait longer.
-    pub(crate) fn shed(
-        &mut self,
-        settings: &Settings,
-        now_ms: u64,
-        is_definite: impl Fn(NodeId) -> bool,
-    ) -> Vec<Attempt> {
+    pub(crate) fn shed(&mut self, settings: &Settings, now_ms: u64) -> Vec<Attempt> {
         let mut shed = Vec::new();
         if self.queued.is_empty() || now_ms < self.next_shed_ms {
             return shed;
@@ -306,14 +299,11 @@ impl Flow {
             }
             let limit = window.limit(&self.load, now_ms);
             window.waiting.serve_all(|sends| {
-                let is_prompt =
-                    sends.front().is_some_and(|send| is_definite(send.attempt.0.from.node));
-                let wait_ms = if is_prompt { wait_ms } else { settings.request_ms * 4 / 5 };
                 while shed.len() < SHED_COUNT_MAX {
                     let expired = sends.pop_front_if(|send| send.since_ms + wait_ms <= now_ms);
                     window.is_overloaded |= expired.is_some();
                     let size = self.admission.used();
-                    let is_trimmed = (is_prompt && window.is_overloaded) || size > size_max / 2;
+                    let is_trimmed = window.is_overloaded || size > size_max / 2;
                     let is_excess = size > size_max || (is_trimmed && sends.len() > limit);
                     let Some(send) = expired.or_else(|| sends.pop_back_if(|_| is_excess)) else {
                         break;

@@ -1,17 +1,16 @@
 //! Requests for one shard's unreplicated state: connections, metrics and known leaders.
 
-use super::table::{Requires, requests};
+use super::table::requests;
 use crate::{
     model::id::{RaftGroupId, ShardAddr},
-    peer::capabilities::NODE_LOCAL,
+    release::format,
     request::Reply,
     shard::context::Context,
 };
 
 requests! {
     Leaders {} => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -19,8 +18,7 @@ requests! {
         },
     }
     Connections {} => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -29,8 +27,7 @@ requests! {
         },
     }
     CloseConnection { uid, conn, kick } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -39,8 +36,7 @@ requests! {
         },
     }
     Metrics {} => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -49,8 +45,7 @@ requests! {
         },
     }
     Throttled {} => {
-        level: NODE_LOCAL,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -59,8 +54,7 @@ requests! {
         },
     }
     Busiest {} => {
-        level: 2,
-        requires: Requires::Nothing,
+        format: format::DEVICES,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {

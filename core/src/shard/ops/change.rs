@@ -5,12 +5,12 @@ use std::sync::Arc;
 use super::{
     check_lease,
     stream::mark_changed,
-    table::{Requires, commands, requests},
+    table::{commands, requests},
     uids_size,
 };
 use crate::{
     model::{
-        change::{CHANGES_FORMAT, ChangeEvent, ChangeResult, Patch, Query},
+        change::{ChangeEvent, ChangeResult, Patch, Query},
         channel_info::kind,
         id::{ChannelId, Name},
         message::SharedMessage,
@@ -18,7 +18,7 @@ use crate::{
         stream::StreamKey,
         webhook_event::{ChangeRecord, WebhookRecord},
     },
-    peer::capabilities::CHANGES,
+    release::format,
     request::Failure,
     shard::{
         cache::{StateCache, stream::Stream},
@@ -30,8 +30,7 @@ use crate::{
 
 requests! {
     Change(change) => {
-        level: CHANGES,
-        requires: Requires::Format(CHANGES_FORMAT),
+        format: format::CHANGES,
         size: changes::size_of(change),
         adds_data: change.operation.adds_data(),
         serve: |shard, (caller, _)| {
@@ -42,8 +41,7 @@ requests! {
         },
     }
     Query(query) => {
-        level: CHANGES,
-        requires: Requires::Format(CHANGES_FORMAT),
+        format: format::CHANGES,
         size: if let Query::Traces { uids, .. } = &**query { uids_size(uids) } else { 0 },
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -56,7 +54,7 @@ requests! {
 
 commands! {
     Patch { patch, results } => {
-        format: CHANGES_FORMAT,
+        format: format::CHANGES,
         size: 96 + 48 * results.len() + patch.as_deref().map_or(0, Patch::size),
         reads: |need| if let Some(patch) = patch {
             need(RowKey::Channel(&patch.channel));

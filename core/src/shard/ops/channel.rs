@@ -5,7 +5,7 @@ use super::{
     outbox::push_to_outbox,
     permit::revoke_permits,
     room::close_if_disbanded,
-    table::{Incoming, Requires, commands, requests},
+    table::{Incoming, commands, requests},
     uids_size,
 };
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
         channel_info::{ChannelInfo, Flag, List, ListChange, kind},
         id::{ChannelId, Name, person_channel},
     },
-    peer::capabilities::ATOMIC_UPDATES,
+    release::format,
     request::Reply,
     shard::{
         Shard,
@@ -26,19 +26,17 @@ use crate::{
 
 requests! {
     WriteChannel { channel, info, reset, members } => {
-        level: 0,
-        requires: Requires::KnownFormat,
+        format: format::INITIAL,
         size: uids_size(members),
         adds_data: !members.is_empty(),
         serve: |shard, (caller, _)| {
             let mut commands = vec![Command::SetInfo { channel: channel.clone(), info }];
-            commands.extend(membership_commands(shard.ctx.format, &channel, reset, members));
+            commands.extend(membership_command(&channel, reset, members));
             shard.propose_for(caller, &channel.id, commands);
         },
     }
     SetFlag { channel, flag, value } => {
-        level: ATOMIC_UPDATES,
-        requires: Requires::Format(5),
+        format: format::ATOMIC_UPDATES,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -47,8 +45,7 @@ requests! {
         },
     }
     Disband { channel } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -57,21 +54,19 @@ requests! {
         },
     }
     ChangeList { channel, list, change, uids } => {
-        level: 0,
-        requires: Requires::KnownFormat,
+        format: format::INITIAL,
         size: uids_size(uids),
         adds_data: {
             let adds = matches!(change, ListChange::Add | ListChange::Set);
             adds && *list != List::Deny && !uids.is_empty()
         },
         serve: |shard, (caller, _)| {
-            let command = list_command(shard.ctx.format, &channel, list, (change, uids));
+            let command = list_command(&channel, list, change, uids);
             shard.propose_for(caller, &channel.id, vec![command]);
         },
     }
     ReadInfo { channel } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| {
@@ -79,15 +74,13 @@ requests! {
         },
     }
     ReadList { channel, list } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.read_list(incoming, &channel, list),
     }
     ReadRecipients { channel } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.read_recipients(incoming, &channel),
@@ -96,13 +89,13 @@ requests! {
 
 commands! {
     SetInfo { channel, info } => {
-        format: 1,
+        format: format::INITIAL,
         size: 96,
         reads: |need| need(RowKey::Channel(channel)),
         apply: |state| set_info(state, channel, info),
     }
     SetFlag { channel, flag, value } => {
-        format: match flag { Flag::Ban | Flag::Disband | Flag::SendBan => 5 },
+        format: match flag { Flag::Ban | Flag::Disband | Flag::SendBan => format::ATOMIC_UPDATES },
         size: 96,
         reads: |need| need(RowKey::Channel(channel)),
         apply: |state| {
@@ -111,7 +104,7 @@ commands! {
         },
     }
     Disband { channel } => {
-        format: 1,
+        format: format::INITIAL,
         size: 96,
         reads: |need| need(RowKey::Channel(channel)),
         apply: |state| disband(state, &channel),
@@ -124,7 +117,7 @@ commands! {
         apply: |state| change_list(state, &channel, list, change, uids),
     }
     ChangeListV3 { channel, list, change, uids } => {
-        format: list_format(*list, *change).max(3),
+        format: list_format(*list, *change).max(format::DEVICES),
         size: 96 + uids_size(uids),
         users_changed: uids.len(),
         reads: |need| need(RowKey::Channel(channel)),
@@ -147,36 +140,22 @@ impl Shard {
     }
 }
 
-/// Builds commands that add members, in a format that all nodes support. With `reset`, they replace
-/// the existing members.
-fn membership_commands(
-    format: u8,
-    channel: &ChannelId,
-    reset: bool,
-    members: Vec<Name>,
-) -> Vec<Command> {
-    let mut changes = Vec::new();
-    if reset && (format < 3 || members.is_empty()) {
-        changes.push((ListChange::Clear, Vec::new()));
-    }
-    if !members.is_empty() {
+/// Builds the command that adds members. With `reset`, they replace the existing members.
+fn membership_command(channel: &ChannelId, reset: bool, members: Vec<Name>) -> Option<Command> {
+    let change = match (reset, members.is_empty()) {
+        (false, true) => return None,
+        (false, false) => ListChange::Add,
+        (true, true) => ListChange::Clear,
         // Members that remain keep their conversations.
-        let is_set = reset && format >= 3;
-        changes.push((if is_set { ListChange::Set } else { ListChange::Add }, members));
-    }
-    let command = |change| list_command(format, channel, List::Members, change);
-    changes.into_iter().map(command).collect()
+        (true, false) => ListChange::Set,
+    };
+    Some(list_command(channel, List::Members, change, members))
 }
 
 /// Builds the command for one list change.
-fn list_command(
-    format: u8,
-    channel: &ChannelId,
-    list: List,
-    (change, uids): (ListChange, Vec<Name>),
-) -> Command {
+fn list_command(channel: &ChannelId, list: List, change: ListChange, uids: Vec<Name>) -> Command {
     let channel = channel.clone();
-    if format >= 3 && matches!(list, List::Members | List::Deny) {
+    if matches!(list, List::Members | List::Deny) {
         Command::ChangeListV3 { channel, list, change, uids }
     } else {
         Command::ChangeList { channel, list, change, uids }
@@ -188,7 +167,7 @@ fn list_format(list: List, change: ListChange) -> u8 {
         (
             List::Members | List::Deny | List::Allow | List::Recipients,
             ListChange::Add | ListChange::Remove | ListChange::Set | ListChange::Clear,
-        ) => 1,
+        ) => format::INITIAL,
     }
 }
 

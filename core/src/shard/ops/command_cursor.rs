@@ -6,15 +6,15 @@
 
 use super::{
     outbox::push_to_outbox,
-    table::{Incoming, Requires, commands, requests},
+    table::{Incoming, commands, requests},
     uids_size,
 };
 use crate::{
     entry::{Command, ConversationAction, ConversationChange, DeviceAction, DeviceChange},
     model::id::{ChannelId, Name, command_channel},
-    peer::capabilities::CHANGES,
     protocol::reason_code::Code,
-    request::{Failure, Reply, Request},
+    release::format,
+    request::Reply,
     shard::{
         Shard,
         cache::user::User,
@@ -25,43 +25,37 @@ use crate::{
 
 requests! {
     CommandConversations { uid } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.read_command_conversations(incoming, &uid),
     }
     MarkFetched { uid, positions } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: positions_size(positions),
         adds_data: false,
         serve: |shard, (caller, _)| shard.mark_fetched(caller, uid, positions),
     }
     AckFetched { uid } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.ack_fetched(incoming, uid),
     }
     AckCommand { uid, channel, seq } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.ack_command(incoming, uid, channel, seq),
     }
     CommandPositions { uid, device_id } => {
-        level: 2,
-        requires: Requires::FormatOrNoLeader(1),
+        format: format::DEVICES,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.read_command_positions(incoming, uid, device_id),
     }
     ChangeDevice(change) => {
-        level: if matches!(change.action, DeviceAction::Skip { .. }) { CHANGES } else { 2 },
-        requires: Requires::FormatOrNoLeader(1),
+        format: device_format(&change.action),
         size: change.size(),
         adds_data: false,
         serve: |shard, incoming| shard.change_device(incoming, *change),
@@ -70,7 +64,7 @@ requests! {
 
 commands! {
     CreateCursors { base, uids } => {
-        format: 1,
+        format: format::INITIAL,
         size: 96 + uids_size(uids),
         users_changed: uids.len(),
         reads: |_| (),
@@ -79,14 +73,14 @@ commands! {
         },
     }
     CreateCursorsAfter { base, uids, read_to } => {
-        format: 3,
+        format: format::DEVICES,
         size: 96 + uids_size(uids),
         users_changed: uids.len(),
         reads: |need| need(RowKey::Channel(base)),
         apply: |state| create_cursors_after(state, &base, uids, read_to),
     }
     MarkFetched { uid, positions } => {
-        format: 1,
+        format: format::INITIAL,
         size: 96 + positions_size(positions),
         reads: |need| need(RowKey::User(uid)),
         apply: |state| {
@@ -95,7 +89,7 @@ commands! {
         },
     }
     AckFetched { uid } => {
-        format: 1,
+        format: format::INITIAL,
         size: 96,
         reads: |need| need(RowKey::User(uid)),
         apply: |state| {
@@ -107,25 +101,6 @@ commands! {
         size: change.size(),
         reads: |need| need(RowKey::User(&change.uid)),
         apply: |state| apply_device(state, &change),
-    }
-}
-
-/// Converts a request for a device's cursors to one for the user's, until all nodes support device
-/// cursors.
-pub(super) fn downgrade_request(format: u8, request: Request) -> Request {
-    match (request, format) {
-        (Request::CommandPositions { uid, .. }, 1 | 2) => Request::CommandConversations { uid },
-        (Request::ChangeDevice(change), 1 | 2) => {
-            let DeviceChange { uid, action, .. } = *change;
-            match action {
-                DeviceAction::Register => Request::CommandConversations { uid },
-                DeviceAction::MarkFetched { positions } => Request::MarkFetched { uid, positions },
-                DeviceAction::AckFetched => Request::AckFetched { uid },
-                DeviceAction::Acknowledge { channel, seq }
-                | DeviceAction::Skip { channel, seq } => Request::AckCommand { uid, channel, seq },
-            }
-        }
-        (request, _) => request,
     }
 }
 
@@ -200,10 +175,6 @@ impl Shard {
     }
 
     fn propose_device_change(&mut self, caller: Caller, change: DeviceChange) {
-        // This shard will learn shortly that all nodes support the command.
-        if self.ctx.format < device_format(&change.action) {
-            return self.ctx.reply(caller, Reply::Failed(Failure::NoLeader));
-        }
         let id = change.uid.clone();
         self.propose_for(caller, &id, vec![Command::Device(Box::new(change))]);
     }
@@ -218,8 +189,8 @@ fn device_format(action: &DeviceAction) -> u8 {
         DeviceAction::Register
         | DeviceAction::MarkFetched { .. }
         | DeviceAction::AckFetched
-        | DeviceAction::Acknowledge { .. } => 3,
-        DeviceAction::Skip { .. } => 7,
+        | DeviceAction::Acknowledge { .. } => format::DEVICES,
+        DeviceAction::Skip { .. } => format::CHANGES,
     }
 }
 

@@ -2,15 +2,15 @@
 
 use super::{
     check_lease,
-    table::{Incoming, Requires, commands, requests},
+    table::{Incoming, commands, requests},
 };
 use crate::{
     entry::{Command, ConversationAction, ConversationChange},
     model::{
         id::{ChannelId, Name},
-        row::{Conversation, SummaryQuery, UnreadRange},
+        row::{SummaryQuery, UnreadRange},
     },
-    peer::capabilities::CHANGES,
+    release::format,
     request::Reply,
     shard::{
         Shard,
@@ -23,22 +23,19 @@ use crate::{
 
 requests! {
     Conversations { uid } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.read_conversations(incoming, &uid),
     }
     Summaries { uid, items } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: items.iter().map(|item| 64 + item.channel.id.len()).sum(),
         adds_data: false,
         serve: |shard, (caller, _)| shard.read_summaries(caller, uid, items),
     }
     CachedSummaries { uid, items } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: items.iter().map(|item| 64 + item.channel.id.len()).sum(),
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -46,8 +43,7 @@ requests! {
         },
     }
     ReadTo { uid, channel, seq } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -56,8 +52,7 @@ requests! {
         },
     }
     DeleteConversation { uid, channel, seq } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -65,22 +60,19 @@ requests! {
         },
     }
     Unread { uid, new } => {
-        level: 2,
-        requires: Requires::FormatOrNoLeader(3),
+        format: format::DEVICES,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.read_unread(incoming, &uid, new.as_ref()),
     }
     CacheUnread { uid, ends } => {
-        level: 2,
-        requires: Requires::FormatOrNoLeader(3),
+        format: format::DEVICES,
         size: ends.iter().map(|end| 40 + end.channel.id.len()).sum(),
         adds_data: false,
         serve: |shard, incoming| shard.cache_unread(incoming, &uid, ends),
     }
     InvalidateUnread { uid } => {
-        level: CHANGES,
-        requires: Requires::Format(7),
+        format: format::CHANGES,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| {
@@ -103,15 +95,7 @@ commands! {
 
 impl Shard {
     fn read_conversations(&mut self, incoming: Incoming<'_>, uid: &Name) {
-        // Nodes running 0.1.0 rely on this order to truncate lists.
-        let is_sorted = self.ctx.format < 3;
-        self.reply_from_user(incoming, uid, |user| {
-            let mut rows = user.conversations();
-            if is_sorted {
-                rows.sort_by(|a, b| Conversation::by_recency((&a.0, &a.1), (&b.0, &b.1)));
-            }
-            Reply::Conversations(rows)
-        });
+        self.reply_from_user(incoming, uid, |user| Reply::Conversations(user.conversations()));
     }
 
     /// Reads a user's conversation summaries for channels in one Raft group.

@@ -1,24 +1,20 @@
 //! Reads of stored messages, and the manager's searches.
 
-use super::{
-    check_lease,
-    table::{Requires, requests},
-};
+use super::{check_lease, table::requests};
 use crate::{
     model::{
         id::RaftGroupId,
         row::{MessageSelector, Read},
         scan::ScanQuery,
     },
-    peer::capabilities::CHANGES,
+    release::format,
     request::{ReadAs, Reply, Selection},
     shard::{Shard, cache::SeqRange, routing::Caller},
 };
 
 requests! {
     LastSeq { channel } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| {
@@ -26,8 +22,7 @@ requests! {
         },
     }
     Messages { channel, first, last, count_max, from_start } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -36,8 +31,7 @@ requests! {
         },
     }
     Find { channel, selectors } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: selectors.iter().map(selector_size).sum(),
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -46,8 +40,7 @@ requests! {
         },
     }
     ReadAs(read) => {
-        level: CHANGES,
-        requires: Requires::Nothing,
+        format: format::CHANGES,
         size: match &read.selection {
             Selection::Range { .. } => 0,
             Selection::Find(selectors) => selectors.iter().map(selector_size).sum(),
@@ -56,8 +49,7 @@ requests! {
         serve: |shard, (caller, _)| shard.read_as(caller, *read),
     }
     Scan(scan) => {
-        level: scan_level(&scan.query),
-        requires: Requires::Nothing,
+        format: scan_format(&scan.query),
         size: scan.size(),
         adds_data: false,
         serve: |shard, (caller, _)| shard.read_for(caller, scan.raft_group, Read::Scan(scan)),
@@ -99,7 +91,7 @@ fn selector_size(selector: &MessageSelector) -> usize {
     }
 }
 
-fn scan_level(query: &ScanQuery) -> u64 {
+fn scan_format(query: &ScanQuery) -> u8 {
     match query {
         ScanQuery::List { .. }
         | ScanQuery::Channels { .. }
@@ -110,6 +102,6 @@ fn scan_level(query: &ScanQuery) -> u64 {
         | ScanQuery::DevicesOf { .. }
         | ScanQuery::Conversations { .. }
         | ScanQuery::ChannelMessages { .. }
-        | ScanQuery::Messages { .. } => 0,
+        | ScanQuery::Messages { .. } => format::INITIAL,
     }
 }

@@ -1,11 +1,11 @@
 //! Deduplication of retried write requests. `Replicas::propose_for` adds the command.
 
 use super::table::commands;
-use crate::shard::replica::ApplyContext;
+use crate::{release::format, shard::replica::ApplyContext};
 
 commands! {
     Once { key, count } => {
-        format: 2,
+        format: format::IDEMPOTENCY,
         size: 96,
         reads: |_| (),
         apply: |state| apply_once(state, u128::from_le_bytes(key), count),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{
     permit::revoke_permits,
     stream::{anchor_stream, mark_changed, need_stream},
-    table::{Requires, commands, requests},
+    table::{commands, requests},
 };
 use crate::{
     entry::{Command, ConversationAction},
@@ -17,15 +17,14 @@ use crate::{
         row::Row,
         stream::StreamKey,
     },
-    peer::capabilities::IMPORT_UPDATES,
+    release::format,
     request::Reply,
     shard::replica::{ApplyContext, Outcome, RowKey},
 };
 
 requests! {
     Import(import) => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: import.size(),
         adds_data: true,
         serve: |shard, (caller, _)| {
@@ -34,8 +33,7 @@ requests! {
         },
     }
     ImportUpdate(update) => {
-        level: IMPORT_UPDATES,
-        requires: Requires::Format(5),
+        format: format::ATOMIC_UPDATES,
         size: update.size(),
         adds_data: matches!(**update, ImportUpdate::Substream { .. }),
         serve: |shard, (caller, _)| {
@@ -44,8 +42,7 @@ requests! {
         },
     }
     DeviceDigests { uid } => {
-        level: IMPORT_UPDATES,
-        requires: Requires::Format(5),
+        format: format::ATOMIC_UPDATES,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| {
@@ -65,7 +62,7 @@ commands! {
         format: match **update {
             ImportUpdate::RemoveFromList { .. }
             | ImportUpdate::RemoveConversations { .. }
-            | ImportUpdate::Substream { .. } => 5,
+            | ImportUpdate::Substream { .. } => format::ATOMIC_UPDATES,
         },
         size: update.size(),
         reads: |need| match &**update {
@@ -82,7 +79,7 @@ fn import_format(import: &Import) -> u8 {
         Import::Messages { .. }
         | Import::Conversations { .. }
         | Import::List { .. }
-        | Import::Device { .. } => 1,
+        | Import::Device { .. } => format::INITIAL,
     }
 }
 

@@ -14,7 +14,7 @@ use super::{
     erasure::reattach,
     outbox::push_to_outbox,
     stream::anchor_stream,
-    table::{Requires, commands, requests},
+    table::{commands, requests},
     uids_size,
 };
 use crate::{
@@ -31,6 +31,7 @@ use crate::{
         webhook_event::{WebhookRecord, webhook_flag},
     },
     peer::envelope::{Origin, Part},
+    release::format,
     request::{ApiSend, Failure, Reply, Request, RequestToken, Target},
     shard::{
         Shard,
@@ -45,15 +46,13 @@ use crate::{
 
 requests! {
     Send(send) => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: send.payload.len() + send.recipients.as_deref().map_or(0, uids_size),
         adds_data: send.flags & flag::NO_PERSIST == 0,
         serve: |shard, (caller, _)| shard.ctx.reply(caller, Reply::Failed(Failure::Busy)),
     }
     TrySend { .. } => {
-        level: 2,
-        requires: Requires::Nothing,
+        format: format::DEVICES,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| shard.ctx.reply(caller, Reply::Failed(Failure::Busy)),
@@ -62,25 +61,25 @@ requests! {
 
 commands! {
     Message(message) => {
-        format: 1,
+        format: format::INITIAL,
         size: message_size(message),
         reads: |need| need_message(message, need),
         apply: |state| apply_message(state, message, None),
     }
     MessageTo { message, recipients } => {
-        format: 1,
+        format: format::INITIAL,
         size: message_size(message) + uids_size(recipients),
         reads: |need| need_message(message, need),
         apply: |state| apply_message(state, *message, Some(recipients)),
     }
     Rewritten { original } => {
-        format: 4,
+        format: format::HOOKS,
         size: 96,
         reads: |_| (),
         apply: |state| state.output.original = Some(u128::from_le_bytes(original)),
     }
     Delivered { index } => {
-        format: 1,
+        format: format::INITIAL,
         size: 96,
         reads: |_| (),
         apply: |state| state.replica.redelivery.mark_delivered(index),

@@ -4,14 +4,14 @@ use bytes::Bytes;
 
 use super::{
     check_lease,
-    table::{Requires, commands, requests},
+    table::{commands, requests},
     uids_size,
 };
 use crate::{
     effect::Effect,
     entry::{Command, KeyChange, KeySwap},
     model::{id::Name, row::Row},
-    peer::capabilities::ATOMIC_UPDATES,
+    release::format,
     request::{ClusterWrite, Failure, Reply},
     shard::{
         METADATA_GROUP, Shard,
@@ -26,29 +26,25 @@ use crate::{
 
 requests! {
     ReadClusterKeys { prefix } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| shard.read_cluster_keys(caller, &prefix),
     }
     WriteClusterKeys { entries } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum(),
         adds_data: false,
         serve: |shard, (caller, _)| shard.write_cluster_keys(caller, entries),
     }
     SwapClusterKeys(swap) => {
-        level: ATOMIC_UPDATES,
-        requires: Requires::Format(5),
+        format: format::ATOMIC_UPDATES,
         size: swap.size(),
         adds_data: false,
         serve: |shard, (caller, _)| shard.swap_cluster_keys(caller, swap),
     }
     AppendClusterKey { list, value, count_max } => {
-        level: 2,
-        requires: Requires::FormatOrNoLeader(3),
+        format: format::DEVICES,
         size: value.len(),
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -57,8 +53,7 @@ requests! {
         },
     }
     ChangeSystemAccounts { add, uids } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: uids_size(uids),
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -66,8 +61,7 @@ requests! {
         },
     }
     CacheSystemAccounts { add, uids } => {
-        level: 2,
-        requires: Requires::Nothing,
+        format: format::DEVICES,
         size: uids_size(uids),
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -80,7 +74,7 @@ requests! {
 
 commands! {
     SetClusterKey { key, value } => {
-        format: 1,
+        format: format::INITIAL,
         size: 64 + key.len() + value.len(),
         reads: |_| (),
         apply: |state| {
@@ -90,25 +84,25 @@ commands! {
         },
     }
     WriteClusterKey { key, value } => {
-        format: 1,
+        format: format::INITIAL,
         size: 64 + key.len() + value.len(),
         reads: |_| (),
         apply: |state| write_cluster_key(state, key, value.into()),
     }
     SwapClusterKeys { request, swap } => {
-        format: 5,
+        format: format::ATOMIC_UPDATES,
         size: swap.size(),
         reads: |_| (),
         apply: |state| apply_swap(state, u128::from_le_bytes(request), *swap),
     }
     AppendClusterKey { list, value, count_max } => {
-        format: 3,
+        format: format::DEVICES,
         size: 64 + list.len() + value.len(),
         reads: |_| (),
         apply: |state| append_cluster_key(state, &list, &value, count_max),
     }
     ChangeSystemAccounts { add, uids } => {
-        format: 1,
+        format: format::INITIAL,
         size: 96 + uids_size(uids),
         reads: |_| (),
         apply: |state| change_system_accounts(state, add, uids),

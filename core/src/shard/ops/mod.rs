@@ -45,9 +45,8 @@ pub use self::erasure::records as erasure_records;
 pub(super) use self::message::EarlySends;
 use self::{
     admin::leader_shards,
-    command_cursor::downgrade_request,
     message::{send_for, try_send},
-    table::{Incoming, Requires},
+    table::Incoming,
 };
 
 impl Shard {
@@ -79,10 +78,9 @@ impl Shard {
             let leaders = leader_shards(ctx);
             return ctx.reply_local(token, Reply::Leaders(leaders));
         }
-        if let Some(failure) = format_failure(request.requires(), ctx.format) {
-            return ctx.reply_local(token, Reply::Failed(failure));
+        if request.format() > ctx.peer_format() {
+            return ctx.reply_local(token, Reply::Failed(Failure::Unsupported));
         }
-        let request = downgrade_request(ctx.format, request);
         let to = match to {
             Target::Id(id) => Destination::RaftGroup(ctx.raft_group_of(&id)),
             Target::RaftGroup(raft_group) => Destination::RaftGroup(raft_group),
@@ -116,9 +114,8 @@ impl Shard {
                 self.log_in((caller, &request, &verified.login), Some(verified.level));
             }
             ShardRequest::Lookup(RemoteLookup::Commands { sender, trusted, base }) => {
-                let parts = (&mut self.cache, &mut self.replicas);
-                let command = (sender, *trusted, base);
-                self.send_gate.cursors.on_remote_lookup(ctx, parts, (caller, &request), command);
+                let (cache, command) = (&mut self.cache, (sender, *trusted, base));
+                self.send_gate.cursors.on_remote_lookup(ctx, cache, (caller, &request), command);
             }
             ShardRequest::Lookup(lookup) => {
                 let parts = (&mut self.cache, &mut self.replicas);
@@ -150,13 +147,8 @@ impl Shard {
 
     /// Executes an API request that was routed to this shard.
     fn serve(&mut self, incoming: Incoming<'_>, request: Request) {
-        let format_min = match request.requires() {
-            Requires::Nothing | Requires::FormatOrNoLeader(_) => 0,
-            Requires::KnownFormat => 1,
-            Requires::Format(format) => format,
-        };
-        // This shard will learn the format or the time shortly, and the requester retries.
-        if self.ctx.format < format_min || self.ctx.defers_for_clock(&request) {
+        // This shard will learn the time shortly, and the requester retries.
+        if self.ctx.defers_for_clock(&request) {
             return self.ctx.reply(incoming.0, Reply::Failed(Failure::NoLeader));
         }
         request.serve(self, incoming);
@@ -224,17 +216,6 @@ impl Shard {
             return None;
         }
         self.cache.user(ctx, uid, || caller.replay(request)).map(inspect)
-    }
-}
-
-/// The failure of a request that cannot be routed at this entry format.
-fn format_failure(requires: Requires, format: u8) -> Option<Failure> {
-    match requires {
-        Requires::Nothing | Requires::KnownFormat => None,
-        // Format 0 means not known yet, which must not trigger the caller's fallback.
-        Requires::Format(_) if format == 0 => Some(Failure::NoLeader),
-        Requires::Format(min) => (format < min).then_some(Failure::Unsupported),
-        Requires::FormatOrNoLeader(min) => (format < min).then_some(Failure::NoLeader),
     }
 }
 

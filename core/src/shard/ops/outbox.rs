@@ -11,6 +11,7 @@ use crate::{
         id::{RaftGroupId, SYSTEM_UID},
         row::Row,
     },
+    release::format,
     shard::{
         context::Context,
         replica::{ApplyContext, ApplyOutput, RowKey},
@@ -19,7 +20,7 @@ use crate::{
 
 commands! {
     FromOutbox { source, index, changes } => {
-        format: changes.iter().map(|change| change.action.format()).max().unwrap_or(1),
+        format: changes.iter().map(|change| change.action.format()).max().unwrap_or(format::INITIAL),
         size: 64 + changes.iter().map(change_size).sum::<usize>(),
         users_changed: changes.len(),
         reads: |need| {
@@ -29,7 +30,7 @@ commands! {
         apply: |state| apply_outbox_row(state, source, index, &changes),
     }
     OutboxDone { target, index } => {
-        format: 1,
+        format: format::INITIAL,
         size: 96,
         reads: |_| (),
         apply: |state| clear_outbox(state, target, index),

@@ -2,16 +2,16 @@
 
 use super::{
     check_lease,
-    table::{Incoming, Requires, commands, requests},
+    table::{Incoming, commands, requests},
 };
 use crate::{
     entry::Command,
     model::{
         channel_info::{ChannelInfo, kind},
         id::{ChannelId, Name},
-        room::{ROOMS_FORMAT, RoomChange, RoomCommand, RoomReply, RoomRequest, RoomStatus},
+        room::{RoomChange, RoomCommand, RoomReply, RoomRequest, RoomStatus},
     },
-    peer::capabilities::ROOMS,
+    release::format,
     request::{Failure, Reply},
     shard::{
         Shard,
@@ -22,8 +22,7 @@ use crate::{
 
 requests! {
     Room(request) => {
-        level: ROOMS,
-        requires: Requires::Format(ROOMS_FORMAT),
+        format: format::ROOMS,
         size: if let RoomRequest::Change(command) = &**request { command.size() } else { 0 },
         adds_data: false,
         serve: |shard, incoming| match *request {
@@ -41,7 +40,7 @@ requests! {
 
 commands! {
     Room(command) => {
-        format: ROOMS_FORMAT,
+        format: format::ROOMS,
         size: command.size(),
         reads: |need| need(RowKey::Channel(&command.channel)),
         apply: |state| apply(state, *command),

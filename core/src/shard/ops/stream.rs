@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{
     change::schedule_purge,
     check_lease,
-    table::{Incoming, Requires, commands, requests},
+    table::{Incoming, commands, requests},
 };
 use crate::{
     entry::{Command, StreamClaim},
@@ -17,6 +17,7 @@ use crate::{
     },
     peer::envelope::Except,
     protocol::event::{EventData, encode_event_data},
+    release::format,
     request::{Failure, Reply},
     shard::{
         Shard,
@@ -35,29 +36,25 @@ use crate::{
 
 requests! {
     StreamEvent(event) => {
-        level: 0,
-        requires: Requires::KnownFormat,
+        format: format::INITIAL,
         size: event.size(),
         adds_data: true,
         serve: |shard, incoming| shard.append_event(incoming, event),
     }
     ClaimStream(claim) => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: true,
         serve: |shard, (caller, _)| shard.claim_stream(caller, claim),
     }
     ReadClaim { client_msg_no } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.read_claim(incoming, client_msg_no),
     }
     Streams { streams } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: streams.iter().map(|key| 32 + key.channel.id.len() + key.client_msg_no.len()).sum(),
         adds_data: false,
         serve: |shard, (caller, _)| shard.read_streams(caller, streams),
@@ -66,7 +63,7 @@ requests! {
 
 commands! {
     StreamEvent(event) => {
-        format: 1,
+        format: format::INITIAL,
         size: event.size(),
         reads: |need| need_stream(&event.stream, need),
         apply: |state| {
@@ -75,7 +72,7 @@ commands! {
         },
     }
     AppendEvent(append) => {
-        format: 3,
+        format: format::DEVICES,
         size: append.size(),
         reads: |need| need_stream(&append.event.stream, need),
         apply: |state| {
@@ -84,7 +81,7 @@ commands! {
         },
     }
     ClaimStream(claim) => {
-        format: 1,
+        format: format::INITIAL,
         size: 96 + claim.client_msg_no.len() + claim.channel.id.len() + claim.from.len(),
         reads: |need| need(RowKey::Stream(StreamKey::claim(claim.client_msg_no.clone()))),
         apply: |state| apply_claim(state, &claim),
@@ -110,13 +107,9 @@ impl Shard {
             ctx.metrics.flow.rejected_by_channel += 1;
             return ctx.reply(caller, Reply::Failed(Failure::Busy));
         }
-        let command = if ctx.format >= 3 {
-            // Without peers, requests are never retransmitted.
-            let number = if ctx.routing.has_peers() { number_of(caller) } else { 0 };
-            Command::AppendEvent(Box::new(StreamAppend::new(*event, number)))
-        } else {
-            Command::StreamEvent(event)
-        };
+        // Without peers, requests are never retransmitted.
+        let number = if ctx.routing.has_peers() { number_of(caller) } else { 0 };
+        let command = Command::AppendEvent(Box::new(StreamAppend::new(*event, number)));
         if !self.replicas.offer(ctx, raft_group, [(command, Waiter::Api(caller))]) {
             ctx.reply(caller, Reply::Failed(Failure::Busy));
         }

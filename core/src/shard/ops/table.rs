@@ -40,9 +40,9 @@ pub(super) trait Operation {
 
 /// The definition of one [`Request`] variant. Implement it with [`requests`].
 pub(super) trait Handler {
-    const REQUIRES: Requires;
-    /// The capability level that a node needs to decode the request.
-    fn level(request: &Request) -> u64;
+    /// The first entry format whose nodes all serve the request. Until the cluster has enabled it,
+    /// the request fails with `Unsupported`.
+    fn format(request: &Request) -> u8;
     /// The approximate size in bytes; 0 for inherently small requests.
     fn size(request: &Request) -> usize;
     /// Whether it is rejected while the cluster is out of disk space. The small writes that logins,
@@ -50,18 +50,6 @@ pub(super) trait Handler {
     fn adds_data(request: &Request) -> bool;
     /// Replies, or proposes commands, on the shard that the request was routed to.
     fn serve(request: Request, shard: &mut Shard, incoming: Incoming<'_>);
-}
-
-/// A request's dependency on the cluster's entry format.
-#[derive(Clone, Copy)]
-pub(super) enum Requires {
-    Nothing,
-    /// The serving shard chooses the command by format, and fails with `NoLeader` until it is known.
-    KnownFormat,
-    /// Below this format, the request fails with `Unsupported`, so that the caller can fall back.
-    Format(u8),
-    /// Below this format, the request fails with `NoLeader` before it is routed.
-    FormatOrNoLeader(u8),
 }
 
 /// Evaluates an expression with a variant's fields in scope. The table selects a definition by the
@@ -114,8 +102,7 @@ macro_rules! commands {
 /// properties borrow them.
 macro_rules! requests {
     ($($name:ident $fields:tt => {
-        level: $level:expr,
-        requires: $requires:expr,
+        format: $format:expr,
         size: $size:expr,
         adds_data: $adds_data:expr,
         serve: |$shard:ident, $incoming:pat_param| $serve:expr,
@@ -124,9 +111,8 @@ macro_rules! requests {
         use $crate::shard::{self, ops::table};
 
         impl table::Handler for table::request::$name {
-            const REQUIRES: table::Requires = $requires;
-            fn level(request: &Variant) -> u64 {
-                table::with_fields!(request, Variant::$name $fields, $level)
+            fn format(request: &Variant) -> u8 {
+                table::with_fields!(request, Variant::$name $fields, $format)
             }
             fn size(request: &Variant) -> usize {
                 table::with_fields!(request, Variant::$name $fields, $size)
@@ -179,11 +165,8 @@ macro_rules! table {
             pub fn size(&self) -> usize {
                 match self { $(Self::$r { .. } => request::$r::size(self),)* }
             }
-            pub(crate) fn level(&self) -> u64 {
-                match self { $(Self::$r { .. } => request::$r::level(self),)* }
-            }
-            pub(super) fn requires(&self) -> Requires {
-                match self { $(Self::$r { .. } => request::$r::REQUIRES,)* }
+            pub(crate) fn format(&self) -> u8 {
+                match self { $(Self::$r { .. } => request::$r::format(self),)* }
             }
             pub(super) fn adds_data(&self) -> bool {
                 match self { $(Self::$r { .. } => request::$r::adds_data(self),)* }

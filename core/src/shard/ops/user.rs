@@ -2,7 +2,7 @@
 
 use super::{
     erasure::is_being_erased,
-    table::{Incoming, Requires, commands, requests},
+    table::{Incoming, commands, requests},
     uids_size,
 };
 use crate::{
@@ -13,6 +13,7 @@ use crate::{
         row::Device,
     },
     protocol::reason_code::Code,
+    release::format,
     request::{Failure, OnlineItem, Reply},
     shard::{
         Shard,
@@ -25,22 +26,19 @@ use crate::{
 
 requests! {
     SetToken { uid, device_flag, device_level, token } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: token.len(),
         adds_data: false,
         serve: |shard, incoming| shard.set_token(incoming, uid, device_flag, device_level, token),
     }
     QuitDevices { uid, device_flags } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: device_flags.len(),
         adds_data: false,
         serve: |shard, incoming| shard.quit_devices(incoming, uid, device_flags),
     }
     Online { uids } => {
-        level: 0,
-        requires: Requires::Nothing,
+        format: format::INITIAL,
         size: uids_size(uids),
         adds_data: false,
         serve: |shard, (caller, _)| shard.read_online_status(caller, uids),
@@ -49,7 +47,7 @@ requests! {
 
 commands! {
     SetToken { uid, device_flag, device_level, token, only_existing } => {
-        format: 1,
+        format: format::INITIAL,
         size: 64 + token.len() + uid.len(),
         reads: |need| need(RowKey::User(uid)),
         apply: |state| {

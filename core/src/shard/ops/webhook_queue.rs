@@ -1,12 +1,14 @@
 //! The replicated queue of webhook events. `shard/webhook` proposes these commands.
 
-use super::table::{Requires, commands, requests};
-use crate::model::{row::Read, webhook_event::WebhookRecord};
+use super::table::{commands, requests};
+use crate::{
+    model::{row::Read, webhook_event::WebhookRecord},
+    release::format,
+};
 
 requests! {
     PendingWebhooks { channel, first } => {
-        level: 2,
-        requires: Requires::FormatOrNoLeader(3),
+        format: format::DEVICES,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -20,13 +22,13 @@ requests! {
 
 commands! {
     NotifyStatus { item } => {
-        format: 1,
+        format: format::INITIAL,
         size: 64 + item.len(),
         reads: |_| (),
         apply: |state| state.output.webhook_events.push((WebhookRecord::Status { item }, None)),
     }
     NotifyPresence { item, uid, device_flag, conn } => {
-        format: 3,
+        format: format::DEVICES,
         size: 80 + item.len() + uid.len(),
         reads: |_| (),
         apply: |state| {
@@ -37,7 +39,7 @@ commands! {
         },
     }
     WebhooksDone { up_to, total } => {
-        format: 1,
+        format: format::INITIAL,
         size: 96,
         reads: |_| (),
         apply: |state| state.replica.webhook_queue.remove(up_to, total, &mut state.output.rows),

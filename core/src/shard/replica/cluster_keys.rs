@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::{Replica, Replicas, Waiter};
 use crate::{
-    entry::{Command, ConversationAction},
+    entry::Command,
     model::{
         id::{Name, RaftGroupId},
         row::Row,
@@ -17,8 +17,8 @@ use crate::{
 pub const SYSTEM_UID_PREFIX: &str = "system_uid/";
 /// The prefix of online device keys. The device flag, `/` and the uid follow.
 pub(crate) const DEVICE_PREFIX: &str = "online/";
-/// Exists in a Raft group whose list changes revoke send permits. It is replicated because nodes
-/// learn the entry format at different times.
+/// Exists in a Raft group whose list changes revoke send permits. List changes before it, as in
+/// the logs of older releases, revoke none.
 const PERMITS_KEY: &str = "permits";
 
 /// The cluster key of a system account.
@@ -48,9 +48,6 @@ impl Replicas {
         ctx: &mut Context,
         raft_group: RaftGroupId,
     ) -> bool {
-        if ctx.format < ConversationAction::RevokePermit.format() {
-            return false;
-        }
         let is_enabled = self.get(raft_group).is_some_and(Replica::has_permits_enabled);
         if !is_enabled {
             let enable = Command::SetClusterKey { key: PERMITS_KEY.into(), value: vec![1] };

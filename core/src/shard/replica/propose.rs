@@ -8,8 +8,9 @@ use super::{
 };
 use crate::{
     effect::Effect,
-    entry::{Command, EntryHeader, encode_entry},
+    entry::{Command, EntryHeader, FORMAT, encode_entry},
     model::{cluster_time::ClusterTime, id::RaftGroupId},
+    release,
     request::{Failure, Reply},
     shard::{METADATA_GROUP, context::Context, routing::Caller},
     util::warning::Warning,
@@ -25,7 +26,7 @@ const QUIET_MS: u64 = 400;
 
 impl Replicas {
     /// Adds commands to a Raft group's accumulator, all or none. Returns `false` if this shard is
-    /// overloaded or not the leader.
+    /// overloaded or not the leader, or if some node could not read a command.
     pub(crate) fn offer(
         &mut self,
         ctx: &mut Context,
@@ -36,6 +37,9 @@ impl Replicas {
         let Some(state) = self.by_id.get_mut(&raft_group).filter(|_| ctx.leads(raft_group)) else {
             return false;
         };
+        if ctx.format < FORMAT && !can_accept(ctx, raft_group, commands.as_ref()) {
+            return false;
+        }
         let size: usize = commands.as_ref().iter().map(|(command, _)| command.size()).sum();
         let size_max = ctx.settings.accumulator_size_max;
         let full = state.accumulated_size + size > size_max && state.accumulated_size > 0;
@@ -85,8 +89,7 @@ impl Replicas {
                 Next::Reply(reply) => return ctx.reply(caller, reply),
             }
             // An import is idempotent and needs its full reply. A swap deduplicates itself.
-            if ctx.format >= 2
-                && !matches!(&last, Command::Erasure(command) if command.is_repeatable())
+            if !matches!(&last, Command::Erasure(command) if command.is_repeatable())
                 && !matches!(
                     last,
                     Command::Import(_) | Command::ImportUpdate(_) | Command::SwapClusterKeys { .. }
@@ -122,6 +125,14 @@ impl Replicas {
         ctx.clock.set(time, ctx.now);
     }
 
+    /// Raises the entry format, and releases the commands that waited for it.
+    pub(crate) fn on_format(&mut self, ctx: &mut Context, format: u8) {
+        if awaits_upgrade(ctx) {
+            self.dirty.extend(self.by_id.keys().copied());
+        }
+        ctx.format = ctx.format.max(format);
+    }
+
     pub(crate) fn mark_dirty(&mut self, raft_group: RaftGroupId) {
         self.dirty.insert(raft_group);
     }
@@ -152,8 +163,9 @@ impl Replicas {
         if state.accumulator.commands.is_empty() {
             return;
         }
-        // The metadata group stores no messages, and may be needed to reach the other clocks.
-        if ctx.awaits_clock() && raft_group != METADATA_GROUP {
+        // The metadata group stores no messages. It may be needed to reach the other clocks, and it
+        // records the format.
+        if (ctx.awaits_clock() || awaits_upgrade(ctx)) && raft_group != METADATA_GROUP {
             return;
         }
         let full = state.accumulated_size >= ctx.settings.entry_size_target;
@@ -264,6 +276,19 @@ impl Replicas {
             complete(ctx, raft_group, waiter, outcome);
         }
     }
+}
+
+/// Whether a member may be older than the previous release. It has no link to this node, but could
+/// get its entries from a node of the previous release, and would skip or misread them.
+fn awaits_upgrade(ctx: &Context) -> bool {
+    ctx.format < release::PREVIOUS.entry_format
+}
+
+/// Whether every member will be able to read these commands when they are proposed.
+#[cold]
+fn can_accept(ctx: &Context, raft_group: RaftGroupId, commands: &[(Command, Waiter)]) -> bool {
+    let format = if raft_group == METADATA_GROUP { ctx.format } else { ctx.peer_format() };
+    commands.iter().all(|(command, _)| command.format() <= format)
 }
 
 impl Batch {

@@ -10,10 +10,7 @@ use crate::{
         id::{ChannelId, Name, NodeId, RaftGroupId, ShardAddr, ShardId},
         message::{Message, SharedMessage},
     },
-    peer::{
-        capabilities,
-        envelope::{DeliveryPlan, Envelope, Part},
-    },
+    peer::envelope::{DeliveryPlan, Envelope, Part},
     shard::{context::Context, routing::RETENTION_MS},
     util::map::Map,
 };
@@ -115,8 +112,7 @@ impl Replicas {
     /// applied here after that restart are excluded: the node has seen them, and they may be very
     /// old if this replica was catching up.
     pub(crate) fn share_undelivered(&self, ctx: &mut Context, with: NodeId) {
-        let Some(peer) = ctx.routing.peer(with).filter(|peer| peer.envelope_version >= Some(2))
-        else {
+        let Some(peer) = ctx.routing.peer(with) else {
             return;
         };
         let mut left = SHARED_SIZE_MAX;
@@ -131,13 +127,11 @@ impl Replicas {
                 let parts = recipients.iter().flat_map(|plan| plan.iter());
                 let size = message.size() + parts.map(|part| part.uids.size()).sum::<usize>();
                 let Some(rest) = left.checked_sub(size) else {
-                    if ctx.routing.node_supports(with, capabilities::FLOW_CONTROL) {
-                        let last = retained.map(|retained| retained.index).max().unwrap_or(*index);
-                        ctx.send_to(
-                            to,
-                            Envelope::UndeliveredOmitted { raft_group, first: *index, last },
-                        );
-                    }
+                    let last = retained.map(|retained| retained.index).max().unwrap_or(*index);
+                    ctx.send_to(
+                        to,
+                        Envelope::UndeliveredOmitted { raft_group, first: *index, last },
+                    );
                     break;
                 };
                 left = rest;

@@ -10,10 +10,7 @@ use super::{
 };
 use crate::{
     model::id::{ChannelId, ConnId, Name},
-    peer::{
-        capabilities,
-        envelope::{Envelope, EventPosition, RoomEvent, RoomWatch},
-    },
+    peer::envelope::{Envelope, EventPosition, RoomEvent, RoomWatch},
     protocol::{reason_code::Code, room::RoomNotification},
     shard::{context::Context, task::Completion},
 };
@@ -81,18 +78,17 @@ impl Feed {
             return;
         }
         self.watched = (ctx.now.mono_ms, viewers);
-        if ctx.routing.leader_supports(raft_group, capabilities::ROOMS) {
-            let watch = RoomWatch {
-                from: ctx.me(),
-                channel: self.channel.clone(),
-                feed: self.id,
-                viewers,
-                kick_count: self.kick_count,
-                last_seq: self.last_seq,
-                joins,
-            };
-            ctx.send_to_leader(raft_group, Envelope::RoomWatch(Box::new(watch)));
-        }
+
+        let watch = RoomWatch {
+            from: ctx.me(),
+            channel: self.channel.clone(),
+            feed: self.id,
+            viewers,
+            kick_count: self.kick_count,
+            last_seq: self.last_seq,
+            joins,
+        };
+        ctx.send_to_leader(raft_group, Envelope::RoomWatch(Box::new(watch)));
     }
 
     /// Renews the subscription if that is due, or if the current leader has not confirmed it.

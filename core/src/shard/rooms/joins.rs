@@ -6,7 +6,6 @@ use crate::{
     model::{
         channel_info::kind,
         id::{ChannelId, ConnId},
-        room::ROOMS_FORMAT,
     },
     peer::envelope::{JoinBatch, JoinVerdict, Joiner},
     protocol::{jsonrpc::RpcId, reason_code::Code, room::Intent},
@@ -150,9 +149,7 @@ impl JoinQueue {
 
 /// Whether a channel is certainly not a room.
 pub(super) fn is_never_room(ctx: &Context, channel: &ChannelId) -> bool {
-    channel.kind != kind::LIVE
-        || channel.id.len() > ctx.settings.channel_id_size_max
-        || (1..ROOMS_FORMAT).contains(&ctx.format)
+    channel.kind != kind::LIVE || channel.id.len() > ctx.settings.channel_id_size_max
 }
 
 /// Completes a request to a channel that is not a room.

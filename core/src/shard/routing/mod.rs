@@ -13,7 +13,7 @@ pub(crate) use self::requests::{Caller, Destination, FinishedRequest, Requester}
 use self::{requests::PendingRequests, sends::Sends};
 use super::{context::Context, invariants::Audit, memory::Memory, schedule::Status};
 use crate::{
-    effect::{Effect, RemoteTarget, TERMS_SKIPPED},
+    effect::{Effect, RemoteTarget},
     model::id::{NodeId, RaftGroupId, ShardAddr, ShardId},
     peer::envelope::Envelope,
     settings::Settings,
@@ -30,17 +30,11 @@ pub(crate) const RETENTION_MS: u64 = 60_000;
 /// A retry time that never arrives: the retry is triggered by a leader or link change instead.
 pub(crate) const ON_ROUTE_CHANGE: u64 = u64::MAX;
 
-/// The outage after which pushes may have been missed. A leader declares this shard dead 1.5 s
-/// after losing contact, and may have noticed the loss 0.6 s before this shard did.
-const SUSPECT_AFTER_MS: u64 = 900;
-
 /// The known leader of a Raft group.
 #[derive(Debug, Clone, Copy)]
 struct Leader {
     node: Option<NodeId>,
     term: u64,
-    /// The most recent known leader, even if there is none now.
-    last: Option<NodeId>,
 }
 
 /// This shard's leadership of a Raft group.
@@ -62,9 +56,6 @@ pub(crate) struct PeerNode {
     /// When this incarnation was first seen (`Now::clock_ms`).
     pub(crate) since_ms: i64,
     pub(crate) shard_count: u16,
-    /// The highest envelope version it supports ([`crate::peer::capabilities::CAPABILITY_LEVEL`]), once advertised. 0 is the
-    /// first release.
-    pub(crate) envelope_version: Option<u64>,
 }
 
 /// A shard's routing state. It does not interpret the payloads that it carries.
@@ -76,12 +67,6 @@ pub(crate) struct Routing {
     /// The Raft groups that this shard leads or is about to lead.
     led: RaftGroupMap<Leadership>,
     peers: Map<NodeId, PeerNode>,
-    /// [`PeerNode::envelope_version`] of nodes whose greeting reached a newly started shard before
-    /// their link was reported up.
-    early_versions: Map<NodeId, u64>,
-    /// Shards that have not reported missed pushes since their link failed, with the time of the
-    /// failure.
-    awaiting_resume: Map<ShardAddr, u64>,
     /// Raft groups whose leader changed or reconnected. They are processed at the end of the turn.
     moved: Set<RaftGroupId>,
     /// The earliest retry time of any pending work.
@@ -98,8 +83,6 @@ impl Routing {
             leaders: RaftGroupMap::default(),
             led: RaftGroupMap::default(),
             peers: Map::default(),
-            early_versions: Map::default(),
-            awaiting_resume: Map::default(),
             moved: Set::default(),
             due_ms: 0,
             requests: PendingRequests::new(memory),
@@ -115,8 +98,6 @@ impl Routing {
             leaders: _,
             led: _,
             peers: _,
-            early_versions: _,
-            awaiting_resume: _,
             moved: _,
             due_ms,
             requests,
@@ -211,18 +192,6 @@ impl Routing {
             && self.leader_of(raft_group).is_some_and(|node| self.is_up(node))
     }
 
-    /// Whether the Raft group's leader has advertised envelope version `needed`.
-    pub(crate) fn leader_supports(&self, raft_group: RaftGroupId, needed: u64) -> bool {
-        needed == 0
-            || self.leader_of(raft_group).is_some_and(|node| self.node_supports(node, needed))
-    }
-
-    /// Whether a node, possibly this one, supports envelope version `needed`.
-    pub(crate) fn node_supports(&self, node: NodeId, needed: u64) -> bool {
-        node == self.node
-            || self.peers.get(&node).and_then(|peer| peer.envelope_version) >= Some(needed)
-    }
-
     /// Whether this node cannot reach a majority of the cluster, and so cannot serve clients.
     pub(crate) fn is_in_minority(&self) -> bool {
         let up = self.peers.values().filter(|peer| peer.up).count() + 1;
@@ -260,50 +229,6 @@ impl Routing {
         self.leaders.get(&raft_group).is_none_or(|known| (term, leader) > (known.term, known.node))
     }
 
-    /// Whether sessions of a Raft group's users may have missed pushes without a report, because an
-    /// earlier leader declared this shard dead. Only nodes of the first release omit that report
-    /// ([`Envelope::Missed`]).
-    pub(crate) fn may_have_missed_before(
-        &self,
-        raft_group: RaftGroupId,
-        term: u64,
-        now_ms: u64,
-    ) -> bool {
-        let known = self.leaders.get(&raft_group);
-        let last = known.and_then(|known| known.last);
-        // Any node may have led in a term that this shard did not observe.
-        let saw_all_terms = known.is_none_or(|known| {
-            let elections = term.saturating_sub(known.term) % TERMS_SKIPPED;
-            elections == 0 || (elections == 1 && known.node.is_some())
-        });
-        self.may_have_missed(raft_group, now_ms, |node| !saw_all_terms || last == Some(node))
-    }
-
-    /// The Raft groups last led by a restarted node whose users' sessions may have missed pushes.
-    pub(crate) fn suspect_groups_of(&self, node: NodeId, now_ms: u64) -> Vec<RaftGroupId> {
-        let led = self.leaders.iter().filter(|(_, leader)| leader.last == Some(node));
-        let led = led.map(|(raft_group, _)| *raft_group);
-        led.filter(|raft_group| self.may_have_missed(*raft_group, now_ms, |leader| leader == node))
-            .collect()
-    }
-
-    fn may_have_missed(
-        &self,
-        raft_group: RaftGroupId,
-        now_ms: u64,
-        may_have_led: impl Fn(NodeId) -> bool,
-    ) -> bool {
-        if self.peers.values().all(|peer| peer.envelope_version != Some(0)) {
-            return false;
-        }
-        self.peers.iter().any(|(node, peer)| {
-            let shard = ShardAddr { node: *node, shard: ShardId::of(raft_group, peer.shard_count) };
-            let since_ms = self.awaiting_resume.get(&shard);
-            may_have_led(*node)
-                && since_ms.is_some_and(|since_ms| since_ms + SUSPECT_AFTER_MS <= now_ms)
-        })
-    }
-
     /// Records a Raft group's new leader, or that none is known.
     pub(crate) fn set_leader(
         &mut self,
@@ -311,8 +236,7 @@ impl Routing {
         leader: Option<NodeId>,
         term: u64,
     ) {
-        let last = self.leaders.get(&raft_group).and_then(|known| known.last);
-        self.leaders.insert(raft_group, Leader { node: leader, term, last: leader.or(last) });
+        self.leaders.insert(raft_group, Leader { node: leader, term });
         self.mark_moved(raft_group);
     }
 
@@ -326,17 +250,8 @@ impl Routing {
         clock_ms: i64,
     ) {
         let known = self.peers.get(&node).filter(|known| known.incarnation == incarnation);
-        let early = self.early_versions.swap_remove(&node);
-        let envelope_version = known.and_then(|known| known.envelope_version).or(early);
         let since_ms = known.map_or(clock_ms, |known| known.since_ms);
-        let peer = PeerNode {
-            up: true,
-            dead: false,
-            incarnation,
-            since_ms,
-            shard_count,
-            envelope_version,
-        };
+        let peer = PeerNode { up: true, dead: false, incarnation, since_ms, shard_count };
         self.peers.insert(node, peer);
     }
 
@@ -349,33 +264,11 @@ impl Routing {
     /// Forgets a node that was removed from the cluster.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.peers.swap_remove(&node);
-        self.awaiting_resume.retain(|shard, _| shard.node != node);
-    }
-
-    /// Records the envelope version that a node advertises. Returns whether it changed.
-    pub(crate) fn set_envelope_version(&mut self, node: NodeId, version: u64) -> bool {
-        let Some(peer) = self.peers.get_mut(&node) else {
-            self.early_versions.insert(node, version);
-            return false;
-        };
-        peer.envelope_version.replace(version) != Some(version)
-    }
-
-    /// Whether the Raft group is led by another node that supports envelope version `needed`.
-    fn remote_leader_supports(&self, raft_group: RaftGroupId, needed: u64) -> bool {
-        let leader = self.leader_of(raft_group).and_then(|node| self.peers.get(&node));
-        leader.is_some_and(|peer| peer.envelope_version.is_some_and(|version| version >= needed))
     }
 
     /// Handles a remote shard's reconnection. Its responses and receipts may have been lost, so
     /// pending work is retransmitted.
     pub(crate) fn resume(&mut self, from: ShardAddr) {
-        // It reports missed pushes before it sends `Resumed`.
-        self.awaiting_resume.swap_remove(&from);
-        if let Some(peer) = self.peers.get_mut(&from.node) {
-            // Any later release would have advertised its version first.
-            peer.envelope_version.get_or_insert(0);
-        }
         let raft_groups: Vec<RaftGroupId> = self.leaders.keys().copied().collect();
         for raft_group in raft_groups {
             if self.shard_of(raft_group) == Some(from) {
@@ -510,9 +403,6 @@ impl Context {
     pub(crate) fn set_down(&mut self, node: NodeId) -> Vec<u64> {
         if let Some(peer) = self.routing.peers.get_mut(&node) {
             peer.up = false;
-            for shard in shards_of(node, peer.shard_count) {
-                self.routing.awaiting_resume.entry(shard).or_insert(self.now.mono_ms);
-            }
         }
         self.routing.pause_sends_to_node(node);
         self.routing.requests_to(node)

@@ -9,10 +9,7 @@ use crate::{
         id::{ChannelId, ConnId, Name, NodeId, RaftGroupId, ShardAddr},
         message::SharedMessage,
     },
-    peer::{
-        capabilities,
-        envelope::{BatchContent, Envelope, Epoch, ShardRequest, ShardResponse},
-    },
+    peer::envelope::{BatchContent, Envelope, Epoch, ShardRequest, ShardResponse},
     protocol::reason_code::Code,
     request::{Failure, Reply, RequestToken},
     shard::{
@@ -212,17 +209,9 @@ impl Context {
             return;
         };
         let (to, request) = (open.to, open.request.clone());
-        let needed = capabilities::request_level(&request);
         let due_ms = match to {
             Destination::RaftGroup(raft_group) if !self.routing.can_reach(raft_group) => {
                 Some(ON_ROUTE_CHANGE)
-            }
-            // The leader may not have advertised its envelope version yet.
-            Destination::RaftGroup(raft_group)
-                if needed > capabilities::level_implied_by(self.format)
-                    && !self.routing.leader_supports(raft_group, needed) =>
-            {
-                Some(self.now.mono_ms + RETRY_MS)
             }
             Destination::RaftGroup(_) | Destination::Shard(_) => None,
         };

@@ -15,10 +15,7 @@ use crate::{
         id::{ConnId, Name, NodeId, RaftGroupId},
         message::Message,
     },
-    peer::{
-        capabilities,
-        envelope::{Envelope, Epoch, Origin, Rewrite, SendOutcome, SendTask},
-    },
+    peer::envelope::{Envelope, Epoch, Origin, Rewrite, SendOutcome, SendTask},
     protocol::reason_code::Code,
     request::{Failure, Reply},
     shard::{
@@ -322,9 +319,7 @@ impl Context {
         epoch: Epoch,
         after: u64,
     ) {
-        let envelope = match task.original.filter(|_| {
-            self.routing.remote_leader_supports(raft_group, capabilities::HOOK_REWRITES)
-        }) {
+        let envelope = match task.original.filter(|_| !self.routing.is_leader_here(raft_group)) {
             Some(original) => {
                 let changed = Rewrite { original: original.to_le_bytes(), epoch, after };
                 Envelope::SendRewritten { task, rewrite: Box::new(changed) }

@@ -88,8 +88,7 @@ pub(super) fn on_recvack(
 /// user's leader changes.
 fn acknowledge_on_device(ctx: &mut Context, conn: ConnId, live: &Live, message: &Message) {
     let channel = &message.channel;
-    if ctx.format < 3
-        || live.device_id.is_empty()
+    if live.device_id.is_empty()
         || !(channel.command_base().is_some() && kind::keeps_cursors(channel.kind))
         || ctx.routing.is_request_queue_full()
     {

@@ -87,8 +87,6 @@ struct Feed {
     needs_online_scan: bool,
     /// When to repeat the online scan, which misses devices whose offline event is uncommitted.
     online_rescan_ms: Option<u64>,
-    /// Whether those devices were already reported to the receiver, before format 3.
-    is_reported: bool,
 }
 
 #[derive(Debug)]
@@ -177,7 +175,7 @@ impl Webhook {
         let next_age_check_ms = ctx.now.mono_ms;
         let offline_scan =
             ctx.settings.status_webhook_on.then(|| online_status::new_offline_scan(ctx));
-        let needs_online_scan = ctx.settings.status_webhook_on && ctx.format >= 3;
+        let needs_online_scan = ctx.settings.status_webhook_on;
         let next = sources.replicas.get(raft_group).map_or(1, |state| state.webhook_queue().first);
         let feed = Feed { incarnation, next, next_age_check_ms, offline_scan, ..Feed::default() };
         self.0.insert(raft_group, Feed { needs_online_scan, ..feed });

@@ -15,10 +15,7 @@ use crate::{
         message::SharedMessage,
         webhook_event::{Dispatch, TRANSIENT_BASE, WebhookEvent},
     },
-    peer::{
-        capabilities,
-        envelope::{Part, ShardRequest, ShardResponse},
-    },
+    peer::envelope::{Part, ShardRequest, ShardResponse},
     shard::{
         cache::StateCache,
         context::Context,
@@ -201,9 +198,7 @@ impl Webhook {
             feed.size += more;
         }
         for part in plan {
-            let is_cached = part.uids.as_set().is_some()
-                && ctx.routing.leader_supports(part.raft_group, capabilities::FLOW_CONTROL);
-            let request = if is_cached {
+            let request = if part.uids.as_set().is_some() {
                 ShardRequest::Online { channel: channel.clone(), part: part.clone() }
             } else {
                 let uids = part.uids.to_list();

@@ -3,8 +3,7 @@
 //!
 //! Sessions that die with their node raise no event. Each Raft group therefore records, in its
 //! cluster keys, the devices reported as online. A new leader allows a grace period, then reports
-//! those that have not reconnected. Devices that were online before all nodes supported this are
-//! recorded after the upgrade.
+//! those that have not reconnected.
 
 use bytes::Bytes;
 
@@ -33,11 +32,7 @@ pub(crate) fn on_status(ctx: &mut Context, replicas: &mut Replicas, change: Stat
 
 fn offer_status(ctx: &mut Context, replicas: &mut Replicas, change: StatusChange) -> bool {
     let StatusChange { raft_group, uid, device_flag, item, conn } = change;
-    let command = if ctx.format >= 3 {
-        Command::NotifyPresence { item, uid, device_flag, conn }
-    } else {
-        Command::NotifyStatus { item }
-    };
+    let command = Command::NotifyPresence { item, uid, device_flag, conn };
     replicas.offer(ctx, raft_group, [(command, Waiter::Detached)])
 }
 
@@ -47,15 +42,8 @@ pub(super) fn new_offline_scan(ctx: &Context) -> (u64, String) {
 }
 
 impl Webhook {
-    /// Starts recording online devices, once the entry format supports it.
-    pub(crate) fn enable_online_records(&mut self, ctx: &Context) {
-        for feed in self.0.values_mut() {
-            (feed.needs_online_scan, feed.is_reported) = (ctx.settings.status_webhook_on, true);
-        }
-    }
-
-    /// Records online devices that the Raft group lacks: those reported before format 3, and those
-    /// that the previous leader admitted but never reported.
+    /// Records online devices that the Raft group lacks: those that the previous leader admitted but
+    /// never reported.
     pub(super) fn record_online_devices(
         &mut self,
         ctx: &mut Context,
@@ -73,11 +61,9 @@ impl Webhook {
         if !feed.needs_online_scan {
             return;
         }
-        let is_reported = feed.is_reported;
         // Logins handled by this leader raise their own events.
         let unknown = users.sessions().filter(|(uid, session)| {
-            (is_reported || session.is_announced())
-                && !state.is_recorded_online(session.device_flag, uid)
+            session.is_announced() && !state.is_recorded_online(session.device_flag, uid)
         });
         let commands: Vec<(Command, Waiter)> = unknown
             .take(DEVICES_PER_SCAN_MAX)
@@ -85,12 +71,10 @@ impl Webhook {
                 let change = (session.device_flag, session.session.conn.0, true);
                 let StatusChange { uid, device_flag, item, conn, .. } =
                     users.status(raft_group, uid, change);
-                let item = if is_reported { ctx.empty_name() } else { item };
                 (Command::NotifyPresence { item, uid, device_flag, conn }, Waiter::Detached)
             })
             .collect();
         feed.needs_online_scan = !commands.is_empty();
-        feed.is_reported &= feed.needs_online_scan;
         if feed.needs_online_scan {
             // If the commands are rejected, the next scan retries.
             sources.replicas.offer(ctx, raft_group, commands);
@@ -104,9 +88,8 @@ impl Webhook {
         else {
             return;
         };
-        feed.needs_online_scan = ctx.format >= 3;
-        feed.online_rescan_ms =
-            feed.needs_online_scan.then(|| ctx.now.mono_ms + ctx.settings.request_ms);
+        feed.needs_online_scan = true;
+        feed.online_rescan_ms = Some(ctx.now.mono_ms + ctx.settings.request_ms);
         // A scan that has not started covers these sessions too.
         if feed.offline_scan.as_ref().is_none_or(|(_, from)| from != DEVICE_PREFIX) {
             feed.offline_scan = Some(new_offline_scan(ctx));

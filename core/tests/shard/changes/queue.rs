@@ -2,22 +2,11 @@
 
 use jindou_core::{
     memory_budget::Budget,
-    model::change::{ChangeError, Policy, Query},
+    model::change::{ChangeError, Policy},
     request::Failure,
 };
 
 use super::*;
-
-#[test]
-fn changes_and_queries_need_entry_format_7() {
-    let mut world = World::in_format(6, Settings::default());
-    let id = world.store_message("1");
-    for request in [change(revoke(id)), Request::Query(Box::new(Query::State(group())))] {
-        assert_eq!(world.call(request), Reply::Failed(Failure::Unsupported));
-    }
-    world.set_format(7);
-    assert_eq!(world.apply(revoke(id)), Changed::Done);
-}
 
 #[test]
 fn concurrent_changes_share_an_entry_and_do_not_delay_sends() {

@@ -69,10 +69,8 @@ fn reconnected_client_gets_no_older_messages() {
 #[test]
 fn late_push_closes_session() {
     let (mut nodes, ann, kim, group) = partitioned();
-    // The next leader loses the first message in a restart, and a first-release node is not sent it
-    // again.
+    // The next leader loses the first message in a restart, and the other follower does not have it.
     nodes.send_wait(ann, &group, 2, "1");
-    nodes.first_release.insert(2);
     nodes.restart_with(2, |_| {});
     let ann = nodes.connect(2, "ann");
     for number in 2..=8 {
@@ -91,24 +89,6 @@ fn late_push_closes_session() {
     assert!(nodes.closed.contains(&kim));
     // These sessions saw no reordering.
     assert!(!nodes.closed.contains(&ann) && !nodes.closed.contains(&tablet));
-}
-
-#[test]
-fn sessions_survive_fencing_with_first_release_node() {
-    let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
-    nodes.first_release.insert(2);
-    nodes.restart_with(2, |_| {});
-    let kim = nodes.connect(3, "kim");
-    let owner = nodes.raft_group_of("kim");
-    nodes.transfer_leadership_from(0);
-    nodes.lead(owner, 1);
-    nodes.advance(1_000);
-    nodes.kill(0);
-    nodes.advance(2_000);
-    nodes.fence_leaders(owner);
-    nodes.lead(owner, 1);
-    nodes.advance(1_000);
-    assert!(!nodes.closed.contains(&kim));
 }
 
 /// The next leader redelivers a large message and its predecessor (G8).
@@ -160,14 +140,9 @@ fn node_declared_dead_closes_sessions_that_missed_pushes() {
 #[test]
 fn session_is_closed_if_owner_cannot_report_missed_pushes() {
     // With `first == 1`, the session's node never learns of that owner, which was elected while
-    // unreachable. One other node may run the first release, which relays nothing.
-    for (first, old) in [(0, None), (1, None), (0, Some(2)), (1, Some(1)), (0, Some(0))] {
+    // unreachable.
+    for first in [0, 1] {
         let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
-        if let Some(old) = old {
-            nodes.first_release.insert(old);
-            nodes.format = 1;
-            nodes.restart_with(old, |_| {});
-        }
         let (ann, kim) = (nodes.connect(2, "ann"), nodes.connect(3, "kim"));
         let owner = nodes.raft_group_of("kim");
         nodes.lead(nodes.raft_group_of(&person_channel("ann", "kim")), 2);

@@ -145,15 +145,4 @@ fn jwt_login_requires_capable_presence_owner() {
         nodes.advance(100);
         assert_eq!(nodes.take_output(ann)[0]["result"]["reasonCode"], 1);
     }
-    // A first-release node is not sent the request, so the login waits for another leader.
-    nodes.first_release.insert(2);
-    nodes.restart_with(2, |_| {});
-    nodes.lead(nodes.raft_group_of("ann"), 2);
-    nodes.run();
-    let ann = nodes.begin_connect_with_token(3, ("ann", "d"), JWT);
-    nodes.advance(1_000);
-    assert!(nodes.take_output(ann).is_empty());
-    nodes.lead(nodes.raft_group_of("ann"), 1);
-    nodes.advance(200);
-    assert_eq!(nodes.take_output(ann)[0]["result"]["reasonCode"], 1);
 }

@@ -252,26 +252,6 @@ fn user_absent_after_restart_is_reported_offline() {
     }
 }
 
-#[test]
-fn session_from_before_upgrade_is_reported_offline_after_restart() {
-    let mut world = World::in_format(
-        1,
-        Settings { status_webhook_on: true, shard_count: 3, ..Settings::default() },
-    );
-    world.connect("ann");
-    world.connect("bob");
-    let dispatches = take_dispatched(&mut world).0;
-    acknowledge(&mut world, &dispatches);
-    world.set_format(3);
-    world.advance(1_000);
-    assert!(take_dispatched(&mut world).1.is_empty(), "already reported online");
-    world.restart();
-    world.set_format(3);
-    world.connect("ann");
-    world.advance(32_000);
-    assert_eq!(take_dispatched(&mut world).1, ["ann-0-1-1-1", "bob-0-0-0-0"]);
-}
-
 /// A world in which `ann` has a master device for each of these flags.
 fn with_master_devices(flags: &[u8]) -> (World, Vec<crate::world::Client>) {
     let mut world = world(|settings| {

@@ -20,11 +20,6 @@ impl Nodes {
         self.lead(raft_group, node);
     }
 
-    /// Simulates a replica fencing earlier leaders: the next leader has a much higher term.
-    pub(crate) fn fence_leaders(&mut self, raft_group: RaftGroupId) {
-        self.terms.entry(raft_group).and_modify(|term| *term += 3 * TERMS_SKIPPED);
-    }
-
     /// Announces the next leader, which does not serve until [`Nodes::serve`].
     pub(crate) fn elect(&mut self, raft_group: RaftGroupId, node: usize) {
         let old = self.leaders.insert(raft_group, node);

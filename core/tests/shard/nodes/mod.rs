@@ -11,9 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::{
-    effect::{
-        Committed, Effect, Event, Inbox, Now, Outbox, PeerState, Port, RemoteTarget, TERMS_SKIPPED,
-    },
+    effect::{Committed, Effect, Event, Inbox, Now, Outbox, PeerState, Port, RemoteTarget},
     entry,
     model::{
         channel_info::ChannelInfo,
@@ -80,8 +78,6 @@ pub(crate) struct Nodes {
     stalled: BTreeMap<(usize, usize), u64>,
     /// Deposed leaders that do not know it yet.
     stale: BTreeSet<(usize, RaftGroupId)>,
-    /// Nodes of the first release, as far as links are concerned.
-    pub(crate) first_release: BTreeSet<usize>,
     /// The entry format of nodes that start.
     pub(crate) format: u8,
     /// A shard that is not stepped.
@@ -156,7 +152,6 @@ impl Nodes {
             dead: BTreeSet::new(),
             stalled: BTreeMap::new(),
             stale: BTreeSet::new(),
-            first_release: BTreeSet::new(),
             format: entry::FORMAT,
             frozen_shard: None,
             congested: None,
@@ -436,8 +431,6 @@ impl Nodes {
                     RemoteTarget::Shard(shard) => shard,
                 };
                 for envelope in link::decode(&bytes.into()).expect("our own bytes") {
-                    let is_first = self.first_release.contains(&to);
-                    assert!(!is_first || link::required_level(&envelope) == 0);
                     self.event(to, shard.0, Event::Remote { from: node_id(from), envelope });
                 }
             }
@@ -509,10 +502,7 @@ impl Nodes {
                 Effect::Forward { to, target: at, envelope } => {
                     let to = usize::try_from(to.0 - 1001).unwrap();
                     assert_ne!(to, node, "to itself");
-                    let is_first = self.first_release.contains(&node);
-                    let is_unknown = link::advertised_level(&envelope).is_some()
-                        || link::required_level(&envelope) > 0;
-                    if self.is_connected(node, to) && !(is_first && is_unknown) {
+                    if self.is_connected(node, to) {
                         let mut bytes = Vec::new();
                         link::push(&mut bytes, &envelope).expect("an envelope");
                         self.link_bytes += bytes.len();

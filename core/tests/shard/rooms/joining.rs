@@ -1,12 +1,8 @@
 //! Joining and leaving.
 
-use jindou_core::{
-    model::{
-        change::{Change, Operation},
-        id::RaftGroupId,
-        room::{Credential, ROOMS_FORMAT, TicketKey, WATCHED_COUNT_MAX},
-    },
-    request::Failure,
+use jindou_core::model::{
+    change::{Change, Operation},
+    room::{Credential, TicketKey, WATCHED_COUNT_MAX},
 };
 
 use super::*;
@@ -66,20 +62,6 @@ fn other_channels_are_not_rooms() {
     assert_eq!(nodes.seen(bob), ["roomJoin", "1"]);
     let kick = change(ChannelId::new("plain", 9), RoomChange::Kick { uids: vec![], seconds: 1 });
     assert_eq!(nodes.request_wait(0, "plain", kick), Reply::Room(Box::new(RoomReply::NotFound)));
-}
-
-#[test]
-fn rooms_wait_for_the_rolling_upgrade() {
-    let mut nodes = Nodes::new(&[1], 1, 2);
-    nodes.format = ROOMS_FORMAT - 1;
-    nodes.kill(0);
-    nodes.start(0);
-    (0..2).for_each(|n| nodes.lead(RaftGroupId(n), 0));
-    let update = change(room(), RoomChange::Update(RoomUpdate::default()));
-    let unsupported = Reply::Failed(Failure::Unsupported);
-    assert_eq!(nodes.request_wait(0, ROOM, update), unsupported);
-    let ann = nodes.connect(0, "ann");
-    assert_eq!(nodes.join(ann, Value::Null), ["=5"]);
 }
 
 #[test]

@@ -14,14 +14,15 @@ use std::{
 use jindou_cluster::{Groups, METADATA_GROUP, Options, Router, Setup, control::Control};
 use jindou_core::{
     effect::{Committed, Effect, Event, Inbox, Outbox, ReadId, StepOutcome},
-    entry::{Entry, FORMAT},
+    entry::Entry,
     model::{
         hook::{ModerationRequest, Verdict},
         id::ShardId,
         row::Rows,
         webhook_event::Dispatch,
     },
-    peer::{envelope::Envelope, link},
+    peer::link,
+    release::PREVIOUS,
     settings::Settings,
     shard::Shard,
 };
@@ -204,11 +205,7 @@ impl ShardLoop {
             }
             for event in &inbox.events {
                 self.observe(Io::Event(event));
-                if let Event::Remote { envelope, .. } = event
-                    && link::required_level(envelope) > 0
-                {
-                    assert_eq!(self.common.format, FORMAT, "the first release got {event:?}");
-                }
+                assert_supported(event, self.common.format);
             }
             inbox.is_output_congested =
                 self.common.has_congestion && is_output_congested(now.mono_ms);
@@ -310,8 +307,6 @@ impl ShardLoop {
                 Effect::Send { to, envelope } => {
                     self.common.mailboxes[usize::from(to.0)].push(Event::Envelope(envelope));
                 }
-                Effect::Forward { envelope, .. }
-                    if self.common.format < FORMAT && is_new(&envelope) => {}
                 Effect::Forward { to, target, envelope } => {
                     self.links.send(to, target, Handling::of(&envelope), |out| {
                         link::push(out, &envelope).expect("an envelope can be written");
@@ -357,14 +352,23 @@ const WEBHOOK_LATENCY: Duration = Duration::from_millis(20);
 /// The mock hook's occasional delay, which also holds up the sender's later messages.
 const HOOK_STALL: Duration = Duration::from_secs(2);
 
-/// The first release does not know these envelopes.
-fn is_new(envelope: &Envelope) -> bool {
-    link::required_level(envelope) > 0 || link::advertised_level(envelope).is_some()
+/// Asserts that a release with this format is neither sent nor told to write anything newer.
+fn assert_supported(event: &Event, format: u8) {
+    if let Event::Remote { envelope, .. } = event {
+        // Links admit no older release.
+        let (needed, format) = (link::required_format(envelope), format.max(PREVIOUS.entry_format));
+        assert!(needed <= format, "a release that reads format {format} got {event:?}");
+    } else if let Event::Format(enabled) = *event {
+        assert!(
+            enabled <= format,
+            "a release that reads format {format} was told to write {enabled}"
+        );
+    }
 }
 
 /// Asserts that a release with this format supports every command in a committed entry.
 fn assert_readable(event: &Event, format: u8) {
-    if format < FORMAT
+    if format < jindou_core::entry::FORMAT
         && let Event::Committed { body: Committed::Entry(bytes), .. } = event
     {
         let entry = Entry::decode(bytes).expect("our own bytes");

@@ -7,17 +7,18 @@ pub(super) use self::apply::reattach;
 use self::records::{DONE, RUNNING};
 use super::{
     check_lease,
-    table::{Incoming, Requires, commands, requests},
+    table::{Incoming, commands, requests},
 };
 use crate::{
     entry::Command,
     model::{
-        change::{CHANGES_FORMAT, Change, Operation},
+        change::{Change, Operation},
         erasure::{Erasure, ErasureCommand, ErasureReply, ErasureRequest},
         id::RaftGroupId,
     },
-    peer::{capabilities::CHANGES, envelope::ShardResponse},
+    peer::envelope::ShardResponse,
     protocol::reason_code::Code,
+    release::format,
     request::{Failure, Reply, Request},
     shard::{METADATA_GROUP, Shard, context::Rejected, replica::Replica, routing::Caller},
 };
@@ -27,8 +28,7 @@ const DONE_MS: i64 = 30 * 24 * 3_600_000;
 
 requests! {
     Erasure(request) => {
-        level: CHANGES,
-        requires: Requires::Format(CHANGES_FORMAT),
+        format: format::CHANGES,
         size: request.size(),
         adds_data: false,
         serve: |shard, incoming| {
@@ -41,7 +41,7 @@ requests! {
 
 commands! {
     Erasure(command) => {
-        format: CHANGES_FORMAT,
+        format: format::CHANGES,
         size: command.size(),
         reads: |need| apply::reads(command, need),
         apply: |state| apply::apply(state, *command),

@@ -56,8 +56,7 @@ pub(crate) fn digest_of(new: &NewMessage) -> u128 {
 /// The alternative digest under which a duplicate may be recorded. `has_plain`: the window may
 /// contain digests without a payload.
 pub(crate) fn other_digest_of(new: &NewMessage, has_plain: bool) -> Option<u128> {
-    // Digests from before the format upgrade omit the payload, and a leader that has not seen the
-    // upgrade still writes them.
+    // Digests of streams, and of entries before format 3, omit the payload.
     let is_plain = new.flags & flag::BY_CONTENT == 0;
     let may_differ = !new.client_msg_no.is_empty() && (is_plain || has_plain);
     may_differ.then(|| digest_by_number(new, is_plain))

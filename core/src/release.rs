@@ -1,0 +1,84 @@
+//! The compatibility versions of every release (decision 0014).
+//!
+//! Data of any release still opens, but a node shares a cluster only with [`PREVIOUS`]. The first
+//! change after a release that needs a new version raises it in [`CURRENT`]; later changes share it.
+
+/// The newest versions that a release reads and writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Release {
+    pub name: &'static str,
+    /// Commands in the Raft log, and envelopes between shards: see [`format`](mod@format).
+    pub entry_format: u8,
+    /// Advertised in the greeting. Releases up to 0.3.0 choose envelopes by it instead of by the
+    /// entry format.
+    pub capability_level: u64,
+    /// The handshake and frames of peer links.
+    pub link_version: u8,
+    /// The data directory (docs/internals/storage-formats.md).
+    pub data_format: u32,
+}
+
+/// Oldest first. Releasing appends the values of [`CURRENT`]; rows never change.
+#[rustfmt::skip]
+pub const RELEASED: [Release; 3] = [
+    Release { name: "6365441", entry_format: 2, capability_level: 0, link_version: 1, data_format: 2 },
+    Release { name: "6dab5f0", entry_format: 4, capability_level: 3, link_version: 1, data_format: 8 },
+    Release { name: "0.3.0", entry_format: 8, capability_level: 8, link_version: 3, data_format: 10 },
+];
+
+/// The oldest release that a peer may run.
+pub const PREVIOUS: Release = {
+    let [.., last] = RELEASED;
+    last
+};
+
+/// This build.
+pub const CURRENT: Release = Release { name: "unreleased", ..PREVIOUS };
+
+/// Entry formats, named for what they introduced. A command, request or envelope declares the first
+/// format whose nodes all understand it.
+pub mod format {
+    pub const INITIAL: u8 = 1;
+    /// Writes that take effect once, however often they are retried.
+    pub const IDEMPOTENCY: u8 = 2;
+    /// Device cursors, conversations that follow membership, deduplication by content, stream
+    /// appends, online records and the audit log.
+    pub const DEVICES: u8 = 3;
+    /// Messages rewritten by hooks, and JWT logins.
+    pub const HOOKS: u8 = 4;
+    /// Single flags, compare-and-swap, import updates and flow control.
+    pub const ATOMIC_UPDATES: u8 = 5;
+    /// Send permits and their revocation.
+    pub const PERMITS: u8 = 6;
+    /// Message changes, expiry, retention and erasure.
+    pub const CHANGES: u8 = 7;
+    pub const ROOMS: u8 = 8;
+    /// Not a format: marks what never leaves its node.
+    pub const NODE_LOCAL: u8 = u8::MAX;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Earlier releases raised a version for each feature.
+    const FIRST_CHECKED: &str = "0.3.0";
+
+    fn versions(release: &Release) -> [u64; 4] {
+        let Release { name: _, entry_format, capability_level, link_version, data_format } =
+            *release;
+        [entry_format.into(), capability_level, link_version.into(), data_format.into()]
+    }
+
+    #[test]
+    fn each_version_rises_at_most_once_per_release() {
+        let releases = RELEASED.iter().skip_while(|release| release.name != FIRST_CHECKED);
+        let releases: Vec<&Release> = releases.chain([&CURRENT]).collect();
+        assert!(releases.len() >= 2);
+        for (older, newer) in releases.iter().zip(releases.iter().skip(1)) {
+            for (old, new) in versions(older).into_iter().zip(versions(newer)) {
+                assert!((old..=old + 1).contains(&new), "{older:?} is followed by {newer:?}");
+            }
+        }
+    }
+}
