@@ -55,7 +55,7 @@ pub(super) struct NodeHealth {
     waiting: RwLock<Option<String>>,
     /// The nodes needed before writes can resume, and since when, in ms since `origin`.
     missing: RwLock<Option<(String, u64)>>,
-    /// Rejections from peers that belong to another cluster, which may explain a missing node.
+    /// Rejections from peers of another cluster or an incompatible release, which may explain a missing node.
     foreign_peers: Mutex<BTreeMap<NodeId, String>>,
     /// The first fatal storage or shard error; never cleared.
     fatal_error: OnceLock<String>,
@@ -153,7 +153,7 @@ impl NodeHealth {
         self.leader_changes.load(Ordering::Relaxed)
     }
 
-    /// Records that a peer belongs to another cluster.
+    /// Records that a peer belongs to another cluster or runs an incompatible release.
     pub(super) fn record_foreign_peer(&self, node: NodeId, text: String) {
         lock(&self.foreign_peers).insert(node, text);
     }

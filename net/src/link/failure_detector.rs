@@ -67,7 +67,7 @@ impl Inner {
         let bundles: Vec<(Rc<Bundle>, u64)> = bundles.collect();
         drop(peers);
         for (bundle, silence_max_ms) in bundles {
-            let silent_ms = bundle.silent_ms(now_ms, self.settings.ping_ms);
+            let silent_ms = bundle.silent_ms(now_ms);
             if silent_ms > silence_max_ms && !is_late {
                 self.reset(&bundle, &format!("no response for {silent_ms} ms"));
             } else {

@@ -15,19 +15,18 @@
 
 use bytes::Bytes;
 use hmac::{Hmac, Mac};
-use jindou_core::model::id::NodeId;
+use jindou_core::{model::id::NodeId, release};
 use sha2::Sha256;
 
 /// The first bytes of a hello.
 pub const MAGIC: [u8; 4] = *b"JNDU";
 /// The oldest supported link version.
-pub const VERSION_MIN: u8 = 1;
+pub const VERSION_MIN: u8 = release::PREVIOUS.link_version;
 /// The newest supported link version.
-pub const VERSION_MAX: u8 = 3;
-/// The first version with fragments.
-pub(crate) const VERSION_FRAGMENTS: u8 = 2;
-/// The first version in which the acceptor relays frames to its other shards.
-pub(crate) const VERSION_RELAY: u8 = 3;
+pub const VERSION_MAX: u8 = release::CURRENT.link_version;
+/// The oldest version that a hello offers. An unsupported acceptor then reveals its version, so
+/// that this node can explain the rejection.
+pub(crate) const VERSION_OFFERED_MIN: u8 = 1;
 /// Rejection messages are truncated to this size.
 const TEXT_SIZE_MAX: usize = 1024;
 /// HMAC-SHA256.
@@ -73,12 +72,12 @@ pub struct DiskPositions {
 /// The first frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The oldest version the dialer supports.
+    /// The oldest version the dialer offers.
     pub version_min: u8,
     /// The newest version the dialer supports.
     pub version_max: u8,
     pub purpose: Purpose,
-    /// The shard to connect to on the accepting node. From version 3, a bundle's 0 means the dialer's
+    /// The shard to connect to on the accepting node. A bundle's 0 means the dialer's
     /// first partner, because the dialer does not know the shard count yet.
     pub target_shard: u16,
     /// The dialer.
@@ -492,10 +491,10 @@ mod tests {
     #[test]
     fn lower_version_is_negotiated() {
         let with = |min, max| Hello { version_min: min, version_max: max, ..hello() }.version();
-        assert_eq!(with(1, 1), Some(1));
-        assert_eq!(with(1, 9), Some(3));
-        assert_eq!(with(4, 9), None);
-        assert_eq!(with(0, 0), None);
+        assert_eq!(with(1, VERSION_MIN), Some(VERSION_MIN));
+        assert_eq!(with(1, u8::MAX), Some(VERSION_MAX));
+        assert_eq!(with(VERSION_MAX + 1, u8::MAX), None);
+        assert_eq!(with(1, VERSION_MIN - 1), None);
     }
 
     #[test]

@@ -19,7 +19,7 @@ use super::{
         mailbox::Mailbox,
     },
     hello::{Hello, Purpose},
-    relay::{Charge, Forwarder, LinkId, Origin, Payload, RelayMessage, may_relay},
+    relay::{Charge, Forwarder, LinkId, Origin, Payload, RelayMessage},
     socket::{LinkSocket, LinkSocketError, Traffic},
 };
 
@@ -333,7 +333,7 @@ pub(crate) async fn serve(
             inner.inbound.on_heartbeat(info.node, inner.now_ms());
         }
     };
-    let may_relay = may_relay(&info);
+    let may_relay = info.purpose == Purpose::Bundle;
     let mut forwarder = Forwarder::new(&inner, &accepted);
     let error = loop {
         while inner.intake.is_full() && inner.intake.has_frames_of(&accepted) {

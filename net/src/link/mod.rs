@@ -362,7 +362,7 @@ impl Links {
         let bundle = self.0.bundle(to).ok_or(LinkError::Unreachable(to))?;
         let mut result = Ok(());
         // One closed link must not leave the others without a fence.
-        for link in bundle.raft_links() {
+        for link in &bundle.links {
             let sent = self.send(to, RemoteTarget::Shard(ShardId(link.shard)), &mut encode);
             link.wire.fence();
             result = result.and(sent);

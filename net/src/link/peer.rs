@@ -24,9 +24,6 @@ use crate::runtime::{notify::Notify, rt};
 
 /// A bundle that stays up this long resets the reconnect backoff.
 const STABLE_MS: u64 = 1_000;
-/// Links to shards other than partners, which only older releases need, are pinged once in this many
-/// rounds.
-pub(super) const DISTANT_ROUNDS: u64 = 4;
 
 pub(crate) struct LinkPeer {
     /// Candidate addresses. The first is dialled next.
@@ -75,9 +72,7 @@ pub(crate) struct Bundle {
     pub(crate) links: Vec<OutgoingLink>,
     is_closed: Cell<bool>,
     ended: Notify,
-    /// Rounds of pings.
-    rounds: Cell<u64>,
-    /// Send time of the latest ping acknowledged on all links that share Raft groups.
+    /// Send time of the latest ping acknowledged on all links.
     acked_ms: Cell<u64>,
     /// The newest ping.
     pub(crate) pinged: Cell<Option<(u64, Instant)>>,
@@ -88,8 +83,6 @@ pub(crate) struct OutgoingLink {
     pub(crate) wire: Rc<LinkSocket>,
     /// The shard at the other end.
     pub(crate) shard: u16,
-    /// Whether the two shards are partners. Their leases then depend on this link's pings.
-    shares_groups: bool,
     pub(crate) requests: Waiters<Result<Bytes, LinkError>>,
     acked_ms: Cell<u64>,
 }
@@ -99,22 +92,14 @@ impl Bundle {
         self.is_closed.get()
     }
 
-    pub(crate) fn raft_links(&self) -> impl Iterator<Item = &OutgoingLink> {
-        self.links.iter().filter(|link| link.shares_groups)
-    }
-
-    /// The oldest last-receive time among links that share Raft groups.
+    /// The oldest last-receive time among the links.
     pub(crate) fn last_received_ms(&self) -> u64 {
-        self.raft_links().map(|link| link.wire.last_received_ms()).min().unwrap_or(0)
+        self.links.iter().map(|link| link.wire.last_received_ms()).min().unwrap_or(0)
     }
 
-    /// The longest inactivity of any link ([`LinkSocket::alive_ms`]), excluding rounds in which it
-    /// is not pinged.
-    pub(crate) fn silent_ms(&self, now_ms: u64, round_ms: u64) -> u64 {
-        let silent = |link: &OutgoingLink| {
-            let skipped_ms = if link.shares_groups { 0 } else { (DISTANT_ROUNDS - 1) * round_ms };
-            now_ms.saturating_sub(link.wire.alive_ms() + skipped_ms)
-        };
+    /// The longest inactivity of any link ([`LinkSocket::alive_ms`]).
+    pub(crate) fn silent_ms(&self, now_ms: u64) -> u64 {
+        let silent = |link: &OutgoingLink| now_ms.saturating_sub(link.wire.alive_ms());
         self.links.iter().map(silent).max().unwrap_or(0)
     }
 
@@ -231,7 +216,6 @@ impl Inner {
         opens: Vec<EstablishedLink>,
     ) -> Option<Rc<Bundle>> {
         let info = opens.first()?.info;
-        let partners = self.partners(info.shard_count);
         // The core's windows are per target shard, so the limit grows with the targets of a link.
         let target_count = usize::from(info.shard_count).div_ceil(opens.len());
         let size_max = self.settings.output_size_max.saturating_mul(target_count);
@@ -242,7 +226,6 @@ impl Inner {
                 let link = OutgoingLink {
                     wire: open.wire,
                     shard: open.info.shard,
-                    shares_groups: partners.contains(&open.info.shard),
                     requests: Waiters::default(),
                     acked_ms: Cell::new(0),
                 };
@@ -255,7 +238,6 @@ impl Inner {
             links,
             is_closed: Cell::new(false),
             ended: Notify::default(),
-            rounds: Cell::new(0),
             acked_ms: Cell::new(0),
             pinged: Cell::new(None),
             rtt_us: Cell::new(None),
@@ -350,9 +332,7 @@ impl Inner {
         let disk = self.identity.gatekeeper().disk_position();
         let run = self.identity.gatekeeper().run();
         bundle.pinged.set(Some((now_ms, Instant::now())));
-        let round = bundle.rounds.replace(bundle.rounds.get() + 1);
-        let is_for_all = round.is_multiple_of(DISTANT_ROUNDS);
-        for link in bundle.links.iter().filter(|link| link.shares_groups || is_for_all) {
+        for link in &bundle.links {
             if let Err(error) = link.wire.queue(&Frame::Ping { time_ms: now_ms, disk, run }) {
                 self.reset(bundle, &error.to_string());
                 return;
@@ -402,7 +382,7 @@ impl Inner {
             bundle.rtt_us.set(Some(rtt_us));
         }
         link.acked_ms.set(link.acked_ms.get().max(sent_ms));
-        let all_ms = bundle.raft_links().map(|link| link.acked_ms.get()).min().unwrap_or(0);
+        let all_ms = bundle.links.iter().map(|link| link.acked_ms.get()).min().unwrap_or(0);
         if all_ms > bundle.acked_ms.get() {
             bundle.acked_ms.set(all_ms);
             self.inbound.on_heartbeat_ack(bundle.node, all_ms);

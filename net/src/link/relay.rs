@@ -25,9 +25,8 @@ use super::{
         identity::{HelloInfo, NodeIdGuard},
         mailbox::Mailbox,
     },
-    hello::{Purpose, VERSION_RELAY},
+    hello::Purpose,
     incoming::{IncomingLink, Transport},
-    peer::DISTANT_ROUNDS,
     socket::LinkSocketError,
 };
 use crate::runtime::rt;
@@ -36,6 +35,8 @@ use crate::runtime::rt;
 const TARGET_SIZE_MAX: usize = 8 << 20;
 /// The smallest share of [`TARGET_SIZE_MAX`].
 const WINDOW_SIZE_MIN: usize = 1 << 20;
+/// Ticks that a target may miss beyond twice the link timeout.
+const STALL_MARGIN_TICKS: u64 = 4;
 /// How often a paused link checks its window.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -83,10 +84,6 @@ impl Drop for Charge {
     fn drop(&mut self) {
         self.window.fetch_sub(self.size, Ordering::Relaxed);
     }
-}
-
-pub(super) fn may_relay(info: &HelloInfo) -> bool {
-    info.purpose == Purpose::Bundle && info.version >= VERSION_RELAY
 }
 
 /// Whether a target is running. Its window cannot tell: under overload, it waits behind other links.
@@ -186,7 +183,7 @@ impl Inner {
         let Some(shard) = self.stalled_target() else { return };
         for link in self.accepted.borrow().iter() {
             let is_read_here = link.origin.id.shard == self.handle.shard().0;
-            if is_read_here && may_relay(&link.origin.info) && !link.is_closed() {
+            if is_read_here && link.origin.info.purpose == Purpose::Bundle && !link.is_closed() {
                 tracing::info!(
                     node = link.node().0,
                     shard,
@@ -200,7 +197,8 @@ impl Inner {
 
     /// A shard that has input from this one and has not run for the longest timeout of a direct link.
     pub(super) fn stalled_target(&self) -> Option<usize> {
-        let limit = 2 * self.settings.timeout_ms / self.settings.ping_ms.max(1) + DISTANT_ROUNDS;
+        let limit =
+            2 * self.settings.timeout_ms / self.settings.ping_ms.max(1) + STALL_MARGIN_TICKS;
         self.relay.liveness.iter().zip(&self.relay.windows).position(|(liveness, window)| {
             liveness.missed.get() >= limit && window.load(Ordering::Relaxed) > 0
         })

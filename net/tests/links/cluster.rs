@@ -22,7 +22,7 @@ use jindou_net::{
     Shards, ShardsSettings, bind,
     link::{
         frame::{Frame, FrameReader},
-        hello::{Challenge, DiskPositions, Endpoint, Hello},
+        hello::{Challenge, DiskPositions, Endpoint, Hello, VERSION_MAX},
     },
     start,
 };
@@ -413,7 +413,7 @@ pub(crate) fn hello(node: u64, incarnation: u64) -> Hello {
     let side = side(node, incarnation);
     Hello {
         version_min: 1,
-        version_max: 1,
+        version_max: VERSION_MAX,
         purpose: Purpose::Bundle,
         target_shard: 0,
         side,
@@ -451,7 +451,7 @@ impl MockPeer {
         };
         assert!(Hello::decode(&body).is_some());
         let challenge =
-            Challenge { version: 1, side, proof: None, disks: DiskPositions::default() };
+            Challenge { version: VERSION_MAX, side, proof: None, disks: DiskPositions::default() };
         peer.send_frame(&Frame::Challenge(challenge.encode().into()));
         assert_eq!(peer.recv_frame(), Some(Frame::Proof(Bytes::new())));
         peer.send_frame(&Frame::Welcome);

@@ -1,6 +1,6 @@
-//! Saturated links: traffic classes, and peers that speak link version 1.
+//! Saturated links: traffic classes and large frames.
 
-use std::{io::Write, net::TcpListener};
+use std::io::Write;
 
 use bytes::Bytes;
 use jindou_core::{
@@ -10,7 +10,7 @@ use jindou_core::{
 use jindou_net::{Links, link::frame::Frame};
 
 use crate::{
-    cluster::{LinkEvent, MockPeer, NodeBuilder, Proxy, hello, side},
+    cluster::{LinkEvent, MockPeer, NodeBuilder, Proxy, hello},
     common::{drivers, wait_until},
 };
 
@@ -42,21 +42,6 @@ fn raft_and_pings_pass_a_large_backlog_on_a_slow_link() {
         assert!(queued() > 0);
         a.on(0, |links| links.set_peer(NodeId(2), None));
         wait_until(|| queued() == 0, || format!("{} bytes leaked", queued()));
-    }
-}
-
-#[test]
-fn version_1_peer_receives_no_fragments() {
-    for driver in drivers() {
-        let a = NodeBuilder::new(driver, 1, 1).start();
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        a.dial(2, listener.local_addr().unwrap());
-        let mut peer = MockPeer::accept(&listener, side(2, 5));
-        a.wait_for_up(2);
-        a.on(0, |links| send(links, 1 << 20));
-        let mut frames = std::iter::from_fn(|| peer.recv_frame());
-        let frame = frames.find(|frame| !matches!(frame, Frame::Ping { .. }));
-        assert!(matches!(frame, Some(Frame::Envelopes(body)) if body.len() == 1 << 20));
     }
 }
 

@@ -1,12 +1,15 @@
 //! Handshake authentication and rejection messages.
 
 use bytes::Bytes;
-use jindou_core::model::id::NodeId;
+use jindou_core::{
+    model::id::NodeId,
+    release::{PREVIOUS, RELEASED},
+};
 use jindou_net::{
-    ClusterSecret, DriverKind, LinkError, Purpose, RejectionCode,
+    ClusterSecret, DriverKind, LinkError, LinkRejection, Purpose, RejectionCode,
     link::{
         frame::Frame,
-        hello::{Challenge, DiskPositions, Hello},
+        hello::{Challenge, DiskPositions, Hello, VERSION_MAX},
     },
 };
 
@@ -76,6 +79,48 @@ fn rejections_explain_the_remedy() {
         let mut peer = MockPeer::handshake(a.address, &outsider);
         peer.send_frame(&Frame::RaftRequest { id: 1, group: 1, body: Bytes::new() });
         assert_eq!(peer.recv_frame(), None);
+    }
+}
+
+#[test]
+fn older_releases_are_rejected_in_both_directions() {
+    let assert_explained = |code, text: &str| {
+        assert_eq!(code, RejectionCode::Version);
+        for part in ["too old", "stop all nodes", PREVIOUS.name] {
+            assert!(text.contains(part), "{text}");
+        }
+    };
+    let older = RELEASED.iter().filter(|release| **release != PREVIOUS);
+    for (driver, release) in drivers().into_iter().cycle().zip(older) {
+        let version = release.link_version;
+        let a = NodeBuilder::new(driver, 1, 1).start();
+        for purpose in [Purpose::Bundle, Purpose::Control] {
+            let (code, text) =
+                rejection_for(&a, &Hello { version_max: version, purpose, ..hello(2, 5) });
+            assert_explained(code, &text);
+        }
+
+        let dial = |node| {
+            let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            a.dial(node, listener.local_addr().unwrap());
+            let mut peer = MockPeer::new(listener.accept().unwrap().0);
+            let Some(Frame::Hello(body)) = peer.recv_frame() else { panic!("no hello") };
+            assert!(Hello::decode(&body).unwrap().version_min <= version);
+            peer
+        };
+        let mut peer = dial(2);
+        let (side, disks) = (crate::cluster::side(2, 5), DiskPositions::default());
+        let challenge = Challenge { version, side, proof: None, disks };
+        peer.send_frame(&Frame::Challenge(challenge.encode().into()));
+        let rejection = a.wait_for_rejection();
+        assert_explained(rejection.code, &rejection.text);
+        assert_eq!(peer.recv_frame(), Some(Frame::Rejection(rejection)));
+
+        // With another group count, those releases do not get as far as the challenge.
+        let mut peer = dial(3);
+        peer.send_frame(&Frame::Rejection(LinkRejection::new(RejectionCode::RaftGroupCount, "")));
+        let rejection = a.wait_for_rejection();
+        assert_explained(rejection.code, &rejection.text);
     }
 }
 
@@ -234,8 +279,12 @@ fn both_sides_verify_proofs() {
         assert!(matches!(peer.recv_frame(), Some(Frame::Hello(_))));
         let mut side = crate::cluster::side(2, 5);
         side.has_secret = true;
-        let challenge =
-            Challenge { version: 1, side, proof: Some([3; 32]), disks: DiskPositions::default() };
+        let challenge = Challenge {
+            version: VERSION_MAX,
+            side,
+            proof: Some([3; 32]),
+            disks: DiskPositions::default(),
+        };
         peer.send_frame(&Frame::Challenge(challenge.encode().into()));
         assert!(matches!(peer.recv_frame(), Some(Frame::Rejection(_))));
         assert_eq!(a.wait_for_rejection().code, RejectionCode::Secret);

@@ -7,13 +7,7 @@ use jindou_core::{
     effect::{PeerState, RemoteTarget},
     model::id::{NodeId, ShardId},
 };
-use jindou_net::{
-    DriverKind, LinkError, RejectionCode,
-    link::{
-        frame::Frame,
-        hello::{Endpoint, Hello},
-    },
-};
+use jindou_net::{DriverKind, LinkError, RejectionCode, link::frame::Frame};
 
 use crate::{
     cluster::{LinkEvent, MockPeer, Node, NodeBuilder, hello, numbers, side},
@@ -30,8 +24,8 @@ fn start(driver: DriverKind, node: u64, shard_count: u16) -> Node {
 }
 
 /// Connects to shard 0 as node 2.
-fn connect(node: &Node, version_max: u8) -> MockPeer {
-    MockPeer::handshake(node.address, &Hello { version_max, ..hello(2, 5) })
+fn connect(node: &Node) -> MockPeer {
+    MockPeer::handshake(node.address, &hello(2, 5))
 }
 
 /// Makes one shard dial node 2 at the returned listener.
@@ -77,27 +71,11 @@ fn one_link_per_shard_reaches_all_shards() {
 }
 
 #[test]
-fn older_release_gets_a_link_to_every_shard() {
-    for driver in drivers() {
-        let a = start(driver, 1, 2);
-        let listener = dial_from(&a, 0);
-        let [_first, mut second] = [0, 1].map(|shard| {
-            MockPeer::accept(&listener, Endpoint { shard, shard_count: 2, ..side(2, 5) })
-        });
-        a.wait_for(|seen| matches!(seen, LinkEvent::Peer { .. }).then_some(()));
-        assert!(a.send(0, 2, 1, 0..1));
-        let mut frames = std::iter::from_fn(|| second.recv_frame());
-        let frame = frames.find(|frame| !matches!(frame, Frame::Ping { .. }));
-        assert_eq!(frame, Some(Frame::Envelopes(vec![0; 8].into())));
-    }
-}
-
-#[test]
 fn target_holds_envelopes_until_up_and_can_close_the_socket() {
     for driver in drivers() {
         let a = start(driver, 1, 2);
         let listener = dial_from(&a, 1);
-        let mut sender = connect(&a, 3);
+        let mut sender = connect(&a);
         sender.send_frame(&envelope(1, 7));
         sender.send_frame(&Frame::RelayControl { id: 1, shard: 1, body: "x".into() });
         assert_eq!(sender.recv_frame(), Some(Frame::ControlResponse { id: 1, body: "2 x".into() }));
@@ -117,7 +95,7 @@ fn target_holds_envelopes_until_up_and_can_close_the_socket() {
 fn stalled_target_pauses_the_link_and_loses_nothing() {
     for driver in drivers() {
         let a = start(driver, 1, 2);
-        let mut sender = connect(&a, 3);
+        let mut sender = connect(&a);
         let (release, stall) = flume::bounded(0);
         a.post(1, move |_| stall.iter().for_each(|()| ()));
         release.send(()).unwrap();
@@ -153,8 +131,8 @@ fn stalled_target_keeps_links_closed_until_it_runs() {
         [settings.silence_ms, settings.handshake_ms] = [600_000; 2];
         let a = builder.start();
         // The kernel may give a socket to either shard, so both are accepted before the stall.
-        let mut sender = connect(&a, 3);
-        let mut late = MockPeer::dial(a.address, &Hello { version_max: 3, ..hello(2, 5) });
+        let mut sender = connect(&a);
+        let mut late = MockPeer::dial(a.address, &hello(2, 5));
         assert!(matches!(late.recv_frame(), Some(Frame::Challenge(_))));
         let (release, stall) = flume::bounded(0);
         a.post(1, move |_| stall.iter().for_each(|()| ()));
@@ -168,7 +146,7 @@ fn stalled_target_keeps_links_closed_until_it_runs() {
         assert_eq!(numbers(&next_envelopes(&a).2), [7]);
         // The window is released after the callback.
         a.on(1, |_| ());
-        connect(&a, 3);
+        connect(&a);
     }
 }
 
@@ -186,11 +164,11 @@ fn fenced_envelope_reaches_every_partner() {
 }
 
 #[test]
-fn invalid_target_or_version_closes_the_link() {
+fn invalid_target_closes_the_link() {
     for driver in drivers() {
         let a = start(driver, 1, 2);
-        for (version, shard) in [(3, 0), (3, 2), (2, 1)] {
-            let mut sender = connect(&a, version);
+        for shard in [0, 2] {
+            let mut sender = connect(&a);
             sender.send_frame(&envelope(shard, 0));
             assert_eq!(sender.recv_frame(), None);
         }

@@ -137,7 +137,7 @@ impl LinkInbound for Inbound {
             return tracing::info!(node = node.0, reason = %rejection, "peer link not ready yet");
         }
         tracing::error!(node = node.0, reason = %rejection, "peer rejected this node");
-        if rejection.code == RejectionCode::Cluster {
+        if matches!(rejection.code, RejectionCode::Cluster | RejectionCode::Version) {
             self.health.record_foreign_peer(node, rejection.to_string());
         }
         let is_member = self.inner.get().is_some_and(|(_, control)| control.is_member());

@@ -60,8 +60,7 @@ impl Gatekeeper for PeerAdmission {
         self.common.set_claimed_by(node, cluster_id);
     }
 
-    fn on_group_count_mismatch(&self, raft_group_count: Option<u16>, is_fixed: bool) {
-        let raft_group_count = raft_group_count.unwrap_or(self.layout.slot_count);
+    fn on_group_count_mismatch(&self, raft_group_count: u16, is_fixed: bool) {
         // Otherwise the peer has a different cluster.slotCount and is incompatible.
         if raft_group_count != 0 && self.layout.slot_count.is_multiple_of(raft_group_count) {
             self.common.observe_group_count(raft_group_count, is_fixed);

@@ -20,7 +20,7 @@ use crate::{
         Inner, LinkRejection, RejectionCode,
         deadline::SocketDeadline,
         frame::{Frame, FrameReader, HANDSHAKE_SIZE_MAX},
-        hello::{Hello, Purpose, VERSION_RELAY},
+        hello::{Hello, Purpose},
         incoming::serve,
         socket::{LinkReader, LinkSocket, duplicate, prepare},
         topology::partners,
@@ -236,8 +236,7 @@ async fn flush_tls(stream: &mut TcpStream, session: &mut TlsSession) -> Option<(
 impl Inner {
     /// The shard that serves a link; see [`Hello::target_shard`].
     pub(super) fn target_shard(&self, hello: &Hello) -> u16 {
-        let may_relay = hello.purpose == Purpose::Bundle && hello.version() >= Some(VERSION_RELAY);
-        if !may_relay || hello.target_shard != 0 {
+        if hello.purpose != Purpose::Bundle || hello.target_shard != 0 {
             return hello.target_shard;
         }
         let (side, own) = (&hello.side, &self.settings);

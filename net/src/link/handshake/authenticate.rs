@@ -17,7 +17,6 @@ use crate::link::{
         validate::{secret_mismatch, secret_missing, version_mismatch},
     },
     hello::{Challenge, Hello, Prover, Purpose, prove, trailers_in, verify_proof, with_trailers},
-    relay::may_relay,
     socket::{LinkReader, LinkSocket, LinkSocketError},
 };
 
@@ -57,9 +56,10 @@ pub(crate) async fn accept_handshake(
         inner.identity.gatekeeper().on_dialled_as_member(side.node, side.cluster_id);
     }
     let [peer_history, offers] = trailers_in(received, hello.encode().len());
-    let common = secret.as_ref().filter(|_| side.has_secret).map(|secret| {
-        secret.select(&side.nonce, offers, inner.identity.proven_key(side.node).as_ref())
-    });
+    let common = secret
+        .as_ref()
+        .filter(|_| side.has_secret)
+        .map(|secret| secret.select(&side.nonce, offers));
     if let Some(secret) = &secret
         && secret.is_required()
         && !side.has_secret
@@ -106,7 +106,7 @@ pub(crate) async fn accept_handshake(
         address,
     };
     inner.identity.admit(&info, peer_history)?;
-    if may_relay(&info)
+    if info.purpose == Purpose::Bundle
         && let Some(shard) = inner.stalled_target()
     {
         let message = format!("shard {shard} of node {} is stalled", inner.settings.node.0);
@@ -119,9 +119,9 @@ pub(crate) async fn accept_handshake(
 impl Inner {
     /// Runs the checks that need only the hello. Returns the negotiated version.
     fn validate_hello(&self, hello: &Hello, address: SocketAddr) -> Result<u8, LinkRejection> {
-        let version = hello
-            .version()
-            .ok_or_else(|| version_mismatch(hello.version_min, hello.version_max))?;
+        let version = hello.version().ok_or_else(|| {
+            version_mismatch(hello.side.node, hello.version_min, hello.version_max)
+        })?;
         if hello.side.node == self.settings.node {
             return Err(if hello.side.incarnation == self.settings.incarnation {
                 let message = format!(

@@ -20,7 +20,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use super::{
     identity::HelloInfo,
     mailbox::MailboxMessage,
-    validate::{secret_mismatch, secret_missing, version_mismatch},
+    validate::{secret_mismatch, secret_missing, too_old, version_mismatch},
 };
 use crate::{
     link::{
@@ -28,8 +28,8 @@ use crate::{
         deadline::SocketDeadline,
         frame::{Frame, FrameError},
         hello::{
-            Challenge, Hello, Prover, Purpose, VERSION_FRAGMENTS, VERSION_MAX, VERSION_MIN,
-            VERSION_RELAY, prove, trailers_in, with_trailers,
+            Challenge, Hello, Prover, Purpose, VERSION_MAX, VERSION_MIN, VERSION_OFFERED_MIN,
+            prove, trailers_in, with_trailers,
         },
         socket::{LinkReader, LinkSocket, LinkSocketError, Traffic, prepare},
         waiters::Waiters,
@@ -72,8 +72,8 @@ struct DialTarget {
     name: Option<ServerName<'static>>,
 }
 
-/// Opens links to this shard's partners on a node, or to all shards of a node that cannot relay.
-/// The result is ordered by shard. The first link reveals the version and the shard count.
+/// Opens links to this shard's partners on a node. The result is ordered by shard. The first link
+/// reveals the shard count.
 pub(crate) async fn bundle(
     inner: &Rc<Inner>,
     node: NodeId,
@@ -89,11 +89,7 @@ pub(crate) async fn bundle(
     };
     let (first, address) = open(inner, address, &dial).await?;
     let info = first.info;
-    let targets = if info.version >= VERSION_RELAY {
-        inner.partners(info.shard_count)
-    } else {
-        (0..info.shard_count).collect()
-    };
+    let targets = inner.partners(info.shard_count);
     // Separate tasks run the handshakes concurrently and are never cancelled.
     let others = Waiters::default();
     let mut waiting = Vec::new();
@@ -212,9 +208,7 @@ async fn open_at(
     match dial_handshake(inner, &wire, &mut reading, dial, address).await {
         Ok(info) => {
             wire.deadline().set(None);
-            if info.version >= VERSION_FRAGMENTS {
-                wire.enable_fragments();
-            }
+            wire.enable_fragments();
             reading.set_size_max(settings.frame_size_max);
             Ok(EstablishedLink { wire, reading, info })
         }
@@ -274,7 +268,7 @@ async fn dial_handshake(
     let failed = |source: LinkSocketError| DialError::Hello { address, source };
     let secret = inner.identity.secret();
     let hello = Hello {
-        version_min: VERSION_MIN,
+        version_min: VERSION_OFFERED_MIN,
         version_max: VERSION_MAX,
         purpose: dial.purpose,
         target_shard: dial.target_shard,
@@ -286,12 +280,11 @@ async fn dial_handshake(
     wire.queue(&Frame::Hello(sent.clone())).map_err(failed)?;
     let received = match wire.read_frame(reading).await.map_err(failed)? {
         Frame::Challenge(body) => body,
-        Frame::Rejection(rejection) => {
-            if rejection.code == RejectionCode::RaftGroupCount {
-                inner.identity.gatekeeper().on_group_count_mismatch(None, true);
-            }
-            return Err(DialError::Rejected(rejection));
+        // Supported releases compare group counts only after the challenge.
+        Frame::Rejection(LinkRejection { code: RejectionCode::RaftGroupCount, .. }) => {
+            return Err(DialError::Rejected(too_old(&format!("the node at {address}"))));
         }
+        Frame::Rejection(rejection) => return Err(DialError::Rejected(rejection)),
         other => return Err(failed(FrameError::Unexpected(other.kind()).into())),
     };
     let challenge = Challenge::decode(&received)
@@ -317,7 +310,6 @@ async fn dial_handshake(
                 let key = secret
                     .verify_acceptor(&sent, &received, theirs)
                     .ok_or_else(|| secret_mismatch(other.node, inner.settings.node))?;
-                inner.identity.set_proven_key(other.node, key.clone());
                 let ours = prove(&key.bytes, Prover::Dialer, &sent, &received);
                 proof = Bytes::copy_from_slice(&ours);
                 Ok(())
@@ -331,10 +323,7 @@ async fn dial_handshake(
     let verdict = verdict.and_then(|()| {
         inner.validate_group_count(other).inspect_err(|_| {
             let is_fixed = other.cluster_id != 0;
-            inner
-                .identity
-                .gatekeeper()
-                .on_group_count_mismatch(Some(other.raft_group_count), is_fixed);
+            inner.identity.gatekeeper().on_group_count_mismatch(other.raft_group_count, is_fixed);
         })
     });
     let verdict = verdict.and_then(|()| match dial.purpose {
@@ -372,10 +361,10 @@ impl Inner {
         challenge: &Challenge,
         address: SocketAddr,
     ) -> Result<(), LinkRejection> {
-        if !(VERSION_MIN..=VERSION_MAX).contains(&challenge.version) {
-            return Err(version_mismatch(challenge.version, challenge.version));
-        }
         let side = &challenge.side;
+        if !(VERSION_MIN..=VERSION_MAX).contains(&challenge.version) {
+            return Err(version_mismatch(side.node, challenge.version, challenge.version));
+        }
         if let Some(expected) = dial.expected
             && side.node != expected
         {

@@ -15,10 +15,7 @@ use std::{
 use hmac::Mac;
 use jindou_core::model::id::NodeId;
 
-use super::{
-    mailbox::Mailbox,
-    secret::{ClusterSecret, Key},
-};
+use super::{mailbox::Mailbox, secret::ClusterSecret};
 use crate::link::hello::{DiskPositions, LinkRejection, Purpose, RejectionCode, keyed};
 
 /// The peer's identity from the handshake.
@@ -63,8 +60,7 @@ pub trait Gatekeeper: Send + Sync {
     fn on_dialled_as_member(&self, _node: NodeId, _cluster_id: u64) {}
 
     /// A dialled node has a different Raft group count. `is_fixed` means that it cannot adopt ours.
-    /// `None` means an older release with one group per slot.
-    fn on_group_count_mismatch(&self, _raft_group_count: Option<u16>, _is_fixed: bool) {}
+    fn on_group_count_mismatch(&self, _raft_group_count: u16, _is_fixed: bool) {}
 
     /// A node proved that it has the secret: the current value, or the previous one.
     fn on_authenticated(&self, _node: NodeId, _uses_previous_secret: bool) {}
@@ -100,8 +96,6 @@ struct NodeIdHolder {
 pub struct Identity {
     cluster_id: AtomicU64,
     secret: Mutex<Option<ClusterSecret>>,
-    /// The key that each dialled node last proved.
-    proven_keys: Mutex<BTreeMap<NodeId, Key>>,
     gatekeeper: Arc<dyn Gatekeeper>,
     mailboxes: Vec<OnceLock<Mailbox>>,
     holders: Mutex<BTreeMap<NodeId, NodeIdHolder>>,
@@ -133,7 +127,6 @@ impl Identity {
         Arc::new(Self {
             cluster_id: AtomicU64::new(cluster_id),
             secret: Mutex::new(secret),
-            proven_keys: Mutex::default(),
             gatekeeper,
             mailboxes: (0..shard_count).map(|_| OnceLock::new()).collect(),
             holders: Mutex::default(),
@@ -159,14 +152,6 @@ impl Identity {
 
     pub(crate) fn secret(&self) -> Option<ClusterSecret> {
         lock(&self.secret).clone()
-    }
-
-    pub(crate) fn proven_key(&self, node: NodeId) -> Option<Key> {
-        lock(&self.proven_keys).get(&node).cloned()
-    }
-
-    pub(crate) fn set_proven_key(&self, node: NodeId, key: Key) {
-        lock(&self.proven_keys).insert(node, key);
     }
 
     pub(crate) fn gatekeeper(&self) -> &dyn Gatekeeper {

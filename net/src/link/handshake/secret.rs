@@ -23,7 +23,7 @@ pub(crate) struct Key {
 pub struct ClusterSecret {
     /// In order of preference.
     keys: Vec<Key>,
-    /// The likeliest key of a dialer that makes no offers: the oldest value, untrimmed.
+    /// Used if no offer matches, so that the proofs reveal the mismatch.
     fallback: Key,
     is_required: bool,
 }
@@ -45,8 +45,7 @@ impl ClusterSecret {
     /// Also accepts peers that have only this value.
     #[must_use]
     pub fn with_previous(mut self, bytes: impl Into<Arc<[u8]>>) -> Self {
-        self.fallback = Key { bytes: bytes.into(), is_previous: true };
-        self.keys.extend(newline_variants(&self.fallback));
+        self.keys.extend(newline_variants(&Key { bytes: bytes.into(), is_previous: true }));
         self
     }
 
@@ -60,15 +59,13 @@ impl ClusterSecret {
         self.keys.iter().flat_map(|key| prove(&key.bytes, Prover::Offer, nonce, &[])).collect()
     }
 
-    /// Selects the acceptor's key. Older releases make no offers; they get the key that they last
-    /// proved, if any.
-    pub(crate) fn select(&self, nonce: &[u8], offers: &[u8], last_proven: Option<&Key>) -> &Key {
+    /// Selects the acceptor's key.
+    pub(crate) fn select(&self, nonce: &[u8], offers: &[u8]) -> &Key {
         let is_offered = |key: &&Key| {
             let mut offers = offers.chunks(PROOF_SIZE);
             offers.any(|offer| verify_proof(&key.bytes, Prover::Offer, nonce, &[], offer))
         };
-        let known = || self.keys.iter().find(|key| Some(*key) == last_proven);
-        self.keys.iter().find(is_offered).or_else(known).unwrap_or(&self.fallback)
+        self.keys.iter().find(is_offered).unwrap_or(&self.fallback)
     }
 
     /// The key that the acceptor's proof was made with, if it is one of ours.
@@ -84,7 +81,7 @@ impl ClusterSecret {
     }
 }
 
-/// The trimmed key, then the forms in which an older release, which does not trim, may have it.
+/// The trimmed key, then the untrimmed forms in which a peer may have it.
 fn newline_variants(key: &Key) -> Vec<Key> {
     let trimmed =
         str::from_utf8(&key.bytes).map_or(&*key.bytes, |text| trim_newline(text).as_bytes());
@@ -130,22 +127,10 @@ mod tests {
             (rotating("newer", "new"), Some(false)),
             (rotating("other", "another"), None),
         ] {
-            let key = both.select(b"nonce", &peer.offers(b"nonce"), None);
+            let key = both.select(b"nonce", &peer.offers(b"nonce"));
             assert_eq!(verify(&peer, &key.bytes).map(|_| key.is_previous), uses_previous);
-            let key = peer.select(b"nonce", &both.offers(b"nonce"), None);
+            let key = peer.select(b"nonce", &both.offers(b"nonce"));
             assert_eq!(verify(&both, &key.bytes).map(|key| key.is_previous), uses_previous);
         }
-    }
-
-    #[test]
-    fn older_release_gets_the_value_that_it_has() {
-        assert_eq!(&*secret("old\n").select(b"nonce", &[], None).bytes, b"old\n");
-        let both = rotating("new", "old");
-        assert_eq!(&*both.select(b"nonce", &[], None).bytes, b"old");
-        for theirs in [&b"new"[..], b"new\n", b"old\n"] {
-            assert_eq!(&*both.select(b"nonce", &[], verify(&both, theirs)).bytes, theirs);
-        }
-        let removed = verify(&both, b"old");
-        assert_eq!(&*secret("new").select(b"nonce", &[], removed).bytes, b"new");
     }
 }

@@ -1,6 +1,6 @@
 //! Handshake fields and checks that both ends of a link share.
 
-use jindou_core::model::id::NodeId;
+use jindou_core::{model::id::NodeId, release};
 
 use crate::link::{
     Inner, LinkRejection, RejectionCode,
@@ -63,7 +63,18 @@ impl Inner {
     }
 }
 
-pub(crate) fn version_mismatch(min: u8, max: u8) -> LinkRejection {
+pub(crate) fn too_old(peer: &str) -> LinkRejection {
+    let previous = release::PREVIOUS.name;
+    let message = format!(
+        "{peer} runs a release older than {previous}, which is too old for a rolling upgrade: stop all nodes and then upgrade them, or upgrade all nodes to {previous} first"
+    );
+    LinkRejection::new(RejectionCode::Version, message)
+}
+
+pub(crate) fn version_mismatch(peer: NodeId, min: u8, max: u8) -> LinkRejection {
+    if max < VERSION_MIN {
+        return too_old(&format!("node {}", peer.0));
+    }
     let message = format!(
         "link versions {min} to {max} are incompatible with {VERSION_MIN} to {VERSION_MAX}: upgrade one release at a time"
     );

@@ -95,7 +95,7 @@ impl Queue {
 
 #[derive(Default)]
 pub(super) struct Output {
-    /// Whether the peer reads fragments.
+    /// Whether the peer reads fragments. Set on dialled links after the handshake.
     pub(super) may_fragment: bool,
     pings: Vec<u8>,
     control: Queue,
