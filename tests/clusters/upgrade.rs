@@ -1,8 +1,8 @@
 //! A rolling upgrade of three nodes to the current build, under writes to small group channels and
 //! a large one.
 //!
-//! The nodes start on the current build by default. `JINDOU_FROM` selects an earlier commit or a
-//! binary: `JINDOU_FROM=6365441`, `JINDOU_FROM=/usr/bin/jindou`.
+//! The nodes start on the current build by default. `JINDOU_FROM` selects the previous release, as a
+//! commit or an absolute path: `JINDOU_FROM=dcf2eab0`, `JINDOU_FROM=/usr/bin/jindou`.
 
 use std::{
     path::{Path, PathBuf},
@@ -45,7 +45,7 @@ fn build(commit: &str) -> PathBuf {
     target.join("release/jindou")
 }
 
-/// Routes that need every node to support message changes.
+/// Routes that change a message, and read the change.
 const CHANGE_ROUTES: [&str; 3] =
     ["/message/revoke", "/channel/messageupdates", "/message/extra/sync"];
 
@@ -57,13 +57,6 @@ fn prepare_recalls(node: &Node) -> Vec<Value> {
         json!({"login_uid": "ann", "channel_id": peer.id, "channel_type": 1, "message_ids": [id]})
     };
     (0..6).map(prepare).collect()
-}
-
-fn assert_changes_unavailable(node: &Node, body: &Value) {
-    for path in CHANGE_ROUTES {
-        let reply = node.api().try_post(path, body).unwrap();
-        assert_eq!((reply.status, &reply.json()["code"]), (503, &json!("unavailable")), "{path}");
-    }
 }
 
 fn assert_room_works(nodes: &[Node]) {
@@ -95,18 +88,8 @@ fn rolling_upgrade_loses_nothing() {
     let addresses: Vec<_> = cluster.0.iter().zip(1..).map(|(node, id)| node.endpoint(id)).collect();
     let mut large = LargeGroup::create(&cluster.0[0]);
     let recalls = prepare_recalls(&cluster.0[0]);
-    let probe = cluster.0[0].api().try_post("/message/revoke", &json!({})).unwrap();
-    let lacks_changes = probe.status == 404;
-    let lacks_rooms = cluster.0[0].api().try_post("/room", &json!({})).unwrap().status == 404;
     for index in 0..3 {
         cluster.await_replicas(index, 3);
-        for upgraded in cluster.0[..index].iter().filter(|_| lacks_changes) {
-            recalls.iter().for_each(|body| assert_changes_unavailable(upgraded, body));
-        }
-        for upgraded in cluster.0[..index].iter().filter(|_| lacks_rooms) {
-            let reply = upgraded.api().try_post("/room", &json!({"channel_id": "show"})).unwrap();
-            assert_eq!(reply.status, 503, "{}", reply.text());
-        }
         large.cycle(&addresses);
         let mut running = addresses.clone();
         running.remove(index);
