@@ -1,11 +1,6 @@
 //! Tests that run whole clusters in the simulator (docs/internals/simulator.md).
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::wildcard_enum_match_arm,
-    reason = "tests"
-)]
+#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
 mod injected_bugs;
 mod integrity;
