@@ -44,8 +44,8 @@
 //! poisons the database: [`OnFatal`] is called, and all later requests fail with
 //! [`StorageError::Poisoned`].
 //!
-//! [`Storage::open`] provides the on-disk implementations. [`MemoryLog`] and [`MemoryState`] serve
-//! tests and the simulator, and pass the same contract tests.
+//! [`Storage::open`] provides the on-disk implementations. The `memory` feature adds `MemoryLog`
+//! and `MemoryState` for tests and the simulator. They pass the same contract tests.
 
 pub mod backup;
 mod codec;
@@ -58,6 +58,7 @@ mod fjall_internals;
 pub mod fuzzing;
 mod idle;
 mod keyspace;
+#[cfg(feature = "memory")]
 pub mod memory;
 mod mutex;
 mod purge;
@@ -81,6 +82,7 @@ pub use disk::{
 };
 pub use error::{OpenError, StorageError};
 pub use idle::OnIdle;
+#[cfg(feature = "memory")]
 pub use memory::{MemoryLog, MemoryState};
 pub use purge::{PurgeOptions, Removals};
 pub use raft_log::{
@@ -94,16 +96,3 @@ pub use state::{
 pub use storage::{
     EXTRA_FD_COUNT_MAX, OPEN_COUNT_MAX, PARTITION_FD_COUNT_MAX, Storage, StorageOptions,
 };
-
-/// Size limit of a [`Read::Messages`](jindou_core::model::row::Read::Messages) response: payload bytes
-/// plus 64 per message. The first message may exceed it.
-pub const MESSAGES_SIZE_MAX: usize = 16 << 20;
-
-/// Size limit of the messages in a [`Read::Summaries`](jindou_core::model::row::Read::Summaries) response.
-/// Later summaries omit messages that do not fit. One request may read all Raft groups at once.
-pub const SUMMARIES_SIZE_MAX: usize = 8 << 20;
-/// Size limit of the streams in one response, which must fit in a link frame.
-pub const STREAMS_SIZE_MAX: usize = 8 << 20;
-
-/// Size limit of the webhook events and their messages in one response.
-pub const WEBHOOK_EVENTS_SIZE_MAX: usize = 1 << 20;

@@ -17,7 +17,8 @@ use crate::{code_references, dependencies, doc_links, shard_layering};
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("jindou-core", &["jindou-model"]),
     ("jindou-net", &["jindou-core", "jindou-model"]),
-    ("jindou-storage", &["jindou-core", "jindou-backup"]),
+    // The last two are for the `memory` feature, which its own tests enable.
+    ("jindou-storage", &["jindou-core", "jindou-backup", "jindou-model", "jindou-storage"]),
     ("jindou-backup", &[]),
     ("jindou-cluster", &["jindou-core", "jindou-storage"]),
     ("jindou-api", &["jindou-core"]),

@@ -81,9 +81,9 @@ fn g4_duplicate_gets_original_seq_and_no_push() {
         assert_eq!(world.send_wait(after, "bob", 1, "same"), first);
         assert_eq!(
             world
-                .store
+                .store()
                 .last_seq(&ChannelId::new("bob@ann", 1))
-                .max(world.store.last_seq(&ChannelId::new("ann@bob", 1))),
+                .max(world.store().last_seq(&ChannelId::new("ann@bob", 1))),
             2
         );
     });
@@ -165,7 +165,7 @@ fn g9_removed_member_gets_no_later_messages() {
         assert_eq!(world.received(bob), [1]);
         assert_eq!(world.send_wait(bob, "g", 2, "3").0, 3);
         let row = (("bob").into(), ChannelId::new("g", 2));
-        assert!(world.store.conversations[&row].has_left());
+        assert!(world.store().conversations()[&row].has_left());
     });
 }
 
@@ -181,7 +181,7 @@ fn visitor_gets_a_conversation() {
         assert_eq!(world.send_wait(guest, "guest", 10, "1").0, 1);
         for uid in ["guest", "staff"] {
             let row = (uid.into(), channel.clone());
-            assert!(world.store.conversations.contains_key(&row), "{uid}");
+            assert!(world.store().conversations().contains_key(&row), "{uid}");
         }
     });
 }
@@ -204,9 +204,9 @@ fn missing_visitor_conversation_is_created_on_next_message() {
         world.send_wait(guest, "guest", 10, "1");
         delete_visitor_conversation(&mut world, &channel);
         let row = ("guest".into(), channel.clone());
-        assert!(!world.store.conversations.contains_key(&row));
+        assert!(!world.store().conversations().contains_key(&row));
         world.api_send("staff", channel, "2");
-        assert_eq!(world.store.conversations.get(&row).map(|row| row.read_to), Some(0));
+        assert_eq!(world.store().conversations().get(&row).map(|row| row.read_to), Some(0));
     });
 }
 
@@ -243,9 +243,9 @@ fn membership_reply_waits_for_conversations() {
         assert!(world.take_reply(token).is_none());
         world.release_commits();
         assert!(matches!(world.take_reply(token), Some(Reply::Done)));
-        assert_eq!(world.store.conversations.len(), 20);
+        assert_eq!(world.store().conversations().len(), 20);
         world.advance(2_000);
-        assert!(world.store.outbox.is_empty(), "acknowledged rows are deleted");
+        assert!(!world.store().has_outbox_rows(), "acknowledged rows are deleted");
     });
 }
 
@@ -268,15 +268,11 @@ fn outbox_survives_restart_and_applies_once() {
         }
         let mut world = World::recover(settings, Store::default(), logs);
         world.advance(5_000);
-        let uids: Vec<&str> = world
-            .store
-            .conversations
-            .keys()
-            .filter(|(_, c)| c.kind == 1)
-            .map(|(u, _)| &**u)
-            .collect();
+        let conversations = world.store().conversations();
+        let uids: Vec<&str> =
+            conversations.keys().filter(|(_, c)| c.kind == 1).map(|(u, _)| &**u).collect();
         assert_eq!(uids, ["ann", "bob"]);
-        assert!(world.store.outbox.is_empty());
+        assert!(!world.store().has_outbox_rows());
     });
 }
 
@@ -297,15 +293,15 @@ fn full_replay_matches_snapshot_replay() {
                 &format!("{}", n % 40),
             );
             if n == 30 {
-                half = world.store.clone();
+                half = world.store().clone();
             }
         }
         world.advance(2_000);
         let settings = (*world.settings).clone();
         let cold = World::replica(settings.clone(), Store::default(), world.logs.clone(), false);
         let warm = World::replica(settings, half, world.logs.clone(), false);
-        assert_eq!(cold.store, world.store);
-        assert_eq!(warm.store, world.store);
+        assert_eq!(cold.store(), world.store());
+        assert_eq!(warm.store(), world.store());
     });
 }
 

@@ -126,15 +126,15 @@ fn check(shards: u16, ops: &[Op]) {
             }
         }
         let real: BTreeMap<(Name, ChannelId), (u64, u64)> = world
-            .store
-            .conversations
+            .store()
+            .conversations()
             .iter()
             .filter(|(_, row)| !row.has_left())
             .map(|(key, row)| (key.clone(), (row.read_to, row.deleted_to)))
             .collect();
         assert_eq!(real, model.rows(), "after {op:?}");
         for (_, channel) in real.keys() {
-            assert_eq!(world.store.last_seq(channel), model.last(channel));
+            assert_eq!(world.store().last_seq(channel), model.last(channel));
         }
     }
 }

@@ -165,9 +165,9 @@ fn loading_visitor_does_not_block_sends() {
     let reply = world.api_send("staff", channel.clone(), "2");
     assert!(matches!(reply, Reply::Sent { .. }), "{reply:?}");
     let row = ("guest".into(), channel);
-    assert!(!world.store.conversations.contains_key(&row));
+    assert!(!world.store().conversations().contains_key(&row));
     world.release_reads();
-    assert!(world.store.conversations.contains_key(&row));
+    assert!(world.store().conversations().contains_key(&row));
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn login_during_fan_out_gets_only_later_messages() {
     let mut world = World::new(1);
     let members = large_group(&mut world, 1_500);
     let last = *members.last().unwrap();
-    world.close(last);
+    world.disconnect(last);
     world.run();
     world.send(members[0], "g", 2, "1");
     while world.take_output(members[0]).is_empty() {

@@ -27,8 +27,11 @@ fn written(member_count: usize) -> (usize, usize) {
     // An offline member's unread count is derived from two rows that no message updates.
     let offline_uid = members.last().expect("a member");
     let channel = ChannelId::new("g", 2);
-    let row =
-        *world.store.conversations.get(&(offline_uid.as_str().into(), channel.clone())).unwrap();
+    let row = *world
+        .store()
+        .conversations()
+        .get(&(offline_uid.as_str().into(), channel.clone()))
+        .unwrap();
     let (after, read_to) = (row.read_to, row.read_to);
     let query = SummaryQuery { channel: channel.clone(), after, count_max: 0, read_to };
     let request = Request::Summaries { uid: offline_uid.as_str().into(), items: vec![query] };

@@ -19,7 +19,6 @@ fn send_with_stalled_commit(ms: u64) -> World {
     world.hold_commits = true;
     world.send(sender, "g", 2, "1");
     world.run();
-    world.now.mono_us += ms * 1_000;
     world.advance(ms);
     world
 }

@@ -25,10 +25,10 @@ mod imports;
 mod integrations;
 mod jsonrpc_dialects;
 mod latency_metrics;
-mod nodes;
 mod old_formats;
 mod regressions;
 mod rejections;
 mod revoked_senders;
 mod rooms;
-mod world;
+
+use jindou_model::harness::{nodes, world};

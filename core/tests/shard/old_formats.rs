@@ -52,7 +52,7 @@ fn message(channel: &ChannelId, id: i64, number: &str, payload: &'static str) ->
 }
 
 fn read_to(world: &World, uid: &str, channel: &ChannelId) -> Option<u64> {
-    world.store.conversations.get(&(uid.into(), channel.clone())).map(|row| row.read_to)
+    world.store().conversations().get(&(uid.into(), channel.clone())).map(|row| row.read_to)
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn g4_old_messages_are_deduplicated_by_number_alone() {
     for (id, payload) in [(1, "first"), (2, "second")] {
         replay(&mut world, &channel.id, message(&channel, id, "old", payload));
     }
-    assert_eq!(world.store.last_seq(&channel), 1);
+    assert_eq!(world.store().last_seq(&channel), 1);
     for _ in 0..2 {
         let ann = world.connect("ann");
         assert_eq!(world.send_wait(ann, "bob", 1, "old").1, 1);
@@ -130,7 +130,7 @@ fn old_stream_events_are_stored_once() {
         };
         replay(&mut world, "g", Command::StreamEvent(Box::new(event)));
     }
-    let view = format!("{:?}", world.store.stream(&stream));
+    let view = format!("{:?}", world.store().stream(&stream));
     assert!(view.contains("Hello") && !view.contains("HelloHel"), "{view}");
 }
 

@@ -122,7 +122,7 @@ fn entry_needing_many_rows_loads_them_once() {
     // Creates a few hundred conversations per Raft group, for users that are not cached.
     world.create_group("g", &members);
     world.advance(1_000);
-    assert_eq!(world.store.conversations.len(), members.len());
+    assert_eq!(world.store().conversations().len(), members.len());
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn entry_with_rows_exceeding_cache_is_applied() {
     // Users are read before the proposal, and again if they were evicted in the meantime.
     assert!(reads < 500, "{reads} reads");
     assert!(matches!(world.take_reply(token), Some(Reply::Done)));
-    assert_eq!(world.store.conversations.len(), uids.len());
+    assert_eq!(world.store().conversations().len(), uids.len());
     world.release_reads();
     // The entry's rows are unpinned.
     let Reply::Metrics(metrics) = world.request_wait("g", Request::Metrics) else {
@@ -165,7 +165,7 @@ fn reads_from_before_snapshot_are_discarded() {
     let applied = LogId { term: 1, node: 1, index: 7 };
     let info = ChannelInfo { ban: true, ..ChannelInfo::default() };
     let rows = vec![Row::Info { channel: channel.clone(), info, times: Timestamps::default() }];
-    world.store.persist(Persist { raft_group, applied, time_ms: 0, rows });
+    world.store_of_mut(0).persist(Persist { raft_group, applied, time_ms: 0, rows });
     world.install_snapshot(raft_group);
     world.release_reads();
     // The request either failed with the leader change or saw the snapshot's state.
@@ -211,7 +211,7 @@ fn failed_read_is_retried_with_backoff() {
     let mut world = World::new(1);
     let ann = world.connect("ann");
     let before = world.read_count;
-    world.fail_reads = true;
+    world.failing_reads = usize::MAX;
     // An entry needs to read its channel.
     let members = vec!["bob".into()];
     let channel = ChannelId::new("g", 2);
@@ -224,7 +224,7 @@ fn failed_read_is_retried_with_backoff() {
     let read_count = world.read_count - before;
     assert!((4..=10).contains(&read_count), "{read_count} reads in two seconds");
     assert!(world.take_reply(token).is_none() && world.take_output(ann).is_empty());
-    world.fail_reads = false;
+    world.failing_reads = 0;
     world.advance(1_000);
     assert!(matches!(world.take_reply(token), Some(Reply::Done)));
     assert!(world.take_output(ann).iter().any(|response| response["result"]["messageSeq"] == 1));
@@ -411,10 +411,11 @@ fn empty_channel_id_is_not_a_stream() {
             world.write(ann, &json!({"method": "send", "id": "a", "params": params}));
             world.run();
         }
-        let stored = world.store.messages.keys().filter(|(channel, _)| channel.id.is_empty());
+        let stored =
+            world.store().messages().into_keys().filter(|(channel, _)| channel.id.is_empty());
         assert_eq!(stored.count(), 2);
         let settings = (*world.settings).clone();
         let replica = World::replica(settings, Store::default(), world.logs.clone(), false);
-        assert_eq!(replica.store, world.store);
+        assert_eq!(replica.store(), world.store());
     }
 }

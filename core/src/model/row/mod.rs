@@ -3,6 +3,7 @@
 
 mod conversation;
 mod read;
+pub mod size_budget;
 mod viewed;
 
 use bytes::Bytes;

@@ -74,7 +74,7 @@ fn resends_and_imports_restore_nothing_and_reuse_no_seq() {
         restart(world);
         assert_eq!(world.call(send(message("1"))), sent);
         assert_eq!(world.call(import(1)), Reply::LastSeq(1));
-        world.store.messages.values().map(|message| message.payload.clone()).collect::<Vec<_>>()
+        world.store().messages().values().map(|message| message.payload.clone()).collect::<Vec<_>>()
     };
     world.apply(revoke(id_of(&sent)));
     assert_eq!(repeat(&mut world), [TOMBSTONE_PAYLOAD]);
@@ -100,14 +100,14 @@ fn removal_empties_and_closes_the_stream() {
         assert_eq!(world.call(delta("new")), Reply::StreamRejected(StreamError::Closed));
         assert_eq!(id_of(&world.call(anchor("ann"))), id);
         world.call(import_stream());
-        assert_eq!(world.store.stream(&stream()).substreams, []);
+        assert_eq!(world.store().stream(&stream()).substreams, []);
         restart(&mut world);
     }
     world.call(anchor("bob"));
     assert!(matches!(world.call(delta("main")), Reply::Event(_)));
     sweep(&mut world);
     world.call(import_stream());
-    assert_eq!(world.store.stream(&stream()), StreamView::default());
+    assert_eq!(world.store().stream(&stream()), StreamView::default());
 }
 
 #[test]
@@ -131,7 +131,8 @@ fn only_the_leader_marks_messages_as_expiring() {
         let flags = if expected == 0 { flag::EXPIRES } else { 0 };
         world.call(send(ApiSend { expire, flags, ..message("1") }));
         assert_eq!(world.call(import(2)), Reply::LastSeq(2));
-        let marked = world.store.messages.values().filter(|message| message.flags != 0).count();
-        assert_eq!((marked, world.store.extras.len()), (expected, expected));
+        let marked = world.store().messages().values().filter(|message| message.flags != 0).count();
+        let extras = world.store().raft_groups().flat_map(|rows| &rows.extras).count();
+        assert_eq!((marked, extras), (expected, expected));
     }
 }

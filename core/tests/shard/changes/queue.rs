@@ -51,7 +51,8 @@ fn full_queue_rejects_only_its_channel_and_recovers() {
         let (channel, operation) = (ChannelId::new("g", 3), Operation::SetPolicy(None));
         let other = Change { channel, actor: "".into(), notify: false, operation };
         let other = world.request("g", Request::Change(Box::new(other)));
-        world.advance(world.settings.request_ms - 200);
+        let request_ms = world.settings.request_ms;
+        world.advance(request_ms - 200);
         assert!(tokens.iter().all(|token| world.take_reply(*token) == busy));
         world.release_reads();
         for token in [first, other] {
@@ -65,9 +66,9 @@ fn full_queue_rejects_only_its_channel_and_recovers() {
 fn failed_read_does_not_block_the_channel() {
     let mut world = world(|_| {});
     let id = world.store_message("1");
-    world.fail_reads = true;
+    world.failing_reads = usize::MAX;
     assert_eq!(world.call(change(revoke(id))), Reply::Failed(Failure::Storage));
-    world.fail_reads = false;
+    world.failing_reads = 0;
     assert_eq!(world.apply(revoke(id)), Changed::Done);
 }
 
@@ -77,13 +78,14 @@ fn stale_patch_is_planned_again() {
     let id = world.store_message("1");
     world.hold_commits = true;
     let late = world.request("g", change(revoke(id)));
-    world.advance(world.settings.request_ms + 1_000);
+    let request_ms = world.settings.request_ms;
+    world.advance(request_ms + 1_000);
     assert_eq!(world.take_reply(late), Some(Reply::Failed(Failure::Timeout)));
     let stale = world.request("g", change(edit(id, 0)));
     world.run();
     world.release_commits();
     assert_eq!(result_of(world.take_reply(stale).unwrap()), Err(ChangeError::NotFound));
-    assert!(world.store.messages[&(group(), 1)].is_tombstone());
+    assert!(world.store().messages()[&(group(), 1)].is_tombstone());
 }
 
 #[test]
@@ -97,5 +99,5 @@ fn removal_and_trimming_work_without_disk_space() {
     world.apply(Operation::SetPolicy(Some(Policy { max_age: 0, max_count: 1 })));
     world.apply(trim(1));
     world.apply(Operation::Maintain { cluster: Policy::default(), through: 1 });
-    assert!(world.store.messages.is_empty());
+    assert!(world.store().messages().is_empty());
 }

@@ -595,12 +595,12 @@ fn delivery_progress_is_piggybacked() {
     nodes.send_wait(ann, "g", 2, "first");
     nodes.advance(2_000);
     let raft_group = nodes.raft_group_of("g");
-    let before = nodes.entry_count(raft_group);
+    let before = nodes.log_len(raft_group);
     for number in 0..10 {
         assert_eq!(nodes.send_wait(ann, "g", 2, &number.to_string()).0, 1);
         nodes.advance(250);
     }
-    assert_eq!(nodes.entry_count(raft_group) - before, 10);
+    assert_eq!(nodes.log_len(raft_group) - before, 10);
     nodes.advance(3_000);
-    assert_eq!(nodes.entry_count(raft_group) - before, 11);
+    assert_eq!(nodes.log_len(raft_group) - before, 11);
 }

@@ -63,7 +63,7 @@ fn hook_passes_rewrites_and_rejects_sends() {
     assert!(acked(&mut world, ann).is_empty(), "all sends await a verdict");
     let (_, first) = &world.moderation_queue[0];
     assert_eq!((&*first.message.from, &*first.message.payload), ("ann", b"hi".as_slice()));
-    assert_eq!((&*first.session.device_id, first.session.conn), ("d", ann.0));
+    assert_eq!((&*first.session.device_id, first.session.conn), ("d", ann.conn));
     world.moderate(0, Verdict::Pass);
     world.moderate(0, rewrite("hm"));
     world.moderate(0, Verdict::Reject(77));
@@ -125,7 +125,7 @@ fn retry_is_deduplicated_regardless_of_rewrite() {
     world.send(ann, "g", 2, "1");
     world.run();
     world.moderate(0, rewrite("first"));
-    world.close(ann);
+    world.disconnect(ann);
     let again = world.connect("ann");
     for verdict in [rewrite("second"), Verdict::Pass, rewrite("first")] {
         world.send(again, "g", 2, "1");

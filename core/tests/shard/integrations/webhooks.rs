@@ -64,7 +64,7 @@ fn acknowledged_event_is_deleted() {
     events.sort_unstable();
     // Without tokens every device is a slave, so even connected users have no master session.
     assert_eq!(events, ["notify 1", "notify 2", "offline 1 bob,eve", "offline 2 bob,eve"]);
-    assert_eq!(world.store.webhooks.len(), 2);
+    assert_eq!(world.store().webhooks().len(), 2);
     let group = ChannelId::new("g", 2);
     let pending = |world: &mut World, first| {
         let request = Request::PendingWebhooks { channel: ChannelId::new("g", 2), first };
@@ -84,7 +84,7 @@ fn acknowledged_event_is_deleted() {
     acknowledge(&mut world, &dispatches);
     assert!(pending(&mut world, 0).0.is_empty());
     world.advance(1_000);
-    assert!(world.store.webhooks.is_empty());
+    assert!(world.store().webhooks().is_empty());
     assert!(take_dispatched(&mut world).1.is_empty());
     world.restart();
     assert!(take_dispatched(&mut world).1.is_empty());
@@ -114,7 +114,7 @@ fn unacknowledged_events_are_resent_after_crash_and_failover() {
     // Acknowledgements for an earlier leader are ignored.
     acknowledge(&mut world, &dispatches);
     world.advance(1_000);
-    assert_eq!(world.store.webhooks.len(), 1);
+    assert_eq!(world.store().webhooks().len(), 1);
 }
 
 /// For example, an endpoint that returns an error for every msg.notify.
@@ -159,7 +159,7 @@ fn window_limits_in_flight_events_without_loss() {
         world.advance(600);
     }
     assert_eq!(seqs, (1..=1_500).collect::<Vec<u64>>());
-    assert!(world.store.webhooks.is_empty());
+    assert!(world.store().webhooks().is_empty());
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn size_and_age_limits_drop_oldest_events() {
         full.send_wait(ann, "bob", 1, &n.to_string());
     }
     full.advance(1_000);
-    let left: Vec<u64> = full.store.webhooks.keys().map(|(_, number)| *number).collect();
+    let left: Vec<u64> = full.store().webhooks().keys().map(|(_, number)| *number).collect();
     assert!(!left.is_empty() && left.len() < 40, "{left:?}");
     assert_eq!(left.last(), Some(&100));
     assert!(
@@ -207,9 +207,9 @@ fn size_and_age_limits_drop_oldest_events() {
     let ann = old.connect("ann");
     old.send_wait(ann, "bob", 1, "1");
     old.advance(50_000);
-    assert_eq!(old.store.webhooks.len(), 1);
+    assert_eq!(old.store().webhooks().len(), 1);
     old.advance(50_000);
-    assert!(old.store.webhooks.is_empty());
+    assert!(old.store().webhooks().is_empty());
     assert!(
         old.warnings.iter().any(|text| text.contains("not acknowledged before expiry")),
         "{:?}",
@@ -222,7 +222,7 @@ fn status_events_carry_counts_after_change() {
     let mut world = world(|settings| settings.webhook_flags = 0);
     let ann = world.connect("ann");
     world.connect("bob");
-    world.close(ann);
+    world.disconnect(ann);
     world.run();
     let events = take_dispatched(&mut world).1;
     let of = |uid: &str| -> Vec<String> {
@@ -286,7 +286,7 @@ fn unacked_message_triggers_offline_event_on_disconnect() {
             world.advance(200_000);
             assert!(world.is_closed(ann));
         } else {
-            world.close(ann);
+            world.disconnect(ann);
             world.run();
         }
         assert_eq!(take_dispatched(&mut world).1, ["offline 2 ann"]);
@@ -319,7 +319,7 @@ fn exhausted_retries_trigger_offline_event_on_disconnect() {
     }
     assert_eq!(world.received(ann), [1; 6], "one push and five retransmissions");
     assert!(take_dispatched(&mut world).1.is_empty(), "ann is online");
-    world.close(ann);
+    world.disconnect(ann);
     world.run();
     assert_eq!(take_dispatched(&mut world).1, ["offline 1 ann"]);
 }
@@ -335,7 +335,7 @@ fn unacked_overflow_on_silent_master_triggers_offline_event() {
     world.advance(31_000);
     world.send_wait(bob, "ann", 1, "4");
     assert_eq!(take_dispatched(&mut world).1, ["offline 2 ann"]);
-    world.close(ann);
+    world.disconnect(ann);
     world.run();
     assert_eq!(take_dispatched(&mut world).1, ["offline 3 ann", "offline 4 ann"]);
 }
@@ -344,10 +344,10 @@ fn unacked_overflow_on_silent_master_triggers_offline_event() {
 fn second_master_device_suppresses_offline_event() {
     let (mut world, clients) = with_master_devices(&[0, 1]);
     world.send_wait(clients[0], "ann", 1, "1");
-    world.close(clients[1]);
+    world.disconnect(clients[1]);
     world.run();
     assert!(take_dispatched(&mut world).1.is_empty());
-    world.close(clients[2]);
+    world.disconnect(clients[2]);
     world.run();
     assert_eq!(take_dispatched(&mut world).1, ["offline 1 ann"]);
 }
@@ -394,7 +394,8 @@ fn no_events_are_queued_without_endpoint() {
         world(|settings| (settings.webhook_flags, settings.status_webhook_on) = (0, false));
     let ann = world.connect("ann");
     world.send_wait(ann, "bob", 1, "1");
-    assert!(world.store.webhooks.is_empty() && world.store.webhook_heads.is_empty());
+    assert!(world.store().webhooks().is_empty());
+    assert!(world.store().raft_groups().all(|rows| rows.webhook_queue_head.is_none()));
     assert!(world.dispatched.is_empty());
 }
 
@@ -415,5 +416,5 @@ fn plugins_get_events_without_webhook() {
     acknowledge(&mut world, &dispatches);
     world.send_wait(ann, "bob", 1, "3");
     world.advance(1_000);
-    assert!(take_dispatched(&mut world).0.is_empty() && world.store.webhooks.is_empty());
+    assert!(take_dispatched(&mut world).0.is_empty() && world.store().webhooks().is_empty());
 }

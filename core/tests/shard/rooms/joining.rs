@@ -15,10 +15,10 @@ fn viewers_receive_between_joining_and_leaving_without_a_log_entry() {
     nodes.post(post("before"));
     let clients = [0, 1, 2, EDGE].map(|node| nodes.connect(node, &format!("u{node}")));
     nodes.advance(1_000);
-    let entries = nodes.entry_count(nodes.raft_group_of(ROOM));
+    let entries = nodes.log_len(nodes.raft_group_of(ROOM));
     clients.iter().for_each(|client| nodes.write_sub(*client, "subscribe", ROOM, json!("")));
     nodes.advance(1_000);
-    assert_eq!(nodes.entry_count(nodes.raft_group_of(ROOM)), entries);
+    assert_eq!(nodes.log_len(nodes.raft_group_of(ROOM)), entries);
     assert_eq!(nodes.room_status().viewers, 4);
 
     nodes.post(ApiSend { flags: 2, ..post("during") });

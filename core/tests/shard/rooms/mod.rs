@@ -85,7 +85,26 @@ fn describe(object: &Value) -> String {
     }
 }
 
-impl Nodes {
+/// Room operations on the harness.
+trait Rooms {
+    fn call_room(&mut self, request: Request) -> Reply;
+    fn update_room(&mut self, update: RoomUpdate);
+    fn room_status(&mut self) -> RoomStatus;
+    fn change_room_list(&mut self, list: List, change: ListChange, uid: &str);
+    /// Sends a message from the backend and returns its ID.
+    fn post(&mut self, message: ApiSend) -> i64;
+    fn write_sub(&mut self, client: Client, method: &str, room: &str, param: Value);
+    fn write_payload(&mut self, client: Client, number: &str, payload: Value, header: Value);
+    /// Runs, and describes what a client has received since the last call.
+    fn seen(&mut self, client: Client) -> Vec<String>;
+    fn join(&mut self, client: Client, param: Value) -> Vec<String>;
+    fn viewer(&mut self, node: usize, uid: &str) -> Client;
+    /// Sends a stored message from a client.
+    fn say(&mut self, client: Client, number: &str) -> Vec<String>;
+    fn room_metrics(&mut self, client: Client) -> RoomMetrics;
+}
+
+impl Rooms for Nodes {
     fn call_room(&mut self, request: Request) -> Reply {
         self.request_wait(EDGE, ROOM, request)
     }
@@ -107,7 +126,6 @@ impl Nodes {
         assert_eq!(self.call_room(request), Reply::Done);
     }
 
-    /// Sends a message from the backend and returns its ID.
     fn post(&mut self, message: ApiSend) -> i64 {
         let id = message.channel.id.clone();
         match self.request_wait(EDGE, &id, Request::Send(Box::new(message))) {
@@ -127,7 +145,6 @@ impl Nodes {
         self.write(client, &json!({"method": "send", "id": number, "params": params}));
     }
 
-    /// Runs, and describes what a client has received since the last call.
     fn seen(&mut self, client: Client) -> Vec<String> {
         self.run();
         self.take_output(client).iter().map(describe).collect()
@@ -144,7 +161,6 @@ impl Nodes {
         client
     }
 
-    /// Sends a stored message from a client.
     fn say(&mut self, client: Client, number: &str) -> Vec<String> {
         self.send(client, ROOM, kind::LIVE, number);
         self.seen(client)

@@ -9,8 +9,8 @@ use jindou_core::model::{
     row::{Row, Rows},
     scan::Scan,
 };
+use jindou_model::store::MemoryRows;
 
-use super::rows::MemoryRows;
 use crate::{
     error::StorageError,
     keyspace::{self, RawRow, Table},
@@ -18,23 +18,23 @@ use crate::{
     state::{hash::StateHash, snapshot::chunk::ChunkWriter},
 };
 
-impl MemoryRows {
-    /// All encoded rows, ordered by table and key.
-    fn raw_rows(&self, raft_group: RaftGroupId) -> Result<Vec<RawRow>, StorageError> {
-        let messages = self.messages.values().flat_map(BTreeMap::values);
-        let rows = messages
+/// All encoded rows, ordered by table and key.
+fn raw_rows(group: &MemoryRows, raft_group: RaftGroupId) -> Result<Vec<RawRow>, StorageError> {
+    let messages = group.messages.values().flat_map(BTreeMap::values);
+    let rows =
+        messages
             .map(|message| Row::Message(message.clone()))
-            .chain(self.sent.iter().map(|((channel, uid), seq)| Row::Sent {
+            .chain(group.sent.iter().map(|((channel, uid), seq)| Row::Sent {
                 channel: channel.clone(),
                 uid: uid.clone(),
                 seq: *seq,
             }))
-            .chain(self.infos.iter().map(|(channel, (info, times))| Row::Info {
+            .chain(group.infos.iter().map(|(channel, (info, times))| Row::Info {
                 channel: channel.clone(),
                 info: *info,
                 times: *times,
             }))
-            .chain(self.lists.iter().flat_map(|((channel, list), items)| {
+            .chain(group.lists.iter().flat_map(|((channel, list), items)| {
                 items.iter().map(|(uid, added_ms)| Row::ListItem {
                     channel: channel.clone(),
                     list: *list,
@@ -42,28 +42,28 @@ impl MemoryRows {
                     added_ms: Some(*added_ms),
                 })
             }))
-            .chain(self.devices.iter().flat_map(|(uid, devices)| {
+            .chain(group.devices.iter().flat_map(|(uid, devices)| {
                 devices.iter().map(|(device_flag, device)| Row::Device {
                     uid: uid.clone(),
                     device_flag: *device_flag,
                     device: device.clone(),
                 })
             }))
-            .chain(self.conversations.iter().flat_map(|(uid, rows)| {
+            .chain(group.conversations.iter().flat_map(|(uid, rows)| {
                 rows.iter().map(|((kind, id), row)| Row::Conversation {
                     uid: uid.clone(),
                     channel: ChannelId::new(id.clone(), *kind),
                     conversation: Some(*row),
                 })
             }))
-            .chain(self.command_devices.iter().flat_map(|(uid, devices)| {
+            .chain(group.command_devices.iter().flat_map(|(uid, devices)| {
                 devices.iter().map(|(device_id, requested_ms)| Row::CommandDevice {
                     uid: uid.clone(),
                     device_id: device_id.clone(),
                     requested_ms: Some(*requested_ms),
                 })
             }))
-            .chain(self.command_positions.iter().flat_map(|(uid, positions)| {
+            .chain(group.command_positions.iter().flat_map(|(uid, positions)| {
                 positions.iter().map(|((device_id, channel), position)| Row::CommandPosition {
                     uid: uid.clone(),
                     device_id: device_id.clone(),
@@ -71,82 +71,87 @@ impl MemoryRows {
                     position: Some(*position),
                 })
             }))
-            .chain(self.dedupe.iter().map(|(index, records)| Row::Dedupe {
+            .chain(group.dedupe.iter().map(|(index, records)| Row::Dedupe {
                 index: *index,
                 records: Some(records.clone()),
             }))
-            .chain(self.outbox.iter().map(|(key, changes)| Row::Outbox {
+            .chain(group.outbox.iter().map(|(key, changes)| Row::Outbox {
                 target: key.0,
                 index: key.1,
                 changes: Some(changes.clone()),
             }))
             .chain(
-                self.received
+                group
+                    .received
                     .iter()
                     .map(|(source, index)| Row::Received { source: *source, index: *index }),
             )
             .chain(
-                self.cluster
+                group
+                    .cluster
                     .iter()
                     .map(|(key, value)| Row::ClusterKey { key: key.clone(), value: value.clone() }),
             )
-            .chain(self.streams.iter().flat_map(|(stream, parts)| {
+            .chain(group.streams.iter().flat_map(|(stream, parts)| {
                 parts
                     .values()
                     .map(|part| Row::Stream { stream: stream.clone(), part: part.clone() })
             }))
-            .chain(self.membership.clone().map(Row::Membership))
-            .chain(self.creation_times.iter().map(|(what, created_ns)| Row::TimeIndex {
+            .chain(group.membership.clone().map(Row::Membership))
+            .chain(group.creation_times.iter().map(|(what, created_ns)| Row::TimeIndex {
                 target: what.clone(),
                 created_ns: *created_ns,
             }))
-            .chain(self.histories.iter().map(|(channel, state)| Row::HistoryState {
+            .chain(group.histories.iter().map(|(channel, state)| Row::HistoryState {
                 channel: channel.clone(),
                 state: *state,
             }))
-            .chain(self.extras.iter().map(|((channel, key), value)| Row::Extra {
+            .chain(group.extras.iter().map(|((channel, key), value)| Row::Extra {
                 channel: channel.clone(),
                 key: key.clone(),
                 value: Some(value.clone()),
             }))
-            .chain(self.webhook_queue_head.map(Row::WebhookQueueHead))
+            .chain(group.webhook_queue_head.map(Row::WebhookQueueHead))
             .chain(
-                self.webhook_events
+                group
+                    .webhook_events
                     .iter()
                     .map(|(number, row)| Row::Webhook { number: *number, row: Some(row.clone()) }),
             );
-        let mut raw: Vec<RawRow> =
-            rows.map(|row| keyspace::encode(raft_group, &row)).collect::<Result<_, _>>()?;
-        raw.extend(self.applied.map(|at| keyspace::encode_applied(raft_group, at)));
-        let offset = |table| Table::ALL.iter().position(|other| *other == table);
-        raw.sort_by(|a, b| (offset(a.table), &a.key).cmp(&(offset(b.table), &b.key)));
-        Ok(raw)
-    }
+    let mut raw: Vec<RawRow> =
+        rows.map(|row| keyspace::encode(raft_group, &row)).collect::<Result<_, _>>()?;
+    raw.extend(group.applied.map(|at| keyspace::encode_applied(raft_group, at)));
+    let offset = |table| Table::ALL.iter().position(|other| *other == table);
+    raw.sort_by(|a, b| (offset(a.table), &a.key).cmp(&(offset(b.table), &b.key)));
+    Ok(raw)
+}
 
-    pub(super) fn chunks(&self, raft_group: RaftGroupId) -> Result<Vec<Bytes>, StorageError> {
-        let mut writer = ChunkWriter::new(raft_group);
-        let mut chunks = Vec::new();
-        for row in self.raw_rows(raft_group)? {
-            let value = row.value.unwrap_or_default();
-            chunks.extend(writer.add(row.table, &row.key, &value));
-        }
-        chunks.push(writer.finish());
-        Ok(chunks)
+pub(super) fn chunks(
+    group: &MemoryRows,
+    raft_group: RaftGroupId,
+) -> Result<Vec<Bytes>, StorageError> {
+    let mut writer = ChunkWriter::new(raft_group);
+    let mut chunks = Vec::new();
+    for row in raw_rows(group, raft_group)? {
+        let value = row.value.unwrap_or_default();
+        chunks.extend(writer.add(row.table, &row.key, &value));
     }
+    chunks.push(writer.finish());
+    Ok(chunks)
+}
 
-    pub(super) fn hash(&self, raft_group: RaftGroupId) -> Result<u128, StorageError> {
-        let mut hash = StateHash::default();
-        for row in self.raw_rows(raft_group)? {
-            hash.add(row.table, &row.key, &row.value.unwrap_or_default());
-        }
-        Ok(hash.finish())
+pub(super) fn hash(group: &MemoryRows, raft_group: RaftGroupId) -> Result<u128, StorageError> {
+    let mut hash = StateHash::default();
+    for row in raw_rows(group, raft_group)? {
+        hash.add(row.table, &row.key, &row.value.unwrap_or_default());
     }
+    Ok(hash.finish())
+}
 
-    pub(super) fn scan(&self, scan: &Scan) -> Result<Rows, StorageError> {
-        let rows = self.raw_rows(scan.raft_group)?.into_iter();
-        let rows = rows.map(|row| ((row.table, row.key), row.value.unwrap_or_default()));
-        scan::page(&RawRows(rows.collect()), scan).map(Rows::Scanned)
-    }
+pub(super) fn scan(group: &MemoryRows, scan: &Scan) -> Result<Rows, StorageError> {
+    let rows = raw_rows(group, scan.raft_group)?.into_iter();
+    let rows = rows.map(|row| ((row.table, row.key), row.value.unwrap_or_default()));
+    scan::page(&RawRows(rows.collect()), scan).map(Rows::Scanned)
 }
 
 /// A Raft group's encoded rows.

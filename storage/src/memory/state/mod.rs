@@ -1,9 +1,7 @@
-//! The applied state of all Raft groups, in memory as typed rows.
+//! The applied state of all Raft groups in memory: adds durability and snapshots to the typed rows
+//! of `jindou-model`.
 
 mod export;
-mod history_store;
-mod read;
-mod rows;
 
 use std::{collections::BTreeMap, sync::Mutex};
 
@@ -11,12 +9,12 @@ use bytes::Bytes;
 use jindou_core::{
     effect::Outbox,
     model::{
-        id::RaftGroupId,
-        row::{Persist, Read},
+        id::{LogId, RaftGroupId},
+        row::{Persist, Read, Rows},
     },
 };
+use jindou_model::store::MemoryRows;
 
-use self::rows::MemoryRows;
 use crate::{
     completion::{CompletionSender, Done, Outcome, Responses},
     error::StorageError,
@@ -37,6 +35,8 @@ struct Inner {
     raft_groups: BTreeMap<RaftGroupId, MemoryRows>,
     durable: BTreeMap<RaftGroupId, MemoryRows>,
     unsynced: Vec<Persist>,
+    /// The positions that a sync has reported.
+    synced: BTreeMap<RaftGroupId, LogId>,
     installs: BTreeMap<RaftGroupId, Install>,
 }
 
@@ -55,6 +55,10 @@ fn apply_batch(raft_groups: &mut BTreeMap<RaftGroupId, MemoryRows>, persist: Per
         raft_group.apply(row);
     }
     raft_group.applied = Some(persist.applied);
+}
+
+fn opened(raft_group: &MemoryRows) -> OpenedRaftGroup {
+    OpenedRaftGroup { rows: raft_group.opened(), membership: raft_group.membership.clone() }
 }
 
 impl Inner {
@@ -97,7 +101,8 @@ impl Inner {
         let Some(install) = install.filter(|install| install.complete) else {
             return Err(StorageError::Chunk("final chunk is missing".into()));
         };
-        let opened = install.raft_group.opened();
+        let opened = opened(&install.raft_group);
+        self.synced.remove(&raft_group);
         self.unsynced.retain(|persist| persist.raft_group != raft_group);
         self.durable.insert(raft_group, install.raft_group.clone());
         self.raft_groups.insert(raft_group, install.raft_group);
@@ -128,6 +133,7 @@ impl MemoryState {
             }
         }
         inner.installs.clear();
+        inner.synced.clear();
         inner.raft_groups = inner.durable.clone();
     }
 
@@ -152,12 +158,17 @@ impl StateStorage for MemoryState {
     }
 
     fn read(&self, raft_group: RaftGroupId, read: Read, done: Done) {
-        let rows = lock(&self.inner).raft_group(raft_group).read(read);
+        let rows = if let Read::Scan(scan) = read {
+            export::scan(lock(&self.inner).raft_group(raft_group), &scan)
+                .unwrap_or_else(|error| Rows::Failed(error.to_string()))
+        } else {
+            lock(&self.inner).raft_group(raft_group).read(read)
+        };
         done.respond(Ok(Outcome::Rows(rows)));
     }
 
     fn open_raft_group(&self, raft_group: RaftGroupId, done: Done) {
-        let opened = lock(&self.inner).raft_group(raft_group).opened();
+        let opened = opened(lock(&self.inner).raft_group(raft_group));
         done.respond(Ok(Outcome::RaftGroup(Box::new(opened))));
     }
 
@@ -169,7 +180,8 @@ impl StateStorage for MemoryState {
         let next = move |done: Done| {
             let chunks = match &mut started {
                 Some(chunks) => Ok(chunks),
-                None => copy.chunks(raft_group).map(|chunks| started.insert(chunks.into_iter())),
+                None => export::chunks(&copy, raft_group)
+                    .map(|chunks| started.insert(chunks.into_iter())),
             };
             done.respond(chunks.map(|chunks| Outcome::Chunk(chunks.next())));
         };
@@ -193,7 +205,7 @@ impl StateStorage for MemoryState {
     }
 
     fn hash(&self, raft_group: RaftGroupId, done: Done) {
-        let result = lock(&self.inner).raft_group(raft_group).hash(raft_group);
+        let result = export::hash(lock(&self.inner).raft_group(raft_group), raft_group);
         done.respond(result.map(Outcome::Hash));
     }
 
@@ -201,11 +213,10 @@ impl StateStorage for MemoryState {
         let mut advanced = Vec::new();
         let inner = &mut *lock(&self.inner);
         inner.sync();
-        for (id, raft_group) in &mut inner.raft_groups {
-            if let Some(applied) =
-                raft_group.applied.filter(|_| raft_group.synced != raft_group.applied)
+        for (id, raft_group) in &inner.raft_groups {
+            if let Some(applied) = raft_group.applied
+                && inner.synced.insert(*id, applied) != Some(applied)
             {
-                raft_group.synced = Some(applied);
                 advanced.push((*id, applied));
             }
         }

@@ -17,6 +17,10 @@ use jindou_core::{
         row::{
             ChannelRows, MessageSelector, RaftGroupRows, Read, Rows, Summary, SummaryQuery,
             UserRows,
+            size_budget::{
+                MESSAGES_SIZE_MAX, STREAMS_SIZE_MAX, SUMMARIES_SIZE_MAX, SizeBudget,
+                WEBHOOK_EVENTS_SIZE_MAX,
+            },
         },
         stream::{DEDUPE_PARTS, StreamKey, StreamPart, StreamView},
         webhook_event::{QueuedWebhook, WebhookQueueHead, WebhookRecord},
@@ -27,7 +31,6 @@ use self::history_store::HistoryStore;
 pub(super) use self::id_lookup::IdLookup;
 use super::{OpenedRaftGroup, messages, prefix_scanner::PrefixScanner, reader_pool, store::Tables};
 use crate::{
-    MESSAGES_SIZE_MAX, STREAMS_SIZE_MAX, SUMMARIES_SIZE_MAX, WEBHOOK_EVENTS_SIZE_MAX,
     disk::fatal_error::FatalAlarm,
     error::{StorageError, read_error},
     keyspace::{
@@ -43,30 +46,6 @@ type Result<T> = std::result::Result<T, StorageError>;
 impl From<StoreError> for StorageError {
     fn from(StoreError(reason): StoreError) -> Self {
         Self::Read(reason.into())
-    }
-}
-
-/// The remaining size of a response. The first message always fits.
-pub(crate) struct SizeBudget {
-    left: usize,
-    untouched: bool,
-}
-
-impl SizeBudget {
-    pub(crate) fn new(size_max: usize) -> Self {
-        Self { left: size_max, untouched: true }
-    }
-
-    /// Reserves space for a message, if it fits.
-    pub(crate) fn take(&mut self, payload_size: usize) -> bool {
-        // Include a per-message overhead.
-        let size = payload_size.saturating_add(64);
-        let fits = self.untouched || size <= self.left;
-        self.untouched = false;
-        if fits {
-            self.left = self.left.saturating_sub(size);
-        }
-        fits
     }
 }
 

@@ -14,7 +14,7 @@ use jindou_core::{
     request::{ApiSend, Request, Target},
 };
 
-use super::{Client, Node};
+use super::{Conn, NODE, Node};
 use crate::fuzz::{changes, input::Input, values};
 
 /// The X25519 base point, which is always a valid public key.
@@ -26,15 +26,15 @@ const UPGRADE: &[u8] = b"GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\n\
 /// Applies the next operation. Some leave their events queued for the next step.
 pub(super) fn next(node: &mut Node, input: &mut Input<'_>) {
     let operation = input.byte();
-    let index = usize::from(input.byte()) % node.clients.len();
+    let index = usize::from(input.byte()) % node.conns.len();
     match operation % 28 {
         0 => node.open(index, if input.bit() { Port::Ws } else { Port::Tcp }),
         1 => node.close(index),
         2 => {
             let bytes = input.bytes();
-            if let Some(client) = node.clients[index] {
-                node.garble(client.conn);
-                node.write(client, bytes);
+            if let Some(conn) = node.conns[index] {
+                node.garble(conn.client);
+                node.world.write_bytes(conn.client, bytes);
             }
         }
         3 | 4 => connect(node, index, input, operation % 28 == 3),
@@ -50,21 +50,25 @@ pub(super) fn next(node: &mut Node, input: &mut Input<'_>) {
             node.run();
             node.advance(if ms & 1 == 0 { ms * 50 } else { ms * 1_000 });
         }
-        15 => node.hold_commits = input.bit(),
+        15 => node.world.hold_commits = input.bit(),
         16 => node.hold_reads = input.bit(),
-        17 => node.failing_reads = input.byte() % 4,
-        18 => node.lose_proposals(None),
+        17 => node.world.failing_reads = usize::from(input.byte() % 4),
+        18 => {
+            for raft_group in node.world.raft_groups() {
+                node.world.fail_held(NODE, raft_group);
+            }
+        }
         19 => {
             let slot = raft_group(node, input);
             let leading = input.bit();
             if !leading {
-                node.lead(slot, false);
+                node.world.lead(slot, false);
                 // Its proposals may be lost, or committed by its successor.
                 if input.bit() {
-                    node.lose_proposals(Some(slot));
+                    node.world.fail_held(NODE, slot);
                 }
             } else {
-                node.lead(slot, true);
+                node.world.lead(slot, true);
             }
         }
         20 => {
@@ -80,15 +84,15 @@ pub(super) fn next(node: &mut Node, input: &mut Input<'_>) {
                 let slot = raft_group(node, input);
                 node.install_snapshot(slot);
             }
-            2 => node.now.unix_ms = i64::try_from(input.number() % (1 << 43)).unwrap_or(0),
+            2 => node.world.now.unix_ms = i64::try_from(input.number() % (1 << 43)).unwrap_or(0),
             _ => {
-                let shard = index % node.shards.len();
-                node.event(shard, Event::Drain);
+                let shard = u16::try_from(index).unwrap() % node.world.settings.shard_count;
+                node.world.event(NODE, shard, Event::Drain);
             }
         },
         22 => {
             let enabled = input.bit();
-            (0..node.shards.len()).for_each(|shard| node.event(shard, Event::Hooks { enabled }));
+            node.world.broadcast(NODE, || Event::Hooks { enabled });
         }
         24..=26 => change(node, input),
         27 => opt_in(node, index, input),
@@ -100,37 +104,37 @@ pub(super) fn next(node: &mut Node, input: &mut Input<'_>) {
 }
 
 fn raft_group(node: &Node, input: &mut Input<'_>) -> RaftGroupId {
-    RaftGroupId(u16::from(input.byte()) % node.settings.raft_group_count)
+    RaftGroupId(u16::from(input.byte()) % node.world.settings.raft_group_count)
 }
 
 /// Sends one JSON-RPC or binary packet with the port's framing.
 fn packet(node: &mut Node, index: usize, json: bool, text: &[u8], frame: &Frame<'_>) {
-    let Some(client) = node.clients[index] else {
+    let Some(conn) = node.conns[index] else {
         return;
     };
-    if !json || client.json == Some(false) || (client.port == Port::Ws && !client.upgraded) {
-        node.garble(client.conn);
+    if !json || conn.json == Some(false) || (conn.port == Port::Ws && !conn.upgraded) {
+        node.garble(conn.client);
     }
-    node.clients[index] = Some(Client { json: client.json.or(Some(json)), ..client });
+    node.conns[index] = Some(Conn { json: conn.json.or(Some(json)), ..conn });
     let mut bytes = Vec::new();
     if json {
         bytes.extend_from_slice(text);
     } else if encode(frame, 5, &mut bytes).is_err() {
         return;
     }
-    write_framed(node, client, json, &bytes);
+    write_framed(node, conn, json, &bytes);
 }
 
-fn write_framed(node: &mut Node, client: Client, json: bool, bytes: &[u8]) {
-    if client.port == Port::Tcp {
-        return node.write(client, bytes);
+fn write_framed(node: &mut Node, conn: Conn, json: bool, bytes: &[u8]) {
+    if conn.port == Port::Tcp {
+        return node.world.write_bytes(conn.client, bytes);
     }
     let size = u16::try_from(bytes.len()).unwrap_or(u16::MAX);
     let mut message = vec![if json { 0x81 } else { 0x82 }, 0x80 | 126];
     message.extend_from_slice(&size.to_be_bytes());
     message.extend_from_slice(&[0; 4]);
     message.extend_from_slice(bytes);
-    node.write(client, &message);
+    node.world.write_bytes(conn.client, &message);
 }
 
 /// Escapes the contents of a JSON string.
@@ -147,12 +151,12 @@ fn escaped(text: &str) -> String {
 }
 
 fn connect(node: &mut Node, index: usize, input: &mut Input<'_>, json: bool) {
-    if node.clients[index].is_none() {
+    if node.conns[index].is_none() {
         node.open(index, if input.bit() { Port::Ws } else { Port::Tcp });
     }
-    if let Some(client) = node.clients[index].filter(|c| c.port == Port::Ws && !c.upgraded) {
-        node.write(client, UPGRADE);
-        node.clients[index] = Some(Client { upgraded: true, ..client });
+    if let Some(conn) = node.conns[index].filter(|c| c.port == Port::Ws && !c.upgraded) {
+        node.world.write_bytes(conn.client, UPGRADE);
+        node.conns[index] = Some(Conn { upgraded: true, ..conn });
     }
     let (uid, device_id, token) = (input.name(), input.name(), input.name());
     let (version, device_flag) = (input.byte() % 8, input.byte() % 4);
@@ -197,8 +201,8 @@ fn send(node: &mut Node, index: usize, input: &mut Input<'_>) {
     let id = node.next_send;
     let json = choice & 0x80 == 0;
     if json
-        && let Some(client) = node.clients[index]
-        && let Some(sends) = node.sends.get_mut(&client.conn)
+        && let Some(conn) = node.conns[index]
+        && let Some(sends) = node.sends.get_mut(&conn.client)
     {
         sends.push(id);
     }
@@ -225,7 +229,7 @@ fn send(node: &mut Node, index: usize, input: &mut Input<'_>) {
 fn acknowledge(node: &mut Node, index: usize, input: &mut Input<'_>) {
     let back = usize::from(input.byte());
     let json = input.bit();
-    let (message_id, message_seq) = match node.store.messages.values().rev().nth(back) {
+    let (message_id, message_seq) = match node.world.store().messages().values().rev().nth(back) {
         Some(message) => (message.id, u32::try_from(message.seq).unwrap_or(0)),
         None => (input.number().cast_signed(), 0),
     };
@@ -239,7 +243,7 @@ fn acknowledge(node: &mut Node, index: usize, input: &mut Input<'_>) {
 
 /// Changes or queries a stored message, if there is one.
 fn change(node: &mut Node, input: &mut Input<'_>) {
-    let messages = &node.store.messages;
+    let messages = node.world.store().messages();
     let stored = messages.values().nth(usize::from(input.byte()) % messages.len().max(1));
     let (channel, id) = stored.map_or_else(|| (input.channel(), 1), |m| (m.channel.clone(), m.id));
     node.request(Target::Id(channel.id.clone()), changes::request(input, channel, id));
@@ -262,7 +266,7 @@ fn foreign_entry(node: &mut Node, raft_group: RaftGroupId, input: &mut Input<'_>
         2 => Committed::Entry(input.bytes().to_vec().into()),
         // Replay a valid earlier entry.
         _ => {
-            let log = node.logs.get(&raft_group).into_iter().flatten();
+            let log = node.world.logs.get(&raft_group).into_iter().flatten();
             let entries: Vec<_> = log
                 .filter_map(|body| match body {
                     Committed::Entry(bytes) => Entry::decode(bytes).ok(),
@@ -285,7 +289,7 @@ fn foreign_entry(node: &mut Node, raft_group: RaftGroupId, input: &mut Input<'_>
             }
         }
     };
-    node.append(raft_group, body);
+    node.world.append(raft_group, body);
 }
 
 fn request(node: &Node, input: &mut Input<'_>) -> (Target, Request) {
@@ -293,7 +297,7 @@ fn request(node: &Node, input: &mut Input<'_>) -> (Target, Request) {
     let uid = input.name();
     let by_channel = Target::Id(channel.id.clone());
     let by_uid = Target::Id(uid.clone());
-    let shard = ShardId(u16::from(input.byte()) % node.settings.shard_count);
+    let shard = ShardId(u16::from(input.byte()) % node.world.settings.shard_count);
     let by_shard = Target::Shard(shard);
     let list = values::list(input);
     match input.byte() % 26 {
@@ -402,10 +406,10 @@ fn request(node: &Node, input: &mut Input<'_>) -> (Target, Request) {
             0 => (by_shard, Request::Connections),
             1 => (by_shard, Request::Metrics),
             _ => {
-                let known = node.clients[usize::from(input.byte()) % 3].map(|client| client.conn);
+                let known = node.conns[usize::from(input.byte()) % 3].map(|conn| conn.client.conn);
                 let conn = known.unwrap_or_else(|| ConnId(input.number()));
                 let kick = input.bit();
-                let on = ShardId(conn.shard().0 % node.settings.shard_count);
+                let on = ShardId(conn.shard().0 % node.world.settings.shard_count);
                 (Target::Shard(on), Request::CloseConnection { uid, conn, kick })
             }
         },

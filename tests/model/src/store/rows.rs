@@ -14,36 +14,36 @@ use jindou_core::model::{
     webhook_event::{WebhookQueueHead, WebhookRow},
 };
 
-use crate::{keyspace, state::OpenedRaftGroup};
+/// The position of a part within its stream, in on-disk key order.
+type PartKey = (u8, usize, Name, u32);
 
-#[derive(Clone, Default)]
-pub(super) struct MemoryRows {
-    pub(super) applied: Option<LogId>,
-    pub(super) synced: Option<LogId>,
-    pub(super) membership: Option<Bytes>,
-    pub(super) messages: BTreeMap<ChannelId, BTreeMap<u64, SharedMessage>>,
-    pub(super) sent: BTreeMap<(ChannelId, Name), u64>,
-    pub(super) infos: BTreeMap<ChannelId, (ChannelInfo, Timestamps)>,
-    pub(super) lists: BTreeMap<(ChannelId, List), BTreeMap<Name, i64>>,
-    pub(super) devices: BTreeMap<Name, BTreeMap<u8, Device>>,
-    pub(super) conversations: BTreeMap<Name, BTreeMap<(u8, Name), Conversation>>,
-    pub(super) command_devices: BTreeMap<Name, BTreeMap<Name, i64>>,
-    pub(super) command_positions: BTreeMap<Name, BTreeMap<(Name, ChannelId), CommandPosition>>,
-    pub(super) dedupe: BTreeMap<u64, Vec<DedupeRecord>>,
-    pub(super) outbox: BTreeMap<(RaftGroupId, u64), Bytes>,
-    pub(super) received: BTreeMap<RaftGroupId, u64>,
-    pub(super) cluster: BTreeMap<String, Bytes>,
-    /// Keyed by stream, then by encoded part key.
-    pub(super) streams: BTreeMap<StreamKey, BTreeMap<Vec<u8>, StreamPart>>,
-    pub(super) creation_times: Vec<(TimeIndexed, i64)>,
-    pub(super) webhook_events: BTreeMap<u64, WebhookRow>,
-    pub(super) webhook_queue_head: Option<WebhookQueueHead>,
-    pub(super) histories: BTreeMap<ChannelId, HistoryState>,
-    pub(super) extras: BTreeMap<(ChannelId, Bytes), Bytes>,
+/// The applied state of one Raft group.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct MemoryRows {
+    pub applied: Option<LogId>,
+    pub membership: Option<Bytes>,
+    pub messages: BTreeMap<ChannelId, BTreeMap<u64, SharedMessage>>,
+    pub sent: BTreeMap<(ChannelId, Name), u64>,
+    pub infos: BTreeMap<ChannelId, (ChannelInfo, Timestamps)>,
+    pub lists: BTreeMap<(ChannelId, List), BTreeMap<Name, i64>>,
+    pub devices: BTreeMap<Name, BTreeMap<u8, Device>>,
+    pub conversations: BTreeMap<Name, BTreeMap<(u8, Name), Conversation>>,
+    pub command_devices: BTreeMap<Name, BTreeMap<Name, i64>>,
+    pub command_positions: BTreeMap<Name, BTreeMap<(Name, ChannelId), CommandPosition>>,
+    pub dedupe: BTreeMap<u64, Vec<DedupeRecord>>,
+    pub outbox: BTreeMap<(RaftGroupId, u64), Bytes>,
+    pub received: BTreeMap<RaftGroupId, u64>,
+    pub cluster: BTreeMap<String, Bytes>,
+    pub streams: BTreeMap<StreamKey, BTreeMap<PartKey, StreamPart>>,
+    pub creation_times: Vec<(TimeIndexed, i64)>,
+    pub webhook_events: BTreeMap<u64, WebhookRow>,
+    pub webhook_queue_head: Option<WebhookQueueHead>,
+    pub histories: BTreeMap<ChannelId, HistoryState>,
+    pub extras: BTreeMap<(ChannelId, Bytes), Bytes>,
 }
 
 impl MemoryRows {
-    pub(super) fn apply(&mut self, row: Row) {
+    pub fn apply(&mut self, row: Row) {
         match row {
             Row::Message(message) => {
                 self.messages
@@ -89,10 +89,7 @@ impl MemoryRows {
             }
             Row::Membership(membership) => self.membership = Some(membership),
             Row::Stream { stream, part } => {
-                // Keys that cannot be encoded are rejected when rows are serialized.
-                if let Ok(key) = keyspace::stream::key(RaftGroupId(0), &stream, &part) {
-                    self.streams.entry(stream).or_default().insert(key, part);
-                }
+                self.streams.entry(stream).or_default().insert(part_key(&part), part);
             }
             Row::TimeIndex { target: what, created_ns } => {
                 let row = (what, created_ns);
@@ -129,21 +126,30 @@ impl MemoryRows {
         self.histories.get(channel).copied().unwrap_or_default()
     }
 
-    pub(super) fn opened(&self) -> OpenedRaftGroup {
-        OpenedRaftGroup {
-            rows: RaftGroupRows {
-                applied: self.applied,
-                dedupe: self.dedupe.clone().into_iter().collect(),
-                outbox: self
-                    .outbox
-                    .iter()
-                    .map(|((target, index), changes)| (*target, *index, changes.clone()))
-                    .collect(),
-                received: self.received.clone().into_iter().collect(),
-                cluster: self.cluster.clone().into_iter().collect(),
-                webhook_queue: self.webhook_queue_head.unwrap_or_default(),
-            },
-            membership: self.membership.clone(),
+    /// The rows that a shard needs to open the Raft group.
+    pub fn opened(&self) -> RaftGroupRows {
+        RaftGroupRows {
+            applied: self.applied,
+            dedupe: self.dedupe.clone().into_iter().collect(),
+            outbox: self
+                .outbox
+                .iter()
+                .map(|((target, index), changes)| (*target, *index, changes.clone()))
+                .collect(),
+            received: self.received.clone().into_iter().collect(),
+            cluster: self.cluster.clone().into_iter().collect(),
+            webhook_queue: self.webhook_queue_head.unwrap_or_default(),
+        }
+    }
+}
+
+fn part_key(part: &StreamPart) -> PartKey {
+    match part {
+        StreamPart::Head(_) => (0, 0, "".into(), 0),
+        StreamPart::Substream { key, .. } => (1, 0, key.clone(), 0),
+        StreamPart::Text { key, number, .. } => (2, key.len(), key.clone(), *number),
+        StreamPart::Content { key, is_live, .. } => {
+            (3, key.len(), key.clone(), u32::from(*is_live))
         }
     }
 }

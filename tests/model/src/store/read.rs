@@ -10,20 +10,23 @@ use jindou_core::{
         id::{ChannelId, Name},
         message::SharedMessage,
         room::Room,
-        row::{ChannelRows, MessageSelector, Read, Rows, Summary, SummaryQuery, UserRows},
-        stream::{StreamPart, StreamView},
+        row::{
+            ChannelRows, MessageSelector, Read, Rows, Summary, SummaryQuery, UserRows,
+            size_budget::{
+                MESSAGES_SIZE_MAX, STREAMS_SIZE_MAX, SUMMARIES_SIZE_MAX, SizeBudget,
+                WEBHOOK_EVENTS_SIZE_MAX,
+            },
+        },
+        stream::{StreamKey, StreamPart, StreamView},
         webhook_event::{QueuedWebhook, WebhookRecord, WebhookRow},
     },
 };
 
 use super::rows::MemoryRows;
-use crate::{
-    MESSAGES_SIZE_MAX, STREAMS_SIZE_MAX, SUMMARIES_SIZE_MAX, WEBHOOK_EVENTS_SIZE_MAX,
-    state::read::SizeBudget,
-};
 
 impl MemoryRows {
-    pub(super) fn read(&self, read: Read) -> Rows {
+    /// Serves every read but [`Read::Scan`], which is defined on encoded rows.
+    pub fn read(&self, read: Read) -> Rows {
         match read {
             Read::Channel(channel) => Rows::Channel(ChannelRows {
                 room: match Room::load(self, &channel) {
@@ -68,10 +71,7 @@ impl MemoryRows {
             }
             Read::Streams(streams) => {
                 let mut budget = SizeBudget::new(STREAMS_SIZE_MAX);
-                let views = streams.iter().map(|stream| {
-                    let parts = self.streams.get(stream).into_iter().flat_map(BTreeMap::values);
-                    StreamView::from_parts(parts.cloned())
-                });
+                let views = streams.iter().map(|stream| self.stream(stream));
                 Rows::Streams(views.take_while(|view| budget.take(view.size())).collect())
             }
             Read::Viewed { reader, read } => {
@@ -82,11 +82,16 @@ impl MemoryRows {
                 .map_or_else(|e| Rows::Failed(e.0), |plan| Rows::Plan(plan.into())),
             Read::Query(query, time) => history::query(self, &query, time)
                 .map_or_else(|e| Rows::Failed(e.0), |page| Rows::Page(page.into())),
-            Read::Scan(scan) => self.scan(&scan).unwrap_or_else(|e| Rows::Failed(e.to_string())),
+            Read::Scan(_) => Rows::Failed("typed rows do not support scans".into()),
             Read::Webhooks { first, count_max, with_messages } => {
                 Rows::Webhooks(self.webhook_events(first, count_max, with_messages))
             }
         }
+    }
+
+    pub(super) fn stream(&self, stream: &StreamKey) -> StreamView {
+        let parts = self.streams.get(stream).into_iter().flat_map(BTreeMap::values);
+        StreamView::from_parts(parts.cloned())
     }
 
     fn user(&self, uid: &Name) -> UserRows {

@@ -1,5 +1,4 @@
-//! The [`Store`] over typed rows. It is the model for the on-disk one, and spares the simulator from
-//! encoding a Raft group for every change.
+//! The [`Store`] over typed rows. It is the model for the on-disk one.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 

@@ -1,29 +1,55 @@
-//! Mock Raft groups for the cluster harness: leadership and log application.
+//! Mock Raft groups: leadership and log application.
 
 use super::*;
 
 impl Nodes {
+    /// Opens a replica from its store, as at startup or after a snapshot was installed.
+    pub(crate) fn open_raft_group(&mut self, node: usize, raft_group: RaftGroupId) {
+        let rows = Box::new(self.nodes[node].store.with(raft_group, MemoryRows::opened));
+        let next = rows.applied.map_or(0, |id| usize::try_from(id.index).unwrap() + 1);
+        self.nodes[node].next.insert(raft_group, next);
+        self.raft_group_event(node, raft_group, Event::RaftGroupOpened { raft_group, rows });
+    }
+
+    /// Leaves a Raft group without a leader. Its held proposals may still be committed.
+    pub(crate) fn resign(&mut self, raft_group: RaftGroupId) {
+        self.leaders.remove(&raft_group);
+        let term = self.next_term(raft_group);
+        for node in 0..self.replicas {
+            self.raft_group_event(
+                node,
+                raft_group,
+                Event::Leader { raft_group, leader: None, term },
+            );
+            self.raft_group_event(node, raft_group, Event::Leading { raft_group, leading: false });
+        }
+    }
+
+    fn next_term(&mut self, raft_group: RaftGroupId) -> u64 {
+        *self.terms.entry(raft_group).and_modify(|term| *term += 1).or_insert(1)
+    }
+
     /// Advances the term without electing a leader.
-    pub(crate) fn fail_election(&mut self, raft_group: RaftGroupId) {
-        self.terms.entry(raft_group).and_modify(|term| *term += 1);
+    pub fn fail_election(&mut self, raft_group: RaftGroupId) {
+        self.next_term(raft_group);
     }
 
     /// Makes a node the leader, and notifies the previous one if it is reachable.
-    pub(crate) fn lead(&mut self, raft_group: RaftGroupId, node: usize) {
+    pub fn lead(&mut self, raft_group: RaftGroupId, node: usize) {
         self.elect(raft_group, node);
         self.serve(raft_group);
     }
 
     /// Changes the leader within a term, as when a node with a higher ID is also elected in it.
-    pub(crate) fn lead_in_same_term(&mut self, raft_group: RaftGroupId, node: usize) {
+    pub fn lead_in_same_term(&mut self, raft_group: RaftGroupId, node: usize) {
         self.terms.entry(raft_group).and_modify(|term| *term -= 1);
         self.lead(raft_group, node);
     }
 
     /// Announces the next leader, which does not serve until [`Nodes::serve`].
-    pub(crate) fn elect(&mut self, raft_group: RaftGroupId, node: usize) {
+    pub fn elect(&mut self, raft_group: RaftGroupId, node: usize) {
         let old = self.leaders.insert(raft_group, node);
-        let term = *self.terms.entry(raft_group).and_modify(|term| *term += 1).or_insert(1);
+        let term = self.next_term(raft_group);
         if let Some(old) = old.filter(|old| self.nodes[*old].alive) {
             if old == node || self.is_connected(node, old) {
                 self.step_down(old, raft_group);
@@ -50,15 +76,20 @@ impl Nodes {
     }
 
     /// Lets the elected leader serve.
-    pub(crate) fn serve(&mut self, raft_group: RaftGroupId) {
+    pub fn serve(&mut self, raft_group: RaftGroupId) {
         let node = self.leaders[&raft_group];
         self.raft_group_event(node, raft_group, Event::Leading { raft_group, leading: true });
         self.raft_group_event(node, raft_group, Event::Leases(vec![(raft_group, u64::MAX)]));
         self.catch_up();
     }
 
-    pub(super) fn step_down(&mut self, node: usize, raft_group: RaftGroupId) {
+    fn step_down(&mut self, node: usize, raft_group: RaftGroupId) {
         self.raft_group_event(node, raft_group, Event::Leading { raft_group, leading: false });
+        self.fail_held(node, raft_group);
+    }
+
+    /// Fails a node's held proposals to a Raft group.
+    pub(crate) fn fail_held(&mut self, node: usize, raft_group: RaftGroupId) {
         let (failed, rest): (VecDeque<_>, VecDeque<_>) = std::mem::take(&mut self.held)
             .into_iter()
             .partition(|h| h.0 == node && h.1 == raft_group);
@@ -69,24 +100,22 @@ impl Nodes {
     }
 
     /// Sets the expiry of the leader's lease.
-    pub(crate) fn lease(&mut self, raft_group: RaftGroupId, until_ms: u64) {
+    pub fn lease(&mut self, raft_group: RaftGroupId, until_ms: u64) {
         let leader = self.leaders[&raft_group];
         self.raft_group_event(leader, raft_group, Event::Leases(vec![(raft_group, until_ms)]));
     }
 
     /// Starts a node's graceful shutdown.
-    pub(crate) fn drain(&mut self, node: usize) {
-        for shard in 0..self.nodes[node].settings.shard_count {
-            self.event(node, shard, Event::Drain);
-        }
+    pub fn drain(&mut self, node: usize) {
+        self.broadcast(node, || Event::Drain);
     }
 
-    pub(crate) fn is_idle(&self, node: usize) -> bool {
+    pub fn is_idle(&self, node: usize) -> bool {
         self.nodes[node].shards.iter().all(Shard::is_idle)
     }
 
     /// Moves leadership of all the node's Raft groups to other live replicas.
-    pub(crate) fn transfer_leadership_from(&mut self, node: usize) {
+    pub fn transfer_leadership_from(&mut self, node: usize) {
         let raft_groups: Vec<RaftGroupId> = self
             .leaders
             .iter()
@@ -100,12 +129,12 @@ impl Nodes {
         }
     }
 
-    pub(super) fn apply_to(&mut self, node: usize, raft_group: RaftGroupId) {
-        let log = self.logs.get(&raft_group).cloned().unwrap_or_default();
+    /// Sends a replica the entries that it lacks.
+    pub(crate) fn apply_to(&mut self, node: usize, raft_group: RaftGroupId) {
         let from = self.nodes[node].next.get(&raft_group).copied().unwrap_or(0);
-        for (index, entry) in log.into_iter().enumerate().skip(from) {
+        for index in from..self.log_len(raft_group) {
             let log_id = LogId { term: 1, node: 1, index: u64::try_from(index).unwrap() };
-            let body = Committed::Entry(entry);
+            let body = self.logs[&raft_group][index].clone();
             self.raft_group_event(node, raft_group, Event::Committed { raft_group, log_id, body });
             self.nodes[node].next.insert(raft_group, index + 1);
         }
@@ -135,32 +164,34 @@ impl Nodes {
         }
     }
 
-    pub(crate) fn log_len(&self, raft_group: RaftGroupId) -> usize {
+    pub fn log_len(&self, raft_group: RaftGroupId) -> usize {
         self.logs.get(&raft_group).map_or(0, Vec::len)
     }
 
-    pub(super) fn append(&mut self, raft_group: RaftGroupId, entry: Bytes) {
-        self.logs.entry(raft_group).or_default().push(entry);
-        let leader = self.leaders[&raft_group];
+    /// Commits an entry, and sends it to the replicas that its leader can reach.
+    pub(crate) fn append(&mut self, raft_group: RaftGroupId, body: Committed) {
+        self.logs.entry(raft_group).or_default().push(body);
+        let leader = self.leaders.get(&raft_group).copied();
         for replica in 0..self.replicas {
-            if self.is_connected(leader, replica) {
+            if leader.is_none_or(|leader| self.is_connected(leader, replica)) {
                 self.apply_to(replica, raft_group);
             }
         }
     }
 
     /// Commits only the oldest held entry of a Raft group.
-    pub(crate) fn commit_oldest(&mut self, raft_group: RaftGroupId) {
+    pub fn commit_oldest(&mut self, raft_group: RaftGroupId) {
         let index = self.held.iter().position(|held| held.1 == raft_group).unwrap();
         let (.., entry) = self.held.remove(index).unwrap();
-        self.append(raft_group, entry);
+        self.append(raft_group, Committed::Entry(entry));
     }
 
-    pub(crate) fn release_commits(&mut self) {
+    /// Commits the held proposals and stops holding new ones, without stepping the shards.
+    pub fn release_commits(&mut self) {
         self.hold_commits = false;
         for (node, raft_group, proposal, entry) in std::mem::take(&mut self.held) {
-            if self.leaders[&raft_group] == node {
-                self.append(raft_group, entry);
+            if self.leaders.get(&raft_group).is_none_or(|leader| *leader == node) {
+                self.append(raft_group, Committed::Entry(entry));
             } else if self.stale.contains(&(node, raft_group)) {
                 self.held.push_back((node, raft_group, proposal, entry));
             } else {

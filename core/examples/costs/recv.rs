@@ -1,9 +1,5 @@
-//! Measures codec and encryption cost per packet: `cargo run --release -p jindou-core --example
-//! recv_cost`.
-//!
-//! Prints nanoseconds per operation for several payload sizes, best of five runs.
-#![expect(clippy::unwrap_used, reason = "benchmark")]
-#![expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "benchmarks need a clock")]
+//! Codec and encryption cost per packet. Prints nanoseconds per operation for several payload
+//! sizes, best of five runs.
 
 use std::{hint::black_box, time::Instant};
 
@@ -31,7 +27,7 @@ fn measure(name: &str, rounds: u32, mut work: impl FnMut()) {
     println!("{name:<44} {:>8} ns", best.as_nanos());
 }
 
-fn main() {
+pub(crate) fn run() {
     let cipher = Cipher::from_parts(*b"c230f91349d08277", *b"0123456789abcdef");
     let head = RecvHead {
         flags: Flags { red_dot: true, ..Flags::default() },
