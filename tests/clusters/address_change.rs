@@ -1,27 +1,27 @@
 //! Nodes restart at new addresses.
 
-use jindou_testkit::{copy_dir, eventually, node::Node};
+use jindou_testkit::{cluster::TestCluster, copy_dir, eventually, node::Node};
 
-use crate::harness::{AckedMessages, TestCluster};
+use crate::{FEW_GROUPS, acked::AckedMessages};
 
 #[test]
 fn moved_node_that_starts_first_is_discovered() {
-    let mut cluster = TestCluster::start(3);
+    let mut cluster = TestCluster::start(3, FEW_GROUPS);
     let mut written = AckedMessages::default();
-    written.write(&cluster.0[0], 48);
+    written.write(&cluster[0], 48);
     cluster.kill_all();
-    cluster.0[1].change_addresses();
-    cluster.0[1].launch();
+    cluster[1].change_addresses();
+    cluster[1].launch();
     cluster.await_readyz(1, "no quorum until");
     for index in [0, 2] {
-        cluster.0[index].launch();
+        cluster[index].launch();
     }
     cluster.wait_all();
     for index in 0..3 {
-        written.write(&cluster.0[index], 24);
+        written.write(&cluster[index], 24);
     }
-    written.check(&cluster.0[1]);
-    let moved = cluster.0[1].cluster();
+    written.check(&cluster[1]);
+    let moved = cluster[1].cluster();
     eventually("the new address in /cluster/info", || {
         (cluster.info(0)["nodes"][1]["clusterAddr"] == moved).then_some(())
     });
@@ -29,39 +29,38 @@ fn moved_node_that_starts_first_is_discovered() {
 
 #[test]
 fn all_nodes_move_with_an_updated_list() {
-    let mut cluster = TestCluster::start(3);
+    let mut cluster = TestCluster::start(3, FEW_GROUPS);
     let mut written = AckedMessages::default();
-    written.write(&cluster.0[0], 48);
+    written.write(&cluster[0], 48);
     cluster.kill_all();
-    cluster.0.iter_mut().for_each(Node::change_addresses);
-    cluster.set_init_nodes(&[0, 1, 2]);
+    cluster.iter_mut().for_each(Node::change_addresses);
+    cluster.set_init_nodes();
     cluster.launch_all();
     for index in 0..3 {
-        written.write(&cluster.0[index], 24);
+        written.write(&cluster[index], 24);
     }
-    written.check(&cluster.0[2]);
+    written.check(&cluster[2]);
 }
 
 /// Copies have no links until all members have met, so the metadata group cannot spread the addresses.
 #[test]
 fn seed_joined_nodes_restored_at_new_addresses_find_each_other() {
-    let mut cluster = TestCluster::new(3);
+    let mut cluster = TestCluster::prepare(3, FEW_GROUPS);
     let launch = |cluster: &mut TestCluster| {
-        let seed = cluster.member(0);
-        cluster.0[1..].iter_mut().for_each(|node| node.set("WK_CLUSTER_SEED", &seed));
+        (1..3).for_each(|index| cluster.set_seed(index, 0));
         cluster.launch_all();
     };
     launch(&mut cluster);
     cluster.await_replicas(0, 3);
     let mut written = AckedMessages::default();
-    written.write(&cluster.0[0], 24);
-    for node in &mut cluster.0 {
+    written.write(&cluster[0], 24);
+    for node in cluster.iter_mut() {
         node.terminate();
         let original = node.dir().join("original");
         std::fs::rename(node.data(), &original).unwrap();
         copy_dir(&original, &node.data());
     }
-    cluster.0.iter_mut().for_each(Node::change_addresses);
+    cluster.iter_mut().for_each(Node::change_addresses);
     launch(&mut cluster);
-    cluster.0.iter().for_each(|node| written.check(node));
+    cluster.iter().for_each(|node| written.check(node));
 }

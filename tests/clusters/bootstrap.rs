@@ -2,74 +2,76 @@
 
 use std::time::Duration;
 
-use jindou_testkit::{SeededRng, node::Node};
+use jindou_testkit::{SeededRng, cluster::TestCluster, node::Node};
 
-use crate::harness::{AckedMessages, TestCluster};
+use crate::{FEW_GROUPS, acked::AckedMessages};
 
 #[test]
 fn bootstrap_waits_for_all_nodes_in_any_order() {
-    let mut cluster = TestCluster::new(3);
-    cluster.set_init_nodes(&[0, 1, 2]);
+    let mut cluster = TestCluster::prepare(3, FEW_GROUPS);
+    cluster.set_init_nodes();
     for index in [2, 0] {
-        cluster.0[index].launch();
+        cluster[index].launch();
     }
     let text = cluster.await_readyz(0, "waiting for node 2 at");
     assert!(text.contains("take it out of the list"), "{text}");
-    assert!(!cluster.0[0].is_healthy() && !cluster.0[2].is_healthy());
-    cluster.0[1].launch();
+    assert!(!cluster[0].is_healthy() && !cluster[2].is_healthy());
+    cluster[1].launch();
     cluster.wait_all();
     let mut written = AckedMessages::default();
-    written.write(&cluster.0[1], 30);
-    written.check(&cluster.0[2]);
+    written.write(&cluster[1], 30);
+    written.check(&cluster[2]);
 }
 
 #[test]
 fn nodes_with_different_group_counts_bootstrap_together() {
-    let mut cluster = TestCluster::new(3);
-    cluster.set_init_nodes(&[0, 1, 2]);
-    cluster.0[1].set("WK_CLUSTER_GROUPCOUNT", "32");
+    let mut cluster = TestCluster::prepare(3, &[]);
+    cluster.set_init_nodes();
+    cluster[1].set("WK_CLUSTER_GROUPCOUNT", "32");
     cluster.launch_all();
-    cluster.await_groups(33);
+    for index in 0..3 {
+        cluster.await_readyz(index, "33 of 33 groups have a reachable leader");
+    }
     assert_eq!(cluster.info(0)["slots"].as_array().unwrap().len(), 64);
     let mut written = AckedMessages::default();
-    written.write(&cluster.0[1], 48);
-    written.check(&cluster.0[2]);
+    written.write(&cluster[1], 48);
+    written.check(&cluster[2]);
 }
 
 #[test]
 fn bootstrap_completes_once_node_lists_match() {
-    let mut cluster = TestCluster::new(3);
-    cluster.set_init_nodes(&[0, 1, 2]);
+    let mut cluster = TestCluster::prepare(3, FEW_GROUPS);
+    cluster.set_init_nodes();
     let short = format!("{} {}", cluster.member(0), cluster.member(1));
-    cluster.0[0].set("WK_CLUSTER_INITNODES", &short);
-    cluster.0.iter_mut().for_each(Node::launch);
+    cluster[0].set("WK_CLUSTER_INITNODES", &short);
+    cluster.iter_mut().for_each(Node::launch);
     cluster.await_readyz(0, "node 2 lists 1 2 3, this node 1 2");
     cluster.await_readyz(2, "node 3 is not in the cluster.initNodes of node 1");
-    cluster.0[0].kill();
-    cluster.set_init_nodes(&[0, 1, 2]);
-    cluster.0[0].launch();
+    cluster[0].kill();
+    cluster.set_init_nodes();
+    cluster[0].launch();
     cluster.wait_all();
     assert_eq!(cluster.info(2)["nodes"].as_array().unwrap().len(), 3);
 }
 
 #[test]
 fn two_wiped_nodes_wait_for_the_survivor() {
-    let mut cluster = TestCluster::start(3);
+    let mut cluster = TestCluster::start(3, FEW_GROUPS);
     let mut written = AckedMessages::default();
-    written.write(&cluster.0[0], 100);
+    written.write(&cluster[0], 100);
     // Stop gracefully, so that node 3 has all the data too.
-    for node in &mut cluster.0 {
+    for node in cluster.iter_mut() {
         assert!(node.terminate().0.success());
     }
     for index in [0, 1] {
-        cluster.0[index].wipe();
-        cluster.0[index].launch();
+        cluster[index].wipe();
+        cluster[index].launch();
     }
     cluster.await_readyz(0, "waiting for node 3");
-    cluster.0[2].launch();
+    cluster[2].launch();
     let text = cluster.await_readyz(2, "no quorum until");
     assert!(text.contains("node 1 or 2 is back"), "{text}");
-    assert!(cluster.0.iter().all(|node| !node.is_healthy()));
+    assert!(cluster.iter().all(|node| !node.is_healthy()));
 
     // Two disks are permanently lost. Node 3 is recovered as a single node, and the others join it.
     let output = cluster.run_cli(2, &["cluster", "recover", "3"]);
@@ -77,38 +79,38 @@ fn two_wiped_nodes_wait_for_the_survivor() {
     assert!(output.status.success() && text.contains("now a single-node cluster"), "{output:?}");
     cluster.wait_all();
     // A restart must not repeat the recovery and evict the nodes that joined.
-    cluster.0[2].kill();
-    cluster.0[2].restart();
+    cluster[2].kill();
+    cluster[2].restart();
     cluster.await_replicas(0, 3);
-    written.write(&cluster.0[0], 20);
-    cluster.0.iter().for_each(|node| written.check(node));
+    written.write(&cluster[0], 20);
+    cluster.iter().for_each(|node| written.check(node));
 }
 
 /// Forced recovery after permanent quorum loss. The survivor, node 1, leads the metadata group.
 #[test]
 fn wiped_nodes_join_recovered_cluster_after_second_wipe() {
-    let mut cluster = TestCluster::start(3);
+    let mut cluster = TestCluster::start(3, FEW_GROUPS);
     let mut written = AckedMessages::default();
-    written.write(&cluster.0[0], 48);
-    cluster.0[1..].iter_mut().for_each(Node::kill);
-    for node in &mut cluster.0[1..] {
+    written.write(&cluster[0], 48);
+    cluster[1..].iter_mut().for_each(Node::kill);
+    for node in &mut cluster[1..] {
         node.wipe();
         node.launch();
     }
     for index in [1, 2] {
         cluster.await_readyz(index, "local replicas started empty");
     }
-    cluster.0[1..].iter_mut().for_each(Node::kill);
+    cluster[1..].iter_mut().for_each(Node::kill);
     let output = cluster.run_cli(0, &["cluster", "recover", "1"]);
     assert!(output.status.success(), "{output:?}");
-    for node in &mut cluster.0[1..] {
+    for node in &mut cluster[1..] {
         node.wipe();
         node.launch();
     }
     cluster.wait_all();
     cluster.await_replicas(0, 3);
-    written.write(&cluster.0[1], 20);
-    cluster.0.iter().for_each(|node| written.check(node));
+    written.write(&cluster[1], 20);
+    cluster.iter().for_each(|node| written.check(node));
 }
 
 #[test]
@@ -133,10 +135,12 @@ fn node_killed_during_bootstrap_restarts() {
 #[test]
 fn node_killed_just_after_bootstrap_rejoins() {
     for ms in [500, 700, 900, 1_000] {
-        let mut cluster = TestCluster::start(3);
+        let mut cluster = TestCluster::prepare(3, &[]);
+        cluster.set_init_nodes();
+        cluster.launch_all();
         // The sleep chooses the kill point; it does not wait for a condition.
         std::thread::sleep(Duration::from_millis(ms));
-        cluster.0[2].kill();
-        cluster.0[2].restart();
+        cluster[2].kill();
+        cluster[2].restart();
     }
 }

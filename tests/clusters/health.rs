@@ -1,8 +1,6 @@
 //! The endpoints, the CLI, the metrics and the manager's API agree about a cluster's health.
 
-use jindou_testkit::{eventually, http, node::Node};
-
-use crate::harness::TestCluster;
+use jindou_testkit::{cluster::TestCluster, eventually, http, node::Node};
 
 fn statuses(node: &Node) -> [u16; 2] {
     ["/health", "/readyz"].map(|path| {
@@ -24,23 +22,20 @@ fn await_slots(node: &Node, health: &str) {
 
 #[test]
 fn health_follows_the_loss_of_one_node_and_of_the_quorum() {
-    let mut cluster = TestCluster::new(3);
-    cluster.set_init_nodes(&[0, 1, 2]);
-    cluster.0.iter_mut().for_each(|node| node.set("WK_CLUSTER_SECRET", "the-right-secret-0123"));
-    cluster.launch_all();
+    let mut cluster = TestCluster::start(3, &[("WK_CLUSTER_SECRET", "the-right-secret-0123")]);
     assert!(cluster.run_cli(0, &["cluster", "wait", "--stable", "1"]).status.success());
 
     // It remembers the leaders, but cannot reach them.
-    cluster.0[2].terminate();
-    cluster.0[2].set("WK_CLUSTER_SECRET", "a-mistyped-secret-012");
-    cluster.0[2].launch();
+    cluster[2].terminate();
+    cluster[2].set("WK_CLUSTER_SECRET", "a-mistyped-secret-012");
+    cluster[2].launch();
     eventually("the node gives up on its peers", || {
-        assert!(!statuses(&cluster.0[2]).contains(&200));
-        let reply = http::request(&cluster.0[2].api_address(), "GET", "/health", b"").ok()?;
+        assert!(!statuses(&cluster[2]).contains(&200));
+        let reply = http::request(&cluster[2].api_address(), "GET", "/health", b"").ok()?;
         reply.text().contains("no quorum").then_some(())
     });
-    await_slots(&cluster.0[0], "degraded");
-    assert_eq!((statuses(&cluster.0[0]), metric(&cluster.0[0], "jindou_healthy")), ([200, 200], 1));
+    await_slots(&cluster[0], "degraded");
+    assert_eq!((statuses(&cluster[0]), metric(&cluster[0], "jindou_healthy")), ([200, 200], 1));
     assert!(cluster.run_cli(0, &["cluster", "status"]).status.success());
     let wait = cluster.run_cli(0, &["cluster", "wait", "--timeout", "0"]);
     assert!(
@@ -49,8 +44,8 @@ fn health_follows_the_loss_of_one_node_and_of_the_quorum() {
         "{wait:?}"
     );
 
-    cluster.0[1].kill();
-    let node = &cluster.0[0];
+    cluster[1].kill();
+    let node = &cluster[0];
     await_slots(node, "unavailable");
     eventually("all groups count as leaderless", || {
         (metric(node, "jindou_groups_leaderless") == metric(node, "jindou_groups_held"))

@@ -9,12 +9,12 @@
     reason = "tests panic on unexpected results"
 )]
 
+mod acked;
 mod address_change;
 mod backup;
 mod bench;
 mod bootstrap;
 mod drain;
-mod harness;
 mod health;
 mod large_group;
 mod node_loss;
@@ -28,3 +28,6 @@ mod scheduled_backups;
 mod shards;
 mod upgrade;
 mod verify;
+
+/// For tests that copy or elect whole replicas, which costs per Raft group. Each shard still has two.
+const FEW_GROUPS: &[(&str, &str)] = &[("WK_CLUSTER_GROUPCOUNT", "4")];

@@ -2,29 +2,29 @@
 
 use std::fs;
 
-use jindou_testkit::copy_dir;
+use jindou_testkit::{cluster::TestCluster, copy_dir};
 use nix::sys::signal::Signal;
 
-use crate::harness::{AckedMessages, TestCluster};
+use crate::{FEW_GROUPS, acked::AckedMessages};
 
 #[test]
 fn quorum_loss_names_the_missing_nodes() {
-    let mut cluster = TestCluster::start(3);
-    cluster.0[1].kill();
-    cluster.0[2].kill();
+    let mut cluster = TestCluster::start(3, FEW_GROUPS);
+    cluster[1].kill();
+    cluster[2].kill();
     let text = cluster.await_readyz(0, "no quorum until");
     assert!(text.contains("node 2 or 3 is back"), "{text}");
-    jindou_testkit::eventually("/health fails", || (!cluster.0[0].is_healthy()).then_some(()));
+    jindou_testkit::eventually("/health fails", || (!cluster[0].is_healthy()).then_some(()));
     let output = cluster.run_cli(0, &["cluster", "status"]);
     assert!(!output.status.success());
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(text.contains("no quorum until node 2 or 3 is back"), "{text}");
-    cluster.0[1].launch();
-    cluster.0[0].wait_ready();
+    cluster[1].launch();
+    cluster[0].wait_ready();
     jindou_testkit::eventually("a leader for each slot", || {
         cluster.run_cli(0, &["cluster", "status"]).status.success().then_some(())
     });
-    cluster.0[1].wait_ready();
+    cluster[1].wait_ready();
     let output = cluster.run_cli(0, &["cluster", "recover", "1"]);
     assert!(!output.status.success(), "the cluster has a quorum: {output:?}");
 }
@@ -33,77 +33,79 @@ fn quorum_loss_names_the_missing_nodes() {
 fn two_nodes_recover_when_one_is_wiped() {
     // With no writes, the wipe comes before the initial metadata is committed.
     for count in [0, 48] {
-        let mut cluster = TestCluster::start(2);
+        let mut cluster = TestCluster::prepare(2, FEW_GROUPS);
+        cluster.set_init_nodes();
+        cluster.launch_all();
         let mut written = AckedMessages::default();
-        written.write(&cluster.0[0], count);
-        cluster.0[1].kill();
-        cluster.0[1].wipe();
-        cluster.0[1].launch();
+        written.write(&cluster[0], count);
+        cluster[1].kill();
+        cluster[1].wipe();
+        cluster[1].launch();
         cluster.wait_all();
         cluster.await_replicas(0, 2);
-        written.write(&cluster.0[0], 48);
-        written.check(&cluster.0[1]);
+        written.write(&cluster[0], 48);
+        written.check(&cluster[1]);
     }
 }
 
 #[test]
 fn outdated_single_node_copy_fails_to_start() {
-    let mut cluster = TestCluster::new(3);
-    cluster.0[0].launch();
-    cluster.0[0].wait_ready();
+    let mut cluster = TestCluster::prepare(3, FEW_GROUPS);
+    cluster[0].launch();
+    cluster[0].wait_ready();
     let mut written = AckedMessages::default();
-    written.write(&cluster.0[0], 48);
+    written.write(&cluster[0], 48);
     // A restart ensures that the single-node marker is on disk.
-    cluster.0[0].terminate();
-    cluster.0[0].restart();
-    cluster.0[0].terminate();
-    let backup = cluster.0[0].dir().join("backup");
-    copy_dir(&cluster.0[0].data(), &backup);
-    cluster.set_init_nodes(&[0, 1, 2]);
+    cluster[0].terminate();
+    cluster[0].restart();
+    cluster[0].terminate();
+    let backup = cluster[0].dir().join("backup");
+    copy_dir(&cluster[0].data(), &backup);
+    cluster.set_init_nodes();
     cluster.launch_all();
     cluster.await_replicas(0, 3);
-    written.write(&cluster.0[1], 48);
-    cluster.0[0].kill();
-    cluster.0[0].wipe();
-    fs::rename(&backup, cluster.0[0].data()).unwrap();
-    cluster.0[0].launch();
-    assert!(!cluster.0[0].wait_exit().success());
-    let log = cluster.0[0].log();
+    written.write(&cluster[1], 48);
+    cluster[0].kill();
+    cluster[0].wipe();
+    fs::rename(&backup, cluster[0].data()).unwrap();
+    cluster[0].launch();
+    assert!(!cluster[0].wait_exit().success());
+    let log = cluster[0].log();
     assert!(log.contains("it is an outdated copy"), "{log}");
-    cluster.0[0].wipe();
-    cluster.0[0].launch();
+    cluster[0].wipe();
+    cluster[0].launch();
     cluster.wait_all();
-    written.check(&cluster.0[0]);
+    written.check(&cluster[0]);
 }
 
 #[test]
 fn rolled_back_disk_neither_votes_nor_loses_acked_writes() {
-    let mut cluster = TestCluster::start(3);
+    let mut cluster = TestCluster::start(3, FEW_GROUPS);
     let mut written = AckedMessages::default();
-    written.write(&cluster.0[0], 48);
-    let backup = cluster.0[2].dir().join("backup");
-    cluster.0[2].signal(Signal::SIGSTOP);
-    copy_dir(&cluster.0[2].data(), &backup);
-    cluster.0[2].signal(Signal::SIGCONT);
+    written.write(&cluster[0], 48);
+    let backup = cluster[2].dir().join("backup");
+    cluster[2].signal(Signal::SIGSTOP);
+    copy_dir(&cluster[2].data(), &backup);
+    cluster[2].signal(Signal::SIGCONT);
     // Node 2 observes node 3's newer disk position.
-    written.write(&cluster.0[2], 48);
+    written.write(&cluster[2], 48);
     // Node 2 misses the following writes.
-    cluster.0[1].signal(Signal::SIGSTOP);
-    written.write(&cluster.0[0], 96);
-    cluster.0[0].kill();
-    cluster.0[2].kill();
-    cluster.0[2].wipe();
-    fs::rename(&backup, cluster.0[2].data()).unwrap();
-    cluster.0[2].launch();
-    cluster.0[1].signal(Signal::SIGCONT);
+    cluster[1].signal(Signal::SIGSTOP);
+    written.write(&cluster[0], 96);
+    cluster[0].kill();
+    cluster[2].kill();
+    cluster[2].wipe();
+    fs::rename(&backup, cluster[2].data()).unwrap();
+    cluster[2].launch();
+    cluster[1].signal(Signal::SIGCONT);
     jindou_testkit::eventually("the rollback warning", || {
-        cluster.0[2].log().contains("data directory rollback detected").then_some(())
+        cluster[2].log().contains("data directory rollback detected").then_some(())
     });
     // Node 1 has every acknowledged write, and node 2 catches up from it.
-    cluster.0[0].launch();
+    cluster[0].launch();
     cluster.wait_all();
-    written.check(&cluster.0[1]);
+    written.check(&cluster[1]);
     cluster.await_replicas(1, 3);
-    written.write(&cluster.0[2], 24);
-    cluster.0.iter().for_each(|node| written.check(node));
+    written.write(&cluster[2], 24);
+    cluster.iter().for_each(|node| written.check(node));
 }

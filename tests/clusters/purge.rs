@@ -4,12 +4,10 @@ use std::{collections::BTreeSet, os::unix::fs::symlink, path::Path, thread};
 
 use jindou_storage::Volume;
 use jindou_testkit::{
-    REBALANCE_TIMEOUT, api::Api, client::Channel, eventually, eventually_within,
-    file_search::search, http, node::Node,
+    REBALANCE_TIMEOUT, api::Api, client::Channel, cluster::TestCluster, eventually,
+    eventually_within, file_search::search, http, node::Node,
 };
 use serde_json::{Value, json};
-
-use crate::harness::TestCluster;
 
 /// Each is a channel, its only sender and the name of its markers.
 const FATES: [&str; 6] = ["live", "edited", "recalled", "trimmed", "expired", "erased"];
@@ -96,30 +94,25 @@ fn use_memory(node: &Node) -> Option<tempfile::TempDir> {
 fn removed_content_leaves_all_files_of_all_nodes() {
     // Declared first, so that they outlive the nodes.
     let mut dirs = Vec::new();
-    let mut cluster = TestCluster::new(3);
-    cluster.set_init_nodes(&[0, 1, 2]);
-    for node in &mut cluster.0 {
-        dirs.push(use_memory(node));
-        node.set("WK_CLUSTER_GROUPCOUNT", "2");
-        node.set("WK_SHARDS", "2");
-        node.set("WK_RETENTION_EXPIREON", "true");
-    }
-    cluster.launch_all();
-    let api = cluster.0[0].api();
+    let environment = [("WK_CLUSTER_GROUPCOUNT", "2"), ("WK_RETENTION_EXPIREON", "true")];
+    let mut cluster = TestCluster::prepare(3, &environment);
+    dirs.extend(cluster.iter().map(use_memory));
+    cluster.bootstrap();
+    let api = cluster[0].api();
     let [_, edited, recalled, trimmed, ..] = FATES.map(|fate| write(&api, fate));
     let all: BTreeSet<_> = markers(&FATES).into_iter().collect();
-    assert!(cluster.0.iter().all(is_purged), "nothing has been removed yet");
+    assert!(cluster.iter().all(is_purged), "nothing has been removed yet");
     eventually("consistent replicas", || {
         cluster.run_cli(0, &["cluster", "verify"]).status.success().then_some(())
     });
-    for node in &mut cluster.0 {
+    for node in cluster.iter_mut() {
         node.terminate();
         assert_eq!(found_in(node, ""), all);
         assert!(found_in(node, "data/state/keyspaces").contains(&marker("recalled", "blob")));
         node.set("WK_RETENTION_PURGETIME", "4s");
     }
 
-    let (running, stopped) = cluster.0.split_at_mut(2);
+    let (running, stopped) = cluster.split_at_mut(2);
     running.iter_mut().for_each(Node::launch);
     for node in &mut *running {
         node.wait_ready();

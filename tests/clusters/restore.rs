@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use jindou_testkit::{client::Channel, copy_dir, eventually, node::Node};
+use jindou_testkit::{client::Channel, cluster::TestCluster, copy_dir, eventually, node::Node};
 
-use crate::harness::{AckedMessages, TestCluster};
+use crate::{FEW_GROUPS, acked::AckedMessages};
 
 fn back_up(node: &Node) {
     copy_dir(&node.data(), &node.dir().join("backup"));
@@ -30,17 +30,17 @@ fn restore_snapshot(node: &Node) {
 
 /// Node 1 loses messages that node 2 never saw. Both are started; node 3, which has the messages, is stopped.
 fn roll_back_node_1(restore: fn(&Node)) -> (TestCluster, AckedMessages) {
-    let (mut cluster, mut written) = (TestCluster::start(3), AckedMessages::default());
-    written.write(&cluster.0[0], 24);
-    cluster.0[1].terminate();
-    cluster.0[0].terminate();
-    back_up(&cluster.0[0]);
-    cluster.0[0].restart();
-    written.write(&cluster.0[0], 48);
-    cluster.0[0].terminate();
-    cluster.0[2].terminate();
-    restore(&cluster.0[0]);
-    cluster.0[..2].iter_mut().for_each(Node::launch);
+    let (mut cluster, mut written) = (TestCluster::start(3, FEW_GROUPS), AckedMessages::default());
+    written.write(&cluster[0], 24);
+    cluster[1].terminate();
+    cluster[0].terminate();
+    back_up(&cluster[0]);
+    cluster[0].restart();
+    written.write(&cluster[0], 48);
+    cluster[0].terminate();
+    cluster[2].terminate();
+    restore(&cluster[0]);
+    cluster[..2].iter_mut().for_each(Node::launch);
     (cluster, written)
 }
 
@@ -48,7 +48,7 @@ fn await_fork(cluster: &TestCluster, index: usize, diverged: &str) {
     let text = format!("history fork: nodes {diverged} have diverged");
     eventually(&text, || {
         let status = cluster.run_cli(index, &["cluster", "status"]);
-        let is_logged = cluster.0[index].log().contains("history fork detected");
+        let is_logged = cluster[index].log().contains("history fork detected");
         (is_logged && String::from_utf8_lossy(&status.stderr).contains(&text)).then_some(())
     });
 }
@@ -56,7 +56,7 @@ fn await_fork(cluster: &TestCluster, index: usize, diverged: &str) {
 /// Waits until all nodes have the same content epoch, above `previous`.
 fn await_epoch_above(cluster: &TestCluster, previous: u64) {
     eventually("a new content epoch on every node", || {
-        let epochs: Vec<u64> = cluster.0.iter().map(|node| node.api().content_epoch()).collect();
+        let epochs: Vec<u64> = cluster.iter().map(|node| node.api().content_epoch()).collect();
         epochs.iter().all(|epoch| *epoch == epochs[0] && *epoch > previous).then_some(())
     });
 }
@@ -71,10 +71,10 @@ fn run(cluster: &TestCluster, index: usize, args: &[&str]) {
 fn outdated_copy_waits_for_confirmation() {
     let (mut cluster, written) = roll_back_node_1(restore_files);
     cluster.await_readyz(0, "waiting for node 3 to confirm");
-    cluster.0[2].launch();
+    cluster[2].launch();
     cluster.wait_all();
-    cluster.0.iter().for_each(|node| written.check(node));
-    assert!(cluster.0.iter().all(|node| node.api().content_epoch() == 0), "nothing was lost");
+    cluster.iter().for_each(|node| written.check(node));
+    assert!(cluster.iter().all(|node| node.api().content_epoch() == 0), "nothing was lost");
     let output = cluster.run_cli(0, &["cluster", "resolve-fork", "--keep", "1"]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("no history fork"), "{output:?}");
 }
@@ -84,22 +84,22 @@ fn snapshot_restore_fork_can_be_resolved_for_the_minority() {
     let (mut cluster, original) = roll_back_node_1(restore_snapshot);
     // Node 1 overtakes the position that node 3 remembers.
     let mut forked = AckedMessages::with_prefix("forked");
-    forked.write(&cluster.0[0], 120);
-    cluster.0[2].launch();
+    forked.write(&cluster[0], 120);
+    cluster[2].launch();
     await_fork(&cluster, 1, "[3]");
     await_fork(&cluster, 2, "[1, 2]");
-    forked.write(&cluster.0[1], 24);
-    forked.check(&cluster.0[0]);
-    cluster.0[..2].iter_mut().for_each(Node::kill);
+    forked.write(&cluster[1], 24);
+    forked.check(&cluster[0]);
+    cluster[..2].iter_mut().for_each(Node::kill);
     run(&cluster, 2, &["resolve-fork", "--keep", "3"]);
-    for node in &mut cluster.0[..2] {
+    for node in &mut cluster[..2] {
         node.wipe();
         node.launch();
     }
     cluster.wait_all();
-    original.check(&cluster.0[0]);
+    original.check(&cluster[0]);
     await_epoch_above(&cluster, 0);
-    assert!(cluster.0.iter().all(|node| !node.log().contains("panicked")));
+    assert!(cluster.iter().all(|node| !node.log().contains("panicked")));
 }
 
 #[test]
@@ -109,18 +109,18 @@ fn fork_after_a_wrong_confirmation_is_resolved_for_the_majority() {
     assert!(!cluster.run_cli(0, &["cluster", "confirm", "2"]).status.success());
     run(&cluster, 0, &["confirm", "1"]);
     let mut forked = AckedMessages::with_prefix("forked");
-    forked.write(&cluster.0[0], 120);
-    cluster.0[2].launch();
+    forked.write(&cluster[0], 120);
+    cluster[2].launch();
     await_fork(&cluster, 0, "[3]");
-    cluster.0[2].kill();
+    cluster[2].kill();
     assert!(!cluster.run_cli(0, &["cluster", "resolve-fork", "--keep", "3"]).status.success());
     let confirmed = eventually("the epoch of the confirmed copy", || {
-        Some(cluster.0[0].api().content_epoch()).filter(|epoch| *epoch > 0)
+        Some(cluster[0].api().content_epoch()).filter(|epoch| *epoch > 0)
     });
     run(&cluster, 0, &["resolve-fork", "--keep", "1"]);
-    cluster.0[2].wipe();
-    cluster.0[2].restart();
-    forked.check(&cluster.0[2]);
+    cluster[2].wipe();
+    cluster[2].restart();
+    forked.check(&cluster[2]);
     await_epoch_above(&cluster, confirmed);
     assert!(cluster.info(0)["diverged"].is_null());
 }

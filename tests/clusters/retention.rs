@@ -5,30 +5,28 @@ use jindou_testkit::{
     TEST_TIMEOUT,
     api::Api,
     client::{Channel, Client, Login, LoginError, Transport},
+    cluster::TestCluster,
     eventually, http,
     node::Node,
     shim,
 };
 use serde_json::{Value, json};
 
-use crate::harness::TestCluster;
-
 const TOMBSTONE: &str = r#"{"type":1006,"content":""}"#;
 
 /// The first `slow_count` nodes live in 1970.
 fn start(slow_count: usize) -> TestCluster {
-    let mut cluster = TestCluster::new(3);
-    cluster.set_init_nodes(&[0, 1, 2]);
-    for (index, node) in cluster.0.iter_mut().enumerate() {
-        node.set("WK_RETENTION_INTERVAL", "300ms");
-        node.set("WK_RETENTION_EXPIREON", "true");
-        node.set("WK_TOKENAUTHON", "true");
-        node.set("WK_CLUSTER_GROUPCOUNT", "4");
-        if index < slow_count {
-            node.set("LD_PRELOAD", shim::library("clock").to_str().unwrap());
-        }
+    let environment = [
+        ("WK_RETENTION_INTERVAL", "300ms"),
+        ("WK_RETENTION_EXPIREON", "true"),
+        ("WK_TOKENAUTHON", "true"),
+        ("WK_CLUSTER_GROUPCOUNT", "4"),
+    ];
+    let mut cluster = TestCluster::prepare(3, &environment);
+    for node in &mut cluster[..slow_count] {
+        node.set("LD_PRELOAD", shim::library("clock").to_str().unwrap());
     }
-    cluster.launch_all();
+    cluster.bootstrap();
     cluster
 }
 
@@ -102,7 +100,7 @@ fn has_stream(api: &Api, body: &Value) -> bool {
 #[test]
 fn policies_and_expiry_are_on_time_despite_a_slow_clock() {
     let cluster = start(1);
-    let (api, other) = (cluster.0[1].api(), cluster.0[2].api());
+    let (api, other) = (cluster[1].api(), cluster[2].api());
     let rooms = rooms(&api);
     for room in &rooms {
         for (text, expire) in [("first", 0), ("brief", 1), ("lasting", 3_600)] {
@@ -122,7 +120,7 @@ fn policies_and_expiry_are_on_time_despite_a_slow_clock() {
     };
     let own = set_policy(exempt, "max_count", 0);
     assert_eq!(own, json!({"max_age": 0, "max_count": 0, "inherit": 0}));
-    let preview = get_manager(&cluster.0[1], "/manager/retention/preview?max_age=3600&max_count=2");
+    let preview = get_manager(&cluster[1], "/manager/retention/preview?max_age=3600&max_count=2");
     assert_eq!((&preview["message_count"], &preview["complete"]), (&json!(3), &json!(true)));
 
     let policy = json!({"max_age": 3_600, "max_count": 2});
@@ -149,7 +147,7 @@ fn policies_and_expiry_are_on_time_despite_a_slow_clock() {
 #[test]
 fn erasure_survives_a_kill_and_a_fast_clock_removes_nothing() {
     let mut cluster = start(2);
-    let api = cluster.0[0].api();
+    let api = cluster[0].api();
     let (rooms, chat) = (rooms(&api), Channel::person("ann"));
     post(&api, "/cluster/retention", &json!({"max_age": 3_600}));
     for room in &rooms {
@@ -183,13 +181,13 @@ fn erasure_survives_a_kill_and_a_fast_clock_removes_nothing() {
     let leader = usize::try_from(leader).unwrap() - 1;
     let survivor = (leader + 1) % 3;
     let login = Login::new("ann", Transport::Tcp).device("phone", 0).token("secret");
-    let mut session = eventually("a login", || Client::login(&cluster.0[survivor], &login).ok());
+    let mut session = eventually("a login", || Client::login(&cluster[survivor], &login).ok());
     post(&api, "/user/erase", &json!({"uid": "cat", "keep_messages": 1}));
     post(&api, "/user/erase", &json!({"uid": "ann"}));
-    cluster.0[leader].kill();
+    cluster[leader].kill();
     session.closed();
 
-    let (node, api) = (&cluster.0[survivor], cluster.0[survivor].api());
+    let (node, api) = (&cluster[survivor], cluster[survivor].api());
     for path in ["/user/erase?uid=ann", "/user/erase?uid=cat"] {
         eventually(path, || (get(&api, path)["state"] == "done").then_some(()));
     }

@@ -1,32 +1,21 @@
 //! Every read route on every node reflects changes, floors and expiry (G7, G10).
 
 use base64::prelude::*;
-use jindou_testkit::{api::Api, client::Channel, eventually};
+use jindou_testkit::{api::Api, client::Channel, cluster::TestCluster, eventually};
 use serde_json::{Value, json};
-
-use crate::harness::TestCluster;
 
 /// Posts to a route of a group channel.
 fn call(api: &Api, path: &str, (uid, id): (&str, &str), mut body: Value) -> Value {
     (body["login_uid"], body["channel_id"], body["channel_type"]) =
         (uid.into(), id.into(), 2.into());
-    post(api, path, &body)
-}
-
-/// Retries failures, such as those during an election, but never a wrong result.
-fn post(api: &Api, path: &str, body: &Value) -> Value {
-    eventually(&format!("{path} {body}"), || api.try_post_json(path, body).ok())
-}
-
-fn get(api: &Api, path: &str) -> Value {
-    eventually(path, || api.try_get_json(path).ok())
+    api.post(path, &body)
 }
 
 /// Sends from ann with `text` as payload and client message number, and returns the ID.
 fn send(api: &Api, channel: &Channel, text: &str, fields: &Value) -> Value {
     let mut body = Api::message("ann", channel, text, text.as_bytes());
     body.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
-    post(api, "/message/send", &body)["data"]["message_id"].take()
+    api.post("/message/send", &body)["data"]["message_id"].take()
 }
 
 /// A message's content, followed by its version if it has one.
@@ -70,14 +59,14 @@ fn check_reader(api: &Api, uid: &str, expected: &[&str]) {
     let each = (1..=5).map(|seq| read("/message", json!({"client_msg_no": format!("m{seq}")})));
     assert_eq!(contents(&each.collect()), expected);
     let query = format!("channel_id=g&channel_type=2&login_uid={uid}");
-    let last = get(api, &format!("/channel/last_message?{query}"));
+    let last = api.get(&format!("/channel/last_message?{query}"));
     assert_eq!(contents(&json!([last])), expected.last().copied().as_slice());
-    assert_eq!(get(api, &format!("/channel/max_message_seq?{query}"))["message_seq"], 5);
+    assert_eq!(api.get(&format!("/channel/max_message_seq?{query}"))["message_seq"], 5);
 
     let sync = |path, mut body: Value| {
         (body["uid"], body["msg_count"]) = (uid.into(), 9.into());
         body["channels"] = json!([{"channel_id": "g", "channel_type": 2}]);
-        item_of(&post(api, path, &body), "g")
+        item_of(&api.post(path, &body), "g")
     };
     let item = sync("/conversation/syncByChannels", json!({}));
     assert_eq!(contents(&item["recents"]), expected);
@@ -92,17 +81,17 @@ fn check_reader(api: &Api, uid: &str, expected: &[&str]) {
         let many = sync("/conversation/syncMessages", json!({"order_by_last": variant}));
         assert_eq!(contents(&many["messages"]), expected);
     }
-    let rows = get(api, &format!("/cluster/conversations?uid={uid}"));
+    let rows = api.get(&format!("/cluster/conversations?uid={uid}"));
     assert_eq!(item_of(&rows["data"], "g")["unread_count"], expected.len());
 }
 
 /// Checks the routes that name no reader.
 fn check_anonymous(api: &Api, expected: &[&str]) {
-    let read = |path: &str| get(api, &format!("{path}&channel_id=g&channel_type=2"));
+    let read = |path: &str| api.get(&format!("{path}&channel_id=g&channel_type=2"));
     let each = (1..=5).map(|seq| read(&format!("/message/byclientmsgno?client_msg_no=m{seq}")));
     assert_eq!(contents(&each.collect()), expected);
     assert_eq!(contents(&read("/cluster/messages?limit=9")["data"]), expected);
-    assert!(get(api, "/cluster/channels/g/2/localReplica").is_object());
+    assert!(api.get("/cluster/channels/g/2/localReplica").is_object());
 }
 
 fn check_changes(apis: &[Api]) {
@@ -163,28 +152,24 @@ fn check_expired(api: &Api) {
     assert!(message["event_meta"].is_null(), "{message}");
     assert_eq!(stream_events(api, "expiring"), 0);
     let search = "/cluster/messages?channel_id=expiring&channel_type=2";
-    assert_eq!(contents(&get(api, search)["data"]), ["is_deleted"]);
+    assert_eq!(contents(&api.get(search)["data"]), ["is_deleted"]);
     let by_content = format!("{search}&payload={}", BASE64_STANDARD.encode("exp"));
-    assert_eq!(get(api, &by_content)["data"], json!([]));
-    let list = post(api, "/conversation/sync", &json!({"uid": "bob", "msg_count": 1}));
+    assert_eq!(api.get(&by_content)["data"], json!([]));
+    let list = api.post("/conversation/sync", &json!({"uid": "bob", "msg_count": 1}));
     assert_eq!(contents(&item_of(&list, "expiring")["recents"]), ["is_deleted"]);
     eventually("expiry of a command", || {
-        let commands = post(api, "/message/sync", &json!({"uid": "bob", "limit": 1}));
+        let commands = api.post("/message/sync", &json!({"uid": "bob", "limit": 1}));
         (contents(&commands) == ["lasting"]).then_some(())
     });
 }
 
 #[test]
 fn every_route_on_every_node_reads_the_latest_state() {
-    let mut cluster = TestCluster::new(3);
-    cluster.set_init_nodes(&[0, 1, 2]);
-    for node in &mut cluster.0 {
-        node.set("WK_CLUSTER_SLOTCOUNT", "3");
-        node.set("WK_RETENTION_EXPIREON", "true");
-    }
-    cluster.0[2].set("WK_PEERCHANNELIDON", "true");
-    cluster.launch_all();
-    let apis: Vec<Api> = cluster.0.iter().map(|node| node.api()).collect();
+    let environment = [("WK_CLUSTER_SLOTCOUNT", "3"), ("WK_RETENTION_EXPIREON", "true")];
+    let mut cluster = TestCluster::prepare(3, &environment);
+    cluster[2].set("WK_PEERCHANNELIDON", "true");
+    cluster.bootstrap();
+    let apis: Vec<Api> = cluster.iter().map(|node| node.api()).collect();
     for id in ["g", "expiring", "trimmed"] {
         call(&apis[0], "/channel", ("", id), json!({"subscribers": ["ann", "bob", "eve"]}));
     }
@@ -208,8 +193,8 @@ fn every_route_on_every_node_reads_the_latest_state() {
     });
     for (api, shown) in apis.iter().zip(["kim", "kim", "ann"]) {
         for path in ["/channel/messagesync", "/messages"] {
-            assert_eq!(post(api, path, &body)["messages"][0]["channel_id"], shown, "{path}");
+            assert_eq!(api.post(path, &body)["messages"][0]["channel_id"], shown, "{path}");
         }
-        assert_eq!(post(api, "/conversation/sync", &body)[0]["recents"][0]["channel_id"], shown);
+        assert_eq!(api.post("/conversation/sync", &body)[0]["recents"][0]["channel_id"], shown);
     }
 }

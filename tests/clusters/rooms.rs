@@ -5,11 +5,10 @@ use std::ops::RangeInclusive;
 use jindou_testkit::{
     api::Api,
     client::{Channel, Client, SUCCESS, Transport},
+    cluster::TestCluster,
     room::{BARRED, CLOSED},
 };
 use serde_json::json;
-
-use crate::harness::TestCluster;
 
 /// Sends the messages with these seqs, and checks that each viewer receives them in order.
 fn broadcast(api: &Api, room: &Channel, seqs: RangeInclusive<u32>, viewers: &mut [Client]) {
@@ -27,25 +26,25 @@ fn broadcast(api: &Api, room: &Channel, seqs: RangeInclusive<u32>, viewers: &mut
 
 #[test]
 fn viewers_resume_after_leader_loss_without_rejoining() {
-    let mut cluster = TestCluster::start(3);
-    let room = cluster.0[0].api().room("show", json!({}));
+    let mut cluster = TestCluster::start(3, &[]);
+    let room = cluster[0].api().room("show", json!({}));
     let mut viewers = Vec::new();
-    for node in &cluster.0 {
+    for node in cluster.iter() {
         for transport in Transport::ALL {
             let mut viewer = Client::connect(node, &format!("viewer{}", viewers.len()), transport);
             assert_eq!(viewer.join(&room, &json!({})), SUCCESS);
             viewers.push(viewer);
         }
     }
-    cluster.0.iter().for_each(|node| node.api().await_viewers(&room, viewers.len()));
-    broadcast(&cluster.0[1].api(), &room, 1..=10, &mut viewers);
+    cluster.iter().for_each(|node| node.api().await_viewers(&room, viewers.len()));
+    broadcast(&cluster[1].api(), &room, 1..=10, &mut viewers);
 
-    let config = cluster.0[0].api().get("/cluster/channels/show/9/config");
-    let leader = usize::try_from(config["learder_id"].as_u64().unwrap()).unwrap() - 1;
-    cluster.0[leader].kill();
+    let config = cluster[0].api().get("/cluster/channels/show/9/config");
+    let leader = cluster.index_of(&config["learder_id"]);
+    cluster[leader].kill();
     let per_node = Transport::ALL.len();
     viewers.drain(leader * per_node..(leader + 1) * per_node);
-    let api = cluster.0[(leader + 1) % 3].api();
+    let api = cluster[(leader + 1) % 3].api();
     api.await_viewers(&room, viewers.len());
     broadcast(&api, &room, 11..=20, &mut viewers);
 

@@ -7,10 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jindou_testkit::{api::Api, client::Channel, env_number, eventually, node::Node};
+use jindou_testkit::{
+    api::Api, client::Channel, cluster::TestCluster, env_number, eventually, node::Node,
+};
 use serde_json::json;
 
-use crate::harness::{AckedMessages, TestCluster};
+use crate::{FEW_GROUPS, acked::AckedMessages};
 
 /// Sends messages until stopped, and returns the longest gap between successes.
 fn longest_outage(api: &Api, is_done: &AtomicBool) -> Duration {
@@ -32,22 +34,22 @@ fn longest_outage(api: &Api, is_done: &AtomicBool) -> Duration {
 
 #[test]
 fn single_node_grows_to_three_in_any_start_order() {
-    let mut cluster = TestCluster::new(3);
-    cluster.0[0].launch();
-    cluster.0[0].wait_ready();
+    let mut cluster = TestCluster::prepare(3, &[]);
+    cluster[0].launch();
+    cluster[0].wait_ready();
     let mut written = AckedMessages::default();
     let count = env_number("JINDOU_MESSAGES").and_then(|count| usize::try_from(count).ok());
-    written.write(&cluster.0[0], count.unwrap_or(240));
-    cluster.0[0].terminate();
+    written.write(&cluster[0], count.unwrap_or(240));
+    cluster[0].terminate();
 
-    cluster.set_init_nodes(&[0, 1, 2]);
+    cluster.set_init_nodes();
     for index in [1, 2] {
-        cluster.0[index].launch();
+        cluster[index].launch();
     }
     cluster.await_readyz(1, "waiting for node 1");
-    cluster.0[0].launch();
-    cluster.0[0].wait_ready();
-    let (begin, is_done, api) = (Instant::now(), AtomicBool::new(false), cluster.0[0].api());
+    cluster[0].launch();
+    cluster[0].wait_ready();
+    let (begin, is_done, api) = (Instant::now(), AtomicBool::new(false), cluster[0].api());
     let (grown, outage) = thread::scope(|scope| {
         let outage = scope.spawn(|| longest_outage(&api, &is_done));
         cluster.wait_all();
@@ -60,12 +62,12 @@ fn single_node_grows_to_three_in_any_start_order() {
         "{}",
         json!({"messages": written.count(), "grown_s": grown.as_secs_f64(), "refused_s": outage.as_secs_f64()})
     );
-    written.write(&cluster.0[1], 24);
-    cluster.0.iter().for_each(|node| written.check(node));
+    written.write(&cluster[1], 24);
+    cluster.iter().for_each(|node| written.check(node));
     // The data is fully replicated: the two new nodes serve without the first.
-    cluster.0[0].kill();
-    written.write(&cluster.0[1], 24);
-    written.check(&cluster.0[2]);
+    cluster[0].kill();
+    written.write(&cluster[1], 24);
+    written.check(&cluster[2]);
 }
 
 #[test]
@@ -82,69 +84,67 @@ fn changed_node_id_error_names_the_fix() {
 
 #[test]
 fn wiped_node_does_not_bootstrap_a_second_cluster() {
-    let mut cluster = TestCluster::new(3);
-    cluster.0[0].launch();
-    cluster.0[0].wait_ready();
-    let first = cluster.member(0);
-    for node in &mut cluster.0[1..] {
-        node.set("WK_CLUSTER_SEED", &first);
-        node.launch();
-        node.wait_ready();
+    let mut cluster = TestCluster::prepare(3, FEW_GROUPS);
+    cluster[0].launch();
+    cluster[0].wait_ready();
+    for index in [1, 2] {
+        cluster.set_seed(index, 0);
+        cluster[index].restart();
     }
     let mut written = AckedMessages::default();
-    written.write(&cluster.0[1], 24);
+    written.write(&cluster[1], 24);
     cluster.await_replicas(1, 3);
-    cluster.0[0].kill();
-    cluster.0[0].wipe();
+    cluster[0].kill();
+    cluster[0].wipe();
     // It has no configured peers.
-    cluster.0[0].launch();
+    cluster[0].launch();
     cluster.await_readyz(0, "lists this node as a member of its cluster");
     // With a seed it rejoins and recovers all data.
-    cluster.0[0].kill();
-    let seed = cluster.member(1);
-    cluster.0[0].set("WK_CLUSTER_SEED", &seed);
-    cluster.0[0].launch();
-    cluster.0[0].wait_ready();
+    cluster[0].kill();
+    cluster.set_seed(0, 1);
+    cluster[0].launch();
+    cluster[0].wait_ready();
     cluster.await_replicas(0, 3);
-    cluster.0.iter().for_each(|node| written.check(node));
+    cluster.iter().for_each(|node| written.check(node));
 }
 
 /// Nothing is replicated yet, so it holds the only copy.
 #[test]
 fn first_node_restarts_just_after_a_join() {
-    let mut cluster = TestCluster::new(2);
-    cluster.0[0].launch();
-    cluster.0[0].wait_ready();
+    let mut cluster = TestCluster::prepare(2, FEW_GROUPS);
+    cluster[0].launch();
+    cluster[0].wait_ready();
     let mut written = AckedMessages::default();
-    written.write(&cluster.0[0], 24);
-    cluster.0[0].terminate();
-    cluster.set_init_nodes(&[0, 1]);
-    cluster.0.iter_mut().for_each(Node::launch);
-    eventually("a second node", || cluster.0[0].log().contains("node is joining").then_some(()));
-    cluster.0[0].kill();
-    cluster.0[0].launch();
+    written.write(&cluster[0], 24);
+    cluster[0].terminate();
+    cluster.set_init_nodes();
+    cluster.iter_mut().for_each(Node::launch);
+    eventually("a second node", || cluster[0].log().contains("node is joining").then_some(()));
+    cluster[0].kill();
+    cluster[0].launch();
     cluster.wait_all();
-    written.check(&cluster.0[0]);
+    written.check(&cluster[0]);
 }
 
 /// For example, a cluster bootstrapped by an earlier release or on larger machines.
 #[test]
 fn joining_node_adopts_the_cluster_group_count() {
-    let mut cluster = TestCluster::new(3);
-    cluster.0[0].set("WK_CLUSTER_GROUPCOUNT", "64");
-    cluster.0[0].launch();
-    cluster.0[0].wait_ready();
+    let mut cluster = TestCluster::prepare(3, &[]);
+    cluster[0].set("WK_CLUSTER_GROUPCOUNT", "32");
+    cluster[0].launch();
+    cluster[0].wait_ready();
     let mut written = AckedMessages::default();
-    written.write(&cluster.0[0], 48);
-    let first = cluster.member(0);
-    for node in &mut cluster.0[1..] {
-        node.set("WK_CLUSTER_SEED", &first);
-        node.launch();
+    written.write(&cluster[0], 48);
+    for index in [1, 2] {
+        cluster.set_seed(index, 0);
+        cluster[index].launch();
     }
     cluster.wait_all();
-    cluster.await_groups(65);
+    for index in 0..3 {
+        cluster.await_readyz(index, "33 of 33 groups have a reachable leader");
+    }
     cluster.await_replicas(1, 3);
-    cluster.0[0].kill();
-    written.write(&cluster.0[1], 24);
-    written.check(&cluster.0[2]);
+    cluster[0].kill();
+    written.write(&cluster[1], 24);
+    written.check(&cluster[2]);
 }

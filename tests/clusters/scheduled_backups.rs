@@ -6,10 +6,10 @@ use jindou_backup::{
     Listing, now_ms,
     repository::{Config, Repository},
 };
-use jindou_testkit::{api::Api, eventually, http, node::Node};
+use jindou_testkit::{api::Api, cluster::TestCluster, eventually, http, node::Node};
 use serde_json::{Value, json};
 
-use crate::harness::{AckedMessages, TestCluster};
+use crate::acked::AckedMessages;
 
 fn schedule(node: &mut Node, destination: &Path) {
     node.set("WK_BACKUP_DESTINATION", destination.to_str().unwrap());
@@ -49,25 +49,24 @@ fn restore(destination: &Path) -> Node {
 
 #[test]
 fn archiving_survives_an_unavailable_destination_and_a_failover() {
-    let (dir, mut cluster) = (tempfile::tempdir().unwrap(), TestCluster::new(3));
+    let (dir, mut cluster) = (tempfile::tempdir().unwrap(), TestCluster::prepare(3, &[]));
     let obstacle = dir.path().join("mount");
     let destination = obstacle.join("backups");
     fs::write(&obstacle, "not a directory").unwrap();
-    cluster.0.iter_mut().for_each(|node| schedule(node, &destination));
-    cluster.set_init_nodes(&[0, 1, 2]);
-    cluster.launch_all();
+    cluster.iter_mut().for_each(|node| schedule(node, &destination));
+    cluster.bootstrap();
     let mut written = AckedMessages::default();
-    cluster.0.iter().for_each(|node| await_metric(node, "jindou_backup_failing 1"));
-    written.write(&cluster.0[0], 24);
+    cluster.iter().for_each(|node| await_metric(node, "jindou_backup_failing 1"));
+    written.write(&cluster[0], 24);
 
     fs::remove_file(&obstacle).unwrap();
-    let status = await_status(&cluster.0[0], "the first backup", |status| {
+    let status = await_status(&cluster[0], "the first backup", |status| {
         status["error"] == "" && status["archived_ms"] != 0 && status["backups"][0].is_object()
     });
     let coordinator = usize::try_from(status["coordinator"].as_u64().unwrap()).unwrap();
-    written.write(&cluster.0[0], 24);
-    cluster.0[coordinator - 1].kill();
-    let survivor = &cluster.0[coordinator % 3];
+    written.write(&cluster[0], 24);
+    cluster[coordinator - 1].kill();
+    let survivor = &cluster[coordinator % 3];
     written.write(survivor, 24);
     let written_ms = now_ms();
     let windows = eventually("the archive to catch up", || {

@@ -14,15 +14,13 @@ use std::{
 use jindou_testkit::{
     api::Api,
     client::{Channel, Client, SUCCESS, Transport},
+    cluster::TestCluster,
     node::Node,
     server_binary,
 };
 use serde_json::{Value, json};
 
-use crate::{
-    harness::{AckedMessages, TestCluster},
-    large_group::LargeGroup,
-};
+use crate::{acked::AckedMessages, large_group::LargeGroup};
 
 /// The channel prefix of each writer. Each uses a different node.
 const WRITERS: [&str; 2] = ["a", "b"];
@@ -77,24 +75,23 @@ fn rolling_upgrade_loses_nothing() {
         Ok(commit) => build(&commit),
         Err(_) => server_binary(),
     };
-    let mut cluster = TestCluster::new(3);
-    cluster.set_init_nodes(&[0, 1, 2]);
-    cluster.0.iter_mut().for_each(|node| node.set_binary(&earlier));
-    cluster.launch_all();
+    let mut cluster = TestCluster::prepare(3, &[]);
+    cluster.iter_mut().for_each(|node| node.set_binary(&earlier));
+    cluster.bootstrap();
     let mut written = WRITERS.map(AckedMessages::with_prefix);
     for writer in &mut written {
-        writer.write_without_retries(&cluster.0[0], 24);
+        writer.write_without_retries(&cluster[0], 24);
     }
-    let addresses: Vec<_> = cluster.0.iter().zip(1..).map(|(node, id)| node.endpoint(id)).collect();
-    let mut large = LargeGroup::create(&cluster.0[0]);
-    let recalls = prepare_recalls(&cluster.0[0]);
+    let addresses = cluster.endpoints();
+    let mut large = LargeGroup::create(&cluster[0]);
+    let recalls = prepare_recalls(&cluster[0]);
     for index in 0..3 {
         cluster.await_replicas(index, 3);
         large.cycle(&addresses);
         let mut running = addresses.clone();
         running.remove(index);
         let is_done = AtomicBool::new(false);
-        let (before, rest) = cluster.0.split_at_mut(index);
+        let (before, rest) = cluster.split_at_mut(index);
         let (upgraded, after) = rest.split_first_mut().unwrap();
         let others = before.iter().chain(after.iter());
         thread::scope(|scope| {
@@ -123,12 +120,12 @@ fn rolling_upgrade_loses_nothing() {
     println!("large group: {} messages, {} disconnects", large.count(), large.disconnects);
     let count: usize = written.iter().map(AckedMessages::count).sum();
     println!("{count} messages were acknowledged");
-    for node in &cluster.0 {
+    for node in cluster.iter() {
         written.iter().for_each(|writer| writer.check(node));
         large.check(node);
         assert_eq!(node.api().content_epoch(), 0);
     }
-    for (body, node) in recalls.iter().zip(cluster.0.iter().cycle()) {
+    for (body, node) in recalls.iter().zip(cluster.iter().cycle()) {
         let payload = || {
             let peer = Channel::person(body["channel_id"].as_str().unwrap());
             node.api().history("ann", &peer).remove(0).payload
@@ -137,5 +134,5 @@ fn rolling_upgrade_loses_nothing() {
         CHANGE_ROUTES.iter().for_each(|path| node.api().post_with_retries(path, body));
         assert_eq!(payload(), br#"{"type":1006,"content":""}"#);
     }
-    assert_room_works(&cluster.0);
+    assert_room_works(&cluster);
 }

@@ -1,25 +1,25 @@
 //! `jindou cluster verify` (G16).
 
-use jindou_testkit::eventually;
+use jindou_testkit::{cluster::TestCluster, eventually};
 
-use crate::harness::{AckedMessages, TestCluster};
+use crate::{FEW_GROUPS, acked::AckedMessages};
 
 #[test]
 fn replicas_are_consistent_under_load_and_a_dead_one_is_reported() {
-    let mut cluster = TestCluster::start(3);
+    let mut cluster = TestCluster::start(3, FEW_GROUPS);
     let mut written = AckedMessages::default();
-    written.write(&cluster.0[0], 24);
+    written.write(&cluster[0], 24);
     let output = std::thread::scope(|scope| {
         let verify = scope.spawn(|| cluster.run_cli(1, &["cluster", "verify"]));
         while !verify.is_finished() {
-            written.write(&cluster.0[0], 24);
+            written.write(&cluster[0], 24);
         }
         verify.join().unwrap()
     });
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{output:?}");
     assert!(text.contains("metadata group: 3 replica(s) consistent"), "{text}");
-    cluster.0[2].kill();
+    cluster[2].kill();
     eventually("a report that names node 3", || {
         let output = cluster.run_cli(1, &["cluster", "verify", "--slot", "5"]);
         assert!(!output.status.success(), "{output:?}");

@@ -2,7 +2,7 @@
 //!
 //! `JINDOU_FIGURES=3 cargo test --release --test faults benchmarks -- --nocapture` reports the
 //! medians of three rounds, each on fresh nodes. `JINDOU_FIGURES_NODES` sets the node count.
-//! Without `JINDOU_FIGURES`, nothing runs.
+//! Without `JINDOU_FIGURES`, one short measurement checks that the report is still understood.
 
 use std::{
     collections::BTreeMap,
@@ -15,8 +15,11 @@ use std::{
 use jindou_testkit::{
     SeededRng,
     client::{Channel, Client, Login, SUCCESS, Transport},
-    env_number, eventually, exclusive, server_binary,
+    env_number, eventually,
+    node::Node,
+    server_binary,
 };
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::{
@@ -58,13 +61,17 @@ impl Table {
 
 #[test]
 fn measure_cluster() {
+    let mut table = Table::default();
     let Some(rounds) = env_number("JINDOU_FIGURES") else {
+        send(&mut table, 1, "short", "send -n 1 -k 1 --warmup 0s --duration 500ms");
+        for (name, values) in &table.0 {
+            assert_eq!(values[0] > 0.0, !name.ends_with("violations"), "{name}: {values:?}");
+        }
         return;
     };
     let nodes = env_number("JINDOU_FIGURES_NODES").unwrap_or(3) as usize;
     let only = std::env::var("JINDOU_FIGURES_ROWS").unwrap_or_default();
     let wanted = |row: &str| only.is_empty() || only.split(',').any(|one| one == row);
-    let (_alone, mut table) = (exclusive(), Table::default());
     for round in 1..=rounds {
         println!("round {round} of {rounds}");
         if wanted("load") {
@@ -76,10 +83,7 @@ fn measure_cluster() {
             }
         }
         if wanted("cut") && nodes > 1 {
-            with_network(|network| match network.switch() {
-                Some(_) => failover(&mut table, network, nodes, Kind::Cut, round),
-                None => println!("cut: skipped, requires network namespaces (run as root)"),
-            });
+            with_network(|network| failover(&mut table, network, nodes, Kind::Cut, round));
         }
         if wanted("idle") {
             idle(&mut table, nodes);
@@ -91,14 +95,14 @@ fn measure_cluster() {
 /// Runs the load generator against a cluster and returns its report.
 fn bench(cluster: &Cluster<'_>, args: &str) -> Value {
     let report = tempfile::NamedTempFile::new().unwrap();
-    let endpoints = cluster.endpoints().read().unwrap().clone();
+    let endpoints = cluster.endpoints();
     let targets: Vec<_> = endpoints.iter().map(|endpoint| endpoint.tcp.as_str()).collect();
     let mut command = Command::new(server_binary());
     command.arg("bench").args(args.split(' '));
     command.args(["--target", &format!("tcp://{}", targets.join(","))]);
     command.args(["--http", &format!("http://{}", endpoints[0].http)]);
-    for pid in cluster.pids() {
-        command.args(["--pid", &pid.to_string()]);
+    for node in cluster.iter() {
+        command.args(["--pid", &node.pid().to_string()]);
     }
     command.arg("--json").arg(report.path());
     let output = command.output().unwrap();
@@ -124,22 +128,27 @@ fn load(table: &mut Table, nodes: usize) {
         ),
     ];
     for (name, args) in rows {
-        let cluster = Cluster::start(&Network::Loopback, nodes, &[]);
-        let report = bench(&cluster, args);
-        let number = |value: &Value| value.as_f64().unwrap_or(f64::NAN);
-        let processes = report["processes"].as_array().into_iter().flatten();
-        let cpu: f64 = processes.map(|process| number(&process["cpu_s"])).sum();
-        let acked = number(&report["acked"]);
-        table.add(&format!("{name}: acked/s"), number(&report["acked_per_s"]));
-        table.add(&format!("{name}: p50 ms"), number(&report["sendack"]["p50_us"]) / 1000.0);
-        table.add(&format!("{name}: p99 ms"), number(&report["sendack"]["p99_us"]) / 1000.0);
-        table.add(&format!("{name}: CPU of all nodes, µs per send"), cpu * 1e6 / acked);
-        let failures = report["failures"].as_array().map_or(1, Vec::len);
-        table.add(&format!("{name}: guarantee violations"), failures as f64);
+        send(table, nodes, name, args);
     }
-    let cluster = Cluster::start(&Network::Loopback, nodes, &[]);
+    let cluster = Cluster::start(&Network::Loopback, nodes, &[], None);
     let report = bench(&cluster, "idle -n 6000 --dials 64 --hold 1s");
     table.add("connects/s", report["connect"]["per_s"].as_f64().unwrap_or(f64::NAN));
+}
+
+/// Measures one send workload on a new cluster.
+fn send(table: &mut Table, nodes: usize, name: &str, args: &str) {
+    let cluster = Cluster::start(&Network::Loopback, nodes, &[], None);
+    let report = bench(&cluster, args);
+    let number = |value: &Value| value.as_f64().unwrap_or(f64::NAN);
+    let processes = report["processes"].as_array().into_iter().flatten();
+    let cpu: f64 = processes.map(|process| number(&process["cpu_s"])).sum();
+    let acked = number(&report["acked"]);
+    table.add(&format!("{name}: acked/s"), number(&report["acked_per_s"]));
+    table.add(&format!("{name}: p50 ms"), number(&report["sendack"]["p50_us"]) / 1000.0);
+    table.add(&format!("{name}: p99 ms"), number(&report["sendack"]["p99_us"]) / 1000.0);
+    table.add(&format!("{name}: CPU of all nodes, µs per send"), cpu * 1e6 / acked);
+    let failures = report["failures"].as_array().map_or(1, Vec::len);
+    table.add(&format!("{name}: guarantee violations"), failures as f64);
 }
 
 /// Kills, stops, pauses or partitions one node under 100 sends/s over 50 channels, then restores
@@ -148,9 +157,9 @@ fn load(table: &mut Table, nodes: usize) {
 fn failover(table: &mut Table, network: &Network, nodes: usize, kind: Kind, round: u64) {
     let seed = env_number("JINDOU_SEED").unwrap_or_default() + round;
     let mut rng = SeededRng::seeded(seed);
-    let mut cluster = Cluster::start(network, nodes, &[]);
+    let mut cluster = Cluster::start(network, nodes, &[], None);
     let victim = rng.between(0, nodes as u64) as usize;
-    let endpoints = cluster.endpoints();
+    let endpoints = cluster.shared_endpoints();
     if matches!(kind, Kind::Pause | Kind::Cut) {
         endpoints.write().unwrap().remove(victim);
     }
@@ -163,9 +172,9 @@ fn failover(table: &mut Table, network: &Network, nodes: usize, kind: Kind, roun
             let took = cluster.stop(victim);
             table.add("stop: time to exit, s", took.as_secs_f64());
         }
-        Kind::Pause => cluster.pause(victim),
+        Kind::Pause => cluster[victim].signal(Signal::SIGSTOP),
         Kind::Cut => cluster.set_isolated(victim, true),
-        _ => cluster.kill(victim),
+        _ => cluster[victim].kill(),
     }
     if kind != Kind::Stop {
         // Keep the node down for longer than a failover takes.
@@ -173,11 +182,11 @@ fn failover(table: &mut Table, network: &Network, nodes: usize, kind: Kind, roun
     }
     let start = Instant::now();
     match kind {
-        Kind::Pause => cluster.resume(victim),
+        Kind::Pause => cluster[victim].signal(Signal::SIGCONT),
         Kind::Cut => cluster.heal(),
-        _ => cluster.launch(victim),
+        _ => cluster[victim].launch(),
     }
-    cluster.await_serving(victim);
+    cluster[victim].wait_ready();
     table.add(&format!("{kind:?}: time to serve again, s"), start.elapsed().as_secs_f64());
     thread::sleep(Duration::from_secs(5));
     world.healed(fault);
@@ -219,8 +228,8 @@ fn failed(history: &History) -> (f64, f64) {
 
 /// Measures a cluster with many stored channels and no clients.
 fn idle(table: &mut Table, nodes: usize) {
-    let cluster = Cluster::start(&Network::Loopback, nodes, &[]);
-    let endpoints = cluster.endpoints().read().unwrap().clone();
+    let cluster = Cluster::start(&Network::Loopback, nodes, &[], None);
+    let endpoints = cluster.endpoints();
     let writers: Vec<_> = (0..nodes)
         .map(|index| {
             let endpoint = endpoints[index].clone();
@@ -245,7 +254,7 @@ fn idle(table: &mut Table, nodes: usize) {
         writer.join().unwrap();
     }
     thread::sleep(IDLE);
-    let pids = cluster.pids();
+    let pids: Vec<_> = cluster.iter().map(Node::pid).collect();
     let before: Vec<_> = pids.iter().map(|pid| cpu(*pid)).collect();
     thread::sleep(IDLE);
     for (pid, before) in pids.iter().zip(before) {

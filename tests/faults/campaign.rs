@@ -3,15 +3,15 @@
 //! `JINDOU_FAULTS_SECONDS=3600 cargo test --release --test faults campaign -- --nocapture` cycles
 //! through the scenarios for an hour, with a new seed for each run. `JINDOU_SCENARIO` and
 //! `JINDOU_SEED` select a scenario and its seed. `JINDOU_FAULTS_RATE` sets the sends per second.
-//! `JINDOU_KEEP` keeps the history and node logs of passing runs too. Without a duration or a
-//! scenario, nothing runs.
+//! `JINDOU_KEEP` keeps the history and node logs of passing runs too. Without a duration, one
+//! brief round runs, by default of `kill_all`.
 
 use std::{
     panic,
     time::{Duration, Instant},
 };
 
-use jindou_testkit::{SeededRng, env_number};
+use jindou_testkit::{SeededRng, env_number, seed};
 
 use crate::{
     runner::run_scenario,
@@ -27,13 +27,13 @@ fn run_scenarios() {
     let all: Vec<_> = match std::env::var("JINDOU_SCENARIO") {
         Ok(name) => vec![named(&name)],
         Err(_) if time.is_some() => ALL.iter().collect(),
-        Err(_) => return,
+        Err(_) => vec![named("kill_all")],
     };
     let mut rng = SeededRng::from_clock();
     let (start, mut failed, mut runs) = (Instant::now(), Vec::new(), 0);
     for scenario in all.iter().cycle() {
-        let first = env_number("JINDOU_SEED").filter(|_| runs == 0);
-        let seed = first.unwrap_or_else(|| rng.between(0, 1_000_000_000));
+        let is_fixed = runs == 0 && (time.is_none() || env_number("JINDOU_SEED").is_some());
+        let seed = if is_fixed { seed() } else { rng.between(0, 1_000_000_000) };
         let duration = if time.is_some() { RUN_DURATION } else { Duration::ZERO };
         // A run that panics prints its own reason; the campaign continues.
         let result = panic::catch_unwind(|| run_scenario(scenario, seed, duration));

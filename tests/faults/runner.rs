@@ -2,24 +2,25 @@
 //! history.
 
 use std::{
+    collections::BTreeMap,
     fs,
     path::PathBuf,
-    sync::{Arc, Condvar, Mutex},
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
 use crate::{
     cluster::{Cluster, FAULT},
-    net::with_network,
+    net::{Network, with_network},
     scenarios::Scenario,
     workload::{JOB_ENVIRONMENT, World, default_rate, features, limits, plan},
 };
-use jindou_history::{Kind, check_within, gaps, save, summary};
-use jindou_testkit::{SeededRng, eventually, shim};
+use jindou_history::{Attempt, Kind, Outcome, check_within, gaps, save, summary};
+use jindou_testkit::{SeededRng, cluster::SHARED_MACHINE, eventually, shim};
 
 /// Dead connections are noticed sooner than by default; clients ping often enough.
-pub const ENVIRONMENT: &[(&str, &str)] = &[("WK_CONNIDLETIME", "15s")];
+const ENVIRONMENT: &[(&str, &str)] = &[("WK_CONNIDLETIME", "15s")];
 
 /// Acknowledged messages before the first fault.
 pub const WARMUP_ACKS: usize = 100;
@@ -29,6 +30,8 @@ pub struct Run<'a, 'n> {
     pub cluster: &'a mut Cluster<'n>,
     pub world: Arc<World>,
     pub rng: &'a mut SeededRng,
+    /// A single round, which proceeds as soon as the cluster has recovered.
+    is_brief: bool,
 }
 
 impl Run<'_, '_> {
@@ -45,21 +48,54 @@ impl Run<'_, '_> {
 
     /// Lets the cluster run undisturbed between faults.
     pub fn wait_between_faults(&mut self) {
-        self.wait(2500, 5000);
+        let since = self.world.now();
+        self.wait_unless(2500, 5000, |run| {
+            run.has_acks(since, |attempt| &attempt.sender) && run.cluster.is_in_sync()
+        });
     }
 
-    /// Waits for longer than the failover limit, so that a missing failover is detected.
+    /// Lets the cluster run undisturbed for long enough that every channel is used again.
+    fn wait_after_round(&mut self) {
+        let since = self.world.now();
+        self.wait_unless(2500, 5000, |run| run.has_acks(since, |attempt| &attempt.channel));
+    }
+
+    /// Waits for longer than the failover limit, so that a missing failover is detected, or in a brief
+    /// run until every channel that can resume has done so.
     pub fn wait_past_failover(&mut self) {
-        let failover = limits().failover.as_millis() as u64;
-        self.wait(failover, failover + 4000);
+        let (since, failover) = (self.world.now(), limits().failover.as_millis() as u64);
+        let can_resume = self.world.history().faults.last().is_some_and(|fault| fault.quorum);
+        self.wait_unless(failover, failover + 4000, |run| {
+            !can_resume || run.has_acks(since, |attempt| &attempt.channel)
+        });
+    }
+
+    /// Like [`Self::wait`], but a brief run continues once the condition holds.
+    fn wait_unless(&mut self, low: u64, high: u64, is_done: impl Fn(&Self) -> bool) {
+        let end = Instant::now() + Duration::from_millis(self.rng.between(low, high));
+        while Instant::now() < end && !(self.is_brief && is_done(self)) {
+            thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    /// Whether each sender or channel, as selected by `key`, has had a send acknowledged that began
+    /// after `since`.
+    fn has_acks(&self, since: u64, key: fn(&Attempt) -> &str) -> bool {
+        let (history, mut resumed) = (self.world.history(), BTreeMap::new());
+        for attempt in &history.attempts {
+            if matches!(attempt.outcome, Outcome::Acked { .. }) {
+                *resumed.entry(key(attempt)).or_default() |= attempt.sent > since;
+            }
+        }
+        resumed.into_values().all(|has_resumed: bool| has_resumed)
     }
 
     pub fn random_node(&mut self) -> usize {
-        self.rng.between(0, self.cluster.count() as u64) as usize
+        self.rng.between(0, self.cluster.len() as u64) as usize
     }
 
     pub fn shuffled_nodes(&mut self) -> Vec<usize> {
-        let mut all: Vec<_> = (0..self.cluster.count()).collect();
+        let mut all: Vec<_> = (0..self.cluster.len()).collect();
         for index in (1..all.len()).rev() {
             all.swap(index, self.rng.between(0, index as u64 + 1) as usize);
         }
@@ -91,9 +127,9 @@ impl<'a> RunArtifacts<'a> {
             Err(e) => format!("not saved: {e}"),
         };
         format!(
-            "{file}\n  check again: JINDOU_HISTORY={file} cargo test --test faults replay -- \
-             --nocapture\n  run again: JINDOU_SCENARIO={name} JINDOU_SEED={seed} cargo test --test \
-             faults campaign -- --nocapture"
+            "{file}\n  check again: JINDOU_HISTORY={file} cargo test --workspace --test faults \
+             replay -- --nocapture\n  run again: JINDOU_SCENARIO={name} JINDOU_SEED={seed} cargo test \
+             --workspace --test faults campaign -- --nocapture"
         )
     }
 }
@@ -107,97 +143,70 @@ impl Drop for RunArtifacts<'_> {
     }
 }
 
-/// Limits concurrent scenarios. Debug builds have lenient limits and run two; release builds need
-/// the whole machine.
-struct RunPermit;
-
-impl RunPermit {
-    const COUNT: usize = if cfg!(debug_assertions) { 2 } else { 1 };
-
-    /// Waits for a free permit.
-    fn acquire() -> Self {
-        let taken = RUNNING.lock().unwrap();
-        *RELEASED.wait_while(taken, |taken| *taken == Self::COUNT).unwrap() += 1;
-        Self
-    }
-}
-
-impl Drop for RunPermit {
-    fn drop(&mut self) {
-        *RUNNING.lock().unwrap() -= 1;
-        RELEASED.notify_one();
-    }
-}
-
-static RUNNING: Mutex<usize> = Mutex::new(0);
-/// Notified when a permit is released.
-static RELEASED: Condvar = Condvar::new();
-
-/// Repeats a scenario for `time`, at least once. An error lists the violations and how to reproduce
-/// them.
+/// Repeats a scenario for `time`, or runs one brief round if that is zero. An error lists the
+/// violations and how to reproduce them.
 pub fn run_scenario(scenario: &Scenario, seed: u64, time: Duration) -> Result<(), String> {
-    let _seat = RunPermit::acquire();
-    with_network(|network| {
-        if scenario.network_faults && network.switch().is_none() {
-            println!("{}: skipped, requires network namespaces (run as root)", scenario.name);
-            return Ok(());
+    if scenario.network_faults {
+        with_network(|network| run_on(network, scenario, seed, time))
+    } else {
+        run_on(&Network::Loopback, scenario, seed, time)
+    }
+}
+
+fn run_on(network: &Network, scenario: &Scenario, seed: u64, time: Duration) -> Result<(), String> {
+    println!("{}, seed {seed}", scenario.name);
+    let mut rng = SeededRng::seeded(seed);
+    let (mut environment, is_brief) = (ENVIRONMENT.to_vec(), time.is_zero());
+    if is_brief {
+        environment.extend(SHARED_MACHINE);
+        // Enough for each shard of four nodes to lead one.
+        environment.push(("WK_CLUSTER_GROUPCOUNT", "8"));
+    } else {
+        environment.extend(JOB_ENVIRONMENT);
+    }
+    let library = scenario.disk_faults.then(|| shim::library("faulty"));
+    if let Some(library) = &library {
+        environment.push(("LD_PRELOAD", library.to_str().unwrap()));
+        // The path is relative to each node's working directory.
+        environment.push(("JINDOU_SHIM_FAULT", FAULT));
+        // Faults name the files of a single state partition.
+        environment.push(("WK_STORAGE_PARTITIONCOUNT", "1"));
+    }
+    let mut cluster = Cluster::start(network, scenario.nodes, &environment, scenario.volume_size);
+    let features = features(!is_brief, !scenario.network_faults);
+    let world =
+        World::start(cluster.shared_endpoints(), plan(default_rate(), features, seed), seed);
+    let artifacts = RunArtifacts::new(&world, scenario.name, seed);
+    eventually("the first acknowledgements", || (world.acked() >= WARMUP_ACKS).then_some(()));
+    let start = Instant::now();
+    loop {
+        let mut run =
+            Run { cluster: &mut cluster, world: Arc::clone(&world), rng: &mut rng, is_brief };
+        (scenario.round)(&mut run);
+        run.wait_after_round();
+        if !scenario.repeats || start.elapsed() >= time {
+            break;
         }
-        println!("{}, seed {seed}", scenario.name);
-        let mut rng = SeededRng::seeded(seed);
-        let mut environment = ENVIRONMENT.to_vec();
-        if !time.is_zero() {
-            environment.extend(JOB_ENVIRONMENT);
+    }
+    let history = world.settle();
+    for (fault, gaps) in history.faults.iter().zip(gaps(&history)) {
+        let (kind, nodes) = (fault.kind, &fault.nodes);
+        println!("  {kind:?} of {nodes:?}: longest acknowledgement gap {gaps}");
+    }
+    let (attempts, pushes, reads) =
+        (history.attempts.len(), history.pushes.len(), history.reads.len());
+    println!(
+        "  {attempts} attempts, {} acknowledged, {pushes} pushes, {reads} reads",
+        world.acked()
+    );
+    let violations = check_within(&history, &limits());
+    if violations.is_empty() {
+        if std::env::var_os("JINDOU_KEEP").is_some() {
+            let (history, logs) = (artifacts.save(), cluster.keep().join(" "));
+            println!("  nodes: {logs}\n  history: {history}");
         }
-        let library = scenario.disk_faults.then(|| shim::library("faulty"));
-        if let Some(library) = &library {
-            environment.push(("LD_PRELOAD", library.to_str().unwrap()));
-            // The path is relative to each node's working directory.
-            environment.push(("JINDOU_SHIM_FAULT", FAULT));
-            // Faults name the files of a single state partition.
-            environment.push(("WK_STORAGE_PARTITIONCOUNT", "1"));
-        }
-        let Some(mut cluster) =
-            Cluster::start_on(network, scenario.nodes, &environment, scenario.volume_size)
-        else {
-            return Ok(());
-        };
-        let features = features(!time.is_zero(), network.switch().is_none());
-        let world = World::start(cluster.endpoints(), plan(default_rate(), features, seed), seed);
-        let artifacts = RunArtifacts::new(&world, scenario.name, seed);
-        eventually("the first acknowledgements", || (world.acked() >= WARMUP_ACKS).then_some(()));
-        let start = Instant::now();
-        loop {
-            let mut run = Run { cluster: &mut cluster, world: Arc::clone(&world), rng: &mut rng };
-            (scenario.round)(&mut run);
-            run.wait_between_faults();
-            if !scenario.repeats || start.elapsed() >= time {
-                break;
-            }
-        }
-        let history = world.settle();
-        for (fault, gaps) in history.faults.iter().zip(gaps(&history)) {
-            let (kind, nodes) = (fault.kind, &fault.nodes);
-            println!("  {kind:?} of {nodes:?}: longest acknowledgement gap {gaps}");
-        }
-        let (attempts, pushes, reads) =
-            (history.attempts.len(), history.pushes.len(), history.reads.len());
-        println!(
-            "  {attempts} attempts, {} acknowledged, {pushes} pushes, {reads} reads",
-            world.acked()
-        );
-        let violations = check_within(&history, &limits());
-        if violations.is_empty() {
-            if std::env::var_os("JINDOU_KEEP").is_some() {
-                let (history, logs) = (artifacts.save(), cluster.keep().join(" "));
-                println!("  nodes: {logs}\n  history: {history}");
-            }
-            return Ok(());
-        }
-        let (summary, logs) = (summary(&violations), cluster.keep().join(" "));
-        Err(format!(
-            "{}: {summary}\n  nodes: {logs}\n  history: {}",
-            scenario.name,
-            artifacts.save()
-        ))
-    })
+        return Ok(());
+    }
+    let (summary, logs) = (summary(&violations), cluster.keep().join(" "));
+    Err(format!("{}: {summary}\n  nodes: {logs}\n  history: {}", scenario.name, artifacts.save()))
 }

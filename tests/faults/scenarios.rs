@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::{net::Impairment, runner::Run, volumes, workload::KEEPALIVE_TIMEOUT};
 use jindou_history::Kind;
+use nix::sys::signal::Signal;
 
 /// A fault scenario.
 pub struct Scenario {
@@ -83,9 +84,30 @@ pub const ALL: &[Scenario] = &[
     Scenario::new("kill_two_of_five", 5, kill_two_of_five),
 ];
 
-/// The scenario with this name.
+/// Rounds of several scenarios on one cluster, whose setup and final checks cost more than a fault.
+const SEQUENCES: &[Scenario] = &[
+    Scenario::new("partitions", 3, |run| sequence(run, &[cut_minority, cut_one_way, cut_majority]))
+        .with_network_faults(),
+    Scenario::new("disk_errors", 3, |run| sequence(run, &[failed_fsync, corrupt_log]))
+        .with_disk_faults(),
+    Scenario::new("disk_stalls", 3, |run| sequence(run, &[volumes::slow_disk, volumes::hung_disk]))
+        .on_volumes()
+        .once(),
+    Scenario::new("restart_and_join", 3, |run| sequence(run, &[rolling_restart, join])).once(),
+];
+
+fn sequence(run: &mut Run<'_, '_>, rounds: &[fn(&mut Run<'_, '_>)]) {
+    for (index, round) in rounds.iter().enumerate() {
+        if index > 0 {
+            run.wait_between_faults();
+        }
+        round(run);
+    }
+}
+
+/// The scenario or sequence with this name.
 pub fn named(name: &str) -> &'static Scenario {
-    let found = ALL.iter().find(|scenario| scenario.name == name);
+    let found = ALL.iter().chain(SEQUENCES).find(|scenario| scenario.name == name);
     found.unwrap_or_else(|| panic!("no scenario {name}"))
 }
 
@@ -120,14 +142,14 @@ fn kill_two_of_five(run: &mut Run<'_, '_>) {
 fn kill(run: &mut Run<'_, '_>, victims: &[usize], quorum: bool) {
     let fault = run.fault(Kind::Kill, victims, quorum);
     for victim in victims {
-        run.cluster.kill(*victim);
+        run.cluster[*victim].kill();
     }
     run.wait_past_failover();
     for victim in victims {
-        run.cluster.launch(*victim);
+        run.cluster[*victim].launch();
     }
     for victim in victims {
-        run.cluster.await_serving(*victim);
+        run.cluster[*victim].wait_ready();
     }
     run.world.healed(fault);
 }
@@ -137,13 +159,12 @@ fn vanish(run: &mut Run<'_, '_>) {
     let victim = run.random_node();
     let fault = run.fault(Kind::Vanish, &[victim], true);
     run.cluster.set_unplugged(victim, true);
-    run.cluster.kill(victim);
+    run.cluster[victim].kill();
     // Wait until its clients time out.
     let dead = KEEPALIVE_TIMEOUT.as_millis() as u64;
     run.wait(dead + 1000, dead + 6000);
     run.cluster.set_unplugged(victim, false);
-    run.cluster.launch(victim);
-    run.cluster.await_serving(victim);
+    run.cluster[victim].restart();
     run.world.healed(fault);
 }
 
@@ -151,11 +172,11 @@ fn vanish(run: &mut Run<'_, '_>) {
 fn pause(run: &mut Run<'_, '_>) {
     let victim = run.random_node();
     let fault = run.fault(Kind::Pause, &[victim], true);
-    run.cluster.pause(victim);
+    run.cluster[victim].signal(Signal::SIGSTOP);
     // Usually long enough for its clients to fail over.
     let dead = KEEPALIVE_TIMEOUT.as_millis() as u64;
     run.wait(dead - 1000, dead + 6000);
-    run.cluster.resume(victim);
+    run.cluster[victim].signal(Signal::SIGCONT);
     run.world.healed(fault);
 }
 
@@ -186,7 +207,7 @@ fn cut_one_way(run: &mut Run<'_, '_>) {
     let is_inbound_cut = run.rng.between(0, 2) == 0;
     let fault = run.fault(Kind::Cut, &[victim], true);
     let impairment = Impairment { cut: true, ..Impairment::default() };
-    for other in (0..run.cluster.count()).filter(|other| *other != victim) {
+    for other in (0..run.cluster.len()).filter(|other| *other != victim) {
         let (from, to) = if is_inbound_cut { (other, victim) } else { (victim, other) };
         run.cluster.set_impairment(from, to, impairment);
     }
@@ -209,7 +230,7 @@ fn flapping(run: &mut Run<'_, '_>) {
 }
 
 fn slow(run: &mut Run<'_, '_>) {
-    let all: Vec<_> = (0..run.cluster.count()).collect();
+    let all: Vec<_> = (0..run.cluster.len()).collect();
     let fault = run.fault(Kind::Slow, &all, true);
     for from in &all {
         for to in all.iter().filter(|to| *to != from) {
@@ -233,14 +254,11 @@ fn wipe(run: &mut Run<'_, '_>) {
     let order = run.shuffled_nodes();
     let victim = order[0];
     let fault = run.fault(Kind::Wipe, &[victim], true);
-    run.cluster.kill(victim);
+    run.cluster[victim].kill();
     run.wait(500, 4000);
-    run.cluster.wipe(victim);
-    run.cluster.launch(victim);
-    run.cluster.await_serving(victim);
-    let spread = run.cluster.await_balance();
-    run.world.healed(fault);
-    run.world.record_distribution(spread);
+    run.cluster[victim].wipe();
+    run.cluster[victim].restart();
+    heal_by_rebalancing(run, fault);
     run.wait_between_faults();
     kill(run, &order[1..2], true);
 }
@@ -256,13 +274,12 @@ fn full_disk(run: &mut Run<'_, '_>) {
 /// Injects a disk error. The node exits, then restarts on a healthy disk.
 fn inject_disk_error(run: &mut Run<'_, '_>, error: &str) {
     let victim = run.random_node();
-    let fault = run.fault(Kind::Kill, &[victim], run.cluster.count() > 1);
+    let fault = run.fault(Kind::Kill, &[victim], run.cluster.len() > 1);
     run.cluster.set_disk_fault(victim, Some(error));
     run.cluster.await_fatal_exit(victim, "storage failed");
     run.wait_past_failover();
     run.cluster.set_disk_fault(victim, None);
-    run.cluster.launch(victim);
-    run.cluster.await_serving(victim);
+    run.cluster[victim].restart();
     run.world.healed(fault);
 }
 
@@ -271,17 +288,14 @@ fn inject_disk_error(run: &mut Run<'_, '_>, error: &str) {
 fn corrupt_log(run: &mut Run<'_, '_>) {
     let victim = run.random_node();
     let fault = run.fault(Kind::Wipe, &[victim], true);
-    run.cluster.kill(victim);
+    run.cluster[victim].kill();
     run.cluster.corrupt_log(victim);
-    run.cluster.launch(victim);
+    run.cluster[victim].launch();
     run.cluster.await_fatal_exit(victim, "is corrupt");
     run.wait(500, 3000);
-    run.cluster.wipe(victim);
-    run.cluster.launch(victim);
-    run.cluster.await_serving(victim);
-    let spread = run.cluster.await_balance();
-    run.world.healed(fault);
-    run.world.record_distribution(spread);
+    run.cluster[victim].wipe();
+    run.cluster[victim].restart();
+    heal_by_rebalancing(run, fault);
 }
 
 /// A node's log loses its tail, by truncation or zeroing. It fails to start and is repaired. Then
@@ -290,16 +304,13 @@ fn truncated_log(run: &mut Run<'_, '_>) {
     let order = run.shuffled_nodes();
     let victim = order[0];
     let fault = run.fault(Kind::Wipe, &[victim], true);
-    run.cluster.kill(victim);
+    run.cluster[victim].kill();
     run.cluster.truncate_log(victim, run.rng.between(0, 2) == 0);
-    run.cluster.launch(victim);
+    run.cluster[victim].launch();
     run.cluster.await_fatal_exit(victim, "is corrupt");
     run.cluster.repair(victim);
-    run.cluster.launch(victim);
-    run.cluster.await_serving(victim);
-    let spread = run.cluster.await_balance();
-    run.world.healed(fault);
-    run.world.record_distribution(spread);
+    run.cluster[victim].restart();
+    heal_by_rebalancing(run, fault);
     run.wait_between_faults();
     kill(run, &order[1..2], true);
 }
@@ -315,8 +326,7 @@ fn rolling_restart(run: &mut Run<'_, '_>) {
         let fault = run.fault(Kind::Stop, &[index], true);
         let took = run.cluster.stop(index);
         println!("         it stopped within {took:.1?}");
-        run.cluster.launch(index);
-        run.cluster.await_serving(index);
+        run.cluster[index].restart();
         run.world.healed(fault);
         run.wait_between_faults();
     }
@@ -329,10 +339,10 @@ fn stop_all(run: &mut Run<'_, '_>) {
         run.cluster.stop(*index);
     }
     for index in &all {
-        run.cluster.launch(*index);
+        run.cluster[*index].launch();
     }
     for index in all {
-        run.cluster.await_serving(index);
+        run.cluster[index].wait_ready();
     }
     run.world.healed(fault);
 }
@@ -351,10 +361,15 @@ fn grow(run: &mut Run<'_, '_>) {
 }
 
 fn grow_by_one(run: &mut Run<'_, '_>) {
-    let index = run.cluster.count();
+    let index = run.cluster.len();
     let fault = run.fault(Kind::Join, &[index], true);
-    run.cluster.join(crate::runner::ENVIRONMENT);
-    let spread = run.cluster.await_balance();
+    run.cluster.join();
+    heal_by_rebalancing(run, fault);
+}
+
+/// Ends a fault once replicas and leaders are balanced again (G14).
+fn heal_by_rebalancing(run: &mut Run<'_, '_>, fault: usize) {
+    let distribution = run.cluster.await_balance();
     run.world.healed(fault);
-    run.world.record_distribution(spread);
+    run.world.record_distribution(distribution);
 }

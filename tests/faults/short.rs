@@ -1,4 +1,5 @@
-//! The scenarios that run by default, one round each.
+//! The scenarios that run by default, one brief round each. The default run of the campaign adds
+//! `kill_all`.
 
 use std::time::Duration;
 
@@ -6,7 +7,6 @@ use jindou_testkit::seed;
 
 use crate::{runner::run_scenario, scenarios::named};
 
-/// Runs one round.
 fn short(name: &'static str) {
     if let Err(text) = run_scenario(named(name), seed(), Duration::ZERO) {
         panic!("{text}");
@@ -19,58 +19,8 @@ fn kill_each() {
 }
 
 #[test]
-fn kill_all() {
-    short("kill_all");
-}
-
-#[test]
-fn hung_disk() {
-    short("hung_disk");
-}
-
-#[test]
-fn slow_disk() {
-    short("slow_disk");
-}
-
-#[test]
-fn cut_minority() {
-    short("cut_minority");
-}
-
-#[test]
-fn cut_one_way() {
-    short("cut_one_way");
-}
-
-#[test]
-fn kill_one() {
-    short("kill_one");
-}
-
-#[test]
-fn join() {
-    short("join");
-}
-
-#[test]
 fn pause() {
     short("pause");
-}
-
-#[test]
-fn cut_majority() {
-    short("cut_majority");
-}
-
-#[test]
-fn failed_fsync() {
-    short("failed_fsync");
-}
-
-#[test]
-fn corrupt_log() {
-    short("damaged_log");
 }
 
 #[test]
@@ -79,6 +29,21 @@ fn wipe() {
 }
 
 #[test]
-fn rolling_restart() {
-    short("rolling_restart");
+fn disk_errors() {
+    short("disk_errors");
+}
+
+#[test]
+fn restart_and_join() {
+    short("restart_and_join");
+}
+
+#[test]
+fn disk_stalls_as_root() {
+    short("disk_stalls");
+}
+
+#[test]
+fn partitions_as_root() {
+    short("partitions");
 }

@@ -37,7 +37,7 @@ fn fsfreeze(action: &str, path: &Path) {
 
 /// Waits until sends through a node get this HTTP status, in enough new chats to cover the slots.
 fn await_sends(run: &Run<'_, '_>, index: usize, status: u16) {
-    let (api, round) = (&run.cluster.node(index).api(), run.world.now());
+    let (api, round) = (&run.cluster[index].api(), run.world.now());
     thread::scope(|scope| {
         for number in 0..48 {
             let message =
@@ -55,7 +55,7 @@ pub fn hung_disk(run: &mut Run<'_, '_>) {
     let order = run.shuffled_nodes();
     let fault = run.fault(Kind::Cut, &order[..1], true);
     let (frozen, start) = (Frozen::new(run, order[0]), Instant::now());
-    let victim = run.cluster.node(order[0]);
+    let victim = &run.cluster[order[0]];
     eventually("the node reports its disk", || {
         let reply = http::request(&victim.api_address(), "GET", "/health", b"").ok()?;
         (reply.status == 500 && reply.text().contains(STALLED) && victim.log().contains(STALLED))
@@ -64,10 +64,12 @@ pub fn hung_disk(run: &mut Run<'_, '_>) {
     let reported = start.elapsed();
     await_sends(run, order[1], 200);
     println!("         reported after {reported:.1?}, all served after {:.1?}", start.elapsed());
-    order[1..].iter().for_each(|index| run.cluster.await_serving(*index));
+    for index in &order[1..] {
+        run.cluster[*index].wait_ready();
+    }
     run.wait_between_faults();
     drop(frozen);
-    run.cluster.await_serving(order[0]);
+    run.cluster[order[0]].wait_ready();
     run.world.healed(fault);
 }
 
@@ -78,11 +80,11 @@ pub fn slow_disk(run: &mut Run<'_, '_>) {
     for _ in 0..4 {
         let frozen = Frozen::new(run, victim);
         run.wait(1500, 2000);
-        run.cluster.node(victim).api().get("/health");
+        run.cluster[victim].api().get("/health");
         drop(frozen);
         run.wait(200, 300);
     }
-    assert!(!run.cluster.node(victim).log().contains(STALLED));
+    assert!(!run.cluster[victim].log().contains(STALLED));
     run.world.healed(fault);
 }
 
@@ -107,9 +109,8 @@ pub fn all_disks_fill(run: &mut Run<'_, '_>) {
     run.cluster.volumes.iter().for_each(|volume| volume.fill(LITTLE_SPACE));
     await_sends(run, all[0], 507);
     let restart = run.fault(Kind::Kill, &all[..1], false);
-    run.cluster.kill(all[0]);
-    run.cluster.launch(all[0]);
-    run.cluster.await_serving(all[0]);
+    run.cluster[all[0]].kill();
+    run.cluster[all[0]].restart();
     run.world.healed(restart);
     run.wait_between_faults();
     run.cluster.volumes.iter().for_each(|volume| volume.free());

@@ -2,14 +2,13 @@
 
 use std::{io::ErrorKind, net::TcpListener, path::PathBuf, sync::Arc};
 
-use jindou_testkit::{api::Api, eventually, node::Node};
+use jindou_testkit::{api::Api, cluster::TestCluster, eventually, node::Node};
 
 use super::{
     cli, files,
     load::{Histories, Load, group},
     post, restore,
 };
-use crate::harness::TestCluster;
 
 /// A backup, and the stopped cluster that it was taken of.
 struct Backup {
@@ -22,40 +21,35 @@ struct Backup {
 }
 
 fn back_up() -> Backup {
-    let mut cluster = TestCluster::new(5);
-    cluster.set_init_nodes(&[0, 1, 2, 3, 4]);
-    for node in &mut cluster.0 {
-        node.set("WK_SHARDS", "1");
-        node.set("WK_CLUSTER_GROUPCOUNT", "8");
-        node.set("WK_CLUSTER_SLOTREPLICACOUNT", "3");
-    }
-    cluster.launch_all();
+    let environment =
+        [("WK_SHARDS", "1"), ("WK_CLUSTER_GROUPCOUNT", "8"), ("WK_CLUSTER_SLOTREPLICACOUNT", "3")];
+    let mut cluster = TestCluster::start(5, &environment);
     // Its message IDs are now a minute ahead of the clock.
-    cluster.0[2].terminate();
-    cluster.0[2].restart();
-    let api = cluster.0[0].api();
+    cluster[2].terminate();
+    cluster[2].restart();
+    let api = cluster[0].api();
     let load = Load::new(&api);
     // At the rate limit, these take two seconds to back up.
     for number in 0..36 {
         load.send(&api, "ann", &group(number), &format!("large{number}"), &[b'x'; 14 << 10]);
     }
-    let senders = [0, 2, 3, 4].map(|index| load.spawn(cluster.0[index].api(), index));
+    let senders = [0, 2, 3, 4].map(|index| load.spawn(cluster[index].api(), index));
     for number in 0..12 {
         load.send(&api, "ann", &group(number), "retried", b"retried");
     }
 
-    let (destination, began) = (cluster.0[0].dir().join("backups"), load.now());
-    let mut create = cli(&cluster.0[0], &["backup", "create", "--rate-limit=256KiB", "--to"]);
+    let (destination, began) = (cluster[0].dir().join("backups"), load.now());
+    let mut create = cli(&cluster[0], &["backup", "create", "--rate-limit=256KiB", "--to"]);
     let mut create = create.arg(&destination).spawn().unwrap();
     eventually("the first snapshots", || {
         let has_exited = create.try_wait().unwrap().is_some();
         (has_exited || files(&destination.join("data")).len() >= 2).then_some(())
     });
-    cluster.0[1].kill();
+    cluster[1].kill();
     let output = create.wait_with_output().unwrap();
     assert!(output.status.success(), "{output:?}");
     senders.into_iter().for_each(|stop| stop());
-    load.send(&cluster.0[2].api(), "ann", &group(0), "late", b"late");
+    load.send(&cluster[2].api(), "ann", &group(0), "late", b"late");
     let original = load.read(&api);
     cluster.kill_all();
     Backup { cluster, destination, load, began, original }
@@ -64,8 +58,7 @@ fn back_up() -> Backup {
 impl Backup {
     /// Restores and starts a node whose settings still list the old cluster.
     fn start(&self, node: &mut Node, shard_count: &str, group_count: u16) {
-        let old: Vec<String> = (0..5).map(|index| self.cluster.member(index)).collect();
-        node.set("WK_CLUSTER_INITNODES", &old.join(" "));
+        node.set("WK_CLUSTER_INITNODES", &self.cluster.members());
         // It would advertise an old node's address.
         let refused = cli(node, &["restore"]).env_remove("WK_CLUSTER_SERVERADDR").output().unwrap();
         assert!(String::from_utf8_lossy(&refused.stderr).contains("serverAddr"), "{refused:?}");
@@ -103,7 +96,7 @@ fn backup_survives_a_kill_and_restores_to_one_node_and_to_three() {
     let backup = back_up();
     // io_uring closes a killed node's sockets asynchronously.
     let bind = |node: &Node| eventually("its port", || TcpListener::bind(node.cluster()).ok());
-    let old_nodes: Vec<TcpListener> = backup.cluster.0.iter().map(bind).collect();
+    let old_nodes: Vec<TcpListener> = backup.cluster.iter().map(bind).collect();
 
     let mut single = Node::prepare(&[("WK_CLUSTER_NODEID", "3"), ("WK_CLUSTER_SLOTCOUNT", "60")]);
     backup.start(&mut single, "2", 3);
@@ -116,23 +109,22 @@ fn backup_survives_a_kill_and_restores_to_one_node_and_to_three() {
     backup.check_sends(&single.api(), &restored);
     drop(single);
 
-    let mut three = TestCluster::new(3);
-    three.0[0].set("WK_STORAGE_PARTITIONCOUNT", "2");
-    backup.start(&mut three.0[0], "3", 16);
-    let seed = three.member(0);
-    for node in &mut three.0[1..] {
-        node.set("WK_CLUSTER_SEED", &seed);
-        node.launch();
+    let mut three = TestCluster::prepare(3, &[]);
+    three[0].set("WK_STORAGE_PARTITIONCOUNT", "2");
+    backup.start(&mut three[0], "3", 16);
+    for index in [1, 2] {
+        three.set_seed(index, 0);
+        three[index].launch();
     }
     three.wait_all();
     three.await_replicas(0, 3);
     // The restored node redials it, but not at the configured address.
-    three.0[1].kill();
-    three.0[1].restart();
+    three[1].kill();
+    three[1].restart();
     // The others have the data only from snapshots.
-    three.0[0].terminate();
-    assert!(backup.load.check(&three.0[2].api(), backup.began) == restored);
-    backup.check_sends(&three.0[2].api(), &restored);
+    three[0].terminate();
+    assert!(backup.load.check(&three[2].api(), backup.began) == restored);
+    backup.check_sends(&three[2].api(), &restored);
 
     for listener in old_nodes {
         listener.set_nonblocking(true).unwrap();

@@ -1,5 +1,4 @@
 //! The test network: a namespace per node, connected by a switch that can drop and delay packets.
-//! Falls back to loopback if namespaces are not permitted.
 
 mod namespace;
 mod switch;
@@ -26,7 +25,7 @@ pub enum Network {
     Loopback,
 }
 
-/// Runs a test on a new thread with a private network.
+/// Runs a test on a new thread with a private network. Needs root.
 pub fn with_network<T: Send>(test: impl FnOnce(&Network) -> T + Send) -> T {
     thread::scope(|scope| {
         let thread = scope.spawn(|| test(&Network::new()));
@@ -37,22 +36,14 @@ pub fn with_network<T: Send>(test: impl FnOnce(&Network) -> T + Send) -> T {
 impl Network {
     /// Confines this thread and its descendants to a new network.
     fn new() -> Self {
-        let fall_back = |e: &dyn std::fmt::Display| {
-            eprintln!("no network namespaces ({e}): all nodes share the loopback of this host");
-            Self::Loopback
-        };
-        // Probe on another thread first, because a partial setup cannot be undone.
-        if let Err(e) = Namespace::new(address(CLIENTS)) {
-            return fall_back(&e);
-        }
-        match namespace::enter(address(CLIENTS)) {
-            Err(e) => fall_back(&e),
-            Ok(tunnel) => {
-                let switch = Switch::new();
-                switch.plug(CLIENTS, tunnel);
-                Self::Hosts(switch)
-            }
-        }
+        let tunnel = namespace::enter(address(CLIENTS)).unwrap_or_else(|error| {
+            panic!(
+                "this test needs root, /dev/net/tun and iproute2 for network namespaces: {error}"
+            )
+        });
+        let switch = Switch::new();
+        switch.plug(CLIENTS, tunnel);
+        Self::Hosts(switch)
     }
 
     /// Creates a location for a node; hosts are numbered from 1.
@@ -71,18 +62,18 @@ impl Network {
     /// Disconnects a host from the clients and the `others`, or reconnects it.
     pub fn set_unplugged(&self, host: Host, others: &[Host], cut: bool) {
         let wire = Impairment { cut, ..Impairment::default() };
-        let switch = self.switch().unwrap();
+        let switch = self.switch();
         for other in others.iter().copied().chain([CLIENTS]) {
             switch.set(host, other, wire);
             switch.set(other, host, wire);
         }
     }
 
-    /// The switch, if the network supports fault injection.
-    pub fn switch(&self) -> Option<&Switch> {
+    /// The switch that injects faults.
+    pub fn switch(&self) -> &Switch {
         match self {
-            Self::Hosts(switch) => Some(switch),
-            Self::Loopback => None,
+            Self::Hosts(switch) => switch,
+            Self::Loopback => panic!("network faults need separate hosts"),
         }
     }
 }
@@ -91,115 +82,64 @@ fn address(host: Host) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, host)
 }
 
-#[cfg(test)]
-mod tests {
+mod root {
     use std::{
-        io::{Read, Write},
+        io::{self, Read, Write},
         net::{TcpListener, TcpStream},
-        process::{Child, Command, Stdio},
-        sync::Barrier,
+        thread,
         time::{Duration, Instant},
     };
 
-    use super::*;
+    use jindou_testkit::TEST_TIMEOUT;
 
-    /// Starts an echo server on port 7 of a new host, which lives as long as the second value.
-    fn echo(network: &Network, host: Host) -> (Child, Spawn) {
-        let Location::Host { spawn, .. } = network.add_host(host).unwrap() else {
-            panic!("no host");
-        };
-        let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["net::tests::echo_process", "--exact"]).env("JINDOU_ECHO", "1");
-        command.stdout(Stdio::null()).stderr(Stdio::null());
-        (spawn(command).unwrap(), spawn)
+    use super::{CLIENTS, Impairment, Network, address, namespace, with_network};
+
+    /// Listens on port 7 of a new host 1. A socket stays in the namespace that it was created in.
+    fn listen(network: &Network) -> TcpListener {
+        let on_host = || (namespace::enter(address(1)), TcpListener::bind((address(1), 7)));
+        let (tunnel, listener) = thread::spawn(on_host).join().unwrap();
+        network.switch().plug(1, tunnel.unwrap());
+        listener.unwrap()
     }
 
-    /// The child process of [`echo`], not a test.
-    #[test]
-    fn echo_process() {
-        if std::env::var_os("JINDOU_ECHO").is_none() {
-            return;
-        }
-        let listener = TcpListener::bind("0.0.0.0:7").unwrap();
-        for socket in listener.incoming() {
-            let mut socket = socket.unwrap();
-            let mut bytes = [0; 4096];
-            while let Ok(size @ 1..) = socket.read(&mut bytes) {
-                socket.write_all(&bytes[..size]).unwrap();
-            }
-        }
-    }
-
-    fn connect(host: Host) -> TcpStream {
-        let end = Instant::now() + Duration::from_secs(10);
-        let target = (address(host), 7).into();
-        loop {
-            match TcpStream::connect_timeout(&target, Duration::from_secs(1)) {
-                Ok(socket) => return socket,
-                Err(e) => assert!(Instant::now() < end, "{e}"),
-            }
-        }
-    }
-
-    fn round_trip(socket: &mut TcpStream, within: Duration) -> io::Result<Duration> {
-        let start = Instant::now();
-        socket.set_read_timeout(Some(within))?;
-        socket.write_all(b"x")?;
-        socket.read_exact(&mut [0])?;
-        Ok(start.elapsed())
+    fn connect(timeout: Duration) -> io::Result<TcpStream> {
+        TcpStream::connect_timeout(&(address(1), 7).into(), timeout)
     }
 
     #[test]
     fn switch_forwards_drops_and_delays_packets() {
         with_network(|network| {
-            let Some(wire) = network.switch() else {
-                return;
+            let (listener, switch) = (listen(network), network.switch());
+            let mut client = connect(TEST_TIMEOUT).unwrap();
+            let (mut server, _) = listener.accept().unwrap();
+            let mut receive = |timeout| {
+                server.set_read_timeout(Some(timeout))?;
+                server.read_exact(&mut [0])
             };
-            let (mut child, _host) = echo(network, 1);
-            let mut socket = connect(1);
-            round_trip(&mut socket, Duration::from_secs(5)).unwrap();
-            wire.set(1, CLIENTS, Impairment { cut: true, ..Impairment::default() });
-            assert!(round_trip(&mut socket, Duration::from_millis(300)).is_err());
-            wire.heal();
-            // TCP retransmits the lost packets.
-            socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-            socket.read_exact(&mut [0]).unwrap();
-            let delay = Duration::from_millis(30);
-            wire.set(CLIENTS, 1, Impairment { delay, ..Impairment::default() });
-            assert!(round_trip(&mut socket, Duration::from_secs(5)).unwrap() >= delay);
-            child.kill().unwrap();
-            child.wait().unwrap();
+            client.write_all(b"x").unwrap();
+            receive(TEST_TIMEOUT).unwrap();
+
+            switch.set(CLIENTS, 1, Impairment { cut: true, ..Impairment::default() });
+            client.write_all(b"x").unwrap();
+            receive(Duration::from_millis(300)).unwrap_err();
+            switch.heal();
+            // TCP retransmits the lost packet.
+            receive(TEST_TIMEOUT).unwrap();
+
+            let (delay, start) = (Duration::from_millis(30), Instant::now());
+            switch.set(CLIENTS, 1, Impairment { delay, ..Impairment::default() });
+            client.write_all(b"x").unwrap();
+            receive(TEST_TIMEOUT).unwrap();
+            assert!(start.elapsed() >= delay);
         });
     }
 
     #[test]
     fn networks_are_isolated() {
-        // The first barrier waits until both networks exist and the first has been probed.
-        let (tried, over) = (Barrier::new(2), Barrier::new(2));
-        thread::scope(|scope| {
-            scope.spawn(|| {
-                with_network(|network| {
-                    let host = network.switch().map(|_| echo(network, 1));
-                    if host.is_some() {
-                        connect(1);
-                    }
-                    tried.wait();
-                    over.wait();
-                    if let Some((mut child, _)) = host {
-                        child.kill().unwrap();
-                        child.wait().unwrap();
-                    }
-                });
-            });
-            with_network(|network| {
-                tried.wait();
-                if network.switch().is_some() {
-                    let target = (address(1), 7).into();
-                    let met = TcpStream::connect_timeout(&target, Duration::from_millis(300));
-                    assert!(met.is_err());
-                }
-                over.wait();
-            });
+        with_network(|network| {
+            let _listener = listen(network);
+            connect(TEST_TIMEOUT).unwrap();
+            with_network(|_| connect(Duration::from_millis(300)).unwrap_err());
         });
     }
 }

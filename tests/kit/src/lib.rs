@@ -30,7 +30,6 @@ pub mod volume;
 use std::{
     path::{Path, PathBuf},
     process::Command,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant, SystemTime},
 };
 
@@ -146,12 +145,6 @@ pub fn copy_dir(from: &Path, to: &Path) {
     assert!(copy.arg("-a").arg(from).arg(to).status().unwrap().success());
 }
 
-/// Serializes resource-heavy tests, such as those with many connections or much disk I/O.
-pub fn exclusive() -> MutexGuard<'static, ()> {
-    static EXCLUSIVE: Mutex<()> = Mutex::new(());
-    EXCLUSIVE.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Polls until `probe` returns a value, for at most [`TEST_TIMEOUT`].
 pub fn eventually<T>(what: &str, probe: impl FnMut() -> Option<T>) -> T {
     eventually_within(TEST_TIMEOUT, what, probe)
@@ -165,11 +158,14 @@ pub fn eventually_within<T>(
 ) -> T {
     let end = Instant::now() + timeout;
     loop {
+        let start = Instant::now();
         if let Some(found) = probe() {
             return found;
         }
         assert!(Instant::now() < end, "timed out after {timeout:?} waiting for: {what}");
-        std::thread::sleep(Duration::from_millis(10));
+        // An expensive probe must leave CPU time for the work that it awaits.
+        let delay = 4 * start.elapsed();
+        std::thread::sleep(delay.clamp(Duration::from_millis(10), Duration::from_millis(100)));
     }
 }
 
