@@ -106,7 +106,7 @@ fn run_one(seed: u64, options: &Options) -> bool {
     println!("{case:?}");
     println!(
         "{} acknowledged in {:.1} s; {}",
-        outcome.acked,
+        outcome.history.acked(),
         seconds(outcome.time_ns),
         if outcome.violations.is_empty() { "no violations" } else { "violations:" },
     );

@@ -76,6 +76,11 @@ pub struct History {
 }
 
 impl History {
+    /// The number of acknowledged attempts.
+    pub fn acked(&self) -> usize {
+        self.attempts.iter().filter_map(Attempt::acked).count()
+    }
+
     /// Whether no fault or recovery period overlaps this interval.
     fn is_fault_free(&self, from: u64, to: u64, limits: &Limits) -> bool {
         !self.faults.iter().any(|fault| fault.overlaps(from, to, limits))

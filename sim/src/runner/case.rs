@@ -48,13 +48,17 @@ impl Case {
         if rng.chance(10) && case.allows(WorkloadFeature::Bursts) {
             case.features.push(WorkloadFeature::Bursts);
         }
-        if SimRng::new(seed, "changes").chance(10) {
-            case.features.push(WorkloadFeature::Changes);
-        }
+        let rare = [
+            (WorkloadFeature::Changes, "changes"),
+            (WorkloadFeature::Rooms, "rooms"),
+            (WorkloadFeature::Erasure, "erasure"),
+        ];
+        let enabled = rare.into_iter().filter(|(_, stream)| SimRng::new(seed, stream).chance(10));
+        case.features.extend(enabled.map(|(feature, _)| feature));
         case
     }
 
-    /// Like [`Self::from_seed`], with default limits, unlimited links, and no bursts or changes.
+    /// Like [`Self::from_seed`], with default limits, unlimited links, and only common features.
     pub fn unconstrained(seed: u64) -> Self {
         let mut rng = SimRng::new(seed, "case");
         let node_count = *rng.pick(&[1, 3, 3, 3, 3, 3, 3, 5]);

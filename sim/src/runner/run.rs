@@ -41,8 +41,8 @@ pub struct Outcome {
     pub violations: Vec<Violation>,
     /// Elapsed virtual time.
     pub time_ns: u64,
-    /// Messages that were acknowledged.
-    pub acked: usize,
+    /// Empty if the run ended early.
+    pub history: history::History,
     /// The trace, if enabled.
     pub lines: Vec<String>,
 }
@@ -170,10 +170,7 @@ async fn exercise(
     let mut violations = history::check_within(&history, &limits);
     violations.extend(compare(cluster).await);
     violations.extend(undrained);
-    let acked =
-        |attempt: &&history::Attempt| matches!(attempt.outcome, history::Outcome::Acked { .. });
-    let acked = history.attempts.iter().filter(acked).count();
-    Ok(Outcome { violations, acked, ..Outcome::default() })
+    Ok(Outcome { violations, history, ..Outcome::default() })
 }
 
 /// No random fault forks the history, so no node may report a fork.

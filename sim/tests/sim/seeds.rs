@@ -4,7 +4,8 @@ use std::sync::Mutex;
 
 use jindou_sim::{
     Case, TraceLevel,
-    faults::FaultScenario::{ClockJump, Kill, KillAll, Partition, Rolling, Upgrade, Wipe},
+    faults::FaultScenario::{self, ClockJump, Kill, KillAll, Partition, Rolling, Upgrade, Wipe},
+    history::{BARRED, ErasureState, History, Stay},
     run_case,
     runner::case::Startup,
     sweep,
@@ -25,19 +26,62 @@ fn g1_to_g16_hold_under_random_faults() {
     assert!(broken.is_empty(), "{}\nreplay: cargo xtask sim --seed N --trace", broken.join("\n"));
 }
 
-/// A wiped node receives a snapshot, and a partitioned one returns with outdated content.
-#[test]
-fn changes_survive_failover_snapshots_and_a_wrong_clock() {
-    let scenarios = [[Kill, Wipe], [Partition, Rolling], [ClockJump, Kill], [Upgrade, KillAll]];
-    for (seed, faults) in (0..).zip(scenarios) {
+/// Runs a feature on three nodes, once per pair of faults. Returns the checked histories.
+fn run_feature(feature: WorkloadFeature, scenarios: &[[FaultScenario; 2]]) -> Vec<History> {
+    let run = |(seed, faults): (u64, &[FaultScenario; 2])| {
         let case = Case {
             node_count: 3,
             startup: Startup::Together,
             faults: faults.to_vec(),
-            features: vec![WorkloadFeature::Changes],
+            features: vec![feature],
             client_count_max: 1,
             ..Case::unconstrained(seed)
         };
-        assert_eq!(run_case(&case, TraceLevel::None).violations, [], "{case:?}");
+        let outcome = run_case(&case, TraceLevel::None);
+        assert_eq!(outcome.violations, [], "{case:?}");
+        outcome.history
+    };
+    (0..).zip(scenarios).map(run).collect()
+}
+
+/// A wiped node receives a snapshot, and a partitioned one returns with outdated content.
+#[test]
+fn changes_survive_failover_snapshots_and_a_wrong_clock() {
+    let scenarios = [[Kill, Wipe], [Partition, Rolling], [ClockJump, Kill], [Upgrade, KillAll]];
+    run_feature(WorkloadFeature::Changes, &scenarios);
+}
+
+/// Viewers also join on a wiped node that does not know the cluster's entry format yet.
+#[test]
+fn rooms_deliver_and_bar_across_faults() {
+    let scenarios = [[Kill, Wipe], [Partition, Rolling], [Wipe, Wipe], [Upgrade, KillAll]];
+    let histories = run_feature(WorkloadFeature::Rooms, &scenarios);
+    for History { room, .. } in &histories {
+        let deliveries: usize = room.stays.iter().map(|stay| stay.received.len()).sum();
+        assert!(room.messages.is_some() && deliveries > 50, "{deliveries} deliveries");
+        assert!(room.stays.iter().any(|stay| stay.removed.is_some()));
+        assert!(room.stays.iter().any(|stay| stay.reason == BARRED));
+        assert!(room.sends.iter().any(|send| send.stay.is_some()));
     }
+    let fault = &histories[0].faults[0];
+    let survives = |stay: &Stay| {
+        stay.joined < fault.start && stay.received.iter().any(|(at, _)| *at > fault.end)
+    };
+    assert!(histories[0].room.stays.iter().any(survives), "no viewer stayed during {fault:?}");
+}
+
+#[test]
+fn erasures_finish_across_faults() {
+    let scenarios = [[Kill, Wipe], [Partition, Rolling], [KillAll, KillAll], [Upgrade, Kill]];
+    let mut interrupted = 0;
+    for History { erasures, faults, .. } in run_feature(WorkloadFeature::Erasure, &scenarios) {
+        assert!(!erasures.is_empty());
+        for erasure in erasures {
+            let done = erasure.states.iter().find(|read| read.state == ErasureState::Done).unwrap();
+            let running = erasure.acked..done.start;
+            interrupted += faults.iter().filter(|fault| running.contains(&fault.start)).count();
+            assert!(erasure.views.len() >= 3, "{erasure:?}");
+        }
+    }
+    assert!(interrupted >= 3, "only {interrupted} faults began during an erasure");
 }

@@ -22,7 +22,7 @@ use futures::{
     executor::LocalPool,
     future::{AbortHandle, Abortable},
 };
-use jindou_history::{Fault, History, Kind, Outcome, Placement};
+use jindou_history::{Fault, History, Kind, Placement};
 use jindou_workload::{
     Environment, RETRY_DELAY, SharedHistory, SimRng, Workload, WorkloadPlan, nanos,
 };
@@ -129,8 +129,7 @@ impl World {
 
     /// How many messages were acknowledged by now.
     pub fn acked(&self) -> usize {
-        let acked = |outcome: &Outcome| matches!(outcome, Outcome::Acked { .. });
-        self.history.lock().attempts.iter().filter(|attempt| acked(&attempt.outcome)).count()
+        self.history.lock().acked()
     }
 
     /// The history so far.
