@@ -1,26 +1,111 @@
-//! Sends control requests to shards and nodes, and writes to the metadata group.
+//! Sends control requests to shards and nodes, collects their status, and writes to the metadata group.
 
-use std::time::Duration;
+use std::{
+    rc::{Rc, Weak},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::future::join_all;
 use jindou_core::{
     effect::RemoteTarget,
     model::id::{NodeId, RaftGroupId, ShardId},
     request::{ClusterWrite, Reply, Request, Target},
+    util::timer_alignment::aligned_delay_ms,
 };
 use openraft::AsyncRuntime;
 
 use crate::{
-    METADATA_GROUP, Runtime,
+    GroupStatus, METADATA_GROUP, Runtime,
     control::{
-        Control, ControlError, STATUS_TIMEOUT,
-        message::{ControlRequest, ControlResponse, read_response, to_bytes},
+        ClusterView, ControlError, ControlShared, Host, HostError, NodeReport, STATUS_TIMEOUT,
+        Settings,
+        handlers::Handler,
+        message::{ControlRequest, ControlResponse, GroupReport, read_response, to_bytes},
+        metadata::SharedMetadata,
     },
+    multi_raft::Groups,
 };
 
-impl Control {
+/// What every control-plane component needs: the shard, the node's settings and metadata, and
+/// requests to other shards and nodes. It has no state of its own.
+#[derive(Clone)]
+pub(super) struct Client {
+    host: Rc<dyn Host>,
+    shared: Arc<ControlShared>,
+    /// Receives the requests to this shard. Weak, because it sends requests itself.
+    handler: Weak<Handler>,
+}
+
+impl Client {
+    pub(super) fn new(
+        host: Rc<dyn Host>,
+        shared: Arc<ControlShared>,
+        handler: Weak<Handler>,
+    ) -> Self {
+        Self { host, shared, handler }
+    }
+
+    /// The hosting shard.
+    pub(super) fn host(&self) -> &dyn Host {
+        &*self.host
+    }
+
+    pub(super) fn shared(&self) -> &ControlShared {
+        &self.shared
+    }
+
+    /// The configuration.
+    pub(super) fn settings(&self) -> &Settings {
+        &self.shared.settings
+    }
+
+    /// The cluster metadata.
+    pub(super) fn metadata(&self) -> &SharedMetadata {
+        &self.shared.metadata
+    }
+
+    pub(super) fn groups(&self) -> &Groups {
+        self.host.groups()
+    }
+
+    pub(super) fn random_u32(&self) -> Result<u32, ControlError> {
+        let [a, b, c, d, ..] = self.host.random_bytes()?;
+        Ok(u32::from_le_bytes([a, b, c, d]))
+    }
+
+    /// Sleeps for at most `period`, aligned to the wall clock. The polls of all nodes then reach a
+    /// shard together, instead of each waking it.
+    pub(super) async fn sleep_aligned(&self, period: Duration) {
+        let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
+        let delay_ms = aligned_delay_ms(period_ms, self.host().now().unix_ms);
+        Runtime::sleep(Duration::from_millis(delay_ms)).await;
+    }
+
+    /// Whether this shard leads the metadata group.
+    pub(super) fn is_metadata_leader(&self) -> bool {
+        self.groups().is_leading(METADATA_GROUP) && !self.groups().is_shutting_down()
+    }
+
+    /// Status reports for this shard's replicas.
+    pub(super) fn reports(&self) -> Vec<GroupReport> {
+        let (groups, now_ms) = (self.groups(), self.host().now().mono_ms);
+        let report = |raft_group| {
+            groups.status(raft_group).map(|status| report(raft_group, &status, now_ms))
+        };
+        groups.raft_groups().into_iter().filter_map(report).collect()
+    }
+
+    /// Sends a request to this shard.
+    pub(super) async fn request_own_shard(&self, request: ControlRequest) -> ControlResponse {
+        match self.handler.upgrade() {
+            Some(handler) => handler.handle(request).await,
+            None => ControlResponse::retryable(HostError::ApiUnavailable),
+        }
+    }
+
     /// Sends a request to a shard of any node, including this one.
-    pub async fn request_node(
+    pub(super) async fn request_node(
         &self,
         to: NodeId,
         place: RemoteTarget,
@@ -33,7 +118,7 @@ impl Control {
                 RemoteTarget::RaftGroup(raft_group) => self.shard_of(raft_group),
             };
             if shard == self.host().shard() {
-                return self.handle(request).await;
+                return self.request_own_shard(request).await;
             }
             return self.host().request_shard(shard, request).await;
         }
@@ -75,7 +160,7 @@ impl Control {
     }
 
     /// Sends a request to the core.
-    pub async fn request(&self, to: Target, request: Request) -> Reply {
+    pub(super) async fn request(&self, to: Target, request: Request) -> Reply {
         self.host().request(to, request).await
     }
 
@@ -83,7 +168,7 @@ impl Control {
     ///
     /// # Errors
     /// The metadata group has no quorum.
-    pub async fn write(
+    pub(super) async fn write(
         &self,
         entries: Vec<(String, Vec<u8>)>,
         if_absent: bool,
@@ -96,5 +181,69 @@ impl Control {
             Reply::Failed(failure) => Err(failure.into()),
             _ => Err(ControlError::UnexpectedReply),
         }
+    }
+
+    /// Collects group status from every node that responds.
+    pub(super) async fn observe_cluster(&self) -> ClusterView {
+        let nodes: Vec<NodeId> =
+            self.metadata().read(|metadata| metadata.nodes.keys().copied().collect());
+        let requests = nodes.into_iter().map(|node| self.observe_node(node));
+        let mut observed = ClusterView::default();
+        for (node, report) in join_all(requests).await.into_iter().flatten() {
+            observed.add(node, report);
+        }
+        observed
+    }
+
+    pub(super) async fn observe_node(&self, node: NodeId) -> Option<(NodeId, NodeReport)> {
+        let request = |shard| {
+            self.request_node(
+                node,
+                RemoteTarget::Shard(ShardId(shard)),
+                ControlRequest::Groups,
+                STATUS_TIMEOUT,
+            )
+        };
+        let response = request(0).await;
+        let ControlResponse::Groups { mut groups, shard_count, uptime_s, version, format, unix_ms } =
+            response
+        else {
+            return None;
+        };
+        let clock_ahead_ms =
+            (unix_ms != 0).then(|| unix_ms.saturating_sub(self.host().now().unix_ms));
+        for response in join_all((1..shard_count).map(request)).await {
+            let ControlResponse::Groups { groups: more, .. } = response else { return None };
+            groups.extend(more);
+        }
+        Some((node, NodeReport { groups, shard_count, uptime_s, version, format, clock_ahead_ms }))
+    }
+
+    /// The total of entries applied by this node's groups: a rough measure of its data.
+    pub(super) async fn entry_count(&self) -> u64 {
+        let own = self.observe_node(self.settings().node).await;
+        own.map_or(0, |(_, report)| report.groups.iter().map(|group| group.applied).sum())
+    }
+}
+
+/// Converts a group's status to the form sent to other nodes.
+fn report(raft_group: RaftGroupId, status: &GroupStatus, now_ms: u64) -> GroupReport {
+    let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
+    GroupReport {
+        slot: raft_group.0,
+        leader: status.leader.map(|leader| leader.0),
+        leads: status.leading && now_ms < status.lease_ms,
+        term: status.term,
+        voters: ids(&status.voters),
+        voter_sets: status.voter_sets.iter().map(|set| ids(set)).collect(),
+        learners: ids(&status.learners),
+        last: status.last_log.unwrap_or(0),
+        applied: status.applied.unwrap_or(0),
+        committed: status.committed.unwrap_or(0),
+        changing: status.changing,
+        non_voting: !status.may_vote,
+        retiring: status.retiring,
+        stalled: status.stalled,
+        lagging: ids(&status.lagging),
     }
 }

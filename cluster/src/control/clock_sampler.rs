@@ -1,21 +1,20 @@
 //! Samples the members' wall clocks on the first shard, and publishes their medians to all shards
-//! as the [`ClusterTime`].
+//! as the [`ClusterTime`](jindou_core::model::cluster_time::ClusterTime).
 
 use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
 use jindou_core::{
     effect::RemoteTarget,
-    model::{
-        cluster_time::ClusterTime,
-        id::{NodeId, ShardId},
-    },
+    model::id::{NodeId, ShardId},
 };
+use openraft::AsyncRuntime as _;
 
 use super::{
-    Control,
+    Client,
     message::{ControlRequest, ControlResponse},
 };
+use crate::Runtime;
 
 /// The interval until the time is known. Writes wait for it, so it is well below an election timeout.
 const STARTUP_INTERVAL: Duration = Duration::from_millis(50);
@@ -25,48 +24,41 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// A sample understates a clock by up to its round trip, so slower ones are discarded.
 const ROUND_TRIP_MAX_MS: u64 = 2_000;
 
-impl Control {
-    /// Makes this shard distrust the local clock until the first sample.
-    pub(super) fn await_cluster_time(&self) {
-        self.host().set_cluster_time(ClusterTime::Unknown);
-    }
-
-    /// Runs for the lifetime of the node. An unreachable member's last sample stays valid, because
-    /// it is relative to the monotonic clock.
-    pub(super) async fn sample_clocks(&self) {
-        let mut offsets: BTreeMap<NodeId, i64> = BTreeMap::new();
-        loop {
-            let own = self.settings().node;
-            let peers = self.host().peers().into_iter();
-            let nodes = peers.filter_map(|(node, is_up)| is_up.then_some(node)).chain([own]);
-            let samples = join_all(nodes.map(|node| self.sample_clock(node))).await;
-            offsets.extend(samples.into_iter().flatten());
-            let members: Vec<NodeId> =
-                self.metadata().read(|metadata| metadata.nodes.keys().copied().collect());
-            offsets.retain(|node, _| *node == own || members.contains(node));
-            let medians = medians(offsets.values().copied().collect());
-            if medians.is_none() && members != [own] {
-                self.sleep(STARTUP_INTERVAL).await;
-                continue;
-            }
-            self.request_all_shards(ControlRequest::ClusterTime { medians }).await;
-            let is_complete = offsets.len() >= members.len();
-            self.sleep(if is_complete { INTERVAL } else { INCOMPLETE_INTERVAL }).await;
+/// Runs for the lifetime of the node. An unreachable member's last sample stays valid, because
+/// it is relative to the monotonic clock.
+pub(super) async fn run(client: &Client) {
+    let mut offsets: BTreeMap<NodeId, i64> = BTreeMap::new();
+    loop {
+        let own = client.settings().node;
+        let peers = client.host().peers().into_iter();
+        let nodes = peers.filter_map(|(node, is_up)| is_up.then_some(node)).chain([own]);
+        let samples = join_all(nodes.map(|node| sample_clock(client, node))).await;
+        offsets.extend(samples.into_iter().flatten());
+        let members: Vec<NodeId> =
+            client.metadata().read(|metadata| metadata.nodes.keys().copied().collect());
+        offsets.retain(|node, _| *node == own || members.contains(node));
+        let medians = medians(offsets.values().copied().collect());
+        if medians.is_none() && members != [own] {
+            Runtime::sleep(STARTUP_INTERVAL).await;
+            continue;
         }
+        client.request_all_shards(ControlRequest::ClusterTime { medians }).await;
+        let is_complete = offsets.len() >= members.len();
+        Runtime::sleep(if is_complete { INTERVAL } else { INCOMPLETE_INTERVAL }).await;
     }
+}
 
-    /// The offset of a node's wall clock from the local monotonic clock, in ms.
-    async fn sample_clock(&self, node: NodeId) -> Option<(NodeId, i64)> {
-        let sent_ms = self.host().now().mono_ms;
-        let place = RemoteTarget::Shard(ShardId(0));
-        let timeout = Duration::from_millis(ROUND_TRIP_MAX_MS);
-        let response = self.request_node(node, place, ControlRequest::Groups, timeout).await;
-        let received_ms = self.host().now().mono_ms;
-        let ControlResponse::Groups { unix_ms, .. } = response else { return None };
-        // The first release reports no time. A paused process may see a late response before its timeout.
-        (unix_ms != 0 && received_ms - sent_ms <= ROUND_TRIP_MAX_MS)
-            .then(|| (node, unix_ms.saturating_sub_unsigned(received_ms)))
-    }
+/// The offset of a node's wall clock from the local monotonic clock, in ms.
+async fn sample_clock(client: &Client, node: NodeId) -> Option<(NodeId, i64)> {
+    let sent_ms = client.host().now().mono_ms;
+    let place = RemoteTarget::Shard(ShardId(0));
+    let timeout = Duration::from_millis(ROUND_TRIP_MAX_MS);
+    let response = client.request_node(node, place, ControlRequest::Groups, timeout).await;
+    let received_ms = client.host().now().mono_ms;
+    let ControlResponse::Groups { unix_ms, .. } = response else { return None };
+    // The first release reports no time. A paused process may see a late response before its timeout.
+    (unix_ms != 0 && received_ms - sent_ms <= ROUND_TRIP_MAX_MS)
+        .then(|| (node, unix_ms.saturating_sub_unsigned(received_ms)))
 }
 
 /// The lower and upper median of at least two clocks.

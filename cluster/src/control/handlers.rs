@@ -1,7 +1,10 @@
 //! Handlers for control requests from peers and operators: node changes, leadership transfers and
 //! status.
 
-use std::time::{Duration, Instant};
+use std::{
+    rc::Rc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
@@ -15,10 +18,16 @@ use jindou_core::{
 use openraft::AsyncRuntime;
 
 use super::{
-    Control, STATUS_TIMEOUT,
-    bootstrap::negotiation::SETTINGS_MISMATCH,
+    Client, STATUS_TIMEOUT,
+    address_discovery::{known_addresses, note_address},
+    bootstrap::{introduction, negotiation::SETTINGS_MISMATCH},
+    join::JoinHandler,
     message::{ControlRequest, ControlResponse, NodeChange, read_request, to_bytes},
     metadata::{Member, MemberStatus, drained_entry, node_entry},
+    node_record::RecordStore,
+    quorum_status::{quorum_loss, quorum_loss_after_stop},
+    recovery::forced::ForcedRecovery,
+    verify::Verifier,
 };
 use crate::{METADATA_GROUP, Node, Runtime};
 
@@ -27,10 +36,21 @@ const TRANSFER_INTERVAL: Duration = Duration::from_millis(50);
 /// How many times a request may be forwarded towards the metadata leader.
 const HOPS_MAX: u8 = 3;
 
-impl Control {
+/// Handles the requests to one shard.
+pub(super) struct Handler {
+    client: Client,
+    record: Rc<RecordStore>,
+    verifier: Rc<Verifier>,
+}
+
+impl Handler {
+    pub(super) fn new(client: Client, record: Rc<RecordStore>) -> Self {
+        Self { verifier: Rc::new(Verifier::new(client.clone())), client, record }
+    }
+
     /// Handles an encoded request from another node. `is_authenticated`: it knows the cluster
     /// secret.
-    pub fn handle_peer_request(
+    pub(super) fn handle_peer_request(
         &self,
         from: NodeId,
         is_authenticated: bool,
@@ -57,6 +77,7 @@ impl Control {
         request: ControlRequest,
     ) -> ControlResponse {
         let (is_member, has_secret) = self
+            .client
             .metadata()
             .read(|metadata| (metadata.nodes.contains_key(&from), metadata.secret.is_some()));
         let is_own_join = match &request {
@@ -86,47 +107,47 @@ impl Control {
                 ControlResponse::reject(format!("node {} is not authenticated", from.0))
             }
             ControlRequest::Here { addr } => {
-                self.note_address(from, addr);
+                note_address(&self.client, from, addr);
                 ControlResponse::Done
             }
             ControlRequest::Addresses { addr } => {
-                self.note_address(from, addr);
-                self.known_addresses()
+                note_address(&self.client, from, addr);
+                known_addresses(&self.client)
             }
             request => self.handle(request).await,
         }
     }
 
     /// Handles a request on this shard.
-    pub fn handle(&self, request: ControlRequest) -> LocalBoxFuture<'_, ControlResponse> {
+    pub(super) fn handle(&self, request: ControlRequest) -> LocalBoxFuture<'_, ControlResponse> {
         Box::pin(self.dispatch(request))
     }
 
     async fn dispatch(&self, request: ControlRequest) -> ControlResponse {
         match request {
             ControlRequest::Introduce { .. } => {
-                ControlResponse::Introduced { own: self.introduction().await }
+                ControlResponse::Introduced { own: introduction(&self.client, &self.record).await }
             }
             ControlRequest::Addresses { .. } | ControlRequest::Here { .. } => {
                 ControlResponse::reject("this request is only accepted from another node")
             }
             ControlRequest::Verify { slot: raft_group } => {
-                self.on_verify(RaftGroupId(raft_group)).await
+                self.verifier.on_verify(RaftGroupId(raft_group)).await
             }
             ControlRequest::PauseApply { slot: raft_group } => {
-                self.on_pause_apply(RaftGroupId(raft_group))
+                self.verifier.on_pause_apply(RaftGroupId(raft_group))
             }
             ControlRequest::Hash { slot: raft_group, index } => {
-                self.on_hash(RaftGroupId(raft_group), index).await
+                self.verifier.on_hash(RaftGroupId(raft_group), index).await
             }
             ControlRequest::Groups => {
-                let now = self.host().now();
+                let now = self.client.host().now();
                 ControlResponse::Groups {
-                    groups: self.reports(),
-                    shard_count: self.settings().shard_count,
+                    groups: self.client.reports(),
+                    shard_count: self.client.settings().shard_count,
                     uptime_s: now.mono_ms / 1_000,
-                    version: self.settings().version.clone(),
-                    format: self.settings().format,
+                    version: self.client.settings().version.clone(),
+                    format: self.client.settings().format,
                     unix_ms: now.unix_ms,
                 }
             }
@@ -134,30 +155,34 @@ impl Control {
                 self.prepare_shutdown().await;
                 ControlResponse::Done
             }
-            ControlRequest::Distrust => match self.groups().revoke_votes().await {
+            ControlRequest::Distrust => match self.client.groups().revoke_votes().await {
                 Ok(()) => ControlResponse::Done,
                 Err(error) => ControlResponse::retryable(error),
             },
             ControlRequest::ClusterTime { medians } => {
-                let has_age_limit = self.metadata().read(|metadata| metadata.has_age_limit);
+                let has_age_limit = self.client.metadata().read(|metadata| metadata.has_age_limit);
                 let time = |(lower_ms, upper_ms)| ClusterTime::Medians {
                     lower_ms,
                     upper_ms,
                     has_age_limit,
                 };
-                self.host().set_cluster_time(medians.map_or(ClusterTime::Local, time));
+                self.client.host().set_cluster_time(medians.map_or(ClusterTime::Local, time));
                 ControlResponse::Done
             }
             ControlRequest::IdTimes { after_ms, until_ms } => {
-                self.host().set_id_times(after_ms, until_ms);
+                self.client.host().set_id_times(after_ms, until_ms);
                 ControlResponse::Done
             }
-            ControlRequest::Recover => self.recover().await,
-            ControlRequest::RecoverShard => self.recover_shard().await,
+            ControlRequest::Recover => {
+                ForcedRecovery::new(&self.client, &self.record).recover().await
+            }
+            ControlRequest::RecoverShard => {
+                ForcedRecovery::new(&self.client, &self.record).recover_shard().await
+            }
             ControlRequest::Close { slot: raft_group } => {
                 // If the replica is re-added meanwhile, the leader's next frame reopens it.
-                if !self.groups().is_leading(RaftGroupId(raft_group)) {
-                    self.groups().close(RaftGroupId(raft_group)).await;
+                if !self.client.groups().is_leading(RaftGroupId(raft_group)) {
+                    self.client.groups().close(RaftGroupId(raft_group)).await;
                 }
                 ControlResponse::Done
             }
@@ -165,33 +190,37 @@ impl Control {
                 self.set_voters(RaftGroupId(raft_group), voters).await
             }
             ControlRequest::Transfer { slot: raft_group, to } => {
-                match self.groups().transfer(RaftGroupId(raft_group), NodeId(to)).await {
+                match self.client.groups().transfer(RaftGroupId(raft_group), NodeId(to)).await {
                     Ok(()) => ControlResponse::Done,
                     Err(error) => ControlResponse::retryable(error),
                 }
             }
             ControlRequest::Join { .. } | ControlRequest::Node { .. }
-                if !self.is_metadata_leader() =>
+                if !self.client.is_metadata_leader() =>
             {
                 self.forward_to_leader(request).await
             }
             ControlRequest::Join { fingerprint, .. }
-                if fingerprint != self.settings().fingerprint =>
+                if fingerprint != self.client.settings().fingerprint =>
             {
                 ControlResponse::reject(SETTINGS_MISMATCH)
             }
-            ControlRequest::Join { format, .. } if format < self.metadata().read(|m| m.format) => {
+            ControlRequest::Join { format, .. }
+                if format < self.client.metadata().read(|m| m.format) =>
+            {
                 ControlResponse::reject(
                     "the cluster uses an entry format that this release cannot read: upgrade to the cluster's release or a later one",
                 )
             }
             ControlRequest::Join { node, addr, api_url, blank, entries, .. } => {
-                self.on_join(NodeId(node), addr, api_url, blank, entries).await
+                let handler = JoinHandler::new(&self.client, &self.record);
+                handler.on_join(NodeId(node), addr, api_url, blank, entries).await
             }
             ControlRequest::Node { node, change, .. } => {
                 self.change_node(NodeId(node), change).await
             }
-            ControlRequest::Report { asked: query } => match self.host().report(query).await {
+            ControlRequest::Report { asked: query } => match self.client.host().report(query).await
+            {
                 Ok(told) => ControlResponse::Report { told },
                 Err(reason) => ControlResponse::retryable(reason),
             },
@@ -203,24 +232,24 @@ impl Control {
 
     /// Transfers all leadership for a shutdown, including any that this node wins afterwards.
     async fn prepare_shutdown(&self) {
-        if self.host().shard() == ShardId(0) {
-            if !self.host().peers().is_empty()
+        if self.client.host().shard() == ShardId(0) {
+            if !self.client.host().peers().is_empty()
                 && let (None, Some(missing)) =
-                    (self.quorum_loss().await, self.quorum_loss_after_stop().await)
+                    (quorum_loss(&self.client).await, quorum_loss_after_stop(&self.client).await)
             {
                 tracing::warn!(reason = %missing, "stopping this node loses quorum");
             }
-            self.persist_positions().await;
+            self.record.persist_positions().await;
         }
         let begin = Instant::now();
-        let count = self.groups().transfer_all_leadership().await;
-        let (shard, elapsed) = (self.host().shard().0, begin.elapsed());
+        let count = self.client.groups().transfer_all_leadership().await;
+        let (shard, elapsed) = (self.client.host().shard().0, begin.elapsed());
         tracing::info!(shard, groups = count, elapsed = ?elapsed, "transferred leadership");
-        let control = self.clone();
+        let client = self.client.clone();
         drop(Runtime::spawn(async move {
             loop {
-                control.sleep(TRANSFER_INTERVAL).await;
-                control.groups().transfer_all_leadership().await;
+                Runtime::sleep(TRANSFER_INTERVAL).await;
+                client.groups().transfer_all_leadership().await;
             }
         }));
     }
@@ -234,9 +263,9 @@ impl Control {
                 return ControlResponse::retryable("the metadata group's leader is changing");
             }
         }
-        match self.host().router().leader(METADATA_GROUP) {
+        match self.client.host().router().leader(METADATA_GROUP) {
             Some(leader) => {
-                Box::pin(self.request_node(
+                Box::pin(self.client.request_node(
                     leader,
                     RemoteTarget::RaftGroup(METADATA_GROUP),
                     request,
@@ -244,7 +273,7 @@ impl Control {
                 ))
                 .await
             }
-            None => ControlResponse::retryable(match self.quorum_loss().await {
+            None => ControlResponse::retryable(match quorum_loss(&self.client).await {
                 Some(missing) => format!("the cluster cannot accept changes: {missing}"),
                 None => "the metadata group has no known leader".to_owned(),
             }),
@@ -252,7 +281,7 @@ impl Control {
     }
 
     async fn set_voters(&self, raft_group: RaftGroupId, voters: Vec<u64>) -> ControlResponse {
-        let members: Result<Vec<(NodeId, Node)>, u64> = self.metadata().read(|metadata| {
+        let members: Result<Vec<(NodeId, Node)>, u64> = self.client.metadata().read(|metadata| {
             voters
                 .iter()
                 .map(|id| {
@@ -264,7 +293,7 @@ impl Control {
         });
         match members {
             Err(id) => ControlResponse::retryable(format!("unknown node {id}")),
-            Ok(members) => match self.groups().change_voters(raft_group, &members).await {
+            Ok(members) => match self.client.groups().change_voters(raft_group, &members).await {
                 Ok(()) => ControlResponse::Done,
                 Err(error) => ControlResponse::retryable(error),
             },
@@ -272,7 +301,7 @@ impl Control {
     }
 
     async fn change_node(&self, node: NodeId, change: NodeChange) -> ControlResponse {
-        let (known, others) = self.metadata().read(|metadata| {
+        let (known, others) = self.client.metadata().read(|metadata| {
             let others = metadata.data_nodes().into_iter().filter(|id| *id != node).count();
             (metadata.nodes.get(&node).cloned(), others)
         });
@@ -293,7 +322,7 @@ impl Control {
             NodeChange::Drain => drained_entry(node, true),
             NodeChange::Resume => drained_entry(node, false),
         };
-        match self.write(vec![entry], false).await {
+        match self.client.write(vec![entry], false).await {
             Ok(()) => ControlResponse::Done,
             Err(reason) => ControlResponse::retryable(reason),
         }
@@ -308,7 +337,7 @@ impl Control {
         before: Option<u64>,
         limit: u64,
     ) -> ControlResponse {
-        let reports = self.reports();
+        let reports = self.client.reports();
         let Some(group) = reports.iter().find(|group| group.slot == raft_group.0) else {
             return ControlResponse::reject("the node has no replica of the Raft group");
         };
@@ -325,7 +354,7 @@ impl Control {
         let (mut start, mut lines) = (range.start, Vec::new());
         // Read page by page to bound the memory used by large entries.
         while start < range.end {
-            let items = match self.groups().log_page(raft_group, start..range.end).await {
+            let items = match self.client.groups().log_page(raft_group, start..range.end).await {
                 Ok(items) => items,
                 Err(reason) => return ControlResponse::retryable(reason),
             };

@@ -1,73 +1,37 @@
 //! Joining a cluster: a node sends a request to any member, and the metadata leader admits it.
 
-use std::time::Duration;
-
 use jindou_core::model::id::NodeId;
 
 use super::{
-    Control, ControlError,
+    Client, Settings,
     message::{ControlRequest, ControlResponse},
-    metadata::{Member, MemberStatus, Metadata, drained_entry, node_entry, removed_entry},
-    node_record::{JoinCredentials, RecoveryState},
+    metadata::{Member, MemberStatus, drained_entry, node_entry, removed_entry},
+    node_record::{RecordStore, RecoveryState},
 };
 
-const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
-
-impl Control {
-    /// Joins through a member. The error is operator-facing.
-    pub(super) async fn join_through(
-        &self,
-        node: NodeId,
-        addr: String,
-    ) -> Result<(), ControlError> {
-        let request = self.join_request(true, 0);
-        let failed =
-            |cause| ControlError::Join { node: node.0, addr: addr.clone(), cause: Box::new(cause) };
-        let response = self.request_address(addr.clone(), &request, JOIN_TIMEOUT).await;
-        let (_, response) = response.map_err(failed)?;
-        match response {
-            ControlResponse::Joined { cluster_id, secret, nodes, ids_after_ms } => {
-                if let Some(ids_after_ms) = ids_after_ms {
-                    self.skip_restored_ids(ids_after_ms).await?;
-                }
-                let nodes = nodes.into_iter().map(|(id, member)| (NodeId(id), member)).collect();
-                let joined = Some(JoinCredentials { cluster_id, secret: secret.clone() });
-                self.persist_record(|record| (record.agreed, record.joined) = (None, joined))
-                    .await?;
-                let secret = bytes::Bytes::from(secret);
-                self.metadata().seed(Metadata {
-                    cluster_id,
-                    expected_id: cluster_id,
-                    secret: Some(secret).filter(|secret| !secret.is_empty()),
-                    nodes,
-                    ..Metadata::default()
-                });
-                // Start a new disk generation if needed, so that positions of a previous disk no
-                // longer count as a rollback.
-                self.handle_rollback().await?;
-                // Must precede the next handshake.
-                self.on_metadata_changed();
-                tracing::info!(through = node.0, "joined the cluster");
-                Ok(())
-            }
-            ControlResponse::Failed { reason, .. } => Err(failed(ControlError::Rejected(reason))),
-            _ => Err(failed(ControlError::UnexpectedResponse)),
-        }
+/// Builds this node's request to join or to update its addresses.
+pub(super) fn join_request(settings: &Settings, blank: bool, entries: u64) -> ControlRequest {
+    ControlRequest::Join {
+        node: settings.node.0,
+        addr: settings.addr.clone().unwrap_or_default(),
+        api_url: settings.api_url.clone(),
+        fingerprint: settings.fingerprint,
+        blank,
+        format: settings.format,
+        entries,
+        hops: 0,
     }
+}
 
-    /// Builds this node's request to join or to update its addresses.
-    pub(super) fn join_request(&self, blank: bool, entries: u64) -> ControlRequest {
-        let settings = self.settings();
-        ControlRequest::Join {
-            node: settings.node.0,
-            addr: settings.addr.clone().unwrap_or_default(),
-            api_url: settings.api_url.clone(),
-            fingerprint: settings.fingerprint,
-            blank,
-            format: settings.format,
-            entries,
-            hops: 0,
-        }
+/// Admits nodes on the metadata leader.
+pub(super) struct JoinHandler<'a> {
+    client: &'a Client,
+    record: &'a RecordStore,
+}
+
+impl<'a> JoinHandler<'a> {
+    pub(super) fn new(client: &'a Client, record: &'a RecordStore) -> Self {
+        Self { client, record }
     }
 
     /// Handles a join or an address update.
@@ -79,19 +43,20 @@ impl Control {
         blank: bool,
         entries: u64,
     ) -> ControlResponse {
-        let (known, is_bootstrapped, was_removed, was_drained) = self.metadata().read(|metadata| {
-            let known = metadata.nodes.get(&node).cloned();
-            let was_drained = known.is_none() && metadata.drained.contains(&node);
-            (known, metadata.is_stored, metadata.removed.contains(&node), was_drained)
-        });
+        let (known, is_bootstrapped, was_removed, was_drained) =
+            self.client.metadata().read(|metadata| {
+                let known = metadata.nodes.get(&node).cloned();
+                let was_drained = known.is_none() && metadata.drained.contains(&node);
+                (known, metadata.is_stored, metadata.removed.contains(&node), was_drained)
+            });
         let is_in_progress = |recovering: &RecoveryState| !recovering.is_done;
         let is_recovering =
-            self.record(|record| record.recovering.as_ref().is_some_and(is_in_progress));
+            self.record.read(|record| record.recovering.as_ref().is_some_and(is_in_progress));
         // An initial node that lost its disk may be needed to commit the bootstrap. After a forced
         // recovery there are no other initial nodes, although the metadata group briefly still
         // lists them.
         let is_initial_node = blank
-            && self.record(|record| {
+            && self.record.read(|record| {
                 let plan = record.founding.as_ref().filter(|_| record.recovering.is_none());
                 plan.is_some_and(|plan| plan.nodes.contains(&(node.0, addr.clone())))
             });
@@ -103,12 +68,12 @@ impl Control {
                 return ControlResponse::reject(format!(
                     "node {} was removed from this cluster, which holds {} entries. Its {entries} local entries cannot be reused: to rejoin, start it on an empty directory",
                     node.0,
-                    self.entry_count().await
+                    self.client.entry_count().await
                 ));
             }
             None => {
                 tracing::info!(node = node.0, %addr, "node is joining");
-                let created_at = self.host().now().unix_ms / 1_000;
+                let created_at = self.client.host().now().unix_ms / 1_000;
                 Member { addr, api_url, status: MemberStatus::Joining, created_at }
             }
             Some(known) if blank && known.addr != addr => {
@@ -129,24 +94,24 @@ impl Control {
                 Member { addr, api_url, ..known }
             }
         };
-        if let Err(reason) = self.admit_others().await {
+        if let Err(reason) = self.record.admit_others().await {
             return ControlResponse::retryable(reason);
         }
         let mut entries = vec![node_entry(node, &member)];
         entries.extend(was_removed.then(|| removed_entry(node, false)));
         entries.extend(was_drained.then(|| drained_entry(node, false)));
-        match self.write(entries, false).await {
+        match self.client.write(entries, false).await {
             Ok(()) => self.joined_response(),
             Err(reason) => ControlResponse::retryable(reason),
         }
     }
 
     fn joined_response(&self) -> ControlResponse {
-        self.metadata().read(|metadata| ControlResponse::Joined {
+        self.client.metadata().read(|metadata| ControlResponse::Joined {
             cluster_id: metadata.cluster_id,
             secret: metadata.secret.as_deref().unwrap_or_default().to_vec(),
             nodes: metadata.nodes.iter().map(|(id, member)| (id.0, member.clone())).collect(),
-            ids_after_ms: self.record(|record| Some(record.restored.as_ref()?.ids_after_ms)),
+            ids_after_ms: self.record.read(|record| Some(record.restored.as_ref()?.ids_after_ms)),
         })
     }
 }

@@ -9,6 +9,19 @@
 //!
 //! Futures exposed to other crates are boxed; otherwise each crate would compile them again.
 //!
+//! Each component owns its state and borrows the components below it. All use a `Client`.
+//!
+//! | component | state | uses |
+//! |---|---|---|
+//! | `Bootstrap` | the startup phase | `Rollback`, `CopyCheck`, `ForcedRecovery`, `IdReservation` |
+//! | `NodeMonitor` | none | `Rollback`, `CopyCheck`, `IdReservation` |
+//! | `Reconciler` | warnings and backoff | |
+//! | `Handler` | none | `JoinHandler`, `ForcedRecovery`, `Verifier` |
+//! | `Verifier` | comparisons in progress | |
+//! | `Rollback`, `CopyCheck`, `ForcedRecovery`, `JoinHandler` | in the node record | `RecordStore` |
+//! | `IdReservation` | the renewal schedule | `RecordStore` |
+//! | `RecordStore` | the node record | |
+//!
 //! Each shard has a [`Control`]; they share a [`ControlShared`]. Sockets, clocks and the core are
 //! behind [`Host`], so the simulator bootstraps, grows and rebalances clusters with the same code.
 
@@ -43,21 +56,31 @@ pub mod verify;
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
+use bytes::Bytes;
+use futures::{
+    FutureExt as _,
+    future::{Either, LocalBoxFuture, join3, select},
+};
 use jindou_core::{
     effect::RemoteTarget,
-    model::id::{NodeId, RaftGroupId, ShardId},
-    util::timer_alignment::aligned_delay_ms,
+    model::id::{NodeId, RaftGroupId},
+    request::{Reply, Request, Target},
 };
+use jindou_storage::Storage;
 use openraft::AsyncRuntime;
 
 use self::{
-    bootstrap::{negotiation::PeerGroupCount, state::BootstrapState},
-    id_reservation::IdRenewal,
-    message::{ControlRequest, GroupReport},
+    bootstrap::{Bootstrap, negotiation::PeerGroupCount, state::BootstrapState},
+    client::Client,
+    handlers::Handler,
+    id_reservation::IdReservation,
+    message::{ControlRequest, ControlResponse, GroupReport},
     metadata::SharedMetadata,
-    node_record::state::RecordState,
+    node_record::{RecordStore, upkeep::NodeMonitor},
+    reconcile::Reconciler,
+    recovery::{content_epoch, restore::CopyCheck},
 };
-use crate::{GroupStatus, METADATA_GROUP, Runtime, multi_raft::Groups};
+use crate::Runtime;
 
 pub use self::{
     bootstrap::negotiation::Introduction,
@@ -99,65 +122,116 @@ impl ControlShared {
     }
 }
 
-/// A shard's handle to the control plane. Clones share state.
+/// A shard's handle to the control plane. It wires the components together and has no logic of its
+/// own. Clones share state.
 #[derive(Clone)]
-pub struct Control(Rc<ControlInner>);
-
-struct ControlInner {
-    host: Rc<dyn Host>,
-    shared: Arc<ControlShared>,
-    /// Maintained by the first shard.
-    record: RecordState,
-    id_renewal: IdRenewal,
-    comparisons: verify::Comparisons,
+pub struct Control {
+    client: Client,
+    handler: Rc<Handler>,
+    record: Rc<RecordStore>,
+    ids: Rc<IdReservation>,
 }
 
 impl Control {
     /// Creates the handle for one shard.
     pub fn new(host: Rc<dyn Host>, shared: Arc<ControlShared>) -> Self {
-        Self(Rc::new(ControlInner {
-            host,
-            shared,
-            record: RecordState::default(),
-            id_renewal: IdRenewal::default(),
-            comparisons: verify::Comparisons::default(),
+        let record = Rc::new(RecordStore::new(host.clone(), shared.clone()));
+        let client = |handler| Client::new(host.clone(), shared.clone(), handler);
+        let handler = Rc::new_cyclic(|weak| Handler::new(client(weak.clone()), record.clone()));
+        let client = client(Rc::downgrade(&handler));
+        let ids = Rc::new(IdReservation::new(client.clone(), record.clone()));
+        Self { client, handler, record, ids }
+    }
+
+    /// Opens the given groups from disk, or joins or bootstraps a cluster. Returns once the node
+    /// belongs to a cluster, which may take indefinitely.
+    ///
+    /// # Errors
+    /// The disk cannot be read or written.
+    pub fn bootstrap<'a>(
+        &'a self,
+        raft_groups: &'a [RaftGroupId],
+    ) -> LocalBoxFuture<'a, Result<(), ControlError>> {
+        Box::pin(Bootstrap::new(&self.client, &self.record, &self.ids).run(raft_groups))
+    }
+
+    /// Runs on the first shard for the lifetime of the node.
+    ///
+    /// # Errors
+    /// The data directory is unusable and the node must exit.
+    pub fn reconcile(&self) -> LocalBoxFuture<'_, Result<(), ControlError>> {
+        let client = &self.client;
+        let monitor = NodeMonitor::new(client, &self.record, &self.ids).run();
+        let upkeep = join3(
+            Reconciler::new(client).run(),
+            address_discovery::run(client),
+            clock_sampler::run(client),
+        );
+        Box::pin(select(Box::pin(monitor), Box::pin(upkeep)).map(|ended| match ended {
+            Either::Left((Err(reason), _)) => Err(reason),
+            Either::Left((Ok(()), _)) | Either::Right(_) => Ok(()),
         }))
     }
 
-    /// The hosting shard.
-    fn host(&self) -> &dyn Host {
-        &*self.0.host
+    /// Runs on the first shard until purging is enabled for the cluster.
+    pub async fn sync_purge_switch(&self, storage: &Storage) {
+        purge_switch::run(&self.client, storage).await;
     }
 
-    fn shared(&self) -> &ControlShared {
-        &self.0.shared
+    /// Handles an encoded request from another node. `is_authenticated`: it knows the cluster
+    /// secret.
+    pub fn handle_peer_request(
+        &self,
+        from: NodeId,
+        is_authenticated: bool,
+        request: &[u8],
+    ) -> LocalBoxFuture<'_, Bytes> {
+        self.handler.handle_peer_request(from, is_authenticated, request)
     }
 
-    /// The configuration.
-    pub fn settings(&self) -> &Settings {
-        &self.0.shared.settings
+    /// Handles a request on this shard.
+    pub fn handle(&self, request: ControlRequest) -> LocalBoxFuture<'_, ControlResponse> {
+        self.handler.handle(request)
     }
 
-    /// The cluster metadata.
-    pub fn metadata(&self) -> &SharedMetadata {
-        &self.0.shared.metadata
+    /// Applies changed metadata to the peer links, the drained set and the handshake identity.
+    pub fn on_metadata_changed(&self) {
+        address_discovery::apply_metadata(&self.client);
     }
 
-    fn groups(&self) -> &Groups {
-        self.0.host.groups()
+    /// Sends this node's address to a newly connected member, which may not know it yet.
+    pub fn announce_address(&self, node: NodeId) {
+        address_discovery::announce_address(&self.client, node);
     }
 
-    /// Sleeps on this shard's runtime.
-    pub async fn sleep(&self, time: Duration) {
-        Runtime::sleep(time).await;
+    /// Describes the quorum loss among this node's groups, based on the voters that it can reach;
+    /// `None` if there is none.
+    pub async fn quorum_loss(&self) -> Option<String> {
+        quorum_status::quorum_loss(&self.client).await
     }
 
-    /// Sleeps for at most `period`, aligned to the wall clock. The polls of all nodes then reach a
-    /// shard together, instead of each waking it.
-    pub async fn sleep_aligned(&self, period: Duration) {
-        let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
-        let delay_ms = aligned_delay_ms(period_ms, self.host().now().unix_ms);
-        self.sleep(Duration::from_millis(delay_ms)).await;
+    /// Has a group's leader compare its replicas.
+    pub fn verify(&self, raft_group: RaftGroupId) -> LocalBoxFuture<'_, ControlResponse> {
+        Box::pin(verify::request(&self.client, raft_group))
+    }
+
+    /// Raises this node's content epoch. The next write of the node record persists it.
+    pub fn raise_content_epoch(&self, reason: &'static str) {
+        content_epoch::raise(&self.client, reason);
+    }
+
+    /// The operator vouches that this node's copied data directory is current.
+    ///
+    /// # Errors
+    /// The node is not waiting for that.
+    pub fn confirm_directory(&self) -> Result<(), ControlError> {
+        CopyCheck::new(&self.client, &self.record).confirm()
+    }
+
+    /// The members on the other side of a history fork.
+    pub fn diverged_members(&self) -> Vec<NodeId> {
+        let diverged = self.client.host().positions().diverged().into_iter();
+        self.metadata().read(|all| diverged.filter(|node| all.nodes.contains_key(node)).collect())
     }
 
     /// Whether this node belongs to a cluster.
@@ -165,88 +239,64 @@ impl Control {
         self.metadata().read(|metadata| metadata.cluster_id != 0)
     }
 
-    /// Whether this shard leads the metadata group.
-    fn is_metadata_leader(&self) -> bool {
-        self.groups().is_leading(METADATA_GROUP) && !self.groups().is_shutting_down()
+    /// Sleeps on this shard's runtime.
+    pub async fn sleep(&self, time: Duration) {
+        Runtime::sleep(time).await;
     }
 
-    /// Applies changed metadata to the peer links, the drained set and the handshake identity. A
-    /// node without a cluster has no links, so that replicas of another cluster cannot reach it.
-    pub fn on_metadata_changed(&self) {
-        let metadata = self.metadata().read(Clone::clone);
-        if metadata.cluster_id == 0 || !self.shared().bootstrap.is_loaded() {
-            return;
-        }
-        let (host, own) = (self.host(), self.settings());
-        host.set_format(metadata.format.max(1));
-        host.set_identity(metadata.cluster_id, metadata.secret.as_ref());
-        self.groups().set_drained(metadata.drained);
-        for (node, member) in metadata.nodes.iter().filter(|(node, _)| **node != own.node) {
-            let mut addresses: Vec<String> = Vec::new();
-            let known = [
-                metadata.announced.get(node),
-                Some(&member.addr),
-                self.dialable_configured_addr(*node),
-                metadata.relayed.get(node),
-            ];
-            for addr in known.into_iter().flatten() {
-                if !addr.is_empty() && !addresses.contains(addr) {
-                    addresses.push(addr.clone());
-                }
-            }
-            host.set_peer(*node, addresses);
-        }
-        for (node, _) in host.peers() {
-            if !metadata.nodes.contains_key(&node) {
-                host.set_peer(node, Vec::new());
-            }
-        }
+    /// Sleeps for at most `period`, aligned to the wall clock.
+    pub async fn sleep_aligned(&self, period: Duration) {
+        self.client.sleep_aligned(period).await;
     }
 
-    /// Sends this node's address to a newly connected member, which may not know it yet.
-    pub fn announce_address(&self, node: NodeId) {
-        let Some(addr) = self.settings().addr.clone() else { return };
-        let control = self.clone();
-        drop(Runtime::spawn(async move {
-            let place = RemoteTarget::Shard(ShardId(0));
-            // An older release rejects this request and learns the address from the metadata group.
-            let _ = control
-                .request_node(node, place, ControlRequest::Here { addr }, STATUS_TIMEOUT)
-                .await;
-        }));
+    /// The configuration.
+    pub fn settings(&self) -> &Settings {
+        self.client.settings()
+    }
+
+    /// The cluster metadata.
+    pub fn metadata(&self) -> &SharedMetadata {
+        self.client.metadata()
     }
 
     /// Status reports for this shard's replicas.
     pub fn reports(&self) -> Vec<GroupReport> {
-        let (groups, now_ms) = (self.groups(), self.host().now().mono_ms);
-        let report = |raft_group| {
-            groups.status(raft_group).map(|status| report(raft_group, &status, now_ms))
-        };
-        groups.raft_groups().into_iter().filter_map(report).collect()
+        self.client.reports()
+    }
+
+    /// Collects group status from every node that responds.
+    pub async fn observe_cluster(&self) -> ClusterView {
+        self.client.observe_cluster().await
+    }
+
+    /// Sends a request to a shard of any node, including this one.
+    pub async fn request_node(
+        &self,
+        to: NodeId,
+        place: RemoteTarget,
+        request: ControlRequest,
+        timeout: Duration,
+    ) -> ControlResponse {
+        self.client.request_node(to, place, request, timeout).await
+    }
+
+    /// Sends a request to the core.
+    pub async fn request(&self, to: Target, request: Request) -> Reply {
+        self.client.request(to, request).await
+    }
+
+    /// Writes keys to the metadata group.
+    ///
+    /// # Errors
+    /// The metadata group has no quorum.
+    pub async fn write(
+        &self,
+        entries: Vec<(String, Vec<u8>)>,
+        if_absent: bool,
+    ) -> Result<(), ControlError> {
+        self.client.write(entries, if_absent).await
     }
 }
 
 /// Timeout for a status request to another node.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_000);
-
-/// Converts a group's status to the form sent to other nodes.
-fn report(raft_group: RaftGroupId, status: &GroupStatus, now_ms: u64) -> GroupReport {
-    let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
-    GroupReport {
-        slot: raft_group.0,
-        leader: status.leader.map(|leader| leader.0),
-        leads: status.leading && now_ms < status.lease_ms,
-        term: status.term,
-        voters: ids(&status.voters),
-        voter_sets: status.voter_sets.iter().map(|set| ids(set)).collect(),
-        learners: ids(&status.learners),
-        last: status.last_log.unwrap_or(0),
-        applied: status.applied.unwrap_or(0),
-        committed: status.committed.unwrap_or(0),
-        changing: status.changing,
-        non_voting: !status.may_vote,
-        retiring: status.retiring,
-        stalled: status.stalled,
-        lagging: ids(&status.lagging),
-    }
-}

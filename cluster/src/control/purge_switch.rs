@@ -4,22 +4,24 @@
 use std::time::Duration;
 
 use jindou_storage::Storage;
+use openraft::AsyncRuntime as _;
 
-use crate::control::{Control, metadata::PURGE_KEY};
+use crate::{
+    Runtime,
+    control::{Client, metadata::PURGE_KEY},
+};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Control {
-    /// Runs on the first shard until purging is enabled for the cluster.
-    pub async fn sync_purge_switch(&self, storage: &Storage) {
-        while !self.metadata().read(|all| all.has_removals) {
-            if storage.is_purge_enabled()
-                && let Err(reason) = self.write(vec![(PURGE_KEY.to_owned(), vec![1])], true).await
-            {
-                tracing::debug!(%reason, "failed to enable purging in the cluster; retrying");
-            }
-            self.sleep(POLL_INTERVAL).await;
+/// Runs on the first shard until purging is enabled for the cluster.
+pub(super) async fn run(client: &Client, storage: &Storage) {
+    while !client.metadata().read(|all| all.has_removals) {
+        if storage.is_purge_enabled()
+            && let Err(reason) = client.write(vec![(PURGE_KEY.to_owned(), vec![1])], true).await
+        {
+            tracing::debug!(%reason, "failed to enable purging in the cluster; retrying");
         }
-        storage.enable_purge();
+        Runtime::sleep(POLL_INTERVAL).await;
     }
+    storage.enable_purge();
 }

@@ -4,48 +4,43 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jindou_core::model::id::{NodeId, RaftGroupId};
 
-use super::Control;
+use super::Client;
 
-impl Control {
-    /// Describes the quorum loss among this node's groups, based on the voters that it can reach;
-    /// `None` if there is none.
-    pub async fn quorum_loss(&self) -> Option<String> {
-        self.compute_quorum_loss(true).await
-    }
+/// Describes the quorum loss among this node's groups, based on the voters that it can reach;
+/// `None` if there is none.
+pub(super) async fn quorum_loss(client: &Client) -> Option<String> {
+    compute_quorum_loss(client, true).await
+}
 
-    /// Describes the quorum loss that stopping this node would leave.
-    pub(super) async fn quorum_loss_after_stop(&self) -> Option<String> {
-        self.compute_quorum_loss(false).await
-    }
+/// Describes the quorum loss that stopping this node would leave.
+pub(super) async fn quorum_loss_after_stop(client: &Client) -> Option<String> {
+    compute_quorum_loss(client, false).await
+}
 
-    async fn compute_quorum_loss(&self, stays: bool) -> Option<String> {
-        let own = self.settings().node;
-        let observed = self.observe_cluster().await;
-        let alive = observed.nodes.keys().copied().filter(|node| stays || *node != own).collect();
-        let groups = observed.nodes.get(&own)?.groups.iter().map(|group| {
-            // A lagging or removed replica has an outdated voter set.
-            let group = observed.leader_reports.get(&RaftGroupId(group.slot)).unwrap_or(group);
-            // An older release reports only one set.
-            let sets = if group.voter_sets.is_empty() {
-                std::slice::from_ref(&group.voters)
-            } else {
-                &group.voter_sets
-            };
-            let voters = |set: &Vec<u64>| {
-                let voters: Vec<NodeId> = set.iter().copied().map(NodeId).collect();
-                let is_non_voting =
-                    |voter: &NodeId| observed.is_non_voting(RaftGroupId(group.slot), *voter);
-                let empty = voters.iter().copied().filter(is_non_voting).collect();
-                Voters { voters, empty }
-            };
-            // During joint consensus, each set needs a majority.
-            sets.iter()
-                .map(voters)
-                .max_by_key(|voters| voters.shortfall(&alive))
-                .unwrap_or_default()
-        });
-        describe_quorum_loss(&groups.collect::<Vec<_>>(), &alive)
-    }
+async fn compute_quorum_loss(client: &Client, stays: bool) -> Option<String> {
+    let own = client.settings().node;
+    let observed = client.observe_cluster().await;
+    let alive = observed.nodes.keys().copied().filter(|node| stays || *node != own).collect();
+    let groups = observed.nodes.get(&own)?.groups.iter().map(|group| {
+        // A lagging or removed replica has an outdated voter set.
+        let group = observed.leader_reports.get(&RaftGroupId(group.slot)).unwrap_or(group);
+        // An older release reports only one set.
+        let sets = if group.voter_sets.is_empty() {
+            std::slice::from_ref(&group.voters)
+        } else {
+            &group.voter_sets
+        };
+        let voters = |set: &Vec<u64>| {
+            let voters: Vec<NodeId> = set.iter().copied().map(NodeId).collect();
+            let is_non_voting =
+                |voter: &NodeId| observed.is_non_voting(RaftGroupId(group.slot), *voter);
+            let empty = voters.iter().copied().filter(is_non_voting).collect();
+            Voters { voters, empty }
+        };
+        // During joint consensus, each set needs a majority.
+        sets.iter().map(voters).max_by_key(|voters| voters.shortfall(&alive)).unwrap_or_default()
+    });
+    describe_quorum_loss(&groups.collect::<Vec<_>>(), &alive)
 }
 
 /// The voters of a group.

@@ -4,7 +4,7 @@
 //! reached, and has each hash its state there. Followers keep acknowledging appends and the leader
 //! does not wait for them, so writes continue.
 
-use std::{cell::RefCell, collections::BTreeMap, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use futures::{
     FutureExt as _,
@@ -17,7 +17,7 @@ use jindou_core::{
 use openraft::AsyncRuntime as _;
 
 use super::{
-    Control, STATUS_TIMEOUT,
+    Client, STATUS_TIMEOUT,
     message::{ControlRequest, ControlResponse},
 };
 use crate::Runtime;
@@ -27,34 +27,40 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// A hash reads the group's whole state. If the node fails, its link ends the wait at once.
 const HASH_TIMEOUT: Duration = Duration::from_hours(6);
 
-/// The comparisons in progress on a shard: at most one per group.
-pub(super) type Comparisons =
-    RefCell<BTreeMap<RaftGroupId, Shared<LocalBoxFuture<'static, ControlResponse>>>>;
+/// Has a group's leader compare its replicas.
+pub(super) async fn request(client: &Client, raft_group: RaftGroupId) -> ControlResponse {
+    let Some(leader) = client.host().router().leader(raft_group) else {
+        return ControlResponse::retryable("the Raft group has no leader");
+    };
+    let request = ControlRequest::Verify { slot: raft_group.0 };
+    client
+        .request_node(
+            leader,
+            RemoteTarget::RaftGroup(raft_group),
+            request,
+            RESPONSE_TIMEOUT + STATUS_TIMEOUT * 5,
+        )
+        .await
+}
 
-impl Control {
-    /// Has a group's leader compare its replicas.
-    pub fn verify(&self, raft_group: RaftGroupId) -> LocalBoxFuture<'_, ControlResponse> {
-        Box::pin(async move {
-            let Some(leader) = self.host().router().leader(raft_group) else {
-                return ControlResponse::retryable("the Raft group has no leader");
-            };
-            let request = ControlRequest::Verify { slot: raft_group.0 };
-            self.request_node(
-                leader,
-                RemoteTarget::RaftGroup(raft_group),
-                request,
-                RESPONSE_TIMEOUT + STATUS_TIMEOUT * 5,
-            )
-            .await
-        })
+/// Runs the comparisons that a shard leads, and answers those of other leaders.
+pub(super) struct Verifier {
+    client: Client,
+    /// The comparisons in progress: at most one per group.
+    comparisons: RefCell<BTreeMap<RaftGroupId, Shared<LocalBoxFuture<'static, ControlResponse>>>>,
+}
+
+impl Verifier {
+    pub(super) fn new(client: Client) -> Self {
+        Self { client, comparisons: RefCell::default() }
     }
 
-    pub(super) async fn on_verify(&self, raft_group: RaftGroupId) -> ControlResponse {
+    pub(super) async fn on_verify(self: &Rc<Self>, raft_group: RaftGroupId) -> ControlResponse {
         let start = || {
-            let control = self.clone();
+            let verifier = self.clone();
             let comparison = async move {
-                let response = control.compare_replicas(raft_group).await;
-                control.0.comparisons.borrow_mut().remove(&raft_group);
+                let response = verifier.compare_replicas(raft_group).await;
+                verifier.comparisons.borrow_mut().remove(&raft_group);
                 response
             };
             let comparison = comparison.boxed_local().shared();
@@ -62,19 +68,20 @@ impl Control {
             comparison
         };
         let comparison =
-            self.0.comparisons.borrow_mut().entry(raft_group).or_insert_with(start).clone();
+            self.comparisons.borrow_mut().entry(raft_group).or_insert_with(start).clone();
         Runtime::timeout(RESPONSE_TIMEOUT, comparison).await.unwrap_or(ControlResponse::Pending)
     }
 
     async fn compare_replicas(&self, raft_group: RaftGroupId) -> ControlResponse {
-        let Some(status) = self.groups().status(raft_group).filter(|status| status.leading) else {
+        let Some(status) = self.client.groups().status(raft_group).filter(|status| status.leading)
+        else {
             return ControlResponse::retryable("the Raft group's leader is changing");
         };
-        let own = self.settings().node;
+        let own = self.client.settings().node;
         let mut nodes: Vec<_> = status.members.into_keys().filter(|node| *node != own).collect();
         if nodes.is_empty() {
             // There is nothing to compare, but reading every row verifies its checksum.
-            let hash = self.groups().hash_now(raft_group).await;
+            let hash = self.client.groups().hash_now(raft_group).await;
             let hashes = vec![(own.0, hash.map(hex).map_err(|error| error.to_string()))];
             return ControlResponse::Verified { index: status.applied.unwrap_or(0), hashes };
         }
@@ -95,7 +102,7 @@ impl Control {
             }
         }
         // If the replica is gone, its hash reports that.
-        index = index.max(self.groups().pause_apply(raft_group).unwrap_or(0));
+        index = index.max(self.client.groups().pause_apply(raft_group).unwrap_or(0));
         nodes.push(own);
         let request = ControlRequest::Hash { slot: raft_group.0, index };
         for (node, response) in
@@ -124,25 +131,26 @@ impl Control {
         let send = |node| async move {
             (
                 node,
-                self.request_node(
-                    node,
-                    RemoteTarget::RaftGroup(raft_group),
-                    request.clone(),
-                    timeout,
-                )
-                .await,
+                self.client
+                    .request_node(
+                        node,
+                        RemoteTarget::RaftGroup(raft_group),
+                        request.clone(),
+                        timeout,
+                    )
+                    .await,
             )
         };
         join_all(nodes.iter().copied().map(send)).await
     }
 
     pub(super) fn on_pause_apply(&self, raft_group: RaftGroupId) -> ControlResponse {
-        let paused = self.groups().pause_apply(raft_group);
+        let paused = self.client.groups().pause_apply(raft_group);
         paused.map_or_else(ControlResponse::retryable, |index| ControlResponse::Paused { index })
     }
 
     pub(super) async fn on_hash(&self, raft_group: RaftGroupId, index: u64) -> ControlResponse {
-        let hashed = self.groups().hash_at(raft_group, index).await.map(hex);
+        let hashed = self.client.groups().hash_at(raft_group, index).await.map(hex);
         hashed.map_or_else(ControlResponse::retryable, |hash| ControlResponse::Hash { hash })
     }
 }

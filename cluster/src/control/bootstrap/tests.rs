@@ -10,14 +10,14 @@ use jindou_core::{
     request::{Reply, Request, Target},
 };
 use jindou_storage::{Completion, MemoryLog, MemoryState, completions};
-use openraft::AsyncRuntime;
 
 use super::*;
 use crate::{
     NoPeers, Options, Router, Runtime, Setup,
     adapter::runtime::spawn,
     control::{
-        ControlShared, DiskPositions, Host, HostError, message::NodeChange, tests::settings,
+        Control, ControlShared, DiskPositions, Host, HostError, message::NodeChange,
+        tests::settings,
     },
     multi_raft::Groups,
 };
@@ -101,7 +101,7 @@ impl Host for IsolatedHost {
 
     fn set_format(&self, _: u8) {}
 
-    fn set_cluster_time(&self, _: jindou_core::model::cluster_time::ClusterTime) {}
+    fn set_cluster_time(&self, _: ClusterTime) {}
 
     fn set_id_times(&self, _: i64, _: i64) {}
 
@@ -156,7 +156,7 @@ fn single_node_does_not_overstate_its_disk_position() {
             host.groups.save_node_record(&record).await.unwrap();
         }
         let control = Control::new(Rc::new(host), Arc::new(ControlShared::new(settings(1))));
-        control.load_record().await.unwrap();
+        Bootstrap::new(&control.client, &control.record, &control.ids).load_record().await.unwrap();
         assert_eq!(advertised.get(), 1, "only node records were written");
     });
 }

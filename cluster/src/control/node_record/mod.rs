@@ -1,17 +1,18 @@
 //! The node record: persistent state that belongs to no group. It is stored in the Raft log store
 //! like a vote, so that it is fsynced and rolled back together with the groups.
 
-pub(crate) mod state;
-mod upkeep;
+mod state;
+pub(super) mod upkeep;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
 use bytes::Bytes;
 use jindou_storage::Outcome;
 use serde::{Deserialize, Serialize};
 
+use self::state::RecordState;
 use super::{
-    Control, ControlError,
+    ControlError, ControlShared, Host,
     bootstrap::negotiation::ClusterIdentity,
     message::RecoveryReport,
     recovery::{from_backup::Restored, history::Span},
@@ -132,38 +133,74 @@ impl Groups {
     }
 }
 
-impl Control {
-    pub(super) fn record<T>(&self, read: impl FnOnce(&NodeRecord) -> T) -> T {
-        self.0.record.read(read)
+/// Reads and writes the node record. Only the first shard loads it.
+pub(super) struct RecordStore {
+    host: Rc<dyn Host>,
+    shared: Arc<ControlShared>,
+    state: RecordState,
+}
+
+impl RecordStore {
+    pub(super) fn new(host: Rc<dyn Host>, shared: Arc<ControlShared>) -> Self {
+        Self { host, shared, state: RecordState::default() }
+    }
+
+    /// Sets the record at startup, without saving it.
+    pub(super) fn restore(&self, record: NodeRecord) {
+        self.state.restore(record);
+    }
+
+    pub(super) fn read<T>(&self, read: impl FnOnce(&NodeRecord) -> T) -> T {
+        self.state.read(read)
     }
 
     /// Clears the single-node marker. This must be durable before another node can claim the same
     /// cluster ID, or this disk would be mistaken for an outdated copy.
     pub(super) async fn admit_others(&self) -> Result<(), ControlError> {
-        self.0.record.begin_admission();
-        if self.record(|record| record.alone_in.is_some()) {
-            if self.settings().members.is_empty() {
+        self.state.begin_admission();
+        if self.read(|record| record.alone_in.is_some()) {
+            if self.shared.settings.members.is_empty() {
                 tracing::info!(
                     "cluster is growing beyond one node; list all nodes in cluster.initNodes (WK_CLUSTER_INITNODES) so that this node can find them after a disk loss or address change"
                 );
             }
-            self.persist_record(|record| record.alone_in = None).await?;
+            self.persist(|record| record.alone_in = None).await?;
         }
         Ok(())
     }
 
     /// Updates the node record, on disk first.
-    pub(super) async fn persist_record(
+    pub(super) async fn persist(
         &self,
         change: impl FnOnce(&mut NodeRecord),
     ) -> Result<(), ControlError> {
         let save = async |record: &mut NodeRecord| {
             change(record);
-            record.directory_id = record.directory_id.or(self.settings().directory_id);
-            record.content_epoch = self.metadata().content_epoch();
-            record.notes = self.host().positions().count_record_write();
-            self.groups().save_node_record(record).await
+            record.directory_id = record.directory_id.or(self.shared.settings.directory_id);
+            record.content_epoch = self.shared.metadata.content_epoch();
+            record.notes = self.host.positions().count_record_write();
+            self.host.groups().save_node_record(record).await
         };
-        self.0.record.update(save).await
+        self.state.update(save).await
+    }
+
+    pub(super) async fn persist_or_warn(&self, change: impl FnOnce(&mut NodeRecord)) {
+        if let Err(reason) = self.persist(change).await {
+            tracing::warn!(%reason, "failed to write the node record");
+        }
+    }
+
+    /// Persists the peers' disk positions.
+    pub(super) async fn persist_positions(&self) {
+        let positions = self.host.positions();
+        let (observed, spans) =
+            (self.read(|record| positions.changed_peer_positions(&record.seen)), positions.spans());
+        if observed.is_some() || self.read(|record| record.spans != spans) {
+            self.persist_or_warn(|record| {
+                record.seen.extend(observed.unwrap_or_default());
+                record.spans = spans;
+            })
+            .await;
+        }
     }
 }

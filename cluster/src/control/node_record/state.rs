@@ -7,7 +7,7 @@ use futures::lock::Mutex;
 use super::NodeRecord;
 
 #[derive(Default)]
-pub(in crate::control) struct RecordState {
+pub(super) struct RecordState {
     current: RefCell<NodeRecord>,
     /// Serializes updates, so that none is lost.
     saving: Mutex<()>,
@@ -20,8 +20,7 @@ impl RecordState {
         read(&self.current.borrow())
     }
 
-    /// Sets the record at startup, without saving it.
-    pub(in crate::control) fn restore(&self, record: NodeRecord) {
+    pub(super) fn restore(&self, record: NodeRecord) {
         self.current.replace(record);
     }
 

@@ -10,31 +10,31 @@ mod plan;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use futures::{
-    FutureExt as _,
-    future::{Either, LocalBoxFuture, join_all, join3, select},
-};
+use futures::future::join_all;
 use jindou_core::{
     effect::RemoteTarget,
     entry::FORMAT_KEY,
-    model::id::{NodeId, RaftGroupId, ShardId},
+    model::id::{NodeId, RaftGroupId},
 };
 use openraft::AsyncRuntime;
 
 use super::{
-    Control, ControlError, STATUS_TIMEOUT,
-    message::{ControlRequest, ControlResponse, GroupReport},
+    Client, STATUS_TIMEOUT,
+    address_discovery::announce_address,
+    join::join_request,
+    message::{ControlRequest, ControlResponse},
     metadata::{
         ID_KEY, Member, MemberStatus, Metadata, SECRET_KEY, node_entry, removal, removed_entry,
     },
     reconcile::{
         clock_skew::warn_clock_skew,
-        cluster_view::{ClusterView, NodeReport},
+        cluster_view::ClusterView,
         exchange_backoff::ExchangeBackoff,
         format_upgrade::{format_upgrade, warn_writes_suspended},
         group_limit::warn_group_limit,
         plan::{plan, plan_shards},
     },
+    recovery::{content_epoch, forced::others_in_metadata},
 };
 use crate::{METADATA_GROUP, Node, Runtime, placement::Step};
 
@@ -61,37 +61,35 @@ struct Warnings {
     shard_count: usize,
 }
 
-impl Control {
-    /// Runs on the first shard for the lifetime of the node.
-    ///
-    /// # Errors
-    /// The data directory is unusable and the node must exit.
-    pub fn reconcile(&self) -> LocalBoxFuture<'_, Result<(), ControlError>> {
-        let upkeep = join3(self.reconcile_loop(), self.discover_addresses(), self.sample_clocks());
-        let both = select(Box::pin(self.monitor_node()), Box::pin(upkeep));
-        Box::pin(both.map(|ended| match ended {
-            Either::Left((Err(reason), _)) => Err(reason),
-            Either::Left((Ok(()), _)) | Either::Right(_) => Ok(()),
-        }))
+/// The reconciliation loop and what it remembers between rounds.
+pub(super) struct Reconciler<'a> {
+    client: &'a Client,
+    warnings: Warnings,
+    backoff: ExchangeBackoff,
+}
+
+impl<'a> Reconciler<'a> {
+    pub(super) fn new(client: &'a Client) -> Self {
+        Self { client, warnings: Warnings::default(), backoff: ExchangeBackoff::default() }
     }
 
-    async fn reconcile_loop(&self) {
-        let (mut warnings, mut has_compared) = (Warnings::default(), false);
-        let mut backoff = ExchangeBackoff::default();
+    /// Runs on the first shard for the lifetime of the node.
+    pub(super) async fn run(mut self) {
+        let mut has_compared = false;
         loop {
             // The list and the membership differ while listed nodes are still joining.
-            let is_settled = self.host().now().mono_ms > INIT_NODES_CHECK_DELAY_MS;
+            let is_settled = self.client.host().now().mono_ms > INIT_NODES_CHECK_DELAY_MS;
             has_compared = has_compared || is_settled && self.check_init_nodes();
-            self.publish_content_epoch().await;
-            let is_busy = if self.is_metadata_leader() {
-                self.reconcile_cluster(&mut warnings, &mut backoff).await
+            content_epoch::publish(self.client).await;
+            let is_busy = if self.client.is_metadata_leader() {
+                self.reconcile_cluster().await
             } else {
-                self.reconcile_own_entry(&mut warnings).await
+                self.reconcile_own_entry().await
             };
             if is_busy {
-                self.sleep(BUSY_INTERVAL).await;
+                Runtime::sleep(BUSY_INTERVAL).await;
             } else {
-                self.sleep_aligned(IDLE_INTERVAL).await;
+                self.client.sleep_aligned(IDLE_INTERVAL).await;
             }
         }
     }
@@ -100,8 +98,8 @@ impl Control {
     /// known.
     fn check_init_nodes(&self) -> bool {
         let listed: BTreeSet<NodeId> =
-            self.settings().members.iter().map(|(node, _)| *node).collect();
-        let Some(nodes) = self.metadata().read(|metadata| {
+            self.client.settings().members.iter().map(|(node, _)| *node).collect();
+        let Some(nodes) = self.client.metadata().read(|metadata| {
             metadata.is_stored.then(|| metadata.nodes.keys().copied().collect::<BTreeSet<_>>())
         }) else {
             return false;
@@ -115,42 +113,23 @@ impl Control {
         true
     }
 
-    /// Maintains the node record and reports quorum loss while it lasts.
-    async fn monitor_node(&self) -> Result<(), ControlError> {
-        let mut was_missing = false;
-        loop {
-            self.maintain_record().await?;
-            let own = self.observe_node(self.settings().node).await;
-            let is_led = |group: &GroupReport| group.leader.is_some() && !group.non_voting;
-            let is_healthy = self.host().peers().iter().all(|(_, is_up)| *is_up)
-                && own.is_some_and(|(_, report)| report.groups.iter().all(is_led));
-            let is_recovering = self.record(|record| record.recovering.is_some());
-            let missing = if is_healthy || is_recovering { None } else { self.quorum_loss().await };
-            // Report only after two consecutive checks: nodes are slow to respond just after a
-            // start.
-            let lasts = std::mem::replace(&mut was_missing, missing.is_some());
-            self.host().set_quorum_loss(missing.filter(|_| lasts));
-            self.sleep_aligned(IDLE_INTERVAL).await;
-        }
-    }
-
     /// Updates this node's addresses in the metadata if they changed. Returns whether an update is
     /// pending.
-    async fn reconcile_own_entry(&self, warnings: &mut Warnings) -> bool {
+    async fn reconcile_own_entry(&mut self) -> bool {
         let (is_busy, rejection) = self.publish_addresses().await;
         let was_rejected =
-            std::mem::replace(&mut warnings.is_address_rejected, rejection.is_some());
+            std::mem::replace(&mut self.warnings.is_address_rejected, rejection.is_some());
         if was_rejected || rejection.is_some() {
-            self.host().set_waiting(rejection);
+            self.client.host().set_waiting(rejection);
         }
         is_busy
     }
 
     /// Returns whether an update is pending, and the reason if the cluster rejected it.
     async fn publish_addresses(&self) -> (bool, Option<String>) {
-        let settings = self.settings();
+        let settings = self.client.settings();
         let Some(addr) = settings.addr.clone() else { return (false, None) };
-        let is_known = self.metadata().read(|metadata| {
+        let is_known = self.client.metadata().read(|metadata| {
             !metadata.is_stored
                 || metadata
                     .nodes
@@ -161,11 +140,11 @@ impl Control {
             return (false, None);
         }
         // A peer forgets a reported address when it applies an older entry of this node.
-        for (node, _) in self.host().peers().into_iter().filter(|(_, is_up)| *is_up) {
-            self.announce_address(node);
+        for (node, _) in self.client.host().peers().into_iter().filter(|(_, is_up)| *is_up) {
+            announce_address(self.client, node);
         }
-        let entries = self.entry_count().await;
-        match self.handle(self.join_request(false, entries)).await {
+        let entries = self.client.entry_count().await;
+        match self.client.request_own_shard(join_request(settings, false, entries)).await {
             ControlResponse::Failed { reason, retry: false } => (false, Some(reason)),
             ControlResponse::Failed { reason, .. } => {
                 tracing::debug!(%reason, "failed to publish node addresses; retrying");
@@ -177,32 +156,32 @@ impl Control {
 
     /// Observes the cluster and runs the next placement steps. Returns whether there was work to
     /// do.
-    async fn reconcile_cluster(
-        &self,
-        warnings: &mut Warnings,
-        backoff: &mut ExchangeBackoff,
-    ) -> bool {
-        let metadata = self.metadata().read(Clone::clone);
+    async fn reconcile_cluster(&mut self) -> bool {
+        let metadata = self.client.metadata().read(Clone::clone);
         if !metadata.is_stored {
             return self.store_metadata(&metadata).await;
         }
-        self.reconcile_own_entry(warnings).await;
-        let observed = self.observe_cluster().await;
-        warn_clock_skew(&observed, &mut warnings.skewed);
-        warn_group_limit(&observed, self.settings().group_count, &mut warnings.shard_count);
-        warn_writes_suspended(&metadata, &observed, &mut warnings.unconfirmed);
+        self.reconcile_own_entry().await;
+        let observed = self.client.observe_cluster().await;
+        warn_clock_skew(&observed, &mut self.warnings.skewed);
+        warn_group_limit(
+            &observed,
+            self.client.settings().group_count,
+            &mut self.warnings.shard_count,
+        );
+        warn_writes_suspended(&metadata, &observed, &mut self.warnings.unconfirmed);
         if let Some(format) = format_upgrade(&metadata, &observed) {
             tracing::info!(format, "all nodes support a newer entry format; enabling it");
             let entries = vec![(FORMAT_KEY.to_owned(), vec![format])];
-            if let Err(reason) = self.write(entries, false).await {
+            if let Err(reason) = self.client.write(entries, false).await {
                 tracing::debug!(%reason, "failed to write the entry format; retrying");
             }
             return true;
         }
-        let steps = plan(&metadata, &observed, |n| self.settings().replicas(n));
+        let steps = plan(&metadata, &observed, |n| self.client.settings().replicas(n));
         if steps.is_empty() {
             return self.finish_transitions(&metadata, &observed).await
-                || self.balance_shards(&metadata, &observed, backoff).await;
+                || self.balance_shards(&metadata, &observed).await;
         }
         // Slow steps continue in the background, so that a large or stuck replica does not block
         // the others.
@@ -215,23 +194,22 @@ impl Control {
     }
 
     /// Exchanges leaders to spread them over each node's shards. Returns whether there was work to do.
-    async fn balance_shards(
-        &self,
-        metadata: &Metadata,
-        observed: &ClusterView,
-        backoff: &mut ExchangeBackoff,
-    ) -> bool {
-        if self.host().now().mono_ms < backoff.until_ms {
+    async fn balance_shards(&mut self, metadata: &Metadata, observed: &ClusterView) -> bool {
+        if self.client.host().now().mono_ms < self.backoff.until_ms {
             return false;
         }
-        let steps = plan_shards(metadata, observed, self.settings().group_count);
+        let steps = plan_shards(metadata, observed, self.client.settings().group_count);
         if steps.is_empty() {
             return false;
         }
         let taken = steps.into_iter().filter_map(|step| self.execute_step(step, observed));
         let taken = Runtime::timeout(ROUND_TIMEOUT, join_all(taken.map(Runtime::spawn))).await;
         let is_done = taken.is_ok_and(|taken| taken.iter().all(|done| matches!(done, Ok(true))));
-        backoff.record_round(self.host().now().mono_ms, is_done, self.settings().group_count);
+        self.backoff.record_round(
+            self.client.host().now().mono_ms,
+            is_done,
+            self.client.settings().group_count,
+        );
         true
     }
 
@@ -244,7 +222,7 @@ impl Control {
         }
         let mut entries = Vec::new();
         if metadata.pinned_id != 0 {
-            match self.others_in_metadata().await {
+            match others_in_metadata(self.client).await {
                 Ok(others) => entries.extend(others.into_iter().map(removal)),
                 Err(reason) => {
                     tracing::debug!(%reason, "failed to read cluster metadata; retrying");
@@ -261,52 +239,10 @@ impl Control {
         }
         // Written last, so that its presence implies the other keys.
         entries.push((ID_KEY.to_owned(), metadata.cluster_id.to_le_bytes().to_vec()));
-        if let Err(reason) = self.write(entries, false).await {
+        if let Err(reason) = self.client.write(entries, false).await {
             tracing::debug!(%reason, "failed to write cluster metadata; retrying");
         }
         true
-    }
-
-    /// Collects group status from every node that responds.
-    pub async fn observe_cluster(&self) -> ClusterView {
-        let nodes: Vec<NodeId> =
-            self.metadata().read(|metadata| metadata.nodes.keys().copied().collect());
-        let requests = nodes.into_iter().map(|node| self.observe_node(node));
-        let mut observed = ClusterView::default();
-        for (node, report) in join_all(requests).await.into_iter().flatten() {
-            observed.add(node, report);
-        }
-        observed
-    }
-
-    pub(super) async fn observe_node(&self, node: NodeId) -> Option<(NodeId, NodeReport)> {
-        let request = |shard| {
-            self.request_node(
-                node,
-                RemoteTarget::Shard(ShardId(shard)),
-                ControlRequest::Groups,
-                STATUS_TIMEOUT,
-            )
-        };
-        let response = request(0).await;
-        let ControlResponse::Groups { mut groups, shard_count, uptime_s, version, format, unix_ms } =
-            response
-        else {
-            return None;
-        };
-        let clock_ahead_ms =
-            (unix_ms != 0).then(|| unix_ms.saturating_sub(self.host().now().unix_ms));
-        for response in join_all((1..shard_count).map(request)).await {
-            let ControlResponse::Groups { groups: more, .. } = response else { return None };
-            groups.extend(more);
-        }
-        Some((node, NodeReport { groups, shard_count, uptime_s, version, format, clock_ahead_ms }))
-    }
-
-    /// The total of entries applied by this node's groups: a rough measure of its data.
-    pub(super) async fn entry_count(&self) -> u64 {
-        let own = self.observe_node(self.settings().node).await;
-        own.map_or(0, |(_, report)| report.groups.iter().map(|group| group.applied).sum())
     }
 
     /// Sends a step to its group's leader; `None` if there is none. The future yields whether the
@@ -326,10 +262,10 @@ impl Control {
             }
         };
         let leader = observed.leader_reports.get(&raft_group)?.leader?;
-        let control = self.clone();
+        let client = self.client.clone();
         Some(async move {
             tracing::debug!(?request, "executing placement step");
-            match control
+            match client
                 .request_node(
                     NodeId(leader),
                     RemoteTarget::RaftGroup(raft_group),
@@ -349,7 +285,7 @@ impl Control {
 
     /// Once placement has converged, completes joins and removals.
     async fn finish_transitions(&self, metadata: &Metadata, observed: &ClusterView) -> bool {
-        if observed.leader_reports.len() <= usize::from(self.settings().group_count) {
+        if observed.leader_reports.len() <= usize::from(self.client.settings().group_count) {
             // Some groups did not report, so their membership is unknown.
             return false;
         }
@@ -381,7 +317,7 @@ impl Control {
         if entries.is_empty() {
             return false;
         }
-        if let Err(reason) = self.write(entries, false).await {
+        if let Err(reason) = self.client.write(entries, false).await {
             tracing::debug!(%reason, "failed to write node status; retrying");
         }
         true
@@ -401,7 +337,7 @@ impl Control {
                         RemoteTarget::RaftGroup(RaftGroupId(group.slot)),
                         ControlRequest::Close { slot: group.slot },
                     );
-                    requests.push(self.request_node(*node, place, request, STATUS_TIMEOUT));
+                    requests.push(self.client.request_node(*node, place, request, STATUS_TIMEOUT));
                 }
             }
         }
@@ -424,7 +360,7 @@ impl Control {
         if group.learners.iter().copied().eq(wanted.iter().map(|(id, _)| id.0)) {
             return;
         }
-        if let Err(error) = self.groups().set_learners(METADATA_GROUP, &wanted).await {
+        if let Err(error) = self.client.groups().set_learners(METADATA_GROUP, &wanted).await {
             tracing::info!(%error, "failed to update metadata group learners; retrying");
         }
     }

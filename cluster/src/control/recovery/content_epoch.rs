@@ -4,29 +4,27 @@
 //! A node uses the highest epoch that it has seen, keeps it in its record, and writes it to the
 //! metadata group while that has a lower one. So raising it needs no quorum and survives a crash.
 
-use crate::control::{Control, metadata::CONTENT_EPOCH_KEY};
+use crate::control::{Client, metadata::CONTENT_EPOCH_KEY};
 
 /// Epochs follow the clock, because a restored backup does not know the epochs issued after it.
 pub(crate) fn next_epoch(epoch: u64, unix_ms: i64) -> u64 {
     epoch.saturating_add(1).max(u64::try_from(unix_ms).unwrap_or(0))
 }
 
-impl Control {
-    /// Raises this node's epoch. The next write of the node record persists it.
-    pub fn raise_content_epoch(&self, reason: &'static str) {
-        let epoch = next_epoch(self.metadata().content_epoch(), self.host().now().unix_ms);
-        self.metadata().observe_content_epoch(epoch);
-        tracing::info!(epoch, reason, "content epoch raised");
-    }
+/// Raises this node's epoch. The next write of the node record persists it.
+pub(in crate::control) fn raise(client: &Client, reason: &'static str) {
+    let epoch = next_epoch(client.metadata().content_epoch(), client.host().now().unix_ms);
+    client.metadata().observe_content_epoch(epoch);
+    tracing::info!(epoch, reason, "content epoch raised");
+}
 
-    /// Replicates this node's epoch if the metadata group is behind.
-    pub(in crate::control) async fn publish_content_epoch(&self) {
-        let epoch = self.metadata().content_epoch();
-        if self.metadata().read(|all| all.is_stored && all.stored_content_epoch < epoch) {
-            let entry = (CONTENT_EPOCH_KEY.to_owned(), epoch.to_le_bytes().to_vec());
-            if let Err(reason) = self.write(vec![entry], false).await {
-                tracing::debug!(%reason, "failed to publish the content epoch; retrying");
-            }
+/// Replicates this node's epoch if the metadata group is behind.
+pub(in crate::control) async fn publish(client: &Client) {
+    let epoch = client.metadata().content_epoch();
+    if client.metadata().read(|all| all.is_stored && all.stored_content_epoch < epoch) {
+        let entry = (CONTENT_EPOCH_KEY.to_owned(), epoch.to_le_bytes().to_vec());
+        if let Err(reason) = client.write(vec![entry], false).await {
+            tracing::debug!(%reason, "failed to publish the content epoch; retrying");
         }
     }
 }

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, io};
 use bytes::Bytes;
 use jindou_core::{
     entry::{Command, ConversationChange, DedupeWindow, Entry, EntryHeader, FORMAT, LOGOUT_PREFIX},
-    model::id::{LogId, NodeId, RaftGroupId},
+    model::id::{LogId, RaftGroupId},
 };
 use jindou_storage::{
     restore::{Regrouped, RestoreOptions},
@@ -22,11 +22,11 @@ use crate::{
     GroupId, METADATA_GROUP,
     codec::log_record::encode_entry,
     control::{
-        Control, ControlError,
+        Client, ControlError,
         bootstrap::negotiation::ClusterIdentity,
-        message::ControlRequest,
+        id_reservation::IdReservation,
         metadata::{LOGIN_KEY, PURGE_KEY},
-        node_record::{BootstrapPlan, NodeRecord},
+        node_record::{BootstrapPlan, NodeRecord, RecordStore},
     },
     repair::{NODE_RECORD_GROUP, Salvaged},
     types::{EntryBytes, RaftEntry, to_raft},
@@ -124,51 +124,49 @@ fn log_entries(
     Ok(entries)
 }
 
-impl Control {
-    /// At a restored node's first start, bootstraps a cluster without any configured peer.
-    pub(in crate::control) async fn bootstrap_if_restored(&self) -> Result<(), ControlError> {
-        if !self.record(|record| record.restored.is_some() && record.disk == [0; 32]) {
-            return Ok(());
-        }
-        let (own, disk) = (self.settings(), self.host().random_bytes()?);
-        let birth = ClusterIdentity::derive(&[(own.node, disk)].into(), own.format);
-        tracing::info!(cluster_id = %format!("{:016x}", birth.cluster_id), "starting a new cluster from a restored backup");
-        let nodes = vec![(own.node.0, own.addr.clone().unwrap_or_default())];
-        let listed = own.members.iter().chain(&own.seed);
-        let ignored_addrs = listed.map(|(_, addr)| addr.clone()).collect();
-        self.persist_record(|record| {
+/// At a restored node's first start, bootstraps a cluster without any configured peer.
+pub(in crate::control) async fn bootstrap_if_restored(
+    client: &Client,
+    store: &RecordStore,
+) -> Result<(), ControlError> {
+    if !store.read(|record| record.restored.is_some() && record.disk == [0; 32]) {
+        return Ok(());
+    }
+    let (own, disk) = (client.settings(), client.host().random_bytes()?);
+    let birth = ClusterIdentity::derive(&[(own.node, disk)].into(), own.format);
+    tracing::info!(cluster_id = %format!("{:016x}", birth.cluster_id), "starting a new cluster from a restored backup");
+    let nodes = vec![(own.node.0, own.addr.clone().unwrap_or_default())];
+    let listed = own.members.iter().chain(&own.seed);
+    let ignored_addrs = listed.map(|(_, addr)| addr.clone()).collect();
+    store
+        .persist(|record| {
             record.restored = Some(Restored { ids_after_ms: record.ids_until_ms, ignored_addrs });
             (record.disk, record.alone_in) = (disk, Some(birth.cluster_id));
             record.founding = Some(BootstrapPlan { birth, nodes, replica_count: 1 });
         })
         .await
-    }
+}
 
-    /// A node that joins a restored cluster may have the ID of an old node, so it skips the message
-    /// IDs that the old cluster may have used.
-    pub(in crate::control) async fn skip_restored_ids(
-        &self,
-        ids_after_ms: i64,
-    ) -> Result<(), ControlError> {
-        self.persist_record(|record| {
+/// A node that joins a restored cluster may have the ID of an old node, so it skips the message
+/// IDs that the old cluster may have used.
+pub(in crate::control) async fn skip_restored_ids(
+    store: &RecordStore,
+    ids: &IdReservation,
+    ids_after_ms: i64,
+) -> Result<(), ControlError> {
+    store
+        .persist(|record| {
             record.restored = Some(Restored { ids_after_ms, ..Restored::default() });
             record.ids_until_ms = record.ids_until_ms.max(ids_after_ms);
         })
         .await?;
-        let (after_ms, until_ms) = self.skip_used_id_times().await?;
-        self.request_all_shards(ControlRequest::IdTimes { after_ms, until_ms }).await;
-        Ok(())
-    }
-
-    /// A node's configured address, unless it may belong to the cluster that was backed up.
-    pub(in crate::control) fn dialable_configured_addr(&self, node: NodeId) -> Option<&String> {
-        let addr = self.settings().configured_addr(node);
-        addr.filter(|addr| !self.shared().bootstrap.ignores(addr))
-    }
+    ids.skip_used_on_all_shards().await
 }
 
 #[cfg(test)]
 mod tests {
+    use jindou_core::model::id::NodeId;
+
     use super::*;
     use crate::control::metadata::{
         CONTENT_EPOCH_KEY, ID_KEY, MANAGER_TOKEN, SECRET_KEY, drained_entry, removal, removed_entry,
