@@ -210,6 +210,7 @@ impl ShardLoop {
             inbox.is_output_congested =
                 self.common.has_congestion && is_output_congested(now.mono_ms);
             stepped = self.shard.step(now, &mut inbox, &mut outbox);
+            self.shard.check_invariants();
             inbox.clear();
             self.perform(&mut outbox);
             // Let the tasks woken by the effects run first.
