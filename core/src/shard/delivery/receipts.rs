@@ -124,15 +124,16 @@ mod tests {
         assert!(sends_receipt(&mut ctx, &mut delivery));
     }
 
-    /// Each turn is small, and the clock does not advance.
+    /// Each turn is small, and the clock does not advance. The batches total less than a credit
+    /// step, since a credit would carry a receipt.
     #[test]
     fn receipts_flush_before_push_history_overflows() {
         let (mut ctx, mut delivery) = after(push());
-        let sent = (6..105).filter(|number| {
+        let sent = (6..100).filter(|number| {
             complete_batch(&mut ctx, &mut delivery, *number, push());
             sends_receipt(&mut ctx, &mut delivery)
         });
-        assert_eq!(sent.collect::<Vec<_>>(), [37, 70, 103]);
+        assert_eq!(sent.collect::<Vec<_>>(), [37, 70]);
     }
 
     #[test]
