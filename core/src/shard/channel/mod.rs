@@ -275,6 +275,10 @@ impl SendGate {
             false => code,
         };
         if code != Code::Success || !message.is_stored() {
+            // Without a lease, another leader may have permitted or stored this message (G5, G7).
+            if !matches!(code, Code::Success | Code::RateLimit) && !ctx.has_lease(raft_group) {
+                return self.request_retry(ctx, raft_group, task, epoch);
+            }
             if is_counted && code == Code::Success {
                 ctx.limits.channels.spend(&message.channel, 1, now_us);
             }

@@ -355,6 +355,21 @@ fn reads_require_a_lease() {
     assert!(matches!(nodes.take_reply(reads), Some(Reply::Info(Some(info))) if info.disband));
 }
 
+/// A deposed leader does not know that the sender has become a member.
+#[test]
+fn rejections_require_a_lease() {
+    let mut nodes = four_nodes();
+    nodes.create_group("g", &["ann"]);
+    let (bob, raft_group) = (nodes.connect(3, "bob"), nodes.raft_group_of("g"));
+    nodes.lease(raft_group, 0);
+    nodes.send(bob, "g", 2, "1");
+    nodes.advance(300);
+    assert_eq!(nodes.receive(bob).0, []);
+    nodes.lease(raft_group, u64::MAX);
+    nodes.advance(1_000);
+    assert_eq!(nodes.receive(bob).0, [("1".to_owned(), 3, 0)]);
+}
+
 /// A person channel's first message is acknowledged once both conversations exist. Here one of them
 /// is in a Raft group whose leader is elected but not yet serving.
 #[test]
