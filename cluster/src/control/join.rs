@@ -112,6 +112,7 @@ impl<'a> JoinHandler<'a> {
             secret: metadata.secret.as_deref().unwrap_or_default().to_vec(),
             nodes: metadata.nodes.iter().map(|(id, member)| (id.0, member.clone())).collect(),
             ids_after_ms: self.record.read(|record| Some(record.restored.as_ref()?.ids_after_ms)),
+            format: metadata.format,
         })
     }
 }

@@ -165,6 +165,10 @@ pub enum ControlResponse {
         /// In a restored cluster: message IDs must be later than this Unix time in ms.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ids_after_ms: Option<i64>,
+        /// The cluster's entry format, which 0.3.0 omits. The node may lead a group, and must
+        /// write to it, before it has a replica of the metadata.
+        #[serde(default)]
+        format: u8,
     },
     /// To [`ControlRequest::Groups`].
     Groups {

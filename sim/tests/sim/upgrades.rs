@@ -89,3 +89,24 @@ fn single_node_accepts_its_first_write_after_an_upgrade() {
         assert_eq!(write(cluster, nodes[0]).await, Reply::Done);
     });
 }
+
+/// A sixth node may lead a group long before it gets a replica of the metadata, and writes nothing
+/// until it knows the format.
+#[test]
+fn joining_node_learns_the_format_with_the_cluster_id() {
+    let run = Box::pin(async {
+        let cluster =
+            Cluster::bootstrap(&Case::minimal(1, 5), Trace::begin(TraceLevel::None)).await;
+        cluster.await_fully_replicated().await;
+        let node = cluster.add_node(cluster.nodes()[0]);
+        cluster.launch(node);
+        let control = cluster.process(node).unwrap().threads[0].control.clone();
+        while control.metadata().read(|metadata| metadata.cluster_id) == 0 {
+            sleep(Duration::from_millis(1)).await;
+        }
+        assert!(control.metadata().read(|metadata| metadata.format) >= PREVIOUS.entry_format);
+        cluster.nodes().into_iter().for_each(|node| cluster.kill(node, false));
+    });
+    let executor = Executor::new(SimRng::new(1, "executor"));
+    executor.block_on(async { timeout(Duration::from_secs(120), run).await.ok() }).unwrap();
+}

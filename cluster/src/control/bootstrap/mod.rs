@@ -365,14 +365,17 @@ impl<'a> Bootstrap<'a> {
         let response = self.client.request_address(addr.clone(), &request, JOIN_TIMEOUT).await;
         let (_, response) = response.map_err(failed)?;
         match response {
-            ControlResponse::Joined { cluster_id, secret, nodes, ids_after_ms } => {
+            ControlResponse::Joined { cluster_id, secret, nodes, ids_after_ms, format } => {
                 if let Some(ids_after_ms) = ids_after_ms {
                     skip_restored_ids(self.record, self.ids, ids_after_ms).await?;
                 }
                 let nodes = nodes.into_iter().map(|(id, member)| (NodeId(id), member)).collect();
                 let joined = Some(JoinCredentials { cluster_id, secret: secret.clone() });
                 self.record
-                    .persist(|record| (record.agreed, record.joined) = (None, joined))
+                    .persist(|record| {
+                        (record.agreed, record.joined) = (None, joined);
+                        record.format = record.format.max(format);
+                    })
                     .await?;
                 let secret = bytes::Bytes::from(secret);
                 self.client.metadata().seed(Metadata {
@@ -380,6 +383,7 @@ impl<'a> Bootstrap<'a> {
                     expected_id: cluster_id,
                     secret: Some(secret).filter(|secret| !secret.is_empty()),
                     nodes,
+                    format,
                     ..Metadata::default()
                 });
                 // Start a new disk generation if needed, so that positions of a previous disk no
