@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
     },
     time::Instant,
 };
@@ -13,6 +13,7 @@ use std::{
 use jindou_api::{CertificateStats, Check, Health, HealthError};
 use jindou_core::{
     model::id::{NodeId, RaftGroupId},
+    release::PREVIOUS,
     shard::METADATA_GROUP,
 };
 use jindou_integrations::webhook;
@@ -55,6 +56,8 @@ pub(super) struct NodeHealth {
     waiting: RwLock<Option<String>>,
     /// The nodes needed before writes can resume, and since when, in ms since `origin`.
     missing: RwLock<Option<(String, u64)>>,
+    /// The cluster's entry format; 0 until it is known.
+    format: AtomicU8,
     /// Rejections from peers of another cluster or an incompatible release, which may explain a missing node.
     foreign_peers: Mutex<BTreeMap<NodeId, String>>,
     /// The first fatal storage or shard error; never cleared.
@@ -99,6 +102,7 @@ impl NodeHealth {
             draining: AtomicBool::new(false),
             waiting: RwLock::default(),
             missing: RwLock::default(),
+            format: AtomicU8::new(0),
             foreign_peers: Mutex::default(),
             fatal_error: OnceLock::new(),
             disk_size: AtomicU64::new(0),
@@ -294,6 +298,17 @@ impl NodeHealth {
         }
     }
 
+    /// Records the cluster's entry format, which never decreases.
+    pub(super) fn set_format(&self, format: u8) {
+        self.format.fetch_max(format, Ordering::Relaxed);
+    }
+
+    /// Why shards hold all writes, if they do: they write no format older than the previous release's.
+    fn suspension(&self) -> Option<String> {
+        let is_old = (1..PREVIOUS.entry_format).contains(&self.format.load(Ordering::Relaxed));
+        is_old.then(|| "writes are suspended until every member has been upgraded".to_owned())
+    }
+
     /// Records a fatal error.
     pub(super) fn set_fatal_error(&self, text: String) {
         // Keep the first error; later ones are consequences.
@@ -333,6 +348,7 @@ impl NodeHealth {
         });
         let is_stuck = now_ms > self.polled_ms.load(Ordering::Relaxed) + POLL_AGE_MAX_MS;
         let missing = missing
+            .or_else(|| self.suspension())
             .or_else(|| is_stuck.then(|| "a shard of this node is not responding".to_owned()));
         let groups = self.raft_groups.len();
         let error = match self.fatal_error() {
@@ -491,6 +507,20 @@ mod tests {
         );
         health.set_missing(None);
         assert_eq!(health.report().error, None);
+    }
+
+    #[test]
+    fn g20_unhealthy_while_an_old_format_suspends_writes() {
+        let health = polled(0);
+        health.set_leader(METADATA_GROUP, None, true);
+        health.set_format(PREVIOUS.entry_format - 1);
+        let report = health.report();
+        assert_eq!(report.error, Some(HealthError::NotReady));
+        assert!(report.waiting.is_some_and(|text| text.starts_with("writes are suspended")));
+        for format in [PREVIOUS.entry_format, 1] {
+            health.set_format(format);
+            assert_eq!(health.report().error, None);
+        }
     }
 
     #[test]

@@ -98,6 +98,7 @@ impl Host for NodeHost {
     }
 
     fn set_format(&self, format: u8) {
+        self.health.set_format(format);
         self.handle.push(Event::Format(format));
     }
 
