@@ -75,7 +75,8 @@ impl ReverseProxy {
         command.stderr(fs::File::create(dir.join("error.log")).unwrap());
         let nginx = command.spawn().unwrap();
         let proxy = Self { nginx, ports };
-        eventually("nginx", || TcpStream::connect(proxy.api()).ok());
+        // It writes this file after it has opened all listeners.
+        eventually("nginx", || fs::metadata(dir.join("nginx.pid")).ok());
         proxy
     }
 
