@@ -131,6 +131,8 @@ mod tests {
         let (mut ctx, mut delivery) = after(push());
         let sent = (6..100).filter(|number| {
             complete_batch(&mut ctx, &mut delivery, *number, push());
+            // A receipt would be piggybacked on a credit.
+            ctx.out.effects.clear();
             sends_receipt(&mut ctx, &mut delivery)
         });
         assert_eq!(sent.collect::<Vec<_>>(), [37, 70]);
