@@ -29,7 +29,7 @@ impl Shard {
             presence: _,
             send_gate: _,
             changes,
-            replicas: _,
+            replicas,
             delivery,
             rooms,
             cache,
@@ -44,6 +44,7 @@ impl Shard {
         ctx.hooks.check_invariants(audit);
         ctx.flow.check_invariants(delivery.completions.windowed());
         cache.check_invariants(audit);
+        replicas.check_invariants(&ctx.memory);
         changes.check_invariants(&ctx.memory);
         rooms.check_invariants(&ctx.memory, sessions, audit);
         sessions.check_invariants(&ctx.memory, audit);

@@ -43,7 +43,6 @@ impl Shard {
         // These are limited by windows or by eviction, and have no account.
         usage.add(Queue::Delivery, flow.in_flight_size() + self.delivery.pushes_size());
         usage.add(Queue::Membership, self.delivery.membership_size());
-        usage.add(Queue::Redelivery, self.replicas.undelivered_size());
         usage.add(Queue::Storage, self.replicas.state_queue_size());
         FlowMetrics {
             usage,

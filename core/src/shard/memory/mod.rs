@@ -25,6 +25,7 @@ pub(crate) struct Memory {
     pub(crate) stalled: Account,
     /// Deliveries to Raft groups with no known leader.
     pub(crate) unrouted: Account,
+    pub(crate) redelivery: Account,
     /// Unacknowledged RECVs, and the records of sessions that have just closed.
     pub(crate) unacked: Account,
     pub(crate) room_backlogs: Account,
@@ -47,6 +48,7 @@ impl Memory {
             direct: account(Queue::Delivery, 2),
             stalled: account(Queue::Delivery, 2),
             unrouted: account(Queue::Delivery, 1),
+            redelivery: account(Queue::Redelivery, 1),
             unacked: account(Queue::Unacked, 1),
             room_backlogs: account(Queue::Rooms, 2),
             room_output: account(Queue::Rooms, 2),
@@ -64,6 +66,7 @@ impl Memory {
             direct,
             stalled,
             unrouted,
+            redelivery,
             unacked,
             room_backlogs,
             room_output,
@@ -78,6 +81,7 @@ impl Memory {
             direct,
             stalled,
             unrouted,
+            redelivery,
             unacked,
             room_backlogs,
             room_output,

@@ -40,7 +40,9 @@ pub(crate) use self::{
     dedupe::{digest, digest_of_request},
     redelivery::RetainedMessage,
 };
-use super::{METADATA_GROUP, context::Context, routing::Caller, schedule::Status, task::Task};
+use super::{
+    METADATA_GROUP, context::Context, memory::Memory, routing::Caller, schedule::Status, task::Task,
+};
 use crate::{
     effect::{Committed, Effect},
     entry::{Command, ConversationChange, EntryHeader},
@@ -226,12 +228,12 @@ impl Replica {
         })
     }
 
-    fn new(rows: RaftGroupRows) -> Self {
+    fn new(rows: RaftGroupRows, memory: &Memory) -> Self {
         let outbox =
             rows.outbox.into_iter().map(|(target, index, row)| ((target, index), row)).collect();
         Self {
             applied: rows.applied.map_or(0, |id| id.index),
-            redelivery: RedeliveryBuffer::default(),
+            redelivery: RedeliveryBuffer::new(memory),
             dedupe: Dedupe::new(rows.dedupe),
             received: rows.received.into_iter().collect(),
             revocations: last_revocations(&outbox),
@@ -332,7 +334,7 @@ impl Replicas {
             };
             ctx.out.effects.extend(keys.map(to_effect));
         }
-        let mut opened = Replica::new(rows);
+        let mut opened = Replica::new(rows, &ctx.memory);
         // Earlier proposals may still commit, so their numbers must not be reused.
         opened.next_proposal = self.by_id.get(&raft_group).map_or(0, |old| old.next_proposal);
         self.by_id.insert(raft_group, opened);

@@ -1,17 +1,18 @@
 //! The redelivery buffer: followers retain the messages that the leader may not have delivered, so
 //! that the next leader can deliver them (G8).
 
-use std::collections::VecDeque;
-
 use super::Replicas;
 use crate::{
-    memory_budget::Queue,
     model::{
         id::{ChannelId, Name, NodeId, RaftGroupId, ShardAddr, ShardId},
         message::{Message, SharedMessage},
     },
     peer::envelope::{DeliveryPlan, Envelope, Part},
-    shard::{context::Context, routing::RETENTION_MS},
+    shard::{
+        context::Context,
+        memory::{BudgetQueue, Budgeted, Memory},
+        routing::RETENTION_MS,
+    },
     util::map::Map,
 };
 
@@ -34,36 +35,38 @@ pub(crate) struct RetainedMessage {
 }
 
 /// A Raft group's recent messages that the leader has not reported as delivered.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct RedeliveryBuffer {
-    queue: VecDeque<RetainedMessage>,
-    size: usize,
+    queue: BudgetQueue<RetainedMessage>,
     delivered: u64,
     /// The index of the last message that was dropped for lack of memory.
     dropped: u64,
 }
 
-fn size_of(retained: &RetainedMessage) -> usize {
-    retained.message.size()
+impl Budgeted for RetainedMessage {
+    fn size(&self) -> usize {
+        self.message.size()
+    }
 }
 
 impl Replicas {
-    pub(crate) fn undelivered_size(&self) -> usize {
-        self.by_id.values().map(|state| state.redelivery.size).sum()
+    pub(crate) fn check_invariants(&self, memory: &Memory) {
+        let size: usize = self.by_id.values().map(|state| state.redelivery.queue.audit()).sum();
+        assert_eq!(memory.redelivery.used(), size, "bytes retained for redelivery");
     }
 
     /// Drops a Raft group's oldest messages while the budget is exceeded and the group holds more
     /// than an equal share.
     pub(super) fn limit_undelivered(&mut self, ctx: &Context, raft_group: RaftGroupId) {
-        let limit = ctx.settings.budget.limit(Queue::Redelivery);
+        let limit = ctx.memory.redelivery.limit();
         let share = limit / self.by_id.len().max(1);
-        while self.by_id.get(&raft_group).is_some_and(|state| state.redelivery.size > share)
-            && self.undelivered_size() > limit
+        while self.by_id.get(&raft_group).is_some_and(|state| state.redelivery.queue.size() > share)
+            && ctx.memory.redelivery.used() > limit
             && let Some(buffer) = self.by_id.get_mut(&raft_group).map(|state| &mut state.redelivery)
         {
             buffer.dropped =
                 buffer.dropped.max(buffer.queue.front().map_or(0, |first| first.index));
-            buffer.pop();
+            buffer.queue.pop_front();
         }
     }
 
@@ -158,6 +161,10 @@ impl Replicas {
 }
 
 impl RedeliveryBuffer {
+    pub(super) fn new(memory: &Memory) -> Self {
+        Self { queue: BudgetQueue::new(&memory.redelivery), delivered: 0, dropped: 0 }
+    }
+
     /// Retains a message applied as a follower.
     pub(crate) fn push(
         &mut self,
@@ -166,10 +173,9 @@ impl RedeliveryBuffer {
         recipients: Option<DeliveryPlan>,
     ) {
         let retained = RetainedMessage { index, applied_ms, message, recipients };
-        self.size += size_of(&retained);
         self.queue.push_back(retained);
         while self.queue.front().is_some_and(|first| first.applied_ms < applied_ms - RECENT_MS) {
-            self.pop();
+            self.queue.pop_front();
         }
     }
 
@@ -182,7 +188,6 @@ impl RedeliveryBuffer {
         let is_new =
             retained.index > self.delivered && of_entry.all(|other| key(other) != key(&retained));
         if is_new {
-            self.size += size_of(&retained);
             self.queue.insert(position, retained);
         }
         is_new
@@ -220,36 +225,26 @@ impl RedeliveryBuffer {
         if tombstones.is_empty() {
             return;
         }
-        self.queue.retain_mut(|RetainedMessage { message, .. }| {
+        self.queue.retain(|RetainedMessage { message, .. }| {
             if message.channel != *channel {
                 return true;
             }
             if message.is_event() {
-                let is_removed = streams.iter().any(|(number, _)| *number == message.client_msg_no);
-                self.size -= if is_removed { message.size() } else { 0 };
-                return !is_removed;
+                return streams.iter().all(|(number, _)| *number != message.client_msg_no);
             }
             if let Some(&tombstone) = tombstones.get(&message.seq) {
                 let display_channel_id = message.display_channel_id.clone();
-                self.size -= message.size();
                 *message = Message { display_channel_id, ..Message::clone(tombstone) }.into();
-                self.size += message.size();
             }
             true
         });
-    }
-
-    fn pop(&mut self) {
-        if let Some(first) = self.queue.pop_front() {
-            self.size -= size_of(&first);
-        }
     }
 
     /// Drops the messages up to the delivered index reported by the leader.
     pub(crate) fn mark_delivered(&mut self, index: u64) {
         self.delivered = self.delivered.max(index);
         while self.queue.front().is_some_and(|first| first.index <= self.delivered) {
-            self.pop();
+            self.queue.pop_front();
         }
     }
 }
