@@ -129,13 +129,13 @@ mod tests {
     #[test]
     fn receipts_flush_before_push_history_overflows() {
         let (mut ctx, mut delivery) = after(push());
-        let sent = (6..100).filter(|number| {
+        let sent = (6..105).filter(|number| {
             complete_batch(&mut ctx, &mut delivery, *number, push());
             // A receipt would be piggybacked on a credit.
             ctx.out.effects.clear();
             sends_receipt(&mut ctx, &mut delivery)
         });
-        assert_eq!(sent.collect::<Vec<_>>(), [37, 70]);
+        assert_eq!(sent.collect::<Vec<_>>(), [37, 70, 103]);
     }
 
     #[test]
