@@ -74,6 +74,9 @@ case $area in
     exit 2
     ;;
 esac
+if [[ $area != all && $# = 0 ]]; then
+  export NEXTEST_PROFILE=area
+fi
 
 step build cargo test --locked --no-run "${selection[@]}"
 if [[ $area = all && $# = 0 ]]; then

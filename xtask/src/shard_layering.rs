@@ -10,16 +10,29 @@ const COMMON: &[&str] = &[
     "context",
     "flow",
     "hooks",
+    "invariants",
+    "memory",
     "message_id",
     "rate_limit",
     "routing",
+    "schedule",
     "task",
     "testing",
 ];
 
 /// Modules that connect the components, and may use all of them.
-const UNRESTRICTED: &[&str] =
-    &["dispatch", "failover", "metrics", "mod", "ops", "responses", "task", "testing"];
+const UNRESTRICTED: &[&str] = &[
+    "dispatch",
+    "failover",
+    "invariants",
+    "metrics",
+    "mod",
+    "ops",
+    "responses",
+    "schedule",
+    "task",
+    "testing",
+];
 
 /// Each component and the others it may use.
 const COMPONENTS: &[(&str, &[&str])] = &[
@@ -27,6 +40,7 @@ const COMPONENTS: &[(&str, &[&str])] = &[
     ("top_channels", &[]),
     ("flow", &[]),
     ("hooks", &["replica"]),
+    ("memory", &[]),
     ("message_id", &[]),
     ("rate_limit", &[]),
     ("routing", &[]),
