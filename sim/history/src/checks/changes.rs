@@ -173,9 +173,13 @@ fn check_range(log: &ChangeLog, view: &ChannelView, fail: &mut impl FnMut(&'stat
 }
 
 impl ChangeLog {
+    /// Whether a period may have ended early by this time (docs/operate/retention.md#clocks).
+    pub(crate) fn lacks_correct_clocks(&self, time: u64) -> bool {
+        self.many_clocks_wrong.is_some_and(|at| at <= time)
+    }
+
     fn may_have_passed(&self, time: u64, view: &ChannelView) -> bool {
-        time <= view.end + tolerance(view.end)
-            || self.many_clocks_wrong.is_some_and(|at| at <= view.end)
+        time <= view.end + tolerance(view.end) || self.lacks_correct_clocks(view.end)
     }
 
     /// Clock samples lag by up to their round trip, of at most 2 s.

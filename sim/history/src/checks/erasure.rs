@@ -90,7 +90,7 @@ pub(crate) fn check(history: &History, limits: &Limits, findings: &mut Findings)
         let results = [
             erasure.check_session(history, limits),
             erasure.check_logins(),
-            erasure.check_states().and_then(|done| erasure.check_views(done)),
+            erasure.check_states(history).and_then(|done| erasure.check_views(done)),
         ];
         for text in results.into_iter().filter_map(Result::err) {
             findings
@@ -121,11 +121,15 @@ impl Erasure {
     }
 
     /// The erasure is durable and finishes for good. Returns a time by which it had finished.
-    fn check_states(&self) -> Result<u64, String> {
+    fn check_states(&self, history: &History) -> Result<u64, String> {
         let mut done = None;
         for StateRead { end, state, .. } in &self.states {
             match state {
                 ErasureState::Done => done = done.or(Some(*end)),
+                // The record of a finished erasure expires.
+                ErasureState::None if history.changes.lacks_correct_clocks(*end) => {
+                    done = done.or(Some(*end));
+                }
                 ErasureState::Running if done.is_none() || self.is_retried => {}
                 _ => return Err(format!("the state is {state:?} at {end}")),
             }

@@ -107,8 +107,9 @@ impl RoomLog {
         let recent = &self.sends[self.sends.partition_point(|send| send.sent <= self.healed)..];
         let has_resumed = |uid: &str| {
             let stay = self.stays.iter().rfind(|stay| stay.uid == uid && !stay.received.is_empty());
-            let last = stay.and_then(|stay| stay.received.last());
-            last.is_some_and(|(_, last)| recent.iter().any(|send| send.text == last.client_msg_no))
+            let mut received = stay.into_iter().flat_map(|stay| stay.received.iter().rev());
+            received
+                .any(|(_, message)| recent.iter().any(|send| send.text == message.client_msg_no))
         };
         self.viewers.iter().map(String::as_str).filter(|uid| !has_resumed(uid)).collect()
     }
@@ -264,7 +265,8 @@ impl Room<'_> {
         }
         let Some(Kick { acked, .. }) = kick else { return Ok(()) };
         if *acked < stay.asked {
-            return Err(format!("had been barred at {acked}"));
+            let may_have_ended = self.history.changes.lacks_correct_clocks(stay.joined);
+            return may_have_ended.then_some(()).ok_or(format!("had been barred at {acked}"));
         }
         let is_later = |seq| self.send(seq).is_some_and(|send| send.sent > *acked);
         if let Some((_, message)) = stay.received.iter().find(|(_, message)| is_later(message.seq))

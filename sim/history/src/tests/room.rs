@@ -180,6 +180,29 @@ fn kicks_remove_and_bar_only_their_users() {
 }
 
 #[test]
+fn bar_ends_early_only_without_correct_clocks() {
+    let mut history = good();
+    let stay = &mut history.room.stays[RETURNING_GUEST];
+    (stay.reason, stay.alive) = (SUCCESS, stay.joined);
+    let joined = stay.joined;
+    history.changes.many_clocks_wrong = Some(joined + 1);
+    assert_eq!(crate::check(&history).len(), 1);
+    history.changes.many_clocks_wrong = Some(joined);
+    assert_holds(&history);
+}
+
+/// A hook can delay an older message.
+#[test]
+fn viewer_has_resumed_even_if_an_older_message_arrives_last() {
+    let mut log = good().room;
+    log.healed = u64::from(LAST) * SECOND - 1;
+    log.stays[ANN].received = vec![(0, stored(1))];
+    assert!(log.stalled_viewers().contains(&"ann"));
+    log.stays[ANN].received.insert(0, (0, stored(LAST)));
+    assert!(!log.stalled_viewers().contains(&"ann"));
+}
+
+#[test]
 fn settings_and_counts_are_current() {
     assert_rejects("G7", |log| log.statuses[0].settings = OPEN);
     assert_rejects("G7", |log| log.statuses[0].backlog = 0);
