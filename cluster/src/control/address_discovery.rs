@@ -126,7 +126,7 @@ pub(super) fn announce_address(client: &Client, node: NodeId) {
     let client = client.clone();
     drop(Runtime::spawn(async move {
         let place = RemoteTarget::Shard(ShardId(0));
-        // An older release rejects this request and learns the address from the metadata group.
+        // If this fails, the node learns the address from the metadata group.
         let _ =
             client.request_node(node, place, ControlRequest::Here { addr }, STATUS_TIMEOUT).await;
     }));

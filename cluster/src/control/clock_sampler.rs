@@ -56,8 +56,8 @@ async fn sample_clock(client: &Client, node: NodeId) -> Option<(NodeId, i64)> {
     let response = client.request_node(node, place, ControlRequest::Groups, timeout).await;
     let received_ms = client.host().now().mono_ms;
     let ControlResponse::Groups { unix_ms, .. } = response else { return None };
-    // The first release reports no time. A paused process may see a late response before its timeout.
-    (unix_ms != 0 && received_ms - sent_ms <= ROUND_TRIP_MAX_MS)
+    // A paused process may see a late response before its timeout.
+    (received_ms - sent_ms <= ROUND_TRIP_MAX_MS)
         .then(|| (node, unix_ms.saturating_sub_unsigned(received_ms)))
 }
 

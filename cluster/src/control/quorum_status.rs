@@ -24,12 +24,6 @@ async fn compute_quorum_loss(client: &Client, stays: bool) -> Option<String> {
     let groups = observed.nodes.get(&own)?.groups.iter().map(|group| {
         // A lagging or removed replica has an outdated voter set.
         let group = observed.leader_reports.get(&RaftGroupId(group.slot)).unwrap_or(group);
-        // An older release reports only one set.
-        let sets = if group.voter_sets.is_empty() {
-            std::slice::from_ref(&group.voters)
-        } else {
-            &group.voter_sets
-        };
         let voters = |set: &Vec<u64>| {
             let voters: Vec<NodeId> = set.iter().copied().map(NodeId).collect();
             let is_non_voting =
@@ -38,7 +32,12 @@ async fn compute_quorum_loss(client: &Client, stays: bool) -> Option<String> {
             Voters { voters, empty }
         };
         // During joint consensus, each set needs a majority.
-        sets.iter().map(voters).max_by_key(|voters| voters.shortfall(&alive)).unwrap_or_default()
+        group
+            .voter_sets
+            .iter()
+            .map(voters)
+            .max_by_key(|voters| voters.shortfall(&alive))
+            .unwrap_or_default()
     });
     describe_quorum_loss(&groups.collect::<Vec<_>>(), &alive)
 }

@@ -9,7 +9,7 @@
 //! | Hello, Proof | dialer | see [`super::hello`] |
 //! | Challenge, Welcome | acceptor | see [`super::hello`] |
 //! | Rejection | either | code u8, message |
-//! | Ping | dialer | clock u64, then (except in older releases) disk position u64, run ID 2 × u64 |
+//! | Ping | dialer | clock u64, disk position u64, run ID 2 × u64 |
 //! | Pong | acceptor | the ping's clock |
 //! | RaftRequest, ControlRequest | dialer | ID u64, (group u16,) bytes |
 //! | RaftResponse, ControlResponse | acceptor | request ID u64, bytes |
@@ -175,11 +175,10 @@ impl Frame {
                 Self::Fragment { stream: *body.first().ok_or(short)?, bytes: body.slice(1..) }
             }
             Kind::Rejection => Self::Rejection(LinkRejection::decode(&body).ok_or(short)?),
-            Kind::Ping => Self::Ping {
-                time_ms: take_u64(&mut body).ok_or(short)?,
-                disk: take_u64(&mut body).unwrap_or(0),
-                run: std::array::from_fn(|_| take_u64(&mut body).unwrap_or(0)),
-            },
+            Kind::Ping => {
+                let mut next = || take_u64(&mut body).ok_or_else(|| short.clone());
+                Self::Ping { time_ms: next()?, disk: next()?, run: [next()?, next()?] }
+            }
             Kind::Pong => Self::Pong(take_u64(&mut body).ok_or(short)?),
             Kind::RaftRequest => {
                 let id = take_u64(&mut body).ok_or_else(|| short.clone())?;
@@ -436,12 +435,6 @@ mod tests {
     }
 
     #[test]
-    fn legacy_ping_has_no_disk_position() {
-        let bytes = Bytes::from_static(&[6, 5, 0, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(Frame::decode(bytes), Ok(Frame::Ping { time_ms: 5, disk: 0, run: [0; 2] }));
-    }
-
-    #[test]
     fn frames_round_trip_in_any_chunking() {
         let mut bytes = Vec::new();
         all().iter().for_each(|frame| frame.encode(&mut bytes));
@@ -477,7 +470,7 @@ mod tests {
         assert_eq!(reader.next(), Err(FrameError::Empty));
         for (bytes, error) in [
             (&[99_u8][..], FrameError::Kind(99)),
-            (&[6, 1, 2], FrameError::Short(Kind::Ping)),
+            (&[6, 5, 0, 0, 0, 0, 0, 0, 0], FrameError::Short(Kind::Ping)),
             (&[8, 1, 2, 3, 4, 5, 6, 7, 8, 9], FrameError::Short(Kind::RaftRequest)),
             (&[14, 1], FrameError::Short(Kind::RelayEnvelopes)),
             (&[15, 1, 2, 3, 4, 5, 6, 7, 8, 9], FrameError::Short(Kind::RelayControl)),

@@ -1,5 +1,4 @@
-//! Infers slot status for nodes that are reachable but send no status report, such as older
-//! releases during an upgrade.
+//! Infers slot status for nodes that are reachable but whose status report failed or timed out.
 
 use std::collections::BTreeSet;
 
