@@ -335,8 +335,15 @@ impl Replicas {
             ctx.out.effects.extend(keys.map(to_effect));
         }
         let mut opened = Replica::new(rows, &ctx.memory);
-        // Earlier proposals may still commit, so their numbers must not be reused.
-        opened.next_proposal = self.by_id.get(&raft_group).map_or(0, |old| old.next_proposal);
+        if let Some(old) = self.by_id.get_mut(&raft_group) {
+            // Earlier proposals may still commit, so their numbers must not be reused.
+            opened.next_proposal = old.next_proposal;
+            // A replica that was removed and added again may soon lead (G8). After a snapshot, the
+            // buffer could hold content that has been removed since.
+            if opened.applied == old.applied {
+                std::mem::swap(&mut opened.redelivery, &mut old.redelivery);
+            }
+        }
         self.by_id.insert(raft_group, opened);
     }
 

@@ -4,7 +4,7 @@ use crate::nodes::{Nodes, node_id};
 use jindou_core::{
     model::{
         channel_info::{List, ListChange},
-        id::{ChannelId, ShardId, person_channel},
+        id::{ChannelId, RaftGroupId, ShardId, person_channel},
     },
     request::{ApiSend, ClusterWrite, Failure, Reply, Request, Target},
     shard::METADATA_GROUP,
@@ -133,6 +133,22 @@ fn presence_owner_change_loses_no_push() {
 
 #[test]
 fn new_leader_redelivers_stored_messages() {
+    assert_redelivers_after(|_, _| ());
+}
+
+/// A replica that has lost its votes is removed, added again and reopened.
+#[test]
+fn g8_reopened_replica_redelivers_stored_messages() {
+    assert_redelivers_after(|nodes, raft_group| {
+        nodes.turn(0);
+        for node in [0, 2] {
+            nodes.open_raft_group(node, raft_group);
+        }
+    });
+}
+
+/// `before_election` runs after the leader has died with an undelivered message.
+fn assert_redelivers_after(before_election: fn(&mut Nodes, RaftGroupId)) {
     let mut nodes = four_nodes();
     let (ann, kim) = (nodes.connect(3, "ann"), nodes.connect(3, "kim"));
     let channel = ChannelId::new(person_channel("ann", "kim"), 1);
@@ -147,6 +163,7 @@ fn new_leader_redelivers_stored_messages() {
         nodes.turn(1);
     }
     nodes.kill(1);
+    before_election(&mut nodes, raft_group);
     nodes.transfer_leadership_from(1);
     nodes.advance(3_000);
     let (acks, _) = nodes.receive(ann);
@@ -568,7 +585,7 @@ fn rolling_kills_leave_no_pending_work() {
         send(&mut nodes, &clients, 20);
         for raft_group in 0..16 {
             if raft_group % 3 == u16::try_from(victim).unwrap() {
-                nodes.lead(jindou_core::model::id::RaftGroupId(raft_group), victim);
+                nodes.lead(RaftGroupId(raft_group), victim);
             }
         }
     }
@@ -591,7 +608,7 @@ fn rolling_kills_leave_no_pending_work() {
     }
     nodes.advance(4_000);
     for raft_group in 0..16 {
-        let raft_group = jindou_core::model::id::RaftGroupId(raft_group);
+        let raft_group = RaftGroupId(raft_group);
         nodes.lead(raft_group, (nodes.leaders[&raft_group] + 1) % 3);
     }
     nodes.advance(4_000);

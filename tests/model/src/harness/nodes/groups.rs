@@ -4,7 +4,7 @@ use super::*;
 
 impl Nodes {
     /// Opens a replica from its store, as at startup or after a snapshot was installed.
-    pub(crate) fn open_raft_group(&mut self, node: usize, raft_group: RaftGroupId) {
+    pub fn open_raft_group(&mut self, node: usize, raft_group: RaftGroupId) {
         let rows = Box::new(self.nodes[node].store.with(raft_group, MemoryRows::opened));
         let next = rows.applied.map_or(0, |id| usize::try_from(id.index).unwrap() + 1);
         self.nodes[node].next.insert(raft_group, next);
