@@ -112,7 +112,7 @@ fn erasure_is_durable_and_finishes() {
 fn record_expires_early_only_without_correct_clocks() {
     let mut history = altered(|erasure| erasure.states[3].state = ErasureState::None);
     history.changes.many_clocks_wrong = Some(6 * SECOND);
-    assert_eq!(crate::check(&history).len(), 1);
+    assert_eq!(check(&history).len(), 1);
     history.changes.many_clocks_wrong = Some(SECOND);
     assert_holds(&history);
 }

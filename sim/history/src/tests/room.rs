@@ -186,7 +186,7 @@ fn bar_ends_early_only_without_correct_clocks() {
     (stay.reason, stay.alive) = (SUCCESS, stay.joined);
     let joined = stay.joined;
     history.changes.many_clocks_wrong = Some(joined + 1);
-    assert_eq!(crate::check(&history).len(), 1);
+    assert_eq!(check(&history).len(), 1);
     history.changes.many_clocks_wrong = Some(joined);
     assert_holds(&history);
 }
