@@ -5,6 +5,8 @@
 #   ./test.sh AREA    test one directory: core, net, storage, cluster, api, bench, src, sim or xtask
 #   ./test.sh SUITE   run one black-box suite: node, clusters or faults
 #   ./test.sh setup   only install missing tools
+
+# shellcheck disable=SC2329 # The probes are called through `needs`.
 set -euo pipefail
 cd "$(dirname "$0")"
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
