@@ -75,10 +75,7 @@ fn upgrade(parameters: &Parameters) -> Check {
         |binary| binary.assign_to("export JINDOU_FROM"),
     );
     let script = cargo_test(parameters, &previous, "clusters rolling_upgrade");
-    Check {
-        can_skip: true,
-        ..Check::new("upgrade", script, |log| line_with(log, " messages were acknowledged"))
-    }
+    Check::new("upgrade", script, |log| line_with(log, " messages were acknowledged"))
 }
 
 fn faults(parameters: &Parameters) -> Check {
@@ -97,7 +94,6 @@ fn faults(parameters: &Parameters) -> Check {
             ("e2fsprogs", "type mkfs.ext4"),
             ("loop devices", "losetup --find"),
         ],
-        can_skip: true,
         ..Check::new("faults", script, |log| line_with(log, " runs in "))
     }
 }

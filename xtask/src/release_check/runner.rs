@@ -30,8 +30,6 @@ pub(super) struct Check {
     pub(super) script: String,
     /// Extracts the key figure from the output. Without one, the check did not run and fails.
     pub(super) figure: fn(&str) -> Option<String>,
-    /// The script runs tests that succeed after printing that they were skipped.
-    pub(super) can_skip: bool,
     pub(super) is_resumable: bool,
     /// The script differs from that of a full release check.
     pub(super) is_reduced: bool,
@@ -48,7 +46,6 @@ impl Check {
             requirements: Vec::new(),
             script,
             figure,
-            can_skip: false,
             is_resumable: true,
             is_reduced: false,
         }
@@ -185,13 +182,10 @@ impl Runner {
         let text = String::from_utf8_lossy(&text);
         // The shell's trace of a command is no evidence of its result.
         let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with("+ ")).collect();
-        let is_skip = |line: &&&str| check.can_skip && line.to_lowercase().contains("skipped");
         Ok(if status.code() == Some(UNAVAILABLE_STATUS) {
             (Outcome::Unavailable, lines.last().copied().unwrap_or_default().to_owned())
         } else if !status.success() {
             (Outcome::Failed, status.to_string())
-        } else if let Some(skip) = lines.iter().find(is_skip) {
-            (Outcome::Unavailable, skip.trim().to_owned())
         } else if let Some(figure) = (check.figure)(&lines.join("\n")) {
             (Outcome::Passed, figure)
         } else {

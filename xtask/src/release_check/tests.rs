@@ -88,11 +88,6 @@ fn only_a_successful_complete_run_passes() -> Result<()> {
         (check("a", "true 3 cases"), Failed, "exited with 0 without reporting a result"),
         (check("a", "echo no chroot >&2; exit 77"), Unavailable, "no chroot"),
         (Check { requirements, ..check("a", "echo 4 cases") }, Unavailable, "needs a tool, root"),
-        (
-            Check { can_skip: true, ..check("a", "echo skipped: no root >&2; echo 3 cases") },
-            Unavailable,
-            "skipped: no root",
-        ),
     ];
     let repository = Repository::new()?;
     for (failing, outcome, detail) in cases {
