@@ -99,9 +99,12 @@ fn removed_content_leaves_all_files_of_all_nodes() {
     dirs.extend(cluster.iter().map(use_memory));
     cluster.bootstrap();
     let api = cluster[0].api();
-    let [_, edited, recalled, trimmed, ..] = FATES.map(|fate| write(&api, fate));
-    let all: BTreeSet<_> = markers(&FATES).into_iter().collect();
+    let [_, edited, recalled, trimmed, _] =
+        ["live", "edited", "recalled", "trimmed", "erased"].map(|fate| write(&api, fate));
     assert!(cluster.iter().all(is_purged), "nothing has been removed yet");
+    // A retention pass may remove these a second later.
+    write(&api, "expired");
+    let all: BTreeSet<_> = markers(&FATES).into_iter().collect();
     eventually("consistent replicas", || {
         cluster.run_cli(0, &["cluster", "verify"]).status.success().then_some(())
     });
