@@ -166,7 +166,7 @@ pub enum Event {
         state: PeerState,
     },
     /// From a shard of another node, in send order.
-    Remote { from: NodeId, envelope: Envelope },
+    Remote(Envelope),
     /// An entry was committed. Entries arrive in index order, possibly before the previous one's
     /// [`Effect::Applied`].
     Committed { raft_group: RaftGroupId, log_id: LogId, body: Committed },

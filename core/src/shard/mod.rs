@@ -285,7 +285,7 @@ impl Shard {
                 }
             }
             Event::Peer { node, state } => self.on_peer(node, state),
-            Event::Remote { envelope, .. } => self.on_envelope(envelope),
+            Event::Remote(envelope) => self.on_envelope(envelope),
             Event::Committed { raft_group, log_id, body } => {
                 self.replicas.on_committed(ctx, &mut self.cache, raft_group, (log_id, body));
             }

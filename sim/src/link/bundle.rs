@@ -325,7 +325,7 @@ impl ShardLinks {
         for link in all.iter().filter(|link| link.dialler.node == node) {
             let held = std::mem::take(&mut *link.held.borrow_mut());
             for body in held {
-                self.inbound.envelope(node, body);
+                self.inbound.envelope(body);
             }
         }
         self.ping(node);

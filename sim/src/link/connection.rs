@@ -264,7 +264,7 @@ impl Link {
             }
             Frame::Envelope(body, _) => {
                 if shard.knows(from, self.dialler.incarnation) {
-                    shard.inbound.envelope(from, body);
+                    shard.inbound.envelope(body);
                 } else {
                     self.held.borrow_mut().push(body);
                 }

@@ -45,7 +45,7 @@ pub trait Inbound {
     /// A control plane request. `is_proven` means that the sender knows the cluster secret.
     fn control(&self, from: NodeId, is_proven: bool, body: Bytes, respond: Responder);
     /// An envelope, as bytes.
-    fn envelope(&self, from: NodeId, body: Bytes);
+    fn envelope(&self, body: Bytes);
     /// A peer came up, went down or was declared dead.
     fn peer(&self, node: NodeId, state: PeerState);
     /// A ping arrived.

@@ -41,7 +41,7 @@ impl Inbound for Recorder {
 
     fn control(&self, _: NodeId, _: bool, _: Bytes, _: Responder) {}
 
-    fn envelope(&self, _: NodeId, body: Bytes) {
+    fn envelope(&self, body: Bytes) {
         let number = u64::from_le_bytes(body[..].try_into().unwrap());
         self.numbers.borrow_mut().push_back((self.shard, number));
     }

@@ -153,7 +153,7 @@ fn login_in_flight_survives_a_repeated_announcement() {
                 let from = ShardAddr { node: leader, shard: ShardId(shard) };
                 for mailbox in &process.mailboxes {
                     let envelope = Envelope::Resumed { from };
-                    mailbox.push(Event::Remote { from: leader, envelope });
+                    mailbox.push(Event::Remote(envelope));
                 }
             }
         };

@@ -70,7 +70,7 @@ impl LinkInbound for Inbound {
         match decode(&body) {
             Ok(envelopes) => {
                 for envelope in envelopes {
-                    self.handle.push(Event::Remote { from: from.node, envelope });
+                    self.handle.push(Event::Remote(envelope));
                 }
             }
             Err(error) => {

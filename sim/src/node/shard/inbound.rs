@@ -41,9 +41,9 @@ impl Inbound for InboundHandler {
         }
     }
 
-    fn envelope(&self, from: NodeId, body: Bytes) {
+    fn envelope(&self, body: Bytes) {
         for envelope in link::decode(&body).expect("our own bytes") {
-            self.mailbox.push(Event::Remote { from, envelope });
+            self.mailbox.push(Event::Remote(envelope));
         }
     }
 

@@ -355,7 +355,7 @@ const HOOK_STALL: Duration = Duration::from_secs(2);
 
 /// Asserts that a release with this format is neither sent nor told to write anything newer.
 fn assert_supported(event: &Event, format: u8) {
-    if let Event::Remote { envelope, .. } = event {
+    if let Event::Remote(envelope) = event {
         // Links admit no older release.
         let (needed, format) = (link::required_format(envelope), format.max(PREVIOUS.entry_format));
         assert!(needed <= format, "a release that reads format {format} got {event:?}");

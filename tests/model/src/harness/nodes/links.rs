@@ -129,7 +129,7 @@ impl Nodes {
                     RemoteTarget::Shard(shard) => shard,
                 };
                 for envelope in link::decode(&bytes.into()).expect("our own bytes") {
-                    self.event(to, shard.0, Event::Remote { from: node_id(from), envelope });
+                    self.event(to, shard.0, Event::Remote(envelope));
                 }
             }
         }
