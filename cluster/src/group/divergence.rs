@@ -1,7 +1,8 @@
 //! Rejects a leader whose log contradicts what this replica has committed.
 //!
 //! Raft rules that out unless a disk was rolled back, and the handshake normally isolates such nodes. If it lacks the
-//! evidence, openraft must still not see the request: it would truncate committed entries, or panic.
+//! evidence, openraft must still not see the request: it assumes that every entry up to its commit index matches. It
+//! never truncates those, but it would append the other history after them, or panic.
 
 use jindou_core::model::id::NodeId;
 
