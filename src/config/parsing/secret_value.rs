@@ -40,7 +40,7 @@ pub(super) fn from_file(key: &Key, path: &Path) -> Result<String, Fault> {
 /// Removes a trailing newline, except where another party may rely on it.
 pub(super) fn trim(key: &Key, text: &mut String) -> Option<ConfigWarning> {
     let size = trim_newline(text).len();
-    // The link layer trims these itself: it needs the original for peers on an older release.
+    // The link layer accepts these with or without the newline.
     if size == text.len() || key.is_one_of(&[&keys::CLUSTER_SECRET, &keys::PREVIOUS_CLUSTER_SECRET])
     {
         return None;
