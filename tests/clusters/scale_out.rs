@@ -8,7 +8,8 @@ use std::{
 };
 
 use jindou_testkit::{
-    api::Api, client::Channel, cluster::TestCluster, env_number, eventually, node::Node,
+    api::Api, chat_pairs::StopGuard, client::Channel, cluster::TestCluster, env_number, eventually,
+    node::Node,
 };
 use serde_json::json;
 
@@ -51,11 +52,12 @@ fn single_node_grows_to_three_in_any_start_order() {
     cluster[0].wait_ready();
     let (begin, is_done, api) = (Instant::now(), AtomicBool::new(false), cluster[0].api());
     let (grown, outage) = thread::scope(|scope| {
+        let stop = StopGuard(&is_done);
         let outage = scope.spawn(|| longest_outage(&api, &is_done));
         cluster.wait_all();
         cluster.await_replicas(2, 3);
         let grown = begin.elapsed();
-        is_done.store(true, Ordering::Relaxed);
+        drop(stop);
         (grown, outage.join().unwrap())
     });
     println!(

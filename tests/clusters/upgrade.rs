@@ -13,6 +13,7 @@ use std::{
 
 use jindou_testkit::{
     api::Api,
+    chat_pairs::StopGuard,
     client::{Channel, Client, SUCCESS, Transport},
     cluster::TestCluster,
     node::Node,
@@ -95,6 +96,7 @@ fn rolling_upgrade_loses_nothing() {
         let (upgraded, after) = rest.split_first_mut().unwrap();
         let others = before.iter().chain(after.iter());
         thread::scope(|scope| {
+            let _stop = StopGuard(&is_done);
             for (writer, node) in written.iter_mut().zip(others) {
                 let is_done = &is_done;
                 scope.spawn(move || {
@@ -112,7 +114,6 @@ fn rolling_upgrade_loses_nothing() {
             assert!(status.success(), "{status}");
             upgraded.set_binary(&server_binary());
             upgraded.restart();
-            is_done.store(true, Ordering::Relaxed);
         });
     }
     cluster.await_replicas(0, 3);

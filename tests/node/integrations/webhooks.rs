@@ -16,6 +16,7 @@ use std::{
 use hmac::{Hmac, Mac};
 use jindou_testkit::{
     SeededRng, TEST_TIMEOUT,
+    chat_pairs::StopGuard,
     client::{Channel, Client, Login, Transport},
     cluster::Nodes,
     env_number, eventually,
@@ -77,6 +78,7 @@ fn run_with_kills(mut rng: SeededRng, node_count: usize) {
     let acked = Mutex::new(BTreeSet::new());
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
+        let _stop = StopGuard(&is_over);
         for writer in 0..WRITERS {
             let (nodes, acked, is_over) = (&nodes, &acked, &is_over);
             scope.spawn(move || {
@@ -112,7 +114,6 @@ fn run_with_kills(mut rng: SeededRng, node_count: usize) {
         }
         // Require some traffic even if the nodes were up only briefly.
         eventually("some acknowledgements", || (acked.lock().unwrap().len() > 50).then_some(()));
-        is_over.store(true, Ordering::SeqCst);
     });
     let acked = acked.into_inner().unwrap();
     let (mut undelivered, mut unpushed, mut delivered) = (acked.clone(), acked.clone(), 0);
