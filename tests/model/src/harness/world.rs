@@ -67,6 +67,10 @@ impl World {
     /// A replica that leads or follows.
     pub fn replica(settings: Settings, store: Store, logs: Logs, leading: bool) -> Self {
         let mut nodes = Nodes::stopped(vec![(settings.clone(), store)], 1);
+        if !logs.is_empty() {
+            // Another process wrote them, so a row that depends on the process must differ.
+            nodes.skip_incarnation(NODE);
+        }
         nodes.logs = logs;
         nodes.start(NODE);
         let mut world = Self { settings: Arc::new(settings), nodes, unread: BTreeMap::new() };

@@ -268,6 +268,12 @@ impl Nodes {
 
     // ---- nodes ----
 
+    /// Changes the RNG seeds and the time with which a node next starts.
+    pub(super) fn skip_incarnation(&mut self, node: usize) {
+        self.tick(1);
+        self.nodes[node].incarnation += 1;
+    }
+
     /// Starts a node from its store, advancing time by 1 ms.
     pub fn start(&mut self, node: usize) {
         self.tick(1);
