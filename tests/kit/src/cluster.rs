@@ -150,10 +150,11 @@ impl TestCluster {
         })
     }
 
-    /// Waits until a node sees `count` replicas of each slot, all of them in sync.
+    /// Waits until a node sees exactly `count` replicas of each slot, all of them in sync.
     pub fn await_replicas(&self, index: usize, count: usize) {
         eventually_within(REBALANCE_TIMEOUT, &format!("{count} replicas of each slot"), || {
-            self.slots_in_sync(index, count).map(drop)
+            let is_exact = |slot: &Value| slot["replicas"].as_array().map(Vec::len) == Some(count);
+            self.slots_in_sync(index, count)?.iter().all(is_exact).then_some(())
         });
     }
 
@@ -184,6 +185,7 @@ impl TestCluster {
         };
         // The metadata group has permanent learners, and a single node does not report it.
         (info["nodes"].as_array()?.iter().all(|node| node["online"] == true)
+            && !slots.is_empty()
             && slots.iter().all(|slot| is_in_sync(slot) && slot["learners"].is_null())
             && (count == 1 || is_in_sync(metadata)))
         .then(|| slots.clone())
