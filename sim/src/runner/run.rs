@@ -168,6 +168,11 @@ async fn exercise(
     let (history, undrained) = world.settle(clients).await;
     let limits = history::Limits { has_back_to_back_faults: true, ..history::Limits::default() };
     let mut violations = history::check_within(&history, &limits);
+    if history.acked() == 0 {
+        // The other checks hold trivially for such a history.
+        violations
+            .push(Violation { rule: "liveness", text: "no send was acknowledged".to_owned() });
+    }
     violations.extend(compare(cluster).await);
     violations.extend(undrained);
     Ok(Outcome { violations, history, ..Outcome::default() })
