@@ -74,8 +74,9 @@ fn upgrade(parameters: &Parameters) -> Check {
         || format!("export JINDOU_FROM={PREVIOUS_RELEASE}"),
         |binary| binary.assign_to("export JINDOU_FROM"),
     );
-    let script = cargo_test(parameters, &previous, "clusters rolling_upgrade");
-    Check::new("upgrade", script, |log| line_with(log, " messages were acknowledged"))
+    let (script, requirements) = cargo_test(parameters, &previous, "clusters rolling_upgrade");
+    let figure = |log: &str| line_with(log, " messages were acknowledged");
+    Check { requirements, ..Check::new("upgrade", script, figure) }
 }
 
 fn faults(parameters: &Parameters) -> Check {
@@ -84,27 +85,27 @@ fn faults(parameters: &Parameters) -> Check {
     } else {
         "export JINDOU_FAULTS_SECONDS=3600"
     };
-    let script = cargo_test(parameters, length, "faults campaign");
-    Check {
-        requirements: vec![
-            ROOT,
-            NAMESPACES,
-            IPROUTE,
-            ("/dev/net/tun", ": <>/dev/net/tun"),
-            ("e2fsprogs", "type mkfs.ext4"),
-            ("loop devices", "losetup --find"),
-        ],
-        ..Check::new("faults", script, |log| line_with(log, " runs in "))
-    }
+    let (script, mut requirements) = cargo_test(parameters, length, "faults campaign");
+    requirements.extend([
+        ROOT,
+        NAMESPACES,
+        IPROUTE,
+        ("/dev/net/tun", ": <>/dev/net/tun"),
+        ("e2fsprogs", "type mkfs.ext4"),
+        ("loop devices", "losetup --find"),
+    ]);
+    Check { requirements, ..Check::new("faults", script, |log| line_with(log, " runs in ")) }
 }
 
 fn overload(parameters: &Parameters) -> Check {
-    let (arguments, requirements) = if parameters.is_short {
+    let (server, mut requirements) = server(parameters);
+    let (arguments, tools) = if parameters.is_short {
         ("overload-2 --seconds 3", vec![PYTHON])
     } else {
         ("all", vec![PYTHON, ROOT, NAMESPACES, IPROUTE])
     };
-    let script = format!("{}\nbench/scale.py \"$server\" {arguments}", server(parameters));
+    requirements.extend(tools);
+    let script = format!("{server}\nbench/scale.py \"$server\" {arguments}");
     let figure = |log: &str| {
         let (_, report) = log.split_once("overload-2, round 1")?;
         let (percent, _) = report.split_once("goodput_percent ")?.1.split_once(',')?;
@@ -144,27 +145,47 @@ fn profile(parameters: &Parameters) -> (&'static str, &'static str) {
     if parameters.is_dev { ("--profile dev", "debug") } else { ("--release", "release") }
 }
 
-/// A script that sets `$server` to the server under test.
-fn server(parameters: &Parameters) -> String {
+/// Whether the checks test the profile-optimized server, which is the one that is published.
+fn is_optimized(parameters: &Parameters) -> bool {
+    !parameters.is_short && !parameters.is_dev && parameters.binary.is_none()
+}
+
+/// A script that sets `$server` to the server under test, and what the script needs.
+fn server(parameters: &Parameters) -> (String, Vec<Requirement>) {
     if let Some(binary) = &parameters.binary {
-        return binary.assign_to("server");
+        return (binary.assign_to("server"), Vec::new());
+    }
+    if is_optimized(parameters) {
+        let (build, requirements) = build_packages(parameters);
+        let script = format!(
+            "{build}
+dpkg-deb --extract \"$packages\"/jindou_*.deb \"$ARTIFACTS/installed\"
+server=$ARTIFACTS/installed/usr/bin/jindou"
+        );
+        return (script, requirements);
     }
     let (flag, directory) = profile(parameters);
     // Selecting a test enables the features of dev-dependencies, so `cargo test` reuses this build.
-    format!(
+    let script = format!(
         "cargo build --locked --workspace {flag} --bin jindou --test clusters
 server=$TARGET/{directory}/jindou"
-    )
+    );
+    (script, Vec::new())
 }
 
-/// A script that runs `setup`, and then a test target with a filter.
-fn cargo_test(parameters: &Parameters, setup: &str, target_and_filter: &str) -> String {
-    let (server, (flag, _)) = (server(parameters), profile(parameters));
-    format!(
+/// A script that runs `setup`, and then a test target with a filter. Also returns what it needs.
+fn cargo_test(
+    parameters: &Parameters,
+    setup: &str,
+    target_and_filter: &str,
+) -> (String, Vec<Requirement>) {
+    let ((server, requirements), (flag, _)) = (server(parameters), profile(parameters));
+    let script = format!(
         "{server}
 {setup}
 JINDOU_TEST_BINARY=$server cargo test --locked --workspace {flag} --test {target_and_filter} -- --nocapture"
-    )
+    );
+    (script, requirements)
 }
 
 /// A script that sets `$packages` to a directory of packages, which it builds unless an earlier
@@ -172,20 +193,25 @@ JINDOU_TEST_BINARY=$server cargo test --locked --workspace {flag} --test {target
 fn build_packages(parameters: &Parameters) -> (String, Vec<Requirement>) {
     let mut requirements =
         vec![ROOT, PYTHON, ("binutils", "type objdump"), ("buildah", "type buildah")];
-    let (setup, name) = if parameters.is_short || parameters.is_dev || parameters.binary.is_some() {
-        let server = server(parameters);
-        let name = format!("packages-{:016x}", hash(&server));
-        (server, name)
-    } else {
+    let (setup, name) = if is_optimized(parameters) {
         requirements.push(("bolt-22", "ls /usr/lib/llvm-*/bin/merge-fdata"));
         // Without a binary, build.sh makes the profile-optimized one.
         ("server=".to_owned(), "packages".to_owned())
+    } else {
+        let (server, _) = server(parameters);
+        let name = format!("packages-{:016x}", hash(&server));
+        (server, name)
     };
+    // The runner misses an edit if it is interrupted, or if the edit is reverted before the check ends.
     let script = format!(
-        "{setup}
+        "tree() {{ git rev-parse HEAD && git status --porcelain --untracked-files=normal; }}
+source=$(tree)
+{setup}
 packages=$ARTIFACTS/{name}
 if [ ! -d \"$packages\" ]; then
+  rm -rf \"$packages.partial\"
   JINDOU_PACKAGES=$packages.partial deploy/package/build.sh \"$server\"
+  [ \"$(tree)\" = \"$source\" ]
   mv \"$packages.partial\" \"$packages\"
 fi"
     );

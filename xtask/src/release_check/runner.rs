@@ -1,12 +1,13 @@
 //! Runs checks as shell scripts, and stores their passes by commit and script.
 
 use std::{
+    collections::BTreeSet,
     env,
     fs::{self, File},
     io,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
@@ -18,6 +19,8 @@ use super::{
 
 /// The exit status with which a script reports that this machine cannot run it.
 const UNAVAILABLE_STATUS: i32 = 77;
+/// Several times as long as the slowest check takes on two cores.
+const TIMEOUT: Duration = Duration::from_secs(8 * 3600);
 
 /// The name of a tool or privilege, and a script that succeeds if it is present.
 pub(super) type Requirement = (&'static str, &'static str);
@@ -30,6 +33,7 @@ pub(super) struct Check {
     pub(super) script: String,
     /// Extracts the key figure from the output. Without one, the check did not run and fails.
     pub(super) figure: fn(&str) -> Option<String>,
+    pub(super) timeout: Duration,
     pub(super) is_resumable: bool,
     /// The script differs from that of a full release check.
     pub(super) is_reduced: bool,
@@ -46,9 +50,14 @@ impl Check {
             requirements: Vec::new(),
             script,
             figure,
+            timeout: TIMEOUT,
             is_resumable: true,
             is_reduced: false,
         }
+    }
+
+    fn uses_artifacts(&self) -> bool {
+        self.script.contains("$ARTIFACTS")
     }
 }
 
@@ -98,6 +107,10 @@ impl Runner {
         &self.tree.commit
     }
 
+    fn artifacts(&self) -> PathBuf {
+        self.directory.join("artifacts")
+    }
+
     /// Runs the selected checks in order. A failure does not stop the others.
     pub(super) fn run(&self, checks: &[Check], options: &Options) -> Result<Report> {
         let (selected, omitted): (Vec<&Check>, Vec<&Check>) = checks.iter().partition(|check| {
@@ -105,6 +118,9 @@ impl Runner {
         });
         // Reported first, so that a missing tool is not discovered hours later.
         let missing: Vec<_> = selected.iter().map(|check| self.missing(check)).collect();
+        if options.repeats_passes && selected.iter().any(|check| check.uses_artifacts()) {
+            ignore_missing(fs::remove_dir_all(self.artifacts()))?;
+        }
         let mut rows = Vec::new();
         for (check, missing) in selected.into_iter().zip(missing) {
             rows.push(self.row(check, missing, options.repeats_passes)?);
@@ -120,17 +136,22 @@ impl Runner {
     /// Names the requirements that this machine lacks.
     fn missing(&self, check: &Check) -> Option<String> {
         let is_missing = |(_, probe): &&Requirement| {
-            !self.shell(probe).output().is_ok_and(|output| output.status.success())
+            !self.shell(probe, TIMEOUT).output().is_ok_and(|output| output.status.success())
         };
-        let names: Vec<_> = check.requirements.iter().filter(is_missing).map(|r| r.0).collect();
+        let names: BTreeSet<_> =
+            check.requirements.iter().filter(is_missing).map(|r| r.0).collect();
+        let names = Vec::from_iter(names);
         let reason = (!names.is_empty()).then(|| format!("needs {}", names.join(", ")));
         reason.inspect(|reason| eprintln!("{}: {reason}", check.name))
     }
 
     /// Reuses a stored pass, or runs the check.
     fn row(&self, check: &Check, missing: Option<String>, repeats_passes: bool) -> Result<Row> {
-        let log = self.directory.join(format!("{}-{:016x}.log", check.name, hash(&check.script)));
-        let pass = log.with_extension("pass");
+        let name = format!("{}-{:016x}", check.name, hash(&check.script));
+        let log = self.directory.join(&name).with_extension("log");
+        // Deleting the artifacts revokes the passes of the checks that tested them.
+        let passes = if check.uses_artifacts() { self.artifacts() } else { self.directory.clone() };
+        let pass = passes.join(name).with_extension("pass");
         let shown = log.strip_prefix(&self.root).unwrap_or(&log).display().to_string();
         let row = |outcome, seconds, detail, log| Row {
             name: check.name,
@@ -161,7 +182,7 @@ impl Runner {
 
     /// Returns the outcome, with the key figure or the reason.
     fn execute(&self, check: &Check, log: &Path) -> Result<(Outcome, String)> {
-        let artifacts = self.directory.join("artifacts");
+        let artifacts = self.artifacts();
         fs::create_dir_all(&artifacts)?;
         let has_changed = || Ok::<_, anyhow::Error>(Tree::read(&self.root)? != self.tree);
         let changed = (Outcome::Failed, "the work tree changed during the run".to_owned());
@@ -169,10 +190,11 @@ impl Runner {
         if has_changed()? {
             return Ok(changed);
         }
-        let mut shell = self.shell(&format!("set -x\n{}", check.script));
+        let mut shell = self.shell(&format!("set -x\n{}", check.script), check.timeout);
         shell.env("TARGET", &self.target).env("ARTIFACTS", &artifacts);
+        let start = Instant::now();
         let status = shell.stdout(file.try_clone()?).stderr(file).status();
-        let status = status.context("failed to run bash")?;
+        let status = status.context("failed to run setpriv")?;
         if has_changed()? {
             fs::remove_dir_all(&artifacts)?;
             return Ok(changed);
@@ -184,6 +206,8 @@ impl Runner {
         let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with("+ ")).collect();
         Ok(if status.code() == Some(UNAVAILABLE_STATUS) {
             (Outcome::Unavailable, lines.last().copied().unwrap_or_default().to_owned())
+        } else if !status.success() && start.elapsed() >= check.timeout {
+            (Outcome::Failed, format!("timed out after {:?}", check.timeout))
         } else if !status.success() {
             (Outcome::Failed, status.to_string())
         } else if let Some(figure) = (check.figure)(&lines.join("\n")) {
@@ -193,9 +217,13 @@ impl Runner {
         })
     }
 
-    fn shell(&self, script: &str) -> Command {
-        let mut command = Command::new("bash");
-        command.args(["-euo", "pipefail", "-c", script]);
+    fn shell(&self, script: &str, timeout: Duration) -> Command {
+        // `timeout` signals a process group of its own, which Ctrl-C does not reach. The
+        // parent-death signal stops that group when this process exits.
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "TERM", "timeout", "--kill-after=60"]);
+        command.arg(timeout.as_secs_f64().to_string());
+        command.args(["bash", "-euo", "pipefail", "-c", script]);
         command.current_dir(&self.root).stdin(Stdio::null());
         for (name, _) in env::vars_os().filter(|(name, _)| is_withheld(&name.to_string_lossy())) {
             command.env_remove(name);

@@ -5,6 +5,7 @@ use std::{
     path::PathBuf,
     process::{self, Command},
     thread,
+    time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
@@ -80,7 +81,9 @@ fn release_checks(commit: &str, args: &[&str]) -> Result<Vec<Check>> {
 #[test]
 fn only_a_successful_complete_run_passes() -> Result<()> {
     let requirements = vec![("sh", "type sh"), ("a tool", "type no-such-tool"), ("root", "false")];
+    let timeout = Duration::from_millis(50);
     let cases = [
+        (Check { timeout, ..check("a", "echo 3 cases; sleep 9") }, Failed, "timed out after 50ms"),
         (check("a", "echo 3 cases"), Passed, "3 cases"),
         (check("a", "echo 3 cases; exit 3"), Failed, "exit status: 3"),
         (check("a", "false | cat; echo 3 cases"), Failed, "exit status: 1"),
@@ -150,6 +153,40 @@ echo 1 cases";
 }
 
 #[test]
+fn repeating_a_check_discards_the_artifacts_and_their_passes() -> Result<()> {
+    let repository = Repository::new()?;
+    let checks = [
+        check("a", "mkdir \"$ARTIFACTS/built\"; echo 1 cases"),
+        check("b", "[ -e \"$ARTIFACTS/built\" ]; echo 2 cases"),
+        check("c", "echo 3 cases"),
+    ];
+    assert_eq!(repository.outcomes(&checks, "")?, [Passed; 3]);
+    assert_eq!(repository.outcomes(&checks, "c --again")?, [Passed]);
+    assert_eq!(repository.outcomes(&checks, "")?, [PassedEarlier; 3]);
+    assert_eq!(repository.outcomes(&checks, "a --again")?, [Passed]);
+    assert_eq!(repository.outcomes(&checks, "")?, [PassedEarlier, Passed, PassedEarlier]);
+    Ok(())
+}
+
+#[test]
+fn packages_of_an_edited_tree_are_not_kept() -> Result<()> {
+    let repository = Repository::new()?;
+    repository.shell(
+        r#"mkdir -p deploy/package tests/guide
+echo 'mkdir "$JINDOU_PACKAGES"; [ -e target/once ] || touch target/once edited' >deploy/package/build.sh
+echo 'rm -f edited; echo held: removed' >tests/guide/install.py
+chmod +x deploy/package/build.sh tests/guide/install.py"#,
+    )?;
+    repository.commit()?;
+    let mut checks = release_checks(COMMIT, &[])?;
+    checks.iter_mut().for_each(|check| check.requirements.clear());
+    assert_eq!(repository.outcomes(&checks, "packages")?, [Failed]);
+    repository.shell("rm edited")?;
+    assert_eq!(repository.outcomes(&checks, "packages")?, [Passed]);
+    Ok(())
+}
+
+#[test]
 fn the_table_distinguishes_partial_runs() -> Result<()> {
     let repository = Repository::new()?;
     let checks = [check("a", "echo 1 cases"), check("long", "echo 20 cases")];
@@ -195,7 +232,7 @@ fn options_mark_the_checks_that_they_reduce() -> Result<()> {
         Ok(names.collect::<Vec<_>>().join(" "))
     };
     assert_eq!(reduced(&["--again"])?, "");
-    assert_eq!(reduced(&["--short"])?, "seeds faults overload packages guide");
+    assert_eq!(reduced(&["--short"])?, "seeds upgrade faults overload packages guide");
     assert_eq!(reduced(&["--dev"])?, "seeds upgrade faults overload packages guide");
     assert_eq!(reduced(&["--binary", "/bin/sh"])?, "upgrade faults overload packages guide");
     assert_eq!(reduced(&["--previous", "/bin/sh"])?, "upgrade");
