@@ -1,16 +1,14 @@
 //! A node that runs out of descriptors keeps serving, and accepts again once some are freed. The
 //! limit is per process, so the node and the clients run in separate processes.
 
-#![expect(unsafe_code, clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
-
-mod common;
+#![expect(unsafe_code, reason = "tests")]
 
 use std::{
     io::{BufRead, BufReader, Write},
     process::{Command, Stdio},
 };
 
-use common::{NodeBuilder, check_echo, connect, drivers, echo};
+use crate::common::{NodeBuilder, check_echo, connect, drivers, echo};
 
 const COUNT: usize = 300;
 const ADDRESS: &str = "JINDOU_TEST_ADDRESS";
@@ -57,7 +55,7 @@ fn survives_descriptor_exhaustion() {
         let open = std::fs::read_dir("/proc/self/fd").unwrap().count() as u64;
         limit_open_files(open + 100);
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "clients", "--nocapture"])
+            .args(["--exact", "descriptors::clients", "--nocapture"])
             .env(ADDRESS, node.address.to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -1,17 +1,14 @@
 //! The HTTP server on real sockets, on both drivers.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
-mod common;
-
 use std::{
     io::{ErrorKind, Read, Write},
     net::{Shutdown, TcpStream},
     time::Duration,
 };
 
-use common::{Node, NodeBuilder, connect, drivers, echo, is_closed};
 use jindou_net::DriverKind;
+
+use crate::common::{self, Node, NodeBuilder, connect, drivers, echo, is_closed};
 
 fn nodes() -> Vec<Node> {
     drivers().into_iter().map(|driver| NodeBuilder::new(driver, 1).start(|_| echo)).collect()

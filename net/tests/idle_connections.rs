@@ -1,16 +1,12 @@
 //! Ten thousand idle connections. The clients run in a second process, because both ends together
 //! could exceed the open file limit.
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
-
-mod common;
-
 use std::{
     io::{BufRead, BufReader, Write},
     process::{Command, Stdio},
 };
 
-use common::{NodeBuilder, check_echo, connect, drivers, echo};
+use crate::common::{NodeBuilder, check_echo, connect, drivers, echo};
 
 const COUNT: u64 = 10_000;
 const ADDRESS: &str = "JINDOU_TEST_ADDRESS";
@@ -37,7 +33,7 @@ fn idle_connections_do_not_affect_service() {
         let node = NodeBuilder::new(driver, 2).start(|_| echo);
         let mut stream = node.connect();
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "clients", "--nocapture"])
+            .args(["--exact", "idle_connections::clients", "--nocapture"])
             .env(ADDRESS, node.address.to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

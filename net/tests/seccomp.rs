@@ -1,14 +1,13 @@
 //! A node falls back to epoll and reports the reason when seccomp blocks io_uring, as Docker's
 //! default profile does. Each case runs in its own process because filters cannot be removed.
 
-#![expect(unsafe_code, clippy::unwrap_used, reason = "tests")]
-
-mod common;
+#![expect(unsafe_code, reason = "tests")]
 
 use std::process::Command;
 
-use common::{NodeBuilder, check_echo, echo};
 use jindou_net::{DriverChoice, DriverKind, probe};
+
+use crate::common::{NodeBuilder, check_echo, echo};
 
 const ERROR: &str = "JINDOU_TEST_ERROR";
 
@@ -57,7 +56,7 @@ fn falls_back_to_epoll_with_reason() {
         [(libc::EPERM, "forbidden"), (libc::ENOSYS, "not supported by this kernel")]
     {
         let output = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "under_a_filter", "--nocapture"])
+            .args(["--exact", "seccomp::under_a_filter", "--nocapture"])
             .env(ERROR, error.to_string())
             .output()
             .unwrap();

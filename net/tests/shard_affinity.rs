@@ -1,10 +1,6 @@
 //! Shard affinity: connections move to the shard selected by their first bytes, without losing
 //! data.
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
-
-mod common;
-
 use std::{
     io::Write,
     net::Shutdown,
@@ -13,14 +9,15 @@ use std::{
     time::Duration,
 };
 
-use common::{
-    Node, NodeBuilder, TIMEOUT, check_echo, connect, drivers, echo, is_closed, read, wait_until,
-};
 use jindou_core::{
     effect::{Event, Inbox, Outbox},
     model::id::ShardId,
 };
 use jindou_net::{Admission, DriverKind, ShardAffinity};
+
+use crate::common::{
+    Node, NodeBuilder, TIMEOUT, check_echo, connect, drivers, echo, is_closed, read, wait_until,
+};
 
 const SHARD_COUNT: u16 = 3;
 

@@ -1,14 +1,5 @@
 //! Shards among each other and with other threads: rings, wake-ups, timers, the drain.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::wildcard_enum_match_arm,
-    reason = "tests"
-)]
-
-mod common;
-
 use std::{
     io::Write,
     sync::{
@@ -18,9 +9,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::{
-    IDLE, NodeBuilder, NoopExecutor, check_echo, drivers, echo, is_closed, read, wait_until, write,
-};
 use jindou_core::{
     effect::{Effect, Event, Inbox, Now, Outbox, StepOutcome},
     model::id::{ConnId, NodeId, SessionAddr, ShardId},
@@ -28,6 +16,11 @@ use jindou_core::{
     request::{Reply, Request, Target},
 };
 use jindou_net::{Driver, Handle, Machine, NetSettings, ShardContext, ShardsSettings, start};
+
+use crate::common::{
+    self, IDLE, NodeBuilder, NoopExecutor, check_echo, drivers, echo, is_closed, read, wait_until,
+    write,
+};
 
 /// The drain timeout. A drain that reaches it did not complete normally.
 const DRAIN_MS: u64 = 60_000;

@@ -1,14 +1,5 @@
 //! Client connections with TLS on real sockets, on both drivers.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::wildcard_enum_match_arm,
-    reason = "tests"
-)]
-
-mod common;
-
 use std::{
     io::{ErrorKind, Read, Write},
     net::TcpStream,
@@ -19,7 +10,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::{IDLE, Node, NodeBuilder, TIMEOUT, drivers, echo, is_closed, wait_until, write};
 use jindou_core::effect::{Event, Inbox, Now, Outbox, StepOutcome};
 use jindou_net::{ClientTls, DriverKind, PemFile, TlsError};
 use rcgen::{CertificateParams, CertifiedKey, KeyPair, PKCS_ECDSA_P256_SHA256};
@@ -30,6 +20,10 @@ use rustls::{
     crypto::ring,
     pki_types::{CertificateDer, ServerName, UnixTime},
     version::{TLS12, TLS13},
+};
+
+use crate::common::{
+    self, IDLE, Node, NodeBuilder, TIMEOUT, drivers, echo, is_closed, wait_until, write,
 };
 
 type Client = StreamOwned<ClientConnection, TcpStream>;

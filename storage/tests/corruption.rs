@@ -1,8 +1,6 @@
 //! Bit flips in a closed database must fail startup, or fail the read and raise a fatal error. Data
 //! is never silently wrong or missing.
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
-
 use std::{
     fs,
     path::{Path, PathBuf},

@@ -1,7 +1,5 @@
 //! An unusable data directory is rejected with an explanation and left unchanged.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
 use std::{
     fs,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},

@@ -1,9 +1,7 @@
 //! Data directories of every released format open without loss.
 //!
-//! `JINDOU_MAKE_FIXTURE=1 cargo test -p jindou-storage --test format` generates the newest fixture.
-//! Never regenerate one: each format change adds its own.
-
-#![expect(clippy::unwrap_used, reason = "tests")]
+//! `JINDOU_MAKE_FIXTURE=1 cargo test -p jindou-storage --test storage every_format_opens` generates
+//! the newest fixture. Never regenerate one: each format change adds its own.
 
 use std::{
     fs, os::unix::fs::FileExt as _, path::Path, process::Command, sync::Arc, time::Duration,

@@ -1,7 +1,5 @@
 //! A failed write poisons the database: nothing is acknowledged afterwards.
 
-#![expect(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests")]
-
 use std::{
     fs::File,
     path::Path,
@@ -34,7 +32,7 @@ fn run_limited(limit: &str, test: &str, dir: &Path) -> String {
     let output = Command::new("sh")
         .args(["-c", &script])
         .arg(std::env::current_exe().unwrap())
-        .arg(test)
+        .arg(format!("poison::{test}"))
         .env(CHILD, dir)
         .output()
         .unwrap();

@@ -2,10 +2,8 @@
 //! count.
 //!
 //! To time it with 300,000 channels:
-//! `JINDOU_CHANNELS=300000 cargo test --release -p jindou-storage --test startup_cost --
+//! `JINDOU_CHANNELS=300000 cargo test --release -p jindou-storage --test storage startup_cost --
 //! --nocapture`
-
-#![expect(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests")]
 
 use std::{
     fs,
@@ -161,7 +159,7 @@ fn read_size() -> u64 {
 fn recovery_reads_little_besides_journals() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "child", "--nocapture"])
+        .args(["--exact", "startup_cost::child", "--nocapture"])
         .env(DIR, dir.path())
         .stdout(Stdio::piped())
         .spawn()

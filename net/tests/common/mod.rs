@@ -1,13 +1,5 @@
 //! A test node: shards that run a custom state machine on real sockets.
 
-#![allow(dead_code, unreachable_pub, reason = "each test file uses a part")]
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::wildcard_enum_match_arm,
-    reason = "tests"
-)]
-
 use std::{
     io::{Read, Write},
     net::{SocketAddr, TcpListener, TcpStream},

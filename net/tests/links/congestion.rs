@@ -9,10 +9,8 @@ use jindou_core::{
 };
 use jindou_net::{Links, link::frame::Frame};
 
-use crate::{
-    cluster::{LinkEvent, MockPeer, NodeBuilder, Proxy, hello},
-    common::{drivers, wait_until},
-};
+use super::cluster::{LinkEvent, MockPeer, NodeBuilder, Proxy, hello};
+use crate::common::{drivers, wait_until};
 
 const FIRST: RemoteTarget = RemoteTarget::Shard(ShardId(0));
 

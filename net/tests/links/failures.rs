@@ -13,10 +13,8 @@ use jindou_core::{
 };
 use jindou_net::{LinkError, link::frame::Frame};
 
-use crate::{
-    cluster::{LinkEvent, MockPeer, NodeBuilder, Proxy, hello, numbers, side, sleep_ms},
-    common::{connect, drivers, is_closed, wait_until},
-};
+use super::cluster::{LinkEvent, MockPeer, NodeBuilder, Proxy, hello, numbers, side, sleep_ms};
+use crate::common::{connect, drivers, is_closed, wait_until};
 
 const FIRST: RemoteTarget = RemoteTarget::Shard(ShardId(0));
 

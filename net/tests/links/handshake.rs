@@ -13,10 +13,8 @@ use jindou_net::{
     },
 };
 
-use crate::{
-    cluster::{LinkEvent, MockPeer, Node, NodeBuilder, hello},
-    common::drivers,
-};
+use super::cluster::{LinkEvent, MockPeer, Node, NodeBuilder, hello};
+use crate::common::drivers;
 
 /// Returns the rejection that `a` sends for this hello.
 fn rejection_for(a: &Node, hello: &Hello) -> (RejectionCode, String) {
@@ -109,7 +107,7 @@ fn older_releases_are_rejected_in_both_directions() {
             peer
         };
         let mut peer = dial(2);
-        let (side, disks) = (crate::cluster::side(2, 5), DiskPositions::default());
+        let (side, disks) = (super::cluster::side(2, 5), DiskPositions::default());
         let challenge = Challenge { version, side, proof: None, disks };
         peer.send_frame(&Frame::Challenge(challenge.encode().into()));
         let rejection = a.wait_for_rejection();
@@ -163,7 +161,7 @@ fn rejection_is_reported_once_and_retried() {
         let rejection = b.wait_for_rejection();
         assert_eq!(rejection.code, RejectionCode::NotMember);
         assert_eq!(rejection.text, "node 2 is not a member: let it join first");
-        crate::cluster::sleep_ms(500);
+        super::cluster::sleep_ms(500);
         let again =
             b.events.try_iter().filter(|seen| matches!(seen, LinkEvent::Rejected { .. })).count();
         // At most one more, from the other shard.
@@ -277,7 +275,7 @@ fn both_sides_verify_proofs() {
         a.dial(2, listener.local_addr().unwrap());
         let mut peer = MockPeer::new(listener.accept().unwrap().0);
         assert!(matches!(peer.recv_frame(), Some(Frame::Hello(_))));
-        let mut side = crate::cluster::side(2, 5);
+        let mut side = super::cluster::side(2, 5);
         side.has_secret = true;
         let challenge = Challenge {
             version: VERSION_MAX,

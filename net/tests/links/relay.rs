@@ -9,10 +9,8 @@ use jindou_core::{
 };
 use jindou_net::{DriverKind, LinkError, RejectionCode, link::frame::Frame};
 
-use crate::{
-    cluster::{LinkEvent, MockPeer, Node, NodeBuilder, hello, numbers, side},
-    common::{drivers, wait_until},
-};
+use super::cluster::{LinkEvent, MockPeer, Node, NodeBuilder, hello, numbers, side};
+use crate::common::{drivers, wait_until};
 
 /// Starts a node on which nothing times out.
 fn start(driver: DriverKind, node: u64, shard_count: u16) -> Node {

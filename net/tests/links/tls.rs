@@ -27,10 +27,8 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
 };
 
-use crate::{
-    cluster::{LinkEvent, Node, NodeBuilder, hello, numbers, send},
-    common::{TIMEOUT, connect, drivers, is_closed, wait_until},
-};
+use super::cluster::{LinkEvent, Node, NodeBuilder, hello, numbers, send};
+use crate::common::{TIMEOUT, connect, drivers, is_closed, wait_until};
 
 const OTHER_IS_TLS: &str = "the peer uses TLS: cluster.tls must be set on all nodes or none";
 const OTHER_IS_PLAIN: &str =

@@ -14,10 +14,8 @@ use jindou_core::{
 use jindou_model::link_contract as contract;
 use jindou_net::{Counters, LinkError};
 
-use crate::{
-    cluster::{LinkEvent, Node, NodeBuilder, Proxy, numbers, send},
-    common::{TIMEOUT, drivers},
-};
+use super::cluster::{LinkEvent, Node, NodeBuilder, Proxy, numbers, send};
+use crate::common::{TIMEOUT, drivers};
 
 fn two(driver: jindou_net::DriverKind) -> (Node, Node) {
     let (a, b) = (NodeBuilder::new(driver, 1, 2).start(), NodeBuilder::new(driver, 2, 3).start());

@@ -1,15 +1,6 @@
 //! Client connections on real sockets, on both drivers.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::wildcard_enum_match_arm,
-    reason = "tests"
-)]
-
 mod backpressure;
-#[path = "../common/mod.rs"]
-mod common;
 
 use std::{
     collections::BTreeMap,
@@ -19,11 +10,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::{
-    IDLE, Node, NodeBuilder, TIMEOUT, check_echo, drivers, echo, is_closed, read, wait_until, write,
-};
 use jindou_core::effect::{Effect, Event, Inbox, Now, Outbox, StepOutcome};
 use jindou_net::Admission;
+
+use crate::common::{
+    IDLE, Node, NodeBuilder, TIMEOUT, check_echo, drivers, echo, is_closed, read, wait_until, write,
+};
 
 fn echo_nodes(shard_count: u16) -> Vec<Node> {
     drivers()

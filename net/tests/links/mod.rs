@@ -1,0 +1,9 @@
+//! Links between nodes: ordering, failures, rejections and limits.
+
+mod cluster;
+mod congestion;
+mod failures;
+mod handshake;
+mod relay;
+mod tls;
+mod traffic;
