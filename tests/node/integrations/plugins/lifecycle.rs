@@ -49,7 +49,7 @@ fn unusable_plugins_report_reason() {
     assert_eq!(wait_for(&node, "the plugin", is_running)["name"], "test.wkp");
     let dir = node.data().join("plugins");
     fs::copy(&first, dir.join("copy.wkp")).unwrap();
-    fs::write(dir.join("silent.wkp"), "#!/bin/sh\nexec sleep 1000\n").unwrap();
+    fs::write(dir.join("silent.wkp"), "#!/bin/sh\necho $$ >silent.pid\nexec sleep 1000\n").unwrap();
     for (file, reason) in [
         ("copy.wkp", "test.wkp has the same plugin ID"),
         ("silent.wkp", "running but not registered"),
@@ -63,6 +63,11 @@ fn unusable_plugins_report_reason() {
     wait_for(&node, "the plugin", |plugin| is_running(plugin) && plugin["restarts"] == 0);
     fs::remove_file(first).unwrap();
     wait_for(&node, "the copy", |plugin| is_running(plugin) && plugin["name"] == "copy.wkp");
+
+    // A plugin that never connects cannot notice that its node is gone, so the test kit kills it.
+    let cwd = format!("/proc/{}/cwd", fs::read_to_string(dir.join("silent.pid")).unwrap().trim());
+    drop(node);
+    eventually("the silent plugin to exit", || fs::read_link(&cwd).err());
 }
 
 #[test]
