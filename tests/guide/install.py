@@ -140,7 +140,7 @@ def give_up(why: str) -> NoReturn:
 
 def main() -> int:
     if os.geteuid() != 0 and shutil.which("sudo") and subprocess.run(["sudo", "-n", "true"], check=False).returncode == 0:
-        # As .ci/run does, where nobody has to type a password.
+        # Become root if sudo needs no password.
         os.execvp("sudo", ["sudo", "-n", sys.executable, "-B", *sys.argv])
     try:
         os.chroot("/")

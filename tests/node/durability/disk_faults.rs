@@ -153,7 +153,11 @@ fn find(node: &Node, payload: &[u8]) -> (PathBuf, usize) {
     let mut files = files.map(|file| file.unwrap().path()).filter(|path| path.is_file());
     let look = |path: PathBuf| {
         let bytes = fs::read(&path).unwrap();
-        let offset = bytes.windows(payload.len()).rposition(|found| found == payload)?;
+        // Most of a log file is preallocated, and a debug build searches slowly.
+        let is_used = |block: &[u8]| block[1..] != block[..block.len() - 1];
+        let end = (bytes.chunks(4096).rposition(is_used)? + 2) * 4096;
+        let used = bytes.get(..end).unwrap_or(&bytes);
+        let offset = used.windows(payload.len()).rposition(|found| found == payload)?;
         Some((path, offset))
     };
     files.find_map(look).unwrap()

@@ -101,11 +101,17 @@ fn send_oversized(node: &Node, token: &str) {
     )
     .status;
     assert_eq!(status, 400);
+    let content = vec![b'x'; CONTENT_SIZE];
+    let mut eve = Client::login(node, &Login::new("eve", Transport::Tcp).token(token)).unwrap();
+    // A SEND header with a varint length.
+    let _ = eve.raw(&[0x30, 0x80, 0x80, 0x80, 0x05]);
+    let _ = eve.raw(&content);
+    eve.closed();
+    // Invalid JSON gets an error and leaves the session open, so the client closes it.
     let mut eve = slow(node, "eve", token);
     eve.set_nonblocking(false).unwrap();
-    // A SEND header with a varint length.
-    let _ = eve.write_all(&[0x30, 0x80, 0x80, 0x80, 0x05]);
-    let _ = eve.write_all(&vec![b'x'; CONTENT_SIZE]);
+    let _ = eve.write_all(&content);
+    let _ = eve.shutdown(Shutdown::Write);
     let _ = eve.read_to_end(&mut Vec::new());
 }
 
@@ -170,7 +176,7 @@ fn normal_users_are_served_under_abuse() {
         };
         let bodies = || {
             send_oversized(&node, &token("eve"));
-            counts.bodies.fetch_add(3, Ordering::Relaxed);
+            counts.bodies.fetch_add(4, Ordering::Relaxed);
         };
         let reads = || {
             for socket in &mut slow {
