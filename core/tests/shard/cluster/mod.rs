@@ -10,6 +10,8 @@ mod failover;
 mod partitions;
 mod permits;
 mod properties;
+mod redelivery;
+mod requests;
 mod revised_reads;
 mod sessions;
 mod streams;

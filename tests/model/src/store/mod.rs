@@ -44,6 +44,11 @@ impl Store {
         read(self.0.get(&raft_group).unwrap_or(&MemoryRows::default()))
     }
 
+    /// Replaces all rows of a Raft group.
+    pub(crate) fn replace(&mut self, raft_group: RaftGroupId, rows: MemoryRows) {
+        self.0.insert(raft_group, rows);
+    }
+
     /// The rows of each Raft group that has any.
     pub fn raft_groups(&self) -> impl Iterator<Item = &MemoryRows> {
         self.0.values()

@@ -11,6 +11,13 @@ impl Nodes {
         self.raft_group_event(node, raft_group, Event::RaftGroupOpened { raft_group, rows });
     }
 
+    /// Replaces a replica's state with that of the replica on node `from`.
+    pub fn install_snapshot(&mut self, node: usize, raft_group: RaftGroupId, from: usize) {
+        let rows = self.nodes[from].store.with(raft_group, MemoryRows::clone);
+        self.nodes[node].store.replace(raft_group, rows);
+        self.open_raft_group(node, raft_group);
+    }
+
     /// Leaves a Raft group without a leader. Its held proposals may still be committed.
     pub(crate) fn resign(&mut self, raft_group: RaftGroupId) {
         self.leaders.remove(&raft_group);
