@@ -190,7 +190,7 @@ fn failover(table: &mut Table, network: &Network, nodes: usize, kind: Kind, roun
     table.add(&format!("{kind:?}: time to serve again, s"), start.elapsed().as_secs_f64());
     thread::sleep(Duration::from_secs(5));
     world.healed(fault);
-    let history = world.settle();
+    let history = world.settle(false);
     let Gaps { p50, p99, max, .. } = gaps(&history)[0];
     for (name, gap) in [("p50", p50), ("p99", p99), ("max", max)] {
         let name = format!("{kind:?}: longest acknowledgement gap, {name}, ms");

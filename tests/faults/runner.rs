@@ -16,7 +16,7 @@ use crate::{
     scenarios::Scenario,
     workload::{JOB_ENVIRONMENT, World, default_rate, features, limits, plan},
 };
-use jindou_history::{Attempt, Kind, Outcome, check_within, gaps, save, summary};
+use jindou_history::{Attempt, Kind, Outcome, RoomLog, check_within, gaps, save, summary};
 use jindou_testkit::{SeededRng, cluster::SHARED_MACHINE, eventually, shim};
 
 /// Dead connections are noticed sooner than by default; clients ping often enough.
@@ -55,18 +55,26 @@ impl Run<'_, '_> {
     }
 
     /// Lets the cluster run undisturbed for long enough that every channel is used again.
+    /// Otherwise a reconnected reader may get a channel's last message by sync, and the workload waits
+    /// for its push until the recovery limit.
     fn wait_after_round(&mut self) {
-        let since = self.world.now();
-        self.wait_unless(2500, 5000, |run| run.has_acks(since, |attempt| &attempt.channel));
+        let (since, heal) = (self.world.now(), limits().heal.as_millis() as u64);
+        let (low, high) = if self.is_brief { (heal - 1, heal) } else { (2500, 5000) };
+        self.wait_unless(low, high, |run| run.has_acks(since, |attempt| &attempt.channel));
     }
 
     /// Waits for longer than the failover limit, so that a missing failover is detected, or in a brief
-    /// run until every channel that can resume has done so.
+    /// run until every channel and room viewer that can resume has done so.
     pub fn wait_past_failover(&mut self) {
         let (since, failover) = (self.world.now(), limits().failover.as_millis() as u64);
         let can_resume = self.world.history().faults.last().is_some_and(|fault| fault.quorum);
-        self.wait_unless(failover, failover + 4000, |run| {
-            !can_resume || run.has_acks(since, |attempt| &attempt.channel)
+        // A brief run has a single chance to exceed the viewers' limit, which is longer.
+        let low = if self.is_brief { failover + 3900 } else { failover };
+        self.wait_unless(low, failover + 4000, |run| {
+            let room = RoomLog { healed: since, ..run.world.history().room };
+            !can_resume
+                || (run.has_acks(since, |attempt| &attempt.channel)
+                    && room.stalled_viewers().is_empty())
         });
     }
 
@@ -188,7 +196,9 @@ fn run_on(network: &Network, scenario: &Scenario, seed: u64, time: Duration) -> 
             break;
         }
     }
-    let history = world.settle();
+    let stopped = Instant::now();
+    let history = world.settle(is_brief);
+    println!("  settled in {:.1?}", stopped.elapsed());
     for (fault, gaps) in history.faults.iter().zip(gaps(&history)) {
         let (kind, nodes) = (fault.kind, &fault.nodes);
         println!("  {kind:?} of {nodes:?}: longest acknowledgement gap {gaps}");

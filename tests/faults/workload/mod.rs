@@ -33,6 +33,8 @@ use crate::cluster::SharedEndpoints;
 
 /// Exceeds the sum of the workload's own timeouts, except for logins, which it retries forever.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Expires before nextest kills the test, which would lose the history and leave volumes mounted.
+const BRIEF_SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The history's clock: nanoseconds since the workload started.
 #[derive(Clone, Copy)]
@@ -144,9 +146,10 @@ impl World {
     }
 
     /// Drains the workload, reads every node's final state and returns the complete history.
-    pub fn settle(&self) -> History {
+    pub fn settle(&self, is_brief: bool) -> History {
+        let timeout = if is_brief { BRIEF_SETTLE_TIMEOUT } else { SETTLE_TIMEOUT };
         self.is_running.store(false, Ordering::Relaxed);
-        let settled = self.settled.lock().unwrap().recv_timeout(SETTLE_TIMEOUT);
+        let settled = self.settled.lock().unwrap().recv_timeout(timeout);
         assert_eq!(settled, Ok(()), "a client has panicked, or the cluster did not settle");
         self.history()
     }
