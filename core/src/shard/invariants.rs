@@ -13,6 +13,8 @@ pub(crate) struct Audit {
     pub(crate) holds: Vec<Completion>,
     /// The connection of each SEND that has no SENDACK yet.
     pub(crate) sends: Vec<ConnId>,
+    /// Deadlines that rely on the retry timer of routing.
+    pub(crate) retries_ms: Vec<u64>,
 }
 
 impl Shard {
@@ -26,26 +28,28 @@ impl Shard {
         let Self {
             ctx,
             sessions,
-            presence: _,
+            presence,
             send_gate: _,
             changes,
             replicas,
             delivery,
             rooms,
             cache,
-            webhook: _,
+            webhook,
             system_accounts: _,
             early_sends: _,
             next_housekeeping_ms: _,
         } = self;
         assert!(ctx.tasks.is_empty() && ctx.acks.is_empty(), "a step left tasks behind");
         let audit = &mut Audit::default();
+        presence.check_invariants(ctx, audit);
         ctx.routing.check_invariants(&ctx.memory, audit);
         ctx.hooks.check_invariants(audit);
         ctx.flow.check_invariants(delivery.completions.windowed());
         cache.check_invariants(audit);
         replicas.check_invariants(&ctx.memory);
         changes.check_invariants(&ctx.memory);
+        webhook.check_invariants();
         rooms.check_invariants(&ctx.memory, sessions, audit);
         sessions.check_invariants(&ctx.memory, audit);
         delivery.check_invariants(&ctx.memory, audit);
@@ -58,7 +62,10 @@ mod tests {
 
     use super::*;
     use crate::{
-        model::{id::ShardId, message::Message},
+        model::{
+            id::{RaftGroupId, ShardId},
+            message::Message,
+        },
         settings::Settings,
     };
 
@@ -73,6 +80,15 @@ mod tests {
     fn detects_bytes_that_no_queue_holds() {
         let shard = checked_shard();
         let _leaked = shard.ctx.memory.unacked.charge(1);
+        shard.check_invariants();
+    }
+
+    #[test]
+    #[should_panic(expected = "a deadline is not scheduled")]
+    fn detects_presence_deadline_without_a_timer() {
+        let mut shard = checked_shard();
+        shard.presence.begin(&mut shard.ctx, RaftGroupId(1));
+        shard.ctx.routing.take_due(u64::MAX);
         shard.check_invariants();
     }
 

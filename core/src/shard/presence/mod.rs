@@ -6,6 +6,7 @@
 //! have announced, for at most [`ANNOUNCE_TIMEOUT_MS`] (G8, G11).
 
 mod change_log;
+mod invariants;
 mod login;
 
 use self::change_log::ChangeLog;

@@ -110,6 +110,8 @@ impl Routing {
     }
 
     pub(crate) fn check_invariants(&self, memory: &Memory, audit: &mut Audit) {
+        let mut retries = audit.retries_ms.iter();
+        assert!(retries.all(|due_ms| self.due_ms <= *due_ms), "a deadline is not scheduled");
         self.requests.check_invariants(self.due_ms);
         self.sends.check_invariants(memory, self.due_ms);
         audit.sends.extend(self.conns_with_pending_sends());

@@ -5,6 +5,7 @@
 //! A row has no payload: the message is read at dispatch time, so an event is as durable as its
 //! message. Offline recipients are determined at the same time, by querying their presence owners.
 
+mod invariants;
 mod offline;
 mod online_status;
 mod pending;

@@ -27,14 +27,14 @@ use crate::{
 };
 
 /// The window bytes charged to an event while its recipient count is unknown.
-const UNKNOWN_SIZE: usize = WINDOW_SIZE_MAX / 16;
+pub(super) const UNKNOWN_SIZE: usize = WINDOW_SIZE_MAX / 16;
 
 /// Events that need the member list of a channel. One request is in flight at a time, because the list may be large.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
-    requested: Vec<u64>,
+    pub(super) requested: Vec<u64>,
     /// These came after the request was made, so its response may be out of date for them.
-    next: Vec<u64>,
+    pub(super) next: Vec<u64>,
 }
 
 /// Finds out which recipients of a message have no master session.

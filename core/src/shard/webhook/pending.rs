@@ -32,7 +32,7 @@ impl Webhook {
 
 impl Feed {
     /// Whether an event is unacknowledged. An acknowledged event's row is deleted slightly later.
-    fn is_pending(&self, number: u64) -> bool {
+    pub(super) fn is_pending(&self, number: u64) -> bool {
         let first = self.window.front().map_or(self.next, |front| front.number);
         let index = self.window.binary_search_by_key(&number, |in_flight| in_flight.number);
         let in_flight = index.ok().and_then(|index| self.window.get(index));

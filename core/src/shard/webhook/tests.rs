@@ -32,6 +32,7 @@ impl Fixture {
     fn with(&mut self, action: impl FnOnce(&mut Webhook, &mut Context, &mut Sources<'_>)) {
         let Self { ctx, webhook, cache, replicas, presence } = self;
         action(webhook, ctx, &mut Sources { cache, replicas, presence });
+        webhook.check_invariants();
     }
 
     /// Adds events as if entries had created them.
@@ -73,6 +74,14 @@ fn rows_are_deleted_only_as_a_prefix() {
     assert_eq!(world.acknowledge(dispatched[1]), None);
     assert_eq!(world.acknowledge(dispatched[2]), None);
     assert_eq!(world.acknowledge(dispatched[0]), Some(3));
+}
+
+#[test]
+#[should_panic(expected = "bytes in a webhook window")]
+fn invariants_detect_bytes_that_no_event_holds() {
+    let mut world = Fixture::new();
+    world.add(1..=2);
+    world.with(|webhook, _, _| webhook.0[&RAFT_GROUP].size += 1);
 }
 
 #[test]
