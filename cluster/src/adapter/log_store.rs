@@ -13,7 +13,6 @@ use std::{
     io,
     ops::{Bound, RangeBounds},
     rc::Rc,
-    vec,
 };
 
 use bytes::Bytes;
@@ -25,18 +24,17 @@ use openraft::{
 };
 
 use crate::{
-    adapter::storage_client::{StorageClient, Waiter, unexpected},
+    adapter::{
+        prefetch::Prefetch,
+        storage_client::{StorageClient, Waiter, unexpected},
+    },
     codec::log_record::{
         decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote,
         entry_size,
     },
     group::voting::VotingState,
-    types::{EntryBytes, GroupId, RaftEntry, RaftLogId, TypeConfig, Vote},
+    types::{GroupId, RaftEntry, RaftLogId, TypeConfig, Vote},
 };
-
-/// openraft collects committed entries long before it applies them, and limits only their count.
-/// Once this many bytes are waiting, it gets further entries without their payloads.
-const PREFETCH_SIZE_MAX: usize = 1 << 20;
 
 /// The in-memory state of a group's log.
 #[derive(Debug, Default)]
@@ -54,8 +52,7 @@ pub(crate) struct LogCore {
     tail_size: usize,
     /// Bytes that were appended since the last purge.
     grown_size: usize,
-    /// Payload bytes that openraft holds for the state machine.
-    prefetched_size: usize,
+    prefetch: Prefetch,
 }
 
 impl LogCore {
@@ -221,17 +218,6 @@ impl LogCore {
         })
     }
 
-    /// Counts an entry that openraft will hold until it is applied, or drops its payload.
-    fn prefetch(&mut self, mut entry: RaftEntry) -> RaftEntry {
-        if let EntryPayload::Normal(bytes) = &mut entry.payload {
-            if self.prefetched_size >= PREFETCH_SIZE_MAX {
-                *bytes = EntryBytes::default();
-            }
-            self.prefetched_size += bytes.0.len();
-        }
-        entry
-    }
-
     /// The index of the first cached entry.
     fn tail_first(&self) -> u64 {
         self.tail.front().map_or(u64::MAX, |first| first.log_id.index)
@@ -343,26 +329,14 @@ impl LogStore {
     }
 
     /// Takes over a committed entry from openraft, and reads it again if its payload was dropped.
-    /// `reread` keeps the rest of that read for the following entries.
-    pub(crate) async fn take_prefetched(
-        &self,
-        entry: RaftEntry,
-        reread: &mut vec::IntoIter<RaftEntry>,
-    ) -> io::Result<RaftEntry> {
-        let EntryPayload::Normal(EntryBytes(bytes)) = &entry.payload else { return Ok(entry) };
-        if !bytes.is_empty() {
-            let mut core = self.core.borrow_mut();
-            // The replay at startup does not prefetch.
-            core.prefetched_size = core.prefetched_size.saturating_sub(bytes.len());
-            return Ok(entry);
-        }
-        let (index, is_same) = (entry.log_id.index, |read: &RaftEntry| read.log_id == entry.log_id);
-        if let Some(read) = reread.find(is_same) {
-            return Ok(read);
-        }
-        let last = self.core.borrow().committed.map_or(index, |last| last.index.max(index));
-        *reread = self.read_some(index, last + 1, self.limits.read_size_max).await?.into_iter();
-        reread.find(is_same).ok_or_else(|| gap_error(index))
+    pub(crate) async fn take_prefetched(&self, entry: RaftEntry) -> io::Result<RaftEntry> {
+        let log_id = entry.log_id;
+        let range = match self.core.borrow_mut().prefetch.release(entry) {
+            Ok(entry) => return Ok(entry),
+            Err(range) => range,
+        };
+        let read = self.read_some(range.start, range.end, self.limits.read_size_max).await?;
+        self.core.borrow_mut().prefetch.refill(read, log_id).ok_or_else(|| gap_error(log_id.index))
     }
 
     /// Reads existing entries in `start..end`: up to `size_max` bytes, and at least one.
@@ -446,7 +420,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 Err(error) => Some((Err(error), (end, Vec::new().into_iter()))),
             }
         })
-        .map_ok(|entry| reader.core.borrow_mut().prefetch(entry))
+        .map_ok(|entry| reader.core.borrow_mut().prefetch.hold(entry))
         .right_stream()
     }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod log_store;
 pub(crate) mod network;
+mod prefetch;
 pub(crate) mod proposal;
 pub(crate) mod runtime;
 pub(crate) mod state_machine;

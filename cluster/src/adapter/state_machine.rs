@@ -156,9 +156,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         self.storage.wait_for_state(&self.shared).await;
         let (mut last, mut count, mut size) = (None, 0, 0);
-        let mut reread = Vec::new().into_iter();
         while let Some((entry, responder)) = entries.try_next().await? {
-            let entry = self.log.take_prefetched(entry, &mut reread).await?;
+            let entry = self.log.take_prefetched(entry).await?;
             self.shared.pass_barrier(entry.log_id.index).await;
             self.shared.ensure_open()?;
             last = Some(entry.log_id.index);
