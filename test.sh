@@ -31,7 +31,7 @@ print(*sorted(words))' "$1"
 has() { type -P "$@" >/dev/null; }
 has_root() { [[ $EUID = 0 && -e /dev/net/tun && -e /dev/loop-control ]] && unshare --net --mount true; }
 has_io_uring() { python3 -c 'import ctypes as c; exit(c.CDLL(None).syscall(425, 1, c.create_string_buffer(120)) < 0)'; }
-has_nginx() { [[ -e $(dirname "$(type -P nginx)")/../lib/nginx/modules/ngx_stream_module.so ]]; }
+has_nginx() { nginx -v && [[ -e $(dirname "$(type -P nginx)")/../lib/nginx/modules/ngx_stream_module.so ]]; }
 has_baseline_cpu() { grep -w avx2 /proc/cpuinfo | grep -qw aes; }
 
 # Skips the tests of a filterset unless a probe succeeds. Without this, they fail.
@@ -90,7 +90,7 @@ trap 'rm "$skips"' EXIT
 find_skips >"$skips"
 
 # Most tests wait more than they compute.
-export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((2 * $(nproc)))}
+export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((5 * $(nproc) / 2))}
 status=0
 cargo nextest run --locked --cargo-quiet "${selection[@]}" -E "$runnable" "$@" || status=$?
 cat "$skips"
