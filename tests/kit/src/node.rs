@@ -77,8 +77,7 @@ pub struct Endpoint {
     pub http: String,
 }
 
-/// A node. Dropping it kills the process and its plugins, and removes its data unless a test is
-/// failing.
+/// A node. Dropping it kills the process and removes its data, unless a test is failing.
 pub struct Node {
     location: Location,
     dir: Option<TempDir>,
@@ -391,27 +390,12 @@ impl Node {
     }
 }
 
-/// Kills the processes that run in a node's data directory: its plugins and their children. They
-/// have their own process groups, and outlive a killed node.
-fn kill_plugins(data: &Path) {
-    let (Ok(data), Ok(processes)) = (data.canonicalize(), fs::read_dir("/proc")) else { return };
-    for process in processes.flatten() {
-        if let Some(pid) = process.file_name().to_str().and_then(|name| name.parse().ok())
-            && fs::read_link(process.path().join("cwd")).is_ok_and(|cwd| cwd.starts_with(&data))
-        {
-            // It may have just exited.
-            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
-        }
-    }
-}
-
 impl Drop for Node {
     fn drop(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
             let _ = child.wait();
         }
-        kill_plugins(&self.data());
         if std::thread::panicking() {
             let log = self.log();
             // openraft's output would drown out the node's own.

@@ -44,7 +44,7 @@ fn install_configure_request_and_uninstall() {
 
 #[test]
 fn unusable_plugins_report_reason() {
-    let node = start();
+    let mut node = start();
     let first = install(&node);
     assert_eq!(wait_for(&node, "the plugin", is_running)["name"], "test.wkp");
     let dir = node.data().join("plugins");
@@ -64,9 +64,9 @@ fn unusable_plugins_report_reason() {
     fs::remove_file(first).unwrap();
     wait_for(&node, "the copy", |plugin| is_running(plugin) && plugin["name"] == "copy.wkp");
 
-    // A plugin that never connects cannot notice that its node is gone, so the test kit kills it.
+    // A plugin that never connects cannot notice that its node was killed, but a clean stop ends it.
     let cwd = format!("/proc/{}/cwd", fs::read_to_string(dir.join("silent.pid")).unwrap().trim());
-    drop(node);
+    assert!(node.terminate().0.success());
     eventually("the silent plugin to exit", || fs::read_link(&cwd).err());
 }
 
