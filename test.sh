@@ -90,7 +90,7 @@ trap 'rm "$skips"' EXIT
 find_skips >"$skips"
 
 # Most tests wait more than they compute.
-export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((5 * $(nproc) / 2))}
+export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((2 * $(nproc)))}
 status=0
 cargo nextest run --locked --cargo-quiet "${selection[@]}" -E "$runnable" "$@" || status=$?
 cat "$skips"
