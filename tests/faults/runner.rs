@@ -55,12 +55,9 @@ impl Run<'_, '_> {
     }
 
     /// Lets the cluster run undisturbed for long enough that every channel is used again.
-    /// Otherwise a reconnected reader may get a channel's last message by sync, and the workload waits
-    /// for its push until the recovery limit.
     fn wait_after_round(&mut self) {
-        let (since, heal) = (self.world.now(), limits().heal.as_millis() as u64);
-        let (low, high) = if self.is_brief { (heal - 1, heal) } else { (2500, 5000) };
-        self.wait_unless(low, high, |run| run.has_acks(since, |attempt| &attempt.channel));
+        let since = self.world.now();
+        self.wait_unless(2500, 5000, |run| run.has_acks(since, |attempt| &attempt.channel));
     }
 
     /// Waits for longer than the failover limit, so that a missing failover is detected, or in a brief
