@@ -99,7 +99,7 @@ impl Shard {
         self.delivery.deliver(ctx, &mut self.cache, what, (except, completion));
     }
 
-    /// Handles a message that another replica retained, and this one may lack.
+    /// Handles a message that another replica retained from before this node restarted.
     pub(super) fn on_undelivered(&mut self, raft_group: RaftGroupId, retained: RetainedMessage) {
         let is_new = self.replicas.restore_undelivered(raft_group, retained.clone());
         if is_new && self.ctx.leads(raft_group) {
@@ -138,7 +138,6 @@ impl Shard {
             self.delivery.leave_raft_group(ctx, raft_group);
         }
         ctx.broadcast_leader(raft_group);
-        self.replicas.share_with_leader(ctx, raft_group);
     }
 
     /// The links to another node came up or went down.
@@ -184,9 +183,6 @@ impl Shard {
 
     fn on_node_up(&mut self, node: NodeId, incarnation: u64, shard_count: u16) {
         let ctx = &mut self.ctx;
-        if !ctx.routing.has_peers() {
-            self.replicas.on_first_peer();
-        }
         let known = ctx.routing.peer(node);
         if known.is_none() {
             for (raft_group, state) in self.replicas.led(ctx) {

@@ -231,10 +231,9 @@ impl Replica {
     fn new(rows: RaftGroupRows, memory: &Memory) -> Self {
         let outbox =
             rows.outbox.into_iter().map(|(target, index, row)| ((target, index), row)).collect();
-        let applied = rows.applied.map_or(0, |id| id.index);
         Self {
-            applied,
-            redelivery: RedeliveryBuffer::new(memory, applied),
+            applied: rows.applied.map_or(0, |id| id.index),
+            redelivery: RedeliveryBuffer::new(memory),
             dedupe: Dedupe::new(rows.dedupe),
             received: rows.received.into_iter().collect(),
             revocations: last_revocations(&outbox),

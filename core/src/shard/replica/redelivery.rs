@@ -19,8 +19,7 @@ use crate::{
 /// Followers retain messages for as long as the leader does.
 const RECENT_MS: i64 = RETENTION_MS.cast_signed();
 
-/// The maximum bytes that a shard sends to a restarted node or to new leaders. A link buffers
-/// several times as much.
+/// The maximum bytes that a shard sends to a restarted node. A link buffers several times as much.
 const SHARED_SIZE_MAX: usize = 8 << 20;
 
 /// A message that may need redelivery.
@@ -42,9 +41,6 @@ pub(crate) struct RedeliveryBuffer {
     delivered: u64,
     /// The index of the last message that was dropped for lack of memory.
     dropped: u64,
-    /// The entries up to this index did not pass through this buffer: they came from the store or a
-    /// snapshot. Only other replicas can supply their messages.
-    unseen: u64,
 }
 
 impl Budgeted for RetainedMessage {
@@ -74,8 +70,8 @@ impl Replicas {
         }
     }
 
-    /// Records that another replica could not send the messages of these entries. Only the unseen
-    /// ones matter: the others come from the log. Returns whether the gap is new.
+    /// Records that another replica could not send the messages of these entries. Those not yet
+    /// applied here will come from the log. Returns whether the gap is new.
     pub(crate) fn record_omitted(
         &mut self,
         raft_group: RaftGroupId,
@@ -85,7 +81,7 @@ impl Replicas {
         let Some(state) = self.by_id.get_mut(&raft_group) else {
             return false;
         };
-        let last = last.min(state.redelivery.unseen);
+        let last = last.min(state.applied);
         let is_new = first <= last && last > state.redelivery.dropped;
         if is_new {
             state.redelivery.dropped = last;
@@ -125,75 +121,48 @@ impl Replicas {
         let mut left = SHARED_SIZE_MAX;
         for (raft_group, state) in self.all() {
             let to = ShardAddr { node: with, shard: ShardId::of(raft_group, peer.shard_count) };
-            state.redelivery.share(ctx, (to, raft_group), peer.since_ms, &mut left);
-        }
-    }
-
-    /// Sends a Raft group's buffer to its new leader. Only that node knows whether it has applied
-    /// these messages itself, or got them in a snapshot.
-    pub(crate) fn share_with_leader(&self, ctx: &mut Context, raft_group: RaftGroupId) {
-        if let Some(state) = self.get(raft_group)
-            && let Some(to) = ctx.routing.shard_of(raft_group).filter(|to| *to != ctx.me())
-        {
-            // A node's failure starts many elections at once, so they share the limit.
-            let all_fit = ctx.memory.redelivery.used() <= SHARED_SIZE_MAX;
-            let mut left = SHARED_SIZE_MAX / if all_fit { 1 } else { self.by_id.len() };
-            state.redelivery.share(ctx, (to, raft_group), i64::MAX, &mut left);
-        }
-    }
-
-    /// Records that the entries applied so far were not retained, because no peer was known.
-    pub(crate) fn on_first_peer(&mut self) {
-        for raft_group in self.by_id.keys().copied().collect::<Vec<_>>() {
-            if let Some(state) = self.by_id.get_mut(&raft_group) {
-                state.redelivery.unseen = state.applied;
+            let retained = state
+                .redelivery
+                .queue
+                .iter()
+                .filter(|retained| retained.applied_ms < peer.since_ms);
+            for RetainedMessage { index, applied_ms, message, recipients } in retained.clone() {
+                let parts = recipients.iter().flat_map(|plan| plan.iter());
+                let size = message.size() + parts.map(|part| part.uids.size()).sum::<usize>();
+                let Some(rest) = left.checked_sub(size) else {
+                    let last = retained.map(|retained| retained.index).max().unwrap_or(*index);
+                    ctx.send_to(
+                        to,
+                        Envelope::UndeliveredOmitted { raft_group, first: *index, last },
+                    );
+                    break;
+                };
+                left = rest;
+                let age_ms = ctx.now.clock_ms().saturating_sub(*applied_ms);
+                let (index, message) = (*index, message.clone());
+                let recipients = recipients.as_deref().map(<[Part]>::to_vec);
+                let envelope =
+                    Envelope::Undelivered { raft_group, index, age_ms, message, recipients };
+                ctx.send_to(to, envelope);
             }
         }
     }
 
-    /// Restores a message from another replica's buffer. Returns whether it was missing.
+    /// Restores a message, applied here before a restart, from another replica's buffer. Returns
+    /// whether it was missing.
     pub(crate) fn restore_undelivered(
         &mut self,
         raft_group: RaftGroupId,
         retained: RetainedMessage,
     ) -> bool {
-        self.by_id.get_mut(&raft_group).is_some_and(|state| state.redelivery.restore(retained))
+        let state = self.by_id.get_mut(&raft_group).filter(|state| retained.index <= state.applied);
+        state.is_some_and(|state| state.redelivery.restore(retained))
     }
 }
 
 impl RedeliveryBuffer {
-    /// The buffer of a replica whose state includes the entries up to `applied`.
-    pub(super) fn new(memory: &Memory, applied: u64) -> Self {
-        let queue = BudgetQueue::new(&memory.redelivery);
-        Self { queue, delivered: 0, dropped: 0, unseen: applied }
-    }
-
-    /// Sends the unexpired messages applied before `before_ms`, up to `left` bytes, and reports the
-    /// rest as omitted.
-    fn share(
-        &self,
-        ctx: &mut Context,
-        (to, raft_group): (ShardAddr, RaftGroupId),
-        before_ms: i64,
-        left: &mut usize,
-    ) {
-        let period = ctx.now.clock_ms() - RECENT_MS..before_ms;
-        let retained = self.queue.iter().filter(|retained| period.contains(&retained.applied_ms));
-        for RetainedMessage { index, applied_ms, message, recipients } in retained.clone() {
-            let parts = recipients.iter().flat_map(|plan| plan.iter());
-            let size = message.size() + parts.map(|part| part.uids.size()).sum::<usize>();
-            let Some(rest) = left.checked_sub(size) else {
-                let last = retained.map(|retained| retained.index).max().unwrap_or(*index);
-                ctx.send_to(to, Envelope::UndeliveredOmitted { raft_group, first: *index, last });
-                break;
-            };
-            *left = rest;
-            let age_ms = ctx.now.clock_ms().saturating_sub(*applied_ms);
-            let (index, message) = (*index, message.clone());
-            let recipients = recipients.as_deref().map(<[Part]>::to_vec);
-            let envelope = Envelope::Undelivered { raft_group, index, age_ms, message, recipients };
-            ctx.send_to(to, envelope);
-        }
+    pub(super) fn new(memory: &Memory) -> Self {
+        Self { queue: BudgetQueue::new(&memory.redelivery), delivered: 0, dropped: 0 }
     }
 
     /// Retains a message applied as a follower.
@@ -210,15 +179,14 @@ impl RedeliveryBuffer {
         }
     }
 
-    /// Inserts an unseen message in log order, unless it is present or already delivered.
+    /// Inserts an older message in log order, unless it is present or already delivered.
     fn restore(&mut self, retained: RetainedMessage) -> bool {
         let key = |retained: &RetainedMessage| (retained.message.id, retained.message.seq);
         let position = self.queue.partition_point(|other| other.index <= retained.index);
         let of_entry = self.queue.iter().take(position).rev();
         let mut of_entry = of_entry.take_while(|other| other.index == retained.index);
-        let is_new = retained.index > self.delivered
-            && retained.index <= self.unseen
-            && of_entry.all(|other| key(other) != key(&retained));
+        let is_new =
+            retained.index > self.delivered && of_entry.all(|other| key(other) != key(&retained));
         if is_new {
             self.queue.insert(position, retained);
         }

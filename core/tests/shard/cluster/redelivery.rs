@@ -1,7 +1,7 @@
 //! A new leader delivers the messages that its predecessor may not have delivered (G8).
 
 use super::failover::{four_nodes, seqs};
-use crate::nodes::{Client, Nodes};
+use crate::nodes::Nodes;
 use jindou_core::{
     model::{
         channel_info::{List, ListChange},
@@ -193,48 +193,26 @@ fn delivery_progress_is_piggybacked() {
     assert_eq!(nodes.log_len(raft_group) - before, 11);
 }
 
-/// The next leader gets an undelivered message in a snapshot, so only the third replica retains it.
-#[test]
-fn g6_g8_leader_redelivers_messages_from_its_snapshot() {
-    let (mut nodes, [ann, kim], raft_group) = with_lagging_replica();
-    nodes.cut(1, 3);
-    nodes.send_wait(ann, "g", 2, "1");
-    nodes.install_snapshot(0, raft_group, 2);
-    nodes.kill(1);
-    nodes.lead(raft_group, 0);
-    nodes.transfer_leadership_from(1);
-    nodes.send(ann, "g", 2, "2");
-    nodes.advance(3_000);
-    assert_eq!(seqs(&nodes.receive(kim).1), [1, 2, 3]);
-    assert_eq!(nodes.closed.len(), 0);
-}
-
 /// A snapshot does not record the delivered index, and an idle group does not report it again.
 #[test]
 fn g13_idle_leader_closes_no_session_after_a_snapshot() {
-    let (mut nodes, [ann, kim], raft_group) = with_lagging_replica();
+    let mut nodes = four_nodes();
+    let (ann, kim) = (nodes.connect(2, "ann"), nodes.connect(3, "kim"));
+    nodes.create_group("g", &["ann", "kim"]);
+    for id in ["g", "ann", "kim"] {
+        nodes.lead(nodes.raft_group_of(id), 1);
+    }
+    nodes.run();
+    nodes.send_wait(ann, "g", 2, "0");
+    nodes.advance(1_000);
+    nodes.cut(0, 1);
     nodes.send_wait(ann, "g", 2, "1");
     nodes.advance(1_000);
+    let raft_group = nodes.raft_group_of("g");
     nodes.install_snapshot(0, raft_group, 2);
     nodes.heal(0, 1);
     nodes.lead(raft_group, 0);
     nodes.advance(3_000);
     assert_eq!(seqs(&nodes.receive(kim).1), [1, 2]);
     assert_eq!(nodes.closed.len(), 0);
-}
-
-/// Node 1 leads a group of two clients, has delivered one message, and no longer reaches node 0.
-fn with_lagging_replica() -> (Nodes, [Client; 2], RaftGroupId) {
-    let mut nodes = four_nodes();
-    let clients = [nodes.connect(2, "ann"), nodes.connect(3, "kim")];
-    nodes.create_group("g", &["ann", "kim"]);
-    for id in ["g", "ann", "kim"] {
-        nodes.lead(nodes.raft_group_of(id), 1);
-    }
-    nodes.run();
-    nodes.send_wait(clients[0], "g", 2, "0");
-    nodes.advance(1_000);
-    nodes.cut(0, 1);
-    let raft_group = nodes.raft_group_of("g");
-    (nodes, clients, raft_group)
 }
