@@ -235,6 +235,11 @@ impl Fault {
     pub(super) fn overlaps(&self, from: u64, to: u64, limits: &Limits) -> bool {
         self.start <= to && self.end.saturating_add(limits.heal.as_nanos() as u64) >= from
     }
+
+    /// Whether the fault leaves no quorum with disk space at this time.
+    pub(super) fn fills_disks_at(&self, time: u64) -> bool {
+        self.kind == Kind::DiskFull && !self.quorum && (self.start..=self.end).contains(&time)
+    }
 }
 
 /// Kinds of faults.

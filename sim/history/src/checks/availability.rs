@@ -154,13 +154,8 @@ fn check_rejections(facts: &Facts<'_>, findings: &mut Findings) {
     let rejected = facts.history.attempts.iter().filter(|attempt| attempt.is_rejected());
     for attempt in rejected.filter(fits).filter(|attempt| !attempt.is_rate_limited()) {
         let (channel, sender) = (&attempt.channel, &attempt.sender);
-        let is_full = |fault: &Fault| {
-            fault.kind == Kind::DiskFull
-                && !fault.quorum
-                && (fault.start..=fault.end).contains(&attempt.sent)
-        };
         let is_expected = attempt.outcome == Outcome::Refused { reason: DISK_FULL }
-            && facts.history.faults.iter().any(is_full);
+            && facts.history.faults.iter().any(|fault| fault.fills_disks_at(attempt.sent));
         if !is_expected && members.is_definite_member(channel, sender, attempt.sent, u64::MAX) {
             let (number, outcome) = (&attempt.client_msg_no, attempt.outcome);
             findings.add("G12", format!("{channel}: {number} of {sender} ended with {outcome:?}"));

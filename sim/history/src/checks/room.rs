@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     BARRED, Content, Fault, Findings, History, Kind, Limits, NOT_ALLOWED, Outcome, RATE_LIMITED,
-    SUCCESS, Stored, TRY_AGAIN,
+    SUCCESS, Stored, TRY_AGAIN, record::DISK_FULL,
 };
 
 /// Viewers may take this much longer to resume than senders.
@@ -148,7 +148,7 @@ pub(crate) fn check(history: &History, limits: &Limits, findings: &mut Findings)
         findings.add("G13", format!("{uid} received nothing in the room after the faults"));
     }
     check_statuses(log, findings);
-    check_viewer_sends(log, findings);
+    check_viewer_sends(log, &history.faults, findings);
 }
 
 /// Finds the send of each stored message. Every acknowledged send must be stored once, and after
@@ -327,8 +327,8 @@ fn check_statuses(log: &RoomLog, findings: &mut Findings) {
     }
 }
 
-/// A viewer's message is rejected if and only if the room is muted.
-fn check_viewer_sends(log: &RoomLog, findings: &mut Findings) {
+/// A viewer's message is rejected if the room is muted, and otherwise only if the disks are full.
+fn check_viewer_sends(log: &RoomLog, faults: &[Fault], findings: &mut Findings) {
     for send in log.sends.iter().filter(|send| send.stay.is_some()) {
         let was = |is_muted| {
             log.possible_settings(send.sent, send.answered).any(|one| one.is_muted == is_muted)
@@ -337,6 +337,9 @@ fn check_viewer_sends(log: &RoomLog, findings: &mut Findings) {
             Outcome::Acked { .. } => was(false),
             Outcome::Refused { reason: NOT_ALLOWED } => was(true),
             Outcome::Refused { reason: TRY_AGAIN | RATE_LIMITED } | Outcome::Unknown => true,
+            Outcome::Refused { reason: DISK_FULL } => {
+                faults.iter().any(|fault| fault.fills_disks_at(send.sent))
+            }
             Outcome::Refused { .. } => false,
         };
         if !is_valid {

@@ -214,7 +214,7 @@ fn settings_and_counts_are_current() {
 }
 
 #[test]
-fn only_a_muted_room_rejects_viewers() {
+fn only_a_muted_room_or_full_disks_reject_viewers() {
     let rejected = |reason, second| {
         let (sent, outcome) = (second * SECOND + 9, Outcome::Refused { reason });
         RoomSend { text: "rejected".to_owned(), sent, answered: sent + 1, outcome, ..send(BOBS) }
@@ -224,5 +224,11 @@ fn only_a_muted_room_rejects_viewers() {
     assert_rejects("do not explain", |log| log.sends.insert(25, rejected(3, 25)));
     let mut history = good();
     history.room.sends.insert(25, rejected(NOT_ALLOWED, 25));
+    assert_holds(&history);
+
+    assert_rejects("do not explain", |log| log.sends.insert(15, rejected(record::DISK_FULL, 15)));
+    history.room.sends.insert(15, rejected(record::DISK_FULL, 15));
+    let (start, end) = (15 * SECOND, 16 * SECOND);
+    history.faults.push(Fault { kind: Kind::DiskFull, nodes: vec![1], start, end, quorum: false });
     assert_holds(&history);
 }
