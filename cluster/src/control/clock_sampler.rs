@@ -43,8 +43,15 @@ pub(super) async fn run(client: &Client) {
             continue;
         }
         client.request_all_shards(ControlRequest::ClusterTime { medians }).await;
-        let is_complete = offsets.len() >= members.len();
-        Runtime::sleep(if is_complete { INTERVAL } else { INCOMPLETE_INTERVAL }).await;
+        let interval = if members == [own] && client.settings().members.len() > 1 {
+            // A single node that is about to grow must stop trusting its own clock at once.
+            STARTUP_INTERVAL
+        } else if offsets.len() < members.len() {
+            INCOMPLETE_INTERVAL
+        } else {
+            INTERVAL
+        };
+        Runtime::sleep(interval).await;
     }
 }
 

@@ -12,6 +12,7 @@ use jindou_core::{
     entry::FORMAT,
     memory_budget::Queue,
     model::{
+        cluster_time::ClusterTime,
         id::{NodeId, RaftGroupId, ShardAddr, ShardId},
         webhook_event::WebhookEvent,
     },
@@ -23,6 +24,7 @@ use jindou_sim::{
     history::{self, Attempt, Fault, History, HookStall, Kind, Outcome},
     run_script,
     runner::{
+        case::Startup,
         marks::Io,
         script::{Controller, RAFT_GROUP, ScriptResult},
     },
@@ -418,4 +420,24 @@ fn g13_allows_for_hook_stalls() {
         history::check(&history).into_iter().map(|violation| violation.rule).collect()
     };
     assert_eq!((rules("ann"), rules("kim")), (vec![], vec!["G13"]));
+}
+
+/// A single node that has grown must not go on trusting its own clock: a jump would end room bars and retention early.
+#[test]
+fn grown_node_adopts_the_cluster_time() {
+    let case = |seed| Case { startup: Startup::SingleNode, ..Case::minimal(seed, 3) };
+    assert_reaches(case, async |c| {
+        let (first, outage) = (c.cluster.nodes()[0], c.begin_outage());
+        c.cluster.kill(first, true);
+        c.cluster.configure();
+        let adopted = c.mark(move |node, io| {
+            node == first
+                && matches!(io, Io::Event(Event::ClusterTime(ClusterTime::Medians { .. })))
+        });
+        c.cluster.nodes().into_iter().for_each(|node| c.cluster.launch(node));
+        c.cluster.await_fully_replicated().await;
+        assert!(adopted.is_reached(), "the first node still uses its own clock");
+        c.heal(outage).await?;
+        Ok(true)
+    });
 }
