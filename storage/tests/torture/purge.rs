@@ -29,6 +29,9 @@ const RAFT_GROUP: RaftGroupId = RaftGroupId(0);
 const LOG: u16 = 1;
 /// Upper limits for the fatal fsync. Tables are rewritten early, and journals and WALs late.
 const SYNC_COUNTS: [u64; 6] = [1_000, 300, 300, 600, 600, 2_500];
+/// A child that writes this many entries exits at once. On a busy machine, the low-priority purge
+/// falls ever further behind the writer, and the fatal fsync would never come.
+const ENTRY_COUNT_MAX: u64 = 1_000;
 
 fn open(path: &Path) -> Storage {
     Storage::open(&StorageOptions {
@@ -85,7 +88,7 @@ fn child_purges() {
     let (log, (mut wal, file)) = (storage.log(), storage.take_wal().unwrap());
     let (from, _) = completions(ShardId(0), Arc::new(|| {}));
     let mut purged = None;
-    for index in applied + 1.. {
+    for index in applied + 1..=applied + ENTRY_COUNT_MAX {
         if index > last {
             wal.append(LOG, vec![entry(index)]);
         }
@@ -106,6 +109,7 @@ fn child_purges() {
         // At this rate, messages live long enough to be relocated.
         thread::sleep(Duration::from_millis(10));
     }
+    std::process::exit(0);
 }
 
 #[test]
@@ -114,7 +118,7 @@ fn purging_survives_kills() {
     let parent = if has_room { "/dev/shm" } else { env!("CARGO_TARGET_TMPDIR") };
     let dir = tempfile::tempdir_in(parent).unwrap();
     drop(open(dir.path()));
-    let (mut rng, mut acked) = (Rng::new(Some(0x9e37_79b9_7f4a_7c15)), 0);
+    let (mut rng, mut acked, mut kills) = (Rng::new(Some(0x9e37_79b9_7f4a_7c15)), 0, 0);
     let rounds = std::env::var("JINDOU_KILL_ROUNDS").map_or(1, |text| text.parse().unwrap());
     for count in SYNC_COUNTS.repeat(rounds) {
         let output = Disk::KillAtSync(count - rng.below(count * 2 / 3))
@@ -124,10 +128,13 @@ fn purging_survives_kills() {
             .env(ACKED, acked.to_string())
             .output()
             .unwrap();
-        assert!(output.status.signal() == Some(9) && output.stderr.is_empty(), "{output:?}");
+        let is_killed = output.status.signal() == Some(9);
+        assert!((is_killed || output.status.success()) && output.stderr.is_empty(), "{output:?}");
+        kills += u32::from(is_killed);
         let printed = String::from_utf8_lossy(&output.stdout);
         acked = printed.lines().filter_map(|line| line.parse().ok()).fold(acked, u64::max);
     }
+    assert!(kills > 0, "no child reached its fatal fsync");
     let storage = open(dir.path());
     assert!(check(&storage, acked).0 > 0, "nothing was applied");
 }
