@@ -4,6 +4,7 @@
 mod bloom_filter;
 mod handle;
 pub(crate) mod hash;
+mod keyspace_options;
 mod message_index;
 mod messages;
 mod migrate;
@@ -31,7 +32,7 @@ pub use self::{
     handle::{DiskState, StateOptions},
     partition::{Partition, PartitionedState, Partitioning},
 };
-pub(crate) use self::{store::table_options, writer::lower_priority};
+pub(crate) use self::{keyspace_options::table_options, writer::lower_priority};
 use crate::completion::{CompletionSender, Done};
 
 /// Called on a state thread after an fsync, with the durable applied position of each Raft group

@@ -5,7 +5,7 @@ use jindou_core::model::id::RaftGroupId;
 use crate::{
     error::{StorageError, read_error},
     keyspace::legacy_install,
-    state::store::{StateStore, base_options},
+    state::{keyspace_options::base_options, store::StateStore},
 };
 
 /// Calls `commit` for each marked snapshot, then deletes the markers.

@@ -10,9 +10,10 @@ use crate::{
         index::lookup::{self, IndexEntry},
     },
     state::{
+        keyspace_options::{base_options, range_options},
         message_index::MessageIndex,
         messages,
-        store::{StateStore, base_options, range_options},
+        store::StateStore,
     },
 };
 
