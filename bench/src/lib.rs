@@ -37,7 +37,9 @@ mod workload;
 
 use crate::{
     report::{compare, metrics},
-    workload::{day, idle, manager, messages, neighbours, requests, scale, storm, streams},
+    workload::{
+        day, idle, manager, messages, neighbours, populate, requests, scale, storm, streams,
+    },
 };
 pub use distributed::serve;
 pub use tester::serve as serve_managers;
@@ -147,6 +149,8 @@ fn measure(workload: &Workload, rate: Option<f64>) -> anyhow::Result<Report> {
         Workload::Group(args) => scale::group::run(args),
         Workload::Room(args) => scale::room::run(args),
         Workload::Overload(args) => scale::overload::run(args),
+        Workload::Populate(args) => populate::populate(args),
+        Workload::Reads(args) => scale::reads::run(args),
     }
 }
 

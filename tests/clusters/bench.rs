@@ -1,23 +1,33 @@
-//! `jindou bench group`, `overload` and `room` against real nodes, at a tiny scale. Only counts are checked.
+//! `jindou bench group`, `overload`, `room`, `populate` and `reads` against real nodes, at a tiny scale. Only counts are checked.
 
-use std::process::Command;
+use std::process::{Command, Output};
 
-use jindou_testkit::{cluster::TestCluster, node::Node, server_binary};
-use serde_json::Value;
+use jindou_testkit::{client::Channel, cluster::TestCluster, node::Node, server_binary};
+use serde_json::{Value, json};
 
 const SHORT: &str = "--before 0s --after 0s --normal 60s --unrelated-pairs 2 --duration 1s";
 
-fn bench(nodes: &[Node], arguments: &str) -> Value {
+/// Returns the command's output and its report, if it wrote one.
+fn run(nodes: &[Node], arguments: &str) -> (Output, Value) {
     let list =
         |address: fn(&Node) -> String| nodes.iter().map(address).collect::<Vec<_>>().join(",");
     let report = tempfile::NamedTempFile::new().unwrap();
     let mut command = Command::new(server_binary());
-    command.arg("bench").args(arguments.split(' ')).args(SHORT.split(' '));
+    command.arg("bench").args(arguments.split(' '));
     command.args(["--target", &list(Node::tcp), "--http", &list(Node::api_address)]);
     command.args(["--metrics", &list(|node| format!("http://{}/metrics", node.manager()))]);
     let output = command.arg("--json").arg(report.path()).output().unwrap();
+    (output, serde_json::from_reader(report).unwrap_or_default())
+}
+
+fn succeed(nodes: &[Node], arguments: &str) -> Value {
+    let (output, report) = run(nodes, arguments);
     assert!(output.status.success(), "{arguments}: {output:?}");
-    serde_json::from_reader(report).unwrap()
+    report
+}
+
+fn bench(nodes: &[Node], arguments: &str) -> Value {
+    succeed(nodes, &format!("{arguments} {SHORT}"))
 }
 
 #[test]
@@ -52,4 +62,52 @@ fn room_workload_accounts_for_every_delivery() {
         let expected = 7 * count("/sends/accepted");
         assert_eq!(count("/delivered") + count("/check/skipped"), expected, "{report:#}");
     }
+}
+
+#[test]
+fn population_is_written_and_read() {
+    // One node: an election would cause retries, which can change the counts.
+    let cluster = [Node::start_with(&[("WK_TOKENAUTHON", "true")])];
+    let size = "--users 30 --prefix= --token t";
+    let report = succeed(&cluster, &format!("populate {size} -n 32"));
+    let created = json!({"users": 32, "direct_chats": 1_285, "groups": 2, "messages": 2_021});
+    assert_eq!(report["created"], created, "{report:#}");
+
+    let api = cluster[0].api();
+    // The last seq of each direct chat of a user.
+    let chats = |uid: &str| -> Vec<u64> {
+        let list = api.post("/conversation/sync", &json!({"uid": uid, "msg_count": 1}));
+        let chats = list.as_array().unwrap().iter().filter(|chat| chat["channel_type"] == 1);
+        chats.map(|chat| chat["last_msg_seq"].as_u64().unwrap()).collect()
+    };
+    // The MD5 digests of "0" and "29".
+    let (first, last) = ("cfcd208495d565ef66e7dff9f98764da", "6ea9ab1baa0efb9e19094440c317e21b");
+    assert_eq!(chats(first), [6; 5]);
+    assert_eq!(chats(last), [2; 5]);
+    assert_eq!(chats("busy-0"), [1; 200]);
+    assert_eq!(chats("heavy-0"), [1; 1_000]);
+    assert_eq!(chats("long-0"), [36; 10]);
+    let messages = |group| api.history(first, &Channel::group(group)).len();
+    assert_eq!((messages("team-0"), messages("hall-0")), (201, 10));
+    assert!(api.conversation(last, "hall-0").is_some());
+
+    let options = "--once --before 0s --after 0s --normal 60s --unrelated-pairs 2 -n 4";
+    // History reads 20 chats with six messages and 40 with two.
+    for (kind, responses, messages) in [("sync", 1, 200), ("unchanged", 1, 0), ("history", 60, 200)]
+    {
+        let report = succeed(&cluster, &format!("reads {kind} {size} {options}"));
+        assert_eq!([&report["answered"], &report["messages"]], [responses, messages], "{report:#}");
+        assert_eq!(report["rejected"], json!({"429": 0, "503": 0}), "{report:#}");
+    }
+    let (output, _) = run(&cluster, &format!("reads unchanged --users 30 {options}"));
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("run `populate`"), "{output:?}");
+}
+
+#[test]
+fn populate_fails_if_sends_create_no_conversations() {
+    let node = Node::start_with(&[("WK_WHITELISTOFFOFPERSON", "false")]);
+    let (output, report) = run(&[node], "populate --users 20 --token t -n 32 --tries 1");
+    assert_eq!((output.status.code(), &report["created"]), (Some(1), &Value::Null), "{output:?}");
+    assert!(report["failures"][0].as_str().unwrap().starts_with("reading samples"), "{report:#}");
 }

@@ -40,8 +40,8 @@ pub(crate) struct CommonArgs {
     pub(crate) protocol: u8,
 
     /// HTTP API URL, used to create groups and users and to read history. Given several nodes
-    /// (http://HOST:PORT,HOST:PORT), `requests` uses all and other workloads the first [default:
-    /// http://127.0.0.1:5001]
+    /// (http://HOST:PORT,HOST:PORT), `requests`, `populate` and `reads` use all and other workloads
+    /// the first [default: http://127.0.0.1:5001]
     #[arg(long, value_name = "URL")]
     http: Option<String>,
 
@@ -73,7 +73,7 @@ pub(crate) struct CommonArgs {
     #[arg(long, default_value_t = 64, value_parser = positive, value_name = "N")]
     pub(crate) dials: usize,
 
-    /// Attempts per connection before the run fails
+    /// Attempts per connection, or per request of `populate`, before the run fails
     #[arg(long, default_value_t = 5, value_name = "N")]
     pub(crate) tries: u32,
 
@@ -129,8 +129,8 @@ pub(crate) struct CommonArgs {
     #[arg(long, value_name = "PID")]
     pub(crate) pid: Vec<u32>,
 
-    /// Server metrics URL, used for fsync counts and, without --pid, bytes written. For `group`, `room` and
-    /// `overload`, one URL per node, separated by commas [default: http://127.0.0.1:5300/metrics
+    /// Server metrics URL, used for fsync counts and, without --pid, bytes written. For `group`, `room`,
+    /// `overload` and `reads`, one URL per node, separated by commas [default: http://127.0.0.1:5300/metrics
     /// with --pid and the default --target]
     #[arg(long, value_name = "URL")]
     metrics: Option<String>,

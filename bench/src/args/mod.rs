@@ -9,6 +9,7 @@ mod idle;
 mod load;
 mod manager;
 mod neighbours;
+mod population;
 mod requests;
 mod room;
 mod scale;
@@ -31,6 +32,7 @@ pub(crate) use idle::IdleArgs;
 pub(crate) use load::{Arrivals, Guarantees, Load, Pairs, Until};
 pub(crate) use manager::ManagerArgs;
 pub(crate) use neighbours::{Disturbance, NeighboursArgs};
+pub(crate) use population::{PopulationArgs, ReadKind, ReadsArgs};
 pub(crate) use requests::{RequestsArgs, Route};
 pub(crate) use room::RoomArgs;
 pub(crate) use scale::{GroupArgs, Observation, OverloadArgs, Via};
@@ -93,6 +95,14 @@ pub(crate) enum Workload {
     Overload(OverloadArgs),
     /// Benchmark a live room: joins, delivery order and latency, and skipped messages
     Room(RoomArgs),
+    /// Fill a test cluster with a year of users, chats, groups and messages. The data is permanent
+    #[command(
+        after_help = "Nothing removes this data afterwards, so do not use a production cluster.\n\
+        An interrupted run is not resumed: a rerun keeps the users and groups, and adds all messages again."
+    )]
+    Populate(PopulationArgs),
+    /// Benchmark reads of the data that `populate` wrote, and measure unrelated users
+    Reads(ReadsArgs),
 }
 
 impl Workload {
@@ -110,6 +120,8 @@ impl Workload {
             Workload::Group(args) => &args.common,
             Workload::Room(args) => &args.common,
             Workload::Overload(args) => &args.send.common,
+            Workload::Populate(args) => &args.common,
+            Workload::Reads(args) => &args.population.common,
         }
     }
 
@@ -127,6 +139,8 @@ impl Workload {
             Workload::Group(args) => &mut args.common,
             Workload::Room(args) => &mut args.common,
             Workload::Overload(args) => &mut args.send.common,
+            Workload::Populate(args) => &mut args.common,
+            Workload::Reads(args) => &mut args.population.common,
         }
     }
 
@@ -139,6 +153,8 @@ impl Workload {
             | Workload::Group(_)
             | Workload::Room(_)
             | Workload::Overload(_)
+            | Workload::Populate(_)
+            | Workload::Reads(_)
             | Workload::Day(_)
             | Workload::Storm(_)
             | Workload::Streams(_)
@@ -283,6 +299,10 @@ mod tests {
             "idle --pin x",
             "idle --hold 3x",
             "compare a.json",
+            "populate",
+            "populate --users 10",
+            "populate --users 25",
+            "reads --users 20",
         ] {
             assert!(parse(line).is_err(), "{line}");
         }

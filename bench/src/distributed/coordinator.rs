@@ -129,6 +129,8 @@ fn agent_args(
         | Workload::Group(_)
         | Workload::Room(_)
         | Workload::Overload(_)
+        | Workload::Populate(_)
+        | Workload::Reads(_)
         | Workload::Day(_)
         | Workload::Storm(_)
         | Workload::Streams(_) => bail!("agents support only send and fanout"),

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use memchr::memmem;
 
 use crate::{
@@ -39,7 +39,10 @@ pub(crate) struct HttpLoad {
 
 /// An API client that reuses its connection.
 pub(crate) struct ApiClient<'a> {
-    authority: String,
+    /// One per node.
+    authorities: Vec<String>,
+    /// Index of the node in use, modulo their number.
+    node: usize,
     token: Option<&'a str>,
     connection: Option<Connection>,
 }
@@ -113,34 +116,55 @@ impl SharedSchedule {
 
 impl<'a> ApiClient<'a> {
     pub(crate) fn new(common: &'a CommonArgs) -> anyhow::Result<ApiClient<'a>> {
-        let authority = authority_of(common.http())?;
-        Ok(ApiClient { authority, token: common.manager_token.as_deref(), connection: None })
+        ApiClient::on_node(common, 0)
+    }
+
+    pub(crate) fn on_node(common: &'a CommonArgs, node: usize) -> anyhow::Result<ApiClient<'a>> {
+        let authorities = common.all_http().map(authority_of).collect::<Result<_, _>>()?;
+        let token = common.manager_token.as_deref();
+        Ok(ApiClient { authorities, node, token, connection: None })
+    }
+
+    pub(crate) fn use_next_node(&mut self) {
+        (self.node, self.connection) = (self.node + 1, None);
     }
 
     pub(crate) fn open(&self) -> anyhow::Result<Connection> {
-        Connection::open(&self.authority, self.token)
+        let authority = self.authorities.get(self.node % self.authorities.len());
+        Connection::open(authority.context("no API address")?, self.token)
     }
 
-    /// Sends one request. The connection is discarded on failure.
+    /// Sends one request, and counts the occurrences of `item` in the response.
     pub(crate) fn request(
         &mut self,
         call: &ApiRequest<'_>,
         item: &str,
     ) -> anyhow::Result<Response> {
+        self.call(call.path, &call.body, |response| {
+            let received_at = Instant::now();
+            let items = match item {
+                "" => 0,
+                item => memmem::find_iter(response, item.as_bytes()).count(),
+            };
+            ensure!(items > 0 || item.is_empty(), "{} returned no items", call.path);
+            Ok(Response { received_at, bytes: response.len(), items })
+        })
+    }
+
+    /// Sends one request and passes the response to `read`. The connection is discarded on failure.
+    pub(crate) fn call<T>(
+        &mut self,
+        path: &str,
+        body: &str,
+        read: impl FnOnce(&[u8]) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.open()?,
         };
-        let response = connection.request(call.path, &call.body)?;
-        let received_at = Instant::now();
-        let items = match item {
-            "" => 0,
-            item => memmem::find_iter(response, item.as_bytes()).count(),
-        };
-        ensure!(items > 0 || item.is_empty(), "{} returned no items", call.path);
-        let bytes = response.len();
+        let result = read(connection.request(path, body)?)?;
         self.connection = Some(connection);
-        Ok(Response { received_at, bytes, items })
+        Ok(result)
     }
 }
 

@@ -28,7 +28,9 @@ pub(crate) struct Timed {
 
 pub(crate) fn timed(common: &CommonArgs, timed: Timed) -> Report {
     let Timed { mut lines, latencies, unit, elapsed, before, after, json, failures } = timed;
-    lines.extend(table(&latencies));
+    if !latencies.is_empty() {
+        lines.extend(table(&latencies));
+    }
     let Costs { server, generator, processes, disk, own } =
         costs(common, &unit, elapsed, &before, &after);
     lines.extend(server);

@@ -76,6 +76,8 @@ impl Plan {
             | Workload::Group(_)
             | Workload::Room(_)
             | Workload::Overload(_)
+            | Workload::Populate(_)
+            | Workload::Reads(_)
             | Workload::Day(_)
             | Workload::Storm(_)
             | Workload::Streams(_) => anyhow::bail!("only send and fanout are planned"),

@@ -7,6 +7,8 @@ pub(crate) mod messages;
 mod mix;
 pub(crate) mod neighbours;
 mod pairs;
+pub(crate) mod populate;
+mod population;
 pub(crate) mod requests;
 pub(crate) mod scale;
 pub(crate) mod setup;

@@ -47,10 +47,19 @@ pub(crate) struct Connection {
 
 /// A response with a status other than 200.
 #[derive(Debug, thiserror::Error)]
-#[error("{path} returned {status}")]
+#[error("{path} returned {status}: {body}")]
 pub(crate) struct StatusError {
     path: String,
     pub(crate) status: u16,
+    /// The start of the body, if it arrived with the head.
+    body: String,
+}
+
+impl StatusError {
+    /// Whether flow control rejected the request, so that it had no effect.
+    pub(crate) fn is_overload(&self) -> bool {
+        matches!(self.status, 429 | 503)
+    }
 }
 
 /// The request that one connection repeats.
@@ -334,7 +343,11 @@ impl Connection {
                 && let Some((status, start, size)) =
                     parse_head(received.get(..filled).unwrap_or_default())?
             {
-                ensure!(status == 200, StatusError { path: path.to_owned(), status });
+                if status != 200 {
+                    let body = received.get(start..filled.min(start + 200)).unwrap_or_default();
+                    let body = String::from_utf8_lossy(body).trim().to_owned();
+                    return Err(StatusError { path: path.to_owned(), status, body }.into());
+                }
                 whole = Some((start, size.map(|size| start + size)));
                 received.resize(received.len().max(start + size.unwrap_or(0)), 0);
             }

@@ -4,6 +4,7 @@
 pub(crate) mod group;
 mod metrics;
 pub(crate) mod overload;
+pub(crate) mod reads;
 mod reconnect;
 pub(crate) mod room;
 mod senders;
@@ -32,7 +33,7 @@ struct Applied {
     report: Report,
     /// When load was offered.
     span: Range<u64>,
-    /// Messages that the server accepted.
+    /// Messages or reads that the server accepted.
     accepted: u64,
 }
 
@@ -43,8 +44,20 @@ fn observe(
     clock: Instant,
     load: impl FnOnce() -> anyhow::Result<Applied>,
 ) -> anyhow::Result<Report> {
+    let uid = |at: usize| format!("{}-unrelated-{at}", common.prefix);
+    observe_users(common, options, clock, &uid, load)
+}
+
+/// Like [`observe`], with the uid of each unrelated user. Users 0 and 1 are a pair, and so on.
+fn observe_users(
+    common: &CommonArgs,
+    options: &Observation,
+    clock: Instant,
+    uid: &dyn Fn(usize) -> String,
+    load: impl FnOnce() -> anyhow::Result<Applied>,
+) -> anyhow::Result<Report> {
     let profile = profile(common, &Sizes::one(unrelated::PAYLOAD_SIZE), true)?;
-    let users = unrelated::connect(common, options, &profile, clock)?;
+    let users = unrelated::connect(common, options, &profile, clock, uid)?;
     scope(|scope| {
         // Each thread stops when its sender is dropped, on an early return too.
         let (stop_users, stopped) = channel();

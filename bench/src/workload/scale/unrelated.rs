@@ -31,8 +31,8 @@ pub(super) fn connect<'a>(
     options: &Observation,
     profile: &'a Profile,
     clock: Instant,
+    uid: &dyn Fn(usize) -> String,
 ) -> anyhow::Result<Senders<'a>> {
-    let uid = |at: usize| format!("{}-unrelated-{at}", common.prefix);
     let users = 0..2 * options.unrelated_pairs;
     let pool = Pool::connect(common, profile, clock, users.clone().map(uid).collect())?;
     let peers = users.map(|at| uid(at ^ 1)).collect();

@@ -131,8 +131,8 @@ impl Sender<'_> {
             if self.plan.args.via == Via::Stream { self.append(tag) } else { self.batch(tag) };
         result.unwrap_or_else(|error| {
             self.connection = None;
-            match error.downcast_ref() {
-                Some(StatusError { status: 429 | 503, .. }) => Ack::Rejected,
+            match error.downcast_ref::<StatusError>() {
+                Some(error) if error.is_overload() => Ack::Rejected,
                 Some(_) => Ack::Unknown,
                 None => {
                     self.node += 1;

@@ -1,0 +1,161 @@
+//! The `reads` workload: closed-loop reads of a [`Population`], while some of its users send in chats
+//! that are not cached.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    thread::sleep,
+    time::Instant,
+};
+
+use anyhow::{Context, ensure};
+use memchr::memmem;
+use serde_json::json;
+
+use super::{Applied, observe_users};
+use crate::{
+    args::{Observation, PopulationArgs, ReadKind, ReadsArgs},
+    engine::{http_load::ApiClient, nanos},
+    report::{self, Report, RequestStats, RequestsMeasurement, thousands},
+    stats::process::Usage,
+    workload::{
+        population::{MESSAGE, Population, Request},
+        requests::StatusError,
+        setup::{new_run_id, prepare, run_parallel},
+    },
+};
+
+/// Shared by all connections, because a histogram for each of thousands would be large.
+struct Tally {
+    stats: RequestStats,
+    /// Overload responses by status.
+    rejected: BTreeMap<u16, u64>,
+}
+
+pub(crate) fn run(args: &ReadsArgs) -> anyhow::Result<Report> {
+    let PopulationArgs { common, users, .. } = &args.population;
+    prepare(common)?;
+    let population = Population { prefix: &common.prefix, users: *users };
+    read(&mut ApiClient::new(common)?, &population.probe())
+        .context("cannot read the population; run `populate` with this --users and --prefix")?;
+    // Each run starts elsewhere, so that it does not find the previous run's data in the caches.
+    let offset = (new_run_id(common.seed) >> 33) as usize;
+    let pairs = population.pair_count();
+    let unrelated_pairs = args.observation.unrelated_pairs.min(pairs);
+    let observation = Observation { unrelated_pairs, ..args.observation.clone() };
+    let uid = |at: usize| {
+        let (first, second) = population.chat((offset + at / 2) % pairs);
+        if at.is_multiple_of(2) { first } else { second }
+    };
+    let clock = Instant::now();
+    observe_users(common, &observation, clock, &uid, || apply(args, population, offset, clock))
+}
+
+/// Returns the bytes and messages of the response.
+fn read(client: &mut ApiClient<'_>, request: &Request) -> anyhow::Result<(usize, usize)> {
+    let Request { path, body, expected } = request;
+    client.call(path, &body.to_string(), |response| {
+        ensure!(memmem::find(response, expected.as_bytes()).is_some(), "{path} returned no items");
+        Ok((response.len(), memmem::find_iter(response, MESSAGE.as_bytes()).count()))
+    })
+}
+
+fn apply(
+    args: &ReadsArgs,
+    population: Population<'_>,
+    offset: usize,
+    clock: Instant,
+) -> anyhow::Result<Applied> {
+    let PopulationArgs { common, users, connections, backoff } = &args.population;
+    let (count, objects) = match args.kind {
+        ReadKind::Sync | ReadKind::Unchanged => (population.busy_count(), "lists"),
+        ReadKind::History => (population.history_count(), "chats"),
+    };
+    let build = |number| match args.kind {
+        ReadKind::Sync => population.sync(number),
+        ReadKind::Unchanged => population.unchanged_sync(number),
+        ReadKind::History => population.history(number),
+    };
+    let rejected = BTreeMap::from([(429, 0), (503, 0)]);
+    let tally = Mutex::new(Tally { stats: RequestStats::new()?, rejected });
+    let next = AtomicUsize::new(0);
+    let (before, start) = (Usage::read(common), Instant::now());
+    run_parallel(&vec![(); *connections], |index, ()| {
+        let mut client = ApiClient::on_node(common, index)?;
+        let mut retry = None;
+        while start.elapsed() < args.duration {
+            let number = retry.take().unwrap_or_else(|| next.fetch_add(1, Relaxed));
+            if args.once && number >= count {
+                break;
+            }
+            let request = build((offset + number) % count);
+            let sent_at = Instant::now();
+            let result = read(&mut client, &request);
+            let latency = nanos(sent_at.elapsed());
+            let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
+            let error = match result {
+                Ok((bytes, messages)) => {
+                    tally.stats.latency.record(latency);
+                    tally.stats.bytes += bytes as u64;
+                    tally.stats.items += messages as u64;
+                    continue;
+                }
+                Err(error) => error,
+            };
+            if let Some(error) = error.downcast_ref::<StatusError>().filter(|e| e.is_overload()) {
+                *tally.rejected.entry(error.status).or_default() += 1;
+                retry = Some(number);
+            } else {
+                tally.stats.failed += 1;
+                tally.stats.first_error.get_or_insert_with(|| format!("{error:#}"));
+                client.use_next_node();
+            }
+            drop(tally);
+            sleep(args.duration.saturating_sub(start.elapsed()).min(*backoff));
+        }
+        Ok(())
+    })?;
+    let (elapsed, after) = (start.elapsed(), Usage::read(common));
+
+    let Tally { stats, rejected } = tally.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let RequestStats { latency, failed, first_error, bytes, items, .. } = stats;
+    let (kind, latency) = (args.kind.name(), latency.summary());
+    let title = format!(
+        "reads      {kind} of {} {objects} in turn on {}, {connections} connections",
+        thousands(count as u64),
+        common.http()
+    );
+    let settings = json!({
+        "workload": "reads",
+        "kind": kind,
+        "target": common.http(),
+        "users": users,
+        "connections": connections,
+        "backoff_s": backoff.as_secs_f64(),
+        "duration_s": args.duration.as_secs_f64(),
+        "once": args.once,
+    });
+    let measured = RequestsMeasurement { latency, bytes, elapsed, before, after };
+    let mut report = report::requests(title, settings, common, &measured);
+    let statuses = rejected.iter().map(|(status, count)| format!("{count} with HTTP {status}"));
+    report.lines.push(format!(
+        "check      {:.1} messages per response; rejected {}; failed {failed}",
+        items as f64 / latency.count.max(1) as f64,
+        statuses.collect::<Vec<_>>().join(", "),
+    ));
+    if args.kind == ReadKind::Unchanged && items > 0 {
+        let warning = "some lists had changes, because their chats were populated more than once";
+        report.lines.push(format!("           {warning}"));
+    }
+    report.add("messages", items.into());
+    report.add("rejected", json!(rejected));
+    report.add("failed", failed.into());
+    report
+        .failures
+        .extend(first_error.map(|error| format!("{failed} reads failed; first: {error}")));
+    let begin = nanos(start.duration_since(clock));
+    Ok(Applied { report, span: begin..begin + nanos(elapsed), accepted: latency.count })
+}
