@@ -18,10 +18,9 @@ use std::{
     path::Path,
 };
 
-use fjall::{AbstractTree as _, SeqNo};
-use lsm_tree::{Guard as _, SequenceNumberCounter};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::catalog::named_keyspaces;
 use crate::{disk::sync_marker::SyncMarker, error::OpenError};
 
 /// The keyspace that holds the names.
@@ -92,19 +91,6 @@ fn check_keyspace(path: &Path, is_needed: bool) -> Result<(), OpenError> {
         return Err(corruption(&manifest, "checksum mismatch"));
     }
     Ok(())
-}
-
-/// The keyspace IDs in the catalog. fjall deletes all others on open.
-fn named_keyspaces(database: &Path) -> fjall::Result<Vec<u64>> {
-    let path = database.join("keyspaces").join(CATALOG.to_string());
-    let counter = SequenceNumberCounter::default;
-    let names = lsm_tree::Config::new(path, counter(), counter()).open()?;
-    let mut numbers = Vec::new();
-    for row in names.prefix("n", SeqNo::MAX, None) {
-        let key = row.key()?;
-        numbers.extend(key.last_chunk().map(|number| u64::from_be_bytes(*number)));
-    }
-    Ok(numbers)
 }
 
 /// Parses `current`: the active manifest's ID and checksum.

@@ -8,7 +8,7 @@
 //! 1. `journal::batch`: the batch layout, tags, checksum and magic.
 //! 2. `journal::check`: journals are named `<n>.jnl` and padded with zeros.
 //! 3. `journal::replay`: `supervisor.seqno`, persisted seqnos and table ingestion.
-//! 4. `manifest`: `version`, `current`, and the keyspace catalog in keyspace 0.
+//! 4. `manifest`, `catalog`: `version`, `current`, and the names and options in keyspace 0.
 //! 5. `data_files`: the manifest's sections and whole-file checksums.
 //! 6. `table`, `blob`: block headers, data blocks first, blob pointers, LZ4.
 //! 7. `offline_reader`: the version marker, value types and merge order.
@@ -17,7 +17,7 @@
 //! 10. `flush_scheduler`, `database`: memtable rotation, the worker deadlocks and the `lock` file.
 //! 11. `raft_log`'s generations: when fjall deletes journals, and `clear` after a crash.
 //! 12. `rewrite`: the fields of `SuperVersion`, `clear`, `register_tables`, `MoveDown`, when versions
-//!     and dead blob files are released, and what starts a compaction.
+//!     and dead blob files are released, what starts a compaction, and which blocks the cache rejects.
 //! 13. `journal::retire`: the size at which journals rotate.
 //! 14. `detached`: an iterator owns its version, whose files are deleted only when it is dropped.
 //!
@@ -36,6 +36,7 @@
 //! reading the old format.
 
 pub(crate) mod blob;
+pub(crate) mod catalog;
 pub(crate) mod data_files;
 pub(crate) mod database;
 pub(crate) mod detached;

@@ -1,9 +1,11 @@
 //! The purge thread, which clears removed content out of all files and reclaims its space
-//! (docs/internals/storage.md#purge). It sleeps until something is removed.
+//! (docs/internals/storage.md#purge). It also upgrades the tables of earlier releases, and then
+//! sleeps until something is removed.
 
 mod pacer;
 mod removals;
 mod retry;
+mod upgrade;
 
 use std::{
     io,
@@ -18,7 +20,7 @@ pub(crate) use self::{
     pacer::Pacer,
     removals::{Removal, removed_by},
 };
-use self::{removals::Totals, retry::Retry};
+use self::{removals::Totals, retry::Retry, upgrade::TableUpgrade};
 use crate::{
     DiskLog, PartitionedState, StorageError, Volume,
     fjall_internals::journal::retire::Padding,
@@ -27,9 +29,12 @@ use crate::{
 
 /// How often the triggers are checked while a removal is unpurged.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Followers get this long to fetch the entries that are about to be purged.
-const FOLLOWER_GRACE: Duration = Duration::from_mins(10);
-const RECLAIM_BACKOFF_MAX: Duration = Duration::from_mins(5);
+/// Followers get this long to fetch the entries that are about to be purged. It exceeds the outage
+/// for which Raft groups retain their logs.
+const FOLLOWER_GRACE: Duration = Duration::from_mins(90);
+/// The same when the deadline is near, as it is after restarts have repeated the purge.
+const FOLLOWER_GRACE_MIN: Duration = Duration::from_mins(10);
+const REWRITE_BACKOFF_MAX: Duration = Duration::from_mins(5);
 /// Less garbage than this waits for the deadline, unless the disk is low.
 const GARBAGE_SIZE_MIN: u64 = 32 << 20;
 
@@ -82,10 +87,12 @@ impl PurgeThread {
         let (stop, pacer) = Pacer::new();
         let thread = Builder::new().name("purge".into()).spawn(move || {
             lower_priority();
-            let partitions = state.partitions().iter().map(StatePurge::new).collect();
-            // This fails only if the storage has.
-            let Ok(partitions) = partitions else { return };
-            let (reclaimed, base_size, reclaim_retry) = Default::default();
+            let partitions =
+                state.partitions().iter().map(StatePurge::new).collect::<Result<Vec<_>>>();
+            // These fail only if the storage has.
+            let Ok(partitions) = &partitions else { return };
+            let Ok(upgrade) = TableUpgrade::new(partitions) else { return };
+            let (reclaimed, base_size, reclaim_retry, upgrade_retry) = Default::default();
             Purger {
                 options,
                 removals,
@@ -94,6 +101,8 @@ impl PurgeThread {
                 reclaimed,
                 base_size,
                 reclaim_retry,
+                upgrade,
+                upgrade_retry,
             }
             .run(&pacer);
         })?;
@@ -115,12 +124,14 @@ struct Purger<'a> {
     options: PurgeOptions,
     removals: Arc<Removals>,
     log: &'a DiskLog,
-    partitions: Vec<StatePurge<'a>>,
+    partitions: &'a [StatePurge<'a>],
     /// The removals that the last rewrite covered.
     reclaimed: Totals,
     /// The size of the state at the first removal after them.
     base_size: Option<u64>,
     reclaim_retry: Retry,
+    upgrade: TableUpgrade<'a>,
+    upgrade_retry: Retry,
 }
 
 impl Purger<'_> {
@@ -128,11 +139,12 @@ impl Purger<'_> {
         let mut retry = Retry::default();
         while pacer.sleep(self.scaled(CHECK_INTERVAL)).is_ok() {
             if self.removals.age() >= Some(self.options.deadline / 2) {
-                retry = retry.attempt(self.scaled(Duration::MAX), || self.purge(pacer));
+                retry = retry.attempt("purge", self.scaled(Duration::MAX), || self.purge(pacer));
             }
             self.reclaim_if_due(pacer);
+            self.upgrade_tables(pacer);
             // Channel operations may have consumed the wake-up of a stop.
-            if !pacer.is_stopped() {
+            if self.upgrade.is_complete() && !pacer.is_stopped() {
                 self.removals.park_if_none();
             }
         }
@@ -146,17 +158,21 @@ impl Purger<'_> {
     fn purge(&mut self, pacer: &Pacer) -> Result<()> {
         let (begin, log) = (Instant::now(), self.log);
         self.removals.begin_purge();
-        let (mut positions, mut journals) = (Vec::new(), Vec::new());
-        for partition in &self.partitions {
+        let (mut positions, mut journals, mut exports) = (Vec::new(), Vec::new(), Vec::new());
+        for partition in self.partitions {
             positions.extend(partition.sync_positions()?);
             journals.push(partition.active_journal()?);
+            exports.push(partition.watch_exports()?);
         }
         log.mark_generations_stale()?;
         // One file that is corrupt or does not fit must not keep content in all the logs.
         let rewritten = self.rewrite(Extent::Everything, pacer);
-        while begin.elapsed() < self.scaled(FOLLOWER_GRACE) {
+        while begin.elapsed()
+            < self.scaled(follower_grace(self.removals.age(), self.options.deadline))
+        {
             pacer.sleep(self.scaled(CHECK_INTERVAL))?;
             self.reclaim_if_due(pacer);
+            self.upgrade_tables(pacer);
         }
         pacer.pause()?;
         let padding = Padding::for_deadline(self.options.deadline);
@@ -174,9 +190,19 @@ impl Purger<'_> {
         log.delete_purged_entries(padding, pacer)?;
         self.partitions.iter().try_for_each(|partition| partition.await_installs(pacer))?;
         rewritten?;
+        pacer.wait_for("exports", || Ok(exports.iter().all(|have_ended| have_ended())))?;
         self.removals.finish_purge()?;
         tracing::info!(elapsed_s = begin.elapsed().as_secs(), "purge completed");
         Ok(())
+    }
+
+    fn upgrade_tables(&mut self, pacer: &Pacer) {
+        if (self.options.is_disk_low)() {
+            return;
+        }
+        let (retry, backoff_max) = (self.upgrade_retry, self.scaled(REWRITE_BACKOFF_MAX));
+        self.upgrade_retry =
+            retry.attempt("table upgrade", backoff_max, || self.upgrade.step(pacer));
     }
 
     fn reclaim_if_due(&mut self, pacer: &Pacer) {
@@ -194,8 +220,9 @@ impl Purger<'_> {
         let is_low = (self.options.is_disk_low)();
         if is_low || usage.has_much_garbage() {
             let extent = if is_low { Extent::Everything } else { Extent::Worthwhile };
-            let (retry, backoff_max) = (self.reclaim_retry, self.scaled(RECLAIM_BACKOFF_MAX));
-            self.reclaim_retry = retry.attempt(backoff_max, || self.rewrite(extent, pacer));
+            let (retry, backoff_max) = (self.reclaim_retry, self.scaled(REWRITE_BACKOFF_MAX));
+            self.reclaim_retry =
+                retry.attempt("purge", backoff_max, || self.rewrite(extent, pacer));
         }
     }
 
@@ -205,7 +232,7 @@ impl Purger<'_> {
         let prunes_index = totals.deleted_messages > self.reclaimed.deleted_messages;
         thread::scope(|scope| {
             let mut threads = Vec::new();
-            for partition in &self.partitions {
+            for partition in self.partitions {
                 let pacer = pacer.clone();
                 let work = move || partition.rewrite(extent, prunes_index, &pacer);
                 threads.push(Builder::new().name("purge-state".into()).spawn_scoped(scope, work)?);
@@ -217,6 +244,11 @@ impl Purger<'_> {
         (self.reclaimed, self.base_size) = (totals, None);
         Ok(())
     }
+}
+
+/// `age` is that of the oldest removal.
+fn follower_grace(age: Option<Duration>, deadline: Duration) -> Duration {
+    if age < Some(deadline / 4 * 3) { FOLLOWER_GRACE } else { FOLLOWER_GRACE_MIN }
 }
 
 /// The state since its last rewrite. The size of removed rows is unknown until they are read.
@@ -242,6 +274,12 @@ impl Usage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn followers_get_over_an_hour_unless_the_deadline_is_near() {
+        let grace = |age| follower_grace(Some(Duration::from_hours(age)), Duration::from_hours(12));
+        assert_eq!([6, 8, 9].map(grace), [90, 90, 10].map(Duration::from_mins));
+    }
 
     #[test]
     fn reclaiming_starts_at_a_fifth_of_a_large_enough_state() {

@@ -15,14 +15,19 @@ pub(super) struct Retry(Option<(Instant, Duration)>);
 
 impl Retry {
     /// Runs the work unless it has failed too recently.
-    pub(super) fn attempt(self, backoff_max: Duration, work: impl FnOnce() -> Result<()>) -> Self {
+    pub(super) fn attempt(
+        self,
+        job: &str,
+        backoff_max: Duration,
+        work: impl FnOnce() -> Result<()>,
+    ) -> Self {
         if self.0.is_some_and(|(failed_at, backoff)| failed_at.elapsed() < backoff) {
             return self;
         }
         match catch_unwind(AssertUnwindSafe(work)).unwrap_or(Err(PurgeError::Panicked)) {
             Ok(()) | Err(PurgeError::Stopped) => Self(None),
             Err(error) => {
-                tracing::warn!(%error, "purge failed; retrying");
+                tracing::warn!(%error, "{job} failed; retrying");
                 let backoff = self.0.map_or(BACKOFF_MIN, |(_, backoff)| 2 * backoff);
                 Self(Some((Instant::now(), backoff.min(backoff_max))))
             }
@@ -38,8 +43,11 @@ mod tests {
     fn failure_or_panic_postpones_the_next_attempt() {
         let hour = Duration::from_hours(1);
         let overdue = Retry(Instant::now().checked_sub(hour).map(|failed_at| (failed_at, hour)));
-        let failed = overdue.attempt(3 * hour, || panic!("in the engine"));
-        assert_eq!(failed.attempt(hour, || Ok(())).0.map(|(_, backoff)| backoff), Some(2 * hour));
-        assert!(overdue.attempt(hour, || Ok(())).0.is_none());
+        let failed = overdue.attempt("", 3 * hour, || panic!("in the engine"));
+        assert_eq!(
+            failed.attempt("", hour, || Ok(())).0.map(|(_, backoff)| backoff),
+            Some(2 * hour)
+        );
+        assert!(overdue.attempt("", hour, || Ok(())).0.is_none());
     }
 }

@@ -1,5 +1,5 @@
-//! Removes garbage from an open keyspace by rewriting one table at a time
-//! (docs/internals/decisions/0025-physical-purge.md).
+//! Rewrites an open keyspace one table at a time, to remove garbage
+//! (docs/internals/decisions/0025-physical-purge.md) or to partition indexes and filters.
 
 mod blob_files;
 mod output;
@@ -24,6 +24,10 @@ use crate::{
 /// Without writes, fjall advances its watermark only after this many snapshots were closed.
 const SNAPSHOTS_PER_GC: usize = 10_000;
 
+/// The largest index or filter that may be a single block. lsm-tree splits its cache into four
+/// parts per CPU, at most 256, and rejects a block above 80% of a part: 25 KiB of an 8 MiB cache.
+const BLOCK_SIZE_MAX: u32 = 16 << 10;
+
 /// Rewrites a keyspace. A database may have only one at a time.
 #[derive(Clone, Copy)]
 pub(crate) struct Rewriter<'a> {
@@ -44,7 +48,25 @@ fn tables(keyspace: &Keyspace) -> Vec<Table> {
     keyspace.tree.current_version().iter_tables().cloned().collect()
 }
 
+/// The IDs of the tables with an oversized index or filter block, which every cache miss reads in full.
+pub(crate) fn unpartitioned_tables(keyspace: &Keyspace) -> Vec<u64> {
+    let is_oversized = |table: &&Table| {
+        let regions = &table.regions;
+        (regions.index.is_none() && regions.tli.size() > BLOCK_SIZE_MAX)
+            || (regions.filter_tli.is_none() && table.filter_size() > BLOCK_SIZE_MAX)
+    };
+    tables(keyspace).iter().filter(is_oversized).map(Table::id).collect()
+}
+
 impl Rewriter<'_> {
+    /// Replaces a table with a partitioned copy, unless it is replaced already. Returns whether its
+    /// file is deleted, which readers can delay.
+    pub(crate) fn partition_table(&self, id: u64) -> Result<bool> {
+        self.rewrite_table(id, Goal::Copy, true)?;
+        self.release_old_versions()?;
+        Ok(!self.table_path(id).try_exists()?)
+    }
+
     /// Returns once overwritten and deleted rows are in no table, nor in a blob file of `extent`.
     pub(crate) fn drop_garbage(&self, extent: Extent) -> Result<()> {
         // What fits is done first, because it may make room for a retry.
@@ -119,7 +141,7 @@ impl Rewriter<'_> {
                 }
                 Goal::Relocate(&files)
             }
-            Goal::Shadowed | Goal::Tombstones | Goal::Shrink(_) => goal,
+            Goal::Shadowed | Goal::Tombstones | Goal::Shrink(_) | Goal::Copy => goal,
         };
         let Some(size) = self.output_size(&input, goal)? else { return Ok(true) };
         if size > (self.spare_size)() {
@@ -128,7 +150,9 @@ impl Rewriter<'_> {
         let is_swapped = self.swap(&input.table, self.write(&input, goal)?)?;
         drop(input);
         // A long snapshot export would otherwise keep every replaced table.
-        self.await_deletions()?;
+        if !matches!(goal, Goal::Copy) {
+            self.await_deletions()?;
+        }
         Ok(is_swapped)
     }
 
@@ -152,13 +176,19 @@ impl Rewriter<'_> {
             return Ok(());
         }
         self.pacer.wait_for("readers of old files", || {
-            // Old versions are released once the watermark has passed their successor.
-            let supervisor = &self.database.supervisor;
-            supervisor.snapshot_tracker.publish(supervisor.seqno.next());
-            (0..SNAPSHOTS_PER_GC).for_each(|_| drop(self.database.snapshot()));
-            tree.get_version_history_lock().maintenance(path, swap::watermark(self.database))?;
+            self.release_old_versions()?;
             Ok(are_gone())
         })
+    }
+
+    /// Old versions are released once the watermark has passed their successor.
+    fn release_old_versions(&self) -> Result<()> {
+        let supervisor = &self.database.supervisor;
+        supervisor.snapshot_tracker.publish(supervisor.seqno.next());
+        (0..SNAPSHOTS_PER_GC).for_each(|_| drop(self.database.snapshot()));
+        let watermark = swap::watermark(self.database);
+        let mut history = self.keyspace.tree.get_version_history_lock();
+        Ok(history.maintenance(self.keyspace.path(), watermark)?)
     }
 
     /// For errors after which fjall would poison the database.

@@ -32,6 +32,9 @@ impl BlobUsage {
 impl Rewriter<'_> {
     /// Estimates the size of the new files; `None` if the table would not change.
     pub(super) fn output_size(&self, input: &Input, goal: Goal<'_>) -> Result<Option<u64>> {
+        if matches!(goal, Goal::Copy) {
+            return Ok(Some(fs::metadata(&*input.table.path)?.len()));
+        }
         let (mut changes, mut kept_size, mut relocated_size) = (false, 0, 0);
         for row in self.verdicts(input, goal)? {
             let (row, verdict) = row?;
@@ -51,7 +54,7 @@ impl Rewriter<'_> {
         let mut output = Output::default();
         let pointers = match goal {
             Goal::Relocate(_) => self.write_blobs(input, goal, &mut output)?,
-            Goal::Shadowed | Goal::Tombstones | Goal::Shrink(_) => Vec::new(),
+            Goal::Shadowed | Goal::Tombstones | Goal::Shrink(_) | Goal::Copy => Vec::new(),
         };
         let id = self.keyspace.tree.get_next_table_id();
         self.write_table(id, input, goal, &pointers, &mut output).inspect_err(|_| {
@@ -145,7 +148,7 @@ impl Rewriter<'_> {
             .use_data_block_compression(CompressionType::Lz4))
     }
 
-    fn table_path(&self, id: u64) -> PathBuf {
+    pub(super) fn table_path(&self, id: u64) -> PathBuf {
         self.keyspace.path().join("tables").join(id.to_string())
     }
 }

@@ -90,8 +90,18 @@ fn purge(
     keyspace: &Keyspace,
     spare_size: &dyn Fn() -> u64,
 ) -> Result<()> {
+    rewrite(database, path, keyspace, spare_size, |it| it.drop_garbage(Extent::Everything))
+}
+
+fn rewrite<T>(
+    database: &Database,
+    path: &Path,
+    keyspace: &Keyspace,
+    spare_size: &dyn Fn() -> u64,
+    work: impl FnOnce(Rewriter<'_>) -> Result<T>,
+) -> Result<T> {
     let ((_stop, pacer), alarm, seqno) = (Pacer::new(), FatalAlarm::panicking(), database.seqno());
-    Rewriter {
+    work(Rewriter {
         database,
         path,
         keyspace,
@@ -100,8 +110,7 @@ fn purge(
         sealer: &Sealer::default(),
         pacer: &pacer,
         alarm: &alarm,
-    }
-    .drop_garbage(Extent::Everything)
+    })
 }
 
 /// Ten tables and blob files of about 32 KB in the last level, half of each deleted.
@@ -142,6 +151,27 @@ fn needs_space_for_only_one_file() {
     let spare_size = || (before + 20_000).checked_sub(fixture.keyspace.disk_space()).unwrap();
     fixture.purge(&spare_size).unwrap();
     assert!(fixture.keyspace.disk_space() < before * 6 / 10);
+    fixture.check_purged();
+}
+
+#[test]
+fn table_with_a_large_filter_is_partitioned_if_there_is_space() {
+    let mut fixture = Fixture::open(small_dir());
+    (0..8_000).for_each(|key| fixture.set(key, if key % 100 == 0 { 20 } else { 1 }));
+    fixture.flush_to(6);
+    fixture.set(8_000, 1);
+    fixture.flush_to(0);
+    let Fixture { database, keyspace, dir, .. } = &fixture;
+    let partition = |spare_size: u64| {
+        rewrite(database, dir.path(), keyspace, &|| spare_size, |it| it.partition_table(0))
+    };
+    assert!(matches!(partition(100_000), Err(PurgeError::NoSpace)));
+    assert_eq!(unpartitioned_tables(keyspace), [0]);
+    let (cached_size, reader) = (database.cache_size(), database.snapshot());
+    assert!(!partition(1_000_000).unwrap(), "the reader keeps the old file");
+    assert_eq!((unpartitioned_tables(keyspace), database.cache_size()), (Vec::new(), cached_size));
+    drop(reader);
+    assert!(partition(0).unwrap());
     fixture.check_purged();
 }
 

@@ -25,6 +25,8 @@ pub(super) enum Goal<'a> {
     /// Moves values out of these blob files.
     Relocate(&'a BTreeSet<u64>),
     Shrink(Shrink<'a>),
+    /// Keeps every row; only the layout of the table changes.
+    Copy,
 }
 
 #[derive(PartialEq, Eq)]
@@ -112,9 +114,11 @@ impl Rewriter<'_> {
                         value.map_or(Verdict::Keep, |value| Verdict::Replace(value.into()))
                     }
                 }
-                Goal::Shadowed | Goal::Tombstones | Goal::Relocate(_) | Goal::Shrink(_) => {
-                    Verdict::Keep
-                }
+                Goal::Shadowed
+                | Goal::Tombstones
+                | Goal::Relocate(_)
+                | Goal::Shrink(_)
+                | Goal::Copy => Verdict::Keep,
             };
             Ok((row, verdict))
         }))

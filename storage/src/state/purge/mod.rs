@@ -22,7 +22,7 @@ use crate::{
         database,
         flush_scheduler::Sealer,
         journal::retire::{self, Padding},
-        rewrite::Rewriter,
+        rewrite::{Rewriter, unpartitioned_tables},
     },
     keyspace::{self, Stored, Table, commit},
     purge::{Pacer, PurgeError, Result, spare_size},
@@ -70,7 +70,11 @@ impl<'a> StatePurge<'a> {
     fn keyspaces(&self) -> impl Iterator<Item = &Keyspace> {
         let tables = Table::ALL.into_iter().filter(|table| *table != Table::Applied);
         let index = &self.tables.message_index;
-        tables.map(|table| self.tables.get(table)).chain([&index.new, &index.sorted])
+        tables.map(|table| self.tables.get(table)).chain([
+            &index.new,
+            &index.sorted,
+            &self.tables.channel_index,
+        ])
     }
 
     /// The size of the tables and blob files.
@@ -96,20 +100,14 @@ impl<'a> StatePurge<'a> {
 
     /// Clears all removals so far out of the tables and blob files.
     pub(crate) fn rewrite(&self, extent: Extent, prunes_index: bool, pacer: &Pacer) -> Result<()> {
+        self.refresh_channel_index(pacer)?;
         if prunes_index {
             self.state.with_store(StateStore::merge_index)?;
         }
         let seqno = self.state.with_store(|store| Ok(store.database().seqno()))?;
-        let index = Rewriter {
-            database: &self.database,
-            path: self.path,
-            keyspace: &self.tables.message_index.sorted,
-            seqno,
-            spare_size: &|| spare_size(self.path) / u64::from(self.state.options.partition.count),
-            sealer: &self.sealer,
-            pacer,
-            alarm: &self.alarm,
-        };
+        let spare_size = || self.spare_size();
+        let sorted = &self.tables.message_index.sorted;
+        let index = Rewriter { seqno, ..self.rewriter(sorted, &spare_size, pacer) };
         self.flush(pacer)?;
         let mut rewritten = Ok(());
         for keyspace in self.keyspaces() {
@@ -120,6 +118,53 @@ impl<'a> StatePurge<'a> {
         }
         rewritten?;
         if prunes_index { self.prune_index(&index) } else { Ok(()) }
+    }
+
+    /// The keyspaces and IDs of the tables that need [`Self::upgrade_table`]. No new ones appear.
+    pub(crate) fn outdated_tables(&self) -> Result<Vec<(Keyspace, u64)>> {
+        let mut tables = Vec::new();
+        for keyspace in database::keyspaces(&self.database)? {
+            let ids = unpartitioned_tables(&keyspace);
+            tables.extend(ids.into_iter().map(|id| (keyspace.clone(), id)));
+        }
+        Ok(tables)
+    }
+
+    /// Rewrites a table of an earlier release in the current layout. Call it until it returns
+    /// `true`, when the old file is deleted.
+    pub(crate) fn upgrade_table(
+        &self,
+        keyspace: &Keyspace,
+        id: u64,
+        pacer: &Pacer,
+    ) -> Result<bool> {
+        self.rewriter(keyspace, &|| self.spare_size(), pacer).partition_table(id)
+    }
+
+    fn spare_size(&self) -> u64 {
+        spare_size(self.path) / u64::from(self.state.options.partition.count)
+    }
+
+    /// A rewriter that examines no row.
+    fn rewriter<'r>(
+        &'r self,
+        keyspace: &'r Keyspace,
+        spare_size: &'r dyn Fn() -> u64,
+        pacer: &'r Pacer,
+    ) -> Rewriter<'r> {
+        let Self { database, path, sealer, alarm, .. } = self;
+        Rewriter { database, path, keyspace, seqno: 0, spare_size, sealer, pacer, alarm }
+    }
+
+    /// The index names a channel until it is refreshed, even if that has no rows left.
+    fn refresh_channel_index(&self, pacer: &Pacer) -> Result<()> {
+        self.state.with_store(|store| {
+            store.channel_index.force_refresh();
+            Ok(())
+        })?;
+        pacer.wait_for("the channel index", || {
+            Ok(self.state.with_store(|store| Ok(!store.channel_index.is_forced()))?)
+        })
     }
 
     /// Writes all committed rows to tables, one keyspace at a time.
@@ -140,6 +185,12 @@ impl<'a> StatePurge<'a> {
             })?)
         };
         retire::delete_through(self.path, last, padding, pacer, commit, || self.flush(pacer))
+    }
+
+    /// Returns a check of whether the exports that are open now have ended. One may hold removed
+    /// rows in a memtable, and no file.
+    pub(crate) fn watch_exports(&self) -> Result<impl Fn() -> bool + use<>> {
+        Ok(self.state.run(|writer| Ok(writer.watch_exports()))?)
     }
 
     /// Waits for the snapshots that are being received. An abandoned one may hold removed rows.
