@@ -28,7 +28,7 @@
 #driver: auto
 
 # threads that own connections and channels; 0: one per core, less one for storage with 4 or more
-# cores; the rings between shards use up to 128 MiB
+# cores, and at most one per 256MiB of memory (RAM or the cgroup limit)
 # (0 to 1024)
 #shards: 0
 
@@ -494,9 +494,8 @@ cluster:
     #nodeIdOn: false
 
 limits:
-  # memory budget of this node's queues, at least 256MiB per shard; as it fills, senders are slowed
-  # and then rejected (reason 22 or HTTP 503); 0: a quarter of the cgroup limit or RAM, at most 1GiB
-  # per shard
+  # memory budget of this node's queues, at least 64MiB per shard; as it fills, senders are slowed
+  # and then rejected (reason 22 or HTTP 503); 0: a quarter of memory, at most 1GiB per shard
   # (1MiB to 1024GiB)
   #queueMemoryMax: 0
 
@@ -568,9 +567,10 @@ limits:
   # (1MiB to 64GiB)
   #stateQueueMax: 0
 
-  # cache size per shard for channels, members and conversations
+  # cache size per shard for channels, members and conversations; 0: 1/8 of memory divided by the
+  # shards, at most 128MiB
   # (1MiB to 1024GiB)
-  #cacheMax: 128MiB
+  #cacheMax: 0
 
   # deduplication window: number of client_msg_no values retained per slot by its leader; a retry
   # outside the window is stored as a new message
@@ -610,7 +610,7 @@ batch:
   #sizeMax: 64KiB
 
 storage:
-  # total block cache size of the state store; 0: 16MiB per partition, at least 32MiB
+  # total block cache size of the state store; 0: 1/16 of memory, at most 256MiB per shard
   # (1MiB to 1024GiB)
   #cacheMax: 0
 
@@ -664,9 +664,9 @@ backup:
   #rateMax: 32MiB
 
   # memory for recent changes while a backup or archiving is active; an archive that falls further
-  # behind has a gap
+  # behind has a gap; 0: 1/32 of memory, at most 64MiB
   # (1MiB to 64GiB)
-  #feedSizeMax: 64MiB
+  #feedSizeMax: 0
 
   # random secret of at least 16 bytes, without which the backups cannot be restored; empty: no
   # encryption

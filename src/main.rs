@@ -124,8 +124,16 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
     if let Some(error) = time_zone::load_error() {
         tracing::warn!(%error, "failed to load time zone; using UTC");
     }
-    let (per_shard_mib, shards) = (config.limits.budget.0 >> 20, config.runtime.shards);
-    tracing::info!(total_mib = per_shard_mib * shards, per_shard_mib, "queue memory budget");
+    let (memory, shards) = (&config.memory, config.runtime.shards);
+    tracing::info!(
+        available_mib = memory.available.map(|size| size >> 20),
+        total_mib = memory.total >> 20,
+        queues_mib = (memory.budget.0 * shards) >> 20,
+        row_caches_mib = (memory.row_cache_max * shards) >> 20,
+        block_cache_mib = memory.block_cache_max >> 20,
+        storage_buffers_mib = memory.storage_buffers_max >> 20,
+        "memory budget"
+    );
     tracing::info!(networks = %config.describe_trusted_proxies(), "accepting client addresses from trusted proxies");
     let insecure = config.insecure_settings();
     if !insecure.is_empty() {

@@ -72,7 +72,7 @@ keys! {
         ROOT_DIR = text("rootDir", "", "base directory for all files of this node; empty: $HOME/wukongim");
         DATA_DIR = text("dataDir", "", "database directory; empty: {rootDir}/data");
         DRIVER = key("driver", Kind::Choice(&["auto", "io_uring", "epoll"]), "auto", "network I/O driver; auto: io_uring if the kernel allows it; io_uring: fail to start if it does not");
-        SHARDS = int("shards", "0", 0, 1024, "threads that own connections and channels; 0: one per core, less one for storage with 4 or more cores; the rings between shards use up to 128 MiB");
+        SHARDS = int("shards", "0", 0, 1024, "threads that own connections and channels; 0: one per core, less one for storage with 4 or more cores, and at most one per 256MiB of memory (RAM or the cgroup limit)");
         PINNING = key("pinning", Kind::Choice(&["auto", "always", "never"]), "auto", "pin each shard to a CPU; auto: if the shard count equals the number of available CPUs or the default shard count");
     }
     "Listeners" {
@@ -212,7 +212,7 @@ keys! {
         CLUSTER_TLS_NODE = flag("cluster.tls.nodeIdOn", false, "require the subject alternative name jindou://node/ID in each certificate; false: a certificate without such a URI is valid for any node").security();
     }
     "Limits" {
-        QUEUE_MEMORY_MAX = bytes("limits.queueMemoryMax", "0", MIB, 1 << 40, "memory budget of this node's queues, at least 256MiB per shard; as it fills, senders are slowed and then rejected (reason 22 or HTTP 503); 0: a quarter of the cgroup limit or RAM, at most 1GiB per shard");
+        QUEUE_MEMORY_MAX = bytes("limits.queueMemoryMax", "0", MIB, 1 << 40, "memory budget of this node's queues, at least 64MiB per shard; as it fills, senders are slowed and then rejected (reason 22 or HTTP 503); 0: a quarter of memory, at most 1GiB per shard");
         OUTPUT_MAX = bytes("limits.connectionOutputMax", NetSettings::default().output_size_max, 64 * KIB, GIB, "maximum unsent bytes per connection; a slow consumer is disconnected above it");
         OUTPUT_TOTAL_MAX = bytes("limits.outputTotalMax", "0", MIB, 1 << 40, "maximum unsent bytes of all connections, split evenly among shards; above a quarter of it, stalled readers are disconnected, largest backlog first; above half, group fan-out waits; above the limit, a client is disconnected once 64KiB queue behind an unfinished write; 0: a quarter of queueMemoryMax");
         BODY_MAX = bytes("limits.httpBodyMax", "32MiB", 64 * KIB, GIB, "maximum size of an HTTP request body, except plugin uploads; larger bodies get HTTP 413").security();
@@ -227,7 +227,7 @@ keys! {
         _ = int("limits.sendRatePerChannelMax", core_field!(sends_per_channel_max), 0, 1_000_000, "rate limit per channel, in SENDs per second; excess gets reason 22; backends and system accounts are exempt; 0: no limit").security();
         _ = bytes("limits.accumulatorMax", core_field!(accumulator_size_max), 64 * KIB, 8 * MIB, "maximum size per slot of messages waiting for the Raft log; further sends wait for up to cluster.reqTimeout, then fail with reason 15 or HTTP 400 and may be retried");
         STATE_QUEUE_MAX = bytes("limits.stateQueueMax", "0", MIB, 1 << 36, "maximum size per shard of rows queued for the state store before proposals pause; 0: 1/16 of the shard's memory budget");
-        _ = bytes("limits.cacheMax", core_field!(cache_size_max), MIB, 1 << 40, "cache size per shard for channels, members and conversations");
+        ROW_CACHE = bytes("limits.cacheMax", "0", MIB, 1 << 40, "cache size per shard for channels, members and conversations; 0: 1/8 of memory divided by the shards, at most 128MiB");
         _ = int("limits.dedupeCountMax", core_field!(dedupe_window.count_max), 1, 16_777_216, "deduplication window: number of client_msg_no values retained per slot by its leader; a retry outside the window is stored as a new message");
         _ = time("limits.dedupeTimeMax", core_field!(dedupe_window.ms), s(1), s(7 * DAY), "deduplication window: how long a client_msg_no is retained");
         _ = bytes("limits.uidMax", core_field!(uid_size_max), 64, 16 * KIB, "maximum length of a uid or device ID; a longer one closes the connection or gets HTTP 400; identical on all nodes");
@@ -238,7 +238,7 @@ keys! {
     "Storage" {
         _ = key("durability", Kind::Choice(&["fsync"]), "fsync", "condition for acknowledging a write; fsync: on disk on a majority of replicas");
         _ = bytes("batch.sizeMax", core_field!(entry_size_target), KIB, 16 * MIB, "size at which a Raft group's pending messages are proposed as a log entry");
-        STORE_CACHE = bytes("storage.cacheMax", "0", MIB, 1 << 40, "total block cache size of the state store; 0: 16MiB per partition, at least 32MiB");
+        STORE_CACHE = bytes("storage.cacheMax", "0", MIB, 1 << 40, "total block cache size of the state store; 0: 1/16 of memory, at most 256MiB per shard");
         STORE_PARTITIONS = int("storage.partitionCount", "0", 0, 32, "independent databases of the state store, at most one per Raft group; raising it copies the state at the next start, and lowering it has no effect; 0: derived from the shard count");
         STORE_PERSIST = time("storage.persistInterval", "5s", ms(100), s(3600), "fsync interval of the state store; the Raft log covers newer writes");
         DISK_RESERVE = bytes("storage.diskReserve", "0", 16 * MIB, 1 << 40, "free disk space below which new data is rejected; 0: 5% of the file system, between 1GiB and 2GiB (256MiB per state partition if that is more), at most half of it");
@@ -254,7 +254,7 @@ keys! {
         BACKUP_ARCHIVE = flag("backup.archiveOn", true, "also archive changes every 2 s, for point-in-time restore");
         BACKUP_RETENTION = time("backup.retention", "7d", s(1), s(3650 * DAY), "period that stays restorable; older backups in the destination are deleted, except the newest").security();
         BACKUP_RATE = bytes("backup.rateMax", jindou_backup::DEFAULT_RATE_LIMIT, MIB, 1 << 40, "uncompressed bytes that a backup reads from the cluster per second");
-        BACKUP_FEED_SIZE = bytes("backup.feedSizeMax", "64MiB", MIB, 64 * GIB, "memory for recent changes while a backup or archiving is active; an archive that falls further behind has a gap");
+        BACKUP_FEED_SIZE = bytes("backup.feedSizeMax", "0", MIB, 64 * GIB, "memory for recent changes while a backup or archiving is active; an archive that falls further behind has a gap; 0: 1/32 of memory, at most 64MiB");
         BACKUP_KEY = text("backup.encryptionKey", "", "random secret of at least 16 bytes, without which the backups cannot be restored; empty: no encryption").secret().security();
         S3_ENDPOINT = text("backup.s3.endpoint", "", "URL of the S3 service; empty: AWS_ENDPOINT_URL, or Amazon S3");
         S3_REGION = text("backup.s3.region", "", "region of the bucket; empty: AWS_REGION");

@@ -54,6 +54,7 @@ pub use sections::{
     logging::{Level, LogFormat, Logging, Mode},
     manager_access::{ManagerJwt, Metrics},
     manager_users::ManagerUser,
+    memory::Memory,
     messaging::Messaging,
     plugins::Plugins,
     retention::Retention,
@@ -223,6 +224,8 @@ pub struct Config {
     pub runtime: Runtime,
     /// Resource and rate limits.
     pub limits: Limits,
+    /// The sizes of queues, caches and buffers.
+    pub memory: Memory,
     /// The values of the keys declared with `core_field!`. `node::settings::core` sets the other
     /// fields.
     pub(crate) core: Settings,
@@ -325,6 +328,9 @@ impl Config {
         cluster::record_members(r, &cluster.init_nodes);
         let logging = Logging::read(r, mode, &root_dir);
         let runtime = Runtime::read(r, machine);
+        let (limits, storage) = (Limits::read(r), Storage::read(r));
+        let memory =
+            Memory::read(r, machine, runtime.shards, storage.partition_count, limits.http_body_max);
         let config = Config {
             mode,
             is_closed: r.is_closed,
@@ -336,10 +342,11 @@ impl Config {
             metrics: Metrics::read(r),
             previous_secrets: rotation::read(r)?,
             cluster,
-            limits: Limits::read(r, machine, runtime.shards),
+            limits,
+            memory,
             runtime,
             core: r.core_settings(),
-            storage: Storage::read(r),
+            storage,
             retention: Retention::read(r),
             backup: Backup::read(r)?,
             messaging: Messaging::read(r),

@@ -29,6 +29,11 @@ pub(crate) fn config(file: &str, env: &[(&str, &str)]) -> Config {
     Config::new(&raw_config(file, env), &machine()).unwrap()
 }
 
+pub(crate) fn config_on(file: &str, cores: usize, memory: usize) -> Config {
+    let machine = Machine { cores, memory: Some(memory), ..machine() };
+    Config::new(&raw_config(file, &[]), &machine).unwrap()
+}
+
 pub(crate) fn config_error(file: &str, env: &[(&str, &str)]) -> String {
     Config::new(&raw_config(file, env), &machine()).unwrap_err().to_string()
 }
@@ -545,24 +550,4 @@ fn example_file_shows_defaults() {
         .filter(|k| matches!(k.support, keys::Support::Implemented | keys::Support::Unimplemented));
     let live = live.count();
     assert_eq!(set.effective.len(), live, "every key that is not ignored is parsed");
-}
-
-#[test]
-fn the_queue_budget_follows_memory_unless_configured() {
-    let mib = |file: &str, memory_gib: usize| {
-        let machine = Machine { memory: Some(memory_gib << 30), ..machine() };
-        let limits = Config::new(&raw_config(file, &[]), &machine).unwrap().limits;
-        [limits.budget.0, limits.output_total_max, limits.state_queue_max].map(|size| size >> 20)
-    };
-    assert_eq!(mib("shards: 2", 1), [256, 128, 16]);
-    assert_eq!(mib("shards: 2", 4), [512, 256, 32]);
-    assert_eq!(mib("shards: 2", 64), [1_024, 512, 64]);
-    let configured = "{shards: 2, limits: {queueMemoryMax: 4GiB, stateQueueMax: 3MiB}}";
-    assert_eq!(mib(configured, 1), [2_048, 1_024, 3]);
-    let small = "{shards: 2, limits: {queueMemoryMax: 1MiB}}";
-    assert_eq!(mib(small, 64), [256, 128, 16]);
-    assert_eq!(
-        warnings_of(&config(small, &[])),
-        ["limits.queueMemoryMax is too small for 2 shard(s); using 512MiB"]
-    );
 }

@@ -18,7 +18,8 @@ use jindou_core::{
 };
 use jindou_integrations::webhook::Subscriptions;
 use jindou_net::{
-    DriverChoice, HttpSettings, NetSettings, PerAddressLimit, ShardAffinity, uses_all_cpus,
+    DriverChoice, HttpSettings, MeshSettings, NetSettings, PerAddressLimit, ShardAffinity,
+    uses_all_cpus,
 };
 
 use super::shutdown_watchdog::ShutdownTimeouts;
@@ -96,9 +97,10 @@ pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
             count_max: config.core.dedupe_window.count_max.saturating_mul(share.into()),
             ..config.core.dedupe_window
         },
-        budget: limits.budget,
+        budget: config.memory.budget,
+        cache_size_max: config.memory.row_cache_max,
         accumulator_size_max: config.core.accumulator_size_max.saturating_mul(share.into()),
-        state_queue_size_max: limits.state_queue_max,
+        state_queue_size_max: config.memory.state_queue_max,
         webhook_flags: subscriptions,
         status_webhook_on: status,
         change_webhook_on: changes,
@@ -133,21 +135,23 @@ pub(super) fn per_address(config: &Config) -> PerAddressLimit {
 }
 
 pub(super) fn net(config: &Config) -> NetSettings {
-    let limits = &config.limits;
+    let (limits, memory) = (&config.limits, &config.memory);
     NetSettings {
-        budget: limits.budget,
+        budget: memory.budget,
+        mesh: MeshSettings { size_max: memory.rings_max, ..MeshSettings::default() },
         output_size_max: limits.connection_output_max,
-        output_total_size_max: limits.output_total_max / usize::from(shard_count(config)),
+        output_total_size_max: memory.output_total_max / usize::from(shard_count(config)),
         drain_ms: ms(ShutdownTimeouts::within(limits.drain_time_max).drain),
         ..NetSettings::default()
     }
 }
 
 pub(super) fn http(config: &Config) -> HttpSettings {
-    let body_size_max = config.limits.http_body_max;
-    // The total must fit at least one body of the maximum size.
-    let body_total_size_max = (config.limits.budget.0 / 4).max(body_size_max);
-    HttpSettings { body_size_max, body_total_size_max, ..HttpSettings::default() }
+    HttpSettings {
+        body_size_max: config.limits.http_body_max,
+        body_total_size_max: config.memory.http_bodies_max,
+        ..HttpSettings::default()
+    }
 }
 
 pub(super) fn driver(config: &Config) -> DriverChoice {
@@ -220,6 +224,7 @@ pub(super) fn api(config: &Config) -> ApiSettings {
         queue_limits: queue_limits(config),
         admission_timeouts: Arc::default(),
         retention_stats: Arc::default(),
+        retention_triggers: Arc::default(),
         backups: Arc::new(Backups::new(backup_schedule(config))),
         zone: crate::time_zone::offset,
     }
@@ -243,9 +248,9 @@ fn backup_schedule(config: &Config) -> BackupSchedule {
 fn queue_limits(config: &Config) -> Usage {
     let mut limits = Usage::default();
     for queue in Queue::ALL {
-        limits.set(queue, config.limits.budget.limit(queue));
+        limits.set(queue, config.memory.budget.limit(queue));
     }
-    limits.set(Queue::Storage, config.limits.state_queue_max);
+    limits.set(Queue::Storage, config.memory.state_queue_max);
     limits.set(Queue::ClientOutput, net(config).output_total_size_max);
     limits
 }

@@ -98,7 +98,7 @@ pub(super) fn start(
     let cluster = ClusterParts::new(cluster, &storage, &health, fd_budget.nodes())?;
     disk_watchdog::start(&config.data_dir, health.clone())?;
     disk_space::start_usage_monitor(config.data_dir.clone(), health.clone())?;
-    space_monitor.start(storage.partition_count())?;
+    space_monitor.start(&storage)?;
     let node = NodeId(config.cluster.node_id.into());
     let shard_set = Shards::new(shard_count);
     let webhooks = Webhooks::start(
@@ -290,7 +290,8 @@ fn open_storage(
         node: NodeId(config.cluster.node_id.into()),
         layout,
         partitioning: partitioning(config, layout.group_count),
-        state_cache_size: config.storage.cache_max,
+        state_cache_size: config.memory.block_cache_max as u64,
+        buffer_size_max: config.memory.storage_buffers_max as u64,
         open_count_max: fd_budget.open_count,
         wal_count,
         state_sync_interval: config.storage.persist_interval,

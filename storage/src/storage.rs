@@ -47,6 +47,9 @@ pub struct StorageOptions {
     pub partitioning: Partitioning,
     /// Their total block cache size ([`StateOptions::cache_size`]).
     pub state_cache_size: u64,
+    /// Memory for the memtables and write queues of all databases. They shrink if their default
+    /// sizes do not fit.
+    pub buffer_size_max: u64,
     /// Maximum open tables across all databases. At least 9; usually [`OPEN_COUNT_MAX`].
     pub open_count_max: usize,
     /// The number of shards that can write a WAL ([`LogOptions::wal_count`]).
@@ -82,16 +85,18 @@ impl Storage {
         let written_ms = sync_marker::written_ms(&dir.log());
         // The log has few tables.
         let open_in_log = options.open_count_max / 9;
+        let log_buffer_size = options.buffer_size_max / 16 * 7;
         let log_options = LogOptions {
             open_count_max: open_in_log,
             wal_count: options.wal_count,
             on_idle: options.on_idle.clone(),
-            ..LogOptions::new(dir.log())
+            ..LogOptions::new(dir.log()).within(log_buffer_size)
         };
         let removals = Arc::new(Removals::open(dir.root()).map_err(io_error_at(dir.root()))?);
         let state_options = StateOptions {
             removals: removals.clone(),
             cache_size: options.state_cache_size,
+            buffer_size_max: options.buffer_size_max - log_buffer_size,
             open_count_max: options.open_count_max - open_in_log,
             sync_interval: options.state_sync_interval,
             on_idle: options.on_idle.clone(),

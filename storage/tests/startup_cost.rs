@@ -46,6 +46,7 @@ fn open(path: &Path, synced: Arc<Mutex<Vec<(RaftGroupId, LogId)>>>) -> Storage {
         layout: SlotLayout::one_to_one(RAFT_GROUP_COUNT),
         partitioning: jindou_storage::Partitioning::AtLeast(1),
         state_cache_size: 32 << 20,
+        buffer_size_max: u64::MAX,
         open_count_max: jindou_storage::OPEN_COUNT_MAX,
         wal_count: 0,
         state_sync_interval: Duration::from_secs(5),

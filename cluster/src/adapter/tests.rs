@@ -75,6 +75,7 @@ fn disk(path: &Path) -> Storage {
         layout: SlotLayout::one_to_one(64),
         partitioning: jindou_storage::Partitioning::AtLeast(1),
         state_cache_size: 32 << 20,
+        buffer_size_max: u64::MAX,
         open_count_max: jindou_storage::OPEN_COUNT_MAX,
         wal_count: 1,
         state_sync_interval: Duration::from_secs(5),

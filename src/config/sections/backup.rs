@@ -19,8 +19,6 @@ pub struct Backup {
     pub retention: Duration,
     /// Uncompressed bytes read per second.
     pub rate_max: u64,
-    /// The memory for this node's change feed.
-    pub feed_size_max: usize,
 }
 
 impl Backup {
@@ -44,7 +42,6 @@ impl Backup {
             archive_on: reader.flag(&keys::BACKUP_ARCHIVE),
             retention: reader.duration(&keys::BACKUP_RETENTION),
             rate_max: reader.number(&keys::BACKUP_RATE),
-            feed_size_max: reader.count(&keys::BACKUP_FEED_SIZE),
         };
         if backup.is_scheduled() {
             let invalid = |error: repository::Error| ConfigError::Backup(error.to_string());

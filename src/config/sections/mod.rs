@@ -11,6 +11,7 @@ pub(crate) mod listen;
 pub(crate) mod logging;
 pub(crate) mod manager_access;
 pub(crate) mod manager_users;
+pub(crate) mod memory;
 pub(crate) mod messaging;
 pub(crate) mod plugins;
 pub(crate) mod retention;

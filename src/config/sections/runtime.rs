@@ -2,6 +2,7 @@
 
 use jindou_net::shard_count_default;
 
+use super::memory;
 use crate::config::{keys, machine::Machine, parsing::reader::Reader};
 
 /// Shard thread settings.
@@ -43,9 +44,10 @@ impl Runtime {
         };
         let shards = match reader.count(&keys::SHARDS) {
             0 => {
-                let shards = shard_count_default(machine.cores);
+                let shards = usize::from(shard_count_default(machine.cores))
+                    .min(memory::shard_count_max(machine));
                 reader.derive(&keys::SHARDS, shards.to_string());
-                usize::from(shards)
+                shards
             }
             shards => shards,
         };

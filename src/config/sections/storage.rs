@@ -7,8 +7,6 @@ use crate::config::{keys, parsing::reader::Reader};
 /// Storage settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Storage {
-    /// Bytes of the state store's blocks kept in memory; 0: derived from the partition count.
-    pub cache_max: u64,
     /// The minimum number of state partitions; `None`: derived from the shard count.
     pub partition_count: Option<u16>,
     /// How often the state store is made durable.
@@ -20,7 +18,6 @@ pub struct Storage {
 impl Storage {
     pub(in crate::config) fn read(reader: &mut Reader<'_>) -> Storage {
         Storage {
-            cache_max: reader.number(&keys::STORE_CACHE),
             partition_count: u16::try_from(reader.number(&keys::STORE_PARTITIONS))
                 .ok()
                 .filter(|count| *count > 0),

@@ -30,6 +30,7 @@ const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) struct Coordinator {
     pub(super) settings: Backup,
+    feed_size_max: usize,
     pub(super) data_dir: PathBuf,
     pub(super) transport: LocalTransport,
     pub(super) health: Arc<NodeHealth>,
@@ -63,6 +64,7 @@ impl Coordinator {
     ) -> Self {
         Self {
             settings: config.backup.clone(),
+            feed_size_max: config.memory.feed_max,
             data_dir: config.data_dir.clone(),
             transport,
             health: health.clone(),
@@ -101,7 +103,7 @@ impl Coordinator {
     pub(super) fn keep_feed(&self) {
         if self.settings.archive_on {
             // A lapsed lease shows as a gap.
-            let _ = self.transport.server.reader.renew(LEASE, self.settings.feed_size_max);
+            let _ = self.transport.server.reader.renew(LEASE, self.feed_size_max);
         }
     }
 

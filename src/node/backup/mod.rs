@@ -40,7 +40,7 @@ impl BackupService {
         published: &Arc<jindou_api::Backups>,
     ) -> anyhow::Result<Self> {
         let (settings, reader) = (&config.backup, storage.backup_reader());
-        let server = BackupServer::start(reader, cluster, settings.feed_size_max)?;
+        let server = BackupServer::start(reader, cluster, config.memory.feed_max)?;
         if !settings.is_scheduled() {
             return Ok(Self { server, coordinator: None });
         }

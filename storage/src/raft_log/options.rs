@@ -46,4 +46,19 @@ impl LogOptions {
             on_idle: OnIdle::default(),
         }
     }
+
+    /// Shrinks the queue, the memtables and the cache in proportion until they fit `size`.
+    pub(crate) fn within(self, size: u64) -> Self {
+        let total = self.queue_size_max as u64 + self.memory_size_max + self.cache_size;
+        let shrink = |part: u64| part * size.min(total) / total;
+        let memory_size_max = shrink(self.memory_size_max);
+        Self {
+            queue_size_max: usize::try_from(shrink(self.queue_size_max as u64)).unwrap_or(0),
+            // Generations shrink last, because each is a keyspace.
+            generation_size_max: self.generation_size_max.min(memory_size_max / 3),
+            memory_size_max,
+            cache_size: shrink(self.cache_size),
+            ..self
+        }
+    }
 }

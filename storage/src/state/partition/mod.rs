@@ -15,7 +15,7 @@ use jindou_core::model::{
     row::{Persist, Read},
 };
 
-use self::sizing::PARTITION_COUNT_MAX;
+use self::sizing::{BUFFER_SIZE_MIN, PARTITION_COUNT_MAX};
 pub use self::sizing::{Partition, Partitioning};
 use super::{DiskState, OnSynced, StateOptions, StateStorage, sync_barrier::SyncBarrier};
 use crate::{
@@ -56,6 +56,12 @@ impl PartitionedState {
         on_synced: &OnSynced,
     ) -> Result<Self, OpenError> {
         let count = repartition::run_if_due(root, partitioning, options, volume, on_fatal)?;
+        if u64::from(count) * BUFFER_SIZE_MIN > options.buffer_size_max {
+            tracing::warn!(
+                partitions = count,
+                "too little memory for the state partitions; node may be killed under load"
+            );
+        }
         let partitions = parallel::map(Partition::all(count), |partition| {
             let options = partition.options(layout::database(root, partition), options);
             DiskState::open(&options, on_fatal.clone(), on_synced.clone())
@@ -133,6 +139,7 @@ impl StateStorage for PartitionedState {
     }
 
     fn is_congested(&self, raft_group: RaftGroupId) -> bool {
-        self.of(raft_group).queue_size() > Partition::of(raft_group, self.count()).queue_size_max()
+        let state = self.of(raft_group);
+        state.queue_size() > state.options.partition.queue_size_max(state.options.buffer_size_max)
     }
 }

@@ -21,10 +21,10 @@ const FD_LIMIT_PER_PARTITION: u64 = 4 * PARTITION_FD_COUNT_MAX as u64;
 const BUFFER_DIVISOR_MAX: u16 = 4;
 /// At this fraction of the sync size, a partition fsyncs anyway to pace its writes.
 const SYNC_DIVISOR_MAX: u16 = 8;
-/// The default block cache. fjall splits each cache by CPU and caches no block larger than a part,
-/// so a fixed total would cache nothing on a large machine.
-const CACHE_SIZE_MIN: u64 = 32 << 20;
-const CACHE_SIZE_PER_PARTITION: u64 = 16 << 20;
+/// A partition's buffers hold this many memtables of messages: two for its queue, and about six for the
+/// active and flushing memtables of all keyspaces. A journal replay needs no more than those.
+const MEMTABLES_PER_BUFFER: u64 = 8;
+pub(super) const BUFFER_SIZE_MIN: u64 = 8 << 20;
 /// The queued bytes above which applying pauses: replay is faster than any disk.
 const QUEUE_SIZE_MAX: usize = 64 << 20;
 /// A partition's share of the queue still holds several commits.
@@ -95,24 +95,25 @@ impl Partition {
         WORD_COUNT / u32::from(self.count.next_power_of_two().min(BUFFER_DIVISOR_MAX))
     }
 
-    /// The queued bytes above which this partition's Raft groups pause.
-    pub(crate) fn queue_size_max(self) -> usize {
-        QUEUE_SIZE_MAX / usize::from(self.count.min(QUEUE_DIVISOR_MAX))
+    /// The queued bytes above which this partition's Raft groups pause, given its buffers.
+    pub(crate) fn queue_size_max(self, buffer_size_max: u64) -> usize {
+        let fitting = usize::try_from(buffer_size_max / MEMTABLES_PER_BUFFER * 2);
+        let share = QUEUE_SIZE_MAX / usize::from(self.count.min(QUEUE_DIVISOR_MAX));
+        share.min(fitting.unwrap_or(usize::MAX))
     }
 
     /// This partition's share of a node's options.
     pub(crate) fn options(self, path: PathBuf, node: &StateOptions) -> StateOptions {
         let (count, divisor) = (u64::from(self.count), self.count.min(BUFFER_DIVISOR_MAX));
-        let cache_size = match node.cache_size {
-            0 => CACHE_SIZE_MIN.max(count * CACHE_SIZE_PER_PARTITION),
-            configured => configured,
-        };
+        let buffer_size_max = (node.buffer_size_max / count).max(BUFFER_SIZE_MIN);
         StateOptions {
             path,
             partition: self,
-            cache_size: cache_size / count,
+            cache_size: node.cache_size / count,
+            buffer_size_max,
             open_count_max: node.open_count_max.div_ceil(self.count.into()),
-            memtable_size_max: node.memtable_size_max / u64::from(divisor),
+            memtable_size_max: (node.memtable_size_max / u64::from(divisor))
+                .min(buffer_size_max / MEMTABLES_PER_BUFFER),
             index_buffer_max: node.index_buffer_max.div_ceil(divisor.into()),
             sync_size_max: node.sync_size_max / u64::from(self.count.min(SYNC_DIVISOR_MAX)),
             ..node.clone()
@@ -149,8 +150,23 @@ mod tests {
 
     #[test]
     fn queues_are_bounded_in_total() {
-        let total = |count| Partition::all(count).map(Partition::queue_size_max).sum::<usize>();
+        let total = |count| {
+            Partition::of(RaftGroupId(0), count).queue_size_max(u64::MAX) * usize::from(count)
+        };
         assert_eq!([1, 4, 32].map(total), [64 << 20, 64 << 20, 128 << 20]);
+    }
+
+    #[test]
+    fn memtables_and_queues_shrink_to_fit_the_buffers() {
+        let sizes_mib = |count, buffer_mib: u64| {
+            let defaults = StateOptions::new(PathBuf::new(), PathBuf::new());
+            let node = StateOptions { buffer_size_max: buffer_mib << 20, ..defaults };
+            let partition = Partition { index: 0, count };
+            let own = partition.options(PathBuf::new(), &node);
+            (own.memtable_size_max >> 20, partition.queue_size_max(own.buffer_size_max) >> 20)
+        };
+        assert_eq!([1_000, 256, 32].map(|mib| sizes_mib(1, mib)), [(32, 64), (32, 64), (4, 8)]);
+        assert_eq!([1_000, 128, 1].map(|mib| sizes_mib(8, mib)), [(8, 8), (2, 4), (1, 2)]);
     }
 
     #[test]

@@ -24,6 +24,8 @@ use crate::{
 
 /// Limits the filter to 64 MiB by default. It is swept and reused when full, between Raft groups.
 const WORDS_PER_BUFFERED_ENTRY: u64 = 64;
+/// Limits it to a third of the partition's buffers on a small machine.
+const BUFFER_SIZE_PER_WORD: u64 = 3 * 8;
 const WORD_COUNT_MIN: u64 = 1 << 16;
 const ENTRIES_PER_WORD: usize = 2;
 /// Message bytes read from one snapshot, which keeps obsolete files on disk.
@@ -67,7 +69,9 @@ impl LiveEntries {
 impl StatePurge<'_> {
     /// The rewriter examines only entries that precede the scan, so their messages do too.
     pub(super) fn prune_index(&self, rewriter: &Rewriter<'_>) -> Result<()> {
-        let share = WORDS_PER_BUFFERED_ENTRY * self.state.options.index_buffer_max as u64;
+        let options = &self.state.options;
+        let share = (WORDS_PER_BUFFERED_ENTRY * options.index_buffer_max as u64)
+            .min(options.buffer_size_max / BUFFER_SIZE_PER_WORD);
         let word_count = (2 * self.message_count()).max(WORD_COUNT_MIN).min(share);
         let word_count = usize::try_from(word_count).unwrap_or(1);
         let mut first = Some(0);
