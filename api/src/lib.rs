@@ -73,7 +73,7 @@ pub use self::{
         time::Zone,
         types::{HttpRequest, HttpResponse},
     },
-    retention::RetentionStats,
+    retention::{RetentionStats, RetentionTriggers},
     router::{Api, AuthorizedRequest, Port, fuzz::fuzz_body},
     settings::{Addresses, ApiSettings, MetricsAccess, PluginUploads, Version},
 };

@@ -16,7 +16,7 @@ use crate::{
     manager::{alarms::Alarms, config::ConfigReport},
     metrics::samples::history::Samples,
     protocol::time::Zone,
-    retention::RetentionStats,
+    retention::{RetentionStats, RetentionTriggers},
 };
 
 /// The addresses advertised to clients (docs/operate/configuration.md#advertised-addresses).
@@ -153,10 +153,12 @@ pub struct ApiSettings {
     pub config: Arc<ConfigReport>,
     /// The bytes that each queue of a shard may hold.
     pub queue_limits: Usage,
-    /// Counts HTTP sends that waited too long for admission; shared by all shards.
+    /// Counts HTTP sends and syncs that waited too long for admission; shared by all shards.
     pub admission_timeouts: Arc<AtomicU64>,
     /// Shared by all shards.
     pub retention_stats: Arc<RetentionStats>,
+    /// Shared by all shards.
+    pub retention_triggers: Arc<RetentionTriggers>,
     /// Shared by all shards.
     pub backups: Arc<Backups>,
 }
@@ -204,6 +206,7 @@ impl Default for ApiSettings {
             queue_limits,
             admission_timeouts: Arc::default(),
             retention_stats: Arc::default(),
+            retention_triggers: Arc::default(),
             backups: Arc::default(),
         }
     }

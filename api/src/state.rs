@@ -16,7 +16,7 @@ use crate::{
     },
     manager::audit::BackendRate,
     node::Node,
-    protocol::response::ApiError,
+    protocol::response::{ApiError, ApiResult, Rejection},
     request::ApiRequest,
     settings::ApiSettings,
 };
@@ -40,14 +40,15 @@ pub(crate) struct ApiState {
     pub(crate) can_read_as: Cell<bool>,
     /// Whether this shard has announced a retention policy with a `max_age`.
     pub(crate) has_age_limit: Cell<bool>,
-    /// Trimmed channels that the retention job has not picked up yet.
-    pub(crate) trimmed: RefCell<Vec<ChannelId>>,
+    /// The arguments of [`Self::sweep_soon`] that the retention job has not picked up yet.
+    pub(crate) trimmed: RefCell<Vec<(ChannelId, u64)>>,
 }
 
 impl ApiState {
     pub(crate) fn new(node: Box<dyn Node>, settings: ApiSettings) -> Self {
+        let limits = settings.queue_limits;
         Self {
-            admission: Admission::new(settings.queue_limits.get(Queue::Sends)),
+            admission: Admission::new(limits.get(Queue::Sends), limits.get(Queue::Requests)),
             node,
             settings,
             message_cache: Rc::default(),
@@ -94,9 +95,22 @@ impl ApiState {
     ) -> Result<Permit<'_>, ApiError> {
         let admitted =
             self.admission.admit(|| self.node.now().mono_ms, req.client, channel, size).await;
-        admitted.map_err(|rejection| {
-            self.settings.admission_timeouts.fetch_add(1, Ordering::Relaxed);
-            ApiError::Rejected(rejection)
-        })
+        admitted.map_err(|rejection| self.admission_error(rejection))
+    }
+
+    /// Runs a handler that reads many channels, once the request is admitted.
+    pub(crate) async fn run_sync(
+        &self,
+        req: &ApiRequest,
+        handler: impl AsyncFnOnce(&Self, &ApiRequest) -> ApiResult,
+    ) -> ApiResult {
+        let admitted = self.admission.admit_sync(|| self.node.now().mono_ms, req.body.len()).await;
+        let _reservation = admitted.map_err(|rejection| self.admission_error(rejection))?;
+        handler(self, req).await.map_err(ApiError::for_read)
+    }
+
+    fn admission_error(&self, rejection: Rejection) -> ApiError {
+        self.settings.admission_timeouts.fetch_add(1, Ordering::Relaxed);
+        ApiError::Rejected(rejection)
     }
 }

@@ -45,6 +45,7 @@ pub(super) struct NodeExecutor {
     pub(super) cluster: Arc<ControlShared>,
     pub(super) mailboxes: Mailboxes,
     pub(super) backups: Arc<jindou_api::Backups>,
+    pub(super) retention: Arc<jindou_api::RetentionTriggers>,
     pub(super) webhooks: Webhooks,
     pub(super) hooks: Hooks,
     pub(super) shard: ShardId,
@@ -69,6 +70,7 @@ impl Executor for NodeExecutor {
                 self.cluster.metadata.apply(&key, &value);
                 self.health.disk_space.on_cluster_key(&key, &value);
                 self.backups.on_cluster_key(&key, &value);
+                self.retention.on_cluster_key(&key, &value);
                 self.mailboxes.wake_all();
             }
             Effect::Warn(warning) => tracing::warn!(

@@ -189,6 +189,7 @@ async fn try_run(
         cluster: parts.cluster.common.clone(),
         mailboxes: parts.cluster.mailboxes.clone(),
         backups: parts.api.backups.clone(),
+        retention: parts.api.retention_triggers.clone(),
         webhooks: parts.webhooks.clone(),
         hooks: parts.hooks.clone(),
         shard: id,

@@ -10,12 +10,13 @@ mod policy;
 mod preview;
 pub(crate) mod routes;
 mod sweeper;
+mod triggers;
 
 use futures::future::{LocalBoxFuture, join};
 use jindou_core::model::id::ShardId;
 
-pub use self::sweeper::RetentionStats;
 use self::{job::Job, sweeper::Sweeper};
+pub use self::{sweeper::RetentionStats, triggers::RetentionTriggers};
 use crate::Api;
 
 impl Api {

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The metadata key of the cluster's policy: `[max_age, max_count]` in JSON.
-const KEY: &str = "retention/policy";
+pub(super) const KEY: &str = "retention/policy";
 /// The largest limit. JavaScript represents it exactly, and it fits an `i64` as milliseconds.
 const LIMIT_MAX: u64 = (1 << 53) - 1;
 
@@ -54,7 +54,11 @@ pub(super) async fn cluster_policy(api: &ApiState) -> Result<Policy, ApiError> {
     let request = Request::ReadClusterKeys { prefix: KEY.to_owned() };
     let reply = api.node.request(Target::RaftGroup(METADATA_GROUP), request).await;
     let Reply::ClusterKeys(keys) = reply else { return Err(from_reply(&reply)) };
-    let Some((_, value)) = keys.first() else { return Ok(Policy::default()) };
+    keys.first().map_or(Ok(Policy::default()), |(_, value)| decode(value))
+}
+
+/// Parses the value of [`KEY`].
+pub(super) fn decode(value: &[u8]) -> Result<Policy, ApiError> {
     let (max_age, max_count) = serde_json::from_slice(value).map_err(unavailable)?;
     Ok(Policy { max_age, max_count })
 }
@@ -132,10 +136,30 @@ pub(super) async fn set_channel(api: &ApiState, req: &ApiRequest) -> ApiResult {
         let operation = Operation::SetPolicy(policy);
         submit(api, Change { channel, actor: "".into(), notify: false, operation })
     };
-    for result in join_all(with_commands(channel).map(set)).await {
+    for result in join_all(with_commands(channel.clone()).map(set)).await {
         result?;
     }
+    // After a failure, the next scan applies the policy.
+    join_all(with_commands(channel).map(|channel| apply_soon(api, channel, policy))).await;
     Ok(ok())
+}
+
+/// Queues the messages that a channel's new policy, or the cluster's, has made due.
+async fn apply_soon(
+    api: &ApiState,
+    channel: ChannelId,
+    own: Option<Policy>,
+) -> Result<(), ApiError> {
+    let policy = match own {
+        Some(own) => own,
+        None => cluster_policy(api).await?,
+    };
+    let preview = Query::Preview { channel: channel.clone(), policy };
+    let Page::Preview(due) = query(api, &channel, preview).await? else { return Err(unexpected()) };
+    if due.through > due.floor {
+        api.sweep_soon(channel, due.through);
+    }
+    Ok(())
 }
 
 pub(super) fn describe_cluster(req: &ApiRequest) -> (String, String) {

@@ -1,12 +1,14 @@
-//! Derives the node's disk status from the cluster's, and applies it to the shards.
+//! Derives the node's disk status from the cluster's, and applies it to the shards and the retention job.
 
 use std::{
     cell::Cell,
+    collections::BTreeSet,
     rc::Rc,
     sync::{Arc, OnceLock, atomic::Ordering},
     time::Duration,
 };
 
+use jindou_api::RetentionTriggers;
 use jindou_cluster::{
     AsyncRuntime as _, Runtime,
     control::{Control, Host, metadata::MemberStatus},
@@ -64,6 +66,8 @@ pub(in crate::node) fn attach(
             host,
             is_publishing: Rc::default(),
             has_backlog: false,
+            retention: parts.api.retention_triggers.clone(),
+            low_nodes: BTreeSet::new(),
         };
         drop(Runtime::spawn(coordinator.run()));
     }
@@ -77,6 +81,9 @@ struct Coordinator {
     is_publishing: Rc<Cell<bool>>,
     /// The cluster has accepted writes while this node was paused. Catching up could fill its disk.
     has_backlog: bool,
+    retention: Arc<RetentionTriggers>,
+    /// The nodes for which a retention pass has been requested since they became low.
+    low_nodes: BTreeSet<NodeId>,
 }
 
 impl Coordinator {
@@ -94,7 +101,18 @@ impl Coordinator {
             if state.low_nodes.contains(&self.control.settings().node) != status.is_low {
                 self.publish(status.is_low);
             }
+            self.trigger_retention(state.low_nodes, status);
         }
+    }
+
+    /// Any node may lead the Raft groups of a low one.
+    fn trigger_retention(&mut self, mut low_nodes: BTreeSet<NodeId>, status: DiskStatus) {
+        low_nodes.extend(status.is_low.then_some(self.control.settings().node));
+        if !low_nodes.is_subset(&self.low_nodes) {
+            self.retention.request_pass();
+        }
+        self.low_nodes = low_nodes;
+        self.retention.set_writes_blocked(status.rejects_writes);
     }
 
     fn decide(&mut self, State { space, low_nodes, status }: &State) -> DiskStatus {

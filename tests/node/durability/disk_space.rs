@@ -25,11 +25,7 @@ struct Cluster {
 
 impl Cluster {
     fn start(count: usize) -> Self {
-        let settings = [
-            ("WK_STORAGE_DISKRESERVE", "64MiB"),
-            ("WK_SHARDS", "2"),
-            ("WK_RETENTION_INTERVAL", "1s"),
-        ];
+        let settings = [("WK_STORAGE_DISKRESERVE", "64MiB"), ("WK_SHARDS", "2")];
         let nodes: Vec<Node> = (0..count).map(|_| Node::prepare(&settings)).collect();
         let volumes = nodes.iter().map(|node| Volume::mount(&node.data(), 512 * MIB));
         Self { volumes: volumes.collect(), nodes: Nodes::start_prepared(nodes) }
@@ -227,4 +223,35 @@ fn single_node_resumes_well_above_reserve_as_root() {
     volume.fill(RESERVE + 20 * MIB);
     cluster.await_blocked(0);
     node.api().send("ann", &room, "after", b"after");
+}
+
+/// Nothing here waits for the retention interval of ten minutes.
+#[test]
+fn new_retention_policy_unblocks_writes_as_root() {
+    let cluster = Cluster::start(1);
+    let (chat, mut rng) = (Channel::person("bob"), SeededRng::seeded(1));
+    for number in 0..128 {
+        cluster.nodes.node(0).api().send("ann", &chat, &number.to_string(), &rng.bytes(256 << 10));
+    }
+    // A shutdown flushes the messages from the journal to blob files.
+    cluster.nodes.node_mut(0).terminate();
+    cluster.nodes.node_mut(0).restart();
+    let node = cluster.nodes.node(0);
+    let await_passes = |count| {
+        eventually("a pass", || {
+            let group_count = node.metric("jindou_groups_leading").saturating_sub(1).max(1);
+            (node.metric("jindou_retention_scans_total") >= count * group_count).then_some(())
+        });
+    };
+    await_passes(1);
+    eventually("blocked writes", || {
+        cluster.volumes[0].fill(RESERVE - MIB);
+        (node.metric("jindou_disk_writes_blocked") == 1).then_some(())
+    });
+    await_passes(2);
+
+    node.api().post("/cluster/retention", &json!({"max_count": 1}));
+    cluster.await_blocked(0);
+    eventually("the trim", || (node.api().history("ann", &chat).len() == 1).then_some(()));
+    node.api().send("ann", &chat, "after", b"after");
 }

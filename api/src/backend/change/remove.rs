@@ -90,7 +90,7 @@ pub(super) async fn trim(api: &ApiState, req: &ApiRequest) -> ApiResult {
         return Err(unexpected());
     };
     if has_advanced && !dry_run {
-        api.sweep_soon(channel);
+        api.sweep_soon(channel, floor);
     }
     Ok(json_response(&TrimmedJson {
         channel_id: &body.channel_id,

@@ -2,7 +2,8 @@
 //! off in paced rounds.
 //!
 //! A round reads the cluster's policy, takes one step in each of several channels, and scans one
-//! page. Raft groups and channels take turns, so a large one delays no other.
+//! page. Raft groups and channels take turns, so a large one delays no other. A scan starts at
+//! every interval, and on the events in [`super::triggers`].
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -37,7 +38,7 @@ const ROUND_COST: u64 = 4_096;
 /// The assumed cost of a step that deletes almost nothing, and of a full one.
 const STEP_COST_MIN: u64 = 64;
 const STEP_COST_MAX: u64 = 2_048;
-/// How much larger the rounds are while messages become due faster than they are deleted.
+/// How much larger the rounds are while the pass [is urgent](Sweeper::is_urgent).
 const CATCH_UP_FACTOR: u64 = 8;
 /// A channel whose steps fail this often in a row is left to the next scan.
 const FAILURES_MAX: u8 = 5;
@@ -70,17 +71,21 @@ pub(super) struct Sweeper {
     due_ms: BTreeMap<RaftGroupId, u64>,
     scans: VecDeque<ChannelScan>,
     queue: Map<ChannelId, Work>,
+    /// Whether messages become due faster than they are deleted.
     is_behind: bool,
+    /// The requests for a pass that have been seen.
+    pass_requests: u64,
     /// This shard's share of [`RetentionStats::backlog`].
     reported: u64,
 }
 
 impl ApiState {
-    /// Deletes the rows of a trimmed channel without waiting for the next scan.
-    pub(crate) fn sweep_soon(&self, channel: ChannelId) {
+    /// Deletes a channel's trimmed rows, and those up to `through` that its policy has made due,
+    /// without waiting for the next scan.
+    pub(crate) fn sweep_soon(&self, channel: ChannelId, through: u64) {
         let mut trimmed = self.trimmed.borrow_mut();
         if trimmed.len() < QUEUE_MAX {
-            trimmed.push(channel);
+            trimmed.push((channel, through));
         }
     }
 }
@@ -99,7 +104,7 @@ impl Sweeper {
                     job.idle().await;
                 }
                 Ok(()) if self.backlog() == 0 => job.idle().await,
-                Ok(()) if self.is_behind => (job.sleep)(1).await,
+                Ok(()) if self.is_urgent(job.api) => (job.sleep)(1).await,
                 Ok(()) => {
                     let now_ms = job.now_ms();
                     let pause_ms =
@@ -112,6 +117,11 @@ impl Sweeper {
                 }
             }
         }
+    }
+
+    /// Whether the rounds are large and follow each other without a pause.
+    fn is_urgent(&self, api: &ApiState) -> bool {
+        self.is_behind || api.settings.retention_triggers.are_writes_blocked()
     }
 
     /// Whether no channel is queued, and all scans are in the first quarter of their interval.
@@ -132,28 +142,40 @@ impl Sweeper {
     }
 
     async fn round(&mut self, job: Job<'_>) -> Result<(), ApiError> {
-        self.schedule(job, job.led_groups().await?);
-        if self.queue.len() < QUEUE_MAX {
-            for channel in job.api.trimmed.take() {
-                let work = Work { through: 0, cost: STEP_COST_MAX, failures: 0 };
-                self.queue.entry(channel).or_insert(work);
-            }
+        let triggers = &job.api.settings.retention_triggers;
+        let pass_requests = triggers.pass_requests();
+        if std::mem::replace(&mut self.pass_requests, pass_requests) != pass_requests {
+            self.due_ms.clear();
         }
-        if self.backlog() == 0 {
+        self.schedule(job, job.led_groups().await?);
+        let trimmed = if self.queue.len() < QUEUE_MAX { job.api.trimmed.take() } else { vec![] };
+        if self.backlog() == 0 && trimmed.is_empty() && !triggers.has_other_policy(self.policy) {
             return Ok(());
         }
         // The policy is read between a scan and its steps. However late a step arrives, it therefore
         // trims only messages that were due before the policy was relaxed.
-        let policy = cluster_policy(job.api).await?;
-        if std::mem::replace(&mut self.policy, policy) != policy {
-            self.queue.values_mut().for_each(|work| work.through = 0);
-            let start = |group: &RaftGroupId| ChannelScan { raft_group: *group, after: None };
-            self.scans = self.due_ms.keys().map(start).collect();
+        let adopted = cluster_policy(job.api).await.map(|policy| self.adopt(job, policy));
+        for (channel, through) in trimmed {
+            let work = Work { through, cost: STEP_COST_MAX, failures: 0 };
+            let queued = self.queue.entry(channel).or_insert(work);
+            queued.through = queued.through.max(through);
         }
+        adopted?;
         let stepped = self.step(job.api).await;
         let scanned = self.scan(job.api).await;
         self.is_behind &= !self.queue.is_empty();
         stepped.and(scanned)
+    }
+
+    /// Restarts all scans if the policy has changed.
+    fn adopt(&mut self, job: Job<'_>, policy: Policy) {
+        if std::mem::replace(&mut self.policy, policy) != policy {
+            self.queue.values_mut().for_each(|work| work.through = 0);
+            let start = |group: &RaftGroupId| ChannelScan { raft_group: *group, after: None };
+            self.scans = self.due_ms.keys().map(start).collect();
+            let due_ms = job.now_ms() + job.api.settings.retention_interval_ms;
+            self.due_ms.values_mut().for_each(|due| *due = due_ms);
+        }
     }
 
     /// Starts the scans that are due. A newly led group is due at once, so that leader changes
@@ -177,7 +199,7 @@ impl Sweeper {
 
     /// Takes one step in each of the first channels. Fails if all steps do.
     async fn step(&mut self, api: &ApiState) -> Result<(), ApiError> {
-        let budget = if self.is_behind { ROUND_COST * CATCH_UP_FACTOR } else { ROUND_COST };
+        let budget = if self.is_urgent(api) { ROUND_COST * CATCH_UP_FACTOR } else { ROUND_COST };
         let mut cost = 0;
         let fits = |work: &&Work| {
             cost += work.cost;

@@ -11,7 +11,7 @@ use jindou_core::{
 };
 
 use super::*;
-use crate::testing::Fixture;
+use crate::{RetentionTriggers, retention::policy, testing::Fixture};
 
 /// A shard whose channels always have more to delete.
 #[derive(Default)]
@@ -23,6 +23,7 @@ struct Mock {
     is_endless: bool,
     is_busy: bool,
     scan_count: usize,
+    policy_read_count: usize,
     /// The channel and `through` of each step.
     steps: Vec<(String, u64)>,
 }
@@ -31,7 +32,14 @@ impl Mock {
     fn reply(&mut self, request: &Request) -> Reply {
         match request {
             Request::ReadClusterKeys { prefix } => {
+                self.policy_read_count += 1;
                 Reply::ClusterKeys(vec![(prefix.clone(), format!("[0,{}]", self.max_count).into())])
+            }
+            Request::Query(query) if query.channel().is_some() => {
+                let Query::Preview { channel, policy } = (**query).clone() else { unreachable!() };
+                let through =
+                    if channel.command_base().is_some() { 0 } else { 9 - policy.max_count };
+                Reply::Page(Box::new(Ok(Page::Preview(Due { channel, floor: 0, through }))))
             }
             Request::Query(_) => {
                 self.scan_count += 1;
@@ -39,7 +47,9 @@ impl Mock {
                 Reply::Page(Box::new(Ok(Page::Due { channels: self.due.split_off(0), next })))
             }
             Request::Change(change) => {
-                let Operation::Maintain { through, .. } = change.operation else { unreachable!() };
+                let Operation::Maintain { through, .. } = change.operation else {
+                    return Reply::Changed(Box::new(Ok(Changed::Done)));
+                };
                 self.steps.push((change.channel.id.to_string(), through));
                 let more = Reply::Changed(Box::new(Ok(Changed::Step { next: Some(1) })));
                 if self.is_busy { Reply::Failed(Failure::Busy) } else { more }
@@ -79,6 +89,16 @@ impl Pass {
         let result = block_on(self.sweeper.round(job));
         assert!(result.is_ok() || self.mock.borrow().is_busy);
         self.mock.borrow_mut().steps.split_off(0)
+    }
+
+    /// Runs five rounds and returns the total number of scans.
+    fn scan_count(&mut self) -> usize {
+        (0..5).for_each(|_| drop(self.round()));
+        self.mock.borrow().scan_count
+    }
+
+    fn triggers(&self) -> &RetentionTriggers {
+        &self.fixture.api.state.settings.retention_triggers
     }
 }
 
@@ -123,7 +143,7 @@ fn only_a_newly_led_group_is_scanned_before_the_interval() {
 fn explicit_trim_is_swept_at_once_with_limited_retries() {
     let mut pass = Pass::new(Vec::new());
     pass.round();
-    pass.fixture.api.state.sweep_soon(ChannelId::new("g", 2));
+    pass.fixture.api.state.sweep_soon(ChannelId::new("g", 2), 0);
     pass.mock.borrow_mut().is_busy = true;
     assert_eq!([(); 6].map(|()| pass.round().len()), [1, 1, 1, 1, 1, 0]);
 }
@@ -140,4 +160,47 @@ fn scan_slows_down_only_while_it_is_early_and_finds_nothing() {
     pass.mock.borrow_mut().due = due(1, 9);
     pass.round();
     assert!(!pass.sweeper.is_early(now_ms, interval_ms));
+}
+
+#[test]
+fn changed_cluster_policy_starts_one_scan_at_once() {
+    let mut pass = Pass::new(Vec::new());
+    assert_eq!(pass.scan_count(), 1);
+    // This node's replica may apply a policy before the leader does.
+    pass.triggers().on_cluster_key(policy::KEY, b"[0,2]");
+    assert_eq!(pass.scan_count(), 1);
+    pass.mock.borrow_mut().max_count = 2;
+    assert_eq!(pass.scan_count(), 2);
+    let read_count = pass.mock.borrow().policy_read_count;
+    pass.triggers().on_cluster_key(policy::KEY, b"[0,2]");
+    assert_eq!(pass.scan_count(), 2);
+    assert_eq!(pass.mock.borrow().policy_read_count, read_count, "an idle job reads no policy");
+}
+
+#[test]
+fn channel_policy_is_applied_without_a_scan() {
+    for (field, through) in [(r#""max_count":4"#, 5), (r#""inherit":1"#, 8)] {
+        let mut pass = Pass::new(Vec::new());
+        pass.mock.borrow_mut().led.clear();
+        let body = format!(r#"{{"channel_id":"g","channel_type":2,{field}}}"#);
+        assert_eq!(pass.fixture.post("/channel/retention", &body).0, 200);
+        assert_eq!(pass.round(), [("g".to_owned(), through)]);
+    }
+}
+
+#[test]
+fn low_disk_starts_one_scan_and_blocked_writes_make_it_urgent() {
+    let mut pass = Pass::new(Vec::new());
+    assert_eq!(pass.scan_count(), 1);
+    pass.triggers().request_pass();
+    assert_eq!(pass.scan_count(), 2);
+    for _ in 0..2 {
+        pass.triggers().set_writes_blocked(true);
+        assert_eq!(pass.scan_count(), 3);
+    }
+    pass.mock.borrow_mut().due = due(40, 9_000);
+    pass.triggers().request_pass();
+    assert_eq!([(); 2].map(|()| pass.round().len()), [0, 16]);
+    pass.triggers().set_writes_blocked(false);
+    assert_eq!(pass.round().len(), 2);
 }
