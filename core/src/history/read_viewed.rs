@@ -75,11 +75,16 @@ impl Viewer<'_> {
 
     fn narrow(&self, query: &mut SummaryQuery) -> StoreResult<ChannelView> {
         let view = self.view(&query.channel)?;
-        query.after = if view.is_changed && query.after > view.floor {
+        let after = if view.is_changed && query.after > view.floor {
             view.summary_after(query, self.store.last_seq(&query.channel)?)
         } else {
             query.after.max(view.floor)
         };
+        if after < query.after && query.is_metadata_only() {
+            // An outline would not show whether the last message has changed.
+            query.read_to = query.after;
+        }
+        query.after = after;
         Ok(view)
     }
 

@@ -85,6 +85,27 @@ pub struct Message {
 }
 
 impl Message {
+    /// Stands in for a stored message where only its position and order matter. It has no content.
+    pub fn outline(channel: &ChannelId, seq: u64, id: i64, timestamp: i64) -> SharedMessage {
+        let empty = Name::from("");
+        Arc::new(Self {
+            id,
+            seq,
+            channel: channel.clone(),
+            from: empty.clone(),
+            client_msg_no: empty,
+            flags: 0,
+            setting: 0,
+            expire: 0,
+            timestamp,
+            topic: OptionalName::default(),
+            stream_no: OptionalName::default(),
+            display_channel_id: None,
+            revision: None,
+            payload: Bytes::new(),
+        })
+    }
+
     /// Whether the message is stored in the channel's history.
     pub fn is_stored(&self) -> bool {
         self.flags & flag::NO_PERSIST == 0

@@ -273,19 +273,19 @@ fn positions(state: &dyn StateStorage, raft_group: RaftGroupId) -> [u64; 4] {
         Outcome::RaftGroup(opened) => *opened,
         other => panic!("{other:?}"),
     };
-    let read = Read::Summaries {
-        uid: "ann".into(),
-        items: vec![jindou_core::model::row::SummaryQuery {
-            channel: channel(),
-            after: 0,
-            count_max: 1,
-            read_to: 0,
-        }],
-    };
-    let summary = match wait(|done| state.read(raft_group, read, done)).unwrap() {
-        Outcome::Rows(Rows::Summaries(mut summaries)) => summaries.pop().unwrap(),
+    // The first reads the last message, the second the `sent` and head rows.
+    let items = [1, 0].map(|count_max| jindou_core::model::row::SummaryQuery {
+        channel: channel(),
+        after: 0,
+        count_max,
+        read_to: 0,
+    });
+    let read = Read::Summaries { uid: "ann".into(), items: items.into() };
+    let [with_message, summary] = match wait(|done| state.read(raft_group, read, done)).unwrap() {
+        Outcome::Rows(Rows::Summaries(summaries)) => <[_; 2]>::try_from(summaries).unwrap(),
         other => panic!("{other:?}"),
     };
+    assert_eq!(with_message.last_seq, summary.last_seq);
     let received = opened.rows.received.first().map_or(0, |(_, index)| *index);
     [
         opened.rows.applied.map_or(0, |applied| applied.index),

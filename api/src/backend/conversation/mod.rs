@@ -1,8 +1,8 @@
 //! Conversations: a user's view of their channels (docs/reference/http-api.md#conversations).
 //!
 //! A row stores only the read and deletion positions. Everything else is fetched from the channels
-//! during a sync ([`summaries`]). A truncated list first fetches sort keys, then the contents of
-//! only the newest conversations.
+//! during a sync ([`summaries`]). A truncated or incremental list first fetches sort keys, which
+//! cost one small row per channel, then the contents of only the conversations that it returns.
 
 pub(crate) mod read_position;
 pub(crate) mod routes;
@@ -13,6 +13,7 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     mem,
+    ops::Range,
 };
 
 use http::StatusCode;
@@ -50,6 +51,9 @@ pub(crate) const CHANNEL_COUNT_MAX: usize = 10_000;
 /// The default and maximum page size.
 const PAGE_SIZE_DEFAULT: i64 = 100;
 const PAGE_SIZE_MAX: i64 = 500;
+/// In an incremental sync of more conversations, a second round of requests costs less than the
+/// details of those that have not changed.
+const ONE_PASS_COUNT_MAX: usize = 16;
 
 pub(crate) const CONVERSATIONS_ERROR: &str = "获取conversation失败！";
 
@@ -175,12 +179,16 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
         view.after = from.max(view.row.deleted_to);
         view.shows_changed_last = client_seq > view.row.deleted_to;
     }
-    if body.page >= 1 || views.len() > api.settings.conversation_count_max {
+    let page = page_range(body.page, body.page_size);
+    let is_truncated =
+        page.start > 0 || views.len() > page.end.min(api.settings.conversation_count_max);
+    let is_incremental = is_unread_only || !client_seqs.is_empty();
+    if is_truncated || (is_incremental && views.len() > ONE_PASS_COUNT_MAX) {
         let keys = fetch_sort_keys(api, &uid, &views, deadline_ms).await?;
         let keyed = views.into_iter().zip(keys);
         let keyed = keyed.filter_map(|(view, key)| Some((key?, view)));
         views = newest(keyed.collect(), api.settings.conversation_count_max);
-        page(&mut views, body.page, body.page_size);
+        views = views.into_iter().take(page.end).skip(page.start).collect();
     }
     let found = fetch_with_sort_keys(api, &uid, &views, recent_count, deadline_ms).await?;
     let mut shown: Vec<_> =
@@ -300,16 +308,14 @@ async fn rows(api: &ApiState, uid: &Name) -> Result<Vec<ConversationView>, ApiEr
     Ok(seen.map(|(channel, row)| ConversationView::new(channel, row, 0)).collect())
 }
 
-/// Keeps only the requested page, if any.
-fn page<T>(rows: &mut Vec<T>, page: i64, page_size: i64) {
+/// The list positions of the requested page, or all if there is none.
+fn page_range(page: i64, page_size: i64) -> Range<usize> {
     if page < 1 {
-        return;
+        return 0..usize::MAX;
     }
     let size = if page_size <= 0 { PAGE_SIZE_DEFAULT } else { page_size.min(PAGE_SIZE_MAX) };
-    let first = usize::try_from((page - 1).saturating_mul(size)).unwrap_or(usize::MAX);
-    let count = usize::try_from(size).unwrap_or(usize::MAX);
-    rows.drain(..first.min(rows.len()));
-    rows.truncate(count);
+    let end_of = |page: i64| usize::try_from(page.saturating_mul(size)).unwrap_or(usize::MAX);
+    end_of(page - 1)..end_of(page)
 }
 
 /// Parses the client's last seqs, keyed by stored channel ID. The format is `id:type:seq` joined by

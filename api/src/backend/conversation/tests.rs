@@ -215,8 +215,8 @@ fn command_and_system_channels_are_not_listed() {
 #[test]
 fn list_is_paged() {
     let cut = |page_number, size| {
-        let mut rows: Vec<u32> = (0..600).collect();
-        page(&mut rows, page_number, size);
+        let page = page_range(page_number, size);
+        let rows: Vec<usize> = (0..600).filter(|row| page.contains(row)).collect();
         (rows.first().copied(), rows.len())
     };
     assert_eq!(cut(0, 1), (Some(0), 600));
@@ -252,6 +252,30 @@ fn truncated_list_is_ordered_by_newest_message() {
     let channels: Vec<serde_json::Value> = serde_json::from_str(&text).unwrap();
     let channels: Vec<_> = channels.iter().map(|one| one["channel_id"].as_str().unwrap()).collect();
     assert_eq!(channels, ["deleted", "g1", "g5", "g4"], "deleted ones too");
+}
+
+#[test]
+fn details_are_fetched_only_for_returned_conversations() {
+    let rows: Vec<_> = (1..=40).map(|n| (group(&format!("g{n}")), row(0, 0))).collect();
+    let logs: Logs = rows.iter().zip(1..).map(|((id, _), last)| (id.clone(), last, 0)).collect();
+    // The items, and the numbers of queries for sort keys and for details.
+    let sync = |fields: &str| {
+        let fixture = with_conversations(rows.clone(), logs.clone());
+        let items = synced(&fixture, &format!(r#"{{"uid":"b","msg_count":1,{fields}}}"#));
+        let requests: String = fixture.requests().into_iter().map(|(_, text)| text).collect();
+        let count = |read_to: u64| requests.matches(&format!("read_to: {read_to} ")).count();
+        (items, count(SummaryQuery::METADATA_ONLY), count(0))
+    };
+    let with_seqs_up_to = |last: u64| {
+        let seqs: Vec<String> = (1..=40).map(|n| format!("g{n}:2:{}", last.min(n))).collect();
+        sync(&format!(r#""last_msg_seqs":"{}""#, seqs.join("|")))
+    };
+    let newest = vec![item_of("g40", 40, 40, 0, &[40]), item_of("g39", 39, 39, 0, &[39])];
+    assert_eq!(with_seqs_up_to(40), (Vec::new(), 40, 0));
+    assert_eq!(with_seqs_up_to(38), (newest.clone(), 40, 2));
+    assert_eq!(sync(r#""page":1,"page_size":2"#), (newest, 40, 2));
+    let (whole, key_count, detail_count) = sync(r#""page":1,"page_size":40"#);
+    assert_eq!((whole.len(), key_count, detail_count), (40, 0, 40));
 }
 
 #[test]

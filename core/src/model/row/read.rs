@@ -85,6 +85,16 @@ pub enum MessageSelector {
     Oldest(#[rkyv(with = AsStr)] Name),
 }
 
+impl MessageSelector {
+    /// The approximate size in bytes.
+    pub(crate) fn size(&self) -> usize {
+        match self {
+            Self::Seq(_) | Self::Id(_) => 16,
+            Self::Newest(number) | Self::Oldest(number) => 16 + number.len(),
+        }
+    }
+}
+
 /// One channel of [`Read::Summaries`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SummaryQuery {
@@ -100,8 +110,8 @@ pub struct SummaryQuery {
 }
 
 impl SummaryQuery {
-    /// As [`Self::read_to`], requests only seqs and timestamps. Payloads may be omitted, and
-    /// [`Summary::own_seq`] is not looked up.
+    /// As [`Self::read_to`], requests only the last message's seq, ID and timestamp. Storage
+    /// returns its [outline](crate::model::message::Message::outline), and no [`Summary::own_seq`].
     pub const METADATA_ONLY: u64 = u64::MAX;
 
     pub fn is_metadata_only(&self) -> bool {
@@ -130,9 +140,19 @@ pub struct Summary {
 }
 
 impl Summary {
+    /// A valid [`Self::own_seq`] that follows from the other fields; `None` if it must be looked up.
+    pub fn implied_own_seq(&self, uid: &str, query: &SummaryQuery) -> Option<u64> {
+        if query.is_metadata_only() {
+            return Some(0);
+        }
+        let own = self.recents.iter().find(|message| &*message.from == uid);
+        let before = self.recents.last().map_or(self.last_seq, |old| old.seq.saturating_sub(1));
+        own.map(|message| message.seq).or((before <= query.read_to).then_some(0))
+    }
+
     /// For metadata-only queries.
     pub fn strip_payloads(&mut self) {
-        for message in &mut self.recents {
+        for message in self.recents.iter_mut().filter(|message| !message.payload.is_empty()) {
             SharedMessage::make_mut(message).payload = Bytes::new();
         }
     }
@@ -226,6 +246,8 @@ pub enum Rows {
     Scanned(ScanPage),
     /// The read failed, with an error message for the log.
     Failed(String),
+    /// An API caller's read waited too long in storage, and was not executed.
+    Expired,
     /// To [`Read::Webhooks`].
     Webhooks(Vec<QueuedWebhook>),
     /// To [`Read::Plan`].

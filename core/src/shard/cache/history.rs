@@ -4,8 +4,8 @@
 //! Each channel has its newest messages and the last seq sent by each reader; apply keeps both
 //! current. The API sends one request to each shard that leads any of a user's conversations
 //! ([`Request::CachedSummaries`](crate::request::Request)), and queries Raft groups only for misses.
-//! A truncated list takes two passes: the newest message of every conversation, then the details of
-//! the few returned.
+//! A truncated or incremental list takes two passes: the outline of every conversation's newest
+//! message, then the details of the few returned.
 //!
 //! Messages are cached as stored, next to the floor and the readers' own views. A patch that changes
 //! messages or the floor drops the channel; one that changes a user drops only that user's view.
@@ -37,6 +37,8 @@ const COUNTER_COUNT: usize = 4_096;
 struct CachedHistory {
     last_seq: u64,
     tail: Tail,
+    /// The result of a metadata-only read. It is outdated unless it has the last seq.
+    outline: Option<SharedMessage>,
     /// The last seq sent by each reader; 0 if none.
     own_seqs: Map<Name, u64>,
     /// What all readers have in common.
@@ -90,11 +92,12 @@ impl Default for HistoryCache {
 impl CachedHistory {
     fn new(last_seq: u64, view: ChannelView) -> Self {
         let (own_seqs, user_views) = (Map::default(), Map::default());
-        Self { last_seq, tail: Tail::default(), own_seqs, view, user_views }
+        Self { last_seq, tail: Tail::default(), outline: None, own_seqs, view, user_views }
     }
 
     fn size(&self) -> usize {
-        256 + self.tail.size() + 80 * self.own_seqs.len() + 96 * self.user_views.len()
+        let messages = self.tail.size() + 256 * usize::from(self.outline.is_some());
+        256 + messages + 80 * self.own_seqs.len() + 96 * self.user_views.len()
     }
 
     /// The reader's view, and the lowest seq that it describes; `None` if it needs a storage read.
@@ -193,10 +196,15 @@ impl HistoryCache {
         let end = self.channels.get(&query.channel)?;
         let own_seq = if query.is_metadata_only() { 0 } else { end.own_seq(uid, query.read_to)? };
         let (view, seq_min) = end.view_of(uid)?;
-        let first = view.summary_after(query, end.last_seq).saturating_add(1);
+        let after = view.summary_after(query, end.last_seq);
+        let first = after.saturating_add(1);
         let window =
             SeqRange { first, last: u64::MAX, count_max: query.count_max, from_start: false };
-        let mut recents = end.range(window, seq_min)?;
+        let mut recents = end.range(window, seq_min).or_else(|| {
+            let outline = end.outline.as_ref().filter(|outline| outline.seq == end.last_seq)?;
+            // It does not show whether the last message has changed.
+            (query.is_metadata_only() && after >= query.after).then(|| vec![outline.clone()])
+        })?;
         recents.reverse();
         Some((Summary { last_seq: end.last_seq, own_seq, recents, ..Summary::default() }, view))
     }
@@ -228,13 +236,19 @@ impl HistoryCache {
         if self.version(channel) != version {
             return;
         }
-        self.insert(channel, summary.last_seq, (uid, view), summary.recents.iter().rev());
-        if !query.is_metadata_only()
-            && let Some(end) = self.channels.get(channel)
-        {
-            insert_bounded(&mut end.own_seqs, uid, summary.own_seq);
-            self.channels.resize(channel, CachedHistory::size);
+        let newest = summary.recents.first();
+        let outline = newest.filter(|newest| query.is_metadata_only() && newest.payload.is_empty());
+        let messages = if outline.is_some() { &[][..] } else { summary.recents.as_slice() };
+        self.insert(channel, summary.last_seq, (uid, view), messages.iter().rev());
+        let Some(end) = self.channels.get(channel) else { return };
+        if let Some(outline) = outline {
+            end.outline = Some(outline.clone());
         }
+        // An implied 0 holds only above this query's read position.
+        if summary.implied_own_seq(uid, query) != Some(0) {
+            insert_bounded(&mut end.own_seqs, uid, summary.own_seq);
+        }
+        self.channels.resize(channel, CachedHistory::size);
     }
 
     fn insert<'a>(
@@ -365,20 +379,38 @@ mod tests {
         assert_eq!(cached(&mut recents, "ann", &query(0, 1, 7)), Some((0, vec![9])));
     }
 
-    #[test]
-    fn position_only_read_does_not_cache_own_seq() {
+    /// Caches bob's read of a channel whose ninth and last message is `newest`.
+    fn after_read(query: &SummaryQuery, view: &ChannelView, newest: SharedMessage) -> HistoryCache {
         let mut recents = HistoryCache::default();
         let version = recents.version(&channel());
-        let summary = Summary {
-            last_seq: 9,
-            own_seq: 0,
-            recents: vec![message(9, "eve")],
-            ..Summary::default()
-        };
-        let index = query(0, 1, SummaryQuery::METADATA_ONLY);
-        recents.insert_summary(&index, version, (&"bob".into(), &ChannelView::default()), &summary);
-        assert_eq!(cached(&mut recents, "bob", &index), Some((0, vec![9])));
-        assert_eq!(cached(&mut recents, "bob", &query(0, 1, 0)), None);
+        let summary = Summary { last_seq: 9, recents: vec![newest], ..Summary::default() };
+        recents.insert_summary(query, version, (&"bob".into(), view), &summary);
+        recents
+    }
+
+    #[test]
+    fn own_seq_is_cached_only_if_it_was_looked_up() {
+        for (read_to, expected) in
+            [(SummaryQuery::METADATA_ONLY, None), (8, None), (7, Some((0, vec![9])))]
+        {
+            let read = query(0, 1, read_to);
+            let mut recents = after_read(&read, &ChannelView::default(), message(9, "eve"));
+            assert_eq!(cached(&mut recents, "bob", &read), Some((0, vec![9])));
+            assert_eq!(cached(&mut recents, "bob", &query(0, 1, 0)), expected);
+        }
+    }
+
+    #[test]
+    fn outline_serves_only_metadata_of_the_last_message() {
+        let metadata = |after| query(after, 1, SummaryQuery::METADATA_ONLY);
+        let view = ChannelView { is_changed: true, ..ChannelView::default() };
+        let mut recents = after_read(&metadata(0), &view, Message::outline(&channel(), 9, 1, 1));
+        assert_eq!(cached(&mut recents, "bob", &metadata(8)), Some((0, vec![9])));
+        assert_eq!(cached(&mut recents, "bob", &metadata(9)), None, "it may have changed");
+        assert_eq!(cached(&mut recents, "bob", &query(8, 1, 9)), None);
+        let too_large = Message { seq: 10, payload: vec![0; 1 << 20].into(), ..Message::example() };
+        recents.push(&too_large.into());
+        assert_eq!(cached(&mut recents, "bob", &metadata(8)), None);
     }
 
     #[test]

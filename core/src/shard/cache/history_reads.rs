@@ -131,11 +131,7 @@ impl StateCache {
         };
         let mut visible = Vec::with_capacity(summaries.len());
         for (((query, version), summary), view) in queries.iter().zip(summaries).zip(views) {
-            // A position-only read may omit payloads, which other readers of the cache need.
-            let has_contents = || summary.recents.iter().all(|m| !m.payload.is_empty());
-            if !query.is_metadata_only() || has_contents() {
-                self.history.insert_summary(query, *version, (&uid, &view), &summary);
-            }
+            self.history.insert_summary(query, *version, (&uid, &view), &summary);
             visible.push(visible_summary(ctx, caller, query, (summary, view)));
         }
         reply_summaries(ctx, caller, visible);

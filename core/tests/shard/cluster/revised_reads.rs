@@ -271,6 +271,12 @@ impl Model {
                 });
                 expected.reverse();
                 expected.truncate(count_max);
+                // A sort key has the same message, and leaves nothing in the cache that hides content.
+                let read_to = SummaryQuery::METADATA_ONLY;
+                let items =
+                    vec![SummaryQuery { channel: group(), after: seq, count_max: 1, read_to }];
+                let (_, key) = shown(request(Request::Summaries { uid: user.into(), items }));
+                assert_eq!(key.first().map(|key| key.0), expected.first().map(|newest| newest.0));
                 assert_eq!(shown(request(summary(user, seq, count_max))), (floor, expected));
             }
         }

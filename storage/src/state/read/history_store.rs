@@ -1,13 +1,16 @@
 //! The [`Store`] that changes and queries read on disk.
 
-use std::ops::{
-    Bound::{self, Excluded, Included},
-    RangeInclusive,
+use std::{
+    cell::RefCell,
+    ops::{
+        Bound::{self, Excluded, Included},
+        RangeInclusive,
+    },
 };
 
 use bytes::Bytes;
 use jindou_core::{
-    history::{ChannelSet, Store, StoreError, StoreIter, StoreResult},
+    history::{Candidates, ChannelSet, Store, StoreError, StoreIter, StoreResult},
     model::{
         change::HistoryState,
         channel_info::List,
@@ -15,13 +18,14 @@ use jindou_core::{
         message::SharedMessage,
         stream::{StreamHead, StreamKey, StreamPart},
     },
+    util::map::Map,
 };
 
 use super::{Reader, Result};
 use crate::{
     codec::channel_prefix,
     keyspace::{Table, history, index::lookup, list, message, sent, stream, webhook_event},
-    scan::{self, KeyRange, RowSource as _},
+    scan::{self, KeyRange, RowSource as _, Selection},
 };
 
 type Bounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
@@ -29,9 +33,25 @@ type Bounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 pub(super) struct HistoryStore<'a> {
     pub(super) reader: &'a Reader,
     pub(super) raft_group: RaftGroupId,
+    /// Nearly every step of a read needs its channel's state.
+    states: RefCell<Map<ChannelId, HistoryState>>,
 }
 
-impl HistoryStore<'_> {
+impl<'a> HistoryStore<'a> {
+    /// A store for one read.
+    pub(super) fn new(reader: &'a Reader, raft_group: RaftGroupId) -> Self {
+        Self { reader, raft_group, states: RefCell::default() }
+    }
+
+    pub(super) fn history_state(&self, channel: &ChannelId) -> Result<HistoryState> {
+        if let Some(state) = self.states.borrow().get(channel) {
+            return Ok(*state);
+        }
+        let state = scan::history_state(self.reader, self.raft_group, channel)?;
+        self.states.borrow_mut().insert(channel.clone(), state);
+        Ok(state)
+    }
+
     /// Reports corruption before the error loses its type.
     fn checked<T>(&self, read: impl FnOnce() -> Result<T>) -> StoreResult<T> {
         self.reader.alarm.check_read(read()).map_err(|e| StoreError(e.to_string()))
@@ -55,12 +75,15 @@ impl HistoryStore<'_> {
 
 impl Store for HistoryStore<'_> {
     fn state(&self, channel: &ChannelId) -> StoreResult<HistoryState> {
-        self.checked(|| scan::history_state(self.reader, self.raft_group, channel))
+        self.checked(|| self.history_state(channel))
     }
 
     fn last_seq(&self, channel: &ChannelId) -> StoreResult<u64> {
         let floor = self.state(channel)?.floor;
-        self.checked(|| self.reader.last_seq(self.raft_group, channel, floor))
+        self.checked(|| match self.reader.head(self.raft_group, channel)? {
+            Some(head) => Ok(head.seq.max(floor)),
+            None => self.reader.last_seq(self.raft_group, channel, floor),
+        })
     }
 
     fn messages(
@@ -69,7 +92,7 @@ impl Store for HistoryStore<'_> {
         seqs: RangeInclusive<u64>,
     ) -> StoreIter<'_, SharedMessage> {
         let bounds = || {
-            let swept = scan::history_state(self.reader, self.raft_group, channel)?.swept;
+            let swept = self.history_state(channel)?.swept;
             let key = |seq| message::key(self.raft_group, channel, seq).map(Included);
             Ok((key(swept.saturating_add(1).max(*seqs.start()))?, key(*seqs.end())?))
         };
@@ -175,6 +198,16 @@ impl Store for HistoryStore<'_> {
         count_max: usize,
     ) -> StoreResult<Vec<ChannelId>> {
         self.checked(|| scan::channel_ids(self.reader, self.raft_group, set, after, count_max))
+    }
+
+    fn candidates(
+        &self,
+        wanted: Candidates<'_>,
+        after: Option<&ChannelId>,
+        count_max: usize,
+    ) -> StoreResult<Option<Vec<ChannelId>>> {
+        let selection = Selection::History(wanted);
+        self.checked(|| self.reader.select(self.raft_group, selection, after, count_max))
     }
 
     fn oldest_webhook_ms(&self) -> StoreResult<Option<i64>> {

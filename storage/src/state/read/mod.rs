@@ -1,12 +1,13 @@
 //! Serves reads from a snapshot of the state database.
 
-mod backup;
+mod group_rows;
+mod candidates;
+mod head;
 mod history_store;
 mod id_lookup;
+mod pages;
 
-use std::ops::Bound;
-
-use fjall::{Keyspace, Readable as _, Snapshot, UserKey, UserValue};
+use fjall::{Keyspace, Readable as _, Snapshot, UserValue};
 use jindou_core::{
     history::{self, StoreError},
     model::{
@@ -15,8 +16,7 @@ use jindou_core::{
         message::{Message, SharedMessage},
         room::Room,
         row::{
-            ChannelRows, MessageSelector, RaftGroupRows, Read, Rows, Summary, SummaryQuery,
-            UserRows,
+            ChannelRows, MessageSelector, RaftGroupRows, Read, Rows, UserRows,
             size_budget::{
                 MESSAGES_SIZE_MAX, STREAMS_SIZE_MAX, SUMMARIES_SIZE_MAX, SizeBudget,
                 WEBHOOK_EVENTS_SIZE_MAX,
@@ -27,6 +27,7 @@ use jindou_core::{
     },
 };
 
+pub(crate) use self::group_rows::GroupRows;
 use self::history_store::HistoryStore;
 pub(super) use self::id_lookup::IdLookup;
 use super::{OpenedRaftGroup, messages, prefix_scanner::PrefixScanner, reader_pool, store::Tables};
@@ -36,9 +37,9 @@ use crate::{
     keyspace::{
         Table, applied, channel, cluster, conversation, dedupe, device,
         index::{lookup, prefix_filter},
-        list, message, outbox, received, sent, stream, webhook_event,
+        list, message, outbox, received, stream, webhook_event,
     },
-    scan::{self, KeyRange, Keys, RowIter, RowSource},
+    scan::{self, KeyRange, Keys, RowIter, RowSource, Selection},
 };
 
 type Result<T> = std::result::Result<T, StorageError>;
@@ -67,15 +68,18 @@ impl Reader {
     }
 
     pub(super) fn execute(&self, raft_group: RaftGroupId, read: &Read) -> Rows {
-        let store = HistoryStore { reader: self, raft_group };
+        self.serve(&HistoryStore::new(self, raft_group), read)
+    }
+
+    fn serve(&self, store: &HistoryStore<'_>, read: &Read) -> Rows {
+        let raft_group = store.raft_group;
         let rows = match read {
             Read::Channel(channel) => self.channel(raft_group, channel).map(Rows::Channel),
             Read::User(uid) => self.user(raft_group, uid).map(Rows::User),
             Read::Users(uids) => self.users(raft_group, uids).map(Rows::Users),
             Read::Messages { channel, first, last, count_max, from_start } => {
                 let (range, mut budget) = ((*first, *last), SizeBudget::new(MESSAGES_SIZE_MAX));
-                let found =
-                    self.messages(raft_group, channel, range, *count_max, *from_start, &mut budget);
+                let found = store.page(channel, range, *count_max, *from_start, &mut budget);
                 found.map(|mut messages| {
                     if !from_start {
                         messages.reverse();
@@ -87,12 +91,12 @@ impl Reader {
                 let mut budget = SizeBudget::new(SUMMARIES_SIZE_MAX);
                 items
                     .iter()
-                    .map(|item| self.summary(raft_group, uid, item, &mut budget))
+                    .map(|item| store.summary(uid, item, &mut budget))
                     .collect::<Result<_>>()
                     .map(Rows::Summaries)
             }
             Read::Find { channel, selectors } => {
-                self.find(raft_group, channel, selectors).map(Rows::Found)
+                self.find(store, channel, selectors).map(Rows::Found)
             }
             Read::Stream(stream) => self.stream(raft_group, stream).map(Rows::Stream),
             Read::Streams(streams) => self.streams(raft_group, streams).map(Rows::Streams),
@@ -101,13 +105,13 @@ impl Reader {
                 .webhook_events(raft_group, *first, *count_max, *with_messages)
                 .map(Rows::Webhooks),
             Read::Viewed { reader, read } => {
-                history::read_viewed(&store, reader, read, |read| self.execute(raft_group, read))
+                history::read_viewed(store, reader, read, |read| self.serve(store, read))
                     .map_err(Into::into)
             }
             Read::Plan(batch) => {
-                history::plan(&store, batch).map(|plan| Rows::Plan(plan.into())).map_err(Into::into)
+                history::plan(store, batch).map(|plan| Rows::Plan(plan.into())).map_err(Into::into)
             }
-            Read::Query(query, time) => history::query(&store, query, *time)
+            Read::Query(query, time) => history::query(store, query, *time)
                 .map(|page| Rows::Page(page.into()))
                 .map_err(Into::into),
         };
@@ -168,7 +172,7 @@ impl Reader {
             times: info.map(|(_, times)| times).unwrap_or_default(),
             last_seq: self.last_seq(raft_group, channel, history.floor)?,
             history,
-            room: Room::load(&HistoryStore { reader: self, raft_group }, channel)
+            room: Room::load(&HistoryStore::new(self, raft_group), channel)
                 .map_err(|error| StorageError::Read(error.0.into()))?,
             ..ChannelRows::default()
         };
@@ -187,10 +191,7 @@ impl Reader {
         Ok(rows)
     }
 
-    fn floor(&self, raft_group: RaftGroupId, channel: &ChannelId) -> Result<u64> {
-        Ok(scan::history_state(self, raft_group, channel)?.floor)
-    }
-
+    /// Seeks the last message. Apply assigns seqs from this, never from the derived head row.
     fn last_seq(&self, raft_group: RaftGroupId, channel: &ChannelId, floor: u64) -> Result<u64> {
         let prefix = message::prefix(raft_group, channel)?;
         if !self.tables.filter.may_contain(Table::Message, &prefix) {
@@ -242,36 +243,14 @@ impl Reader {
         Ok(users)
     }
 
-    /// Reads a channel's messages from either end of a seq range.
-    fn messages(
-        &self,
-        raft_group: RaftGroupId,
-        channel: &ChannelId,
-        (first, last): (u64, u64),
-        count_max: usize,
-        from_start: bool,
-        budget: &mut SizeBudget,
-    ) -> Result<Vec<SharedMessage>> {
-        let first = first.max(self.floor(raft_group, channel)?.saturating_add(1));
-        if first > last {
-            return Ok(Vec::new());
-        }
-        let key = |seq| message::key(raft_group, channel, seq).map(Bound::Included);
-        let rows = self.rows(Table::Message, KeyRange((key(first)?, key(last)?)));
-        if from_start {
-            collect(channel, rows, count_max, budget)
-        } else {
-            collect(channel, rows.rev(), count_max, budget)
-        }
-    }
-
     /// Looks up individual messages, up to the size limit.
     fn find(
         &self,
-        raft_group: RaftGroupId,
+        store: &HistoryStore<'_>,
         channel: &ChannelId,
         selector: &[MessageSelector],
     ) -> Result<Vec<Option<SharedMessage>>> {
+        let raft_group = store.raft_group;
         let digest = |selector: &MessageSelector| match selector {
             MessageSelector::Seq(_) => None,
             MessageSelector::Id(id) => Some(lookup::id_digest(raft_group, *id)),
@@ -292,7 +271,7 @@ impl Reader {
                 .map(|index_entry| index_entry.seq)
         };
         let mut budget = SizeBudget::new(MESSAGES_SIZE_MAX);
-        let floor = self.floor(raft_group, channel)?;
+        let floor = store.history_state(channel)?.floor;
         let get = |seq| self.message_above(raft_group, channel, seq, floor);
         let mut found = Vec::with_capacity(selector.len());
         for selector in selector {
@@ -329,48 +308,6 @@ impl Reader {
         }
         let key = message::key(raft_group, channel, seq)?;
         self.get(Table::Message, &key, |value| message::decode(channel, seq, value))
-    }
-
-    fn summary(
-        &self,
-        raft_group: RaftGroupId,
-        uid: &str,
-        query: &SummaryQuery,
-        budget: &mut SizeBudget,
-    ) -> Result<Summary> {
-        let channel = &query.channel;
-        let range = (query.after.saturating_add(1), u64::MAX);
-        let mut recents =
-            self.messages(raft_group, channel, range, query.count_max, false, budget)?;
-        // A position-only query drops the payload, so it needs no budget.
-        let is_bare = recents.is_empty() && query.is_metadata_only();
-        if is_bare {
-            recents = self.messages(
-                raft_group,
-                channel,
-                range,
-                query.count_max,
-                false,
-                &mut SizeBudget::new(0),
-            )?;
-        }
-        let own_seq = match query.is_metadata_only() {
-            true => None,
-            false => self.get(Table::Sent, &sent::key(raft_group, channel, uid)?, sent::decode)?,
-        };
-        let mut summary = Summary {
-            last_seq: match recents.first() {
-                Some(newest) => newest.seq,
-                None => self.last_seq(raft_group, channel, self.floor(raft_group, channel)?)?,
-            },
-            own_seq: own_seq.unwrap_or_default(),
-            recents,
-            ..Summary::default()
-        };
-        if is_bare {
-            summary.strip_payloads();
-        }
-        Ok(summary)
     }
 
     /// The stream parts that a shard caches.
@@ -488,17 +425,6 @@ impl Reader {
         };
         Ok(OpenedRaftGroup { rows, membership })
     }
-
-    /// All encoded rows of a Raft group, table by table.
-    pub(super) fn rows_of(
-        &self,
-        raft_group: RaftGroupId,
-    ) -> impl Iterator<Item = Result<(Table, UserKey, UserValue)>> {
-        Table::ALL.into_iter().flat_map(move |table| {
-            let rows = self.rows(table, KeyRange::with_prefix(&raft_group.0.to_be_bytes()));
-            rows.map(move |row| row.map(|(key, value)| (table, key, value)))
-        })
-    }
 }
 
 /// The first candidate that really matches.
@@ -563,22 +489,14 @@ impl RowSource for Reader {
             .find(&self.snapshot, vec![lookup::id_digest(raft_group, id)])?;
         Ok(index_entries.iter().map(|index_entry| index_entry.seq).collect())
     }
-}
 
-fn collect(
-    channel: &ChannelId,
-    rows: impl Iterator<Item = Result<(UserKey, UserValue)>>,
-    count_max: usize,
-    budget: &mut SizeBudget,
-) -> Result<Vec<SharedMessage>> {
-    let mut messages = Vec::new();
-    for row in rows.take(count_max) {
-        let (key, value) = row?;
-        let message = message::decode(channel, message::seq_of(&key)?, &value)?;
-        if !budget.take(message.payload.len()) {
-            break;
-        }
-        messages.push(message);
+    fn select(
+        &self,
+        raft_group: RaftGroupId,
+        selection: Selection<'_>,
+        after: Option<&ChannelId>,
+        count_max: usize,
+    ) -> Result<Option<Vec<ChannelId>>> {
+        self.select_indexed(raft_group, selection, after, count_max)
     }
-    Ok(messages)
 }

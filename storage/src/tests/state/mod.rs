@@ -202,7 +202,7 @@ fn position_only_summary_ignores_size_limit() {
             (recents.clone().count(), contents.count())
         };
         assert_eq!(shown(0), (8, 8));
-        assert_eq!(shown(SummaryQuery::METADATA_ONLY), (10, 8));
+        assert_eq!(shown(SummaryQuery::METADATA_ONLY), (10, 0));
     });
 }
 

@@ -180,8 +180,15 @@ pub(super) fn any_chat_read() -> impl Strategy<Value = Read> {
                     selectors: vec![MessageSelector::Seq(first), MessageSelector::Seq(last)],
                 },
                 2 => {
-                    let query = SummaryQuery { channel, after: first, count_max, read_to: 0 };
-                    Read::Summaries { uid: "ann".into(), items: vec![query] }
+                    let query = |(count_max, read_to)| SummaryQuery {
+                        channel: channel.clone(),
+                        after: first,
+                        count_max,
+                        read_to,
+                    };
+                    let kinds =
+                        [(count_max, 0), (1, last), (0, 0), (1, SummaryQuery::METADATA_ONLY)];
+                    Read::Summaries { uid: "ann".into(), items: kinds.map(query).into() }
                 }
                 3 => {
                     let after = message::key(RaftGroupId(0), &channel, last).ok().map(Bytes::from);

@@ -8,7 +8,7 @@ use jindou_core::{
         channel_info::List,
         command_position::CommandPosition,
         id::{ChannelId, Name},
-        message::SharedMessage,
+        message::{Message, SharedMessage},
         room::Room,
         row::{
             ChannelRows, MessageSelector, Read, Rows, Summary, SummaryQuery, UserRows,
@@ -212,23 +212,19 @@ impl MemoryRows {
     fn summary(&self, uid: &Name, query: &SummaryQuery, budget: &mut SizeBudget) -> Summary {
         let channel = &query.channel;
         let range = (query.after.saturating_add(1), u64::MAX);
-        let mut recents = self.messages(channel, range, query.count_max, false, budget);
-        let is_bare = recents.is_empty() && query.is_metadata_only();
-        if is_bare {
-            recents =
-                self.messages(channel, range, query.count_max, false, &mut SizeBudget::new(0));
-        }
-        recents.reverse();
-        let own_seq = self.sent.get(&(channel.clone(), uid.clone())).copied();
-        let mut summary = Summary {
-            last_seq: self.last_seq(channel),
-            own_seq: own_seq.filter(|_| !query.is_metadata_only()).unwrap_or_default(),
-            recents,
-            ..Summary::default()
+        let recents = if query.is_metadata_only() {
+            let count_max = query.count_max.min(1);
+            let last = self.messages(channel, range, count_max, false, &mut SizeBudget::new(0));
+            last.iter().map(|m| Message::outline(channel, m.seq, m.id, m.timestamp)).collect()
+        } else {
+            self.messages(channel, range, query.count_max, false, budget)
+                .into_iter()
+                .rev()
+                .collect()
         };
-        if is_bare {
-            summary.strip_payloads();
-        }
-        summary
+        let summary = Summary { last_seq: self.last_seq(channel), recents, ..Summary::default() };
+        let stored = || self.sent.get(&(channel.clone(), uid.clone())).copied();
+        let own_seq = summary.implied_own_seq(uid, query).or_else(stored).unwrap_or(0);
+        Summary { own_seq, ..summary }
     }
 }
