@@ -89,7 +89,7 @@ pub struct Counters {
     pub closed_slow: Counter,
     /// Connections whose graceful close timed out.
     pub closed_late: Counter,
-    /// TLS handshakes aborted by the timeout or the concurrency limit.
+    /// TLS handshakes aborted because the client stalled.
     pub handshakes_aborted: Counter,
     /// Client TLS handshakes that ended in an error or a disconnect.
     pub handshakes_failed: Counter,

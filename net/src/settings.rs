@@ -24,10 +24,11 @@ pub struct NetSettings {
     pub close_ms: u64,
     /// Timeout for a client that stops reading queued output.
     pub stall_ms: u32,
-    /// Client TLS handshake timeout.
+    /// Timeout for each of a client's flights in a TLS handshake.
     pub handshake_ms: u64,
-    /// Concurrent TLS handshakes per shard; beyond it the oldest is aborted. A client can make one
-    /// hold about 100 KiB.
+    /// The same timeout while new connections wait for a handshake slot.
+    pub handshake_grace_ms: u64,
+    /// Concurrent TLS handshakes per shard. A client can make one hold about 100 KiB.
     pub handshake_count_max: usize,
     /// Drain timeout, after which all connections are closed.
     pub drain_ms: u64,
@@ -51,6 +52,7 @@ impl Default for NetSettings {
             close_ms: 3_000,
             stall_ms: 30_000,
             handshake_ms: 10_000,
+            handshake_grace_ms: 2_000,
             handshake_count_max: 1024,
             drain_ms: 6_000,
             quiet_ms: 100,

@@ -69,16 +69,51 @@ pub(crate) fn limit_unsent(socket: &impl AsRawFd, size: usize) {
     set_option(socket, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, size);
 }
 
-/// The bytes that the peer has acknowledged on this connection; 0 if the kernel does not report them.
-pub(crate) fn acked_size(socket: &impl AsRawFd) -> u64 {
-    // The first 128 bytes of `struct tcp_info`, which end with `tcpi_bytes_acked`.
-    let mut info = [0_u64; 16];
+/// The first 128 bytes of `struct tcp_info`; zeros for what the kernel does not report.
+fn tcp_info(socket: &impl AsRawFd) -> [u8; 128] {
+    let mut info = [0; 128];
     let mut size: libc::socklen_t = 128;
     let (fd, out) = (socket.as_raw_fd(), info.as_mut_ptr().cast());
     // SAFETY: the kernel writes at most `size` bytes to a local of that size.
     unsafe { libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, out, &raw mut size) };
-    let [.., acked_size] = info;
-    acked_size
+    info
+}
+
+/// The bytes that the peer has acknowledged on this connection; 0 if the kernel does not report them.
+pub(crate) fn acked_size(socket: &impl AsRawFd) -> u64 {
+    // `tcpi_bytes_acked`.
+    tcp_info(socket).last_chunk().copied().map_or(0, u64::from_ne_bytes)
+}
+
+/// What happened to a connection in the listen backlog.
+#[derive(Default)]
+pub(crate) struct Queued {
+    /// It was established at least this long ago.
+    pub(crate) age_ms: u64,
+    /// The peer has closed or reset it.
+    pub(crate) is_closed: bool,
+}
+
+/// Valid until the first send on an accepted socket.
+pub(crate) fn queued(socket: &impl AsRawFd) -> Queued {
+    const TCP_CLOSE: u8 = 7;
+    const TCP_CLOSE_WAIT: u8 = 8;
+    /// The offset of `tcpi_last_data_sent`, whose clock starts when a connection is established.
+    const LAST_DATA_SENT: usize = 44;
+    /// That clock's coarsest resolution.
+    const TICK_MS: u32 = 10;
+    let info @ [state, ..] = tcp_info(socket);
+    let age_ms =
+        info.split_at(LAST_DATA_SENT).1.first_chunk().copied().map_or(0, u32::from_ne_bytes);
+    Queued {
+        age_ms: age_ms.saturating_sub(TICK_MS).into(),
+        is_closed: matches!(state, TCP_CLOSE | TCP_CLOSE_WAIT),
+    }
+}
+
+/// Whether received bytes are waiting to be read.
+pub(crate) fn has_input(socket: &impl AsRawFd) -> bool {
+    peek(socket, &mut Vec::with_capacity(1)).is_ok_and(|size| size > 0)
 }
 
 /// Makes a socket readable only with at least `size` bytes or at EOF.

@@ -219,11 +219,13 @@ fn stalled_handshakes_are_evicted_and_time_out() {
     let pair = pair("localhost");
     for driver in drivers() {
         let mut plan = plan(driver, &pair);
-        plan.net.handshake_count_max = 20;
+        (plan.net.handshake_count_max, plan.net.handshake_grace_ms) = (20, 100);
         let node = plan.start(|_| echo);
-        let mut silent: Vec<TcpStream> = (0..100).map(|_| node.connect()).collect();
+        let mut silent = vec![node.connect()];
+        node.wait_for(1, |counters| counters.accepted.get());
+        silent.extend((1..100).map(|_| node.connect()));
         for stream in &mut silent {
-            // The oldest have already been aborted.
+            // The oldest may have been aborted.
             let _ = stream.write_all(b"\x16\x03\x01");
         }
         node.wait_for(80, |counters| counters.handshakes_aborted.get());
@@ -245,6 +247,79 @@ fn stalled_handshakes_are_evicted_and_time_out() {
         assert!(begin.elapsed() >= Duration::from_millis(1_990));
         assert_eq!(node.sum(|counters| counters.handshakes_aborted.get()), 1);
         check_echo(&mut client, b"its time was for the handshake only");
+    }
+}
+
+/// Connects and sends the hello.
+fn dial(node: &Node, pair: &CertifiedKey<KeyPair>) -> Client {
+    let mut client = client(node, pair.cert.der(), &TLS13);
+    client.conn.write_tls(&mut client.sock).unwrap();
+    client
+}
+
+#[test]
+fn wave_waits_in_the_backlog_and_pauses_nothing_else() {
+    let pair = pair("localhost");
+    for driver in drivers() {
+        let mut plan = plan(driver, &pair);
+        plan.net.handshake_count_max = 4;
+        (plan.net.handshake_grace_ms, plan.net.handshake_ms) = (60_000, 60_000);
+        let node = plan.start(|_| echo);
+        let mut established = dial(&node, &pair);
+        check_echo(&mut established, b"before");
+        let wave: Vec<_> = (0..40).map(|_| dial(&node, &pair)).collect();
+        wait_until(|| node.sum(|counters| counters.accepted.get()) >= 5, String::new);
+        check_echo(&mut established, b"during");
+        let mut plain = common::connect(node.http);
+        plain.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+        assert_eq!(common::read(&mut plain, 12), b"HTTP/1.1 200");
+        assert_eq!(node.sum(|counters| counters.accepted.get()), 5);
+        std::thread::scope(|scope| {
+            for mut client in wave {
+                scope.spawn(move || check_echo(&mut client, b"hello"));
+            }
+        });
+        assert_eq!(node.sum(|counters| counters.handshakes_aborted.get()), 0);
+
+        // A drain does not wait for room.
+        let _waiting: Vec<_> = (0..8).map(|_| node.connect()).collect();
+        node.wait_for(45, |counters| counters.accepted.get());
+        drop(node);
+    }
+}
+
+#[test]
+fn time_in_the_backlog_counts_against_silent_clients() {
+    const SILENT: u64 = 300;
+    let pair = pair("localhost");
+    for driver in drivers() {
+        let mut plan = plan(driver, &pair);
+        // Even an eighth of the grace period for each would take longer than `TIMEOUT`.
+        (plan.net.handshake_count_max, plan.net.handshake_grace_ms) = (1, 600);
+        let node = plan.start(|_| echo);
+        let _silent: Vec<_> = (0..SILENT).map(|_| node.connect()).collect();
+        check_echo(&mut dial(&node, &pair), b"hello");
+        assert_eq!(node.sum(|counters| counters.handshakes_aborted.get()), SILENT);
+    }
+}
+
+#[test]
+fn client_that_left_the_backlog_costs_no_signature() {
+    let pair = pair("localhost");
+    for driver in drivers() {
+        let mut plan = plan(driver, &pair);
+        (plan.net.handshake_count_max, plan.net.handshake_grace_ms) = (1, 100);
+        // The shard is busy until the client has waited for longer than that.
+        let (resume, resumed) = flume::bounded::<()>(0);
+        let node = plan.start(move |_| {
+            resumed.recv().unwrap_err();
+            echo
+        });
+        drop(dial(&node, &pair));
+        std::thread::sleep(Duration::from_millis(150));
+        drop(resume);
+        node.wait_for(1, |counters| counters.handshakes_failed.get());
+        assert_eq!(node.sum(|counters| counters.accepted.get()), 0);
     }
 }
 

@@ -166,7 +166,7 @@ const IO: &[(&str, Kind, IoGetter, &str)] = &[
         "jindou_tls_handshakes_cut_total",
         Counter,
         |io| io.handshakes_aborted,
-        "Client TLS handshakes aborted by the timeout or concurrency limit.",
+        "Client TLS handshakes aborted because the client stalled.",
     ),
     (
         "jindou_closed_slow_total",

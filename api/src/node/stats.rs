@@ -101,7 +101,7 @@ pub struct IoStats {
     pub closed_slow: u64,
     /// Connections aborted after the close timeout.
     pub closed_late: u64,
-    /// Client TLS handshakes aborted by the timeout or concurrency limit.
+    /// Client TLS handshakes aborted because the client stalled.
     pub handshakes_aborted: u64,
     pub handshakes_failed: u64,
     /// Reads from clients.

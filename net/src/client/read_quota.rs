@@ -9,6 +9,8 @@ use std::{
 
 /// Reads per turn. Each may hold a CONNECT, which costs a key agreement.
 const READ_COUNT_MAX: usize = 128;
+/// Reads per turn that continue a TLS handshake. An RSA signature takes almost a millisecond.
+const HANDSHAKE_COUNT_MAX: usize = 8;
 
 /// A reader's position in the queue; empty while it is not waiting.
 #[derive(Default)]
@@ -16,6 +18,7 @@ pub(crate) struct Ticket(Option<u64>);
 
 #[derive(Default)]
 pub(crate) struct ReadQuota {
+    count_max: usize,
     used: Cell<usize>,
     is_lifted: Cell<bool>,
     next_ticket: Cell<u64>,
@@ -23,6 +26,14 @@ pub(crate) struct ReadQuota {
 }
 
 impl ReadQuota {
+    pub(crate) fn for_reads() -> Self {
+        Self { count_max: READ_COUNT_MAX, ..Self::default() }
+    }
+
+    pub(crate) fn for_handshakes() -> Self {
+        Self { count_max: HANDSHAKE_COUNT_MAX, ..Self::default() }
+    }
+
     /// Ready if the reader may read now. `has_room`: whether the inbox takes more.
     pub(crate) fn poll(
         &self,
@@ -32,7 +43,7 @@ impl ReadQuota {
     ) -> Poll<()> {
         let mut waiting = self.waiting.borrow_mut();
         let is_next = ticket.0.map_or(waiting.is_empty(), |number| !waiting.contains_key(&number));
-        if (is_next && has_room && self.used.get() < READ_COUNT_MAX) || self.is_lifted.get() {
+        if (is_next && has_room && self.used.get() < self.count_max) || self.is_lifted.get() {
             ticket.0 = None;
             return Poll::Ready(());
         }
@@ -45,8 +56,8 @@ impl ReadQuota {
         self.used.set(self.used.get() + read_count);
     }
 
-    pub(crate) fn has_waiters(&self) -> bool {
-        !self.waiting.borrow().is_empty()
+    pub(crate) fn waiter_count(&self) -> usize {
+        self.waiting.borrow().len()
     }
 
     /// Removes the limit for good.
@@ -59,7 +70,7 @@ impl ReadQuota {
     pub(crate) fn refill(&self) {
         self.used.set(0);
         let mut waiting = self.waiting.borrow_mut();
-        for (_, reader) in std::iter::from_fn(|| waiting.pop_first()).take(READ_COUNT_MAX) {
+        for (_, reader) in std::iter::from_fn(|| waiting.pop_first()).take(self.count_max) {
             reader.wake();
         }
     }

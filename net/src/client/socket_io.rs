@@ -31,9 +31,6 @@ use crate::{
 const READ_COUNT_MAX: u32 = 4;
 /// On io_uring reads start before their sizes are known. One that follows a full buffer counts as this many.
 const FULL_READ_COST: usize = 4;
-/// TLS handshake steps per turn, across all connections. An RSA signature takes almost a
-/// millisecond.
-const HANDSHAKE_COUNT_MAX: u32 = 8;
 
 /// Up to this many reads or sends per turn use direct system calls. The ring is cheaper for larger
 /// batches but costs an extra runtime iteration.
@@ -121,7 +118,8 @@ impl Reader {
         let shared = &*self.handle.0;
         let mut buffer = self.acquire_buffer().await;
         let is_low_load = shared.read_load.read(shared.gate.turn());
-        let (result, buffer) = if is_low_load || ready != Ready::Certain {
+        // While a read is in the ring, its socket is empty and its handshake would seem stalled.
+        let (result, buffer) = if is_low_load || ready != Ready::Certain || self.is_handshaking() {
             (sys::receive(&self.half, &mut buffer), buffer)
         } else {
             // Data is available, so this completes with the next submission.
@@ -202,14 +200,23 @@ impl Reader {
 
     /// Delays a TLS handshake step while this turn has had enough of them: each may cost a signature.
     async fn wait_for_handshake_quota(&self) {
-        let shared = &self.handle.0;
-        if shared.has_tls.get() {
-            while shared.conns.borrow().is_handshaking(self.conn)
-                && !self.handle.try_handshake_step()
-            {
-                self.handle.next_turn().await;
-            }
+        if !self.is_handshaking() {
+            return;
         }
+        let (shared, mut ticket) = (&self.handle.0, Ticket::default());
+        poll_fn(|context| {
+            let poll = shared.handshake_quota.poll(&mut ticket, true, context);
+            if poll.is_pending() {
+                shared.notify.notify();
+            }
+            poll
+        })
+        .await;
+        shared.handshake_quota.charge(1);
+    }
+
+    fn is_handshaking(&self) -> bool {
+        self.handle.0.has_tls.get() && self.handle.0.conns.borrow_mut().is_handshaking(self.conn)
     }
 
     /// Handles the result of a read that received `bytes`.
@@ -250,16 +257,6 @@ impl Handle {
             // The driver finishes closing the connection.
             self.0.notify.notify();
         }
-    }
-
-    /// Charges one handshake step to this turn's quota, if any is left.
-    fn try_handshake_step(&self) -> bool {
-        let turn = self.0.gate.turn();
-        let (of, count) = self.0.handshakes.get();
-        let count = if of == turn { count } else { 0 };
-        let may = count < HANDSHAKE_COUNT_MAX;
-        self.0.handshakes.set((turn, count + u32::from(may)));
-        may
     }
 
     /// Passes bytes to the state machine, or discards them if the connection is closing.

@@ -11,8 +11,8 @@ use socket2::{Domain, Protocol, Socket, Type};
 /// Timeout and retry interval of [`bind`] for an address in use.
 const BIND_TIMEOUT: Duration = Duration::from_secs(2);
 const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// Connections that may wait to be accepted, per socket.
-const BACKLOG: i32 = 4096;
+/// Connections that may wait to be accepted, per socket. The kernel lowers it to `net.core.somaxconn`.
+const BACKLOG: i32 = 65_535;
 
 /// Binds one SO_REUSEPORT socket per shard, all or none. Port 0 picks one port for all. Call before
 /// starting the shards, so that an address in use fails startup. An address held by another Jindou

@@ -13,7 +13,7 @@ use crate::{
     admission::{Admission, Permit},
     client::{shard_affinity::ShardAffinity, socket_io::Reader, table::ConnTls},
     runtime::{handle::Handle, rt},
-    sys,
+    sys::{self, Queued},
     tls::client::ClientTls,
 };
 
@@ -73,12 +73,22 @@ struct ClientAcceptor {
 }
 
 impl Accept for ClientAcceptor {
+    fn is_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
     fn accepted(&self, handle: &Handle, stream: TcpStream, peer: SocketAddr) {
+        let queued = if self.is_tls() { sys::queued(&stream) } else { Queued::default() };
+        if queued.is_closed && queued.age_ms >= handle.0.settings.handshake_grace_ms {
+            // The client gave up in the backlog. Its hello would still cost a signature.
+            handle.0.counters.handshakes_failed.add(1);
+            return;
+        }
         let Some(admitted) = handle.admit(&self.admission, stream, peer) else { return };
         match self.tls.as_ref().map(ClientTls::session).transpose() {
             Ok(session) => {
                 let tls = session.map(|session| ConnTls::new(session, self.port, peer));
-                handle.serve(admitted, self.port, tls);
+                handle.serve(admitted, self.port, tls, queued.age_ms);
             }
             Err(_) => handle.0.counters.accept_errors.add(1),
         }
@@ -124,18 +134,19 @@ impl Handle {
     /// During a drain the connection is closed, like those still in the accept backlog.
     fn serve_on_home_shard(&self, admitted: Admitted) {
         if !self.is_draining() {
-            self.serve(admitted, Port::Tcp, None);
+            self.serve(admitted, Port::Tcp, None, 0);
         }
     }
 
-    fn serve(&self, Admitted { stream, peer, permit }: Admitted, port: Port, tls: Option<ConnTls>) {
+    fn serve(&self, admitted: Admitted, port: Port, tls: Option<ConnTls>, age_ms: u64) {
+        let Admitted { stream, peer, permit } = admitted;
         let (counters, is_plain) = (&self.0.counters, tls.is_none());
         // Best effort.
         let _ = stream.set_nodelay(true);
         sys::set_user_timeout(&stream, self.0.settings.stall_ms);
         let (read, write) = rt::split(stream);
-        let now_ms = self.now().mono_ms;
-        let conn = self.0.conns.borrow_mut().insert(write, permit, tls, now_ms);
+        let since_ms = self.now().mono_ms.saturating_sub(age_ms);
+        let conn = self.0.conns.borrow_mut().insert(write, permit, tls, since_ms);
         let Some(conn) = conn else {
             counters.rejected.add(1);
             return;
@@ -143,6 +154,9 @@ impl Handle {
         counters.accepted.add(1);
         if is_plain {
             self.push(Event::Opened { conn, port, peer });
+        } else {
+            // The driver sets its timer for the handshake.
+            self.0.notify.notify();
         }
         Reader::start(self.clone(), conn, read);
     }

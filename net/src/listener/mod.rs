@@ -2,6 +2,7 @@
 
 pub(crate) mod bind;
 pub(crate) mod clients;
+pub(crate) mod handshake_queue;
 
 use std::{
     cell::Cell,
@@ -58,6 +59,11 @@ impl Listener {
 
 /// Handles accepted connections.
 pub(crate) trait Accept: 'static {
+    /// Whether each connection starts a client's TLS handshake, and so must wait for room.
+    fn is_tls(&self) -> bool {
+        false
+    }
+
     fn accepted(&self, handle: &Handle, stream: TcpStream, peer: SocketAddr);
 }
 
@@ -101,7 +107,9 @@ async fn accept_all<A: Accept>(handle: Handle, listening: Rc<Listener>, accept: 
                 sys::close_on_exec(&stream);
                 // A dual-stack socket reports IPv4-mapped addresses.
                 let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-                accept.accepted(&handle, stream, peer);
+                if !accept.is_tls() || handle.wait_for_handshake_room().await {
+                    accept.accepted(&handle, stream, peer);
+                }
             }
             Err(_) if listening.stopped.get() => return,
             Err(error) => {

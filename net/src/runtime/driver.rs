@@ -22,7 +22,7 @@ use jindou_core::{
 };
 
 use crate::{
-    client::{readiness, socket_io::Reader, table::WriteOutcome},
+    client::{read_quota::ReadQuota, readiness, socket_io::Reader, table::WriteOutcome},
     mesh::Mesh,
     runtime::{
         handle::Handle, shard_thread::ShardContext, shutdown::Stop, timer::Timer, yielder::Yielder,
@@ -131,9 +131,10 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         let parking = &waker.0.parking;
         let is_due = self.yielder.is_due();
         parking.prepare_park();
+        let waiter_count: usize = self.handle.0.quotas().map(ReadQuota::waiter_count).sum();
         let is_more = self.poll_sources()
             || is_due
-            || (self.handle.0.read_quota.has_waiters() && !self.handle.0.gate.is_closed())
+            || (waiter_count > 0 && !self.handle.0.gate.is_closed())
             || self.stepped.more
             || !self.handle.0.inbox.borrow().is_empty()
             || self.stop.is_draining() != self.drain.is_some();
@@ -181,7 +182,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         shared.counters.turns.add(1);
         let is_closed = self.mesh.is_backlogged();
         if !is_closed {
-            shared.read_quota.refill();
+            shared.quotas().for_each(ReadQuota::refill);
         }
         shared.gate.next(is_closed);
         if now.mono_ms >= self.poll_at_ms {
@@ -346,7 +347,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         let shared = &self.handle.0;
         let begin_ms = self.handle.now().mono_ms;
         // No turn follows, and readers still have to find the end of their streams.
-        shared.read_quota.lift();
+        shared.quotas().for_each(ReadQuota::lift);
         let ids = shared.conns.borrow().ids();
         for &id in &ids {
             shared.conns.borrow_mut().close(id, begin_ms);

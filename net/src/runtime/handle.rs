@@ -29,7 +29,7 @@ use crate::{
         table::{ConnTable, PendingSend},
     },
     counters::Counters,
-    listener::Listener,
+    listener::{Listener, handshake_queue::HandshakeQueue},
     runtime::{
         notify::{Notify, TurnGate},
         probe::DriverKind,
@@ -71,8 +71,8 @@ pub(crate) struct Shared {
     pub(crate) pool: RefCell<BufferPool>,
     /// Whether a listener with TLS is open.
     pub(crate) has_tls: Cell<bool>,
-    /// A turn and its number of TLS handshake steps so far.
-    pub(crate) handshakes: Cell<(u64, u32)>,
+    pub(crate) handshake_quota: ReadQuota,
+    pub(crate) handshake_queue: HandshakeQueue,
     pub(crate) read_load: ReadLoad,
     /// Scratch space for sends being started.
     pub(crate) sends: RefCell<Vec<PendingSend>>,
@@ -80,6 +80,12 @@ pub(crate) struct Shared {
     holds: Cell<usize>,
     callers: RefCell<PendingRequests>,
     clock: Clock,
+}
+
+impl Shared {
+    pub(crate) fn quotas(&self) -> impl Iterator<Item = &ReadQuota> {
+        [&self.read_quota, &self.handshake_quota].into_iter()
+    }
 }
 
 /// The clock of all shards of a node. Any thread may read it.
@@ -148,7 +154,7 @@ impl Handle {
             conns: RefCell::new(ConnTable::new(shard, settings, counters)),
             notify: Notify::default(),
             gate: TurnGate::default(),
-            read_quota: ReadQuota::default(),
+            read_quota: ReadQuota::for_reads(),
             sources: RefCell::default(),
             flushers: RefCell::default(),
             listening: RefCell::default(),
@@ -157,7 +163,8 @@ impl Handle {
             readiness: (driver == DriverKind::IoUring).then(Readiness::new).transpose()?,
             pool: RefCell::new(BufferPool::new(READ_SIZE, READ_BUFFER_COUNT_MAX)),
             has_tls: Cell::new(false),
-            handshakes: Cell::default(),
+            handshake_quota: ReadQuota::for_handshakes(),
+            handshake_queue: HandshakeQueue::default(),
             read_load: ReadLoad::default(),
             sends: RefCell::default(),
             draining: Draining::default(),

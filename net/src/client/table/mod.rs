@@ -12,6 +12,7 @@
 //! flight.
 
 mod backpressure;
+mod handshakes;
 mod proxied;
 mod slow_consumer;
 mod tls;
@@ -23,8 +24,8 @@ use jindou_core::{
     util::map::Map,
 };
 
-use self::slow_consumer::Watchlist;
 pub(crate) use self::tls::{ConnTls, ReceiveOutcome};
+use self::{handshakes::Handshakes, slow_consumer::Watchlist};
 use crate::{
     admission::Permit,
     counters::Counters,
@@ -127,10 +128,7 @@ pub(crate) struct ConnTable {
     dirty: Vec<ConnId>,
     /// Deadlines of closing connections, ascending because all use the same timeout.
     closing: VecDeque<(u64, ConnId)>,
-    /// Handshake deadlines, ascending. May include completed handshakes.
-    handshakes: VecDeque<(u64, ConnId)>,
-    /// Handshakes in progress.
-    handshake_count: usize,
+    handshakes: Handshakes,
     /// When a failed handshake may next be logged.
     next_handshake_log_ms: u64,
     /// Paused connections, with the reader if it is waiting.
@@ -151,8 +149,7 @@ impl ConnTable {
             free: Vec::new(),
             dirty: Vec::new(),
             closing: VecDeque::new(),
-            handshakes: VecDeque::new(),
-            handshake_count: 0,
+            handshakes: Handshakes::default(),
             next_handshake_log_ms: 0,
             paused: Map::default(),
             watchlist: Watchlist::default(),
@@ -174,13 +171,13 @@ impl ConnTable {
         self.output_size
     }
 
-    /// Adds a connection. Returns `None` if the table is full.
+    /// Adds a connection that was established at `since_ms`. Returns `None` if the table is full.
     pub(crate) fn insert(
         &mut self,
         write: WriteHalf,
         permit: Permit,
         tls: Option<ConnTls>,
-        now_ms: u64,
+        since_ms: u64,
     ) -> Option<ConnId> {
         let number = match self.free.pop() {
             Some(number) => number,
@@ -209,9 +206,7 @@ impl ConnTable {
         }));
         let id = ConnId::new(self.shard, number, slot.generation);
         self.count_open(self.open_count + 1);
-        if self.is_handshaking(id) {
-            self.begin_handshake(id, now_ms);
-        }
+        self.begin_handshake(id, since_ms);
         Some(id)
     }
 
@@ -416,23 +411,15 @@ impl ConnTable {
 
     /// When [`ConnTable::sweep`] is next due.
     pub(crate) fn deadline(&self) -> Option<u64> {
-        let fronts = [self.closing.front(), self.handshakes.front()];
-        fronts
-            .into_iter()
-            .flatten()
-            .map(|&(deadline, _)| deadline)
-            .chain(self.eviction_deadline())
-            .min()
+        let closing = self.closing.front().map(|&(deadline, _)| deadline);
+        [closing, self.handshake_deadline(), self.eviction_deadline()].into_iter().flatten().min()
     }
 
     /// Aborts connections whose close or handshake has timed out. Returns the number of close
     /// timeouts.
     pub(crate) fn sweep(&mut self, now_ms: u64) -> u64 {
         let mut count = 0;
-        while let Some(&(_, id)) = self.handshakes.front().filter(|(at, _)| *at <= now_ms) {
-            self.handshakes.pop_front();
-            self.abort_handshake(id);
-        }
+        while self.abort_stalled_handshake(self.settings.handshake_ms, now_ms) {}
         while let Some(&(deadline, id)) = self.closing.front() {
             if deadline > now_ms || count == SWEEP_COUNT_MAX {
                 break;

@@ -1,9 +1,6 @@
 //! TLS client connections. The state machine sees a connection only after its handshake, and
 //! handles only plaintext. Output is encrypted when a send starts, so that a burst produces few
 //! records.
-//!
-//! Handshakes are unauthenticated, so their duration and number are limited. At the limit the
-//! oldest is aborted, so that a flood of stalled handshakes cannot block new clients.
 
 use std::net::SocketAddr;
 
@@ -12,7 +9,7 @@ use jindou_core::{
     model::id::ConnId,
 };
 
-use super::{ConnTable, Phase, find};
+use super::{ConnTable, Phase, find, handshakes::Slot};
 use crate::{
     client::proxy_header::ProxyHeader,
     tls::session::{TlsSession, TlsSessionError},
@@ -44,8 +41,8 @@ pub(crate) struct ConnTls {
     session: TlsSession,
     /// The `Event::Opened` to emit after the handshake; `None` once emitted.
     pending_open: Option<Box<PendingOpen>>,
-    /// Included in the count of handshakes in progress.
-    is_counted: bool,
+    /// `None` once the handshake has completed or the connection is closing.
+    pub(super) slot: Option<Slot>,
     /// Whether `close_notify` has been queued.
     is_finished: bool,
 }
@@ -67,7 +64,7 @@ impl ConnTls {
     pub(crate) fn new(session: TlsSession, port: Port, peer: SocketAddr) -> Self {
         let pending_open =
             Some(Box::new(PendingOpen { port, peer, header: ProxyHeader::default() }));
-        Self { session, pending_open, is_counted: false, is_finished: false }
+        Self { session, pending_open, slot: None, is_finished: false }
     }
 
     pub(super) fn is_handshaking(&self) -> bool {
@@ -89,6 +86,7 @@ impl ConnTable {
             inbox.push_bytes(id, bytes);
             return ReceiveOutcome::Accepted;
         };
+        let (is_handshake, had_output) = (tls.is_handshaking(), tls.session.has_output());
         let opens = &mut tls.pending_open;
         let bytes = match opens.as_mut().map_or(Ok(bytes), |open| open.header.strip(bytes)) {
             Ok(bytes) => bytes,
@@ -112,8 +110,11 @@ impl ConnTable {
             open.announce(id, inbox);
         }
         let is_known = tls.pending_open.is_none();
-        if is_known {
-            self.release_handshake(id);
+        if !is_known {
+            let has_responded = !had_output && tls.session.has_output();
+            self.continue_handshake(id, has_responded, now_ms);
+        } else if is_handshake {
+            self.complete_handshake(id);
         }
         // Flush any handshake response or alert.
         self.mark_dirty(id);
@@ -157,45 +158,6 @@ impl ConnTable {
             self.next_handshake_log_ms = now_ms + LOG_INTERVAL_MS;
             let claimed_client = open.header.client.map(tracing::field::display);
             tracing::warn!(address = %open.peer, claimed_client, reason, "TLS handshake failed");
-        }
-    }
-
-    pub(crate) fn is_handshaking(&self, id: ConnId) -> bool {
-        let conn = self.slab.get(id.index()).and_then(|slot| slot.conn.as_deref());
-        conn.and_then(|conn| conn.tls.as_deref()).is_some_and(ConnTls::is_handshaking)
-    }
-
-    /// Starts a handshake's timeout, and aborts the oldest handshake if there are too many.
-    pub(super) fn begin_handshake(&mut self, id: ConnId, now_ms: u64) {
-        let deadline_ms = now_ms + self.settings.handshake_ms;
-        self.handshakes.push_back((deadline_ms, id));
-        self.handshake_count += 1;
-        if let Some(tls) = self.get(id).and_then(|conn| conn.tls.as_mut()) {
-            tls.is_counted = true;
-        }
-        while self.handshake_count > self.settings.handshake_count_max
-            && let Some((_, oldest)) = self.handshakes.pop_front()
-        {
-            self.abort_handshake(oldest);
-        }
-    }
-
-    /// Aborts the connection if it is still handshaking. Returns whether it was.
-    pub(super) fn abort_handshake(&mut self, id: ConnId) -> bool {
-        let is_open = self.phase(id) == Phase::Open && self.is_handshaking(id);
-        if is_open {
-            self.counters.handshakes_aborted.add(1);
-            self.kill(id);
-        }
-        is_open
-    }
-
-    /// Removes a completed or failed handshake from the count.
-    pub(super) fn release_handshake(&mut self, id: ConnId) {
-        if let Some(tls) = find(&mut self.slab, self.shard, id).and_then(|conn| conn.tls.as_mut())
-            && std::mem::take(&mut tls.is_counted)
-        {
-            self.handshake_count -= 1;
         }
     }
 
