@@ -27,7 +27,7 @@ use crate::{
     error::StorageError,
     keyspace::{
         self, Stored, Table, cluster, conversation, dedupe, device, index::creation_time, list,
-        message, outbox, run, sent, stream, webhook_event,
+        message, outbox, sent, stream, webhook_event,
     },
 };
 
@@ -183,38 +183,29 @@ impl RecordWriter {
         Ok(())
     }
 
-    /// Adds a row of a keyspace. A run becomes one record per message.
-    pub(super) fn stored(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<()> {
-        if table == Table::Message
-            && let Some(run) = run::decode(key, value)?
-        {
-            let (channel, _) = message::split_key(key).unwrap_or_default();
-            for (seq, value) in run.messages() {
-                self.put(table, channel, &seq.to_be_bytes(), value);
-            }
-        } else {
-            self.put(table, key, &[], value);
+    /// Adds a row of a keyspace, unless backups omit it.
+    pub(super) fn stored(&mut self, table: Table, key: &[u8], value: &[u8]) {
+        if includes(table) {
+            self.put(table, key, value);
         }
-        Ok(())
     }
 
     /// Adds a [`Row::Message`], given its stored value.
     pub(crate) fn message(&mut self, channel: &ChannelId, seq: u64, value: &[u8]) -> Result<()> {
-        self.put(Table::Message, &message::key(GROUP, channel, seq)?, &[], value);
+        self.put(Table::Message, &message::key(GROUP, channel, seq)?, value);
         Ok(())
     }
 
     /// Adds a [`Row::Sent`].
     pub(crate) fn sent(&mut self, channel: &ChannelId, uid: &str, seq: u64) -> Result<()> {
-        self.put(Table::Sent, &sent::key(GROUP, channel, uid)?, &[], &sent::encode(seq));
+        self.put(Table::Sent, &sent::key(GROUP, channel, uid)?, &sent::encode(seq));
         Ok(())
     }
 
-    fn put(&mut self, table: Table, stored_key: &[u8], suffix: &[u8], value: &[u8]) {
+    fn put(&mut self, table: Table, stored_key: &[u8], value: &[u8]) {
         self.key.clear();
         self.key.push(table.code());
         self.key.extend_from_slice(without_group(stored_key));
-        self.key.extend_from_slice(suffix);
         Record { key: &self.key, value: Some(value) }.encode(&mut self.bytes);
     }
 }

@@ -4,22 +4,56 @@
 //! memory and disk use grow with the writes until it is closed. fjall's iterators keep theirs open.
 //! An iterator of lsm-tree owns the one version that it reads, and nothing else.
 
-use fjall::{Keyspace, Snapshot, UserKey, UserValue};
-use lsm_tree::{AbstractTree as _, Guard as _};
+use std::{collections::BTreeMap, sync::Arc};
 
-pub(crate) type DetachedRows = Box<dyn Iterator<Item = fjall::Result<(UserKey, UserValue)>> + Send>;
+use fjall::{Keyspace, Snapshot, UserKey, UserValue};
+use lsm_tree::{AbstractTree as _, Guard as _, IterGuardImpl, Memtable};
+
+pub(crate) struct DetachedRows {
+    rows: Box<dyn DoubleEndedIterator<Item = IterGuardImpl> + Send>,
+    /// Keeps the database locked until the rows have deleted their obsolete files.
+    _keyspace: Keyspace,
+}
+
+impl Iterator for DetachedRows {
+    type Item = fjall::Result<(UserKey, UserValue)>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        Some(self.rows.next()?.into_inner().map_err(fjall::Error::from))
+    }
+}
 
 /// The rows with a prefix, as of `snapshot`.
 pub(crate) fn prefix(snapshot: &Snapshot, keyspace: &Keyspace, prefix: &[u8]) -> DetachedRows {
     let rows = keyspace.tree.prefix(prefix, snapshot.seqno(), None);
-    Box::new(rows.map(|row| row.into_inner().map_err(fjall::Error::from)))
+    DetachedRows { rows, _keyspace: keyspace.clone() }
+}
+
+/// The active memtables of one moment, which iterators of that moment retain. They also retain any
+/// that were being flushed, at most one per keyspace, which lsm-tree does not expose.
+pub(crate) struct Memtables(Vec<Arc<Memtable>>);
+
+impl Memtables {
+    pub(crate) fn of<'a>(keyspaces: impl IntoIterator<Item = &'a Keyspace>) -> Self {
+        Self(keyspaces.into_iter().map(|keyspace| keyspace.tree.active_memtable()).collect())
+    }
+
+    /// The size of the distinct memtables that are in `others` but not in this set.
+    pub(crate) fn size_of_others(&self, others: impl Iterator<Item = Arc<Self>>) -> u64 {
+        let mut sizes = BTreeMap::new();
+        for other in others {
+            sizes.extend(other.0.iter().map(|memtable| (Arc::as_ptr(memtable), memtable.size())));
+        }
+        for own in &self.0 {
+            sizes.remove(&Arc::as_ptr(own));
+        }
+        sizes.into_values().sum()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
-
-    use std::sync::Arc;
 
     use fjall::{Database, KeyspaceCreateOptions, KvSeparationOptions};
 

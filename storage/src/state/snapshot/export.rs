@@ -1,7 +1,7 @@
-//! Exports a Raft group in chunks on a dedicated thread, so that a large group blocks neither the
-//! state thread nor other reads.
+//! Exports a Raft group in chunks, or hashes it, on a dedicated thread. That has a lower priority
+//! than the state thread and the readers, so that a large group delays neither.
 
-use std::thread::Builder;
+use std::{collections::VecDeque, thread::Builder};
 
 use bytes::Bytes;
 use jindou_core::model::id::RaftGroupId;
@@ -10,20 +10,44 @@ use super::chunk::ChunkWriter;
 use crate::{
     completion::{Done, Outcome},
     error::StorageError,
-    state::{SnapshotReader, hash::StateHash, read::Reader},
+    state::{
+        SnapshotReader,
+        hash::StateHash,
+        lower_priority,
+        open_exports::{OpenExports, Purpose},
+        read::{GroupRows, Reader},
+    },
 };
 
 /// Starts an export. The thread exits when the returned reader is dropped.
 pub(in crate::state) fn snapshot(
-    reader: Reader,
+    exports: &mut OpenExports,
+    view: Reader,
     raft_group: RaftGroupId,
 ) -> Result<SnapshotReader, StorageError> {
-    let (applied, membership) = reader.alarm().check_read(reader.applied(raft_group))?;
+    let (applied, membership) = view.alarm().check_read(view.applied(raft_group))?;
+    // Raft treats a failure to open a snapshot as fatal, but retries a failed transfer.
+    let rows = match exports.open(Purpose::Snapshot, view, raft_group) {
+        Ok(rows) => rows,
+        Err(error) => {
+            let next = Box::new(move |done: Done| done.respond(Err(error.clone())));
+            let reader = SnapshotReader::new(raft_group, applied, membership, next);
+            return Ok(SnapshotReader { is_refused: true, ..reader });
+        }
+    };
+    let mut chunks =
+        Chunks { rows, writer: Some(ChunkWriter::new(raft_group)), ready: VecDeque::new() };
     let (requests, inbox) = flume::unbounded::<Done>();
-    Builder::new()
-        .name("snapshot".into())
-        .spawn(move || export(&reader, raft_group, &inbox))
-        .map_err(|e| StorageError::Read(e.to_string().into()))?;
+    spawn("snapshot", move || {
+        for done in inbox {
+            let chunk = chunks.next();
+            let failed = chunk.is_err();
+            done.respond(chunk.map(Outcome::Chunk));
+            if failed {
+                break;
+            }
+        }
+    })?;
     let next = move |done: Done| {
         if let Err(flume::SendError(done)) = requests.send(done) {
             done.respond(Err(StorageError::Closed));
@@ -32,70 +56,62 @@ pub(in crate::state) fn snapshot(
     Ok(SnapshotReader::new(raft_group, applied, membership, Box::new(next)))
 }
 
-fn export(reader: &Reader, raft_group: RaftGroupId, requests: &flume::Receiver<Done>) {
-    let mut chunks =
-        Chunks { rows: reader.rows_of(raft_group), writer: Some(ChunkWriter::new(raft_group)) };
-    for done in requests {
-        let chunk = reader.alarm().check_read(chunks.next());
-        let failed = chunk.is_err();
-        done.respond(chunk.map(Outcome::Chunk));
-        if failed {
-            break;
-        }
-    }
-}
-
-struct Chunks<I> {
-    rows: I,
-    /// `None` after the last chunk.
+struct Chunks {
+    rows: GroupRows,
+    /// `None` after the last row.
     writer: Option<ChunkWriter>,
+    /// A chunk may end within a run.
+    ready: VecDeque<Bytes>,
 }
 
-impl<I, K, V> Chunks<I>
-where
-    I: Iterator<Item = Result<(crate::keyspace::Table, K, V), StorageError>>,
-    K: AsRef<[u8]>,
-    V: AsRef<[u8]>,
-{
+impl Chunks {
     fn next(&mut self) -> Result<Option<Bytes>, StorageError> {
-        let Some(writer) = &mut self.writer else {
-            return Ok(None);
-        };
-        for row in &mut self.rows {
-            let (table, key, value) = row?;
-            if let Some(chunk) = writer.add(table, key.as_ref(), value.as_ref()) {
-                return Ok(Some(chunk));
+        while self.ready.is_empty()
+            && let Some(writer) = &mut self.writer
+        {
+            let ready = &mut self.ready;
+            if !self
+                .rows
+                .visit_next(|table, key, value| ready.extend(writer.add(table, key, value)))?
+            {
+                ready.extend(self.writer.take().map(ChunkWriter::finish));
             }
         }
-        Ok(self.writer.take().map(ChunkWriter::finish))
+        Ok(self.ready.pop_front())
     }
 }
 
-/// Hashes a Raft group on a dedicated thread.
-pub(in crate::state) fn hash(reader: Reader, raft_group: RaftGroupId, done: Done) {
-    let thread = Builder::new().name("hash".into());
-    let mut done = Some(done);
-    let (sender, receiver) = flume::bounded(1);
-    let started = thread.spawn(move || {
-        let result = reader.alarm().check_read(hash_rows(&reader, raft_group)).map(Outcome::Hash);
-        if let Ok(done) = receiver.recv() {
-            Done::respond(done, result);
-        }
+/// Hashes a Raft group.
+pub(in crate::state) fn hash(
+    exports: &mut OpenExports,
+    view: Reader,
+    raft_group: RaftGroupId,
+    done: Done,
+) {
+    let (sender, receiver) = flume::bounded::<Done>(1);
+    let started = exports.open(Purpose::Hash, view, raft_group).and_then(|rows| {
+        spawn("hash", move || {
+            if let Ok(done) = receiver.recv() {
+                done.respond(hash_rows(rows).map(Outcome::Hash));
+            }
+        })
     });
-    match (started, done.take()) {
-        (Ok(_), Some(done)) => {
-            let _ = sender.send(done);
-        }
-        (Err(e), Some(done)) => done.respond(Err(StorageError::Read(e.to_string().into()))),
-        (_, None) => {}
+    match started {
+        Ok(()) => drop(sender.send(done)),
+        Err(error) => done.respond(Err(error)),
     }
 }
 
-fn hash_rows(reader: &Reader, raft_group: RaftGroupId) -> Result<u128, StorageError> {
+fn hash_rows(mut rows: GroupRows) -> Result<u128, StorageError> {
     let mut hash = StateHash::default();
-    for row in reader.rows_of(raft_group) {
-        let (table, key, value) = row?;
-        hash.add(table, &key, &value);
-    }
+    while rows.visit_next(|table, key, value| hash.add(table, key, value))? {}
     Ok(hash.finish())
+}
+
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<(), StorageError> {
+    let thread = Builder::new().name(name.into()).spawn(move || {
+        lower_priority();
+        work();
+    });
+    thread.map(drop).map_err(|e| StorageError::Read(e.to_string().into()))
 }

@@ -6,16 +6,13 @@ use super::StateWriter;
 use crate::{
     backup::export::Export,
     error::StorageError,
-    state::{DiskState, pending::PreparedRows},
+    state::{DiskState, open_exports::Purpose, pending::PreparedRows},
 };
 
 impl DiskState {
     /// Starts exporting all rows persisted so far. `None` if the group has no complete state.
     pub(crate) fn export(&self, raft_group: RaftGroupId) -> Result<Option<Export>, StorageError> {
-        let view = self.run(move |writer| {
-            Ok((!writer.deferred.contains_key(&raft_group)).then(|| writer.new_view()))
-        })?;
-        view.map_or(Ok(None), |view| view.export(raft_group))
+        self.run(move |writer| writer.start_export(raft_group))
     }
 
     /// Waits until an active feed reflects all rows persisted so far. Returns whether the group has
@@ -26,6 +23,18 @@ impl DiskState {
 }
 
 impl StateWriter {
+    fn start_export(&mut self, raft_group: RaftGroupId) -> Result<Option<Export>, StorageError> {
+        if self.deferred.contains_key(&raft_group) {
+            return Ok(None);
+        }
+        let view = self.new_view();
+        let (Some(applied), _) = self.alarm.check_read(view.applied(raft_group))? else {
+            return Ok(None);
+        };
+        let rows = self.exports.open(Purpose::Backup, view, raft_group)?;
+        Ok(Some(Export { index: applied.index, rows }))
+    }
+
     fn start_feed(&self, raft_group: RaftGroupId) -> Result<bool, StorageError> {
         if self.deferred.contains_key(&raft_group) {
             return Ok(false);

@@ -47,6 +47,11 @@ impl StateWriter {
         self.alarm.clone()
     }
 
+    /// Returns a check of whether all exports that are open now have ended.
+    pub(in crate::state) fn watch_exports(&self) -> impl Fn() -> bool + Send + use<> {
+        self.exports.watch()
+    }
+
     /// Syncs as if every Raft group had moved, except those that are being replaced.
     pub(in crate::state) fn sync_positions(
         &mut self,

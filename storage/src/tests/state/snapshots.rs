@@ -5,8 +5,8 @@ use jindou_core::model::{id::RaftGroupId, row::Row};
 
 use super::{RAFT_GROUP, at, group, message, messages, on_both, persist, small_state};
 use crate::{
-    Outcome, StateStorage, StorageError,
-    tests::{Client, opened, snapshot},
+    MemoryState, Outcome, StateStorage, StorageError,
+    tests::{Client, opened, small_dir, snapshot},
 };
 
 pub(super) fn chunks(
@@ -162,4 +162,18 @@ fn abandoned_snapshots_are_cleaned_up() {
     drop(small_state(dir.path()));
     let left = std::fs::read_dir(dir.path().join("install")).unwrap().count();
     assert_eq!(left, 0);
+}
+
+#[test]
+fn chunks_and_hashes_do_not_depend_on_runs() {
+    let (dir, client) = (small_dir(), Client::new());
+    let export = |state: &dyn StateStorage| {
+        // The first chunk ends within a run.
+        let rows = (1..=1_500).map(|seq| Row::Message(message(seq, 1_000))).collect();
+        state.persist(persist(RAFT_GROUP, 1, rows), &client.sender);
+        (chunks(state, &client, RAFT_GROUP), hash(state, &client, RAFT_GROUP))
+    };
+    let (on_disk, in_memory) = (export(&small_state(dir.path())), export(&MemoryState::new()));
+    assert_eq!(on_disk.0.len(), 2);
+    assert!(on_disk == in_memory);
 }
