@@ -412,7 +412,7 @@ impl Fixture {
     }
 }
 
-fn request(method: &str, target: &str, body: &str, headers: HeaderMap) -> HttpRequest {
+pub(crate) fn request(method: &str, target: &str, body: &str, headers: HeaderMap) -> HttpRequest {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     HttpRequest {
         method: Method::from_bytes(method.as_bytes()).unwrap(),

@@ -6,7 +6,7 @@
 pub enum Queue {
     /// Sends that this shard has read and not yet acknowledged.
     Sends,
-    /// Requests to other shards that have no response yet.
+    /// Requests that have no response yet.
     Requests,
     /// Sends that wait for admission to a throttled channel.
     Admission,

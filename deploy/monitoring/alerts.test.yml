@@ -192,7 +192,7 @@ tests:
         exp_alerts:
           - exp_labels: { instance: bad, by: channel, severity: warning }
             exp_annotations:
-              summary: Flow control is rejecting sends.
+              summary: Flow control is rejecting sends or reads.
               runbook_url: docs/operate/troubleshooting.md#sendsrejected
 
   - interval: 1m

@@ -104,7 +104,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: Flow control is rejecting sends.
+          summary: Flow control is rejecting sends or reads.
           runbook_url: docs/operate/troubleshooting.md#sendsrejected
 
       - alert: ConnectionsRefused

@@ -50,11 +50,12 @@ pub(super) fn put(
     for (by, count) in [
         ("channel", shards.iter().map(|stats| stats.flow.rejected_by_channel).sum()),
         ("budget", shards.iter().map(|stats| stats.flow.rejected_by_budget).sum()),
+        ("reads", shards.iter().map(|stats| stats.flow.reads_rejected).sum()),
         ("http", settings.admission_timeouts.load(Ordering::Relaxed)),
     ] {
         let opts = Opts::new(
             "jindou_flow_rejected_total",
-            "Sends and stream events rejected by flow control.",
+            "Sends, stream events and reads rejected by flow control.",
         );
         page.put(opts.const_label("by", by), Counter, count)?;
     }

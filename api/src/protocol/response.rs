@@ -131,6 +131,15 @@ impl ApiError {
         }
     }
 
+    /// The error of a route that reads history: a full queue is overload, and a retry is safe.
+    pub(crate) fn for_read(self) -> Self {
+        if matches!(self, Self::Failed(Failure::Busy)) {
+            Self::Rejected(Rejection::Overload)
+        } else {
+            self
+        }
+    }
+
     /// `{"msg":…,"status":…}`, with the matching HTTP status.
     pub(crate) fn into_response(self) -> HttpResponse {
         #[derive(Serialize)]

@@ -22,7 +22,7 @@ use crate::{
     protocol::{
         gzip,
         query::{Query, decode_for_routes},
-        response::{ApiError, CONTENT_EPOCH},
+        response::{ApiError, CONTENT_EPOCH, Rejection},
         types::{HttpRequest, HttpResponse},
     },
     request::{AdminAction, ApiRequest, DryRun},
@@ -335,7 +335,10 @@ impl Api {
         let mut response = match result {
             Ok(response) => response,
             Err(error) => {
-                self.state.log_rejection(&path, &req.log_subject(), &error.cause());
+                // Overload rejects thousands of users, whose lines would crowd out all others.
+                let is_overload = matches!(error, ApiError::Rejected(Rejection::Overload));
+                let subject = if is_overload { req.client.to_string() } else { req.log_subject() };
+                self.state.log_rejection(&path, &subject, &error.cause());
                 error.into_response()
             }
         };

@@ -117,6 +117,8 @@ pub struct FlowMetrics {
     pub rejected_by_channel: u64,
     /// Sends rejected because the shard's budget was exhausted.
     pub rejected_by_budget: u64,
+    /// API reads that were not executed, because they expired or their queue was full.
+    pub reads_rejected: u64,
     /// How often a connection's reads were paused.
     pub read_pauses: u64,
     /// Delivery batches that had to wait for link credit.

@@ -343,6 +343,25 @@ pub enum Request {
     Room(Box<RoomRequest>),
 }
 
+impl Request {
+    /// Whether it is a read that its leader may queue and reject. These change nothing.
+    pub(crate) fn is_queued_read(&self) -> bool {
+        matches!(
+            self,
+            Self::Conversations { .. }
+                | Self::Summaries { .. }
+                | Self::LastSeq { .. }
+                | Self::Messages { .. }
+                | Self::Find { .. }
+                | Self::ReadAs(_)
+                | Self::Streams { .. }
+                | Self::Query(_)
+                | Self::Scan(_)
+                | Self::PendingWebhooks { .. }
+        )
+    }
+}
+
 /// A write to a metadata key.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClusterWrite {

@@ -37,6 +37,9 @@ impl Shard {
             Task::Send(task, epoch) => {
                 self.send_gate.process_send(ctx, authorizer!(self), task, epoch)
             }
+            Task::Conversations { caller, uid } => {
+                self.cache.reply_conversations(ctx, caller, &uid);
+            }
             Task::OpenForVisitor(channel) => authorizer!(self).open_if_absent(ctx, &channel),
             Task::FanOut(fan_out) => {
                 let completion = fan_out.completion;

@@ -46,7 +46,7 @@ impl Shard {
         ctx.routing.check_invariants(&ctx.memory, audit);
         ctx.hooks.check_invariants(audit);
         ctx.flow.check_invariants(delivery.completions.windowed());
-        cache.check_invariants(audit);
+        cache.check_invariants(&ctx.memory, audit);
         replicas.check_invariants(&ctx.memory);
         changes.check_invariants(&ctx.memory);
         webhook.check_invariants();

@@ -197,7 +197,8 @@ impl Shard {
                         ctx.warn(Warning::new("state store read failed").reason(error));
                         Reply::Failed(Failure::Storage)
                     }
-                    Rows::Channel(_)
+                    Rows::Expired
+                    | Rows::Channel(_)
                     | Rows::User(_)
                     | Rows::Users(_)
                     | Rows::Stream(_)

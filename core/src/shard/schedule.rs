@@ -146,6 +146,7 @@ impl Shard {
         replicas.expire_waiters(ctx);
         ctx.expire_sends();
         changes.expire(ctx);
+        cache.expire_reads(ctx);
         changes.sync_commands.flush(ctx, cache, delivery);
         ctx.flow.forget_idle(now_ms);
         send_gate.room_limits.expire(now_ms);

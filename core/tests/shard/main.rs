@@ -26,6 +26,7 @@ mod integrations;
 mod jsonrpc_dialects;
 mod latency_metrics;
 mod old_formats;
+mod read_queue;
 mod regressions;
 mod rejections;
 mod revoked_senders;

@@ -1,9 +1,12 @@
 //! The reader thread pool. Each read uses the snapshot taken when it was dispatched.
+//!
+//! The queue needs no limit: shards pass on only a window of API reads, and everything else that
+//! waits for a read is bounded by its own queue.
 
 use std::{
     cell::Cell,
     io,
-    sync::Arc,
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
     thread::{self, Builder, JoinHandle},
     time::{Duration, Instant},
 };
@@ -11,10 +14,15 @@ use std::{
 use jindou_core::model::{
     change::{Operation, Query},
     id::RaftGroupId,
-    row::Read,
+    row::{Read, Rows},
 };
 
-use super::{Partition, read::Reader, writer::lower_priority};
+use super::{
+    Partition,
+    read::Reader,
+    read_priority::{Priority, PriorityQueue, READER_COUNT},
+    writer::lower_priority,
+};
 use crate::{
     completion::{Done, Outcome, Responses},
     error::StorageError,
@@ -22,11 +30,10 @@ use crate::{
 
 /// How long responses are batched before shards are woken.
 const BATCH_TIME: Duration = Duration::from_micros(500);
-/// More than one, because startup opens all Raft groups at once and a long read must not block
-/// short ones.
-const READER_COUNT: usize = 2;
 /// How long a background read runs before it yields the CPU.
 const YIELD_INTERVAL: Duration = Duration::from_micros(200);
+/// An API read that has waited this long is dropped: no request timeout is longer.
+const WAIT_MAX: Duration = Duration::from_secs(5);
 
 thread_local! {
     /// When the current background read started or last yielded. `None` during other reads.
@@ -51,8 +58,13 @@ pub(super) struct ReadJob {
 }
 
 impl ReadJob {
-    fn is_background(&self) -> bool {
-        match &self.read {
+    /// Whether an API caller waits for it, with a timeout.
+    fn has_caller(&self) -> bool {
+        matches!(self.read, Some(Read::Viewed { .. } | Read::Scan(_) | Read::Query(..)))
+    }
+
+    fn priority(&self) -> Priority {
+        let is_background = match &self.read {
             Some(Read::Plan(batch)) => batch.changes.iter().all(|change| {
                 matches!(change.operation, Operation::Maintain { .. } | Operation::Erase { .. })
             }),
@@ -60,79 +72,115 @@ impl ReadJob {
                 matches!(**query, Query::Due { .. } | Query::Traces { .. })
             }
             _ => false,
+        };
+        if is_background {
+            Priority::Background
+        } else if self.has_caller() {
+            Priority::Api
+        } else {
+            Priority::Load
+        }
+    }
+
+    fn execute(&self, waited: Duration) -> Result<Outcome, StorageError> {
+        match &self.read {
+            Some(_) if self.has_caller() && waited >= WAIT_MAX => Ok(Outcome::Rows(Rows::Expired)),
+            Some(read) => Ok(Outcome::Rows(self.view.execute(self.raft_group, read))),
+            None => {
+                let opened = self.view.open_raft_group(self.raft_group);
+                let opened = self.view.alarm().check_read(opened)?;
+                Ok(Outcome::RaftGroup(Box::new(opened)))
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+struct Shared {
+    state: Mutex<State>,
+    has_work: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    queue: PriorityQueue<ReadJob>,
+    is_closed: bool,
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for a read that may start. Returns `None` once the pool is closed.
+    fn wait(&self) -> Option<(Priority, Instant, ReadJob)> {
+        let mut state = self.lock();
+        loop {
+            let next = state.queue.start();
+            if next.is_some() || state.is_closed {
+                return next;
+            }
+            state = self.has_work.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }
 }
 
 /// On drop, the threads finish the queued reads and exit.
 pub(super) struct ReaderPool {
-    requests: Option<flume::Sender<ReadJob>>,
-    /// Reads of retention and erasure, which have a thread of their own.
-    background: Option<flume::Sender<ReadJob>>,
+    shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl ReaderPool {
     pub(super) fn start(partition: Partition) -> io::Result<Self> {
-        let (sender, requests) = flume::unbounded();
-        let (background, scans) = flume::unbounded();
-        let readers = std::iter::repeat_n(("state-reader", requests), READER_COUNT);
-        let threads = readers.chain([("state-scan", scans)]).map(|(name, requests)| {
-            Builder::new().name(partition.thread_name(name)).spawn(move || {
+        let mut pool = Self { shared: Arc::default(), threads: Vec::new() };
+        for _ in 0..READER_COUNT {
+            let shared = pool.shared.clone();
+            let builder = Builder::new().name(partition.thread_name("state-reader"));
+            pool.threads.push(builder.spawn(move || {
                 lower_priority();
-                serve(&requests);
-            })
-        });
-        Ok(Self {
-            requests: Some(sender),
-            background: Some(background),
-            threads: threads.collect::<io::Result<_>>()?,
-        })
+                serve(&shared);
+            })?);
+        }
+        Ok(pool)
     }
 
-    pub(super) fn read(&self, request: ReadJob) {
-        let queue = if request.is_background() { &self.background } else { &self.requests };
-        let unsent = match queue {
-            Some(requests) => requests.send(request).err().map(|flume::SendError(request)| request),
-            None => Some(request),
-        };
-        if let Some(request) = unsent {
-            request.done.respond(Err(StorageError::Closed));
+    /// Queues a read that has been waiting since `since`.
+    pub(super) fn read(&self, since: Instant, job: ReadJob) {
+        let priority = job.priority();
+        let may_start = self.shared.lock().queue.push(priority, since, job);
+        if may_start {
+            self.shared.has_work.notify_one();
         }
     }
 }
 
 impl Drop for ReaderPool {
     fn drop(&mut self) {
-        (self.requests, self.background) = (None, None);
+        self.shared.lock().is_closed = true;
+        self.shared.has_work.notify_all();
         for thread in self.threads.drain(..) {
             let _ = thread.join();
         }
     }
 }
 
-fn serve(requests: &flume::Receiver<ReadJob>) {
+fn serve(shared: &Shared) {
     let mut responses = Responses::default();
-    while let Ok(first) = requests.recv() {
-        let begin = Instant::now();
-        let more = || (begin.elapsed() < BATCH_TIME).then(|| requests.try_recv().ok()).flatten();
-        for request in std::iter::once(first).chain(std::iter::from_fn(more)) {
-            if matches!(request.read, None | Some(Read::Users(_))) || request.is_background() {
-                // This read may be slow, so publish finished responses first.
+    while let Some(first) = shared.wait() {
+        let (begin, batch_priority) = (Instant::now(), first.0);
+        let mut next = Some(first);
+        while let Some((priority, since, job)) = next {
+            let may_be_slow = matches!(job.read, None | Some(Read::Users(_) | Read::Scan(_)));
+            if may_be_slow || priority != batch_priority || priority == Priority::Background {
                 responses.publish();
             }
-            RUNNING_SINCE.set(request.is_background().then(Instant::now));
-            let result = match &request.read {
-                Some(read) => Ok(Outcome::Rows(request.view.execute(request.raft_group, read))),
-                None => {
-                    let opened = request
-                        .view
-                        .alarm()
-                        .check_read(request.view.open_raft_group(request.raft_group));
-                    opened.map(|opened| Outcome::RaftGroup(Box::new(opened)))
-                }
-            };
-            responses.push(request.done, result);
+            RUNNING_SINCE.set((priority == Priority::Background).then(Instant::now));
+            let result = job.execute(since.elapsed());
+            responses.push(job.done, result);
+            let mut state = shared.lock();
+            state.queue.finish(priority);
+            next = if begin.elapsed() < BATCH_TIME { state.queue.start() } else { None };
         }
         responses.publish();
     }

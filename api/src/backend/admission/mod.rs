@@ -1,5 +1,5 @@
-//! Admission of HTTP sends (docs/reference/http-api.md#backpressure). A send takes room in three nested windows, and waits
-//! in FIFO order at each one that is full:
+//! Admission of HTTP sends and syncs (docs/reference/http-api.md#backpressure). A send takes room in three nested windows,
+//! and waits in FIFO order at each one that is full:
 //!
 //! ```text
 //! one caller's sends to one channel, or its batches ─► all sends of that caller ─► all callers
@@ -7,8 +7,11 @@
 //! A window limits how much of the next one's queue its owner can occupy. So a throttled channel does not block its
 //! caller's other sends, and busy callers get equal shares however many connections they open.
 //!
+//! Syncs have one window of their own. A sync reads from many Raft groups, so it is admitted as a whole: rejecting one
+//! of its reads would waste the others. The excess waits before it is rejected, which paces callers that retry at once.
+//!
 //! A shard and its thread for large calls have one set of windows each. Together they use at most half of the
-//! shard's budget for sends; the rest is left to SDK clients.
+//! shard's budgets for sends and requests; the rest is left to SDK clients and other routes.
 
 use std::{cell::RefCell, collections::VecDeque, net::IpAddr};
 
@@ -22,9 +25,13 @@ const TOTAL_UNITS: usize = 2_048;
 const CALLER_UNITS: usize = 1_024;
 const BATCH_UNITS: usize = 256;
 const CHANNEL_UNITS: usize = 64;
+/// The most syncs in flight: enough to hide the round trips between nodes, and few enough to keep turns short.
+const SYNC_COUNT_MAX: usize = 64;
+/// The assumed bytes of a sync's shard requests, beyond those that its body lists.
+const SYNC_SIZE: usize = 32 << 10;
 
-/// A send whose turn comes later than this is rejected, so a backlog does not outlive the load. No timer is needed:
-/// the sends ahead of it time out.
+/// A request whose turn comes later than this is rejected, so a backlog does not outlive the load. No timer is needed:
+/// the requests ahead of it time out.
 const WAIT_MS_MAX: u64 = 2_000;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -33,16 +40,17 @@ enum Scope {
     Batches(IpAddr),
     Caller(IpAddr),
     Total,
+    Syncs,
 }
 
 impl Scope {
-    /// An empty window takes a send of any size.
+    /// An empty window takes a request of any size.
     fn has_room(&self, used: usize, units: usize) -> bool {
         let limit = match self {
             Self::Channel(..) => CHANNEL_UNITS,
             Self::Batches(_) => BATCH_UNITS,
             Self::Caller(_) => CALLER_UNITS,
-            Self::Total => TOTAL_UNITS,
+            Self::Total | Self::Syncs => TOTAL_UNITS,
         };
         used == 0 || used + units <= limit
     }
@@ -57,7 +65,8 @@ struct Window {
 pub(crate) struct Admission {
     /// Only windows in use.
     windows: RefCell<Map<Scope, Window>>,
-    unit_size: usize,
+    send_unit_size: usize,
+    sync_unit_size: usize,
 }
 
 /// Room in one window, released on drop.
@@ -73,9 +82,11 @@ pub(crate) struct Reservation<'a> {
 pub(crate) type Permit<'a> = [Reservation<'a>; 3];
 
 impl Admission {
-    /// `sends_limit`: the shard's budget for sends, in bytes.
-    pub(crate) fn new(sends_limit: usize) -> Self {
-        Self { windows: RefCell::default(), unit_size: (sends_limit / 4 / TOTAL_UNITS).max(1) }
+    /// Takes the shard's budgets for sends and requests, in bytes.
+    pub(crate) fn new(sends_limit: usize, requests_limit: usize) -> Self {
+        let [send_unit_size, sync_unit_size] =
+            [sends_limit, requests_limit].map(|limit| (limit / 4 / TOTAL_UNITS).max(1));
+        Self { windows: RefCell::default(), send_unit_size, sync_unit_size }
     }
 
     pub(crate) async fn admit(
@@ -106,8 +117,23 @@ impl Admission {
         ]
     }
 
+    /// Waits for room for a sync, which holds it until it has its response.
+    pub(crate) async fn admit_sync(
+        &self,
+        now_ms: impl Fn() -> u64,
+        body_size: usize,
+    ) -> Result<Reservation<'_>, Rejection> {
+        let deadline_ms = now_ms() + WAIT_MS_MAX;
+        let reservation = self.reserve(Scope::Syncs, SYNC_SIZE + body_size).await;
+        if now_ms() > deadline_ms { Err(Rejection::Overload) } else { Ok(reservation) }
+    }
+
     async fn reserve(&self, scope: Scope, size: usize) -> Reservation<'_> {
-        let units = size.div_ceil(self.unit_size).max(1);
+        let units = if scope == Scope::Syncs {
+            size.div_ceil(self.sync_unit_size).max(TOTAL_UNITS / SYNC_COUNT_MAX)
+        } else {
+            size.div_ceil(self.send_unit_size).max(1)
+        };
         let grant = self.take_or_enqueue(&scope, units);
         let mut reservation = Reservation { admission: self, scope, units, grant };
         if let Some(grant) = &mut reservation.grant {

@@ -1,12 +1,15 @@
 use std::cell::Cell;
 
 use futures::{FutureExt as _, future::LocalBoxFuture};
+use http::{HeaderMap, StatusCode, header::RETRY_AFTER};
+use jindou_core::request::{Failure, Reply};
 
 use super::*;
+use crate::testing;
 
 const SENDS_LIMIT: usize = 64 << 20;
 
-type Pending<'a> = LocalBoxFuture<'a, Result<Permit<'a>, Rejection>>;
+type Pending<'a, T = Permit<'a>> = LocalBoxFuture<'a, Result<T, Rejection>>;
 
 struct Fixture {
     admission: Admission,
@@ -15,7 +18,7 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        Self { admission: Admission::new(SENDS_LIMIT), now_ms: Cell::new(0) }
+        Self { admission: Admission::new(SENDS_LIMIT, SENDS_LIMIT), now_ms: Cell::new(0) }
     }
 
     fn send(&self, caller: u8, channel: usize, size: usize) -> Pending<'_> {
@@ -30,8 +33,8 @@ fn address(caller: u8) -> IpAddr {
     [10, 0, 0, caller].into()
 }
 
-/// Polls each send once, removes those that are decided, and returns the permits.
-fn admitted<'a>(sends: &mut Vec<Pending<'a>>) -> Vec<Permit<'a>> {
+/// Polls each request once, removes those that are decided, and returns the permits.
+fn admitted<T>(sends: &mut Vec<Pending<'_, T>>) -> Vec<T> {
     let mut permits = Vec::new();
     sends.retain_mut(|send| send.now_or_never().map(|result| permits.extend(result)).is_none());
     permits
@@ -86,4 +89,64 @@ fn cancelled_sends_release_capacity() {
     drop(sends.remove(0));
     assert_eq!(admitted(&mut sends).len(), 1);
     assert!(fixture.admission.windows.borrow().is_empty());
+}
+
+fn syncs<'a>(
+    admission: &'a Admission,
+    now_ms: &'a Cell<u64>,
+    count: usize,
+) -> Vec<Pending<'a, Reservation<'a>>> {
+    (0..count).map(|_| admission.admit_sync(move || now_ms.get(), 0).boxed_local()).collect()
+}
+
+#[test]
+fn excess_syncs_wait_and_expire_without_delaying_sends() {
+    let fixture = Fixture::new();
+    let mut waiting = syncs(&fixture.admission, &fixture.now_ms, 1_000);
+    let mut running = admitted(&mut waiting);
+    assert_eq!(running.len(), SYNC_COUNT_MAX);
+    assert_eq!(admitted(&mut vec![fixture.send(1, 0, 100)]).len(), 1);
+    running.pop();
+    running.extend(admitted(&mut waiting));
+    assert_eq!((running.len(), waiting.len()), (SYNC_COUNT_MAX, 999 - SYNC_COUNT_MAX));
+    fixture.now_ms.set(WAIT_MS_MAX + 1);
+    running.pop();
+    assert!(admitted(&mut waiting).is_empty() && waiting.is_empty());
+}
+
+#[test]
+fn syncs_fit_a_small_budget() {
+    let (admission, now_ms) = (Admission::new(SENDS_LIMIT, 4 * 8 * SYNC_SIZE), Cell::new(0));
+    assert_eq!(admitted(&mut syncs(&admission, &now_ms, 100)).len(), 8);
+}
+
+#[test]
+fn read_routes_report_overload_and_only_syncs_wait() {
+    let body = r#"{"uid":"u","login_uid":"u","msg_count":1,"channel_id":"g","channel_type":2,
+        "client_msg_no":"n","message_seqs":[1],"channels":[{"channel_id":"g","channel_type":2}]}"#;
+    let fixture = testing::Fixture::with_responder(|_, _| Reply::Failed(Failure::Busy));
+    let now_ms = Cell::new(0);
+    for (method, path, waits) in [
+        ("POST", "/conversation/sync", true),
+        ("POST", "/conversation/syncByChannels", true),
+        ("POST", "/conversation/syncMessages", true),
+        ("POST", "/conversation/channels", false),
+        ("POST", "/message/sync", false),
+        ("POST", "/channel/messagesync", false),
+        ("POST", "/messages", false),
+        ("POST", "/message", false),
+        ("POST", "/message/eventsync", false),
+        ("GET", "/message/byclientmsgno?channel_id=g&channel_type=2&client_msg_no=n", false),
+        ("GET", "/channel/last_message?channel_id=g&channel_type=2&login_uid=u", false),
+    ] {
+        let running = admitted(&mut syncs(&fixture.api.state.admission, &now_ms, SYNC_COUNT_MAX));
+        let request = testing::request(method, path, body, HeaderMap::new());
+        let mut call = fixture.api.handle(request).boxed_local();
+        let early = (&mut call).now_or_never();
+        assert_eq!(early.is_none(), waits, "{path}");
+        drop(running);
+        let response = early.or_else(|| call.now_or_never());
+        let found = response.map(|it| (it.status, it.headers.contains_key(RETRY_AFTER)));
+        assert_eq!(found, Some((StatusCode::SERVICE_UNAVAILABLE, true)), "{path}");
+    }
 }

@@ -8,6 +8,7 @@ use crate::{
         },
         message::sync_messages::{self, SyncMessagesBody},
     },
+    protocol::response::ApiError,
     route_spec::{post, routes},
 };
 
@@ -17,22 +18,25 @@ routes! { |api, req|
     post("/conversation/sync", "A user's conversations with their newest messages")
         .with_content_epoch()
         .with_body::<SyncBody>(r#"{"uid":"u1","msg_count":3,"page":1,"page_size":100}"#)
-        => conversation::sync(api, req).await,
+        => api.run_sync(req, conversation::sync).await,
     post("/conversation/syncByChannels", "The conversations of these channels")
         .with_body::<ByChannelsBody>(
             r#"{"uid":"u1","channels":[{"channel_id":"g1","channel_type":2}],"msg_count":15}"#,
-        ) => conversation::sync_by_channels(api, req).await,
+        ) => api.run_sync(req, conversation::sync_by_channels).await,
     post("/conversation/channels", "The channels of a user's conversations")
-        .with_body::<UidBody>(r#"{"uid":"u1"}"#) => conversation::channels(api, req).await,
+        .with_body::<UidBody>(r#"{"uid":"u1"}"#)
+        => conversation::channels(api, req).await.map_err(ApiError::for_read),
     post("/conversation/syncMessages", "Messages of many channels")
         .with_body::<SyncMessagesBody>(
             r#"{"uid":"u1","channels":[{"channel_id":"g1","channel_type":2,"last_msg_seq":1}]}"#,
-        ) => sync_messages::sync_messages(api, req).await,
+        ) => api.run_sync(req, sync_messages::sync_messages).await,
     post("/conversations/clearUnread", "Mark a conversation as read")
-        .with_body::<ReadBody>(SEEN) => read_position::clear_unread(api, req).await,
+        .with_body::<ReadBody>(SEEN)
+        => read_position::clear_unread(api, req).await.map_err(ApiError::for_read),
     post("/conversations/setUnread", "Set the unread count")
         .with_body::<ReadBody>(r#"{"uid":"u1","channel_id":"g1","channel_type":2,"unread":2}"#)
-        => read_position::set_unread(api, req).await,
+        => read_position::set_unread(api, req).await.map_err(ApiError::for_read),
     post("/conversations/delete", "Hide a conversation until a new message arrives")
-        .with_body::<ReadBody>(SEEN) => read_position::delete(api, req).await,
+        .with_body::<ReadBody>(SEEN)
+        => read_position::delete(api, req).await.map_err(ApiError::for_read),
 }

@@ -11,6 +11,7 @@ use crate::{
         },
         stream::{self, EventBody, EventSyncBody},
     },
+    protocol::response::ApiError,
     route_spec::{Ports::Api, get, post, post_both, routes},
 };
 
@@ -28,7 +29,7 @@ routes! { |api, req|
         ) => send::send_batch(api, req).await,
     post("/message/sync", "Fetch missed command messages of a user or device")
         .with_body::<CommandsBody>(r#"{"uid":"u1","limit":200,"device_id":"d1"}"#)
-        => command_sync::sync(api, req).await,
+        => command_sync::sync(api, req).await.map_err(ApiError::for_read),
     post("/message/syncack", "Acknowledge the commands of the last sync")
         .with_body::<AckBody>(r#"{"uid":"u1","last_message_seq":1,"device_id":"d1"}"#)
         => command_sync::ack(api, req).await,
@@ -36,33 +37,35 @@ routes! { |api, req|
         .with_content_epoch()
         .with_body::<MessagesBody>(
             r#"{"login_uid":"u1","channel_id":"g1","channel_type":2,"message_seqs":[1,2]}"#,
-        ) => lookup::messages(api, req).await,
+        ) => lookup::messages(api, req).await.map_err(ApiError::for_read),
     post("/message", "A message by ID or client message number")
         .with_body::<MessageBody>(
             r#"{"login_uid":"u1","channel_id":"g1","channel_type":2,"client_msg_no":"n1"}"#,
-        ) => lookup::message(api, req).await,
+        ) => lookup::message(api, req).await.map_err(ApiError::for_read),
     get(Api, "/message/byclientmsgno", "The oldest message with a client number")
         .with("channel_id=g1&channel_type=2&client_msg_no=n1")
-        => lookup::by_client_msg_no(api, req).await,
+        => lookup::by_client_msg_no(api, req).await.map_err(ApiError::for_read),
     get(Api, "/channel/last_message", "The newest message of a channel")
         .with("channel_id=g1&channel_type=2&login_uid=u1")
-        => history::last_message(api, req).await,
+        => history::last_message(api, req).await.map_err(ApiError::for_read),
     get(Api, "/channel/max_message_seq", "The seq of the newest message")
         .with("channel_id=g1&channel_type=2&login_uid=u1")
-        => history::max_message_seq(api, req).await,
+        => history::max_message_seq(api, req).await.map_err(ApiError::for_read),
     post("/channel/messagesync", "A page of a channel's messages")
         .with_content_epoch()
         .with_body::<SyncBody>(
             r#"{"login_uid":"u1","channel_id":"g1","channel_type":2,"start_message_seq":40,
               "limit":3,"pull_mode":0}"#,
-        ) => history::sync(api, req).await,
+        ) => history::sync(api, req).await.map_err(ApiError::for_read),
     post("/message/event", "Append an event to a stream")
         .with_body::<EventBody>(
             r#"{"channel_id":"g1","channel_type":2,"client_msg_no":"c1","event_id":"e1",
               "event_type":"stream.delta","payload":{"kind":"text","delta":"Hel"}}"#,
         ) => stream::event(api, req).await,
     post("/message/eventsync", "The last event of each substream")
-        .with_body::<EventSyncBody>(EVENT_SYNC) => stream::event_sync(api, req).await,
+        .with_body::<EventSyncBody>(EVENT_SYNC)
+        => stream::event_sync(api, req).await.map_err(ApiError::for_read),
     post_both(Read(CONTENTS), "/cluster/message/eventsync", "As /message/eventsync")
-        .with_body::<EventSyncBody>(EVENT_SYNC) => stream::event_sync(api, req).await,
+        .with_body::<EventSyncBody>(EVENT_SYNC)
+        => stream::event_sync(api, req).await.map_err(ApiError::for_read),
 }

@@ -10,6 +10,7 @@ mod history;
 mod history_reads;
 mod history_replies;
 mod permits;
+mod read_queue;
 pub(crate) mod stream;
 mod tail;
 pub(crate) mod user;
@@ -20,10 +21,14 @@ use self::{
     clock_cache::{ClockCache, Found},
     history::HistoryCache,
     history_reads::{MessagesRead, SummariesRead},
+    read_queue::{ReadQueue, Work},
     stream::Stream,
     user::User,
 };
-use super::{context::Context, invariants::Audit, routing::Caller, schedule::Status, task::Task};
+use super::{
+    context::Context, invariants::Audit, memory::Memory, routing::Caller, schedule::Status,
+    task::Task,
+};
 use crate::{
     effect::{Effect, ReadId},
     model::{
@@ -59,6 +64,7 @@ pub(crate) struct StateCache {
     streams: ClockCache<StreamKey, Stream, Task>,
     history: HistoryCache,
     reads: Reads,
+    queue: ReadQueue,
     /// The time of the last access (`Now::mono_ms`), and whether the caches have been shrunk since.
     used_ms: u64,
     is_idle: bool,
@@ -327,7 +333,7 @@ impl StateCache {
 
     // ---- storage reads ----
 
-    /// Starts a read that bypasses the caches.
+    /// Starts a read that bypasses the caches. One for an API caller may be queued or rejected.
     pub(crate) fn read(
         &mut self,
         ctx: &mut Context,
@@ -335,12 +341,22 @@ impl StateCache {
         read: Read,
         purpose: ReadPurpose,
     ) {
-        self.reads.begin(ctx, raft_group, read, purpose);
+        match purpose.caller() {
+            Some(caller) => self.submit(ctx, caller, raft_group, Work::Read(read, purpose)),
+            None => self.reads.begin(ctx, raft_group, read, purpose),
+        }
     }
 
     /// Handles the result of a read.
     pub(crate) fn on_rows(&mut self, ctx: &mut Context, id: ReadId, rows: Rows) -> Option<Loaded> {
+        self.on_read_finished(ctx, id);
         let purpose = self.reads.open.swap_remove(&id)?;
+        if matches!(rows, Rows::Expired)
+            && let Some(caller) = purpose.caller()
+        {
+            read_queue::reject(ctx, caller);
+            return None;
+        }
         let woken = match (purpose, rows) {
             (ReadPurpose::Channel(id), Rows::Channel(rows)) => {
                 let channel = Channel::new(id.clone(), rows);
@@ -400,13 +416,23 @@ impl StateCache {
     }
 
     pub(crate) fn report(&self, status: &mut Status) {
-        let Self { channels: _, users: _, streams: _, history: _, reads, used_ms: _, is_idle: _ } =
-            self;
+        let Self {
+            channels: _,
+            users: _,
+            streams: _,
+            history: _,
+            reads,
+            queue,
+            used_ms: _,
+            is_idle: _,
+        } = self;
+        status.needs_housekeeping_if(|| queue.has_waiting());
         status.wake_at(reads.failed.front().map(|(due_ms, _)| *due_ms));
         status.wake_at(self.idle_at_ms());
     }
 
-    pub(crate) fn check_invariants(&self, audit: &mut Audit) {
+    pub(crate) fn check_invariants(&self, memory: &Memory, audit: &mut Audit) {
+        assert_eq!(memory.reads.used(), self.queue.check_invariants(), "bytes of queued reads");
         let mut record_hold = |task: &Task| {
             if let Task::FanOut(fan_out) = task {
                 audit.holds.push(fan_out.completion);
@@ -503,6 +529,7 @@ impl StateCache {
 pub(super) fn failure_of(rows: &Rows) -> &str {
     match rows {
         Rows::Failed(error) => error,
+        Rows::Expired => "the read expired in the storage queue",
         Rows::Channel(_)
         | Rows::User(_)
         | Rows::Users(_)

@@ -18,6 +18,8 @@ pub(crate) struct Memory {
     pub(crate) joins: Account,
     /// Changes to stored messages that this shard has yet to answer as their leader.
     pub(crate) changes: Account,
+    /// API reads that wait for their turn in storage.
+    pub(crate) reads: Account,
     pub(crate) admission: Account,
     /// Retained delivery batches, except bulk ones, which channel windows limit.
     pub(crate) direct: Account,
@@ -44,6 +46,7 @@ impl Memory {
             requests: account(Queue::Requests, 1),
             joins: account(Queue::Requests, 2),
             changes: account(Queue::Requests, 2),
+            reads: account(Queue::Requests, 2),
             admission: account(Queue::Admission, 1),
             direct: account(Queue::Delivery, 2),
             stalled: account(Queue::Delivery, 2),
@@ -62,6 +65,7 @@ impl Memory {
             requests,
             joins,
             changes,
+            reads,
             admission,
             direct,
             stalled,
@@ -77,6 +81,7 @@ impl Memory {
             requests,
             joins,
             changes,
+            reads,
             admission,
             direct,
             stalled,

@@ -26,7 +26,7 @@ requests! {
         format: format::INITIAL,
         size: 0,
         adds_data: false,
-        serve: |shard, incoming| shard.read_conversations(incoming, &uid),
+        serve: |shard, (caller, _)| shard.read_conversations(caller, uid),
     }
     Summaries { uid, items } => {
         format: format::INITIAL,
@@ -94,8 +94,11 @@ commands! {
 }
 
 impl Shard {
-    fn read_conversations(&mut self, incoming: Incoming<'_>, uid: &Name) {
-        self.reply_from_user(incoming, uid, |user| Reply::Conversations(user.conversations()));
+    fn read_conversations(&mut self, caller: Caller, uid: Name) {
+        let raft_group = self.ctx.raft_group_of(&uid);
+        if check_lease(&mut self.ctx, caller, raft_group) {
+            self.cache.read_conversations(&mut self.ctx, caller, uid);
+        }
     }
 
     /// Reads a user's conversation summaries for channels in one Raft group.

@@ -1,9 +1,12 @@
 //! Reads of stored messages, and the manager's searches.
 
-use super::{check_lease, table::requests};
+use super::{
+    check_lease,
+    table::{Incoming, requests},
+};
 use crate::{
     model::{
-        id::RaftGroupId,
+        id::{ChannelId, RaftGroupId},
         row::{MessageSelector, Read},
         scan::ScanQuery,
     },
@@ -17,9 +20,7 @@ requests! {
         format: format::INITIAL,
         size: 0,
         adds_data: false,
-        serve: |shard, incoming| {
-            shard.reply_from_channel(incoming, &channel, |c| Reply::LastSeq(c.last_seq));
-        },
+        serve: |shard, incoming| shard.read_last_seq(incoming, channel),
     }
     Messages { channel, first, last, count_max, from_start } => {
         format: format::INITIAL,
@@ -32,7 +33,7 @@ requests! {
     }
     Find { channel, selectors } => {
         format: format::INITIAL,
-        size: selectors.iter().map(selector_size).sum(),
+        size: selectors.iter().map(MessageSelector::size).sum(),
         adds_data: false,
         serve: |shard, (caller, _)| {
             let selection = Selection::Find(selectors);
@@ -43,7 +44,7 @@ requests! {
         format: format::CHANGES,
         size: match &read.selection {
             Selection::Range { .. } => 0,
-            Selection::Find(selectors) => selectors.iter().map(selector_size).sum(),
+            Selection::Find(selectors) => selectors.iter().map(MessageSelector::size).sum(),
         },
         adds_data: false,
         serve: |shard, (caller, _)| shard.read_as(caller, *read),
@@ -57,6 +58,16 @@ requests! {
 }
 
 impl Shard {
+    fn read_last_seq(&mut self, incoming: Incoming<'_>, channel: ChannelId) {
+        let raft_group = self.ctx.raft_group_of(&channel.id);
+        // Sends wait for the last seq of a command channel.
+        if channel.command_base().is_some() || self.cache.loaded_channel(&channel).is_some() {
+            self.reply_from_channel(incoming, &channel, |c| Reply::LastSeq(c.last_seq));
+        } else if check_lease(&mut self.ctx, incoming.0, raft_group) {
+            self.cache.queue_channel_load(&mut self.ctx, incoming, channel);
+        }
+    }
+
     fn read_as(&mut self, caller: Caller, ReadAs { reader, channel, selection }: ReadAs) {
         let ctx = &mut self.ctx;
         let raft_group = channel.raft_group(ctx.settings.raft_group_count);
@@ -81,13 +92,6 @@ impl Shard {
         if check_lease(ctx, caller, raft_group) {
             self.cache.read_uncached(ctx, caller, (raft_group, reader, read));
         }
-    }
-}
-
-fn selector_size(selector: &MessageSelector) -> usize {
-    match selector {
-        MessageSelector::Seq(_) | MessageSelector::Id(_) => 16,
-        MessageSelector::Newest(number) | MessageSelector::Oldest(number) => 16 + number.len(),
     }
 }
 

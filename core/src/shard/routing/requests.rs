@@ -289,6 +289,7 @@ impl Context {
         // "Busy" promises that nothing changed, but an earlier transmission may have taken effect.
         if open.transmissions > 1
             && matches!(response, ShardResponse::Reply(Reply::Failed(Failure::Busy)))
+            && !matches!(&*open.request, ShardRequest::Api(request) if request.is_queued_read())
         {
             response = ShardResponse::Reply(Reply::Failed(Failure::Timeout));
         }

@@ -32,6 +32,11 @@ pub(crate) enum Task {
     Envelope(Envelope),
     /// A send whose channel is loaded.
     Send(Arc<SendTask>, Epoch),
+    /// A user whose conversations an API caller has requested is loaded.
+    Conversations {
+        caller: Caller,
+        uid: Name,
+    },
     /// The visitor of this channel is loaded, and may have no conversation with it.
     OpenForVisitor(ChannelId),
     /// A message whose base channel is loaded, or led here.

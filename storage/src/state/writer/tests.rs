@@ -132,6 +132,21 @@ fn only_dependent_reads_force_a_commit() {
 }
 
 #[test]
+fn only_api_reads_expire() {
+    let dir = tempfile::tempdir().unwrap();
+    let Harness { writer, .. } = Harness::open(dir.path());
+    let load = Read::Find { channel: ChannelId::new("g", 2), selectors: Vec::new() };
+    let api = Read::Viewed { reader: "".into(), read: Box::new(load.clone()) };
+    for (read, waited_s, expires) in [(&api, 0, false), (&api, 5, true), (&load, 5, false)] {
+        let since = Instant::now().checked_sub(Duration::from_secs(waited_s)).unwrap();
+        let (view, read) = (Arc::new(writer.new_view()), Some(read.clone()));
+        let job = |done| ReadJob { view, raft_group: OTHER, read, done };
+        let outcome = wait(|done| writer.readers.read(since, job(done))).unwrap();
+        assert_eq!(matches!(outcome, Outcome::Rows(Rows::Expired)), expires, "{outcome:?}");
+    }
+}
+
+#[test]
 fn early_fsync_is_skipped_under_backlog() {
     let dir = tempfile::tempdir().unwrap();
     let mut harness = Harness::open(dir.path());
