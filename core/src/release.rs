@@ -33,7 +33,7 @@ pub const PREVIOUS: Release = {
 };
 
 /// This build.
-pub const CURRENT: Release = Release { name: "unreleased", ..PREVIOUS };
+pub const CURRENT: Release = Release { name: "unreleased", data_format: 11, ..PREVIOUS };
 
 /// Entry formats, named for what they introduced. A command, request or envelope declares the first
 /// format whose nodes all understand it.

@@ -71,18 +71,21 @@ impl Writer {
     }
 
     /// Writes a length-prefixed string in a value.
-    pub(crate) fn string(mut self, string: &str) -> Self {
-        let mut rest = string.len();
+    pub(crate) fn string(self, string: &str) -> Self {
+        self.varint(string.len() as u64).bytes(string.as_bytes())
+    }
+
+    /// Writes a number as LEB128.
+    pub(crate) fn varint(mut self, mut rest: u64) -> Self {
         loop {
             // Seven payload bits and a continuation bit.
             let low = u8::try_from(rest & 0x7f).unwrap_or(0);
             rest >>= 7;
             self.0.push(if rest == 0 { low } else { low | 0x80 });
             if rest == 0 {
-                break;
+                return self;
             }
         }
-        self.bytes(string.as_bytes())
     }
 
     pub(crate) fn finish(self) -> Vec<u8> {
@@ -192,6 +195,18 @@ impl<'a> Cursor<'a> {
     /// Consumes the remaining bytes.
     pub(crate) fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
+    }
+
+    pub(crate) fn varint(&mut self) -> Option<u64> {
+        let mut number = 0;
+        for shift in (0..64).step_by(7) {
+            let byte = self.u8()?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte & 0x80 == 0 {
+                return Some(number);
+            }
+        }
+        None
     }
 
     /// Reads a length-prefixed string in a value.

@@ -39,6 +39,7 @@ const HASHES: [u128; FORMAT_VERSION as usize] = [
     110_852_929_240_539_051_818_157_204_591_685_581_190,
     110_852_929_240_539_051_818_157_204_591_685_581_190,
     30_597_821_853_594_783_765_088_999_915_619_042_882,
+    30_597_821_853_594_783_765_088_999_915_619_042_882,
 ];
 
 fn fixture(version: u32) -> std::path::PathBuf {
@@ -233,6 +234,7 @@ fn options(path: &Path) -> StorageOptions {
         layout: SlotLayout::one_to_one(64),
         partitioning: Partitioning::AtLeast(1),
         state_cache_size: 32 << 20,
+        buffer_size_max: u64::MAX,
         open_count_max: jindou_storage::OPEN_COUNT_MAX,
         wal_count: 0,
         state_sync_interval: Duration::from_secs(5),

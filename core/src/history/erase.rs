@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Abort, ChannelSet, Store, StoreResult,
+    Abort, Candidates, ChannelSet, Store, StoreResult,
     draft::Draft,
     keys::{self, UserIndex},
     limits::{PAGE_SIZE_FULL, SCAN_CHANNELS_MAX, TRACE_USERS_MAX, WORK_MAX},
+    store::next_channels,
     values::User,
     view::View,
 };
@@ -32,7 +33,8 @@ pub(super) fn traces(
         return Err(ChangeError::Invalid.into());
     }
     let count = SCAN_CHANNELS_MAX.min(4 * SCAN_CHANNELS_MAX / uids.len());
-    let page = store.channels(ChannelSet::All, scan.after.as_ref(), count)?;
+    let wanted = (Candidates::TracesOf(uids), ChannelSet::All);
+    let page = next_channels(store, wanted, scan.after.as_ref(), count)?;
     let (mut traces, mut size, mut stream_work) = (Vec::new(), 0, 0);
     for channel in &page {
         let view = View::open(store, channel, time)?;
@@ -73,7 +75,8 @@ impl View<'_> {
         Ok(senders)
     }
 
-    /// Tombstones count, so this may stay true after an erasure.
+    /// Tombstones count, so this may stay true after an erasure. [`Candidates::TracesOf`] must
+    /// cover every case.
     fn has_data_of(&self, uid: &str) -> StoreResult<bool> {
         let first_reaction = || self.user_rows(UserIndex::Reactions, uid, self.state.swept).next();
         Ok(self.store.last_sent(self.channel, uid)? > self.state.swept

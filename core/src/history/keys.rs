@@ -106,6 +106,17 @@ pub(super) fn user(uid: &str) -> Key {
     [b"u", clamp(uid)].concat()
 }
 
+/// The user whose data an extra row shows the channel to have. Hidden messages imply a `u` row.
+pub fn uid_of_extra(key: &[u8]) -> Option<&[u8]> {
+    match key.split_first()? {
+        (b'u', uid) => Some(uid),
+        (&tag, rest) if tag == UserIndex::Reactions as u8 => {
+            rest.get(8..rest.len().checked_sub(8)?)
+        }
+        _ => None,
+    }
+}
+
 /// The uid is hashed because erasure accepts any length.
 pub(super) fn stream_cursor(uid: &str) -> Key {
     [b"e".as_slice(), &SipHasher13::new().hash(uid.as_bytes()).as_bytes()].concat()

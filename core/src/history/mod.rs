@@ -22,6 +22,7 @@ mod sweep;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod triggers;
 mod user_view;
 mod values;
 mod view;
@@ -32,9 +33,11 @@ use std::collections::BTreeMap;
 pub use self::values::fuzz_row;
 use self::{draft::Draft, view::View};
 pub use self::{
+    keys::uid_of_extra,
     read_viewed::read_viewed,
-    store::{ChannelSet, Store, StoreError, StoreIter, StoreResult},
+    store::{Candidates, ChannelSet, Store, StoreError, StoreIter, StoreResult},
     timers::expiry_row,
+    triggers::Triggers,
     user_view::{hidden_seqs, user_floor},
 };
 use crate::{

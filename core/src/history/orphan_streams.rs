@@ -1,9 +1,13 @@
 //! Applies `max_age` to streams without a stored message, which no sweep finds.
 //!
-//! Streams have no index by age. Every pass examines a channel that has only a few. A larger one is
-//! walked in steps, and rarely enough that each stream is read a constant number of times.
+//! Streams have no index by age. A channel with only a few is examined once the oldest is due. A
+//! larger one is walked in steps, and rarely enough that each stream is read a constant number of
+//! times.
 
-use super::{StoreResult, draft::Draft, keys, limits::PATCH_STREAMS_FULL, view::View};
+use super::{
+    StoreResult, draft::Draft, keys, limits::PATCH_STREAMS_FULL, retention::stored_before,
+    view::View,
+};
 use crate::model::id::Name;
 
 /// Streams examined by the first step of a walk, and by each later one.
@@ -19,7 +23,31 @@ struct Step {
     next: Option<Name>,
 }
 
+pub(super) fn walk_interval(max_age: u64) -> u64 {
+    max_age.div_ceil(WALKS_PER_MAX_AGE)
+}
+
 impl View<'_> {
+    /// The Unix time of the oldest stream if there are few. Otherwise that of the last walk, or 0
+    /// if a step is due under any `max_age`.
+    pub(super) fn stream_times(&self) -> StoreResult<(Option<u64>, Option<u64>)> {
+        if let Some(time) = self.get::<u64>(keys::STREAM_WALK_TIME)? {
+            let is_walking = self.get::<String>(keys::STREAM_WALK_CURSOR)?.is_some();
+            return Ok((None, Some(if is_walking { 0 } else { time })));
+        }
+        let (mut oldest_ms, mut after) = (None, None);
+        for _ in 0..FIRST_STEP_STREAMS {
+            let Some((client_msg_no, head)) = self.next_stream(after.as_ref())? else {
+                return Ok((oldest_ms.map(|ms: i64| stored_before(ms / 1000)), None));
+            };
+            if head.claimed_ms > 0 && oldest_ms.is_none_or(|ms| head.claimed_ms < ms) {
+                oldest_ms = Some(head.claimed_ms);
+            }
+            after = Some(client_msg_no);
+        }
+        Ok((None, Some(0)))
+    }
+
     pub(super) fn has_orphan_work(&self, max_age: u64) -> StoreResult<bool> {
         Ok(self.orphan_step(max_age)?.is_some())
     }
@@ -33,7 +61,7 @@ impl View<'_> {
         let mut after = None;
         if let Some(time) = walked_at {
             after = self.get::<String>(keys::STREAM_WALK_CURSOR)?.map(Name::from);
-            let due_at = time.saturating_add(max_age.div_ceil(WALKS_PER_MAX_AGE));
+            let due_at = time.saturating_add(walk_interval(max_age));
             if after.is_none() && !self.has_reached(due_at) {
                 return Ok(None);
             }
@@ -77,7 +105,7 @@ impl Draft<'_> {
         }
         self.deleted_streams.extend(step.orphans);
         let Some(next) = step.next else {
-            // A channel that fits one step is examined by every pass again.
+            // A channel that fits one step needs no more walks.
             let key = if step.is_first { keys::STREAM_WALK_TIME } else { keys::STREAM_WALK_CURSOR };
             self.delete(key.into());
             return Ok(false);

@@ -1,15 +1,17 @@
 //! The channel floor: explicit trims, policies, and the scan for channels that need maintenance.
 
 use super::{
-    ChannelSet, Store, StoreResult,
+    Candidates, ChannelSet, Store, StoreResult, Triggers,
     draft::Draft,
     limits::{SCAN_CHANNELS_MAX, WORK_MAX},
+    store::next_channels,
     view::View,
 };
 use crate::model::change::{
     Change, ChangeKind, ChangeTime, Changed, ChannelScan, Due, Page, Policy,
 };
 
+/// [`Triggers::of`] must foresee every condition here.
 pub(super) fn due(
     store: &dyn Store,
     scan: &ChannelScan,
@@ -21,7 +23,8 @@ pub(super) fn due(
         Policy { max_age: 0, .. } => ChannelSet::WithHistory,
         Policy { .. } => ChannelSet::WithContent,
     };
-    let page = store.channels(set, scan.after.as_ref(), SCAN_CHANNELS_MAX)?;
+    let wanted = (Candidates::Due(Triggers::limits(cluster, time)), set);
+    let page = next_channels(store, wanted, scan.after.as_ref(), SCAN_CHANNELS_MAX)?;
     let mut next = page.get(SCAN_CHANNELS_MAX - 1);
     let (mut channels, mut work) = (Vec::new(), 0);
     for channel in &page {
@@ -44,11 +47,14 @@ pub(super) fn due(
     Ok(Page::Due { channels, next: next.cloned() })
 }
 
+/// A message may have been stored at the very end of its timestamp's second.
+pub(super) fn stored_before(timestamp: i64) -> u64 {
+    timestamp.max(0).cast_unsigned() + 1
+}
+
 impl View<'_> {
-    /// A message may have been stored at the very end of its timestamp's second.
     pub(super) fn is_older(&self, timestamp: i64, max_age: u64) -> bool {
-        let stored_before = timestamp.max(0).cast_unsigned() + 1;
-        self.has_reached(stored_before.saturating_add(max_age))
+        self.has_reached(stored_before(timestamp).saturating_add(max_age))
     }
 
     fn floor_by_count(&self, policy: Policy) -> StoreResult<u64> {

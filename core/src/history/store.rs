@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
+use super::Triggers;
 use crate::model::{
     change::HistoryState,
     channel_info::List,
@@ -55,6 +56,15 @@ pub trait Store {
         after: Option<&ChannelId>,
         count_max: usize,
     ) -> StoreResult<Vec<ChannelId>>;
+    /// Like [`Self::channels`], from an index. `None` if there is none, or it would not help.
+    fn candidates(
+        &self,
+        _wanted: Candidates<'_>,
+        _after: Option<&ChannelId>,
+        _count_max: usize,
+    ) -> StoreResult<Option<Vec<ChannelId>>> {
+        Ok(None)
+    }
     /// The entry time of the oldest queued webhook event, in Unix ms.
     fn oldest_webhook_ms(&self) -> StoreResult<Option<i64>>;
 }
@@ -69,4 +79,26 @@ pub enum ChannelSet {
     WithContent,
     /// Those, and channels with lists.
     All,
+}
+
+/// Channels that an index must list. It may list others too.
+#[derive(Clone, Copy, Debug)]
+pub enum Candidates<'a> {
+    /// Those with a position at or below one of these limits.
+    Due(Triggers),
+    /// Those in which one of the users has sent a message, is on a list, has a stream, or has a row
+    /// according to [`super::uid_of_extra`].
+    TracesOf(&'a [Name]),
+}
+
+/// The next candidates, or else the next channels of a set that contains them. Both are in storage
+/// order, so each continues the other's pages.
+pub(super) fn next_channels(
+    store: &dyn Store,
+    (wanted, set): (Candidates<'_>, ChannelSet),
+    after: Option<&ChannelId>,
+    count_max: usize,
+) -> StoreResult<Vec<ChannelId>> {
+    let indexed = store.candidates(wanted, after, count_max)?;
+    indexed.map_or_else(|| store.channels(set, after, count_max), Ok)
 }

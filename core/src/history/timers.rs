@@ -39,11 +39,17 @@ impl View<'_> {
     }
 
     pub(super) fn has_timer_work(&self) -> StoreResult<bool> {
-        if self.has_reached(self.head.timers) {
-            return Ok(true);
-        }
+        Ok(self.next_timer()?.is_some_and(|time| time == 0 || self.has_reached(time)))
+    }
+
+    /// The Unix time of the next work, or 0 if the queue must be moved.
+    pub(super) fn next_timer(&self) -> StoreResult<Option<u64>> {
         let queue = self.unscheduled(IDLE_QUEUE_MAX + 1)?;
-        Ok(queue.len() > IDLE_QUEUE_MAX || queue.iter().any(|(_, time)| self.has_reached(*time)))
+        if queue.len() > IDLE_QUEUE_MAX {
+            return Ok(Some(0));
+        }
+        let times = queue.into_iter().map(|(_, time)| time).chain([self.head.timers]);
+        Ok(times.filter(|time| *time > 0).min())
     }
 }
 

@@ -1,15 +1,16 @@
 //! Message scans over one channel or all channels of a Raft group.
 //!
-//! No index orders messages by ID across channels. A cross-channel scan visits each channel and
-//! reads only messages that can still reach the top results: within a channel, IDs increase with
-//! seq, except among concurrent sends. An exact ID is looked up in the message index instead.
+//! No index orders messages by ID across channels. A cross-channel scan visits channels in storage
+//! order and reads only messages that can still reach the top results: within a channel, IDs
+//! increase with seq, except among concurrent sends. An exact ID is looked up in the message index
+//! instead. The channel index narrows a scan that has a sender or no filter at all.
 
-use std::ops::Bound;
+use std::{ops::Bound, slice};
 
 use bytes::Bytes;
-use fjall::UserKey;
+use fjall::{UserKey, UserValue};
 use jindou_core::{
-    history::ChannelSet,
+    history::{Candidates, ChannelSet},
     model::{
         id::ChannelId,
         message::SharedMessage,
@@ -17,7 +18,7 @@ use jindou_core::{
     },
 };
 
-use super::{KeyRange, PageBudget, PageRequest, Result, channel_ids, cursor};
+use super::{KeyRange, PageBudget, PageRequest, Result, Selection, channel_ids, cursor};
 use crate::keyspace::{Table, message, sent};
 
 /// How many positions a message may be out of ID order.
@@ -142,24 +143,46 @@ impl<'a> Search<'a> {
     /// Scans all channels, optionally after one. Returns the resume key.
     fn channels(&mut self, mut after: Option<ChannelId>) -> Result<Option<Vec<u8>>> {
         let PageRequest { source, raft_group, .. } = *self.page;
+        if let Some(selection) = self.selection()
+            && let Some(channels) =
+                source.select(raft_group, selection, after.as_ref(), usize::MAX)?
+        {
+            return self.visit(&channels);
+        }
         let set = ChannelSet::WithHistory;
         loop {
             let mut channels = channel_ids(source, raft_group, set, after.as_ref(), CHANNEL_BATCH)?;
-            for channel in &channels {
-                if let Some(stopped) = self.channel(channel, None)? {
-                    return Ok(Some(stopped));
-                }
-                if !self.budget.can_examine() {
-                    // This cursor marks the channel as exhausted in the scan direction.
-                    let done = if self.wanted.newest_first { 0 } else { u64::MAX };
-                    return message::key(raft_group, channel, done).map(Some);
-                }
-            }
-            if channels.len() < CHANNEL_BATCH {
-                return Ok(None);
+            let stopped = self.visit(&channels)?;
+            if stopped.is_some() || channels.len() < CHANNEL_BATCH {
+                return Ok(stopped);
             }
             after = channels.pop();
         }
+    }
+
+    fn selection(&self) -> Option<Selection<'a>> {
+        let MessageQuery { newest_first, filter } = *self.wanted;
+        if let Some(from) = &filter.from {
+            return Some(Selection::History(Candidates::TracesOf(slice::from_ref(from))));
+        }
+        let (above, count) = (self.above, self.count_max);
+        let below = if newest_first { self.below } else { above };
+        filter.matches_all().then_some(Selection::Newest { above, below, count })
+    }
+
+    /// Returns a resume key if it stops early.
+    fn visit(&mut self, channels: &[ChannelId]) -> Result<Option<Vec<u8>>> {
+        for channel in channels {
+            if let Some(stopped) = self.channel(channel, None)? {
+                return Ok(Some(stopped));
+            }
+            if !self.budget.can_examine() {
+                // This cursor marks the channel as exhausted in the scan direction.
+                let done = if self.wanted.newest_first { 0 } else { u64::MAX };
+                return message::key(self.page.raft_group, channel, done).map(Some);
+            }
+        }
+        Ok(None)
     }
 
     /// Scans one channel, optionally after a seq. Returns a resume key if it stops early.
@@ -241,7 +264,7 @@ impl<'a> Search<'a> {
         let mut rows = self.page.messages_above(channel, self.page.floor(channel)?)?;
         let Some(oldest) = rows.next() else { return Ok(None) };
         let newest = rows.next_back();
-        let message = |(key, value): (UserKey, fjall::UserValue)| read(channel, &key, &value);
+        let message = |(key, value): (UserKey, UserValue)| read(channel, &key, &value);
         let (_, oldest) = oldest.and_then(message)?;
         let newest = match newest {
             Some(row) => row.and_then(message)?.1,
@@ -324,6 +347,21 @@ impl<'a> Search<'a> {
             }
         }
     }
+}
+
+/// The highest ID that a scan can find among a channel's messages, which are given newest first.
+pub(crate) fn highest_id(
+    rows: impl Iterator<Item = Result<(UserKey, UserValue)>>,
+) -> Result<Option<i64>> {
+    let mut highest = None;
+    for (_, row) in (0..=DISORDER_MAX).zip(rows) {
+        let Some(id) = message::id_of(&row?.1) else { break };
+        if Some(id.saturating_add(DISORDER_MS_MAX << ID_TIME_SHIFT)) < highest {
+            break;
+        }
+        highest = highest.max(Some(id));
+    }
+    Ok(highest)
 }
 
 /// The highest seq that can match the sender filter; `None` if that sender has no messages here.

@@ -15,14 +15,20 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use fjall::{UserKey, UserValue};
-use jindou_core::model::{
-    change::HistoryState,
-    id::{ChannelId, RaftGroupId},
-    row::Timestamps,
-    scan::{Scan, ScanPage, ScanQuery, TimeRange},
+use jindou_core::{
+    history::Candidates,
+    model::{
+        change::HistoryState,
+        id::{ChannelId, RaftGroupId},
+        row::Timestamps,
+        scan::{Scan, ScanPage, ScanQuery, TimeRange},
+    },
 };
 
-pub(crate) use self::enumerate::{beyond, channel_ids};
+pub(crate) use self::{
+    enumerate::{beyond, channel_ids},
+    messages::highest_id,
+};
 use crate::{
     error::StorageError,
     keyspace::{
@@ -59,6 +65,30 @@ pub(crate) trait RowSource {
     fn value(&self, table: Table, key: &[u8]) -> Result<Option<UserValue>>;
     /// Candidate seqs for a message ID, in any channel.
     fn candidate_seqs(&self, raft_group: RaftGroupId, id: i64) -> Result<Vec<u64>>;
+    /// The next channels in storage order that may be in a selection. `None` if all must be
+    /// visited.
+    fn select(
+        &self,
+        _raft_group: RaftGroupId,
+        _selection: Selection<'_>,
+        _after: Option<&ChannelId>,
+        _count_max: usize,
+    ) -> Result<Option<Vec<ChannelId>>> {
+        Ok(None)
+    }
+}
+
+/// The channels that a query needs.
+#[derive(Clone, Copy)]
+pub(crate) enum Selection<'a> {
+    History(Candidates<'a>),
+    /// Those with the `count` highest IDs between the exclusive bounds, among the channels after the
+    /// cursor. With equal bounds, all that have a higher ID.
+    Newest {
+        above: i64,
+        below: i64,
+        count: usize,
+    },
 }
 
 pub(crate) fn history_state(

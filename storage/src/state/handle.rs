@@ -44,9 +44,11 @@ pub struct StateOptions {
     pub install_path: PathBuf,
     /// The Raft groups in this database. Default: all.
     pub partition: Partition,
-    /// Block cache. Default 32 MiB. [`PartitionedState`](super::PartitionedState) derives it from
-    /// the partition count if it is 0.
+    /// Block cache. Default 32 MiB.
     pub cache_size: u64,
+    /// Memory for memtables and queued rows, to which [`PartitionedState`](super::PartitionedState)
+    /// lowers their limits. Default: unlimited.
+    pub buffer_size_max: u64,
     /// Maximum open table and blob files. Default 512.
     pub open_count_max: usize,
     /// The size at which the memtable of messages is sealed and flushed; a quarter of it for the
@@ -60,7 +62,8 @@ pub struct StateOptions {
     /// Bytes written between syncs. Default 6 MiB, so that the log is purged before a WAL needs a
     /// checkpoint.
     pub sync_size_max: u64,
-    /// After this long without writes, memtables that pin at least 1 MiB are flushed. Default 10 s.
+    /// After this long without writes, memtables that pin at least 1 MiB are flushed, and a
+    /// channel is summarized. Default 10 s.
     pub idle_timeout: Duration,
     /// Called on the state thread after twice the idle timeout.
     pub on_idle: OnIdle,
@@ -78,6 +81,7 @@ impl StateOptions {
             install_path,
             partition: Partition::SOLE,
             cache_size: 32 << 20,
+            buffer_size_max: u64::MAX,
             open_count_max: 512,
             memtable_size_max: 32 << 20,
             index_buffer_max: 128 << 10,

@@ -2,17 +2,20 @@
 //! implementation.
 
 mod bloom_filter;
+mod channel_index;
 mod handle;
 pub(crate) mod hash;
 mod keyspace_options;
 mod message_index;
 mod messages;
 mod migrate;
+mod open_exports;
 pub(crate) mod partition;
 mod pending;
 mod prefix_scanner;
 pub(crate) mod purge;
 pub(crate) mod read;
+mod read_priority;
 mod reader_pool;
 mod request;
 pub(crate) mod snapshot;
@@ -56,6 +59,8 @@ pub struct SnapshotReader {
     pub applied: Option<LogId>,
     /// The last membership in it.
     pub membership: Option<Bytes>,
+    /// Earlier snapshots retain too much memory, so this one has no rows and [`Self::next`] fails.
+    pub is_refused: bool,
     next: Box<dyn FnMut(Done) + Send>,
 }
 
@@ -66,7 +71,7 @@ impl SnapshotReader {
         membership: Option<Bytes>,
         next: Box<dyn FnMut(Done) + Send>,
     ) -> Self {
-        Self { raft_group, applied, membership, next }
+        Self { raft_group, applied, membership, is_refused: false, next }
     }
 
     /// Requests the next chunk. Responds with [`Outcome::Chunk`](crate::Outcome::Chunk), which is
@@ -105,6 +110,7 @@ pub trait StateStorage: Send + Sync {
 
     /// Reads rows. Responds with [`Outcome::Rows`](crate::Outcome::Rows); errors arrive as
     /// [`Rows::Failed`](jindou_core::model::row::Rows::Failed), which can be passed straight to the shard.
+    /// Reads may complete out of order, and an API caller's may expire.
     fn read(&self, raft_group: RaftGroupId, read: Read, done: Done);
 
     /// Loads the state needed to start a Raft group. Responds with
@@ -140,6 +146,6 @@ pub trait StateStorage: Send + Sync {
 
     /// Whether a Raft group must pause applying, because the queue of its partition is full.
     fn is_congested(&self, _raft_group: RaftGroupId) -> bool {
-        self.queue_size() > Partition::SOLE.queue_size_max()
+        self.queue_size() > Partition::SOLE.queue_size_max(u64::MAX)
     }
 }

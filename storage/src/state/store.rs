@@ -8,7 +8,8 @@ use jindou_core::model::id::RaftGroupId;
 use super::{
     Partition, StateOptions,
     bloom_filter::{DirtyWords, PrefixFilter},
-    keyspace_options::{range_options, table_options},
+    channel_index::{ChannelIndex, Update},
+    keyspace_options::{base_options, range_options, table_options},
     message_index::{IndexWriter, MessageIndex},
     migrate,
     pending::Pending,
@@ -18,6 +19,7 @@ use crate::{
     disk::{fatal_error::FatalAlarm, sync_marker::CommitTracker},
     error::{OpenError, StorageError},
     fjall_internals::{
+        catalog,
         database::{self, STATE_WORKER_COUNT},
         engine_log,
         flush_scheduler::{FlushScheduler, Sealer, WatchedKeyspace},
@@ -27,6 +29,7 @@ use crate::{
     keyspace::{
         Table,
         index::{
+            channel_index,
             lookup::{self, IndexEntry},
             prefix_filter,
         },
@@ -43,6 +46,7 @@ pub(super) struct Tables {
     pub(super) message_index: MessageIndex,
     pub(super) id_lookup: IdLookup,
     pub(super) filter: PrefixFilter,
+    pub(super) channel_index: Keyspace,
 }
 
 impl Tables {
@@ -90,6 +94,7 @@ pub(super) struct StateStore {
     pub(super) partition: Partition,
     tables: Tables,
     index_writer: IndexWriter,
+    pub(super) channel_index: ChannelIndex,
     commits: CommitTracker,
     /// Bytes committed since the last [`Self::sync`], which the log must retain. Runs count
     /// uncompressed.
@@ -103,6 +108,7 @@ impl StateStore {
     pub(super) fn open(options: &StateOptions, alarm: FatalAlarm) -> Result<Self, OpenError> {
         let failed = |e| OpenError::from_engine(&options.path, e);
         let (database, commits) = database::open(&options.path, Unsynced::Tail, || {
+            catalog::partition_all_levels(&options.path)?;
             Database::builder(&options.path)
                 .worker_threads(STATE_WORKER_COUNT)
                 .cache_size(options.cache_size)
@@ -129,6 +135,7 @@ impl StateStore {
             message_index: migrate::message_index::open(&database).map_err(failed)?,
             id_lookup: IdLookup::default(),
             filter,
+            channel_index: database.keyspace(channel_index::NAME, base_options).map_err(failed)?,
         };
         let mut watched: Vec<WatchedKeyspace> = Table::ALL
             .into_iter()
@@ -154,7 +161,8 @@ impl StateStore {
             })
             .collect();
         let MessageIndex { new, sorted } = &tables.message_index;
-        watched.extend([new, sorted, &tables.filter.keyspace].map(|keyspace| WatchedKeyspace {
+        let indexes = [new, sorted, &tables.filter.keyspace, &tables.channel_index];
+        watched.extend(indexes.map(|keyspace| WatchedKeyspace {
             keyspace: keyspace.clone(),
             memtable_size_max: options.memtable_size_max / 4,
         }));
@@ -171,6 +179,7 @@ impl StateStore {
         let mut store = Self {
             flush_scheduler,
             partition: options.partition,
+            channel_index: ChannelIndex::open(&tables, &view, options).map_err(found)?,
             tables,
             index_writer,
             commits,
@@ -195,6 +204,7 @@ impl StateStore {
         });
         rows.into_iter()
             .chain(index_entries)
+            .chain([(&self.tables.channel_index, raft_group.0.to_be_bytes().to_vec())])
             .map(|(keyspace, prefix)| (keyspace.clone(), prefix))
             .collect()
     }
@@ -212,8 +222,13 @@ impl StateStore {
         let mut changed = DirtyWords::default();
         let (logged_size, mut rows_size) = (pending.size(), 0);
         let mut size = self.index_writer.add(&mut batch, pending.index_entries());
+        let mut update = Update::default();
+        for raft_group in pending.applied().keys() {
+            self.index_group(*raft_group, &mut update);
+        }
         for row in pending.into_changes() {
             rows_size += row.size();
+            self.channel_index.observe(&row, &mut update);
             let keyspace = self.tables.get(row.table);
             match row.value {
                 Some(value) => {
@@ -227,12 +242,35 @@ impl StateStore {
             }
         }
         size += self.tables.filter.write(changed, &mut batch);
+        size += self.channel_index.write(update, &mut batch, &self.commits);
         for table in removed_from {
             self.commits.stamp(&mut batch, self.tables.get(table));
         }
         // Runs are smaller here than in the log.
         self.unsynced_size += logged_size.saturating_sub(rows_size);
         Ok(self.write(batch, size + rows_size)?)
+    }
+
+    /// Adds a Raft group to the channel index, unless it is there.
+    pub(super) fn index_group(&mut self, raft_group: RaftGroupId, update: &mut Update) {
+        if !self.channel_index.knows(raft_group) {
+            self.channel_index.add_group(
+                raft_group,
+                &self.tables,
+                &self.database.snapshot(),
+                update,
+            );
+        }
+    }
+
+    /// Commits an update of the channel index alone.
+    pub(super) fn commit_update(&mut self, update: Update) -> fjall::Result<()> {
+        if update.is_empty() {
+            return Ok(());
+        }
+        let mut batch = self.batch();
+        let size = self.channel_index.write(update, &mut batch, &self.commits);
+        self.write(batch, size)
     }
 
     /// Commits a prepared batch with the index entries of its messages.

@@ -14,6 +14,7 @@
     reason = "tests"
 )]
 
+mod channel_index;
 mod disk;
 mod history;
 mod kill;

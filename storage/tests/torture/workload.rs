@@ -17,7 +17,7 @@ use jindou_storage::{
     OnSynced, OpenError, Outcome, StateOptions, StateStorage, completions, wait,
 };
 
-use crate::{Reports, history, rng::Rng, wal_writer};
+use crate::{Reports, channel_index, history, rng::Rng, wal_writer};
 
 /// The exit code after a failed write, or a startup on a full disk.
 pub(crate) const FATAL: i32 = 17;
@@ -112,6 +112,7 @@ fn persist(raft_group: RaftGroupId, index: u64) -> Persist {
         Row::Received { source: RaftGroupId(1), index },
     ];
     rows.extend(history::rows(index));
+    rows.extend(channel_index::rows(index));
     let target = RaftGroupId(2);
     if has_outbox(index) {
         rows.push(Row::Outbox { target, index, changes: Some(Bytes::from_static(b"changes")) });
@@ -281,6 +282,7 @@ impl Workload<'_> {
         };
         let applied = check_rows(group, &rows);
         history::check(self.state, RaftGroupId(group), applied);
+        channel_index::check(self.state, RaftGroupId(group), applied);
         assert!(
             applied >= reported("synced"),
             "{applied} applied, {} reported durable",

@@ -18,7 +18,7 @@ use super::chunk::{self, CHUNK_SIZE_MAX};
 use crate::{
     keyspace::{Stored, Table, index::lookup::IndexEntry},
     scan::KeyRange,
-    state::{bloom_filter::DirtyWords, store::StateStore},
+    state::{bloom_filter::DirtyWords, channel_index::Update, store::StateStore},
 };
 
 /// Old rows deleted per step.
@@ -79,6 +79,7 @@ impl Replacement {
     ) -> Result<Option<Replaced>, String> {
         let text = |e: fjall::Error| e.to_string();
         if let Some(removed) = &mut self.deletion {
+            store.channel_index.remove_group(self.raft_group);
             if removed.step(self.raft_group, store).map_err(text)? {
                 self.deletion = None;
             }
@@ -86,6 +87,11 @@ impl Replacement {
         }
         if !self.add_chunk(store)? {
             return Ok(None);
+        }
+        if self.applied.is_some() {
+            let mut update = Update::default();
+            store.index_group(self.raft_group, &mut update);
+            store.commit_update(update).map_err(text)?;
         }
         let mut batch = store.batch();
         for (key, value) in mem::take(&mut self.last) {

@@ -3,7 +3,7 @@
 //! a commit only if it depends on pending rows.
 //!
 //! While a snapshot is being installed, that Raft group's requests are deferred; other groups are
-//! served between steps.
+//! served between steps. The channel index also does its background work here, in short steps.
 
 mod backup;
 mod task;
@@ -26,6 +26,7 @@ use jindou_core::model::id::{LogId, RaftGroupId};
 
 use super::{
     OnSynced, StateOptions,
+    open_exports::OpenExports,
     pending::Pending,
     read::Reader,
     reader_pool::{ReadJob, ReaderPool},
@@ -71,6 +72,7 @@ pub(super) struct StateWriter {
     readers: ReaderPool,
     store: StateStore,
     installs: Installs,
+    exports: OpenExports,
     removals: Arc<Removals>,
     feed: Arc<ChangeFeed>,
     /// Requests for Raft groups that are installing a snapshot.
@@ -135,6 +137,7 @@ impl StateWriter {
             store,
             deferred: installs.replacing().map(|raft_group| (raft_group, Vec::new())).collect(),
             installs,
+            exports: OpenExports::new(options.memtable_size_max),
             removals: options.removals.clone(),
             feed: options.feed.clone(),
             inbox,
@@ -186,6 +189,7 @@ impl StateWriter {
         self.view = None;
         self.sync_if_due();
         self.responses.publish();
+        self.step_index_if_due();
         self.write_back_if_due();
         if !self.deferred.is_empty() {
             self.step_install();
@@ -194,12 +198,17 @@ impl StateWriter {
         true
     }
 
-    /// Lets rows accumulate until the batch delay expires or an urgent request arrives.
+    /// Lets rows accumulate until the batch delay expires, an urgent request arrives or an index
+    /// step is due.
     fn wait_for_batch(&self) {
+        let until_step = || match self.index_step_at() {
+            Some(at) => at.checked_duration_since(Instant::now()),
+            None => Some(Duration::MAX),
+        };
         while !self.inbox.is_urgent.swap(false, Ordering::Acquire)
-            && let Some(left) = self.remaining_batch_delay()
+            && let Some((left, until_step)) = self.remaining_batch_delay().zip(until_step())
         {
-            thread::park_timeout(left);
+            thread::park_timeout(left.min(until_step));
         }
     }
 
@@ -214,7 +223,8 @@ impl StateWriter {
     /// are dropped.
     fn next(&mut self) -> Option<Option<Request>> {
         let requests = &self.inbox.requests;
-        let request = match self.sync_at {
+        let deadline = self.sync_at.into_iter().chain(self.index_step_at()).min();
+        let request = match deadline {
             _ if !self.deferred.is_empty() => requests.try_recv().map_err(|e| match e {
                 TryRecvError::Empty => RecvTimeoutError::Timeout,
                 TryRecvError::Disconnected => RecvTimeoutError::Disconnected,
@@ -226,7 +236,7 @@ impl StateWriter {
         match request {
             Ok(request) => Some(Some(request)),
             Err(RecvTimeoutError::Timeout) => {
-                if self.sync_at.is_none() && self.deferred.is_empty() {
+                if deadline.is_none() && self.deferred.is_empty() {
                     self.on_idle.call();
                     self.is_idle = true;
                 }
@@ -302,19 +312,24 @@ impl StateWriter {
             return;
         }
         match query {
-            Query::Hash => export::hash(self.new_view(), raft_group, done),
+            Query::Hash => {
+                let view = self.new_view();
+                export::hash(&mut self.exports, view, raft_group, done);
+            }
             Query::Snapshot => {
-                let reader = export::snapshot(self.new_view(), raft_group);
+                let view = self.new_view();
+                let reader = export::snapshot(&mut self.exports, view, raft_group);
                 self.responses.push(done, reader.map(Outcome::Snapshot));
             }
             Query::Read(read) => {
                 let view = self.view.take().unwrap_or_else(|| Arc::new(self.new_view()));
                 self.view = Some(view.clone());
-                self.readers.read(ReadJob { view, raft_group, read: Some(read), done });
+                let job = ReadJob { view, raft_group, read: Some(read), done };
+                self.readers.read(Instant::now(), job);
             }
             Query::Open => {
                 let view = Arc::new(self.new_view());
-                self.readers.read(ReadJob { view, raft_group, read: None, done });
+                self.readers.read(Instant::now(), ReadJob { view, raft_group, read: None, done });
             }
         }
     }
@@ -367,6 +382,25 @@ impl StateWriter {
                 self.commit();
             }
             Err(failure) => self.reject_deferred(&failure),
+        }
+    }
+
+    fn index_step_at(&self) -> Option<Instant> {
+        let has_failed = self.failure.is_some() || self.alarm.raised().is_some();
+        self.store.channel_index.step_at().filter(|_| !has_failed)
+    }
+
+    /// Pending rows need no commit first: theirs will queue their channels again.
+    fn step_index_if_due(&mut self) {
+        let now = Instant::now();
+        if self.index_step_at().is_none_or(|at| at > now) {
+            return;
+        }
+        self.is_idle = false;
+        let view = self.new_view();
+        let update = self.store.channel_index.step(&view, now);
+        if let Err(e) = self.store.commit_update(update) {
+            self.poison(&e.to_string());
         }
     }
 
