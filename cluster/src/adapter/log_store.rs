@@ -52,6 +52,8 @@ pub(crate) struct LogCore {
     tail_size: usize,
     /// Bytes that were appended since the last purge.
     grown_size: usize,
+    /// openraft has been asked to purge up to this index, even if a member needs the entries.
+    pub(crate) required_purge: Option<u64>,
     prefetch: Prefetch,
 }
 

@@ -336,6 +336,10 @@ impl ReplicaClient {
         let SnapshotData::Reader(mut reader) = snapshot.snapshot else {
             return Err(network_error("snapshot has no rows"));
         };
+        if reader.is_refused {
+            // The receiver stays free for other senders until the retry.
+            return Err(network_error("too many snapshots are being sent"));
+        }
         self.transfers.set(self.transfers.get() + 1);
         let transfer =
             SnapshotId { node: self.node, term: vote.leader_id.term, count: self.transfers.get() };
@@ -431,8 +435,17 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
                 if number == 0 && size > ANNOUNCED_SIZE {
                     self.announce(request.vote, timeout);
                 }
-                let appended = self.append(request, timeout);
+                // openraft postpones a purge for as long as a stream is behind it, which a slow one
+                // may always be. After an error, it purges and sends a snapshot.
+                let required_purge = self.log.borrow().required_purge;
+                let is_purging = request
+                    .entries
+                    .first()
+                    .is_some_and(|first| Some(first.log_id.index) <= required_purge);
+                let appended = (!is_purging).then(|| self.append(request, timeout));
                 (size, async move {
+                    let appended =
+                        appended.ok_or_else(|| network_error("entries are being purged"))?;
                     let result = appended.await?;
                     let whole = result == Ok(last);
                     Ok((result, whole))

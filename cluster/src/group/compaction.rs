@@ -1,9 +1,9 @@
-//! Raft log retention: purges entries whose effects are durable in the state store.
+//! Raft log compaction: purges entries whose effects are durable in the state store.
 
 use std::{rc::Rc, time::Duration};
 
 use jindou_core::model::id::{LogId, RaftGroupId};
-use openraft::{AsyncRuntime, errors::Fatal};
+use openraft::{AsyncRuntime, errors::Fatal, storage::RaftLogStorage as _};
 
 use crate::{
     Options, Runtime,
@@ -13,40 +13,48 @@ use crate::{
     types::{TypeConfig, to_raft},
 };
 
-/// A single-voter group whose log has grown by this many bytes since the last purge retains only
+/// Entries that a purge leaves although no member needs them.
+const KEEP_COUNT_QUIET: u64 = 64;
+/// A group whose log has grown by this many bytes since the last purge leaves only
 /// `KEEP_COUNT_BUSY` entries. Entries that stay in the write-ahead log for long are written a
 /// second time, into the database.
 const BUSY_SIZE: usize = 128 << 10;
 const KEEP_COUNT_BUSY: u64 = 4;
+/// A log with more applied entries than this is compacted after a restart even if it is idle.
+const LONG_COUNT: u64 = 4 * KEEP_COUNT_QUIET;
+/// How often groups are compacted without a sync of the state store.
+const INTERVAL_MS: u64 = 1_000;
 
-/// How much of the log a purge leaves, in entries.
+/// The positions that decide a purge.
 #[derive(Clone, Copy)]
-struct Retention {
-    keep_count: u64,
-    purge_count_min: u64,
+struct LogUsage {
+    durable: u64,
+    purged: Option<u64>,
+    /// See [`Group::first_needed`].
+    first_needed: Option<u64>,
+    grown_size: usize,
 }
 
-impl Retention {
-    fn new(options: &Options, is_sole_voter: bool, grown_size: usize) -> Self {
-        let (keep_count, purge_count_min) = if !is_sole_voter {
-            (options.keep_count, options.purge_count_min)
-        } else if grown_size < BUSY_SIZE {
-            (options.keep_count_single_node, options.purge_count_min)
+impl LogUsage {
+    /// The index up to which to purge, if a purge is due. It never exceeds `durable`.
+    fn purge_index(self, options: &Options) -> Option<u64> {
+        let (keep_count, purge_count_min) = if self.grown_size < BUSY_SIZE {
+            (KEEP_COUNT_QUIET, options.purge_count_min)
         } else {
             (KEEP_COUNT_BUSY, 0)
         };
-        Self { keep_count, purge_count_min }
-    }
-
-    /// The index up to which to purge, if a purge is due. It never exceeds `durable`.
-    fn purge_index(self, durable: u64, purged: Option<u64>) -> Option<u64> {
-        let upto = durable.saturating_sub(self.keep_count);
-        let next = purged.map_or(0, |index| index + 1);
-        (upto >= next.saturating_add(self.purge_count_min)).then_some(upto)
+        let keeping = |count| (self.durable + 1).saturating_sub(count);
+        let first = match self.first_needed {
+            Some(needed) => needed.min(keeping(keep_count)).max(keeping(options.keep_count)),
+            None => keeping(keep_count),
+        };
+        let upto = first.checked_sub(1)?;
+        let next = self.purged.map_or(0, |index| index + 1);
+        (upto >= next.saturating_add(purge_count_min)).then_some(upto)
     }
 }
 
-/// A failed purge. The next sync of the state store retries it.
+/// A failed purge. The next compaction retries it.
 #[derive(Debug, thiserror::Error)]
 enum PurgeError {
     #[error(transparent)]
@@ -61,23 +69,35 @@ impl Groups {
     /// Compacts the logs of groups whose state is durable up to the given entries
     /// ([`jindou_storage::OnSynced`]). Groups of other shards are ignored.
     pub fn synced(&self, moved: &[(RaftGroupId, LogId)]) {
-        let options = &self.0.setup.options;
         for (raft_group, durable) in moved {
             if let Some(group) = self.group(*raft_group) {
-                let grown_size = group.log.borrow().grown_size();
-                group.compact(*durable, Retention::new(options, group.is_sole_voter(), grown_size));
+                group.shared.durable.set(Some(*durable));
+                group.compact(&self.0.setup.options);
             }
+        }
+    }
+
+    /// Retention also changes while a group is idle: with time, its members and free disk space.
+    pub(crate) fn compact_if_due(&self, groups: &[Rc<Group>], now_ms: u64) {
+        if now_ms < self.0.compact_at_ms.get() {
+            return;
+        }
+        self.0.compact_at_ms.set(now_ms + INTERVAL_MS);
+        for group in groups.iter().filter(|group| group.is_running() && !group.is_only_member()) {
+            group.compact(&self.0.setup.options);
         }
     }
 }
 
 impl Group {
-    /// Purges the log up to `durable`, whose effects are fsynced in the state store.
-    fn compact(self: &Rc<Self>, durable: LogId, retention: Retention) {
-        self.shared.durable.set(Some(durable));
-        let purged = self.log.borrow().purged_index();
-        let required = self.required_purge(durable, purged);
-        let Some(upto) = retention.purge_index(durable.index, purged).max(required) else { return };
+    /// Purges the entries that are fsynced in the state store and need not be retained.
+    fn compact(self: &Rc<Self>, options: &Options) {
+        let durable = self.shared.durable.get();
+        let first_needed = self.first_needed(durable.map_or(0, |at| at.index), options);
+        let Some(durable) = durable else { return self.sync_opened_state() };
+        let usage = self.log_usage(durable, first_needed);
+        let required = self.required_purge(durable, usage.purged);
+        let Some(upto) = usage.purge_index(options).max(required) else { return };
         if self.single_node.is_openraft_behind() {
             self.purge_single_node(upto);
             return;
@@ -85,16 +105,55 @@ impl Group {
         let Some(running) = self.compaction.try_start() else { return };
         let group = self.clone();
         spawn(async move {
-            if let Err(error) = group.purge(durable, upto).await {
-                tracing::debug!(group = %group.shared.group, %error, "log purge failed");
+            match group.purge(durable, upto).await {
+                Ok(()) => group.log.borrow_mut().required_purge = required,
+                Err(error) => {
+                    tracing::debug!(group = %group.shared.group, %error, "log purge failed")
+                }
             }
             drop(running);
         });
     }
 
-    /// The index up to which entries must go because they may hold removed content.
+    /// The state store reports only positions that have moved. So a group that is idle since it was
+    /// opened requests a sync itself, if it has a long log.
+    fn sync_opened_state(self: &Rc<Self>) {
+        let Some(opened_at) = self.shared.opened_at else { return };
+        let purged = self.log.borrow().purged_index();
+        let is_long = opened_at.index.saturating_sub(purged.unwrap_or(0)) > LONG_COUNT;
+        if !is_long && self.required_purge(opened_at, purged).is_none() {
+            return;
+        }
+        let Some(running) = self.compaction.try_start() else { return };
+        let group = self.clone();
+        spawn(async move {
+            if group.storage.request(|storage, done| storage.state.sync(done)).await.is_ok() {
+                group.shared.durable.update(|durable| durable.or(Some(opened_at)));
+            }
+            drop(running);
+        });
+    }
+
+    /// Drops what a closed replica has retained for others, because nothing would purge it later.
+    pub(crate) async fn compact_closed(&self, options: &Options) {
+        let Some(durable) = self.shared.durable.get() else { return };
+        if self.log_usage(durable, None).purge_index(options).is_some() {
+            // This only queues the request.
+            let _ = self.store.clone().purge(to_raft(durable)).await;
+        }
+    }
+
+    fn log_usage(&self, durable: LogId, first_needed: Option<u64>) -> LogUsage {
+        let log = self.log.borrow();
+        let (purged, grown_size) = (log.purged_index(), log.grown_size());
+        LogUsage { durable: durable.index, purged, first_needed, grown_size }
+    }
+
+    /// The index up to which entries must go even if a member needs them: they may hold removed
+    /// content, or exceed the node's size limit.
     fn required_purge(&self, durable: LogId, purged: Option<u64>) -> Option<u64> {
-        let target = self.storage.log.purge_target(self.shared.group.0)?.min(durable.index);
+        let (log, id) = (&self.storage.log, self.shared.group.0);
+        let target = log.purge_target(id).max(log.excess_index(id))?.min(durable.index);
         // The single-node path can purge only up to an entry of its term.
         let upto = if self.single_node.is_openraft_behind() { durable.index } else { target };
         (purged < Some(target)).then_some(upto)
@@ -119,15 +178,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retention_depends_on_followers_and_write_volume() {
-        let purge = |is_sole_voter, grown_size, purged| {
-            Retention::new(&Options::default(), is_sole_voter, grown_size)
-                .purge_index(20_000, purged)
+    fn purge_depends_on_followers_and_write_volume() {
+        let purge = |first_needed, grown_size, purged| {
+            LogUsage { durable: 20_000, purged, first_needed, grown_size }
+                .purge_index(&Options::default())
         };
-        assert_eq!(purge(false, BUSY_SIZE, Some(9_935)), Some(10_000));
-        assert_eq!(purge(false, BUSY_SIZE, Some(9_936)), None, "less than a batch");
-        assert_eq!(purge(true, 0, None), Some(19_936));
-        assert_eq!(purge(true, BUSY_SIZE, Some(19_995)), Some(19_996));
-        assert_eq!(purge(true, BUSY_SIZE, Some(19_996)), None);
+        assert_eq!(purge(Some(10_001), 0, Some(9_935)), Some(10_000));
+        assert_eq!(purge(Some(10_001), 0, Some(9_936)), None, "less than a batch");
+        assert_eq!(purge(Some(0), BUSY_SIZE, None), None);
+        assert_eq!(purge(Some(30_000), 0, None), Some(19_936));
+        assert_eq!(purge(None, 0, None), Some(19_936));
+        assert_eq!(purge(None, BUSY_SIZE, Some(19_995)), Some(19_996));
+        assert_eq!(purge(None, BUSY_SIZE, Some(19_996)), None);
     }
 }

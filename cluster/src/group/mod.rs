@@ -18,6 +18,7 @@ mod progress;
 mod propose;
 pub(crate) mod rejoin;
 mod replication_pause;
+mod retention;
 pub(crate) mod shared;
 mod single_node;
 pub(crate) mod status;
@@ -53,6 +54,7 @@ use crate::{
         lifecycle::Lifecycle,
         membership::MembershipState,
         progress::Progress,
+        retention::Retention,
         shared::GroupShared,
         single_node::SingleNodeWriter,
     },
@@ -85,6 +87,7 @@ pub(crate) struct Group {
     commit_announcer: CommitAnnouncer,
     membership: MembershipState,
     progress: RefCell<Progress>,
+    retention: RefCell<Retention>,
     /// Runs while deferred proposals are retried.
     waking: Exclusive,
     /// Runs while openraft purges the log.
@@ -141,6 +144,7 @@ impl Group {
             positions,
             election,
             progress: RefCell::default(),
+            retention: RefCell::new(Retention::new(last_at_open.is_some())),
             eligibility,
             promise,
             lifecycle: Lifecycle::default(),

@@ -60,6 +60,8 @@ pub(crate) struct GroupShared {
     closed: Cell<bool>,
     /// The last entry whose effects are durable in the state store.
     pub(crate) durable: Cell<Option<LogId>>,
+    /// The position that the state store had when the group was opened. It may not be durable.
+    pub(crate) opened_at: Option<LogId>,
     /// The last blank entry that this node proposed, i.e. the first of its term.
     blank: Cell<Option<LogId>>,
     /// Proposals that openraft has not completed.
@@ -84,6 +86,7 @@ impl GroupShared {
             awaited: RefCell::default(),
             closed: Cell::new(false),
             durable: Cell::new(None),
+            opened_at: applied,
             blank: Cell::new(None),
             in_flight: Cell::new(0),
             deferred: RefCell::default(),

@@ -347,6 +347,7 @@ impl Groups {
             group.shutdown().await;
             // Reopening reads the rows, so they must include every dispatched entry.
             group.shared.wait_all_applied().await;
+            group.compact_closed(&self.0.setup.options).await;
             self.0.registry.untrack_applied(id);
             self.0.registry.note_closed(id, self.0.liveness.now_ms());
         }

@@ -56,12 +56,16 @@ pub struct Options {
     pub tail_size_max: usize,
     /// The maximum size of one log read, or of one batch sent to a follower.
     pub read_size_max: usize,
-    /// Entries retained before the durable position, for lagging followers.
+    /// How long durable entries are retained although no member is known to need them. It covers
+    /// the time that a follower takes to notice an outage.
+    pub keep_ms: u64,
+    /// How long entries are retained for an offline member.
+    pub outage_ms: u64,
+    /// How long followers assume that a member is catching up after its return or promotion.
+    pub catch_up_ms: u64,
+    /// The most durable entries retained for other members. Tests lower it to force snapshots.
     pub keep_count: u64,
-    /// Entries retained by a single-voter group, unless the log has grown by `BUSY_SIZE` since the
-    /// last purge.
-    pub keep_count_single_node: u64,
-    /// The minimum number of entries per purge, with the same exception.
+    /// The minimum number of entries per purge, unless they are large.
     pub purge_count_min: u64,
     /// Seeds the election jitter.
     pub seed: u64,
@@ -75,8 +79,11 @@ impl Default for Options {
             response_ms: 2_000,
             tail_size_max: 128 << 10,
             read_size_max: 1 << 20,
-            keep_count: 10_000,
-            keep_count_single_node: 64,
+            keep_ms: 15_000,
+            // An hour, and time to restart.
+            outage_ms: 70 * 60_000,
+            catch_up_ms: 10 * 60_000,
+            keep_count: u64::MAX,
             purge_count_min: 64,
             seed: 0,
         }
@@ -145,6 +152,8 @@ pub(crate) struct Inner {
     /// Numbers the outgoing snapshots.
     transfers: Rc<Cell<u64>>,
     campaign_count: Rc<Cell<u64>>,
+    /// When the next periodic compaction is due.
+    pub(crate) compact_at_ms: Cell<u64>,
 }
 
 /// The Raft groups of one shard. Confined to the shard's thread; clones share state.
@@ -183,7 +192,7 @@ impl Groups {
             enable_elect: false,
             backoff: Some(BACKOFF.into()),
             snapshot_policy: SnapshotPolicy::Never,
-            // Purged by `Groups::synced` only.
+            // Purged by `group::compaction` only.
             max_in_snapshot_log_to_keep: u64::MAX,
             api_channel_size: Some(1_024),
             notification_channel_size: Some(1_024),
@@ -207,6 +216,7 @@ impl Groups {
             queued_frames: FrameQueue::default(),
             transfers: Rc::default(),
             campaign_count: Rc::default(),
+            compact_at_ms: Cell::default(),
         })))
     }
 

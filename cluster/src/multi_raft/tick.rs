@@ -59,7 +59,7 @@ impl Groups {
         }
     }
 
-    /// Drives elections, leases and post-commit heartbeats.
+    /// Drives elections, leases, post-commit heartbeats and log retention.
     /// Returns the deadline for the next call, or `u64::MAX` if this node is the sole voter of all
     /// its groups. Times are milliseconds of the owner's monotonic clock.
     pub fn tick(&self, now_ms: u64) -> u64 {
@@ -70,6 +70,7 @@ impl Groups {
         }
         let mut due_ms = u64::MAX;
         let groups: Vec<Rc<Group>> = self.0.registry.all();
+        self.compact_if_due(&groups, now_ms);
         for group in &groups {
             if group.is_removed() {
                 self.close_removed(group);

@@ -12,5 +12,6 @@ mod crash;
 mod failover;
 mod membership;
 mod replication;
+mod retention;
 mod single_node;
 mod support;

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use jindou_storage::Volume;
+use jindou_storage::{Storage, Volume};
 
 use super::{ballast::Ballast, policy::Space};
 use crate::{config::Config, node::health::NodeHealth};
@@ -41,12 +41,14 @@ impl Monitor {
     }
 
     /// Call once the storage is open. Polls now, and then until the process exits.
-    pub(in crate::node) fn start(mut self, partition_count: u16) -> io::Result<()> {
-        self.space.partition_count = partition_count;
+    pub(in crate::node) fn start(mut self, storage: &Storage) -> io::Result<()> {
+        self.space.partition_count = storage.partition_count();
+        let log = storage.log();
         let mut has_failed = false;
         let mut poll = move || match self.poll() {
             Ok(()) => {
                 has_failed = false;
+                log.set_size_max(self.space.log_size_max());
                 self.space.poll_interval()
             }
             Err(error) => {

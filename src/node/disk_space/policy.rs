@@ -39,6 +39,12 @@ impl Space {
         self.reserve + self.reserve / 4
     }
 
+    /// The limit for the Raft log, which shrinks as the log grows and the reserve nears. The lower bound spares
+    /// healthy followers a snapshot, and the upper one limits the startup time. Steps keep changes rare.
+    pub(super) fn log_size_max(self) -> u64 {
+        (self.free.saturating_sub(self.reserve) / 3 / (64 * MIB)).clamp(1, 256) * 64 * MIB
+    }
+
     pub(super) fn poll_interval(self) -> Duration {
         Duration::from_millis(
             (self.free.saturating_sub(self.reserve) / BYTES_PER_MS).clamp(20, 1_000),
@@ -92,6 +98,14 @@ mod tests {
         };
         let nodes = [(1, 1 << 36), (4, 1 << 36), (32, 1 << 36), (32, 0)];
         assert_eq!(nodes.map(ballast), [256, 640, 4_096, 64]);
+    }
+
+    #[test]
+    fn the_log_limit_follows_the_space_above_the_reserve() {
+        let limit = |mib| {
+            Space { free: mib * MIB, reserve: 1_024 * MIB, ..Space::default() }.log_size_max() / MIB
+        };
+        assert_eq!([0, 1_100, 4_096, 4_200, 1 << 20].map(limit), [64, 64, 1_024, 1_024, 16_384]);
     }
 
     #[test]

@@ -27,6 +27,8 @@ struct Inner {
     /// Writes that became durable.
     written: u64,
     failure: Option<StorageError>,
+    /// Applies to each group separately.
+    size_max: Option<u64>,
 }
 
 #[derive(Clone)]
@@ -240,6 +242,19 @@ impl LogStorage for MemoryLog {
 
     fn purge_to(&self, group: u16, index: u64, mark: Bytes, done: Done) {
         self.write(group, Write::Purge(index, mark), Some(done));
+    }
+
+    fn set_size_max(&self, size_max: u64) {
+        lock(&self.inner).size_max = Some(size_max);
+    }
+
+    fn excess_index(&self, group: u16) -> Option<u64> {
+        let inner = lock(&self.inner);
+        let (size_max, mut size) = (inner.size_max?, 0);
+        inner.visible.get(&group)?.entries.iter().rev().find_map(|(index, entry)| {
+            size += entry.len() as u64;
+            (size > size_max).then_some(*index)
+        })
     }
 
     fn save_committed(&self, group: u16, committed: Bytes) {

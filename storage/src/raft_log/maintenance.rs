@@ -4,7 +4,7 @@ use std::thread::{Builder, JoinHandle};
 
 use fjall::{
     Database, Keyspace, KeyspaceCreateOptions,
-    config::{CompressionPolicy, FilterPolicy},
+    config::{CompressionPolicy, FilterPolicy, PartitioningPolicy},
 };
 
 use crate::{
@@ -79,6 +79,10 @@ impl Maintenance {
         }
     }
 
+    pub(super) fn has_queued_jobs(&self) -> bool {
+        self.jobs.as_ref().is_some_and(|jobs| !jobs.is_empty())
+    }
+
     /// Returns a newly created or cleared keyspace, if any. An error from any job is fatal.
     pub(super) fn try_take_spare(&self) -> fjall::Result<Option<Keyspace>> {
         self.ready.try_recv().ok().transpose()
@@ -93,12 +97,13 @@ impl Maintenance {
 fn create(database: &Database, number: u64) -> fjall::Result<Keyspace> {
     let name = format!("{}{number}", log_generation::NAME_PREFIX);
     // Entries are short-lived and read by range, so filters and compression do not help. Memtables
-    // are rotated manually.
+    // are rotated manually. An unpartitioned index would stay in memory, for each of many generations.
     let keyspace = database.keyspace(&name, || {
         KeyspaceCreateOptions::default()
             .manual_journal_persist(true)
             .max_memtable_size(u64::MAX)
             .filter_policy(FilterPolicy::disabled())
+            .index_block_partitioning_policy(PartitioningPolicy::all(true))
             .data_block_compression_policy(CompressionPolicy::disabled())
     })?;
     // fjall does not fsync the new directory's parent.

@@ -103,6 +103,15 @@ pub trait LogStorage: Send + Sync {
         None
     }
 
+    /// Limits the bytes of all groups' entries. They enforce it through [`Self::excess_index`].
+    fn set_size_max(&self, _size_max: u64) {}
+
+    /// The index up to which a group's entries exceed the size limit, which evicts the oldest
+    /// entries first. The group treats it like [`Self::purge_target`].
+    fn excess_index(&self, _group: u16) -> Option<u64> {
+        None
+    }
+
     /// Records the commit position, best effort. It piggybacks on another fsync at most once per
     /// second, and is saved at shutdown.
     fn save_committed(&self, group: u16, committed: Bytes);

@@ -19,7 +19,7 @@ use super::{
     LogFull, LogOptions, LogState, LogStorage, OnFatal,
     batch::Batch,
     request::{Request, RequestSender, Shared, Task, entries_size},
-    store::LogStore,
+    store::{LogStore, SizeLimit},
     wal::{self, Wal, WalShared},
     wal_backlog::{Selection, WalBacklog},
 };
@@ -34,11 +34,14 @@ use crate::{
 /// How often commit positions are saved. They may be stale, because the next leader commits the
 /// remainder again.
 const COMMITTED_SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often an otherwise idle log continues to release generations.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The on-disk [`LogStorage`]: a handle to the log thread.
 pub struct DiskLog {
     pub(super) path: PathBuf,
     pub(super) purge_targets: Mutex<BTreeMap<u16, u64>>,
+    size_limit: Arc<SizeLimit>,
     pub(super) sender: RequestSender,
     pub(super) wal_states: Vec<Arc<WalShared>>,
     /// WALs not yet claimed by a shard.
@@ -74,6 +77,7 @@ impl DiskLog {
         let shared = Arc::new(Shared::default());
         shared.write_count.store(store.last_commit() + records, Ordering::Release);
         let alarm = FatalAlarm::new("log", &options.path, on_fatal);
+        let size_limit = store.size_limit();
         let writer = LogWriter {
             store,
             wals: wal_states.clone(),
@@ -107,6 +111,7 @@ impl DiskLog {
         Ok(Self {
             path: options.path.clone(),
             purge_targets: Mutex::default(),
+            size_limit,
             sender,
             wal_states,
             wals: Mutex::new(wals),
@@ -161,6 +166,20 @@ impl LogStorage for DiskLog {
 
     fn purge_target(&self, group: u16) -> Option<u64> {
         lock(&self.purge_targets).get(&group).copied()
+    }
+
+    fn set_size_max(&self, size_max: u64) {
+        if self.size_limit.set(size_max) {
+            let update = |store: &mut LogStore| {
+                store.update_excess();
+                Ok(())
+            };
+            self.sender.send(Request::Task(Box::new(update), None));
+        }
+    }
+
+    fn excess_index(&self, group: u16) -> Option<u64> {
+        self.size_limit.excess_index(group)
     }
 
     fn save_committed(&self, group: u16, committed: Bytes) {
@@ -269,6 +288,12 @@ impl LogWriter {
         }
         if let Some(request) = self.deferred.take() {
             return Some(request);
+        }
+        while self.failure.is_none() && self.store.release_backlog() {
+            if let Ok(request) = self.requests.recv_timeout(RELEASE_INTERVAL) {
+                self.is_idle = false;
+                return Some(request);
+            }
         }
         while self.failure.is_none() && (!self.is_idle || self.store.needs_idle_flush()) {
             match self.requests.recv_timeout(self.idle_timeout) {

@@ -223,6 +223,48 @@ fn slow_group_does_not_pin_generations() {
     assert_eq!(load(&log, &client, 1).tail, entries(7_496..7_500, 20_000));
 }
 
+#[test]
+fn size_limit_evicts_the_oldest_entries_also_after_a_restart() {
+    let (dir, client) = (tempfile::tempdir().unwrap(), Client::new());
+    let log = small_log(dir.path());
+    log.set_size_max(50_000);
+    // Each round fills a generation.
+    for index in 0..10 {
+        let group = if index < 2 { 2 } else { 1 };
+        append(&log, &client, group, index..index + 1, 10_000);
+        client.wait_all();
+    }
+    // Four full generations fit beside the one that has just begun.
+    assert_eq!([1, 2, 3].map(|group| log.excess_index(group)), [Some(4), Some(1), None]);
+    drop(log);
+    let log = small_log(dir.path());
+    // The shutdown began an empty generation.
+    for (size_max, expected) in [(0, Some(9)), (u64::MAX, None)] {
+        log.set_size_max(size_max);
+        load(&log, &client, 1);
+        assert_eq!(log.excess_index(1), expected, "an idle log with a limit of {size_max}");
+    }
+}
+
+/// A large purge is released in steps, which must continue without further requests.
+#[test]
+fn long_log_is_released_while_idle() {
+    let (dir, client) = (large_dir(), Client::new());
+    let log = DiskLog::open(&LogOptions::new(dir.path().to_owned()), no_failure()).unwrap();
+    for index in 0..20 {
+        append(&log, &client, 1, index..index + 1, 16 << 20);
+        client.wait_all();
+    }
+    log.purge_to(1, 19, Bytes::new(), client.done());
+    client.wait_all();
+    // At most the active generation and a few that were being flushed may keep their tables.
+    let end = Instant::now() + Duration::from_secs(30);
+    while disk_size(&dir.path().join("keyspaces")) > 64 << 20 {
+        assert!(Instant::now() < end, "generations were not released");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
 /// An idle log is fully flushed, so startup has nothing to replay.
 #[test]
 fn idle_log_flushes_memtables() {

@@ -25,6 +25,8 @@ use super::{
 
 const PING_INTERVAL: Duration = Duration::from_millis(100);
 const LINK_TIMEOUT_MS: u64 = 600;
+/// The time per byte on a throttled link: 20 kB/s.
+const THROTTLED_BYTE_TIME: Duration = Duration::from_micros(50);
 
 pub(crate) struct World {
     pub(crate) nodes: BTreeMap<NodeId, Groups>,
@@ -34,6 +36,8 @@ pub(crate) struct World {
     pub(crate) is_backlogged: bool,
     /// A node that receives no frame large enough to hold a proposal.
     pub(crate) starved: Option<NodeId>,
+    /// A node whose frames queue for a slow link, and when that queue is empty.
+    pub(crate) throttled: Option<(NodeId, Instant)>,
     /// The maximum delay of each frame, ping and response.
     pub(crate) delay_max: Duration,
     rng_state: u64,
@@ -115,6 +119,19 @@ impl Transport for MockTransport {
         let Some(target) = target else {
             return async move { Err(TransportError::Unreachable(to)) }.boxed_local();
         };
+        if let Some((_, free_at)) =
+            world.borrow_mut().throttled.as_mut().filter(|(id, _)| *id == to)
+        {
+            let time = THROTTLED_BYTE_TIME * u32::try_from(frame.len()).unwrap();
+            *free_at = Instant::now().max(*free_at) + time;
+            let arrival = *free_at;
+            drop(Runtime::spawn(async move {
+                Runtime::sleep_until(arrival).await;
+                target.receive(group, frame, |response| drop(sender.send(response)));
+            }));
+            return async move { receiver.await.map_err(|_| TransportError::Unreachable(to)) }
+                .boxed_local();
+        }
         let Some((outbound, inbound)) = delays else {
             target.receive(group, frame, |response| drop(sender.send(response)));
             return async move { receiver.await.map_err(|_| TransportError::Unreachable(to)) }
@@ -143,6 +160,7 @@ pub(crate) struct Cluster {
     /// Wiped nodes whose previous disk their peers remember.
     wiped: BTreeSet<u64>,
     on_disk: bool,
+    options: Options,
     pub(crate) next: u64,
     /// The digest of the proposals before `next`, extended when it is read.
     expected: RefCell<StateDigest>,
@@ -174,6 +192,7 @@ impl NodeStorage {
                     layout: SlotLayout::one_to_one(64),
                     partitioning: jindou_storage::Partitioning::AtLeast(1),
                     state_cache_size: 32 << 20,
+                    buffer_size_max: u64::MAX,
                     open_count_max: jindou_storage::OPEN_COUNT_MAX,
                     wal_count: 1,
                     state_sync_interval: Duration::from_secs(5),
@@ -223,12 +242,24 @@ impl Cluster {
         raft_groups: &[RaftGroupId],
         on_disk: bool,
     ) -> Self {
+        let options = Options { keep_count: 20, purge_count_min: 1, ..Options::default() };
+        Self::start_tuned(node_count, replica_count, raft_groups, on_disk, options).await
+    }
+
+    pub(crate) async fn start_tuned(
+        node_count: u64,
+        replica_count: usize,
+        raft_groups: &[RaftGroupId],
+        on_disk: bool,
+        options: Options,
+    ) -> Self {
         let world = World {
             nodes: BTreeMap::new(),
             isolated: BTreeSet::new(),
             frames: Vec::new(),
             is_backlogged: false,
             starved: None,
+            throttled: None,
             delay_max: Duration::ZERO,
             rng_state: 7,
             start: Instant::now(),
@@ -238,6 +269,7 @@ impl Cluster {
         };
         let mut cluster = Self {
             on_disk,
+            options,
             world: Rc::new(RefCell::new(world)),
             nodes: BTreeMap::new(),
             stores: BTreeMap::new(),
@@ -261,8 +293,7 @@ impl Cluster {
         let stores = self.stores.entry(id);
         let disk = stores.or_insert_with(|| NodeStorage::new(self.on_disk)).open(id);
         let transport = MockTransport { from: NodeId(id), world: self.world.clone() };
-        let options = Options { keep_count: 20, purge_count_min: 1, ..Options::default() };
-        let world = self.world.clone();
+        let (options, world) = (self.options.clone(), self.world.clone());
         let on_leading =
             Rc::new(move |raft_group| world.borrow_mut().on_leading(NodeId(id), raft_group));
         let node =
@@ -370,13 +401,14 @@ impl Cluster {
         }
     }
 
+    /// The first index that is not purged.
     pub(crate) fn first_index(&self, id: u64) -> u64 {
         let log = &self.nodes[&id].log;
         let Ok(Outcome::Log(stored)) = wait(|done| log.load(GroupId::of(RAFT_GROUP).0, 0, done))
         else {
             panic!("no log");
         };
-        stored.first.unwrap()
+        stored.first.or(stored.purged.map(|(index, _)| index + 1)).unwrap()
     }
 }
 
@@ -398,7 +430,7 @@ fn spawn_timers(world: &Rc<RefCell<World>>, node: &TestNode) {
         while alive.get() {
             let others: Vec<NodeId> = {
                 let world = world.borrow();
-                world.seen.keys().copied().filter(|other| *other != id).collect()
+                world.incarnations.keys().copied().filter(|other| *other != id).collect()
             };
             for other in others {
                 let link = links.borrow_mut().entry(other).or_default().clone();

@@ -6,7 +6,7 @@
 //!     └─► deleted once purged          └─► cleared and reused once purged
 //! ```
 //!
-//! Entries live for seconds. In a single keyspace each would be flushed and compacted, and fjall
+//! Entries normally live for seconds. In a single keyspace each would be flushed and compacted, and fjall
 //! blocks that keyspace's writers for about six fsyncs per new table (86 ms at p99.9 with 1,024
 //! entries in flight). So the log is a sequence of keyspaces. Writes go to the newest, which is
 //! never flushed under load. A fully purged generation is dropped at no cost per entry. Old
@@ -18,15 +18,18 @@
 //! flush or a limited number of uses.
 
 mod purge;
+mod size_limit;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
+    sync::Arc,
 };
 
 use bytes::Bytes;
 use fjall::{CompressionType, Database, Keyspace, PersistMode};
 
+pub(super) use self::size_limit::SizeLimit;
 use super::{
     LogOptions, LogState,
     batch::{Batch, ENTRY_OVERHEAD},
@@ -58,6 +61,9 @@ const SPARE_COUNT_MAX: usize = 8;
 const USE_COUNT_MAX: u32 = 100;
 /// Above this many generations, sparse ones are relocated.
 const RELOCATION_THRESHOLD: usize = 3;
+/// Bytes of generations that are released at once. Spares are prepared behind their deletion, so
+/// releasing the log of a long outage in one step would stall writes.
+const RELEASE_SIZE_MAX: u64 = 128 << 20;
 
 pub(super) struct LogStore {
     maintenance: Maintenance,
@@ -77,6 +83,9 @@ pub(super) struct LogStore {
     size_written: u64,
     generation_size_max: u64,
     memory_size_max: u64,
+    size_limit: Arc<SizeLimit>,
+    /// Obsolete generations are waiting for the maintenance thread.
+    has_release_backlog: bool,
     // Declared last so that it is dropped last.
     database: Database,
 }
@@ -149,9 +158,12 @@ impl LogStore {
             size_written: 0,
             generation_size_max: options.generation_size_max,
             memory_size_max: options.memory_size_max,
+            size_limit: Arc::new(SizeLimit::unlimited()),
+            has_release_backlog: false,
             database,
         };
         store.recover().map_err(found)?;
+        store.update_excess();
         Ok(store)
     }
 
@@ -228,11 +240,24 @@ impl LogStore {
         self.flush_beyond(self.memory_size_max.saturating_sub(self.generation_size_max));
         self.generations
             .insert(order, Generation { is_flushed: false, is_stale, ..Generation::new(head) });
+        self.update_excess();
         Ok(batch)
     }
 
-    /// Releases generations without live entries, except the active one.
+    /// Continues a release that was too large for one step. Returns whether more remains.
+    pub(super) fn release_backlog(&mut self) -> bool {
+        if self.has_release_backlog {
+            self.release_obsolete();
+        }
+        self.has_release_backlog
+    }
+
+    /// Releases generations without live entries, except the active one. The oldest go first:
+    /// recovery needs a newer one to supersede the entries that were relocated into it.
     fn release_obsolete(&mut self) {
+        if self.has_release_backlog && self.maintenance.has_queued_jobs() {
+            return;
+        }
         let newest = self.generations.last_key_value().map(|(order, _)| *order);
         let needed: BTreeSet<u64> = self
             .groups
@@ -242,8 +267,9 @@ impl LogStore {
             .chain(newest)
             .collect();
         let dead = self.generations.extract_if(.., |order, _| !needed.contains(order));
+        let mut released_size = 0;
         for (_, generation) in dead {
-            let Generation { keyspace, is_flushed, .. } = generation;
+            let Generation { keyspace, is_flushed, size, .. } = generation;
             let uses = self.uses.get(&keyspace.id()).copied().unwrap_or(USE_COUNT_MAX);
             let is_wanted = self.spares.len() + self.pending_spares < SPARE_COUNT_MAX;
             if is_flushed || uses >= USE_COUNT_MAX || !is_wanted {
@@ -253,7 +279,12 @@ impl LogStore {
                 self.pending_spares += 1;
                 self.maintenance.submit(Job::Clear(keyspace));
             }
+            released_size += size;
+            if released_size >= RELEASE_SIZE_MAX {
+                break;
+            }
         }
+        self.has_release_backlog = released_size >= RELEASE_SIZE_MAX;
     }
 
     /// Copies the live entries of the sparsest generation so that it can be released. Otherwise a

@@ -36,6 +36,9 @@ impl LogStore {
         if !self.generations.values().any(|generation| generation.is_stale) {
             return Ok(true);
         }
+        if self.has_release_backlog {
+            return Ok(false);
+        }
         let batch = self.begin_generation(|store, batch| {
             for (order, generation) in &store.generations {
                 if generation.is_stale && !batch.is_full() {
