@@ -10,14 +10,14 @@ use jindou_core::model::id::RaftGroupId;
 use super::read::{GroupRows, Reader};
 use crate::{error::StorageError, fjall_internals::detached::Memtables};
 
-/// The memory that exports of one purpose may retain before another is refused, in memtables of
-/// messages.
+/// The memory that snapshots may retain before another is refused, in memtables of messages.
 const MEMTABLE_COUNT_MAX: u64 = 2;
 
-/// Each has its own limit, so that a slow export of one kind blocks no other kind.
+/// Only snapshots are limited here, because many can wait for slow receivers at once.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Snapshot,
+    /// Waits for nobody, and a verification asks for one at a time.
     Hash,
     /// Limited by number instead (`backup/pins.rs`).
     Backup,
@@ -44,8 +44,8 @@ impl OpenExports {
         let current = Arc::new(view.memtables());
         let earlier = self.exports.iter().filter(|(other, _)| *other == purpose);
         let earlier = earlier.filter_map(|(_, memtables)| memtables.upgrade());
-        if purpose != Purpose::Backup && current.size_of_others(earlier) > self.size_max {
-            return Err(StorageError::Read("too many exports are in progress".into()));
+        if purpose == Purpose::Snapshot && current.size_of_others(earlier) > self.size_max {
+            return Err(StorageError::Read("too many snapshots are in progress".into()));
         }
         self.exports.push((purpose, Arc::downgrade(&current)));
         Ok(view.into_group_rows(raft_group, current))

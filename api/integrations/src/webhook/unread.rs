@@ -76,6 +76,8 @@ async fn count(api: Rc<Api>, request: CountRequest) {
     let CountRequest { message, uids, reply } = request;
     let totals =
         stream::iter(&uids).map(|uid| api.unread_total(uid, &message)).buffered(CONCURRENCY);
-    // The requester may have timed out.
-    let _ = reply.send(totals.collect().await);
+    // Once the requester has timed out, further reads would only add to an overload.
+    if let Ok(totals) = Runtime::timeout(TIMEOUT, totals.collect()).await {
+        let _ = reply.send(totals);
+    }
 }

@@ -51,7 +51,7 @@ async fn request_users(
         let send = |uid: &Name| api.node.request(Target::Id(uid.clone()), request(uid.clone()));
         for (uid, reply) in batch.iter().zip(join_all(batch.iter().map(send)).await) {
             if let Reply::Failed(_) = reply {
-                return Err(ApiError::from_reply(&reply, ""));
+                return Err(ApiError::from_reply(&reply, "").for_read());
             }
             replies.push((uid.clone(), reply));
         }
