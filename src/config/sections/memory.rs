@@ -12,7 +12,9 @@ use crate::config::{
 };
 
 const MIB: usize = 1 << 20;
-/// The memory that each shard needs, and so the minimum for a node.
+/// Below this, what the limits do not count no longer fits beside them under overload.
+const SIZE_MIN: usize = 512 * MIB;
+/// The memory that each shard needs.
 const SIZE_PER_SHARD: usize = 256 * MIB;
 /// A queue admits an item of any size while it is not full, so the largest requests still pass.
 const SHARD_BUDGET_MIN: usize = SIZE_PER_SHARD / 4;
@@ -99,11 +101,11 @@ impl Memory {
 }
 
 fn shortage(available: usize, total: usize) -> Option<String> {
-    let [available_mib, total_mib, min_mib] = [available, total, SIZE_PER_SHARD].map(|n| n / MIB);
-    let cause = if available < SIZE_PER_SHARD {
-        format!("it needs at least {min_mib}MiB")
-    } else if total > available {
+    let [available_mib, total_mib, min_mib] = [available, total, SIZE_MIN].map(|n| n / MIB);
+    let cause = if total > available {
         format!("shards and the configured limits allow {total_mib}MiB")
+    } else if available < SIZE_MIN {
+        format!("it needs at least {min_mib}MiB")
     } else {
         return None;
     };
@@ -155,7 +157,7 @@ mod tests {
             for cores in [1, 2, 3, 8, 31, 128] {
                 let config = config_on("", cores, size);
                 assert!(config.memory.total <= size / 5 * 4, "{cores} cores: {:?}", config.memory);
-                assert_eq!(warnings_of(&config), [""; 0]);
+                assert_eq!(warnings_of(&config).len(), usize::from(size < SIZE_MIN));
             }
         }
     }
@@ -196,7 +198,7 @@ mod tests {
     #[test]
     fn shortage_is_reported() {
         let warning = |file, memory_mib| warnings_of(&config(file, memory_mib)).concat();
-        assert!(warning("", 200).contains("has 200MiB of memory, but it needs at least 256MiB"));
+        assert!(warning("", 256).contains("has 256MiB of memory, but it needs at least 512MiB"));
         assert!(warning("shards: 2", 256).contains("limits allow 300MiB"));
         for file in ["storage: {cacheMax: 3GiB}", "limits: {outputTotalMax: 3GiB}"] {
             assert!(warning(file, 4_096).contains("may be killed"), "{file}");

@@ -1,7 +1,7 @@
 //! Serves reads from a snapshot of the state database.
 
-mod group_rows;
 mod candidates;
+mod group_rows;
 mod head;
 mod history_store;
 mod id_lookup;
