@@ -610,7 +610,7 @@ batch:
   #sizeMax: 64KiB
 
 storage:
-  # total block cache size of the state store; 0: 1/16 of memory, at most 256MiB per shard
+  # total block cache size of the state store; 0: 1/16 of memory, at most 128MiB per shard
   # (1MiB to 1024GiB)
   #cacheMax: 0
 

@@ -238,7 +238,7 @@ keys! {
     "Storage" {
         _ = key("durability", Kind::Choice(&["fsync"]), "fsync", "condition for acknowledging a write; fsync: on disk on a majority of replicas");
         _ = bytes("batch.sizeMax", core_field!(entry_size_target), KIB, 16 * MIB, "size at which a Raft group's pending messages are proposed as a log entry");
-        STORE_CACHE = bytes("storage.cacheMax", "0", MIB, 1 << 40, "total block cache size of the state store; 0: 1/16 of memory, at most 256MiB per shard");
+        STORE_CACHE = bytes("storage.cacheMax", "0", MIB, 1 << 40, "total block cache size of the state store; 0: 1/16 of memory, at most 128MiB per shard");
         STORE_PARTITIONS = int("storage.partitionCount", "0", 0, 32, "independent databases of the state store, at most one per Raft group; raising it copies the state at the next start, and lowering it has no effect; 0: derived from the shard count");
         STORE_PERSIST = time("storage.persistInterval", "5s", ms(100), s(3600), "fsync interval of the state store; the Raft log covers newer writes");
         DISK_RESERVE = bytes("storage.diskReserve", "0", 16 * MIB, 1 << 40, "free disk space below which new data is rejected; 0: 5% of the file system, between 1GiB and 2GiB (256MiB per state partition if that is more), at most half of it");

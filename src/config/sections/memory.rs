@@ -20,7 +20,8 @@ const SIZE_PER_SHARD: usize = 256 * MIB;
 const SHARD_BUDGET_MIN: usize = SIZE_PER_SHARD / 4;
 const ROW_CACHE_SIZE_MAX: usize = 128 * MIB;
 /// The page cache holds the same blocks, so a larger cache saves only system calls and decompression.
-const BLOCK_CACHE_SIZE_PER_SHARD: usize = 256 * MIB;
+/// Scans fill it, whatever its size.
+const BLOCK_CACHE_SIZE_PER_SHARD: usize = 128 * MIB;
 /// These cover the storage's default buffers.
 const BUFFER_SIZE_BASE: usize = 384 * MIB;
 const BUFFER_SIZE_PER_PARTITION: usize = 128 * MIB;
@@ -171,7 +172,7 @@ mod tests {
         };
         assert_eq!(sizes("", 256), (1, [32, 16, 8]));
         assert_eq!(sizes("", 4_096), (2, [128, 256, 64]));
-        assert_eq!(sizes("", 65_536), (2, [128, 512, 64]));
+        assert_eq!(sizes("", 65_536), (2, [128, 256, 64]));
         let file = "{shards: 3, limits: {cacheMax: 1GiB}, storage: {cacheMax: 2GiB}, backup: {feedSizeMax: 1MiB}}";
         assert_eq!(sizes(file, 256), (3, [1_024, 2_048, 1]));
     }
