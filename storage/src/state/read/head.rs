@@ -20,7 +20,7 @@ use crate::{
 };
 
 impl Reader {
-    /// Reads one block. `None` means unknown, and the caller must seek the last message: the
+    /// Two point reads. `None` means unknown, and the caller must seek the last message: the
     /// channel has changed recently, has no message above its floor, or awaits the backfill.
     pub(in crate::state) fn head(
         &self,
