@@ -490,7 +490,10 @@ pub(crate) fn table(rows: &[(&str, Summary)]) -> Vec<String> {
         head = width + 2
     )];
     for (name, s) in rows {
-        let ms = |ns: u64| format!("{:.3}", ns as f64 / 1e6);
+        let ms = |ns: u64| match s.count {
+            0 => "-".to_owned(),
+            _ => format!("{:.3}", ns as f64 / 1e6),
+        };
         lines.push(format!(
             "  {name:<width$} {:>8}{:>10}{:>10}{:>10}{:>10}",
             ms(s.p50),
@@ -542,6 +545,12 @@ pub(crate) fn thousands_f(n: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn row_without_samples_shows_no_latency() {
+        let text = |count| table(&[("during", Summary { count, ..Summary::default() })]).concat();
+        assert!(!text(0).contains("0.000") && text(1).contains("0.000"));
+    }
 
     #[test]
     fn rate_shortfall_is_reported() {

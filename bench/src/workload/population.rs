@@ -41,6 +41,8 @@ const HEAVY: Kind = Kind { name: "heavy", per_users: 3_000, size: 1_000 };
 const LONG: Kind = Kind { name: "long", per_users: 1_200, size: BATCH_SIZE };
 const TEAM: Kind = Kind { name: "team", per_users: 60, size: 20 };
 const HALL: Kind = Kind { name: "hall", per_users: 3_000, size: 2_000 };
+/// Messages in a complete sync of a busy user.
+pub(crate) const SYNC_MESSAGES: u64 = BUSY.size as u64;
 /// Messages per group and pass.
 const TEAM_MESSAGES: usize = 67;
 const HALL_MESSAGES: usize = 10;

@@ -179,11 +179,14 @@ pub(crate) fn run_parallel<T: Sync, R: Send>(
     }
     std::thread::scope(|scope| {
         let work = &work;
-        let threads: Vec<_> = items
+        let threads = items
             .iter()
             .enumerate()
-            .map(|(index, item)| scope.spawn(move || work(index, item)))
-            .collect();
+            .map(|(index, item)| {
+                std::thread::Builder::new().spawn_scoped(scope, move || work(index, item))
+            })
+            .collect::<Result<Vec<_>, _>>()
+            .with_context(|| format!("cannot start {} threads", items.len()))?;
         threads
             .into_iter()
             .map(|thread| thread.join().map_err(|_| anyhow::anyhow!("a thread panicked"))?)

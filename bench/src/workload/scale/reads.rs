@@ -22,7 +22,7 @@ use crate::{
     report::{self, Report, RequestStats, RequestsMeasurement, thousands},
     stats::process::Usage,
     workload::{
-        population::{MESSAGE, Population, Request},
+        population::{MESSAGE, Population, Request, SYNC_MESSAGES},
         requests::StatusError,
         setup::{new_run_id, prepare, run_parallel},
     },
@@ -146,8 +146,7 @@ fn apply(
         items as f64 / latency.count.max(1) as f64,
         statuses.collect::<Vec<_>>().join(", "),
     ));
-    if args.kind == ReadKind::Unchanged && items > 0 {
-        let warning = "some lists had changes, because their chats were populated more than once";
+    if let Some(warning) = warning(args.kind, latency.count, items) {
         report.lines.push(format!("           {warning}"));
     }
     report.add("messages", items.into());
@@ -158,4 +157,28 @@ fn apply(
         .extend(first_error.map(|error| format!("{failed} reads failed; first: {error}")));
     let begin = nanos(start.duration_since(clock));
     Ok(Applied { report, span: begin..begin + nanos(elapsed), accepted: latency.count })
+}
+
+/// Explains why the responses were not the work that `kind` is meant to measure.
+fn warning(kind: ReadKind, responses: u64, messages: u64) -> Option<&'static str> {
+    match kind {
+        ReadKind::Sync => (messages < responses * SYNC_MESSAGES).then_some(
+            "some lists were incomplete, which inflates the rate; check that `populate` finished",
+        ),
+        ReadKind::Unchanged => (messages > 0)
+            .then_some("some lists had changes, because their chats were populated more than once"),
+        ReadKind::History => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn incomplete_or_changed_lists_cause_a_warning() {
+        let warns = |kind, messages| warning(kind, 2, messages).is_some();
+        assert!(warns(ReadKind::Sync, 399) && !warns(ReadKind::Sync, 400));
+        assert!(warns(ReadKind::Unchanged, 1) && !warns(ReadKind::Unchanged, 0));
+    }
 }
