@@ -8,6 +8,7 @@ use crate::{
         overview, web_ui,
     },
     metrics::{self, samples},
+    protocol::response::ApiError,
     route_spec::{Ports::Manager, RouteSpec, get, post_both, routes},
 };
 
@@ -26,10 +27,11 @@ routes! { |api, req|
     get(Manager, "/manager/config", "Effective settings of all nodes, without secrets")
         => config::config(api).await,
     get(Manager, "/manager/why", "Diagnose why a user cannot send to a channel")
-        .with("uid=u1&channel_id=g1&channel_type=2") => send_check::diagnose(api, req).await,
+        .with("uid=u1&channel_id=g1&channel_type=2")
+        => send_check::diagnose(api, req).await.map_err(ApiError::for_read),
     get(Manager, "/manager/message", "Delivery and read status of a message")
         .with("client_msg_no=n1&message_id=0&channel_id=g1&channel_type=2")
-        => message_status::message(api, req).await,
+        => message_status::message(api, req).await.map_err(ApiError::for_read),
     get(Manager, "/manager/samples", "Chart samples of all nodes")
         .with("range=300&node_id=1001&names=connections,users") => samples::samples(api, req).await,
     get(Manager, "/metrics/app", "Charts of v2: packets and users")

@@ -237,8 +237,12 @@ pub(crate) async fn status(api: &ApiState, req: &ApiRequest) -> ApiResult {
             summaries(api, *raft_group, indexes.iter().filter_map(channel).collect())
         });
         for ((_, indexes), summaries) in batch.iter().zip(join_all(requests).await) {
-            // Channels of a leaderless Raft group are not running.
-            let Ok(summaries) = summaries else { continue };
+            let summaries = match summaries.map_err(ApiError::for_read) {
+                Ok(summaries) => summaries,
+                Err(error @ ApiError::Rejected(_)) => return Err(error),
+                // Channels of a leaderless Raft group are not running.
+                Err(_) => continue,
+            };
             for (index, summary) in indexes.iter().zip(summaries) {
                 if let Some(item) = list.get_mut(*index) {
                     let (seq, ms) = last_seq_and_time(&summary);

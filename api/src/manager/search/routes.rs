@@ -5,6 +5,7 @@ use jindou_core::model::channel_info::List;
 use crate::{
     auth::{Access::Read, VIEW},
     manager::search::{StatusBody, channels, conversations, members, messages, replicas, users},
+    protocol::response::ApiError,
     route_spec::{Ports::Both, get, post_both, routes},
 };
 
@@ -20,33 +21,35 @@ const CHANNEL: &str = "id=g1&type=2";
 
 routes! { |api, req|
     get(Both, "/cluster/channels", "Channels")
-        .with(CHANNELS) => channels::search(api, req).await,
+        .with(CHANNELS) => channels::search(api, req).await.map_err(ApiError::for_read),
     get(Both, "/cluster/nodes/{id}/channels", "Channels that a node leads")
-        .with(NODE_CHANNELS) => channels::led_by_node(api, req).await,
+        .with(NODE_CHANNELS) => channels::led_by_node(api, req).await.map_err(ApiError::for_read),
     get(Both, "/cluster/users", "Users")
-        .with("uid=&offset_created_at=0&pre=0&limit=20") => users::users(api, req).await,
+        .with("uid=&offset_created_at=0&pre=0&limit=20")
+        => users::users(api, req).await.map_err(ApiError::for_read),
     get(Both, "/cluster/devices", "Devices")
         .with("uid=&device_flag=0&offset_created_at=0&pre=0&limit=20")
-        => users::devices(api, req).await,
+        => users::devices(api, req).await.map_err(ApiError::for_read),
     get(Both, "/cluster/conversations", "Conversations")
-        .with("uid=u1&current_page=1&limit=20") => conversations::search(api, req).await,
+        .with("uid=u1&current_page=1&limit=20")
+        => conversations::search(api, req).await.map_err(ApiError::for_read),
     get(Both, "/cluster/messages", "Messages of one channel, or of all")
         .with(
             "channel_id=g1&channel_type=2&message_id=0&client_msg_no=&from_uid=&payload=\
              &offset_message_id=0&offset_message_seq=0&pre=0&limit=20",
-        ) => messages::search(api, req).await,
+        ) => messages::search(api, req).await.map_err(ApiError::for_read),
     get(Both, "/cluster/channels/{id}/{type}/subscribers", "The members of a channel")
-        .with(CHANNEL) => members::list(api, req, List::Members).await,
+        .with(CHANNEL) => members::list(api, req, List::Members).await.map_err(ApiError::for_read),
     get(Both, "/cluster/channels/{id}/{type}/denylist", "The deny list of a channel")
-        .with(CHANNEL) => members::list(api, req, List::Deny).await,
+        .with(CHANNEL) => members::list(api, req, List::Deny).await.map_err(ApiError::for_read),
     get(Both, "/cluster/channels/{id}/{type}/allowlist", "The allow list of a channel")
-        .with(CHANNEL) => members::list(api, req, List::Allow).await,
+        .with(CHANNEL) => members::list(api, req, List::Allow).await.map_err(ApiError::for_read),
     get(Both, "/cluster/channels/{id}/{type}/config", "A channel's leader and replicas")
-        .with(CHANNEL) => replicas::config(api, req).await,
+        .with(CHANNEL) => replicas::config(api, req).await.map_err(ApiError::for_read),
     get(Both, "/cluster/channels/{id}/{type}/replicas", "The replicas of a channel")
-        .with(CHANNEL) => replicas::replicas(api, req).await,
+        .with(CHANNEL) => replicas::replicas(api, req).await.map_err(ApiError::for_read),
     get(Both, "/cluster/channels/{id}/{type}/localReplica", "This node's replica")
-        .with(CHANNEL) => replicas::local_replica(api, req).await,
+        .with(CHANNEL) => replicas::local_replica(api, req).await.map_err(ApiError::for_read),
     post_both(Read(VIEW), "/cluster/channel/status", "Status and last seq of channels")
         .with_body::<StatusBody>(r#"{"channels":[{"channel_id":"g1","channel_type":2}]}"#)
         => replicas::status(api, req).await,

@@ -276,6 +276,25 @@ fn leaderless_group_yields_partial_results() {
 }
 
 #[test]
+fn overload_is_reported_as_503() {
+    let fixture = Fixture::with_responder(|_, _| Reply::Failed(Failure::Busy));
+    for path in [
+        "/cluster/channels",
+        "/cluster/users",
+        "/cluster/devices",
+        "/cluster/conversations?uid=u",
+        "/cluster/messages?channel_id=g&channel_type=2",
+        "/cluster/channels/g/2/subscribers",
+    ] {
+        assert_eq!(fixture.get(path).0, 503, "{path}");
+    }
+    let body = r#"{"channels":[{"channel_id":"g","channel_type":2}]}"#;
+    let response = fixture.call("POST", "/cluster/channel/status", body);
+    assert_eq!(response.status, 503);
+    assert!(response.headers.contains_key(http::header::RETRY_AFTER));
+}
+
+#[test]
 fn devices_never_show_their_token() {
     let fixture = Fixture::with_responder(|_, request| match request {
         Request::Scan(_) => {
