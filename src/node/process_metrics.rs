@@ -43,6 +43,7 @@ pub(super) fn read(health: &NodeHealth) -> ProcessStats {
         corrupt_files: 0,
         scrubbed_at: 0,
         purge_lag_s: 0,
+        unindexed_groups: 0,
         fsyncs: LatencyHistogram::default(),
         webhooks: health.webhooks.read(),
         plugins: plugin_metrics(&health.plugins),

@@ -90,8 +90,8 @@ pub use raft_log::{
     WalWrite, entries_size,
 };
 pub use state::{
-    DiskState, OnSynced, OpenedRaftGroup, PartitionedState, Partitioning, SnapshotReader,
-    StateOptions, StateStorage, empty_snapshot,
+    DiskState, IndexBackfill, OnSynced, OpenedRaftGroup, PartitionedState, Partitioning,
+    SnapshotReader, StateOptions, StateStorage, empty_snapshot,
 };
 pub use storage::{
     EXTRA_FD_COUNT_MAX, OPEN_COUNT_MAX, PARTITION_FD_COUNT_MAX, Storage, StorageOptions,

@@ -23,7 +23,7 @@ use crate::{
     mutex::lock,
     purge::{PurgeOptions, PurgeThread, Removals},
     raft_log::{DiskLog, LogOptions, LogStorage, OnFatal, Wal},
-    state::{OnSynced, PartitionedState, Partitioning, StateOptions, StateStorage},
+    state::{IndexBackfill, OnSynced, PartitionedState, Partitioning, StateOptions, StateStorage},
 };
 
 /// The default limit on cached table descriptors.
@@ -69,6 +69,7 @@ pub struct Storage {
     // Dropped before the databases.
     purge: Mutex<Option<PurgeThread>>,
     removals: Arc<Removals>,
+    backfill: Arc<IndexBackfill>,
     scrubber: Scrubber,
     backup: Arc<BackupReader>,
     log: Arc<DiskLog>,
@@ -129,8 +130,8 @@ impl Storage {
             Scrubber::start(dir.root()).map_err(|source| OpenError::Thread { source })?;
         let (log, state) = (Arc::new(log), Arc::new(state));
         let backup = Arc::new(BackupReader::new(state.clone(), state_options.feed));
-        let purge = Mutex::default();
-        Ok(Self { purge, removals, scrubber, backup, log, state, dir, written_ms })
+        let (purge, backfill) = (Mutex::default(), state_options.backfill);
+        Ok(Self { purge, removals, backfill, scrubber, backup, log, state, dir, written_ms })
     }
 
     /// Starts clearing removed content out of all files; call it once. A purge completes only if
@@ -185,6 +186,11 @@ impl Storage {
     /// The number of state partitions.
     pub fn partition_count(&self) -> u16 {
         self.state.count()
+    }
+
+    /// A handle to the background build of the channel index.
+    pub fn index_backfill(&self) -> Arc<IndexBackfill> {
+        self.backfill.clone()
     }
 
     /// Counters of the background checksum scrub. Never waits for the disk.

@@ -95,6 +95,11 @@ fn render(
             process.purge_lag_s,
             "Age of the oldest removal whose content may still be in this node's files, or 0.",
         ),
+        (
+            "jindou_groups_unindexed",
+            process.unindexed_groups,
+            "Raft groups whose channel index is still being built on this node.",
+        ),
         ("jindou_scrub_corrupt_files", process.corrupt_files, "Files that failed verification."),
         (
             "jindou_scrub_last_pass_timestamp_seconds",

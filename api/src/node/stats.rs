@@ -48,6 +48,8 @@ pub struct ProcessStats {
     pub scrubbed_at: u64,
     /// The age of the oldest removal that may still be in a file, rounded up; 0: none.
     pub purge_lag_s: u64,
+    /// Raft groups whose channel index is still being built.
+    pub unindexed_groups: u64,
     /// Raft log commit latencies, including fsync.
     pub fsyncs: LatencyHistogram,
     /// Whether sockets are served by io_uring (else epoll).

@@ -43,12 +43,13 @@ impl Monitor {
     /// Call once the storage is open. Polls now, and then until the process exits.
     pub(in crate::node) fn start(mut self, storage: &Storage) -> io::Result<()> {
         self.space.partition_count = storage.partition_count();
-        let log = storage.log();
+        let (log, backfill) = (storage.log(), storage.index_backfill());
         let mut has_failed = false;
         let mut poll = move || match self.poll() {
             Ok(()) => {
                 has_failed = false;
                 log.set_size_max(self.space.log_size_max());
+                backfill.set_free_min(self.space.resume_at());
                 self.space.poll_interval()
             }
             Err(error) => {

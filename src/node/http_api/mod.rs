@@ -78,6 +78,7 @@ impl NodeShared {
             corrupt_files: scrub.corrupt_files,
             scrubbed_at: scrub.last_pass_unix_s,
             purge_lag_s: self.storage.purge_lag().map_or(0, |lag| lag.as_secs() + 1),
+            unindexed_groups: self.storage.index_backfill().raft_group_count(),
             ..process_metrics::read(&self.health)
         }
     }

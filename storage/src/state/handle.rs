@@ -20,7 +20,7 @@ use jindou_core::{
 };
 
 use super::{
-    OnSynced, Partition, StateStorage,
+    IndexBackfill, OnSynced, Partition, StateStorage,
     pending::PreparedRows,
     request::{Install, Query, Request},
     sync_barrier::SyncBarrier,
@@ -71,6 +71,8 @@ pub struct StateOptions {
     pub removals: Arc<Removals>,
     /// Where applied entries are retained for backups.
     pub feed: Arc<ChangeFeed>,
+    /// Limits and counts the backfills of the channel index.
+    pub backfill: Arc<IndexBackfill>,
 }
 
 impl StateOptions {
@@ -91,6 +93,7 @@ impl StateOptions {
             on_idle: OnIdle::default(),
             removals: Arc::default(),
             feed: Arc::default(),
+            backfill: Arc::default(),
         }
     }
 }

@@ -32,6 +32,7 @@ use jindou_core::model::{
 };
 
 pub use self::{
+    channel_index::IndexBackfill,
     handle::{DiskState, StateOptions},
     partition::{Partition, PartitionedState, Partitioning},
 };

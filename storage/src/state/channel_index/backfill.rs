@@ -3,7 +3,14 @@
 //!
 //! Commits maintain the index meanwhile, so one pass is enough. Each step commits its progress.
 
-use std::{ops::Bound, time::Instant};
+use std::{
+    ops::Bound,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Instant,
+};
 
 use jindou_core::{history::ChannelSet, model::id::RaftGroupId};
 
@@ -21,6 +28,58 @@ use crate::{
 /// Rows that a step traces.
 const STEP_ROWS: usize = 512;
 
+/// The disk limit and the remaining work of a node's backfills, shared by its state partitions.
+#[derive(Debug, Default)]
+pub struct IndexBackfill {
+    /// In bytes; 0 until it is set.
+    free_min: AtomicU64,
+    raft_group_count: AtomicU64,
+}
+
+impl IndexBackfill {
+    /// Pauses the backfills while fewer bytes than this are free.
+    pub fn set_free_min(&self, size: u64) {
+        self.free_min.store(size, Relaxed);
+    }
+
+    /// The number of Raft groups whose channel index is incomplete. Never waits for the disk.
+    pub fn raft_group_count(&self) -> u64 {
+        self.raft_group_count.load(Relaxed)
+    }
+
+    fn is_short_of_space(&self, disk: Volume) -> bool {
+        match self.free_min.load(Relaxed) {
+            0 => disk.free < 2 * disk.reserve(),
+            free_min => disk.free < free_min,
+        }
+    }
+}
+
+/// One database's part of [`IndexBackfill::raft_group_count`], until it is closed.
+pub(super) struct BackfillShare {
+    node: Arc<IndexBackfill>,
+    count: u64,
+}
+
+impl BackfillShare {
+    pub(super) fn new(node: Arc<IndexBackfill>) -> Self {
+        Self { node, count: 0 }
+    }
+
+    pub(super) fn set(&mut self, count: usize) {
+        let count = count as u64;
+        // Atomic additions wrap, so this also subtracts.
+        self.node.raft_group_count.fetch_add(count.wrapping_sub(self.count), Relaxed);
+        self.count = count;
+    }
+}
+
+impl Drop for BackfillShare {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
 impl ChannelIndex {
     /// Advances the first incomplete Raft group. After an error, its progress is unchanged.
     pub(super) fn backfill(
@@ -33,7 +92,8 @@ impl ChannelIndex {
             return Ok(());
         };
         // Queries work without the index, so it must not be what fills the disk.
-        let is_short = Volume::of(&self.path).is_ok_and(|disk| disk.free < 2 * disk.reserve());
+        let is_short =
+            Volume::of(&self.path).is_ok_and(|disk| self.share.node.is_short_of_space(disk));
         if is_short && !self.is_short_of_space {
             tracing::warn!("not enough disk space to build the channel index; waiting");
         }
@@ -52,6 +112,7 @@ impl ChannelIndex {
             self.backfills.insert(raft_group, Progress { stage, last: last.unwrap_or_default() });
         } else {
             self.backfills.remove(&raft_group);
+            self.share.set(self.backfills.len());
             if self.backfills.is_empty() {
                 tracing::info!("channel index is complete");
             }

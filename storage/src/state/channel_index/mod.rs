@@ -23,6 +23,8 @@ use jindou_core::{
     util::map::{Map, Set},
 };
 
+use self::backfill::BackfillShare;
+pub use self::backfill::IndexBackfill;
 use super::{
     StateOptions,
     pending::{Change, ROW_OVERHEAD},
@@ -62,6 +64,8 @@ pub(super) struct ChannelIndex {
     /// Rows that are due by this time are refreshed at once, even if their channels are busy.
     forced_through: Option<Instant>,
     backfills: BTreeMap<RaftGroupId, Progress>,
+    /// Publishes the length of `backfills`.
+    share: BackfillShare,
     backfill_at: Instant,
     /// The backfill and the queue take turns if both are due.
     has_just_backfilled: bool,
@@ -97,6 +101,7 @@ impl ChannelIndex {
             schedule: VecDeque::new(),
             forced_through: None,
             backfills: BTreeMap::new(),
+            share: BackfillShare::new(options.backfill.clone()),
             backfill_at: now,
             has_just_backfilled: false,
             is_short_of_space: false,
@@ -113,6 +118,7 @@ impl ChannelIndex {
                 index.load(view, RaftGroupId(u16::from_be_bytes(*id)), now)?;
             }
         }
+        index.share.set(index.backfills.len());
         if !index.backfills.is_empty() {
             tracing::info!(
                 raft_groups = index.backfills.len(),
@@ -160,6 +166,7 @@ impl ChannelIndex {
             |table| view.prefix(tables.get(table), raft_group.0.to_be_bytes()).next().is_some();
         if rows::SUMMARIZED.into_iter().chain([Table::Sent]).any(has_rows) {
             self.backfills.insert(raft_group, Progress::default());
+            self.share.set(self.backfills.len());
         }
         self.write_status(raft_group, update);
     }
@@ -169,6 +176,7 @@ impl ChannelIndex {
         if self.queues.remove(&raft_group).is_some() {
             self.schedule.retain(|(_, other)| *other != raft_group);
             self.backfills.remove(&raft_group);
+            self.share.set(self.backfills.len());
             self.queued.clear();
             self.traced.clear();
         }

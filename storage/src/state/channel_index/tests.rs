@@ -402,6 +402,26 @@ fn queries_select_only_the_channels_that_they_need() {
 }
 
 #[test]
+fn backfill_is_counted_and_waits_for_the_configured_space() {
+    let mut world = World::new(0);
+    let backfill = world.options.backfill.clone();
+    world.send(&channel(1), "ann".into(), 0);
+    world.settle();
+    assert_eq!(backfill.raft_group_count(), 0);
+
+    world.reinstall();
+    for (free_min, is_paused) in [(u64::MAX, true), (1, false)] {
+        backfill.set_free_min(free_min);
+        world.restart();
+        world.step();
+        assert_eq!(world.store().channel_index.is_short_of_space, is_paused);
+        assert_eq!(backfill.raft_group_count(), 1);
+    }
+    world.settle();
+    assert_eq!(backfill.raft_group_count(), 0);
+}
+
+#[test]
 fn sort_keys_need_only_the_head() {
     let mut world = World::new(0);
     world.send(&channel(1), "ann".into(), 0);
