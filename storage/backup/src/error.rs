@@ -8,7 +8,7 @@ use crate::{SinkError, SourceError, repository};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
-    Repository(#[from] repository::Error),
+    Repository(repository::Error),
     #[error(transparent)]
     Source(#[from] SourceError),
     #[error("failed to write the restored data: {0}")]
@@ -27,6 +27,11 @@ pub enum Error {
          use another destination"
     )]
     OtherCluster { stored: String, current: String },
+    /// The oldest backup's time.
+    #[error(
+        "the clock is far behind the oldest backup, of {0}; correct it, or use another destination"
+    )]
+    ClockBehind(String),
     /// Running the operation again may succeed.
     #[error("interrupted: {0}")]
     Interrupted(&'static str),
@@ -41,9 +46,23 @@ pub struct Problem {
     pub reason: String,
 }
 
+impl From<repository::Error> for Error {
+    fn from(error: repository::Error) -> Self {
+        if error == repository::Error::Cancelled {
+            Self::Cancelled
+        } else {
+            Self::Repository(error)
+        }
+    }
+}
+
 impl Error {
     pub(crate) fn corrupt(name: &str, reason: &'static str) -> Self {
         repository::Error::Corrupt { name: name.into(), reason }.into()
+    }
+
+    pub(crate) fn repository(&self) -> Option<&repository::Error> {
+        if let Self::Repository(error) = self { Some(error) } else { None }
     }
 
     /// The stored object that caused this error, if any.

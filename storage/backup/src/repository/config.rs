@@ -22,7 +22,7 @@ pub struct Config {
 /// S3 settings. Empty fields fall back to the standard `AWS_*` variables and credentials file.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct S3Config {
-    /// The service URL. A host that starts with `{bucket}.` selects virtual-hosted addressing.
+    /// The service URL. A host that starts with `{bucket}.` forces virtual-hosted addressing.
     pub endpoint: String,
     /// The signing region.
     pub region: String,
@@ -32,6 +32,10 @@ pub struct S3Config {
     pub secret_access_key: String,
     /// The token of temporary credentials.
     pub session_token: String,
+    /// A file with credentials, which is read for each request.
+    pub credentials_file: String,
+    /// A command that prints credentials.
+    pub credential_process: String,
     /// A PEM file with CAs to trust in addition to the system's.
     pub ca_file: String,
 }
@@ -59,7 +63,8 @@ impl Config {
         match self.location()? {
             Location::Directory(_) => Ok(()),
             Location::S3 { bucket, .. } => {
-                s3::settings::bucket(bucket, &self.s3, &|_| None).map(drop)
+                s3::credentials::validate(&self.s3)?;
+                s3::settings::endpoint(bucket, &self.s3, &|_| None).map(drop)
             }
         }
     }

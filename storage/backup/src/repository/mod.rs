@@ -4,19 +4,37 @@
 //! the format version and verifies the key (`descriptor.rs`). All calls block.
 
 mod config;
+mod control;
 mod descriptor;
 mod directory;
+#[cfg(test)]
+mod faults;
 mod object;
 mod s3;
 #[cfg(test)]
 mod tests;
 
-use std::{fmt, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    thread,
+    time::Duration,
+};
 
+use bytes::Bytes;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-pub use self::config::{Config, S3Config};
-use self::{config::Location, directory::Directory, object::Key, s3::S3};
+#[cfg(test)]
+pub(crate) use self::faults::{Faults, Verb, mock_config};
+use self::{config::Location, control::Control, directory::Directory, object::Key, s3::S3};
+pub use self::{
+    config::{Config, S3Config},
+    control::Retry,
+};
 
 /// The size limit of an object before compression.
 pub const MAX_OBJECT_BYTES: usize = 64 << 20;
@@ -24,6 +42,7 @@ pub const MAX_OBJECT_BYTES: usize = 64 << 20;
 const MAX_STORED_BYTES: u64 = 65 << 20;
 const MAX_NAME_BYTES: usize = 255;
 const DESCRIPTOR: &str = "repository.json";
+const DELETE_THREADS: usize = 8;
 
 /// A failed repository operation. Messages contain no secrets.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -68,6 +87,18 @@ pub enum Error {
         /// The underlying error.
         reason: String,
     },
+    /// Access is denied, or the bucket does not exist.
+    #[error("failed to {operation}: {reason}")]
+    Rejected { operation: String, reason: String },
+    /// A disk or a quota has no space left.
+    #[error("failed to {operation}: the destination is full: {reason}")]
+    Full { operation: String, reason: String },
+    /// A write-once destination refused to delete or replace an object.
+    #[error("failed to {operation}: the destination's retention policy protects it: {reason}")]
+    Retained { operation: String, reason: String },
+    /// See [`Repository::with_cancellation`].
+    #[error("cancelled")]
+    Cancelled,
 }
 
 fn corrupt(name: &str, reason: &'static str) -> Error {
@@ -92,12 +123,18 @@ pub struct ObjectInfo {
 /// Storage for encoded objects. Writes are atomic, and durable when they return.
 trait Store: Send + Sync {
     /// Writes the descriptor if the destination is empty, and otherwise does nothing.
-    fn initialize(&self, descriptor: &[u8]) -> Result<(), Error>;
-    fn put(&self, name: &str, bytes: &[u8]) -> Result<(), Error>;
-    fn get(&self, name: &str) -> Result<Option<Vec<u8>>, Error>;
-    fn delete(&self, name: &str) -> Result<(), Error>;
+    fn initialize(&self, descriptor: Bytes, control: &Control) -> Result<(), Error>;
+    fn put(&self, name: &str, bytes: Bytes, control: &Control) -> Result<(), Error>;
+    /// Does nothing if the object exists.
+    fn put_new(&self, name: &str, bytes: Bytes, control: &Control) -> Result<(), Error>;
+    fn get(&self, name: &str, control: &Control) -> Result<Option<Vec<u8>>, Error>;
+    fn size(&self, name: &str, control: &Control) -> Result<Option<u64>, Error>;
+    fn delete(&self, name: &str, control: &Control) -> Result<(), Error>;
     /// `dir` is empty or ends with a slash. The result is unordered and may have foreign names.
-    fn list(&self, dir: &str) -> Result<Vec<ObjectInfo>, Error>;
+    fn list(&self, dir: &str, control: &Control) -> Result<Vec<ObjectInfo>, Error>;
+    /// Like the names of [`Self::list`], but a name with a final slash may stand for all below it.
+    fn children(&self, dir: &str, control: &Control) -> Result<Vec<String>, Error>;
+    fn now_ms(&self) -> Result<Option<u64>, Error>;
 }
 
 /// An open destination. Clones share its connections.
@@ -108,7 +145,9 @@ trait Store: Send + Sync {
 pub struct Repository {
     destination: Arc<str>,
     store: Arc<dyn Store>,
+    descriptor: Bytes,
     key: Option<Key>,
+    control: Control,
 }
 
 impl Repository {
@@ -131,7 +170,8 @@ impl Repository {
         if let Some(repository) = Self::load(config, store.clone())? {
             return Ok(repository);
         }
-        store.initialize(&descriptor::create(&config.encryption_key)?)?;
+        let descriptor = descriptor::create(&config.encryption_key)?;
+        store.initialize(descriptor.into(), &Control::for_opening())?;
         // A concurrent creator may have won, with a different salt.
         Self::load(config, store)?.ok_or_else(|| {
             let reason = "it is not empty and has no repository.json";
@@ -140,9 +180,53 @@ impl Repository {
     }
 
     fn load(config: &Config, store: Arc<dyn Store>) -> Result<Option<Self>, Error> {
-        let Some(bytes) = store.get(DESCRIPTOR)? else { return Ok(None) };
+        let Some(bytes) = store.get(DESCRIPTOR, &Control::for_opening())? else { return Ok(None) };
         let key = descriptor::unlock(&bytes, &config.encryption_key)?;
-        Ok(Some(Self { destination: config.destination.as_str().into(), store, key }))
+        let (destination, control) = (config.destination.as_str().into(), Control::default());
+        Ok(Some(Self { destination, store, descriptor: bytes.into(), key, control }))
+    }
+
+    /// Replaces the default policy for this handle and its future clones.
+    #[must_use]
+    pub fn with_retry(mut self, retry: Retry) -> Self {
+        self.control.retry = retry;
+        self
+    }
+
+    /// Ends the retries of this handle and its future clones when `is_cancelled` returns true. Each
+    /// request then gets one brief attempt, so that a cancelled operation can clean up.
+    #[must_use]
+    pub fn with_cancellation(
+        mut self,
+        is_cancelled: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Self {
+        self.control.is_cancelled = Arc::new(is_cancelled);
+        self
+    }
+
+    /// The age and last error of the oldest request that any clone is retrying.
+    pub fn retrying(&self) -> Option<(Duration, String)> {
+        self.control.longest_failing()
+    }
+
+    /// Checks that the destination still holds the repository that was opened.
+    ///
+    /// # Errors
+    /// The descriptor is gone or was replaced, or the destination is unavailable.
+    pub fn confirm(&self) -> Result<(), Error> {
+        match self.store.get(DESCRIPTOR, &self.control)? {
+            Some(bytes) if bytes == self.descriptor => Ok(()),
+            Some(_) | None => Err(Error::NotARepository(self.to_string())),
+        }
+    }
+
+    /// Unix time by the clock of [`ObjectInfo::modified_ms`], up to about a second behind. `None` if
+    /// an S3 server sends no `Date`, or a directory is not writable.
+    ///
+    /// # Errors
+    /// The destination is unavailable.
+    pub fn now_ms(&self) -> Result<Option<u64>, Error> {
+        self.store.now_ms()
     }
 
     /// Whether objects are encrypted.
@@ -156,8 +240,45 @@ impl Repository {
     /// The object is too large or the destination is unavailable.
     pub fn put(&self, name: &str, data: &[u8]) -> Result<u64, Error> {
         let bytes = object::encode(checked(name)?, data, self.key.as_ref())?;
-        self.store.put(name, &bytes)?;
-        Ok(bytes.len() as u64)
+        let size = bytes.len() as u64;
+        match self.store.put(name, bytes.into(), &self.control) {
+            // The refusal may be of a repeated attempt, after the first has succeeded.
+            Err(Error::Retained { .. } | Error::Rejected { .. } | Error::Full { .. })
+                if self.get(name).is_ok_and(|stored| stored == data) =>
+            {
+                Ok(size)
+            }
+            result => result.map(|()| size),
+        }
+    }
+
+    /// Writes an object unless it exists. Returns whether it now contains `data`. This is atomic
+    /// only if the destination has conditional writes.
+    ///
+    /// # Errors
+    /// As for [`Self::put`] and [`Self::get`].
+    pub fn put_new(&self, name: &str, data: &[u8]) -> Result<bool, Error> {
+        match self.get(name) {
+            Err(Error::Missing(_)) => {}
+            stored => return Ok(stored? == data),
+        }
+        let bytes = object::encode(name, data, self.key.as_ref())?;
+        let written = self.store.put_new(name, bytes.into(), &self.control);
+        match written {
+            Ok(()) | Err(Error::Rejected { .. } | Error::Full { .. }) => match self.get(name) {
+                Ok(stored) => Ok(stored == data),
+                Err(error) => written.and(Err(error)),
+            },
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The stored size of an object, if it exists. Unlike a listing, this never lags.
+    ///
+    /// # Errors
+    /// The destination is unavailable.
+    pub fn size(&self, name: &str) -> Result<Option<u64>, Error> {
+        self.store.size(checked(name)?, &self.control)
     }
 
     /// Reads and verifies an object.
@@ -165,7 +286,7 @@ impl Repository {
     /// # Errors
     /// The object is missing or corrupt, or the destination is unavailable.
     pub fn get(&self, name: &str) -> Result<Vec<u8>, Error> {
-        let bytes = self.store.get(checked(name)?)?;
+        let bytes = self.store.get(checked(name)?, &self.control)?;
         let mut bytes = bytes.ok_or_else(|| Error::Missing(name.to_owned()))?;
         object::decode(name, &mut bytes, self.key.as_ref())
     }
@@ -173,23 +294,67 @@ impl Repository {
     /// Deletes an object durably, if it exists.
     ///
     /// # Errors
-    /// The destination is unavailable.
+    /// The destination is unavailable or retains the object.
     pub fn delete(&self, name: &str) -> Result<(), Error> {
-        self.store.delete(checked(name)?)
+        self.store.delete(checked(name)?, &self.control)
     }
 
-    /// Lists the objects below `dir` recursively, sorted by name. An empty `dir` selects all.
+    /// Deletes objects in parallel. Returns the sorted names of those that the destination retains.
+    ///
+    /// # Errors
+    /// The destination is unavailable. Any of the objects may have been deleted.
+    pub fn delete_many(&self, names: &[impl AsRef<str>]) -> Result<Vec<String>, Error> {
+        let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
+        let next = AtomicUsize::new(0);
+        let work = || {
+            let mut retained = Vec::new();
+            while let Some(&name) = names.get(next.fetch_add(1, Relaxed)) {
+                match self.delete(name) {
+                    Ok(()) => {}
+                    Err(Error::Retained { .. }) => retained.push(name.to_owned()),
+                    Err(error) => {
+                        next.store(names.len(), Relaxed);
+                        return Err(error);
+                    }
+                }
+            }
+            Ok(retained)
+        };
+        thread::scope(|scope| {
+            // If a thread cannot start, the others do its share.
+            let spawn = |_| thread::Builder::new().spawn_scoped(scope, work).ok();
+            let threads: Vec<_> = (1..DELETE_THREADS.min(names.len())).filter_map(spawn).collect();
+            let mut retained = work()?;
+            for thread in threads {
+                retained.extend(thread.join().unwrap_or_else(|p| std::panic::resume_unwind(p))?);
+            }
+            retained.sort_unstable();
+            Ok(retained)
+        })
+    }
+
+    /// Lists the objects below `dir` recursively, sorted by name. An empty `dir` selects all. Some
+    /// services omit new objects and show deleted ones for a while.
     ///
     /// # Errors
     /// The destination is unavailable.
     pub fn list(&self, dir: &str) -> Result<Vec<ObjectInfo>, Error> {
-        let mut objects = match dir.trim_end_matches('/') {
-            "" => self.store.list("")?,
-            dir => self.store.list(&format!("{}/", checked(dir)?))?,
-        };
+        let mut objects = self.store.list(&checked_dir(dir)?, &self.control)?;
         objects.retain(|object| is_valid_name(&object.name));
         objects.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         Ok(objects)
+    }
+
+    /// The sorted names of the directories in `dir`, without listing the objects below them.
+    ///
+    /// # Errors
+    /// The destination is unavailable.
+    pub fn directories(&self, dir: &str) -> Result<Vec<String>, Error> {
+        let dir = checked_dir(dir)?;
+        let children = self.store.children(&dir, &self.control)?;
+        let names = children.iter().filter_map(|name| name.strip_prefix(&dir)?.split_once('/'));
+        let names: BTreeSet<_> = names.map(|(name, _)| name).collect();
+        Ok(names.into_iter().filter(|name| is_valid_segment(name)).map(str::to_owned).collect())
     }
 
     /// Deletes the leftovers of writes that were interrupted before this Unix time.
@@ -197,12 +362,12 @@ impl Repository {
     /// # Errors
     /// The destination is unavailable.
     pub fn remove_partial(&self, older_than_ms: u64) -> Result<(), Error> {
-        let partial = self.store.list(directory::PARTIAL)?;
+        let partial = self.store.list(directory::PARTIAL, &self.control)?;
         let mut expired = partial.iter().filter(|file| {
             let name = file.name.strip_prefix(directory::PARTIAL);
             file.modified_ms < older_than_ms && name.is_some_and(is_valid_name)
         });
-        expired.try_for_each(|file| self.store.delete(&file.name))
+        expired.try_for_each(|file| self.store.delete(&file.name, &self.control))
     }
 }
 
@@ -240,6 +405,14 @@ fn checked(name: &str) -> Result<&str, Error> {
     match is_valid_name(name) {
         true => Ok(name),
         false => Err(Error::Config(format!("invalid backup object name {name:?}"))),
+    }
+}
+
+/// Empty, or ends with a slash.
+fn checked_dir(dir: &str) -> Result<String, Error> {
+    match dir.trim_end_matches('/') {
+        "" => Ok(String::new()),
+        dir => Ok(format!("{}/", checked(dir)?)),
     }
 }
 

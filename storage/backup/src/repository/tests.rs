@@ -46,6 +46,33 @@ fn objects_are_stored_listed_and_deleted() {
 }
 
 #[test]
+fn directory_has_sizes_subdirectories_and_a_clock() {
+    let (dir, repository) = create();
+    let size = repository.put("d/x/1", b"abc").unwrap();
+    assert_eq!(["d/x/1", "d/x"].map(|name| repository.size(name).unwrap()), [Some(size), None]);
+    let claims = [("d/y/z/1", b"a"), ("d/y/z/1", b"b"), ("d/1", b"a"), ("d/1", b"a")];
+    let won = claims.map(|(name, data)| repository.put_new(name, data).unwrap());
+    assert_eq!(won, [true, false, true, true]);
+    repository.store.put_new("d/1", Bytes::new(), &repository.control).unwrap();
+    assert_eq!(repository.get("d/1").unwrap(), b"a");
+    assert_eq!(repository.directories("d").unwrap(), ["x", "y"]);
+
+    let written_ms = repository.list("d/x").unwrap()[0].modified_ms;
+    assert!((written_ms..written_ms + 60_000).contains(&repository.now_ms().unwrap().unwrap()));
+    assert_eq!(fs::read_dir(dir.path().join(directory::PARTIAL)).unwrap().count(), 0);
+    assert_eq!(repository.delete_many(&names(&repository, "")), Ok(Vec::new()));
+    assert!(repository.directories("d").unwrap().is_empty());
+}
+
+#[test]
+fn stale_nfs_handles_are_retried_but_not_forever() {
+    let stale = || std::io::Error::from(rustix::io::Errno::STALE);
+    let mut results = [Err(stale()), Err(stale()), Ok(7)].into_iter();
+    assert_eq!(directory::retry_stale(|| results.next().unwrap()).unwrap(), 7);
+    assert!(directory::retry_stale(|| Err::<(), _>(stale())).is_err());
+}
+
+#[test]
 fn objects_of_several_frames_round_trip() {
     for size in [128 << 10, (128 << 10) + 1, 400_000] {
         let data: Vec<u8> = (0..=250).cycle().take(size).collect();
@@ -157,6 +184,10 @@ fn unmounted_directory_is_unavailable() {
         repository.put("a", b"").err(),
         repository.get("a").err(),
         repository.delete("a").err(),
+        repository.size("a").err(),
+        repository.put_new("a", b"").err(),
+        repository.directories("").err(),
+        repository.now_ms().err(),
         repository.list("").err(),
     ] {
         assert!(matches!(error, Some(Error::Unavailable { .. })), "{error:?}");
@@ -208,7 +239,7 @@ proptest! {
     #[test]
     fn parsers_accept_or_reject_any_input(
         bytes in any::<Vec<u8>>(),
-        text in r"(s3://|http://|<Code>|<Message>|\[default\]|key=|\{bucket\}|[a/.:<\n]|\PC){0,10}",
+        text in r"(s3://|http://|</?ListBucketResult>|</?Contents>|</?Key>|&#?|<Code>|<Message>|\[default\]|key=|\{bucket\}|[a/.:<\n]|\PC){0,10}",
     ) {
         fuzz(&bytes);
         fuzz(text.as_bytes());

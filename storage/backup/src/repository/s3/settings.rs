@@ -1,105 +1,96 @@
-//! Resolves the S3 endpoint, credentials and trust roots from the settings, the environment and
-//! files. No instance metadata service is contacted.
+//! Resolves the S3 endpoint, region and trust roots from the settings and the environment.
 
 use std::fs;
 
-use rusty_s3::{Bucket, Credentials, UrlStyle};
+use rusty_s3::{Bucket, UrlStyle};
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 
 use crate::repository::{Error, S3Config, is_valid_segment};
 
 const DEFAULT_REGION: &str = "us-east-1";
 const VIRTUAL_HOST: &str = "://{bucket}.";
+const AMAZON: [&str; 2] = [".amazonaws.com", ".amazonaws.com.cn"];
+const ALIBABA: [&str; 2] = [".aliyuncs.com", ".aliyuncs-internal.com"];
+const TENCENT: [&str; 2] = [".myqcloud.com", ".tencentcos.cn"];
 
 /// Looks up an environment variable that is not empty.
-type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub(in crate::repository) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 pub(super) fn environment(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn setting(value: &str, variables: &[&str], env: Environment<'_>) -> Option<String> {
+pub(super) fn setting(value: &str, variables: &[&str], env: Environment<'_>) -> Option<String> {
     match value {
         "" => variables.iter().copied().find_map(env),
         _ => Some(value.to_owned()),
     }
 }
 
-pub(in crate::repository) fn bucket(
+/// The address of a bucket.
+pub(in crate::repository) struct Endpoint {
+    pub(super) bucket: Bucket,
+    /// The same with its name in the host, if that is possible.
+    pub(super) virtual_host: Option<Bucket>,
+}
+
+pub(in crate::repository) fn endpoint(
     name: &str,
     config: &S3Config,
     env: Environment<'_>,
-) -> Result<Bucket, Error> {
+) -> Result<Endpoint, Error> {
     let region = setting(&config.region, &["AWS_REGION", "AWS_DEFAULT_REGION"], env);
-    let region = region.unwrap_or_else(|| DEFAULT_REGION.to_owned());
-    if !is_valid_segment(&region) {
+    if region.as_deref().is_some_and(|region| !is_valid_segment(region)) {
         return Err(Error::Config("invalid S3 region".to_owned()));
     }
-    let endpoint = setting(&config.endpoint, &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"], env);
-    let endpoint = endpoint.unwrap_or_else(|| amazon_endpoint(name, &region));
-    let style =
-        if endpoint.contains(VIRTUAL_HOST) { UrlStyle::VirtualHost } else { UrlStyle::Path };
-    Some(endpoint.replacen(VIRTUAL_HOST, "://", 1))
-        .filter(|url| !url.contains(['@', '?', '#', '{']))
-        .and_then(|url| Bucket::new(url.parse().ok()?, style, name.to_owned(), region).ok())
-        .ok_or_else(|| {
-            let message = "the S3 endpoint must be an http:// or https:// URL without credentials";
-            Error::Config(message.to_owned())
-        })
+    let url = setting(&config.endpoint, &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"], env);
+    let url = url.unwrap_or_else(|| amazon_url(name, region.as_deref().unwrap_or(DEFAULT_REGION)));
+    let mut is_virtual = url.contains(VIRTUAL_HOST);
+    let mut url = url.replacen(VIRTUAL_HOST, "://", 1);
+    if is_in(host(&url), &ALIBABA) || is_in(host(&url), &TENCENT) {
+        // Their consoles show endpoints that start with the bucket.
+        (is_virtual, url) = (true, url.replacen(&format!("://{name}."), "://", 1));
+    }
+    let region = region.as_deref().or_else(|| region_of(host(&url))).unwrap_or(DEFAULT_REGION);
+    let bucket = |style| {
+        let url = Some(&url).filter(|url| !url.contains(['@', '?', '#', '{']))?.parse().ok()?;
+        Bucket::new(url, style, name.to_owned(), region.to_owned()).ok()
+    };
+    let virtual_host = bucket(UrlStyle::VirtualHost);
+    let bucket = if is_virtual { virtual_host.clone() } else { bucket(UrlStyle::Path) };
+    let message = "the S3 endpoint must be an http:// or https:// URL without credentials";
+    Ok(Endpoint { bucket: bucket.ok_or_else(|| Error::Config(message.to_owned()))?, virtual_host })
 }
 
-fn amazon_endpoint(bucket: &str, region: &str) -> String {
+fn host(url: &str) -> &str {
+    url.split_once("://").unwrap_or_default().1.split([':', '/']).next().unwrap_or_default()
+}
+
+fn is_in(host: &str, domains: &[&str]) -> bool {
+    domains.iter().any(|domain| host.ends_with(domain))
+}
+
+fn region_of(host: &str) -> Option<&str> {
+    let mut labels = host.split('.');
+    let region = if is_in(host, &ALIBABA) {
+        labels.find_map(|label| label.strip_prefix("oss-"))?.trim_end_matches("-internal")
+    } else if is_in(host, &TENCENT) {
+        labels.skip_while(|label| !matches!(*label, "cos" | "cos-internal")).nth(1)?
+    } else if is_in(host, &AMAZON) {
+        let mut labels = labels.rev().map(|label| label.trim_start_matches("s3-"));
+        labels.find(|label| label.matches('-').count() >= 2 && label.ends_with(char::is_numeric))?
+    } else {
+        return None;
+    };
+    Some(region).filter(|region| is_valid_segment(region) && !region.contains("accelerate"))
+}
+
+fn amazon_url(bucket: &str, region: &str) -> String {
     // The wildcard certificate covers only one DNS label.
     let is_label = bucket.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
     let separator = if is_label { VIRTUAL_HOST } else { "://" };
     let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
     format!("https{separator}s3.{region}.amazonaws.com{suffix}")
-}
-
-/// Takes all parts from the first source that has any, so that two identities are never mixed.
-pub(super) fn credentials(config: &S3Config, env: Environment<'_>) -> Result<Credentials, Error> {
-    const VARIABLES: [&str; 3] =
-        ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
-
-    let mut parts = [&config.access_key_id, &config.secret_access_key, &config.session_token]
-        .map(|value| setting(value, &[], env));
-    if parts.iter().all(Option::is_none) {
-        parts = VARIABLES.map(env);
-    }
-    if parts.iter().all(Option::is_none) {
-        let text = credentials_file(env)?;
-        let profile = env("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
-        parts = VARIABLES.map(|key| profile_value(&text, &profile, key).map(str::to_owned));
-    }
-    match parts {
-        [Some(id), Some(secret), None] => Ok(Credentials::new(id, secret)),
-        [Some(id), Some(secret), Some(token)] => Ok(Credentials::new_with_token(id, secret, token)),
-        _ => Err(Error::Config(
-            "S3 credentials are missing or incomplete; set backup.s3.accessKeyId and backup.s3.secretAccessKey, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned(),
-        )),
-    }
-}
-
-/// The default file is optional; one that is named explicitly must be readable.
-fn credentials_file(env: Environment<'_>) -> Result<String, Error> {
-    let Some(path) = env("AWS_SHARED_CREDENTIALS_FILE") else {
-        let path = env("HOME").map(|home| format!("{home}/.aws/credentials"));
-        return Ok(path.and_then(|path| fs::read_to_string(path).ok()).unwrap_or_default());
-    };
-    fs::read_to_string(path)
-        .map_err(|error| Error::Config(format!("cannot read AWS_SHARED_CREDENTIALS_FILE: {error}")))
-}
-
-/// Looks up a key in a section of an INI file.
-pub(super) fn profile_value<'a>(text: &'a str, profile: &str, key: &str) -> Option<&'a str> {
-    let header = format!("[{profile}]");
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-    let section = lines.skip_while(|line| !line.starts_with(&header)).skip(1);
-    section
-        .take_while(|line| !line.starts_with('['))
-        .filter_map(|line| line.split_once('='))
-        .find(|(name, _)| name.trim().eq_ignore_ascii_case(key))
-        .map(|(_, value)| value.trim())
 }
 
 pub(super) fn tls(config: &S3Config, env: Environment<'_>) -> Result<TlsConfig, Error> {
