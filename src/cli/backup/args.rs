@@ -21,6 +21,7 @@ Examples:
   jindou backup create --to /backup/jindou
   jindou backup create --to s3://backups/jindou --key-file backup.key
   jindou backup list --from /backup/jindou
+  jindou backup check --from /backup/jindou
   jindou backup verify --from /backup/jindou
   jindou backup prune --from /backup/jindou --keep-for 30d --dry-run";
 
@@ -51,7 +52,17 @@ pub enum BackupCommand {
         #[arg(long, value_name = "DEST")]
         from: Option<String>,
     },
+    /// Look for missing and truncated objects, and list what can still be restored
+    ///
+    /// It downloads no data. What it finds is recorded in the destination.
+    Check {
+        /// Backup destination [default: backup.destination]
+        #[arg(long, value_name = "DEST")]
+        from: Option<String>,
+    },
     /// Read and check all backups and archived changes
+    ///
+    /// What it finds is recorded in the destination.
     Verify {
         /// Backup destination [default: backup.destination]
         #[arg(long, value_name = "DEST")]
@@ -59,6 +70,9 @@ pub enum BackupCommand {
         /// Check only what this backup needs
         #[arg(long, value_name = "ID")]
         backup: Option<String>,
+        /// Uncompressed bytes per second to read, such as 100MiB; 0 is unlimited
+        #[arg(long, value_name = "SIZE", value_parser = rate, default_value = "0")]
+        rate_limit: u64,
     },
     /// Delete old backups, their archived changes and the leftovers of interrupted backups
     ///
@@ -72,7 +86,7 @@ pub enum BackupCommand {
         /// Keep this many of the newest backups
         #[arg(long, value_name = "COUNT", group = "policy")]
         keep: Option<NonZeroUsize>,
-        /// Keep everything needed to restore this period, such as 36h or 30d
+        /// Keep everything needed to restore this period, such as 36h or 30d; below 1h, it needs --keep
         #[arg(long, value_name = "DURATION", group = "policy", value_parser = duration)]
         keep_for: Option<Duration>,
         /// Only report what would be deleted

@@ -1,4 +1,4 @@
-//! `jindou backup`: creates, lists, verifies and prunes backups
+//! `jindou backup`: creates, lists, checks, verifies and prunes backups
 //! (docs/operate/backup-and-recovery.md). Only `create` contacts the cluster.
 
 mod args;
@@ -7,11 +7,11 @@ mod report;
 #[cfg(test)]
 mod tests;
 
-use std::{io::Write, num::NonZeroUsize};
+use std::{io::Write, num::NonZeroUsize, time::Duration};
 
 use anyhow::ensure;
 use jindou_backup::{
-    BackupInfo, CreateOptions, PruneOptions,
+    BackupInfo, CreateOptions, PruneOptions, VerifyOptions,
     repository::{self, Repository},
 };
 
@@ -27,6 +27,9 @@ use crate::{
     logging::format_error,
 };
 
+/// A shorter period is probably a mistake, such as `6m` for six months.
+const KEEP_FOR_MIN: Duration = Duration::from_hours(1);
+
 const EXIT_FAILURE: u8 = 1;
 const EXIT_CORRUPT: u8 = 3;
 const EXIT_KEY: u8 = 4;
@@ -35,7 +38,7 @@ const EXIT_UNAVAILABLE: u8 = 5;
 /// The command printed its report, which lists problems.
 #[derive(Debug, thiserror::Error)]
 #[error("the repository has corrupt or missing objects")]
-struct ProblemsFound;
+pub(super) struct ProblemsFound;
 
 /// Runs a command and writes its result to `out`.
 ///
@@ -65,8 +68,14 @@ fn execute(args: &BackupArgs, sources: &Sources, out: &mut dyn Write) -> anyhow:
             let backup = create(create_args, &destination, config)?;
             if args.json { print_json(out, &backup) } else { report::created(out, &backup) }
         }
-        BackupCommand::List { from } => {
-            let listing = jindou_backup::list(&Repository::open(&settings(from)?)?)?;
+        BackupCommand::List { from } | BackupCommand::Check { from } => {
+            let repository = Repository::open(&settings(from)?)?;
+            let listing = match matches!(args.command, BackupCommand::Check { .. }) {
+                true => {
+                    jindou_backup::check(&repository, &ProgressPrinter::new("backups and runs"))?
+                }
+                false => jindou_backup::list(&repository)?,
+            };
             if args.json {
                 print_json(out, &listing)?
             } else {
@@ -75,9 +84,12 @@ fn execute(args: &BackupArgs, sources: &Sources, out: &mut dyn Write) -> anyhow:
             ensure!(listing.problems.is_empty(), ProblemsFound);
             Ok(())
         }
-        BackupCommand::Verify { from, backup } => {
-            let (repository, id) = (Repository::open(&settings(from)?)?, backup.as_deref());
-            let found = jindou_backup::verify(&repository, id, &ProgressPrinter::new("objects"))?;
+        BackupCommand::Verify { from, backup, rate_limit } => {
+            let repository = Repository::open(&settings(from)?)?;
+            let (backup, rate_limit) = (backup.clone(), *rate_limit);
+            let options = VerifyOptions { backup, rate_limit, ..VerifyOptions::default() };
+            let found =
+                jindou_backup::verify(&repository, &options, &ProgressPrinter::new("objects"))?;
             if args.json {
                 print_json(out, &found)?
             } else {
@@ -87,14 +99,22 @@ fn execute(args: &BackupArgs, sources: &Sources, out: &mut dyn Write) -> anyhow:
             Ok(())
         }
         BackupCommand::Prune { from, keep, keep_for, dry_run } => {
+            ensure!(
+                keep.is_some() || keep_for.is_none_or(|period| period >= KEEP_FOR_MIN),
+                "--keep-for is shorter than 1h; if that is intended, also pass --keep"
+            );
             let options = PruneOptions {
                 keep: keep.map_or(1, NonZeroUsize::get),
                 keep_for: keep_for.unwrap_or_default(),
                 dry_run: *dry_run,
             };
             let (repository, now) = (Repository::open(&settings(from)?)?, jindou_backup::now_ms());
-            let pruned =
-                jindou_backup::prune(&repository, &options, now, &ProgressPrinter::new("objects"))?;
+            let pruned = jindou_backup::prune(
+                &repository,
+                &options,
+                now,
+                &ProgressPrinter::new("backups and runs"),
+            )?;
             if args.json {
                 print_json(out, &pruned)
             } else {
@@ -120,6 +140,7 @@ fn create(
     let progress = ProgressPrinter::new("Raft groups");
     progress.cancel_on_signal()?;
     let result = Repository::open_or_create(destination)
+        .map(|repository| repository.with_cancellation(progress.cancellation()))
         .map_err(jindou_backup::Error::Repository)
         .and_then(|repository| jindou_backup::create(&source, &repository, &options, &progress));
     match &result {
@@ -141,7 +162,14 @@ pub fn exit_code(error: &anyhow::Error) -> u8 {
         None if error.is::<ProblemsFound>() => EXIT_CORRUPT,
         Some(Error::Missing(_) | Error::Corrupt { .. }) => EXIT_CORRUPT,
         Some(Error::KeyRequired | Error::NotEncrypted | Error::WrongKey) => EXIT_KEY,
-        Some(Error::NotARepository(_) | Error::Unavailable { .. }) => EXIT_UNAVAILABLE,
+        Some(
+            Error::NotARepository(_)
+            | Error::Unavailable { .. }
+            | Error::Rejected { .. }
+            | Error::Full { .. }
+            | Error::Retained { .. },
+        ) => EXIT_UNAVAILABLE,
+        Some(Error::Cancelled) => EXIT_FAILURE,
         Some(Error::Config(_) | Error::UnsupportedVersion(_) | Error::TooLarge(_)) | None => {
             EXIT_FAILURE
         }

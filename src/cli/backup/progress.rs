@@ -45,6 +45,12 @@ impl ProgressPrinter {
         }
         Ok(())
     }
+
+    /// Tells other threads whether a signal has arrived.
+    pub(crate) fn cancellation(&self) -> impl Fn() -> bool + Send + Sync + 'static {
+        let is_cancelled = self.is_cancelled.clone();
+        move || is_cancelled.load(Ordering::Relaxed)
+    }
 }
 
 impl Observer for ProgressPrinter {

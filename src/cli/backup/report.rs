@@ -4,7 +4,7 @@ use std::io::Write;
 
 use anyhow::Result;
 use jiff::Timestamp;
-use jindou_backup::{BackupInfo, Listing, Problem, PruneReport, VerifyReport};
+use jindou_backup::{BackupInfo, Listing, Problem, PruneReport, VerifyReport, Window};
 use serde::Serialize;
 
 pub(crate) fn print_json(out: &mut dyn Write, value: &impl Serialize) -> Result<()> {
@@ -57,18 +57,11 @@ pub(super) fn listed(out: &mut dyn Write, listing: &Listing) -> Result<()> {
         let (id, time) = (backup.id.escape_debug().to_string(), format_time(backup.finished_ms));
         writeln!(out, "{}", row([&id, kind(backup), &time, &data, &stored]))?;
     }
-    for window in listing.windows.iter().filter(|window| window.from_ms < window.to_ms) {
-        let [from, to] = [window.from_ms, window.to_ms].map(format_time);
-        writeln!(out, "restorable from {from} to {to}")?;
-    }
-    problems(out, &listing.problems)
+    findings(out, &listing.windows, &listing.problems, &listing.unrestorable)
 }
 
 pub(super) fn verified(out: &mut dyn Write, report: &VerifyReport) -> Result<()> {
-    problems(out, &report.problems)?;
-    for id in &report.unrestorable {
-        writeln!(out, "backup {} cannot be restored", id.escape_debug())?;
-    }
+    findings(out, &report.windows, &report.problems, &report.unrestorable)?;
     let (backups, objects) = (count(report.backups, "backup"), count(report.objects, "object"));
     let (size, problems) =
         (format_bytes(report.bytes), count(report.problems.len() as u64, "problem"));
@@ -80,14 +73,30 @@ pub(super) fn pruned(out: &mut dyn Write, report: &PruneReport, dry_run: bool) -
     for id in &report.removed {
         writeln!(out, "{verb} backup {}", id.escape_debug())?;
     }
+    if report.retained > 0 {
+        let retained = count(report.retained, "object");
+        writeln!(out, "the destination's retention policy still protects at least {retained}")?;
+    }
     let (objects, kept) =
         (count(report.objects, "object"), count(report.kept.len() as u64, "backup"));
     Ok(writeln!(out, "{verb} {objects} ({}), keeping {kept}", format_bytes(report.bytes))?)
 }
 
-fn problems(out: &mut dyn Write, problems: &[Problem]) -> Result<()> {
+fn findings(
+    out: &mut dyn Write,
+    windows: &[Window],
+    problems: &[Problem],
+    unrestorable: &[String],
+) -> Result<()> {
+    for window in windows.iter().filter(|window| window.from_ms < window.to_ms) {
+        let [from, to] = [window.from_ms, window.to_ms].map(format_time);
+        writeln!(out, "restorable from {from} to {to}")?;
+    }
     for problem in problems {
         writeln!(out, "{}: {}", problem.object.escape_debug(), problem.reason)?;
+    }
+    for id in unrestorable {
+        writeln!(out, "backup {} cannot be restored", id.escape_debug())?;
     }
     Ok(())
 }

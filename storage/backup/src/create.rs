@@ -1,7 +1,7 @@
 //! Creates a backup: one snapshot after another, while a second thread copies the change feed.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     panic::resume_unwind,
     sync::mpsc::{self, Receiver, RecvTimeoutError, Sender},
     thread,
@@ -9,16 +9,21 @@ use std::{
 };
 
 use crate::{
-    BackupInfo, ClusterInfo, Error, Observer, Snapshot, Source, SourceError,
+    BackupInfo, ClusterInfo, Error, Observer, Snapshot, Source, SourceError, Trust, agreed_time,
+    catalog::{Catalog, Scope},
     client::{Client, RateLimit, check_size},
     cut::Checkpoint,
     follower::Follower,
+    journal,
     layer::LayerWriter,
+    loss::alert_archiver,
     manifest::{CHAIN_MAX, Document, Manifest, StoredSnapshot},
     observer::Meter,
-    pending::Pending,
-    repository::Repository,
-    time::{HOUR_MS, MINUTE_MS, new_id},
+    owner::claim,
+    pending::{Attempt, Heartbeat},
+    repository::{self, Repository},
+    series::Series,
+    time::{self, HOUR_MS, MINUTE_MS},
 };
 
 /// Uncompressed bytes per second.
@@ -26,6 +31,12 @@ pub const DEFAULT_RATE_LIMIT: u64 = 32 << 20;
 
 /// Removed content stays in a chain's older layers, so chains must end.
 const CHAIN_AGE_MAX_MS: u64 = 7 * 24 * HOUR_MS;
+
+/// A backup without a heartbeat for this long has probably failed.
+const SILENCE_MS: u64 = 3 * MINUTE_MS;
+
+/// A clock that is this far behind every backup was reset, rather than corrected.
+const CLOCK_RESET_MS: u64 = 30 * 24 * HOUR_MS;
 
 /// The limit on attempts at one snapshot, and on passes over the groups with a gap.
 const ATTEMPTS_MAX: u32 = 6;
@@ -50,7 +61,8 @@ impl Default for CreateOptions {
     }
 }
 
-/// Backs up a running cluster. The backup has everything acknowledged before this call.
+/// Backs up a running cluster. The backup has everything acknowledged before this call. It reuses
+/// the uploads of a recent attempt that failed.
 pub fn create(
     source: &dyn Source,
     repository: &Repository,
@@ -59,59 +71,70 @@ pub fn create(
 ) -> Result<BackupInfo, Error> {
     let client = Client { source, observer, retry_timeout: options.retry_timeout };
     let cluster = client.retry(|| source.cluster())?;
-    let started_ms = source.now_ms();
-    let parent = choose_parent(repository, &cluster, started_ms)?.filter(|_| !options.full);
-    let uses = parent.iter().flat_map(Manifest::series).map(|series| series.name.clone()).collect();
-    let pending = Pending { id: new_id(started_ms), started_ms, uses };
-    pending.store(repository)?;
-    // A prune that missed the marker has already deleted the parent's manifest.
-    let parent = parent.map_or(Ok(None), |parent| Manifest::load(repository, parent.id()))?;
-    let backup = Backup {
+    claim(repository, &cluster.cluster_id)?;
+    let started = agreed_time(source, repository);
+    let started_ms = started.ms;
+    let catalog = Catalog::load_part(repository, Scope::Recent)?;
+    let oldest_ms = catalog.backups.iter().map(|backup| backup.info.started_ms).min().unwrap_or(0);
+    if started.trust != Trust::Disputed && oldest_ms.saturating_sub(started_ms) > CLOCK_RESET_MS {
+        return Err(Error::ClockBehind(time::format(oldest_ms)));
+    }
+    let is_young =
+        |chain_started_ms| started_ms.saturating_sub(chain_started_ms) < CHAIN_AGE_MAX_MS;
+    let parent = catalog.backups.last().filter(|newest| {
+        !options.full
+            && newest.info.cluster.has_layout_of(&cluster)
+            && newest.chain_length < CHAIN_MAX
+            && is_young(newest.chain_started_ms)
+    });
+    let can_resume = |earlier: &Heartbeat| {
+        earlier.cluster.has_layout_of(&cluster)
+            && earlier.parent.as_deref() == parent.map(Manifest::id)
+            && is_young(earlier.chain_started_ms)
+            // One that is still running may complete, and share its objects.
+            && (!options.full || earlier.is_last || started_ms.saturating_sub(earlier.time_ms) > SILENCE_MS)
+    };
+    let (attempt, parent) =
+        Attempt::start(repository, &catalog, &cluster, started_ms, parent, can_resume)?;
+    let mut backup = Backup {
         client,
         repository,
-        pending: &pending,
-        parent: parent.as_ref(),
+        attempt,
+        parent,
         rate_limit: RateLimit::new(options.rate_limit, Instant::now()),
         meter: Meter::new(observer, cluster.raft_groups.into()),
         layers_started: 0,
         snapshots: BTreeMap::new(),
     };
-    // Prune deletes whatever cannot be discarded now.
-    let manifest = backup.write(&cluster).inspect_err(|_| drop(pending.discard(repository)))?;
-    pending.commit(repository, &manifest)?;
+    let (manifest, is_new_generation) = match backup.write(&cluster) {
+        Ok(written) => written,
+        Err(error) => {
+            let is_full = matches!(error.repository(), Some(repository::Error::Full { .. }));
+            // Prune deletes whatever cannot be deleted now.
+            drop(backup.attempt.give_up(source.now_ms(), is_full || observer.needs_space()));
+            return Err(error);
+        }
+    };
+    backup.attempt.commit(&manifest)?;
+    if is_new_generation {
+        alert_archiver(repository, manifest.sequence);
+    }
     observer.backup_completed(&manifest.info);
     Ok(manifest.info)
-}
-
-fn choose_parent(
-    repository: &Repository,
-    cluster: &ClusterInfo,
-    now_ms: u64,
-) -> Result<Option<Manifest>, Error> {
-    let backups = Manifest::load_all(repository, &mut Vec::new())?;
-    let mut clusters = backups.iter().map(|backup| &backup.info.cluster.cluster_id);
-    if let Some(stored) = clusters.find(|id| **id != cluster.cluster_id).cloned() {
-        return Err(Error::OtherCluster { stored, current: cluster.cluster_id.clone() });
-    }
-    Ok(backups.into_iter().max_by_key(|backup| backup.info.finished_ms).filter(|newest| {
-        newest.info.cluster.has_layout_of(cluster)
-            && newest.chain_length < CHAIN_MAX
-            && now_ms.saturating_sub(newest.chain_started_ms) < CHAIN_AGE_MAX_MS
-    }))
 }
 
 /// A backup in progress.
 struct Backup<'a> {
     client: Client<'a>,
     repository: &'a Repository,
-    pending: &'a Pending,
+    attempt: Attempt,
     parent: Option<&'a Manifest>,
     rate_limit: RateLimit,
     meter: Meter<'a>,
-    /// Gives each attempt its own object names.
+    /// Gives each attempt at a snapshot its own object names.
     layers_started: u32,
-    /// By group, with the bytes that each added.
-    snapshots: BTreeMap<u16, (StoredSnapshot, u64)>,
+    /// By group.
+    snapshots: BTreeMap<u16, StoredSnapshot>,
 }
 
 /// The thread that copies the feed.
@@ -122,33 +145,49 @@ struct FeedThread<'scope> {
 }
 
 impl Backup<'_> {
-    /// Writes all objects except the manifest.
-    fn write(mut self, cluster: &ClusterInfo) -> Result<Manifest, Error> {
-        let Pending { id, started_ms, .. } = self.pending;
+    /// Writes all objects except the manifest. Also returns whether it starts a generation.
+    fn write(&mut self, cluster: &ClusterInfo) -> Result<(Manifest, bool), Error> {
+        let (id, started_ms) = (self.attempt.marker.id.clone(), self.attempt.marker.started_ms);
         let mut follower =
             Follower::new(self.client, cluster, self.repository, format!("{id}/feed"));
         let checkpoint = self.copy_cluster(&mut follower)?;
-        let finished_ms = self.client.source.now_ms().max(checkpoint.time_ms);
+        let now = || agreed_time(self.client.source, self.repository);
+        let finished_ms = now().ms.max(checkpoint.time_ms);
         let feed = follower.writer.flush()?;
-        let (snapshots, added): (Vec<StoredSnapshot>, Vec<u64>) =
-            self.snapshots.into_values().unzip();
-        Ok(Manifest {
+
+        // Other backups may have finished meanwhile.
+        let catalog = Catalog::load_part(self.repository, Scope::Recent)?;
+        let is_new_generation = catalog.is_ahead_of(now());
+        let sequence =
+            journal::append(self.repository, &Manifest::object(&id), catalog.sequence())?;
+
+        let snapshots = Vec::from_iter(std::mem::take(&mut self.snapshots).into_values());
+        let shared: BTreeSet<&Series> =
+            self.parent.into_iter().flat_map(Manifest::series).collect();
+        let layers = snapshots.iter().flat_map(|snapshot| &snapshot.layers);
+        let added = layers.filter(|layer| !shared.contains(layer)).chain([&feed]);
+        let depths = snapshots.iter().map(|snapshot| snapshot.layers.len());
+        let manifest = Manifest {
             info: BackupInfo {
-                id: id.clone(),
+                id,
                 parent: self.parent.map(|parent| parent.info.id.clone()),
                 cluster: cluster.clone(),
-                started_ms: checkpoint.time_ms.min(*started_ms),
+                started_ms: checkpoint.time_ms.min(started_ms),
                 finished_ms,
                 records: snapshots.iter().map(|snapshot| snapshot.digest.records).sum(),
                 data_bytes: snapshots.iter().map(|snapshot| snapshot.digest.bytes).sum(),
-                stored_bytes: added.iter().sum::<u64>() + follower.writer.stored_bytes,
+                stored_bytes: added.map(|series| series.bytes).sum(),
             },
-            chain_length: self.parent.map_or(1, |parent| parent.chain_length + 1),
-            chain_started_ms: self.parent.map_or(*started_ms, |parent| parent.chain_started_ms),
+            sequence,
+            generation: catalog.generation().saturating_add(is_new_generation.into()),
+            chain_length: depths
+                .fold(self.parent.map_or(1, |old| old.chain_length + 1), usize::max),
+            chain_started_ms: self.attempt.progress.chain_started_ms,
             snapshots,
             feed,
             checkpoint,
-        })
+        };
+        Ok((manifest, is_new_generation))
     }
 
     fn copy_cluster(&mut self, follower: &mut Follower<'_>) -> Result<Checkpoint, Error> {
@@ -168,20 +207,11 @@ impl Backup<'_> {
     fn copy_missing_groups(&mut self, follower: &mut Follower<'_>) -> Result<(), Error> {
         let groups = follower.missing_groups();
         self.meter.progress.done = self.meter.progress.total - groups.len() as u64;
-        let (source, repository, pending) = (self.client.source, self.repository, self.pending);
-        let mut alive_ms = pending.started_ms;
-        let heartbeat = move || {
-            if source.now_ms().abs_diff(alive_ms) < MINUTE_MS {
-                return Ok(());
-            }
-            alive_ms = source.now_ms();
-            pending.heartbeat(repository, alive_ms)
-        };
         thread::scope(|scope| {
             let (snapshots, opened) = mpsc::channel();
             let handle = thread::Builder::new()
                 .name("backup-feed".into())
-                .spawn_scoped(scope, move || copy_feed(follower, &opened, heartbeat))
+                .spawn_scoped(scope, move || copy_feed(follower, &opened))
                 .map_err(Error::Thread)?;
             let feed = FeedThread { snapshots, handle };
             let copied = groups.into_iter().try_for_each(|group| self.copy_group(group, &feed));
@@ -193,7 +223,10 @@ impl Backup<'_> {
     /// Starts over if the replica fails, because no other has a view at the same index.
     fn copy_group(&mut self, group: u16, feed: &FeedThread<'_>) -> Result<(), Error> {
         let source = self.client.source;
-        let mut parent = self.parent.and_then(|parent| parent.snapshots.get(usize::from(group)));
+        // The difference to what an earlier attempt stored is as exact as that to the parent.
+        let resumed = self.attempt.progress.snapshots.get(&group).cloned();
+        let mut parent = resumed.as_ref().filter(|resumed| resumed.layers.len() < CHAIN_MAX);
+        parent = parent.or(self.parent.and_then(|parent| parent.snapshots.get(usize::from(group))));
         let empty = StoredSnapshot::default();
         let mut attempts = 0;
         let stored = loop {
@@ -216,6 +249,7 @@ impl Backup<'_> {
                 result => break result?,
             }
         };
+        self.attempt.finish_group(group, stored.clone());
         self.snapshots.insert(group, stored);
         self.meter.add(1, 0)
     }
@@ -226,11 +260,15 @@ impl Backup<'_> {
         snapshot: &mut dyn Snapshot,
         parent: &StoredSnapshot,
         feed: &FeedThread<'_>,
-    ) -> Result<(StoredSnapshot, u64), Error> {
-        let name = format!("{}/group{group}-{}", self.pending.id, self.layers_started);
+    ) -> Result<StoredSnapshot, Error> {
+        let name = format!("{}/group{group}-{}", self.attempt.marker.id, self.layers_started);
         self.layers_started += 1;
         let mut layer = LayerWriter::new(self.repository, name, parent)?;
         while !feed.handle.is_finished() {
+            let now_ms = self.client.source.now_ms();
+            if now_ms.abs_diff(self.attempt.progress.time_ms) >= MINUTE_MS {
+                self.attempt.write_heartbeat(now_ms)?;
+            }
             let page = check_size(snapshot.next_page()?)?;
             if page.is_empty() {
                 return layer.finish(snapshot.index());
@@ -245,11 +283,7 @@ impl Backup<'_> {
 }
 
 /// Follows each group from its latest snapshot, until `opened` is closed.
-fn copy_feed(
-    follower: &mut Follower<'_>,
-    opened: &Receiver<(u16, u64)>,
-    mut heartbeat: impl FnMut() -> Result<(), Error>,
-) -> Result<(), Error> {
+fn copy_feed(follower: &mut Follower<'_>, opened: &Receiver<(u16, u64)>) -> Result<(), Error> {
     let mut due = Instant::now() + POLL_INTERVAL;
     loop {
         match opened.recv_timeout(due.saturating_duration_since(Instant::now())) {
@@ -257,7 +291,6 @@ fn copy_feed(
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
             Err(RecvTimeoutError::Timeout) => {
                 let (started, bytes_before) = (Instant::now(), follower.bytes_read);
-                heartbeat()?;
                 follower.poll()?;
                 let is_idle = follower.bytes_read == bytes_before;
                 due = started + if is_idle { POLL_INTERVAL * 4 } else { POLL_INTERVAL };

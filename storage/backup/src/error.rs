@@ -1,6 +1,6 @@
 //! The errors of all operations.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{SinkError, SourceError, repository};
 
@@ -40,7 +40,7 @@ pub enum Error {
 }
 
 /// A corrupt or missing object.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
     pub object: String,
     pub reason: String,

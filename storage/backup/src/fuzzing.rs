@@ -3,14 +3,16 @@
 use crate::{
     cut::{Cut, Dependencies},
     entries,
-    manifest::{Document, Manifest, Run},
-    pending::Pending,
+    loss::Loss,
+    manifest::{self, Document, Manifest, Run},
+    pending::{Heartbeat, Pending},
     records,
     segment::Block,
 };
 
 /// Runs all decoders on `data`, and checks that what they accept encodes to the same bytes.
 pub fn decode(data: &[u8]) {
+    drop(crate::parse_time(&String::from_utf8_lossy(data)));
     let mut encoded = Vec::new();
     for record in records(data).flatten() {
         record.encode(&mut encoded);
@@ -29,5 +31,13 @@ pub fn decode(data: &[u8]) {
     assert!(dependencies.round_up(cut.clone()).contains(&cut));
     assert!(cut.contains(&dependencies.round_down(cut.clone())));
 
-    drop((Manifest::decode("", data), Run::decode("", data), Pending::decode("", data)));
+    decode_document::<Manifest>(data);
+    decode_document::<Run>(data);
+    decode_document::<Pending>(data);
+    decode_document::<Loss>(data);
+    drop(manifest::decode::<Heartbeat>("", data));
+}
+
+fn decode_document<T: Document>(data: &[u8]) {
+    drop(manifest::decode::<T>("", data).map(|document| document.is_valid()));
 }

@@ -177,12 +177,11 @@ impl<'a> LayerWriter<'a> {
         Ok(())
     }
 
-    /// Returns the new snapshot and the bytes that it added.
-    pub(crate) fn finish(mut self, index: u64) -> Result<(StoredSnapshot, u64), Error> {
+    pub(crate) fn finish(mut self, index: u64) -> Result<StoredSnapshot, Error> {
         self.delete_while(|_| true)?;
         let mut layers: Vec<Series> = self.parent.snapshot.layers.clone();
         layers.extend(Some(self.writer.flush()?).filter(|layer| layer.objects > 0));
-        Ok((StoredSnapshot { index, layers, digest: self.digest }, self.writer.stored_bytes))
+        Ok(StoredSnapshot { index, layers, digest: self.digest })
     }
 
     fn delete_while(&mut self, is_gone: impl Fn(&[u8]) -> bool) -> Result<(), Error> {

@@ -7,22 +7,32 @@
 
 mod archive;
 mod catalog;
+mod check;
 mod client;
+mod clock;
 mod create;
 mod cut;
 mod error;
+mod exact;
+mod expiry;
 mod follower;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+mod journal;
+mod later;
 mod layer;
+mod loss;
 mod manifest;
 mod observer;
+mod owner;
+mod parse_time;
 mod pending;
 mod plan;
 mod prune;
 mod record;
 pub mod repository;
 mod restore;
+mod run;
 mod segment;
 mod series;
 mod source;
@@ -34,15 +44,19 @@ mod verify;
 pub use self::{
     archive::{ARCHIVE_INTERVAL, archive},
     catalog::{Listing, Window, list},
+    clock::{Clock, Time, Trust, agreed_time},
+    check::check,
     create::{CreateOptions, DEFAULT_RATE_LIMIT, create},
     error::{Error, Problem},
+    later::{LaterQuery, LaterRecord, LaterReport, later_records},
     manifest::BackupInfo,
     observer::{Observer, Progress},
+    parse_time::{TimeError, parse_time},
     plan::{Plan, Target, plan},
     prune::{PruneOptions, PruneReport, prune},
     record::{Dependency, Entry, MAX_PAGE_BYTES, Malformed, Record, entries, records},
     restore::{RestoreReport, restore},
     source::{ClusterInfo, Sink, SinkError, Snapshot, Source, SourceError},
     time::now_ms,
-    verify::{VerifyReport, verify},
+    verify::{VerifyOptions, VerifyReport, verify},
 };

@@ -1,25 +1,26 @@
 //! The JSON documents that describe backups and archive runs
 //! (docs/internals/backup-format.md#documents).
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
-    ClusterInfo, Error,
+    ClusterInfo, Error, Window,
     cut::{Checkpoint, Cut},
+    journal::Journal,
     repository::{self, Repository},
-    series::{Series, Transfers},
+    series::{Series, in_parallel},
     time::is_id,
 };
 
-/// The version of the documents, and of the layers and segments that they name.
-const VERSION: u32 = 1;
+/// The version of the documents, and of the layers and segments that they name. Release 0.3.0
+/// wrote version 1, and fails at any other instead of pruning what it does not understand.
+const VERSION: u32 = 2;
 
 /// The longest chain, including its full backup. A reader buffers objects of every layer.
 pub(crate) const CHAIN_MAX: usize = 24;
-
-/// Documents are read concurrently, because archiving waits for all of them after a failover.
-const LOADS_MAX: usize = 8;
 
 /// A summary of a complete backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +44,13 @@ pub struct BackupInfo {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) info: BackupInfo,
-    /// The backups since the last full one, including both.
+    /// The number of its journal entry, which orders backups and runs without a clock; 0 in version 1.
+    #[serde(default)]
+    pub(crate) sequence: u64,
+    /// Rises when the clock turns out to have been ahead. Only runs of the same one continue it.
+    #[serde(default)]
+    pub(crate) generation: u32,
+    /// The backups since the last full one, including both and any resumed attempts.
     pub(crate) chain_length: usize,
     pub(crate) chain_started_ms: u64,
     /// By group.
@@ -88,16 +95,24 @@ impl Digest {
     }
 }
 
-/// An uninterrupted part of the archive. Its only writer replaces it at every checkpoint.
+/// An uninterrupted part of the archive, up to one of its checkpoints.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Run {
     pub(crate) id: String,
+    /// As in [`Manifest`].
+    #[serde(default)]
+    pub(crate) sequence: u64,
+    #[serde(default)]
+    pub(crate) generation: u32,
     pub(crate) cluster: ClusterInfo,
     /// The checkpoint of a backup or of another run.
     pub(crate) start: Checkpoint,
     pub(crate) end: Checkpoint,
     /// The greatest time of an entry in `feed`.
     pub(crate) newest_entry_ms: u64,
+    /// The periods that cannot be restored exactly. `None` from release 0.3.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) inexact: Option<Vec<Window>>,
     pub(crate) feed: Series,
 }
 
@@ -105,6 +120,63 @@ pub(crate) struct Run {
 struct Versioned<T> {
     version: u32,
     body: T,
+}
+
+pub(crate) fn encode(name: &str, body: &impl Serialize) -> Result<Vec<u8>, Error> {
+    serde_json::to_vec(&Versioned { version: VERSION, body })
+        .map_err(|_| Error::corrupt(name, "invalid document"))
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(name: &str, json: &[u8]) -> Result<T, Error> {
+    #[derive(Deserialize)]
+    struct Header {
+        version: u32,
+    }
+    let invalid = |_| Error::corrupt(name, "invalid document");
+    let Header { version } = serde_json::from_slice(json).map_err(invalid)?;
+    if !(1..=VERSION).contains(&version) {
+        return Err(repository::Error::UnsupportedVersion(version).into());
+    }
+    Ok(serde_json::from_slice::<Versioned<T>>(json).map_err(invalid)?.body)
+}
+
+/// `None` if there is no such document.
+pub(crate) fn read<T: DeserializeOwned>(
+    repository: &Repository,
+    name: &str,
+) -> Result<Option<T>, Error> {
+    match repository.get(name) {
+        Err(repository::Error::Missing(_)) => Ok(None),
+        json => decode(name, &json?).map(Some),
+    }
+}
+
+/// By ID, when each document that a listing shows was written.
+pub(crate) fn listed(
+    repository: &Repository,
+    directory: &str,
+) -> Result<BTreeMap<String, u64>, Error> {
+    let documents = repository.list(directory)?.into_iter().filter_map(|object| {
+        let id = object.name.strip_prefix(directory).filter(|id| is_id(id))?;
+        Some((id.to_owned(), object.modified_ms))
+    });
+    Ok(documents.collect())
+}
+
+/// Returns the readable documents, and appends the errors of corrupt ones to `corrupt`.
+pub(crate) fn load_each<T: Send>(
+    ids: BTreeSet<String>,
+    corrupt: &mut Vec<Error>,
+    load: impl Fn(&str) -> Result<Option<T>, Error> + Sync,
+) -> Result<Vec<T>, Error> {
+    let ids: Vec<String> = ids.into_iter().filter(|id| is_id(id)).collect();
+    let results = in_parallel(&ids, |id| match load(id) {
+        Err(error) if error.problem().is_none() => Err(error),
+        result => Ok(result),
+    })?;
+    let readable =
+        |result: Result<Option<T>, Error>| result.map_err(|bad| corrupt.push(bad)).ok()?;
+    Ok(results.into_iter().filter_map(readable).collect())
 }
 
 /// A JSON object that is named by its directory and an ID.
@@ -123,54 +195,34 @@ pub(crate) trait Document: Serialize + DeserializeOwned + Send + 'static {
 
     fn store(&self, repository: &Repository) -> Result<(), Error> {
         let name = Self::object(self.id());
-        let json = serde_json::to_vec(&Versioned { version: VERSION, body: self })
-            .map_err(|_| Error::corrupt(&name, "invalid document"))?;
-        repository.put(&name, &json)?;
+        repository.put(&name, &encode(&name, self)?)?;
         Ok(())
     }
 
-    fn decode(id: &str, json: &[u8]) -> Result<Self, Error> {
-        #[derive(Deserialize)]
-        struct Header {
-            version: u32,
+    /// Reads the document `id` from an object of any name.
+    fn read(repository: &Repository, name: &str, id: &str) -> Result<Option<Self>, Error> {
+        match read::<Self>(repository, name)? {
+            Some(body) if body.id() != id || !body.is_valid() => {
+                Err(Error::corrupt(name, "invalid document"))
+            }
+            document => Ok(document),
         }
-        let invalid = || Error::corrupt(&Self::object(id), "invalid document");
-        let Header { version } = serde_json::from_slice(json).map_err(|_| invalid())?;
-        if version != VERSION {
-            return Err(repository::Error::UnsupportedVersion(version).into());
-        }
-        let body = serde_json::from_slice::<Versioned<Self>>(json).map_err(|_| invalid())?.body;
-        if body.id() == id && body.is_valid() { Ok(body) } else { Err(invalid()) }
     }
 
     /// `None` if there is no such document.
     fn load(repository: &Repository, id: &str) -> Result<Option<Self>, Error> {
-        if !is_id(id) {
-            return Ok(None);
-        }
-        match repository.get(&Self::object(id)) {
-            Err(repository::Error::Missing(_)) => Ok(None),
-            json => Self::decode(id, &json?).map(Some),
-        }
+        if is_id(id) { Self::read(repository, &Self::object(id), id) } else { Ok(None) }
     }
 
-    /// Returns the readable documents, and appends the errors of corrupt ones to `corrupt`.
-    fn load_all(repository: &Repository, corrupt: &mut Vec<Error>) -> Result<Vec<Self>, Error> {
-        let mut documents = Vec::new();
-        let mut downloads = Transfers::new(repository);
-        for batch in repository.list(Self::DIRECTORY)?.chunks(LOADS_MAX) {
-            for object in batch {
-                let id = object.name.strip_prefix(Self::DIRECTORY).unwrap_or_default().to_owned();
-                downloads.start(move |repository| Self::load(repository, &id))?;
-            }
-            while let Some(result) = downloads.finish_oldest().transpose() {
-                match result {
-                    Err(error) if error.problem().is_some() => corrupt.push(error),
-                    document => documents.extend(document?),
-                }
-            }
-        }
-        Ok(documents)
+    /// Loads those that are listed or announced, like [`load_each`].
+    fn load_all(
+        repository: &Repository,
+        journal: &Journal,
+        corrupt: &mut Vec<Error>,
+    ) -> Result<Vec<Self>, Error> {
+        let ids = listed(repository, Self::DIRECTORY)?.into_keys();
+        let ids = ids.chain(journal.ids(Self::DIRECTORY)).collect();
+        load_each(ids, corrupt, |id| Self::load(repository, id))
     }
 }
 

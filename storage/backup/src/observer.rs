@@ -24,6 +24,12 @@ pub trait Observer: Sync {
         false
     }
 
+    /// Whether a backup that fails or is cancelled should delete its uploads, instead of leaving
+    /// them to the next attempt.
+    fn needs_space(&self) -> bool {
+        false
+    }
+
     fn progress(&self, _progress: Progress) {}
 
     /// Also reports the backups that archiving creates.
@@ -31,6 +37,13 @@ pub trait Observer: Sync {
 
     /// Everything acknowledged before this time can be restored.
     fn archived(&self, _time_ms: u64) {}
+
+    /// Precedes [`Self::archived`] if clocks disagree, so that only the latest point can be
+    /// restored, and not that time.
+    fn inexact(&self) {}
+
+    /// A verification can be resumed after this point.
+    fn verified(&self, _cursor: &str) {}
 }
 
 impl Observer for () {}

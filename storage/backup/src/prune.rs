@@ -8,19 +8,25 @@ use serde::Serialize;
 use crate::{
     Error, Observer,
     archive::{RUN_MAX_MS, SERIES_SUFFIX},
-    catalog::Catalog,
+    catalog::{Catalog, Scope},
+    expiry::{Clocks, first_kept},
+    journal::Journal,
     manifest::{Document, Manifest, Run},
     observer::Meter,
     pending::Pending,
-    repository::Repository,
-    series::DATA,
-    time::{ABANDONED_MS, id_prefix, is_id},
+    repository::{ObjectInfo, Repository},
+    run::{self, CHECKPOINTS, StoredRun},
+    series::{DATA, writer_of},
+    time::{ABANDONED_MS, is_id},
 };
+
+/// Progress is reported after this many deletions.
+const BATCH: usize = 256;
 
 /// What [`prune`] keeps. A backup stays if either rule selects it.
 #[derive(Clone, Debug)]
 pub struct PruneOptions {
-    /// The number of newest backups to keep; 0 counts as 1.
+    /// The number of newest intact backups to keep; 0 counts as 1.
     pub keep: usize,
     /// Keeps the backups of this period and the last one before it, unless it is zero.
     pub keep_for: Duration,
@@ -38,102 +44,280 @@ pub struct PruneReport {
     pub objects: u64,
     /// Their stored size.
     pub bytes: u64,
+    /// The deletions that a write-once destination refused.
+    pub retained: u64,
 }
 
-/// Applies a retention policy. It fails on a corrupt document, whose objects it cannot identify.
+/// Applies a retention policy, also to a destination that is full. It fails on a corrupt document,
+/// whose objects it cannot identify.
 pub fn prune(
     repository: &Repository,
     options: &PruneOptions,
     now_ms: u64,
     observer: &dyn Observer,
 ) -> Result<PruneReport, Error> {
-    let abandoned_ms = now_ms.saturating_sub(ABANDONED_MS);
-    // Listed first, so that the writer of each already has its marker or manifest.
-    let mut objects = repository.list(DATA)?;
-    let (markers, catalog) = load_documents(repository)?;
-    let first_kept = first_kept(&catalog, options, now_ms);
-    let (removed, kept) = catalog.backups.split_at(first_kept);
-    let mut expired: Vec<String> = removed.iter().map(|old| Manifest::object(old.id())).collect();
-    let needed_ms = kept.iter().map(|backup| backup.info.started_ms).min().unwrap_or(0);
-    let old_runs = catalog.runs.iter().filter(|run| run.end.time_ms < needed_ms.min(abandoned_ms));
-    expired.extend(old_runs.map(|run| Run::object(&run.id)));
-    for marker in &markers {
-        if marker.is_abandoned(repository, now_ms)? {
-            expired.push(Pending::object(&marker.id));
-        }
-    }
+    let mut writers = BTreeSet::from_iter(repository.directories(DATA)?);
+    let documents = Documents::load(repository, Scope::All)?;
+    let catalog = &documents.catalog;
+    let clocks = Clocks::new(catalog, now_ms, repository.now_ms()?);
+    let expired = expired_ids(repository, &documents, options, &clocks)?;
+    let mut pruner = Pruner::new(repository, options.dry_run, observer);
 
-    let mut in_use = references(&markers, &catalog, &expired.iter().collect());
-    if !options.dry_run && !expired.is_empty() {
-        expired.iter().try_for_each(|name| repository.delete(name))?;
-        // Meanwhile, a backup may have chosen an expired parent, or a stalled one may have finished.
-        let (markers, catalog) = load_documents(repository)?;
-        in_use.extend(references(&markers, &catalog, &BTreeSet::new()));
-    }
-    let recent = id_prefix(abandoned_ms.saturating_sub(RUN_MAX_MS));
-    objects.retain(|object| is_garbage(&object.name, &in_use, &recent));
+    let mut in_use = documents.references(|id| !expired.contains(id));
+    let mut removed = expired.clone();
     if !options.dry_run {
-        let mut meter = Meter::new(observer, objects.len() as u64);
-        for object in &objects {
-            repository.delete(&object.name)?;
-            meter.add(1, object.size)?;
+        pruner.delete_documents(&documents, &expired)?;
+        // Meanwhile, a backup may have chosen an expired parent, or a stalled one may have finished.
+        // Documents that could not be deleted are found again too.
+        let has_expired_run = documents.runs().any(|run| expired.contains(&run.id));
+        let scope = if has_expired_run { Scope::All } else { Scope::Backups };
+        let remaining = Documents::load(repository, scope)?;
+        in_use.extend(remaining.references(|_| true));
+        let remaining: BTreeSet<&str> = remaining.ids().collect();
+        removed.retain(|id| !remaining.contains(id.as_str()));
+    }
+    let released = documents.references(|id| removed.contains(id));
+    writers.extend(released.iter().map(|series| writer_of(series).to_owned()));
+    writers.retain(|id| is_id(id) && !in_use.contains(id));
+    let known: BTreeSet<&str> = documents.ids().collect();
+    pruner.meter.progress.total = writers.len() as u64;
+    for id in &writers {
+        let is_known = known.contains(id.as_str());
+        let mut objects = repository.list(&format!("{DATA}{id}/"))?;
+        let is_idle = clocks.is_idle(&objects);
+        objects.retain(|object| {
+            let series = series_of(object);
+            !in_use.contains(series) && (is_known || is_idle || released.contains(series))
+        });
+        if !objects.is_empty() && (is_known || !has_document(repository, id)?) {
+            pruner.delete_data(&objects)?;
         }
-        repository.remove_partial(abandoned_ms)?;
+        pruner.meter.add(1, 0)?;
     }
-    Ok(PruneReport {
-        removed: removed.iter().map(|backup| backup.info.id.clone()).collect(),
-        kept: kept.iter().map(|backup| backup.info.id.clone()).collect(),
-        objects: objects.len() as u64,
-        bytes: objects.iter().map(|object| object.size).sum(),
-    })
-}
-
-/// Reads markers before manifests, because a backup writes its manifest before it deletes its marker.
-fn load_documents(repository: &Repository) -> Result<(Vec<Pending>, Catalog), Error> {
-    let mut corrupt = Vec::new();
-    let markers = Pending::load_all(repository, &mut corrupt)?;
-    let mut catalog = Catalog::load(repository)?;
-    corrupt.pop().or(catalog.corrupt.pop()).map_or(Ok((markers, catalog)), Err)
-}
-
-/// The number of oldest backups that have expired.
-fn first_kept(catalog: &Catalog, options: &PruneOptions, now_ms: u64) -> usize {
-    let backups = &catalog.backups;
-    let finished_by = |time_ms| backups.partition_point(|old| old.info.finished_ms <= time_ms);
-    let mut first = backups.len().saturating_sub(options.keep.max(1));
-    if !options.keep_for.is_zero() {
-        let period_ms = u64::try_from(options.keep_for.as_millis()).unwrap_or(u64::MAX);
-        first = first.min(finished_by(now_ms.saturating_sub(period_ms)).saturating_sub(1));
+    if !options.dry_run {
+        pruner.tidy(catalog, &removed, &clocks)?;
     }
-    // Of two backups that ended together, the archive may continue only the earlier.
-    if let Some(oldest) = backups.get(first) {
-        first = first.min(finished_by(oldest.checkpoint.time_ms));
+    let ids = catalog.backups.iter().map(|backup| backup.info.id.clone());
+    let (removed, kept) = ids.partition(|id| removed.contains(id));
+    Ok(PruneReport { removed, kept, ..pruner.report })
+}
+
+/// Deletes a failed backup, and the series of earlier attempts that only it uses.
+pub(crate) fn discard(
+    repository: &Repository,
+    pending: &Pending,
+    inherited: &BTreeSet<String>,
+) -> Result<(), Error> {
+    repository.delete(&Pending::object(&pending.id))?;
+    // Another attempt may have resumed from it.
+    let in_use = Documents::load(repository, Scope::Backups)?.references(|_| true);
+    let writers = inherited.iter().map(|series| writer_of(series)).chain([pending.id.as_str()]);
+    for id in BTreeSet::from_iter(writers) {
+        if !in_use.contains(id) && !has_document(repository, id)? {
+            let mut objects = repository.list(&format!("{DATA}{id}/"))?;
+            objects.retain(|object| !in_use.contains(series_of(object)));
+            Pruner::new(repository, false, &()).delete_data(&objects)?;
+        }
     }
-    let latest = catalog.latest().map(|timeline| timeline.backup.id());
-    backups.iter().take(first).take_while(|backup| Some(backup.id()) != latest).count()
+    Ok(())
 }
 
-/// The series that unexpired documents name, and the IDs of running backups.
-fn references(
-    markers: &[Pending],
-    catalog: &Catalog,
-    expired: &BTreeSet<&String>,
-) -> BTreeSet<String> {
-    let is_live = |name: String| !expired.contains(&name);
-    let markers = markers.iter().filter(|marker| is_live(Pending::object(&marker.id)));
-    let backups = catalog.backups.iter().filter(|backup| is_live(Manifest::object(backup.id())));
-    let runs = catalog.runs.iter().filter(|run| is_live(Run::object(&run.id)));
-    let series = backups.flat_map(Manifest::series).chain(runs.map(|run| &run.feed));
-    let running = markers.flat_map(|marker| marker.uses.iter().chain([&marker.id]));
-    series.map(|series| &series.name).chain(running).cloned().collect()
+struct Documents {
+    markers: Vec<Pending>,
+    catalog: Catalog,
 }
 
-fn is_garbage(object: &str, in_use: &BTreeSet<String>, recent: &str) -> bool {
-    let name = object.strip_prefix(DATA).unwrap_or_default();
-    let series = name.rsplit_once('.').map_or(name, |(series, _)| series);
-    let (id, _) = series.split_once('/').unwrap_or_default();
-    // A run has no document before its first checkpoint, and a directory listing can miss a
-    // document that is being replaced.
-    let is_new_run = series.ends_with(SERIES_SUFFIX) && id >= recent;
-    is_id(id) && !is_new_run && !in_use.contains(id) && !in_use.contains(series)
+impl Documents {
+    /// Reads markers first, because a backup writes its manifest before it deletes its marker.
+    fn load(repository: &Repository, scope: Scope) -> Result<Self, Error> {
+        let mut corrupt = Vec::new();
+        let markers = Pending::load_all(repository, &Journal::load(repository)?, &mut corrupt)?;
+        let mut catalog = Catalog::load_part(repository, scope)?;
+        corrupt.pop().or(catalog.corrupt.pop()).map_or(Ok(Self { markers, catalog }), Err)
+    }
+
+    fn runs(&self) -> impl Iterator<Item = &Run> {
+        self.catalog.stored_runs.iter().map(|stored| &stored.run)
+    }
+
+    fn ids(&self) -> impl Iterator<Item = &str> {
+        let backups = self.catalog.backups.iter().map(Manifest::id);
+        backups.chain(self.markers.iter().map(Pending::id)).chain(self.runs().map(Run::id))
+    }
+
+    /// The series that the selected documents name, and the IDs of the selected markers and runs,
+    /// all of whose objects are in use.
+    fn references(&self, is_selected: impl Fn(&str) -> bool) -> BTreeSet<String> {
+        let backups = self.catalog.backups.iter().filter(|backup| is_selected(backup.id()));
+        let series = backups.flat_map(Manifest::series).map(|series| &series.name);
+        let markers = self.markers.iter().filter(|marker| is_selected(&marker.id));
+        let running = markers.flat_map(|marker| marker.uses.iter().chain([&marker.id]));
+        let runs = self.runs().map(|run| &run.id).filter(|id| is_selected(id));
+        series.chain(running).chain(runs).cloned().collect()
+    }
+}
+
+/// The backups, unfinished backups and runs to delete.
+fn expired_ids(
+    repository: &Repository,
+    documents: &Documents,
+    options: &PruneOptions,
+    clocks: &Clocks,
+) -> Result<BTreeSet<String>, Error> {
+    let catalog = &documents.catalog;
+    let (removed, kept) = catalog.backups.split_at(first_kept(catalog, options, clocks));
+    let mut expired: BTreeSet<String> = removed.iter().map(|old| old.info.id.clone()).collect();
+    let needed = kept.iter().map(|backup| (backup.generation, backup.info.started_ms)).min();
+    let needed = needed.unwrap_or_default();
+    let is_silent = |run: &Run| run.end.time_ms < clocks.cluster_ms.saturating_sub(ABANDONED_MS);
+    for StoredRun { run, is_sealed } in &catalog.stored_runs {
+        // Release 0.3.0 may still be writing to a run that counts as sealed.
+        let has_ended = is_silent(run) || (*is_sealed && run.sequence > 0);
+        if (run.generation, run.end.time_ms) < needed && has_ended {
+            expired.insert(run.id.clone());
+        }
+    }
+    // The marker of a finished backup expires with it. Its writer may still be about to read it.
+    for marker in &documents.markers {
+        let is_finished = catalog.backups.iter().any(|backup| backup.id() == marker.id);
+        if !is_finished && marker.is_abandoned(repository, clocks.present_ms)? {
+            expired.insert(marker.id.clone());
+        }
+    }
+    Ok(expired)
+}
+
+/// Confirms by name what a listing lacks.
+fn has_document(repository: &Repository, id: &str) -> Result<bool, Error> {
+    for name in [Pending::object(id), Manifest::object(id), Run::object(id), run::seal_object(id)] {
+        if repository.size(&name)?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+pub(crate) fn series_of(object: &ObjectInfo) -> &str {
+    let name = object.name.strip_prefix(DATA).unwrap_or_default();
+    name.rsplit_once('.').map_or(name, |(series, _)| series)
+}
+
+impl Clocks {
+    /// Whether the writer of objects without a document has stopped.
+    fn is_idle(&self, objects: &[ObjectInfo]) -> bool {
+        objects.iter().all(|object| {
+            // A run has no document before its first checkpoint, and no marker either.
+            let idle_before_ms = match series_of(object).ends_with(SERIES_SUFFIX) {
+                true => self.cluster_ms.min(self.present_ms).saturating_sub(RUN_MAX_MS),
+                false => self.present_ms,
+            };
+            object.modified_ms < idle_before_ms.saturating_sub(ABANDONED_MS)
+        })
+    }
+}
+
+struct Pruner<'a> {
+    repository: &'a Repository,
+    dry_run: bool,
+    meter: Meter<'a>,
+    report: PruneReport,
+}
+
+impl<'a> Pruner<'a> {
+    fn new(repository: &'a Repository, dry_run: bool, observer: &'a dyn Observer) -> Self {
+        Self { repository, dry_run, meter: Meter::new(observer, 0), report: PruneReport::default() }
+    }
+
+    /// Returns the names that the destination retains.
+    fn delete(&mut self, names: &[impl AsRef<str>]) -> Result<Vec<String>, Error> {
+        let retained =
+            if self.dry_run { Vec::new() } else { self.repository.delete_many(names)? };
+        self.report.retained += retained.len() as u64;
+        self.meter.add(0, 0)?;
+        Ok(retained)
+    }
+
+    /// Gives up at a batch with a retained object, because the rest is about as old.
+    fn delete_data(&mut self, objects: &[ObjectInfo]) -> Result<(), Error> {
+        for batch in objects.chunks(BATCH) {
+            let retained = self.delete(&Vec::from_iter(batch.iter().map(|object| &object.name)))?;
+            for object in batch.iter().filter(|object| !retained.contains(&object.name)) {
+                self.report.objects += 1;
+                self.report.bytes += object.size;
+                self.meter.progress.bytes += object.size;
+            }
+            if !retained.is_empty() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Oldest first, so that an interruption leaves no gap.
+    fn delete_documents(
+        &mut self,
+        documents: &Documents,
+        expired: &BTreeSet<String>,
+    ) -> Result<(), Error> {
+        let backups = documents.catalog.backups.iter().map(Manifest::id);
+        let mut is_retained = false;
+        for id in backups.filter(|id| expired.contains(*id)) {
+            is_retained |= !self.delete(&[Manifest::object(id)])?.is_empty();
+        }
+        let markers = documents.markers.iter().filter(|marker| expired.contains(&marker.id));
+        self.delete(&Vec::from_iter(markers.map(|marker| Pending::object(&marker.id))))?;
+        // A backup that is retained keeps its archive.
+        for run in documents.runs().filter(|run| expired.contains(&run.id) && !is_retained) {
+            if !self.delete_checkpoints(&run.id)?
+                || !self.delete(&[Run::object(&run.id), run::seal_object(&run.id)])?.is_empty()
+            {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns false if any is retained.
+    fn delete_checkpoints(&mut self, id: &str) -> Result<bool, Error> {
+        for batch in self.repository.list(&run::checkpoints(id))?.chunks(BATCH) {
+            if !self.delete(&Vec::from_iter(batch.iter().map(|object| &object.name)))?.is_empty() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Removes the documents that have served their purpose, and seals abandoned runs.
+    fn tidy(
+        &mut self,
+        catalog: &Catalog,
+        removed: &BTreeSet<String>,
+        clocks: &Clocks,
+    ) -> Result<(), Error> {
+        let abandoned_ms = clocks.cluster_ms.min(clocks.present_ms).saturating_sub(ABANDONED_MS);
+        let runs = || catalog.stored_runs.iter().filter(|stored| !removed.contains(&stored.run.id));
+        // The newest run keeps its checkpoints, because nothing else would reveal a lost seal.
+        let newest = runs().map(|stored| stored.run.sequence).max();
+        let with_checkpoints = BTreeSet::from_iter(self.repository.directories(CHECKPOINTS)?);
+        for StoredRun { run, .. } in runs().filter(|stored| stored.is_sealed) {
+            if Some(run.sequence) != newest
+                && with_checkpoints.contains(&run.id)
+                && !self.delete_checkpoints(&run.id)?
+            {
+                break;
+            }
+        }
+        self.delete(&catalog.stale_losses)?;
+        for batch in catalog.journal.expired.chunks(BATCH) {
+            if !self.delete(batch)?.is_empty() {
+                break;
+            }
+        }
+        self.repository.remove_partial(clocks.present_ms.saturating_sub(ABANDONED_MS))?;
+        let open = runs().filter(|stored| !stored.is_sealed).map(|stored| &stored.run);
+        // An open run only costs more to read, so a full destination may refuse this.
+        let mut abandoned = open.filter(|run| run.end.time_ms < abandoned_ms);
+        drop(abandoned.try_for_each(|run| run::seal(self.repository, run)));
+        Ok(())
+    }
 }

@@ -19,18 +19,54 @@ pub(crate) const OBJECT_BYTES: usize = if cfg!(test) { 2 << 10 } else { 4 << 20 
 /// The most objects in flight for one series.
 pub(crate) const TRANSFERS_MAX: usize = 4;
 
+/// The same for a feed, whose reader must not wait for a slow destination.
+const FEED_TRANSFERS_MAX: usize = 16;
+
+/// The most requests in flight for small objects and listings.
+const REQUESTS_MAX: usize = 16;
+
 /// The objects `data/NAME.000000` and up.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Series {
     /// Starts with its writer's ID and a slash.
     pub(crate) name: String,
     pub(crate) objects: u32,
+    /// Their stored size; 0 in version 1.
+    #[serde(default)]
+    pub(crate) bytes: u64,
+}
+
+/// The ID of the backup or run that wrote a series.
+pub(crate) fn writer_of(series: &str) -> &str {
+    series.split_once('/').map_or(series, |(id, _)| id)
 }
 
 impl Series {
     pub(crate) fn object(&self, number: u32) -> String {
         format!("{DATA}{}.{number:06}", self.name)
     }
+}
+
+/// Maps `items` on several threads, keeping their order.
+pub(crate) fn in_parallel<I: Sync, T: Send>(
+    items: &[I],
+    request: impl Fn(&I) -> Result<T, Error> + Sync,
+) -> Result<Vec<T>, Error> {
+    let work = |share: &[I]| share.iter().map(&request).collect::<Result<Vec<T>, Error>>();
+    let mut shares = items.chunks(items.len().div_ceil(REQUESTS_MAX).max(1));
+    let own = shares.next().unwrap_or_default();
+    thread::scope(|scope| {
+        let spawn = |share| {
+            let thread = thread::Builder::new().name("backup-io".into());
+            thread.spawn_scoped(scope, move || work(share)).map_err(Error::Thread)
+        };
+        let threads = shares.map(spawn).collect::<Result<Vec<_>, Error>>()?;
+        let mut results = work(own)?;
+        for thread in threads {
+            results.extend(thread.join().unwrap_or_else(|panic| resume_unwind(panic))?);
+        }
+        Ok(results)
+    })
 }
 
 /// Requests in flight, oldest first. None outlives this value.
@@ -58,6 +94,14 @@ impl<T: Send + 'static> Transfers<T> {
         let Some(thread) = self.threads.pop_front() else { return Ok(None) };
         Ok(Some(thread.join().unwrap_or_else(|panic| resume_unwind(panic))?))
     }
+
+    /// Prefers one that has ended, so that a stalled request does not hold up the others.
+    fn finish_any(&mut self) -> Result<Option<T>, Error> {
+        if let Some(ended) = self.threads.iter().position(JoinHandle::is_finished) {
+            self.threads.swap(0, ended);
+        }
+        self.finish_oldest()
+    }
 }
 
 impl<T> Drop for Transfers<T> {
@@ -72,18 +116,22 @@ pub(crate) struct Writer {
     object_bytes: usize,
     buffer: Vec<u8>,
     uploads: Transfers<u64>,
-    pub(crate) stored_bytes: u64,
+    uploads_max: usize,
 }
 
 impl Writer {
     pub(crate) fn new(repository: &Repository, name: String, object_bytes: usize) -> Self {
         Self {
-            series: Series { name, objects: 0 },
+            series: Series { name, objects: 0, bytes: 0 },
             object_bytes,
             buffer: Vec::new(),
             uploads: Transfers::new(repository),
-            stored_bytes: 0,
+            uploads_max: TRANSFERS_MAX,
         }
+    }
+
+    pub(crate) fn for_feed(repository: &Repository, name: String) -> Self {
+        Self { uploads_max: FEED_TRANSFERS_MAX, ..Self::new(repository, name, OBJECT_BYTES) }
     }
 
     pub(crate) fn push(&mut self, record: Record<'_>) -> Result<(), Error> {
@@ -95,20 +143,28 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes all records durable. More may follow.
+    /// Makes all records durable.
     pub(crate) fn flush(&mut self) -> Result<Series, Error> {
-        if !self.buffer.is_empty() {
-            self.upload()?;
-        }
-        while let Some(bytes) = self.uploads.finish_oldest()? {
-            self.stored_bytes += bytes;
+        let (_, mut uploads) = self.detach()?;
+        while let Some(bytes) = uploads.finish_oldest()? {
+            self.series.bytes += bytes;
         }
         Ok(self.series.clone())
     }
 
+    /// Returns the series so far and the uploads that complete it, whose sizes it will never
+    /// include. More records may follow.
+    pub(crate) fn detach(&mut self) -> Result<(Series, Transfers<u64>), Error> {
+        if !self.buffer.is_empty() {
+            self.upload()?;
+        }
+        let none = Transfers::new(&self.uploads.repository);
+        Ok((self.series.clone(), std::mem::replace(&mut self.uploads, none)))
+    }
+
     fn upload(&mut self) -> Result<(), Error> {
-        if self.uploads.threads.len() >= TRANSFERS_MAX {
-            self.stored_bytes += self.uploads.finish_oldest()?.unwrap_or(0);
+        if self.uploads.threads.len() >= self.uploads_max {
+            self.series.bytes += self.uploads.finish_any()?.unwrap_or(0);
         }
         let name = self.series.object(self.series.objects);
         let data = std::mem::take(&mut self.buffer);

@@ -4,10 +4,12 @@ use std::fs;
 
 use super::{FULL, Fixture, INCREMENTAL, KEEP_ONE};
 use crate::{
-    Error, Target,
+    Error, Target, VerifyOptions,
     catalog::Catalog,
     manifest::{Document, Manifest, Run},
-    plan, verify,
+    plan,
+    run::seal_object,
+    verify,
 };
 
 #[test]
@@ -18,7 +20,9 @@ fn every_corrupt_or_missing_object_is_reported() {
     let backup = fixture.backup(&INCREMENTAL).id;
     fixture.archive(3, |_| fixture.model.state().run(5));
     let intact = fixture.restore(&Target::Latest).unwrap();
-    for (number, name) in fixture.objects("").iter().enumerate() {
+    // The other objects repeat these, or only help to find them.
+    let needed = ["backups/", "data/", "sealed/"].map(|name| fixture.objects(name)).concat();
+    for (number, name) in needed.iter().enumerate() {
         let path = fixture.directory.path().join(name);
         let original = fs::read(&path).unwrap();
         if name.starts_with("data/") && number % 2 == 0 {
@@ -26,8 +30,12 @@ fn every_corrupt_or_missing_object_is_reported() {
         } else {
             fs::write(&path, &original[..original.len() - 1]).unwrap();
         }
-        let report = verify(&fixture.repository, None, &()).unwrap();
-        assert_eq!(Vec::from_iter(report.problems.iter().map(|found| &found.object)), [name]);
+        for problems in
+            [fixture.check().problems, fixture.verify().problems, fixture.list().problems]
+        {
+            assert_eq!(Vec::from_iter(problems.iter().map(|found| &found.object)), [name]);
+        }
+        let report = fixture.verify();
         let is_restorable = fixture.restore(&Target::Backup(backup.clone())).is_ok();
         assert_eq!(report.unrestorable.contains(&backup), !is_restorable, "{name}");
         match fixture.restore(&Target::Latest) {
@@ -35,7 +43,6 @@ fn every_corrupt_or_missing_object_is_reported() {
             Err(error) => assert_eq!(&error.problem().unwrap().object, name),
         }
         if !name.starts_with("data/") {
-            assert_eq!(fixture.list().problems, report.problems);
             assert!(crate::prune(&fixture.repository, &KEEP_ONE, 0, &()).is_err());
         }
         fs::write(&path, original).unwrap();
@@ -56,9 +63,10 @@ fn incremental_does_not_build_on_a_corrupt_parent() {
     fixture.repository.put(&second.object(second.objects - 1), &data).unwrap();
     let backup = fixture.backup(&INCREMENTAL);
     fixture.restore_backup(&backup);
-    let report = verify(&fixture.repository, None, &()).unwrap();
+    let report = fixture.verify();
     assert_eq!((report.problems.len(), report.unrestorable), (2, vec![parent]));
-    assert_eq!(verify(&fixture.repository, Some(&backup.id), &()).unwrap().problems, []);
+    let options = VerifyOptions { backup: Some(backup.id), ..VerifyOptions::default() };
+    assert_eq!(verify(&fixture.repository, &options, &()).unwrap().problems, []);
 }
 
 #[test]
@@ -66,9 +74,10 @@ fn missing_run_is_not_mistaken_for_the_end_of_the_archive() {
     let fixture = Fixture::new(1);
     let times = [(); 3].map(|()| fixture.archive(1, |_| ())[0]);
     let runs = Catalog::load(&fixture.repository).unwrap().runs;
-    fixture.repository.delete(&Run::object(&runs[1].id)).unwrap();
+    fixture.lose(&Run::object(&runs[1].id));
+    fixture.lose(&seal_object(&runs[1].id));
     assert!(matches!(fixture.restore(&Target::Latest), Err(Error::NotRestorable(_))));
-    let problems = verify(&fixture.repository, None, &()).unwrap().problems;
+    let problems = fixture.verify().problems;
     assert_eq!(problems[0].object, Run::object(&runs[2].id));
     fixture.restore(&Target::Time(times[0])).unwrap();
 }
@@ -91,10 +100,8 @@ fn manifest_that_contradicts_its_objects_is_rejected() {
         edit(&mut manifest);
         manifest.store(&fixture.repository).unwrap();
         assert!(fixture.restore(&Target::Latest).unwrap_err().problem().is_some());
-        assert_eq!(
-            verify(&fixture.repository, None, &()).unwrap().unrestorable,
-            [manifest.info.id]
-        );
+        assert_eq!(fixture.verify().unrestorable, [manifest.info.id]);
+        fixture.objects("losses/").iter().for_each(|name| fixture.lose(name));
     }
     let unknown = fixture.restore(&Target::Backup("../repository.json".into()));
     assert!(matches!(unknown, Err(Error::UnknownBackup(_))));

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{FULL, Fixture, INCREMENTAL, for_seeds, midway, model::GROUPS};
+use super::{FULL, Fixture, INCREMENTAL, KEEP_ONE, for_seeds, midway, model::GROUPS};
 use crate::{
     CreateOptions, Error, Observer, Progress, SourceError, Target, client::RateLimit,
     manifest::CHAIN_MAX, time::HOUR_MS,
@@ -85,7 +85,7 @@ fn only_a_group_whose_feed_was_lost_is_copied_again() {
 }
 
 #[test]
-fn failed_backup_leaves_nothing() {
+fn failed_backup_is_not_listed_and_prune_deletes_its_objects() {
     type Inject = fn(&Fixture);
     let failures: [(Inject, &str); 7] = [
         (|f| f.model.state().outage = Some(SourceError::Rejected("no".into())), "rejected"),
@@ -105,7 +105,10 @@ fn failed_backup_leaves_nothing() {
         });
         let error = fixture.create(&FULL, &observer).unwrap_err().to_string();
         assert!(error.contains(message), "{error}");
-        assert_eq!(fixture.objects(""), [""; 0]);
+        assert_eq!(fixture.list().backups, []);
+        fixture.advance(2 * HOUR_MS);
+        fixture.prune(&KEEP_ONE);
+        fixture.assert_no_backup_objects();
     }
 }
 
@@ -126,7 +129,7 @@ fn retries_are_limited() {
 }
 
 #[test]
-fn cancelled_backup_leaves_nothing() {
+fn cancelled_backup_leaves_nothing_if_its_space_is_needed() {
     struct Cancel(AtomicBool);
     impl Observer for Cancel {
         fn progress(&self, progress: Progress) {
@@ -136,10 +139,14 @@ fn cancelled_backup_leaves_nothing() {
         fn is_cancelled(&self) -> bool {
             self.0.load(Ordering::Relaxed)
         }
+
+        fn needs_space(&self) -> bool {
+            true
+        }
     }
     let fixture = Fixture::new(1);
     assert!(matches!(fixture.create(&FULL, &Cancel(false.into())), Err(Error::Cancelled)));
-    assert_eq!(fixture.objects(""), [""; 0]);
+    fixture.assert_no_backup_objects();
     assert!(matches!(fixture.restore(&Target::Latest), Err(Error::NoBackup)));
 }
 

@@ -1,11 +1,15 @@
 //! The encodings. Released backups must stay readable, so the bytes here must not change.
 
+use std::{fs, path::Path};
+
 use proptest::{collection::vec, prelude::*};
 
-use super::Fixture;
+use super::{FULL, Fixture, KEEP_ONE};
 use crate::{
     Dependency, Entry, Error, Record, Sink, SinkError, Target, entries, fuzzing, plan, records,
-    repository, restore,
+    repository,
+    repository::{Config, Repository},
+    restore,
     time::{is_id, new_id},
 };
 
@@ -66,9 +70,56 @@ fn version_1_restores_and_later_versions_are_rejected() {
         restore(&fixture.repository, &plan, &mut restored, &()).unwrap();
         assert_eq!(restored, expected[..count]);
     }
-    put("backups/BACKUP", br#"{"version":2}"#);
+    put("backups/BACKUP", br#"{"version":3}"#);
     let result = plan(&fixture.repository, &Target::Latest);
-    assert!(matches!(result, Err(Error::Repository(repository::Error::UnsupportedVersion(2)))));
+    assert!(matches!(result, Err(Error::Repository(repository::Error::UnsupportedVersion(3)))));
+}
+
+/// Two backups and two runs of a node that received five messages.
+#[test]
+fn destination_of_release_0_3_0_is_restored_adopted_and_pruned() {
+    fn copy(from: &Path, to: &Path) {
+        for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+            let target = to.join(entry.file_name());
+            if entry.path().is_dir() {
+                fs::create_dir(&target).unwrap();
+                copy(&entry.path(), &target);
+            } else {
+                fs::write(target, fs::read(entry.path()).unwrap()).unwrap();
+            }
+        }
+    }
+    const END_MS: u64 = 1_798_588_130_909;
+    let mut fixture = Fixture::new(1);
+    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tests/fixtures/0.3.0");
+    copy(&released, fixture.directory.path());
+    let repository = Repository::open(&Config::directory(fixture.directory.path())).unwrap();
+    fixture.repository = repository.with_faults(fixture.bucket.clone());
+    fixture.model.state().clock_ms = END_MS + 1000;
+    fixture.advance(0);
+    let restored_bytes = |target| {
+        let plan = plan(&fixture.repository, &target).unwrap();
+        restore(&fixture.repository, &plan, &mut Vec::new(), &()).unwrap().bytes
+    };
+    let listing = fixture.check();
+    assert_eq!((listing.windows.len(), listing.latest_ms), (1, Some(END_MS)));
+    assert_eq!((fixture.verify().objects, restored_bytes(Target::Latest)), (7, 3218));
+    assert!(restored_bytes(Target::Time(END_MS - 5000)) > 0);
+
+    assert!(matches!(fixture.create(&FULL, &()), Err(Error::OtherCluster { .. })));
+    fixture.model.state().cluster.cluster_id = listing.owner.unwrap();
+    fixture.archive(2, |_| ());
+    assert_eq!(restored_bytes(Target::Time(END_MS)), 3218);
+    fixture.advance(3 * crate::time::HOUR_MS);
+    fixture.archive(1, |_| ());
+    assert_eq!(fixture.prune(&KEEP_ONE).removed.len(), 2);
+    assert!(
+        !fixture
+            .objects("")
+            .iter()
+            .any(|name| name.contains("06215f10") || name.contains("048c0c20"))
+    );
+    fixture.assert_intact();
 }
 
 #[test]

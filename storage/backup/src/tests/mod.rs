@@ -3,26 +3,35 @@
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
 mod archive;
+mod bucket;
+mod clocks;
 mod corruption;
 mod create;
+mod destination;
+mod faults;
 mod format;
+mod later;
+mod loss;
 mod model;
 mod prune;
 
 use std::{
     sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering},
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use tempfile::TempDir;
 
-use self::model::{Model, Restored};
+use self::{
+    bucket::Bucket,
+    model::{Model, Restored},
+};
 use crate::{
     BackupInfo, CreateOptions, Error, Observer, Progress, PruneOptions, PruneReport, Source,
-    Target,
+    Target, VerifyOptions, VerifyReport,
     cut::Cut,
     repository::{Config, Repository},
 };
@@ -34,7 +43,7 @@ const KEEP_ONE: PruneOptions = PruneOptions { keep: 1, keep_for: Duration::ZERO,
 
 /// Runs a test with consecutive seeds. A seed fixes the operations, but not when a backup's second
 /// thread polls.
-fn for_seeds(count: u64, test: impl Fn(u64)) {
+pub(crate) fn for_seeds(count: u64, test: impl Fn(u64)) {
     let first = std::env::var("JINDOU_SEED").map_or(1, |seed| seed.parse().unwrap());
     for seed in first..first + count {
         println!("replay with JINDOU_SEED={seed}");
@@ -45,6 +54,7 @@ fn for_seeds(count: u64, test: impl Fn(u64)) {
 struct Fixture {
     model: Model,
     repository: Repository,
+    bucket: Arc<Bucket>,
     directory: TempDir,
 }
 
@@ -53,7 +63,19 @@ impl Fixture {
         // The tests write thousands of objects, each with an fsync.
         let directory = TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).unwrap();
         let repository = Repository::open_or_create(&Config::directory(directory.path())).unwrap();
-        Self { model: Model::new(seed), repository, directory }
+        let bucket = Arc::new(Bucket::default());
+        bucket.get().rng = seed;
+        let repository = repository.with_faults(bucket.clone());
+        let fixture = Self { model: Model::new(seed), repository, bucket, directory };
+        fixture.advance(0);
+        fixture
+    }
+
+    /// Advances the model's clock, and sets the destination's to it.
+    fn advance(&self, elapsed_ms: u64) {
+        let mut state = self.model.state();
+        state.clock_ms += elapsed_ms;
+        self.bucket.get().clock_ms = state.clock_ms;
     }
 
     fn create(
@@ -61,6 +83,7 @@ impl Fixture {
         options: &CreateOptions,
         observer: &dyn Observer,
     ) -> Result<BackupInfo, Error> {
+        self.advance(0);
         crate::create(&self.model, &self.repository, options, observer)
     }
 
@@ -70,10 +93,25 @@ impl Fixture {
 
     /// Archives `count` checkpoints and returns their times. `hook` gets the number so far.
     fn archive(&self, count: usize, hook: impl Fn(usize) + Sync) -> Vec<u64> {
+        let (times, result) = self.try_archive(count, hook);
+        result.unwrap();
+        times
+    }
+
+    fn try_archive(
+        &self,
+        count: usize,
+        hook: impl Fn(usize) + Sync,
+    ) -> (Vec<u64>, Result<(), Error>) {
+        self.advance(0);
+        let hook = |count| {
+            hook(count);
+            self.advance(0);
+        };
         let observer = Checkpoints { count, hook, times: Mutex::default() };
-        crate::archive(&self.model, &self.repository, &INCREMENTAL, Duration::MAX, &observer)
-            .unwrap();
-        observer.times.into_inner().unwrap()
+        let result =
+            crate::archive(&self.model, &self.repository, &INCREMENTAL, Duration::MAX, &observer);
+        (observer.times.into_inner().unwrap(), result)
     }
 
     /// Restores, checks that the result is the model's state at a consistent cut, and returns that.
@@ -89,6 +127,7 @@ impl Fixture {
     }
 
     fn prune(&self, options: &PruneOptions) -> PruneReport {
+        self.advance(0);
         crate::prune(&self.repository, options, self.model.now_ms(), &()).unwrap()
     }
 
@@ -100,8 +139,26 @@ impl Fixture {
         self.repository.list(directory).unwrap().into_iter().map(|object| object.name).collect()
     }
 
+    fn check(&self) -> crate::Listing {
+        crate::check(&self.repository, &()).unwrap()
+    }
+
+    fn verify(&self) -> VerifyReport {
+        crate::verify(&self.repository, &VerifyOptions::default(), &()).unwrap()
+    }
+
+    /// Removes an object behind the back of the code under test.
+    fn lose(&self, name: &str) {
+        std::fs::remove_file(self.directory.path().join(name)).unwrap();
+        self.bucket.get().written.remove(name);
+    }
+
+    fn assert_no_backup_objects(&self) {
+        assert_eq!(["data/", "pending/", "backups/"].map(|name| self.objects(name)), [[""; 0]; 3]);
+    }
+
     fn assert_intact(&self) {
-        assert_eq!(crate::verify(&self.repository, None, &()).unwrap().problems, []);
+        assert_eq!(self.verify().problems, []);
     }
 }
 
@@ -129,13 +186,22 @@ impl<F: Fn(usize) + Sync> Observer for Checkpoints<F> {
 
 /// Calls `hook` once, when a backup has stored two groups.
 fn midway(hook: impl Fn() + Sync) -> impl Observer {
-    struct Midway<F>(F, AtomicBool);
-    impl<F: Fn() + Sync> Observer for Midway<F> {
+    at_groups(move |done| {
+        if done == 2 {
+            hook();
+        }
+    })
+}
+
+/// Calls `hook` once for each number of groups that a backup has stored.
+fn at_groups(hook: impl Fn(u64) + Sync) -> impl Observer {
+    struct AtGroups<F>(F, AtomicU64);
+    impl<F: Fn(u64) + Sync> Observer for AtGroups<F> {
         fn progress(&self, progress: Progress) {
-            if progress.done == 2 && !self.1.swap(true, Ordering::Relaxed) {
-                self.0();
+            if self.1.fetch_max(progress.done, Ordering::Relaxed) < progress.done {
+                self.0(progress.done);
             }
         }
     }
-    Midway(hook, AtomicBool::new(false))
+    AtGroups(hook, AtomicU64::new(0))
 }

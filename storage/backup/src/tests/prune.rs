@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeSet, thread, time::Duration};
 
-use super::{FULL, Fixture, INCREMENTAL, KEEP_ONE, archive::check_window, for_seeds, midway};
+use super::{
+    FULL, Fixture, INCREMENTAL, KEEP_ONE, archive::check_window, at_groups, for_seeds, midway,
+};
 use crate::{
     Error, PruneOptions, Source, Target,
     catalog::Catalog,
@@ -34,7 +36,8 @@ fn retained_period_stays_restorable_and_nothing_else_remains() {
         let (before, runs) = (fixture.objects(""), fixture.objects("archive/").len());
         let dry_run = fixture.prune(&PruneOptions { dry_run: true, ..options });
         assert_eq!(fixture.objects(""), before);
-        assert_eq!((dry_run.removed.len(), dry_run.kept.len()), (3, 2));
+        // The period's longest silence counts only in part, and depends on where the runs end.
+        assert!(matches!((dry_run.removed.len(), dry_run.kept.len()), (3, 2) | (2, 3)));
         assert_eq!(
             fixture.prune(&PruneOptions { keep: 4, dry_run: true, ..options }).kept.len(),
             4
@@ -46,7 +49,9 @@ fn retained_period_stays_restorable_and_nothing_else_remains() {
         assert_eq!(window.to_ms, times[13]);
         check_window(&fixture, window);
         fixture.model.state().clock_ms += 1000 * HOUR_MS;
-        assert_eq!(fixture.prune(&PruneOptions { keep: 0, ..options }).kept.len(), 1);
+        // Nothing that is stored confirms that this time has passed.
+        assert_eq!(fixture.prune(&options).kept, dry_run.kept);
+        assert_eq!(fixture.prune(&PruneOptions { keep: 0, ..KEEP_ONE }).kept.len(), 1);
         assert_eq!(fixture.list().windows[0].to_ms, times[13]);
         assert_no_garbage(&fixture);
         fixture.assert_intact();
@@ -57,11 +62,14 @@ fn retained_period_stays_restorable_and_nothing_else_remains() {
 fn long_backup_survives_the_expiry_of_its_parent() {
     let fixture = Fixture::new(2);
     let parent = fixture.backup(&FULL).id;
-    let observer = midway(|| {
-        fixture.model.state().clock_ms += 5 * HOUR_MS;
-        // A heartbeat precedes the second poll.
-        let polls = fixture.model.state().polls;
-        fixture.model.wait_until(|state| state.polls >= polls + 2);
+    // It writes a heartbeat in between.
+    let observer = at_groups(|done| {
+        if done == 1 {
+            fixture.advance(5 * HOUR_MS);
+        }
+        if done != 2 {
+            return;
+        }
         fixture.backup(&FULL);
         assert_eq!(fixture.prune(&KEEP_ONE).removed, [parent.as_str()]);
     });
@@ -76,8 +84,8 @@ fn long_backup_survives_the_expiry_of_its_parent() {
 fn backup_that_prune_gave_up_on_does_not_complete() {
     let fixture = Fixture::new(1);
     let observer = midway(|| {
-        let later_ms = fixture.model.now_ms() + 2 * HOUR_MS;
-        assert!(crate::prune(&fixture.repository, &KEEP_ONE, later_ms, &()).unwrap().objects > 0);
+        fixture.advance(2 * HOUR_MS);
+        assert!(fixture.prune(&KEEP_ONE).objects > 0);
     });
     assert!(fixture.create(&FULL, &observer).is_err());
     assert!(matches!(fixture.restore(&Target::Latest), Err(Error::NoBackup)));
@@ -100,8 +108,76 @@ fn objects_of_crashed_writers_are_deleted_after_a_delay() {
     fixture.model.state().clock_ms += 2 * MINUTE_MS;
     assert_eq!(fixture.prune(&KEEP_ONE).objects, 1);
     fixture.model.state().clock_ms += HOUR_MS;
+    // A run has no marker, so a stored time must confirm its age.
+    assert_eq!(fixture.prune(&KEEP_ONE).objects, 0);
+    fixture.backup(&FULL);
     assert_eq!(fixture.prune(&KEEP_ONE).objects, 1);
-    assert_eq!(fixture.objects(""), [unrelated]);
+    assert_eq!(
+        (fixture.objects("data/notes"), fixture.objects("pending")),
+        (vec![unrelated.into()], vec![])
+    );
+}
+
+#[test]
+fn clock_that_is_days_ahead_expires_nothing() {
+    const DAY_MS: u64 = 24 * HOUR_MS;
+    let week = PruneOptions { keep_for: Duration::from_hours(7 * 24), ..KEEP_ONE };
+    for is_shared_with_destination in [false, true] {
+        let fixture = Fixture::new(1);
+        let daily_backup = || {
+            fixture.advance(DAY_MS);
+            fixture.backup(&INCREMENTAL)
+        };
+        let first = [(); 4].map(|()| daily_backup().id);
+        let wrong_ms = fixture.model.now_ms() + 30 * DAY_MS;
+        let pruned = crate::prune(&fixture.repository, &week, wrong_ms, &()).unwrap();
+        assert_eq!(pruned.kept, first);
+
+        fixture.model.state().coordinator_skew_ms = (30 * DAY_MS).cast_signed();
+        if is_shared_with_destination {
+            fixture.bucket.get().clock_ms = wrong_ms;
+        }
+        let misdated =
+            crate::create(&fixture.model, &fixture.repository, &INCREMENTAL, &()).unwrap();
+        let pruned = crate::prune(&fixture.repository, &week, misdated.finished_ms, &()).unwrap();
+        assert_eq!(pruned.removed, [""; 0]);
+
+        // Once the clock is corrected, backups continue in order, and expire on time.
+        fixture.model.state().coordinator_skew_ms = 0;
+        let next = daily_backup();
+        assert_eq!(next.parent, Some(misdated.id));
+        let listing = fixture.list();
+        assert_eq!(
+            (listing.backups.last(), listing.latest_ms),
+            (Some(&next), Some(next.finished_ms))
+        );
+        assert_eq!(fixture.restore(&Target::Latest).unwrap(), fixture.restore_backup(&next));
+        assert_eq!(fixture.prune(&week).removed, [""; 0]);
+        let later = [(); 9].map(|()| daily_backup().id);
+        assert!(later.ends_with(&fixture.prune(&week).kept));
+    }
+}
+
+#[test]
+fn archive_that_was_dated_ahead_is_replaced_when_the_clock_returns() {
+    let fixture = Fixture::new(1);
+    let before = fixture.archive(2, |_| ());
+    fixture.model.state().coordinator_skew_ms = (100 * HOUR_MS).cast_signed();
+    let times = fixture.archive(4, |count| {
+        if count == 2 {
+            fixture.model.state().coordinator_skew_ms = 0;
+        }
+    });
+    let windows = fixture.list().windows;
+    assert_eq!(Vec::from_iter(windows.iter().map(|window| window.to_ms)), [before[1], times[3]]);
+    windows.into_iter().for_each(|window| check_window(&fixture, window));
+    let acknowledged = fixture.model.state().applied_before(times[3]);
+    assert!(fixture.restore(&Target::Latest).unwrap().contains(&acknowledged));
+    fixture.prune(&KEEP_ONE);
+    assert_no_garbage(&fixture);
+
+    fixture.model.state().coordinator_skew_ms = -(1000 * HOUR_MS).cast_signed();
+    assert!(matches!(fixture.create(&FULL, &()), Err(Error::ClockBehind(_))));
 }
 
 #[test]
