@@ -189,6 +189,9 @@ pub enum Event {
     /// All nodes support this entry format. It never decreases. Until it reaches that of the previous
     /// release, only the metadata group is written.
     Format(u8),
+    /// The cluster's [content epoch](crate::model::content_epoch). After a loss of history, it must
+    /// arrive before the shard leads a Raft group.
+    ContentEpoch(u64),
     /// The nodes' clocks were sampled. [`ClusterTime::Unknown`] precedes the Raft groups.
     ClusterTime(ClusterTime),
     /// The disk space state has changed.

@@ -33,7 +33,8 @@ pub const PREVIOUS: Release = {
 };
 
 /// This build.
-pub const CURRENT: Release = Release { name: "unreleased", data_format: 11, ..PREVIOUS };
+pub const CURRENT: Release =
+    Release { name: "unreleased", entry_format: 9, data_format: 11, ..PREVIOUS };
 
 /// Entry formats, named for what they introduced. A command, request or envelope declares the first
 /// format whose nodes all understand it.
@@ -53,6 +54,8 @@ pub mod format {
     /// Message changes, expiry, retention and erasure.
     pub const CHANGES: u8 = 7;
     pub const ROOMS: u8 = 8;
+    /// Seqs that skip ahead after a loss of history.
+    pub const SEQ_GAPS: u8 = 9;
     /// Not a format: marks what never leaves its node.
     pub const NODE_LOCAL: u8 = u8::MAX;
 }

@@ -52,6 +52,7 @@ pub enum Outcome {
 
 /// An entry of a shard's completion queue.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost every read an allocation")]
 pub enum Completion {
     /// The response to the request that was made with this token.
     Response {

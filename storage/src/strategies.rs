@@ -63,13 +63,14 @@ fn any_revision() -> impl Strategy<Value = Box<Revision>> {
 
 fn any_history_state() -> impl Strategy<Value = HistoryState> {
     let policy = any::<[u64; 2]>().prop_map(|[max_age, max_count]| Policy { max_age, max_count });
-    (any::<(u64, bool)>(), 0u64..20, option::of(policy)).prop_map(
-        |((counter, has_user_views), floor, policy)| HistoryState {
+    (any::<(u64, bool, bool)>(), 0u64..20, option::of(policy)).prop_map(
+        |((counter, has_user_views, has_gaps), floor, policy)| HistoryState {
             counter,
             floor,
             swept: floor / 2,
             policy,
             has_user_views,
+            has_gaps,
         },
     )
 }

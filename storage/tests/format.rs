@@ -145,6 +145,7 @@ const HISTORY: HistoryState = HistoryState {
     swept: 3,
     policy: Some(Policy { max_age: 60, max_count: 100 }),
     has_user_views: true,
+    has_gaps: false,
 };
 
 const LAST: u64 = 30;

@@ -262,6 +262,7 @@ pub(crate) fn write_result(reply: &Reply, storage_error: &'static str) -> ApiRes
         | Reply::Changed(_)
         | Reply::Page(_)
         | Reply::Revised(_)
+        | Reply::Gapped(_)
         | Reply::Erasure(_)
         | Reply::Room(_)
         | Reply::Failed(_) => Err(ApiError::from_reply(reply, storage_error)),

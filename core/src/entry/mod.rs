@@ -322,6 +322,11 @@ pub enum Command {
     Erasure(Box<ErasureCommand>),
     /// Changes a room's settings or bars.
     Room(Box<RoomCommand>),
+    /// After a loss of history, makes each channel of the Raft group skip seqs before its next
+    /// message. The offset never decreases.
+    RaiseSeqOffset {
+        offset: u64,
+    },
 }
 
 /// A channel's claim on a `client_msg_no`.

@@ -19,6 +19,8 @@ pub(super) struct Draft<'a> {
     pub(super) view: View<'a>,
     pub(super) closed_streams: BTreeSet<(Name, i64)>,
     pub(super) deleted_streams: BTreeSet<(Name, i64)>,
+    /// [`crate::model::change::ChangeBatch::counter_base`].
+    counter_base: u64,
     stored_state: HistoryState,
     stored_head: Head,
     /// Indexes that lost a row at their first position.
@@ -29,8 +31,9 @@ pub(super) struct Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
-    pub(super) fn new(view: View<'a>) -> Self {
+    pub(super) fn new(view: View<'a>, counter_base: u64) -> Self {
         Self {
+            counter_base,
             stored_state: view.state,
             stored_head: view.head.clone(),
             view,
@@ -43,7 +46,7 @@ impl<'a> Draft<'a> {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        let swept = self.view.state.swept - self.stored_state.swept;
+        let swept = self.view.gaps.count(self.stored_state.swept, self.view.state.swept);
         let rows = self.view.written.len() + self.view.replaced.len() + self.events.len();
         rows as u64 + swept >= PATCH_ROWS_FULL as u64
             || self.size >= PATCH_SIZE_FULL
@@ -73,8 +76,13 @@ impl<'a> Draft<'a> {
 
     /// Takes `count` counters and returns the last.
     pub(super) fn reserve(&mut self, count: u64) -> u64 {
-        self.view.state.counter = self.view.state.counter.saturating_add(count);
+        self.view.state.counter =
+            self.view.state.counter.max(self.counter_base).saturating_add(count);
         self.view.state.counter
+    }
+
+    pub(super) fn next_version(&self, version: u64) -> u64 {
+        version.max(self.counter_base).saturating_add(1)
     }
 
     /// Moves a feed row from `position`, or from nowhere if that is 0, to the latest counter.
@@ -163,7 +171,7 @@ impl<'a> Draft<'a> {
         Ok(Some(Patch {
             channel: channel.clone(),
             expected_counter,
-            state,
+            state: HistoryState { has_gaps: false, ..state },
             messages: messages.map(|message| Arc::unwrap_or_clone(message).into()).collect(),
             extras: written.into_iter().map(|(key, value)| (key.into(), value)).collect(),
             closed_streams: self

@@ -46,7 +46,7 @@ impl Draft<'_> {
         if message.setting & setting::STREAM != 0 {
             return Err(ChangeError::NotUpdatable.into());
         }
-        let (seq, version) = (message.seq, edit.expected_version.saturating_add(1));
+        let (seq, version) = (message.seq, self.next_version(edit.expected_version));
         let meta = self.view.meta(message)?;
         let request = digest(edit.request_id.as_bytes());
         let latest = latest_edit(message, edit.retry_window_ms);
@@ -56,10 +56,17 @@ impl Draft<'_> {
             self.view.get(&Part::PastEdit(request).key(seq))?
         };
         if let Some(first) = first {
-            if (first.version, first.payload_digest) != (version, digest(edit.payload)) {
+            // The first attempt may predate a loss of history.
+            let is_next =
+                [version, edit.expected_version.saturating_add(1)].contains(&first.version);
+            if !is_next || first.payload_digest != digest(edit.payload) {
                 return Err(ChangeError::IdempotencyConflict.into());
             }
-            return Ok(Changed::Edited { seq, version, updated_ms: first.updated_ms });
+            return Ok(Changed::Edited {
+                seq,
+                version: first.version,
+                updated_ms: first.updated_ms,
+            });
         }
         if edit.expected_version != message.version() {
             return Err(ChangeError::VersionConflict.into());

@@ -6,6 +6,7 @@
 //! | Key | Value | Purpose |
 //! |---|---|---|
 //! | `C` | `Head` | where the indexes start |
+//! | `G` | `SeqGaps` | the skipped seqs; written by the send after a gap |
 //! | `L` | `Pins` | the pinned seqs |
 //! | `M` seq 0 | `Meta` | a changed message's feed positions, pin and reaction counts |
 //! | `M` seq 1 slot | `Reaction` | one user's reaction; slots count from 0 |
@@ -35,6 +36,7 @@ pub(super) type Key = Vec<u8>;
 pub(super) const STREAM_WALK_TIME: &[u8] = b"W";
 pub(super) const STREAM_WALK_CURSOR: &[u8] = b"w";
 pub(super) const HEAD: &[u8] = b"C";
+pub(super) const GAPS: &[u8] = b"G";
 pub(super) const PINS: &[u8] = b"L";
 
 /// Rows in the order of a non-zero position: a counter, or a timer's Unix time in seconds.

@@ -8,6 +8,7 @@ mod draft;
 mod edit;
 mod erase;
 mod feeds;
+mod gaps;
 mod keys;
 pub mod limits;
 mod orphan_streams;
@@ -33,6 +34,7 @@ use std::collections::BTreeMap;
 pub use self::values::fuzz_row;
 use self::{draft::Draft, view::View};
 pub use self::{
+    gaps::{gaps_of_extra, gaps_row, load_gaps},
     keys::uid_of_extra,
     read_viewed::read_viewed,
     store::{Candidates, ChannelSet, Store, StoreError, StoreIter, StoreResult},
@@ -88,7 +90,7 @@ pub fn plan(store: &dyn Store, batch: &ChangeBatch) -> StoreResult<Plan> {
     let found = if ids.is_empty() { Vec::new() } else { store.find(&batch.channel, &ids)? };
     let found = found.into_iter().flatten().map(|message| (message.id, message)).collect();
 
-    let mut draft = Draft::new(View::open(store, &batch.channel, batch.time)?);
+    let mut draft = Draft::new(View::open(store, &batch.channel, batch.time)?, batch.counter_base);
     let mut results = Vec::with_capacity(count);
     for change in batch.changes.iter().take(count) {
         results.push(split(evaluate(&mut draft, change, &found, batch.retry_window_ms))?);

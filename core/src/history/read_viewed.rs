@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Store, StoreResult, hidden_seqs, keys, user_floor, view::View};
+use super::{Store, StoreResult, hidden_seqs, keys, load_gaps, user_floor, view::View};
 use crate::model::{
     change::ChangeTime,
     id::ChannelId,
@@ -66,7 +66,8 @@ struct Viewer<'a> {
 
 impl Viewer<'_> {
     fn view(&self, channel: &ChannelId) -> StoreResult<ChannelView> {
-        let mut view = ChannelView::new(&self.store.state(channel)?);
+        let state = self.store.state(channel)?;
+        let mut view = ChannelView::new(&state, load_gaps(self.store, channel, &state)?);
         if view.depends_on(self.reader) {
             view.floor = view.floor.max(user_floor(self.store, channel, self.reader)?);
         }

@@ -66,7 +66,7 @@ impl Draft<'_> {
             }
         }
         let tombstone = message.to_tombstone(Revision {
-            version: message.version().saturating_add(1),
+            version: self.next_version(message.version()),
             updated_ms: self.view.now_ms(),
             revoker: revoker.or_else(|| message.revision.as_ref()?.revoker.as_ref()).cloned(),
             is_deleted: revoker.is_none(),

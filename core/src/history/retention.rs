@@ -18,18 +18,19 @@ pub(super) fn due(
     cluster: Policy,
     time: ChangeTime,
 ) -> StoreResult<Page> {
-    let set = match cluster {
+    let inherited = cluster.effective(None);
+    let set = match inherited {
         Policy { max_age: 0, max_count: 0 } => ChannelSet::Changed,
         Policy { max_age: 0, .. } => ChannelSet::WithHistory,
         Policy { .. } => ChannelSet::WithContent,
     };
-    let wanted = (Candidates::Due(Triggers::limits(cluster, time)), set);
+    let wanted = (Candidates::Due(Triggers::limits(inherited, time)), set);
     let page = next_channels(store, wanted, scan.after.as_ref(), SCAN_CHANNELS_MAX)?;
     let mut next = page.get(SCAN_CHANNELS_MAX - 1);
     let (mut channels, mut work) = (Vec::new(), 0);
     for channel in &page {
         let view = View::open(store, channel, time)?;
-        let policy = view.state.policy.unwrap_or(cluster);
+        let policy = cluster.effective(view.state.policy);
         let due = view.preview(policy)?;
         if due.through > due.floor
             || view.can_sweep()?
@@ -61,7 +62,7 @@ impl View<'_> {
         Ok(if policy.max_count == 0 {
             0
         } else {
-            self.last_seq()?.saturating_sub(policy.max_count)
+            self.gaps.seq_at(self.gaps.ordinal(self.last_seq()?).saturating_sub(policy.max_count))
         })
     }
 
@@ -82,6 +83,7 @@ impl View<'_> {
                 if is_next_old(middle)? { through = middle + 1 } else { highest = middle }
             }
         }
+        let floor = through - self.gaps.count(floor, through);
         Ok(Due { channel: self.channel.clone(), floor, through })
     }
 
@@ -122,7 +124,7 @@ impl Draft<'_> {
     /// Returns the swept seq if work remains.
     pub(super) fn maintain(&mut self, cluster: Policy, through: u64) -> StoreResult<Option<u64>> {
         let view = &mut self.view;
-        let policy = view.state.policy.unwrap_or(cluster);
+        let policy = cluster.effective(view.state.policy);
         view.state.floor = view.floor_by_count(policy)?.min(through).max(view.state.floor);
         let mut has_more = false;
         if policy.max_age > 0 {

@@ -36,7 +36,9 @@ impl Draft<'_> {
     pub(super) fn sweep(&mut self) -> StoreResult<bool> {
         let view = &self.view;
         let after = view.state.swept;
-        let mut through = view.state.floor.min(after.saturating_add(SWEEP_MESSAGES_MAX));
+        let step_end =
+            view.gaps.seq_at(view.gaps.ordinal(after).saturating_add(SWEEP_MESSAGES_MAX));
+        let mut through = view.state.floor.min(step_end);
         if through <= after {
             return Ok(false);
         }

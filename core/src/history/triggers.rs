@@ -46,7 +46,7 @@ impl Triggers {
     pub fn of(store: &dyn Store, channel: &ChannelId, last_seq: u64) -> StoreResult<Self> {
         let view = View::open(store, channel, ChangeTime { now_ms: 0, quorum_ms: 0 })?;
         let state = view.state;
-        let count = last_seq.saturating_sub(state.floor);
+        let count = view.gaps.count(state.floor, last_seq);
         let first = view.messages(state.floor, u64::MAX).next().transpose()?;
         let (oldest_stream, walk) = view.stream_times()?;
         let oldest = earliest([first.map(|first| stored_before(first.timestamp)), oldest_stream]);

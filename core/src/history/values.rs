@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use super::{StoreError, StoreResult, keys::Index};
+use crate::model::seq_gaps::SeqGaps;
 
 const VERSION: u8 = 1;
 
@@ -102,6 +103,20 @@ impl Value for Vec<u64> {
     fn read(input: &mut &[u8]) -> Option<Self> {
         let count = u64::read(input).filter(|count| *count <= input.len() as u64)?;
         (0..count).map(|_| u64::read(input)).collect()
+    }
+}
+
+/// A list of each gap's two bounds.
+impl Value for SeqGaps {
+    fn write(&self, out: &mut Vec<u8>) {
+        let bounds = self.ranges().iter().flat_map(|&(after, through)| [after, through]);
+        bounds.collect::<Vec<u64>>().write(out);
+    }
+
+    fn read(input: &mut &[u8]) -> Option<Self> {
+        let bounds = Vec::<u64>::read(input)?;
+        let (pairs, []) = bounds.as_chunks::<2>() else { return None };
+        Self::new(pairs.iter().map(|&[after, through]| (after, through)).collect())
     }
 }
 
@@ -232,6 +247,7 @@ pub fn fuzz_row(key: &[u8], value: &[u8]) {
     check::<ReactionRef>(value);
     check::<PastEdit>(value);
     check::<User>(value);
+    check::<SeqGaps>(value);
     if let Ok(part) = Part::parse(key) {
         assert_eq!(part.key(0).get(9), key.get(9));
     }

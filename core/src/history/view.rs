@@ -13,6 +13,7 @@ use super::{
     Store, StoreResult,
     keys::{self, Index, Key, Part, UserIndex},
     limits::WORK_UNIT_SIZE,
+    load_gaps,
     timers::expiry_time,
     values::{Head, Meta, User, Value},
 };
@@ -20,6 +21,7 @@ use crate::model::{
     change::{ChangeTime, HistoryState},
     id::{ChannelId, Name},
     message::{Message, SharedMessage},
+    seq_gaps::SeqGaps,
     stream::StreamHead,
 };
 
@@ -28,6 +30,7 @@ pub(super) struct View<'a> {
     pub(super) channel: &'a ChannelId,
     pub(super) time: ChangeTime,
     pub(super) state: HistoryState,
+    pub(super) gaps: SeqGaps,
     pub(super) head: Head,
     /// Written rows; `None` is a deletion.
     pub(super) written: BTreeMap<Key, Option<Bytes>>,
@@ -44,11 +47,13 @@ impl<'a> View<'a> {
         channel: &'a ChannelId,
         time: ChangeTime,
     ) -> StoreResult<Self> {
+        let state = store.state(channel)?;
         let mut view = Self {
             store,
             channel,
             time,
-            state: store.state(channel)?,
+            state,
+            gaps: load_gaps(store, channel, &state)?,
             head: Head::default(),
             written: BTreeMap::new(),
             replaced: BTreeMap::new(),

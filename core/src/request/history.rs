@@ -1,5 +1,5 @@
 //! History requests and replies with the fields that their released encodings lack: the reader,
-//! floors and revisions.
+//! floors, revisions and gaps.
 
 use rkyv::{Archive, Deserialize, Serialize, with};
 
@@ -12,6 +12,7 @@ use crate::{
         message::SharedMessage,
         row::{MessageSelector, Summary},
         scan::{ScanPage, ScanRows},
+        seq_gaps::SeqGaps,
     },
 };
 
@@ -70,6 +71,13 @@ pub struct RevisedReply {
     summaries: Vec<(u64, bool)>,
 }
 
+/// Summaries, and a copy of each one's gaps.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct GappedReply {
+    revised: RevisedReply,
+    gaps: Vec<SeqGaps>,
+}
+
 /// The replies that have messages.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 enum Content {
@@ -118,7 +126,7 @@ impl Content {
 }
 
 impl Reply {
-    /// Wraps a reply in [`Self::Revised`] if its own encoding would lose anything.
+    /// Wraps a reply in [`Self::Revised`] or [`Self::Gapped`] if its own encoding would lose anything.
     #[must_use]
     pub fn pack(self, visibility: Visibility) -> Self {
         #[expect(clippy::wildcard_enum_match_arm, reason = "new replies use `RevisedMessage`")]
@@ -135,20 +143,33 @@ impl Reply {
             revisions.extend(message.revision.as_deref().map(|known| (position, known.clone())));
         });
         let skipped = |summary: &mut Summary| (summary.floor, summary.repeats_last);
+        let has_gaps = content.summaries().any(|summary| !summary.gaps.is_empty());
         if revisions.is_empty()
+            && !has_gaps
             && visibility == Visibility::default()
             && content.summaries().map(skipped).all(|fields| fields == (0, false))
         {
             return content.into_reply();
         }
         let summaries = content.summaries().map(skipped).collect();
-        Self::Revised(Box::new(RevisedReply { content, visibility, revisions, summaries }))
+        let mut revised = RevisedReply { content, visibility, revisions, summaries };
+        if !has_gaps {
+            return Self::Revised(Box::new(revised));
+        }
+        let gaps = revised.content.summaries().map(|summary| summary.gaps.clone()).collect();
+        Self::Gapped(Box::new(GappedReply { revised, gaps }))
     }
 
     /// Reverses [`Self::pack`]. Every reader of messages or summaries must call it.
     pub fn unpack(self) -> (Self, Visibility) {
-        let Self::Revised(revised) = self else { return (self, Visibility::default()) };
-        let RevisedReply { mut content, visibility, revisions, summaries } = *revised;
+        #[expect(clippy::wildcard_enum_match_arm, reason = "`pack` wraps in only these two")]
+        let (revised, gaps) = match self {
+            Self::Revised(revised) => (*revised, Vec::new()),
+            Self::Gapped(gapped) => (gapped.revised, gapped.gaps),
+            other => return (other, Visibility::default()),
+        };
+        let RevisedReply { mut content, visibility, revisions, summaries } = revised;
+        content.summaries().zip(gaps).for_each(|(summary, gaps)| summary.gaps = gaps);
         let mut revisions = revisions.into_iter().peekable();
         content.for_each_message(|(position, message)| {
             // A message from this node still has its revision, and is shared with the caches.
@@ -196,7 +217,9 @@ mod tests {
     #[test]
     fn each_unarchived_field_survives_encoding() {
         let (plain, none) = (Message::example, Visibility::default());
+        let gaps = SeqGaps::new(vec![(1, 9)]).unwrap();
         for (message, summary, visibility) in [
+            (plain(), Summary { gaps, floor: 3, ..Summary::default() }, none),
             (plain().to_deleted(), Summary::default(), none),
             (plain(), Summary { floor: 3, ..Summary::default() }, none),
             (plain(), Summary { repeats_last: true, ..Summary::default() }, none),

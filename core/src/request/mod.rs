@@ -24,7 +24,7 @@ use crate::{
 };
 
 pub use self::{
-    history::{ReadAs, RevisedReply, Selection, Visibility},
+    history::{GappedReply, ReadAs, RevisedReply, Selection, Visibility},
     metrics::{
         CodeCounts, ConnectionInfo, FlowMetrics, HookMetrics, RateLimitMetrics, RoomMetrics,
         ShardMetrics, Traffic,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize, with};
 
-use super::{ConnectionInfo, RevisedReply, ShardMetrics};
+use super::{ConnectionInfo, GappedReply, RevisedReply, ShardMetrics};
 use crate::{
     entry::{AsStr, NamedTimes, Shared},
     model::{
@@ -136,4 +136,6 @@ pub enum Reply {
     Revised(Box<RevisedReply>),
     Erasure(Box<ErasureReply>),
     Room(Box<RoomReply>),
+    /// Summaries of channels with seq gaps; see [`Self::unpack`].
+    Gapped(Box<GappedReply>),
 }

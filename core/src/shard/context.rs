@@ -17,6 +17,7 @@ use crate::{
         change::ChangeTime,
         channel_info::kind,
         cluster_time::ClusterClock,
+        content_epoch,
         id::{ConnId, Name, RaftGroupId, SessionAddr, ShardAddr, ShardId},
         webhook_event::webhook_flag,
     },
@@ -48,6 +49,8 @@ pub(crate) struct Context {
     pub(crate) event_mask: u8,
     /// The entry format that all members are known to read.
     pub(crate) format: u8,
+    /// The seq offset of the content epoch. Leaders raise their Raft groups to it.
+    pub(crate) seq_offset: u64,
     pub(crate) draining: bool,
     pub(crate) disk: DiskStatus,
     /// Whether the delivery backlog is large enough to apply backpressure to senders.
@@ -147,6 +150,7 @@ impl Context {
             event_mask: 0,
             // Every release reads it, and raising the format needs it.
             format: format::IDEMPOTENCY,
+            seq_offset: 0,
             draining: false,
             disk: DiskStatus::default(),
             is_overloaded: false,
@@ -179,6 +183,7 @@ impl Context {
             number: _,
             event_mask: _,
             format: _,
+            seq_offset: _,
             draining: _,
             disk: _,
             is_overloaded: _,
@@ -206,6 +211,10 @@ impl Context {
     /// This shard's address.
     pub(crate) fn me(&self) -> ShardAddr {
         ShardAddr { node: self.settings.node, shard: self.id }
+    }
+
+    pub(crate) fn on_content_epoch(&mut self, epoch: u64) {
+        self.seq_offset = self.seq_offset.max(content_epoch::seq_offset(epoch));
     }
 
     /// The entry format that all linked nodes read. Links reject releases before the previous one.

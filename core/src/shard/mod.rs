@@ -303,6 +303,7 @@ impl Shard {
                 self.sessions.start_drain(ctx);
             }
             Event::Format(format) => self.replicas.on_format(ctx, format),
+            Event::ContentEpoch(epoch) => ctx.on_content_epoch(epoch),
             Event::IdRangeReserved { after_ms, until_ms } => {
                 self.on_id_range_reserved(after_ms, until_ms)
             }

@@ -5,10 +5,10 @@
 //! value  state: version u8 = 128 | counter u64 | floor u64 | swept u64 | flags u8
 //!               | max age u64 | max count u64                  the last two only with a policy
 //!        extra: version u8 = 128 | value (remainder)
-//! flags  1 has user views, 2 has a policy
+//! flags  1 has user views, 2 has a policy, 4 has seq gaps
 //! ```
 //!
-//! The state is written by every patch and never deleted, because its floor is the last seq of a
+//! The state is written by every patch and gap. It is never deleted: its floor is the last seq of a
 //! fully trimmed channel. It sorts first, so a seek to a channel never meets deleted rows.
 
 use bytes::Bytes;
@@ -28,6 +28,7 @@ pub(crate) const NAME: &str = "history";
 const VERSION: u8 = 128;
 const HAS_USER_VIEWS: u8 = 1;
 const HAS_POLICY: u8 = 2;
+const HAS_GAPS: u8 = 4;
 const EXTRA_KEY_SIZE_MAX: usize = 2 * NAME_SIZE_MAX;
 
 /// An empty `extra` gives the state's key, which is also the prefix of the channel's rows.
@@ -43,9 +44,9 @@ pub(crate) fn key(
 }
 
 pub(crate) fn encode_state(state: &HistoryState) -> Vec<u8> {
-    let HistoryState { counter, floor, swept, policy, has_user_views } = *state;
+    let HistoryState { counter, floor, swept, policy, has_user_views, has_gaps } = *state;
     let value = Writer::with_capacity(42).u8(VERSION).u64(counter).u64(floor).u64(swept);
-    let flags = if has_user_views { HAS_USER_VIEWS } else { 0 };
+    let flags = (u8::from(has_user_views) * HAS_USER_VIEWS) | (u8::from(has_gaps) * HAS_GAPS);
     match policy {
         Some(policy) => value.u8(flags | HAS_POLICY).u64(policy.max_age).u64(policy.max_count),
         None => value.u8(flags),
@@ -56,13 +57,14 @@ pub(crate) fn encode_state(state: &HistoryState) -> Vec<u8> {
 pub(crate) fn decode_state(value: &[u8]) -> Result<HistoryState, StorageError> {
     parse_exact(NAME, "state", value, |value| {
         let (counter, floor, swept) = (value.version(VERSION)?.u64()?, value.u64()?, value.u64()?);
-        let flags = value.u8().filter(|flags| flags & !(HAS_USER_VIEWS | HAS_POLICY) == 0)?;
+        let flags =
+            value.u8().filter(|flags| flags & !(HAS_USER_VIEWS | HAS_POLICY | HAS_GAPS) == 0)?;
         let policy = match flags & HAS_POLICY {
             0 => None,
             _ => Some(Policy { max_age: value.u64()?, max_count: value.u64()? }),
         };
-        let has_user_views = flags & HAS_USER_VIEWS != 0;
-        Some(HistoryState { counter, floor, swept, policy, has_user_views })
+        let (has_user_views, has_gaps) = (flags & HAS_USER_VIEWS != 0, flags & HAS_GAPS != 0);
+        Some(HistoryState { counter, floor, swept, policy, has_user_views, has_gaps })
     })
 }
 

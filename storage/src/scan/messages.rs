@@ -316,7 +316,11 @@ impl<'a> Search<'a> {
             let key = message::key(self.page.raft_group, channel, middle)?;
             let is_below = match self.page.source.value(Table::Message, &key)? {
                 Some(value) => message::decode(channel, middle, &value)?.id < id,
-                None => true,
+                // In a gap, the next message decides.
+                None => match self.page.messages_above(channel, middle)?.next().transpose()? {
+                    Some((key, value)) => read(channel, &key, &value)?.1.id < id,
+                    None => false,
+                },
             };
             if is_below {
                 first = middle + 1;

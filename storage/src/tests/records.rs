@@ -53,7 +53,13 @@ fn message(revision: Option<Revision>) -> Arc<Message> {
 fn channel_rows() -> Vec<Row> {
     let deleted = Revision { version: 7, updated_ms: 8, revoker: None, is_deleted: true };
     let recalled = Revision { revoker: Some("u".into()), is_deleted: false, ..deleted };
-    let state = HistoryState { counter: 3, floor: 2, swept: 1, policy: None, has_user_views: true };
+    let state = HistoryState {
+        counter: 3,
+        floor: 2,
+        swept: 1,
+        has_user_views: true,
+        ..HistoryState::default()
+    };
     let policy = Some(Policy { max_age: 4, max_count: 5 });
     let limited = HistoryState { policy, has_user_views: false, ..state };
     let item =

@@ -353,6 +353,21 @@ fn id_lookup_finds_reordered_message() {
     });
 }
 
+#[test]
+fn search_resumes_before_a_seq_gap() {
+    on_both(|state, client| {
+        let all = Vec::from_iter((1..=300).map(|n: u64| {
+            let seq = if n > 200 { n + 10_000_000 } else { n };
+            message("g", seq, n.cast_signed(), "ann", b"")
+        }));
+        write(state, client, 1, all.iter().cloned().map(Row::Message).collect());
+        let filter = MessageFilter::default();
+        let what = ScanQuery::Messages { above: 100, below: i64::MAX, newest_first: false, filter };
+        let found = page(state, client, &what, None, 2).rows;
+        assert_eq!(found, ScanRows::Messages(all[100..102].to_vec()));
+    });
+}
+
 /// The expected result of a cross-channel scan.
 fn expected(
     all: &[SharedMessage],

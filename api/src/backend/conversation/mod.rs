@@ -141,7 +141,7 @@ fn item<'a>(
     ItemJson {
         channel_id: display_id(uid, channel),
         channel_type: channel.kind,
-        unread: last.saturating_sub(read),
+        unread: summary.gaps.count(read, last),
         timestamp,
         last_msg_seq: last,
         last_client_msg_no: newest.map_or("", |message| &message.client_msg_no),
@@ -437,5 +437,7 @@ pub(crate) fn fuzz_last_seqs(text: &str) {
     let _ = last_seqs("u", text);
 }
 
+#[cfg(test)]
+mod gap_tests;
 #[cfg(test)]
 mod tests;

@@ -90,7 +90,7 @@ async fn add_older(
     for (query, summary) in queries.iter().zip(summaries) {
         while let Some(oldest) = summary.recents.last().map(|message| message.seq)
             && let Some(count_max @ 1..) = query.count_max.checked_sub(summary.recents.len())
-            && oldest > query.after.max(summary.floor).saturating_add(1)
+            && summary.gaps.count(query.after.max(summary.floor), oldest) > 1
             && size < RESPONSE_SIZE_MAX
         {
             let (first, last) = (query.after + 1, oldest - 1);

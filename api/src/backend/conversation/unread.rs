@@ -10,7 +10,7 @@ use jindou_core::{
 };
 
 use super::{ConversationView, is_listed, summaries::summaries};
-use crate::state::ApiState;
+use crate::{backend::message::history::may_have_gaps, state::ApiState};
 
 /// A conversation's last seq and effective read position. The last message itself may have been
 /// truncated from the reply.
@@ -64,6 +64,7 @@ impl ApiState {
         let summaries = summaries(self, uid, queries, deadline_ms).await.ok()?;
         let end = |(view, summary): (ConversationView, &Summary)| {
             let (last_seq, read_to) = last_and_read(uid, view.row, summary);
+            let read_to = read_to.max(last_seq - summary.gaps.count(read_to, last_seq));
             UnreadRange { channel: view.channel, last_seq, read_to }
         };
         let mut ends: Vec<UnreadRange> = views.into_iter().zip(&summaries).map(end).collect();
@@ -73,7 +74,7 @@ impl ApiState {
         ends.extend(new_conversation.map(|(channel, last_seq)| UnreadRange {
             channel,
             last_seq,
-            read_to: 0,
+            read_to: if may_have_gaps(self) { last_seq - 1 } else { 0 },
         }));
         // If caching fails, the next request counts again.
         let request = Request::CacheUnread { uid: uid.clone(), ends };

@@ -110,7 +110,7 @@ impl Reader {
         api.node.request(Target::Id(self.uid.clone()), request).await
     }
 
-    /// Advances a position past expired commands. If that fails, the next sync reads them again.
+    /// Advances a position past expired commands or a gap. If that fails, the next sync reads them again.
     async fn skip(&self, api: &ApiState, channel: ChannelId, seq: u64) {
         let request = match &self.device_id {
             Some(device_id) => self.change(device_id, DeviceAction::Skip { channel, seq }),
@@ -143,7 +143,7 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let mut messages: Vec<SharedMessage> = Vec::new();
     let mut positions = Vec::new();
     let (mut size, deadline_ms) = (0, api.deadline_ms());
-    for (channel, row) in with_pending_commands(api, &reader.uid, &rows).await? {
+    for (channel, row) in with_pending_commands(api, &reader, &rows).await? {
         if messages.len() >= limit || size >= SIZE_MAX {
             break;
         }
@@ -182,11 +182,11 @@ pub(crate) async fn ack(api: &ApiState, req: &ApiRequest) -> ApiResult {
     write_result(&reply, "消息同步回执失败！")
 }
 
-/// The rows whose channel has commands past their position, which is raised to the floor. Sends
-/// one request per Raft group.
+/// The rows whose channel has commands past their position, which is raised to the floor and past
+/// a seq gap. Sends one request per Raft group.
 async fn with_pending_commands(
     api: &ApiState,
-    uid: &Name,
+    reader: &Reader,
     rows: &[(ChannelId, CommandPosition)],
 ) -> Result<Vec<(ChannelId, CommandPosition)>, ApiError> {
     let mut by_raft_group: BTreeMap<RaftGroupId, Vec<&(ChannelId, CommandPosition)>> =
@@ -204,7 +204,7 @@ async fn with_pending_commands(
                 read_to: SummaryQuery::METADATA_ONLY,
             })
             .collect();
-        let request = Request::Summaries { uid: uid.clone(), items };
+        let request = Request::Summaries { uid: reader.uid.clone(), items };
         (rows, api.node.request(Target::RaftGroup(raft_group), request).await.unpack().0)
     });
     let mut pending = Vec::new();
@@ -216,7 +216,13 @@ async fn with_pending_commands(
             return Err(ApiError::Internal);
         }
         for ((channel, row), summary) in rows.into_iter().zip(&summaries) {
-            let row = row.read(summary.floor);
+            let (mut row, gaps) = (row.read(summary.floor), &summary.gaps);
+            // Only a gap separates the position from the pushed range, which acknowledgements
+            // cannot know. Left apart, the range would be dropped and fetched again.
+            if row.pushed_to > 0 && gaps.count(row.read_to, row.pushed_after) == 0 {
+                reader.skip(api, channel.clone(), row.pushed_after).await;
+                row = row.read(row.pushed_after);
+            }
             if summary.last_seq > row.read_to {
                 pending.push((channel.clone(), row));
             }

@@ -59,7 +59,7 @@ impl ConversationJson {
             channel_id: channel.id.clone(),
             channel_type: channel.kind,
             channel_type_format: kind_name(channel.kind),
-            unread_count: last.saturating_sub(read.max(row.deleted_to)),
+            unread_count: summary.gaps.count(read.max(row.deleted_to), last),
             last_msg_seq: last,
             readed_to_msg_seq: read,
             created_at: row.created_ms.div_euclid(1000),

@@ -185,7 +185,16 @@ impl Fixture {
             operation,
         });
         let (changes, retry_window_ms) = (changes.collect(), WINDOW_MS.cast_unsigned());
-        plan(self, &ChangeBatch { channel: self.id(), changes, time: self.time(), retry_window_ms })
+        plan(
+            self,
+            &ChangeBatch {
+                channel: self.id(),
+                changes,
+                time: self.time(),
+                retry_window_ms,
+                counter_base: 0,
+            },
+        )
     }
 
     pub(super) fn run_all(&mut self, changes: &[(&str, Operation)]) -> Vec<ChangeResult> {

@@ -20,6 +20,8 @@ pub struct ChangeBatch {
     pub time: ChangeTime,
     /// How long an edit's `request_id` is remembered (G4).
     pub retry_window_ms: u64,
+    /// New counters and versions are above it, and so above those of any lost history.
+    pub counter_base: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -158,6 +158,7 @@ pub struct PinItem {
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Due {
     pub channel: ChannelId,
+    /// The current floor plus the gaps up to `through`, so that the difference counts messages.
     pub floor: u64,
     /// The floor after trimming; at least `floor`.
     pub through: u64,

@@ -25,7 +25,18 @@ pub struct Policy {
     pub max_count: u64,
 }
 
-/// A channel's change state. A channel that was never patched has the default and no row.
+impl Policy {
+    /// As the cluster's policy, it suspends all policies, including those of channels. No request
+    /// can set these limits.
+    pub const PAUSED: Self = Self { max_age: u64::MAX, max_count: u64::MAX };
+
+    /// The policy that applies to a channel under this cluster policy.
+    pub(crate) fn effective(self, own: Option<Self>) -> Self {
+        if self == Self::PAUSED { Self::default() } else { own.unwrap_or(self) }
+    }
+}
+
+/// A channel's change state. A channel without patches or gaps has the default and no row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct HistoryState {
     /// Increases with every patch and every changed feed row.
@@ -38,4 +49,8 @@ pub struct HistoryState {
     pub policy: Option<Policy>,
     /// Whether a user may have a floor or deleted messages of their own.
     pub has_user_views: bool,
+    /// Whether the channel has a row of [`crate::model::seq_gaps::SeqGaps`]. Sends set it, and
+    /// patches keep it.
+    #[rkyv(with = with::Skip)]
+    pub has_gaps: bool,
 }

@@ -56,6 +56,6 @@ pub struct UnreadRange {
     pub channel: ChannelId,
     /// The channel's last seq.
     pub last_seq: u64,
-    /// The user's read position, including their own messages.
+    /// The user's read position, including their own messages, plus the gaps above it.
     pub read_to: u64,
 }

@@ -14,6 +14,7 @@ use crate::{
         message::SharedMessage,
         room::Room,
         scan::{Scan, ScanPage},
+        seq_gaps::SeqGaps,
         stream::{StreamKey, StreamPart, StreamView},
         webhook_event::{QueuedWebhook, WebhookQueueHead},
     },
@@ -130,13 +131,15 @@ pub struct Summary {
     /// The newest messages above [`SummaryQuery::after`], newest first.
     #[rkyv(with = rkyv::with::Map<Shared>)]
     pub recents: Vec<SharedMessage>,
-    /// The higher of the channel's floor and the reader's. Set by the shard, like the next field.
+    /// The higher of the channel's floor and the reader's. Set by the shard, like the next fields.
     #[rkyv(with = rkyv::with::Skip)]
     pub floor: u64,
     /// Whether `recents` should hold the last message because it has changed, although it is not
     /// above [`SummaryQuery::after`].
     #[rkyv(with = rkyv::with::Skip)]
     pub repeats_last: bool,
+    #[rkyv(with = rkyv::with::Skip)]
+    pub gaps: SeqGaps,
 }
 
 impl Summary {
@@ -174,6 +177,8 @@ pub struct ChannelRows {
     /// The seq of its last message, even if that was trimmed; 0 when it never had one.
     pub last_seq: u64,
     pub history: HistoryState,
+    /// From [`crate::history::load_gaps`].
+    pub gaps: SeqGaps,
     /// From [`Room::load`].
     pub room: Option<Box<Room>>,
 }

@@ -1,7 +1,7 @@
 //! History rows together with the floors and deletions that apply to their reader.
 
 use super::{Rows, SummaryQuery};
-use crate::model::{change::HistoryState, message::SharedMessage};
+use crate::model::{change::HistoryState, message::SharedMessage, seq_gaps::SeqGaps};
 
 /// The result of [`super::Read::Viewed`]. Floors are applied. Per-user deletion and expiry are not,
 /// so that the messages can be cached for all readers.
@@ -25,23 +25,25 @@ pub struct ChannelView {
     pub(crate) has_user_views: bool,
     /// The seqs of the result that the reader has deleted, ascending.
     pub(crate) hidden: Vec<u64>,
+    pub(crate) gaps: SeqGaps,
 }
 
 impl ChannelView {
     /// The view of a reader without a floor or deletions.
-    pub(crate) fn new(state: &HistoryState) -> Self {
+    pub(crate) fn new(state: &HistoryState, gaps: SeqGaps) -> Self {
         Self {
             floor: state.floor,
             channel_floor: state.floor,
             is_changed: state.counter > 0,
             has_user_views: state.has_user_views,
             hidden: Vec::new(),
+            gaps,
         }
     }
 
     /// Removes what is specific to the reader.
     pub(crate) fn without_reader(&self) -> Self {
-        Self { floor: self.channel_floor, hidden: Vec::new(), ..*self }
+        Self { floor: self.channel_floor, hidden: Vec::new(), gaps: self.gaps.clone(), ..*self }
     }
 
     /// Whether this reader may have a floor or deletions.

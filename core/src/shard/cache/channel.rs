@@ -16,6 +16,7 @@ use crate::{
         member_set::{Difference, MemberSet},
         room::Room,
         row::{ChannelRows, Row, TimeIndexed, Timestamps},
+        seq_gaps::SeqGaps,
     },
     peer::envelope::{DeliveryPlan, Epoch, Part, SendTask, Uids},
     protocol::reason_code::Code,
@@ -38,8 +39,8 @@ pub(crate) struct Channel {
     /// When the flags were set.
     times: Timestamps,
     pub(crate) last_seq: u64,
-    /// `None` until the channel is patched.
-    history: Option<Box<HistoryState>>,
+    /// `None` until the channel is patched or has a gap.
+    history: Option<Box<(HistoryState, SeqGaps)>>,
     pub(crate) room: Option<Box<Room>>,
     lists: Option<Box<Lists>>,
     /// Recipients by Raft group; built on demand.
@@ -97,7 +98,8 @@ impl Channel {
             info: rows.info,
             times: rows.times,
             last_seq: rows.last_seq,
-            history: (rows.history != HistoryState::default()).then(|| Box::new(rows.history)),
+            history: (rows.history != HistoryState::default())
+                .then(|| Box::new((rows.history, rows.gaps))),
             room: rows.room,
             lists,
             plan: None,
@@ -114,18 +116,35 @@ impl Channel {
             384 + 80 * counts.iter().map(|list| list.len()).sum::<usize>()
         });
         let cursors = self.missing_cursors.as_ref().map_or(0, |missing| missing.size());
-        let history = self.history.as_deref().map_or(0, size_of_val);
+        let history = self.history.as_deref();
+        let history = history.map_or(0, |both| size_of_val(both) + size_of_val(both.1.ranges()));
         let room = self.room.as_deref().map_or(0, Room::size);
         192 + self.id.id.len() + history + (listed + cursors + room).min(CHARGED_SIZE_MAX)
     }
 
     pub(crate) fn history(&self) -> HistoryState {
-        self.history.as_deref().copied().unwrap_or_default()
+        self.history.as_deref().map(|(state, _)| *state).unwrap_or_default()
     }
 
-    /// Sets the change state and returns the previous one.
+    #[inline]
+    pub(crate) fn gaps(&self) -> &SeqGaps {
+        static NONE: SeqGaps = SeqGaps::NONE;
+        self.history.as_deref().map_or(&NONE, |(_, gaps)| gaps)
+    }
+
+    /// Leaves a gap. A message must follow at once.
+    pub(crate) fn skip_seqs(&mut self, size: u64) {
+        let (state, gaps) = &mut **self.history.get_or_insert_default();
+        state.has_gaps = true;
+        gaps.push(self.last_seq, size);
+        self.last_seq += size;
+    }
+
+    /// Sets the change state of a patch and returns the previous one.
     pub(crate) fn replace_history(&mut self, state: HistoryState) -> HistoryState {
-        std::mem::replace(&mut **self.history.get_or_insert_default(), state)
+        let (old, _) = &mut **self.history.get_or_insert_default();
+        let has_gaps = old.has_gaps;
+        std::mem::replace(old, HistoryState { has_gaps, ..state })
     }
 
     /// Whether sends wait at the gate.

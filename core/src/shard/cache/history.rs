@@ -106,15 +106,19 @@ impl CachedHistory {
             return Some((self.view.without_reader(), 0));
         }
         let user = self.user_views.get(reader)?;
-        let view = ChannelView { floor: user.floor, hidden: user.hidden_seqs(), ..self.view };
+        let view =
+            ChannelView { floor: user.floor, hidden: user.hidden_seqs(), ..self.view.clone() };
         Some((view, user.first))
     }
 
     /// The messages in a range, if all are cached and none is below `seq_min`.
     fn range(&self, window: SeqRange, seq_min: u64) -> Option<Vec<SharedMessage>> {
-        match window.resolve(self.last_seq) {
-            Some((low, _)) if low < seq_min => None,
-            Some(ends) => Some(self.tail.range(ends)?.cloned().collect()),
+        let gaps = &self.view.gaps;
+        let first = gaps.ordinal(window.first.saturating_sub(1)) + 1;
+        let ordinals = SeqRange { first, last: gaps.ordinal(window.last), ..window };
+        match ordinals.resolve(gaps.ordinal(self.last_seq)) {
+            Some((low, _)) if gaps.seq_at(low) < seq_min => None,
+            Some(ends) => Some(self.tail.range(ends, gaps)?.cloned().collect()),
             None => Some(Vec::new()),
         }
     }
@@ -136,7 +140,7 @@ impl HistoryCache {
         self.advance_version(&message.channel);
         let Some(end) = self.channels.get(&message.channel) else { return };
         end.last_seq = message.seq;
-        end.tail.push(message.clone());
+        end.tail.push(message.clone(), &end.view.gaps);
         if let Some(own_seq) = end.own_seqs.get_mut(&message.from) {
             *own_seq = message.seq;
         }
@@ -271,7 +275,7 @@ impl HistoryCache {
             }
         }
         if messages.len() > end.tail.count() {
-            end.tail = Tail::of(messages);
+            end.tail = Tail::of(messages, &end.view.gaps);
         }
         self.channels.resize(channel, CachedHistory::size);
     }

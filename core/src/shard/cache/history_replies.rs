@@ -123,6 +123,7 @@ pub(super) fn visible_summary(
     if caller.from.node != ctx.settings.node && query.is_metadata_only() {
         summary.strip_payloads();
     }
+    summary.gaps = view.gaps;
     summary
 }
 

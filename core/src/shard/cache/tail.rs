@@ -2,13 +2,13 @@
 
 use std::collections::{VecDeque, vec_deque};
 
-use crate::model::message::SharedMessage;
+use crate::model::{message::SharedMessage, seq_gaps::SeqGaps};
 
 /// Limits per channel: the number of messages and their payload bytes.
 const COUNT_MAX: usize = 64;
 const SIZE_MAX: usize = 64 << 10;
 
-/// Contiguous messages ending with the channel's latest.
+/// Messages with consecutive ordinals, ending with the channel's latest.
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
     messages: VecDeque<SharedMessage>,
@@ -45,11 +45,14 @@ impl SeqRange {
 
 impl Tail {
     /// Builds a tail from messages that end with the channel's latest.
-    pub(crate) fn of<'a>(messages: impl ExactSizeIterator<Item = &'a SharedMessage>) -> Self {
+    pub(crate) fn of<'a>(
+        messages: impl ExactSizeIterator<Item = &'a SharedMessage>,
+        gaps: &SeqGaps,
+    ) -> Self {
         let mut tail = Self::default();
         let surplus = messages.len().saturating_sub(COUNT_MAX);
         for message in messages.skip(surplus) {
-            tail.push(message.clone());
+            tail.push(message.clone(), gaps);
         }
         tail
     }
@@ -70,9 +73,9 @@ impl Tail {
     }
 
     /// Appends the channel's next message.
-    pub(crate) fn push(&mut self, message: SharedMessage) {
-        // `jindou data repair` can leave gaps in a channel.
-        if self.messages.back().is_some_and(|last| last.seq + 1 != message.seq) {
+    pub(crate) fn push(&mut self, message: SharedMessage, gaps: &SeqGaps) {
+        // `jindou data repair` can leave messages missing.
+        if self.messages.back().is_some_and(|last| gaps.count(last.seq, message.seq) != 1) {
             *self = Self::default();
         }
         self.size += message.payload.len();
@@ -88,12 +91,13 @@ impl Tail {
         64 + 256 * self.messages.len() + self.size
     }
 
-    /// The messages with these seqs, if all are cached.
+    /// The messages with these ordinals, if all are cached.
     pub(crate) fn range(
         &self,
         (low, high): (u64, u64),
+        gaps: &SeqGaps,
     ) -> Option<vec_deque::Iter<'_, SharedMessage>> {
-        let first = self.first_seq()?;
+        let first = gaps.ordinal(self.first_seq()?);
         let start = usize::try_from(low.checked_sub(first)?).ok()?;
         let end = usize::try_from(high.checked_sub(first)?).ok()?;
         (end < self.messages.len()).then(|| self.messages.range(start..=end))
@@ -112,7 +116,7 @@ mod tests {
     }
 
     fn seqs(tail: &Tail, range: (u64, u64)) -> Option<Vec<u64>> {
-        Some(tail.range(range)?.map(|message| message.seq).collect())
+        Some(tail.range(range, &SeqGaps::NONE)?.map(|message| message.seq).collect())
     }
 
     #[test]
@@ -132,11 +136,11 @@ mod tests {
     #[test]
     fn partially_cached_range_is_a_miss() {
         let all: Vec<SharedMessage> = (11..=20).map(|seq| message(seq, 10)).collect();
-        let mut tail = Tail::of(all.iter());
+        let mut tail = Tail::of(all.iter(), &SeqGaps::NONE);
         assert_eq!(seqs(&tail, (18, 20)), Some(vec![18, 19, 20]));
         assert_eq!(seqs(&tail, (11, 12)), Some(vec![11, 12]));
         assert_eq!((seqs(&tail, (10, 12)), seqs(&tail, (20, 21))), (None, None));
-        tail.push(message(21, 10));
+        tail.push(message(21, 10), &SeqGaps::NONE);
         assert_eq!(seqs(&tail, (20, 21)), Some(vec![20, 21]));
         assert_eq!(seqs(&Tail::default(), (1, 1)), None);
     }
@@ -144,10 +148,10 @@ mod tests {
     #[test]
     fn tail_is_limited_by_count_and_size() {
         let all: Vec<SharedMessage> = (1..=200).map(|seq| message(seq, 10)).collect();
-        let tail = Tail::of(all.iter());
+        let tail = Tail::of(all.iter(), &SeqGaps::NONE);
         assert_eq!((tail.messages.len(), tail.size), (COUNT_MAX, 10 * COUNT_MAX));
         let all: Vec<SharedMessage> = (1..=9).map(|seq| message(seq, 20_000)).collect();
-        assert_eq!(Tail::of(all.iter()).messages.len(), 3);
-        assert_eq!(Tail::of([message(1, 1 << 20)].iter()).messages.len(), 0);
+        assert_eq!(Tail::of(all.iter(), &SeqGaps::NONE).messages.len(), 3);
+        assert_eq!(Tail::of([message(1, 1 << 20)].iter(), &SeqGaps::NONE).messages.len(), 0);
     }
 }

@@ -26,6 +26,7 @@ use crate::{
     entry::{COMMAND_SIZE_MAX, Command},
     model::{
         change::{Change, ChangeBatch, ChangeResult, Patch, Plan},
+        content_epoch::counter_base,
         id::{ChannelId, RaftGroupId},
         row::{Read, Rows},
     },
@@ -167,13 +168,16 @@ impl Changes {
                 self.release(channel);
                 continue;
             }
+            let raft_group = ctx.raft_group_of(&channel.id);
+            let stored = replicas.get(raft_group).map_or(0, |replica| replica.seq_offset);
             let read = Read::Plan(Box::new(ChangeBatch {
                 channel: channel.clone(),
                 changes: changes.iter().map(|pending| pending.change.clone()).collect(),
                 time: ctx.change_time(),
                 retry_window_ms: ctx.settings.dedupe_window.ms,
+                counter_base: counter_base(ctx.seq_offset.max(stored)),
             }));
-            let (raft_group, number) = (ctx.raft_group_of(&channel.id), ctx.next_number());
+            let number = ctx.next_number();
             self.batches.insert(number, Batch { channel, changes, results: Vec::new() });
             cache.read(ctx, raft_group, read, ReadPurpose::Plan(number));
         }

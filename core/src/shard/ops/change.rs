@@ -21,7 +21,7 @@ use crate::{
     release::format,
     request::Failure,
     shard::{
-        cache::{StateCache, stream::Stream},
+        cache::{Channel, StateCache, stream::Stream},
         changes::{self, notifications::notify, results},
         replica::{ApplyContext, Outcome, RowKey},
         task::RoomTask,
@@ -101,9 +101,10 @@ fn is_current(cache: &mut StateCache, patch: &Patch) -> bool {
 fn apply_patch(state: &mut ApplyContext<'_>, patch: Patch) {
     let ApplyContext { ctx, cache, replica, position, output, .. } = state;
     let Patch { channel, state: new, .. } = patch;
-    let Some(old) = cache.change_channel(&channel, |channel| channel.replace_history(new)) else {
-        return;
+    let replace = |channel: &mut Channel| {
+        (channel.replace_history(new), channel.history(), channel.gaps().clone())
     };
+    let Some((old, new, gaps)) = cache.change_channel(&channel, replace) else { return };
     let messages: Vec<SharedMessage> =
         patch.messages.into_iter().map(|message| Arc::new(message.into())).collect();
     if !messages.is_empty() || new.floor != old.floor || new.has_user_views != old.has_user_views {
@@ -119,13 +120,12 @@ fn apply_patch(state: &mut ApplyContext<'_>, patch: Patch) {
     replica.redelivery.remove_content(&channel, &messages, &patch.closed_streams);
     if ctx.leads(position.raft_group) {
         ctx.metrics.message_changes += patch.events.len() as u64;
-        ctx.metrics.messages_trimmed += new.floor.saturating_sub(old.floor);
+        ctx.metrics.messages_trimmed += gaps.count(old.floor, new.floor);
     }
     let rows = &mut output.rows;
     rows.push(Row::HistoryState { channel: channel.clone(), state: new });
-    if new.swept > old.swept {
-        let channel = channel.clone();
-        rows.push(Row::DeleteMessages { channel, after: old.swept, through: new.swept });
+    for (after, through) in gaps.runs(old.swept, new.swept) {
+        rows.push(Row::DeleteMessages { channel: channel.clone(), after, through });
     }
     rows.extend(messages.into_iter().map(Row::ReplaceMessage));
     for (key, value) in patch.extras {

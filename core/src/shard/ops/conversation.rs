@@ -156,7 +156,8 @@ impl Shard {
     }
 
     fn unread_stamp(&self, uid: &Name) -> UnreadStamp {
-        (self.ctx.now.mono_ms, self.ctx.routing.term_of(self.ctx.raft_group_of(uid)))
+        let ctx = &self.ctx;
+        (ctx.now.mono_ms, ctx.routing.term_of(ctx.raft_group_of(uid)), ctx.seq_offset > 0)
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::{
     permit::revoke_permits,
+    seq_gap::import_gap,
     stream::{anchor_stream, mark_changed, need_stream},
     table::{commands, requests},
 };
@@ -24,7 +25,7 @@ use crate::{
 
 requests! {
     Import(import) => {
-        format: format::INITIAL,
+        format: import_format(import),
         size: import.size(),
         adds_data: true,
         serve: |shard, (caller, _)| {
@@ -80,12 +81,14 @@ fn import_format(import: &Import) -> u8 {
         | Import::Conversations { .. }
         | Import::List { .. }
         | Import::Device { .. } => format::INITIAL,
+        Import::MessagesAfterGap { .. } => format::SEQ_GAPS,
     }
 }
 
 fn need_import<'a>(import: &'a Import, need: &mut impl FnMut(RowKey<'a>)) {
     match import {
-        Import::Messages { channel, messages } => {
+        Import::Messages { channel, messages }
+        | Import::MessagesAfterGap { channel, messages, .. } => {
             for message in messages {
                 if is_stream(&channel.id, message.setting, &message.client_msg_no) {
                     let number = message.client_msg_no.clone();
@@ -106,6 +109,10 @@ fn apply_import(state: &mut ApplyContext<'_>, import: Import) -> Outcome {
     let rows = &mut output.rows;
     match import {
         Import::Messages { channel, messages } => {
+            return import_messages(state, &channel, messages);
+        }
+        Import::MessagesAfterGap { channel, after, messages } => {
+            import_gap(state, &channel, after, messages.first().map_or(0, |first| first.seq));
             return import_messages(state, &channel, messages);
         }
         Import::Conversations { uid, rows: new } => {

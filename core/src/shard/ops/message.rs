@@ -13,6 +13,7 @@ use super::{
     change::schedule_purge,
     erasure::reattach,
     outbox::push_to_outbox,
+    seq_gap::skip_lost_seqs,
     stream::anchor_stream,
     table::{commands, requests},
     uids_size,
@@ -193,10 +194,15 @@ fn apply_message(
         ctx.metrics.deduplicated += 1;
         schedule_purge(cache, &new.channel, &mut output.rows);
         // A channel's first message creates conversations, so its duplicate waits for them too.
-        if seq == 1 {
+        if seq.saturating_sub(replica.seq_offset) <= 1 {
             output.await_outbox(replica);
         }
         return Outcome::Sent { message_id, seq };
+    }
+    if replica.seq_offset > 0
+        && !skip_lost_seqs(ctx, cache, (&new.channel, replica.seq_offset), &mut output.rows)
+    {
+        return Outcome::Done;
     }
     let Some(channel) = cache.loaded_channel(&new.channel) else {
         return Outcome::Done;
@@ -300,7 +306,7 @@ fn push_rows(message: &SharedMessage, rows: &mut Vec<Row>) {
 
 /// The users for whom a message creates a conversation.
 fn opened_by(message: &Message, base: Option<ChannelId>, channel: &Channel) -> Vec<Name> {
-    let mut opened = match (base, message.seq) {
+    let mut opened = match (base, channel.gaps().ordinal(message.seq)) {
         // All other recipients already have a cursor (`channel/command_cursors.rs`).
         (Some(base), _) if !is_pair(base.kind) => vec![message.from.clone()],
         (Some(base), 1) => pair_of(&base.id),

@@ -16,6 +16,7 @@ mod metadata;
 mod outbox;
 mod permit;
 mod room;
+mod seq_gap;
 mod stream;
 mod table;
 mod user;

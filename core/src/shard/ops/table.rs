@@ -202,6 +202,8 @@ table! {
         FromOutbox, OutboxDone,
         // room.rs
         Room,
+        // seq_gap.rs
+        RaiseSeqOffset,
         // stream.rs
         StreamEvent, AppendEvent, ClaimStream,
         // user.rs

@@ -1,5 +1,5 @@
-//! Cluster key namespaces: system accounts (metadata group only), devices reported as online, and
-//! the switch for send permits.
+//! Cluster key namespaces: system accounts (metadata group only), devices reported as online, the
+//! switch for send permits and the seq offset.
 
 use bytes::Bytes;
 
@@ -20,6 +20,13 @@ pub(crate) const DEVICE_PREFIX: &str = "online/";
 /// Exists in a Raft group whose list changes revoke send permits. List changes before it, as in
 /// the logs of older releases, revoke none.
 const PERMITS_KEY: &str = "permits";
+/// A Raft group's seq offset, little-endian. Absent until history is lost.
+const SEQ_OFFSET_KEY: &str = "seq_offset";
+
+pub(super) fn stored_seq_offset(keys: &[(String, Bytes)]) -> u64 {
+    let value = keys.iter().find(|(key, _)| key == SEQ_OFFSET_KEY);
+    value.and_then(|(_, value)| value.first_chunk()).map_or(0, |bytes| u64::from_le_bytes(*bytes))
+}
 
 /// The cluster key of a system account.
 pub(crate) fn system_account_key(uid: &str) -> String {
@@ -60,6 +67,16 @@ impl Replicas {
 impl Replica {
     pub(crate) fn has_permits_enabled(&self) -> bool {
         self.cluster.contains_key(PERMITS_KEY)
+    }
+
+    /// During apply, raises the seq offset.
+    pub(crate) fn raise_seq_offset(&mut self, offset: u64) -> Option<Row> {
+        (offset > self.seq_offset).then(|| {
+            let value = Bytes::copy_from_slice(&offset.to_le_bytes());
+            self.seq_offset = offset;
+            self.cluster.insert(SEQ_OFFSET_KEY.into(), value.clone());
+            Row::ClusterKey { key: SEQ_OFFSET_KEY.into(), value }
+        })
     }
 
     /// The cluster keys with this prefix, excluding device keys.

@@ -23,7 +23,7 @@ use bytes::Bytes;
 pub use self::cluster_keys::SYSTEM_UID_PREFIX;
 use self::{
     apply::DeferredEntries,
-    cluster_keys::is_device_key,
+    cluster_keys::{is_device_key, stored_seq_offset},
     dedupe::Dedupe,
     outbox::{DeferredRows, IncomingRow, last_revocations},
     pipeline::Pipeline,
@@ -200,6 +200,8 @@ pub(crate) struct Replica {
     /// Cluster keys: metadata in the metadata group, online devices and the permit switch in the
     /// others. Replicated.
     pub(super) cluster: BTreeMap<String, Bytes>,
+    /// How far a new message's seq is above its ordinal. Replicated as a cluster key.
+    pub(super) seq_offset: u64,
     committed: VecDeque<(LogId, Committed)>,
     applying: Option<Applying>,
     accumulator: Batch,
@@ -245,6 +247,7 @@ impl Replica {
             incoming: Map::default(),
             webhook_queue: rows.webhook_queue,
             webhooks_acked: None,
+            seq_offset: stored_seq_offset(&rows.cluster),
             cluster: rows.cluster.into_iter().filter(|(_, value)| !value.is_empty()).collect(),
             committed: VecDeque::new(),
             applying: None,

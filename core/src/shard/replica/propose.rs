@@ -182,6 +182,9 @@ impl Replicas {
         self.deltas.waiting.swap_remove(&raft_group);
         let mut batch = std::mem::take(&mut state.accumulator);
         state.accumulated_size = 0;
+        if state.seq_offset < ctx.seq_offset {
+            batch.raise_seq_offset(ctx, raft_group);
+        }
         if ctx.routing.has_peers() {
             state.quiet_ms = ctx.now.mono_ms + QUIET_MS;
             if let Some(index) = delivered(raft_group, state.applied) {
@@ -292,6 +295,17 @@ fn can_accept(ctx: &Context, raft_group: RaftGroupId, commands: &[(Command, Wait
 }
 
 impl Batch {
+    /// Every entry starts with the raise until one is applied, so that no message precedes it,
+    /// whichever entries are lost.
+    #[cold]
+    fn raise_seq_offset(&mut self, ctx: &Context, raft_group: RaftGroupId) {
+        let command = Command::RaiseSeqOffset { offset: ctx.seq_offset };
+        if command.format() <= ctx.format && raft_group != METADATA_GROUP {
+            self.commands.insert(0, command);
+            self.waiters.insert(0, Waiter::Detached);
+        }
+    }
+
     /// Adds a command that has no waiter.
     fn push(&mut self, command: Command) {
         self.commands.push(command);

@@ -13,6 +13,7 @@ mod properties;
 mod redelivery;
 mod requests;
 mod revised_reads;
+mod seq_gaps;
 mod sessions;
 mod streams;
 mod system_accounts;

@@ -183,8 +183,13 @@ impl World {
     fn change(&mut self, channel: &ChannelId, actor: Name, operation: Operation) {
         let change = Change { channel: channel.clone(), actor, notify: false, operation };
         let (changes, time) = (vec![change], self.time());
-        let batch =
-            ChangeBatch { channel: channel.clone(), changes, time, retry_window_ms: 90_000 };
+        let batch = ChangeBatch {
+            channel: channel.clone(),
+            changes,
+            time,
+            retry_window_ms: 90_000,
+            counter_base: 0,
+        };
         let Rows::Plan(plan) = self.expected(Read::Plan(batch.into())) else { panic!() };
         let Some(Patch { channel, state, extras, deleted_streams, .. }) = plan.patch else {
             return;

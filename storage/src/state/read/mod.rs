@@ -167,13 +167,15 @@ impl Reader {
         let info =
             self.get(Table::Channel, &channel::key(raft_group, channel)?, channel::decode)?;
         let history = scan::history_state(self, raft_group, channel)?;
+        let store = HistoryStore::new(self, raft_group);
+        let read_failed = |error: StoreError| StorageError::Read(error.0.into());
         let mut rows = ChannelRows {
             info: info.map(|(info, _)| info),
             times: info.map(|(_, times)| times).unwrap_or_default(),
             last_seq: self.last_seq(raft_group, channel, history.floor)?,
             history,
-            room: Room::load(&HistoryStore::new(self, raft_group), channel)
-                .map_err(|error| StorageError::Read(error.0.into()))?,
+            gaps: history::load_gaps(&store, channel, &history).map_err(read_failed)?,
+            room: Room::load(&store, channel).map_err(read_failed)?,
             ..ChannelRows::default()
         };
         let prefix = list::prefix(raft_group, channel)?;

@@ -1,6 +1,7 @@
 //! Replaced and deleted rows, and the reads of changes.
 
 use bytes::Bytes;
+use jindou_core::history::gaps_row;
 use jindou_core::model::{
     change::{
         Change, ChangeBatch, ChangeTime, ChannelScan, Feed, HistoryState, Operation, Policy, Query,
@@ -10,6 +11,7 @@ use jindou_core::model::{
     message::Message,
     row::{MessageSelector, Read, Row, Rows},
     scan::{MessageFilter, Scan, ScanQuery, ScanRows},
+    seq_gaps::SeqGaps,
     stream::{StreamKey, StreamPart},
 };
 use proptest::{collection::vec, prelude::*, sample::select};
@@ -40,6 +42,24 @@ fn trim(channel: ChannelId, floor: u64, after: u64, through: u64) -> Vec<Row> {
 
 fn append(channel: &ChannelId, seq: u64, size: usize) -> Row {
     Row::Message(Message { channel: channel.clone(), ..Message::clone(&message(seq, size)) }.into())
+}
+
+#[test]
+fn gaps_are_loaded_with_the_channel_and_split_its_runs() {
+    on_both_in(small_dir().path(), |state, client| {
+        let (seqs, gaps) = ([1, 2, 3, 904, 905, 906], SeqGaps::new(vec![(3, 903)]).unwrap());
+        let (key, value) = gaps_row(&gaps);
+        let history = HistoryState { has_gaps: true, ..HistoryState::default() };
+        let mut new = seqs.map(|seq| append(&group(), seq, 5)).to_vec();
+        new.push(Row::HistoryState { channel: group(), state: history });
+        new.push(Row::Extra { channel: group(), key, value: Some(value) });
+        state.persist(persist(RAFT_GROUP, 1, new), &client.sender);
+        assert_eq!(messages(state, client, (2, 500), 99, true), [2, 3]);
+        assert_eq!(messages(state, client, (500, u64::MAX), 2, true), [904, 905]);
+        state.read(RAFT_GROUP, Read::Channel(group()), client.done());
+        let Rows::Channel(channel) = rows(client) else { panic!("no channel") };
+        assert_eq!((channel.last_seq, channel.history, channel.gaps), (906, history, gaps));
+    });
 }
 
 #[test]
@@ -258,8 +278,14 @@ pub(super) fn requests(
                 operation,
             }];
             let read = Read::Plan(
-                ChangeBatch { channel: channel.clone(), changes, time: TIME, retry_window_ms: 1 }
-                    .into(),
+                ChangeBatch {
+                    channel: channel.clone(),
+                    changes,
+                    time: TIME,
+                    retry_window_ms: 1,
+                    counter_base: 0,
+                }
+                .into(),
             );
             model.read(CHAT_GROUP, read.clone(), client.done());
             let Rows::Plan(plan) = rows(client) else { panic!("no plan") };

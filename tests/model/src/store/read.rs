@@ -33,6 +33,10 @@ impl MemoryRows {
                     Ok(room) => room,
                     Err(error) => return Rows::Failed(error.0),
                 },
+                gaps: match history::load_gaps(self, &channel, &self.history(&channel)) {
+                    Ok(gaps) => gaps,
+                    Err(error) => return Rows::Failed(error.0),
+                },
                 info: self.infos.get(&channel).map(|(info, _)| *info),
                 times: self.infos.get(&channel).map(|(_, times)| *times).unwrap_or_default(),
                 members: self.list(&channel, List::Members),

@@ -1,12 +1,20 @@
 //! Read and deletion positions of conversations (docs/concepts/conversations.md#read-positions).
 
 use jindou_core::{
-    model::id::{ChannelId, Name},
+    model::{
+        id::{ChannelId, Name},
+        row::SummaryQuery,
+        seq_gaps::SeqGaps,
+    },
     request::{Request, Target},
 };
 
+use super::summaries::summaries;
 use crate::{
-    backend::{ids::read_channel, message::history::last_seq},
+    backend::{
+        ids::read_channel,
+        message::history::{last_seq, may_have_gaps},
+    },
     json::body,
     protocol::response::{ApiError, ApiResult, ok, write_result},
     request::ApiRequest,
@@ -70,13 +78,29 @@ pub(crate) async fn clear_unread(api: &ApiState, req: &ApiRequest) -> ApiResult 
 pub(crate) async fn set_unread(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let conversation = PositionRequest::read(api, req, "UID cannot be empty")?;
     let deadline_ms = api.deadline_ms();
-    let last = last_seq(api, conversation.channel.clone(), deadline_ms).await?;
-    let seq = read_position(conversation.effective_seq(last), conversation.unread);
+    let (last, gaps) = last_seq_and_gaps(api, &conversation, deadline_ms).await?;
+    let seen = gaps.ordinal(conversation.effective_seq(last));
+    let seq = gaps.seq_at(read_position(seen, conversation.unread));
     read_to(api, conversation, seq, deadline_ms).await
 }
 
-/// The read position that leaves `unread` messages unread. A negative or excessive count leaves
-/// one.
+async fn last_seq_and_gaps(
+    api: &ApiState,
+    PositionRequest { uid, channel, .. }: &PositionRequest,
+    deadline_ms: u64,
+) -> Result<(u64, SeqGaps), ApiError> {
+    let channel = channel.clone();
+    if !may_have_gaps(api) {
+        return Ok((last_seq(api, channel, deadline_ms).await?, SeqGaps::NONE));
+    }
+    let read_to = SummaryQuery::METADATA_ONLY;
+    let query = SummaryQuery { channel, after: u64::MAX, count_max: 0, read_to };
+    let summary = summaries(api, uid, vec![query], deadline_ms).await?.pop().unwrap_or_default();
+    Ok((summary.last_seq, summary.gaps))
+}
+
+/// The read position that leaves `unread` messages unread, in ordinals. A negative or excessive
+/// count leaves one.
 fn read_position(last: u64, unread: i64) -> u64 {
     match u64::try_from(unread) {
         Ok(unread) if unread <= last => last - unread,

@@ -3,7 +3,7 @@
 
 use http::StatusCode;
 use jindou_core::{
-    model::{channel_info::kind, id::ChannelId, message::SharedMessage},
+    model::{channel_info::kind, content_epoch::seq_offset, id::ChannelId, message::SharedMessage},
     request::{Reply, Request, Selection, Target, Visibility},
 };
 use serde::Serialize;
@@ -58,8 +58,8 @@ struct Window {
 
 impl Window {
     /// The range of a page (see the table in docs/reference/http-api.md#history), or `None` if empty. `start`
-    /// is inclusive and `end` exclusive.
-    fn new(start: u64, end: u64, limit: usize, is_up: bool) -> Option<Self> {
+    /// is inclusive and `end` exclusive. With gaps, `limit` seqs may not hold `limit` messages.
+    fn new(start: u64, end: u64, limit: usize, is_up: bool, has_gaps: bool) -> Option<Self> {
         let window = match (start, end, is_up) {
             (0, 0, _) => Self { first: 1, last: u64::MAX, count_max: limit, from_start: false },
             (_, _, true) => Self {
@@ -69,7 +69,7 @@ impl Window {
                 from_start: true,
             },
             (_, _, false) => {
-                let size = u64::try_from(limit).unwrap_or(u64::MAX);
+                let size = if has_gaps { u64::MAX } else { limit as u64 };
                 // An exclusive lower bound, which avoids underflow.
                 let after_first = start.saturating_sub(size).max(end);
                 Self {
@@ -123,7 +123,7 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let channel = read_channel(&body.login_uid, &body.channel_id, body.channel_type);
     let (start, end) = (body.start_message_seq, body.end_message_seq);
-    let window = Window::new(start, end, limit, body.pull_mode == 1);
+    let window = Window::new(start, end, limit, body.pull_mode == 1, may_have_gaps(api));
     // An empty page still reports the floor.
     let window = window.unwrap_or(Window { first: 1, last: 1, count_max: 0, from_start: true });
     let Page { messages, floor, is_truncated } =
@@ -166,7 +166,13 @@ async fn page(api: &ApiState, view: (&str, &ChannelId), window: Window) -> Resul
     let is_truncated = match (found.first(), found.last()) {
         _ if found.len() >= window.count_max => false,
         (Some(first), _) if !window.from_start => {
-            first.seq > window.first.max(floor.saturating_add(1))
+            let is_short = first.seq > window.first.max(floor.saturating_add(1));
+            if is_short && may_have_gaps(api) {
+                let rest = Window { last: first.seq - 1, count_max: 1, ..window };
+                may_be_truncated() && !messages(api, view, rest).await?.0.is_empty()
+            } else {
+                is_short
+            }
         }
         (_, Some(last)) if last.seq < window.last && may_be_truncated() => {
             let rest = Window { first: last.seq + 1, count_max: 1, ..window };
@@ -187,6 +193,11 @@ async fn messages(
         (Reply::Messages(messages), visibility) => Ok((messages, visibility)),
         (reply, _) => Err(ApiError::from_reply(&reply, "")),
     }
+}
+
+/// Whether the cluster has lost history, so that channels skip seqs (G2).
+pub(crate) fn may_have_gaps(api: &ApiState) -> bool {
+    seq_offset(api.node.content_epoch()) > 0
 }
 
 /// A channel's last seq, or 0 if it is empty. Completes by `deadline_ms`, like

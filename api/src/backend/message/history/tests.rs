@@ -203,7 +203,7 @@ proptest! {
     fn windows_match_model(
         log_last in 0_u64..12, start in 0_u64..15, end in 0_u64..15, limit in 0_usize..15, is_up: bool,
     ) {
-        let found = Window::new(start, end, limit, is_up).map_or_else(Vec::new, |window| {
+        let found = Window::new(start, end, limit, is_up, false).map_or_else(Vec::new, |window| {
             let channel = ChannelId::new("g", 2);
             let range = (window.first, window.last);
             read_log(&channel, log_last, range, window.count_max, window.from_start)
@@ -216,7 +216,7 @@ proptest! {
 
     #[test]
     fn no_window_overflows(start: u64, end: u64, limit: usize, is_up: bool) {
-        if let Some(window) = Window::new(start, end, limit, is_up) {
+        if let Some(window) = Window::new(start, end, limit, is_up, false) {
             prop_assert!(1 <= window.first && window.first <= window.last);
             prop_assert!(is_up || window.count_max <= limit);
         }

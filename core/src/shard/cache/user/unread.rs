@@ -5,6 +5,9 @@
 //! events, so a message's cost is independent of the number of conversations. Messages that raise
 //! no offline event are not observed: those received while online, the user's own, and those in
 //! hidden conversations. The count is therefore invalidated by a login and expires after a timeout.
+//!
+//! Once channels may have seq gaps, which are unknown here, only a conversation's very next seq
+//! updates the count. Anything else invalidates it.
 
 use super::User;
 use crate::{
@@ -18,9 +21,9 @@ use crate::{
 /// The lifetime of a cached count.
 const TTL_MS: u64 = 30_000;
 
-/// `Now::mono_ms` and the term of the user's leader. A count is valid for only one term, because
-/// other leaders observe other messages.
-pub(crate) type UnreadStamp = (u64, u64);
+/// `Now::mono_ms`, the term of the user's leader, and whether channels may have seq gaps. A count
+/// is valid for only one term, because other leaders observe other messages.
+pub(crate) type UnreadStamp = (u64, u64, bool);
 
 /// A cached total and its per-conversation inputs.
 #[derive(Debug, Default)]
@@ -30,6 +33,7 @@ pub(super) struct Unread {
     total: u64,
     until_ms: u64,
     term: u64,
+    has_gaps: bool,
 }
 
 impl Unread {
@@ -48,10 +52,17 @@ impl User {
     /// The cached count, updated for the `new` message; `None` if it must be computed.
     pub(crate) fn unread(
         &mut self,
-        (now_ms, term): UnreadStamp,
+        (now_ms, term, has_gaps): UnreadStamp,
         new: Option<&(ChannelId, u64)>,
     ) -> Option<u64> {
-        self.unread.take_if(|count| count.until_ms <= now_ms || count.term != term);
+        let may_cross_gap = |count: &Unread| {
+            let last = |channel| count.ends.get(channel).map_or(0, |end| end.0);
+            !count.has_gaps
+                || new.is_some_and(|(channel, seq)| seq.saturating_sub(last(channel)) > 1)
+        };
+        self.unread.take_if(|count| {
+            count.until_ms <= now_ms || count.term != term || (has_gaps && may_cross_gap(count))
+        });
         let count = self.unread.as_mut()?;
         let Some((channel, seq)) = new else {
             return Some(count.total);
@@ -67,7 +78,11 @@ impl User {
 
     /// Caches a computed count. Concurrent computations may each have seen different messages, so
     /// they are merged.
-    pub(crate) fn cache_unread(&mut self, (now_ms, term): UnreadStamp, ends: Vec<UnreadRange>) {
+    pub(crate) fn cache_unread(
+        &mut self,
+        (now_ms, term, has_gaps): UnreadStamp,
+        ends: Vec<UnreadRange>,
+    ) {
         let mut count = self.unread.take().filter(|count| count.term == term).unwrap_or_default();
         for UnreadRange { channel, last_seq, read_to } in ends {
             let end = count.ends.entry(channel).or_default();
@@ -75,7 +90,7 @@ impl User {
         }
         let all = count.ends.iter();
         count.total = all.map(|(channel, end)| unread(*end, self.conversations.get(channel))).sum();
-        (count.until_ms, count.term) = (now_ms + TTL_MS, term);
+        (count.until_ms, count.term, count.has_gaps) = (now_ms + TTL_MS, term, has_gaps);
         self.unread = Some(count);
     }
 
@@ -90,6 +105,7 @@ impl User {
         channel: &ChannelId,
         (old, new): (Option<&Conversation>, Option<&Conversation>),
     ) {
+        self.unread.take_if(|count| count.has_gaps && channel.command_base().is_none());
         let was_hidden = old.is_some_and(|old| old.is_hidden() && !old.has_left());
         if was_hidden && new.is_some_and(|new| !new.is_hidden()) {
             // Messages that arrived while the conversation was hidden were not counted.
@@ -128,13 +144,13 @@ mod tests {
         for (id, read_to) in [("a", 1), ("b", 0)] {
             change(&mut user, id, ConversationAction::Join { read_to });
         }
-        user.cache_unread((0, TERM), vec![end("a", 3, 1), end("b", 5, 4)]);
+        user.cache_unread((0, TERM, false), vec![end("a", 3, 1), end("b", 5, 4)]);
         user
     }
 
     fn total(user: &mut User, new: Option<(&str, u64)>) -> Option<u64> {
         let new = new.map(|(id, seq)| (channel(id), seq));
-        user.unread((1, TERM), new.as_ref())
+        user.unread((1, TERM, false), new.as_ref())
     }
 
     #[test]
@@ -173,7 +189,7 @@ mod tests {
     #[test]
     fn new_conversation_counts_once_created() {
         let mut user = counted();
-        user.cache_unread((0, TERM), vec![end("new", 1, 0)]);
+        user.cache_unread((0, TERM, false), vec![end("new", 1, 0)]);
         assert_eq!(total(&mut user, None), Some(3));
         change(&mut user, "new", ConversationAction::OpenIfAbsent { read_to: 0 });
         assert_eq!(total(&mut user, None), Some(4));
@@ -191,24 +207,41 @@ mod tests {
         let mut user = counted();
         change(&mut user, "b", Hide);
         user.invalidate_unread();
-        user.cache_unread((0, TERM), vec![end("a", 3, 1)]);
+        user.cache_unread((0, TERM, false), vec![end("a", 3, 1)]);
         assert_eq!(total(&mut user, None), Some(2));
         change(&mut user, "b", Show);
         assert_eq!(total(&mut user, None), None, "the hidden conversation was not counted");
     }
 
     #[test]
+    fn count_is_not_carried_across_a_possible_gap() {
+        let stamp = (0, TERM, true);
+        assert_eq!(counted().unread(stamp, None), None, "it was cached before the loss");
+        let cached = || {
+            let mut user = counted();
+            user.cache_unread(stamp, Vec::new());
+            user
+        };
+        for (id, seq, total) in [("a", 4, Some(4)), ("a", 900, None), ("new", 900, None)] {
+            assert_eq!(cached().unread(stamp, Some(&(channel(id), seq))), total);
+        }
+        let mut user = cached();
+        change(&mut user, "a", ConversationAction::ReadTo { read_to: 2 });
+        assert_eq!(user.unread(stamp, None), None);
+    }
+
+    #[test]
     fn concurrent_counts_are_merged() {
         let mut user = counted();
-        user.cache_unread((0, TERM), vec![end("a", 2, 1), end("b", 7, 4)]);
+        user.cache_unread((0, TERM, false), vec![end("a", 2, 1), end("b", 7, 4)]);
         assert_eq!(total(&mut user, None), Some(5));
     }
 
     #[test]
     fn timeout_term_change_and_login_invalidate_count() {
-        assert_eq!(counted().unread((TTL_MS - 1, TERM), None), Some(3));
-        assert_eq!(counted().unread((TTL_MS, TERM), None), None);
-        assert_eq!(counted().unread((1, TERM + 1), None), None);
+        assert_eq!(counted().unread((TTL_MS - 1, TERM, false), None), Some(3));
+        assert_eq!(counted().unread((TTL_MS, TERM, false), None), None);
+        assert_eq!(counted().unread((1, TERM + 1, false), None), None);
         let mut user = counted();
         user.invalidate_unread();
         assert_eq!(total(&mut user, None), None);
