@@ -9,7 +9,7 @@ use std::{
 use anyhow::Context as _;
 use clap::Parser;
 use jindou::{
-    cli::{Cli, Command, backup, banner, cluster, daemon, data, import, restore},
+    cli::{Cli, Command, backup, banner, cluster, daemon, data, import, restore, service::Service},
     config, logging, node, time_zone,
 };
 use jindou_storage::data_dir::DataDir;
@@ -22,7 +22,7 @@ fn main() -> ExitCode {
     // A transparent huge page counts as resident once touched, which costs a fresh node 150 MB.
     // Kernels that do not support this call are left as they are.
     let _ = nix::sys::prctl::set_thp_disable(true);
-    let exit = Cli::parse().with_secrets().map_err(Into::into).and_then(|cli| run(&cli));
+    let exit = start();
     logging::flush();
     match exit {
         Ok(()) => ExitCode::SUCCESS,
@@ -33,26 +33,34 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(cli: &Cli) -> anyhow::Result<()> {
+fn start() -> anyhow::Result<()> {
+    // Secrets first, so that the service's manager token is never sent to another `--server`.
+    let cli = Cli::parse().with_secrets()?;
+    let Some(service) = Service::find(&cli)? else { return run(&cli, &cli.sources()) };
+    for (name, value) in service.variables() {
+        #[expect(unsafe_code, reason = "S3 settings and child processes read the environment")]
+        // SAFETY: no other thread has been started.
+        unsafe {
+            std::env::set_var(name, value);
+        }
+    }
+    service.run(&cli, |sources| run(&cli, sources))
+}
+
+fn run(cli: &Cli, sources: &config::Sources) -> anyhow::Result<()> {
     match &cli.command {
         Some(Command::Bench { args }) => jindou_bench::run(args.iter().cloned()),
-        Some(Command::Cluster(args)) => {
-            cluster::run(args, &cli.sources(), &mut std::io::stdout().lock())
-        }
-        Some(Command::Backup(args)) => {
-            backup::run(args, &cli.sources(), &mut std::io::stdout().lock())
-        }
-        Some(Command::Restore(args)) => {
-            restore::run(args, &cli.sources(), &mut std::io::stdout().lock())
-        }
-        Some(Command::Data(args)) => data::run(args, &cli.sources(), &mut std::io::stdout().lock()),
+        Some(Command::Cluster(args)) => cluster::run(args, sources, &mut std::io::stdout().lock()),
+        Some(Command::Backup(args)) => backup::run(args, sources, &mut std::io::stdout().lock()),
+        Some(Command::Restore(args)) => restore::run(args, sources, &mut std::io::stdout().lock()),
+        Some(Command::Data(args)) => data::run(args, sources, &mut std::io::stdout().lock()),
         Some(Command::Import(args)) => import::run(args, &mut std::io::stdout().lock()),
         Some(Command::Config { example: true }) => {
             print!("{}", config::example());
             Ok(())
         }
         Some(Command::Config { example: false }) => {
-            let config = config::load(&cli.sources())?;
+            let config = config::load(sources)?;
             for warning in &config.warnings {
                 let kind = if warning.is_expected() { "note" } else { "warning" };
                 eprintln!("{kind}: {warning}");
@@ -104,9 +112,12 @@ fn exit_or_restart(exit: node::Exit) -> anyhow::Result<()> {
 /// Runs the node and calls `serving` once it is ready.
 fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<node::Exit> {
     let signals = node::Signals::catch()?;
-    let config = config::load(&cli.sources())?;
+    let mut config = config::load(&cli.sources())?;
     // Reject a foreign data directory before writing anything, including log files.
     DataDir::read_layout(&config.data_dir)?;
+    if node::is_drill(&config.data_dir)? {
+        config = config::load_for_drill(&cli.sources())?;
+    }
     let is_first = !config.data_dir.join("FORMAT").exists();
     anyhow::ensure!(
         !(is_first && cli.no_stdout && config.admission.generates_manager_token),

@@ -26,6 +26,7 @@ mod json;
 mod manager;
 mod metrics;
 mod node;
+mod pause;
 mod protocol;
 mod request;
 mod retention;
@@ -48,7 +49,10 @@ pub use self::{
         plugin::install::{PLUGIN_CHUNK_SIZE, PLUGIN_SIZE_MAX, PLUGIN_TOO_LARGE, is_plugin_name},
         webhook::{OfflineEvent, notify_body, status_body},
     },
-    backup::{BackupSchedule, BackupStatus, BackupSummary, Backups, UNKNOWN_BACKUP_SESSION},
+    backup::{
+        BackupIntegrity, BackupSchedule, BackupStatus, BackupSummary, Backups,
+        UNKNOWN_BACKUP_SESSION,
+    },
     cluster::{
         ClusterChange, ClusterView, LogEntryView, LogPage, LogQuery, NodeStatus, NodeView,
         RaftGroupView, Recovery, ReplicaRole, ReplicaView, Verification, next_leader,
@@ -68,12 +72,13 @@ pub use self::{
         },
         stats::{CertificateStats, Histogram, IoStats, PluginStats, ProcessStats, WebhookStats},
     },
+    pause::{Pause, Pauses},
     protocol::{
         query::percent_encoded,
         time::Zone,
         types::{HttpRequest, HttpResponse},
     },
-    retention::{RetentionStats, RetentionTriggers},
+    retention::{RetentionStats, RetentionTriggers, has_cluster_policy},
     router::{Api, AuthorizedRequest, Port, fuzz::fuzz_body},
     settings::{Addresses, ApiSettings, MetricsAccess, PluginUploads, Version},
 };

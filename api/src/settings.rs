@@ -15,6 +15,7 @@ use crate::{
     backup::Backups,
     manager::{alarms::Alarms, config::ConfigReport},
     metrics::samples::history::Samples,
+    pause::Pauses,
     protocol::time::Zone,
     retention::{RetentionStats, RetentionTriggers},
 };
@@ -161,6 +162,8 @@ pub struct ApiSettings {
     pub retention_triggers: Arc<RetentionTriggers>,
     /// Shared by all shards.
     pub backups: Arc<Backups>,
+    /// Shared by all shards.
+    pub pauses: Arc<Pauses>,
 }
 
 impl Default for ApiSettings {
@@ -208,6 +211,7 @@ impl Default for ApiSettings {
             retention_stats: Arc::default(),
             retention_triggers: Arc::default(),
             backups: Arc::default(),
+            pauses: Arc::default(),
         }
     }
 }

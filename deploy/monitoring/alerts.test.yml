@@ -126,6 +126,24 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'jindou_clock_skew_seconds{instance="ahead"}', values: '28800x5' }
+      - { series: 'jindou_clock_skew_seconds{instance="behind"}', values: '-2x5' }
+      - { series: 'jindou_clock_skew_seconds{instance="ok"}', values: '0.2x5' }
+    alert_rule_test:
+      - alertname: ClockSkew
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { instance: ahead, severity: warning }
+            exp_annotations:
+              summary: The node's clock disagrees with the other nodes' clocks.
+              runbook_url: docs/operate/troubleshooting.md#clockskew
+          - exp_labels: { instance: behind, severity: warning }
+            exp_annotations:
+              summary: The node's clock disagrees with the other nodes' clocks.
+              runbook_url: docs/operate/troubleshooting.md#clockskew
+
+  - interval: 1m
+    input_series:
       - { series: 'jindou_leader_changes_total{instance="bad"}', values: '0+1x40' }
       - { series: 'jindou_leader_changes_total{instance="ok"}', values: '0x30 20x9' }
     alert_rule_test:
@@ -327,56 +345,60 @@ tests:
     input_series:
       - { series: 'jindou_backup_failing{instance="bad"}', values: '1x10' }
       - { series: 'jindou_backup_failing{instance="ok"}', values: '0x4 1 1 0' }
+      - { series: 'jindou_backup_loss_timestamp_seconds{instance="ok"}', values: '0x10' }
+      - { series: 'jindou_backup_loss_timestamp_seconds{instance="bad_loss"}', values: '60x1500' }
     alert_rule_test:
       - alertname: BackupFails
         eval_time: 6m
         exp_alerts:
           - exp_labels: { instance: bad, severity: warning }
             exp_annotations:
-              summary: A scheduled backup, archiving or pruning is failing.
+              summary: The backup schedule is failing, or found lost backup data in the last day.
               runbook_url: docs/operate/troubleshooting.md#backupfails
+          - exp_labels: { instance: bad_loss, severity: warning }
+            exp_annotations:
+              summary: The backup schedule is failing, or found lost backup data in the last day.
+              runbook_url: docs/operate/troubleshooting.md#backupfails
+      - alertname: BackupFails
+        eval_time: 1445m
+        exp_alerts: []
 
   - interval: 1m
     input_series:
-      - { series: 'jindou_backup_last_success_timestamp_seconds{instance="bad"}', values: '60x170' }
+      - { series: 'jindou_backup_restorable_timestamp_seconds{instance="bad"}', values: '60x170' }
       - { series: 'jindou_backup_interval_seconds{instance="bad"}', values: '3600x170' }
-      - { series: 'jindou_backup_last_success_timestamp_seconds{instance="bad_never"}', values: '0x170' }
-      - { series: 'jindou_backup_interval_seconds{instance="bad_never"}', values: '3600x170' }
-      - { series: 'jindou_backup_last_success_timestamp_seconds{instance="ok"}', values: '0x59 3600x59 7200x59' }
+      - { series: 'jindou_backup_archive_enabled{instance="bad"}', values: '0x170' }
+      - { series: 'jindou_backup_restorable_timestamp_seconds{instance="bad_archive"}', values: '0+60x140 8400x30' }
+      - { series: 'jindou_backup_interval_seconds{instance="bad_archive"}', values: '86400x170' }
+      - { series: 'jindou_backup_archive_enabled{instance="bad_archive"}', values: '1x170' }
+      - { series: 'jindou_backup_restorable_timestamp_seconds{instance="bad_emptied"}', values: '0+60x150 0x20' }
+      - { series: 'jindou_backup_interval_seconds{instance="bad_emptied"}', values: '86400x170' }
+      - { series: 'jindou_backup_archive_enabled{instance="bad_emptied"}', values: '1x170' }
+      - { series: 'jindou_backup_restorable_timestamp_seconds{instance="ok"}', values: '0x59 3600x59 7200x59' }
       - { series: 'jindou_backup_interval_seconds{instance="ok"}', values: '3600x170' }
-      - { series: 'jindou_backup_last_success_timestamp_seconds{instance="disabled"}', values: '0x170' }
+      - { series: 'jindou_backup_archive_enabled{instance="ok"}', values: '0x170' }
+      - { series: 'jindou_backup_restorable_timestamp_seconds{instance="ok_archive"}', values: '0+60x170' }
+      - { series: 'jindou_backup_interval_seconds{instance="ok_archive"}', values: '86400x170' }
+      - { series: 'jindou_backup_archive_enabled{instance="ok_archive"}', values: '1x170' }
+      - { series: 'jindou_backup_restorable_timestamp_seconds{instance="disabled"}', values: '0x170' }
       - { series: 'jindou_backup_interval_seconds{instance="disabled"}', values: '0x170' }
+      - { series: 'jindou_backup_archive_enabled{instance="disabled"}', values: '0x170' }
     alert_rule_test:
       - alertname: BackupTooOld
         eval_time: 160m
         exp_alerts:
           - exp_labels: { instance: bad, severity: critical }
             exp_annotations:
-              summary: No backup has completed for 1.5 times backup.interval.
+              summary: The newest restorable time is too old, or nothing can be restored.
               runbook_url: docs/operate/troubleshooting.md#backuptooold
-          - exp_labels: { instance: bad_never, severity: critical }
+          - exp_labels: { instance: bad_archive, severity: critical }
             exp_annotations:
-              summary: No backup has completed for 1.5 times backup.interval.
+              summary: The newest restorable time is too old, or nothing can be restored.
               runbook_url: docs/operate/troubleshooting.md#backuptooold
-
-  - interval: 1m
-    input_series:
-      - { series: 'jindou_backup_archived_timestamp_seconds{instance="bad"}', values: '60x15' }
-      - { series: 'jindou_backup_archive_enabled{instance="bad"}', values: '1x15' }
-      - { series: 'jindou_backup_archived_timestamp_seconds{instance="ok"}', values: '0+59x15' }
-      - { series: 'jindou_backup_archive_enabled{instance="ok"}', values: '1x15' }
-      - { series: 'jindou_backup_archived_timestamp_seconds{instance="first_backup"}', values: '0x15' }
-      - { series: 'jindou_backup_archive_enabled{instance="first_backup"}', values: '1x15' }
-      - { series: 'jindou_backup_archived_timestamp_seconds{instance="disabled"}', values: '60x15' }
-      - { series: 'jindou_backup_archive_enabled{instance="disabled"}', values: '0x15' }
-    alert_rule_test:
-      - alertname: ArchiveBehind
-        eval_time: 10m
-        exp_alerts:
-          - exp_labels: { instance: bad, severity: warning }
+          - exp_labels: { instance: bad_emptied, severity: critical }
             exp_annotations:
-              summary: The newest restorable time is more than 2 minutes old.
-              runbook_url: docs/operate/troubleshooting.md#archivebehind
+              summary: The newest restorable time is too old, or nothing can be restored.
+              runbook_url: docs/operate/troubleshooting.md#backuptooold
 
   - interval: 1m
     input_series:
@@ -435,3 +457,16 @@ tests:
             exp_annotations:
               summary: The webhook receiver is failing.
               runbook_url: docs/operate/troubleshooting.md#webhookfails
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_paused{instance="bad",what="retention"}', values: '1x10' }
+      - { series: 'jindou_paused{instance="ok",what="clients"}', values: '1 1 0x8' }
+    alert_rule_test:
+      - alertname: PausedAfterRestore
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { instance: bad, what: retention, severity: warning }
+            exp_annotations:
+              summary: A restore has paused retention. To resume, run jindou cluster unpause retention.
+              runbook_url: docs/operate/troubleshooting.md#pausedafterrestore

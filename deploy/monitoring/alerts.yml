@@ -73,6 +73,14 @@ groups:
           summary: Leadership keeps changing.
           runbook_url: docs/operate/troubleshooting.md#leaderschange
 
+      - alert: ClockSkew
+        expr: abs(jindou_clock_skew_seconds) > 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: The node's clock disagrees with the other nodes' clocks.
+          runbook_url: docs/operate/troubleshooting.md#clockskew
+
   - name: jindou-traffic
     rules:
       - alert: SlowAcknowledgements
@@ -179,29 +187,32 @@ groups:
 
   - name: jindou-backups
     rules:
-      - alert: BackupFails
-        expr: jindou_backup_failing == 1
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: A scheduled backup, archiving or pruning is failing.
-          runbook_url: docs/operate/troubleshooting.md#backupfails
-
       - alert: BackupTooOld
-        expr: time() - jindou_backup_last_success_timestamp_seconds > 1.5 * (jindou_backup_interval_seconds > 0)
-        for: 1h
+        # 5 minutes, plus 1.5 times backup.interval without archiving.
+        expr: >-
+          time() - jindou_backup_restorable_timestamp_seconds
+          > 300 + 1.5 * (jindou_backup_interval_seconds > 0) * (1 - jindou_backup_archive_enabled)
+        for: 5m
         labels: { severity: critical }
         annotations:
-          summary: No backup has completed for 1.5 times backup.interval.
+          summary: The newest restorable time is too old, or nothing can be restored.
           runbook_url: docs/operate/troubleshooting.md#backuptooold
 
-      - alert: ArchiveBehind
-        expr: time() - (jindou_backup_archived_timestamp_seconds > 0) > 120 and jindou_backup_archive_enabled == 1
+      - alert: BackupFails
+        expr: jindou_backup_failing == 1 or time() - (jindou_backup_loss_timestamp_seconds > 0) < 86400
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: The newest restorable time is more than 2 minutes old.
-          runbook_url: docs/operate/troubleshooting.md#archivebehind
+          summary: The backup schedule is failing, or found lost backup data in the last day.
+          runbook_url: docs/operate/troubleshooting.md#backupfails
+
+      - alert: PausedAfterRestore
+        expr: jindou_paused == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A restore has paused {{ $labels.what }}. To resume, run jindou cluster unpause {{ $labels.what }}.
+          runbook_url: docs/operate/troubleshooting.md#pausedafterrestore
 
   - name: jindou-integrations
     rules:

@@ -15,6 +15,7 @@
 //! # Ok::<(), jindou::config::ConfigError>(())
 //! ```
 
+mod drill;
 mod keys;
 mod machine;
 mod memory_limit;
@@ -36,6 +37,7 @@ use crate::config::{
 use std::{collections::BTreeMap, io, path::PathBuf};
 
 pub use machine::Machine;
+pub(crate) use machine::current_user;
 pub use parsing::raw_config::RawConfig;
 pub use parsing::secret_file::SecretError;
 pub(crate) use parsing::secret_file::{secret_from_file, secret_variable};
@@ -138,6 +140,15 @@ pub enum ConfigError {
         /// Why it is invalid.
         reason: String,
     },
+    /// A setting that decides when data is deleted has an invalid value.
+    #[error("invalid setting {key} = {input:?} ({reason}); it decides when data is deleted")]
+    InvalidDeletionSetting {
+        key: &'static str,
+        /// The configured value.
+        input: String,
+        /// Why it is invalid.
+        reason: String,
+    },
     /// An unknown name resembles a security setting.
     #[error(
         "{input} is not a setting, did you mean {suggestion}? A misspelt security setting prevents startup"
@@ -193,6 +204,9 @@ pub struct Sources {
     pub ignore_missing: bool,
     /// `--mode`: overrides only the default of `mode`.
     pub mode: Option<String>,
+    /// The node's working directory, if it is not this process's. The data directory and the backup
+    /// destination are resolved against it.
+    pub directory: Option<PathBuf>,
 }
 
 /// The validated configuration, immutable for the life of the process.
@@ -201,6 +215,8 @@ pub struct Config {
     pub mode: Mode,
     /// `profile: closed`.
     pub is_closed: bool,
+    /// Whether [`load_for_drill`] has removed settings.
+    pub is_drill: bool,
     /// Base directory for all files of this node.
     pub root_dir: PathBuf,
     /// Directory of the databases.
@@ -268,8 +284,23 @@ impl ConfigError {
 /// # Errors
 /// [`ConfigError`]: the node must not start.
 pub fn load(sources: &Sources) -> Result<Config, ConfigError> {
+    load_with(sources, |raw_config, machine| Config::new(&raw_config, machine))
+}
+
+/// Like [`load`], but without the settings that could reach production.
+///
+/// # Errors
+/// [`ConfigError`]: the node must not start.
+pub fn load_for_drill(sources: &Sources) -> Result<Config, ConfigError> {
+    load_with(sources, Config::for_drill)
+}
+
+fn load_with(
+    sources: &Sources,
+    build: fn(RawConfig, &Machine) -> Result<Config, ConfigError>,
+) -> Result<Config, ConfigError> {
     let mut missing_warning = None;
-    let machine = Machine::read();
+    let machine = Machine::read(sources.directory.as_deref());
     let path = sources.file.as_ref().map(|path| match path.to_str() {
         Some(text) => reader::expand_home(text, machine.home.as_deref()),
         None => path.clone(),
@@ -286,8 +317,15 @@ pub fn load(sources: &Sources) -> Result<Config, ConfigError> {
         },
     };
     let raw_config = RawConfig::merge(file, std::env::vars_os(), sources.mode.as_deref());
-    let mut config = Config::new(&raw_config, &machine)?;
+    let mut config = build(raw_config, &machine)?;
     config.warnings.splice(0..0, missing_warning);
+    if let Some(directory) = &sources.directory {
+        config.data_dir = directory.join(&config.data_dir);
+        let destination = &mut config.backup.repository.destination;
+        if !destination.is_empty() && !destination.contains("://") {
+            *destination = directory.join(&*destination).display().to_string();
+        }
+    }
     Ok(config)
 }
 
@@ -334,6 +372,7 @@ impl Config {
         let config = Config {
             mode,
             is_closed: r.is_closed,
+            is_drill: false,
             listen,
             route,
             admission,
@@ -377,6 +416,11 @@ impl Config {
             self.cluster.slot_count, self.core.uid_size_max, self.core.channel_id_size_max,
         );
         fnv1a_64(text.as_bytes())
+    }
+
+    /// Whether `cluster.nodeId` is set, rather than left at its default.
+    pub fn has_node_id(&self) -> bool {
+        self.effective.get(keys::NODE_ID.name).is_some_and(|id| id.origin != Origin::Default)
     }
 
     /// Renders the effective settings as YAML, with the source of each non-default value. Secrets

@@ -26,7 +26,7 @@ use jindou_net::{
 };
 use jindou_storage::{Completion, CompletionSender, Outcome, StateStorage, StorageError};
 
-use super::{RunningShards, cluster::Mailboxes, health::NodeHealth};
+use super::{RunningShards, cluster::Mailboxes, health::NodeHealth, pauses::PauseStore};
 use crate::logging::TRACE;
 
 /// Completions handled per turn; the rest wait for the next turn.
@@ -46,6 +46,7 @@ pub(super) struct NodeExecutor {
     pub(super) mailboxes: Mailboxes,
     pub(super) backups: Arc<jindou_api::Backups>,
     pub(super) retention: Arc<jindou_api::RetentionTriggers>,
+    pub(super) pauses: PauseStore,
     pub(super) webhooks: Webhooks,
     pub(super) hooks: Hooks,
     pub(super) shard: ShardId,
@@ -71,6 +72,7 @@ impl Executor for NodeExecutor {
                 self.health.disk_space.on_cluster_key(&key, &value);
                 self.backups.on_cluster_key(&key, &value);
                 self.retention.on_cluster_key(&key, &value);
+                self.pauses.on_cluster_key(&key);
                 self.mailboxes.wake_all();
             }
             Effect::Warn(warning) => tracing::warn!(

@@ -10,7 +10,7 @@ use std::{
     time::Instant,
 };
 
-use jindou_api::{CertificateStats, Check, Health, HealthError};
+use jindou_api::{CertificateStats, Check, Health, HealthError, Pause, Pauses};
 use jindou_core::{
     model::id::{NodeId, RaftGroupId},
     release::PREVIOUS,
@@ -68,6 +68,7 @@ pub(super) struct NodeHealth {
     pub(super) volume_size: AtomicU64,
     pub(super) volume_free: AtomicU64,
     pub(super) disk_space: DiskSpace,
+    pub(super) pauses: Arc<Pauses>,
     /// The last count of open files, for kernels that do not report it.
     pub(super) open_files: AtomicU64,
     pub(super) webhooks: Arc<webhook::WebhookCounters>,
@@ -109,6 +110,7 @@ impl NodeHealth {
             volume_size: AtomicU64::new(0),
             volume_free: AtomicU64::new(0),
             disk_space: DiskSpace::new(),
+            pauses: Arc::default(),
             open_files: AtomicU64::new(0),
             webhooks: Arc::default(),
             plugins: Arc::default(),
@@ -349,6 +351,9 @@ impl NodeHealth {
         let is_stuck = now_ms > self.polled_ms.load(Ordering::Relaxed) + POLL_AGE_MAX_MS;
         let missing = missing
             .or_else(|| self.suspension())
+            .or_else(|| {
+                self.pauses.contains(Pause::Clients).then(|| Pause::Clients.advice().into())
+            })
             .or_else(|| is_stuck.then(|| "a shard of this node is not responding".to_owned()));
         let groups = self.raft_groups.len();
         let error = match self.fatal_error() {

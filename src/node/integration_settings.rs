@@ -1,6 +1,6 @@
 //! Converts the configuration into the settings of the integration and plugin crates.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use jindou_integrations::{
     hooks::HookSettings,
@@ -56,16 +56,22 @@ pub(super) fn client_jwt(config: &Config) -> Option<JwtSettings> {
     Some(JwtSettings { keys, issuer, audiences, claims })
 }
 
-pub(super) fn plugins(config: &Config, metrics: Arc<PluginCounters>) -> jindou_plugins::Settings {
+pub(super) fn plugins(
+    config: &Config,
+    metrics: Arc<PluginCounters>,
+    may_start: Arc<OnceLock<()>>,
+) -> jindou_plugins::Settings {
     jindou_plugins::Settings {
         node: config.cluster.node_id.into(),
-        dir: config.root_dir.join("plugins"),
+        // The usual directory may hold production's plugins.
+        dir: config.root_dir.join(if config.is_drill { "drill-plugins" } else { "plugins" }),
         socket: config.plugins.socket.clone(),
-        default_socket: config.plugins.default_socket.clone(),
+        default_socket: config.plugins.default_socket.clone().filter(|_| !config.is_drill),
         install: config.plugins.install.clone(),
         required: config.plugins.required.clone(),
         start_timeout: config.plugins.start_timeout,
         metrics,
+        may_start,
     }
 }
 

@@ -11,6 +11,7 @@ mod health;
 mod http_api;
 mod integration_settings;
 mod listeners;
+pub(crate) mod pauses;
 mod process_metrics;
 pub(crate) mod random;
 mod restart;
@@ -25,8 +26,8 @@ use std::sync::Arc;
 
 use jindou_net::{Counters, ShardWaker, Stop};
 
-pub use self::{restart::Exit, settings::group_count_advice, signals::Signals};
-pub(crate) use self::{settings::slot_layout, startup::partitioning};
+pub use self::{pauses::is_drill, restart::Exit, settings::group_count_advice, signals::Signals};
+pub(crate) use self::{cluster::token_from, settings::slot_layout, startup::partitioning};
 use crate::config::Config;
 
 /// Runs a node until it is stopped or must restart, and returns after a clean drain. Calls

@@ -1,4 +1,5 @@
-//! Restarts an empty node with the Raft group count of the cluster that it is joining.
+//! Restarts a node to enter or leave a drill, or an empty one with the Raft group count of the
+//! cluster that it is joining.
 
 use std::{
     process,
@@ -25,7 +26,8 @@ pub enum Exit {
 /// A handle with which shards request a restart. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct RestartHandle {
-    raft_group_count: Arc<OnceLock<u16>>,
+    /// Set by a request, with the new count if it changes.
+    raft_group_count: Arc<OnceLock<Option<u16>>>,
     /// Whether a stop request preceded the restart; the first writer wins.
     is_stop_requested: Arc<OnceLock<bool>>,
     running: Arc<OnceLock<RunningShards>>,
@@ -43,13 +45,14 @@ impl RestartHandle {
     }
 
     /// Shuts the node down for a restart, if it is running. Later calls have no effect.
-    pub(super) fn request(&self, raft_group_count: u16) {
+    pub(super) fn request(&self, raft_group_count: Option<u16>) {
         let Some(running) = self.running.get() else { return };
         if self.raft_group_count.set(raft_group_count).is_ok() {
-            tracing::info!(
-                raft_groups = raft_group_count,
-                "restarting to match the cluster's Raft group count"
-            );
+            if let Some(raft_groups) = raft_group_count {
+                tracing::info!(raft_groups, "restarting to match the cluster's Raft group count");
+            } else {
+                tracing::info!("restarting to enter or leave a drill");
+            }
             self.watchdog.arm(ShutdownCause::Requested);
             running.stop.drain();
         }
@@ -64,8 +67,8 @@ impl RestartHandle {
         }
     }
 
-    /// After shutdown, the Raft group count to restart with; `None`: do not restart.
-    pub(super) fn raft_group_count(&self) -> Option<u16> {
+    /// After shutdown, the argument of [`Self::request`]; `None`: do not restart.
+    pub(super) fn requested(&self) -> Option<Option<u16>> {
         self.raft_group_count
             .get()
             .copied()

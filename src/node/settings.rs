@@ -226,6 +226,7 @@ pub(super) fn api(config: &Config) -> ApiSettings {
         retention_stats: Arc::default(),
         retention_triggers: Arc::default(),
         backups: Arc::new(Backups::new(backup_schedule(config))),
+        pauses: Arc::default(),
         zone: crate::time_zone::offset,
     }
 }

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Context as _;
 use futures::future::{Either, select};
-use jindou_api::{Api, ApiSettings};
+use jindou_api::{Api, ApiSettings, Pause};
 use jindou_cluster::{AsyncRuntime as _, Groups, Router, Runtime, Setup, Sink, control::Control};
 use jindou_core::{
     effect::{Event, Inbox, Now, Outbox, Port, StepOutcome},
@@ -38,6 +38,7 @@ use super::{
         load_testers::LoadTesters, local_auth::LocalAuth, prometheus::Prometheus,
     },
     listeners::Listeners,
+    pauses::PauseStore,
     random,
     restart::RestartHandle,
     shutdown_watchdog::{ShutdownCause, ShutdownWatchdog},
@@ -84,6 +85,7 @@ pub(super) struct ShardDeps {
     pub(super) running: Arc<OnceLock<RunningShards>>,
     pub(super) watchdog: ShutdownWatchdog,
     pub(super) restart: RestartHandle,
+    pub(super) pauses: PauseStore,
     pub(super) cluster: ClusterParts,
     /// The server certificate for client TLS.
     pub(super) tls: Option<ClientTls>,
@@ -190,6 +192,7 @@ async fn try_run(
         mailboxes: parts.cluster.mailboxes.clone(),
         backups: parts.api.backups.clone(),
         retention: parts.api.retention_triggers.clone(),
+        pauses: parts.pauses.clone(),
         webhooks: parts.webhooks.clone(),
         hooks: parts.hooks.clone(),
         shard: id,
@@ -208,6 +211,7 @@ async fn try_run(
         serve(&handle, id, &parts, (&control, &host), fail)?;
         control.bootstrap(&parts.raft_groups_of(id)).await.map_err(anyhow::Error::msg)?;
         if id == ShardId(0) {
+            parts.pauses.may_call_out.get_or_init(|| ());
             let (control, fail) = (control.clone(), fail.clone());
             drop(Runtime::spawn(async move {
                 if let Err(reason) = control.reconcile().await {
@@ -252,12 +256,14 @@ fn sink(handle: &Handle, parts: &ShardDeps) -> Sink {
     let (handle, mailboxes) = (handle.clone(), parts.cluster.mailboxes.clone());
     let cluster = parts.cluster.common.clone();
     let (health, backups) = (parts.health.clone(), parts.api.backups.clone());
+    let pauses = parts.pauses.clone();
     Rc::new(move |event| {
         if let Event::RaftGroupOpened { raft_group: METADATA_GROUP, rows } = &event {
             for (key, value) in &rows.cluster {
                 cluster.metadata.apply(key, value);
                 health.disk_space.on_cluster_key(key, value);
                 backups.on_cluster_key(key, value);
+                pauses.on_cluster_key(key);
             }
             mailboxes.wake_all();
         }
@@ -410,7 +416,11 @@ fn serve(
     let (serving, fail) = (parts.serving.clone(), fail.clone());
     let (has_id_times, affinity) = (host.has_id_times.clone(), parts.affinity.clone());
     handle.add_source(move |handle| {
-        if !waiting.is_empty() && has_id_times.get() && health.is_ready() {
+        if !waiting.is_empty()
+            && has_id_times.get()
+            && health.is_ready()
+            && !health.pauses.contains(Pause::Clients)
+        {
             let open = |(socket, port, tls)| match (tls, port, &affinity) {
                 (Some(tls), ..) => handle.listen_tls(socket, port, admission.clone(), tls),
                 (None, Port::Tcp, Some(affinity)) => {

@@ -69,9 +69,11 @@ impl RunningNode {
         }
         result?;
         tracing::info!(target: FOCUS, "stopped");
-        match restart.raft_group_count() {
+        match restart.requested() {
             Some(raft_group_count) => {
-                storage.dir().reset_group_count(raft_group_count)?;
+                if let Some(count) = raft_group_count {
+                    storage.dir().reset_group_count(count)?;
+                }
                 Ok(Exit::Restart { ignores_hangup: signals.ignores_hangup() })
             }
             None => Ok(Exit::Stopped),

@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::Context as _;
+use jindou_api::ApiSettings;
 use jindou_cluster::Router;
 use jindou_core::model::id::{LogId, NodeId, RaftGroupId, ShardId, SlotLayout};
 use jindou_integrations::{
@@ -32,6 +33,7 @@ use super::{
     http_api::{load_testers::LoadTesters, local_auth::LocalAuth, prometheus::Prometheus},
     integration_settings,
     listeners::Listeners,
+    pauses::PauseStore,
     restart::RestartHandle,
     settings, shard,
     shard::{ShardDeps, Synced},
@@ -100,6 +102,8 @@ pub(super) fn start(
     disk_space::start_usage_monitor(config.data_dir.clone(), health.clone())?;
     space_monitor.start(&storage)?;
     let node = NodeId(config.cluster.node_id.into());
+    let restart = RestartHandle::new(running.clone(), watchdog.clone());
+    let pauses = PauseStore::open(config, health.pauses.clone(), restart.clone())?;
     let shard_set = Shards::new(shard_count);
     let webhooks = Webhooks::start(
         &(&config.integrations).into(),
@@ -110,9 +114,9 @@ pub(super) fn start(
     )?;
     let hook_settings = integration_settings::hooks(config);
     let hooks = Hooks::start(&hook_settings, &trust_roots, &shard_set, &health.hook_failures)?;
-    let plugin_settings = integration_settings::plugins(config, health.plugins.clone());
+    let plugin_settings =
+        integration_settings::plugins(config, health.plugins.clone(), pauses.may_call_out.clone());
     let plugins = PluginService::start(plugin_settings, &hooks, &webhooks, &shard_set);
-    let restart = RestartHandle::new(running.clone(), watchdog.clone());
     let prometheus = Prometheus::start(&config.integrations, trust_roots.clone())?;
     let testers = LoadTesters::start(&config.admission, &trust_roots)?;
     let client_jwt = integration_settings::client_jwt(config);
@@ -122,6 +126,7 @@ pub(super) fn start(
         trust_roots,
         &shard_set,
         health.datasource_failures.clone(),
+        pauses.may_call_out.clone(),
     )?;
     let (api, router) = (settings::api(config), Router::new(node, shard_count, layout.group_count));
     let backups = BackupService::start(config, &storage, &cluster, &router, &health, &api.backups)?;
@@ -129,7 +134,7 @@ pub(super) fn start(
     let parts = ShardDeps {
         cpus: cpus.clone().into(),
         settings: core,
-        api,
+        api: ApiSettings { pauses: pauses.active.clone(), ..api },
         http: settings::http(config),
         storage: storage.clone(),
         removed_replica_time: config.retention.purge_time / 8,
@@ -151,6 +156,7 @@ pub(super) fn start(
         running: running.clone(),
         watchdog: watchdog.clone(),
         restart: restart.clone(),
+        pauses: pauses.clone(),
         cluster: cluster.clone(),
         serving: notify_when_ready(shard_count, serving)?,
         tls,
@@ -185,6 +191,7 @@ pub(super) fn start(
     let counters = shards.counters().to_vec();
     // A Raft group may have become ready before the wakers existed.
     running.get_or_init(|| RunningShards { wakers, stop: stop.clone(), counters }).wake();
+    pauses.restart_if_needed();
     if health.fatal_error().is_some() {
         // Storage failed before it could stop the shards.
         stop.drain();

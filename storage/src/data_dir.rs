@@ -10,6 +10,7 @@
 //!        install/   incoming snapshots
 //!        purge.pending   removed content may still be in a file (`purge/removals.rs`)
 //!        purge.enabled   this node has removed content
+//!        paused          what a restore has paused (`src/node/pauses.rs` of the server)
 //!        restore.tmp/    an unfinished restore (`staging.rs`)
 //!        scrub.progress, before-repair-*/     see `disk/scrub.rs`, `salvage/swap.rs`
 //! ```
@@ -67,8 +68,10 @@ pub enum DirError {
         "{path} is not empty ({found}) and was left untouched; restore into an empty directory"
     )]
     NotEmpty { path: PathBuf, found: String },
-    /// A restore is running, or was interrupted.
-    #[error("{path} holds an unfinished restore; wait for it, or run `jindou restore` again")]
+    /// A restore is running, failed or was interrupted.
+    #[error(
+        "{path} holds an unfinished restore; wait for it, or run `jindou restore` again. To start without data instead, delete {path}/{STAGING_DIR}"
+    )]
     UnfinishedRestore { path: PathBuf },
     /// A newer build wrote the directory.
     #[error(

@@ -1,8 +1,11 @@
-//! Restored data directories: fork prevention, fork detection and message IDs.
+//! Restored data directories: fork prevention, fork detection, seqs and message IDs.
 
-use std::fs;
+mod from_backup;
 
-use jindou_testkit::{client::Channel, cluster::TestCluster, copy_dir, eventually, node::Node};
+use jindou_testkit::{
+    api::Api, cached_client::CachedClient, client::Channel, cluster::TestCluster, copy_dir,
+    eventually, node::Node,
+};
 
 use crate::{FEW_GROUPS, acked::AckedMessages};
 
@@ -14,18 +17,8 @@ fn restore_files(node: &Node) {
     copy_dir(&node.dir().join("backup"), &node.data());
 }
 
-/// Like a block-level snapshot, this keeps the birth time of the log directory.
 fn restore_snapshot(node: &Node) {
-    let (log, original) = (node.data().join("data/log"), node.dir().join("original"));
-    fs::rename(&log, &original).unwrap();
-    restore_files(node);
-    let discarded = tempfile::tempdir_in(node.dir()).unwrap();
-    for (from, to) in [(&original, discarded.path()), (&log, original.as_path())] {
-        for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-            fs::rename(entry.path(), to.join(entry.file_name())).unwrap();
-        }
-    }
-    fs::rename(&original, &log).unwrap();
+    node.roll_back_to(&node.dir().join("backup"));
 }
 
 /// Node 1 loses messages that node 2 never saw. Both are started; node 3, which has the messages, is stopped.
@@ -90,14 +83,18 @@ fn snapshot_restore_fork_can_be_resolved_for_the_minority() {
     await_fork(&cluster, 2, "[1, 2]");
     forked.write(&cluster[1], 24);
     forked.check(&cluster[0]);
+    let mut client = CachedClient::default();
+    client.write_and_sync(&cluster[0].api());
     cluster[..2].iter_mut().for_each(Node::kill);
     run(&cluster, 2, &["resolve-fork", "--keep", "3"]);
+    client.write_and_sync(&cluster[2].api());
     for node in &mut cluster[..2] {
         node.wipe();
         node.launch();
     }
     cluster.wait_all();
     original.check(&cluster[0]);
+    client.write_and_sync(&cluster[0].api());
     await_epoch_above(&cluster, 0);
     assert!(cluster.iter().all(|node| !node.log().contains("panicked")));
 }
@@ -117,12 +114,40 @@ fn fork_after_a_wrong_confirmation_is_resolved_for_the_majority() {
     let confirmed = eventually("the epoch of the confirmed copy", || {
         Some(cluster[0].api().content_epoch()).filter(|epoch| *epoch > 0)
     });
+    let next_seq = |name: &str| {
+        let (api, channel) = (cluster[0].api(), Channel::person("bob"));
+        let body = Api::message("ann", &channel, name, b"text");
+        eventually("a send", || api.try_post_json("/message/send", &body).ok());
+        eventually("a read", || api.try_history("ann", &channel, 1).ok()).last().unwrap().seq
+    };
+    let before = next_seq("before");
+    assert!(before > 1_000_000, "the confirmed copy has skipped no seqs");
     run(&cluster, 0, &["resolve-fork", "--keep", "1"]);
+    assert!(next_seq("after") > before + 1_000_000, "the kept side has skipped no seqs");
     cluster[2].wipe();
     cluster[2].restart();
     forked.check(&cluster[2]);
     await_epoch_above(&cluster, confirmed);
     assert!(cluster.info(0)["diverged"].is_null());
+}
+
+#[test]
+fn copies_of_all_nodes_skip_seqs_but_a_moved_member_does_not() {
+    let (mut cluster, mut client) = (TestCluster::start(3, FEW_GROUPS), CachedClient::default());
+    cluster.await_replicas(0, 3);
+    client.write_and_sync(&cluster[0].api());
+    for node in cluster.iter_mut() {
+        node.terminate();
+        back_up(node);
+    }
+    restore_files(&cluster[0]);
+    cluster.launch_all();
+    client.write_and_sync(&cluster[0].api());
+    assert_eq!(cluster[0].api().content_epoch(), 0, "nothing was lost");
+    cluster.kill_all();
+    cluster.iter().for_each(restore_files);
+    cluster.launch_all();
+    client.write_and_sync(&cluster[1].api());
 }
 
 #[test]

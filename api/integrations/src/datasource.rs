@@ -5,7 +5,7 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -56,7 +56,8 @@ enum FetchError {
 }
 
 impl Datasource {
-    /// Starts fetching, if a datasource is configured, and retries until it succeeds.
+    /// Starts fetching, if a datasource is configured, and retries until it succeeds. The first
+    /// request waits for `may_start`.
     ///
     /// # Errors
     /// The thread cannot be spawned.
@@ -65,6 +66,7 @@ impl Datasource {
         tls: TlsConfig,
         shards: &Shards,
         failures: Arc<AtomicU64>,
+        may_start: Arc<OnceLock<()>>,
     ) -> Result<Self, StartError> {
         let responses = shards.queues();
         // Concurrent requests are coalesced.
@@ -73,6 +75,7 @@ impl Datasource {
             let shards = responses.clone();
             let publish = move |accounts: SystemAccounts| shards.broadcast(|| accounts.clone());
             spawn("datasource", move || {
+                may_start.wait();
                 fetch_with_retry(&url, tls, &request_rx, &failures, publish)
             })?;
         }

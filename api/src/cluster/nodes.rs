@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     json::is_zero,
+    pause::Pause,
     protocol::{
         response::{ApiError, ApiResult, json_response},
         time::duration,
@@ -184,6 +185,9 @@ struct InfoJson<'a> {
     /// Extension: the members on the other side of a history fork.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     diverged: Vec<u64>,
+    /// Extension: what a restore has paused.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    paused: Vec<&'static str>,
 }
 
 #[derive(Serialize)]
@@ -284,5 +288,6 @@ pub(crate) async fn info(api: &ApiState) -> ApiResult {
         metadata: (view.nodes.len() > 1).then(|| slot_json((view.metadata.id.0, &view.metadata))),
         missing: view.missing.as_deref(),
         diverged: raw_node_ids(&api.node.diverged_members()),
+        paused: api.settings.pauses.list().into_iter().map(Pause::name).collect(),
     }))
 }

@@ -9,6 +9,7 @@ use crate::{
         slots,
     },
     manager::audit,
+    pause,
     protocol::types::HttpResponse,
     route_spec::{
         Ports::{Both, Manager},
@@ -71,6 +72,10 @@ routes! { |api, req|
     post_both(NODES, "/cluster/recover", "Force recovery from permanent quorum loss")
         .audited("cluster_recover", audit::cluster)
         .with_body::<RecoverBody>(r#"{"node":1001}"#) => change::recover(api, req).await,
+    post_both(NODES, "/cluster/unpause/{name}", "Resume what a restore has paused")
+        .audited("cluster_unpause", pause::describe)
+        .with("name=retention")
+        .with_error_codes() => pause::unpause(api, req).await,
     post_both(NODES, "/cluster/nodes/{id}/confirm", "Accept a copied data directory")
         .audited("node_confirm", audit::node)
         .with("id=1001") => integrity::confirm(api, req).await,

@@ -132,7 +132,7 @@ fn render(
     }
     rejections::put(&page, shards, attempts)?;
     rotation::put(&page, shards, &settings.login.previous)?;
-    retention::put(&page, &settings.retention_stats)?;
+    retention::put(&page, &settings.retention_stats, &settings.pauses)?;
     flow::put(&page, shards, io, settings)?;
     disk_space::put(&page, shards)?;
     hooks::put(&page, shards)?;

@@ -1,4 +1,4 @@
-//! The progress of retention passes.
+//! The progress of retention passes, and the pauses after a restore.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -8,9 +8,21 @@ use super::scrape::{
     Kind::{Counter, Gauge},
     Scrape,
 };
-use crate::retention::RetentionStats;
+use crate::{
+    pause::{Pause, Pauses},
+    retention::RetentionStats,
+};
 
-pub(super) fn put(page: &Scrape, stats: &RetentionStats) -> prometheus::Result<()> {
+pub(super) fn put(
+    page: &Scrape,
+    stats: &RetentionStats,
+    pauses: &Pauses,
+) -> prometheus::Result<()> {
+    for pause in Pause::ALL {
+        let help = "1 while a restore has paused clients, retention or integrations.";
+        let opts = Opts::new("jindou_paused", help).const_label("what", pause.name());
+        page.put(opts, Gauge, pauses.contains(pause).into())?;
+    }
     let help = "Completed retention scans of a Raft group.";
     page.put(Opts::new("jindou_retention_scans_total", help), Counter, stats.scans.load(Relaxed))?;
     let help = "Unfinished retention scans, plus channels that await deletion of messages.";

@@ -12,11 +12,11 @@ pub(crate) mod routes;
 mod sweeper;
 mod triggers;
 
-use futures::future::{LocalBoxFuture, join};
+use futures::future::{LocalBoxFuture, join3};
 use jindou_core::model::id::ShardId;
 
 use self::{job::Job, sweeper::Sweeper};
-pub use self::{sweeper::RetentionStats, triggers::RetentionTriggers};
+pub use self::{policy::has_cluster_policy, sweeper::RetentionStats, triggers::RetentionTriggers};
 use crate::Api;
 
 impl Api {
@@ -29,7 +29,8 @@ impl Api {
     ) -> LocalBoxFuture<'a, ()> {
         Box::pin(async move {
             let job = Job { api: &self.state, shard, sleep };
-            join(Sweeper::default().run(job), erasure::runner::run(job)).await;
+            let erasures = erasure::runner::run(job);
+            join3(Sweeper::default().run(job), erasures, erasure::admit_clients(job)).await;
         })
     }
 }

@@ -13,12 +13,17 @@ use super::{Api, matcher::RouteMatch};
 use crate::{
     auth::Caller,
     node::plugin::{PluginHttpRequest, PluginHttpResult},
+    pause::Pause,
     protocol::{query::Query, response::ApiError, types::HttpResponse},
     request::ApiRequest,
     route_spec::Endpoint,
 };
 
 impl Api {
+    pub fn is_paused(&self, pause: Pause) -> bool {
+        self.state.settings.pauses.contains(pause)
+    }
+
     /// Handles a POST from a plugin, which has a backend's permissions.
     pub async fn handle_internal(&self, path: &str, body: Bytes) -> HttpResponse {
         let RouteMatch::Route(route, params) = self.routes.find(&Method::POST, path) else {

@@ -256,6 +256,7 @@ impl Api {
                     Endpoint::Page(page) => return Err(page(path, head)),
                     Endpoint::Handler(handler) => handler,
                 };
+                self.state.settings.pauses.admit(route).map_err(ApiError::into_response)?;
                 let action = route.action.zip(audit_source(route, port, &caller));
                 let origin = self.allowed_origin(&head.headers);
                 let count_max = self.state.settings.uids_per_request_max;

@@ -14,6 +14,10 @@ pub enum HostError {
     Random(io::Error),
     #[error("failed to listen for peers: {0}")]
     Listen(io::Error),
+    #[error("failed to store the cluster's pauses: {0}")]
+    Pauses(io::Error),
+    #[error("restarting, because a drill changes which settings apply")]
+    DrillRestart,
     /// A request to another node got no response.
     #[error(transparent)]
     Link(Box<dyn Error + Send + Sync>),

@@ -89,6 +89,8 @@ pub trait Host: 'static {
     fn set_identity(&self, cluster_id: u64, secret: Option<&Bytes>);
     /// Sets the entry format that all nodes can read.
     fn set_format(&self, format: u8);
+    /// Sets the content epoch, whose seqs a group skips before it accepts a write.
+    fn set_content_epoch(&self, epoch: u64);
     /// Sets the time for retention and expiry.
     fn set_cluster_time(&self, time: ClusterTime);
     /// Sets the timestamp range for message IDs: [`jindou_core::effect::Event::IdRangeReserved`].
@@ -122,6 +124,15 @@ pub trait Host: 'static {
     /// Restarts this empty node with another Raft group count. Called repeatedly until the restart,
     /// and never if all nodes have the same count.
     fn restart_with_group_count(&self, _raft_group_count: u16) {}
+
+    /// The names of what a restore has paused in this cluster.
+    fn pauses(&self) -> Vec<String> {
+        Vec::new()
+    }
+    /// Stores the pauses of the cluster that this node is joining. It must not join after an error.
+    fn adopt_pauses(&self, _names: &[String]) -> Result<(), HostError> {
+        Ok(())
+    }
 
     /// Reports to the operator what this node is waiting for; `None` clears the message.
     fn set_waiting(&self, text: Option<String>);

@@ -63,6 +63,12 @@ impl<'a> JoinHandler<'a> {
         if is_recovering || !is_bootstrapped && !is_initial_node {
             return ControlResponse::retryable("the cluster is bootstrapping");
         }
+        // After a history loss, a sole node writes its own format before the metadata group has it,
+        // and a node of an older release must not join in between.
+        let format = self.record.read(|record| record.format);
+        if is_bootstrapped && self.client.metadata().read(|metadata| metadata.format < format) {
+            return ControlResponse::retryable("the cluster is enabling a newer entry format");
+        }
         let member = match known {
             None if !blank => {
                 return ControlResponse::reject(format!(
@@ -112,7 +118,9 @@ impl<'a> JoinHandler<'a> {
             secret: metadata.secret.as_deref().unwrap_or_default().to_vec(),
             nodes: metadata.nodes.iter().map(|(id, member)| (id.0, member.clone())).collect(),
             ids_after_ms: self.record.read(|record| Some(record.restored.as_ref()?.ids_after_ms)),
+            paused: self.client.host().pauses(),
             format: metadata.format,
+            content_epoch: self.client.metadata().content_epoch(),
         })
     }
 }

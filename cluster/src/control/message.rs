@@ -40,8 +40,9 @@ pub enum ControlRequest {
     },
     /// To a local shard: the nodes' clocks were sampled.
     ClusterTime {
-        /// The lower and upper median offset in ms; `None` on a single node.
-        medians: Option<(i64, i64)>,
+        /// The lower and upper median offset, and the latter plus its error, in ms; `None` on a
+        /// single node.
+        medians: Option<(i64, i64, i64)>,
     },
     /// To the first local shard: quorum is permanently lost, so force a single-node cluster.
     Recover,
@@ -165,10 +166,16 @@ pub enum ControlResponse {
         /// In a restored cluster: message IDs must be later than this Unix time in ms.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ids_after_ms: Option<i64>,
+        /// See [`super::Host::pauses`].
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        paused: Vec<String>,
         /// The cluster's entry format, which 0.3.0 omits. The node may lead a group, and must
         /// write to it, before it has a replica of the metadata.
         #[serde(default)]
         format: u8,
+        /// The cluster's content epoch, for the same reason.
+        #[serde(default)]
+        content_epoch: u64,
     },
     /// To [`ControlRequest::Groups`].
     Groups {

@@ -1,6 +1,7 @@
 //! The arguments of `jindou cluster`.
 
 use clap::{Args, Subcommand};
+use jindou_api::Pause;
 
 /// Inspect and administer a running cluster.
 #[derive(Args, Clone, Debug)]
@@ -108,6 +109,15 @@ pub enum ClusterCommand {
         /// ID of the node that receives the request
         #[arg(value_parser = clap::value_parser!(u16).range(1..=1023))]
         node: u16,
+    },
+    /// Resume what a restore has paused; `status` lists it
+    ///
+    /// `retention` lets the policies trim at once. `integrations` ends a drill: every node restarts and applies all its
+    /// settings. `clients` serves before the restored erasures are done.
+    Unpause {
+        /// What to resume
+        #[arg(value_parser = Pause::ALL.map(Pause::name))]
+        what: String,
     },
     /// Choose which side of a history fork to keep
     ///

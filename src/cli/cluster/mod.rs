@@ -145,6 +145,11 @@ impl AdminClient {
                 )?;
                 Ok(())
             }
+            ClusterCommand::Unpause { what } => {
+                self.request("POST", &format!("/cluster/unpause/{what}"), "{}")?;
+                writeln!(out, "{what} resumed")?;
+                Ok(())
+            }
             ClusterCommand::Verify { slot } => self.verify(*slot, out, interval),
             ClusterCommand::Confirm { node } => self.confirm(*node, out),
             ClusterCommand::ResolveFork { keep } => self.resolve_fork(*keep, out, interval),
@@ -305,7 +310,7 @@ impl AdminClient {
         match status {
             200 => Ok(text),
             401 => bail!(
-                "the server requires its manager token (managerToken): use --token or WK_MANAGERTOKEN"
+                "the server requires its manager token (managerToken, or the one that `restore --drill` printed): use --token or WK_MANAGERTOKEN"
             ),
             403 => bail!(
                 "the server has no managerToken, so it accepts changes only from its own machine, from its own user or root: run the command there, or set a token"

@@ -5,6 +5,7 @@ use std::{
     io::{self, Write},
 };
 
+use jindou_api::Pause;
 use serde::Deserialize;
 
 /// The cluster state. The server omits fields that are zero.
@@ -19,6 +20,7 @@ pub(super) struct ClusterInfo {
     missing: Option<String>,
     /// The members on the other side of a history fork.
     pub(super) diverged: Vec<u16>,
+    paused: Vec<String>,
 }
 
 /// The response of POST /cluster/recover.
@@ -218,9 +220,11 @@ impl ClusterInfo {
         }
     }
 
-    /// Describes the groups that are leaderless or stalled.
+    /// Describes the groups that are leaderless or stalled, or else why clients are rejected.
     pub(super) fn unavailable(&self) -> Option<String> {
+        let is_paused = self.paused.iter().any(|name| name == Pause::Clients.name());
         self.describe("unavailable", |slot| slot.leader == 0 || slot.stalled)
+            .or_else(|| is_paused.then(|| Pause::Clients.advice().to_owned()))
     }
 
     /// Names a node that is at its disk reserve.
@@ -333,6 +337,9 @@ impl ClusterInfo {
             self.target_replicas(),
             self.moving().len(),
         )?;
+        for pause in self.paused.iter().filter_map(|name| Pause::from_name(name)) {
+            writeln!(out, "PAUSED: {}", pause.advice())?;
+        }
         match self.moving() {
             moving if moving.is_empty() => Ok(()),
             moving => writeln!(out, "moving: {}", format_slots(&moving)),

@@ -82,6 +82,11 @@ impl RawConfig {
         merged
     }
 
+    /// Returns whether the key was set.
+    pub(in crate::config) fn remove(&mut self, key: &Key) -> bool {
+        self.entries.remove(key.name).is_some()
+    }
+
     /// Selects the `WK_*` variables; empty ones count as unset.
     fn select_variables(
         &mut self,

@@ -32,7 +32,7 @@ use jindou_net::{
 
 use super::mailbox::Mailboxes;
 use super::peer_secret::PeerSecret;
-use crate::node::{health::NodeHealth, random, restart::RestartHandle};
+use crate::node::{health::NodeHealth, pauses::PauseStore, random, restart::RestartHandle};
 
 pub(in crate::node) struct NodeHost {
     pub(super) handle: Handle,
@@ -48,10 +48,18 @@ pub(in crate::node) struct NodeHost {
     pub(super) mailboxes: Mailboxes,
     pub(super) health: Arc<NodeHealth>,
     pub(super) restart: RestartHandle,
+    pub(super) pauses: PauseStore,
     pub(super) layout: SlotLayout,
     pub(super) secret: Arc<PeerSecret>,
     /// Set later, because the API depends on the control plane.
     pub(in crate::node) api: OnceCell<Weak<Api>>,
+}
+
+impl NodeHost {
+    /// The instant from which [`Now::mono_ms`] counts on all shards.
+    pub(in crate::node) fn clock_origin(&self) -> std::time::Instant {
+        self.handle.instant(0)
+    }
 }
 
 impl Host for NodeHost {
@@ -100,6 +108,10 @@ impl Host for NodeHost {
     fn set_format(&self, format: u8) {
         self.health.set_format(format);
         self.handle.push(Event::Format(format));
+    }
+
+    fn set_content_epoch(&self, epoch: u64) {
+        self.handle.push(Event::ContentEpoch(epoch));
     }
 
     fn set_cluster_time(&self, time: ClusterTime) {
@@ -154,7 +166,15 @@ impl Host for NodeHost {
     }
 
     fn restart_with_group_count(&self, raft_group_count: u16) {
-        self.restart.request(raft_group_count);
+        self.restart.request(Some(raft_group_count));
+    }
+
+    fn pauses(&self) -> Vec<String> {
+        self.pauses.active.list().into_iter().map(|pause| pause.name().to_owned()).collect()
+    }
+
+    fn adopt_pauses(&self, names: &[String]) -> Result<(), HostError> {
+        self.pauses.adopt(names)
     }
 
     fn set_waiting(&self, text: Option<String>) {

@@ -44,6 +44,7 @@ use jindou_net::{
 use jindou_storage::Storage;
 
 use self::peer_admission::PeerAdmission;
+pub(crate) use self::secrets::token_from;
 pub(super) use self::{
     admin::ClusterAdmin,
     host::NodeHost,
@@ -148,6 +149,7 @@ impl ClusterParts {
             mailboxes: self.mailboxes.clone(),
             health: parts.health.clone(),
             restart: parts.restart.clone(),
+            pauses: parts.pauses.clone(),
             layout: self.layout(),
             secret: self.settings.secret.clone(),
             api: OnceCell::new(),

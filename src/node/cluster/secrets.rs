@@ -75,9 +75,7 @@ impl ClusterAdmin {
         if self.manager_token().is_some() || self.read_secret(MANAGER_TOKEN).await?.is_some() {
             return Ok(None);
         }
-        let seed = self.host.random_bytes()?;
-        let generated: String =
-            seed.iter().take(TOKEN_SIZE).map(|byte| format!("{byte:02x}")).collect();
+        let generated = token_from(self.host.random_bytes()?);
         let entry = (MANAGER_TOKEN.to_owned(), generated.clone().into_bytes());
         self.control.write(vec![entry], true).await?;
         let stored = self.read_secret(MANAGER_TOKEN).await?;
@@ -97,6 +95,11 @@ impl ClusterAdmin {
         };
         Ok(keys.into_iter().find(|(key, _)| key == name).map(|(_, value)| value))
     }
+}
+
+/// A manager token made of random bytes.
+pub(crate) fn token_from(seed: [u8; 32]) -> String {
+    seed.iter().take(TOKEN_SIZE).map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Prints the token to stdout, bypassing the log. Uses a thread so that a blocked stdout cannot

@@ -14,7 +14,8 @@ use super::{
     lock, restrict_permissions, sync_dir,
 };
 
-/// A data directory under construction. Dropping it deletes whatever is not committed.
+/// A data directory under construction. Dropping it deletes whatever is not committed, but leaves
+/// the empty subdirectory, so that a node does not start as an empty cluster after a failure.
 pub(crate) struct Staging {
     root: PathBuf,
     dir: DataDir,
@@ -38,7 +39,7 @@ impl Staging {
         restrict_permissions(root);
         let path = root.join(STAGING_DIR);
         if path.exists() {
-            fs::remove_dir_all(&path).map_err(io_error_at(&path))?;
+            clear(&path).map_err(io_error_at(&path))?;
         }
         Ok(Self { root: root.to_owned(), dir: DataDir::open(&path, node, layout)?, _lock: lock })
     }
@@ -67,8 +68,22 @@ impl Staging {
 impl Drop for Staging {
     fn drop(&mut self) {
         // The next restore deletes what remains.
-        let _ = fs::remove_dir_all(self.dir.root());
+        let _ = clear(self.dir.root());
+        if self.root.join(FORMAT_FILE).exists() {
+            let _ = fs::remove_dir(self.dir.root());
+        }
     }
+}
+
+/// Deletes the contents of a directory.
+fn clear(path: &Path) -> io::Result<()> {
+    fs::read_dir(path)?.try_for_each(|entry| {
+        let entry = entry?;
+        match entry.file_type()?.is_dir() {
+            true => fs::remove_dir_all(entry.path()),
+            false => fs::remove_file(entry.path()),
+        }
+    })
 }
 
 fn check_empty(root: &Path) -> Result<(), DirError> {

@@ -9,9 +9,10 @@
 //! | Deduplication records | Copied to each group that shares slots with the old one (`dedupe`) |
 //! | Outbox | Unreceived changes become the first log entries of their target (`outbox`) |
 //! | Webhook events | Renumbered, or discarded (`webhooks`) |
-//! | Erasures | Unfinished ones start over (`erasures`) |
+//! | Erasures | Unfinished and later ones start over (`erasures`) |
 //! | Online devices | Kept only with the webhook events, so that they are reported offline |
 //! | Send permit switch | Discarded; a group sets it again before it issues a permit |
+//! | Seq offset | Discarded; every group derives a higher one from the new content epoch |
 //! | Metadata keys | Left to the caller, like the Raft state |
 
 mod cursors;
@@ -23,17 +24,26 @@ mod state_writer;
 mod tests;
 mod webhooks;
 
-use std::{collections::BTreeMap, io, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+};
 
 use bytes::Bytes;
-use jindou_backup::{Entry, Sink, SinkError, records};
+use jindou_backup::{
+    Entry, LaterQuery, LaterReport, Observer, Plan, Sink, SinkError, later_records, records,
+    repository::Repository,
+};
 use jindou_core::{
     entry::ConversationChange,
     model::{
+        change::Policy,
+        erasure::Erasure,
         id::{MESSAGE_EPOCH_MS, NodeId, RaftGroupId, SlotLayout},
         row::{Row, TimeIndexed},
     },
-    shard::METADATA_GROUP,
+    shard::{METADATA_GROUP, erasure_records::DONE_MS},
 };
 
 use self::{
@@ -44,6 +54,7 @@ use crate::{
     OpenError, Partitioning, StorageError,
     backup::record,
     data_dir::{DirError, staging::Staging},
+    keyspace::Table,
     salvage::RebuildPlan,
 };
 
@@ -54,7 +65,10 @@ const ID_TIME_SHIFT: u32 = 22;
 /// Imported IDs may be arbitrary. Those over a year after the backup are not taken for timestamps.
 const ID_LEAD_MAX_MS: i64 = 365 * 24 * 3_600_000;
 
-/// Why a restore failed. The data directory is left empty.
+/// How long a backup is trusted to have the record of an erasure, with a day's margin for clocks.
+const ERASURE_LIFETIME_MS: u64 = DONE_MS.cast_unsigned() - 24 * 3_600_000;
+
+/// Why a restore failed. No node starts on the data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     #[error("the backup has an invalid {0}")]
@@ -99,6 +113,12 @@ pub struct Regrouped {
     pub id_time_ms: i64,
     /// Pending webhook events, whether or not they were kept.
     pub webhook_count: u64,
+    /// Whether a channel has had a retention policy with a limit.
+    pub has_channel_policy: bool,
+    /// The erasures that began after the restored point, by uid.
+    pub later_erasures: Vec<Erasure>,
+    /// The erasures that the new cluster has to run, including the later ones.
+    pub running_erasure_count: u64,
 }
 
 /// A restore in progress. Dropping it deletes what it has written.
@@ -138,9 +158,27 @@ impl Restore {
         })
     }
 
+    /// Has the new cluster repeat the erasures that the repository shows after the plan's point.
+    pub fn add_later_erasures(
+        &mut self,
+        repository: &Repository,
+        plan: &Plan,
+        observer: &dyn Observer,
+    ) -> std::result::Result<LaterReport, jindou_backup::Error> {
+        let prefix = [&[Table::Cluster.code()], erasures::PREFIX.as_bytes()].concat();
+        let query = LaterQuery { prefix: &prefix, lifetime_ms: ERASURE_LIFETIME_MS };
+        later_records(repository, plan, query, observer, &mut |found| {
+            self.erasures.add_later(found, self.options.time_ms)
+        })
+    }
+
     /// Adds a row of an old group's snapshot.
     fn add(&mut self, source: RaftGroupId, row: Row) -> Result<()> {
         let layout = self.options.layout;
+        if let Row::HistoryState { state, .. } = &row {
+            self.regrouped.has_channel_policy |=
+                state.policy.is_some_and(|own| own != Policy::default());
+        }
         let raft_group = match &row {
             Row::Message(message) | Row::ReplaceMessage(message) => {
                 self.observe_id(message.id);
@@ -205,7 +243,7 @@ impl Restore {
 
     /// An empty value deletes the key. The names are part of the backup format.
     fn set_key(&mut self, source: RaftGroupId, key: &str, value: &Bytes) -> Result<()> {
-        if key.starts_with("erasure/") {
+        if key.starts_with(erasures::PREFIX) {
             self.erasures.set(source, key, value)?;
         } else if source == METADATA_GROUP {
             match value.is_empty() {
@@ -220,7 +258,7 @@ impl Restore {
                 };
                 self.writer.push(self.options.layout.group_of(uid), row)?;
             }
-        } else if key != "permits" {
+        } else if !["permits", "seq_offset"].contains(&key) {
             return Err(RestoreError::Invalid("Raft group key"));
         }
         Ok(())
@@ -229,7 +267,7 @@ impl Restore {
     /// Translates the rows that describe old groups, after the last record.
     pub fn regroup(mut self) -> Result<(Uncommitted, Regrouped)> {
         self.cursors.write(&mut self.writer)?;
-        self.erasures.write(&mut self.writer)?;
+        self.erasures.write(&mut self.writer, &mut self.regrouped)?;
         let regrouped = Regrouped {
             last_index: self.dedupe.write(&self.options, &mut self.writer)?,
             changes: self.outboxes.unreceived(self.options.layout)?,
@@ -241,6 +279,11 @@ impl Restore {
 }
 
 impl Uncommitted {
+    /// Files that are written here become part of the data directory.
+    pub fn dir(&self) -> &Path {
+        self.staging.dir().root()
+    }
+
     /// Adds the metadata keys and the Raft state, and makes the data directory usable and durable.
     pub fn commit(mut self, metadata: BTreeMap<String, Bytes>, plan: &RebuildPlan) -> Result<()> {
         for (key, value) in metadata {

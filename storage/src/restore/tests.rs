@@ -4,6 +4,7 @@
 
 use std::{fs, path::Path, sync::Arc};
 
+use jindou_backup::LaterRecord;
 use jindou_core::{
     entry::{ConversationAction, encode_changes},
     model::{
@@ -208,6 +209,55 @@ fn erasure_starts_over_unless_all_its_visits_are_restored() {
 }
 
 #[test]
+fn only_erasures_after_the_restored_point_are_repeated() {
+    let row = |uid: &str, start_ms: i64, keep_messages, is_done: bool| {
+        let (started_ms, finished_ms) = (MESSAGE_EPOCH_MS + start_ms, is_done.then_some(0));
+        let erasure = Erasure {
+            uid: uid.into(),
+            keep_messages,
+            started_ms,
+            finished_ms,
+            groups_done: 0,
+            epoch: 0,
+        };
+        let key = [if is_done { DONE } else { RUNNING }, uid].concat();
+        Row::ClusterKey { key, value: encode(&erasure) }
+    };
+    let restored = Restored::build(|restore| {
+        let known = [("again", true), ("registered", true), ("running", false), ("mixed", false)];
+        for (uid, is_done) in known {
+            restore.add(OLD.group_of(uid), row(uid, -9, false, is_done)).unwrap();
+        }
+        for (uid, start_ms, keep_messages, follows_cut) in [
+            ("again", -9, false, true),
+            ("again", 1, true, true),
+            ("registered", -9, false, true),
+            ("running", -9, false, true),
+            ("mixed", 1, true, true),
+            ("slow clock", -1, false, true),
+            ("older history", -1, false, false),
+            ("newer history", 1, false, false),
+            ("twice", 1, false, true),
+            ("twice", 2, true, true),
+        ] {
+            let encoded = record::encode(&row(uid, start_ms, keep_messages, true));
+            let (key, value) = encoded.unwrap().unwrap();
+            let found = LaterRecord { key: &key, value: &value.unwrap(), follows_cut };
+            restore.erasures.add_later(found, MESSAGE_EPOCH_MS).unwrap();
+        }
+    });
+    let later = restored.regrouped.later_erasures.iter();
+    let later: Vec<_> = later.map(|erasure| (&*erasure.uid, erasure.keep_messages)).collect();
+    let deleted = ["mixed", "newer history", "slow clock", "twice"].map(|uid| (uid, false));
+    assert_eq!(later, [&[("again", true)], &deleted[..]].concat());
+    assert_eq!(restored.regrouped.running_erasure_count, 6);
+    for (uid, prefix) in [("again", RUNNING), ("twice", RUNNING), ("registered", DONE)] {
+        let keys = restored.group_of(uid).cluster.into_iter().map(|(key, _)| key);
+        assert!(keys.filter(|key| key.ends_with(uid)).eq([[prefix, uid].concat()]), "{uid}");
+    }
+}
+
+#[test]
 fn read_position_does_not_pass_the_last_restored_message() {
     let channel = ChannelId::new("g", 2);
     let read_to = |uid: &'static str, read_to| {
@@ -243,6 +293,10 @@ fn unfinished_restore_blocks_a_node_but_not_another_attempt() {
     assert!(!leftover.exists());
     assert!(matches!(begin(dir.path()), Err(RestoreError::Dir(DirError::InUse { .. }))));
     drop(restore);
+    assert!(matches!(open(), Err(DirError::UnfinishedRestore { .. })));
+    let (rows, _) = begin(dir.path()).unwrap().regroup().unwrap();
+    rows.commit(BTreeMap::new(), &RebuildPlan::default()).unwrap();
+    assert!(!dir.path().join("restore.tmp").exists());
     open().unwrap();
     assert!(matches!(begin(dir.path()), Err(RestoreError::Dir(DirError::NotEmpty { .. }))));
 }

@@ -150,7 +150,7 @@ fn archive_restores_the_moment_before_a_mistake_or_fails_cleanly() {
     let webhooks = Receiver::start();
     let mut earlier = prepare(&webhooks, "8");
     check_errors(&earlier, &from);
-    restore(&earlier, &from, &["--at", &time, "--send-webhooks"]);
+    restore(&earlier, &from, &["--at", &time, "--send-webhooks", "--keep-erased-users"]);
     let again = |args: &[&str]| cli(&earlier, args).arg(&from).output().unwrap().status.code();
     assert_eq!(again(&["restore", "--from"]), Some(1));
     assert_eq!(again(&["restore", "--if-empty", "--from"]), Some(0));

@@ -387,6 +387,7 @@ mod tests {
             dir: dir.path().to_owned(),
             socket: None,
             default_socket: None,
+            may_start: Arc::new(().into()),
             required: Vec::new(),
             start_timeout: Duration::ZERO,
             install: Vec::new(),

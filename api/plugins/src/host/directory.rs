@@ -141,6 +141,7 @@ pub(super) fn scan(dir: &Path) -> io::Result<BTreeMap<String, FileStamp>> {
 /// Keeps the processes in sync with the files until shutdown.
 pub(super) fn watch(plugins: &Plugins) {
     let (settings, own) = (&plugins.0.settings, &plugins.0.directory);
+    settings.may_start.wait();
     let mut socket = settings.socket.as_ref().and_then(|path| open(plugins, path));
     let mut next_try = Instant::now();
     let (mut before, mut last_error) = (BTreeMap::new(), String::new());
@@ -246,6 +247,7 @@ fn open(plugins: &Plugins, path: &Path) -> Option<PathBuf> {
 
 /// Downloads the configured plugins that are missing.
 pub(super) fn install(settings: &Settings) {
+    settings.may_start.wait();
     let mut missing = Vec::new();
     for url in &settings.install {
         let (os, arch) = (std::env::consts::OS, go_arch(std::env::consts::ARCH));

@@ -30,7 +30,7 @@ use std::{
     fs, io,
     os::unix::fs::DirBuilderExt as _,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, atomic::Ordering},
     thread,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -81,6 +81,8 @@ pub struct Settings {
     /// How long messages wait for a plugin that is starting.
     pub start_timeout: Duration,
     pub metrics: Arc<PluginCounters>,
+    /// No plugin is downloaded or started until this is set.
+    pub may_start: Arc<OnceLock<()>>,
 }
 
 /// A request from a plugin to the server.

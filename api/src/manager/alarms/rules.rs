@@ -8,6 +8,7 @@ use crate::{
     cluster::stats::PeerStats,
     metrics::samples::{BEHIND_ENTRIES, Reading},
     node::health::HealthError,
+    pause::{Pause, Pauses},
     state::ApiState,
 };
 
@@ -83,8 +84,12 @@ pub(super) const RULES: &[(Rule, Condition)] = &[
     (recurring("hook_failing"), Local(|i| i.has_risen(|c| c.hooks))),
     (recurring("datasource_failing"), Local(|i| i.has_risen(|c| c.datasource))),
     (warning("backup_failing", 0), Cluster(|i| !i.backups.error.is_empty())),
+    (warning("backup_loss", 0), Cluster(is_backup_loss_recent)),
     (warning("backup_overdue", 60), Cluster(is_backup_overdue)),
     (warning("archive_lag", 60), Cluster(is_archive_lagging)),
+    (warning("clients_paused", 0), Cluster(|i| i.pauses.contains(Pause::Clients))),
+    (warning("retention_paused", 0), Cluster(|i| i.pauses.contains(Pause::Retention))),
+    (warning("integrations_paused", 0), Cluster(|i| i.pauses.contains(Pause::Integrations))),
 ];
 
 /// Error counts since startup.
@@ -115,6 +120,7 @@ pub(super) struct Input<'a> {
     disk: DiskStatus,
     full_in_s: Option<i64>,
     backups: BackupView,
+    pauses: &'a Pauses,
 }
 
 impl Input<'_> {
@@ -140,17 +146,21 @@ fn is_certificate_expiring(input: &Input<'_>) -> bool {
         .any(|expiry| input.age_s(expiry) > Some(-CERTIFICATE_NOTICE_S))
 }
 
-/// Before the first backup, the age counts from this node's start.
+fn is_backup_loss_recent(input: &Input<'_>) -> bool {
+    input.age_s(input.backups.loss_found_ms / 1000).is_some_and(|age_s| age_s < DAY_S)
+}
+
+/// While nothing is restorable, the age counts from this node's start.
 fn is_backup_overdue(input: &Input<'_>) -> bool {
     let uptime_s = input.age_s(input.reading.process.started_ms / 1000);
-    let age_s = input.age_s(input.backups.last_success_ms / 1000).or(uptime_s);
+    let age_s = input.age_s(input.backups.restorable_ms / 1000).or(uptime_s);
     let limit_s = input.backups.interval_s.saturating_mul(2).cast_signed();
     limit_s > 0 && age_s > Some(limit_s)
 }
 
 fn is_archive_lagging(input: &Input<'_>) -> bool {
     input.backups.archive_on
-        && input.age_s(input.backups.archived_ms / 1000) > Some(ARCHIVE_AGE_S_MAX)
+        && input.age_s(input.backups.restorable_ms / 1000) > Some(ARCHIVE_AGE_S_MAX)
 }
 
 /// The faults that this node observes now.
@@ -163,6 +173,7 @@ pub(super) fn faults(api: &ApiState, reading: Option<&Reading>, before: Counters
         disk: reading.shards.first().map(|shard| shard.disk).unwrap_or_default(),
         full_in_s: api.settings.samples.full_in_s(now_s),
         backups: api.settings.backups.view(),
+        pauses: &api.settings.pauses,
     });
     let (own, health) = (Some(api.settings.node), api.node.health().error);
     let mut faults = Vec::new();

@@ -6,13 +6,13 @@ use futures::{StreamExt as _, stream};
 use jindou_core::{
     model::{
         erasure::{Erasure, ErasureCommand, ErasureReply, ErasureRequest},
-        id::{Name, RaftGroupId, SYSTEM_UID},
+        id::{Name, RaftGroupId, SYSTEM_UID, ShardId},
     },
     request::{Reply, Request, Target},
 };
 use serde_json::{Value, json};
 
-use super::job::read;
+use super::job::{Job, read};
 use crate::{
     backend::{
         change::{
@@ -23,6 +23,7 @@ use crate::{
     },
     json::body,
     manager::dry_run::dry_run_action,
+    pause::{self, Pause},
     protocol::response::{ApiError, ApiResult, json_response, ok},
     request::ApiRequest,
     state::ApiState,
@@ -73,8 +74,20 @@ pub(super) async fn status(api: &ApiState, req: &ApiRequest) -> ApiResult {
     Ok(json_response(&json!({"state": erasure.as_ref().map_or("none", state_of)})))
 }
 
-/// GET /manager/erasures.
-pub(super) async fn list(api: &ApiState) -> ApiResult {
+/// On a restored node, ends the pause of clients once no erasure is running.
+pub(super) async fn admit_clients(job: Job<'_>) {
+    while job.shard == ShardId(0) && job.api.settings.pauses.contains(Pause::Clients) {
+        if let Ok((0, ..)) = read_all(job.api).await
+            && pause::end(job.api, Pause::Clients).await.is_ok()
+        {
+            return;
+        }
+        job.idle().await;
+    }
+}
+
+/// The numbers of running and of finished erasures, and the most relevant ones.
+async fn read_all(api: &ApiState) -> Result<(u64, u64, Vec<Erasure>), ApiError> {
     let groups = (0..api.node.layout().group_count).map(RaftGroupId);
     let reads =
         groups.map(|group| read(api, Target::RaftGroup(group), ErasureRequest::List(group)));
@@ -88,6 +101,12 @@ pub(super) async fn list(api: &ApiState) -> ApiResult {
         listed.extend(erasures);
         Erasure::keep_most_relevant(&mut listed);
     }
+    Ok((running, done, listed))
+}
+
+/// GET /manager/erasures.
+pub(super) async fn list(api: &ApiState) -> ApiResult {
+    let (running, done, listed) = read_all(api).await?;
     let item = |erasure: &Erasure| {
         json!({
             "uid": erasure.uid,

@@ -27,6 +27,7 @@ use crate::{
         error::{from_reply, unexpected},
         submit,
     },
+    pause::Pause,
     protocol::response::ApiError,
     state::ApiState,
 };
@@ -149,12 +150,16 @@ impl Sweeper {
         }
         self.schedule(job, job.led_groups().await?);
         let trimmed = if self.queue.len() < QUEUE_MAX { job.api.trimmed.take() } else { vec![] };
-        if self.backlog() == 0 && trimmed.is_empty() && !triggers.has_other_policy(self.policy) {
+        let is_paused = job.api.settings.pauses.contains(Pause::Retention);
+        let is_outdated =
+            is_paused != (self.policy == Policy::PAUSED) || triggers.has_other_policy(self.policy);
+        if self.backlog() == 0 && trimmed.is_empty() && !is_outdated {
             return Ok(());
         }
         // The policy is read between a scan and its steps. However late a step arrives, it therefore
         // trims only messages that were due before the policy was relaxed.
-        let adopted = cluster_policy(job.api).await.map(|policy| self.adopt(job, policy));
+        let policy = if is_paused { Ok(Policy::PAUSED) } else { cluster_policy(job.api).await };
+        let adopted = policy.map(|policy| self.adopt(job, policy));
         for (channel, through) in trimmed {
             let work = Work { through, cost: STEP_COST_MAX, failures: 0 };
             let queued = self.queue.entry(channel).or_insert(work);

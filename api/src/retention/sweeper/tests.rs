@@ -111,6 +111,16 @@ fn relaxed_policy_stops_the_trimming_of_queued_channels() {
 }
 
 #[test]
+fn pause_replaces_the_policy_and_its_end_starts_a_scan() {
+    let mut pass = Pass::new(Vec::new());
+    let pauses = pass.fixture.api.state.settings.pauses.clone();
+    pauses.set(&[Pause::Retention]);
+    assert_eq!((pass.scan_count(), pass.sweeper.policy), (1, Policy::PAUSED));
+    pauses.set(&[]);
+    assert_eq!((pass.scan_count(), pass.sweeper.policy.max_count), (2, 1));
+}
+
+#[test]
 fn channels_take_turns_and_rounds_grow_when_behind() {
     let mut pass = Pass::new(due(40, 9_000));
     let names =

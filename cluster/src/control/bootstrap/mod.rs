@@ -100,6 +100,7 @@ impl<'a> Bootstrap<'a> {
         self.client.host().set_cluster_time(ClusterTime::Unknown);
         // A group may write as soon as it opens.
         self.client.host().set_format(format.max(1));
+        self.client.host().set_content_epoch(self.client.metadata().content_epoch());
         let stored = self.client.groups().open_stored(raft_groups).await?;
         self.state.on_shard_opened();
         if is_first {
@@ -130,26 +131,18 @@ impl<'a> Bootstrap<'a> {
 
     /// Loads the node record and checks that the groups may be opened. Runs on the first shard.
     async fn load_record(&self) -> Result<(), ControlError> {
-        let record = self.client.groups().read_node_record().await?;
-        self.client
-            .metadata()
-            .observe_content_epoch(record.as_ref().map_or(0, |record| record.content_epoch));
-        let id_times = match record.filter(|record| !record.is_placeholder()) {
-            Some(record) => {
-                // Must precede the first handshake, whose disk position peers remember.
-                self.restore_record(record.clone());
-                self.reject_outdated_copy(&record).await?;
-                self.copy_check.accept_single_node_copy().await;
-                self.ids.skip_used().await?
-            }
-            None => {
-                let after_ms = self.ids.legacy_limit();
-                self.record.restore(NodeRecord {
-                    ids_until_ms: after_ms,
-                    ..self.record.read(Clone::clone)
-                });
-                (after_ms, i64::MAX)
-            }
+        let record = self.client.groups().read_node_record().await?.unwrap_or_default();
+        self.client.metadata().observe_content_epoch(record.content_epoch);
+        let id_times = if record.is_placeholder() {
+            let after_ms = self.ids.legacy_limit();
+            self.record.restore(NodeRecord { ids_until_ms: after_ms, ..record });
+            (after_ms, i64::MAX)
+        } else {
+            // Must precede the first handshake, whose disk position peers remember.
+            self.restore_record(record.clone());
+            self.reject_outdated_copy(&record).await?;
+            self.copy_check.accept_single_node_copy().await;
+            self.ids.skip_used().await?
         };
         let format = self.record.read(|record| record.format);
         self.state.allow_open(OpenParams { id_times, format });
@@ -365,7 +358,17 @@ impl<'a> Bootstrap<'a> {
         let response = self.client.request_address(addr.clone(), &request, JOIN_TIMEOUT).await;
         let (_, response) = response.map_err(failed)?;
         match response {
-            ControlResponse::Joined { cluster_id, secret, nodes, ids_after_ms, format } => {
+            ControlResponse::Joined {
+                cluster_id,
+                secret,
+                nodes,
+                ids_after_ms,
+                paused,
+                format,
+                content_epoch,
+            } => {
+                self.client.host().adopt_pauses(&paused)?;
+                self.client.metadata().observe_content_epoch(content_epoch);
                 if let Some(ids_after_ms) = ids_after_ms {
                     skip_restored_ids(self.record, self.ids, ids_after_ms).await?;
                 }
@@ -511,6 +514,7 @@ pub(super) async fn introduction(client: &Client, record: &RecordStore) -> Intro
             cluster_id,
             members,
             entries,
+            is_copy: client.shared().bootstrap.is_copy(),
             format,
             fingerprint,
             ..Introduction::default()

@@ -17,7 +17,6 @@ use jindou_storage::{
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
-use super::content_epoch::next_epoch;
 use crate::{
     GroupId, METADATA_GROUP,
     codec::log_record::encode_entry,
@@ -72,8 +71,7 @@ pub fn is_restored_key(key: &str) -> bool {
 pub fn raft_state(
     options: &RestoreOptions,
     regrouped: &Regrouped,
-    old_content_epoch: u64,
-    now_ms: i64,
+    content_epoch: u64,
 ) -> io::Result<RebuildPlan> {
     let mut plan = RebuildPlan::default();
     let applied = LogId { term: 1, node: options.node.0, index: regrouped.last_index + 1 };
@@ -96,7 +94,7 @@ pub fn raft_state(
     let record = NodeRecord {
         restored: Some(Restored::default()),
         ids_until_ms: regrouped.id_time_ms.max(options.time_ms),
-        content_epoch: next_epoch(old_content_epoch, now_ms.max(options.time_ms)),
+        content_epoch,
         format: FORMAT,
         ..NodeRecord::default()
     };

@@ -31,6 +31,20 @@ fn relaxed_policy_overrides_an_earlier_scan() {
 }
 
 #[test]
+fn pause_suspends_channel_policies_but_not_sweeping() {
+    let mut store = Fixture::with(10, |_| ());
+    add_stream(&mut store, 99, "a");
+    store.run("", Operation::SetPolicy(Some(Policy { max_count: 1, ..MINUTE }))).unwrap();
+    store.run("", trim(2)).unwrap();
+    store.elapsed_ms = 900_000;
+    store.run("", Operation::Maintain { cluster: Policy::PAUSED, through: 10 }).unwrap();
+    assert_eq!((store.messages.len(), store.streams.len()), (8, 1));
+    assert_eq!(store.due(Policy::PAUSED), []);
+    store.maintain(UNLIMITED);
+    assert_eq!((store.messages.len(), store.streams.len()), (0, 0));
+}
+
+#[test]
 fn preview_is_logarithmic_and_trimming_is_linear() {
     let mut store = Fixture::with(20_000, |_| ());
     store.elapsed_ms = 61_000;

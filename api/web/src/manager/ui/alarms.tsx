@@ -32,8 +32,12 @@ export function describeAlarm({ kind, node_id }: Alarm): [title: string, page: s
     hook_failing: [t('Moderation hook failing on node {0}', node), '/monitor/logs'],
     datasource_failing: [t('Datasource failing on node {0}', node), '/monitor/logs'],
     backup_failing: [t('Backups failing'), '/cluster/backups'],
+    backup_loss: [t('Backup data lost'), '/cluster/backups'],
     backup_overdue: [t('Backup overdue'), '/cluster/backups'],
     archive_lag: [t('Continuous archiving behind'), '/cluster/backups'],
+    clients_paused: [t('Clients are rejected until the restored erasures are done'), '/cluster/storage'],
+    retention_paused: [t('Retention is paused after a restore. To resume: {0}', 'jindou cluster unpause retention'), '/cluster/storage'],
+    integrations_paused: [t('This is a drill without integrations. To enable them: {0}', 'jindou cluster unpause integrations'), '/monitor/logs'],
   };
   return known[kind] ?? [`${kind} ${node}`, '/monitor/logs'];
 }

@@ -16,6 +16,7 @@ export function actName(act: string): string {
     node_keep: t('cancelled a node removal'),
     node_drain: t('drained a node'),
     node_resume: t('resumed a node'),
+    cluster_unpause: t('ended a pause after a restore'),
     node_replace: t('replaced a node'),
     node_confirm: t('confirmed a copied data directory'),
     cluster_recover: t('forced recovery from quorum loss'),

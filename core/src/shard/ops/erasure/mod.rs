@@ -4,7 +4,7 @@ mod apply;
 pub mod records;
 
 pub(super) use self::apply::reattach;
-use self::records::{DONE, RUNNING};
+use self::records::{DONE, DONE_MS, RUNNING};
 use super::{
     check_lease,
     table::{Incoming, commands, requests},
@@ -22,9 +22,6 @@ use crate::{
     request::{Failure, Reply, Request},
     shard::{METADATA_GROUP, Shard, context::Rejected, replica::Replica, routing::Caller},
 };
-
-/// How long a finished erasure is reported.
-const DONE_MS: i64 = 30 * 24 * 3_600_000;
 
 requests! {
     Erasure(request) => {

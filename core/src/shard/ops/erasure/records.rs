@@ -14,6 +14,8 @@ use crate::{
 /// Key prefixes, followed by the uid.
 pub const RUNNING: &str = "erasure/running/";
 pub const DONE: &str = "erasure/done/";
+/// How long the record of a finished erasure is kept.
+pub const DONE_MS: i64 = 30 * 24 * 3_600_000;
 /// The epoch of the latest claim in this Raft group.
 pub(super) const EPOCH: &str = "erasure/epoch";
 

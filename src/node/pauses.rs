@@ -1,0 +1,122 @@
+//! Keeps the node's [`Pause`]s in its data directory, where they are known before any component
+//! starts. A drill is enforced by ignoring settings, so entering or leaving one takes a restart.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    path::{Path, PathBuf},
+    sync::{Arc, OnceLock},
+};
+
+use anyhow::Context as _;
+use jindou_api::{Pause, Pauses};
+use jindou_cluster::control::HostError;
+
+use super::restart::RestartHandle;
+use crate::{config::Config, logging::FOCUS};
+
+/// One name per line.
+const FILE: &str = "paused";
+const TEMP_FILE: &str = "paused.new";
+
+fn read(dir: &Path) -> anyhow::Result<Vec<Pause>> {
+    let path = dir.join(FILE);
+    let text = match fs::read_to_string(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        text => text.with_context(|| format!("failed to read {}", path.display()))?,
+    };
+    let parse =
+        |name| Pause::from_name(name).with_context(|| format!("{} is corrupt", path.display()));
+    text.lines().map(parse).collect()
+}
+
+/// Replaces the pauses of a data directory, atomically and durably.
+pub(crate) fn write(dir: &Path, pauses: &[Pause]) -> io::Result<()> {
+    let mut file = File::create(dir.join(TEMP_FILE))?;
+    pauses.iter().try_for_each(|pause| writeln!(file, "{}", pause.name()))?;
+    file.sync_all()?;
+    fs::rename(dir.join(TEMP_FILE), dir.join(FILE))?;
+    File::open(dir)?.sync_all()
+}
+
+/// Whether a data directory belongs to a drill.
+///
+/// # Errors
+/// Its list of pauses is unreadable.
+pub fn is_drill(dir: &Path) -> anyhow::Result<bool> {
+    Ok(read(dir)?.contains(&Pause::Integrations))
+}
+
+/// Changes the node's pauses, on the first shard. That happens at most once per pause and join, so
+/// it waits for the disk.
+#[derive(Clone)]
+pub(super) struct PauseStore {
+    pub(super) active: Arc<Pauses>,
+    /// Set once the node knows that it is not joining a drill with production's settings.
+    pub(super) may_call_out: Arc<OnceLock<()>>,
+    dir: PathBuf,
+    started_as_drill: bool,
+    restart: RestartHandle,
+}
+
+impl PauseStore {
+    pub(super) fn open(
+        config: &Config,
+        active: Arc<Pauses>,
+        restart: RestartHandle,
+    ) -> anyhow::Result<Self> {
+        let may_call_out =
+            Arc::new(config.cluster.seed.as_ref().map_or(().into(), |_| OnceLock::new()));
+        let (dir, started_as_drill) = (config.data_dir.clone(), config.is_drill);
+        let store = Self { active, may_call_out, dir, started_as_drill, restart };
+        store.activate(&read(&store.dir)?);
+        Ok(store)
+    }
+
+    /// A key of the metadata group has a new value.
+    pub(super) fn on_cluster_key(&self, key: &str) {
+        let Some(ended) = Pause::ended_by(key).filter(|pause| self.active.contains(*pause)) else {
+            return;
+        };
+        let mut rest = self.active.list();
+        rest.retain(|pause| *pause != ended);
+        if let Err(error) = write(&self.dir, &rest) {
+            tracing::error!(what = ended.name(), %error, "failed to store the end of a pause");
+            if ended == Pause::Integrations {
+                // A restart would come back as a drill. The next start reads the key again.
+                return;
+            }
+        }
+        tracing::info!(target: FOCUS, what = ended.name(), "pause ended");
+        self.active.set(&rest);
+        self.restart_if_needed();
+    }
+
+    /// See [`jindou_cluster::control::Host::adopt_pauses`].
+    pub(super) fn adopt(&self, names: &[String]) -> Result<(), HostError> {
+        let mut pauses = Pause::ALL.to_vec();
+        pauses.retain(|pause| names.iter().any(|name| name == pause.name()));
+        if pauses != self.active.list() {
+            write(&self.dir, &pauses).map_err(HostError::Pauses)?;
+            self.activate(&pauses);
+        }
+        if self.restart_if_needed() { Err(HostError::DrillRestart) } else { Ok(()) }
+    }
+
+    /// Returns whether the node runs with the wrong settings. A restart needs running shards, so
+    /// startup calls this again.
+    pub(super) fn restart_if_needed(&self) -> bool {
+        let is_needed = self.active.contains(Pause::Integrations) != self.started_as_drill;
+        if is_needed {
+            self.restart.request(None);
+        }
+        is_needed
+    }
+
+    fn activate(&self, pauses: &[Pause]) {
+        self.active.set(pauses);
+        for pause in pauses {
+            tracing::warn!(what = pause.name(), detail = pause.advice(), "paused by a restore");
+        }
+    }
+}
