@@ -655,9 +655,15 @@ backup:
   # also archive changes every 2 s, for point-in-time restore
   #archiveOn: true
 
-  # period that stays restorable; older backups in the destination are deleted, except the newest
+  # period that stays restorable; older backups in the destination are deleted, except the newest.
+  # At least 1h, or backup.interval if that is shorter
   # (1s to 3650d)
   #retention: 7d
+
+  # time from the end of a verification to the start of the next; each downloads the whole
+  # destination, at a quarter of rateMax
+  # (1s to 3650d)
+  #verifyInterval: 7d
 
   # uncompressed bytes that a backup reads from the cluster per second
   # (1MiB to 1024GiB)
@@ -675,7 +681,7 @@ backup:
     # URL of the S3 service; empty: AWS_ENDPOINT_URL, or Amazon S3
     #endpoint: ""
 
-    # region of the bucket; empty: AWS_REGION
+    # region of the bucket; empty: AWS_REGION, or the one in the endpoint
     #region: ""
 
     # empty: AWS_ACCESS_KEY_ID, or ~/.aws/credentials
@@ -686,6 +692,12 @@ backup:
 
     # only for temporary credentials
     #sessionToken: ""
+
+    # instead of accessKeyId: a file with credentials, read for each request
+    #credentialsFile: ""
+
+    # instead of accessKeyId: a command that prints credentials, as for AWS's credential_process
+    #credentialProcess: ""
 
     # PEM file with the trust roots for the endpoint
     #caFile: ""

@@ -165,8 +165,8 @@ keys! {
         WEBHOOK_FOCUS = list("webhook.focusEvents", "", "events to send: msg.offline, msg.notify, user.onlinestatus, msg.changed; empty: all but msg.changed");
         WEBHOOK_UNREAD = flag("webhook.unreadOn", false, "add unread, the total unread count by uid, to msg.offline events with at most 1000 recipients");
         WEBHOOK_SECRET = text("webhook.secret", "", "signs events over HTTP: X-Jindou-Signature is the hexadecimal HMAC-SHA256 of X-Jindou-Timestamp (Unix seconds), a dot and the body; empty: unsigned").secret().security();
-        WEBHOOK_OUTBOX = bytes("webhook.outboxMax", "1GiB", MIB, 1 << 40, "disk space for undelivered events, split evenly among Raft groups; the oldest are dropped beyond it; identical on all nodes");
-        WEBHOOK_OUTBOX_TIME = time("webhook.outboxTimeMax", CORE.webhook_retention_ms, s(1), s(30 * DAY), "retention time for undelivered events");
+        WEBHOOK_OUTBOX = bytes("webhook.outboxMax", "1GiB", MIB, 1 << 40, "disk space for undelivered events, split evenly among Raft groups; the oldest are dropped beyond it; identical on all nodes").deleting();
+        WEBHOOK_OUTBOX_TIME = time("webhook.outboxTimeMax", CORE.webhook_retention_ms, s(1), s(30 * DAY), "retention time for undelivered events").deleting();
         CHANNEL_COMPRESS = int("channel.subscriberCompressOfCount", "0", 0, ANY, "gzip the uid list of msg.offline events above this many uids; 0: never");
         _ = text("channel.onlineCmdChannelId", "systemcmdonline", "channel of command messages that are not stored").unimplemented();
         AGENT_HTTP = text("agent.webhook.httpAddr", "", "URL that messages of agent channels are posted to");
@@ -228,8 +228,8 @@ keys! {
         _ = bytes("limits.accumulatorMax", core_field!(accumulator_size_max), 64 * KIB, 8 * MIB, "maximum size per slot of messages waiting for the Raft log; further sends wait for up to cluster.reqTimeout, then fail with reason 15 or HTTP 400 and may be retried");
         STATE_QUEUE_MAX = bytes("limits.stateQueueMax", "0", MIB, 1 << 36, "maximum size per shard of rows queued for the state store before proposals pause; 0: 1/16 of the shard's memory budget");
         ROW_CACHE = bytes("limits.cacheMax", "0", MIB, 1 << 40, "cache size per shard for channels, members and conversations; 0: 1/8 of memory divided by the shards, at most 128MiB");
-        _ = int("limits.dedupeCountMax", core_field!(dedupe_window.count_max), 1, 16_777_216, "deduplication window: number of client_msg_no values retained per slot by its leader; a retry outside the window is stored as a new message");
-        _ = time("limits.dedupeTimeMax", core_field!(dedupe_window.ms), s(1), s(7 * DAY), "deduplication window: how long a client_msg_no is retained");
+        _ = int("limits.dedupeCountMax", core_field!(dedupe_window.count_max), 1, 16_777_216, "deduplication window: number of client_msg_no values retained per slot by its leader; a retry outside the window is stored as a new message").deleting();
+        _ = time("limits.dedupeTimeMax", core_field!(dedupe_window.ms), s(1), s(7 * DAY), "deduplication window: how long a client_msg_no is retained").deleting();
         _ = bytes("limits.uidMax", core_field!(uid_size_max), 64, 16 * KIB, "maximum length of a uid or device ID; a longer one closes the connection or gets HTTP 400; identical on all nodes");
         _ = bytes("limits.channelIdMax", core_field!(channel_id_size_max), 64, 32 * KIB, "maximum length of a channel ID as sent by a client; a longer one gets reason 16 or HTTP 400; identical on all nodes");
         MEMBERS_MAX = int("limits.membersPerRequestMax", API.uids_per_request_max, 1, ANY, "maximum uids per HTTP request; larger requests get HTTP 400").security();
@@ -244,23 +244,26 @@ keys! {
         DISK_RESERVE = bytes("storage.diskReserve", "0", 16 * MIB, 1 << 40, "free disk space below which new data is rejected; 0: 5% of the file system, between 1GiB and 2GiB (256MiB per state partition if that is more), at most half of it");
     }
     "Retention" {
-        RETENTION_INTERVAL = time("retention.interval", API.retention_interval_ms, ms(100), s(DAY), "time between passes that apply retention policies and delete expired content; capped at a quarter of purgeTime");
-        EXPIRE_ON = flag("retention.expireOn", CORE.expire_on, "messages stored from now on are deleted after the seconds in their expire field, unless it is 0; identical on all nodes");
-        PURGE_TIME = time("retention.purgeTime", "24h", s(1), s(365 * DAY), "time within which replaced, removed, expired and trimmed content leaves all files of this node; shorter times cause more disk writes");
+        RETENTION_INTERVAL = time("retention.interval", API.retention_interval_ms, ms(100), s(DAY), "time between passes that apply retention policies and delete expired content; capped at a quarter of purgeTime").deleting();
+        EXPIRE_ON = flag("retention.expireOn", CORE.expire_on, "messages stored from now on are deleted after the seconds in their expire field, unless it is 0; identical on all nodes").deleting();
+        PURGE_TIME = time("retention.purgeTime", "24h", s(1), s(365 * DAY), "time within which replaced, removed, expired and trimmed content leaves all files of this node; shorter times cause more disk writes").deleting();
     }
     "Backups" {
         BACKUP_DESTINATION = text("backup.destination", "", "s3://BUCKET/PREFIX, or a directory that all nodes share, for scheduled backups; empty: disabled. The backup settings must be identical on all nodes");
         BACKUP_INTERVAL = time("backup.interval", "24h", s(1), s(365 * DAY), "time from the end of a backup to the start of the next");
         BACKUP_ARCHIVE = flag("backup.archiveOn", true, "also archive changes every 2 s, for point-in-time restore");
-        BACKUP_RETENTION = time("backup.retention", "7d", s(1), s(3650 * DAY), "period that stays restorable; older backups in the destination are deleted, except the newest").security();
+        BACKUP_RETENTION = time("backup.retention", "7d", s(1), s(3650 * DAY), "period that stays restorable; older backups in the destination are deleted, except the newest. At least 1h, or backup.interval if that is shorter").deleting();
+        BACKUP_VERIFY_INTERVAL = time("backup.verifyInterval", "7d", s(1), s(3650 * DAY), "time from the end of a verification to the start of the next; each downloads the whole destination, at a quarter of rateMax");
         BACKUP_RATE = bytes("backup.rateMax", jindou_backup::DEFAULT_RATE_LIMIT, MIB, 1 << 40, "uncompressed bytes that a backup reads from the cluster per second");
         BACKUP_FEED_SIZE = bytes("backup.feedSizeMax", "0", MIB, 64 * GIB, "memory for recent changes while a backup or archiving is active; an archive that falls further behind has a gap; 0: 1/32 of memory, at most 64MiB");
         BACKUP_KEY = text("backup.encryptionKey", "", "random secret of at least 16 bytes, without which the backups cannot be restored; empty: no encryption").secret().security();
         S3_ENDPOINT = text("backup.s3.endpoint", "", "URL of the S3 service; empty: AWS_ENDPOINT_URL, or Amazon S3");
-        S3_REGION = text("backup.s3.region", "", "region of the bucket; empty: AWS_REGION");
+        S3_REGION = text("backup.s3.region", "", "region of the bucket; empty: AWS_REGION, or the one in the endpoint");
         S3_ACCESS_KEY_ID = text("backup.s3.accessKeyId", "", "empty: AWS_ACCESS_KEY_ID, or ~/.aws/credentials").secret();
         S3_SECRET_ACCESS_KEY = text("backup.s3.secretAccessKey", "", "secret of accessKeyId").secret();
         S3_SESSION_TOKEN = text("backup.s3.sessionToken", "", "only for temporary credentials").secret();
+        S3_CREDENTIALS_FILE = text("backup.s3.credentialsFile", "", "instead of accessKeyId: a file with credentials, read for each request");
+        S3_CREDENTIAL_PROCESS = text("backup.s3.credentialProcess", "", "instead of accessKeyId: a command that prints credentials, as for AWS's credential_process").secret();
         S3_CA_FILE = text("backup.s3.caFile", "", "PEM file with the trust roots for the endpoint");
     }
     "Load testing" {

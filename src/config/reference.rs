@@ -19,8 +19,8 @@ Set each key in the configuration file or through its environment variable.
 [wk.yaml](../../deploy/wk.yaml) is an example file. A `_FILE` variable names a
 [secret file](../operate/secrets.md#secret-files).
 
-\"Closed\" gives the default with `profile: closed`. A dagger (†) marks a security setting, for which
-an invalid value prevents startup. Reason codes are listed in the [client protocol](client-protocol.md).
+\"Closed\" gives the default with `profile: closed`. A dagger (†) marks a setting that concerns security or deletes
+data, for which an invalid value prevents startup. Reason codes are listed in the [client protocol](client-protocol.md).
 ";
 
 /// Fails if a committed file is stale, or rewrites it with `JINDOU_GENERATE=1`.

@@ -31,6 +31,8 @@ pub(super) struct Key {
     pub(super) secret: bool,
     /// Whether this is a security setting, for which an invalid value is fatal.
     pub(super) is_security: bool,
+    /// Whether the setting decides when data is deleted. Zero and an ambiguous unit are then fatal too.
+    pub(super) deletes_data: bool,
     /// Meaning, unit and behaviour when empty.
     pub(super) description: &'static str,
 }
@@ -184,6 +186,11 @@ impl Key {
         self
     }
 
+    pub(super) fn deleting(mut self) -> Key {
+        self.deletes_data = true;
+        self.security()
+    }
+
     pub(super) fn closed(mut self, default: &'static str) -> Key {
         self.closed_default = Some(default);
         self
@@ -241,6 +248,7 @@ pub(super) fn key(
         support: Support::Implemented,
         secret: false,
         is_security: false,
+        deletes_data: false,
         description,
     }
 }

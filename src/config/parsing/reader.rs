@@ -46,7 +46,7 @@ pub(in crate::config) struct Reader<'a> {
     raw_config: &'a RawConfig,
     pub(in crate::config) warnings: Vec<ConfigWarning>,
     pub(in crate::config) effective: BTreeMap<&'static str, EffectiveValue>,
-    /// The first invalid security setting.
+    /// The first invalid setting that concerns security or deletes data.
     pub(in crate::config) fatal: Option<ConfigError>,
     /// Whether the defaults of `profile: closed` apply.
     pub(in crate::config) is_closed: bool,
@@ -262,6 +262,14 @@ impl<'a> Reader<'a> {
                     None if text.trim().is_empty() => Ok(None),
                     None => Err("expected a duration such as 500ms, 60s, 2h, 30d".to_owned()),
                     Some(Duration::ZERO) => Err(ZERO.to_owned()),
+                    // Someone may have meant milliseconds.
+                    Some(d)
+                        if key.deletes_data
+                            && !text.contains(char::is_alphabetic)
+                            && d.as_nanos() <= max.as_millis() =>
+                    {
+                        Err("expected a unit, such as 36h or 30d".to_owned())
+                    }
                     Some(d) if (min..=max).contains(&d) => Ok(Some(d)),
                     Some(_) if !text.contains(char::is_alphabetic) => Err(format!(
                         "a number without a unit is nanoseconds; expected {}",
@@ -405,8 +413,13 @@ impl<'a> Reader<'a> {
         reason: String,
         fallback: String,
     ) {
-        // Zero selects the default, so it is not fatal.
-        if key.is_security && reason != ZERO && self.fatal.is_none() {
+        if key.deletes_data {
+            // Zero may have been meant as unlimited or disabled.
+            let reason = if reason == ZERO { bounds(key) } else { reason.clone() };
+            let (key, input) = (key.name, display_redacted(key, raw));
+            self.fatal.get_or_insert(ConfigError::InvalidDeletionSetting { key, input, reason });
+        } else if key.is_security && reason != ZERO && self.fatal.is_none() {
+            // Zero selects the default, so it is not fatal.
             let input = display_redacted(key, raw);
             self.fatal = Some(ConfigError::InvalidSecuritySetting {
                 key: key.name,

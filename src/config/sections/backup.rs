@@ -4,7 +4,14 @@ use std::time::Duration;
 
 use jindou_backup::repository::{self, S3Config};
 
-use crate::config::{ConfigError, keys, parsing::reader::Reader};
+use crate::config::{
+    ConfigError, keys,
+    parsing::{reader::Reader, value::format_duration},
+};
+
+/// A shorter retention is probably a mistake, such as `6m` for six months, unless backups are as
+/// frequent.
+const RETENTION_MIN: Duration = Duration::from_hours(1);
 
 /// Backup settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,6 +24,8 @@ pub struct Backup {
     pub archive_on: bool,
     /// The period that stays restorable.
     pub retention: Duration,
+    /// The time from the end of a verification to the start of the next.
+    pub verify_interval: Duration,
     /// Uncompressed bytes read per second.
     pub rate_max: u64,
 }
@@ -25,6 +34,7 @@ impl Backup {
     pub(in crate::config) fn read(reader: &mut Reader<'_>) -> Result<Backup, ConfigError> {
         let mut path = |key| reader.path(key).unwrap_or_default().display().to_string();
         let (destination, ca_file) = (path(&*keys::BACKUP_DESTINATION), path(&*keys::S3_CA_FILE));
+        let credentials_file = path(&*keys::S3_CREDENTIALS_FILE);
         let backup = Backup {
             repository: repository::Config {
                 destination,
@@ -35,14 +45,24 @@ impl Backup {
                     access_key_id: reader.string(&keys::S3_ACCESS_KEY_ID),
                     secret_access_key: reader.string(&keys::S3_SECRET_ACCESS_KEY),
                     session_token: reader.string(&keys::S3_SESSION_TOKEN),
+                    credentials_file,
+                    credential_process: reader.string(&keys::S3_CREDENTIAL_PROCESS),
                     ca_file,
                 },
             },
             interval: reader.duration(&keys::BACKUP_INTERVAL),
             archive_on: reader.flag(&keys::BACKUP_ARCHIVE),
             retention: reader.duration(&keys::BACKUP_RETENTION),
+            verify_interval: reader.duration(&keys::BACKUP_VERIFY_INTERVAL),
             rate_max: reader.number(&keys::BACKUP_RATE),
         };
+        if backup.retention < backup.interval.min(RETENTION_MIN) {
+            reader.fatal.get_or_insert(ConfigError::InvalidDeletionSetting {
+                key: keys::BACKUP_RETENTION.name,
+                input: format_duration(backup.retention),
+                reason: "expected at least 1h, or backup.interval if that is shorter".to_owned(),
+            });
+        }
         if backup.is_scheduled() {
             let invalid = |error: repository::Error| ConfigError::Backup(error.to_string());
             backup.repository.validate().map_err(invalid)?;
@@ -72,6 +92,38 @@ mod tests {
         ] {
             let error = config_error(&format!("backup: {{{settings}}}"), &[]);
             assert!(error.contains("backup") && !error.contains("hush"), "{error}");
+        }
+    }
+
+    #[test]
+    fn settings_that_delete_data_are_never_guessed() {
+        for (section, key, values) in [
+            ("backup", "retention", "2592000000 31536000000 604800 30 0 0s 6m"),
+            ("retention", "interval", "600000 0 never"),
+            ("retention", "purgeTime", "2592000000 0"),
+            ("retention", "expireOn", "maybe"),
+            ("webhook", "outboxTimeMax", "2592000000 86400 0 90d"),
+            ("webhook", "outboxMax", "1024 0"),
+            ("limits", "dedupeTimeMax", "900000 0 30d"),
+            ("limits", "dedupeCountMax", "0 -1"),
+        ] {
+            for value in values.split(' ') {
+                let error = config_error(&format!("{section}: {{{key}: {value}}}"), &[]);
+                assert!(error.contains(&format!("{section}.{key} = ")), "{value}: {error}");
+            }
+        }
+    }
+
+    #[test]
+    fn unambiguous_retention_is_accepted() {
+        for (settings, seconds) in [
+            ("retention: 1h", 3600),
+            ("retention: 604800000000000", 604_800),
+            ("retention: 30m, interval: 10m", 1800),
+            ("retention: ''", 604_800),
+        ] {
+            let backup = config(&format!("backup: {{{settings}}}"), &[]).backup;
+            assert_eq!(backup.retention.as_secs(), seconds, "{settings}");
         }
     }
 }
