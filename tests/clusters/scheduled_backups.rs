@@ -1,15 +1,22 @@
 //! Scheduled backups and continuous archiving.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, time::Duration};
 
 use jindou_backup::{
     Listing, now_ms,
     repository::{Config, Repository},
 };
+use jindou_mock_s3::{BUCKET, Faults, MockS3, Provider};
 use jindou_testkit::{api::Api, cluster::TestCluster, eventually, http, node::Node};
 use serde_json::{Value, json};
 
 use crate::acked::AckedMessages;
+
+const RESTORABLE: &str = "jindou_backup_restorable_timestamp_seconds";
+
+fn time(status: &Value, field: &str) -> u64 {
+    status[field].as_u64().unwrap()
+}
 
 fn schedule(node: &mut Node, destination: &Path) {
     node.set("WK_BACKUP_DESTINATION", destination.to_str().unwrap());
@@ -40,6 +47,7 @@ fn list(destination: &Path) -> Listing {
 /// Restores the latest state, and starts a node on it that still has the old schedule.
 fn restore(destination: &Path) -> Node {
     let mut node = Node::prepare(&[("WK_BACKUP_INTERVAL", "1s"), ("WK_BACKUP_RETENTION", "1s")]);
+    node.set("WK_CLUSTER_NODEID", "1");
     schedule(&mut node, destination);
     let output = node.command().args(["restore", "--from"]).arg(destination).output().unwrap();
     assert!(output.status.success(), "{output:?}\n{}", node.log());
@@ -66,6 +74,7 @@ fn archiving_survives_an_unavailable_destination_and_a_failover() {
     let coordinator = usize::try_from(status["coordinator"].as_u64().unwrap()).unwrap();
     written.write(&cluster[0], 24);
     cluster[coordinator - 1].kill();
+    let killed_ms = now_ms();
     let survivor = &cluster[coordinator % 3];
     written.write(survivor, 24);
     let written_ms = now_ms();
@@ -74,7 +83,10 @@ fn archiving_survives_an_unavailable_destination_and_a_failover() {
         (windows.last()?.to_ms > written_ms).then_some(windows)
     });
     assert_eq!(windows.len(), 1, "the failover left a gap: {windows:?}");
-    await_status(survivor, "a new coordinator", |status| status["coordinator"] != coordinator);
+    let status = await_status(survivor, "a new coordinator's progress", |status| {
+        status["coordinator"] != coordinator && time(status, "restorable_ms") > killed_ms
+    });
+    assert_eq!(status["loss"], "");
     cluster.kill_all();
     written.check(&restore(&destination));
 }
@@ -102,5 +114,128 @@ fn single_node_prunes_and_flushes_and_its_restored_copy_touches_nothing() {
     let restored = restore(dir.path());
     written.check(&restored);
     await_metric(&restored, "jindou_backup_failing 1");
+    assert_eq!(restored.metric(RESTORABLE), 0);
     assert_eq!(ids(), before);
+}
+
+fn start_with_bucket(s3: &MockS3, environment: &[(&str, &str)]) -> Node {
+    let mut node = Node::prepare(environment);
+    schedule(&mut node, Path::new(&format!("s3://{BUCKET}/p")));
+    s3.settings().iter().for_each(|(name, value)| node.set(name, value));
+    node.restart();
+    node
+}
+
+/// Restores the time that a status reports, and compares the messages.
+fn check_restorable(s3: &MockS3, status: &Value, written: &AckedMessages) {
+    let mut node = Node::prepare(&[("WK_CLUSTER_NODEID", "1"), ("WK_CLUSTER_SLOTCOUNT", "4")]);
+    s3.settings().iter().for_each(|(name, value)| node.set(name, value));
+    let (from, at) = (format!("s3://{BUCKET}/p"), status["restorable_ms"].to_string());
+    let output = node.command().args(["restore", "--from", &from, "--at", &at]).output().unwrap();
+    assert!(output.status.success(), "{output:?}\n{status}");
+    node.restart();
+    written.check(&node);
+}
+
+/// No backup is due for a day, so each new one replaces a loss.
+fn replaces_lost_backups(archive_on: &str) {
+    let (s3, mut written) = (MockS3::start(Provider::Tencent, 1), AckedMessages::default());
+    s3.set_faults(Faults { listing_lag: Duration::from_secs(1), ..Faults::default() });
+    let environment = [("WK_BACKUP_ARCHIVEON", archive_on), ("WK_BACKUP_VERIFYINTERVAL", "1s")];
+    let mut node = start_with_bucket(&s3, &environment);
+    let mut status = await_status(&node, "a verification", |status| status["verified_ms"] != 0);
+    assert_eq!(status["loss"], "", "a lagging listing is no loss");
+    for is_emptied in [false, true] {
+        written.write(&node, 24);
+        let (lost, lost_ms) = (status["backups"][0]["id"].clone(), now_ms());
+        if is_emptied {
+            assert!(node.terminate().0.success());
+            s3.keys().iter().for_each(|key| assert!(s3.remove(key)));
+            node.restart();
+        } else {
+            let prefix = format!("p/data/{}/group", lost.as_str().unwrap());
+            let key = s3.keys().into_iter().find(|key| key.starts_with(&prefix)).unwrap();
+            let mut bytes = s3.get(&key).unwrap();
+            *bytes.last_mut().unwrap() ^= 1;
+            s3.put(&key, bytes);
+        }
+        status = await_status(&node, "a new backup", |status| {
+            let backups = status["backups"].as_array().unwrap();
+            time(status, "restorable_ms") > lost_ms
+                && !backups.is_empty()
+                && backups.iter().all(|backup| backup["id"] != lost)
+                && status["error"] == ""
+        });
+        assert!(time(&status, "loss_found_ms") + 1000 > lost_ms, "{status}");
+        assert_eq!(status["loss"].as_str().unwrap().contains("repository.json"), is_emptied);
+    }
+    check_restorable(&s3, &status, &written);
+}
+
+#[test]
+fn corrupt_or_emptied_bucket_gets_a_new_backup() {
+    replaces_lost_backups("false");
+}
+
+#[test]
+fn corrupt_or_emptied_bucket_gets_a_new_archive() {
+    replaces_lost_backups("true");
+}
+
+#[test]
+fn full_bucket_is_pruned_and_backups_resume() {
+    let (s3, destination) = (MockS3::start(Provider::MinIo, 1), format!("s3://{BUCKET}/p"));
+    let mut node = Node::prepare(&[("WK_CLUSTER_SLOTCOUNT", "4")]);
+    s3.settings().iter().for_each(|(name, value)| node.set(name, value));
+    node.restart();
+    for _ in 0..5 {
+        let arguments = ["backup", "create", "--full", "--to", &destination];
+        let output = node.command().args(arguments).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    assert!(node.terminate().0.success());
+    s3.set_faults(Faults { capacity: Some(s3.stored_bytes()), ..Faults::default() });
+    let full_ms = now_ms();
+    schedule(&mut node, Path::new(&destination));
+    node.set("WK_BACKUP_INTERVAL", "1s");
+    node.set("WK_BACKUP_RETENTION", "1s");
+    node.restart();
+    await_status(&node, "a new backup", |status| time(status, "last_success_ms") > full_ms);
+}
+
+#[test]
+fn unmounted_directory_is_not_restorable_despite_a_backup_elsewhere() {
+    let dir = tempfile::tempdir().unwrap();
+    let [destination, unmounted, elsewhere] = ["a", "b", "c"].map(|name| dir.path().join(name));
+    let mut node = Node::prepare(&[("WK_BACKUP_ARCHIVEON", "false")]);
+    schedule(&mut node, &destination);
+    node.restart();
+    let before = await_status(&node, "a verification", |status| status["verified_ms"] != 0);
+    assert_eq!(node.metric(RESTORABLE), time(&before, "restorable_ms") / 1000);
+
+    fs::rename(&destination, &unmounted).unwrap();
+    fs::create_dir(&destination).unwrap();
+    let output = node.command().args(["backup", "create", "--to"]).arg(elsewhere).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let status = await_status(&node, "the loss", |status| status["loss"] != "");
+    assert!(time(&status, "last_success_ms") > time(&before, "last_success_ms"));
+    assert_eq!((node.metric(RESTORABLE), node.metric("jindou_backup_failing")), (0, 1));
+
+    // This fails unless the mount point is still empty.
+    fs::rename(&unmounted, &destination).unwrap();
+    let after = await_status(&node, "the recovery", |status| status["error"] == "");
+    assert_eq!(after["restorable_ms"], before["restorable_ms"]);
+    assert_eq!(after["loss"], status["loss"]);
+}
+
+#[test]
+fn retries_show_in_the_status_and_do_not_delay_a_shutdown() {
+    let s3 = MockS3::start(Provider::Amazon, 1);
+    // A flush could take a quarter of this.
+    let mut node = start_with_bucket(&s3, &[("WK_LIMITS_DRAINTIMEMAX", "120s")]);
+    await_status(&node, "archiving", |status| status["archived_ms"] != 0);
+    s3.set_faults(Faults { throttle: 1.0, ..Faults::default() });
+    await_metric(&node, "jindou_backup_failing 1");
+    let (exit, duration) = node.terminate();
+    assert!(exit.success() && duration < Duration::from_secs(20), "{exit} after {duration:?}");
 }

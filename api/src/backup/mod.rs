@@ -16,7 +16,7 @@ use jindou_core::{
 };
 
 pub(crate) use self::status::BackupView;
-pub use self::status::{BackupSchedule, BackupStatus, BackupSummary, Backups};
+pub use self::status::{BackupIntegrity, BackupSchedule, BackupStatus, BackupSummary, Backups};
 use crate::{
     auth::{
         Access::{Write, WriteOrAnonymous},

@@ -11,6 +11,8 @@ use super::sessions::Sessions;
 const STATUS_KEY: &str = "backup/status";
 /// Separate from the status, which is written far more often.
 const LIST_KEY: &str = "backup/list";
+/// Also separate because a coordinator of release 0.3.0 drops the fields that it does not know.
+const INTEGRITY_KEY: &str = "backup/integrity";
 /// The time of the last successful `jindou backup create`.
 const MANUAL_KEY: &str = "backup/manual";
 
@@ -36,16 +38,58 @@ pub struct BackupStatus {
     pub last_success_ms: u64,
     /// Everything acknowledged before this time is in the destination.
     pub archived_ms: u64,
-    /// Empty unless the last attempt to list, create or prune backups failed.
+    /// The newest time that is known to be restorable. It falls when a check finds a loss.
+    pub restorable_ms: u64,
+    pub checked_ms: u64,
+    /// Each job's error is empty unless its last attempt failed.
     pub backup_error: String,
     pub archive_error: String,
+    pub check_error: String,
+    pub prune_error: String,
+    pub verify_error: String,
+    /// The error of a request that is still being retried.
+    pub retry_error: String,
     pub failing_since_ms: u64,
     /// Newest first.
     #[serde(skip)]
     pub backups: Vec<BackupSummary>,
+    #[serde(skip)]
+    pub integrity: BackupIntegrity,
 }
 
-/// A complete backup in the destination.
+impl BackupStatus {
+    /// The most important error, if anything is failing.
+    pub fn error(&self) -> Option<&str> {
+        let errors = [
+            &self.archive_error,
+            &self.backup_error,
+            &self.check_error,
+            &self.retry_error,
+            &self.prune_error,
+            &self.verify_error,
+        ];
+        errors.into_iter().map(String::as_str).find(|error| !error.is_empty())
+    }
+}
+
+/// The progress of verification, and what it and the checks have found.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupIntegrity {
+    pub verified_ms: u64,
+    /// Where an unfinished verification resumes.
+    pub cursor: String,
+    /// The last finding. It outlasts the backup that follows it.
+    pub loss: String,
+    pub loss_found_ms: u64,
+    /// The IDs of the backups and runs whose problems have been reported.
+    pub damaged: Vec<String>,
+    /// Limits the restorable time until the next backup, because the destination failed to record
+    /// a finding.
+    pub restorable_ms_max: Option<u64>,
+}
+
+/// An intact backup in the destination.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupSummary {
@@ -70,6 +114,11 @@ pub(crate) struct BackupView {
     pub(crate) running_since_ms: u64,
     pub(crate) last_success_ms: u64,
     pub(crate) archived_ms: u64,
+    pub(crate) restorable_ms: u64,
+    pub(crate) checked_ms: u64,
+    pub(crate) verified_ms: u64,
+    pub(crate) loss: String,
+    pub(crate) loss_found_ms: u64,
     pub(crate) error: String,
     pub(crate) failing_since_ms: u64,
     pub(crate) backups: Vec<BackupSummary>,
@@ -87,6 +136,7 @@ pub struct Backups {
 struct Replicated {
     status: BackupStatus,
     list: Vec<BackupSummary>,
+    integrity: BackupIntegrity,
     manual_ms: u64,
 }
 
@@ -100,6 +150,7 @@ impl Backups {
         match key {
             STATUS_KEY => self.replicated().status = decode(value),
             LIST_KEY => self.replicated().list = decode(value),
+            INTEGRITY_KEY => self.replicated().integrity = decode(value),
             MANUAL_KEY => self.replicated().manual_ms = decode(value),
             _ => {}
         }
@@ -109,7 +160,8 @@ impl Backups {
     pub fn status(&self) -> BackupStatus {
         let (replicated, destination) = (self.replicated(), &self.schedule.destination);
         if replicated.status.destination == *destination {
-            BackupStatus { backups: replicated.list.clone(), ..replicated.status.clone() }
+            let (backups, integrity) = (replicated.list.clone(), replicated.integrity.clone());
+            BackupStatus { backups, integrity, ..replicated.status.clone() }
         } else {
             BackupStatus { destination: destination.clone(), ..BackupStatus::default() }
         }
@@ -122,9 +174,11 @@ impl Backups {
 
     /// The metadata writes that publish `status`.
     pub fn writes(&self, status: &BackupStatus) -> Vec<ClusterWrite> {
-        let is_list_changed = self.replicated().list != status.backups;
-        let list = is_list_changed.then(|| write(LIST_KEY, &status.backups));
-        list.into_iter().chain([write(STATUS_KEY, status)]).collect()
+        let replicated = self.replicated();
+        let list = (replicated.list != status.backups).then(|| write(LIST_KEY, &status.backups));
+        let integrity = (replicated.integrity != status.integrity)
+            .then(|| write(INTEGRITY_KEY, &status.integrity));
+        list.into_iter().chain(integrity).chain([write(STATUS_KEY, status)]).collect()
     }
 
     pub(crate) fn view(&self) -> BackupView {
@@ -132,9 +186,8 @@ impl Backups {
             self.schedule.clone();
         let mut status = self.status();
         if let Some(newest) = status.backups.first_mut() {
-            newest.restorable_until_ms = newest.restorable_until_ms.max(status.archived_ms);
+            newest.restorable_until_ms = newest.restorable_until_ms.max(status.restorable_ms);
         }
-        let mut errors = [status.archive_error, status.backup_error].into_iter();
         BackupView {
             destination,
             interval_s,
@@ -145,7 +198,12 @@ impl Backups {
             running_since_ms: status.running_since_ms,
             last_success_ms: status.last_success_ms.max(self.last_manual_ms()),
             archived_ms: status.archived_ms,
-            error: errors.find(|error| !error.is_empty()).unwrap_or_default(),
+            restorable_ms: status.restorable_ms,
+            checked_ms: status.checked_ms,
+            verified_ms: status.integrity.verified_ms,
+            error: status.error().unwrap_or_default().to_owned(),
+            loss: status.integrity.loss,
+            loss_found_ms: status.integrity.loss_found_ms,
             failing_since_ms: status.failing_since_ms,
             backups: status.backups,
         }

@@ -76,3 +76,25 @@ fn published_status_applies_only_to_its_destination() {
         assert_eq!(backups.writes(&status).len(), 1, "an unchanged list is not written");
     }
 }
+
+#[test]
+fn only_the_coordinator_advances_the_restorable_time() {
+    let backups = Backups::default();
+    let apply = |writes: Vec<jindou_core::request::ClusterWrite>| {
+        writes.iter().for_each(|write| backups.on_cluster_key(&write.key, &write.value));
+        let view = backups.view();
+        (view.restorable_ms, view.backups.first().unwrap().restorable_until_ms, view.loss_found_ms)
+    };
+    let status = BackupStatus {
+        archived_ms: 9,
+        restorable_ms: 4,
+        backups: vec![BackupSummary::default()],
+        integrity: BackupIntegrity { loss_found_ms: 8, ..BackupIntegrity::default() },
+        ..BackupStatus::default()
+    };
+    assert_eq!(apply(backups.writes(&status)), (4, 4, 8));
+    assert_eq!(apply(vec![status::manual_success(10)]), (4, 4, 8));
+    // A coordinator of release 0.3.0 checks nothing, and keeps the finding.
+    backups.on_cluster_key("backup/status", br#"{"archived_ms":11}"#);
+    assert_eq!(apply(Vec::new()), (0, 0, 8));
+}

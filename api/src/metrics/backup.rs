@@ -6,9 +6,29 @@ use super::scrape::{Kind::Gauge, Scrape};
 use crate::backup::{BackupView, Backups};
 
 pub(super) fn put(page: &Scrape, backups: &Backups) -> prometheus::Result<()> {
-    let BackupView { interval_s, last_success_ms, error, archive_on, archived_ms, .. } =
-        backups.view();
+    let view = backups.view();
+    let BackupView { interval_s, last_success_ms, archive_on, archived_ms, .. } = view;
     for (name, value, help) in [
+        (
+            "jindou_backup_restorable_timestamp_seconds",
+            view.restorable_ms / 1000,
+            "Newest Unix time known to be restorable from backup.destination, or 0. Alert on this.",
+        ),
+        (
+            "jindou_backup_checked_timestamp_seconds",
+            view.checked_ms / 1000,
+            "Unix time of the last check for missing objects, or 0.",
+        ),
+        (
+            "jindou_backup_verified_timestamp_seconds",
+            view.verified_ms / 1000,
+            "Unix time at which the last full verification ended, or 0.",
+        ),
+        (
+            "jindou_backup_loss_timestamp_seconds",
+            view.loss_found_ms / 1000,
+            "Unix time at which lost or corrupt backup data was last found, or 0.",
+        ),
         ("jindou_backup_interval_seconds", interval_s, "Time between scheduled backups, or 0."),
         (
             "jindou_backup_last_success_timestamp_seconds",
@@ -17,8 +37,8 @@ pub(super) fn put(page: &Scrape, backups: &Backups) -> prometheus::Result<()> {
         ),
         (
             "jindou_backup_failing",
-            (!error.is_empty()).into(),
-            "1 while scheduled backups, pruning or archiving fail.",
+            (!view.error.is_empty()).into(),
+            "1 while scheduled backups, archiving, checks, verification or pruning fail.",
         ),
         ("jindou_backup_archive_enabled", archive_on.into(), "1 if archiving is enabled."),
         (

@@ -2,8 +2,10 @@
 //! leads the metadata group and `backup.destination` is set.
 
 mod coordinator;
+mod integrity;
 mod jobs;
 mod local;
+mod schedule;
 mod server;
 
 use std::{rc::Rc, sync::Arc};
@@ -53,6 +55,7 @@ impl BackupService {
 
     /// Connects a shard, and returns its handler for requests from the API.
     pub(super) fn attach(&self, control: &Control, host: &Rc<NodeHost>) -> ShardServer {
+        self.server.clock_origin.get_or_init(|| host.clock_origin());
         let shard =
             ShardServer { node: self.server.clone(), control: control.clone(), host: host.clone() };
         if let Some(coordinator) = &self.coordinator {

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::{Alarm, Alarms, ENDED_MAX, merge, rules::RULES};
 use crate::{
     ClusterStats, HealthError, PeerStats,
-    backup::{BackupSchedule, BackupStatus, Backups},
+    backup::{BackupIntegrity, BackupSchedule, BackupStatus, Backups},
     testing::{Fixture, MockNode},
 };
 
@@ -142,8 +142,11 @@ fn backup_alarms_follow_the_published_status() {
         let is_failing = (10..400).contains(&second);
         let success_ms = (START_S + if is_failing { 5 } else { second }) * 1000;
         let status = BackupStatus {
-            last_success_ms: success_ms,
-            archived_ms: success_ms,
+            restorable_ms: success_ms,
+            integrity: BackupIntegrity {
+                loss_found_ms: if is_failing { success_ms } else { 0 },
+                ..BackupIntegrity::default()
+            },
             archive_error: if is_failing { "unreachable" } else { "" }.to_owned(),
             ..BackupStatus::default()
         };
@@ -155,6 +158,7 @@ fn backup_alarms_follow_the_published_status() {
     let expected = [
         "archive_lag cluster 70..400",
         "backup_failing cluster 10..400",
+        "backup_loss cluster 10..400",
         "backup_overdue cluster 210..400",
     ];
     assert_eq!(timeline.alarms(), expected);

@@ -1,0 +1,328 @@
+//! Checks and verifies the destination, and derives the newest restorable time from the results.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use jindou_api::{BackupStatus, BackupSummary};
+use jindou_backup::{BackupInfo, Error, Listing, Problem, VerifyOptions, repository};
+
+use super::{
+    coordinator::State,
+    jobs::{Attempt, BACKOFF_MAX, BACKOFF_MIN, truncate},
+    schedule::is_due,
+};
+use crate::config::Backup;
+
+const CHECK_INTERVAL_MAX: Duration = Duration::from_mins(10);
+/// A finding is shown for the retention period, and at least this long.
+const LOSS_SHOWN_MIN: Duration = Duration::from_hours(24);
+/// Verification reads at this fraction of `backup.rateMax`.
+const VERIFY_RATE_DIVISOR: u64 = 4;
+/// Limits of the published status.
+const LISTED_MAX: usize = 100;
+const DAMAGED_MAX: usize = 256;
+
+/// What the status claimed before a check began. The check must confirm it.
+#[derive(Clone, Copy)]
+struct Claim {
+    restorable_ms: u64,
+    checkpoint_ms: Option<u64>,
+    timeline: u64,
+}
+
+impl Claim {
+    fn of(&State { ref status, checkpoint_ms, timeline, .. }: &State) -> Self {
+        Self { restorable_ms: status.restorable_ms, checkpoint_ms, timeline }
+    }
+}
+
+pub(super) fn check_interval(settings: &Backup) -> Duration {
+    settings.interval.min(CHECK_INTERVAL_MAX)
+}
+
+pub(super) fn check_owner(listing: &Listing, cluster_id: &str) -> Result<(), Error> {
+    match listing.owner.clone().filter(|owner| owner != cluster_id) {
+        Some(stored) => Err(Error::OtherCluster { stored, current: cluster_id.to_owned() }),
+        None => Ok(()),
+    }
+}
+
+/// Looks for missing objects at an interval, and after every event that changes the destination.
+pub(super) fn check(attempt: &Attempt<'_>) -> anyhow::Result<()> {
+    let Attempt { coordinator, term, repository, .. } = attempt;
+    let settings = &coordinator.settings;
+    let mut backoff = Duration::ZERO;
+    loop {
+        let manual_ms = coordinator.published.last_manual_ms();
+        term.state().wants_check = false;
+        let claim = Claim::of(&term.state());
+        let listing = jindou_backup::check(repository, attempt)?;
+        check_owner(&listing, &attempt.cluster_id)?;
+        let (now_ms, ended) = (coordinator.now_ms(), Instant::now());
+        on_listing(&mut term.state(), claim, &listing, now_ms);
+        if listing.problems.is_empty() {
+            expire_loss(&mut term.state().status, settings.retention, now_ms);
+        }
+        attempt.clear_error();
+        // An unconfirmed archive is checked again soon, but less often if it stays so.
+        backoff = match claim.checkpoint_ms.is_some() && !term.state().is_timeline_intact {
+            true => (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX),
+            false => Duration::ZERO,
+        };
+        if !attempt.wait_until(|| {
+            let state = term.state();
+            let is_unconfirmed = state.checkpoint_ms.is_some() && !state.is_timeline_intact;
+            state.wants_check
+                || (is_unconfirmed && ended.elapsed() >= backoff)
+                || ended.elapsed() >= check_interval(settings)
+                || coordinator.published.last_manual_ms() != manual_ms
+        }) {
+            return Ok(());
+        }
+    }
+}
+
+fn on_listing(state: &mut State, claim: Claim, listing: &Listing, now_ms: u64) {
+    let latest_ms = listing.latest_ms.unwrap_or(0);
+    let status = &mut state.status;
+    let known = std::mem::replace(&mut status.integrity.damaged, damaged(&listing.problems));
+    let is_new = |id: &&String| !known.contains(id);
+    let new_id = status.integrity.damaged.iter().find(is_new);
+    let new = new_id.and_then(|id| listing.problems.iter().find(|each| writer(each) == id));
+    let is_behind = latest_ms < claim.restorable_ms;
+    if let Some(problem) = new {
+        report_loss(status, &describe(problem, &listing.problems), now_ms);
+    } else if is_behind {
+        report_loss(status, "the newest backup or archived changes have disappeared", now_ms);
+    }
+    status.backups = summarize(listing);
+    let newest_ms = status.backups.first().map_or(0, |backup| backup.time_ms);
+    status.last_success_ms = status.last_success_ms.max(newest_ms);
+    status.checked_ms = now_ms;
+
+    let checkpoint_ms = claim.checkpoint_ms.filter(|_| claim.timeline == state.timeline);
+    let is_reached = checkpoint_ms.map(|checkpoint_ms| latest_ms >= checkpoint_ms);
+    // A new problem may lie beyond that checkpoint.
+    state.is_timeline_intact = is_reached == Some(true) && new.is_none() && !is_behind;
+    state.restarts_archive |= is_reached == Some(false);
+    let archived_ms = state.checkpoint_ms.filter(|_| state.is_timeline_intact);
+    state.set_restorable(latest_ms.max(archived_ms.unwrap_or(0)));
+}
+
+/// An outage stops the restorable time. Any other failure means that a restore would fail too.
+pub(super) fn on_failure(state: &mut State, error: &anyhow::Error, now_ms: u64) {
+    use repository::Error::{Cancelled, Full, NotARepository, Unavailable};
+
+    state.is_timeline_intact = false;
+    let (cause, is_foreign) = match error.downcast_ref() {
+        Some(Error::Repository(cause)) => (Some(cause), false),
+        Some(Error::OtherCluster { .. }) => (None, true),
+        Some(_) | None => (error.downcast_ref(), false),
+    };
+    if !is_foreign && matches!(cause, None | Some(Unavailable { .. } | Full { .. } | Cancelled)) {
+        return;
+    }
+    let status = &mut state.status;
+    if status.restorable_ms > 0 && (is_foreign || matches!(cause, Some(NotARepository(_)))) {
+        report_loss(status, &error.root_cause().to_string(), now_ms);
+    }
+    (status.restorable_ms, status.backups) = (0, Vec::new());
+    state.restarts_archive = state.is_archiving;
+}
+
+/// Reads the whole destination at an interval, and continues where another coordinator stopped.
+pub(super) fn verify(attempt: &Attempt<'_>) -> anyhow::Result<()> {
+    let Attempt { coordinator, term, repository, .. } = attempt;
+    let settings = &coordinator.settings;
+    while attempt.wait_until(|| {
+        let now_ms = coordinator.now_ms();
+        let status = &mut term.state().status;
+        let last_ms = Some(status.integrity.verified_ms).filter(|time_ms| *time_ms > 0);
+        let is_ready =
+            !status.backups.is_empty() && is_due(last_ms, settings.verify_interval, now_ms);
+        if !is_ready {
+            status.verify_error.clear();
+        }
+        is_ready
+    }) {
+        repository.confirm()?;
+        let options = VerifyOptions {
+            rate_limit: settings.rate_max / VERIFY_RATE_DIVISOR,
+            resume_after: term.state().status.integrity.cursor.clone(),
+            ..VerifyOptions::default()
+        };
+        let report = jindou_backup::verify(repository, &options, attempt)?;
+        tracing::info!(bytes = report.bytes, problems = report.problems.len(), "backups verified");
+        if !report.problems.is_empty() {
+            let listed = jindou_backup::list(repository).unwrap_or_default().problems;
+            let recorded = damaged(&listed);
+            let is_missed = |each: &&Problem| !recorded.iter().any(|id| id == writer(each));
+            let latest_ms = report.latest_ms.unwrap_or(0);
+            let status = &mut term.state().status;
+            if let Some(problem) = report.problems.iter().find(is_missed) {
+                report_loss(status, &describe(problem, &report.problems), coordinator.now_ms());
+                status.integrity.restorable_ms_max = Some(latest_ms);
+                status.restorable_ms = status.restorable_ms.min(latest_ms);
+            }
+        }
+        let mut state = term.state();
+        state.wants_check |= !report.problems.is_empty();
+        state.status.integrity.verified_ms = coordinator.now_ms();
+        state.status.integrity.cursor.clear();
+    }
+    Ok(())
+}
+
+fn report_loss(status: &mut BackupStatus, error: &str, now_ms: u64) {
+    tracing::error!(error, "backup data lost");
+    status.integrity.loss = truncate(error);
+    status.integrity.loss_found_ms = now_ms;
+}
+
+fn expire_loss(status: &mut BackupStatus, retention: Duration, now_ms: u64) {
+    let integrity = &mut status.integrity;
+    let age = Duration::from_millis(now_ms.saturating_sub(integrity.loss_found_ms));
+    if age > retention.max(LOSS_SHOWN_MIN) {
+        (integrity.loss, integrity.loss_found_ms) = (String::new(), 0);
+    }
+}
+
+fn describe(problem: &Problem, all: &[Problem]) -> String {
+    format!("{}: {} (problems in total: {})", problem.object, problem.reason, all.len())
+}
+
+/// The ID of the backup or run that wrote an object.
+fn writer(problem: &Problem) -> &str {
+    problem.object.split('/').nth(1).unwrap_or(&problem.object)
+}
+
+/// The IDs of the newest backups and runs with a problem.
+fn damaged(problems: &[Problem]) -> Vec<String> {
+    let ids: BTreeSet<&str> = problems.iter().map(writer).collect();
+    ids.into_iter().rev().take(DAMAGED_MAX).map(String::from).collect()
+}
+
+/// The intact backups, newest first.
+fn summarize(listing: &Listing) -> Vec<BackupSummary> {
+    let mut next_ms = u64::MAX;
+    let summary = |backup: &BackupInfo| {
+        let time_ms = backup.finished_ms;
+        let started = listing.windows.iter().filter(|window| window.from_ms <= time_ms);
+        let until_ms = started.map(|window| window.to_ms).max().unwrap_or(0);
+        BackupSummary {
+            id: backup.id.clone(),
+            time_ms,
+            incremental: backup.parent.is_some(),
+            size: backup.stored_bytes,
+            restorable_until_ms: until_ms
+                .min(std::mem::replace(&mut next_ms, time_ms))
+                .max(time_ms),
+        }
+    };
+    let intact = listing.backups.iter().filter(|backup| !listing.unrestorable.contains(&backup.id));
+    intact.rev().take(LISTED_MAX).map(summary).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Applies a check that reaches `latest_ms` and misses an object of each of these runs.
+    fn checked(state: &mut State, latest_ms: u64, damaged: &[&str]) {
+        let problem =
+            |id| Problem { object: format!("data/{id}/archive.000001"), reason: "missing".into() };
+        let problems = damaged.iter().map(problem).collect();
+        let listing = Listing { latest_ms: Some(latest_ms), problems, ..Listing::default() };
+        on_listing(state, Claim::of(state), &listing, latest_ms + 1000);
+    }
+
+    /// An archive that has been confirmed, and has reached the time 20.
+    fn archiving() -> State {
+        let mut state = State::default();
+        state.on_archived(10, true);
+        assert_eq!(state.status.restorable_ms, 0, "nothing has been checked");
+        checked(&mut state, 10, &[]);
+        state.on_archived(20, true);
+        assert_eq!(times(&state), (20, 0));
+        state
+    }
+
+    fn times(state: &State) -> (u64, u64) {
+        (state.status.restorable_ms, state.status.integrity.loss_found_ms)
+    }
+
+    #[test]
+    fn archiving_past_a_loss_restores_nothing_until_a_check_confirms_it() {
+        for damaged in [&["a"][..], &[]] {
+            let mut state = archiving();
+            checked(&mut state, 5, damaged);
+            state.on_archived(30, true);
+            assert_eq!((times(&state), state.restarts_archive), ((5, 1005), true));
+            state.leave_timeline();
+            state.on_archived(40, true);
+            assert_eq!(times(&state), (5, 1005));
+            checked(&mut state, 40, damaged);
+            state.on_archived(50, true);
+            assert_eq!(times(&state), (50, 1005), "a known problem is not a new finding");
+        }
+    }
+
+    #[test]
+    fn check_confirms_neither_a_later_timeline_nor_one_with_a_new_problem() {
+        let mut state = archiving();
+        let claim = Claim::of(&state);
+        state.leave_timeline();
+        state.on_archived(30, true);
+        on_listing(&mut state, claim, &Listing { latest_ms: Some(20), ..Listing::default() }, 0);
+        assert_eq!(times(&state), (20, 0));
+
+        let mut state = archiving();
+        checked(&mut state, 20, &["a"]);
+        state.on_archived(30, true);
+        assert_eq!(times(&state), (20, 1020));
+    }
+
+    #[test]
+    fn inexact_checkpoint_is_an_error_and_not_restorable() {
+        let mut state = archiving();
+        state.on_archived(30, false);
+        checked(&mut state, 20, &[]);
+        assert_eq!((times(&state), state.restarts_archive), ((20, 0), false));
+        assert!(state.status.error().is_some());
+        state.on_archived(40, true);
+        assert_eq!((times(&state), state.status.error()), ((40, 0), None));
+    }
+
+    #[test]
+    fn unrecorded_finding_limits_the_restorable_time() {
+        let mut state = archiving();
+        state.status.integrity.restorable_ms_max = Some(7);
+        checked(&mut state, 20, &[]);
+        state.on_archived(30, true);
+        assert_eq!(times(&state), (7, 0));
+    }
+
+    #[test]
+    fn only_an_outage_keeps_the_restorable_time() {
+        use repository::Error::{NotARepository, Rejected, Unavailable, WrongKey};
+
+        let text = String::new;
+        let outage = Unavailable { operation: text(), reason: text() };
+        let cases: [(anyhow::Error, _); 6] = [
+            (Error::from(outage).into(), (20, 0)),
+            (WrongKey.into(), (0, 0)),
+            (Rejected { operation: text(), reason: text() }.into(), (0, 0)),
+            (anyhow::Error::from(NotARepository(text())).context("open"), (0, 99)),
+            (Error::from(NotARepository(text())).into(), (0, 99)),
+            (Error::OtherCluster { stored: text(), current: text() }.into(), (0, 99)),
+        ];
+        for (error, expected) in cases {
+            let mut state = archiving();
+            on_failure(&mut state, &error, 99);
+            state.on_archived(30, true);
+            assert_eq!(times(&state), expected, "{error:?}");
+        }
+    }
+}
