@@ -17,6 +17,8 @@ async function settingsAndBackups(page) {
   await settings.getByRole('row', { name: /^cluster\.nodeId .*\d/ }).waitFor();
   await open(page, 'Backups');
   await page.getByRole('region', { name: 'Backups' }).getByRole('cell', { name: 'full', exact: true }).first().waitFor();
+  await page.getByRole('heading', { name: /^Restorable up to .* GMT/ }).waitFor();
+  await page.getByText(/^jindou restore --from \S+ --at \d{4}-\S+[+-]\d\d:\d\d$/).waitFor();
   say('held: advice leads to the settings, which hide secrets; backups are listed');
 }
 

@@ -12,6 +12,7 @@ const day = new Intl.DateTimeFormat(locale, { month: 'short', day: 'numeric', ho
 const date = new Intl.DateTimeFormat(locale, { month: 'short', day: 'numeric' });
 const minute = new Intl.DateTimeFormat(locale, { hour: '2-digit', minute: '2-digit', hourCycle: 'h23' });
 const full = new Intl.DateTimeFormat(locale, { dateStyle: 'medium', timeStyle: 'medium', hourCycle: 'h23' });
+const zoned = new Intl.DateTimeFormat(locale, { year: 'numeric', month: 'short', day: 'numeric', hour: '2-digit', minute: '2-digit', second: '2-digit', hourCycle: 'h23', timeZoneName: 'shortOffset' });
 
 /** Stands where there is nothing to tell. */
 export const NONE = '–';
@@ -75,6 +76,14 @@ export function tick(ms: number, step: number): string {
 }
 
 export const fullMoment = (ms: Number): string => (ms ? full.format(ms) : NONE);
+export const zonedMoment = (ms: Number): string => (ms ? zoned.format(ms) : NONE);
+
+/** RFC 3339 with milliseconds, in the browser's time zone. */
+export function timestamp(ms: number): string {
+  const offset = -new Date(ms).getTimezoneOffset();
+  const hoursAndMinutes = new Date(Math.abs(offset) * 60_000).toISOString().slice(11, 16);
+  return new Date(ms + offset * 60_000).toISOString().replace('Z', `${offset < 0 ? '-' : '+'}${hoursAndMinutes}`);
+}
 
 /** Times of older routes are in ns, which come as text. */
 export const fromNs = (ns: string | number | undefined): number => Math.round(Number(ns ?? 0) / 1e6);
