@@ -132,7 +132,8 @@ def run(options: argparse.Namespace, folder: pathlib.Path) -> bool:
         incremental = measure("incremental", unlimited, folder, running.pids)
         limited, quiet, busy = measure_latency(running, folder)
     measure("verify", [options.program, "backup", "verify", "--from", str(backups)], folder, [])
-    restore = measure("restore", [options.program, "restore", "--from", str(backups), "--dir", restored], folder, [])
+    # The node below has the default ID.
+    restore = measure("restore", ["env", "WK_CLUSTER_NODEID=1001", options.program, "restore", "--from", str(backups), "--dir", restored], folder, [])
     began = time.monotonic()
     with launch.serving(launch.prepare(server, 1, {"WK_DATADIR": restored}), settle=0):
         print(f"\nThe restored node was ready after {time.monotonic() - began:.1f} s.")

@@ -11,6 +11,7 @@ pub mod import;
 mod reference;
 pub mod restore;
 mod secrets;
+pub mod service;
 
 use std::{ffi::OsString, path::PathBuf};
 
@@ -130,6 +131,7 @@ impl Cli {
             file: self.config.clone().filter(|path| !path.as_os_str().is_empty()),
             ignore_missing: self.ignore_missing_config,
             mode: self.mode.clone().filter(|mode| !mode.is_empty()),
+            directory: None,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 /// Properties of the machine and process.
@@ -23,18 +23,20 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Detects the properties of this machine.
-    pub fn read() -> Machine {
+    /// Detects the properties of this machine, for a node that runs in `directory` or the current one.
+    pub fn read(directory: Option<&Path>) -> Machine {
+        let directory =
+            directory.map_or_else(|| std::env::current_dir().unwrap_or_default(), Path::to_owned);
         Machine {
             home: std::env::var_os("HOME").filter(|home| !home.is_empty()).map(PathBuf::from),
-            directory: std::env::current_dir().unwrap_or_default(),
             cores: std::thread::available_parallelism().map_or(1, usize::from),
             memory: super::memory_limit::detect(|path| std::fs::read_to_string(path).ok()),
             addresses: addresses(),
-            external_ip: std::fs::read_to_string("external_ip.txt")
+            external_ip: std::fs::read_to_string(directory.join("external_ip.txt"))
                 .ok()
                 .map(|text| text.trim().to_owned())
                 .filter(|text| text.parse::<IpAddr>().is_ok()),
+            directory,
         }
     }
 
@@ -45,6 +47,12 @@ impl Machine {
         let own = || self.addresses.iter().filter(|(name, _)| is_own(name)).map(|(_, ip)| *ip);
         own().find(Ipv4Addr::is_private).or_else(|| own().next())
     }
+}
+
+/// The name or ID of the user that this process runs as.
+pub(crate) fn current_user() -> String {
+    let id = nix::unistd::geteuid();
+    nix::unistd::User::from_uid(id).ok().flatten().map_or(id.to_string(), |user| user.name)
 }
 
 fn addresses() -> Vec<(String, Ipv4Addr)> {
@@ -88,6 +96,6 @@ mod tests {
 
     #[test]
     fn detects_at_least_one_core() {
-        assert!(Machine::read().cores >= 1);
+        assert!(Machine::read(None).cores >= 1);
     }
 }

@@ -482,7 +482,7 @@ fn ignore_missing_does_not_ignore_invalid_files() {
     let sources = |name: &str, ignore_missing| Sources {
         file: Some(dir.path().join(name)),
         ignore_missing,
-        mode: None,
+        ..Sources::default()
     };
     let missing = load(&sources("none.yaml", true)).unwrap();
     assert!(missing.warnings[0].is_expected(), "{:?}", warnings_of(&missing));

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
 """Installs, upgrades and removes the Debian package on a clean Debian, and starts the node as its unit says.
+Then it follows the manual's backup pages there (backup.py).
 
     install.py FOLDER [PORT]     what `deploy/package/build.sh` has made, or only the package
 
@@ -22,6 +23,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, NoReturn
 
+import backup
 from machine import eventually, run
 
 GROUP = {"channel_id": "kept", "channel_type": 2}
@@ -126,7 +128,7 @@ def make_debian(root: pathlib.Path, package: pathlib.Path) -> None:
     mirrors = run("apt-get", "indextargets", "--format", "$(REPO_URI)", "Created-By: Packages", f"Codename: {suite}").split()
     # Without the hook it would have all of Perl.
     hook = "--hook-dir=/usr/share/mmdebstrap/hooks/maybe-merged-usr"
-    options = ["--variant=essential", "--include=adduser,ca-certificates", "--dpkgopt=force-unsafe-io", hook]
+    options = ["--variant=essential", "--include=adduser,ca-certificates,sudo", "--dpkgopt=force-unsafe-io", hook]
     made = subprocess.run(["mmdebstrap", *options, suite, root, *mirrors[:1]], check=False, capture_output=True, text=True)
     if made.returncode != 0:
         give_up(f"no clean Debian can be made here: {made.stderr.strip()}")
@@ -159,7 +161,9 @@ def main() -> int:
         control = parts / "DEBIAN/control"
         control.write_text(control.read_text().replace("\nArchitecture", "+next\nArchitecture"))
         run("dpkg-deb", "-Znone", "--build", parts, root / "new.deb")
-        install(Machine(root, port))
+        machine = Machine(root, port)
+        install(machine)
+        backup.check(machine)
     return 0
 
 

@@ -11,6 +11,8 @@ use std::{
 
 use jindou_core::util::secret::trim_newline;
 
+use crate::config::current_user;
+
 /// Turns the name of a variable into the name of its file variable.
 pub(in crate::config) const SUFFIX: &str = "_FILE";
 /// Enough for thousands of manager users.
@@ -30,6 +32,9 @@ pub struct SecretError {
 pub(in crate::config) enum Fault {
     #[error("cannot read the file: {0}")]
     Unreadable(String),
+    /// An absolute path that gives this error is not a misplaced secret.
+    #[error("user {user} has no permission to read {path}")]
+    Denied { user: String, path: String },
     #[error("the file is larger than 1 MiB")]
     TooLarge,
     #[error("the file is empty")]
@@ -56,7 +61,12 @@ impl Fault {
 
 /// Returns the contents without a byte order mark or trailing line endings.
 pub(super) fn read(path: &Path) -> Result<String, Fault> {
-    let unreadable = |error: io::Error| Fault::Unreadable(error.to_string());
+    let unreadable = |error: io::Error| {
+        if error.kind() == io::ErrorKind::PermissionDenied && path.is_absolute() {
+            return Fault::Denied { user: current_user(), path: path.display().to_string() };
+        }
+        Fault::Unreadable(error.to_string())
+    };
     let mut file = File::open(path).map_err(unreadable)?.take(SIZE_MAX + 1);
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes).map_err(unreadable)?;

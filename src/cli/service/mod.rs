@@ -1,0 +1,231 @@
+//! Runs administrative commands with the settings and the user of the installed service
+//! (docs/operate/installation.md#commands-use-the-services-settings).
+//!
+//! It reads the unit's files and does not need systemd, so any installation can describe its node
+//! by placing a `jindou.service` in one of [`UNIT_DIRS`].
+
+mod account;
+mod unit;
+
+use std::{
+    collections::BTreeMap,
+    env,
+    ffi::OsString,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use anyhow::Context as _;
+use clap::Parser as _;
+use nix::unistd::geteuid;
+
+use self::{account::Account, unit::Unit};
+use super::{Cli, Command, backup::BackupCommand};
+use crate::config::{self, Sources, current_user};
+
+const UNIT: &str = "jindou.service";
+/// In order of precedence.
+const UNIT_DIRS: [&str; 5] = [
+    "/etc/systemd/system",
+    "/run/systemd/system",
+    "/usr/local/lib/systemd/system",
+    "/usr/lib/systemd/system",
+    "/lib/systemd/system",
+];
+const ROOT_DIR: &str = "WK_ROOTDIR";
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read the service's settings in {} as user {}", .path.display(), current_user())]
+struct Unreadable {
+    path: PathBuf,
+    source: io::Error,
+}
+
+/// The installed service, for a command that is meant for it.
+pub struct Service {
+    variables: unit::Variables,
+    sources: Sources,
+    account: Account,
+}
+
+impl Service {
+    /// Returns the service, unless there is none or the command has settings of its own.
+    ///
+    /// # Errors
+    /// The service's files are invalid, or a restore cannot read them.
+    pub fn find(cli: &Cli) -> anyhow::Result<Option<Self>> {
+        let (own, root_dir) = (cli.sources(), env::var_os(ROOT_DIR).filter(|dir| !dir.is_empty()));
+        // `--config=` selects no file, and so no service.
+        if !reads_settings(cli) || cli.config != own.file {
+            return Ok(None);
+        }
+        let has_own_settings = own.file.is_some() || root_dir.is_some();
+        let unit = match read_unit() {
+            Ok(Some(unit)) => unit,
+            Ok(None) => return Ok(None),
+            Err(error) if geteuid().is_root() && !has_own_settings => return Err(error.into()),
+            Err(_) if has_own_settings => return Ok(None),
+            // It would succeed, in the wrong directory and with the wrong node ID.
+            Err(error) if matches!(&cli.command, Some(Command::Restore(_))) => {
+                return Err(error).context("use sudo, or --config= to restore another node");
+            }
+            Err(error) => {
+                eprintln!("note: {error}; using the defaults. Run the command with sudo");
+                return Ok(None);
+            }
+        };
+        let command = unit.command();
+        let Some(program) = command.first() else { return Ok(None) };
+        let mut sources = match Cli::try_parse_from(&command) {
+            Ok(service) => service.sources(),
+            Err(_) if has_own_settings => return Ok(None),
+            Err(error) => anyhow::bail!("ExecStart of {UNIT} is invalid: {}", error.kind()),
+        };
+        let account = Account::of(&unit);
+        let directory = match unit.directory.as_deref().map(|dir| dir.trim_start_matches('-')) {
+            Some("~") => account.as_ref().map(Account::home).unwrap_or_default(),
+            directory => PathBuf::from(directory.unwrap_or("/")),
+        };
+        sources.file = sources.file.map(|file| directory.join(file));
+
+        let is_selected = match &own.file {
+            Some(file) => sources.file.as_ref().is_some_and(|its| is_same(file, its)),
+            None => env::current_exe().is_ok_and(|own| is_same(&own, program.as_ref())),
+        };
+        let root_dirs = root_dir.zip(unit.variables.get(ROOT_DIR));
+        if !is_selected || root_dirs.is_some_and(|(own, its)| !is_same(own.as_ref(), its.as_ref()))
+        {
+            if !has_own_settings {
+                eprintln!("note: not using the settings of {UNIT}, which runs {program}");
+            }
+            return Ok(None);
+        }
+        sources.ignore_missing |= own.ignore_missing;
+        sources.mode = own.mode.or(sources.mode);
+        sources.directory = Some(directory);
+        let account = account.with_context(|| format!("{UNIT} is invalid"))?;
+        Ok(Some(Self { variables: unit.variables, sources, account }))
+    }
+
+    /// The variables to set before [`Self::run`]: the service's home directory, and those of its
+    /// variables that the caller has not set, either directly or through `NAME_FILE`.
+    pub fn variables(&self) -> Vec<(&str, OsString)> {
+        let mut variables = vec![("HOME", self.account.home().into())];
+        for (name, value) in &self.variables {
+            let plain = name.strip_suffix("_FILE").unwrap_or(name);
+            let is_set = env::var_os(plain).or(env::var_os(format!("{plain}_FILE"))).is_some();
+            if is_set && name != "HOME" {
+                continue;
+            }
+            let is_path = plain != name && !value.is_empty();
+            let directory = self.sources.directory.as_ref().filter(|_| is_path);
+            variables.push((name, directory.map_or(value.into(), |dir| dir.join(value).into())));
+        }
+        variables
+    }
+
+    /// Runs the command, as the service's user if root started it. Errors name the user.
+    ///
+    /// # Errors
+    /// The user cannot be changed, or the command failed.
+    pub fn run(
+        &self,
+        cli: &Cli,
+        command: impl FnOnce(&Sources) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let is_config = matches!(cli.command, Some(Command::Config { .. }));
+        if geteuid().is_root() && self.prepare_directory(cli) {
+            // `config` must fail on a file that the node cannot read.
+            self.account.switch(!is_config)?;
+        }
+        let context = || format!("as user {}, with the settings of {UNIT}", current_user());
+        if is_config {
+            eprintln!("note: running {}", context());
+        }
+        command(&self.sources).with_context(context)
+    }
+
+    /// Gives a new data or backup directory to the service's user. Returns false if the command
+    /// works in somebody else's directory, where it must remain root.
+    fn prepare_directory(&self, cli: &Cli) -> bool {
+        // The command reports invalid settings.
+        let config = || config::load(&self.sources).ok();
+        let data_dir = |dir: &Option<PathBuf>| dir.clone().or_else(|| Some(config()?.data_dir));
+        let destination = |destination: &Option<String>| {
+            let destination =
+                destination.clone().or_else(|| Some(config()?.backup.repository.destination));
+            destination.filter(|text| !text.is_empty() && !text.contains("://")).map(PathBuf::from)
+        };
+        let (dir, creates) = match &cli.command {
+            Some(Command::Restore(args)) => (data_dir(&args.dir), true),
+            Some(Command::Data(args)) => (data_dir(&args.dir), false),
+            Some(Command::Backup(args)) => match &args.command {
+                BackupCommand::Create(create) => (destination(&create.to), true),
+                BackupCommand::List { from, .. }
+                | BackupCommand::Check { from, .. }
+                | BackupCommand::Verify { from, .. }
+                | BackupCommand::Prune { from, .. } => (destination(from), false),
+            },
+            _ => (None, false),
+        };
+        let Some(dir) = dir.filter(|dir| !self.account.controls(dir)) else { return true };
+        let is_restore = matches!(cli.command, Some(Command::Restore(_)));
+        if creates && (!dir.exists() || is_restore && is_empty_volume(&dir)) {
+            // If this fails, as on NFS with root_squash, the user may still have access.
+            let _ = self.account.give(&dir);
+            return true;
+        }
+        is_restore
+    }
+}
+
+fn reads_settings(cli: &Cli) -> bool {
+    match &cli.command {
+        Some(Command::Config { example }) => !example,
+        Some(Command::Cluster(args)) => args.server.is_none(),
+        Some(Command::Backup(_) | Command::Restore(_) | Command::Data(_)) => true,
+        Some(Command::Stop | Command::Import(_) | Command::Bench { .. }) | None => false,
+    }
+}
+
+/// Reads the unit, its drop-ins and its environment files.
+fn read_unit() -> Result<Option<Unit>, Unreadable> {
+    // A masked unit is a link to /dev/null.
+    let mut paths = UNIT_DIRS.iter().map(|dir| Path::new(dir).join(UNIT));
+    let Some(path) = paths.find(|path| path.is_file()) else { return Ok(None) };
+    let mut drop_ins = BTreeMap::new();
+    for dir in UNIT_DIRS.iter().rev() {
+        let entries = fs::read_dir(format!("{dir}/{UNIT}.d")).into_iter().flatten().flatten();
+        let entries = entries.filter(|entry| entry.path().extension() == Some("conf".as_ref()));
+        drop_ins.extend(entries.map(|entry| (entry.file_name(), entry.path())));
+    }
+    let read = |path: PathBuf| match fs::read(&path) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Err(source) => Err(Unreadable { path, source }),
+    };
+    let mut unit = Unit::default();
+    for path in std::iter::once(path).chain(drop_ins.into_values()) {
+        unit.apply(&read(path)?);
+    }
+    for name in unit.environment_files.clone() {
+        let optional = name.strip_prefix('-');
+        match read(optional.unwrap_or(&name).into()) {
+            Err(error) if optional.is_some() && error.source.kind() == io::ErrorKind::NotFound => {}
+            text => unit.apply_environment(&text?),
+        }
+    }
+    Ok(Some(unit))
+}
+
+/// Whether two paths, which need not exist, name the same file.
+fn is_same(a: &Path, b: &Path) -> bool {
+    let resolve = |path: &Path| path.canonicalize().or_else(|_| std::path::absolute(path)).ok();
+    resolve(a) == resolve(b)
+}
+
+fn is_empty_volume(dir: &Path) -> bool {
+    let is_ignored = |entry: io::Result<fs::DirEntry>| {
+        entry.is_ok_and(|entry| entry.file_name() == "lost+found")
+    };
+    fs::read_dir(dir).is_ok_and(|mut entries| entries.all(is_ignored))
+}
