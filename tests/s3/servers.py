@@ -1,13 +1,17 @@
-"""Runs SeaweedFS and Jindou on loopback ports."""
+"""Runs SeaweedFS, MinIO and Jindou on loopback ports."""
 
 import base64
 import contextlib
+import hashlib
+import hmac
 import http.client
 import json
 import os
+import re
 import socket
 import subprocess
 import time
+import urllib.parse
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -19,9 +23,9 @@ MANAGER_TOKEN = "s3-test-manager-token"
 CHANNEL = {"channel_id": "group", "channel_type": 2}
 
 
-def request(port: int, method: str, path: str, body: bytes | None = None) -> bytes:
+def request(port: int, method: str, path: str, body: bytes | None = None, headers: dict[str, str] | None = None) -> bytes:
     with contextlib.closing(http.client.HTTPConnection(HOST, port, timeout=TIMEOUT_S)) as connection:
-        connection.request(method, path, body, {"token": MANAGER_TOKEN, "Accept": "application/json"})
+        connection.request(method, path, body, headers or {"token": MANAGER_TOKEN, "Accept": "application/json"})
         response = connection.getresponse()
         if response.status >= 300:
             raise OSError(f"{method} {path}: {response.status} {response.read()!r}")
@@ -70,7 +74,7 @@ class SeaweedFS:
     def __init__(self, binary: Path, directory: Path, port: int) -> None:
         self.binary, self.directory, self.port_range = binary, directory, range(port, port + len(self.LISTENERS))
         self.ports = dict(zip(self.LISTENERS, self.port_range, strict=True))
-        self.http, self.https = f"http://{HOST}:{self.ports['s3.port']}", f"https://{HOST}:{self.ports['s3.port.https']}"
+        self.http, self.endpoint = f"http://{HOST}:{self.ports['s3.port']}", f"https://{HOST}:{self.ports['s3.port.https']}"
         self.ca_file = directory / "ca.pem"
         directory.mkdir()
         identity = {"name": "test", "credentials": [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]}
@@ -97,6 +101,47 @@ class SeaweedFS:
     def keys(self, folder: str) -> list[str]:
         entries = json.loads(self.file("GET", f"{folder}/"))["Entries"]
         return [entry["FullPath"].removeprefix(f"/buckets/{BUCKET}/") for entry in entries]
+
+
+class MinIO:
+    """An S3 server without TLS, with object lock, quotas and temporary credentials."""
+
+    ca_file = None
+
+    def __init__(self, binary: Path, directory: Path, port: int) -> None:
+        self.binary, self.directory, self.port = binary, directory, port
+        self.http = self.endpoint = f"http://{HOST}:{port}"
+        directory.mkdir()
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[subprocess.Popen[bytes]]:
+        env = {"HOME": str(self.directory), "MINIO_ROOT_USER": ACCESS_KEY, "MINIO_ROOT_PASSWORD": SECRET_KEY}
+        env |= {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off"}
+        command = [str(self.binary), "server", "data", "--address", f"{HOST}:{self.port}"]
+        with process(command, self.directory, env, range(self.port, self.port + 1)) as child:
+            wait_until("the bucket", lambda: self.call("PUT", f"/{BUCKET}") == b"")
+            self.file("PUT", "foreign/photo", b"photo")
+            yield child
+
+    def call(self, method: str, path: str, body: bytes = b"", headers: dict[str, str] | None = None, service: str = "s3") -> bytes:
+        """Sends a request with Signature Version 4."""
+        now, digest = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), hashlib.sha256(body).hexdigest()
+        headers = {"host": f"{HOST}:{self.port}", "x-amz-content-sha256": digest, "x-amz-date": now} | (headers or {})
+        headers["content-md5"] = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
+        url, names, scope = urllib.parse.urlsplit(path), sorted(headers), f"{now[:8]}/us-east-1/{service}/aws4_request"
+        query = urllib.parse.urlencode(sorted(urllib.parse.parse_qsl(url.query, keep_blank_values=True)))
+        canonical = "\n".join([method, url.path, query, *(f"{name}:{headers[name]}" for name in names), "", ";".join(names), digest])
+        key = f"AWS4{SECRET_KEY}".encode()
+        for part in (*scope.split("/"), f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}"):
+            key = hmac.digest(key, part.encode(), "sha256")
+        signature = f"AWS4-HMAC-SHA256 Credential={ACCESS_KEY}/{scope}, SignedHeaders={';'.join(names)}, Signature={key.hex()}"
+        return request(self.port, method, path, body, headers | {"authorization": signature})
+
+    def file(self, method: str, key: str, body: bytes | None = None) -> bytes:
+        return self.call(method, f"/{BUCKET}/{key}", body or b"")
+
+    def keys(self, folder: str) -> list[str]:
+        return re.findall("<Key>(.*?)</Key>", self.call("GET", f"/{BUCKET}?prefix={folder}/").decode())
 
 
 class Node:
