@@ -8,6 +8,8 @@ pub struct ClusterStats {
     /// The peers that this node should have links to, by ascending ID.
     pub peers: Vec<PeerStats>,
     pub groups: GroupStats,
+    /// How far this node's clock is ahead of the majority's.
+    pub clock_skew_ms: i64,
 }
 
 /// Statistics for all shards' links to one peer. Traffic covers inbound and outbound links since it

@@ -48,9 +48,13 @@ fn assert_readyz(stats: ClusterStats, status: u16, texts: &[&str]) {
     }
 }
 
+fn cluster(peers: Vec<PeerStats>, groups: GroupStats) -> ClusterStats {
+    ClusterStats { peers, groups, clock_skew_ms: 0 }
+}
+
 #[test]
 fn healthy_cluster_is_ready() {
-    let stats = ClusterStats { peers: vec![peer(2, true), peer(3, true)], groups: groups() };
+    let stats = cluster(vec![peer(2, true), peer(3, true)], groups());
     assert_readyz(
         stats,
         200,
@@ -68,7 +72,7 @@ fn unreachable_and_rejecting_peers_are_listed() {
     rejecting.rejection = Some("not a member".to_owned());
     let peers = vec![peer(2, false), rejecting, peer(4, true)];
     assert_readyz(
-        ClusterStats { peers, groups: groups() },
+        cluster(peers, groups()),
         200,
         &[
             r#""name":"peers","ok":false,"detail":"1 of 3 peers are reachable; "#,
@@ -81,11 +85,11 @@ fn unreachable_and_rejecting_peers_are_listed() {
 #[test]
 fn under_replicated_groups_are_listed_up_to_limit() {
     let short = |raft_groups: &[u16]| ClusterStats {
-        peers: Vec::new(),
         groups: GroupStats {
             under_replicated: raft_groups.iter().copied().map(RaftGroupId).collect(),
             ..groups()
         },
+        ..ClusterStats::default()
     };
     assert_readyz(
         short(&[4, u16::MAX]),
@@ -97,14 +101,14 @@ fn under_replicated_groups_are_listed_up_to_limit() {
 
 #[test]
 fn only_a_failed_replica_makes_the_node_unready() {
-    let with = |groups| ClusterStats { peers: vec![peer(2, true)], groups };
+    let with = |groups| cluster(vec![peer(2, true)], groups);
     let non_voting = with(GroupStats { non_voting: 2, ..groups() });
     assert_readyz(non_voting, 200, &["; 2 local replicas started empty and may not vote yet\""]);
     let failed = with(GroupStats { failed: 1, ..groups() });
     assert_readyz(failed, 503, &["; 1 local replicas have stopped; see the log\""]);
     let behind = PeerStats { lag: Some(70), ..peer(2, true) };
     let groups = GroupStats { lag_max: 70, ..groups() };
-    let late = ClusterStats { peers: vec![behind], groups };
+    let late = cluster(vec![behind], groups);
     assert_readyz(late, 200, &["; the slowest follower on node 2 lags by 70 entries\""]);
 }
 

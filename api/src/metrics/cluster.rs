@@ -1,4 +1,4 @@
-//! Cluster metrics: peer links and local Raft groups.
+//! Cluster metrics: peer links, local Raft groups and clock skew.
 
 use prometheus::Opts;
 
@@ -113,7 +113,9 @@ pub(super) fn put(page: &Scrape, stats: &ClusterStats) -> prometheus::Result<()>
     for (name, kind, value, help) in GROUPS {
         page.put(Opts::new(*name, *help), *kind, value(&stats.groups))?;
     }
-    Ok(())
+    let help = "How far this node's clock is ahead of the majority's; negative if it is behind.";
+    let skew_s = stats.clock_skew_ms as f64 / 1_000.0;
+    page.put_float(Opts::new("jindou_clock_skew_seconds", help), Gauge, skew_s)
 }
 
 fn seconds(us: u64) -> f64 {

@@ -7,7 +7,7 @@ use std::{env, fmt::Write as _, fs};
 use jindou_core::request::ShardMetrics;
 
 use super::{render, tests::peer};
-use crate::{ApiSettings, ClusterStats, GroupStats, IoStats, ProcessStats};
+use crate::{ApiSettings, ClusterStats, IoStats, ProcessStats};
 
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
 const HEADER: &str = "# Metrics
@@ -61,7 +61,7 @@ fn row(family: &str) -> (&'static str, String) {
 fn generate() -> String {
     // With one shard and one connected peer, every metric has a series.
     let (shards, io) = ([ShardMetrics::default()], [IoStats::default()]);
-    let cluster = ClusterStats { peers: vec![peer(2, true)], groups: GroupStats::default() };
+    let cluster = ClusterStats { peers: vec![peer(2, true)], ..ClusterStats::default() };
     let scrape =
         render(&shards, &cluster, &io, &ProcessStats::default(), None, &ApiSettings::default());
     let scrape = String::from_utf8(scrape.unwrap()).unwrap();

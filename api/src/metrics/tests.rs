@@ -112,13 +112,15 @@ fn peer_and_group_metrics_are_exported() {
         elections: 8,
         ..GroupStats::default()
     };
-    let stats = ClusterStats { peers: vec![peer(2, true), peer(3, false)], groups };
+    let peers = vec![peer(2, true), peer(3, false)];
+    let stats = ClusterStats { peers, groups, clock_skew_ms: -2_500 };
     let fixture = Fixture::configured(
         |_, _| Reply::Metrics(Box::default()),
         |node, _| node.cluster_stats = Ok(stats),
     );
     let page = status_and_body(&fixture.call_manager("GET", "/metrics")).1;
     for line in [
+        "jindou_clock_skew_seconds -2.5",
         "# TYPE jindou_peer_up gauge",
         r#"jindou_peer_up{node="2"} 1"#,
         r#"jindou_peer_up{node="3"} 0"#,

@@ -161,9 +161,10 @@ impl Handler {
             },
             ControlRequest::ClusterTime { medians } => {
                 let has_age_limit = self.client.metadata().read(|metadata| metadata.has_age_limit);
-                let time = |(lower_ms, upper_ms)| ClusterTime::Medians {
+                let time = |(lower_ms, upper_ms, limit_ms)| ClusterTime::Medians {
                     lower_ms,
                     upper_ms,
+                    limit_ms,
                     has_age_limit,
                 };
                 self.client.host().set_cluster_time(medians.map_or(ClusterTime::Local, time));

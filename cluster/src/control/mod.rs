@@ -84,12 +84,13 @@ use crate::Runtime;
 
 pub use self::{
     bootstrap::negotiation::Introduction,
+    clock_sampler::SharedClocks,
     error::{ControlError, HostError},
     host::{Host, Settings},
     log_line::LogLine,
     quorum_status::{Voters, describe_quorum_loss},
     reconcile::cluster_view::{ClusterView, NodeReport},
-    recovery::{disk_rollback::DiskPositions, from_backup},
+    recovery::{content_epoch::UNKNOWN_SEQ_GAP, disk_rollback::DiskPositions, from_backup},
 };
 
 /// Control-plane state shared by all shards of a node.
@@ -99,13 +100,16 @@ pub struct ControlShared {
     pub settings: Settings,
     /// The cluster metadata.
     pub metadata: SharedMetadata,
+    /// The members' clocks.
+    pub clocks: SharedClocks,
     bootstrap: BootstrapState,
 }
 
 impl ControlShared {
     /// Creates the state of a starting node.
     pub fn new(settings: Settings) -> Self {
-        Self { settings, metadata: SharedMetadata::default(), bootstrap: BootstrapState::default() }
+        let (metadata, clocks, bootstrap) = Default::default();
+        Self { settings, metadata, clocks, bootstrap }
     }
 
     /// Records that a cluster member dialled this empty node as a peer, which means that this node
@@ -215,9 +219,14 @@ impl Control {
         Box::pin(verify::request(&self.client, raft_group))
     }
 
-    /// Raises this node's content epoch. The next write of the node record persists it.
-    pub fn raise_content_epoch(&self, reason: &'static str) {
-        content_epoch::raise(&self.client, reason);
+    /// Raises the cluster's content epoch past what the other side of a history fork has issued.
+    ///
+    /// # Errors
+    /// The metadata group has no quorum.
+    pub async fn discard_fork(&self) -> Result<(), ControlError> {
+        let reason = "one side of a history fork is discarded";
+        content_epoch::raise(&self.client, content_epoch::FORK_SEQ_GAP, reason);
+        content_epoch::store(&self.client).await
     }
 
     /// The operator vouches that this node's copied data directory is current.
@@ -252,6 +261,11 @@ impl Control {
     /// The configuration.
     pub fn settings(&self) -> &Settings {
         self.client.settings()
+    }
+
+    /// The members' clocks.
+    pub fn clocks(&self) -> &SharedClocks {
+        &self.client.shared().clocks
     }
 
     /// The cluster metadata.

@@ -1,5 +1,5 @@
-//! The time that the nodes agree on, so that one wrong clock removes no message early
-//! (docs/operate/retention.md#clocks).
+//! The time that the nodes agree on, so that one wrong clock neither misdates an entry nor removes a
+//! message early (docs/operate/retention.md#clocks).
 //!
 //! A node's wall clock is represented by its offset from this node's monotonic clock. A jump of the
 //! local wall clock therefore changes nothing.
@@ -25,6 +25,8 @@ pub enum ClusterTime {
     Medians {
         lower_ms: i64,
         upper_ms: i64,
+        /// `upper_ms` plus the sampling error, which no correct clock exceeds.
+        limit_ms: i64,
         /// Whether [`AGE_LIMIT_KEY`] exists.
         has_age_limit: bool,
     },
@@ -65,14 +67,16 @@ impl ClusterClock {
         }
     }
 
-    /// The Unix time in ms for new entries: the local clock, unless it is behind the others.
+    /// The Unix time in ms for new entries: the local clock, unless the others outvote it.
     /// Either of two clocks may be wrong, so the later wins only if backdating would lose messages.
     pub(crate) fn timestamp_ms(&self, now: Now, expire_on: bool) -> i64 {
-        let Some(ClusterTime::Medians { lower_ms, upper_ms, has_age_limit }) = self.time else {
+        let Some(ClusterTime::Medians { lower_ms, upper_ms, limit_ms, has_age_limit }) = self.time
+        else {
             return now.unix_ms;
         };
         let offset_ms = if has_age_limit || expire_on { upper_ms } else { lower_ms };
-        now.clock_ms().saturating_add(offset_ms).max(now.unix_ms)
+        let local_ms = now.unix_ms.min(now.clock_ms().saturating_add(limit_ms));
+        now.clock_ms().saturating_add(offset_ms).max(local_ms)
     }
 }
 
@@ -85,18 +89,24 @@ mod tests {
     }
 
     fn agreed(offset_ms: i64) -> ClusterTime {
-        ClusterTime::Medians { lower_ms: offset_ms, upper_ms: offset_ms, has_age_limit: false }
+        ClusterTime::Medians {
+            lower_ms: offset_ms,
+            upper_ms: offset_ms,
+            limit_ms: offset_ms + 3,
+            has_age_limit: false,
+        }
     }
 
     #[test]
-    fn local_jump_neither_ages_nor_backdates() {
+    fn local_jump_neither_ages_nor_misdates() {
         let mut clock = ClusterClock::default();
         clock.set(ClusterTime::Unknown, at(50_000, 0));
         assert_eq!(clock.quorum_ms(at(50_000, 0)), 0);
         clock.set(agreed(50_000), at(50_000, 0));
         clock.set(ClusterTime::Unknown, at(50_000, 0));
         assert_eq!(clock.quorum_ms(at(i64::MAX, 7)), 50_007);
-        assert_eq!(clock.timestamp_ms(at(0, 7), false), 50_007);
+        let timestamps = [0, 50_009, i64::MAX].map(|ms| clock.timestamp_ms(at(ms, 7), false));
+        assert_eq!(timestamps, [50_007, 50_009, 50_010]);
     }
 
     #[test]
@@ -105,7 +115,8 @@ mod tests {
             [(false, false, 5), (true, false, 90_000), (false, true, 90_000)]
         {
             let mut clock = ClusterClock::default();
-            let time = ClusterTime::Medians { lower_ms: 5, upper_ms: 90_000, has_age_limit };
+            let (upper_ms, limit_ms) = (90_000, 90_003);
+            let time = ClusterTime::Medians { lower_ms: 5, upper_ms, limit_ms, has_age_limit };
             clock.set(time, at(5, 0));
             assert_eq!(clock.timestamp_ms(at(5, 0), expire_on), expected_ms);
         }

@@ -49,6 +49,7 @@ impl ClusterAdmin {
         ] {
             *slots *= u64::from(host.layout.slots_per_group());
         }
+        metrics.clock_skew_ms = self.control.clocks().skew_ms(host.handle.now()).unwrap_or(0);
         metrics.groups.address = settings.addr.clone().unwrap_or_default();
         metrics.groups.leaderless = count(host.health.unserved().len());
         Ok(metrics)
@@ -177,7 +178,7 @@ fn sum(shards: &[ShardClusterMetrics]) -> ClusterStats {
     let is_up = |up_count| up_count == shards.len();
     let peers = peers.into_values();
     let peers = peers.map(|(up_count, peer)| PeerStats { is_up: is_up(up_count), ..peer });
-    ClusterStats { peers: peers.collect(), groups: all }
+    ClusterStats { peers: peers.collect(), groups: all, clock_skew_ms: 0 }
 }
 
 fn empty_peer_metrics(node: NodeId, address: &str) -> PeerStats {

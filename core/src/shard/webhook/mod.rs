@@ -447,7 +447,8 @@ impl Webhook {
             return ctx.warn(Warning::new("failed to read webhook events").raft_group(raft_group));
         };
         let (subscribed, size_max) = (has_subscribers(ctx), ctx.settings.webhook_queue_size_max);
-        let oldest_ms = ctx.now.unix_ms.saturating_sub(ctx.settings.webhook_retention_ms);
+        let now_ms = ctx.clock.quorum_ms(ctx.now);
+        let oldest_ms = now_ms.saturating_sub(ctx.settings.webhook_retention_ms);
         let head = state.webhook_queue();
         let should_drop = |stored: &&QueuedWebhook| {
             let left = head.total.saturating_sub(stored.total);

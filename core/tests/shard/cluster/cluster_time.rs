@@ -22,8 +22,8 @@ fn slow_leader_waits_for_the_time_and_does_not_backdate() {
     nodes.advance(300);
     assert!(nodes.receive(ann).0.is_empty() && nodes.take_reply(token).is_none());
 
-    let time =
-        ClusterTime::Medians { lower_ms: OFFSET_MS, upper_ms: OFFSET_MS, has_age_limit: false };
+    let (lower_ms, upper_ms, limit_ms) = (OFFSET_MS, OFFSET_MS, OFFSET_MS);
+    let time = ClusterTime::Medians { lower_ms, upper_ms, limit_ms, has_age_limit: false };
     nodes.event(leader, 0, Event::ClusterTime(time));
     nodes.advance(300);
     assert!(matches!(nodes.take_reply(token), Some(Reply::Messages(_))));

@@ -2,7 +2,9 @@
 
 use crate::world::World;
 use jindou_core::{
+    effect::Event,
     model::{
+        cluster_time::ClusterTime,
         id::{ChannelId, person_channel},
         row::UnreadRange,
         webhook_event::{Dispatch, WebhookEvent, webhook_flag},
@@ -215,6 +217,25 @@ fn size_and_age_limits_drop_oldest_events() {
         "{:?}",
         old.warnings
     );
+}
+
+#[test]
+fn clock_that_is_ahead_of_the_majority_expires_no_event() {
+    let mut world = world(|settings| {
+        (settings.webhook_flags, settings.status_webhook_on) = (webhook_flag::STORED, false);
+        settings.webhook_retention_ms = 60_000;
+    });
+    let offset_ms = world.now.unix_ms - world.now.mono_ms.cast_signed();
+    let (lower_ms, upper_ms, limit_ms) = (offset_ms, offset_ms, offset_ms);
+    let time = ClusterTime::Medians { lower_ms, upper_ms, limit_ms, has_age_limit: false };
+    world.broadcast(0, || Event::ClusterTime(time));
+    let ann = world.connect("ann");
+    world.send_wait(ann, "bob", 1, "1");
+    world.now.unix_ms += 3 * 86_400_000;
+    world.advance(50_000);
+    assert_eq!(world.store().webhooks().len(), 1);
+    world.advance(50_000);
+    assert!(world.store().webhooks().is_empty());
 }
 
 #[test]
