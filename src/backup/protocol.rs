@@ -4,7 +4,7 @@
 //! and a chunk of that body. Groups are numbered as in [`jindou_cluster::GroupId`].
 
 use bytes::{Buf as _, Bytes};
-use jindou_backup::{ClusterInfo, MAX_PAGE_BYTES, SourceError};
+use jindou_backup::{ClusterInfo, MAX_PAGE_BYTES, SourceError, Trust};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// Precedes a request in a control message. A release without backups rejects it with a JSON object.
@@ -65,8 +65,10 @@ pub(crate) struct Description {
     pub(crate) cluster_id: u64,
     pub(crate) info: ClusterInfo,
     pub(crate) members: Vec<Member>,
-    /// The contact node's clock.
+    /// The time of the nodes' clocks.
     pub(crate) unix_ms: u64,
+    /// `None` from release 0.3.0, which reports the contact node's own clock.
+    pub(crate) trust: Option<Trust>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

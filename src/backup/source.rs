@@ -1,12 +1,18 @@
 //! Routes the engine's reads to replicas. The engine retries, so each replica is tried only once.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
-use jindou_backup::{ClusterInfo, Snapshot, Source, SourceError, now_ms};
+use jindou_backup::{ClusterInfo, Snapshot, Source, SourceError, Time, Trust, now_ms};
 use jindou_cluster::GroupId;
 
 use super::protocol::{self, Description, Leader, Operation, Read, Request, from_json};
+
+/// How long a reading of the cluster's time is carried forward before the next is requested.
+const READING_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// A blocking connection to the contact node.
 pub trait Transport: Sync {
@@ -28,8 +34,27 @@ struct Known {
     cluster_id: u64,
     /// By group; may be stale.
     leaders: Vec<Option<Leader>>,
-    /// How far the cluster's clock is ahead of the coordinator's.
-    clock_offset_ms: i64,
+    reading: Option<Reading>,
+}
+
+/// The cluster's time at some point during a request.
+#[derive(Clone, Copy)]
+struct Reading {
+    time: Time,
+    sent: Instant,
+    received: Instant,
+}
+
+impl Reading {
+    /// The local clock, corrected by any difference that the round trip cannot explain.
+    fn now(&self) -> Time {
+        let since = |instant: Instant| {
+            self.time.ms.saturating_add(instant.elapsed().as_millis().try_into().unwrap_or(0))
+        };
+        let (earliest_ms, local_ms, latest_ms) = (since(self.received), now_ms(), since(self.sent));
+        // Both terms of the sum were rounded down.
+        Time { ms: local_ms.min(latest_ms.saturating_add(1)).max(earliest_ms), ..self.time }
+    }
 }
 
 impl<T: Transport> ClusterSource<T> {
@@ -47,15 +72,15 @@ impl<T: Transport> ClusterSource<T> {
     }
 
     pub(super) fn describe(&self) -> Result<Description, SourceError> {
-        let sent_ms = now_ms();
+        let sent = Instant::now();
         let description: Description = from_json(&self.call(Operation::Describe)?.1)?;
         let mut known = self.known();
         if known.cluster_id == 0 {
             known.cluster_id = description.cluster_id;
-            // Only a difference that the round trip cannot explain is corrected.
-            let nearest_ms = description.unix_ms.max(sent_ms).min(now_ms());
-            known.clock_offset_ms = description.unix_ms.wrapping_sub(nearest_ms).cast_signed();
         }
+        let time =
+            Time { ms: description.unix_ms, trust: description.trust.unwrap_or(Trust::Alone) };
+        known.reading = Some(Reading { time, sent, received: Instant::now() });
         Ok(description)
     }
 
@@ -132,8 +157,13 @@ impl<T: Transport> Source for ClusterSource<T> {
         })
     }
 
-    fn now_ms(&self) -> u64 {
-        now_ms().saturating_add_signed(self.known().clock_offset_ms)
+    fn time(&self) -> Time {
+        if self.known().reading.is_none_or(|reading| reading.received.elapsed() > READING_AGE_MAX) {
+            // After a failure, the previous reading is carried further.
+            drop(self.describe());
+        }
+        let unknown = || Time { ms: now_ms(), trust: Trust::Disputed };
+        self.known().reading.as_ref().map_or_else(unknown, Reading::now)
     }
 }
 

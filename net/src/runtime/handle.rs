@@ -198,7 +198,7 @@ impl Handle {
     }
 
     /// The instant of a `Now::mono_ms`.
-    pub(crate) fn instant(&self, mono_ms: u64) -> Instant {
+    pub fn instant(&self, mono_ms: u64) -> Instant {
         self.0.clock.origin + std::time::Duration::from_millis(mono_ms)
     }
 

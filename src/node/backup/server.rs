@@ -1,15 +1,20 @@
 //! Serves a coordinator's requests. Shards only pass pages on; a thread pool reads them.
 
-use std::{collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    rc::Rc,
+    sync::{Arc, Mutex, OnceLock, PoisonError},
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
-use jindou_backup::{ClusterInfo, now_ms};
+use jindou_backup::{Clock, ClusterInfo, Time, now_ms};
 use jindou_cluster::{
     AsyncRuntime as _, GroupId, Runtime,
     control::{Control, ControlShared, Host as _, message::GroupReport},
 };
 use jindou_core::{
-    effect::RemoteTarget,
+    effect::{Now, RemoteTarget},
     model::id::{NodeId, RaftGroupId, SlotLayout},
 };
 use jindou_net::link::HelloInfo;
@@ -36,6 +41,9 @@ const QUEUE_LEN_MAX: usize = 16;
 pub(in crate::node) struct BackupServer {
     pub(super) cluster: Arc<ControlShared>,
     pub(super) reader: Arc<BackupReader>,
+    /// The start of the shards' monotonic clock.
+    pub(super) clock_origin: OnceLock<Instant>,
+    clock: Mutex<Clock>,
     layout: SlotLayout,
     reads: RequestPool<(Read, usize), Bytes>,
 }
@@ -56,6 +64,8 @@ impl BackupServer {
         Ok(Arc::new(Self {
             cluster: cluster.common.clone(),
             reader,
+            clock_origin: OnceLock::new(),
+            clock: Mutex::default(),
             layout: cluster.layout(),
             reads,
         }))
@@ -84,7 +94,10 @@ impl BackupServer {
             return Some(protocol::rejected("the cluster's identity changed during the backup"));
         }
         match request.operation {
-            Operation::Describe => Some(protocol::json(&self.describe(cluster_id))),
+            Operation::Describe => Some(match self.time() {
+                Some(time) => protocol::json(&self.describe(cluster_id, time)),
+                None => protocol::isolated(&format!("node {own} has read no other clock yet")),
+            }),
             Operation::Read { node, read, offset } if node == own => {
                 let busy = |_| protocol::unavailable("too many concurrent backups");
                 Some(self.reads.call((read, offset)).await.unwrap_or_else(busy))
@@ -102,7 +115,16 @@ impl BackupServer {
         self.cluster.metadata.read(|all| all.nodes.keys().eq([&self.cluster.settings.node]))
     }
 
-    fn describe(&self, cluster_id: u64) -> Description {
+    /// The time of the nodes' clocks. `None` until a starting node has sampled them.
+    pub(super) fn time(&self) -> Option<Time> {
+        let mut clock = self.clock.lock().unwrap_or_else(PoisonError::into_inner);
+        let elapsed = self.clock_origin.get()?.elapsed();
+        let (local_ms, mono_ms) = (now_ms(), u64::try_from(elapsed.as_millis()).ok()?);
+        let now = Now { unix_ms: local_ms.try_into().ok()?, mono_ms, mono_us: 0 };
+        Some(clock.read(local_ms, &self.cluster.clocks.leads_ms(now)?, mono_ms))
+    }
+
+    fn describe(&self, cluster_id: u64, time: Time) -> Description {
         let members = self.cluster.metadata.read(|all| all.nodes.clone()).into_iter();
         let members = members.map(|(id, member)| Member {
             node: id.0,
@@ -116,8 +138,10 @@ impl BackupServer {
             slots: self.layout.slot_count.into(),
             record_version: record::VERSION,
             server_version: self.cluster.settings.version.clone(),
+            node_ids: self.cluster.metadata.read(|all| all.nodes.keys().map(|id| id.0).collect()),
         };
-        Description { cluster_id, info, members: members.collect(), unix_ms: now_ms() }
+        let (unix_ms, trust) = (time.ms, Some(time.trust));
+        Description { cluster_id, info, members: members.collect(), unix_ms, trust }
     }
 
     /// The response to [`Operation::Leaders`].

@@ -36,6 +36,9 @@ impl Cut {
 pub(crate) struct Checkpoint {
     pub(crate) time_ms: u64,
     pub(crate) cut: Cut,
+    /// The time may be wrong. Only documents record this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_disputed: bool,
 }
 
 /// A group and an index.

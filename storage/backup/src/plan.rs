@@ -3,9 +3,10 @@
 use std::{collections::BTreeMap, ops::ControlFlow};
 
 use crate::{
-    BackupInfo, Error,
+    BackupInfo, Error, Window,
     catalog::{Catalog, Timeline},
     cut::{Checkpoint, Cut, Dependencies},
+    exact,
     manifest::{Document, Manifest, Run},
     observer::Meter,
     repository::Repository,
@@ -48,10 +49,10 @@ impl From<Timeline<'_>> for Plan {
     }
 }
 
-/// Resolves a target. It fails instead of choosing an earlier point than was requested.
+/// Resolves a target. It fails instead of choosing another point than was requested.
 pub fn plan(repository: &Repository, target: &Target) -> Result<Plan, Error> {
     match target {
-        Target::Latest => plan_latest(Catalog::load(repository)?),
+        Target::Latest => Ok(Catalog::load(repository)?.complete_latest()?.into()),
         Target::Time(time_ms) => plan_time(repository, *time_ms),
         Target::Backup(id) => {
             let backup = Manifest::load(repository, id)?;
@@ -61,31 +62,26 @@ pub fn plan(repository: &Repository, target: &Target) -> Result<Plan, Error> {
     }
 }
 
-fn plan_latest(mut catalog: Catalog) -> Result<Plan, Error> {
-    // An unreadable document may be the newest.
-    if let Some(error) = catalog.corrupt.pop() {
-        return Err(error);
-    }
-    let latest = catalog.latest().ok_or(Error::NoBackup)?;
-    if let Some(run) = catalog.unreachable_run() {
-        return Err(Error::NotRestorable(format!(
-            "the backup or archive run before {} is missing; the latest restorable time is {}",
-            Run::object(&run.id),
-            time::format(latest.window().to_ms),
-        )));
-    }
-    Ok(latest.into())
-}
-
 fn plan_time(repository: &Repository, time_ms: u64) -> Result<Plan, Error> {
     let mut catalog = Catalog::load(repository)?;
     let covering = catalog.timelines().rfind(|timeline| {
-        let window = timeline.window();
-        (window.from_ms..=window.to_ms).contains(&time_ms)
+        exact::window(timeline).is_some_and(|at| (at.from_ms..=at.to_ms).contains(&time_ms))
     });
+    let time = time::format(time_ms);
     let Some(mut timeline) = covering else {
-        return Err(catalog.corrupt.pop().unwrap_or_else(|| outside_windows(&catalog, time_ms)));
+        let error = match nearest(&catalog.windows(), time_ms) {
+            None if catalog.backups.is_empty() => Error::NoBackup,
+            hint => not_restorable(format!("no backup or archive covers {time}"), hint),
+        };
+        return Err(catalog.corrupt.pop().unwrap_or(error));
     };
+    let mut inexact = exact::recorded(&catalog.runs);
+    inexact.extend(exact::cross_check(repository, &timeline, time_ms)?);
+    if !exact::is_exact(&inexact, time_ms) {
+        let windows = exact::subtract(exact::covered(catalog.timelines()), &inexact);
+        let reason = format!("{time} cannot be restored exactly, because a clock was wrong");
+        return Err(not_restorable(reason, nearest(&windows, time_ms)));
+    }
     if let Some(last) = timeline.runs.iter().position(|run| run.end.time_ms >= time_ms) {
         timeline.runs.truncate(last + 1);
     }
@@ -93,20 +89,23 @@ fn plan_time(repository: &Repository, time_ms: u64) -> Result<Plan, Error> {
     Ok(Plan { time_ms, cut, ..timeline.into() })
 }
 
-fn outside_windows(catalog: &Catalog, time_ms: u64) -> Error {
-    let windows = catalog.windows();
+/// Describes the restorable times around one that is not.
+fn nearest(windows: &[Window], time_ms: u64) -> Option<String> {
     let before = windows.iter().map(|window| window.to_ms).rfind(|end| *end < time_ms);
     let after = windows.iter().map(|window| window.from_ms).find(|start| *start > time_ms);
-    let nearest = match (before.map(time::format), after.map(time::format)) {
-        (None, None) => return Error::NoBackup,
+    Some(match (before.map(time::format), after.map(time::format)) {
+        (None, None) => return None,
         (Some(before), None) => format!("the latest restorable time is {before}"),
         (None, Some(after)) => format!("the earliest restorable time is {after}"),
         (Some(before), Some(after)) => {
             format!("the nearest restorable times are {before} and {after}")
         }
-    };
-    let time = time::format(time_ms);
-    Error::NotRestorable(format!("no backup or archive covers {time}; {nearest}"))
+    })
+}
+
+fn not_restorable(reason: String, hint: Option<String>) -> Error {
+    let hint = hint.as_deref().unwrap_or("restore a backup or the latest point instead");
+    Error::NotRestorable(reason + "; " + hint)
 }
 
 /// The greatest consistent cut without an entry after `time_ms`, up to the first checkpoint that

@@ -25,7 +25,7 @@ impl<'a> Block<'a> {
             Self::Page(group, page) => {
                 writer.push(Record { key: &group.to_be_bytes(), value: Some(page) })
             }
-            Self::Checkpoint(Checkpoint { time_ms, cut }) => {
+            Self::Checkpoint(Checkpoint { time_ms, cut, .. }) => {
                 let numbers = std::iter::once(time_ms).chain(&cut.0);
                 let value: Vec<u8> = numbers.flat_map(|number| number.to_be_bytes()).collect();
                 writer.push(Record { key: &[], value: Some(&value) })
@@ -43,7 +43,8 @@ impl<'a> Block<'a> {
         match (record.key, value.as_chunks::<8>()) {
             ([], ([time, indexes @ ..], [])) if indexes.len() == groups => {
                 let cut = Cut(indexes.iter().copied().map(u64::from_be_bytes).collect());
-                Ok(Self::Checkpoint(Checkpoint { time_ms: u64::from_be_bytes(*time), cut }))
+                let time_ms = u64::from_be_bytes(*time);
+                Ok(Self::Checkpoint(Checkpoint { time_ms, cut, is_disputed: false }))
             }
             _ => Err(Malformed),
         }

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Entry, time};
+use crate::{Entry, Time};
 
 /// The identity and shape of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +18,9 @@ pub struct ClusterInfo {
     /// The encoding of keys and values.
     pub record_version: u32,
     pub server_version: String,
+    /// The members. Release 0.3.0 did not record them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub node_ids: Vec<u64>,
 }
 
 impl ClusterInfo {
@@ -66,9 +69,12 @@ pub trait Source: Sync {
     /// Encoded entries with consecutive indexes from `after + 1`; empty if there are none yet.
     fn feed(&self, group: u16, after: u64) -> Result<Bytes, SourceError>;
 
-    /// The cluster's clock, in Unix ms.
+    /// The time of the nodes' clocks. It does not follow a jump of one of them.
+    fn time(&self) -> Time;
+
+    /// The same, in Unix ms.
     fn now_ms(&self) -> u64 {
-        time::now_ms()
+        self.time().ms
     }
 }
 

@@ -31,6 +31,12 @@ pub(crate) fn new_id(time_ms: u64) -> String {
     format!("{}-{:08x}", id_prefix(time_ms), RandomState::new().hash_one(time_ms) >> 32)
 }
 
+/// The second in which an ID was made.
+pub(crate) fn id_time_ms(id: &str) -> Option<u64> {
+    let time: Timestamp = id.split_once('-')?.0.parse().ok()?;
+    time.as_millisecond().try_into().ok()
+}
+
 /// Distinguishes our objects from unrelated files at the destination.
 pub(crate) fn is_id(text: &str) -> bool {
     const PATTERN: &str = "00000000T000000Z-00000000";

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    ClusterInfo, Dependency, Entry, Record, Sink, SinkError, Snapshot, Source, SourceError,
-    cut::Cut, records,
+    ClusterInfo, Dependency, Entry, Record, Sink, SinkError, Snapshot, Source, SourceError, Time,
+    Trust, cut::Cut, records,
 };
 
 pub(super) const GROUPS: u16 = 4;
@@ -34,8 +34,10 @@ fn apply(rows: &mut Rows, encoded: &[u8]) {
 #[derive(Clone)]
 pub(super) struct Logged {
     applied_ms: u64,
-    /// From the leader's clock, which is up to 30 ms ahead.
+    /// From a correct clock, which is up to 30 ms ahead.
     time_ms: u64,
+    /// The error of the leader's clock.
+    skew_ms: i64,
     /// With the entry that satisfies it, which the code under test has to work out.
     dependency: Option<(Dependency, (u16, u64))>,
     records: Vec<u8>,
@@ -52,7 +54,13 @@ struct Outbox {
 #[derive(Clone)]
 pub(super) struct State {
     rng: u64,
+    /// The true time.
     pub(super) clock_ms: u64,
+    /// By group, the error in the times of new entries.
+    pub(super) leader_skew_ms: [i64; GROUPS as usize],
+    /// The error and trust of the time that the coordinator reads.
+    pub(super) coordinator_skew_ms: i64,
+    pub(super) trust: Trust,
     pub(super) cluster: ClusterInfo,
     logs: Vec<Vec<Logged>>,
     outboxes: BTreeMap<(u16, u16), Outbox>,
@@ -101,10 +109,11 @@ impl State {
     ) -> u64 {
         self.clock_ms += 1;
         let time_ms = self.clock_ms + self.random(30);
+        let skew_ms = self.leader_skew_ms[usize::from(group)];
         let log = &mut self.logs[usize::from(group)];
         let index = log.len() as u64 + 1;
         Record { key: APPLIED, value: Some(&index.to_be_bytes()) }.encode(&mut records);
-        log.push(Logged { applied_ms: self.clock_ms, time_ms, dependency, records });
+        log.push(Logged { applied_ms: self.clock_ms, time_ms, skew_ms, dependency, records });
         index
     }
 
@@ -210,6 +219,9 @@ impl Model {
             rng: seed,
             // In the past, so that prune never takes a file in flight for a leftover.
             clock_ms: 1_500_000_000_000,
+            leader_skew_ms: [0; GROUPS as usize],
+            coordinator_skew_ms: 0,
+            trust: Trust::Agreed,
             cluster: ClusterInfo {
                 cluster_id: "first".into(),
                 content_epoch: 0,
@@ -217,6 +229,7 @@ impl Model {
                 slots: 64,
                 record_version: 1,
                 server_version: "1.0.0".into(),
+                node_ids: Vec::new(),
             },
             logs: vec![Vec::new(); GROUPS.into()],
             outboxes: BTreeMap::new(),
@@ -301,17 +314,18 @@ impl Source for Model {
         let log = state.log(group).skip(after.try_into().unwrap());
         for (index, logged) in log.take_while(|(index, _)| *index <= last) {
             let dependencies = logged.dependency.iter().map(|(stated, _)| *stated).collect();
-            Entry { index, time_ms: logged.time_ms, dependencies, records: &logged.records }
-                .encode(&mut page);
+            let time_ms = logged.time_ms.saturating_add_signed(logged.skew_ms);
+            Entry { index, time_ms, dependencies, records: &logged.records }.encode(&mut page);
         }
         state.served.set(group, last);
         Ok(altered(page, state.alter_feed))
     }
 
-    fn now_ms(&self) -> u64 {
+    fn time(&self) -> Time {
         let mut state = self.state();
         state.clock_ms += 1;
-        state.clock_ms
+        let ms = state.clock_ms.saturating_add_signed(state.coordinator_skew_ms);
+        Time { ms, trust: state.trust }
     }
 }
 
