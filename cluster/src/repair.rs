@@ -9,8 +9,11 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::{
-    entry::{Command, Entry},
-    model::id::{LogId, NodeId, RaftGroupId},
+    entry::{Command, Entry, FORMAT},
+    model::{
+        content_epoch::merge,
+        id::{LogId, NodeId, RaftGroupId},
+    },
 };
 use openraft::EntryPayload;
 
@@ -19,7 +22,7 @@ use crate::{
         log_record::{decode_entry, decode_vote, encode_entry, encode_log_id, encode_vote},
         wire::{decode_stored_membership, encode_stored_membership},
     },
-    control::recovery::content_epoch::next_epoch,
+    control::metadata::CONTENT_EPOCH_KEY,
     group::voting::VotingState,
     types::{LeaderId, Membership, RaftEntry, RaftLogId, StoredMembership, Vote, to_core, to_raft},
 };
@@ -35,12 +38,24 @@ pub fn is_single_node(record: &[u8]) -> bool {
     record.get("alone_in").is_some_and(serde_json::Value::is_u64)
 }
 
-/// The node record with a higher content epoch, or a placeholder if the record is lost.
-pub fn with_next_content_epoch(record: Option<&[u8]>, unix_ms: i64) -> Bytes {
+/// The content epoch according to a node record and the metadata keys, either of which may be lost.
+pub fn content_epoch(record: Option<&[u8]>, metadata: &BTreeMap<String, Bytes>) -> u64 {
+    let record: serde_json::Value =
+        record.and_then(|record| serde_json::from_slice(record).ok()).unwrap_or_default();
+    let stored = metadata.get(CONTENT_EPOCH_KEY).and_then(|value| value.first_chunk());
+    let recorded = record.get("content_epoch").and_then(serde_json::Value::as_u64);
+    merge(recorded.unwrap_or(0), stored.map_or(0, |bytes| u64::from_le_bytes(*bytes)))
+}
+
+/// The node record with a new content epoch, or a placeholder if the record is lost.
+pub fn with_content_epoch(record: Option<&[u8]>, epoch: u64) -> Bytes {
     let record = record.and_then(|record| serde_json::from_slice(record).ok());
     let mut record: serde_json::Map<String, serde_json::Value> = record.unwrap_or_default();
-    let epoch = record.entry("content_epoch").or_insert(0.into());
-    *epoch = next_epoch(epoch.as_u64().unwrap_or(0), unix_ms).into();
+    record.insert("content_epoch".into(), epoch.into());
+    // Otherwise the new log directory would count as a copy, and raise the epoch again.
+    record.remove("directory_id");
+    // Skipping seqs needs this release's format, which a sole node can use at once.
+    record.insert("format".into(), FORMAT.into());
     serde_json::Value::Object(record).to_string().into()
 }
 

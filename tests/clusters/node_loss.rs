@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use jindou_testkit::{cluster::TestCluster, copy_dir};
+use jindou_testkit::{cached_client::CachedClient, cluster::TestCluster, copy_dir};
 use nix::sys::signal::Signal;
 
 use crate::{FEW_GROUPS, acked::AckedMessages};
@@ -27,6 +27,24 @@ fn quorum_loss_names_the_missing_nodes() {
     cluster[1].wait_ready();
     let output = cluster.run_cli(0, &["cluster", "recover", "1"]);
     assert!(!output.status.success(), "the cluster has a quorum: {output:?}");
+}
+
+#[test]
+fn recovered_node_skips_seqs_in_the_groups_that_it_lacked() {
+    let environment = [FEW_GROUPS, &[("WK_CLUSTER_SLOTREPLICACOUNT", "1")]].concat();
+    let (mut cluster, mut client) =
+        (TestCluster::prepare(3, &environment), CachedClient::default());
+    cluster.set_init_nodes();
+    cluster.launch_all();
+    client.write_and_sync(&cluster[0].api());
+    cluster[1].kill();
+    cluster[2].kill();
+    let output = cluster.run_cli(0, &["cluster", "recover", "1"]);
+    assert!(output.status.success(), "{output:?}");
+    // No group has had a write since.
+    cluster[0].kill();
+    cluster[0].restart();
+    client.write_and_sync(&cluster[0].api());
 }
 
 #[test]

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     entry::{FORMAT_KEY, LOGOUT_PREFIX},
-    model::{cluster_time::AGE_LIMIT_KEY, id::NodeId},
+    model::{cluster_time::AGE_LIMIT_KEY, content_epoch::merge, id::NodeId},
 };
 use serde::{Deserialize, Serialize};
 
@@ -227,7 +227,10 @@ impl SharedMetadata {
     }
 
     pub(crate) fn observe_content_epoch(&self, epoch: u64) {
-        self.content_epoch.fetch_max(epoch, Ordering::AcqRel);
+        let raise = |old| Some(merge(old, epoch)).filter(|new| *new != old);
+        if self.content_epoch.fetch_update(Ordering::AcqRel, Ordering::Acquire, raise).is_ok() {
+            self.version.fetch_add(1, Ordering::Release);
+        }
     }
 
     /// Sets provisional metadata, used until the metadata group is replicated here.

@@ -113,6 +113,13 @@ impl Host for SimHost {
         self.mailbox.push(Event::Format(format));
     }
 
+    fn set_content_epoch(&self, epoch: u64) {
+        // Most runs lose no history, and an event would change their schedules.
+        if epoch > 0 {
+            self.mailbox.push(Event::ContentEpoch(epoch));
+        }
+    }
+
     fn set_cluster_time(&self, time: ClusterTime) {
         self.mailbox.push(Event::ClusterTime(time));
     }

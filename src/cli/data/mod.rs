@@ -19,7 +19,7 @@ pub struct DataArgs {
 
     /// Data directory [default: dataDir of the settings]
     #[arg(long, value_name = "DIR", global = true)]
-    dir: Option<PathBuf>,
+    pub(super) dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]

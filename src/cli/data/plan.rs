@@ -4,11 +4,16 @@ use std::{collections::BTreeMap, io, time::UNIX_EPOCH};
 
 use jindou_cluster::{
     GroupId, METADATA_GROUP,
+    control::UNKNOWN_SEQ_GAP,
     repair::{
-        CLUSTER_ID_KEY, NODE_RECORD_GROUP, Salvaged, is_single_node, with_next_content_epoch,
+        CLUSTER_ID_KEY, NODE_RECORD_GROUP, Salvaged, content_epoch, is_single_node,
+        with_content_epoch,
     },
 };
-use jindou_core::model::id::RaftGroupId;
+use jindou_core::model::{
+    content_epoch::{SEQ_MARGIN, next_epoch_with_gap},
+    id::RaftGroupId,
+};
 use jindou_storage::salvage::{GroupLog, RebuildPlan, Salvage};
 
 /// The number of lost log entries in each group that has lost any.
@@ -77,12 +82,16 @@ pub(super) fn single_node(salvage: &Salvage) -> io::Result<(RebuildPlan, LostEnt
         plan.logs.insert(GroupId::of(raft_group).0, log);
         plan.positions.insert(raft_group, (repaired.applied, repaired.membership));
     }
-    // A node without its record bootstraps whatever cluster metadata is missing.
-    let has_metadata = salvage.inventory.metadata_keys.contains(CLUSTER_ID_KEY);
-    let record = salvage.logs.get(&NODE_RECORD_GROUP).filter(|_| has_metadata);
-    let mut record = record.cloned().unwrap_or_default();
+    let (record, metadata) = (salvage.logs.get(&NODE_RECORD_GROUP), &salvage.inventory.metadata);
+    let epoch = content_epoch(record.and_then(|record| record.vote.as_deref()), metadata);
     let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis().try_into().unwrap_or(0);
-    record.vote = Some(with_next_content_epoch(record.vote.as_deref(), now_ms));
+    // The log may have held further messages.
+    let lost_count = salvage.inventory.lost_count_max().saturating_mul(2);
+    let epoch = next_epoch_with_gap(epoch, now_ms, lost_count.clamp(SEQ_MARGIN, UNKNOWN_SEQ_GAP));
+    // A node without its record bootstraps whatever cluster metadata is missing.
+    let record = record.filter(|_| metadata.contains_key(CLUSTER_ID_KEY));
+    let mut record = record.cloned().unwrap_or_default();
+    record.vote = Some(with_content_epoch(record.vote.as_deref(), epoch));
     plan.logs.insert(NODE_RECORD_GROUP, record);
     Ok((plan, lost))
 }

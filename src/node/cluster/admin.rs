@@ -188,7 +188,7 @@ impl ClusterAdmin {
             ClusterChange::ConfirmDirectory => return Ok(self.control.confirm_directory()?),
             ClusterChange::Remove { node } => {
                 if self.diverged_members().contains(&node) {
-                    self.control.raise_content_epoch("one side of a history fork is discarded");
+                    self.control.discard_fork().await?;
                 }
                 (node, NodeChange::Leave)
             }

@@ -1,12 +1,16 @@
-//! Keeps a repair from mistaking trimmed messages for lost ones, or restoring them.
+//! Keeps a repair from mistaking trimmed messages or skipped seqs for lost messages, and from
+//! restoring trimmed ones.
 
 use std::collections::BTreeMap;
 
-use jindou_core::model::{id::ChannelId, row::Row};
+use jindou_core::{
+    history::gaps_row,
+    model::{id::ChannelId, row::Row, seq_gaps::SeqGaps},
+};
 
 use super::{
     Inventory, Result,
-    inventory::{decode, keyspace_of},
+    inventory::{decode, keyspace_of, missing},
 };
 use crate::{
     fjall_internals::offline_reader::OfflineDatabase,
@@ -39,7 +43,7 @@ pub(super) fn restore_name(database: &mut OfflineDatabase) -> Result<()> {
 impl Inventory {
     /// Whether any channel's messages were changed or trimmed.
     pub fn has_changes(&self) -> bool {
-        !self.histories.is_empty()
+        self.histories.values().any(|state| state.counter > 0 || state.floor > 0)
     }
 
     /// The highest seq whose rows must not be copied.
@@ -48,14 +52,16 @@ impl Inventory {
     }
 
     /// Raises the floors of a partition that has all its messages but may have lost `history` rows.
-    /// Only a trim explains a missing prefix there, and without a floor its seqs could be reused.
+    /// A missing prefix there counts as trimmed, and without a floor its seqs could be reused.
     pub(super) fn restore_floors(&mut self, partition: Partition) {
         for (channel, (readable, known)) in &mut self.channels {
             let raft_group = channel.raft_group(self.group_count);
             let swept =
                 self.first_seqs.get(channel).map_or(*known, |first| first.saturating_sub(1));
             let mut state = self.histories.get(channel).copied().unwrap_or_default();
-            if partition.holds(raft_group) && swept > state.floor {
+            if partition.holds(raft_group)
+                && !missing(&self.gaps, channel, state.floor, swept).is_empty()
+            {
                 (state.floor, state.swept, *readable) = (swept, swept, swept.max(*readable));
                 self.histories.insert(channel.clone(), state);
                 self.restored
@@ -65,6 +71,38 @@ impl Inventory {
         self.lost_messages.retain(|(channel, seqs)| {
             self.histories.get(channel).is_none_or(|state| *seqs.end() > state.floor)
         });
+    }
+
+    /// In such a partition, seqs that are missing between messages were skipped.
+    pub(super) fn restore_gaps(&mut self, partition: Partition) {
+        let mut found: BTreeMap<ChannelId, Vec<(u64, u64)>> = BTreeMap::new();
+        let is_held = |(channel, _): &mut (ChannelId, _)| {
+            partition.holds(channel.raft_group(self.group_count))
+        };
+        for (channel, seqs) in self.lost_messages.extract_if(.., is_held) {
+            found.entry(channel).or_default().push((seqs.start() - 1, *seqs.end()));
+        }
+        for (channel, mut ranges) in found {
+            ranges.extend(self.gaps.get(&channel).into_iter().flat_map(SeqGaps::ranges));
+            ranges.sort_unstable();
+            let Some(gaps) = SeqGaps::new(ranges) else { continue };
+            let (key, value) = gaps_row(&gaps);
+            let row = Row::Extra { channel: channel.clone(), key, value: Some(value) };
+            self.restored.push((channel.raft_group(self.group_count), row));
+            self.gaps.insert(channel, gaps);
+        }
+    }
+
+    /// A channel's gaps are read only if its state says that it has some.
+    pub(super) fn restore_gap_flags(&mut self, partition: Partition) {
+        for channel in self.gaps.keys() {
+            let raft_group = channel.raft_group(self.group_count);
+            let state = self.histories.entry(channel.clone()).or_default();
+            if partition.holds(raft_group) && !std::mem::replace(&mut state.has_gaps, true) {
+                let row = Row::HistoryState { channel: channel.clone(), state: *state };
+                self.restored.push((raft_group, row));
+            }
+        }
     }
 
     /// Keeps the deduplication records of trimmed messages, so that a resend restores nothing (G4).

@@ -8,10 +8,12 @@ use std::{
 use bytes::Bytes;
 use fjall::UserValue;
 use jindou_core::{
+    history::gaps_of_extra,
     model::{
         change::HistoryState,
         id::{ChannelId, LogId, RaftGroupId},
         row::Row,
+        seq_gaps::SeqGaps,
         webhook_event::{WebhookQueueHead, WebhookRow},
     },
     shard::METADATA_GROUP,
@@ -47,7 +49,7 @@ pub struct Inventory {
     /// Message seqs that are known to have existed and cannot be read.
     pub lost_messages: Vec<(ChannelId, RangeInclusive<u64>)>,
     /// The keys of the metadata group.
-    pub metadata_keys: BTreeSet<String>,
+    pub metadata: BTreeMap<String, Bytes>,
     /// For each channel, the last readable or trimmed seq and the last one known to have existed.
     pub(super) channels: BTreeMap<ChannelId, (u64, u64)>,
     /// The partitions in which a channel may have lost its newest messages together with the rows
@@ -61,9 +63,10 @@ pub struct Inventory {
     /// Messages of the deduplication window that are lost, with their seqs.
     pub(super) lost_ids: BTreeMap<i64, u64>,
     pub(super) histories: BTreeMap<ChannelId, HistoryState>,
+    pub(super) gaps: BTreeMap<ChannelId, SeqGaps>,
     /// Each channel's first readable seq.
     pub(super) first_seqs: BTreeMap<ChannelId, u64>,
-    /// States whose floor was inferred from the messages.
+    /// Floors and gaps that were inferred from the messages. A later row replaces an earlier one.
     pub(super) restored: Vec<(RaftGroupId, Row)>,
     pub(super) row_counts: BTreeMap<(Partition, Table), u64>,
 }
@@ -109,16 +112,32 @@ pub(super) fn decode(
     Some((value, stored))
 }
 
+/// The messages with `after < seq <= through`. Skipped seqs never had one.
+pub(super) fn missing(
+    gaps: &BTreeMap<ChannelId, SeqGaps>,
+    channel: &ChannelId,
+    after: u64,
+    through: u64,
+) -> Vec<(ChannelId, RangeInclusive<u64>)> {
+    let none = SeqGaps::NONE;
+    let runs = gaps.get(channel).unwrap_or(&none).runs(after, through);
+    runs.map(|(after, through)| (channel.clone(), after + 1..=through)).collect()
+}
+
 impl Inventory {
+    /// The most consecutive messages that a channel has lost; `u64::MAX` if that is unknown.
+    pub fn lost_count_max(&self) -> u64 {
+        let counts = self.lost_messages.iter().map(|(_, seqs)| seqs.end() - seqs.start() + 1);
+        if self.unknown_losses.is_empty() { counts.max().unwrap_or(0) } else { u64::MAX }
+    }
+
     pub(super) fn scan(partitions: &mut Partitions, group_count: u16) -> Result<Self> {
         let mut this = Self { group_count, ..Self::default() };
         for (partition, database) in partitions {
             this.scan_partition(*partition, database)?;
         }
         for (channel, (readable, known)) in &this.channels {
-            if known > readable {
-                this.lost_messages.push((channel.clone(), readable + 1..=*known));
-            }
+            this.lost_messages.extend(missing(&this.gaps, channel, *readable, *known));
         }
         this.keep_trimmed_ids();
         Ok(this)
@@ -131,7 +150,7 @@ impl Inventory {
     ) -> Result<()> {
         let mut unreadable_count = 0_u64;
         history::restore_name(database)?;
-        // Messages are checked against the deduplication window and the floors.
+        // Messages are checked against the deduplication window, the floors and the gaps.
         let first = [Table::Dedupe, Table::History];
         let others = Table::ALL.into_iter().filter(|table| !first.contains(table));
         for table in first.into_iter().chain(others) {
@@ -159,8 +178,12 @@ impl Inventory {
         if is_affected(database, Table::Message) && is_affected(database, Table::Sent) {
             self.unknown_losses.push(partition);
         }
-        if is_affected(database, Table::History) && !is_affected(database, Table::Message) {
-            self.restore_floors(partition);
+        if is_affected(database, Table::History) {
+            if !is_affected(database, Table::Message) {
+                self.restore_floors(partition);
+                self.restore_gaps(partition);
+            }
+            self.restore_gap_flags(partition);
         }
         // Rows and position are committed together, but journal replay renumbers them separately.
         if is_affected(database, Table::Applied) {
@@ -201,7 +224,8 @@ impl Inventory {
             Row::Message(message) => {
                 let (last, _) = self.channels.entry(message.channel.clone()).or_default();
                 if message.seq.saturating_sub(*last) > 1 {
-                    self.lost_messages.push((message.channel.clone(), *last + 1..=message.seq - 1));
+                    let lost = missing(&self.gaps, &message.channel, *last, message.seq - 1);
+                    self.lost_messages.extend(lost);
                 }
                 self.message_count += u64::from(message.seq > *last);
                 *last = message.seq.max(*last);
@@ -211,6 +235,9 @@ impl Inventory {
             Row::HistoryState { channel, state } => {
                 self.channels.insert(channel.clone(), (state.floor, state.floor));
                 self.histories.insert(channel, state);
+            }
+            Row::Extra { channel, key, value: Some(value) } => {
+                self.gaps.extend(gaps_of_extra(&key, &value).map(|gaps| (channel, gaps)));
             }
             Row::Sent { channel, seq, .. } => self.note_seq(channel, seq),
             Row::Dedupe { index, records: Some(records) } => {
@@ -235,8 +262,8 @@ impl Inventory {
                 head.total = head.total.max(event.total);
             }
             Row::Received { source, index } => self.note_index(source, index),
-            Row::ClusterKey { key, .. } if raft_group == METADATA_GROUP => {
-                self.metadata_keys.insert(key);
+            Row::ClusterKey { key, value } if raft_group == METADATA_GROUP => {
+                self.metadata.insert(key, value);
             }
             _ => {}
         }

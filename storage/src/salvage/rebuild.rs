@@ -124,22 +124,23 @@ fn write_state(path: &Path, source: &Source<'_>, plan: &RebuildPlan) -> Result<(
         }
         ingestion.finish()?;
         if table == Table::History {
-            write_restored_floors(&keyspace, source)?;
+            write_restored(&keyspace, source)?;
         }
     }
     Ok(())
 }
 
-fn write_restored_floors(keyspace: &fjall::Keyspace, source: &Source<'_>) -> Result<()> {
-    let mut rows = Vec::new();
+fn write_restored(keyspace: &fjall::Keyspace, source: &Source<'_>) -> Result<()> {
+    let mut rows = BTreeMap::new();
     for (raft_group, row) in &source.inventory.restored {
         if source.partition.holds(*raft_group) {
-            rows.push(keyspace::encode(*raft_group, row)?);
+            let row = keyspace::encode(*raft_group, row)?;
+            rows.insert(row.key.clone(), row);
         }
     }
-    rows.sort_by(|a, b| a.key.cmp(&b.key));
     let mut ingestion = keyspace.start_ingestion()?;
-    rows.into_iter().try_for_each(|row| put(&mut |key, value| ingestion.write(key, value), row))?;
+    rows.into_values()
+        .try_for_each(|row| put(&mut |key, value| ingestion.write(key, value), row))?;
     Ok(ingestion.finish()?)
 }
 

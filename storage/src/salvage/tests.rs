@@ -4,11 +4,15 @@
 
 use std::{fs, os::unix::fs::FileExt as _};
 
-use jindou_core::model::{
-    change::HistoryState,
-    id::ChannelId,
-    row::{Conversation, DedupeRecord, Row},
-    webhook_event::{WebhookQueueHead, WebhookRow},
+use jindou_core::{
+    history::gaps_row,
+    model::{
+        change::HistoryState,
+        id::ChannelId,
+        row::{Conversation, DedupeRecord, Row},
+        seq_gaps::SeqGaps,
+        webhook_event::{WebhookQueueHead, WebhookRow},
+    },
 };
 
 use super::*;
@@ -248,6 +252,36 @@ fn lost_floors_are_inferred() {
     assert_rows(
         &repaired(&rows, &[Table::History], Table::History),
         &[trimmed("g", 3), trimmed("h", 9)],
+    );
+}
+
+fn gaps(id: &str, ranges: &[(u64, u64)]) -> [Row; 2] {
+    let (channel, state) =
+        (ChannelId::new(id, 2), HistoryState { has_gaps: true, ..HistoryState::default() });
+    let (key, value) = gaps_row(&SeqGaps::new(ranges.to_vec()).unwrap());
+    [
+        Row::HistoryState { channel: channel.clone(), state },
+        Row::Extra { channel, key, value: Some(value) },
+    ]
+}
+
+#[test]
+fn skipped_seqs_are_not_lost_but_their_neighbours_are() {
+    let messages = [stored("g", 11), stored("g", 22), sent("g", 31)];
+    let rows = [&gaps("g", &[(0, 10), (12, 20), (22, 30)])[..], &messages].concat();
+    let dir = small_dir();
+    let found = corrupt_state(dir.path(), &rows, &[Table::Message]).inventory;
+    assert_eq!(found.lost_messages, [12, 21, 31].map(|seq| (ChannelId::new("g", 2), seq..=seq)));
+    assert!(!found.has_changes());
+}
+
+#[test]
+fn lost_gaps_are_inferred_and_a_leading_gap_is_no_trim() {
+    let [_, surviving] = gaps("h", &[(0, 10)]);
+    let rows = [stored("g", 1), stored("g", 21), surviving, stored("h", 11)];
+    assert_rows(
+        &repaired(&rows, &[Table::History], Table::History),
+        &[gaps("g", &[(1, 20)]), gaps("h", &[(0, 10)])].concat(),
     );
 }
 

@@ -33,7 +33,7 @@ fn back_up() -> Backup {
     for number in 0..36 {
         load.send(&api, "ann", &group(number), &format!("large{number}"), &[b'x'; 14 << 10]);
     }
-    let senders = [0, 2, 3, 4].map(|index| load.spawn(cluster[index].api(), index));
+    let senders = [0, 2, 3, 4].map(|index| load.spawn(cluster[index].api(), index, 1));
     for number in 0..12 {
         load.send(&api, "ann", &group(number), "retried", b"retried");
     }
@@ -69,7 +69,7 @@ impl Backup {
         node.restart();
     }
 
-    /// Retries are still deduplicated, and new messages continue the channels with new IDs.
+    /// Retries are still deduplicated, and new messages get IDs and seqs that were never issued.
     fn check_sends(&self, api: &Api, restored: &Histories) {
         let old_id_max = self.original.values().flatten().map(|stored| stored.id).max().unwrap();
         for channel in (0..12).map(group) {
@@ -82,10 +82,8 @@ impl Backup {
             assert!(new > old_id_max, "{new} <= {old_id_max}");
             let next = before.last().unwrap().seq + 1;
             let added = eventually("a read", || api.try_history("ann", &channel, next).ok());
-            assert_eq!(
-                added.iter().map(|one| (one.seq, one.id)).collect::<Vec<_>>(),
-                [(next, new)]
-            );
+            assert_eq!(Vec::from_iter(added.iter().map(|one| one.id)), [new]);
+            assert!(added[0].seq > self.original[&channel.id].last().unwrap().seq, "{added:?}");
         }
         assert!(api.content_epoch() > 0);
     }

@@ -11,6 +11,7 @@
 
 pub mod api;
 pub mod chat_pairs;
+pub mod cached_client;
 pub mod client;
 pub mod cluster;
 pub mod external_clients;

@@ -327,6 +327,21 @@ impl Node {
         fs::remove_dir_all(self.data()).unwrap();
     }
 
+    /// Replaces the data as a power failure or a block-level snapshot does. The log directory keeps
+    /// its birth time, so the node does not take it for a copy.
+    pub fn roll_back_to(&self, snapshot: &Path) {
+        let (log, original) = (self.data().join("data/log"), self.dir().join("original"));
+        fs::rename(&log, &original).unwrap();
+        crate::copy_dir(snapshot, &self.data());
+        let discarded = tempfile::tempdir_in(self.dir()).unwrap();
+        for (from, to) in [(&original, discarded.path()), (&log, original.as_path())] {
+            for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+                fs::rename(entry.path(), to.join(entry.file_name())).unwrap();
+            }
+        }
+        fs::rename(&original, &log).unwrap();
+    }
+
     /// Waits until `/health` returns 200, and returns the time taken.
     pub fn wait_ready(&mut self) -> Duration {
         let start = Instant::now();

@@ -14,7 +14,7 @@ use crate::{
     shim,
 };
 use jindou_history::assert_holds;
-use jindou_testkit::{SeededRng, client::Transport, copy_dir, env_number, node::Node};
+use jindou_testkit::{SeededRng, client::Transport, env_number, node::Node};
 
 #[test]
 fn g1_to_g7_survive_random_kills() {
@@ -42,7 +42,7 @@ fn g1_to_g7_survive_power_failures() {
     node.wait_ready();
     run_with_kills(rng, node, rounds, |node| {
         // Keep only the data that survives a power failure.
-        copy_dir(&node.dir().join("shadow"), &node.data());
+        node.roll_back_to(&node.dir().join("shadow"));
     });
 }
 

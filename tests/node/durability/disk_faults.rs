@@ -231,7 +231,7 @@ fn data_is_rewritten_after_failed_fsync() {
     sender.send_some(&node);
     node.kill();
     // Simulate a power failure.
-    copy_dir(&shadow, &node.data());
+    node.roll_back_to(&shadow);
     node.restart();
     sender.check(&node);
 }

@@ -8,7 +8,8 @@ use std::{
 };
 
 use jindou_testkit::{
-    SeededRng, client::Channel, cluster::Nodes, copy_dir, eventually, node::Node,
+    SeededRng, cached_client::CachedClient, client::Channel, cluster::Nodes, copy_dir, eventually,
+    node::Node,
 };
 use serde_json::json;
 
@@ -176,13 +177,41 @@ fn repair_handles_any_corrupt_or_missing_file() {
         node.restart();
         let epoch = node.api().content_epoch();
         assert_ne!(epoch, 0);
-        send(&node, retained + 1);
+        assert_eq!(seqs(&node), (1..=retained).collect());
+        send(&node, COUNT + 1);
         node.kill();
         node.restart();
         assert_eq!(node.api().content_epoch(), epoch);
-        assert_eq!(seqs(&node), (1..=retained + 1).collect());
+        let mut history = node.api().history("ann", &Channel::person("bob"));
+        let new = history.pop().unwrap();
+        assert!(new.seq > COUNT && new.payload == payload(COUNT + 1), "seq {}", new.seq);
+        assert!(history.iter().map(|message| message.seq).eq(1..=retained));
         node.kill();
     }
+}
+
+#[test]
+fn repair_issues_no_position_again_and_reports_no_skipped_seq_as_lost() {
+    let (mut node, mut client) = (Node::start_with(SMALL), CachedClient::default());
+    let (wal, mut counts) = (storage(&node).join("log.0.wal"), Vec::new());
+    for _ in 0..2 {
+        client.write_and_sync(&node.api());
+        assert!(node.terminate().0.success());
+        fs::remove_file(&wal).unwrap();
+        let report = repair(&node);
+        assert!(!report.contains("lost: messages"), "{report}");
+        fs::remove_dir_all(storage(&node).join("before-repair-1")).unwrap();
+        node.restart();
+        counts.push(node.api().conversation("bob", "cached0").unwrap()["unread"].clone());
+    }
+    assert_eq!(counts, [2, 4]);
+    // The newest of these writes exist only in the log.
+    client.write_and_sync(&node.api());
+    node.kill();
+    fs::remove_file(&wal).unwrap();
+    repair(&node);
+    node.restart();
+    client.write_and_sync(&node.api());
 }
 
 #[test]

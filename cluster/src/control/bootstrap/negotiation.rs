@@ -27,6 +27,8 @@ pub struct Introduction {
     pub members: Vec<u64>,
     /// The number of entries in its data directory.
     pub entries: u64,
+    /// It started on a copy of its data directory, which may lack acknowledged writes.
+    pub is_copy: bool,
     /// The newest entry format that it can read; 0 means the first.
     pub format: u8,
     /// A hash of the settings that all nodes must share; 0 if not reported.

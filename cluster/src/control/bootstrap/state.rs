@@ -5,7 +5,7 @@ use std::{
     collections::BTreeSet,
     sync::{
         Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicU16, Ordering},
+        atomic::{AtomicBool, AtomicU16, Ordering},
     },
 };
 
@@ -28,6 +28,8 @@ pub(in crate::control) struct BootstrapState {
     start: OnceLock<StartMode>,
     /// Configured addresses that a restored node must not dial. Set before `loaded`.
     ignored_addrs: OnceLock<Vec<String>>,
+    /// The node started on a copied data directory that may lack writes. Set before `loaded`.
+    is_copy: AtomicBool,
     /// The node that dialled this empty node as a member since the last poll, and its cluster ID.
     claimed_by: Mutex<Option<(NodeId, u64)>>,
     /// Differing Raft group counts seen since the last poll.
@@ -58,6 +60,14 @@ impl BootstrapState {
 
     pub(in crate::control) fn ignores(&self, addr: &str) -> bool {
         self.ignored_addrs.get().into_iter().flatten().any(|ignored| ignored == addr)
+    }
+
+    pub(in crate::control) fn set_copy(&self, is_copy: bool) {
+        self.is_copy.store(is_copy, Ordering::Release);
+    }
+
+    pub(super) fn is_copy(&self) -> bool {
+        self.is_copy.load(Ordering::Acquire)
     }
 
     pub(super) fn finish_loading(&self, shard_count: u16) {

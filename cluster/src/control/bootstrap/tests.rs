@@ -101,6 +101,8 @@ impl Host for IsolatedHost {
 
     fn set_format(&self, _: u8) {}
 
+    fn set_content_epoch(&self, _: u64) {}
+
     fn set_cluster_time(&self, _: ClusterTime) {}
 
     fn set_id_times(&self, _: i64, _: i64) {}

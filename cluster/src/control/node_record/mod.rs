@@ -64,9 +64,10 @@ pub(super) struct NodeRecord {
 }
 
 impl NodeRecord {
-    /// Whether a repair wrote this in place of a lost record, only to pass on the content epoch.
+    /// Whether a repair wrote this in place of a lost record, only to pass on the content epoch
+    /// and the format that it needs.
     pub(super) fn is_placeholder(&self) -> bool {
-        *self == Self { content_epoch: self.content_epoch, ..Self::default() }
+        *self == Self { content_epoch: self.content_epoch, format: self.format, ..Self::default() }
     }
 }
 

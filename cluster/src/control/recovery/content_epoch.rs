@@ -1,43 +1,52 @@
-//! The content epoch, which tells clients to discard cached messages after writes may have been
-//! lost (docs/operate/backup-and-recovery.md#content-epoch).
+//! Raises the content epoch after acknowledged writes may have been lost, which makes channels skip
+//! seqs ([`jindou_core::model::content_epoch`]).
 //!
 //! A node uses the highest epoch that it has seen, keeps it in its record, and writes it to the
 //! metadata group while that has a lower one. So raising it needs no quorum and survives a crash.
+//! Shards must receive it before they can lead, together with an entry format that can carry it.
 
-use crate::control::{Client, metadata::CONTENT_EPOCH_KEY};
+use jindou_core::model::content_epoch::{
+    SEQ_MARGIN, is_exhausted, next_epoch_with_gap, seq_offset,
+};
 
-/// Epochs follow the clock, because a restored backup does not know the epochs issued after it.
-pub(crate) fn next_epoch(epoch: u64, unix_ms: i64) -> u64 {
-    epoch.saturating_add(1).max(u64::try_from(unix_ms).unwrap_or(0))
-}
+use crate::control::{Client, ControlError, metadata::CONTENT_EPOCH_KEY};
+
+/// Seqs to skip if the history continued on other nodes, which may have skipped some themselves.
+pub(in crate::control) const FORK_SEQ_GAP: u64 = 3 * SEQ_MARGIN;
+/// Seqs to skip if channels may have lost any number of messages.
+pub const UNKNOWN_SEQ_GAP: u64 = 10 * SEQ_MARGIN;
 
 /// Raises this node's epoch. The next write of the node record persists it.
-pub(in crate::control) fn raise(client: &Client, reason: &'static str) {
-    let epoch = next_epoch(client.metadata().content_epoch(), client.host().now().unix_ms);
+pub(in crate::control) fn raise(client: &Client, seq_gap: u64, reason: &'static str) {
+    let (old, unix_ms) = (client.metadata().content_epoch(), client.host().now().unix_ms);
+    let epoch = next_epoch_with_gap(old, unix_ms, seq_gap);
     client.metadata().observe_content_epoch(epoch);
-    tracing::info!(epoch, reason, "content epoch raised");
+    tracing::info!(epoch, seq_offset = seq_offset(epoch), reason, "content epoch raised");
+    if is_exhausted(epoch) {
+        tracing::error!("no seqs are left to skip; clients must discard their cached messages");
+    }
 }
 
 /// Replicates this node's epoch if the metadata group is behind.
 pub(in crate::control) async fn publish(client: &Client) {
     let epoch = client.metadata().content_epoch();
-    if client.metadata().read(|all| all.is_stored && all.stored_content_epoch < epoch) {
-        let entry = (CONTENT_EPOCH_KEY.to_owned(), epoch.to_le_bytes().to_vec());
-        if let Err(reason) = client.write(vec![entry], false).await {
-            tracing::debug!(%reason, "failed to publish the content epoch; retrying");
-        }
+    if client.metadata().read(|all| all.is_stored && all.stored_content_epoch < epoch)
+        && let Err(reason) = store(client).await
+    {
+        tracing::debug!(%reason, "failed to publish the content epoch; retrying");
     }
+}
+
+/// Writes this node's epoch to the metadata group.
+pub(in crate::control) async fn store(client: &Client) -> Result<(), ControlError> {
+    let epoch = client.metadata().content_epoch();
+    client.write(vec![(CONTENT_EPOCH_KEY.to_owned(), epoch.to_le_bytes().to_vec())], false).await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::control::metadata::SharedMetadata;
-
-    #[test]
-    fn epoch_rises_whatever_the_clock_says() {
-        assert_eq!([-1, 7, 90].map(|unix_ms| next_epoch(7, unix_ms)), [8, 8, 90]);
-    }
 
     #[test]
     fn concurrent_lower_write_does_not_lower_the_epoch() {

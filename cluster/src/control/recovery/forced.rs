@@ -17,7 +17,7 @@ use crate::{
         metadata::node_keys,
         node_record::{RecordStore, RecoveryState},
         quorum_status::quorum_loss,
-        recovery::content_epoch,
+        recovery::content_epoch::{self, FORK_SEQ_GAP, UNKNOWN_SEQ_GAP},
     },
 };
 
@@ -90,10 +90,15 @@ impl<'a> ForcedRecovery<'a> {
         }
         let random = self.client.host().random_bytes()?;
         let cluster_id = random.first_chunk().map_or(1, |bytes| u64::from_le_bytes(*bytes).max(1));
+        let is_complete = found.lost.is_empty() && found.doubtful.is_empty();
+        let seq_gap = if is_complete { FORK_SEQ_GAP } else { UNKNOWN_SEQ_GAP };
+        content_epoch::raise(self.client, seq_gap, "forced recovery");
         let recovering = RecoveryState { cluster_id, found, is_done: false };
-        content_epoch::raise(self.client, "forced recovery");
         self.record
-            .persist(|record| (record.recovering, record.joined) = (Some(recovering), None))
+            .persist(|record| {
+                (record.recovering, record.joined) = (Some(recovering), None);
+                record.format = own.format;
+            })
             .await?;
         self.client.metadata().pin(cluster_id, own.node);
         apply_metadata(self.client);
@@ -123,6 +128,9 @@ impl<'a> ForcedRecovery<'a> {
     /// Recovers this shard's groups.
     pub(in crate::control) async fn recover_shard(&self) -> ControlResponse {
         let own = self.client.settings();
+        // Skipping seqs needs this release's format, and no older member remains.
+        self.client.host().set_format(own.format);
+        self.client.host().set_content_epoch(self.client.metadata().content_epoch());
         let is_own = |raft_group: &RaftGroupId| {
             self.client.shard_of(*raft_group) == self.client.host().shard()
         };
