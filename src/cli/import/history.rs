@@ -110,7 +110,9 @@ impl Histories {
                 // The target was replaced.
                 *history = History::default();
             }
-            total = total.saturating_add(servers.end(channel).saturating_sub(history.verified));
+            let [done, end] = [history.verified, servers.end(channel)]
+                .map(|seq| servers.wanted.ordinal(channel, seq));
+            total = total.saturating_add(end.saturating_sub(done));
         }
         let stage = workers.progress.stage("messages", total);
         report.errors.extend(workers.attempt_all(&mut self.0, |(channel, history)| {
@@ -139,11 +141,13 @@ impl ChannelSync<'_> {
         // A failed stream stays stale, and does not hold up the messages after it.
         let mut streams = Ok(());
         // Rereading one message detects a tail that the source has replaced in a failover.
-        let mut first = self.history.verified.max(1);
-        let mut last = end;
+        let (mut after, mut span) = (self.history.verified.saturating_sub(1), MESSAGES_PER_PAGE);
         while self.history.verified < end {
+            // A page has consecutive seqs, so it may follow a gap but contains none.
+            let first = self.servers.wanted.next_seq(self.channel, after).min(end);
+            let last = end.min(first.saturating_add(span));
             let mut page = read(self.servers.source, self.channel, first, last)?;
-            if let Some(seq) = self.sync_page(&mut page)? {
+            if let Some(seq) = self.sync_page(&mut page, first.saturating_sub(after + 1))? {
                 self.history.conflicts.push(Row::Messages(self.channel.clone(), seq, seq));
                 break;
             }
@@ -154,11 +158,11 @@ impl ChannelSync<'_> {
                     result => result?,
                 }
             }
-            first += page.len() as u64;
+            after = first - 1 + page.len() as u64;
             // After an oversized page, the page size recovers gradually.
-            last = end.min(first + 2 * page.len() as u64);
-            self.history.verified = first - 1;
-            stage.add(self.history.verified - verified);
+            span = 2 * page.len() as u64;
+            self.history.verified = after;
+            stage.add(after.saturating_sub(verified.max(first - 1)));
         }
         for seq in stale {
             for message in read(self.servers.source, self.channel, seq, seq)? {
@@ -185,13 +189,14 @@ impl ChannelSync<'_> {
     }
 
     /// Appends and reads back the missing messages, unless an existing one differs. Returns the
-    /// first seq that differs.
-    fn sync_page(&self, page: &mut [Message]) -> Result<Option<u64>> {
+    /// first seq that differs. The source has skipped `gap_size` seqs before the page.
+    fn sync_page(&self, page: &mut [Message], gap_size: u64) -> Result<Option<u64>> {
         #[derive(Serialize)]
         struct Body<'a> {
             #[serde(flatten)]
             channel: &'a Channel,
             messages: &'a [Message],
+            gap_size: u64,
         }
 
         let (Servers { source, target, wanted, actual, .. }, channel) =
@@ -205,8 +210,10 @@ impl ChannelSync<'_> {
         if let Some(first) = missing.first_mut().filter(|message| message.message_seq == 1) {
             source.complete_first(channel, wanted.last_seq(channel), first)?;
         }
+        let mut gap_size = if count == 0 { gap_size } else { 0 };
         for messages in batches(missing, BYTES_PER_WRITE, Message::size) {
-            target.api.write("/migrate/messages", &Body { channel, messages })?;
+            let gap_size = std::mem::take(&mut gap_size);
+            target.api.write("/migrate/messages", &Body { channel, messages, gap_size })?;
         }
         self.first_mismatch(missing)
     }

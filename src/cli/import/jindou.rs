@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use jindou_core::model::{channel_info::kind, id::Name};
+use jindou_core::model::{channel_info::kind, content_epoch::merge, id::Name, seq_gaps::SeqGaps};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -141,6 +141,10 @@ impl Jindou {
         #[derive(Deserialize)]
         struct ChannelRow {
             last_message_seq: u64,
+            #[serde(default)]
+            seq_gaps: Vec<(u64, u64)>,
+            #[serde(default)]
+            content_epoch: u64,
             #[serde(flatten)]
             state: ChannelState,
         }
@@ -154,6 +158,10 @@ impl Jindou {
         for (channel, row) in channels.iter().zip(rows) {
             if row.last_message_seq > 0 {
                 snapshot.last_seqs.insert(channel.clone(), row.last_message_seq);
+            }
+            snapshot.content_epoch = merge(snapshot.content_epoch, row.content_epoch);
+            if let Some(gaps) = SeqGaps::new(row.seq_gaps).filter(|gaps| !gaps.is_empty()) {
+                snapshot.gaps.insert(channel.clone(), gaps);
             }
             if row.state == ChannelState::default() {
                 snapshot.channels.remove(channel);

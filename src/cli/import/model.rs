@@ -3,10 +3,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    hash::{Hash, Hasher},
     sync::Arc,
 };
 
-use jindou_core::model::id::{Name, SYSTEM_UID};
+use jindou_core::model::{
+    id::{Name, SYSTEM_UID},
+    seq_gaps::SeqGaps,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -106,13 +110,25 @@ pub(super) struct User {
 }
 
 /// All of a server's data except the contents of messages. Clones share their rows.
-#[derive(Clone, Default, Hash)]
+#[derive(Clone, Default)]
 pub(super) struct Snapshot {
     pub(super) system_accounts: BTreeSet<Name>,
     pub(super) users: BTreeMap<Name, Arc<User>>,
     pub(super) channels: BTreeMap<Channel, Arc<ChannelState>>,
     /// The channels that have messages.
     pub(super) last_seqs: BTreeMap<Channel, u64>,
+    /// The channels of a Jindou cluster that have skipped seqs.
+    pub(super) gaps: BTreeMap<Channel, SeqGaps>,
+    /// The epoch that made them skip; otherwise 0.
+    pub(super) content_epoch: u64,
+}
+
+/// Checkpoints store this hash, so it has the fields of earlier releases.
+impl Hash for Snapshot {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Self { system_accounts, users, channels, last_seqs, gaps: _, content_epoch: _ } = self;
+        (system_accounts, users, channels, last_seqs).hash(state);
+    }
 }
 
 impl Snapshot {
@@ -126,6 +142,17 @@ impl Snapshot {
 
     pub(super) fn last_seq(&self, channel: &Channel) -> u64 {
         self.last_seqs.get(channel).copied().unwrap_or(0)
+    }
+
+    /// The number of a channel's messages up to this seq.
+    pub(super) fn ordinal(&self, channel: &Channel, seq: u64) -> u64 {
+        self.gaps.get(channel).map_or(seq, |gaps| gaps.ordinal(seq))
+    }
+
+    /// The seq of the message that follows this seq.
+    pub(super) fn next_seq(&self, channel: &Channel, seq: u64) -> u64 {
+        let next = self.ordinal(channel, seq).saturating_add(1);
+        self.gaps.get(channel).map_or(next, |gaps| gaps.seq_at(next))
     }
 
     pub(super) fn conversation(&self, uid: &str, channel: &Channel) -> Option<&Conversation> {

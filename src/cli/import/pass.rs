@@ -164,7 +164,9 @@ impl Importer {
 
     fn save_checkpoint(&self, source: &SourceState, digest: Option<u64>) -> Result<()> {
         let checkpoint = Checkpoint { positions: source.positions.clone(), digest };
-        self.target.api.write("/migrate/checkpoint", &json!({"checkpoint": checkpoint}))
+        let body =
+            json!({"checkpoint": checkpoint, "content_epoch": source.snapshot.content_epoch});
+        self.target.api.write("/migrate/checkpoint", &body)
     }
 }
 

@@ -142,6 +142,7 @@ fn section(
 fn counts(snapshot: &Snapshot) -> [(&'static str, u64); 9] {
     let (users, channels) = (|| snapshot.users.values(), || snapshot.channels.values());
     let listed = |list| channels().map(|channel| channel.list(list).len() as u64).sum();
+    let messages = snapshot.last_seqs.iter().map(|(channel, seq)| snapshot.ordinal(channel, *seq));
     [
         ("system accounts", snapshot.system_accounts.len() as u64),
         ("users", users().filter(|user| !user.devices.is_empty()).count() as u64),
@@ -150,7 +151,7 @@ fn counts(snapshot: &Snapshot) -> [(&'static str, u64); 9] {
         ("members", listed(List::Subscribers)),
         ("denied", listed(List::Denylist)),
         ("allowed", listed(List::Allowlist)),
-        ("messages", snapshot.last_seqs.values().copied().fold(0, u64::saturating_add)),
+        ("messages", messages.fold(0, u64::saturating_add)),
         ("conversations", users().map(|user| user.conversations.len() as u64).sum()),
     ]
 }

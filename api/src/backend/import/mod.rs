@@ -14,6 +14,7 @@ use futures::future::join_all;
 use jindou_core::{
     model::{
         channel_info::{ChannelInfo, List},
+        content_epoch,
         id::{ChannelId, Name, SYSTEM_UID},
         import::{Import, ImportUpdate, ImportedConversation, ImportedMessage},
         message::flag,
@@ -64,8 +65,14 @@ body! {
 }
 
 body! {
-    /// POST /migrate/messages. Takes the stored channel ID.
-    ImportMessagesBody { channel_id: String, channel_type: u8, messages: Vec<PlacedBody>, }
+    /// POST /migrate/messages. Takes the stored channel ID. The source has skipped `gap_size` seqs
+    /// before the first message.
+    ImportMessagesBody {
+        channel_id: String,
+        channel_type: u8,
+        messages: Vec<PlacedBody>,
+        gap_size: u64,
+    }
 }
 
 body! {
@@ -194,8 +201,19 @@ pub(crate) async fn messages(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let channel = channel_of(api, &body.channel_id, body.channel_type)?;
     let messages = body.messages.into_iter().map(|message| validate_message(api, message));
     let messages = messages.collect::<Result<Vec<_>, _>>()?;
-    let reply = write(api, import(Import::Messages { channel, messages })).await?;
+    let after_gap = messages.first().map(|first| first.seq).filter(|_| body.gap_size > 0);
+    let batch = match after_gap {
+        None => Import::Messages { channel, messages },
+        Some(first) if body.gap_size < first && first <= content_epoch::SEQ_MAX => {
+            Import::MessagesAfterGap { channel, after: first - 1 - body.gap_size, messages }
+        }
+        Some(_) => return Err(ApiError::Static("gap_size or message_seq is out of range")),
+    };
+    let reply = write(api, import(batch)).await?;
     let Reply::LastSeq(last_message_seq) = reply else { return Err(ApiError::Internal) };
+    if after_gap.is_some_and(|first| last_message_seq + 1 + body.gap_size == first) {
+        return Err(ApiError::Static("the gap exceeds the seq offset of the cluster"));
+    }
     Ok(json_response(&LastJson { last_message_seq }))
 }
 

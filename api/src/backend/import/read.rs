@@ -5,6 +5,7 @@ use jindou_core::{
     model::{
         channel_info::List,
         id::{ChannelId, Name},
+        row::SummaryQuery,
     },
     request::{Reply, Request, Target},
 };
@@ -12,7 +13,7 @@ use serde::Serialize;
 
 use super::{CONCURRENCY, FlagsBody, channel_of, uid_of};
 use crate::{
-    backend::message::history::last_seq,
+    backend::message::history::may_have_gaps,
     json::body,
     protocol::response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response},
     request::ApiRequest,
@@ -119,6 +120,11 @@ struct ChannelJson {
     denylist: Vec<Name>,
     allowlist: Vec<Name>,
     last_message_seq: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    seq_gaps: Vec<(u64, u64)>,
+    /// Only if it makes channels skip seqs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_epoch: Option<u64>,
 }
 
 /// POST /migrate/channels/read: the channels in request order.
@@ -158,9 +164,30 @@ async fn read_channel(api: &ApiState, channel: &ChannelId) -> Result<ChannelJson
         allow_stranger: info.allow_stranger.into(),
         large: info.large.into(),
     });
-    let last = last_seq(api, channel.clone(), api.deadline_ms());
-    let (subscribers, denylist, allowlist, last_message_seq) =
-        try_join4(read_list(List::Members), read_list(List::Deny), read_list(List::Allow), last)
-            .await?;
-    Ok(ChannelJson { flags, subscribers, denylist, allowlist, last_message_seq })
+    let read_seqs = async {
+        let read_to = SummaryQuery::METADATA_ONLY;
+        let items =
+            vec![SummaryQuery { channel: channel.clone(), after: u64::MAX, count_max: 0, read_to }];
+        let (reply, _) = request(Request::Summaries { uid: "".into(), items }).await.unpack();
+        let Reply::Summaries(found) = reply else { return Err(ApiError::from_reply(&reply, "")) };
+        let summary = found.first().ok_or(ApiError::Internal)?;
+        Ok((summary.last_seq, summary.gaps.ranges().to_vec()))
+    };
+    let (subscribers, denylist, allowlist, (last_message_seq, seq_gaps)) = try_join4(
+        read_list(List::Members),
+        read_list(List::Deny),
+        read_list(List::Allow),
+        read_seqs,
+    )
+    .await?;
+    let content_epoch = may_have_gaps(api).then(|| api.node.content_epoch());
+    Ok(ChannelJson {
+        flags,
+        subscribers,
+        denylist,
+        allowlist,
+        last_message_seq,
+        seq_gaps,
+        content_epoch,
+    })
 }

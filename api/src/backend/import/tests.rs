@@ -22,6 +22,16 @@ fn messages_keep_ids_and_seqs() {
 }
 
 #[test]
+fn gap_that_the_shard_did_not_record_is_an_error() {
+    let body = r#"{"channel_id":"g","gap_size":7,"messages":[{"message_id":1,"message_seq":10}]}"#;
+    for (last_seq, status) in [(10, 200), (2, 400)] {
+        let fixture = Fixture::with_responder(move |_, _| Reply::LastSeq(last_seq));
+        assert_eq!(fixture.post("/migrate/messages", body).0, status);
+        assert!(last_request(&fixture).contains("after: 2"), "{}", last_request(&fixture));
+    }
+}
+
+#[test]
 fn invalid_data_is_rejected() {
     let fixture = Fixture::no_requests();
     for (path, body) in [
@@ -29,6 +39,11 @@ fn invalid_data_is_rejected() {
         ("messages", r#"{"channel_id":"g","messages":[{"message_seq":1}]}"#),
         ("messages", r#"{"channel_id":"g","messages":[{"message_id":1}]}"#),
         ("messages", "{"),
+        (
+            "messages",
+            r#"{"channel_id":"g","gap_size":5,"messages":[{"message_id":1,"message_seq":5}]}"#,
+        ),
+        ("checkpoint", r#"{"checkpoint":{},"content_epoch":9007199254740992}"#),
         ("conversations", r#"{"conversations":[{"uid":"","channel_id":"g"}]}"#),
         ("conversations", r#"{"conversations":[{"uid":"u","channel_id":" "}]}"#),
         (

@@ -17,6 +17,7 @@ use jindou_testkit::{
     TEST_TIMEOUT,
     client::{Channel, Client, Login, Transport},
     cluster::Nodes,
+    copy_dir,
     node::Node,
 };
 use nix::{
@@ -234,6 +235,38 @@ fn cluster_import_and_export_survive_node_failure() {
     });
     assert_has(&output, &["redacts the tokens"]);
     assert_eq!(client_view(&single.api()), expected);
+}
+
+#[test]
+fn skipped_seqs_of_a_jindou_source_are_imported() {
+    let mut source = Node::start_with(&[("WK_CLUSTER_GROUPCOUNT", "2")]);
+    let (api, copy) = (source.api(), source.dir().join("copy"));
+    let old = api.group("old", &["ann", "bob"]);
+    api.send("ann", &old, "before", b"text");
+    source.terminate();
+    copy_dir(&source.data(), &copy);
+    copy_dir(&copy, &source.data());
+    source.restart();
+    let channels = [old, api.group("young", &["ann", "bob"])];
+    let node = target();
+    for (name, count) in [("first", 3), ("second", 5)] {
+        for channel in &channels {
+            api.send("ann", channel, name, b"text");
+        }
+        let output = output_of(&mut import(&source.api_address(), &node), 0);
+        let line = output.lines().find(|line| line.starts_with("messages")).unwrap();
+        assert_eq!(line.split_whitespace().nth(1), Some(count.to_string().as_str()), "{output}");
+    }
+    for channel in &channels {
+        let expected = api.history("ann", channel);
+        let last_seq = expected.last().unwrap().seq;
+        assert!(last_seq > 3, "the copy has skipped no seqs");
+        assert_eq!(node.api().history("ann", channel), expected);
+        node.api().send("ann", channel, "new", b"text");
+        let conversation = node.api().conversation("bob", &channel.id).unwrap();
+        assert_eq!(conversation["last_msg_seq"], last_seq + 1);
+        assert_eq!(conversation["unread"], expected.len() + 1);
+    }
 }
 
 #[test]
