@@ -68,7 +68,7 @@ struct RequestTemplate {
     /// Body fragments, joined by a unique ID for each request.
     body: Vec<String>,
     /// A substring of every valid response.
-    expected: &'static str,
+    expected: String,
 }
 
 /// Runs the workload.
@@ -190,7 +190,7 @@ fn conversations(
             format!(r#"{{"uid":"{uid}","version":0,"last_msg_seqs":"","msg_count":1,"x":""#),
             r#""}"#.to_owned(),
         ],
-        expected: "\"recents\":[{",
+        expected: "\"recents\":[{".to_owned(),
     };
     Ok(uids.into_iter().map(template).collect())
 }
@@ -203,24 +203,18 @@ fn histories(
     run: u64,
 ) -> anyhow::Result<Vec<RequestTemplate>> {
     let api = api(common);
-    let groups: Vec<String> =
-        (0..connections).map(|i| format!("{}-h{run:x}-{i}", common.prefix)).collect();
-    for group in &groups {
+    let template = |i: usize| {
+        let (group, mut expected) = (format!("{}-h{run:x}-{i}", common.prefix), String::new());
         for _ in 0..HISTORY_COUNT {
-            send(&api, (group, 2), size)?;
+            expected = send(&api, (&group, 2), size)?;
         }
-    }
-    let template = |group: String| RequestTemplate {
-        path: "/channel/messagesync",
-        body: vec![
-            format!(
-                r#"{{"login_uid":"u","channel_id":"{group}","channel_type":2,"limit":{PAGE_COUNT},"x":""#
-            ),
-            r#""}"#.to_owned(),
-        ],
-        expected: "\"message_seq\":60,",
+        let head = format!(
+            r#"{{"login_uid":"u","channel_id":"{group}","channel_type":2,"limit":{PAGE_COUNT},"x":""#
+        );
+        let body = vec![head, r#""}"#.to_owned()];
+        Ok(RequestTemplate { path: "/channel/messagesync", body, expected })
     };
-    Ok(groups.into_iter().map(template).collect())
+    (0..connections).map(template).collect()
 }
 
 /// Direct messages within fixed pairs.
@@ -232,7 +226,7 @@ fn sends(common: &CommonArgs, connections: usize, run: u64) -> Vec<RequestTempla
             body: vec![format!(
                 r#"{{"header":{{"red_dot":1}},"from_uid":"{uid}","channel_id":"{uid}-peer","channel_type":1}}"#
             )],
-            expected: "\"message_id\":",
+            expected: "\"message_id\":".to_owned(),
         }
     };
     (0..connections).map(template).collect()
@@ -248,7 +242,7 @@ fn first_messages(common: &CommonArgs, connections: usize) -> Vec<RequestTemplat
             format!(r#"","channel_id":"{prefix}-t"#),
             r#"","channel_type":1}"#.to_owned(),
         ],
-        expected: "\"message_id\":",
+        expected: "\"message_id\":".to_owned(),
     };
     (0..connections).map(template).collect()
 }
@@ -261,23 +255,24 @@ fn commands(
     run: u64,
 ) -> anyhow::Result<Vec<RequestTemplate>> {
     let api = api(common);
-    let uids: Vec<String> =
-        (0..connections).map(|i| format!("{}-m{run:x}-{i}", common.prefix)).collect();
-    for uid in &uids {
-        for _ in 0..HISTORY_COUNT {
-            send_with(&api, &json!({ "sync_once": 1 }), (uid, 1), size)?;
+    let template = |i: usize| {
+        let (uid, mut expected) = (format!("{}-m{run:x}-{i}", common.prefix), String::new());
+        for count in 1..=HISTORY_COUNT {
+            let number = send_with(&api, &json!({ "sync_once": 1 }), (&uid, 1), size)?;
+            if count == PAGE_COUNT {
+                expected = number;
+            }
         }
-    }
-    let template = |uid: String| RequestTemplate {
-        path: "/message/sync",
-        body: vec![format!(r#"{{"uid":"{uid}","limit":{PAGE_COUNT},"x":""#), r#""}"#.to_owned()],
-        expected: "\"message_seq\":50,",
+        let head = format!(r#"{{"uid":"{uid}","limit":{PAGE_COUNT},"x":""#);
+        let body = vec![head, r#""}"#.to_owned()];
+        Ok(RequestTemplate { path: "/message/sync", body, expected })
     };
-    Ok(uids.into_iter().map(template).collect())
+    (0..connections).map(template).collect()
 }
 
-/// Stores a message in the channel with this ID and type.
-fn send(api: &Api, channel: (&str, u8), size: usize) -> anyhow::Result<()> {
+/// Stores a message in the channel with this ID and type, and returns its `client_msg_no`. Its seq
+/// is unknown, because channels of a restored cluster do not start at 1.
+fn send(api: &Api, channel: (&str, u8), size: usize) -> anyhow::Result<String> {
     send_with(api, &json!({ "red_dot": 1 }), channel, size)
 }
 
@@ -286,7 +281,7 @@ fn send_with(
     header: &Value,
     (channel_id, channel_type): (&str, u8),
     size: usize,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<String> {
     let (number, payload) = payload::for_http(size);
     let body: Value = json!({
         "header": header,
@@ -296,7 +291,8 @@ fn send_with(
         "client_msg_no": number.as_str(),
         "payload": payload,
     });
-    api.post("/message/send", &body).context("store a message")
+    api.post("/message/send", &body).context("store a message")?;
+    Ok(number.as_str().to_owned())
 }
 
 /// Adds a new `client_msg_no` and payload to a non-empty JSON object.

@@ -304,17 +304,22 @@ fn due_time(args: &StreamsArgs, window: Window, index: usize, number: u64) -> u6
 /// Whether the history contains the stream's complete text.
 fn is_stored(args: &StreamsArgs, run: u64, index: usize, stream: u64) -> anyhow::Result<bool> {
     let reader = reader(args, run, index);
-    let request = json!({
-        "login_uid": reader,
-        "channel_id": format!("{reader}-author"),
-        "channel_type": 1,
-        "limit": 1,
-        "start_message_seq": stream + 1,
-        "pull_mode": 1,
-    });
-    let (_, text) =
-        api(&args.common).request("POST", "/channel/messagesync", &request.to_string())?;
-    let history: Value = serde_json::from_str(&text).unwrap_or_default();
+    let read = |start: u64| -> anyhow::Result<Value> {
+        let request = json!({
+            "login_uid": reader,
+            "channel_id": format!("{reader}-author"),
+            "channel_type": 1,
+            "limit": 1,
+            "start_message_seq": start,
+            "pull_mode": 1,
+        });
+        let (_, text) =
+            api(&args.common).request("POST", "/channel/messagesync", &request.to_string())?;
+        Ok(serde_json::from_str(&text).unwrap_or_default())
+    };
+    // Channels of a restored cluster do not start at seq 1.
+    let first = read(1)?.pointer("/messages/0/message_seq").and_then(Value::as_u64).unwrap_or(1);
+    let history = read(first.saturating_add(stream))?;
     let expected: String =
         (1..=args.deltas).map(|step| delta_text(args, index, stream, step)).collect();
     let is = |name: &str, expected: &str| {
