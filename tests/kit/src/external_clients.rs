@@ -84,6 +84,7 @@ pub fn js_sdk_script(script: &str) -> Command {
         "easy.js",
         "editing.js",
         "main.js",
+        "restore.js",
         "rooms.js",
         "story.js",
     ];
@@ -92,8 +93,8 @@ pub fn js_sdk_script(script: &str) -> Command {
     command
 }
 
-/// Runs a client process, killing and restarting the node at its request. It must report exactly
-/// `steps` steps (`tests/sdk/README.md`).
+/// Runs a client process, killing, restarting or restoring the node at its request. It must report
+/// exactly `steps` steps (`tests/sdk/README.md`).
 pub fn run_client(node: &mut Node, program: &mut Command, steps: usize, timeout: Duration) {
     let mut child = program.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let (mut stdin, stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
@@ -104,11 +105,21 @@ pub fn run_client(node: &mut Node, program: &mut Command, steps: usize, timeout:
         }
     });
     let (end, mut reported) = (Instant::now() + timeout, Vec::new());
+    let backups = node.dir().join("backups");
     // The channel disconnects when the process exits.
     loop {
         match lines.recv_timeout(end.saturating_duration_since(Instant::now())) {
             Ok(line) if line == "ask: kill" => node.kill(),
             Ok(line) if line == "ask: start" => {
+                node.restart();
+            }
+            Ok(line) if line == "ask: backup" => {
+                run_checked(node.command().args(["backup", "create", "--to"]).arg(&backups));
+            }
+            Ok(line) if line == "ask: restore" => {
+                node.kill();
+                node.wipe();
+                run_checked(node.command().args(["restore", "--from"]).arg(&backups));
                 node.restart();
             }
             Ok(line) => {

@@ -44,6 +44,16 @@ fn npm_wukongimjssdk_edits_and_sees_an_offline_recall() {
 }
 
 #[test]
+fn npm_wukongimjssdk_misses_nothing_after_a_restore() {
+    let mut node = Node::start_with(&[("WK_TOKENAUTHON", "true"), ("WK_CLUSTER_GROUPCOUNT", "2")]);
+    let mut program = js_sdk_script("restore.js");
+    program
+        .env("JINDOU_API", format!("http://{}", node.api_address()))
+        .env("JINDOU_WS", format!("ws://{}", node.ws()));
+    run_client(&mut node, &mut program, 4, ROUND_TRIP_TIMEOUT);
+}
+
+#[test]
 fn npm_sdks_watch_a_room() {
     let mut node = Node::start();
     let mut program = js_sdk_script("rooms.js");

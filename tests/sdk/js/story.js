@@ -167,7 +167,7 @@ async function play(User) {
   say('held: nothing acknowledged is missing');
 }
 
-Object.assign(exports, { Told, post, register, say });
+Object.assign(exports, { Told, ask, content, post, register, say });
 exports.play = (User) => play(User).then(() => process.exit(0), (e) => {
   console.error(e);
   process.exit(1);
