@@ -2,12 +2,13 @@
 //! direct chat, which creates conversations in other Raft groups.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, mpsc},
     thread,
     time::{Duration, Instant},
 };
 
+use jindou_backup::now_ms;
 use jindou_history::{
     Attempt, Conversation, Counts, History, Membership, Outcome, Read, Stored, assert_holds,
 };
@@ -28,6 +29,9 @@ pub type Histories = BTreeMap<String, Vec<Stored>>;
 
 pub struct Load {
     start: Instant,
+    start_unix_ms: u64,
+    /// The start times of the sends that are not in `attempts` yet.
+    in_flight: Mutex<BTreeSet<u64>>,
     attempts: Mutex<Vec<Attempt>>,
 }
 
@@ -42,7 +46,8 @@ impl Load {
                 json!({"channel_id": id, "channel_type": kind, "subscribers": ["ann", READER]});
             post(api, "/channel", &body);
         }
-        Arc::new(Self { start: Instant::now(), attempts: Mutex::default() })
+        let (in_flight, attempts) = Default::default();
+        Arc::new(Self { start: Instant::now(), start_unix_ms: now_ms(), in_flight, attempts })
     }
 
     pub fn now(&self) -> u64 {
@@ -51,7 +56,12 @@ impl Load {
 
     /// Sends until the message is acknowledged, and returns its ID.
     pub fn send(&self, api: &Api, from: &str, to: &Channel, name: &str, payload: &[u8]) -> i64 {
-        let sent = self.now();
+        let sent = {
+            let mut in_flight = self.in_flight.lock().unwrap();
+            let sent = self.now();
+            in_flight.insert(sent);
+            sent
+        };
         let reply = post(api, "/message/send", &Api::message(from, to, name, payload));
         let id = reply["data"]["message_id"].as_i64().unwrap();
         self.attempts.lock().unwrap().push(Attempt {
@@ -65,18 +75,26 @@ impl Load {
             sent,
             outcome: Outcome::Acked { at: self.now(), id, seq: None },
         });
+        self.in_flight.lock().unwrap().remove(&sent);
         id
     }
 
-    /// Starts a sender, and returns the function that stops it.
-    pub fn spawn(self: &Arc<Self>, api: Api, sender: usize) -> impl FnOnce() + use<> {
+    /// Starts a sender that opens a direct chat every `chat_length` messages, and returns the
+    /// function that stops it.
+    pub fn spawn(
+        self: &Arc<Self>,
+        api: Api,
+        sender: usize,
+        chat_length: usize,
+    ) -> impl FnOnce() + use<> {
         let (load, (running, stop)) = (self.clone(), mpsc::channel::<()>());
         let thread = thread::spawn(move || {
             let is_running =
                 |_: &usize| stop.recv_timeout(PACE) == Err(mpsc::RecvTimeoutError::Timeout);
             for number in (0..).take_while(is_running) {
                 let name = format!("{sender}-{number}");
-                let stranger = format!("stranger{sender}-{}", number % CHAT_COUNT_MAX);
+                let stranger =
+                    format!("stranger{sender}-{}", number / chat_length % CHAT_COUNT_MAX);
                 load.send(&api, &stranger, &Channel::person(READER), &name, name.as_bytes());
                 load.send(&api, "ann", &group(number), &name, name.as_bytes());
             }
@@ -96,6 +114,26 @@ impl Load {
             histories.entry(id.clone()).or_insert_with(read);
         }
         histories
+    }
+
+    /// Checks a cluster restored to a Unix time: it has every message that was acknowledged
+    /// earlier and none that was sent later, give or take `tolerance_ms`.
+    pub fn check_at(&self, api: &Api, time_ms: u64, tolerance_ms: u64) {
+        let [from, to] = [time_ms - tolerance_ms, time_ms + tolerance_ms]
+            .map(|unix_ms| unix_ms.saturating_sub(self.start_unix_ms) * 1_000_000);
+        eventually("the sends of that time", || {
+            self.in_flight.lock().unwrap().first().is_none_or(|sent| *sent > to).then_some(())
+        });
+        let histories = self.check(api, from);
+        let restored = BTreeSet::from_iter(histories.values().flatten().map(|stored| stored.id));
+        let attempts = self.attempts.lock().unwrap().clone();
+        let sent = attempts.iter().filter_map(|attempt| match attempt.outcome {
+            Outcome::Acked { id, .. } if restored.contains(&id) => Some(attempt.sent),
+            _ => None,
+        });
+        let last = sent.max();
+        let late_ms = last.unwrap_or(0).saturating_sub(to).div_ceil(1_000_000);
+        assert!(late_ms == 0, "a restored message was sent {} ms later", late_ms + tolerance_ms);
     }
 
     /// Checks the histories and conversations of a cluster restored from a backup that began at

@@ -1,5 +1,8 @@
 //! Online backups and restores, through the command line.
 
+mod audit;
+mod clocks;
+mod faults;
 mod load;
 mod point_in_time;
 mod under_load;
