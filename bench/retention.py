@@ -62,7 +62,7 @@ def disk_mb(pid: int, number: int) -> list[float]:
 
 
 def measure_disk(running: launch.Running, options: argparse.Namespace) -> None:
-    http_load.post(running, "/cluster/retention", max_age=options.max_age, force=1)
+    http_load.post(running, "/cluster/retention", max_age=options.max_age)
     load = f"send -n 200 --offline --rate {options.rate} --arrivals batched --size {options.size} --warmup 0s --duration {options.seconds}s"
     message_mb = (options.size + CLIENT_MSG_NO_SIZE) / 1e6
     print(*tables.head(["seconds", "sent, MB", "live, MB", "disk, MB", "state", "Raft log", "other"]), sep="\n")

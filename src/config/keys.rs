@@ -228,8 +228,8 @@ keys! {
         _ = bytes("limits.accumulatorMax", core_field!(accumulator_size_max), 64 * KIB, 8 * MIB, "maximum size per slot of messages waiting for the Raft log; further sends wait for up to cluster.reqTimeout, then fail with reason 15 or HTTP 400 and may be retried");
         STATE_QUEUE_MAX = bytes("limits.stateQueueMax", "0", MIB, 1 << 36, "maximum size per shard of rows queued for the state store before proposals pause; 0: 1/16 of the shard's memory budget");
         ROW_CACHE = bytes("limits.cacheMax", "0", MIB, 1 << 40, "cache size per shard for channels, members and conversations; 0: 1/8 of memory divided by the shards, at most 128MiB");
-        _ = int("limits.dedupeCountMax", core_field!(dedupe_window.count_max), 1, 16_777_216, "deduplication window: number of client_msg_no values retained per slot by its leader; a retry outside the window is stored as a new message").deleting();
-        _ = time("limits.dedupeTimeMax", core_field!(dedupe_window.ms), s(1), s(7 * DAY), "deduplication window: how long a client_msg_no is retained").deleting();
+        _ = int("limits.dedupeCountMax", core_field!(dedupe_window.count_max), 1, 16_777_216, "deduplication window: number of client_msg_no values retained per slot by its leader; a retry outside the window is stored as a new message");
+        _ = time("limits.dedupeTimeMax", core_field!(dedupe_window.ms), s(1), s(7 * DAY), "deduplication window: how long a client_msg_no is retained");
         _ = bytes("limits.uidMax", core_field!(uid_size_max), 64, 16 * KIB, "maximum length of a uid or device ID; a longer one closes the connection or gets HTTP 400; identical on all nodes");
         _ = bytes("limits.channelIdMax", core_field!(channel_id_size_max), 64, 32 * KIB, "maximum length of a channel ID as sent by a client; a longer one gets reason 16 or HTTP 400; identical on all nodes");
         MEMBERS_MAX = int("limits.membersPerRequestMax", API.uids_per_request_max, 1, ANY, "maximum uids per HTTP request; larger requests get HTTP 400").security();
@@ -244,9 +244,9 @@ keys! {
         DISK_RESERVE = bytes("storage.diskReserve", "0", 16 * MIB, 1 << 40, "free disk space below which new data is rejected; 0: 5% of the file system, between 1GiB and 2GiB (256MiB per state partition if that is more), at most half of it");
     }
     "Retention" {
-        RETENTION_INTERVAL = time("retention.interval", API.retention_interval_ms, ms(100), s(DAY), "time between passes that apply retention policies and delete expired content; capped at a quarter of purgeTime").deleting();
-        EXPIRE_ON = flag("retention.expireOn", CORE.expire_on, "messages stored from now on are deleted after the seconds in their expire field, unless it is 0; identical on all nodes").deleting();
-        PURGE_TIME = time("retention.purgeTime", "24h", s(1), s(365 * DAY), "time within which replaced, removed, expired and trimmed content leaves all files of this node; shorter times cause more disk writes").deleting();
+        RETENTION_INTERVAL = time("retention.interval", API.retention_interval_ms, ms(100), s(DAY), "time between passes that apply retention policies and delete expired content; capped at a quarter of purgeTime");
+        EXPIRE_ON = flag("retention.expireOn", CORE.expire_on, "messages stored from now on are deleted after the seconds in their expire field, unless it is 0; identical on all nodes");
+        PURGE_TIME = time("retention.purgeTime", "24h", s(1), s(365 * DAY), "time within which replaced, removed, expired and trimmed content leaves all files of this node; shorter times cause more disk writes");
     }
     "Backups" {
         BACKUP_DESTINATION = text("backup.destination", "", "s3://BUCKET/PREFIX, or a directory that all nodes share, for scheduled backups; empty: disabled. The backup settings must be identical on all nodes");

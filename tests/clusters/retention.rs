@@ -138,7 +138,7 @@ fn policies_and_expiry_are_on_time_despite_a_slow_clock() {
     await_texts(&other, &commands, &[]);
 
     assert!(streams.iter().all(|stream| has_stream(&other, stream)));
-    post(&api, "/cluster/retention", &json!({"max_age": 1, "force": 1}));
+    post(&api, "/cluster/retention", &json!({"max_age": 1}));
     for stream in &streams {
         eventually("a deleted stream", || (!has_stream(&other, stream)).then_some(()));
     }

@@ -31,12 +31,10 @@ use crate::{
 pub(super) const KEY: &str = "retention/policy";
 /// The largest limit. JavaScript represents it exactly, and it fits an `i64` as milliseconds.
 const LIMIT_MAX: u64 = (1 << 53) - 1;
-/// A lower `max_age` for all channels was probably meant in days or hours.
-const CLUSTER_AGE_MIN_S: u64 = 3600;
 
 body! {
     /// POST /cluster/retention.
-    PolicyBody { max_age: u64, max_count: u64, force: u8, }
+    PolicyBody { max_age: u64, max_count: u64, }
 }
 
 body! {
@@ -89,11 +87,8 @@ pub(super) async fn get_cluster(api: &ApiState, req: &ApiRequest) -> ApiResult {
 
 /// POST /cluster/retention.
 pub(super) async fn set_cluster(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    let PolicyBody { max_age, max_count, force } = input::parse_strict(req)?;
+    let PolicyBody { max_age, max_count } = input::parse_strict(req)?;
     validate(max_age, max_count)?;
-    if !input::flag("force", force)? && (1..CLUSTER_AGE_MIN_S).contains(&max_age) {
-        return Err(invalid("max_age is in seconds; a value below 3600 requires force: 1"));
-    }
     if let Some(response) = dry_run_action(req) {
         return response;
     }
@@ -188,6 +183,6 @@ pub(super) fn describe_channel(req: &ApiRequest) -> (String, String) {
 }
 
 fn describe_limits(req: &ApiRequest) -> String {
-    let PolicyBody { max_age, max_count, .. } = req.parse_body().unwrap_or_default();
+    let PolicyBody { max_age, max_count } = req.parse_body().unwrap_or_default();
     format!("max_age {max_age}, max_count {max_count}")
 }

@@ -21,7 +21,6 @@ fn invalid_input_reaches_no_shard() {
     let api = Fixture::no_requests();
     for (status, body) in [
         api.post("/cluster/retention", r#"{"max_age":-1}"#),
-        api.post("/cluster/retention", r#"{"max_age":90}"#),
         api.post("/cluster/retention", r#"{"max_count":9007199254740992}"#),
         api.post("/channel/retention", r#"{"channel_id":"bob","channel_type":1}"#),
         api.post("/channel/retention", r#"{"channel_id":"g","channel_type":2,"inherit":2}"#),
@@ -67,7 +66,7 @@ fn anonymous_callers_can_neither_erase_nor_set_the_cluster_policy() {
 #[test]
 fn first_age_limit_is_announced_once() {
     for (path, scope) in [
-        ("/cluster/retention", r#""force":1,"#),
+        ("/cluster/retention", ""),
         ("/channel/retention", r#""channel_id":"g","channel_type":2,"#),
     ] {
         let api = Fixture::with_responder(|_, request| {

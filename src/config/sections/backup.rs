@@ -99,13 +99,8 @@ mod tests {
     fn settings_that_delete_data_are_never_guessed() {
         for (section, key, values) in [
             ("backup", "retention", "2592000000 31536000000 604800 30 0 0s 6m"),
-            ("retention", "interval", "600000 0 never"),
-            ("retention", "purgeTime", "2592000000 0"),
-            ("retention", "expireOn", "maybe"),
             ("webhook", "outboxTimeMax", "2592000000 86400 0 90d"),
             ("webhook", "outboxMax", "1024 0"),
-            ("limits", "dedupeTimeMax", "900000 0 30d"),
-            ("limits", "dedupeCountMax", "0 -1"),
         ] {
             for value in values.split(' ') {
                 let error = config_error(&format!("{section}: {{{key}: {value}}}"), &[]);

@@ -74,8 +74,7 @@ function Form({ saved, channel }: { saved: Policy; channel: Channel | undefined 
     title: channel ? t('Set the retention policy of {0}', nameOf(channel)) : t('Set the retention policy of the cluster'),
     verb: t('Save'),
     path: channel ? CHANNEL : CLUSTER,
-    // The form names the unit, and the preview shows the effect.
-    body: { ...channel, ...policy, ...(!channel && policy.max_age > 0 && policy.max_age < 3600 && { force: 1 }) },
+    body: { ...channel, ...policy },
     right: 'retention',
     isHarsh: true,
     preview: () => preview(policy, channel),
