@@ -33,6 +33,8 @@ pub(super) const TICK: Duration = Duration::from_millis(250);
 const PUBLISH_INTERVAL_MS: u64 = 10_000;
 /// A request that has been retried for this long shows in the status.
 const RETRY_NOTICE: Duration = Duration::from_secs(10);
+/// After this many failed checks, restarting the archiver has not helped.
+const FAILED_CHECKS_MAX: u32 = 3;
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const INEXACT: &str = "clocks disagree; recent times cannot be restored with --at";
 
@@ -69,6 +71,8 @@ pub(super) struct State {
     pub(super) is_timeline_intact: bool,
     /// A check has found that it does not.
     pub(super) restarts_archive: bool,
+    /// How many checks in a row have found that, since the last backup.
+    pub(super) failed_checks: u32,
     pub(super) wants_check: bool,
     /// Stays set until a prune starts.
     pub(super) wants_prune: bool,
@@ -103,6 +107,11 @@ impl State {
         self.wants_check |= self.is_archiving;
         self.timeline += u64::from(self.checkpoint_ms.take().is_some());
         (self.is_archiving, self.is_timeline_intact, self.restarts_archive) = (false, false, false);
+    }
+
+    /// Whether the archiver keeps resuming from a point that is not restorable.
+    pub(super) fn is_archive_stuck(&self) -> bool {
+        self.failed_checks >= FAILED_CHECKS_MAX
     }
 
     /// Whether the shards have stopped, and their last changes are not archived yet.

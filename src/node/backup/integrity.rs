@@ -106,7 +106,11 @@ fn on_listing(state: &mut State, claim: Claim, listing: &Listing, now_ms: u64) {
     let is_reached = checkpoint_ms.map(|checkpoint_ms| latest_ms >= checkpoint_ms);
     // A new problem may lie beyond that checkpoint.
     state.is_timeline_intact = is_reached == Some(true) && new.is_none() && !is_behind;
-    state.restarts_archive |= is_reached == Some(false);
+    if is_reached == Some(true) {
+        state.failed_checks = 0;
+    } else if is_reached == Some(false) && !state.restarts_archive {
+        (state.restarts_archive, state.failed_checks) = (true, state.failed_checks + 1);
+    }
     let archived_ms = state.checkpoint_ms.filter(|_| state.is_timeline_intact);
     state.set_restorable(latest_ms.max(archived_ms.unwrap_or(0)));
 }
@@ -267,6 +271,21 @@ mod tests {
             state.on_archived(50, true);
             assert_eq!(times(&state), (50, 1005), "a known problem is not a new finding");
         }
+    }
+
+    #[test]
+    fn archive_is_stuck_if_restarts_do_not_make_it_restorable() {
+        let mut state = archiving();
+        for time_ms in [30, 40, 50] {
+            assert!(!state.is_archive_stuck());
+            state.leave_timeline();
+            state.on_archived(time_ms, true);
+            checked(&mut state, 20, &[]);
+            checked(&mut state, 20, &[]);
+        }
+        assert!(state.is_archive_stuck());
+        checked(&mut state, 50, &[]);
+        assert!(!state.is_archive_stuck());
     }
 
     #[test]

@@ -254,7 +254,7 @@ impl Observer for Attempt<'_> {
         self.set_backing_up(false);
         let mut state = self.term.state();
         state.status.last_success_ms = *finished_ms;
-        state.status.integrity.restorable_ms_max = None;
+        (state.status.integrity.restorable_ms_max, state.failed_checks) = (None, 0);
         (state.wants_check, state.wants_prune) = (true, true);
     }
 
@@ -276,13 +276,17 @@ impl Observer for Attempt<'_> {
 /// unmounted volume, or not shared by the nodes. An emptied bucket is, once a check has reported it.
 fn open(coordinator: &Coordinator, term: &Term) -> anyhow::Result<Repository> {
     let config = &coordinator.settings.repository;
-    let may_initialize = {
-        let status = &term.state().status;
-        status.last_success_ms == 0
-            || (config.destination.starts_with("s3://") && status.restorable_ms == 0)
+    let is_bucket = config.destination.starts_with("s3://");
+    let (may_initialize, earlier) = {
+        let state = term.state();
+        let BackupStatus { last_success_ms, restorable_ms, .. } = state.status;
+        let earlier = state.repositories.values().next().filter(|_| is_bucket).cloned();
+        (last_success_ms == 0 || (is_bucket && restorable_ms == 0), earlier)
     };
     if may_initialize {
         let _opening = coordinator.opening.lock().unwrap_or_else(PoisonError::into_inner);
+        // The archiver writes some objects before it notices that the bucket was emptied.
+        earlier.as_ref().map_or(Ok(()), Repository::restore_descriptor)?;
         return Ok(Repository::open_or_create(config)?);
     }
     Repository::open(config).context("failed to open the destination, which all nodes must share")

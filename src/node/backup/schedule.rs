@@ -54,7 +54,10 @@ pub(super) fn back_up(attempt: &Attempt<'_>) -> anyhow::Result<()> {
             && events() == seen
             && listed_at.elapsed() < check_interval(settings)
         {
-            let is_sound = term.state().status.integrity.restorable_ms_max.is_none();
+            let is_sound = {
+                let state = term.state();
+                state.status.integrity.restorable_ms_max.is_none() && !state.is_archive_stuck()
+            };
             let newest_ms = newest_ms.filter(|_| is_sound);
             if !is_due(newest_ms, settings.interval, coordinator.now_ms()) {
                 attempt.clear_error();
@@ -84,7 +87,9 @@ fn newest_intact_ms(listing: &Listing) -> Option<u64> {
 fn is_left_to_archiver(state: &State, listing: &Listing) -> bool {
     let State { status, is_archiving, is_timeline_intact, .. } = state;
     let is_following = *is_archiving && (*is_timeline_intact || !status.check_error.is_empty());
-    !is_following && (listing.backups.is_empty() || status.archive_error.is_empty())
+    !is_following
+        && !state.is_archive_stuck()
+        && (listing.backups.is_empty() || status.archive_error.is_empty())
 }
 
 fn make_room(attempt: &Attempt<'_>) {

@@ -318,7 +318,14 @@ impl Catalog {
         problems
     }
 
-    pub(crate) fn listing(&self, repository: &Repository) -> Result<Listing, Error> {
+    pub(crate) fn listing(mut self, repository: &Repository) -> Result<Listing, Error> {
+        // A prune may have deleted the oldest backups after they were read, and then their runs.
+        while !self.orphans().is_empty()
+            && let Some(oldest) = self.backups.first()
+            && repository.size(&Manifest::object(oldest.id()))?.is_none()
+        {
+            self.backups.remove(0);
+        }
         let lost = self.backups.iter().filter(|backup| !self.is_intact(backup));
         let mut problems = self.problems();
         let recorded = match owner(repository) {

@@ -58,17 +58,23 @@ pub(crate) fn windows<'a>(
     timelines: impl Iterator<Item = Timeline<'a>>,
     runs: &[Run],
 ) -> Vec<Window> {
-    let mut inexact = recorded(runs);
+    let (timelines, mut inexact) = (Vec::from_iter(timelines), recorded(runs));
     // Only the segments show where in such a run the misdated entries are.
     let is_ahead = |run: &&Run| {
         run.inexact.is_none()
             && run.newest_entry_ms > run.end.time_ms.saturating_add(LEGACY_READ_MAX_MS)
     };
-    inexact.extend(runs.iter().filter(is_ahead).map(|run| Window {
-        from_ms: run.start.time_ms.saturating_add(1),
-        to_ms: run.newest_entry_ms,
+    inexact.extend(runs.iter().filter(is_ahead).map(|run| {
+        // A later backup has these entries, whatever their times.
+        let later = timelines.iter().filter(|timeline| {
+            timeline.backup.info.started_ms >= run.end.time_ms
+                && timeline.backup.checkpoint.cut.contains(&run.end.cut)
+        });
+        let ends = later.filter_map(window).map(|next| next.from_ms.saturating_sub(1));
+        let to_ms = ends.fold(run.newest_entry_ms, u64::min);
+        Window { from_ms: run.start.time_ms.saturating_add(1), to_ms }
     }));
-    subtract(covered(timelines), &inexact)
+    subtract(covered(timelines.into_iter()), &inexact)
 }
 
 /// The union of the timelines' windows. Disjoint, oldest first.

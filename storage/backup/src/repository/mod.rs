@@ -220,6 +220,19 @@ impl Repository {
         }
     }
 
+    /// Writes the descriptor again if it is gone. Unlike [`Self::open_or_create`], this accepts the
+    /// objects that a writer has added since the destination was emptied.
+    ///
+    /// # Errors
+    /// The destination is unavailable.
+    pub fn restore_descriptor(&self) -> Result<(), Error> {
+        let control = Control::for_opening();
+        match self.store.get(DESCRIPTOR, &control)? {
+            Some(_) => Ok(()),
+            None => self.store.put_new(DESCRIPTOR, self.descriptor.clone(), &control),
+        }
+    }
+
     /// Unix time by the clock of [`ObjectInfo::modified_ms`], up to about a second behind. `None` if
     /// an S3 server sends no `Date`, or a directory is not writable.
     ///

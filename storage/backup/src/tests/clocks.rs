@@ -167,6 +167,11 @@ fn archive_of_0_3_0_restores_exactly_or_fails() {
         }
         if fault == (DAYS_MS, 0, Trust::Agreed) {
             assert_eq!(fixture.list().windows.last().unwrap().to_ms, correct_until_ms);
+            // The misdated entries are in the next backup, so they do not affect later times.
+            fixture.backup(&INCREMENTAL);
+            let times = fixture.archive(2, |_| run_interval(&fixture, NO_FAULT));
+            assert!(restores(&fixture, times[1]));
+            assert_eq!(fixture.list().latest_ms, Some(times[1]));
         }
     }
 }

@@ -95,6 +95,30 @@ fn prune_keeps_the_last_intact_backup() {
 }
 
 #[test]
+fn prune_during_a_verification_is_no_loss() {
+    struct PruneAfter<'a>(&'a Fixture, String);
+    impl Observer for PruneAfter<'_> {
+        fn verified(&self, cursor: &str) {
+            if cursor.ends_with(&self.1) {
+                assert_eq!(self.0.prune(&KEEP_ONE).removed, [self.1.as_str()]);
+            }
+        }
+    }
+    let fixture = Fixture::new(1);
+    let oldest = fixture.backup(&FULL).id;
+    fixture.model.state().run(5);
+    fixture.archive(2, |_| fixture.advance(1000));
+    fixture.archive(3, |count| {
+        if count == 2 {
+            fixture.backup(&FULL);
+        }
+    });
+    let observer = PruneAfter(&fixture, oldest);
+    let report = verify(&fixture.repository, &VerifyOptions::default(), &observer).unwrap();
+    assert_eq!((report.problems, report.windows), (vec![], fixture.list().windows));
+}
+
+#[test]
 fn verification_is_rate_limited_and_resumes_after_cancellation() {
     #[derive(Default)]
     struct Interrupted(Mutex<String>);

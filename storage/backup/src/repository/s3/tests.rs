@@ -99,6 +99,20 @@ fn json_credentials(token: &str) -> String {
 }
 
 #[test]
+fn bucket_that_was_emptied_under_a_writer_is_used_again() {
+    let (s3, repository) = start(Provider::Amazon);
+    s3.keys().iter().for_each(|key| assert!(s3.remove(key)));
+    repository.put("d/a", b"abc").unwrap();
+    assert!(Repository::open_or_create(&mock_config(&s3)).is_err());
+    repository.restore_descriptor().unwrap();
+    assert_eq!(open(&mock_config(&s3)).get("d/a").unwrap(), b"abc");
+
+    s3.put("p/repository.json", "another");
+    repository.restore_descriptor().unwrap();
+    assert_eq!(s3.get("p/repository.json").unwrap(), b"another");
+}
+
+#[test]
 fn every_provider_works_at_its_own_endpoint_and_behind_another_name() {
     let hosts = [
         "s3.eu-west-1.amazonaws.com",
