@@ -69,14 +69,14 @@ class Operator:
         assert not others, f"not owned by {user}:\n{others}"
 
     def setting(self, command: str, name: str) -> str:
-        return str(re.findall(rf"^ *{name}: (\S+)", self.shell(command), re.M)[0])
+        return str(re.findall(rf"^ *{name}: (\S+)", self.shell(command), re.MULTILINE)[0])
 
 
 def follow(operator: Operator, page: pathlib.Path) -> list[str]:
     """Runs a page's commands, and returns them."""
     operator.start_over()
     commands = []
-    for block in re.findall(r"^ *```sh\n(.*?)^ *```", page.read_text(), re.M | re.S):
+    for block in re.findall(r"^ *```sh\n(.*?)^ *```", page.read_text(), re.MULTILINE | re.DOTALL):
         for command in map(str.strip, block.replace("\\\n", " ").splitlines()):
             if "s3://" in block:
                 for arguments in re.findall(r"\bjindou ([^#]*)", command):
