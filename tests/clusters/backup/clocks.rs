@@ -100,7 +100,10 @@ fn jump_of_a_single_clock_costs_only_its_period() {
     let mut node = Node::prepare(&[("WK_CLUSTER_NODEID", "1"), ("WK_CLUSTER_GROUPCOUNT", "4")]);
     let clock = schedule(&mut node, dir.path());
     node.restart();
-    await_windows(dir.path());
+    // The backup alone has a window, which a jump before the first checkpoint would remove.
+    eventually("a checkpoint", || {
+        await_windows(dir.path()).iter().any(|window| window.from_ms < window.to_ms).then_some(())
+    });
     clock.set_error(DAYS_S);
     written.write(&node, 24);
     let during_ms = now_ms();
