@@ -183,6 +183,25 @@ fn corrupt_or_emptied_bucket_gets_a_new_archive() {
 }
 
 #[test]
+fn bucket_that_is_emptied_under_the_archiver_gets_a_new_archive() {
+    let (s3, mut written) = (MockS3::start(Provider::Tencent, 1), AckedMessages::default());
+    let node = start_with_bucket(&s3, &[("WK_BACKUP_ARCHIVEON", "true")]);
+    let status = await_status(&node, "a backup", |status| status["backups"][0].is_object());
+    let lost = &status["backups"][0]["id"];
+    written.write(&node, 24);
+    for key in s3.keys() {
+        s3.remove(&key);
+    }
+    let lost_ms = now_ms();
+    let status = await_status(&node, "a new backup", |status| {
+        let newest = &status["backups"][0];
+        newest.is_object() && newest["id"] != *lost && time(status, "restorable_ms") > lost_ms
+    });
+    assert_ne!(status["loss"], "");
+    check_restorable(&s3, &status, &written);
+}
+
+#[test]
 fn full_bucket_is_pruned_and_backups_resume() {
     let (s3, destination) = (MockS3::start(Provider::MinIo, 1), format!("s3://{BUCKET}/p"));
     let mut node = Node::prepare(&[("WK_CLUSTER_SLOTCOUNT", "4")]);
