@@ -65,8 +65,8 @@ impl PauseStore {
         active: Arc<Pauses>,
         restart: RestartHandle,
     ) -> anyhow::Result<Self> {
-        let may_call_out =
-            Arc::new(config.cluster.seed.as_ref().map_or(().into(), |_| OnceLock::new()));
+        let may_join = config.cluster.seed.is_some() || !config.cluster.init_nodes.is_empty();
+        let may_call_out = Arc::new(if may_join { OnceLock::new() } else { ().into() });
         let (dir, started_as_drill) = (config.data_dir.clone(), config.is_drill);
         let store = Self { active, may_call_out, dir, started_as_drill, restart };
         store.activate(&read(&store.dir)?);
