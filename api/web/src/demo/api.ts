@@ -51,6 +51,7 @@ export type Conversation = {
   channel_type: number;
   last_msg_seq: number;
   readed_to_msg_seq: number;
+  unread: number;
   recents: Stored[] | null;
 };
 

@@ -122,7 +122,8 @@ export class Chats {
 export function summarize(chat: Chat, told: Conversation): void {
   chat.isKnown = true;
   chat.last = Math.max(chat.last, told.last_msg_seq);
-  chat.read = Math.max(chat.read, told.readed_to_msg_seq);
+  // Seqs may have gaps, so only the server can count the unread messages.
+  chat.read = Math.max(chat.read, told.readed_to_msg_seq, told.last_msg_seq - told.unread);
   chat.saved = Math.max(chat.saved, told.readed_to_msg_seq);
   const newest = told.recents?.[0];
   if (newest) setNewest(chat, lineOf(newest));
@@ -135,6 +136,8 @@ function setNewest(chat: Chat, line: Line): void {
 
 /** Notes a message that somebody has just written. Who writes has read all before it. */
 export function hear(chat: Chat, line: Line, isOwn: boolean): void {
+  // The seqs in between are missed messages or a gap.
+  if (!isOwn && line.seq > chat.last + 1) chat.isKnown = false;
   chat.last = Math.max(chat.last, line.seq);
   if (isOwn) Object.assign(chat, { read: Math.max(chat.read, line.seq), saved: Math.max(chat.saved, line.seq) });
   setNewest(chat, line);
