@@ -86,7 +86,7 @@ pub enum BackupCommand {
         /// Keep this many of the newest backups
         #[arg(long, value_name = "COUNT", group = "policy")]
         keep: Option<NonZeroUsize>,
-        /// Keep everything needed to restore this period, such as 36h or 30d; below 1h, it needs --keep
+        /// Keep everything needed to restore this period, such as 36h or 30d
         #[arg(long, value_name = "DURATION", group = "policy", value_parser = duration)]
         keep_for: Option<Duration>,
         /// Only report what would be deleted

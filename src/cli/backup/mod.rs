@@ -7,7 +7,7 @@ mod report;
 #[cfg(test)]
 mod tests;
 
-use std::{io::Write, num::NonZeroUsize, time::Duration};
+use std::{io::Write, num::NonZeroUsize};
 
 use anyhow::ensure;
 use jindou_backup::{
@@ -25,10 +25,8 @@ use crate::{
     backup::RemoteSource,
     config::{self, Config, Sources},
     logging::format_error,
+    node,
 };
-
-/// A shorter period is probably a mistake, such as `6m` for six months.
-const KEEP_FOR_MIN: Duration = Duration::from_hours(1);
 
 const EXIT_FAILURE: u8 = 1;
 const EXIT_CORRUPT: u8 = 3;
@@ -99,9 +97,10 @@ fn execute(args: &BackupArgs, sources: &Sources, out: &mut dyn Write) -> anyhow:
             Ok(())
         }
         BackupCommand::Prune { from, keep, keep_for, dry_run } => {
+            // A drill runs with production's settings.
             ensure!(
-                keep.is_some() || keep_for.is_none_or(|period| period >= KEEP_FOR_MIN),
-                "--keep-for is shorter than 1h; if that is intended, also pass --keep"
+                from.is_some() || !node::is_drill(&config.data_dir)?,
+                "this node is a drill, so backup.destination may be production's; pass --from to prune it"
             );
             let options = PruneOptions {
                 keep: keep.map_or(1, NonZeroUsize::get),

@@ -289,5 +289,8 @@ fn open(coordinator: &Coordinator, term: &Term) -> anyhow::Result<Repository> {
         earlier.as_ref().map_or(Ok(()), Repository::restore_descriptor)?;
         return Ok(Repository::open_or_create(config)?);
     }
-    Repository::open(config).context("failed to open the destination, which all nodes must share")
+    Repository::open(config).context(
+        "failed to open the destination, which all nodes must share; if it was emptied, run \
+         `jindou backup create`",
+    )
 }

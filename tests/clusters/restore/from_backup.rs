@@ -197,15 +197,19 @@ fn drill_with_production_settings_calls_nothing_until_enabled() {
         ("WK_BACKUP_DESTINATION", destination.to_str().unwrap()),
     ];
     let settings = [&SETTINGS[..], &urls.map(|name| (name, &*url)), &others].concat();
-    let mut cluster = TestCluster::prepare(2, &settings);
+    let mut cluster = TestCluster::prepare(3, &settings);
     let report = run_json(&cluster[0], &["restore", "--drill", "--from", &from]);
     let token = report["manager_token"].as_str().unwrap();
     cluster[0].restart();
     cluster.set_seed(1, 0);
     cluster[1].restart();
+    // The Helm chart adds nodes with a list instead of a seed.
+    let members = cluster.members();
+    cluster[2].set("WK_CLUSTER_INITNODES", &members);
+    cluster[2].restart();
     cluster[0].kill();
     cluster[0].restart();
-    for (node, text) in cluster.iter().zip(["one", "two"]) {
+    for (node, text) in cluster.iter().zip(["one", "two", "three"]) {
         let api = node.api().with_token(token);
         let body = Api::message("ann", &Channel::group("g"), text, text.as_bytes());
         eventually("a send", || api.try_post_json("/message/send", &body).ok());
@@ -216,6 +220,8 @@ fn drill_with_production_settings_calls_nothing_until_enabled() {
         assert!(status.contains("PAUSED: this is a drill"), "{status}");
     }
     assert!(services.accept().is_err() && !destination.exists());
+    let prune = command(&cluster[0], &["backup", "prune", "--keep", "1"]).output().unwrap();
+    assert_fails(&prune, 1, "this node is a drill");
 
     run(&cluster[1], &["cluster", "unpause", "integrations", "--token", token]);
     for node in cluster.iter() {
