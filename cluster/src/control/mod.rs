@@ -225,7 +225,11 @@ impl Control {
     /// The metadata group has no quorum.
     pub async fn discard_fork(&self) -> Result<(), ControlError> {
         let reason = "one side of a history fork is discarded";
-        content_epoch::raise(&self.client, content_epoch::FORK_SEQ_GAP, reason);
+        // Seqs are finite, so a retry after a failed write only repeats the write.
+        let epoch = self.metadata().content_epoch();
+        if self.metadata().read(|all| all.stored_content_epoch >= epoch) {
+            content_epoch::raise(&self.client, content_epoch::FORK_SEQ_GAP, reason);
+        }
         content_epoch::store(&self.client).await
     }
 
