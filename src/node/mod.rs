@@ -26,8 +26,8 @@ use std::sync::Arc;
 
 use jindou_net::{Counters, ShardWaker, Stop};
 
-pub use self::{pauses::is_drill, restart::Exit, settings::group_count_advice, signals::Signals};
 pub(crate) use self::{cluster::token_from, settings::slot_layout, startup::partitioning};
+pub use self::{pauses::is_drill, restart::Exit, settings::group_count_advice, signals::Signals};
 use crate::config::Config;
 
 /// Runs a node until it is stopped or must restart, and returns after a clean drain. Calls

@@ -44,8 +44,8 @@ mod verify;
 pub use self::{
     archive::{ARCHIVE_INTERVAL, archive},
     catalog::{Listing, Window, list},
-    clock::{Clock, Time, Trust, agreed_time},
     check::check,
+    clock::{Clock, Time, Trust, agreed_time},
     create::{CreateOptions, DEFAULT_RATE_LIMIT, create},
     error::{Error, Problem},
     later::{LaterQuery, LaterRecord, LaterReport, later_records},

@@ -10,8 +10,8 @@
 )]
 
 pub mod api;
-pub mod chat_pairs;
 pub mod cached_client;
+pub mod chat_pairs;
 pub mod client;
 pub mod cluster;
 pub mod external_clients;
