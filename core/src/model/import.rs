@@ -49,7 +49,15 @@ pub enum Import {
     /// Like [`Self::Messages`], but if `after` is the channel's last seq, the seqs between it and
     /// the first message are recorded as a gap. Nothing is stored if the channel's gaps would exceed
     /// the Raft group's seq offset, because the next loss of history would then reuse seqs.
-    MessagesAfterGap { channel: ChannelId, after: u64, messages: Vec<ImportedMessage> },
+    MessagesAfterGap(Box<MessagesAfterGap>),
+}
+
+/// Boxed, because a larger variant would change the encoding of every [`Import`].
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct MessagesAfterGap {
+    pub channel: ChannelId,
+    pub after: u64,
+    pub messages: Vec<ImportedMessage>,
 }
 
 /// A message that already has a seq.
@@ -97,9 +105,8 @@ impl Import {
     /// The channel ID or uid that selects the Raft group.
     pub fn id(&self) -> &Name {
         match self {
-            Self::Messages { channel, .. }
-            | Self::MessagesAfterGap { channel, .. }
-            | Self::List { channel, .. } => &channel.id,
+            Self::Messages { channel, .. } | Self::List { channel, .. } => &channel.id,
+            Self::MessagesAfterGap(batch) => &batch.channel.id,
             Self::Conversations { uid, .. } | Self::Device { uid, .. } => uid,
         }
     }
@@ -110,9 +117,8 @@ impl Import {
             128 + m.payload.len() + m.from.len() + m.client_msg_no.len() + m.topic.len()
         };
         96 + match self {
-            Self::Messages { messages, .. } | Self::MessagesAfterGap { messages, .. } => {
-                messages.iter().map(message).sum()
-            }
+            Self::Messages { messages, .. } => messages.iter().map(message).sum(),
+            Self::MessagesAfterGap(batch) => batch.messages.iter().map(message).sum(),
             Self::Conversations { rows, .. } => {
                 rows.iter().map(|row| 64 + row.channel.id.len()).sum::<usize>()
             }

@@ -16,7 +16,7 @@ use jindou_core::{
         channel_info::{ChannelInfo, List},
         content_epoch,
         id::{ChannelId, Name, SYSTEM_UID},
-        import::{Import, ImportUpdate, ImportedConversation, ImportedMessage},
+        import::{Import, ImportUpdate, ImportedConversation, ImportedMessage, MessagesAfterGap},
         message::flag,
     },
     request::{Reply, Request, Target},
@@ -205,7 +205,8 @@ pub(crate) async fn messages(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let batch = match after_gap {
         None => Import::Messages { channel, messages },
         Some(first) if body.gap_size < first && first <= content_epoch::SEQ_MAX => {
-            Import::MessagesAfterGap { channel, after: first - 1 - body.gap_size, messages }
+            let after = first - 1 - body.gap_size;
+            Import::MessagesAfterGap(Box::new(MessagesAfterGap { channel, after, messages }))
         }
         Some(_) => return Err(ApiError::Static("gap_size or message_seq is out of range")),
     };

@@ -13,7 +13,7 @@ use crate::{
     model::{
         channel_info::{List, ListChange},
         id::{ChannelId, Name},
-        import::{Import, ImportUpdate, ImportedMessage},
+        import::{Import, ImportUpdate, ImportedMessage, MessagesAfterGap},
         message::{Message, SharedMessage, flag, is_stream},
         row::Row,
         stream::StreamKey,
@@ -81,22 +81,23 @@ fn import_format(import: &Import) -> u8 {
         | Import::Conversations { .. }
         | Import::List { .. }
         | Import::Device { .. } => format::INITIAL,
-        Import::MessagesAfterGap { .. } => format::SEQ_GAPS,
+        Import::MessagesAfterGap(_) => format::SEQ_GAPS,
     }
 }
 
 fn need_import<'a>(import: &'a Import, need: &mut impl FnMut(RowKey<'a>)) {
-    match import {
-        Import::Messages { channel, messages }
-        | Import::MessagesAfterGap { channel, messages, .. } => {
-            for message in messages {
-                if is_stream(&channel.id, message.setting, &message.client_msg_no) {
-                    let number = message.client_msg_no.clone();
-                    need(RowKey::Stream(StreamKey::new(channel.clone(), number)));
-                }
+    let mut need_messages = |channel: &'a ChannelId, messages: &[ImportedMessage]| {
+        for message in messages {
+            if is_stream(&channel.id, message.setting, &message.client_msg_no) {
+                let number = message.client_msg_no.clone();
+                need(RowKey::Stream(StreamKey::new(channel.clone(), number)));
             }
-            need(RowKey::Channel(channel));
         }
+        need(RowKey::Channel(channel));
+    };
+    match import {
+        Import::Messages { channel, messages } => need_messages(channel, messages),
+        Import::MessagesAfterGap(batch) => need_messages(&batch.channel, &batch.messages),
         Import::List { channel, .. } => need(RowKey::Channel(channel)),
         Import::Conversations { uid, .. } | Import::Device { uid, .. } => need(RowKey::User(uid)),
     }
@@ -111,7 +112,8 @@ fn apply_import(state: &mut ApplyContext<'_>, import: Import) -> Outcome {
         Import::Messages { channel, messages } => {
             return import_messages(state, &channel, messages);
         }
-        Import::MessagesAfterGap { channel, after, messages } => {
+        Import::MessagesAfterGap(batch) => {
+            let MessagesAfterGap { channel, after, messages } = *batch;
             import_gap(state, &channel, after, messages.first().map_or(0, |first| first.seq));
             return import_messages(state, &channel, messages);
         }

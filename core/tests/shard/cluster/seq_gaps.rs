@@ -8,7 +8,7 @@ use jindou_core::{
             SEQ_MAX, SEQ_OFFSET_MAX, counter_base, next_epoch, next_epoch_with_gap, seq_offset,
         },
         id::{ChannelId, person_channel},
-        import::{Import, ImportedMessage},
+        import::{Import, ImportedMessage, MessagesAfterGap},
         message::{Message, SharedMessage},
         row::{Persist, Row, SummaryQuery},
     },
@@ -188,8 +188,8 @@ fn imported_gaps_stay_within_the_offset() {
     let mut world = world();
     let offset = lose(&mut world, next_epoch(0, 0));
     for (after, seq, last_seq) in [(0, 1, 1), (2, 9, 1), (1, 9, 9), (1, 9, 9), (9, offset + 4, 9)] {
-        let import =
-            Import::MessagesAfterGap { channel: group(), after, messages: vec![imported(seq)] };
+        let batch = MessagesAfterGap { channel: group(), after, messages: vec![imported(seq)] };
+        let import = Import::MessagesAfterGap(batch.into());
         assert_eq!(
             world.request_wait("g", Request::Import(import.into())),
             Reply::LastSeq(last_seq)
