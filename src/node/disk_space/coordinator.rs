@@ -5,7 +5,7 @@ use std::{
     collections::BTreeSet,
     rc::Rc,
     sync::{Arc, OnceLock, atomic::Ordering},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use jindou_api::RetentionTriggers;
@@ -65,6 +65,7 @@ pub(in crate::node) fn attach(
             control: control.clone(),
             host,
             is_publishing: Rc::default(),
+            started: Instant::now(),
             has_backlog: false,
             retention: parts.api.retention_triggers.clone(),
             low_nodes: BTreeSet::new(),
@@ -79,6 +80,7 @@ struct Coordinator {
     control: Control,
     host: Rc<dyn Host>,
     is_publishing: Rc<Cell<bool>>,
+    started: Instant,
     /// The cluster has accepted writes while this node was paused. Catching up could fill its disk.
     has_backlog: bool,
     retention: Arc<RetentionTriggers>,
@@ -131,8 +133,8 @@ impl Coordinator {
             members.push(own);
         }
         let rejects_writes = policy::rejects_writes(&members, settings.replicas(members.len()));
-        let is_needed = rejects_writes
-            && (!self.has_backlog || members.iter().any(|member| !member.is_reachable));
+        let is_needed =
+            rejects_writes && policy::is_needed(&members, self.has_backlog, self.started.elapsed());
         let is_replication_paused =
             !peers.is_empty() && space.pauses_replication(is_needed, status.is_replication_paused);
         // A node that has applied its own report knows all earlier ones, so this holds for a minority only.

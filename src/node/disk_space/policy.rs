@@ -7,6 +7,8 @@ use jindou_storage::Volume;
 const MIB: u64 = 1 << 20;
 /// Free space is polled often enough for a writer of this speed.
 const BYTES_PER_MS: u64 = 2 * MIB;
+/// How long after its start a node may not have reached its running peers yet.
+const CONNECT_TIME: Duration = Duration::from_secs(5);
 
 /// One measurement of this node's disk, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -77,6 +79,12 @@ pub(super) fn rejects_writes(members: &[Member], replica_count: usize) -> bool {
     members.iter().any(|member| member.is_low) && 2 * unusable >= replica_count
 }
 
+/// Whether a low node must keep replicating while writes are rejected. It does not spend its reserve on
+/// a backlog unless a member is down, which it cannot know just after its start.
+pub(super) fn is_needed(members: &[Member], has_backlog: bool, uptime: Duration) -> bool {
+    uptime >= CONNECT_TIME && (!has_backlog || members.iter().any(|member| !member.is_reachable))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -126,6 +134,13 @@ mod tests {
             is_paused = space.pauses_replication(is_needed, is_paused);
             assert_eq!((space.is_low, is_paused), expected, "{free} MiB");
         }
+    }
+
+    #[test]
+    fn starting_node_does_not_take_its_peers_for_down() {
+        let members = [true, false, false].map(|own| Member { is_low: own, is_reachable: own });
+        assert!(!is_needed(&members, false, Duration::from_millis(200)));
+        assert!(is_needed(&members, true, CONNECT_TIME));
     }
 
     #[test]
