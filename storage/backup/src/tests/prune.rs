@@ -173,6 +173,10 @@ fn archive_that_was_dated_ahead_is_replaced_when_the_clock_returns() {
     windows.into_iter().for_each(|window| check_window(&fixture, window));
     let acknowledged = fixture.model.state().applied_before(times[3]);
     assert!(fixture.restore(&Target::Latest).unwrap().contains(&acknowledged));
+    // The run that noticed the jump may have left a segment without a document, which is spared
+    // for two hours.
+    fixture.advance(3 * HOUR_MS);
+    fixture.archive(1, |_| ());
     fixture.prune(&KEEP_ONE);
     assert_no_garbage(&fixture);
 
