@@ -92,7 +92,12 @@ impl Scenario {
         }
         if let Some(backup) = listing.backups.get(pick(listing.backups.len())) {
             let restored = fixture.restore(&Target::Backup(backup.id.clone()));
-            assert_eq!(restored.is_err(), listing.unrestorable.contains(&backup.id));
+            // A feed can end with a segment beyond the checkpoint, which a restore does not read.
+            let feed = format!("{}/feed.", backup.id);
+            let may_be_unread = listing.problems.iter().any(|lost| lost.object.contains(&feed));
+            let is_unrestorable = listing.unrestorable.contains(&backup.id);
+            assert!(restored.is_ok() || is_unrestorable, "{restored:?}");
+            assert!(restored.is_err() || !is_unrestorable || may_be_unread, "{listing:?}");
         }
         match (fixture.restore(&Target::Latest), listing.latest_ms) {
             (Ok(cut), Some(latest_ms)) => {
