@@ -160,6 +160,8 @@ fn stalled_write_does_not_stop_the_feed() {
     let observer = UntilStored(AtomicBool::new(false), Mutex::default());
     let (model, repository, interval) =
         (&fixture.model, &fixture.repository, Duration::from_millis(1));
+    // A first checkpoint without entries would need no segment, and be stored.
+    model.state().run(50);
     thread::scope(|scope| {
         let archiver =
             scope.spawn(|| crate::archive(model, repository, &FULL, interval, &observer));
@@ -169,10 +171,11 @@ fn stalled_write_does_not_stop_the_feed() {
             let applied = model.state().applied();
             model.wait_until(|state| state.served.contains(&applied));
         }
-        assert!(observer.1.lock().unwrap().is_empty());
+        let stored = observer.1.lock().unwrap().len();
         observer.0.store(true, Ordering::SeqCst);
         drop(resume);
         archiver.join().unwrap().unwrap();
+        assert_eq!(stored, 0);
     });
     let listing = fixture.check();
     assert_eq!((listing.backups.len(), listing.windows.len()), (1, 1));
