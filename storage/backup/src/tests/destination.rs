@@ -152,15 +152,16 @@ fn stalled_write_does_not_stop_the_feed() {
     let (resume, stalled) = mpsc::channel::<()>();
     let stalled = Mutex::new(Some(stalled));
     fixture.bucket.intercept(move |verb, name| {
-        let stalled =
-            stalled.lock().unwrap().take_if(|_| verb == Verb::Put && name.contains("/archive."));
+        // By name, because uploads can start in any order.
+        let is_first = verb == Verb::Put && name.ends_with("/archive.000000");
+        let stalled = stalled.lock().unwrap().take_if(|_| is_first);
         stalled.inspect(|stalled| stalled.recv().unwrap_or_default());
         Ok(())
     });
     let observer = UntilStored(AtomicBool::new(false), Mutex::default());
     let (model, repository, interval) =
         (&fixture.model, &fixture.repository, Duration::from_millis(1));
-    // A first checkpoint without entries would need no segment, and be stored.
+    // The first checkpoint needs entries, so that it waits for the stalled segment.
     model.state().run(50);
     thread::scope(|scope| {
         let archiver =
