@@ -150,12 +150,12 @@ fn stalled_write_does_not_stop_the_feed() {
     let fixture = Fixture::new(1);
     fixture.backup(&FULL);
     let (resume, stalled) = mpsc::channel::<()>();
-    let stalled = Mutex::new(Some(stalled));
+    let stalled = Mutex::new(stalled);
     fixture.bucket.intercept(move |verb, name| {
-        // By name, because uploads can start in any order.
-        let is_first = verb == Verb::Put && name.ends_with("/archive.000000");
-        let stalled = stalled.lock().unwrap().take_if(|_| is_first);
-        stalled.inspect(|stalled| stalled.recv().unwrap_or_default());
+        // Of every run, because the second run's upload can overtake the first's.
+        if verb == Verb::Put && name.ends_with("/archive.000000") {
+            stalled.lock().unwrap().recv().unwrap_or_default();
+        }
         Ok(())
     });
     let observer = UntilStored(AtomicBool::new(false), Mutex::default());
