@@ -146,7 +146,7 @@ impl Service {
     }
 
     /// Gives a new data or backup directory to the service's user. Returns false if the command
-    /// works in somebody else's directory, where it must remain root.
+    /// works in another user's directory, where it must remain root.
     fn prepare_directory(&self, cli: &Cli) -> bool {
         // The command reports invalid settings.
         let config = || config::load(&self.sources).ok();
