@@ -11,7 +11,7 @@ use bytes::Bytes;
 use jindou_core::{
     entry::{Command, Entry, FORMAT},
     model::{
-        content_epoch::merge,
+        content_epoch::{CONTENT_EPOCH_KEY, merge},
         id::{LogId, NodeId, RaftGroupId},
     },
 };
@@ -22,7 +22,6 @@ use crate::{
         log_record::{decode_entry, decode_vote, encode_entry, encode_log_id, encode_vote},
         wire::{decode_stored_membership, encode_stored_membership},
     },
-    control::metadata::CONTENT_EPOCH_KEY,
     group::voting::VotingState,
     types::{LeaderId, Membership, RaftEntry, RaftLogId, StoredMembership, Vote, to_core, to_raft},
 };

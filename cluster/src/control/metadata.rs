@@ -12,7 +12,11 @@ use std::{
 use bytes::Bytes;
 use jindou_core::{
     entry::{FORMAT_KEY, LOGOUT_PREFIX},
-    model::{cluster_time::AGE_LIMIT_KEY, content_epoch::merge, id::NodeId},
+    model::{
+        cluster_time::AGE_LIMIT_KEY,
+        content_epoch::{CONTENT_EPOCH_KEY, merge},
+        id::NodeId,
+    },
 };
 use serde::{Deserialize, Serialize};
 
@@ -24,8 +28,6 @@ pub(crate) const SECRET_KEY: &str = "cluster/secret";
 pub const LOGIN_KEY: &str = "jwt_secret";
 /// The key of the manager token, if the cluster generated one.
 pub const MANAGER_TOKEN: &str = "manager_token";
-/// The key of the eight-byte content epoch.
-pub(crate) const CONTENT_EPOCH_KEY: &str = "cluster/content_epoch";
 /// Exists once any node has removed content.
 pub(crate) const PURGE_KEY: &str = "cluster/purge";
 /// Key prefix for members, followed by the node ID.

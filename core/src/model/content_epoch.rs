@@ -10,6 +10,8 @@
 //! comes first because clients reject an epoch below one that they have seen. The epochs of 0.3.0
 //! are plain Unix ms, and have no offset.
 
+/// The cluster key that holds the epoch, as eight little-endian bytes.
+pub const CONTENT_EPOCH_KEY: &str = "cluster/content_epoch";
 /// The seqs that each loss skips, besides those for the elapsed time.
 pub const SEQ_MARGIN: u64 = 10_000_000;
 /// Leaves every channel 147 million messages below [`SEQ_MAX`].

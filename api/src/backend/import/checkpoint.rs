@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use http::StatusCode;
 use jindou_core::{
-    model::content_epoch::{is_exhausted, merge},
+    model::content_epoch::{CONTENT_EPOCH_KEY, is_exhausted, merge},
     request::{ClusterWrite, Reply, Request, Target},
     shard::METADATA_GROUP,
 };
@@ -20,8 +20,6 @@ use crate::{
 };
 
 const KEY: &str = "import/checkpoint";
-/// The control plane reads it, as eight bytes.
-const CONTENT_EPOCH_KEY: &str = "cluster/content_epoch";
 /// Clients read epochs as JavaScript numbers.
 const EPOCH_END: u64 = 1 << 53;
 /// A checkpoint has about 60 bytes per source slot.

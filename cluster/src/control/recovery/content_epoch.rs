@@ -6,10 +6,10 @@
 //! Shards must receive it before they can lead, together with an entry format that can carry it.
 
 use jindou_core::model::content_epoch::{
-    SEQ_MARGIN, is_exhausted, next_epoch_with_gap, seq_offset,
+    CONTENT_EPOCH_KEY, SEQ_MARGIN, is_exhausted, next_epoch_with_gap, seq_offset,
 };
 
-use crate::control::{Client, ControlError, metadata::CONTENT_EPOCH_KEY};
+use crate::control::{Client, ControlError};
 
 /// Seqs to skip if the history continued on other nodes, which may have skipped some themselves.
 pub(in crate::control) const FORK_SEQ_GAP: u64 = 3 * SEQ_MARGIN;

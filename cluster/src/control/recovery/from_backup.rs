@@ -163,11 +163,11 @@ pub(in crate::control) async fn skip_restored_ids(
 
 #[cfg(test)]
 mod tests {
-    use jindou_core::model::id::NodeId;
+    use jindou_core::model::{content_epoch::CONTENT_EPOCH_KEY, id::NodeId};
 
     use super::*;
     use crate::control::metadata::{
-        CONTENT_EPOCH_KEY, ID_KEY, MANAGER_TOKEN, SECRET_KEY, drained_entry, removal, removed_entry,
+        ID_KEY, MANAGER_TOKEN, SECRET_KEY, drained_entry, removal, removed_entry,
     };
 
     #[test]
