@@ -8,7 +8,7 @@ use jindou_testkit::{
     api::Api,
     client::{Channel, Client, DISK_FULL, SUCCESS, Transport},
     cluster::Nodes,
-    eventually, http,
+    eventually,
     node::Node,
     volume::Volume,
 };
@@ -40,10 +40,19 @@ fn await_metric(node: &Node, name: &str, value: u64) {
     eventually(&format!("{name} = {value}"), || (node.metric(name) == value).then_some(()));
 }
 
+/// Returns the body of `/readyz`. The Raft groups are polled, so the checks may still report an outage that has just ended.
+fn await_healthy(node: &Node) -> String {
+    eventually("a healthy node", || {
+        node.api().try_get_json("/health").ok()?;
+        let ready = node.api().try_get_json("/readyz").ok()?;
+        (ready["status"] == "ok").then(|| ready.to_string())
+    })
+}
+
 /// Writes that add data are rejected, and everything else works.
 fn assert_rejects_only_new_data(node: &Node, room: &Channel) {
     let api = node.api();
-    assert_eq!(api.get("/readyz")["status"], "ok");
+    await_healthy(node);
     let members =
         json!({"channel_id": room.id, "channel_type": 2, "subscribers": ["eve"], "uids": ["eve"]});
     for (path, body) in [
@@ -77,9 +86,8 @@ fn assert_rejects_only_new_data(node: &Node, room: &Channel) {
     ann.write(&[transient]).unwrap();
     assert_eq!(bob.receive().payload, b"typing");
     assert_eq!(api.history("bob", room).len(), 1);
-    api.get("/health");
-    let ready = http::request(&node.api_address(), "GET", "/readyz", b"").unwrap();
-    assert!(ready.text().contains("writes that add data are rejected"), "{}", ready.text());
+    let ready = await_healthy(node);
+    assert!(ready.contains("writes that add data are rejected"), "{ready}");
     assert!(node.metric("jindou_disk_rejected_total") >= 5);
 }
 
@@ -186,7 +194,7 @@ fn one_full_disk_of_three_stops_no_writes_as_root() {
         for chat in &chats {
             nodes.node(0).api().send("ann", chat, number, &rng.bytes(size));
         }
-        nodes.node(0).api().get("/health");
+        await_healthy(&nodes.node(0));
     };
     send_to_all("1", 128 << 10);
     nodes.restart(0, std::time::Duration::ZERO);
