@@ -6,7 +6,6 @@ x-node: &node
   build: { context: ../.., dockerfile: deploy/Dockerfile }
   restart: always
   security_opt: ["seccomp=../seccomp.json"]
-  ulimits: { nofile: 1048576, memlock: -1 }
   stop_grace_period: 15s
 
 x-environment: &environment
@@ -20,18 +19,18 @@ services:
   node1:
     <<: *node
     environment: { <<: *environment, WK_CLUSTER_NODEID: 1, WK_INTRANET_TCPADDR: "node1:5100", WK_CLUSTER_APIURL: "http://node1:5001", WK_CLUSTER_SERVERADDR: "node1:11110" }
-    volumes: ["./data/node1:/root/wukongim"]
+    volumes: ["./data/node1:/root/wukongim", "./backups:/backup"]
   node2:
     <<: *node
     environment: { <<: *environment, WK_CLUSTER_NODEID: 2, WK_INTRANET_TCPADDR: "node2:5100", WK_CLUSTER_APIURL: "http://node2:5001", WK_CLUSTER_SERVERADDR: "node2:11110" }
-    volumes: ["./data/node2:/root/wukongim"]
+    volumes: ["./data/node2:/root/wukongim", "./backups:/backup"]
   node3:
     <<: *node
     environment: { <<: *environment, WK_CLUSTER_NODEID: 3, WK_INTRANET_TCPADDR: "node3:5100", WK_CLUSTER_APIURL: "http://node3:5001", WK_CLUSTER_SERVERADDR: "node3:11110" }
-    volumes: ["./data/node3:/root/wukongim"]
+    volumes: ["./data/node3:/root/wukongim", "./backups:/backup"]
 
   gateway:
-    image: nginx:1.27.0
+    image: nginx:1.30.0
     restart: always
     depends_on: [node1, node2, node3]
     environment: { GATEWAY: "${GATEWAY:-127.0.0.1}" }

@@ -6,7 +6,6 @@ services:
     image: jindou
     restart: always
     security_opt: ["seccomp=../seccomp.json"]
-    ulimits: { nofile: 1048576, memlock: -1 }
     stop_grace_period: 15s
     environment:
       WK_MODE: release
@@ -18,5 +17,5 @@ services:
       WK_EXTERNAL_TCPADDR: 203.0.113.7:15100
       WK_TRACE_PROMETHEUSAPIURL: http://10.206.0.2:9090  # Prometheus's private address
       WK_CLUSTER_INITNODES: 1@10.206.0.10 2@10.206.0.12 3@10.206.0.5
-    volumes: ["./wukongim_data:/root/wukongim"]
+    volumes: ["./wukongim_data:/root/wukongim", "./backups:/backup"]
     ports: ["5001:5001", "5100:5100", "5172:5172", "5200:5200", "5300:5300", "11110:11110"]

@@ -7,12 +7,11 @@ services:
     restart: always
     # Docker's default seccomp profile blocks io_uring. Without this profile, the node falls back to epoll.
     security_opt: ["seccomp=../seccomp.json"]
-    ulimits: { nofile: 1048576, memlock: -1 }
     environment:
       WK_MODE: release
       WK_EXTERNAL_IP: ${EXTERNAL_IP:-127.0.0.1}
       WK_TRACE_PROMETHEUSAPIURL: http://prometheus:9090
-    volumes: ["./wukongim_data:/root/wukongim"]
+    volumes: ["./wukongim_data:/root/wukongim", "./backups:/backup"]
     ports: ["5001:5001", "5100:5100", "5172:5172", "5200:5200", "5300:5300"]
     stop_grace_period: 15s
 

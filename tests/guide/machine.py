@@ -129,17 +129,18 @@ class Container:
             outside, inside, *options = volume.split(":")
             if not (host.folder / outside).exists():
                 (host.folder / outside).mkdir(parents=True)
-            lines.append(f"[ -e {root}{inside} ] || touch {root}{inside}")
+            create = "mkdir -p" if (host.folder / outside).is_dir() else "touch"
+            lines.append(f"[ -e {root}{inside} ] || {create} {root}{inside}")
             lines.append(f"mount -o {','.join(['bind', *options])} {host.folder / outside} {root}{inside}")
         lines.append(f"exec chroot {root} /bin/sh -c {ENTER} \"$@\"")
-        env = dict(setting.split("=", 1) for setting in config["Env"]) | settings
-        self.process = host.start("/bin/sh", "-c", "\n".join(lines), "sh", config["WorkingDir"], *config["Entrypoint"], env=env)
+        self.env = dict(setting.split("=", 1) for setting in config["Env"]) | settings
+        self.process = host.start("/bin/sh", "-c", "\n".join(lines), "sh", config["WorkingDir"], *config["Entrypoint"], env=self.env)
 
     def is_healthy(self) -> bool:
         """Runs the health check as docker does: by the container's own shell."""
         assert self.process.poll() is None, f"{self.host.name} has ended"
         inside = ["nsenter", f"--target={self.process.pid}", "--mount", "--net", "--root", "--wd"]
-        return subprocess.run([*inside, "/bin/sh", "-c", self.health], check=False, capture_output=True).returncode == 0
+        return subprocess.run([*inside, "/bin/sh", "-c", self.health], env=self.env, check=False, capture_output=True).returncode == 0
 
     def user(self) -> int:
         """Who runs the node."""

@@ -58,7 +58,9 @@ def of_ours() -> Files:
     folder = REPOSITORY / "deploy/cluster"
     compose, nginx, prometheus = ((folder / name).read_text() for name in ("compose.yaml", "nginx.conf", "prometheus.yml"))
     services = yaml.safe_load(re.sub(r"\$\{GATEWAY:-[^}]*\}", GATEWAY, compose))["services"]
-    return Files([services[f"node{n}"] for n in (1, 2, 3)], nginx.replace("${GATEWAY}", GATEWAY), prometheus)
+    # Debian's nginx has no `resolve`.
+    nginx = re.sub(r"(?<=\d) resolve\b", "", nginx.replace("${GATEWAY}", GATEWAY))
+    return Files([services[f"node{n}"] for n in (1, 2, 3)], nginx, prometheus)
 
 
 def ask(url: str, body: object = None, token: str = "") -> Any:

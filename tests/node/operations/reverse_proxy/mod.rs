@@ -53,7 +53,8 @@ impl ReverseProxy {
         ];
         for ((usual, addresses), index) in inner.into_iter().zip(0..) {
             for (number, address) in (1..).zip(addresses) {
-                text = text.replace(&format!("node{number}:{usual}"), &address);
+                // Addresses need no `resolve`, which Debian's nginx lacks.
+                text = text.replace(&format!("node{number}:{usual} resolve"), &address);
             }
             let (usual, own) = (usual + 10_000, ports.address(index));
             text = text.replace(&format!("listen {usual};"), &format!("listen {own};"));
