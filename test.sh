@@ -50,6 +50,7 @@ needs() {
 find_skips() {
   needs "root, with network namespaces and loop devices" 'test(/(^|::)root::|_as_root$/)' has_root
   needs mmdebstrap 'test(debian_package::)' has mmdebstrap
+  needs "Debian's apt" 'test(container_image::)' has apt-get
   needs "Node.js and npm" 'test(/::npm_|browser::/)' has node npm
   needs Chromium 'test(/browser::(demo|manager)_/)' has chromium
   needs "Python with venv" 'test(/::pypi_|conformance::/)' /usr/bin/python3 -c 'import ensurepip, venv'

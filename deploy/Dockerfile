@@ -1,4 +1,4 @@
-# A drop-in replacement for WuKongIM v2's image, with the same entry point, paths, ports and health check.
+# A drop-in replacement for WuKongIM v2's image, with the same entry point, paths and ports.
 # Build it from the root of the repository: docker build -f deploy/Dockerfile -t jindou .
 # `deploy/package/build.sh` builds the same image from an existing binary, without Docker.
 FROM rust:1.95-bookworm AS build
@@ -16,5 +16,5 @@ WORKDIR /home
 VOLUME /root/wukongim
 EXPOSE 5001 5100 5172 5200 5210 5300 11110
 # A node does not answer while it repartitions its state. The first success ends the start period.
-HEALTHCHECK --interval=10s --timeout=10s --start-period=1h --retries=3 CMD wget -q -Y off -O /dev/null http://localhost:5001/health
+HEALTHCHECK --interval=10s --timeout=10s --start-period=1h --retries=3 CMD jindou health
 ENTRYPOINT ["/home/app", "--config=/root/wukongim/wk.yaml", "--ignoreMissingConfig=true"]

@@ -9,7 +9,10 @@ use std::{
 use anyhow::Context as _;
 use clap::Parser;
 use jindou::{
-    cli::{Cli, Command, backup, banner, cluster, daemon, data, import, restore, service::Service},
+    cli::{
+        Cli, Command, backup, banner, cluster, daemon, data, health, import, restore,
+        service::{Service, name_user},
+    },
     config, logging, node, time_zone,
 };
 use jindou_storage::data_dir::DataDir;
@@ -36,7 +39,9 @@ fn main() -> ExitCode {
 fn start() -> anyhow::Result<()> {
     // Secrets first, so that the service's manager token is never sent to another `--server`.
     let cli = Cli::parse().with_secrets()?;
-    let Some(service) = Service::find(&cli)? else { return run(&cli, &cli.sources()) };
+    let Some(service) = Service::find(&cli)? else {
+        return run(&cli, &cli.sources()).map_err(name_user);
+    };
     for (name, value) in service.variables() {
         #[expect(unsafe_code, reason = "S3 settings and child processes read the environment")]
         // SAFETY: no other thread has been started.
@@ -62,15 +67,24 @@ fn run(cli: &Cli, sources: &config::Sources) -> anyhow::Result<()> {
         Some(Command::Config { example: false }) => {
             let config = config::load(sources)?;
             for warning in &config.warnings {
-                let kind = if warning.is_expected() { "note" } else { "warning" };
+                let kind = match warning.ignores_value() {
+                    true => "error",
+                    false if warning.is_expected() => "note",
+                    false => "warning",
+                };
                 eprintln!("{kind}: {warning}");
             }
             if let Some(advice) = node::group_count_advice(&config) {
                 eprintln!("note: {advice}");
             }
             print!("{}", config.to_yaml());
+            anyhow::ensure!(
+                !config.warnings.iter().any(config::ConfigWarning::ignores_value),
+                "a node would start, but ignore the values listed as errors; correct or remove them"
+            );
             Ok(())
         }
+        Some(Command::Health) => health::run(sources, &mut std::io::stdout().lock()),
         Some(Command::Stop) => daemon::stop(),
         None => match &cli.pingback {
             None if cli.daemon => daemon::detach(std::env::args_os().skip(1)),

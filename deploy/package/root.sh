@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Makes the image's root file system of a few Debian packages, unpacked: root.sh BINARY LICENCES FOLDER
 set -euo pipefail
-here=$(dirname "$(realpath "$0")")
 binary=$(realpath "$1") licences=$(realpath "$2")
 mkdir -p "$3"
 root=$(realpath "$3")
@@ -16,7 +15,11 @@ fetch || { apt-get -qq update && fetch; }
 for package in *.deb; do dpkg-deb --extract "$package" "$root"; done
 
 cd "$root"
-rm -r usr/lib/*/gconv
+rm -rf usr/lib/*/gconv
+# Since Debian 13, packages have these only under /usr.
+for dir in bin sbin lib lib64; do
+  [ -e "$dir" ] || { mkdir -p "usr/$dir" && ln -s "usr/$dir" "$dir"; }
+done
 chmod 755 .
 install -d etc home tmp usr/local/bin
 chmod 1777 tmp
@@ -33,5 +36,6 @@ printf '%s\n' root:x:0:0::/root:/bin/sh jindou:x:10001:10001::/root:/bin/sh >etc
 printf '%s\n' root:x:0: jindou:x:10001: >etc/group
 
 install "$binary" usr/local/bin/jindou
-install "$here/app.sh" home/app
+# Under this name, the binary prepares the volumes and leaves root before it starts the node.
+ln -s /usr/local/bin/jindou home/app
 install -D -m 644 "$licences" usr/share/doc/jindou/copyright

@@ -6,6 +6,7 @@ pub mod banner;
 pub mod cluster;
 pub mod daemon;
 pub mod data;
+pub mod health;
 pub mod import;
 #[cfg(test)]
 mod reference;
@@ -95,7 +96,7 @@ pub struct Cli {
 /// The subcommands of `jindou`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Print the effective settings and their sources
+    /// Print the effective settings and their sources; exit status 1 if a value is invalid or ignored
     Config {
         /// Print an example file that documents every setting and its default
         #[arg(long)]
@@ -103,6 +104,8 @@ pub enum Command {
     },
     /// Stop the node that was started with --daemon from this directory
     Stop,
+    /// Check the health of the local node; exit status 1 unless it can serve traffic
+    Health,
     /// Inspect and administer a running cluster
     Cluster(ClusterArgs),
     /// Create, list, verify and prune backups of a running cluster
@@ -223,7 +226,7 @@ mod tests {
             other => panic!("{other:?}"),
         };
         let args = cluster_args(&["cluster", "status", "--server", "http://h:1", "--token=t"]);
-        assert_eq!(args.command, ClusterCommand::Status);
+        assert_eq!(args.command, ClusterCommand::Status { json: false });
         assert_eq!(
             (args.server.as_deref(), args.token.as_deref()),
             (Some("http://h:1"), Some("t"))

@@ -35,7 +35,11 @@ impl Cli {
             }
             Some(Command::Bench { args }) => fill_bench(args, secret_variable)?,
             Some(
-                Command::Config { .. } | Command::Stop | Command::Data(_) | Command::Restore(_),
+                Command::Config { .. }
+                | Command::Stop
+                | Command::Health
+                | Command::Data(_)
+                | Command::Restore(_),
             )
             | None => {}
         }

@@ -5,6 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// The container image's entry point, a link to this binary.
+pub(crate) const ENTRY_POINT: &str = "/home/app";
+
 /// Properties of the machine and process.
 #[derive(Clone, Debug, Default)]
 pub struct Machine {
@@ -53,6 +56,12 @@ impl Machine {
 pub(crate) fn current_user() -> String {
     let id = nix::unistd::geteuid();
     nix::unistd::User::from_uid(id).ok().flatten().map_or(id.to_string(), |user| user.name)
+}
+
+/// Whether this process runs in the project's container image.
+pub(crate) fn is_image() -> bool {
+    let target = std::fs::read_link(ENTRY_POINT);
+    target.is_ok_and(|target| std::env::current_exe().is_ok_and(|own| own == target))
 }
 
 fn addresses() -> Vec<(String, Ipv4Addr)> {

@@ -3,8 +3,9 @@
 //!
 //! Keys and parsing rules follow v2.2.5 (docs/operate/configuration.md#sources-and-precedence), so its files and `WK_*`
 //! variables work unchanged. Invalid values are never ignored silently: each produces a
-//! [`ConfigWarning`]. They are fatal only where a fallback would change the node's identity or
-//! security: addresses, node ID, peers, manager users and security settings.
+//! [`ConfigWarning`], which fails `jindou config`. They prevent startup only where a fallback would
+//! change the node's identity or security: addresses, node ID, peers, manager users and security
+//! settings.
 //!
 //! ```no_run
 //! let sources = jindou::config::Sources { file: Some("wk.yaml".into()), ..Default::default() };
@@ -37,11 +38,10 @@ use crate::config::{
 use std::{collections::BTreeMap, io, path::PathBuf};
 
 pub use machine::Machine;
-pub(crate) use machine::current_user;
+pub(crate) use machine::{ENTRY_POINT, current_user, is_image};
 pub use parsing::raw_config::RawConfig;
 pub use parsing::secret_file::SecretError;
 pub(crate) use parsing::secret_file::{secret_from_file, secret_variable};
-pub(crate) use parsing::value::{duration as parse_duration, size as parse_size};
 pub use render::example;
 pub use secret::{Secret, redact_url};
 pub use sections::{

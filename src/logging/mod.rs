@@ -42,6 +42,7 @@ use crate::{
 use json::Json;
 use queue::{Queue, Sink};
 pub use recent_warnings::recent;
+pub(crate) use rotation::FILE_NAMES;
 use rotation::{Destination, Files};
 
 /// Events with this target are also written to focus.log.
@@ -82,7 +83,8 @@ pub fn start(logging: &Logging, stdout: bool) -> anyhow::Result<()> {
             queues.push(queue);
         }
         Err(error) => {
-            let text = format!("cannot write log files to {}: {error}", logging.dir.display());
+            let (dir, user) = (logging.dir.display(), crate::config::current_user());
+            let text = format!("cannot write log files to {dir} as user {user}: {error}");
             anyhow::ensure!(stdout, text);
             no_files = Some(text);
         }

@@ -15,6 +15,8 @@ use super::{
 };
 use crate::time_zone;
 
+/// The files without their extension, in the order of [`Destination`].
+pub(crate) const FILE_NAMES: [&str; 6] = ["info", "warn", "error", "panic", "focus", "trace"];
 const SIZE_MAX: u64 = 500_000_000;
 const BACKUPS_MAX: usize = 3;
 const AGE_MAX: Duration = Duration::from_secs(28 * 86_400);
@@ -45,17 +47,9 @@ impl Files {
     /// Opens or creates the files and removes expired backups.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
-        let open = |name| RotatingFile::open(dir, name, SIZE_MAX);
-        Ok(Self {
-            files: [
-                open("info")?,
-                open("warn")?,
-                open("error")?,
-                open("panic")?,
-                open("focus")?,
-                open("trace")?,
-            ],
-        })
+        let [info, warn, error, panic, focus, trace] =
+            FILE_NAMES.map(|name| RotatingFile::open(dir, name, SIZE_MAX));
+        Ok(Self { files: [info?, warn?, error?, panic?, focus?, trace?] })
     }
 }
 
@@ -123,7 +117,14 @@ impl RotatingFile {
     fn rotate(&mut self, since_epoch: Duration) -> io::Result<()> {
         let time = rfc3339(&time_zone::utc(since_epoch)).replace(':', "-");
         let time = time.get(..23).unwrap_or(&time);
-        fs::rename(path(&self.dir, self.name), self.dir.join(format!("{}-{time}.log", self.name)))?;
+        let backup = self.dir.join(format!("{}-{time}.log", self.name));
+        match fs::rename(path(&self.dir, self.name), backup) {
+            // In a shared directory such as /var/log, the node may own only its files.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                return self.file.set_len(0);
+            }
+            renamed => renamed?,
+        }
         self.reopen()?;
         self.prune_backups()
     }
@@ -207,6 +208,24 @@ mod tests {
         let mut file = RotatingFile::open(dir.path(), "warn", 30).unwrap();
         file.write(b"more\n", Duration::ZERO).unwrap();
         assert_eq!(fs::read(dir.path().join("warn.log")).unwrap(), b"12345678\nmore\n");
+    }
+
+    #[test]
+    fn full_file_in_a_read_only_directory_is_emptied() {
+        use std::os::unix::fs::PermissionsExt as _;
+
+        let dir = tempfile::tempdir().unwrap();
+        let set_mode = |mode| fs::set_permissions(&dir, fs::Permissions::from_mode(mode)).unwrap();
+        let mut file = RotatingFile::open(dir.path(), "info", 10).unwrap();
+        file.write(b"1234567\n", Duration::ZERO).unwrap();
+        set_mode(0o555);
+        // Root ignores the mode. This affects only the test's thread.
+        let user = nix::unistd::setfsuid(65_534.into());
+        let written = file.write(b"2234567\n", Duration::ZERO);
+        nix::unistd::setfsuid(user);
+        set_mode(0o755);
+        written.unwrap();
+        assert_eq!(fs::read(dir.path().join("info.log")).unwrap(), b"2234567\n");
     }
 
     #[test]

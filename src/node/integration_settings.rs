@@ -63,8 +63,7 @@ pub(super) fn plugins(
 ) -> jindou_plugins::Settings {
     jindou_plugins::Settings {
         node: config.cluster.node_id.into(),
-        // The usual directory may hold production's plugins.
-        dir: config.root_dir.join(if config.is_drill { "drill-plugins" } else { "plugins" }),
+        dir: config.root_dir.join(plugin_dir(config.is_drill)),
         socket: config.plugins.socket.clone(),
         default_socket: config.plugins.default_socket.clone().filter(|_| !config.is_drill),
         install: config.plugins.install.clone(),
@@ -73,6 +72,11 @@ pub(super) fn plugins(
         metrics,
         may_start,
     }
+}
+
+/// The name of the plugin directory. In a drill, the usual one may hold production's plugins.
+pub(crate) fn plugin_dir(is_drill: bool) -> &'static str {
+    if is_drill { "drill-plugins" } else { "plugins" }
 }
 
 #[cfg(test)]

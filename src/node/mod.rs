@@ -21,12 +21,16 @@ mod shutdown;
 mod shutdown_watchdog;
 mod signals;
 mod startup;
+pub(crate) mod volatile_storage;
 
 use std::sync::Arc;
 
 use jindou_net::{Counters, ShardWaker, Stop};
 
-pub(crate) use self::{cluster::token_from, settings::slot_layout, startup::partitioning};
+pub(crate) use self::{
+    cluster::token_from, integration_settings::plugin_dir, settings::slot_layout,
+    startup::partitioning,
+};
 pub use self::{pauses::is_drill, restart::Exit, settings::group_count_advice, signals::Signals};
 use crate::config::Config;
 

@@ -58,6 +58,7 @@ pub(super) fn start(
     let started_ms = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
+    super::volatile_storage::log(config);
     let shard_count = settings::shard_count(config);
     let driver = choose_driver(config, shard_count)?;
     jindou_net::use_short_time_slices();
@@ -72,7 +73,8 @@ pub(super) fn start(
     let layout = settings::slot_layout(config, DataDir::read_layout(&config.data_dir)?);
     let peers = config.cluster.init_nodes.len().saturating_sub(1);
     let fd_budget =
-        FdBudget::new(file_max, shard_count, listeners.count(), peers, layout.group_count);
+        FdBudget::new(file_max, shard_count, listeners.count(), peers, layout.group_count)
+            .with_http_reserve(listeners.http_count());
     let core = Arc::new(settings::core(config, layout));
     let cluster =
         ClusterSettings::from_config(config, shard_count, layout, certificates.cluster())?;
@@ -135,7 +137,7 @@ pub(super) fn start(
         cpus: cpus.clone().into(),
         settings: core,
         api: ApiSettings { pauses: pauses.active.clone(), ..api },
-        http: settings::http(config),
+        http: settings::http(config, fd_budget.http_reserve_count),
         storage: storage.clone(),
         removed_replica_time: config.retention.purge_time / 8,
         router,

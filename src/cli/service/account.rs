@@ -19,11 +19,12 @@ use nix::{
     unistd::{self, Gid, Group, Uid, User},
 };
 
-use super::unit::Unit;
+use super::{ownership::Owner, unit::Unit};
 
 /// From linux/capability.h.
 const CAPABILITY_VERSION_3: u32 = 0x2008_0522;
-const CAP_DAC_READ_SEARCH: u32 = 2;
+pub(super) const CAP_DAC_OVERRIDE: u32 = 1;
+pub(super) const CAP_DAC_READ_SEARCH: u32 = 2;
 /// The default of systemd.
 const UMASK: u32 = 0o022;
 
@@ -44,6 +45,23 @@ impl Account {
         let groups = unit.supplementary_groups.iter().map(|name| group_id(name));
         let supplementary_groups = groups.collect::<Result<_, _>>()?;
         Ok(Self { user, supplementary_groups, umask: unit.umask.unwrap_or(UMASK) })
+    }
+
+    /// The user `name`, or the one with `ids`. It keeps the container's `HOME` and `group_add`.
+    pub(super) fn in_container(name: &str, ids: Option<(u32, u32)>) -> anyhow::Result<Self> {
+        let mut user =
+            User::from_name(name)?.with_context(|| format!("user {name} does not exist"))?;
+        if let Some((uid, gid)) = ids {
+            (user.uid, user.gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
+        }
+        user.dir = std::env::var_os("HOME").map_or(user.dir, PathBuf::from);
+        let mut supplementary_groups = unistd::getgroups()?;
+        supplementary_groups.retain(|group| group.as_raw() != 0);
+        Ok(Self { user, supplementary_groups, umask: UMASK })
+    }
+
+    pub(super) fn owner(&self) -> Owner {
+        Owner { uid: self.user.uid.as_raw(), gid: self.user.gid.as_raw() }
     }
 
     pub(super) fn home(&self) -> PathBuf {
@@ -69,9 +87,9 @@ impl Account {
         chown(dir, Some(self.user.uid.as_raw()), Some(self.user.gid.as_raw()))
     }
 
-    /// Switches to the user for good. With `reads_all`, this thread and those that it starts can
-    /// still read every file, such as root's backups and key files. Child processes cannot.
-    pub(super) fn switch(&self, reads_all: bool) -> anyhow::Result<()> {
+    /// Switches to the user for good. This thread and those that it starts keep the first of
+    /// `capabilities` that root has, to read root's backups and key files. Child processes do not.
+    pub(super) fn switch(&self, capabilities: &[u32]) -> anyhow::Result<()> {
         let User { name, uid, gid, .. } = &self.user;
         if uid.is_root() {
             return Ok(());
@@ -79,13 +97,13 @@ impl Account {
         let mut groups = unistd::getgrouplist(&CString::new(name.as_str())?, *gid)?;
         groups.extend(&self.supplementary_groups);
         umask(Mode::from_bits_truncate(self.umask));
-        prctl::set_keepcaps(reads_all)
+        prctl::set_keepcaps(!capabilities.is_empty())
             .and_then(|()| unistd::setgroups(&groups))
             .and_then(|()| unistd::setgid(*gid))
             .and_then(|()| unistd::setuid(*uid))
-            // Root may lack the capability, as in a container.
             .and_then(|()| {
-                set_capabilities(1 << CAP_DAC_READ_SEARCH).or_else(|_| set_capabilities(0))
+                let keeps_one = capabilities.iter().any(|bit| set_capabilities(1 << bit).is_ok());
+                if keeps_one { Ok(()) } else { set_capabilities(0) }
             })
             .with_context(|| format!("failed to switch to user {name}"))
     }

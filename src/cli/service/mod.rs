@@ -2,9 +2,12 @@
 //! (docs/operate/installation.md#commands-use-the-services-settings).
 //!
 //! It reads the unit's files and does not need systemd, so any installation can describe its node
-//! by placing a `jindou.service` in one of [`UNIT_DIRS`].
+//! by placing a `jindou.service` in one of [`UNIT_DIRS`]. In the container image, the service is
+//! the container's node.
 
 mod account;
+mod image;
+mod ownership;
 mod unit;
 
 use std::{
@@ -19,9 +22,12 @@ use anyhow::Context as _;
 use clap::Parser as _;
 use nix::unistd::geteuid;
 
-use self::{account::Account, unit::Unit};
+use self::{
+    account::{Account, CAP_DAC_READ_SEARCH},
+    unit::Unit,
+};
 use super::{Cli, Command, backup::BackupCommand};
-use crate::config::{self, Sources, current_user};
+use crate::config::{self, Sources, current_user, is_image};
 
 const UNIT: &str = "jindou.service";
 /// In order of precedence.
@@ -46,6 +52,7 @@ pub struct Service {
     variables: unit::Variables,
     sources: Sources,
     account: Account,
+    is_image: bool,
 }
 
 impl Service {
@@ -54,6 +61,10 @@ impl Service {
     /// # Errors
     /// The service's files are invalid, or a restore cannot read them.
     pub fn find(cli: &Cli) -> anyhow::Result<Option<Self>> {
+        if is_image() && (reads_settings(cli) || image::is_entry_point()) {
+            let (sources, account) = image::service(cli)?;
+            return Ok(Some(Self { variables: BTreeMap::new(), sources, account, is_image: true }));
+        }
         let (own, root_dir) = (cli.sources(), env::var_os(ROOT_DIR).filter(|dir| !dir.is_empty()));
         // `--config=` selects no file, and so no service.
         if !reads_settings(cli) || cli.config != own.file {
@@ -104,7 +115,7 @@ impl Service {
         sources.mode = own.mode.or(sources.mode);
         sources.directory = Some(directory);
         let account = account.with_context(|| format!("{UNIT} is invalid"))?;
-        Ok(Some(Self { variables: unit.variables, sources, account }))
+        Ok(Some(Self { variables: unit.variables, sources, account, is_image: false }))
     }
 
     /// The variables to set before [`Self::run`]: the service's home directory, and those of its
@@ -134,11 +145,16 @@ impl Service {
         command: impl FnOnce(&Sources) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let is_config = matches!(cli.command, Some(Command::Config { .. }));
-        if geteuid().is_root() && self.prepare_directory(cli) {
+        if self.is_image && cli.command.is_none() {
+            return image::start_node(&self.sources, &self.account);
+        } else if self.is_image {
+            image::prepare_command(cli, &self.sources, &self.account);
+        } else if geteuid().is_root() && self.prepare_directory(cli) {
             // `config` must fail on a file that the node cannot read.
-            self.account.switch(!is_config)?;
+            self.account.switch(if is_config { &[] } else { &[CAP_DAC_READ_SEARCH] })?;
         }
-        let context = || format!("as user {}, with the settings of {UNIT}", current_user());
+        let service = if self.is_image { "this container" } else { UNIT };
+        let context = || format!("as user {}, with the settings of {service}", current_user());
         if is_config {
             eprintln!("note: running {}", context());
         }
@@ -148,27 +164,10 @@ impl Service {
     /// Gives a new data or backup directory to the service's user. Returns false if the command
     /// works in another user's directory, where it must remain root.
     fn prepare_directory(&self, cli: &Cli) -> bool {
-        // The command reports invalid settings.
-        let config = || config::load(&self.sources).ok();
-        let data_dir = |dir: &Option<PathBuf>| dir.clone().or_else(|| Some(config()?.data_dir));
-        let destination = |destination: &Option<String>| {
-            let destination =
-                destination.clone().or_else(|| Some(config()?.backup.repository.destination));
-            destination.filter(|text| !text.is_empty() && !text.contains("://")).map(PathBuf::from)
+        let target = working_directory(cli, &self.sources);
+        let Some((dir, creates)) = target.filter(|(dir, _)| !self.account.controls(dir)) else {
+            return true;
         };
-        let (dir, creates) = match &cli.command {
-            Some(Command::Restore(args)) => (data_dir(&args.dir), true),
-            Some(Command::Data(args)) => (data_dir(&args.dir), false),
-            Some(Command::Backup(args)) => match &args.command {
-                BackupCommand::Create(create) => (destination(&create.to), true),
-                BackupCommand::List { from, .. }
-                | BackupCommand::Check { from, .. }
-                | BackupCommand::Verify { from, .. }
-                | BackupCommand::Prune { from, .. } => (destination(from), false),
-            },
-            _ => (None, false),
-        };
-        let Some(dir) = dir.filter(|dir| !self.account.controls(dir)) else { return true };
         let is_restore = matches!(cli.command, Some(Command::Restore(_)));
         if creates && (!dir.exists() || is_restore && is_empty_volume(&dir)) {
             // If this fails, as on NFS with root_squash, the user may still have access.
@@ -179,11 +178,44 @@ impl Service {
     }
 }
 
+/// Adds the user to an error about a permission, which is rarely the user who started the process.
+pub fn name_user(error: anyhow::Error) -> anyhow::Error {
+    let is_denied = |cause: &io::Error| cause.kind() == io::ErrorKind::PermissionDenied;
+    if error.chain().any(|cause| cause.downcast_ref().is_some_and(is_denied)) {
+        return error.context(format!("as user {}", current_user()));
+    }
+    error
+}
+
+/// The data or backup directory that a command works in, and whether it may create it.
+fn working_directory(cli: &Cli, sources: &Sources) -> Option<(PathBuf, bool)> {
+    // The command reports invalid settings.
+    let config = || config::load(sources).ok();
+    let data_dir = |dir: &Option<PathBuf>| dir.clone().or_else(|| Some(config()?.data_dir));
+    let destination = |destination: &Option<String>| {
+        let destination =
+            destination.clone().or_else(|| Some(config()?.backup.repository.destination));
+        destination.filter(|text| !text.is_empty() && !text.contains("://")).map(PathBuf::from)
+    };
+    match &cli.command {
+        Some(Command::Restore(args)) => Some((data_dir(&args.dir)?, true)),
+        Some(Command::Data(args)) => Some((data_dir(&args.dir)?, false)),
+        Some(Command::Backup(args)) => match &args.command {
+            BackupCommand::Create(create) => Some((destination(&create.to)?, true)),
+            BackupCommand::List { from, .. }
+            | BackupCommand::Check { from, .. }
+            | BackupCommand::Verify { from, .. }
+            | BackupCommand::Prune { from, .. } => Some((destination(from)?, false)),
+        },
+        _ => None,
+    }
+}
+
 fn reads_settings(cli: &Cli) -> bool {
     match &cli.command {
         Some(Command::Config { example }) => !example,
         Some(Command::Cluster(args)) => args.server.is_none(),
-        Some(Command::Backup(_) | Command::Restore(_) | Command::Data(_)) => true,
+        Some(Command::Backup(_) | Command::Restore(_) | Command::Data(_) | Command::Health) => true,
         Some(Command::Stop | Command::Import(_) | Command::Bench { .. }) | None => false,
     }
 }

@@ -62,7 +62,8 @@ impl Fault {
 /// Returns the contents without a byte order mark or trailing line endings.
 pub(super) fn read(path: &Path) -> Result<String, Fault> {
     let unreadable = |error: io::Error| {
-        if error.kind() == io::ErrorKind::PermissionDenied && path.is_absolute() {
+        if error.kind() == io::ErrorKind::PermissionDenied {
+            let path = if path.is_absolute() { path } else { Path::new("the file") };
             return Fault::Denied { user: current_user(), path: path.display().to_string() };
         }
         Fault::Unreadable(error.to_string())

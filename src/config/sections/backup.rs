@@ -1,6 +1,6 @@
 //! Settings for scheduled backups and archiving (docs/operate/backup-and-recovery.md).
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use jindou_backup::repository::{self, S3Config};
 
@@ -73,6 +73,12 @@ impl Backup {
     /// Whether a destination is configured.
     pub fn is_scheduled(&self) -> bool {
         !self.repository.destination.is_empty()
+    }
+
+    /// The destination, if it is a directory.
+    pub(crate) fn directory(&self) -> Option<&Path> {
+        let destination = &self.repository.destination;
+        (self.is_scheduled() && !destination.contains("://")).then(|| Path::new(destination))
     }
 }
 

@@ -1,3 +1,4 @@
-//! The Debian package.
+//! The Debian package and the container image.
 
+mod container_image;
 mod debian_package;
