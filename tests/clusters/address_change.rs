@@ -27,6 +27,39 @@ fn moved_node_that_starts_first_is_discovered() {
     });
 }
 
+/// Its settings still contain its first address, when it starts empty and when it moves with its data.
+#[test]
+fn replacement_takes_the_registered_address() {
+    let mut cluster = TestCluster::start(3, FEW_GROUPS);
+    let mut written = AckedMessages::default();
+    written.write(&cluster[0], 24);
+    for is_empty in [true, false] {
+        cluster[2].kill();
+        if is_empty {
+            cluster[2].wipe();
+        }
+        cluster[2].change_addresses();
+        let (addr, api_url) =
+            (cluster[2].cluster(), format!("http://{}", cluster[2].api_address()));
+        cluster[2].set("WK_CLUSTER_SERVERADDR", "");
+        cluster[2].set("WK_CLUSTER_APIURL", &api_url);
+        eventually("the address is replaced", || {
+            cluster.run_cli(0, &["cluster", "replace", "3", &addr]).status.success().then_some(())
+        });
+        cluster[2].launch();
+        // A node publishes both of its addresses together.
+        let node = eventually("the new API URL", || {
+            let info = cluster[0].api().try_get_json("/cluster/info").ok()?;
+            Some(info["nodes"][2].clone()).filter(|node| node["apiServerAddr"] == api_url)
+        });
+        assert_eq!(node["clusterAddr"], addr);
+        cluster.wait_all();
+        cluster.await_replicas(0, 3);
+    }
+    written.check(&cluster[2]);
+    assert!(cluster[2].log().contains("using the address from"));
+}
+
 #[test]
 fn all_nodes_move_with_an_updated_list() {
     let mut cluster = TestCluster::start(3, FEW_GROUPS);

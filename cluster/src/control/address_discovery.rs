@@ -68,6 +68,7 @@ async fn exchange(
 
 /// A member reports its own address.
 pub(super) fn note_address(client: &Client, node: NodeId, addr: String) {
+    let addr = client.metadata().read(|metadata| metadata.current_addr(node, addr));
     let is_changed = client.metadata().read(|metadata| {
         let known = metadata.nodes.get(&node).map(|member| &member.addr);
         known != Some(&addr) || metadata.announced.contains_key(&node)

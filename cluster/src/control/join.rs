@@ -4,9 +4,12 @@ use jindou_core::model::id::NodeId;
 
 use super::{
     Client, Settings,
-    message::{ControlRequest, ControlResponse},
-    metadata::{Member, MemberStatus, drained_entry, node_entry, removed_entry},
-    node_record::{RecordStore, RecoveryState},
+    message::{ControlRequest, ControlResponse, RecoveryState},
+    metadata::{
+        Member, MemberStatus, Metadata, drained_entry, former_addrs_entry, node_entry,
+        removed_entry,
+    },
+    node_record::RecordStore,
 };
 
 /// Builds this node's request to join or to update its addresses.
@@ -21,6 +24,20 @@ pub(super) fn join_request(settings: &Settings, blank: bool, entries: u64) -> Co
         entries,
         hops: 0,
     }
+}
+
+/// The entries that register a member at another address. Its former addresses are kept until its
+/// settings are updated, so that a node that still advertises one does not undo the change.
+pub(super) fn replacement_entries(
+    metadata: &Metadata,
+    node: NodeId,
+    known: Member,
+    addr: String,
+) -> Vec<(String, Vec<u8>)> {
+    let mut former = metadata.former_addrs.get(&node).cloned().unwrap_or_default();
+    former.push(known.addr.clone());
+    former.retain(|former| *former != addr);
+    vec![former_addrs_entry(node, &former), node_entry(node, &Member { addr, ..known })]
 }
 
 /// Admits nodes on the metadata leader.
@@ -69,6 +86,7 @@ impl<'a> JoinHandler<'a> {
         if is_bootstrapped && self.client.metadata().read(|metadata| metadata.format < format) {
             return ControlResponse::retryable("the cluster is enabling a newer entry format");
         }
+        let addr = self.client.metadata().read(|metadata| metadata.current_addr(node, addr));
         let member = match known {
             None if !blank => {
                 return ControlResponse::reject(format!(
@@ -84,10 +102,12 @@ impl<'a> JoinHandler<'a> {
             }
             Some(known) if blank && known.addr != addr => {
                 return ControlResponse::reject(format!(
-                    "node {} is registered at {}: if this is its replacement, say so first with \
-                     `jindou cluster replace {} {addr}`; if it is another node, give it another \
-                     cluster.nodeId",
-                    node.0, known.addr, node.0
+                    "node {id} is registered at {registered}, but this node advertises {addr}. If it \
+                     runs at {registered}, set cluster.serverAddr (WK_CLUSTER_SERVERADDR) to that. If \
+                     it replaces the node there, run `jindou cluster replace {id} HOST:PORT` with its \
+                     own address. If it is another node, give it another cluster.nodeId",
+                    id = node.0,
+                    registered = known.addr
                 ));
             }
             // A node that lost its disk may be needed for a quorum, so admit it without a write. It
