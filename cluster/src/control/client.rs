@@ -205,8 +205,17 @@ impl Client {
             )
         };
         let response = request(0).await;
-        let ControlResponse::Groups { mut groups, shard_count, uptime_s, version, format, unix_ms } =
-            response
+        let ControlResponse::Groups {
+            mut groups,
+            served,
+            zone,
+            vitals,
+            shard_count,
+            uptime_s,
+            version,
+            format,
+            unix_ms,
+        } = response
         else {
             return None;
         };
@@ -216,7 +225,20 @@ impl Client {
             let ControlResponse::Groups { groups: more, .. } = response else { return None };
             groups.extend(more);
         }
-        Some((node, NodeReport { groups, shard_count, uptime_s, version, format, clock_ahead_ms }))
+        Some((
+            node,
+            NodeReport {
+                groups,
+                served,
+                zone,
+                vitals,
+                shard_count,
+                uptime_s,
+                version,
+                format,
+                clock_ahead_ms,
+            },
+        ))
     }
 
     /// The total of entries applied by this node's groups: a rough measure of its data.

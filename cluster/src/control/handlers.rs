@@ -21,8 +21,8 @@ use super::{
     Client, STATUS_TIMEOUT,
     address_discovery::{known_addresses, note_address},
     bootstrap::{introduction, negotiation::SETTINGS_MISMATCH},
-    join::JoinHandler,
-    message::{ControlRequest, ControlResponse, NodeChange, read_request, to_bytes},
+    join::{JoinHandler, replacement_entries},
+    message::{ControlRequest, ControlResponse, NodeChange, Vitals, read_request, to_bytes},
     metadata::{Member, MemberStatus, drained_entry, node_entry},
     node_record::RecordStore,
     quorum_status::{quorum_loss, quorum_loss_after_stop},
@@ -93,8 +93,8 @@ impl Handler {
             | ControlRequest::Distrust
             | ControlRequest::IdTimes { .. }
             | ControlRequest::ClusterTime { .. }
-            | ControlRequest::Recover
-            | ControlRequest::RecoverShard => {
+            | ControlRequest::Recover(_)
+            | ControlRequest::RecoverShard { .. } => {
                 ControlResponse::reject("this request is only accepted from the local node")
             }
             ControlRequest::Here { .. }
@@ -102,6 +102,7 @@ impl Handler {
             | ControlRequest::Verify { .. }
             | ControlRequest::PauseApply { .. }
             | ControlRequest::Hash { .. }
+            | ControlRequest::Recovery { .. }
                 if has_secret && !is_authenticated =>
             {
                 ControlResponse::reject(format!("node {} is not authenticated", from.0))
@@ -148,7 +149,10 @@ impl Handler {
                     uptime_s: now.mono_ms / 1_000,
                     version: self.client.settings().version.clone(),
                     format: self.client.settings().format,
+                    zone: Some(self.client.settings().zone.clone().unwrap_or_default()),
                     unix_ms: now.unix_ms,
+                    vitals: self.vitals(),
+                    served: self.client.shared().offer.get(),
                 }
             }
             ControlRequest::HandOver => {
@@ -174,11 +178,16 @@ impl Handler {
                 self.client.host().set_id_times(after_ms, until_ms);
                 ControlResponse::Done
             }
-            ControlRequest::Recover => {
-                ForcedRecovery::new(&self.client, &self.record).recover().await
+            ControlRequest::Recover(request) => {
+                let recovery = ForcedRecovery::new(&self.client, &self.record);
+                let plan = Box::pin(recovery.recover(request)).await;
+                plan.map_or_else(ControlResponse::retryable, ControlResponse::Recovered)
             }
-            ControlRequest::RecoverShard => {
-                ForcedRecovery::new(&self.client, &self.record).recover_shard().await
+            ControlRequest::Recovery { step } => {
+                Box::pin(ForcedRecovery::new(&self.client, &self.record).on_node_step(step)).await
+            }
+            ControlRequest::RecoverShard { step } => {
+                Box::pin(ForcedRecovery::new(&self.client, &self.record).on_shard_step(step)).await
             }
             ControlRequest::Close { slot: raft_group } => {
                 // If the replica is re-added meanwhile, the leader's next frame reopens it.
@@ -229,6 +238,15 @@ impl Handler {
                 self.read_logs(RaftGroupId(raft_group), after, before, limit).await
             }
         }
+    }
+
+    fn vitals(&self) -> Option<Vitals> {
+        let host = self.client.host();
+        (host.shard() == ShardId(0)).then(|| {
+            let linked = host.peers().into_iter().filter(|(_, is_up)| *is_up);
+            let linked = linked.map(|(node, _)| node.0).collect();
+            Vitals { linked, disk: host.disk(), volatile: self.client.settings().volatile.clone() }
+        })
     }
 
     /// Transfers all leadership for a shutdown, including any that this node wins afterwards.
@@ -282,11 +300,15 @@ impl Handler {
     }
 
     async fn set_voters(&self, raft_group: RaftGroupId, voters: Vec<u64>) -> ControlResponse {
+        let current = self.client.groups().status(raft_group).unwrap_or_default().members;
         let members: Result<Vec<(NodeId, Node)>, u64> = self.client.metadata().read(|metadata| {
             voters
                 .iter()
                 .map(|id| {
-                    let member = metadata.nodes.get(&NodeId(*id)).ok_or(*id)?;
+                    let Some(member) = metadata.nodes.get(&NodeId(*id)) else {
+                        // Nodes lost in a forced recovery are replaced one at a time.
+                        return Ok((NodeId(*id), current.get(&NodeId(*id)).ok_or(*id)?.clone()));
+                    };
                     let (addr, api_url) = (member.addr.clone(), member.api_url.clone());
                     Ok((NodeId(*id), Node { addr, api_url }))
                 })
@@ -309,8 +331,8 @@ impl Handler {
         let Some(known) = known else {
             return ControlResponse::reject(format!("there is no node {}", node.0));
         };
-        let member = |member| node_entry(node, &member);
-        let entry = match change {
+        let member = |member| vec![node_entry(node, &member)];
+        let entries = match change {
             NodeChange::Leave if others == 0 => {
                 return ControlResponse::reject("cannot remove the last node of the cluster");
             }
@@ -319,11 +341,13 @@ impl Handler {
                 member(Member { status: MemberStatus::Joining, ..known })
             }
             NodeChange::Stay => return ControlResponse::Done,
-            NodeChange::Replace { addr } => member(Member { addr, ..known }),
-            NodeChange::Drain => drained_entry(node, true),
-            NodeChange::Resume => drained_entry(node, false),
+            NodeChange::Replace { addr } => {
+                self.client.metadata().read(|all| replacement_entries(all, node, known, addr))
+            }
+            NodeChange::Drain => vec![drained_entry(node, true)],
+            NodeChange::Resume => vec![drained_entry(node, false)],
         };
-        match self.client.write(vec![entry], false).await {
+        match self.client.write(entries, false).await {
             Ok(()) => ControlResponse::Done,
             Err(reason) => ControlResponse::retryable(reason),
         }

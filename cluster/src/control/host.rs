@@ -1,6 +1,6 @@
 //! The control plane's interface to its node.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
@@ -15,7 +15,7 @@ use jindou_core::{
 
 use super::{
     HostError,
-    message::{ControlRequest, ControlResponse},
+    message::{ControlRequest, ControlResponse, DiskReport},
     recovery::disk_rollback::DiskPositions,
 };
 use crate::{Router, multi_raft::Groups, placement::replica_count};
@@ -37,8 +37,12 @@ pub struct Settings {
     pub seed: Option<(NodeId, String)>,
     /// A hash of the settings that all nodes must share.
     pub fingerprint: u64,
+    /// This node's failure domain, if configured.
+    pub zone: Option<String>,
     /// Replicas per Raft group, if configured.
     pub replica_count: Option<usize>,
+    /// The time offline after which a member's replicas are rebuilt elsewhere; `None`: never.
+    pub heal_after: Option<Duration>,
     /// The newest entry format that this release can read.
     pub format: u8,
     /// This release's version.
@@ -48,6 +52,8 @@ pub struct Settings {
     /// Differs between a data directory and a file-level copy of it; `None` if the file system
     /// cannot distinguish them.
     pub directory_id: Option<u64>,
+    /// Which of `data` and `backups` do not outlive the container or a reboot.
+    pub volatile: Vec<String>,
 }
 
 impl Settings {
@@ -78,6 +84,11 @@ pub trait Host: 'static {
     fn now(&self) -> Now;
     /// Generates unpredictable bytes.
     fn random_bytes(&self) -> Result<[u8; 32], HostError>;
+
+    /// The last measurement of the disk. Unlimited by default.
+    fn disk(&self) -> DiskReport {
+        DiskReport { data_size: 0, room: u64::MAX }
+    }
 
     /// Starts accepting peer connections.
     fn listen(&self) -> Result<(), HostError>;

@@ -6,6 +6,9 @@
 
 use serde::{Deserialize, Serialize};
 
+pub use super::recovery::forced::{
+    NodeStep, RecoveryPlan, RecoveryRequest, RecoveryState, ReplicaSurvey, ShardStep, Survey,
+};
 use super::{bootstrap::negotiation::Introduction, log_line::LogLine, metadata::Member};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,10 +47,15 @@ pub enum ControlRequest {
         /// single node.
         medians: Option<(i64, i64, i64)>,
     },
-    /// To the first local shard: quorum is permanently lost, so force a single-node cluster.
-    Recover,
-    /// To a local shard, during forced recovery: make this node the only member of its groups.
-    RecoverShard,
+    /// To the first local shard: coordinate a forced recovery from permanent quorum loss.
+    Recover(RecoveryRequest),
+    /// To the first shard of a survivor, during a forced recovery.
+    Recovery { step: NodeStep },
+    /// To a local shard, during a forced recovery.
+    RecoverShard {
+        #[serde(default)]
+        step: ShardStep,
+    },
     /// To the metadata leader (any node forwards it): admit a node or update its addresses.
     #[serde(rename = "enter")]
     Join {
@@ -155,8 +163,16 @@ pub enum ControlResponse {
         /// The responder's introduction.
         own: Introduction,
     },
-    /// To [`ControlRequest::Recover`] and [`ControlRequest::RecoverShard`].
-    Recovered(RecoveryReport),
+    /// To [`ControlRequest::Recover`].
+    Recovered(RecoveryPlan),
+    /// To [`NodeStep::Survey`], [`NodeStep::Prepare`] and every [`ShardStep`].
+    Surveyed(Survey),
+    /// To [`NodeStep::Status`].
+    RecoveryStatus {
+        cluster_id: u64,
+        /// The new cluster ID of a recovery whose outcome the node does not know yet.
+        prepared: Option<u64>,
+    },
     /// To [`ControlRequest::Join`]: the cluster's identity and members.
     #[serde(rename = "entered")]
     Joined {
@@ -192,9 +208,18 @@ pub enum ControlResponse {
         /// The newest entry format that it can read.
         #[serde(default = "first_format")]
         format: u8,
+        /// Its zone, or an empty string; `None` from 0.3.0.
+        #[serde(default)]
+        zone: Option<String>,
         /// Its wall-clock time in Unix ms; 0 if not reported.
         #[serde(default)]
         unix_ms: i64,
+        /// From the first shard only. 0.3.0 omits it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        vitals: Option<Vitals>,
+        /// The number of groups that the node can use, if it takes traffic. 0.3.0 omits it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        served: Option<u32>,
     },
     /// To [`ControlRequest::Logs`].
     Logs {
@@ -218,15 +243,26 @@ pub enum ControlResponse {
     },
 }
 
-/// The outcome of a forced recovery, by Raft group.
+/// What automatic healing and status reports need to know of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecoveryReport {
-    /// Groups of which the node had a replica.
-    pub kept: Vec<u16>,
-    /// Those whose replica was new, had lost its log or had been moved away, and may lack much data.
-    pub doubtful: Vec<u16>,
-    /// Groups that restart empty.
-    pub lost: Vec<u16>,
+#[serde(default)]
+pub struct Vitals {
+    /// The peers to which its links are up.
+    pub linked: Vec<u64>,
+    pub disk: DiskReport,
+    /// See [`super::Settings::volatile`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub volatile: Vec<String>,
+}
+
+/// A node's disk space, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DiskReport {
+    /// The size of its data directory.
+    pub data_size: u64,
+    /// The free space above its disk reserve.
+    pub room: u64,
 }
 
 /// The entry format assumed for nodes that report none.

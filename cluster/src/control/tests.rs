@@ -15,10 +15,13 @@ pub(super) fn settings(node: u64) -> Settings {
         members: vec![(NodeId(1), "h:1".into()), (NodeId(2), "h:2".into())],
         seed: None,
         fingerprint: 1,
+        zone: None,
         replica_count: None,
+        heal_after: None,
         format: 1,
         version: "0.0.0".into(),
         written_ms: None,
         directory_id: None,
+        volatile: Vec::new(),
     }
 }

@@ -20,6 +20,9 @@ use crate::config::{
 /// same list.
 const MEMBER_PORT: u16 = 11110;
 
+/// As for a Kubernetes label value.
+const ZONE_LENGTH_MAX: usize = 63;
+
 /// Clients and backends get a response within this time, even if the outcome is unknown.
 const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
@@ -36,6 +39,8 @@ pub struct Cluster {
     pub init_nodes: Vec<Member>,
     /// A member to join through.
     pub seed: Option<Member>,
+    /// This node's availability zone or rack.
+    pub zone: Option<String>,
     /// Shared secret for peer authentication; `None`: the cluster generates and stores one.
     pub secret: Option<Secret>,
     /// Whether the generated secret stays valid beside the configured one.
@@ -50,6 +55,8 @@ pub struct Cluster {
     pub group_count: Option<u16>,
     /// Replication factor; `None`: derived from the node count.
     pub replica_count: Option<usize>,
+    /// The time offline after which a member's replicas are rebuilt elsewhere; `None`: never.
+    pub heal_after: Option<Duration>,
     /// How long a send or request waits for its Raft group's leader.
     pub request_timeout: Duration,
 }
@@ -103,6 +110,7 @@ impl Cluster {
                 .map(|url| url.trim().trim_end_matches('/').to_owned()),
             init_nodes,
             seed,
+            zone: zone(reader),
             secret: reader.optional_string(&keys::CLUSTER_SECRET).map(Secret::new),
             accepts_generated_secret: reader.flag(&keys::ACCEPT_GENERATED_SECRET),
             tls: tls(reader)?,
@@ -110,6 +118,7 @@ impl Cluster {
             slot_count: u16::try_from(reader.number(&keys::SLOT_COUNT)).unwrap_or(u16::MAX),
             group_count: u16::try_from(reader.number(&keys::GROUP_COUNT)).ok().filter(|n| *n > 0),
             replica_count,
+            heal_after: heal_after(reader),
             request_timeout: request_timeout(reader),
         };
         cluster.warn_about_conflicts(&mut reader.warnings);
@@ -131,20 +140,48 @@ impl Cluster {
                 if let Some(addr) = self.server_addr.as_ref().filter(|addr| **addr != own.addr) {
                     warnings.push(ConfigWarning::Conflict(format!(
                         "cluster.serverAddr {addr} differs from this node's entry {} in \
-                         cluster.initNodes, which its peers use",
+                         cluster.initNodes; update the list on all nodes",
                         own.addr
                     )));
                 }
             }
         }
         if self.seed.is_some() {
-            warnings.push(ConfigWarning::Conflict(
+            warnings.push(ConfigWarning::Ignored(
                 "cluster.seed and cluster.initNodes are both set: a new node joins through the \
                  seed and ignores initNodes"
                     .to_owned(),
             ));
         }
     }
+}
+
+/// A duration, or `off`. YAML tools rewrite that word as `false`.
+fn heal_after(reader: &mut Reader<'_>) -> Option<Duration> {
+    let key = &keys::HEAL_AFTER;
+    if let Some(Entry { raw: RawValue::Scalar { text, .. }, origin }) = reader.raw(key)
+        && ["off", "false"].iter().any(|word| text.trim().eq_ignore_ascii_case(word))
+    {
+        reader.record(key, "off".to_owned(), origin.clone());
+        return None;
+    }
+    Some(reader.duration(key))
+}
+
+/// An invalid name, such as a template that was not expanded, must not become a zone.
+fn zone(reader: &mut Reader<'_>) -> Option<String> {
+    let key = &keys::ZONE;
+    let text = reader.string(key);
+    let name = text.trim();
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+    if name.len() <= ZONE_LENGTH_MAX && name.chars().all(is_allowed) {
+        return (!name.is_empty()).then(|| name.to_owned());
+    }
+    let Entry { raw, origin } = reader.raw(key)?;
+    let reason = format!("expected up to {ZONE_LENGTH_MAX} letters, digits, '.', '-' and '_'");
+    reader.report_invalid(key, raw, origin, reason, String::new());
+    reader.record(key, String::new(), Origin::Default);
+    None
 }
 
 /// Caps the timeout at [`REQUEST_TIMEOUT_MAX`]; v2.2.5's default is longer.
@@ -156,7 +193,7 @@ fn request_timeout(reader: &mut Reader<'_>) -> Duration {
     }
     let used = format_duration(REQUEST_TIMEOUT_MAX);
     if reader.differs(key) {
-        reader.warnings.push(ConfigWarning::Conflict(format!(
+        reader.warnings.push(ConfigWarning::Ignored(format!(
             "{} = {} exceeds the maximum; using {used}",
             key.name,
             format_duration(configured)

@@ -4,7 +4,7 @@ use std::{
     cell::{Cell, OnceCell},
     net::TcpListener,
     rc::{Rc, Weak},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
 };
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use jindou_cluster::{
     Groups, Router,
     control::{
         DiskPositions, Host, HostError,
-        message::{ControlRequest, ControlResponse},
+        message::{ControlRequest, ControlResponse, DiskReport},
     },
 };
 use jindou_core::{
@@ -85,6 +85,11 @@ impl Host for NodeHost {
 
     fn random_bytes(&self) -> Result<[u8; 32], HostError> {
         random::seed().map_err(HostError::Random)
+    }
+
+    fn disk(&self) -> DiskReport {
+        let data_size = self.health.disk_size.load(Ordering::Relaxed);
+        DiskReport { data_size, room: self.health.disk_space.room() }
     }
 
     fn listen(&self) -> Result<(), HostError> {

@@ -10,7 +10,7 @@ use jindou_core::{
 use jindou_net::link::LinkTls;
 
 use super::peer_secret::PeerSecret;
-use crate::config::Config;
+use crate::{config::Config, node::volatile_storage};
 
 /// See [`crate::config::Cluster`].
 #[derive(Clone, Debug)]
@@ -59,12 +59,15 @@ impl ClusterSettings {
             members: if seed.is_some() { Vec::new() } else { members },
             seed,
             fingerprint: config.fingerprint(),
+            zone: cluster.zone.clone(),
             replica_count: cluster.replica_count,
+            heal_after: cluster.heal_after,
             format: FORMAT,
             version: env!("JINDOU_VERSION").to_owned(),
             // Set once storage is open.
             written_ms: None,
             directory_id: None,
+            volatile: volatile_storage::find(config),
         };
         Ok(Self { control, layout, secret: Arc::new(PeerSecret::new(config)), tls })
     }

@@ -69,6 +69,12 @@ impl DiskSpace {
         self.state().space.is_low
     }
 
+    /// The free space above the reserve; none until a low disk has recovered.
+    pub(super) fn room(&self) -> u64 {
+        let space = self.state().space;
+        if space.is_low { 0 } else { space.free.saturating_sub(space.reserve) }
+    }
+
     /// Whether less than twice the reserve is free.
     pub(super) fn is_near_reserve(&self) -> bool {
         let space = self.state().space;

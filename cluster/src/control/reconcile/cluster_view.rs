@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jindou_core::model::id::{NodeId, RaftGroupId};
 
-use crate::control::message::GroupReport;
+use crate::control::message::{GroupReport, Vitals};
 
 /// One node's status.
 #[derive(Clone, Debug, Default)]
@@ -18,8 +18,14 @@ pub struct NodeReport {
     pub version: String,
     /// The newest entry format that it can read.
     pub format: u8,
+    /// Its zone, or an empty string; `None` if its release has no zones.
+    pub zone: Option<String>,
     /// How far its wall clock is ahead of the requester's, if reported.
     pub clock_ahead_ms: Option<i64>,
+    /// Its links and disk space, unless it runs 0.3.0.
+    pub vitals: Option<Vitals>,
+    /// The number of groups that it can use, if it takes traffic.
+    pub served: Option<u32>,
 }
 
 /// The status of all groups, collected from the nodes that responded.
@@ -46,6 +52,25 @@ impl ClusterView {
             }
         }
         self.nodes.insert(node, report);
+    }
+
+    /// Whether a node did not respond, and none of those that did has links to it.
+    pub(super) fn is_offline(&self, node: NodeId) -> bool {
+        let mut vitals = self.nodes.values().filter_map(|report| report.vitals.as_ref());
+        !self.nodes.contains_key(&node) && vitals.all(|vitals| !vitals.linked.contains(&node.0))
+    }
+
+    /// Whether every responding node has reported its links and disk space.
+    pub(super) fn has_all_vitals(&self) -> bool {
+        self.nodes.values().all(|report| report.vitals.is_some())
+    }
+
+    /// A group's report from its leader, or else from its longest responding replica.
+    pub fn report(&self, raft_group: RaftGroupId) -> Option<&GroupReport> {
+        self.leader_reports.get(&raft_group).or_else(|| {
+            let groups = self.nodes.values().flat_map(|report| &report.groups);
+            groups.filter(|group| group.slot == raft_group.0).max_by_key(|group| group.last)
+        })
     }
 
     /// Whether a node's replica has lost its log and cannot vote.

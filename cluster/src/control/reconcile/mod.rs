@@ -3,28 +3,38 @@
 
 mod clock_skew;
 pub(crate) mod cluster_view;
+mod copy_budget;
 mod exchange_backoff;
 mod format_upgrade;
 mod group_limit;
+pub(super) mod healing;
+#[cfg(test)]
+mod healing_tests;
+mod outage;
 mod plan;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures::future::join_all;
 use jindou_core::{
     effect::RemoteTarget,
     entry::FORMAT_KEY,
     model::id::{NodeId, RaftGroupId},
+    release::PREVIOUS,
 };
 use openraft::AsyncRuntime;
 
 use super::{
-    Client, STATUS_TIMEOUT,
+    Client, STATUS_TIMEOUT, Settings,
     address_discovery::announce_address,
     join::join_request,
     message::{ControlRequest, ControlResponse},
     metadata::{
-        ID_KEY, Member, MemberStatus, Metadata, SECRET_KEY, node_entry, removal, removed_entry,
+        ID_KEY, Member, MemberStatus, Metadata, PURGE_KEY, SECRET_KEY, former_addrs_entry,
+        node_entry, outage_entry, removal, removed_entry,
     },
     reconcile::{
         clock_skew::warn_clock_skew,
@@ -32,6 +42,8 @@ use super::{
         exchange_backoff::ExchangeBackoff,
         format_upgrade::{format_upgrade, warn_writes_suspended},
         group_limit::warn_group_limit,
+        healing::{Healing, healing, log_changes},
+        outage::OutageTracker,
         plan::{plan, plan_shards},
     },
     recovery::{content_epoch, forced::others_in_metadata},
@@ -57,6 +69,9 @@ struct Warnings {
     unconfirmed: Vec<u64>,
     /// The cluster rejected this node's addresses.
     is_address_rejected: bool,
+    /// This node's settings contain an address that an operator has replaced.
+    is_address_outdated: bool,
+    healing: BTreeMap<NodeId, Healing>,
     /// The largest total of shards that exceeded the group count.
     shard_count: usize,
 }
@@ -66,11 +81,13 @@ pub(super) struct Reconciler<'a> {
     client: &'a Client,
     warnings: Warnings,
     backoff: ExchangeBackoff,
+    outages: OutageTracker,
 }
 
 impl<'a> Reconciler<'a> {
     pub(super) fn new(client: &'a Client) -> Self {
-        Self { client, warnings: Warnings::default(), backoff: ExchangeBackoff::default() }
+        let (warnings, backoff, outages) = Default::default();
+        Self { client, warnings, backoff, outages }
     }
 
     /// Runs on the first shard for the lifetime of the node.
@@ -126,9 +143,10 @@ impl<'a> Reconciler<'a> {
     }
 
     /// Returns whether an update is pending, and the reason if the cluster rejected it.
-    async fn publish_addresses(&self) -> (bool, Option<String>) {
+    async fn publish_addresses(&mut self) -> (bool, Option<String>) {
         let settings = self.client.settings();
-        let Some(addr) = settings.addr.clone() else { return (false, None) };
+        let Some(configured) = &settings.addr else { return (false, None) };
+        let addr = self.own_address(configured).await;
         let is_known = self.client.metadata().read(|metadata| {
             !metadata.is_stored
                 || metadata
@@ -144,7 +162,9 @@ impl<'a> Reconciler<'a> {
             announce_address(self.client, node);
         }
         let entries = self.client.entry_count().await;
-        match self.client.request_own_shard(join_request(settings, false, entries)).await {
+        let request =
+            join_request(&Settings { addr: Some(addr), ..settings.clone() }, false, entries);
+        match self.client.request_own_shard(request).await {
             ControlResponse::Failed { reason, retry: false } => (false, Some(reason)),
             ControlResponse::Failed { reason, .. } => {
                 tracing::debug!(%reason, "failed to publish node addresses; retrying");
@@ -154,15 +174,64 @@ impl<'a> Reconciler<'a> {
         }
     }
 
+    /// The configured address, unless an operator has replaced it. Forgets the replaced addresses
+    /// once the settings agree with the metadata, so that the node can move back to one.
+    async fn own_address(&mut self, configured: &str) -> String {
+        let own = self.client.settings().node;
+        let (addr, is_settled) = self.client.metadata().read(|metadata| {
+            let is_registered = metadata.nodes.get(&own).is_some_and(|own| own.addr == configured);
+            let former = metadata.former_addrs.get(&own);
+            let is_unused = former.is_some_and(|all| all.iter().all(|addr| addr != configured));
+            (metadata.current_addr(own, configured.to_owned()), is_registered && is_unused)
+        });
+        if addr != configured && !std::mem::replace(&mut self.warnings.is_address_outdated, true) {
+            tracing::warn!(
+                configured,
+                registered = addr,
+                "using the address from `jindou cluster replace`; put it in cluster.initNodes, and in cluster.serverAddr if that is set"
+            );
+        }
+        if is_settled
+            && let Err(reason) = self.client.write(vec![former_addrs_entry(own, &[])], false).await
+        {
+            tracing::debug!(%reason, "failed to delete former addresses; retrying");
+        }
+        addr
+    }
+
+    /// Counts the time that members are offline, and logs what is done about them.
+    async fn track_outages(&mut self, metadata: &Metadata, observed: &ClusterView) {
+        if metadata.format < PREVIOUS.entry_format {
+            // Writes are suspended.
+            return;
+        }
+        let settings = self.client.settings();
+        log_changes(healing(settings, metadata, observed), &mut self.warnings.healing);
+        let changes = self.outages.update(settings, metadata, observed, self.client.host().now());
+        let mut entries: Vec<_> =
+            changes.into_iter().map(|(node, outage)| outage_entry(node, outage)).collect();
+        // A node deletes the replicas that it has lost only while purging is enabled.
+        let has_spare = metadata.nodes.len() > settings.replicas(metadata.nodes.len());
+        if has_spare && !metadata.has_removals && metadata.outages.values().any(|all| all.is_dead) {
+            entries.push((PURGE_KEY.to_owned(), vec![1]));
+        }
+        if !entries.is_empty()
+            && let Err(reason) = self.client.write(entries, false).await
+        {
+            tracing::debug!(%reason, "failed to write outage records; retrying");
+        }
+    }
+
     /// Observes the cluster and runs the next placement steps. Returns whether there was work to
     /// do.
     async fn reconcile_cluster(&mut self) -> bool {
-        let metadata = self.client.metadata().read(Clone::clone);
+        let mut metadata = self.client.metadata().read(Clone::clone);
         if !metadata.is_stored {
             return self.store_metadata(&metadata).await;
         }
         self.reconcile_own_entry().await;
         let observed = self.client.observe_cluster().await;
+        super::zone_labels::store(self.client, &mut metadata, &observed).await;
         warn_clock_skew(&observed, &mut self.warnings.skewed);
         warn_group_limit(
             &observed,
@@ -178,7 +247,13 @@ impl<'a> Reconciler<'a> {
             }
             return true;
         }
+        self.track_outages(&metadata, &observed).await;
         let steps = plan(&metadata, &observed, |n| self.client.settings().replicas(n));
+        // A node that returns must not wait for the rebalancing, which can take hours.
+        self.close_removed_replicas(&observed).await;
+        if steps.iter().all(|step| step.raft_group() != METADATA_GROUP) {
+            self.reconcile_metadata_learners(&metadata, &observed, false).await;
+        }
         if steps.is_empty() {
             return self.finish_transitions(&metadata, &observed).await
                 || self.balance_shards(&metadata, &observed).await;
@@ -213,8 +288,8 @@ impl<'a> Reconciler<'a> {
         true
     }
 
-    /// Writes the initial metadata on the first metadata leader. After a forced recovery, removes
-    /// the former members instead.
+    /// Writes the initial metadata on the first metadata leader. After a forced recovery, also
+    /// removes the lost members.
     async fn store_metadata(&self, metadata: &Metadata) -> bool {
         if metadata.expected_id != 0 {
             // It is already written and will be applied shortly.
@@ -229,13 +304,12 @@ impl<'a> Reconciler<'a> {
                     return true;
                 }
             }
-        } else {
-            entries.extend(metadata.nodes.iter().map(|(node, member)| node_entry(*node, member)));
-            let secret = metadata.secret.as_deref().unwrap_or_default();
-            entries.push((SECRET_KEY.to_owned(), secret.to_vec()));
-            if metadata.format > 0 {
-                entries.push((FORMAT_KEY.to_owned(), vec![metadata.format]));
-            }
+        }
+        entries.extend(metadata.nodes.iter().map(|(node, member)| node_entry(*node, member)));
+        let secret = metadata.secret.as_deref().unwrap_or_default();
+        entries.push((SECRET_KEY.to_owned(), secret.to_vec()));
+        if metadata.format > 0 {
+            entries.push((FORMAT_KEY.to_owned(), vec![metadata.format]));
         }
         // Written last, so that its presence implies the other keys.
         entries.push((ID_KEY.to_owned(), metadata.cluster_id.to_le_bytes().to_vec()));
@@ -295,8 +369,9 @@ impl<'a> Reconciler<'a> {
             .flat_map(|group| group.voters.iter().chain(&group.learners))
             .map(|id| NodeId(*id))
             .collect();
-        self.reconcile_metadata_learners(metadata, observed).await;
-        self.close_removed_replicas(observed).await;
+        if metadata.nodes.values().any(|member| member.status == MemberStatus::Leaving) {
+            self.reconcile_metadata_learners(metadata, observed, true).await;
+        }
         let mut entries = Vec::new();
         for (node, member) in &metadata.nodes {
             match member.status {
@@ -344,14 +419,22 @@ impl<'a> Reconciler<'a> {
         join_all(requests).await;
     }
 
-    /// Every node reads the metadata, so makes all non-voters learners of the metadata group.
-    async fn reconcile_metadata_learners(&self, metadata: &Metadata, observed: &ClusterView) {
+    /// Every node reads the metadata, so makes all non-voters learners of the metadata group. A
+    /// leaving node stays one until placement `has_converged`.
+    async fn reconcile_metadata_learners(
+        &self,
+        metadata: &Metadata,
+        observed: &ClusterView,
+        has_converged: bool,
+    ) {
         let Some(group) = observed.leader_reports.get(&METADATA_GROUP) else { return };
         let wanted: Vec<(NodeId, Node)> = metadata
             .nodes
             .iter()
             .filter(|(id, member)| {
-                member.status != MemberStatus::Leaving && !group.voters.contains(&id.0)
+                let stays = member.status != MemberStatus::Leaving
+                    || !has_converged && group.learners.contains(&id.0);
+                stays && !group.voters.contains(&id.0)
             })
             .map(|(id, member)| {
                 (*id, Node { addr: member.addr.clone(), api_url: member.api_url.clone() })

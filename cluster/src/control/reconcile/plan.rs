@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 
 use jindou_core::model::id::{NodeId, RaftGroupId};
 
-use super::cluster_view::ClusterView;
+use super::{
+    cluster_view::ClusterView,
+    copy_budget::{COPY_COUNT_MAX, CopyBudget},
+};
 use crate::{
     METADATA_GROUP,
     control::{
         message::GroupReport,
-        metadata::{MemberStatus, Metadata},
+        metadata::{Member, MemberStatus, Metadata},
     },
     placement::{self, GroupPlacement, NodeStatus, Step},
 };
@@ -20,22 +23,53 @@ pub(in crate::control) fn plan(
     observed: &ClusterView,
     replicas: impl Fn(usize) -> usize,
 ) -> Vec<Step> {
-    let nodes: BTreeMap<NodeId, NodeStatus> = metadata
-        .nodes
-        .iter()
-        .map(|(id, member)| {
-            let status = match member.status {
-                MemberStatus::Joining | MemberStatus::Joined if metadata.drained.contains(id) => {
-                    NodeStatus::Drained
-                }
-                MemberStatus::Joining => NodeStatus::Joining,
-                MemberStatus::Joined => NodeStatus::Joined,
-                MemberStatus::Leaving => NodeStatus::Leaving,
-            };
-            (*id, status)
-        })
-        .collect();
-    placement_input(observed).next_steps(&nodes, replicas(metadata.data_nodes().len()))
+    let status = |(id, member): (&NodeId, &Member)| {
+        let is_dead = metadata.is_dead(*id);
+        let status = match member.status {
+            MemberStatus::Leaving => NodeStatus::Leaving,
+            _ if metadata.drained.contains(id) => NodeStatus::Drained,
+            _ if is_dead && observed.is_offline(*id) && observed.has_all_vitals() => {
+                NodeStatus::Lost
+            }
+            // It has just returned, and may be in a crash loop.
+            _ if is_dead => NodeStatus::Drained,
+            MemberStatus::Joining => NodeStatus::Joining,
+            MemberStatus::Joined => NodeStatus::Joined,
+        };
+        (*id, status)
+    };
+    let nodes: BTreeMap<NodeId, NodeStatus> = metadata.nodes.iter().map(status).collect();
+    let (mut input, replica_count) =
+        (placement_input(metadata, observed), replicas(metadata.data_nodes().len()));
+    if !nodes.values().any(|status| *status == NodeStatus::Lost) {
+        return input.next_steps(&nodes, replica_count);
+    }
+    let mut budget = CopyBudget::new(observed);
+    input.constraints.copy_count_max = Some(COPY_COUNT_MAX);
+    input.constraints.full =
+        observed.nodes.keys().copied().filter(|node| budget.is_full(*node)).collect();
+    let mut steps = input.next_steps(&nodes, replica_count);
+    steps.retain(|step| budget.admit(step));
+    if steps.iter().all(|step| step.raft_group() != METADATA_GROUP) {
+        steps.extend(shrink_metadata_group(&nodes, observed));
+    }
+    steps
+}
+
+/// Drops the dead metadata voters that no node replaces, if the others then tolerate another failure.
+fn shrink_metadata_group(
+    nodes: &BTreeMap<NodeId, NodeStatus>,
+    observed: &ClusterView,
+) -> Option<Step> {
+    let before = &observed.leader_reports.get(&METADATA_GROUP)?.voters;
+    let mut voters: Vec<NodeId> = before.iter().copied().map(NodeId).collect();
+    voters.retain(|voter| nodes.get(voter) != Some(&NodeStatus::Lost));
+    let is_intact = |voter: &NodeId| {
+        observed.nodes.contains_key(voter) && !observed.is_non_voting(METADATA_GROUP, *voter)
+    };
+    let has_smaller_quorum = voters.len() >= 3 && voters.len() / 2 < before.len() / 2;
+    (has_smaller_quorum && voters.iter().all(is_intact))
+        .then_some(Step::SetVoters { raft_group: METADATA_GROUP, voters })
 }
 
 /// Returns the transfers that balance shards, given that [`plan`] has no steps. A partial exchange
@@ -48,23 +82,30 @@ pub(super) fn plan_shards(
     let is_ready = |group: &GroupReport| {
         !(group.retiring || group.non_voting || group.stalled) && group.lagging.is_empty()
     };
-    let shard_counts = metadata.nodes.iter().map(|(id, member)| {
+    let holders = metadata.nodes.iter().filter(|(id, _)| !metadata.is_vacated(**id));
+    let shard_counts = holders.map(|(id, member)| {
         let report = observed.nodes.get(id).filter(|report| report.groups.iter().all(is_ready))?;
-        let may_lead = member.status == MemberStatus::Joined && !metadata.drained.contains(id);
+        let may_lead = member.status == MemberStatus::Joined
+            && !metadata.drained.contains(id)
+            && !metadata.is_dead(*id);
         may_lead.then_some((*id, report.shard_count))
     });
     let is_complete =
         (0..group_count).all(|id| observed.leader_reports.contains_key(&RaftGroupId(id)));
     match shard_counts.collect() {
-        Some(shard_counts) if is_complete => {
-            placement::balance_shards(&shard_counts, placement_input(observed).groups)
-        }
+        Some(shard_counts) if is_complete => placement::balance_shards(
+            &shard_counts,
+            &metadata.zones,
+            placement_input(metadata, observed).groups,
+        ),
         Some(_) | None => Vec::new(),
     }
 }
 
-fn placement_input(observed: &ClusterView) -> placement::ObservedPlacement {
+fn placement_input(metadata: &Metadata, observed: &ClusterView) -> placement::ObservedPlacement {
     let mut input = placement::ObservedPlacement::default();
+    input.constraints.zones.clone_from(&metadata.zones);
+    input.constraints.is_relabelling = metadata.relabelled_at.is_some();
     for (raft_group, group) in &observed.leader_reports {
         let voters = group.voters.iter().copied().map(NodeId).collect();
         input
@@ -72,8 +113,13 @@ fn placement_input(observed: &ClusterView) -> placement::ObservedPlacement {
             .insert(*raft_group, GroupPlacement { voters, leader: group.leader.map(NodeId) });
         // An abandoned change may leave a joint configuration. Learners of the metadata group are
         // permanent.
-        if group.changing || *raft_group != METADATA_GROUP && !group.learners.is_empty() {
+        let is_copying = *raft_group != METADATA_GROUP && !group.learners.is_empty();
+        if group.changing || is_copying {
             input.in_transition.insert(*raft_group);
+        }
+        if is_copying {
+            let learners = group.learners.iter().copied().map(NodeId).collect();
+            input.constraints.learners.insert(*raft_group, learners);
         }
     }
     for (node, report) in &observed.nodes {
@@ -94,7 +140,6 @@ fn placement_input(observed: &ClusterView) -> placement::ObservedPlacement {
 #[cfg(test)]
 mod tests {
     use super::{super::cluster_view::NodeReport, *};
-    use crate::control::metadata::Member;
 
     fn metadata(nodes: &[(u64, MemberStatus)]) -> Metadata {
         let member =

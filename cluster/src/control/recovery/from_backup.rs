@@ -35,11 +35,13 @@ const CHANGES_PER_ENTRY: usize = 256;
 
 /// Metadata keys with these prefixes describe the old cluster: its identity, nodes, manager logins,
 /// load testers and backup status. The names are part of the backup format.
-const DISCARDED_PREFIXES: [&str; 9] = [
+const DISCARDED_PREFIXES: [&str; 11] = [
     "cluster/",
     "node/",
     "removed/",
     "drained/",
+    "outage/",
+    "replaced/",
     "disk_low/",
     LOGIN_KEY,
     LOGOUT_PREFIX,
