@@ -15,7 +15,7 @@ from machine import Network, alone, run
 from release import REPOSITORY, Release
 from scenarios import SCENARIOS
 
-TOOLS = ("helm", "kubectl", "etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "ip", "openssl", "pgrep", "apt-get")
+TOOLS = ("helm", "kubectl", "promtool", "etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "ip", "openssl", "pgrep", "apt-get")
 
 
 def abort(failure: threading.ExceptHookArgs) -> None:
@@ -31,7 +31,7 @@ def check(directory: Path, crd: Path) -> None:
     print("Kubernetes", api.call("GET", "/version")["gitVersion"], "and Helm", run("helm", "version", "--short").strip(), flush=True)
     run("kubectl", "create", "--filename", crd)
     for number in (1, 2, 3):
-        api.add_host(f"host{number}")
+        api.add_host(number)
     for number in range(12):
         api.add_volume(f"volume{number}")
     run("kubectl", "wait", "--for=condition=Established", "--filename", crd)
@@ -48,7 +48,7 @@ def check(directory: Path, crd: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path, help="the jindou executable")
-    parser.add_argument("--crd", type=Path, default=Path(__file__).with_name("servicemonitor-crd.yaml"), help="the ServiceMonitor CRD")
+    parser.add_argument("--crd", type=Path, default=Path(__file__).with_name("monitoring-crds.yaml"), help="the Prometheus Operator's CRDs")
     args = parser.parse_args()
     if directory := os.environ.get("JINDOU_ALONE"):
         check(Path(directory), args.crd)

@@ -13,6 +13,7 @@ from machine import INSIDE, eventually, run
 
 Json = dict[str, Any]
 NAMESPACE = "chat"
+ZONE = "topology.kubernetes.io/zone"
 CORE = f"/api/v1/namespaces/{NAMESPACE}"
 # The node lifecycle controller is absent because the hosts send no heartbeats.
 CONTROLLERS = "statefulset,disruption,endpointslice,persistentvolume-binder,pvc-protection,serviceaccount,garbagecollector"
@@ -70,7 +71,8 @@ class ControlPlane:
         self.spawn("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--bind-address=127.0.0.1", f"--advertise-address={INSIDE}",
                    f"--tls-cert-file={cert}", f"--tls-private-key-file={key}", f"--token-auth-file={tokens}",
                    f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}", "--service-account-issuer=test",
-                   "--service-cluster-ip-range=10.96.0.0/24", "--disable-admission-plugins=TaintNodesByCondition")
+                   "--service-cluster-ip-range=10.96.0.0/24", "--disable-admission-plugins=TaintNodesByCondition",
+                   "--feature-gates=PodTopologyLabelsAdmission=true")
         eventually("API server", lambda: self.call("GET", "/api/v1/namespaces/default/services/kubernetes"))
         common = (f"--kubeconfig={kubeconfig}", "--leader-elect=false", "--secure-port=0")
         self.spawn("kube-controller-manager", *common, f"--controllers={CONTROLLERS}", f"--flex-volume-plugin-dir={directory}/flex")
@@ -89,9 +91,11 @@ class ControlPlane:
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": content_type}
         return dict(json.loads(exchange(connection, method, path, body, headers)))
 
-    def add_host(self, name: str) -> None:
+    def add_host(self, number: int) -> None:
+        """Hosts 1 to 3 are in different zones, and the others follow in turn."""
+        name = f"host{number}"
         self.call("POST", "/api/v1/nodes", {
-            "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
+            "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name, ZONE: f"zone{number % 3}"}},
             "status": {"capacity": {"cpu": "16", "memory": "64Gi", "pods": "110"}, "conditions": [{"type": "Ready", "status": "True"}]},
         })
 

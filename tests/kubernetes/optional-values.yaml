@@ -7,6 +7,8 @@ persistence: { size: 1Ti, storageClass: ssd }
 restore: { from: "s3://backups/chat", args: [--at, "2026-01-01T00:00:00Z"] }
 service: { type: LoadBalancer, annotations: { example.com/tls: "true" } }
 serviceMonitor: { enabled: true, labels: { release: prometheus } }
+prometheusRule: { enabled: true, labels: { release: prometheus }, omit: [ClockSkew], runbookPrefix: "https://git.example.com/jindou/" }
+zones: { required: true }
 antiAffinity: { required: false }
 updateStrategy: OnDelete
 clusterDomain: example.internal

@@ -15,7 +15,8 @@ from machine import eventually, run
 REPOSITORY = Path(__file__).resolve().parents[2]
 CHART = REPOSITORY / "deploy/helm/jindou"
 IMAGE = "--set=image.repository=registry.example.com/jindou"
-SECRETS = {key: f"{key}-of-this-test-0123456789abcdef" for key in ("manager-token", "cluster-secret", "metrics-token")}
+# The contents of the Secret, once it has been created.
+SECRETS: dict[str, str] = {}
 CHANNELS = [f"group{number}" for number in range(32)]
 
 

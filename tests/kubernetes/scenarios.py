@@ -3,6 +3,7 @@ import base64
 import http.client
 import json
 import os
+import re
 import signal
 import subprocess
 import time
@@ -10,11 +11,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from control_plane import CORE, NAMESPACE, ApiError, certificate, exchange
+from control_plane import CORE, NAMESPACE, ZONE, ApiError, certificate, exchange
 from kubelet import Pod
 from machine import eventually, run
-from release import CHANNELS, CHART, IMAGE, SECRETS, Release
+from release import CHANNELS, CHART, IMAGE, REPOSITORY, SECRETS, Release
 
+MONITORING = "--set=serviceMonitor.enabled=true,prometheusRule.enabled=true"
 BACKUP_VOLUME = (
     '--set-json=extraVolumes=[{"name":"backup","persistentVolumeClaim":{"claimName":"backup"}}]',
     '--set-json=extraVolumeMounts=[{"name":"backup","mountPath":"/backup"}]',
@@ -79,12 +81,19 @@ def validate_values(release: Release) -> None:
     release.assert_rejected("plaintext", "--set=service.type=LoadBalancer")
     release.assert_rejected("requires replicas=1", "--set=restore.from=/backup")
     release.assert_rejected("readiness probe", "--set=secret.files.WK_MANAGERTOKEN_FILE=null")
+    release.assert_rejected("requires serviceMonitor", "--set=prometheusRule.enabled=true")
+    release.assert_rejected("no alert is named Typo", MONITORING, "--set=prometheusRule.omit={Typo}")
+    # After `--reuse-values`, a release of an earlier chart lacks the newer values.
+    assert "WK_CLUSTER_ZONE" in run("helm", "template", CHART, IMAGE, "--set=zones=null,prometheusRule=null")
+    assert ZONE not in run("helm", "template", CHART, IMAGE, "--set=zones.enabled=false")
 
 
 def install(release: Release) -> None:
-    literals = [f"--from-literal={key}={value}\n" for key, value in SECRETS.items()]
-    run("kubectl", "create", "secret", "generic", release.name, *literals, "--from-literal=users=admin:password-of-this-test:*")
-    release.apply("--wait", "--set=serviceMonitor.enabled=true")
+    """Creates the Secret with the manual's commands."""
+    manual = (REPOSITORY / "docs/operate/kubernetes.md").read_text()
+    subprocess.run(["sh", "-ec", manual.split("```sh\n")[1].partition("\n\n")[0]], cwd=release.api.directory, check=True)
+    SECRETS.update({file.name: file.read_text() for file in (release.api.directory / "secrets").iterdir()})
+    release.apply("--wait", MONITORING)
     for channel in CHANNELS:
         release.request("/channel", {"channel_id": channel, "channel_type": 2, "subscribers": ["u1", "u2"]})
     for _ in CHANNELS:
@@ -93,7 +102,7 @@ def install(release: Release) -> None:
     connect_clients(release, ("tcp", "ws"))
     assert not uses_io_uring(release.pod(1))
     manager = http.client.HTTPConnection(*release.endpoints("-api", "manager")[0])
-    assert "token" in exchange(manager, "POST", "/manager/login", {"username": "admin", "password": "password-of-this-test"}, {})
+    assert "token" in exchange(manager, "POST", "/manager/login", {"username": "admin", "password": SECRETS["users"].split(":")[1]}, {})
 
 
 def scrape(release: Release) -> None:
@@ -108,6 +117,30 @@ def scrape(release: Release) -> None:
     for target in targets:
         headers = {"Authorization": f"Bearer {SECRETS[credentials['key']]}"}
         assert "jindou_healthy 1" in exchange(http.client.HTTPConnection(*target), "GET", endpoint["path"], None, headers)
+
+
+def alert_rules(release: Release) -> None:
+    """The installed rules fire for this release's job, and for no other."""
+    rules = json.loads(run("kubectl", "get", "prometheusrule", release.name, "--output=json"))["spec"]
+    job = f"{NAMESPACE}/{release.name}"
+    for rule in (rule for group in rules["groups"] for rule in group["rules"]):
+        assert len(re.findall(r"\b(?:jindou_|process_|up{)", rule["expr"])) == rule["expr"].count(f'job="{job}"') > 0, rule
+    series = [{"series": f'jindou_healthy{{job="{name}",namespace="{NAMESPACE}"}}', "values": "0x5"} for name in (job, "other/jindou")]
+    series += [{"series": f'up{{job="{job}",namespace="{NAMESPACE}"}}', "values": "1 stale"}, {"series": 'up{job="other/jindou"}', "values": "1x5"}]
+    firing = [{"labels": f'{{alertname="{name}",job="{job}"}}', "value": 1} for name in ("NodeUnhealthy", "NoTargets")]
+    query = {"expr": 'count by (alertname, job) (ALERTS{alertstate="firing"})', "eval_time": "5m", "exp_samples": firing}
+    tests = {"rule_files": ["rules.json"], "tests": [{"interval": "1m", "input_series": series, "promql_expr_test": [query]}]}
+    (release.api.directory / "rules.json").write_text(json.dumps(rules))
+    (release.api.directory / "tests.json").write_text(json.dumps(tests))
+    run("promtool", "test", "rules", release.api.directory / "tests.json")
+
+
+def zones(release: Release) -> None:
+    """Each node reports the zone of its host."""
+    hosts = {node: release.api.call("GET", f"/api/v1/nodes/{release.pod(node).spec['nodeName']}") for node in (1, 2, 3)}
+    expected = {node: host["metadata"]["labels"][ZONE] for node, host in hosts.items()}
+    eventually("zone labels", lambda: {node["id"]: node.get("zone") for node in release.request("/cluster/info")["nodes"]} == expected)
+    assert "1 node or 1 zone" in release.cluster("status")
 
 
 def rolling_update(release: Release) -> None:
@@ -138,7 +171,7 @@ def reschedule(release: Release) -> None:
         release.request("/message/send", {"from_uid": "u1", "channel_id": "u2", "channel_type": 1, "payload": payload})
     with slow_catch_up(old, release):
         for number in (4, 5, 6):
-            release.api.add_host(f"host{number}")
+            release.api.add_host(number)
     with release.traffic():
         assert replacement(old, release).spec["nodeName"] != old.spec["nodeName"]
     release.verify(3)
@@ -214,5 +247,5 @@ def back_up_and_restore(release: Release) -> None:
     restored.verify(3)
 
 
-SCENARIOS = (validate_values, install, scrape, rolling_update, reschedule, replace_volume, scale_up, scale_down,
+SCENARIOS = (validate_values, install, scrape, alert_rules, zones, rolling_update, reschedule, replace_volume, scale_up, scale_down,
              reinstall_with_tls_and_io_uring, back_up_and_restore)

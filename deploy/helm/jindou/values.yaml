@@ -71,6 +71,21 @@ serviceMonitor:
   interval: 15s
   labels: {}
 
+# Installs the alert rules for this release. Requires serviceMonitor.enabled.
+prometheusRule:
+  enabled: false
+  labels: {}
+  # Names of alerts to leave out.
+  omit: []
+  # The address of your copy of the repository, which makes the runbook links clickable.
+  runbookPrefix: ""
+
+# Spreads pods over the hosts' topology.kubernetes.io/zone. On Kubernetes 1.35 and later, also sets each node's cluster.zone.
+zones:
+  enabled: true
+  # true leaves a pod pending instead of making the spread uneven. Hosts without the label then get no pods.
+  required: false
+
 antiAffinity:
   # false lets pods share a host if necessary, so that one failure can lose the quorum.
   required: true

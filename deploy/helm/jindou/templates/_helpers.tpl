@@ -11,6 +11,32 @@
 {{ include "jindou.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/* The Prometheus job of the nodes. */}}
+{{- define "jindou.job" -}}
+{{ .Release.Namespace }}/{{ include "jindou.name" . }}
+{{- end }}
+
+{{/* Not empty if zones are enabled. `helm upgrade --reuse-values` omits the values that an earlier chart lacked. */}}
+{{- define "jindou.usesZones" -}}
+{{ if ne (toString (.Values.zones).enabled) "false" }}true{{ end }}
+{{- end }}
+
+{{/* topologySpreadConstraints, with one for zones unless they have their own. */}}
+{{- define "jindou.spread" -}}
+{{- $key := "topology.kubernetes.io/zone" }}
+{{- $constraints := .Values.topologySpreadConstraints | default list }}
+{{- $isMissing := include "jindou.usesZones" . }}
+{{- range $constraints }}
+{{- if eq .topologyKey $key }}{{ $isMissing = false }}{{ end }}
+{{- end }}
+{{- if $isMissing }}
+{{- $action := ternary "DoNotSchedule" "ScheduleAnyway" (eq (toString (.Values.zones).required) "true") }}
+{{- $pods := dict "matchLabels" (include "jindou.selector" . | fromYaml) }}
+{{- $constraints = append $constraints (dict "maxSkew" 1 "topologyKey" $key "whenUnsatisfiable" $action "labelSelector" $pods) }}
+{{- end }}
+{{- with $constraints }}{{ toYaml . }}{{ end }}
+{{- end }}
+
 {{- define "jindou.selector" -}}
 app.kubernetes.io/name: jindou
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
@@ -57,6 +83,17 @@ env:
       configMapKeyRef:
         name: {{ include "jindou.name" . }}
         key: init-nodes
+  {{- $hasOwnZone := ((.Values.config).cluster).zone }}
+  {{- range .Values.extraEnv }}
+  {{- if eq .name "WK_CLUSTER_ZONE" }}{{ $hasOwnZone = true }}{{ end }}
+  {{- end }}
+  {{- if and (include "jindou.usesZones" .) (not $hasOwnZone) }}
+  # The API server copies this label from the host when the pod is scheduled. Without it, the value is empty.
+  - name: WK_CLUSTER_ZONE
+    valueFrom:
+      fieldRef:
+        fieldPath: metadata.labels['topology.kubernetes.io/zone']
+  {{- end }}
   - { name: WK_CLUSTER_SERVERADDR, value: "$(POD_NAME).{{ include "jindou.domain" . }}:11110" }
   - { name: WK_CLUSTER_APIURL, value: "http://$(POD_NAME).{{ include "jindou.domain" . }}:5001" }
   - { name: WK_ADDR, value: ":5100" }

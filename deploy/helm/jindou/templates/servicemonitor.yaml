@@ -25,7 +25,7 @@ spec:
       relabelings:
         # One job per cluster, because alerts aggregate by job.
         - targetLabel: job
-          replacement: {{ .Release.Namespace }}/{{ include "jindou.name" . }}
+          replacement: {{ include "jindou.job" . }}
         # Unlike the address, the name survives a restart.
         - targetLabel: instance
           sourceLabels: [__meta_kubernetes_pod_name]
