@@ -142,6 +142,8 @@ pub struct LinkSettings {
     pub admission: Admission,
     /// If set, plaintext links are rejected; otherwise TLS links are.
     pub tls: Option<LinkTls>,
+    /// Resolves host:port. May block.
+    pub resolver: fn(&str) -> io::Result<Vec<SocketAddr>>,
 }
 
 impl LinkSettings {
@@ -166,6 +168,7 @@ impl LinkSettings {
             handshake_count_max: 256,
             admission: Admission::new(0, 0),
             tls: None,
+            resolver: |name| std::net::ToSocketAddrs::to_socket_addrs(name).map(Iterator::collect),
         }
     }
 
@@ -235,6 +238,8 @@ pub(crate) struct Inner {
     intake: Intake,
     relay: Relay,
     lookups: Waiters<io::Result<Vec<SocketAddr>>>,
+    /// For each peer name, the node that it last led to, and at which address.
+    last_addresses: RefCell<BTreeMap<String, (NodeId, SocketAddr)>>,
     controls: Waiters<Result<(NodeId, Bytes), LinkError>>,
     listening: RefCell<Vec<Rc<Listener>>>,
     handshake_count: Cell<usize>,
@@ -288,6 +293,7 @@ impl Links {
             deadlines: SocketDeadlines::default(),
             intake: Intake::default(),
             lookups: Waiters::default(),
+            last_addresses: RefCell::default(),
             controls: Waiters::default(),
             listening: RefCell::default(),
             handshake_count: Cell::new(0),

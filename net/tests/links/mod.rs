@@ -4,6 +4,7 @@ mod cluster;
 mod congestion;
 mod failures;
 mod handshake;
+mod names;
 mod relay;
 mod tls;
 mod traffic;

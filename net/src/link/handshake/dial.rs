@@ -5,11 +5,7 @@
     reason = "any other frame is a protocol error during the handshake"
 )]
 
-use std::{
-    fmt, io,
-    net::{SocketAddr, ToSocketAddrs},
-    rc::Rc,
-};
+use std::{fmt, io, net::SocketAddr, pin::pin, rc::Rc, time::Duration};
 
 use bytes::Bytes;
 use jindou_core::model::id::NodeId;
@@ -40,6 +36,8 @@ use crate::{
 
 /// Maximum addresses tried per host.
 const ADDRESS_COUNT_MAX: usize = 4;
+/// A lookup without a DNS server hangs for many seconds. The last address is dialled at this interval meanwhile.
+const LOOKUP_PATIENCE: Duration = Duration::from_millis(250);
 
 /// A failure to establish a link.
 #[derive(Debug, thiserror::Error)]
@@ -153,34 +151,68 @@ async fn request(
     }
 }
 
+/// Opens a link to host:port. While the name does not resolve, dials the address that last worked.
 async fn open(
     inner: &Rc<Inner>,
     address: &str,
     dial: &DialTarget,
 ) -> Result<(EstablishedLink, SocketAddr), DialError> {
+    if let Ok(address) = address.parse() {
+        return Ok((open_at(inner, address, dial).await?, address));
+    }
+    let mut lookup = pin!(resolve(inner, address));
+    let resolved = loop {
+        if let Ok(resolved) = monoio::time::timeout(LOOKUP_PATIENCE, lookup.as_mut()).await {
+            break resolved;
+        }
+        if let Some(open) = open_last(inner, address, dial).await {
+            return Ok(open);
+        }
+    };
     let failed = |source| DialError::Resolve { address: address.to_owned(), source };
-    let addresses = resolve(inner, address).await.map_err(failed)?;
+    let addresses = match resolved {
+        Ok(addresses) => addresses,
+        Err(error) => return open_last(inner, address, dial).await.ok_or_else(|| failed(error)),
+    };
     let mut last_error = failed(io::ErrorKind::NotFound.into());
-    for address in addresses.into_iter().take(ADDRESS_COUNT_MAX) {
-        match open_at(inner, address, dial).await {
-            Ok(open) => return Ok((open, address)),
+    for resolved in addresses.into_iter().take(ADDRESS_COUNT_MAX) {
+        match open_at(inner, resolved, dial).await {
+            Ok(open) => {
+                let last = (open.info.node, resolved);
+                inner.last_addresses.borrow_mut().insert(address.to_owned(), last);
+                return Ok((open, resolved));
+            }
             Err(error) => last_error = error,
         }
     }
     Err(last_error)
 }
 
+/// Dials the address at which a name last led to a node. It may have been reassigned since, so only
+/// the same node is accepted, and a rejection says nothing about the peer.
+async fn open_last(
+    inner: &Rc<Inner>,
+    name: &str,
+    dial: &DialTarget,
+) -> Option<(EstablishedLink, SocketAddr)> {
+    let (node, address) = *inner.last_addresses.borrow().get(name)?;
+    let dial = DialTarget { expected: dial.expected.or(Some(node)), ..dial.clone() };
+    let open = open_at(inner, address, &dial).await.ok()?;
+    if dial.purpose == Purpose::Bundle {
+        tracing::warn!(name, %address, "failed to resolve a peer's name; using its last address");
+    }
+    Some((open, address))
+}
+
 /// Resolves host:port. DNS lookups run on a separate thread because they can take seconds.
 async fn resolve(inner: &Rc<Inner>, address: &str) -> io::Result<Vec<SocketAddr>> {
-    if let Ok(address) = address.parse() {
-        return Ok(vec![address]);
-    }
     let mailbox =
         inner.identity.mailbox(inner.handle.shard().0).ok_or(io::ErrorKind::NotConnected)?;
-    let (mailbox, address) = (mailbox.clone(), address.to_owned());
+    let (mailbox, address, resolver) =
+        (mailbox.clone(), address.to_owned(), inner.settings.resolver);
     let (ticket, waiting) = inner.lookups.wait();
     std::thread::Builder::new().name("look-up".to_owned()).spawn(move || {
-        let result = address.to_socket_addrs().map(Iterator::collect);
+        let result = resolver(&address);
         // The dial has no timeout yet, so the result must not be dropped.
         mailbox.put_blocking(MailboxMessage::Resolved { ticket, result });
     })?;
