@@ -5,13 +5,12 @@ use std::fmt;
 use der::{Reader as _, SliceReader};
 use rustls::{
     Error, RootCertStore,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, pem::PemObject},
 };
 
 use super::pem_text::{self, Block};
 
 const CERTIFICATE_LABELS: [&str; 3] = ["CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE"];
-const KEY_LABELS: [&str; 3] = ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY"];
 
 /// PEM text, and the file that it came from.
 #[derive(Clone, Copy)]
@@ -49,17 +48,19 @@ impl PemFile<'_> {
         if all.is_empty() { Err(missing(self, "certificate")) } else { Ok(all) }
     }
 
-    /// The first private key.
+    /// The first private key. Its content determines its format, because keys are often relabelled by hand.
     pub(super) fn private_key(self) -> Result<PrivateKeyDer<'static>, TlsError> {
         let block =
             self.blocks("pkey")?.into_iter().find(|block| block.label.ends_with("PRIVATE KEY"));
         let block = block.ok_or_else(|| missing(self, "private key"))?;
         let reason = if block.is_encrypted() {
             "the key is encrypted; remove the passphrase with: openssl pkey -in node.key -out open.key"
-        } else if KEY_LABELS.contains(&&*block.label) {
-            return self.decode(&block, &block.label);
+        } else if let Ok(key) = PrivateKeyDer::try_from(
+            self.decode::<PrivatePkcs8KeyDer<'_>>(&block, "PRIVATE KEY")?.secret_pkcs8_der(),
+        ) {
+            return Ok(key.clone_key());
         } else {
-            "unsupported key format; use an RSA, ECDSA or Ed25519 key in PKCS#8, PKCS#1 or SEC1 format"
+            "unsupported key format or damaged key; use an RSA, ECDSA or Ed25519 key in PKCS#8, PKCS#1 or SEC1 format"
         };
         Err(unusable(self, reason.to_owned()))
     }

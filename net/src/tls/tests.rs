@@ -82,6 +82,20 @@ fn reads_common_pem_layouts() {
 }
 
 #[test]
+fn key_format_does_not_depend_on_the_label() {
+    let generated = KeyPair::generate().unwrap().serialize_pem();
+    for key in [KEY, &generated, include_str!("../../tests/fixtures/p521.key")] {
+        let expected = file(key).private_key().unwrap();
+        let bare = key.replace(" RSA PRIVATE", " PRIVATE").replace(" EC PRIVATE", " PRIVATE");
+        for label in [" PRIVATE", " RSA PRIVATE", " EC PRIVATE", " ECDSA PRIVATE"] {
+            let relabelled = bare.replace(" PRIVATE", label);
+            assert_eq!(file(&relabelled).private_key().unwrap(), expected, "{label}");
+            server_key::load(file(&relabelled)).unwrap();
+        }
+    }
+}
+
+#[test]
 fn explains_unsupported_keys() {
     let block = |label, body| {
         format!("-----BEGIN {label} KEY-----\n{body}\n-----END {label} KEY-----").into_bytes()
@@ -92,7 +106,8 @@ fn explains_unsupported_keys() {
         (block("ENCRYPTED PRIVATE", "AAAA"), "is encrypted"),
         (block("RSA PRIVATE", "Proc-Type: 4,ENCRYPTED\nAAAA"), "is encrypted"),
         (block("OPENSSH PRIVATE", "AAAA"), "unsupported key format"),
-        (block("PRIVATE", "AAAA"), "unsupported or damaged key"),
+        (block("PRIVATE", "AAAA"), "or damaged key"),
+        (block("PRIVATE", "MAUCAQAwAA=="), "unsupported or damaged key"),
     ] {
         let error = ClientTls::new(file(CERTIFICATE), file(&key)).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
