@@ -64,24 +64,32 @@ async fn locate_channel(
     Ok((channel, view, raft_group))
 }
 
+/// Fails for an unknown channel. A channel can have messages without ever having been created; then it has no row.
+async fn existing_channel(
+    api: &ApiState,
+    channel: &ChannelId,
+    raft_group: RaftGroupId,
+) -> Result<Option<ChannelSummary>, ApiError> {
+    let filter = ChannelFilter { kind: Some(channel.kind), ..ChannelFilter::default() };
+    let query = ScanQuery::ChannelsOf { id: channel.id.clone(), filter };
+    let found = scan(api, Scan { raft_group, query, after: None, count_max: 1 }).await?;
+    let found = ChannelSummary::from_rows(found.rows).ok_or(ApiError::Internal)?.pop();
+    if found.is_none() {
+        let summary = summaries(api, raft_group, vec![channel.clone()]).await?.pop();
+        if summary.is_none_or(|summary| summary.last_seq == 0) {
+            return Err(ApiError::Static("not found"));
+        }
+    }
+    Ok(found)
+}
+
 /// GET /cluster/channels/:id/:type/config. Works on any node.
 pub(crate) async fn config(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let (channel, view, raft_group) = locate_channel(api, req).await?;
     let numbers =
         |nodes: &[jindou_core::model::id::NodeId]| nodes.iter().map(|node| node.0).collect();
-    let filter = ChannelFilter { kind: Some(channel.kind), ..ChannelFilter::default() };
-    let query = ScanQuery::ChannelsOf { id: channel.id.clone(), filter };
-    let found =
-        scan(api, Scan { raft_group: raft_group.id, query, after: None, count_max: 1 }).await?;
-    let found = ChannelSummary::from_rows(found.rows).ok_or(ApiError::Internal)?;
-    // A channel can have messages without ever having been created.
-    if found.is_empty() {
-        let summary = summaries(api, raft_group.id, vec![channel.clone()]).await?.pop();
-        if summary.is_none_or(|summary| summary.last_seq == 0) {
-            return Err(ApiError::Static("not found"));
-        }
-    }
-    let times = found.first().map(|found| found.times).unwrap_or_default();
+    let times = existing_channel(api, &channel, raft_group.id).await?.map(|found| found.times);
+    let times = times.unwrap_or_default();
     Ok(json_response(&ConfigJson {
         id: channel_row_id(&channel),
         channel_id: channel.id,
@@ -162,6 +170,8 @@ fn last_seq_and_time(summary: &Summary) -> (u64, i64) {
 
 /// GET /cluster/channels/:id/:type/replicas: the replicas that responded.
 pub(crate) async fn replicas(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let channel = channel_from_path(api, req)?;
+    existing_channel(api, &channel, api.node.raft_group_of(&channel.id)).await?;
     let progress = ReplicaProgress::read(api, req).await?;
     let list: Vec<ReplicaJson> = progress
         .replicas

@@ -41,6 +41,7 @@ const REJECTED: &[(&str, &str)] = &[
     ("/pluginlogs/{plugin}", "plugin not found"),
     ("/cluster/channels/{id}/{type}/migrate", "slot"),
     ("/cluster/channels/{id}/{type}/config", "not found"),
+    ("/cluster/channels/{id}/{type}/replicas", "not found"),
     ("/backup/read", "unknown backup session"),
 ];
 
@@ -73,6 +74,7 @@ fn page(query: &Query) -> Page {
         FeedPage { items: Vec::new(), next: 0, has_more: false }
     }
     match query {
+        Query::Updates(_) => Page::Updates(end()),
         Query::Extras(_) => Page::Extras(end()),
         Query::Reactions(_) => Page::Reactions(end()),
         Query::Pins(_) => Page::Pins(end()),
