@@ -239,6 +239,31 @@ fn busy_machine_causes_no_starvation() {
     }
 }
 
+/// Reads the flags of the system call in which the shard waits, because iowait itself is counted per CPU.
+#[test]
+fn idle_shard_does_not_count_as_iowait() {
+    const NO_IOWAIT: u64 = 1 << 7;
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let version: Vec<u32> = release.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
+    for driver in drivers().into_iter().filter(|driver| *driver == jindou_net::DriverKind::IoUring)
+    {
+        let node = NodeBuilder::new(driver, 1).start(|_| echo);
+        check_echo(&mut node.connect(), b"hello");
+        let flags = std::cell::Cell::new(None);
+        let is_waiting = || {
+            flags.set(std::fs::read_dir("/proc/self/task").unwrap().find_map(|task| {
+                let call = std::fs::read_to_string(task.ok()?.path().join("syscall")).ok()?;
+                let arguments = call.strip_prefix(&format!("{} ", libc::SYS_io_uring_enter))?;
+                u64::from_str_radix(arguments.split(' ').nth(3)?.strip_prefix("0x")?, 16).ok()
+            }));
+            flags.get().is_some()
+        };
+        wait_until(is_waiting, || "the shard does not wait".to_owned());
+        // Distributions backport the flag to older kernels.
+        assert!(flags.get().unwrap() & NO_IOWAIT != 0 || version < vec![6, 15]);
+    }
+}
+
 #[test]
 fn step_runs_at_requested_time() {
     // The first delay is never awaited. If the timer stays armed for it, the others time out.

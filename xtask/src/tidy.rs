@@ -23,6 +23,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("jindou-cluster", &["jindou-core", "jindou-storage"]),
     ("jindou-api", &["jindou-core"]),
     ("jindou-allocator", &[]),
+    ("sc", &[]),
     ("jindou-integrations", &["jindou-core", "jindou-net", "jindou-cluster", "jindou-api"]),
     (
         "jindou-plugins",
