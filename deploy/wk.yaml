@@ -429,6 +429,10 @@ cluster:
   # a member to join through, ID@HOST:PORT; requires serverAddr and overrides initNodes
   #seed: ""
 
+  # this node's availability zone or rack, up to 63 letters, digits, dots, hyphens and underscores;
+  # replicas are spread across zones once every node has one
+  #zone: ""
+
   # proxy: holds connections but no data; not supported by this version
   # (replica, proxy)
   #role: replica
@@ -462,6 +466,11 @@ cluster:
   # slotReplicaCount applies
   # (0 to 7)
   #channelReplicaCount: 0
+
+  # time after which the replicas of an offline node are rebuilt on spare nodes, unless it is
+  # drained; off: never. The metadata leader's value applies
+  # (1s to 30d)
+  #healAfter: 30m
 
   # a node is considered down after 1.5 s of silence, regardless of this setting
   # (not implemented in this version)

@@ -195,6 +195,7 @@ keys! {
         API_URL = text("cluster.apiUrl", "", "base URL of this node's HTTP API for other nodes; empty: external.apiUrl");
         INIT_NODES = list("cluster.initNodes", "", "bootstrap members including this node, as ID@HOST or ID@HOST:PORT (default port 11110); empty: a single node");
         SEED = text("cluster.seed", "", "a member to join through, ID@HOST:PORT; requires serverAddr and overrides initNodes");
+        ZONE = text("cluster.zone", "", "this node's availability zone or rack, up to 63 letters, digits, dots, hyphens and underscores; replicas are spread across zones once every node has one");
         ROLE = key("cluster.role", Kind::Choice(&["replica", "proxy"]), "replica", "proxy: holds connections but no data; not supported by this version");
         CLUSTER_SECRET = text("cluster.secret", "", "shared secret for peer authentication; empty: generated at bootstrap and stored by the cluster, and any host that can reach cluster.addr can join").secret().security();
         PREVIOUS_CLUSTER_SECRET = text("cluster.previousSecret", "", "also accepted from peers while cluster.secret is rotated").secret().security();
@@ -203,6 +204,7 @@ keys! {
         GROUP_COUNT = int("cluster.groupCount", "0", 0, 4096, "Raft groups that share the slots of a new cluster, rounded up to a divisor of slotCount; raise it if the cluster will grow to many more cores; a joining node adopts the cluster's value; 0: three for each shard of this node, at least 16");
         SLOT_REPLICAS = int("cluster.slotReplicaCount", "0", 0, 7, "replicas of each slot; 0: derived from the node count (1, 2, 3, 3, then 5)");
         CHANNEL_REPLICAS = int("cluster.channelReplicaCount", "0", 0, 7, "replicas of each channel; channels are stored in slots, so the larger of this and slotReplicaCount applies");
+        HEAL_AFTER = time("cluster.healAfter", "30m", s(1), s(30 * DAY), "time after which the replicas of an offline node are rebuilt on spare nodes, unless it is drained; off: never. The metadata leader's value applies");
         _ = int("cluster.pongMaxTick", "0", 0, 3000, "a node is considered down after 1.5 s of silence, regardless of this setting").unimplemented();
         REQ_TIMEOUT = time("cluster.reqTimeout", "10s", ms(100), s(3600), "how long a send or request waits for its slot's leader, at most 5 s; longer values, including v2.2.5's default, are accepted and mean 5 s");
         _ = int("cluster.channelDestoryAfterIdleTick", "3600", 1, ANY, "idle time before a channel is evicted from memory, in units of 100 ms").unimplemented();

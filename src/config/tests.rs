@@ -132,6 +132,44 @@ fn invalid_values_warn_and_fall_back() {
 }
 
 #[test]
+fn sizes_and_durations_are_read_as_people_write_them() {
+    let c = config(
+        "connIdleTime: 10min\nbackup: {retention: 1w, interval: 1 hour}\nstorage: {cacheMax: 512Mi}",
+        &[("WK_STORAGE_DISKRESERVE", "1.5GiB")],
+    );
+    assert_eq!(warnings_of(&c), Vec::<String>::new());
+    assert_eq!(c.core.idle_ms, 600_000);
+    assert_eq!([c.backup.retention, c.backup.interval].map(|d| d.as_secs()), [604_800, 3_600]);
+    assert_eq!((c.memory.block_cache_max, c.storage.disk_reserve), (512 << 20, Some(3 << 29)));
+}
+
+#[test]
+fn only_ignored_values_fail_the_check() {
+    let fails = |file, env| config(file, env).warnings.iter().any(ConfigWarning::ignores_value);
+    for file in [
+        "connIdleTime: soon",
+        "storage: {cacheMax: 1Ki}",
+        "shards: [1]",
+        "shards: 1\nShards: 2",
+        "mode: production",
+        "conversation: {systemOn: maybe}",
+        "messageRetry: {maxCount: 0}",
+        "webhook: {focusEvents: [nothing]}",
+        "external: {tcpAddr: '<your-ip>:5100'}",
+        "cluster: {reqTimeout: 1m}",
+        "limits: {queueMemoryMax: 2Mi}",
+        "retention: {interval: 1h, purgeTime: 2h}",
+        "wssConfig: {certFile: a}",
+        "pprofOn: true",
+        "unheardOf: 1",
+    ] {
+        assert!(fails(file, &[]), "{file}");
+    }
+    assert!(fails("", &[("WK_SHARDS", "many")]) && fails("", &[("WK_MANAGER", "x")]));
+    assert!(!fails("rootDir: data\nretention: {purgeTime: 1m}", &[("WK_SHARDS", "'2'")]));
+}
+
+#[test]
 fn parses_days_and_numeric_booleans() {
     let c = config(
         "jwt: {expire: 7d}\ntokenAuthOn: 2\nmessageIdstrOn: 0",
@@ -260,6 +298,15 @@ fn peer_tls_requires_all_three_files() {
     assert!(error.contains("cluster.tls.keyFile is not"), "{error}");
     let error = config_error("", &[("WK_CLUSTER_TLS_KEYFILE", "a")]);
     assert!(error.contains("cluster.tls.certFile is not"), "{error}");
+}
+
+#[test]
+fn zone_is_a_label_or_absent() {
+    let zone = |name: &str| config("", &[("WK_CLUSTER_ZONE", name)]).cluster.zone;
+    assert_eq!(zone("eu-west-1a\n").as_deref(), Some("eu-west-1a"));
+    for name in ["", "$(ZONE)", "zone a", &"a".repeat(64)] {
+        assert_eq!(zone(name), None, "{name}");
+    }
 }
 
 #[test]
@@ -512,6 +559,18 @@ fn request_timeout_is_capped_with_warning() {
     assert!(c.to_yaml().lines().any(|line| line.starts_with("  reqTimeout: 5s")));
     let c = config("cluster: {reqTimeout: 10s}", &[]);
     assert_eq!(warnings_of(&c), Vec::<String>::new(), "v2.2.5's default must not warn");
+}
+
+#[test]
+fn healing_can_be_delayed_or_turned_off() {
+    for (text, seconds) in
+        [("''", Some(1_800)), ("2h", Some(7_200)), ("off", None), ("false", None)]
+    {
+        let c = config(&format!("cluster: {{healAfter: {text}}}"), &[]);
+        assert_eq!(c.cluster.heal_after, seconds.map(Duration::from_secs));
+        assert_eq!(warnings_of(&c), Vec::<String>::new());
+        assert_eq!(config(&c.to_yaml(), &[]).cluster.heal_after, c.cluster.heal_after);
+    }
 }
 
 #[test]

@@ -20,8 +20,9 @@ use jindou_core::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The key of the eight-byte cluster ID.
-pub(crate) const ID_KEY: &str = "cluster/id";
+use crate::placement::Zones;
+
+pub(crate) const ID_KEY: &str = jindou_core::entry::CLUSTER_ID_KEY;
 /// The key of the secret with which nodes authenticate each other.
 pub(crate) const SECRET_KEY: &str = "cluster/secret";
 /// The key of the secret that signs manager logins.
@@ -36,6 +37,14 @@ const NODE_PREFIX: &str = "node/";
 const REMOVED_PREFIX: &str = "removed/";
 /// Key prefix for drained nodes.
 const DRAINED_PREFIX: &str = "drained/";
+/// Key prefix for the zones of nodes.
+const ZONE_PREFIX: &str = "zone/";
+/// The key of [`Metadata::relabelled_at`].
+const RELABELLED_KEY: &str = "cluster/relabelled_at";
+/// Key prefix for [`Outage`] records.
+const OUTAGE_PREFIX: &str = "outage/";
+/// Key prefix for [`Metadata::former_addrs`].
+const REPLACED_PREFIX: &str = "replaced/";
 
 /// A node's membership state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +71,20 @@ pub struct Member {
     /// When it was first registered, in Unix seconds.
     #[serde(default)]
     pub created_at: i64,
+}
+
+/// The record of a member that is offline, or has only just returned.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Outage {
+    /// When it began, in Unix seconds. Only for display.
+    pub since: i64,
+    /// The time offline so far. It stops growing once the node is dead.
+    pub offline_ms: u64,
+    /// That time has reached `cluster.healAfter`.
+    pub is_dead: bool,
+    /// The node is dead, and is a voter of no data group.
+    pub is_vacated: bool,
 }
 
 /// A copy of the metadata group's state.
@@ -92,6 +115,14 @@ pub struct Metadata {
     /// Nodes excluded from leadership until an operator resumes them. They may be stopped at any
     /// time.
     pub drained: BTreeSet<NodeId>,
+    /// The zone that each node last reported, if it has one.
+    pub zones: Zones,
+    /// When a node's zone last changed, in Unix seconds, for as long as that pauses rebalancing.
+    pub relabelled_at: Option<i64>,
+    /// Members that have been offline for seconds or longer, unless they are drained or leaving.
+    pub outages: BTreeMap<NodeId, Outage>,
+    /// Addresses that an operator has replaced, and that a node's settings may still contain.
+    pub former_addrs: BTreeMap<NodeId, Vec<String>>,
     /// The local metadata replica has applied the cluster ID. Until then the ID is provisional.
     pub is_stored: bool,
     /// Overrides the metadata group's cluster ID until the two match; 0 if there is no override.
@@ -108,7 +139,7 @@ pub struct Metadata {
 
 impl Metadata {
     /// Applies a key's new value; an empty value deletes it. Unrelated keys are ignored.
-    fn apply(&mut self, key: &str, value: &Bytes) {
+    pub(super) fn apply(&mut self, key: &str, value: &Bytes) {
         match key {
             ID_KEY => {
                 let id = value.first_chunk::<8>().map(|bytes| u64::from_le_bytes(*bytes));
@@ -130,6 +161,17 @@ impl Metadata {
             PURGE_KEY => self.has_removals = !value.is_empty(),
             LOGIN_KEY => self.login_key = Some(value.clone()).filter(|key| !key.is_empty()),
             MANAGER_TOKEN => self.manager_token = Some(value.clone()).filter(|key| !key.is_empty()),
+            RELABELLED_KEY => {
+                self.relabelled_at = value.first_chunk().map(|bytes| i64::from_le_bytes(*bytes));
+            }
+            _ if key.starts_with(ZONE_PREFIX) => {
+                let Some(node) = node_of(ZONE_PREFIX, key) else { return };
+                if value.is_empty() {
+                    self.zones.remove(&node);
+                } else {
+                    self.zones.insert(node, String::from_utf8_lossy(value).into_owned());
+                }
+            }
             _ if key.starts_with(LOGOUT_PREFIX) => {
                 if value.is_empty() {
                     self.logouts.remove(key);
@@ -148,7 +190,12 @@ impl Metadata {
                         nodes.insert(node);
                     }
                 }
+                apply_json(&mut self.outages, OUTAGE_PREFIX, key, value);
+                apply_json(&mut self.former_addrs, REPLACED_PREFIX, key, value);
                 let Some(node) = node_of(NODE_PREFIX, key) else { return };
+                if self.pinned_id != 0 && (value.is_empty() || !self.nodes.contains_key(&node)) {
+                    return;
+                }
                 self.announced.remove(&node);
                 self.relayed.remove(&node);
                 if value.is_empty() {
@@ -165,11 +212,40 @@ impl Metadata {
         }
     }
 
+    /// Whether a member has been declared dead. It stays so for a short time after its return.
+    pub fn is_dead(&self, node: NodeId) -> bool {
+        self.outages.get(&node).is_some_and(|outage| outage.is_dead)
+    }
+
+    /// Whether the replicas of a dead member have all been rebuilt elsewhere.
+    pub fn is_vacated(&self, node: NodeId) -> bool {
+        self.outages.get(&node).is_some_and(|outage| outage.is_vacated)
+    }
+
+    /// The address of a node that advertises `addr`: the registered one, if an operator has
+    /// replaced `addr`.
+    pub(crate) fn current_addr(&self, node: NodeId, addr: String) -> String {
+        let is_former = self.former_addrs.get(&node).is_some_and(|former| former.contains(&addr));
+        self.nodes.get(&node).filter(|_| is_former).map_or(addr, |member| member.addr.clone())
+    }
+
     /// Nodes that should hold replicas.
     pub fn data_nodes(&self) -> Vec<NodeId> {
         let holds = |status| matches!(status, MemberStatus::Joined | MemberStatus::Joining);
         self.nodes.iter().filter(|(_, m)| holds(m.status)).map(|(id, _)| *id).collect()
     }
+}
+
+/// Applies a key with a JSON value per node. A value that cannot be decoded counts as deleted.
+fn apply_json<T: serde::de::DeserializeOwned>(
+    values: &mut BTreeMap<NodeId, T>,
+    prefix: &str,
+    key: &str,
+    value: &[u8],
+) {
+    let Some(node) = node_of(prefix, key) else { return };
+    values.remove(&node);
+    values.extend(serde_json::from_slice(value).ok().map(|value| (node, value)));
 }
 
 fn node_of(prefix: &str, key: &str) -> Option<NodeId> {
@@ -199,6 +275,31 @@ pub(crate) fn removed_entry(node: NodeId, is_removed: bool) -> (String, Vec<u8>)
 /// The entry that sets or clears a node's drained marker.
 pub(crate) fn drained_entry(node: NodeId, is_drained: bool) -> (String, Vec<u8>) {
     mark(DRAINED_PREFIX, node, is_drained)
+}
+
+/// The entry that stores or deletes a node's outage record.
+pub(crate) fn outage_entry(node: NodeId, outage: Option<Outage>) -> (String, Vec<u8>) {
+    json_entry(OUTAGE_PREFIX, node, outage)
+}
+
+/// The entry that stores a node's former addresses.
+pub(crate) fn former_addrs_entry(node: NodeId, addrs: &[String]) -> (String, Vec<u8>) {
+    json_entry(REPLACED_PREFIX, node, Some(addrs).filter(|addrs| !addrs.is_empty()))
+}
+
+fn json_entry(prefix: &str, node: NodeId, value: Option<impl Serialize>) -> (String, Vec<u8>) {
+    let json = value.and_then(|value| serde_json::to_vec(&value).ok());
+    (format!("{prefix}{}", node.0), json.unwrap_or_default())
+}
+
+/// The entry that sets a node's zone, or clears it if `zone` is empty.
+pub(super) fn zone_entry(node: NodeId, zone: &str) -> (String, Vec<u8>) {
+    (format!("{ZONE_PREFIX}{}", node.0), zone.into())
+}
+
+/// The entry that sets or clears [`Metadata::relabelled_at`].
+pub(super) fn relabelled_entry(unix_s: Option<i64>) -> (String, Vec<u8>) {
+    (RELABELLED_KEY.to_owned(), unix_s.into_iter().flat_map(i64::to_le_bytes).collect())
 }
 
 fn mark(prefix: &str, node: NodeId, is_set: bool) -> (String, Vec<u8>) {
@@ -255,12 +356,17 @@ impl SharedMetadata {
         });
     }
 
-    /// For a forced recovery: overrides the cluster ID and drops all other members.
-    pub fn pin(&self, cluster_id: u64, own: NodeId) {
+    /// For a forced recovery: overrides the cluster ID and the set of members until the metadata
+    /// group has that ID.
+    pub fn pin(&self, cluster_id: u64, mut survivors: BTreeMap<NodeId, Member>) {
         self.change(|metadata| {
-            (metadata.cluster_id, metadata.pinned_id) = (cluster_id, cluster_id);
-            (metadata.expected_id, metadata.is_stored) = (0, false);
-            metadata.nodes.retain(|node, _| *node == own);
+            if (metadata.cluster_id, metadata.is_stored) != (cluster_id, true) {
+                (metadata.cluster_id, metadata.pinned_id) = (cluster_id, cluster_id);
+                (metadata.expected_id, metadata.is_stored) = (0, false);
+                metadata.nodes.retain(|node, _| survivors.contains_key(node));
+                survivors.append(&mut metadata.nodes);
+                metadata.nodes = survivors;
+            }
         });
     }
 
@@ -345,12 +451,27 @@ mod tests {
     fn pinned_id_overrides_expected_id() {
         let shared = SharedMetadata::default();
         shared.expect_cluster(7, b"secret");
-        shared.pin(9, NodeId(1));
+        shared.pin(9, BTreeMap::new());
         let known = [7_u64, 9].map(|id| {
             shared.apply(ID_KEY, &Bytes::copy_from_slice(&id.to_le_bytes()));
             shared.read(|d| (d.cluster_id, d.is_stored))
         });
         assert_eq!(known, [(9, false), (9, true)]);
+    }
+
+    #[test]
+    fn pinned_members_last_until_the_new_id_is_stored() {
+        let (shared, joined) = (SharedMetadata::default(), member(MemberStatus::Joined));
+        let pin = || shared.pin(9, [(NodeId(1), joined.clone())].into());
+        let apply = |(key, value): (String, Vec<u8>)| shared.apply(&key, &value.into());
+        pin();
+        [removal(NodeId(1)), node_entry(NodeId(2), &joined)].into_iter().for_each(apply);
+        assert_eq!(shared.read(Metadata::data_nodes), [NodeId(1)]);
+        apply((ID_KEY.to_owned(), 9_u64.to_le_bytes().into()));
+        apply(node_entry(NodeId(3), &joined));
+        // A restart pins again.
+        pin();
+        assert_eq!(shared.read(|d| (d.is_stored, d.nodes.len())), (true, 2));
     }
 
     #[test]
