@@ -15,7 +15,7 @@
 //! |---|---|---|
 //! | `Bootstrap` | the startup phase | `Rollback`, `CopyCheck`, `ForcedRecovery`, `IdReservation` |
 //! | `NodeMonitor` | none | `Rollback`, `CopyCheck`, `IdReservation` |
-//! | `Reconciler` | warnings and backoff | |
+//! | `Reconciler` | warnings, backoff and outage counts | |
 //! | `Handler` | none | `JoinHandler`, `ForcedRecovery`, `Verifier` |
 //! | `Verifier` | comparisons in progress | |
 //! | `Rollback`, `CopyCheck`, `ForcedRecovery`, `JoinHandler` | in the node record | `RecordStore` |
@@ -39,6 +39,7 @@ mod error;
 #[cfg(test)]
 mod golden_tests;
 mod handlers;
+pub mod health;
 mod host;
 mod id_reservation;
 mod join;
@@ -52,18 +53,20 @@ mod reconcile;
 pub(crate) mod recovery;
 #[cfg(test)]
 mod tests;
+mod tolerance;
 pub mod verify;
+mod zone_labels;
 
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{
     FutureExt as _,
-    future::{Either, LocalBoxFuture, join3, select},
+    future::{Either, LocalBoxFuture, join4, select},
 };
 use jindou_core::{
     effect::RemoteTarget,
-    model::id::{NodeId, RaftGroupId},
+    model::id::{NodeId, RaftGroupId, ShardId},
     request::{Reply, Request, Target},
 };
 use jindou_storage::Storage;
@@ -73,12 +76,13 @@ use self::{
     bootstrap::{Bootstrap, negotiation::PeerGroupCount, state::BootstrapState},
     client::Client,
     handlers::Handler,
+    health::{Availability, SharedOffer},
     id_reservation::IdReservation,
-    message::{ControlRequest, ControlResponse, GroupReport},
+    message::{ControlRequest, ControlResponse, GroupReport, RecoveryPlan, RecoveryRequest},
     metadata::SharedMetadata,
     node_record::{RecordStore, upkeep::NodeMonitor},
     reconcile::Reconciler,
-    recovery::{content_epoch, restore::CopyCheck},
+    recovery::{content_epoch, forced::ForcedRecovery, restore::CopyCheck},
 };
 use crate::Runtime;
 
@@ -88,8 +92,10 @@ pub use self::{
     error::{ControlError, HostError},
     host::{Host, Settings},
     log_line::LogLine,
-    quorum_status::{Voters, describe_quorum_loss},
-    reconcile::cluster_view::{ClusterView, NodeReport},
+    reconcile::{
+        cluster_view::{ClusterView, NodeReport},
+        healing::{Healing, HealingBlocker, HealingState},
+    },
     recovery::{content_epoch::UNKNOWN_SEQ_GAP, disk_rollback::DiskPositions, from_backup},
 };
 
@@ -103,13 +109,14 @@ pub struct ControlShared {
     /// The members' clocks.
     pub clocks: SharedClocks,
     bootstrap: BootstrapState,
+    offer: SharedOffer,
 }
 
 impl ControlShared {
     /// Creates the state of a starting node.
     pub fn new(settings: Settings) -> Self {
-        let (metadata, clocks, bootstrap) = Default::default();
-        Self { settings, metadata, clocks, bootstrap }
+        let (metadata, clocks, bootstrap, offer) = Default::default();
+        Self { settings, metadata, clocks, bootstrap, offer }
     }
 
     /// Records that a cluster member dialled this empty node as a peer, which means that this node
@@ -166,7 +173,8 @@ impl Control {
     pub fn reconcile(&self) -> LocalBoxFuture<'_, Result<(), ControlError>> {
         let client = &self.client;
         let monitor = NodeMonitor::new(client, &self.record, &self.ids).run();
-        let upkeep = join3(
+        let upkeep = join4(
+            ForcedRecovery::new(client, &self.record).run(),
             Reconciler::new(client).run(),
             address_discovery::run(client),
             clock_sampler::run(client),
@@ -175,6 +183,16 @@ impl Control {
             Either::Left((Err(reason), _)) => Err(reason),
             Either::Left((Ok(()), _)) | Either::Right(_) => Ok(()),
         }))
+    }
+
+    /// Runs on the first shard for the lifetime of the node, and reports each round of probes.
+    /// `is_withdrawn`: the node takes no traffic, whatever groups it can use.
+    pub fn monitor_health<'a>(
+        &'a self,
+        is_withdrawn: &'a dyn Fn() -> bool,
+        report: &'a dyn Fn(&Availability),
+    ) -> LocalBoxFuture<'a, ()> {
+        Box::pin(health::run(&self.client, is_withdrawn, report))
     }
 
     /// Runs on the first shard until purging is enabled for the cluster.
@@ -208,10 +226,28 @@ impl Control {
         address_discovery::announce_address(&self.client, node);
     }
 
-    /// Describes the quorum loss among this node's groups, based on the voters that it can reach;
-    /// `None` if there is none.
-    pub async fn quorum_loss(&self) -> Option<String> {
-        quorum_status::quorum_loss(&self.client).await
+    /// Describes the quorum loss among all groups; `None` if there is none.
+    pub fn quorum_loss(&self, observed: &ClusterView) -> Option<String> {
+        quorum_status::describe(&self.client, observed, true)
+    }
+
+    /// Plans a forced recovery from permanent quorum loss and, unless it is a dry run, executes it.
+    ///
+    /// # Errors
+    /// A message for the operator. Repeating the request is safe.
+    pub async fn recover(&self, request: RecoveryRequest) -> Result<RecoveryPlan, String> {
+        let client = self.client.clone();
+        // A task of its own, so that a caller that gives up does not interrupt a step.
+        let task = Runtime::spawn(async move {
+            let (own, first) = (client.settings().node, RemoteTarget::Shard(ShardId(0)));
+            client.request_node(own, first, ControlRequest::Recover(request), STATUS_TIMEOUT).await
+        });
+        let Ok(response) = task.await;
+        match response {
+            ControlResponse::Recovered(plan) => Ok(plan),
+            ControlResponse::Failed { reason, .. } => Err(reason),
+            _ => Err(ControlError::UnexpectedResponse.to_string()),
+        }
     }
 
     /// Has a group's leader compare its replicas.
@@ -257,11 +293,6 @@ impl Control {
         Runtime::sleep(time).await;
     }
 
-    /// Sleeps for at most `period`, aligned to the wall clock.
-    pub async fn sleep_aligned(&self, period: Duration) {
-        self.client.sleep_aligned(period).await;
-    }
-
     /// The configuration.
     pub fn settings(&self) -> &Settings {
         self.client.settings()
@@ -285,6 +316,11 @@ impl Control {
     /// Collects group status from every node that responds.
     pub async fn observe_cluster(&self) -> ClusterView {
         self.client.observe_cluster().await
+    }
+
+    /// What the cluster does about each member that is, or has just been, offline.
+    pub fn healing(&self, observed: &ClusterView) -> BTreeMap<NodeId, Healing> {
+        self.metadata().read(|all| reconcile::healing::healing(self.settings(), all, observed))
     }
 
     /// Sends a request to a shard of any node, including this one.

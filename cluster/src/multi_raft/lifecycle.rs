@@ -43,11 +43,13 @@ const BOOTSTRAP_STAGGER: Duration = Duration::from_millis(1_500);
 
 /// The trigger for opening a group.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Opener {
+pub(super) enum Opener {
     /// The local owner, which knows the node's role.
     Owner,
     /// A peer's frame.
     Peer,
+    /// A forced recovery, for which the whole log counts as committed.
+    Recovery,
 }
 
 struct Loaded {
@@ -93,8 +95,11 @@ impl Groups {
     }
 
     /// Opens a group once. Concurrent callers wait for the first.
-    async fn open_one(&self, id: GroupId, opener: Opener) -> Result<(), GroupsError> {
+    pub(super) async fn open_one(&self, id: GroupId, opener: Opener) -> Result<(), GroupsError> {
         self.wait_while_busy(id).await;
+        if opener == Opener::Peer && self.0.registry.is_suspended(id) {
+            return Ok(());
+        }
         let Some(_busy) = self.0.registry.begin_open(id) else { return Ok(()) };
         self.open_now(id, opener).await
     }
@@ -186,6 +191,9 @@ impl Groups {
         if fresh && opener == Opener::Peer {
             core.set_voting(VotingState::BLANK);
         }
+        if opener == Opener::Recovery {
+            core.commit_all();
+        }
         // Purged entries survive only in the state store.
         let (purged, applied) = (core.purged_index(), opened.rows.applied.map(|last| last.index));
         if purged > applied {
@@ -228,12 +236,11 @@ impl Groups {
         Ok(())
     }
 
-    /// Bootstraps a cluster. Each group gets the voters chosen by [`placement::replicas`], and the
-    /// metadata group the first five nodes. Only groups with a local replica are opened;
-    /// initialized groups are unchanged.
+    /// Bootstraps a cluster. Each group gets the voters chosen by `placement::initial_voters`. Only
+    /// groups with a local replica are opened; initialized groups are unchanged.
     ///
-    /// All nodes must pass the same nodes and count. The caller must ensure that none belonged to a
-    /// cluster before, because a replica already opened by a peer's frame gains the right to vote.
+    /// All nodes must pass the same nodes, count and zones. The caller must ensure that none belonged
+    /// to a cluster before, because a replica already opened by a peer's frame gains the right to vote.
     /// The preferred leader initializes each group, with the other replicas as fallbacks.
     /// [`Groups::tick`] must be running.
     pub async fn bootstrap_placed(
@@ -241,17 +248,17 @@ impl Groups {
         raft_groups: &[RaftGroupId],
         nodes: &BTreeMap<NodeId, Node>,
         replica_count: usize,
+        zones: &placement::Zones,
     ) -> Result<(), GroupsError> {
         if self.0.is_rolled_back.get() {
             return Ok(());
         }
         let ids: Vec<NodeId> = nodes.keys().copied().collect();
+        let last = raft_groups.iter().filter(|id| **id != METADATA_GROUP).max();
+        let group_count = last.map_or(0, |id| id.0 + 1);
+        let mut initial = placement::initial_voters(group_count, &ids, zones, replica_count);
         let place = |raft_group: &RaftGroupId| {
-            let voters = if *raft_group == METADATA_GROUP {
-                ids.iter().take(placement::METADATA_VOTER_COUNT_MAX).copied().collect()
-            } else {
-                placement::replicas(*raft_group, &ids, replica_count)
-            };
+            let voters = initial.remove(raft_group)?;
             let rank = voters.iter().position(|voter| *voter == self.0.setup.node)?;
             Some((GroupId::of(*raft_group), voters, rank))
         };

@@ -3,15 +3,22 @@
 mod observed;
 mod rebalance;
 mod shard_balance;
+mod tolerance;
+#[cfg(test)]
+mod zone_tests;
+mod zones;
 
 use jindou_core::model::id::{NodeId, RaftGroupId};
 
 pub use observed::ObservedPlacement;
-pub use rebalance::{GroupPlacement, NodeStatus, Step, next_steps};
+pub use rebalance::{Constraints, GroupPlacement, NodeStatus, Step};
 pub(crate) use shard_balance::balance_shards;
+pub use tolerance::{GroupVoters, Tolerance, tolerance};
+pub(crate) use zones::initial_voters;
+pub use zones::{Zones, metadata_voter_count};
 
 /// The maximum number of voters in the metadata group. All other nodes are learners.
-pub(crate) const METADATA_VOTER_COUNT_MAX: usize = 5;
+const METADATA_VOTER_COUNT_MAX: usize = 5;
 
 /// The default replica count for a cluster size: the best fault tolerance without a redundant
 /// replica, up to five.
@@ -23,9 +30,9 @@ pub fn replica_count(node_count: usize) -> usize {
     }
 }
 
-/// The nodes that hold a group, preferred leader first. Deterministic, so every node computes the
-/// same result. Leaders and replicas are spread evenly over nodes, and roughly over their shards.
-/// `nodes` must be ascending.
+/// The nodes that hold a group if there are no zones, preferred leader first. Deterministic, so every
+/// node computes the same result. Leaders and replicas are spread evenly over nodes, and roughly over
+/// their shards. `nodes` must be ascending.
 pub fn replicas(raft_group: RaftGroupId, nodes: &[NodeId], replica_count: usize) -> Vec<NodeId> {
     let (raft_group, count) = (usize::from(raft_group.0), nodes.len().max(1));
     let holders =

@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jindou_core::model::id::{NodeId, RaftGroupId};
 
-use super::{GroupPlacement, NodeStatus, Step, next_steps, rebalance::required_steps};
+use super::{
+    Constraints, GroupPlacement, NodeStatus, Step,
+    rebalance::{next_steps, required_steps},
+};
 use crate::METADATA_GROUP;
 
 /// The maximum number of concurrent changes.
@@ -27,6 +30,7 @@ pub struct ObservedPlacement {
     /// Groups in joint consensus, or with a learner that is awaiting promotion or left over from an
     /// abandoned change.
     pub in_transition: BTreeSet<RaftGroupId>,
+    pub constraints: Constraints,
 }
 
 impl ObservedPlacement {
@@ -58,12 +62,19 @@ impl ObservedPlacement {
         }
         let is_reachable = |node: &NodeId| self.reachable.contains(node);
         let seen = |(id, status): (&NodeId, &NodeStatus)| {
-            let stays = !matches!(status, NodeStatus::Leaving | NodeStatus::Removed);
-            (*id, if stays && !is_reachable(id) { NodeStatus::Unreachable } else { *status })
+            let status = match (*status, is_reachable(id)) {
+                (NodeStatus::Lost, true) => NodeStatus::Joined,
+                (NodeStatus::Leaving, false) => NodeStatus::Removed,
+                (NodeStatus::Joining | NodeStatus::Joined | NodeStatus::Drained, false) => {
+                    NodeStatus::Unreachable
+                }
+                (status, _) => status,
+            };
+            (*id, status)
         };
         let nodes = nodes.iter().map(seen).collect();
         let plan = if self.is_partial { required_steps } else { next_steps };
-        steps.extend(plan(&nodes, replica_count, &raft_groups, STEP_COUNT_MAX));
+        steps.extend(plan(&nodes, &self.constraints, replica_count, &raft_groups, STEP_COUNT_MAX));
         // A learner that is still needed has a step of its own. Remove the others.
         let is_wanted =
             |raft_group: &RaftGroupId| steps.iter().any(|step| step.raft_group() == *raft_group);

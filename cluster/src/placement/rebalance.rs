@@ -1,15 +1,24 @@
 //! Plans the steps that repair and rebalance replica placement.
 //!
 //! The planner is a pure function of the current state and is rerun after every change, so it
-//! survives a change of controller. Each group takes one step at a time and each step replaces at
-//! most one voter, so a majority of the old voters always remains. Missing and misplaced replicas
-//! come first, then replica balance, and leader balance last.
+//! survives a change of controller. Each group takes one step at a time, and a majority of the old
+//! voters remains after each. The goals, in order, are:
+//!
+//! 1. The right number of replicas, on nodes that stay and are not lost.
+//! 2. Each group's replicas spread evenly over zones.
+//! 3. Replicas spread evenly over nodes.
+//! 4. Leaders spread evenly over nodes, and then over zones.
+//!
+//! No step worsens an earlier goal, so the plan converges.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    cmp::{Ordering, Reverse},
+    collections::{BTreeMap, BTreeSet, VecDeque},
+};
 
 use jindou_core::model::id::{NodeId, RaftGroupId};
 
-use super::METADATA_VOTER_COUNT_MAX;
+use super::zones::{Zones, metadata_voter_count, zone_peers, zone_total};
 use crate::types::METADATA_GROUP;
 
 /// A node's eligibility for placement.
@@ -21,6 +30,9 @@ pub enum NodeStatus {
     Joined,
     /// An unreachable member. It keeps its replicas and receives no more.
     Unreachable,
+    /// A member that has been unreachable for too long. Its replicas move to spare nodes, and stay
+    /// where there is none.
+    Lost,
     /// A member excluded from leadership so that it can be stopped. It keeps its replicas, and
     /// receives those that no other node can take.
     Drained,
@@ -28,6 +40,21 @@ pub enum NodeStatus {
     Leaving,
     /// Permanently gone; its replicas are rebuilt on other nodes.
     Removed,
+}
+
+/// Limits on where and when replicas are copied.
+#[derive(Clone, Debug, Default)]
+pub struct Constraints {
+    /// While only some nodes have a zone, replicas move only for repairs.
+    pub zones: Zones,
+    /// A zone has just changed and more may follow, so replicas move only for repairs.
+    pub is_relabelling: bool,
+    /// Nodes without the disk space for another replica, except one of the metadata group.
+    pub full: BTreeSet<NodeId>,
+    /// The targets of the copies in flight, which are preferred to other targets.
+    pub learners: BTreeMap<RaftGroupId, Vec<NodeId>>,
+    /// No group starts a copy while this many have one in flight. The metadata group is exempt.
+    pub copy_count_max: Option<usize>,
 }
 
 /// A group's current placement.
@@ -45,98 +72,153 @@ pub enum Step {
     /// Make these the voters ([`crate::Groups::change_voters`] on the leader).
     SetVoters {
         raft_group: RaftGroupId,
-        /// The complete set, with at most one voter added and one removed.
+        /// The complete set, with at most one voter added and one removed. With zones, two may be
+        /// added or removed together.
         voters: Vec<NodeId>,
     },
     /// Transfer leadership ([`crate::Groups::transfer`] on the leader).
     Transfer { raft_group: RaftGroupId, to: NodeId },
 }
 
-/// Returns up to `step_count_max` steps, at most one per group. None are returned once replica and
-/// leader counts are each balanced to within one. Nodes missing from `nodes` count as removed. The
-/// metadata group ([`METADATA_GROUP`]) has up to five voters and is excluded from balancing.
-pub fn next_steps(
+/// Returns up to `step_count_max` steps, at most one per group. Without zones, none are returned
+/// once replica and leader counts are each balanced to within one. Nodes missing from `nodes` count
+/// as removed. The metadata group ([`METADATA_GROUP`]) has [`metadata_voter_count`] voters and is
+/// excluded from balancing.
+pub(super) fn next_steps(
     nodes: &BTreeMap<NodeId, NodeStatus>,
+    constraints: &Constraints,
     replica_count: usize,
     raft_groups: &BTreeMap<RaftGroupId, GroupPlacement>,
     step_count_max: usize,
 ) -> Vec<Step> {
-    let Some(mut plan) = Plan::new(nodes, replica_count, raft_groups) else { return Vec::new() };
+    let Some(mut plan) = Plan::new(nodes, constraints, replica_count, raft_groups) else {
+        return Vec::new();
+    };
     plan.repair(step_count_max);
-    plan.balance_replicas(step_count_max);
-    if plan.steps.is_empty() {
+    // A load that spreading is about to change is not worth balancing.
+    if !plan.is_paused && !plan.change_each(step_count_max, Plan::spread) {
+        plan.balance_replicas(step_count_max);
+    }
+    if !plan.changes_voters() {
         plan.balance_leaders(step_count_max);
     }
     plan.steps
 }
 
-/// Like [`next_steps`], without the steps that only improve balance.
+/// Like [`next_steps`], without the steps that only improve spread or balance.
 pub(super) fn required_steps(
     nodes: &BTreeMap<NodeId, NodeStatus>,
+    constraints: &Constraints,
     replica_count: usize,
     raft_groups: &BTreeMap<RaftGroupId, GroupPlacement>,
     step_count_max: usize,
 ) -> Vec<Step> {
-    let Some(mut plan) = Plan::new(nodes, replica_count, raft_groups) else { return Vec::new() };
+    let Some(mut plan) = Plan::new(nodes, constraints, replica_count, raft_groups) else {
+        return Vec::new();
+    };
     plan.repair(step_count_max);
-    if plan.steps.is_empty() {
+    if !plan.changes_voters() {
         plan.move_leaders(step_count_max, Plan::transfer_from_ineligible);
     }
     plan.steps
 }
 
-struct Plan {
+struct Plan<'a> {
+    nodes: &'a BTreeMap<NodeId, NodeStatus>,
+    constraints: &'a Constraints,
     /// Nodes that should hold replicas.
     usable: BTreeSet<NodeId>,
     /// The usable nodes that are reachable, and so can receive a missing replica.
     reachable: BTreeSet<NodeId>,
     /// The reachable nodes that are not drained: the targets for rebalancing and leadership.
     eligible: BTreeSet<NodeId>,
+    /// Some usable node has a zone.
+    has_zones: bool,
+    /// The zones are not final, so a replica that moved now might have to move again.
+    is_paused: bool,
     replica_count: usize,
     /// The placement after the steps planned so far.
     raft_groups: BTreeMap<RaftGroupId, GroupPlacement>,
+    /// The replica count of each usable node in that placement.
+    load: BTreeMap<NodeId, usize>,
+    /// The groups with a copy in flight or planned.
+    copying: BTreeSet<RaftGroupId>,
     steps: Vec<Step>,
 }
 
-impl Plan {
+impl<'a> Plan<'a> {
     /// `None` if nothing can be placed.
     fn new(
-        nodes: &BTreeMap<NodeId, NodeStatus>,
+        nodes: &'a BTreeMap<NodeId, NodeStatus>,
+        constraints: &'a Constraints,
         replica_count: usize,
         raft_groups: &BTreeMap<RaftGroupId, GroupPlacement>,
     ) -> Option<Self> {
-        let usable: BTreeSet<NodeId> = nodes
-            .iter()
-            .filter(|(_, status)| !matches!(status, NodeStatus::Leaving | NodeStatus::Removed))
-            .map(|(id, _)| *id)
-            .collect();
+        let without = |from: &BTreeSet<NodeId>, statuses: &[NodeStatus]| {
+            let stays = |id: &NodeId| nodes.get(id).is_some_and(|own| !statuses.contains(own));
+            from.iter().copied().filter(stays).collect::<BTreeSet<_>>()
+        };
+        let all = nodes.keys().copied().collect();
+        let usable = without(&all, &[NodeStatus::Leaving, NodeStatus::Removed]);
         if usable.is_empty() || replica_count == 0 {
             return None;
         }
-        let without = |from: &BTreeSet<NodeId>, status: NodeStatus| {
-            from.iter()
-                .copied()
-                .filter(|id| nodes.get(id) != Some(&status))
-                .collect::<BTreeSet<_>>()
+        let reachable = without(&usable, &[NodeStatus::Unreachable, NodeStatus::Lost]);
+        let eligible = without(&reachable, &[NodeStatus::Drained]);
+        let labelled = usable.iter().filter(|id| constraints.zones.contains_key(id)).count();
+        let is_copying = |learners: &[NodeId]| learners.iter().any(|id| reachable.contains(id));
+        let copying = constraints.learners.iter().filter(|(_, learners)| is_copying(learners));
+        let copying = copying.map(|(raft_group, _)| *raft_group).collect();
+        let mut plan = Self {
+            nodes,
+            constraints,
+            has_zones: labelled > 0,
+            is_paused: constraints.is_relabelling || (1..usable.len()).contains(&labelled),
+            usable,
+            reachable,
+            eligible,
+            replica_count,
+            raft_groups: raft_groups.clone(),
+            load: BTreeMap::new(),
+            copying,
+            steps: Vec::new(),
         };
-        let reachable = without(&usable, NodeStatus::Unreachable);
-        let eligible = without(&reachable, NodeStatus::Drained);
-        let raft_groups = raft_groups.clone();
-        Some(Self { usable, reachable, eligible, replica_count, raft_groups, steps: Vec::new() })
+        plan.load = plan.count(|placed| placed.voters.clone());
+        Some(plan)
     }
 
-    fn target_voter_count(&self, raft_group: RaftGroupId) -> usize {
-        let count = if raft_group == METADATA_GROUP {
-            METADATA_VOTER_COUNT_MAX
-        } else {
+    fn is(&self, node: NodeId, status: NodeStatus) -> bool {
+        self.nodes.get(&node) == Some(&status)
+    }
+
+    fn is_full(&self, node: NodeId) -> bool {
+        self.constraints.full.contains(&node)
+    }
+
+    fn load_of(&self, node: NodeId) -> usize {
+        self.load.get(&node).copied().unwrap_or(usize::MAX)
+    }
+
+    fn zone_peers(&self, voters: &[NodeId], node: NodeId) -> usize {
+        zone_peers(&self.constraints.zones, voters, node)
+    }
+
+    fn is_learner(&self, raft_group: RaftGroupId, node: NodeId) -> bool {
+        self.constraints.learners.get(&raft_group).is_some_and(|ids| ids.contains(&node))
+    }
+
+    fn target_voter_count(&self, raft_group: RaftGroupId, current: usize) -> usize {
+        let count = if raft_group != METADATA_GROUP {
             self.replica_count
+        } else if self.is_paused && (self.replica_count, current) == (3, 3) {
+            // A fourth voter might be in the zone of another.
+            current
+        } else {
+            let nodes: Vec<NodeId> = self.usable.iter().copied().collect();
+            let zones = if self.is_paused { &Zones::new() } else { &self.constraints.zones };
+            metadata_voter_count(&nodes, zones, self.replica_count)
         };
         count.min(self.usable.len())
-    }
-
-    /// The replica count of each usable node.
-    fn load(&self) -> BTreeMap<NodeId, usize> {
-        self.count(|placed| placed.voters.clone())
     }
 
     fn count<I>(&self, of: impl Fn(&GroupPlacement) -> I) -> BTreeMap<NodeId, usize>
@@ -156,102 +238,235 @@ impl Plan {
         counts
     }
 
-    fn set(&mut self, raft_group: RaftGroupId, voters: Vec<NodeId>) {
-        self.steps.push(Step::SetVoters { raft_group, voters: voters.clone() });
-        if let Some(placed) = self.raft_groups.get_mut(&raft_group) {
-            placed.voters = voters;
-        }
+    fn changes_voters(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step, Step::SetVoters { .. }))
     }
 
-    /// Fixes groups with too few, too many or misplaced voters. The metadata group comes first,
-    /// because nodes discover each other through it.
-    fn repair(&mut self, step_count_max: usize) {
+    fn has_step(&self, raft_group: RaftGroupId) -> bool {
+        self.steps.iter().any(|step| step.raft_group() == raft_group)
+    }
+
+    /// Plans a change of voters. Returns false if it must wait for other copies.
+    fn set(&mut self, raft_group: RaftGroupId, voters: Vec<NodeId>) -> bool {
+        let Some(placed) = self.raft_groups.get_mut(&raft_group) else { return false };
+        if raft_group != METADATA_GROUP {
+            if voters.iter().any(|id| !placed.voters.contains(id)) {
+                let limit = self.constraints.copy_count_max.unwrap_or(usize::MAX);
+                if self.copying.len() >= limit && !self.copying.contains(&raft_group) {
+                    return false;
+                }
+                self.copying.insert(raft_group);
+            }
+            for (node, load) in &mut self.load {
+                *load += usize::from(voters.contains(node));
+                *load -= usize::from(placed.voters.contains(node));
+            }
+        }
+        placed.voters.clone_from(&voters);
+        self.steps.push(Step::SetVoters { raft_group, voters });
+        true
+    }
+
+    /// Plans the new voters that `change` returns for groups without a step, and returns whether
+    /// there were any. The metadata group comes first, because nodes discover each other through
+    /// it. Copies in flight follow, so that later choices take them into account.
+    fn change_each(
+        &mut self,
+        step_count_max: usize,
+        change: impl Fn(&Self, RaftGroupId, &GroupPlacement) -> Option<Vec<NodeId>>,
+    ) -> bool {
         let mut raft_groups: Vec<RaftGroupId> = self.raft_groups.keys().copied().collect();
-        raft_groups.sort_by_key(|raft_group| *raft_group != METADATA_GROUP);
+        raft_groups.sort_by_key(|id| (*id != METADATA_GROUP, !self.copying.contains(id)));
+        let mut is_needed = false;
         for raft_group in raft_groups {
             if self.steps.len() >= step_count_max {
-                return;
+                break;
             }
-            if let Some(voters) = self.repaired(raft_group) {
+            // An empty voter list means that the group's state is unknown.
+            let placed = self.raft_groups.get(&raft_group);
+            let placed = placed.filter(|at| !at.voters.is_empty() && !self.has_step(raft_group));
+            if let Some(voters) = placed.and_then(|placed| change(self, raft_group, placed)) {
+                is_needed = true;
                 self.set(raft_group, voters);
             }
         }
+        is_needed
     }
 
-    fn repaired(&self, raft_group: RaftGroupId) -> Option<Vec<NodeId>> {
-        let placed = self.raft_groups.get(&raft_group)?;
-        let mut voters = placed.voters.clone();
-        // An empty voter list means that the group's state is unknown.
-        if voters.is_empty() {
+    /// The best of `candidates` to receive a replica, in addition to `voters` or in place of one.
+    fn target(
+        &self,
+        raft_group: RaftGroupId,
+        voters: &[NodeId],
+        replaced: Option<NodeId>,
+        candidates: &BTreeSet<NodeId>,
+    ) -> Option<NodeId> {
+        let others = without(voters, replaced);
+        let has_space = |id: &NodeId| raft_group == METADATA_GROUP || !self.is_full(*id);
+        let is_free = |id: &NodeId| !voters.contains(id) && has_space(id);
+        candidates.iter().copied().filter(is_free).min_by_key(|id| {
+            let is_new = !self.is_learner(raft_group, *id);
+            (self.zone_peers(&others, *id), !self.eligible.contains(id), is_new, self.load_of(*id))
+        })
+    }
+
+    /// Compares the spread over zones after and before replacing a voter. Less is better.
+    fn compare_spread(&self, voters: &[NodeId], from: NodeId, to: NodeId) -> Ordering {
+        let others = without(voters, Some(from));
+        self.zone_peers(&others, to).cmp(&self.zone_peers(&others, from))
+    }
+
+    /// Fixes groups with too few, too many, misplaced or lost voters.
+    fn repair(&mut self, step_count_max: usize) {
+        self.change_each(step_count_max, Self::repaired);
+        // The remaining moves can take hours, and a drain must not wait for them.
+        self.move_leaders(step_count_max.div_ceil(2), |plan| {
+            plan.transfer_from(|leader| plan.is(leader, NodeStatus::Drained))
+        });
+        self.change_each(step_count_max, |plan, raft_group, placed| {
+            let lost = placed.voters.iter().copied().find(|id| plan.is(*id, NodeStatus::Lost))?;
+            let spare = plan.target(raft_group, &placed.voters, Some(lost), &plan.eligible)?;
+            Some(replace(&placed.voters, lost, spare))
+        });
+    }
+
+    fn repaired(&self, raft_group: RaftGroupId, placed: &GroupPlacement) -> Option<Vec<NodeId>> {
+        let count = placed.voters.len();
+        let wanted = self.target_voter_count(raft_group, count);
+        let voters = self.repaired_once(raft_group, placed, wanted)?;
+        // Three or five voters in three zones survive the loss of one zone, but four do not.
+        let is_between = count.min(wanted) >= 3 && count % 2 == 1 && voters.len() % 2 == 0;
+        if !self.has_zones || !is_between || voters.len() == wanted {
+            return Some(voters);
+        }
+        let between = GroupPlacement { voters, leader: placed.leader };
+        self.repaired_once(raft_group, &between, wanted)
+    }
+
+    fn repaired_once(
+        &self,
+        raft_group: RaftGroupId,
+        placed: &GroupPlacement,
+        wanted: usize,
+    ) -> Option<Vec<NodeId>> {
+        let voters = placed.voters.as_slice();
+        let misplaced = voters.iter().copied().find(|id| !self.usable.contains(id));
+        if misplaced.is_none() && voters.len() == wanted {
             return None;
         }
-        let wanted = self.target_voter_count(raft_group);
-        let load = self.load();
-        let load_of = |id: &NodeId| load.get(id).copied().unwrap_or(usize::MAX);
-        let misplaced = voters.iter().position(|id| !self.usable.contains(id));
-        let cost = |id: &&NodeId| (!self.eligible.contains(id), load_of(id));
-        let free = self.reachable.iter().filter(|id| !voters.contains(id)).min_by_key(cost);
+        let free = self.target(raft_group, voters, misplaced, &self.reachable);
         // A leaving voter stays until the unreachable node can replace it.
         let is_needed = free.is_none()
             && voters.len() <= wanted
             && self.usable.iter().any(|id| !voters.contains(id));
         match (misplaced, free) {
-            // A sole voter must stay until another has its log.
-            (Some(_), Some(new)) if voters.len() == 1 => voters.push(*new),
-            (Some(place), Some(new)) if voters.len() <= wanted => {
-                *voters.get_mut(place)? = *new;
+            (Some(old), Some(new)) if voters.len() <= wanted => {
+                (!self.awaits_better_zone(voters, old, new)).then(|| replace(voters, old, new))
             }
-            (Some(place), _) if voters.len() > 1 && !is_needed => drop(voters.remove(place)),
-            (None, Some(new)) if voters.len() < wanted => voters.push(*new),
+            (Some(_), _) if voters.len() > 1 && !is_needed => Some(without(voters, misplaced)),
+            (None, Some(new)) if voters.len() < wanted => Some([voters, &[new]].concat()),
             (None, _) if voters.len() > wanted => {
-                let leads = |id: &NodeId| placed.leader == Some(*id);
-                let most = voters.iter().max_by_key(|id| (load_of(id), !leads(id)))?;
-                let most = *most;
-                voters.retain(|id| *id != most);
+                let surplus = voters.iter().copied().max_by_key(|id| {
+                    let (is_lost, leads) =
+                        (self.is(*id, NodeStatus::Lost), placed.leader == Some(*id));
+                    (is_lost, self.zone_peers(voters, *id), self.load_of(*id), !leads)
+                });
+                Some(without(voters, surplus))
             }
-            _ => return None,
+            _ => None,
         }
-        Some(voters)
     }
 
-    /// Moves replicas from the node that holds the most to the one that holds the least.
+    /// Whether a leaving voter stays, because only a node that is temporarily unreachable or full
+    /// could replace it without worsening the spread.
+    fn awaits_better_zone(&self, voters: &[NodeId], old: NodeId, new: NodeId) -> bool {
+        let is_worse = |id| self.compare_spread(voters, old, id).is_gt();
+        let is_better =
+            |id: &NodeId| !voters.contains(id) && !self.is(*id, NodeStatus::Lost) && !is_worse(*id);
+        self.is(old, NodeStatus::Leaving) && is_worse(new) && self.usable.iter().any(is_better)
+    }
+
+    /// Moves a voter from the group's most crowded zone to one with at least two fewer.
+    fn spread(&self, raft_group: RaftGroupId, placed: &GroupPlacement) -> Option<Vec<NodeId>> {
+        let voters = placed.voters.as_slice();
+        if !self.has_zones || !voters.iter().all(|id| self.usable.contains(id)) {
+            return None;
+        }
+        let from = voters.iter().copied().max_by_key(|id| {
+            let (is_down, leads) = (!self.reachable.contains(id), placed.leader == Some(*id));
+            (self.zone_peers(voters, *id), is_down, self.load_of(*id), !leads)
+        })?;
+        let to = self.target(raft_group, voters, Some(from), &self.eligible)?;
+        self.compare_spread(voters, from, to).is_lt().then(|| replace(voters, from, to))
+    }
+
+    /// Moves replicas from the nodes that hold the most to those that hold the least.
     fn balance_replicas(&mut self, step_count_max: usize) {
+        self.change_each(step_count_max, |plan, raft_group, placed| {
+            let to = *plan.constraints.learners.get(&raft_group)?.first()?;
+            let sources = placed.voters.iter().copied().filter(|from| {
+                plan.evens_load(*from, to) && plan.may_move(raft_group, placed, *from, to)
+            });
+            let from = sources.max_by_key(|id| (plan.load_of(*id), placed.leader != Some(*id)))?;
+            Some(replace(&placed.voters, from, to))
+        });
         while self.steps.len() < step_count_max {
-            let load = self.load();
-            let most = load.iter().max_by_key(|(_, count)| **count);
-            let takes = |(id, _): &(&NodeId, &usize)| self.eligible.contains(id);
-            let least = load.iter().filter(takes).min_by_key(|(_, count)| **count);
-            let (Some((from, most)), Some((to, least))) = (most, least) else { return };
-            if most - least <= 1 {
+            let Some((raft_group, voters)) = self.next_balancing_move() else { return };
+            if !self.set(raft_group, voters) {
                 return;
             }
-            let moved: BTreeSet<RaftGroupId> = self.steps.iter().map(Step::raft_group).collect();
-            let movable = |(raft_group, placed): &(&RaftGroupId, &GroupPlacement)| {
-                **raft_group != METADATA_GROUP
-                    && !moved.contains(raft_group)
-                    && placed.voters.contains(from)
-                    && !placed.voters.contains(to)
-            };
-            let leads = |placed: &GroupPlacement| placed.leader == Some(*from);
-            let best =
-                self.raft_groups.iter().filter(movable).min_by_key(|(_, placed)| leads(placed));
-            let Some((raft_group, placed)) = best else { return };
-            let mut voters = placed.voters.clone();
-            if voters.len() == 1 {
-                voters.push(*to);
-            } else if let Some(place) = voters.iter_mut().find(|id| *id == from) {
-                *place = *to;
-            }
-            self.set(*raft_group, voters);
         }
     }
 
-    /// Moves leadership off ineligible nodes, then off overloaded ones. Leadership can only move to
-    /// a voter, so a surplus may have to pass through several nodes.
+    fn next_balancing_move(&self) -> Option<(RaftGroupId, Vec<NodeId>)> {
+        let mut by_load: Vec<NodeId> = self.usable.iter().copied().collect();
+        by_load.sort_by_key(|id| self.load_of(*id));
+        let pairs =
+            by_load.iter().rev().flat_map(|from| by_load.iter().map(move |to| (*from, *to)));
+        pairs.filter(|(from, to)| self.evens_load(*from, *to)).find_map(|(from, to)| {
+            let groups = self.raft_groups.iter();
+            let movable = groups.filter(|(id, placed)| self.may_move(**id, placed, from, to));
+            let (raft_group, placed) = movable.min_by_key(|(_, at)| at.leader == Some(from))?;
+            Some((*raft_group, replace(&placed.voters, from, to)))
+        })
+    }
+
+    fn evens_load(&self, from: NodeId, to: NodeId) -> bool {
+        self.usable.contains(&from)
+            && self.eligible.contains(&to)
+            && !self.is_full(to)
+            && self.load_of(from) >= self.load_of(to) + 2
+    }
+
+    /// Whether a replica can move without worsening the spread of its group's reachable voters.
+    fn may_move(
+        &self,
+        raft_group: RaftGroupId,
+        placed: &GroupPlacement,
+        from: NodeId,
+        to: NodeId,
+    ) -> bool {
+        let voters = placed.voters.as_slice();
+        let keeps_spread = || {
+            voters.iter().all(|id| *id == from || self.reachable.contains(id))
+                && self.compare_spread(voters, from, to).is_le()
+        };
+        raft_group != METADATA_GROUP
+            && voters.contains(&from)
+            && !voters.contains(&to)
+            && !self.has_step(raft_group)
+            && (!self.has_zones || keeps_spread())
+    }
+
+    /// Moves leadership off ineligible nodes, then off overloaded ones, and then between zones.
+    /// Leadership can only move to a voter, so a surplus may have to pass through several nodes.
     fn balance_leaders(&mut self, step_count_max: usize) {
         self.move_leaders(step_count_max, |plan| {
             plan.transfer_from_ineligible().or_else(|| plan.transfer_from_overloaded())
         });
+        if self.steps.is_empty() && self.has_zones && !self.is_paused {
+            self.move_leaders(step_count_max, Self::transfer_between_zones);
+        }
     }
 
     fn move_leaders(
@@ -278,12 +493,30 @@ impl Plan {
     }
 
     fn transfer_from_ineligible(&self) -> Option<(RaftGroupId, NodeId)> {
+        self.transfer_from(|leader| !self.eligible.contains(&leader))
+    }
+
+    fn transfer_from(&self, is_source: impl Fn(NodeId) -> bool) -> Option<(RaftGroupId, NodeId)> {
         let leads = self.count(|placed| placed.leader);
-        let mut ineligible =
-            self.unchanged_groups().filter(|(_, _, leader)| !self.eligible.contains(leader));
-        ineligible.find_map(|(raft_group, placed, _)| {
+        let mut led = self.unchanged_groups().filter(|(_, _, leader)| is_source(*leader));
+        led.find_map(|(raft_group, placed, _)| {
             let voters = placed.voters.iter().filter(|id| self.eligible.contains(id));
             Some((*raft_group, *voters.min_by_key(|id| leads.get(id).copied())?))
+        })
+    }
+
+    /// A transfer to a node that leads fewer groups, in a zone that leads at least two fewer.
+    fn transfer_between_zones(&self) -> Option<(RaftGroupId, NodeId)> {
+        let leads = self.count(|placed| placed.leader);
+        let in_zone = |node| zone_total(&self.constraints.zones, &leads, node);
+        let mut led = self.unchanged_groups().filter(|(id, ..)| **id != METADATA_GROUP);
+        led.find_map(|(raft_group, placed, leader)| {
+            let to = placed.voters.iter().copied().find(|to| {
+                self.eligible.contains(to)
+                    && leads.get(to) < leads.get(&leader)
+                    && in_zone(*to) + 2 <= in_zone(leader)
+            });
+            Some((*raft_group, to?))
         })
     }
 
@@ -293,7 +526,7 @@ impl Plan {
     fn transfer_from_overloaded(&self) -> Option<(RaftGroupId, NodeId)> {
         let leads = self.count(|placed| placed.leader);
         let mut by_count: Vec<(NodeId, usize)> = leads.iter().map(|(id, n)| (*id, *n)).collect();
-        by_count.sort_by_key(|(id, count)| (std::cmp::Reverse(*count), *id));
+        by_count.sort_by_key(|(id, count)| (Reverse(*count), *id));
         by_count.into_iter().find_map(|(from, count)| {
             let low = |id: &NodeId| leads.get(id).is_some_and(|other| other + 2 <= count);
             self.last_move(from, low)
@@ -327,6 +560,18 @@ impl Plan {
     }
 }
 
+fn without(voters: &[NodeId], node: Option<NodeId>) -> Vec<NodeId> {
+    voters.iter().copied().filter(|id| Some(*id) != node).collect()
+}
+
+/// A sole voter must stay until another has its log, and is removed by a later step.
+fn replace(voters: &[NodeId], old: NodeId, new: NodeId) -> Vec<NodeId> {
+    if voters.len() == 1 {
+        return vec![old, new];
+    }
+    voters.iter().map(|id| if *id == old { new } else { *id }).collect()
+}
+
 impl Step {
     /// The group that the step changes.
     pub fn raft_group(&self) -> RaftGroupId {
@@ -346,6 +591,10 @@ mod tests {
 
     type Nodes = BTreeMap<NodeId, NodeStatus>;
     type Placements = BTreeMap<RaftGroupId, GroupPlacement>;
+
+    fn next_steps(nodes: &Nodes, replicas: usize, groups: &Placements, max: usize) -> Vec<Step> {
+        super::next_steps(nodes, &Constraints::default(), replicas, groups, max)
+    }
 
     fn placed(raft_group_count: u16, nodes: &[NodeId], replica_count: usize) -> Placements {
         let place = |raft_group| {

@@ -4,13 +4,14 @@
 //! other nodes. The cost of a placement is the number of pairs of groups that one shard leads. This
 //! is a minimum-cost flow problem, and each exchange is a negative cycle in its residual graph.
 //! Exchanges strictly lower the cost, so they end. They keep the nodes' leader counts, or swap two
-//! that differ by one, so the node balancer of this or an earlier release never reverts them.
+//! in one zone that differ by one, so the node balancer of this or an earlier release never reverts
+//! them.
 
 use std::collections::BTreeMap;
 
 use jindou_core::model::id::{NodeId, RaftGroupId, ShardId};
 
-use super::{GroupPlacement, Step};
+use super::{GroupPlacement, Step, Zones};
 use crate::METADATA_GROUP;
 
 /// The cost of one pair. It exceeds any number of transfers, which cost 1 to favour short exchanges.
@@ -32,12 +33,13 @@ struct Edge {
 /// Leaders must already be balanced across the nodes in `shard_counts`.
 pub(crate) fn balance_shards(
     shard_counts: &BTreeMap<NodeId, u16>,
+    zones: &Zones,
     mut raft_groups: BTreeMap<RaftGroupId, GroupPlacement>,
 ) -> Vec<Step> {
     raft_groups.remove(&METADATA_GROUP);
     let mut steps = Vec::new();
     while steps.len() < STEP_COUNT_MAX {
-        let (vertex_count, edges) = residual_graph(shard_counts, &raft_groups);
+        let (vertex_count, edges) = residual_graph(shard_counts, zones, &raft_groups);
         let Some(cycle) = negative_cycle(vertex_count, &edges) else { break };
         for (raft_group, to) in cycle.iter().filter_map(|edge| edge.transfer) {
             steps.push(Step::Transfer { raft_group, to });
@@ -51,6 +53,7 @@ pub(crate) fn balance_shards(
 /// Returns the number of vertices, and the edges along which a leadership can move.
 fn residual_graph(
     shard_counts: &BTreeMap<NodeId, u16>,
+    zones: &Zones,
     raft_groups: &BTreeMap<RaftGroupId, GroupPlacement>,
 ) -> (usize, Vec<Edge>) {
     let (mut indexes, mut edges) = (BTreeMap::new(), Vec::new());
@@ -81,7 +84,9 @@ fn residual_graph(
     }
     for (gaining, load) in &node_loads {
         for (losing, _) in node_loads.iter().filter(|(_, other)| **other == load + 1) {
-            add(*gaining, *losing, 0, None);
+            if zones.get(&gaining.0) == zones.get(&losing.0) {
+                add(*gaining, *losing, 0, None);
+            }
         }
     }
     (indexes.len(), edges)
@@ -117,7 +122,7 @@ mod tests {
     use proptest::{collection::vec, prelude::*};
 
     use super::*;
-    use crate::placement::{NodeStatus, next_steps, replicas};
+    use crate::placement::{Constraints, NodeStatus, rebalance::next_steps, replicas};
 
     struct Cluster {
         shard_counts: BTreeMap<NodeId, u16>,
@@ -136,12 +141,17 @@ mod tests {
                 (group, GroupPlacement { leader: Some(voters[leader % voters.len()]), voters })
             });
             let mut cluster = Self { shard_counts, groups: groups.collect() };
-            while cluster.apply(next_steps(&nodes, replica_count, &cluster.groups, 8)) {}
+            let none = Constraints::default();
+            while cluster.apply(next_steps(&nodes, &none, replica_count, &cluster.groups, 8)) {}
             let mut cost = cluster.cost();
-            while cluster.apply(balance_shards(&cluster.shard_counts, cluster.groups.clone())) {
+            while cluster.apply(balance_shards(
+                &cluster.shard_counts,
+                &none.zones,
+                cluster.groups.clone(),
+            )) {
                 assert!(cluster.cost() < cost);
                 cost = cluster.cost();
-                assert_eq!(next_steps(&nodes, replica_count, &cluster.groups, 8), []);
+                assert_eq!(next_steps(&nodes, &none, replica_count, &cluster.groups, 8), []);
             }
             cluster
         }

@@ -208,7 +208,7 @@ fn rolled_back_node_regains_no_vote_by_bootstrapping() {
         // Proposals made before the fencing may be lost.
         until("the leader is fenced", || cluster.status(leader).unwrap().term > before).await;
         let members = (1..=3).map(member).collect();
-        groups.bootstrap_placed(&[RAFT_GROUP], &members, 3).await.unwrap();
+        groups.bootstrap_placed(&[RAFT_GROUP], &members, 3, &[].into()).await.unwrap();
         assert!(!cluster.status(old).unwrap().may_vote);
         cluster.write(10).await;
     });
@@ -423,6 +423,40 @@ fn fenced_leader_does_not_report_skipped_terms() {
     });
 }
 
+async fn force(groups: &jindou_cluster::Groups, node: u64) {
+    let start = jindou_core::model::id::LogId { term: 1 << 40, node, index: 1 << 40 };
+    groups.force_sole_voter(RAFT_GROUP, start, &[member(node)].into()).await.unwrap();
+}
+
+#[test]
+fn forced_recovery_commits_the_tail_once_and_continues_at_a_later_index() {
+    in_virtual_time(async || {
+        let mut cluster = Cluster::start().await;
+        cluster.write(10).await;
+        let leader = cluster.leader().await;
+        let groups = cluster.nodes[&leader].groups.clone();
+        let others = [1, 2, 3].into_iter().filter(|id| *id != leader);
+        for id in others.clone() {
+            cluster.nodes[&id].groups.suspend(RAFT_GROUP).await;
+        }
+        cluster.propose(leader);
+        Runtime::sleep(Duration::from_secs(2)).await;
+        assert_eq!(cluster.nodes[&leader].count(RAFT_GROUP), 10, "a suspended replica took it");
+        force(&groups, leader).await;
+        until("it leads", || cluster.leaders() == [leader]).await;
+        assert_eq!(cluster.nodes[&leader].count(RAFT_GROUP), 11);
+        let start = groups.log_position(RAFT_GROUP).await.unwrap().0.unwrap();
+        assert!(start.index > 1 << 40);
+        for id in others {
+            cluster.nodes[&id].groups.supersede(RAFT_GROUP, start).await.unwrap();
+        }
+        cluster.set_voters(&[1, 2, 3]).await;
+        force(&groups, leader).await;
+        cluster.settled().await;
+        assert_eq!(cluster.status(leader).unwrap().voters, nodes(&[1, 2, 3]));
+    });
+}
+
 #[test]
 fn forced_recovery_with_only_a_fencing_vote_starts_empty() {
     in_virtual_time(async || {
@@ -438,8 +472,8 @@ fn forced_recovery_with_only_a_fencing_vote_starts_empty() {
         until("it has fenced the leader", rejected).await;
         cluster.kill(leader).await;
         let groups = cluster.nodes[&emptied].groups.clone();
-        let before = groups.force_single_node(RAFT_GROUP, member(emptied).1.addr).await.unwrap();
-        assert_eq!(before, None);
+        assert_eq!(groups.log_position(RAFT_GROUP).await.unwrap().0, None);
+        force(&groups, emptied).await;
         until("it leads", || cluster.leaders() == [emptied]).await;
         groups.propose(RAFT_GROUP, 999, entry(999, 500));
         until("it writes", || cluster.nodes[&emptied].count(RAFT_GROUP) == 1).await;
@@ -458,8 +492,10 @@ fn forced_recovery_finds_the_data_of_a_removed_replica() {
         cluster.kill(2).await;
         let groups = cluster.nodes[&3].groups.clone();
         groups.close(RAFT_GROUP).await;
-        assert!(groups.has_data(RAFT_GROUP).await.unwrap());
-        assert!(groups.force_single_node(RAFT_GROUP, member(3).1.addr).await.unwrap().is_some());
+        assert!(groups.log_position(RAFT_GROUP).await.unwrap().0.is_some());
+        force(&groups, 3).await;
+        until("it leads", || cluster.leaders() == [3]).await;
+        assert_eq!(cluster.nodes[&3].count(RAFT_GROUP), 10);
     });
 }
 
@@ -505,7 +541,7 @@ fn removed_replica_is_deleted_and_can_be_added_again() {
             [1, 2, 3].map(is_empty) == [false, false, true]
         })
         .await;
-        assert!(!cluster.nodes[&3].groups.has_data(RAFT_GROUP).await.unwrap());
+        assert_eq!(cluster.nodes[&3].groups.log_position(RAFT_GROUP).await.unwrap().0, None);
         cluster.kill(3).await;
         cluster.boot(3).await;
         assert!(!cluster.status(3).unwrap().may_vote);

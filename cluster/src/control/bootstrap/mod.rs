@@ -112,6 +112,7 @@ impl<'a> Bootstrap<'a> {
         if is_first {
             let plan = self.record.read(|record| record.founding.clone());
             let start = match plan {
+                _ if self.record.read(|record| record.recovering.is_some()) => StartMode::Follow,
                 Some(plan) => StartMode::Bootstrap(plan),
                 None if stored.contains(&METADATA_GROUP) => StartMode::Follow,
                 None => self.join_or_bootstrap().await?,
@@ -121,7 +122,8 @@ impl<'a> Bootstrap<'a> {
         if let StartMode::Bootstrap(plan) = wait_for(|| self.state.start_mode()).await {
             let nodes =
                 nodes_of(plan, self.client.settings().node, &self.client.settings().api_url);
-            self.client.groups().bootstrap_placed(raft_groups, &nodes, plan.replica_count).await?;
+            let (groups, zones) = (self.client.groups(), plan.birth.zones());
+            groups.bootstrap_placed(raft_groups, &nodes, plan.replica_count, &zones).await?;
         }
         if is_first {
             self.client.host().set_waiting(None);
@@ -159,9 +161,6 @@ impl<'a> Bootstrap<'a> {
         let record = self.record.read(Clone::clone);
         self.state.ignore(record.restored.unwrap_or_default().ignored_addrs);
         record.founding.iter().for_each(|plan| self.seed_metadata(plan));
-        if let Some(recovering) = record.recovering {
-            self.client.metadata().pin(recovering.cluster_id, self.client.settings().node);
-        }
         if let Some(joined) = record.joined {
             self.client.metadata().expect_cluster(joined.cluster_id, &joined.secret);
         }
@@ -169,9 +168,9 @@ impl<'a> Bootstrap<'a> {
         while self.state.opened_count() < self.client.settings().shard_count {
             Runtime::sleep(POLL_INTERVAL).await;
         }
+        ForcedRecovery::new(self.client, self.record).resume().await?;
         self.copy_check.isolate_if_copied();
         self.rollback.handle().await?;
-        ForcedRecovery::new(self.client, self.record).finish().await?;
         self.rollback.start_run(self.client.host().positions().own())?;
         self.state.finish_loading(self.client.settings().shard_count);
         Ok(())
@@ -229,6 +228,7 @@ impl<'a> Bootstrap<'a> {
                 cluster_id: metadata.cluster_id,
                 secret: secret.to_vec(),
                 format: metadata.format,
+                zones: Vec::new(),
             },
             Some(_) | None if is_single_node => {
                 ClusterIdentity::derive(&[(self.client.settings().node, *disk)].into(), 0)
@@ -526,6 +526,7 @@ pub(super) async fn introduction(client: &Client, record: &RecordStore) -> Intro
         members,
         format,
         fingerprint,
+        zone: client.settings().zone.clone(),
         ..Introduction::default()
     })
 }

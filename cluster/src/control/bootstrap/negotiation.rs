@@ -13,6 +13,8 @@ use jindou_core::model::id::NodeId;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use crate::placement::Zones;
+
 /// A node's self-description during bootstrap.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -33,6 +35,8 @@ pub struct Introduction {
     pub format: u8,
     /// A hash of the settings that all nodes must share; 0 if not reported.
     pub fingerprint: u64,
+    /// Its zone, if it has one.
+    pub zone: Option<String>,
 }
 
 /// The result of requesting a listed node's introduction.
@@ -54,6 +58,9 @@ pub(in crate::control) struct ClusterIdentity {
     /// The newest entry format that all initial nodes can read; 0 if one did not report it.
     #[serde(default)]
     pub(in crate::control) format: u8,
+    /// The zones of the initial nodes; empty unless each has one.
+    #[serde(default)]
+    pub(in crate::control) zones: Vec<(u64, String)>,
 }
 
 impl ClusterIdentity {
@@ -73,7 +80,24 @@ impl ClusterIdentity {
             cluster_id: u64::from_le_bytes(number).max(1),
             secret: digest(b"jindou cluster secret").to_vec(),
             format,
+            zones: Vec::new(),
         }
+    }
+
+    /// The zones decide the initial placement, so nodes that see different ones must not agree on
+    /// the cluster ID.
+    fn with_zones(self, zones: Vec<(u64, String)>) -> Self {
+        let mut hash = Sha256::new_with_prefix(self.cluster_id.to_le_bytes());
+        for (node, zone) in &zones {
+            hash.update(node.to_le_bytes());
+            hash.update(Sha256::digest(zone));
+        }
+        let number = hash.finalize().first_chunk().copied().unwrap_or_default();
+        Self { cluster_id: u64::from_le_bytes(number).max(1), zones, ..self }
+    }
+
+    pub(in crate::control) fn zones(&self) -> Zones {
+        self.zones.iter().map(|(node, zone)| (NodeId(*node), zone.clone())).collect()
     }
 }
 
@@ -196,7 +220,11 @@ pub(in crate::control) fn decide(
         return Decision::Wait(format!("waiting for node {}: {SETTINGS_MISMATCH}", other.0));
     }
     let formats = others().map(|(id, _)| introduced(id).map_or(0, |other| other.format));
-    let identity = ClusterIdentity::derive(&disks, formats.fold(own.format, u8::min));
+    let mut identity = ClusterIdentity::derive(&disks, formats.fold(own.format, u8::min));
+    let zone_of = |id: &NodeId| Some((id.0, introduced(id).unwrap_or(own).zone.clone()?));
+    if let Some(zones) = disks.keys().map(zone_of).collect() {
+        identity = identity.with_zones(zones);
+    }
     let has_agreed = |(id, _): &(NodeId, String)| {
         introduced(id).is_some_and(|other| other.agreed == identity.cluster_id)
     };
@@ -319,6 +347,26 @@ mod tests {
         // Node 2 has bootstrapped and no longer sends its disk ID.
         let begun = Introduction { cluster_id: identity.cluster_id, disk: [0; 32], ..agreed(2) };
         assert_eq!(decide_on_node_1(Some(&identity), &[(2, begun)]), Decision::Bootstrap(identity));
+    }
+
+    #[test]
+    fn nodes_agree_on_zones_only_if_all_have_one() {
+        let identity = |node: u8, zones: [Option<&str>; 3]| {
+            let all = (1..).zip(zones).map(|(id, zone)| {
+                (u64::from(id), Introduction { zone: zone.map(str::to_owned), ..empty(id) })
+            });
+            let (mut others, node) = (probe_results(&all.collect::<Vec<_>>()), NodeId(node.into()));
+            let Some(ProbeResult::Introduced(own)) = others.remove(&node) else { panic!("listed") };
+            let Decision::Agree(identity) = decide(node, &own, None, &listed(), &others) else {
+                panic!("all are empty")
+            };
+            identity
+        };
+        let labelled = identity(1, ["a", "b", "c"].map(Some));
+        assert_eq!(labelled.zones().into_values().collect::<Vec<_>>(), ["a", "b", "c"]);
+        assert_eq!(identity(3, ["a", "b", "c"].map(Some)), labelled);
+        assert_ne!(identity(1, ["a", "b", "b"].map(Some)).cluster_id, labelled.cluster_id);
+        assert_eq!(identity(1, [Some("a"), Some("b"), None]), identity(3, [None; 3]));
     }
 
     #[test]

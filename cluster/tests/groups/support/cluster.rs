@@ -283,7 +283,10 @@ impl Cluster {
         }
         let members = (1..=node_count).map(member).collect();
         for node in cluster.nodes.values() {
-            node.groups.bootstrap_placed(raft_groups, &members, replica_count).await.unwrap();
+            node.groups
+                .bootstrap_placed(raft_groups, &members, replica_count, &[].into())
+                .await
+                .unwrap();
         }
         cluster
     }
