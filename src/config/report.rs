@@ -76,7 +76,10 @@ fn advice(warning: &ConfigWarning) -> Advice {
         }
         ConfigWarning::NoEffect { key, .. } => (AdviceKind::NoEffect, key.clone()),
         ConfigWarning::Unimplemented { key, .. } => (AdviceKind::NoEffect, (*key).to_owned()),
-        ConfigWarning::Hidden { .. } | ConfigWarning::NoFile(_) | ConfigWarning::Conflict(_) => {
+        ConfigWarning::Hidden { .. }
+        | ConfigWarning::NoFile(_)
+        | ConfigWarning::Ignored(_)
+        | ConfigWarning::Conflict(_) => {
             let text = warning.to_string();
             // A warning about a malformed URL may quote part of it.
             match keys::ALL.iter().find(|key| key.is_url() && text.starts_with(key.name)) {

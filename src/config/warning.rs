@@ -103,7 +103,10 @@ pub enum ConfigWarning {
     /// The file is missing and `--ignoreMissingConfig` is set.
     #[error("{} not found; using settings from the environment", .0.display())]
     NoFile(PathBuf),
-    /// Settings that contradict each other.
+    /// A value that is unusable, or was replaced because of another setting or a limit.
+    #[error("{0}")]
+    Ignored(String),
+    /// A value that is used, but is probably a mistake.
     #[error("{0}")]
     Conflict(String),
 }
@@ -112,5 +115,10 @@ impl ConfigWarning {
     /// Whether the operator requested this behaviour, so that it is only informational.
     pub fn is_expected(&self) -> bool {
         matches!(self, Self::NoFile(_))
+    }
+
+    /// Whether a configured value does not take effect, which fails `jindou config`.
+    pub fn ignores_value(&self) -> bool {
+        !matches!(self, Self::NoFile(_) | Self::Conflict(_))
     }
 }

@@ -48,6 +48,12 @@ impl Query {
         unsigned(self.text(key))
     }
 
+    /// A number of seconds, or a duration such as `1h`: 0 if absent or invalid.
+    pub(crate) fn seconds(&self, key: &str) -> i64 {
+        let with_unit = jindou_core::util::units::duration(self.text(key));
+        with_unit.map_or_else(|| self.signed(key), |time| time.as_secs().cast_signed())
+    }
+
     /// A channel type, saturating at 255.
     pub(crate) fn kind(&self, key: &str) -> u8 {
         u8::try_from(self.unsigned(key)).unwrap_or(u8::MAX)

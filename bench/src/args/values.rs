@@ -1,6 +1,9 @@
 //! Parsers for command-line values.
 
-use std::{net::IpAddr, str::FromStr, time::Duration};
+use std::{net::IpAddr, str::FromStr};
+
+pub(crate) use jindou_core::util::units::duration_or_seconds as duration;
+use jindou_core::util::units::size;
 
 use crate::client::any::ServerKind;
 
@@ -193,23 +196,6 @@ impl FromStr for Cpus {
     }
 }
 
-/// `500ms`, `10s`, `2m`, `1h`, or seconds.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let cut = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(cut);
-    let number: f64 = number
-        .parse()
-        .map_err(|_| "expected a duration such as 500ms, 10s, 2m or 1h".to_owned())?;
-    let unit = match unit {
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        _ => return Err("the unit must be ms, s, m or h".to_owned()),
-    };
-    Duration::try_from_secs_f64(number * unit).map_err(|error| error.to_string())
-}
-
 pub(crate) fn positive(text: &str) -> Result<usize, String> {
     match text.replace('_', "").parse() {
         Ok(0) | Err(_) => Err("expected a positive integer".to_owned()),
@@ -218,10 +204,8 @@ pub(crate) fn positive(text: &str) -> Result<usize, String> {
 }
 
 pub(crate) fn payload_size(text: &str) -> Result<usize, String> {
-    match text.parse() {
-        Ok(n) if n <= 700_000 => Ok(n),
-        Ok(_) | Err(_) => Err("expected at most 700000 bytes, to fit in one frame".to_owned()),
-    }
+    let bytes = size(text).and_then(|n| usize::try_from(n).ok()).filter(|n| *n <= 700_000);
+    bytes.ok_or_else(|| "expected a size of at most 700000 bytes, to fit in one frame".to_owned())
 }
 
 pub(crate) fn rate(text: &str) -> Result<f64, String> {
@@ -243,6 +227,7 @@ mod tests {
         let picked: Vec<usize> = (0..10).map(|random| sizes.pick(random)).collect();
         assert_eq!(picked, [0, 1, 1, 1, 2, 0, 1, 1, 1, 2]);
         assert_eq!(sizes.to_string().parse(), Ok(sizes));
+        assert_eq!("1.5KiB:2,4k".parse(), Ok(Sizes(vec![(1536, 2), (4096, 1)])));
         assert_eq!((Sizes::one(5).json(), Sizes::one(5).pick(7)), (5.into(), 0));
         for wrong in ["", "1,", "1:0", "1:x", "1,1", "800000"] {
             assert!(wrong.parse::<Sizes>().is_err(), "{wrong}");

@@ -1,5 +1,5 @@
-//! Small utilities: deterministic maps, histograms, prefetching, log throttling, timer alignment
-//! and secret comparison.
+//! Small utilities: deterministic maps, histograms, prefetching, log throttling, timer alignment,
+//! secret comparison and the syntax of sizes and durations.
 
 pub mod histogram;
 pub mod map;
@@ -7,4 +7,5 @@ pub(crate) mod prefetch;
 pub mod rejection_log;
 pub mod secret;
 pub mod timer_alignment;
+pub mod units;
 pub mod warning;

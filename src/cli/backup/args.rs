@@ -5,6 +5,7 @@ use std::{num::NonZeroUsize, path::PathBuf, time::Duration};
 use anyhow::ensure;
 use clap::{ArgGroup, Args, Subcommand};
 use jindou_backup::repository;
+use jindou_core::util::units;
 
 use crate::config;
 
@@ -163,17 +164,14 @@ impl RepositoryArgs {
     }
 }
 
-/// Requires a unit: a bare number would mean nanoseconds, and prune nearly everything.
+/// Requires a unit: a misread number would prune nearly everything.
 fn duration(text: &str) -> Result<Duration, &'static str> {
-    config::parse_duration(text)
-        .filter(|_| text.ends_with(['s', 'm', 'h', 'd']))
-        .ok_or("expected a duration with a unit, such as 36h or 30d")
+    units::duration(text).ok_or("expected a duration with a unit, such as 36h or 30d")
 }
 
 /// A smaller rate is probably a missing unit, and would let pinned snapshots expire.
 fn rate(text: &str) -> Result<u64, &'static str> {
-    config::parse_size(text)
-        .and_then(|size| u64::try_from(size).ok())
+    units::size(text)
         .filter(|&size| size == 0 || size >= 64 << 10)
         .ok_or("expected 0 or a size of at least 64KiB, such as 100MiB")
 }

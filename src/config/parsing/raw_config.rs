@@ -116,7 +116,7 @@ impl RawConfig {
                 {
                     self.unusable.push(Fault::NotText.of(name));
                 }
-                Err(_) => self.warnings.push(ConfigWarning::Conflict(format!(
+                Err(_) => self.warnings.push(ConfigWarning::Ignored(format!(
                     "environment variable {name} is ignored: it is not UTF-8"
                 ))),
             }
@@ -139,6 +139,10 @@ impl RawConfig {
 
     fn file_key(&mut self, name: String, raw: RawValue, origin: &Origin) {
         if let Some(key) = keys::find(&name) {
+            if self.entry(key).is_some_and(|earlier| earlier.origin == *origin) {
+                let warning = format!("{origin}: {} is set twice; using the last value", key.name);
+                self.warnings.push(ConfigWarning::Ignored(warning));
+            }
             return self.insert(key, raw, origin.clone());
         }
         if has_prefix(&name, keys::IGNORED_PREFIXES) {

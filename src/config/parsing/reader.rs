@@ -118,7 +118,7 @@ impl<'a> Reader<'a> {
             Err(error) => {
                 let (name, host, reason) = (key.name, error.host, error.reason);
                 let warning = format!("{name}: ignoring unusable address {host:?}: {reason}");
-                self.warnings.push(ConfigWarning::Conflict(warning));
+                self.warnings.push(ConfigWarning::Ignored(warning));
                 None
             }
         }
@@ -137,7 +137,7 @@ impl<'a> Reader<'a> {
             Err(error) => {
                 let (name, host, reason) = (key.name, error.host, error.reason);
                 let warning = format!("{name}: unusable address {host:?}: {reason}");
-                self.warnings.push(ConfigWarning::Conflict(warning));
+                self.warnings.push(ConfigWarning::Ignored(warning));
                 Some(text)
             }
         }
@@ -230,6 +230,9 @@ impl<'a> Reader<'a> {
             key,
             |text, _| match parse(text) {
                 None if text.trim().is_empty() => Ok(None),
+                None if matches!(key.kind, Kind::Bytes(..)) => {
+                    Err("expected a size such as 4096, 512KiB or 1.5GiB".to_owned())
+                }
                 None => Err("expected an integer".to_owned()),
                 Some(0) if parse(&key.default) == Some(0) => Ok(None),
                 Some(0) => Err(ZERO.to_owned()),

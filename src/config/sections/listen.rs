@@ -148,7 +148,7 @@ impl Listen {
             _ if is_required => return Err(ConfigError::IncompleteKeyPair),
             (None, None) => None,
             _ => {
-                reader.warnings.push(ConfigWarning::Conflict(
+                reader.warnings.push(ConfigWarning::Ignored(
                     "wssConfig is ignored: wssAddr is not set, and clientTls is not own".to_owned(),
                 ));
                 None
@@ -267,7 +267,7 @@ fn configured_ip(reader: &mut Reader<'_>, machine: &Machine) -> Option<String> {
     if let Some(ip) = &machine.external_ip {
         reader.derive(&keys::EXTERNAL_IP, ip.clone());
     } else {
-        reader.warnings.push(ConfigWarning::Conflict(
+        reader.warnings.push(ConfigWarning::Ignored(
             "external.autoGetExternalIP: ./external_ip.txt is missing, and Jindou does not query public IP services; create the file or set external.ip"
                 .to_owned(),
         ));

@@ -122,7 +122,7 @@ fn shard_budget(reader: &mut Reader<'_>, share: usize, shards: usize) -> Budget 
     if total < total_min {
         let raised = format!("{}MiB", total_min / MIB);
         let warning = format!("{} is too small for {shards} shard(s); using {raised}", key.name);
-        reader.warnings.push(ConfigWarning::Conflict(warning));
+        reader.warnings.push(ConfigWarning::Ignored(warning));
         reader.derive(key, raised);
     }
     Budget(total.max(total_min) / shards)

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use crate::config::{keys, parsing::reader::Reader};
+use crate::config::{
+    ConfigWarning, keys,
+    parsing::{reader::Reader, value::format_duration},
+};
 
 /// Retention settings. Policies are replicated state, not configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,10 +22,19 @@ pub struct Retention {
 impl Retention {
     pub(in crate::config) fn read(reader: &mut Reader<'_>) -> Retention {
         let purge_time = reader.duration(&keys::PURGE_TIME);
-        Retention {
-            interval: reader.duration(&keys::RETENTION_INTERVAL).min(purge_time / 4),
-            expire_on: reader.flag(&keys::EXPIRE_ON),
-            purge_time,
+        let key = &keys::RETENTION_INTERVAL;
+        let configured = reader.duration(key);
+        let interval = configured.min(purge_time / 4);
+        if interval < configured {
+            let used = format_duration(interval);
+            if reader.differs(key) {
+                reader.warnings.push(ConfigWarning::Ignored(format!(
+                    "{} exceeds a quarter of retention.purgeTime; using {used}",
+                    key.name
+                )));
+            }
+            reader.derive(key, used);
         }
+        Retention { interval, expire_on: reader.flag(&keys::EXPIRE_ON), purge_time }
     }
 }

@@ -113,6 +113,19 @@ fn stale_pid_file_signals_no_process() {
     assert!(text(&stopped.stderr).contains("is stale"), "{stopped:?}");
 }
 
+#[test]
+fn config_fails_for_an_ignored_value() {
+    for (value, status) in [("1 hour", 0), ("1 howr", 1)] {
+        let node = Node::prepare(&[("WK_CONNIDLETIME", value)]);
+        let mut command = node.command();
+        command.arg("config").stdout(Stdio::piped()).stderr(Stdio::piped());
+        let output = command.output().unwrap();
+        assert_eq!(output.status.code(), Some(status), "{output:?}");
+        assert!(text(&output.stdout).contains("connIdleTime"), "{output:?}");
+        assert_eq!(text(&output.stderr).contains("error: connIdleTime"), status == 1);
+    }
+}
+
 /// Starts the node through `env` with this option.
 fn launch_by_env(node: &mut Node, option: &str) {
     let mut env = Command::new("env");

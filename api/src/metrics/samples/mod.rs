@@ -127,7 +127,7 @@ fn node_filter(req: &ApiRequest) -> Option<NodeId> {
 /// The requested time window. Ranges beyond local retention need Prometheus and an authenticated
 /// caller.
 fn window(api: &ApiState, req: &ApiRequest, name: &str) -> Window {
-    let range_s = Some(req.query.signed(name)).filter(|range_s| *range_s > 0);
+    let range_s = Some(req.query.seconds(name)).filter(|range_s| *range_s > 0);
     let (range_s, now_s) = (range_s.unwrap_or(RANGE_S), api.node.now().unix_ms.div_euclid(1000));
     let may_query = api.settings.prometheus_on && req.caller != Caller::Anonymous;
     if may_query && range_s > ring::LONG_S {

@@ -60,7 +60,7 @@ fn samples_cover_all_nodes_and_report_offline_ones() {
             "errors": [{"node_id": "1003", "msg": "node 1003 does not answer"}],
         })
     );
-    let day = get(&fixture, "/manager/samples?range=86400&names=connections&node_id=1001");
+    let day = get(&fixture, "/manager/samples?range=1d&names=connections&node_id=1001");
     assert_eq!((&day["step_s"], &day["count"]), (&json!(60), &json!(1440)));
     assert_eq!(day["series"][0]["values"][1439], 6);
     let all = get(&fixture, "/manager/samples?node_id=1001");
