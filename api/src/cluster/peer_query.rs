@@ -1,8 +1,11 @@
 //! Scatter-gather queries for cluster-wide responses. A node that is offline or on an older release
 //! is listed in `errors`, and the other results are still returned.
 
-use futures::future::join;
-use jindou_core::model::id::NodeId;
+use futures::future::{join, join_all};
+use jindou_core::{
+    model::id::{NodeId, ShardId},
+    request::{Reply, Request, Target},
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -55,6 +58,35 @@ impl ApiState {
         let response = self.node.query_peers(Some(node), request).await.pop();
         let (_, result) = response.ok_or(ApiError::Static("node not found"))?;
         result.map_err(ApiError::Other)
+    }
+
+    /// Addresses a shard of any node.
+    pub(crate) fn shard_of(&self, node: NodeId, shard: ShardId) -> Target {
+        if node == self.settings.node { Target::Shard(shard) } else { Target::Node(node, shard) }
+    }
+
+    /// Sends a request to every shard of a node, which may have more or fewer than this one.
+    /// `None` if there is no such node.
+    pub(crate) async fn request_shards(
+        &self,
+        node: NodeId,
+        request: fn() -> Request,
+    ) -> Result<Option<Vec<Reply>>, ApiError> {
+        /// Part of the status report.
+        #[derive(Deserialize)]
+        struct Shards {
+            shards: u16,
+        }
+
+        let own = async { Ok(Shards { shards: self.node.shards() }) };
+        let (mut reports, mut errors) = self.query_nodes(PeerQuery::Status, own, Some(node)).await;
+        let count = match (reports.pop(), errors.pop()) {
+            (Some((_, report)), _) => report.shards,
+            (None, Some(error)) => return Err(ApiError::Other(error.msg)),
+            (None, None) => return Ok(None),
+        };
+        let send = |shard| self.node.request(self.shard_of(node, ShardId(shard)), request());
+        Ok(Some(join_all((0..count).map(send)).await))
     }
 
     /// Queries all nodes, or `only`, and sorts the results by node. `own` computes the local

@@ -1,9 +1,8 @@
-//! Connections of this node: /connz (docs/reference/http-api.md#connections), /conn/kick and /conn/remove.
+//! Connections of a node: /connz (docs/reference/http-api.md#connections), /conn/kick and /conn/remove.
 
-use futures::future::join_all;
 use jindou_core::{
-    model::id::{ConnId, Name, NodeId, ShardId},
-    request::{ConnectionInfo, Failure, Reply, Request, Target},
+    model::id::{ConnId, Name, NodeId},
+    request::{ConnectionInfo, Failure, Reply, Request},
 };
 use serde::Serialize;
 use serde_json::json;
@@ -52,9 +51,8 @@ pub(crate) struct ConnectionJson {
 }
 
 impl ConnectionJson {
-    /// A connection as it is at `now_ms`.
-    pub(crate) fn new(api: &ApiState, info: &ConnectionInfo, now_ms: i64) -> Self {
-        let node = api.settings.node.0;
+    /// A connection of `node` as it is at `now_ms`.
+    pub(crate) fn new(api: &ApiState, node: NodeId, info: &ConnectionInfo, now_ms: i64) -> Self {
         Self {
             id: info.conn.0,
             uid: info.uid.clone(),
@@ -76,8 +74,8 @@ impl ConnectionJson {
             device_id: info.device_id.clone(),
             version: info.version,
             proxy_type_format: "本地连接",
-            leader_id: node,
-            node_id: node,
+            leader_id: node.0,
+            node_id: node.0,
         }
     }
 }
@@ -94,15 +92,13 @@ fn device(flag: u8, level: u8) -> String {
     format!("{name}({level})")
 }
 
-/// All connections of a node, across its shards. All nodes have the same shard count.
-pub(crate) async fn all(api: &ApiState, node_id: u64) -> Result<Vec<ConnectionInfo>, ApiError> {
-    let requested = (0..api.node.shards()).map(|shard| {
-        api.node.request(shard_at(api, node_id, ShardId(shard)), Request::Connections)
-    });
+/// All connections of a node, across its shards.
+pub(crate) async fn all(api: &ApiState, node: NodeId) -> Result<Vec<ConnectionInfo>, ApiError> {
+    let replies = api.request_shards(node, || Request::Connections).await?;
     let mut connections = Vec::new();
-    for reply in join_all(requested).await {
+    for reply in replies.ok_or(ApiError::Static("节点不存在！"))? {
         let Reply::Connections(of_shard) = reply else {
-            return Err(unknown_node(&reply, "节点不存在！"));
+            return Err(ApiError::from_reply(&reply, ""));
         };
         connections.extend(of_shard);
     }
@@ -131,7 +127,8 @@ pub(crate) async fn connz(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let query = &req.query;
     let offset = usize::try_from(query.signed("offset")).unwrap_or(0);
     let limit = limit(query.signed("limit"));
-    let mut connections = all(api, query.unsigned("node_id")).await?;
+    let node = node_of(api, query.unsigned("node_id"));
+    let mut connections = all(api, node).await?;
     let total = connections.len();
     let now_ms = api.node.now().unix_ms;
     connections.retain(|info| info.live && info.uid.contains(query.text("uid")));
@@ -140,7 +137,7 @@ pub(crate) async fn connz(api: &ApiState, req: &ApiRequest) -> ApiResult {
         .iter()
         .skip(offset)
         .take(limit)
-        .map(|info| ConnectionJson::new(api, info, now_ms))
+        .map(|info| ConnectionJson::new(api, node, info, now_ms))
         .collect();
     Ok(json_response(&ConnzJson {
         connections: shown,
@@ -186,6 +183,11 @@ fn sort(connections: &mut [ConnectionInfo], by: &str, now_ms: i64) {
     }
 }
 
+/// The node that an ID in a request refers to. 0 is this node.
+pub(crate) fn node_of(api: &ApiState, node_id: u64) -> NodeId {
+    if node_id == 0 { api.settings.node } else { NodeId(node_id) }
+}
+
 /// Whether a node ID in a request refers to this node, as 0 always does.
 pub(crate) fn is_local_node(api: &ApiState, node_id: u64) -> bool {
     node_id == 0 || node_id == api.settings.node.0
@@ -200,19 +202,16 @@ body! {
 /// error.
 pub(crate) async fn close(api: &ApiState, req: &ApiRequest, kick: bool) -> ApiResult {
     let body: EndBody = req.parse_body()?;
-    if !is_local_node(api, body.op_node_id) {
-        let view = api.node.cluster().await;
-        if !view.is_ok_and(|view| view.member(NodeId(body.op_node_id)).is_some()) {
-            return Err(ApiError::Static("node not found"));
-        }
+    if !is_local_node(api, body.op_node_id) && !is_member(api, NodeId(body.op_node_id)).await? {
+        return Err(ApiError::Static("node not found"));
     }
     if body.conn_id == 0 {
         return Err(ApiError::Static("conn_id is 0"));
     }
-    let nodes = [body.node_id, body.op_node_id, api.settings.node.0];
-    let node = nodes.into_iter().find(|id| *id != 0).map(|id| id.to_string());
+    let node = node_of(api, if body.node_id == 0 { body.op_node_id } else { body.node_id });
     let step = json!({
-        "what": "connection_ends", "uid": body.uid, "conn_id": body.conn_id, "node": node,
+        "what": "connection_ends", "uid": body.uid, "conn_id": body.conn_id,
+        "node": node.0.to_string(),
     });
     if let Some(response) = dry_run_steps(req, &[step]) {
         return response;
@@ -220,35 +219,22 @@ pub(crate) async fn close(api: &ApiState, req: &ApiRequest, kick: bool) -> ApiRe
     let Ok(conn) = u64::try_from(body.conn_id).map(ConnId) else {
         return Ok(ok());
     };
-    let node_id = if body.node_id == 0 { body.op_node_id } else { body.node_id };
-    if is_local_node(api, node_id) && conn.shard().0 >= api.node.shards() {
+    let is_local = node == api.settings.node;
+    if is_local && conn.shard().0 >= api.node.shards() {
         return Ok(ok());
     }
     let request = Request::CloseConnection { uid: body.uid.into(), conn, kick };
-    let reply = api.node.request(shard_at(api, node_id, conn.shard()), request).await;
-    // An unknown or unreachable node has no connections.
-    if matches!(reply, Reply::Failed(Failure::NoLeader)) && !is_local_node(api, node_id) {
-        return Ok(ok());
+    let reply = api.node.request(api.shard_of(node, conn.shard()), request).await;
+    if matches!(reply, Reply::Failed(Failure::NoLeader)) && !is_local {
+        // An unreachable member may still have the connection.
+        let is_member = is_member(api, node).await?;
+        return if is_member { Err(ApiError::Static("node offline")) } else { Ok(ok()) };
     }
     write_result(&reply, "")
 }
 
-/// Addresses a shard on the requested node.
-fn shard_at(api: &ApiState, node_id: u64, shard: ShardId) -> Target {
-    if is_local_node(api, node_id) {
-        Target::Shard(shard)
-    } else {
-        Target::Node(NodeId(node_id), shard)
-    }
-}
-
-/// The error for a node that is unknown or unreachable.
-fn unknown_node(reply: &Reply, text: &'static str) -> ApiError {
-    if matches!(reply, Reply::Failed(Failure::NoLeader)) {
-        ApiError::Static(text)
-    } else {
-        ApiError::from_reply(reply, "")
-    }
+async fn is_member(api: &ApiState, node: NodeId) -> Result<bool, ApiError> {
+    Ok(api.node.cluster().await.map_err(ApiError::Other)?.member(node).is_some())
 }
 
 #[cfg(test)]

@@ -1,9 +1,15 @@
 #![expect(clippy::indexing_slicing, clippy::wildcard_enum_match_arm, reason = "tests")]
 
-use jindou_core::request::{Failure, Traffic};
+use jindou_core::{
+    model::id::ShardId,
+    request::{Failure, Target, Traffic},
+};
 
 use super::*;
-use crate::testing::{Fixture, err, success};
+use crate::{
+    cluster::tests::three_nodes,
+    testing::{Fixture, err, success},
+};
 
 /// A connection on a shard, accepted `age` ms ago.
 fn connection(shard: u16, index: u32, uid: &str, age: i64) -> ConnectionInfo {
@@ -88,6 +94,26 @@ fn connections_are_sorted_filtered_and_paged() {
 }
 
 #[test]
+fn connections_of_a_peer_name_it_and_cover_its_shards() {
+    let fixture = Fixture::configured(
+        |target, _| match target {
+            Target::Node(NodeId(1002), shard) => {
+                Reply::Connections(vec![connection(shard.0, 1, "a", 0)])
+            }
+            other => unreachable!("{other:?}"),
+        },
+        |node, _| {
+            let reports =
+                [(1002, Ok(r#"{"shards":3}"#.to_owned())), (1003, Err("down".to_owned()))];
+            node.peer_responses = reports.map(|(id, report)| (NodeId(id), report)).into();
+        },
+    );
+    let (_, text) = fixture.get("/connz?node_id=1002");
+    assert_eq!(text.matches(r#""leader_id":1002,"node_id":1002}"#).count(), 3, "{text}");
+    assert_eq!(fixture.get("/connz?node_id=1003"), err("down"));
+}
+
+#[test]
 fn devices_have_names() {
     assert_eq!(
         [device(0, 0), device(1, 1), device(2, 0), device(99, 1)],
@@ -112,16 +138,20 @@ fn close_is_routed_to_owning_shard() {
 }
 
 #[test]
-fn closing_unknown_connection_succeeds() {
-    let silent = Fixture::with_responder(|target, request| match target {
-        Target::Node(NodeId(77), _) => Reply::Failed(Failure::NoLeader),
-        other => unreachable!("{other:?} {request:?}"),
-    });
+fn closing_unknown_connection_succeeds_unless_its_node_is_offline() {
+    let silent = Fixture::configured(
+        |target, request| match target {
+            Target::Node(NodeId(77 | 1002), _) => Reply::Failed(Failure::NoLeader),
+            other => unreachable!("{other:?} {request:?}"),
+        },
+        |node, _| node.cluster = Ok(three_nodes()),
+    );
     let elsewhere = ConnId::new(ShardId(7), 1, 1).0;
     for route in ["/conn/kick", "/conn/remove"] {
         let post = |body: &str| silent.post(route, body);
         assert_eq!(post(&format!(r#"{{"uid":"a","conn_id":{elsewhere}}}"#)), success());
         assert_eq!(post(r#"{"uid":"a","conn_id":5,"node_id":77}"#), success());
+        assert_eq!(post(r#"{"uid":"a","conn_id":5,"node_id":1002}"#), err("node offline"));
         assert_eq!(post(r#"{"uid":"a","conn_id":-5}"#), success());
         assert_eq!(post("{}"), err("conn_id is 0"));
         assert_eq!(post(r#"{"uid":"a","conn_id":5,"op_node_id":77}"#), err("node not found"));

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 
 use super::{ConfigBody, UninstallBody};
 use crate::{
-    backend::connection::is_local_node,
+    backend::connection::{is_local_node, node_of},
     cluster::peer_query::PeerQuery,
     json::to_json,
     manager::dry_run::dry_run_action,
@@ -122,7 +122,7 @@ pub(crate) async fn list(api: &ApiState, req: &ApiRequest) -> ApiResult {
     if req.query.text("type") == "ai" {
         plugins.retain(is_ai);
     }
-    let node = if node_id == 0 { api.settings.node } else { NodeId(node_id) };
+    let node = node_of(api, node_id);
     let shown = plugins.into_iter().map(|plugin| PluginJson::new(api, node, plugin));
     Ok(json_response(&shown.collect::<Vec<PluginJson>>()))
 }
@@ -162,7 +162,7 @@ pub(crate) async fn lines(api: &ApiState, req: &ApiRequest) -> ApiResult {
         timestamp: line.unix_ms,
         message: line.text,
     };
-    let node_id = if node_id == 0 { api.settings.node.0 } else { node_id };
+    let node_id = node_of(api, node_id).0;
     let entries = lines.into_iter().map(entry).collect();
     Ok(json_response(&LinesJson { plugin_no: no, node_id, entries }))
 }

@@ -1,12 +1,11 @@
 //! /cluster/channels and /cluster/nodes/:id/channels (docs/reference/manager-api.md#data-search).
 
-use futures::future::join_all;
 use jindou_core::{
     model::{
-        id::{NodeId, RaftGroupId, ShardId},
+        id::{NodeId, RaftGroupId},
         scan::{Bounds, ChannelFilter, ChannelSummary, Scan, ScanQuery, ScanRows},
     },
-    request::{Reply, Request, Target},
+    request::{Reply, Request},
 };
 use serde::Serialize;
 
@@ -225,19 +224,11 @@ fn raft_group_of<'a>(
     view.raft_group(api.node.raft_group_of(&found.channel.id))
 }
 
-/// The number of channels cached on a node. All nodes have the same shard count.
+/// The number of channels cached on a node.
 async fn cached_channel_count(api: &ApiState, node: NodeId) -> Result<u64, ApiError> {
-    let requests = (0..api.node.shards()).map(|shard| {
-        let shard = ShardId(shard);
-        let target = if node == api.settings.node {
-            Target::Shard(shard)
-        } else {
-            Target::Node(node, shard)
-        };
-        api.node.request(target, Request::Metrics)
-    });
+    let replies = api.request_shards(node, || Request::Metrics).await?;
     let mut running = 0;
-    for reply in join_all(requests).await {
+    for reply in replies.ok_or(ApiError::Static("node not found"))? {
         let Reply::Metrics(vars) = reply else { return Err(ApiError::from_reply(&reply, "")) };
         running += vars.channels_cached;
     }

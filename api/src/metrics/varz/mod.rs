@@ -91,10 +91,11 @@ pub(crate) async fn local_varz(api: &ApiState, conn_limit: usize) -> Result<Byte
     let sum = |value: fn(&ShardMetrics) -> u64| shards.iter().map(value).sum::<u64>();
     let now_ms = api.node.now().unix_ms;
     let conns = if conn_limit > 0 {
-        let mut live = connection::all(api, 0).await?;
+        let mut live = connection::all(api, api.settings.node).await?;
         live.retain(|info| info.live);
         live.sort_by_key(|info| (Reverse(info.traffic.messages_in), info.opened_ms, info.conn));
-        live.iter().take(conn_limit).map(|info| ConnectionJson::new(api, info, now_ms)).collect()
+        let render = |info| ConnectionJson::new(api, api.settings.node, info, now_ms);
+        live.iter().take(conn_limit).map(render).collect()
     } else {
         Vec::new()
     };
