@@ -28,8 +28,6 @@ use crate::{
 
 /// The pseudo-group whose vote holds the node record (`control::node_record`). No real group has this ID.
 pub const NODE_RECORD_GROUP: u16 = u16::MAX;
-/// The metadata key that a bootstrap writes last (`control/metadata.rs`).
-pub const CLUSTER_ID_KEY: &str = crate::control::metadata::ID_KEY;
 
 /// Whether a node record marks its node as the only member of the cluster.
 pub fn is_single_node(record: &[u8]) -> bool {

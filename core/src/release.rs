@@ -54,7 +54,7 @@ pub mod format {
     /// Message changes, expiry, retention and erasure.
     pub const CHANGES: u8 = 7;
     pub const ROOMS: u8 = 8;
-    /// Seqs that skip ahead after a loss of history.
+    /// Seqs that skip ahead after a loss of history, and imports of message changes.
     pub const SEQ_GAPS: u8 = 9;
     /// Not a format: marks what never leaves its node.
     pub const NODE_LOCAL: u8 = u8::MAX;

@@ -30,6 +30,9 @@ pub use rkyv_with::{AsCount, AsStr, AsStrList, NamedTimes, Shared};
 /// The newest entry format that this build reads. Leaders write it once all nodes do (decision 0014).
 pub const FORMAT: u8 = crate::release::CURRENT.entry_format;
 
+/// The metadata key of the eight-byte cluster ID.
+pub const CLUSTER_ID_KEY: &str = "cluster/id";
+
 /// The metadata key of the format that all nodes support (one byte). If absent, the format is 1.
 pub const FORMAT_KEY: &str = "cluster/format";
 

@@ -9,6 +9,7 @@ mod edit;
 mod erase;
 mod feeds;
 mod gaps;
+mod import;
 mod keys;
 pub mod limits;
 mod orphan_streams;
@@ -45,7 +46,8 @@ pub use self::{
 use crate::{
     model::{
         change::{
-            Change, ChangeBatch, ChangeError, ChangeTime, Changed, Operation, Page, Plan, Query,
+            Change, ChangeBatch, ChangeError, ChangeTime, Changed, ImportedChange, Operation, Page,
+            Plan, Query,
         },
         id::SYSTEM_UID,
         message::{SharedMessage, flag},
@@ -117,6 +119,13 @@ fn is_valid(Change { actor, operation, .. }: &Change) -> bool {
         Operation::Clear { through } => has_actor && *through > 0,
         Operation::Trim { through, .. } => *through > 0,
         Operation::Pin { .. } | Operation::SetPolicy(_) | Operation::Maintain { .. } => true,
+        Operation::Import(change) => match &**change {
+            ImportedChange::Floor(floor) => *floor <= u64::from(u32::MAX),
+            ImportedChange::Version { payload, revision, .. } => {
+                payload.len() <= FRAME_SIZE_MAX
+                    && revision.revoker.as_deref().map_or(0, str::len) <= limits::ACTOR_SIZE_MAX
+            }
+        },
         Operation::Erase { .. } => return has_actor && &**actor != SYSTEM_UID,
     };
     has_valid_fields && actor.len() <= limits::ACTOR_SIZE_MAX
@@ -168,6 +177,7 @@ fn evaluate(
         Operation::MarkRead { .. } => draft.mark_read(change, last?)?,
         Operation::Clear { through } => draft.clear(change, *through)?,
         Operation::Trim { through, dry_run } => return Ok(draft.trim(change, *through, *dry_run)?),
+        Operation::Import(imported) => draft.import(imported)?,
         Operation::SetPolicy(policy) => draft.view.state.policy = *policy,
         Operation::Maintain { cluster, through } => {
             return Ok(Changed::Step { next: draft.maintain(*cluster, *through)? });
@@ -203,5 +213,10 @@ pub fn query(
             Page::Preview(View::open(store, channel, time)?.preview(*policy)?)
         }
         Query::Traces { scan, uids } => return split(erase::traces(store, scan, uids, time)),
+        Query::Channels(scan) => {
+            let count = limits::SCAN_CHANNELS_MAX;
+            let channels = store.channels(ChannelSet::All, scan.after.as_ref(), count)?;
+            Page::Channels { next: channels.get(count - 1).cloned(), channels }
+        }
     }))
 }

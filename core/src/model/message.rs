@@ -118,7 +118,7 @@ impl Message {
 
     /// Whether it was recalled or deleted. Expiry counts only after [`Self::to_deleted`].
     pub fn is_tombstone(&self) -> bool {
-        self.revision.as_ref().is_some_and(|r| r.is_deleted || r.revoker.is_some())
+        self.revision.as_deref().is_some_and(Revision::is_removal)
     }
 
     /// Whether it is a tombstone with `is_deleted`.

@@ -5,14 +5,14 @@ use std::{collections::BTreeMap, io, time::UNIX_EPOCH};
 use jindou_cluster::{
     GroupId, METADATA_GROUP,
     control::UNKNOWN_SEQ_GAP,
-    repair::{
-        CLUSTER_ID_KEY, NODE_RECORD_GROUP, Salvaged, content_epoch, is_single_node,
-        with_content_epoch,
-    },
+    repair::{NODE_RECORD_GROUP, Salvaged, content_epoch, is_single_node, with_content_epoch},
 };
-use jindou_core::model::{
-    content_epoch::{SEQ_MARGIN, next_epoch_with_gap},
-    id::RaftGroupId,
+use jindou_core::{
+    entry::CLUSTER_ID_KEY,
+    model::{
+        content_epoch::{SEQ_MARGIN, next_epoch_with_gap},
+        id::RaftGroupId,
+    },
 };
 use jindou_storage::salvage::{GroupLog, RebuildPlan, Salvage};
 
@@ -89,6 +89,7 @@ pub(super) fn single_node(salvage: &Salvage) -> io::Result<(RebuildPlan, LostEnt
     let lost_count = salvage.inventory.lost_count_max().saturating_mul(2);
     let epoch = next_epoch_with_gap(epoch, now_ms, lost_count.clamp(SEQ_MARGIN, UNKNOWN_SEQ_GAP));
     // A node without its record bootstraps whatever cluster metadata is missing.
+    // A bootstrap writes the cluster ID last.
     let record = record.filter(|_| metadata.contains_key(CLUSTER_ID_KEY));
     let mut record = record.cloned().unwrap_or_default();
     record.vote = Some(with_content_epoch(record.vote.as_deref(), epoch));

@@ -1,6 +1,9 @@
 //! The arguments of `jindou import`.
 
+use std::time::Duration;
+
 use clap::Args;
+use jindou_core::util::units::duration_or_seconds;
 
 /// Import users, channels, messages and conversations from a running WuKongIM v2.2.5.
 #[derive(Args, Clone, Debug)]
@@ -37,8 +40,8 @@ pub struct ImportArgs {
     pub token: Option<String>,
 
     /// How long to retry an unreachable server before aborting
-    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
-    pub patience: u64,
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration_or_seconds)]
+    pub patience: Duration,
 
     /// Print what would change, and write nothing
     #[arg(long, conflicts_with = "follow")]

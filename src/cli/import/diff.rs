@@ -23,6 +23,8 @@ pub(super) enum Row {
     Conversation(Name, Channel),
     /// The first and the last seq.
     Messages(Channel, u64, u64),
+    /// The messages up to this seq, which one of the servers has trimmed.
+    Trimmed(Channel, u64),
     /// By `client_msg_no`.
     Stream(Channel, String),
 }
@@ -42,6 +44,7 @@ impl Row {
             Self::Flags(channel)
             | Self::ListItem(channel, ..)
             | Self::Messages(channel, ..)
+            | Self::Trimmed(channel, _)
             | Self::Stream(channel, _) => Owner::Channel(channel),
         }
     }
@@ -74,12 +77,13 @@ impl fmt::Display for Row {
             Self::Messages(channel, first, last) => {
                 write!(f, "messages {first} to {last} of {channel}")
             }
+            Self::Trimmed(channel, floor) => write!(f, "messages up to {floor} of {channel}"),
             Self::Stream(channel, number) => write!(f, "stream {number:?} of {channel}"),
         }
     }
 }
 
-/// The changes that make `target` equal to `source`. Histories are compared only by length.
+/// The changes that make `target` equal to `source`. Histories are compared only by their ends.
 pub(super) fn diff(source: &Snapshot, target: &Snapshot) -> Vec<Change> {
     let mut changes = Vec::new();
     let mut push = |action, row| changes.push(Change { action, row });
@@ -95,7 +99,12 @@ pub(super) fn diff(source: &Snapshot, target: &Snapshot) -> Vec<Change> {
         diff_channel(channel, wanted.unwrap_or(&none), actual.unwrap_or(&none), &mut push);
     }
     for (channel, wanted, actual) in outer_join(&source.last_seqs, &target.last_seqs) {
-        let (wanted, actual) = (*wanted.unwrap_or(&0), *actual.unwrap_or(&0));
+        let (floor, actual_floor) = (source.floor(channel), target.floor(channel));
+        if floor != actual_floor {
+            let row = Row::Trimmed(channel.clone(), floor.max(actual_floor));
+            push(add_or_remove(floor < actual_floor), row);
+        }
+        let (wanted, actual) = (*wanted.unwrap_or(&0), floor.max(*actual.unwrap_or(&0)));
         if wanted != actual {
             let row = Row::Messages(channel.clone(), wanted.min(actual) + 1, wanted.max(actual));
             push(add_or_remove(wanted > actual), row);

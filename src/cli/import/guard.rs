@@ -56,6 +56,7 @@ pub(super) fn check(
     let is_verified = checkpoint.digest.is_some() && !checkpoint.positions.is_empty();
     let is_known = |row: &Row| match row.owner() {
         Owner::Cluster => true,
+        Owner::Channel(_) if matches!(row, Row::Trimmed(..)) => true,
         Owner::User(uid) => source.users.contains_key(uid),
         Owner::Channel(channel) => source.channels.contains_key(channel),
     };

@@ -1,13 +1,14 @@
 //! Copies and verifies messages and their streams.
 //!
-//! v2.2.5 never changes a message, so a process compares each one once. A stream is compared again
-//! while it may still change.
+//! A process compares each message once, and again if a Jindou source reports a new version. A
+//! stream is compared again while it may still change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use jindou_core::model::{
     message::setting,
+    seq_gaps::SeqGaps,
     stream::{CLIENT_NO_SIZE_MAX, FINISH_SUBSTREAM},
 };
 use serde::Serialize;
@@ -38,6 +39,10 @@ pub(super) struct Histories(BTreeMap<Channel, History>);
 struct History {
     /// Both servers have the same messages up to this seq.
     verified: u64,
+    /// The source's change counter, up to which `revised` is complete.
+    counter: u64,
+    /// The seqs of the verified messages that have a new version.
+    revised: BTreeSet<u64>,
     /// The seqs of stream messages, by trimmed `client_msg_no`.
     streams: BTreeMap<String, u64>,
     /// The seqs of the streams to compare again.
@@ -48,10 +53,23 @@ struct History {
     unmatched: BTreeSet<String>,
     /// The streams that exceed the target's limits.
     oversized: BTreeSet<String>,
-    /// The streams written since the last report.
+    /// The streams and versions written since the last report.
     changes: Vec<Change>,
     /// The rows found since the last report that cannot be made equal.
     conflicts: Vec<Row>,
+}
+
+impl History {
+    fn forget_trimmed(&mut self, floor: u64) {
+        if floor == 0 {
+            return;
+        }
+        self.verified = self.verified.max(floor);
+        self.revised.retain(|seq| *seq > floor);
+        self.stale.retain(|seq| *seq > floor);
+        self.streams.retain(|_, seq| *seq > floor);
+        self.open.retain(|number, _| self.streams.contains_key(number.trim()));
+    }
 }
 
 /// The servers and their snapshots.
@@ -85,6 +103,37 @@ impl Histories {
         streams.into_iter().map(invalidate).collect()
     }
 
+    /// Marks the verified messages that the source has edited or removed since, for comparison.
+    pub(super) fn find_revised(
+        &mut self,
+        source: &dyn Source,
+        wanted: &Snapshot,
+        workers: &Workers,
+    ) -> Result<Vec<Change>> {
+        let mut behind = Vec::new();
+        for (channel, state) in &wanted.histories {
+            let history = self.0.entry(channel.clone()).or_default();
+            if history.verified == 0 {
+                history.counter = state.counter;
+            } else if history.counter != state.counter {
+                behind.push((channel, history.counter, state.counter));
+            }
+        }
+        let found = workers.map(behind, |(channel, after, counter)| {
+            Ok((channel, counter, source.revised_seqs(channel, after)?))
+        })?;
+        let mut changes = Vec::new();
+        for (channel, counter, mut seqs) in found {
+            let history = self.0.entry(channel.clone()).or_default();
+            seqs.retain(|seq| *seq <= history.verified);
+            let row = |seq: &u64| Row::Messages(channel.clone(), *seq, *seq);
+            changes.extend(seqs.iter().map(row).map(|row| Change { action: Action::Update, row }));
+            history.revised.extend(seqs);
+            history.counter = counter;
+        }
+        Ok(changes)
+    }
+
     /// Describes the stream data that cannot be imported.
     pub(super) fn omitted(&self) -> impl Iterator<Item = String> {
         self.0.iter().flat_map(|(channel, history)| {
@@ -110,6 +159,7 @@ impl Histories {
                 // The target was replaced.
                 *history = History::default();
             }
+            history.forget_trimmed(servers.wanted.floor(channel));
             let [done, end] = [history.verified, servers.end(channel)]
                 .map(|seq| servers.wanted.ordinal(channel, seq));
             total = total.saturating_add(end.saturating_sub(done));
@@ -128,6 +178,9 @@ impl Histories {
     }
 }
 
+/// The messages of which the target has an earlier version, or the first seq that conflicts.
+type Comparison<'a> = std::result::Result<Vec<&'a Message>, u64>;
+
 struct ChannelSync<'a> {
     servers: &'a Servers<'a>,
     channel: &'a Channel,
@@ -136,19 +189,28 @@ struct ChannelSync<'a> {
 
 impl ChannelSync<'_> {
     fn run(&mut self, stage: &Stage) -> Result<()> {
+        let floor = self.servers.wanted.floor(self.channel);
+        self.trim(floor)?;
+        for seq in self.history.revised.clone() {
+            match self.sync_page(&mut read(self.servers.source, self.channel, seq, seq)?, 0)? {
+                Some(_) => self.record_conflict(seq),
+                None => _ = self.history.revised.remove(&seq),
+            }
+        }
         let stale = self.history.stale.clone();
         let end = self.servers.end(self.channel);
         // A failed stream stays stale, and does not hold up the messages after it.
         let mut streams = Ok(());
         // Rereading one message detects a tail that the source has replaced in a failover.
-        let (mut after, mut span) = (self.history.verified.saturating_sub(1), MESSAGES_PER_PAGE);
+        let mut after = self.history.verified.saturating_sub(1).max(floor);
+        let mut span = MESSAGES_PER_PAGE;
         while self.history.verified < end {
             // A page has consecutive seqs, so it may follow a gap but contains none.
             let first = self.servers.wanted.next_seq(self.channel, after).min(end);
             let last = end.min(first.saturating_add(span));
             let mut page = read(self.servers.source, self.channel, first, last)?;
             if let Some(seq) = self.sync_page(&mut page, first.saturating_sub(after + 1))? {
-                self.history.conflicts.push(Row::Messages(self.channel.clone(), seq, seq));
+                self.record_conflict(seq);
                 break;
             }
             let verified = self.history.verified;
@@ -175,6 +237,28 @@ impl ChannelSync<'_> {
         streams
     }
 
+    fn record_conflict(&mut self, seq: u64) {
+        self.history.conflicts.push(Row::Messages(self.channel.clone(), seq, seq));
+    }
+
+    /// Raises the target's floor, also above its last message.
+    fn trim(&self, floor: u64) -> Result<()> {
+        let (Servers { wanted, actual, is_dry_run, .. }, channel) = (self.servers, self.channel);
+        if *is_dry_run || floor <= actual.floor(channel) {
+            return Ok(());
+        }
+        // The target must know of the gaps below the floor, and records one only before a message.
+        let mut stored = actual.last_seq(channel);
+        for &(after, _) in wanted.gaps.get(channel).map_or(&[][..], SeqGaps::ranges) {
+            if (stored..floor).contains(&after) {
+                stored = wanted.next_seq(channel, after);
+                self.write_changes(after, &[])?;
+                self.write_messages(&[Message::trimmed(stored)], stored - after - 1)?;
+            }
+        }
+        self.write_changes(floor, &[])
+    }
+
     /// v2.2.5 also stores events for a message that is not a stream, or does not exist.
     fn sync_unmatched(&mut self) -> Result<()> {
         for number in self.history.unmatched.clone() {
@@ -188,9 +272,77 @@ impl ChannelSync<'_> {
         Ok(())
     }
 
-    /// Appends and reads back the missing messages, unless an existing one differs. Returns the
-    /// first seq that differs. The source has skipped `gap_size` seqs before the page.
-    fn sync_page(&self, page: &mut [Message], gap_size: u64) -> Result<Option<u64>> {
+    /// Updates the existing messages and appends the missing ones, unless an existing one conflicts.
+    /// Returns the first seq that does. The source has skipped `gap_size` seqs before the page.
+    fn sync_page(&mut self, page: &mut [Message], gap_size: u64) -> Result<Option<u64>> {
+        let (Servers { source, wanted, actual, .. }, channel) = (self.servers, self.channel);
+        let stored = actual.last_seq(channel);
+        let count = page.partition_point(|message| message.message_seq <= stored);
+        let (existing, missing) = page.split_at_mut(count);
+        let outdated = self.compare(existing)?;
+        if let Ok(outdated) = &outdated {
+            self.history.changes.extend(outdated.iter().map(|message| {
+                let (seq, is_removal) = (message.message_seq, message.revision().is_removal());
+                let action = if is_removal { Action::Remove } else { Action::Update };
+                Change { action, row: Row::Messages(channel.clone(), seq, seq) }
+            }));
+        }
+        if let Some(seq) = self.revise(outdated)? {
+            return Ok(Some(seq));
+        }
+        if let Some(first) = missing.first_mut().filter(|message| message.message_seq == 1) {
+            source.complete_first(channel, wanted.last_seq(channel), first)?;
+        }
+        let mut gap_size = if count == 0 { gap_size } else { 0 };
+        for messages in batches(missing, BYTES_PER_WRITE, Message::size) {
+            self.write_messages(messages, std::mem::take(&mut gap_size))?;
+        }
+        // Messages are appended without their versions.
+        self.revise(self.compare(missing)?)
+    }
+
+    fn compare<'m>(&self, mut expected: &'m [Message]) -> Result<Comparison<'m>> {
+        let mut outdated = Vec::new();
+        while let (Some(first), Some(last)) = (expected.first(), expected.last()) {
+            let found =
+                read(self.servers.target, self.channel, first.message_seq, last.message_seq)?;
+            for (message, stored) in expected.iter().zip(&found) {
+                if message.supersedes(stored) {
+                    outdated.push(message);
+                } else if !message.matches(stored) {
+                    return Ok(Err(message.message_seq));
+                }
+            }
+            expected = expected.get(found.len()..).unwrap_or_default();
+        }
+        Ok(Ok(outdated))
+    }
+
+    /// Writes and reads back the newer versions. Returns the first seq that conflicts.
+    fn revise(&self, comparison: Comparison<'_>) -> Result<Option<u64>> {
+        let outdated = match comparison {
+            Ok(_) if self.servers.is_dry_run => return Ok(None),
+            Ok(outdated) => outdated,
+            Err(seq) => return Ok(Some(seq)),
+        };
+        for messages in batches(&outdated, BYTES_PER_WRITE, |message| message.size()) {
+            self.write_changes(0, messages)?;
+        }
+        // They are all from one page.
+        let (mut found, end) = (Vec::new(), outdated.last().map_or(0, |last| last.message_seq));
+        for message in outdated {
+            let seq = message.message_seq;
+            if found.last().is_none_or(|last: &Message| last.message_seq < seq) {
+                found = read(self.servers.target, self.channel, seq, end)?;
+            }
+            if !found.iter().any(|stored| message.matches(stored)) {
+                return Ok(Some(seq));
+            }
+        }
+        Ok(None)
+    }
+
+    fn write_messages(&self, messages: &[Message], gap_size: u64) -> Result<()> {
         #[derive(Serialize)]
         struct Body<'a> {
             #[serde(flatten)]
@@ -199,35 +351,15 @@ impl ChannelSync<'_> {
             gap_size: u64,
         }
 
-        let (Servers { source, target, wanted, actual, .. }, channel) =
-            (self.servers, self.channel);
-        let stored = actual.last_seq(channel);
-        let count = page.partition_point(|message| message.message_seq <= stored);
-        let (existing, missing) = page.split_at_mut(count);
-        if let Some(seq) = self.first_mismatch(existing)? {
-            return Ok(Some(seq));
-        }
-        if let Some(first) = missing.first_mut().filter(|message| message.message_seq == 1) {
-            source.complete_first(channel, wanted.last_seq(channel), first)?;
-        }
-        let mut gap_size = if count == 0 { gap_size } else { 0 };
-        for messages in batches(missing, BYTES_PER_WRITE, Message::size) {
-            let gap_size = std::mem::take(&mut gap_size);
-            target.api.write("/migrate/messages", &Body { channel, messages, gap_size })?;
-        }
-        self.first_mismatch(missing)
+        let body = Body { channel: self.channel, messages, gap_size };
+        self.servers.target.api.write("/migrate/messages", &body)
     }
 
-    fn first_mismatch(&self, mut expected: &[Message]) -> Result<Option<u64>> {
-        while let (Some(first), Some(last)) = (expected.first(), expected.last()) {
-            let found =
-                read(self.servers.target, self.channel, first.message_seq, last.message_seq)?;
-            if let Some((message, _)) = expected.iter().zip(&found).find(|(a, b)| !a.matches(b)) {
-                return Ok(Some(message.message_seq));
-            }
-            expected = expected.get(found.len()..).unwrap_or_default();
-        }
-        Ok(None)
+    fn write_changes(&self, floor: u64, messages: &[&Message]) -> Result<()> {
+        let Channel { id, kind } = self.channel;
+        let body =
+            json!({"channel_id": id, "channel_type": kind, "floor": floor, "messages": messages});
+        self.servers.target.api.write("/migrate/changes", &body)
     }
 
     fn sync_stream(&mut self, message: &Message) -> Result<()> {

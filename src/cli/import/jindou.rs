@@ -10,7 +10,8 @@ use super::{
     client::{ImportError, Result, RetryingClient},
     guard::Checkpoint,
     model::{
-        Channel, ChannelState, Conversation, Device, Keys, List, Message, Snapshot, Substream,
+        Channel, ChannelState, Conversation, Device, HistoryState, Keys, List, Message, Snapshot,
+        Substream,
     },
     parallel::{Workers, batches, lock},
     source::{Positions, Source, SourceState, read_by_stored_id},
@@ -20,11 +21,20 @@ use super::{
 const ROWS_PER_READ: usize = 20_000;
 const ROWS_PER_KEY: usize = 100;
 
+/// The key of a Jindou cluster's position. No slot of v2.2.5 has this number.
+const ORIGIN_KEY: u32 = u32::MAX;
+
 pub(super) struct Jindou {
     pub(super) api: RetryingClient,
+    /// Of the last read as a source. Empty for 0.3.0.
+    positions: Positions,
 }
 
 impl Jindou {
+    pub(super) fn new(api: RetryingClient) -> Self {
+        Self { api, positions: Positions::new() }
+    }
+
     /// Whether a server has the routes that this reader needs.
     pub(super) fn detect(api: &RetryingClient) -> Result<bool> {
         api.has_route("/migrate/checkpoint/read")
@@ -34,26 +44,26 @@ impl Jindou {
         self.api.post("/migrate/checkpoint/read", &json!({}))
     }
 
-    /// Reads everything. `source` adds the channels that have only lists or messages, which cannot
-    /// be enumerated.
+    /// Reads everything. `source` adds the channels that a 0.3.0 target cannot enumerate.
     pub(super) fn snapshot(&self, source: &Snapshot, workers: &Workers) -> Result<Snapshot> {
-        let mut keys = self.keys(workers)?;
+        let (mut keys, _) = self.keys(workers)?;
         keys.channels.extend(source.channels.keys().chain(source.last_seqs.keys()).cloned());
         let mut snapshot = Snapshot::default();
         self.refresh(&mut snapshot, keys, source, workers)?;
         Ok(snapshot)
     }
 
-    fn keys(&self, workers: &Workers) -> Result<Keys> {
+    fn keys(&self, workers: &Workers) -> Result<(Keys, Positions)> {
         #[derive(Deserialize)]
         struct Part {
             part_count: u32,
+            origin: Option<(u64, String)>,
             #[serde(flatten)]
             keys: Keys,
         }
 
         let read = |part: u32| self.api.post::<Part>("/migrate/keys/read", &json!({"part": part}));
-        let Part { part_count, keys } = read(0)?;
+        let Part { part_count, origin, keys } = read(0)?;
         let keys = Mutex::new(keys);
         workers.map(1..part_count, |part| {
             let (part, mut keys) = (read(part)?.keys, lock(&keys));
@@ -61,7 +71,8 @@ impl Jindou {
             keys.channels.extend(part.channels);
             Ok(())
         })?;
-        Ok(std::mem::take(&mut lock(&keys)))
+        let positions = origin.map(|origin| (ORIGIN_KEY, origin)).into_iter().collect();
+        Ok((std::mem::take(&mut lock(&keys)), positions))
     }
 
     /// Rereads the system accounts and `keys`. Users and channels without data are left out, so
@@ -141,6 +152,7 @@ impl Jindou {
         #[derive(Deserialize)]
         struct ChannelRow {
             last_message_seq: u64,
+            changes: Option<HistoryState>,
             #[serde(default)]
             seq_gaps: Vec<(u64, u64)>,
             #[serde(default)]
@@ -160,7 +172,13 @@ impl Jindou {
                 snapshot.last_seqs.insert(channel.clone(), row.last_message_seq);
             }
             snapshot.content_epoch = merge(snapshot.content_epoch, row.content_epoch);
-            if let Some(gaps) = SeqGaps::new(row.seq_gaps).filter(|gaps| !gaps.is_empty()) {
+            let gaps = SeqGaps::new(row.seq_gaps).unwrap_or_default();
+            if let Some(history) = row.changes {
+                // A floor inside a gap trims the same messages as the seq before the gap.
+                let floor = gaps.seq_at(gaps.ordinal(history.floor));
+                snapshot.histories.insert(channel.clone(), HistoryState { floor, ..history });
+            }
+            if !gaps.is_empty() {
                 snapshot.gaps.insert(channel.clone(), gaps);
             }
             if row.state == ChannelState::default() {
@@ -175,16 +193,45 @@ impl Jindou {
 
 impl Source for Jindou {
     fn read(&mut self, workers: &Workers) -> Result<SourceState> {
-        let (mut state, mut keys) = (SourceState::default(), self.keys(workers)?);
-        keys.channels
-            .extend(keys.uids.iter().map(|uid| Channel { id: uid.clone(), kind: kind::PERSON }));
+        let (mut keys, positions) = self.keys(workers)?;
+        let mut state = SourceState { positions, ..SourceState::default() };
+        if state.positions.is_empty() {
+            let personal = |uid: &Name| Channel { id: uid.clone(), kind: kind::PERSON };
+            keys.channels.extend(keys.uids.iter().map(personal));
+            let unlisted =
+                ["channels that have neither flags nor conversations", "changes during this run"];
+            state.omitted.extend(unlisted.map(|what| format!("{what} (upgrade the source)")));
+        }
         self.refresh(&mut state.snapshot, keys, &Snapshot::default(), workers)?;
-        state.omitted.insert("channels that have neither flags nor conversations".to_owned());
+        let viewed = state.snapshot.histories.iter().filter(|(_, it)| it.has_user_views);
+        state.omitted.extend(viewed.map(|(channel, _)| format!("per-user deletions in {channel}")));
+        self.positions.clone_from(&state.positions);
         Ok(state)
     }
 
     fn contains(&self, positions: &Positions) -> Result<bool> {
-        Ok(positions.is_empty())
+        Ok(positions.is_empty() || *positions == self.positions)
+    }
+
+    fn revised_seqs(&self, channel: &Channel, mut after: u64) -> Result<Vec<u64>> {
+        #[derive(Deserialize)]
+        struct Page {
+            seqs: Vec<u64>,
+            next: u64,
+            more: bool,
+        }
+
+        let mut seqs = Vec::new();
+        loop {
+            let body =
+                json!({"channel_id": channel.id, "channel_type": channel.kind, "after": after});
+            let page: Page = self.api.post("/migrate/changes/read", &body)?;
+            seqs.extend(page.seqs);
+            if !page.more {
+                return Ok(seqs);
+            }
+            after = page.next;
+        }
     }
 
     fn messages(&self, channel: &Channel, first: u64, count: u64) -> Result<Vec<Message>> {

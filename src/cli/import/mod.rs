@@ -24,7 +24,7 @@ mod source;
 mod write;
 mod wukongim;
 
-use std::{io::Write, time::Duration};
+use std::io::Write;
 
 use anyhow::Context;
 
@@ -55,18 +55,17 @@ pub fn run(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 
 fn connect_target(args: &ImportArgs) -> anyhow::Result<Jindou> {
     let token = args.token.as_deref();
-    let api =
-        RetryingClient::new("the target", &args.to, token, Duration::from_secs(args.patience));
+    let api = RetryingClient::new("the target", &args.to, token, args.patience);
     anyhow::ensure!(Jindou::detect(&api)?, "--to is not the HTTP API of this release of Jindou");
-    Ok(Jindou { api })
+    Ok(Jindou::new(api))
 }
 
 fn connect_source(args: &ImportArgs) -> anyhow::Result<Box<dyn Source>> {
-    let retry_timeout = Duration::from_secs(args.patience);
+    let retry_timeout = args.patience;
     let token = args.from_token.as_deref();
     let api = RetryingClient::new("the source", &args.from, token, retry_timeout);
     if Jindou::detect(&api)? {
-        return Ok(Box::new(Jindou { api }));
+        return Ok(Box::new(Jindou::new(api)));
     }
     let manager = match (&args.manager, &args.user) {
         (Some(url), Some(user)) => {

@@ -8,6 +8,7 @@ use std::{
 };
 
 use jindou_core::model::{
+    change::Revision,
     id::{Name, SYSTEM_UID},
     seq_gaps::SeqGaps,
 };
@@ -109,6 +110,17 @@ pub(super) struct User {
     pub(super) conversations: BTreeMap<Channel, Conversation>,
 }
 
+/// What changes have left in the history of a Jindou channel.
+#[derive(Clone, Copy, Default, Deserialize)]
+pub(super) struct HistoryState {
+    /// Increases with every change.
+    pub(super) counter: u64,
+    /// The seq of the last trimmed message.
+    pub(super) floor: u64,
+    /// Whether users have deleted messages for themselves.
+    pub(super) has_user_views: bool,
+}
+
 /// All of a server's data except the contents of messages. Clones share their rows.
 #[derive(Clone, Default)]
 pub(super) struct Snapshot {
@@ -117,6 +129,8 @@ pub(super) struct Snapshot {
     pub(super) channels: BTreeMap<Channel, Arc<ChannelState>>,
     /// The channels that have messages.
     pub(super) last_seqs: BTreeMap<Channel, u64>,
+    /// The channels whose history has changed.
+    pub(super) histories: BTreeMap<Channel, HistoryState>,
     /// The channels of a Jindou cluster that have skipped seqs.
     pub(super) gaps: BTreeMap<Channel, SeqGaps>,
     /// The epoch that made them skip; otherwise 0.
@@ -126,7 +140,7 @@ pub(super) struct Snapshot {
 /// Checkpoints store this hash, so it has the fields of earlier releases.
 impl Hash for Snapshot {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Self { system_accounts, users, channels, last_seqs, gaps: _, content_epoch: _ } = self;
+        let Self { system_accounts, users, channels, last_seqs, .. } = self;
         (system_accounts, users, channels, last_seqs).hash(state);
     }
 }
@@ -142,6 +156,10 @@ impl Snapshot {
 
     pub(super) fn last_seq(&self, channel: &Channel) -> u64 {
         self.last_seqs.get(channel).copied().unwrap_or(0)
+    }
+
+    pub(super) fn floor(&self, channel: &Channel) -> u64 {
+        self.histories.get(channel).map_or(0, |history| history.floor)
     }
 
     /// The number of a channel's messages up to this seq.
@@ -195,6 +213,17 @@ pub(super) struct Message {
     expire: u32,
     pub(super) timestamp: i64,
     payload: Option<String>,
+    /// A decimal number. Like the next four fields, it is present only after a change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    updated_at_ms: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revoke: Option<u8>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revoker: Option<Name>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    is_deleted: Option<u8>,
     /// The summary of its stream.
     #[serde(skip_serializing)]
     pub(super) event_meta: Option<Box<RawValue>>,
@@ -204,6 +233,25 @@ impl Message {
     /// Identifies events that belong to no stream message.
     pub(super) fn placeholder(client_msg_no: String) -> Self {
         Self { client_msg_no, ..Self::default() }
+    }
+
+    /// Stands in for a message that the source has trimmed.
+    pub(super) fn trimmed(message_seq: u64) -> Self {
+        Self { message_seq, message_id: 1, ..Self::default() }
+    }
+
+    pub(super) fn revision(&self) -> Revision {
+        Revision {
+            version: self.version.as_ref().and_then(|text| text.parse().ok()).unwrap_or(0),
+            updated_ms: self.updated_at_ms.unwrap_or(0),
+            revoker: (self.revoke == Some(1)).then(|| self.revoker.clone().unwrap_or_default()),
+            is_deleted: self.is_deleted == Some(1),
+        }
+    }
+
+    /// Whether this is a later version of the same message.
+    pub(super) fn supersedes(&self, old: &Self) -> bool {
+        self.message_id == old.message_id && self.revision().supersedes(&old.revision())
     }
 
     fn texts(&self) -> [&str; 4] {
@@ -222,6 +270,7 @@ impl Message {
         let numbers = |m: &Self| (m.message_seq, m.message_id, m.setting, m.expire, m.timestamp);
         numbers(self) == numbers(other)
             && self.texts() == other.texts()
+            && self.revision() == other.revision()
             && (self.header == other.header || self.message_seq == 1)
     }
 }

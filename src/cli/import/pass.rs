@@ -51,7 +51,7 @@ impl Importer {
             histories: Histories::default(),
             workers,
             overwrites: args.overwrite,
-            retry_timeout: Duration::from_secs(args.patience),
+            retry_timeout: args.patience,
         }
     }
 
@@ -78,11 +78,16 @@ impl Importer {
         Ok(report)
     }
 
-    /// Also returns the streams that have changed.
+    /// Also returns the streams and the copied messages that have changed.
     fn read_source(&mut self) -> Result<(SourceState, Vec<Change>)> {
         let mut source = across_failover(self.retry_timeout, || self.source.read(&self.workers))?;
-        let streams = self.histories.invalidate(std::mem::take(&mut source.changed_streams));
-        Ok((source, streams))
+        let mut changed = self.histories.invalidate(std::mem::take(&mut source.changed_streams));
+        changed.extend(self.histories.find_revised(
+            &*self.source,
+            &source.snapshot,
+            &self.workers,
+        )?);
+        Ok((source, changed))
     }
 
     fn check(
@@ -134,14 +139,14 @@ impl Importer {
     ) -> Result<()> {
         let mut repeats = 0;
         while report.is_clean() {
-            let streams;
-            (*source, streams) = self.read_source()?;
+            let contents;
+            (*source, contents) = self.read_source()?;
             let changes = diff(&source.snapshot, actual);
-            if changes.is_empty() && streams.is_empty() {
+            if changes.is_empty() && contents.is_empty() {
                 break;
             }
             if repeats == REPEATS_MAX {
-                report.differences = [changes, streams].concat();
+                report.differences = [changes, contents].concat();
                 report.errors.push("the source is still changing: stop its writers".to_owned());
                 break;
             }

@@ -142,7 +142,10 @@ fn section(
 fn counts(snapshot: &Snapshot) -> [(&'static str, u64); 9] {
     let (users, channels) = (|| snapshot.users.values(), || snapshot.channels.values());
     let listed = |list| channels().map(|channel| channel.list(list).len() as u64).sum();
-    let messages = snapshot.last_seqs.iter().map(|(channel, seq)| snapshot.ordinal(channel, *seq));
+    let messages = snapshot.last_seqs.iter().map(|(channel, seq)| {
+        let trimmed = snapshot.ordinal(channel, snapshot.floor(channel));
+        snapshot.ordinal(channel, *seq).saturating_sub(trimmed)
+    });
     [
         ("system accounts", snapshot.system_accounts.len() as u64),
         ("users", users().filter(|user| !user.devices.is_empty()).count() as u64),
@@ -165,7 +168,7 @@ fn kinds_of(row: &Row) -> &'static [&'static str] {
         Row::ListItem(_, List::Subscribers, _) => &["members"],
         Row::ListItem(_, List::Denylist, _) => &["denied"],
         Row::ListItem(_, List::Allowlist, _) => &["allowed"],
-        Row::Messages(..) | Row::Stream(..) => &["messages"],
+        Row::Messages(..) | Row::Trimmed(..) | Row::Stream(..) => &["messages"],
         Row::Conversation(..) => &["conversations"],
     }
 }

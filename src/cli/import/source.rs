@@ -12,6 +12,7 @@ use super::{
 };
 
 /// The index and unique ID of a log entry, by slot. They identify a source and a point in its history.
+/// A Jindou cluster has one item: its content epoch and its ID.
 pub(super) type Positions = BTreeMap<u32, (u64, String)>;
 
 /// A complete read of the source.
@@ -34,6 +35,11 @@ pub(super) trait Source: Sync {
 
     /// Reads up to `count` messages, starting at seq `first`.
     fn messages(&self, channel: &Channel, first: u64, count: u64) -> Result<Vec<Message>>;
+
+    /// The seqs of the messages that were edited or removed after this change counter.
+    fn revised_seqs(&self, _channel: &Channel, _after: u64) -> Result<Vec<u64>> {
+        Ok(Vec::new())
+    }
 
     /// Completes the first message of a channel before it is written.
     fn complete_first(

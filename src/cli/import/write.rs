@@ -64,7 +64,7 @@ fn destination(change: &Change) -> Option<Destination<'_>> {
         Row::Flags(_) => ("/migrate/channels", "channels", None),
         Row::ListItem(channel, list, _) => ("/migrate/list", field("uids"), Some((channel, *list))),
         Row::Conversation(..) => ("/migrate/conversations", field("conversations"), None),
-        Row::Messages(..) | Row::Stream(..) => return None,
+        Row::Messages(..) | Row::Trimmed(..) | Row::Stream(..) => return None,
     })
 }
 
@@ -94,6 +94,6 @@ fn value_of(row: &Row, source: &Snapshot) -> Value {
                 "created_at": created_at, "updated_at": updated_at,
             })
         }
-        Row::Messages(..) | Row::Stream(..) => Value::Null,
+        Row::Messages(..) | Row::Trimmed(..) | Row::Stream(..) => Value::Null,
     }
 }

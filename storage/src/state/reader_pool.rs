@@ -69,7 +69,7 @@ impl ReadJob {
                 matches!(change.operation, Operation::Maintain { .. } | Operation::Erase { .. })
             }),
             Some(Read::Query(query, _)) => {
-                matches!(**query, Query::Due { .. } | Query::Traces { .. })
+                matches!(**query, Query::Due { .. } | Query::Traces { .. } | Query::Channels(_))
             }
             _ => false,
         };

@@ -3,15 +3,19 @@
 use std::collections::BTreeSet;
 
 use jindou_core::{
+    entry::CLUSTER_ID_KEY,
     model::{
+        change::{ChannelScan, Page, Query},
         id::{ChannelId, Name, RaftGroupId},
         scan::{ChannelFilter, Scan, ScanQuery, ScanRows, TimeRange},
     },
     request::{Reply, Request, Target},
+    shard::METADATA_GROUP,
 };
 use serde::Serialize;
 
 use crate::{
+    backend::ids::is_blank,
     json::body,
     protocol::response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response},
     request::ApiRequest,
@@ -19,8 +23,8 @@ use crate::{
 };
 
 const ROWS_PER_SCAN: usize = 1000;
-/// Channels, users and conversations.
-const TABLE_COUNT: u32 = 3;
+/// Flags, users, conversations, and histories and lists.
+const TABLE_COUNT: u32 = 4;
 
 body! {
     /// POST /migrate/keys/read. A part is one table of one Raft group.
@@ -36,6 +40,9 @@ struct ChannelJson {
 #[derive(Default, Serialize)]
 struct KeysJson {
     part_count: u32,
+    /// The content epoch and the cluster ID, in part 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    origin: Option<(u64, String)>,
     uids: BTreeSet<Name>,
     channels: BTreeSet<ChannelJson>,
     /// The approximate size of the JSON.
@@ -72,6 +79,10 @@ impl KeysJson {
                 return Err(ApiError::Internal);
             }
         }
+        self.check_size()
+    }
+
+    fn check_size(&self) -> Result<(), ApiError> {
         if self.size > RESPONSE_SIZE_MAX {
             return Err(ApiError::TooLong { what: "the key list", max: RESPONSE_SIZE_MAX });
         }
@@ -86,12 +97,17 @@ pub(super) async fn read(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let raft_group = u16::try_from(part / TABLE_COUNT).ok().filter(|_| part < part_count);
     let raft_group = RaftGroupId(raft_group.ok_or(ApiError::Static("part not found"))?);
     let created = TimeRange { after_ns: -1, before_ns: i64::MAX, newest_first: false };
+    let mut keys = KeysJson { part_count, ..KeysJson::default() };
+    if part == 0 {
+        keys.origin = origin(api).await?;
+    }
     let query = match part % TABLE_COUNT {
         0 => ScanQuery::Channels { created, filter: ChannelFilter::default() },
         1 => ScanQuery::Users { created },
-        _ => ScanQuery::Conversations { skip: 0 },
+        2 => ScanQuery::Conversations { skip: 0 },
+        _ => return read_histories(api, raft_group, keys).await,
     };
-    let (mut keys, mut after) = (KeysJson { part_count, ..KeysJson::default() }, None);
+    let mut after = None;
     loop {
         let scan = Scan { raft_group, query: query.clone(), after, count_max: ROWS_PER_SCAN };
         let reply =
@@ -103,4 +119,30 @@ pub(super) async fn read(api: &ApiState, req: &ApiRequest) -> ApiResult {
             return Ok(json_response(&keys));
         }
     }
+}
+
+async fn read_histories(api: &ApiState, raft_group: RaftGroupId, mut keys: KeysJson) -> ApiResult {
+    let mut after = None;
+    loop {
+        let request = Request::Query(Box::new(Query::Channels(ChannelScan { raft_group, after })));
+        let reply = api.node.request(Target::RaftGroup(raft_group), request).await;
+        let Reply::Page(page) = reply else { return Err(ApiError::from_reply(&reply, "")) };
+        let Ok(Page::Channels { channels, next }) = *page else { return Err(ApiError::Internal) };
+        // The empty channel holds stream claims.
+        channels.into_iter().filter(|it| !is_blank(&it.id)).for_each(|it| keys.add_channel(it));
+        keys.check_size()?;
+        after = next;
+        if after.is_none() {
+            return Ok(json_response(&keys));
+        }
+    }
+}
+
+async fn origin(api: &ApiState) -> Result<Option<(u64, String)>, ApiError> {
+    let request = Request::ReadClusterKeys { prefix: CLUSTER_ID_KEY.to_owned() };
+    let reply = api.node.request(Target::RaftGroup(METADATA_GROUP), request).await;
+    let Reply::ClusterKeys(keys) = reply else { return Err(ApiError::from_reply(&reply, "")) };
+    let id =
+        keys.iter().find(|(key, _)| key == CLUSTER_ID_KEY).and_then(|(_, id)| id.first_chunk());
+    Ok(id.map(|id| (api.node.content_epoch(), format!("{:016x}", u64::from_le_bytes(*id)))))
 }

@@ -1,6 +1,7 @@
 //! The /migrate routes through which `jindou import` writes another server's data (docs/migrate/import.md),
 //! and v2's GET /migrate/result (docs/reference/manager-api.md#import). Writes require the `import` permission.
 
+mod changes;
 mod checkpoint;
 mod keys;
 mod read;

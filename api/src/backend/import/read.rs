@@ -1,8 +1,9 @@
 //! Reads users and channels as they are stored, for comparison with an import's source.
 
-use futures::future::{join_all, try_join4};
+use futures::future::{join, join_all, try_join4};
 use jindou_core::{
     model::{
+        change::{Page, Query},
         channel_info::List,
         id::{ChannelId, Name},
         row::SummaryQuery,
@@ -13,7 +14,7 @@ use serde::Serialize;
 
 use super::{CONCURRENCY, FlagsBody, channel_of, uid_of};
 use crate::{
-    backend::message::history::may_have_gaps,
+    backend::{change::query, message::history::may_have_gaps},
     json::body,
     protocol::response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response},
     request::ApiRequest,
@@ -120,11 +121,20 @@ struct ChannelJson {
     denylist: Vec<Name>,
     allowlist: Vec<Name>,
     last_message_seq: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    changes: Option<ChangesJson>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     seq_gaps: Vec<(u64, u64)>,
     /// Only if it makes channels skip seqs.
     #[serde(skip_serializing_if = "Option::is_none")]
     content_epoch: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct ChangesJson {
+    counter: u64,
+    floor: u64,
+    has_user_views: bool,
 }
 
 /// POST /migrate/channels/read: the channels in request order.
@@ -155,7 +165,15 @@ async fn read_channel(api: &ApiState, channel: &ChannelId) -> Result<ChannelJson
         let Reply::List(items) = reply else { return Err(ApiError::from_reply(&reply, "")) };
         Ok(items.into_iter().map(|(uid, _)| uid).collect::<Vec<Name>>())
     };
-    let reply = request(Request::ReadInfo { channel: channel.clone() }).await;
+    // Before the last seq, which is then never below the floor.
+    let info = request(Request::ReadInfo { channel: channel.clone() });
+    let (reply, page) = join(info, query(api, channel, Query::State(channel.clone()))).await;
+    let Page::State(state) = page? else { return Err(ApiError::Internal) };
+    let changes = (state.counter > 0).then_some(ChangesJson {
+        counter: state.counter,
+        floor: state.floor,
+        has_user_views: state.has_user_views,
+    });
     let Reply::Info(info) = reply else { return Err(ApiError::from_reply(&reply, "")) };
     let flags = info.map(|info| FlagsBody {
         ban: info.ban.into(),
@@ -187,6 +205,7 @@ async fn read_channel(api: &ApiState, channel: &ChannelId) -> Result<ChannelJson
         denylist,
         allowlist,
         last_message_seq,
+        changes,
         seq_gaps,
         content_epoch,
     })

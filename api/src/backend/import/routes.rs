@@ -5,6 +5,7 @@ use crate::{
     backend::import::{
         self, ImportChannelsBody, ImportConversationsBody, ImportDevicesBody, ImportListBody,
         ImportMessagesBody,
+        changes::{self, ImportChangesBody, ReadChangesBody},
         checkpoint::{self, CheckpointBody},
         keys::{self, PartBody},
         read::{self, ReadChannelsBody, ReadUsersBody},
@@ -20,6 +21,14 @@ routes! { |api, req|
               {"message_id":1895423981234176000,"message_seq":1,"from_uid":"u1",
                "client_msg_no":"n1","timestamp":1735689600,"payload":"aGVsbG8="}]}"#,
         ) => import::messages(api, req).await,
+    post_both(Write("import"), "/migrate/changes", "Import trims, edits and removals")
+        .with_body::<ImportChangesBody>(
+            r#"{"channel_id":"g1","channel_type":2,"floor":1,"messages":[
+              {"message_id":1895423981234176001,"message_seq":2,"version":"1","is_deleted":1}]}"#,
+        ) => changes::write(api, req).await,
+    post_both(Write("import"), "/migrate/changes/read", "List edited and removed messages")
+        .with_body::<ReadChangesBody>(r#"{"channel_id":"g1","channel_type":2,"after":0}"#)
+        => changes::read(api, req).await,
     post_both(Write("import"), "/migrate/conversations", "Write conversations")
         .with_body::<ImportConversationsBody>(
             r#"{"conversations":[

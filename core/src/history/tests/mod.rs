@@ -5,6 +5,7 @@
 mod changes;
 mod fixture;
 mod format;
+mod import;
 mod maintenance;
 mod model;
 mod random;

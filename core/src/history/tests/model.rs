@@ -159,6 +159,7 @@ impl Model {
                 }
                 return Ok(Changed::Trimmed { floor, has_advanced });
             }
+            Operation::Import(_) => unreachable!("no random operation is an import"),
             Operation::SetPolicy(policy) => self.policy = *policy,
             Operation::Maintain { cluster, .. } => {
                 self.maintain(*cluster);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::Policy;
+use super::{Policy, Revision};
 use crate::{
     entry::AsStr,
     model::id::{ChannelId, Name},
@@ -73,6 +73,16 @@ pub enum Operation {
         keep_messages: bool,
         after: u64,
     },
+    Import(Box<ImportedChange>),
+}
+
+/// A change that another cluster has made to imported messages.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum ImportedChange {
+    /// Raises the channel's floor, and its last seq with it.
+    Floor(u64),
+    /// Replaces a message's content if the revision supersedes its own. A removal ignores `payload`.
+    Version { seq: u64, id: i64, payload: Bytes, revision: Revision },
 }
 
 impl Operation {
@@ -81,6 +91,12 @@ impl Operation {
         96 + match self {
             Self::Edit { payload, request_id, .. } => payload.len() + request_id.len(),
             Self::React { emoji, .. } => emoji.len(),
+            Self::Import(change) => match &**change {
+                ImportedChange::Floor(_) => 0,
+                ImportedChange::Version { payload, revision, .. } => {
+                    payload.len() + revision.revoker.as_deref().map_or(0, str::len)
+                }
+            },
             Self::Revoke { ids } | Self::Delete { ids, .. } | Self::MarkRead { ids } => {
                 8 * ids.len()
             }
@@ -98,6 +114,8 @@ impl Operation {
     pub fn adds_data(&self) -> bool {
         matches!(self, Self::Edit { .. } | Self::Pin { is_pinned: true, .. })
             || matches!(self, Self::React { emoji, .. } if !emoji.is_empty())
+            || matches!(self, Self::Import(change) if matches!(&**change,
+                ImportedChange::Version { revision, .. } if !revision.is_removal()))
     }
 
     /// The IDs of the messages that it names.
@@ -111,7 +129,8 @@ impl Operation {
             | Self::Trim { .. }
             | Self::SetPolicy(_)
             | Self::Maintain { .. }
-            | Self::Erase { .. } => &[],
+            | Self::Erase { .. }
+            | Self::Import(_) => &[],
         }
     }
 }

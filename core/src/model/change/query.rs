@@ -37,6 +37,8 @@ pub enum Query {
         #[rkyv(with = AsStrList)]
         uids: Vec<Name>,
     },
+    /// Channels that have messages, changes, streams or lists.
+    Channels(ChannelScan),
 }
 
 impl Query {
@@ -61,7 +63,7 @@ impl Query {
             Self::Updates(feed) | Self::Extras(feed) | Self::Reactions(feed) | Self::Pins(feed) => {
                 Ok(&feed.channel)
             }
-            Self::Due { scan, .. } | Self::Traces { scan, .. } => Err(scan),
+            Self::Due { scan, .. } | Self::Traces { scan, .. } | Self::Channels(scan) => Err(scan),
         }
     }
 }
@@ -105,6 +107,10 @@ pub enum Page {
     Preview(Due),
     Traces {
         traces: Vec<Trace>,
+        next: Option<ChannelId>,
+    },
+    Channels {
+        channels: Vec<ChannelId>,
         next: Option<ChannelId>,
     },
 }

@@ -17,6 +17,20 @@ pub struct Revision {
     pub is_deleted: bool,
 }
 
+impl Revision {
+    /// Whether its message is a tombstone.
+    pub fn is_removal(&self) -> bool {
+        self.is_deleted || self.revoker.is_some()
+    }
+
+    /// Whether a message can get from `old` to this revision. Removal is irreversible.
+    pub fn supersedes(&self, old: &Self) -> bool {
+        (self.version, self.is_deleted) > (old.version, old.is_deleted)
+            && !old.is_deleted
+            && (self.is_removal() || !old.is_removal())
+    }
+}
+
 /// Retention limits. Zero is unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Policy {

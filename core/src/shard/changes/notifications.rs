@@ -57,7 +57,8 @@ pub(super) fn count_of(change: &Change) -> usize {
         | Operation::Clear { .. }
         | Operation::SetPolicy(_)
         | Operation::Maintain { .. }
-        | Operation::Erase { .. } => 0,
+        | Operation::Erase { .. }
+        | Operation::Import(_) => 0,
     }
 }
 

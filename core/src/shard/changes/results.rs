@@ -22,6 +22,7 @@ pub(super) fn is_recorded(operation: &Operation) -> bool {
         operation,
         Operation::MarkRead { .. }
             | Operation::Maintain { .. }
+            | Operation::Import(_)
             | Operation::Trim { dry_run: true, .. }
     )
 }

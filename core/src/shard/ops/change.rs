@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     model::{
-        change::{ChangeEvent, ChangeResult, Patch, Query},
+        change::{ChangeEvent, ChangeResult, Operation, Patch, Query},
         channel_info::kind,
         id::{ChannelId, Name},
         message::SharedMessage,
@@ -30,7 +30,11 @@ use crate::{
 
 requests! {
     Change(change) => {
-        format: format::CHANGES,
+        format: if matches!(change.operation, Operation::Import(_)) {
+            format::SEQ_GAPS
+        } else {
+            format::CHANGES
+        },
         size: changes::size_of(change),
         adds_data: change.operation.adds_data(),
         serve: |shard, (caller, _)| {
@@ -41,7 +45,7 @@ requests! {
         },
     }
     Query(query) => {
-        format: format::CHANGES,
+        format: if matches!(**query, Query::Channels(_)) { format::SEQ_GAPS } else { format::CHANGES },
         size: if let Query::Traces { uids, .. } = &**query { uids_size(uids) } else { 0 },
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -102,9 +106,12 @@ fn apply_patch(state: &mut ApplyContext<'_>, patch: Patch) {
     let ApplyContext { ctx, cache, replica, position, output, .. } = state;
     let Patch { channel, state: new, .. } = patch;
     let replace = |channel: &mut Channel| {
-        (channel.replace_history(new), channel.history(), channel.gaps().clone())
+        // An imported floor may pass the stored messages.
+        let stored = channel.last_seq;
+        channel.last_seq = stored.max(new.floor);
+        (channel.replace_history(new), channel.history(), channel.gaps().clone(), stored)
     };
-    let Some((old, new, gaps)) = cache.change_channel(&channel, replace) else { return };
+    let Some((old, new, gaps, stored)) = cache.change_channel(&channel, replace) else { return };
     let messages: Vec<SharedMessage> =
         patch.messages.into_iter().map(|message| Arc::new(message.into())).collect();
     if !messages.is_empty() || new.floor != old.floor || new.has_user_views != old.has_user_views {
@@ -124,7 +131,7 @@ fn apply_patch(state: &mut ApplyContext<'_>, patch: Patch) {
     }
     let rows = &mut output.rows;
     rows.push(Row::HistoryState { channel: channel.clone(), state: new });
-    for (after, through) in gaps.runs(old.swept, new.swept) {
+    for (after, through) in gaps.runs(old.swept, new.swept.min(stored)) {
         rows.push(Row::DeleteMessages { channel: channel.clone(), after, through });
     }
     rows.extend(messages.into_iter().map(Row::ReplaceMessage));

@@ -124,6 +124,8 @@ const BOTH: &[(&str, &str)] = &[
     ("GET", "/cluster/channels/{channel}/{kind}/localReplica"),
     ("GET", "/cluster/devtools/checkLogConflict"),
     ("POST", "/migrate/messages"),
+    ("POST", "/migrate/changes"),
+    ("POST", "/migrate/changes/read"),
     ("POST", "/migrate/conversations"),
     ("POST", "/migrate/conversations/read"),
     ("POST", "/migrate/devices"),

@@ -2,6 +2,7 @@
 //! and a killed import.
 
 mod recording;
+mod removals;
 mod scenario;
 mod source;
 mod unusual_sources;
@@ -72,8 +73,8 @@ struct Follower {
 }
 
 impl Follower {
-    fn start(source: &Source, node: &Node) -> Self {
-        let mut child = import(&source.address, node).arg("--follow").spawn().unwrap();
+    fn start(mut import: Command) -> Self {
+        let mut child = import.arg("--follow").spawn().unwrap();
         Self { lines: BufReader::new(child.stdout.take().unwrap()).lines(), child }
     }
 
@@ -156,7 +157,7 @@ fn repeated_import_converges() {
 #[test]
 fn follow_copies_changes_up_to_the_signal() {
     let (source, node) = (replay(), target());
-    let mut follower = Follower::start(&source, &node);
+    let mut follower = Follower::start(import(&source.address, &node));
     follower.await_passes(1);
     source.set_stage(Stage::Changed);
     follower.cut_over();
@@ -199,7 +200,7 @@ fn aborted_import_resumes_and_completes() {
     let (source, mut node) = (replay(), target());
     let mut faults = [Fault::Truncated, Fault::Dropped, Fault::Withheld].into_iter();
     source.set_faults(move |request| reject_long_pages(request).and_then(|_| faults.next()));
-    let mut aborted = Follower::start(&source, &node);
+    let mut aborted = Follower::start(import(&source.address, &node));
     source.withheld.recv_timeout(TEST_TIMEOUT).unwrap();
     aborted.signal(Signal::SIGINT);
     aborted.signal(Signal::SIGTERM);
@@ -257,7 +258,16 @@ fn skipped_seqs_of_a_jindou_source_are_imported() {
         let line = output.lines().find(|line| line.starts_with("messages")).unwrap();
         assert_eq!(line.split_whitespace().nth(1), Some(count.to_string().as_str()), "{output}");
     }
-    for channel in &channels {
+    // The gap of this channel is below its floor.
+    let trimmed = api.group("trimmed", &["ann", "bob"]);
+    let seqs = ["a", "b", "c"].map(|name| {
+        api.send("ann", &trimmed, name, b"text");
+        api.history("ann", &trimmed).last().unwrap().seq
+    });
+    let trim = json!({"channel_id": "trimmed", "channel_type": 2, "through_seq": seqs[1]});
+    api.post("/messages/retention", &trim);
+    output_of(&mut import(&source.api_address(), &node), 0);
+    for channel in channels.iter().chain([&trimmed]) {
         let expected = api.history("ann", channel);
         let last_seq = expected.last().unwrap().seq;
         assert!(last_seq > 3, "the copy has skipped no seqs");

@@ -15,7 +15,7 @@ use std::{
 use jindou_testkit::{eventually, external_clients::repository, http, node::Node};
 
 use super::{
-    Follower, reject_long_pages, run, scenario,
+    Follower, import, reject_long_pages, run, scenario,
     source::{Source, Stage},
     target,
 };
@@ -89,7 +89,7 @@ fn send_all_requests(source: &Source) {
     source.set_stage(Stage::Empty);
     run(source, &repeated, &[], 1);
     source.set_stage(Stage::Populated);
-    let mut follower = Follower::start(source, &followed);
+    let mut follower = Follower::start(import(&source.address, &followed));
     follower.await_passes(2);
     source.set_stage(Stage::Changed);
     follower.await_passes(3);
