@@ -55,7 +55,9 @@ pub use self::{
     },
     cluster::{
         ClusterChange, ClusterView, LogEntryView, LogPage, LogQuery, NodeStatus, NodeView,
-        RaftGroupView, Recovery, ReplicaRole, ReplicaView, Verification, next_leader,
+        RaftGroupView, Recovery, RecoveryOptions, ReplicaRole, ReplicaView, Verification,
+        next_leader,
+        resilience::{Healing, NodeResilience, Resilience, Tolerance},
         stats::{ClusterStats, GroupStats, PeerStats},
     },
     manager::{

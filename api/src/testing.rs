@@ -30,8 +30,8 @@ use jindou_core::{
 
 use crate::{
     Api, ApiSettings, ClusterChange, ClusterStats, ClusterView, Health, HttpRequest, HttpResponse,
-    IoStats, LogPage, LogQuery, Node, Port, ProcessStats, PrometheusQuery, Recovery, ReplicaView,
-    Secret, Series, Verification, Warning,
+    IoStats, LogPage, LogQuery, Node, Port, ProcessStats, PrometheusQuery, Recovery,
+    RecoveryOptions, ReplicaView, Secret, Series, Verification, Warning,
     auth::testing::{admin, admin_token},
     test_log,
 };
@@ -44,6 +44,8 @@ pub(crate) struct MockNode {
     pub(crate) health: Health,
     pub(crate) process: ProcessStats,
     pub(crate) now_ms: i64,
+    /// Whether the script also receives the requests for the audit log.
+    pub(crate) scripts_audit_log: bool,
     pub(crate) cluster_stats: Result<ClusterStats, String>,
     pub(crate) cluster: Result<ClusterView, String>,
     /// The replicas returned for every Raft group.
@@ -111,7 +113,9 @@ impl Node for Rc<MockNode> {
         if request == Request::Leaders {
             return async { Reply::Leaders(self.leaders.clone()) }.boxed_local();
         }
-        if let Some(reply) = self.audit_log.reply(&request) {
+        if !self.scripts_audit_log
+            && let Some(reply) = self.audit_log.reply(&request)
+        {
             return async { reply }.boxed_local();
         }
         let reply = match &self.script {
@@ -182,10 +186,15 @@ impl Node for Rc<MockNode> {
         async { self.change.clone() }.boxed_local()
     }
 
-    fn recover(&self) -> LocalBoxFuture<'_, Result<Recovery, String>> {
-        let lost = vec![RaftGroupId(9)];
-        async { Ok(Recovery { retained: vec![RaftGroupId(1)], incomplete: Vec::new(), lost }) }
-            .boxed_local()
+    fn recover(&self, _: RecoveryOptions) -> LocalBoxFuture<'_, Result<Recovery, String>> {
+        let recovery = Recovery {
+            survivors: vec![NodeId(1001)],
+            sources: vec![(RaftGroupId(9), NodeId(1001))],
+            retained: vec![RaftGroupId(1)],
+            lost: vec![RaftGroupId(9)],
+            ..Recovery::default()
+        };
+        async { Ok(recovery) }.boxed_local()
     }
 
     fn verify(&self, _: RaftGroupId) -> LocalBoxFuture<'_, Result<Option<Verification>, String>> {
@@ -303,6 +312,7 @@ impl Fixture {
             process: ProcessStats::default(),
             now_ms: 1_735_689_600_000,
             cluster_stats: Ok(ClusterStats::default()),
+            scripts_audit_log: false,
             cluster: Err("no cluster".to_owned()),
             replicas: Ok(Vec::new()),
             change: Ok(()),

@@ -20,6 +20,33 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'up{instance="bad",job="chat/jindou"}', values: '1x2 stale' }
+      - { series: 'up{instance="ok",job="other/jindou"}', values: '1x10' }
+      - { series: 'up{instance="gone",job="other/jindou"}', values: '1x2 stale' }
+      - { series: 'up{instance="unrelated",job="nginx"}', values: '1x2 stale' }
+    alert_rule_test:
+      - alertname: NoTargets
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: chat/jindou, severity: critical }
+            exp_annotations:
+              summary: Prometheus has no nodes to scrape.
+              runbook_url: docs/operate/troubleshooting.md#notargets
+
+  - interval: 1m
+    input_series:
+      - { series: 'up{instance="unrelated",job="nginx"}', values: '1x5' }
+    alert_rule_test:
+      - alertname: NoTargets
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: Prometheus has no nodes to scrape.
+              runbook_url: docs/operate/troubleshooting.md#notargets
+
+  - interval: 1m
+    input_series:
       - { series: 'jindou_healthy{instance="bad"}', values: '0x5' }
       - { series: 'jindou_healthy{instance="ok"}', values: '1 1 0 1' }
     alert_rule_test:
@@ -68,6 +95,8 @@ tests:
       - { series: 'jindou_peer_up{instance="bad_half",node="4"}', values: '0x10' }
       - { series: 'jindou_peer_up{instance="ok",node="2"}', values: '1x10' }
       - { series: 'jindou_peer_up{instance="ok",node="3"}', values: '0x10' }
+      - { series: 'jindou_peer_up{instance="ok_pod",node="host1",exported_node="2"}', values: '1x10' }
+      - { series: 'jindou_peer_up{instance="ok_pod",node="host1",exported_node="3"}', values: '0x10' }
     alert_rule_test:
       - alertname: NoMajority
         eval_time: 2m
@@ -96,6 +125,18 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'jindou_peer_up{instance="bad",node="host1",exported_node="2"}', values: '0x10' }
+    alert_rule_test:
+      - alertname: NodeNotReached
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { instance: bad, node: host1, exported_node: "2", severity: warning }
+            exp_annotations:
+              summary: Peer 2 is unreachable.
+              runbook_url: docs/operate/troubleshooting.md#nodenotreached
+
+  - interval: 1m
+    input_series:
       - { series: 'jindou_groups_short{instance="bad"}', values: '3x15' }
       - { series: 'jindou_groups_short{instance="ok"}', values: '0x5 3x9' }
     alert_rule_test:
@@ -106,6 +147,90 @@ tests:
             exp_annotations:
               summary: Raft groups are under-replicated.
               runbook_url: docs/operate/troubleshooting.md#toofewreplicas
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_tolerated_node_failures{instance="bad"}', values: '0x40' }
+      - { series: 'jindou_voters_wanted{instance="bad"}', values: '3x40' }
+      - { series: 'jindou_tolerated_node_failures{instance="bad_five"}', values: '1x40' }
+      - { series: 'jindou_voters_wanted{instance="bad_five"}', values: '5x40' }
+      - { series: 'jindou_tolerated_node_failures{instance="ok"}', values: '1x40' }
+      - { series: 'jindou_voters_wanted{instance="ok"}', values: '3x40' }
+      - { series: 'jindou_tolerated_node_failures{instance="two"}', values: '0x40' }
+      - { series: 'jindou_voters_wanted{instance="two"}', values: '2x40' }
+      - { series: 'jindou_tolerated_node_failures{instance="seven"}', values: '2x40' }
+      - { series: 'jindou_voters_wanted{instance="seven"}', values: '7x40' }
+    alert_rule_test:
+      - alertname: FaultToleranceReduced
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: The cluster tolerates fewer node failures than its replica count allows.
+              runbook_url: docs/operate/troubleshooting.md#faulttolerancereduced
+          - exp_labels: { instance: bad_five, severity: warning }
+            exp_annotations:
+              summary: The cluster tolerates fewer node failures than its replica count allows.
+              runbook_url: docs/operate/troubleshooting.md#faulttolerancereduced
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_tolerated_zone_failures{instance="bad"}', values: '0x40' }
+      - { series: 'jindou_zones{instance="bad"}', values: '3x40' }
+      - { series: 'jindou_voters_wanted{instance="bad"}', values: '3x40' }
+      - { series: 'jindou_tolerated_zone_failures{instance="ok"}', values: '1x40' }
+      - { series: 'jindou_zones{instance="ok"}', values: '3x40' }
+      - { series: 'jindou_voters_wanted{instance="ok"}', values: '3x40' }
+      - { series: 'jindou_tolerated_zone_failures{instance="two_zones"}', values: '0x40' }
+      - { series: 'jindou_zones{instance="two_zones"}', values: '2x40' }
+      - { series: 'jindou_voters_wanted{instance="two_zones"}', values: '3x40' }
+    alert_rule_test:
+      - alertname: ZoneFailureNotTolerated
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: The loss of one zone would make Raft groups unavailable.
+              runbook_url: docs/operate/troubleshooting.md#zonefailurenottolerated
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_nodes_dead{instance="bad"}', values: '1x40' }
+      - { series: 'jindou_nodes_dead{instance="ok"}', values: '0x40' }
+    alert_rule_test:
+      - alertname: NodeDead
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: A node has been offline for longer than cluster.healAfter.
+              runbook_url: docs/operate/troubleshooting.md#nodedead
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_healing_blocked{instance="bad",reason="disk_reserve"}', values: '1x15' }
+      - { series: 'jindou_healing_blocked{instance="ok",reason="no_quorum"}', values: '1x5 0x9' }
+    alert_rule_test:
+      - alertname: HealingBlocked
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { instance: bad, reason: disk_reserve, severity: critical }
+            exp_annotations:
+              summary: The replicas of a dead node cannot be rebuilt (disk_reserve).
+              runbook_url: docs/operate/troubleshooting.md#healingblocked
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_storage_volatile{instance="bad",what="data"}', values: '1x5' }
+      - { series: 'jindou_storage_volatile{instance="ok",what="data"}', values: '0x5' }
+    alert_rule_test:
+      - alertname: StorageVolatile
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { instance: bad, what: data, severity: critical }
+            exp_annotations:
+              summary: Storage for data does not outlive the container or a reboot.
+              runbook_url: docs/operate/troubleshooting.md#storagevolatile
 
   - interval: 1m
     input_series:

@@ -1,4 +1,5 @@
 # Prometheus alert rules. See docs/operate/monitoring.md#alerts.
+# The source is deploy/monitoring/alerts.yml, of which the Helm chart has a generated copy.
 groups:
   - name: jindou-cluster
     rules:
@@ -9,6 +10,16 @@ groups:
         annotations:
           summary: The node cannot be scraped.
           runbook_url: docs/operate/troubleshooting.md#nodedown
+
+      - alert: NoTargets
+        expr: >-
+          absent(up{job=~".*(jindou|wukongim).*"})
+          or group by (job) (present_over_time(up{job=~".*(jindou|wukongim).*"}[1h])) unless group by (job) (up{job=~".*(jindou|wukongim).*"})
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: Prometheus has no nodes to scrape.
+          runbook_url: docs/operate/troubleshooting.md#notargets
 
       - alert: NodeUnhealthy
         expr: jindou_healthy == 0
@@ -34,7 +45,8 @@ groups:
           runbook_url: docs/operate/troubleshooting.md#groupsunavailable
 
       - alert: NoMajority
-        expr: 2 * (1 + sum without (node) (jindou_peer_up)) <= 1 + count without (node) (jindou_peer_up)
+        # If the target has a label named node, Prometheus renames the peer's label to exported_node.
+        expr: 2 * (1 + sum without (node, exported_node) (jindou_peer_up)) <= 1 + count without (node, exported_node) (jindou_peer_up)
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -46,7 +58,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Peer {{ $labels.node }} is unreachable.
+          summary: Peer {{ or $labels.exported_node $labels.node }} is unreachable.
           runbook_url: docs/operate/troubleshooting.md#nodenotreached
 
       - alert: TooFewReplicas
@@ -57,12 +69,45 @@ groups:
           summary: Raft groups are under-replicated.
           runbook_url: docs/operate/troubleshooting.md#toofewreplicas
 
+      - alert: FaultToleranceReduced
+        # The metadata group has at most five voters.
+        expr: jindou_tolerated_node_failures < clamp_max(floor((jindou_voters_wanted - 1) / 2), 2)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The cluster tolerates fewer node failures than its replica count allows.
+          runbook_url: docs/operate/troubleshooting.md#faulttolerancereduced
+
+      - alert: ZoneFailureNotTolerated
+        expr: jindou_tolerated_zone_failures == 0 and jindou_zones >= 3 and jindou_voters_wanted >= 3
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: The loss of one zone would make Raft groups unavailable.
+          runbook_url: docs/operate/troubleshooting.md#zonefailurenottolerated
+
+      - alert: NodeDead
+        expr: jindou_nodes_dead > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: A node has been offline for longer than cluster.healAfter.
+          runbook_url: docs/operate/troubleshooting.md#nodedead
+
+      - alert: HealingBlocked
+        expr: jindou_healing_blocked > 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: The replicas of a dead node cannot be rebuilt ({{ $labels.reason }}).
+          runbook_url: docs/operate/troubleshooting.md#healingblocked
+
       - alert: FollowerBehind
         expr: jindou_follower_lag_entries > 10000 and jindou_peer_up == 1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: Peer {{ $labels.node }} has high replication lag.
+          summary: Peer {{ or $labels.exported_node $labels.node }} has high replication lag.
           runbook_url: docs/operate/troubleshooting.md#followerbehind
 
       - alert: LeadersChange
@@ -177,6 +222,13 @@ groups:
         annotations:
           summary: A data file failed its checksum.
           runbook_url: docs/operate/troubleshooting.md#datacorrupt
+
+      - alert: StorageVolatile
+        expr: jindou_storage_volatile == 1
+        labels: { severity: critical }
+        annotations:
+          summary: Storage for {{ $labels.what }} does not outlive the container or a reboot.
+          runbook_url: docs/operate/troubleshooting.md#storagevolatile
 
       - alert: PurgeOverdue
         expr: jindou_purge_lag_seconds > 12 * 3600 # half of retention.purgeTime

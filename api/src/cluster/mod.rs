@@ -12,6 +12,8 @@ pub(crate) mod metadata_keys;
 pub(crate) mod nodes;
 pub(crate) mod peer_query;
 pub(crate) mod raft_log;
+pub(crate) mod recover;
+pub(crate) mod resilience;
 pub(crate) mod routes;
 pub(crate) mod slots;
 pub(crate) mod stats;
@@ -24,13 +26,16 @@ use crate::{protocol::response::ApiError, state::ApiState};
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use self::change::{MigrateBody, RecoverBody, ReplaceBody};
 pub use self::{
     change::next_leader,
     view::{
         ClusterChange, ClusterView, LogEntryView, LogPage, LogQuery, NodeStatus, NodeView,
-        RaftGroupView, Recovery, ReplicaRole, ReplicaView, Verification,
+        RaftGroupView, Recovery, RecoveryOptions, ReplicaRole, ReplicaView, Verification,
     },
+};
+pub(crate) use self::{
+    change::{MigrateBody, ReplaceBody},
+    recover::RecoverBody,
 };
 
 /// This node's view of the cluster, with nodes and Raft groups sorted.

@@ -4,7 +4,9 @@
 use serde::Serialize;
 
 use super::{
-    ClusterView, NodeStatus, NodeView, RaftGroupView, raw_node_id, raw_node_ids, slots, view,
+    ClusterView, NodeStatus, NodeView, RaftGroupView, raw_node_id, raw_node_ids,
+    resilience::{NodeResilience, Tolerance},
+    slots, view,
 };
 use crate::{
     json::is_zero,
@@ -46,6 +48,9 @@ struct NodeJson<'a> {
     config_version: u64,
     status: u8,
     status_format: &'static str,
+    /// Extension.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    zone: &'a str,
 }
 
 /// A slot that is moving to a node. `from` sends the data.
@@ -59,7 +64,7 @@ struct ImportJson {
 
 impl<'a> NodeJson<'a> {
     /// Only the fields known from cluster metadata.
-    fn simple(view: &ClusterView, node: &'a NodeView) -> Self {
+    fn simple(view: &'a ClusterView, node: &'a NodeView) -> Self {
         let (status, status_format) = status(node.status);
         Self {
             id: node.id.0,
@@ -79,11 +84,12 @@ impl<'a> NodeJson<'a> {
             config_version: 0,
             status,
             status_format,
+            zone: view.resilience.zone(node.id),
         }
     }
 
     /// Adds the fields that the node itself reports.
-    fn full(view: &ClusterView, node: &'a NodeView) -> Self {
+    fn full(view: &'a ClusterView, node: &'a NodeView) -> Self {
         let is_learner = |(_, slot): &(u16, &RaftGroupView)| slot.learners.contains(&node.id);
         let imports: Vec<_> = view
             .by_slot()
@@ -174,6 +180,12 @@ struct InfoJson<'a> {
     term: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     nodes: Vec<InfoNodeJson<'a>>,
+    /// Extension. The Helm chart's probe takes every object after `slots` for a Raft group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tolerates: Option<Tolerance>,
+    /// Extension: rebalancing is paused because a zone has just changed.
+    #[serde(skip_serializing_if = "is_zero")]
+    relabelling: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     slots: Vec<InfoSlotJson>,
     /// Extension: the metadata group of a multi-node cluster.
@@ -214,6 +226,9 @@ struct InfoNodeJson<'a> {
     /// Extension: the node's version. Omitted in a single-node cluster.
     #[serde(skip_serializing_if = "str::is_empty")]
     app_version: &'a str,
+    /// Extensions.
+    #[serde(flatten)]
+    resilience: NodeResilience,
 }
 
 #[derive(Serialize)]
@@ -262,6 +277,7 @@ pub(crate) async fn info(api: &ApiState) -> ApiResult {
             created_at: node.created_at,
             disk_low: view.disk_low.contains(&node.id),
             app_version: version(&view, node),
+            resilience: view.resilience.node(node.id),
         })
         .collect();
     let slot_json = |(id, slot): (u16, &RaftGroupView)| InfoSlotJson {
@@ -284,6 +300,8 @@ pub(crate) async fn info(api: &ApiState) -> ApiResult {
         channel_replica_count: view.replica_count,
         term: view.term,
         nodes,
+        tolerates: view.resilience.tolerates,
+        relabelling: view.resilience.is_relabelling,
         slots: view.by_slot().map(slot_json).collect(),
         metadata: (view.nodes.len() > 1).then(|| slot_json((view.metadata.id.0, &view.metadata))),
         missing: view.missing.as_deref(),

@@ -55,6 +55,7 @@ pub(crate) fn three_nodes() -> ClusterView {
         metadata: raft_group_view(u16::MAX, 1002, &[1001, 1002, 1003]),
         disk_low: Vec::new(),
         missing: None,
+        resilience: crate::Resilience::default(),
     }
 }
 

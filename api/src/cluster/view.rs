@@ -2,6 +2,8 @@
 
 use jindou_core::model::id::{NodeId, RaftGroupId, SlotLayout};
 
+use super::resilience::Resilience;
+
 /// One node's current view of the cluster. Nodes that time out are marked offline, and the Raft
 /// groups they lead are described by the other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,14 +31,34 @@ pub struct ClusterView {
     pub disk_low: Vec<NodeId>,
     /// If writes are blocked, describes what must recover before they resume.
     pub missing: Option<String>,
+    pub resilience: Resilience,
 }
 
-/// The outcome of a forced recovery from quorum loss ([`crate::Node::recover`]).
+/// An operator's request for a forced recovery from quorum loss ([`crate::Node::recover`]).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecoveryOptions {
+    /// Only return the plan.
+    pub dry_run: bool,
+    /// Execute only the plan with this ID.
+    pub plan: Option<String>,
+    /// Execute that plan even if a Raft group is incomplete or lost.
+    pub accept_data_loss: bool,
+}
+
+/// The plan of a forced recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
-    /// Raft groups with a local replica.
+    /// Changes with any other field.
+    pub id: String,
+    /// The nodes that form the new cluster.
+    pub survivors: Vec<NodeId>,
+    /// The members that are given up.
+    pub lost_nodes: Vec<NodeId>,
+    /// Each Raft group without a quorum, and the node on which it continues.
+    pub sources: Vec<(RaftGroupId, NodeId)>,
+    /// Raft groups that are intact or have a surviving replica.
     pub retained: Vec<RaftGroupId>,
-    /// Retained groups whose replica had previously lost its log and may lack much data.
+    /// Retained groups that have only outdated replicas, which may lack much data.
     pub incomplete: Vec<RaftGroupId>,
     /// Raft groups that restart empty.
     pub lost: Vec<RaftGroupId>,
@@ -86,7 +108,8 @@ pub struct RaftGroupView {
     /// The leader, if known.
     pub leader: Option<NodeId>,
     pub term: u64,
-    /// Voters in order of preference.
+    /// Voters in order of preference. Without a leader, as known to the most complete replica;
+    /// empty if none responded.
     pub voters: Vec<NodeId>,
     /// Non-voting replicas that are catching up.
     pub learners: Vec<NodeId>,

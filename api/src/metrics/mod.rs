@@ -15,6 +15,7 @@ mod flow;
 mod hooks;
 mod latency;
 mod rejections;
+mod resilience;
 mod retention;
 mod rooms;
 mod rotation;
@@ -33,7 +34,7 @@ use self::scrape::{
     Scrape,
 };
 use crate::{
-    cluster::stats::ClusterStats,
+    cluster::{resilience::Resilience, stats::ClusterStats},
     node::{
         health::HealthError,
         stats::{IoStats, ProcessStats},
@@ -48,6 +49,8 @@ const TEXT: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; c
 
 /// GET /metrics.
 pub(crate) async fn metrics(api: &ApiState) -> HttpResponse {
+    // This may wait for a peer, so it precedes the counters.
+    let resilience = api.node.resilience().await;
     let shards = match varz::shard_stats(api).await {
         Ok(shards) => shards,
         // Fail the scrape rather than report partial data, so that the gap is visible.
@@ -61,7 +64,8 @@ pub(crate) async fn metrics(api: &ApiState) -> HttpResponse {
         Err(text) => return HttpResponse::text(StatusCode::SERVICE_UNAVAILABLE, TEXT, text),
     };
     let (io, process) = (api.node.io(), api.node.process());
-    match render(&shards, &stats, &io, &process, api.node.health().error, &api.settings) {
+    let error = api.node.health().error;
+    match render(&shards, &stats, resilience.as_ref(), &io, &process, error, &api.settings) {
         Ok(text) => HttpResponse::text(StatusCode::OK, TEXT, text),
         Err(error) => {
             HttpResponse::text(StatusCode::INTERNAL_SERVER_ERROR, TEXT, error.to_string())
@@ -72,6 +76,7 @@ pub(crate) async fn metrics(api: &ApiState) -> HttpResponse {
 fn render(
     shards: &[ShardMetrics],
     stats: &ClusterStats,
+    resilience: Option<&Resilience>,
     io: &[IoStats],
     process: &ProcessStats,
     error: Option<HealthError>,
@@ -83,6 +88,7 @@ fn render(
     v2::put(&page, shards, io, process)?;
     shard::put(&page, shards, io)?;
     cluster::put(&page, stats)?;
+    resilience.map_or(Ok(()), |cluster| resilience::put(&page, cluster, settings.node))?;
     for (name, value, help) in [
         ("jindou_healthy", error.is_none().into(), "1 while /health returns 200."),
         (

@@ -7,7 +7,7 @@ use std::{env, fmt::Write as _, fs};
 use jindou_core::request::ShardMetrics;
 
 use super::{render, tests::peer};
-use crate::{ApiSettings, ClusterStats, IoStats, ProcessStats};
+use crate::{ApiSettings, ClusterStats, IoStats, ProcessStats, Resilience, Tolerance};
 
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
 const HEADER: &str = "# Metrics
@@ -31,8 +31,9 @@ const SECTIONS: &[(&str, &str)] = &[
     ("Hooks", "hook"),
     ("Plugins", "plugin"),
     ("Raft", "apply elections follower groups leader proposals slots voters"),
+    ("Fault tolerance", "healing nodes_dead tolerated zones"),
     ("Peers", "link peer"),
-    ("Disk", "disk log_fsyncs purge scrub"),
+    ("Disk", "disk log_fsyncs purge scrub storage"),
     ("Backups", "backup"),
     ("Webhooks and datasource", "datasource notice webhook"),
     ("HTTP", "http manager"),
@@ -62,8 +63,10 @@ fn generate() -> String {
     // With one shard and one connected peer, every metric has a series.
     let (shards, io) = ([ShardMetrics::default()], [IoStats::default()]);
     let cluster = ClusterStats { peers: vec![peer(2, true)], ..ClusterStats::default() };
-    let scrape =
-        render(&shards, &cluster, &io, &ProcessStats::default(), None, &ApiSettings::default());
+    let tolerates = Some(Tolerance { nodes: 1, zones: Some(1) });
+    let resilience = Resilience { tolerates, ..Resilience::default() };
+    let (process, settings) = (ProcessStats::default(), ApiSettings::default());
+    let scrape = render(&shards, &cluster, Some(&resilience), &io, &process, None, &settings);
     let scrape = String::from_utf8(scrape.unwrap()).unwrap();
     let mut rows: Vec<_> = scrape.split("# HELP ").skip(1).map(row).collect();
     rows.sort();

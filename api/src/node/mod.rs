@@ -25,8 +25,8 @@ use self::{
 use crate::{
     auth::secret::Secret,
     cluster::{
-        ClusterChange, ClusterView, LogPage, LogQuery, Recovery, ReplicaView, Verification,
-        stats::ClusterStats,
+        ClusterChange, ClusterView, LogPage, LogQuery, Recovery, RecoveryOptions, ReplicaView,
+        Verification, stats::ClusterStats,
     },
     metrics::samples::{PrometheusQuery, query::Series},
 };
@@ -74,6 +74,11 @@ pub trait Node {
     /// The current cluster view. Nodes that time out are marked offline, and their groups are
     /// described by the other nodes. Fails if this node has no cluster information.
     fn cluster(&self) -> LocalBoxFuture<'_, Result<ClusterView, String>>;
+    /// [`ClusterView::resilience`] from a single round of queries, which does not wait for elections.
+    /// `None` if this node has no cluster information.
+    fn resilience(&self) -> LocalBoxFuture<'_, Option<crate::Resilience>> {
+        async move { self.cluster().await.ok().map(|view| view.resilience) }.boxed_local()
+    }
     /// The replicas of a Raft group that responded in time, in any order.
     fn replicas(
         &self,
@@ -83,8 +88,8 @@ pub trait Node {
     /// An error means that it was rejected or that its outcome is unknown.
     fn change_cluster(&self, change: ClusterChange) -> LocalBoxFuture<'_, Result<(), String>>;
 
-    /// Forces this node into a single-node cluster after permanent quorum loss.
-    fn recover(&self) -> LocalBoxFuture<'_, Result<Recovery, String>>;
+    /// Plans or executes a forced recovery from permanent quorum loss.
+    fn recover(&self, options: RecoveryOptions) -> LocalBoxFuture<'_, Result<Recovery, String>>;
     /// Compares a Raft group's replicas at one log index. `None` means still in progress; call
     /// again.
     fn verify(

@@ -1,12 +1,15 @@
 //! The arguments of `jindou cluster`.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use jindou_api::Pause;
+use jindou_core::util::units::duration_or_seconds;
 
 /// Inspect and administer a running cluster.
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Any node can serve these commands. Peers that do not respond to it in time are shown as offline.\n\nChanges require the manager token (managerToken, WK_MANAGERTOKEN). If none is set, they are\naccepted only from the node's own machine.\n\nExamples:\n  jindou cluster status\n  jindou cluster status --server http://10.0.0.2:5001 --token SECRET\n  jindou cluster wait                     run between nodes during a rolling restart\n  jindou cluster move 17 1001 1004        move slot 17 from node 1001 to node 1004\n  jindou cluster drain 1002               transfer leadership so that node 1002 can stop\n  jindou cluster resume 1002              undo the drain\n  jindou cluster remove 1002              move all replicas off node 1002 and remove it\n  jindou cluster replace 1003 10.0.0.7:11110\n  jindou cluster recover 1001             continue with node 1001 after permanent quorum loss"
+    after_help = "Any node can serve these commands. Peers that do not respond to it in time are shown as offline.\n\nChanges require the manager token (managerToken, WK_MANAGERTOKEN). If none is set, they are\naccepted only from the node's own machine.\n\nExamples:\n  jindou cluster status\n  jindou cluster status --server http://10.0.0.2:5001 --token SECRET\n  jindou cluster wait                     run between nodes during a rolling restart\n  jindou cluster move 17 1001 1004        move slot 17 from node 1001 to node 1004\n  jindou cluster drain 1002               transfer leadership so that node 1002 can stop\n  jindou cluster resume 1002              undo the drain\n  jindou cluster remove 1002              move all replicas off node 1002 and remove it\n  jindou cluster replace 1003 10.0.0.7:11110\n  jindou cluster recover 1001 --dry-run   plan a recovery from permanent quorum loss"
 )]
 pub struct ClusterArgs {
     /// HTTP API URL of any node [default: httpAddr of the local configuration]
@@ -25,18 +28,22 @@ pub struct ClusterArgs {
 /// The subcommands of `jindou cluster`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum ClusterCommand {
-    /// Show nodes and slots; exit status 1 when a slot or the metadata group is unavailable, or a disk is at its reserve
-    Status,
+    /// Show nodes, slots and fault tolerance; exit status 1 when a slot or the metadata group is unavailable, or a disk is at its reserve
+    Status {
+        /// Print the response of /cluster/info, with the reason for exit status 1 in `problem`
+        #[arg(long)]
+        json: bool,
+    },
     /// Wait until it is safe to restart the next node
     ///
     /// Succeeds once all nodes are online and every Raft group has a leader and all its replicas in sync.
     Wait {
         /// How long that must hold; nginx avoids a restarted node for 10 s by default
-        #[arg(long, value_name = "SECONDS", default_value_t = 11)]
-        stable: u64,
+        #[arg(long, value_name = "DURATION", default_value = "11s", value_parser = duration_or_seconds)]
+        stable: Duration,
         /// Fail if the cluster is not in that state after this time
-        #[arg(long, value_name = "SECONDS", default_value_t = 300)]
-        timeout: u64,
+        #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration_or_seconds)]
+        timeout: Duration,
     },
     /// Move a slot from one node to another
     ///
@@ -128,14 +135,27 @@ pub enum ClusterCommand {
         #[arg(long, value_name = "NODE", value_parser = clap::value_parser!(u16).range(1..=1023))]
         keep: u16,
     },
-    /// Recover from permanent quorum loss: the contacted node continues as a new cluster
+    /// Recover from permanent quorum loss: the running nodes continue as a new cluster
     ///
-    /// Its data becomes authoritative. Messages acknowledged shortly before the failure may be
-    /// lost, as is every slot of which it held no replica. Other nodes rejoin with empty data
-    /// directories.
-    Recover {
-        /// ID of the node that receives the request, as a safeguard
-        #[arg(value_parser = clap::value_parser!(u16).range(1..=1023))]
-        node: u16,
-    },
+    /// Prints the plan first. Slots that have a quorum are unchanged. Each other slot continues from
+    /// its most complete replica on any running node, and may lose the messages acknowledged shortly
+    /// before the failure. Nodes that are not running rejoin with empty data directories.
+    Recover(RecoverArgs),
+}
+
+/// The arguments of `jindou cluster recover`.
+#[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecoverArgs {
+    /// ID of the node that receives the request, as a safeguard
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=1023))]
+    pub(super) node: u16,
+    /// Print the plan and change nothing
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// Proceed only if the plan still has this ID
+    #[arg(long, value_name = "ID")]
+    pub(super) plan: Option<String>,
+    /// Proceed although the plan lists slots as INCOMPLETE or LOST
+    #[arg(long, requires = "plan")]
+    pub(super) accept_data_loss: bool,
 }

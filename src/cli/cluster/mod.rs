@@ -5,6 +5,7 @@
 
 mod args;
 mod fork;
+mod recover;
 mod status;
 mod verify;
 mod wait;
@@ -15,7 +16,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 pub use args::{ClusterArgs, ClusterCommand};
 use jindou_integrations::{api_client::ApiClient, trust_roots};
 use serde::Deserialize;
-use status::{ClusterInfo, Node, Recovery};
+use status::{ClusterInfo, Node};
 
 use crate::config::{self, Config, ListenAddr, Sources};
 
@@ -23,8 +24,8 @@ use crate::config::{self, Config, ListenAddr, Sources};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive failed polls to tolerate; enough to cover a node restart.
 const FAILURES_MAX: u32 = 30;
-/// Maximum number of leaderless slots to list.
-const LISTED_MAX: usize = 20;
+/// Polls after which a node's failed health probe is no longer attributed to a leader change.
+const PROBE_POLLS_MAX: u32 = 5;
 
 /// Runs a command and writes its output to `out`.
 ///
@@ -82,10 +83,9 @@ impl AdminClient {
         interval: Duration,
     ) -> anyhow::Result<()> {
         match command {
-            ClusterCommand::Status => self.status(out),
+            ClusterCommand::Status { json } => self.status(*json, out, interval),
             ClusterCommand::Wait { stable, timeout } => {
-                let [stable, timeout] = [*stable, *timeout].map(Duration::from_secs);
-                self.wait_until_stable(stable, timeout, out, interval)
+                self.wait_until_stable(*stable, *timeout, out, interval)
             }
             ClusterCommand::Move { slot, from, to } => {
                 let body = format!(r#"{{"migrate_from":{from},"migrate_to":{to}}}"#);
@@ -153,43 +153,38 @@ impl AdminClient {
             ClusterCommand::Verify { slot } => self.verify(*slot, out, interval),
             ClusterCommand::Confirm { node } => self.confirm(*node, out),
             ClusterCommand::ResolveFork { keep } => self.resolve_fork(*keep, out, interval),
-            ClusterCommand::Recover { node } => {
-                let body = serde_json::json!({ "node": node }).to_string();
-                let response = self.request("POST", "/cluster/recover", &body)?;
-                let recovery: Recovery = serde_json::from_str(&response)
-                    .context("POST /cluster/recover: invalid response")?;
-                recovery.show(*node, out)?;
-                Ok(())
-            }
+            ClusterCommand::Recover(args) => self.recover(args, out),
         }
     }
 
-    fn status(&self, out: &mut dyn Write) -> anyhow::Result<()> {
-        let mut cluster_info =
-            self.cluster_info().map_err(|error| match self.health_problem() {
-                Some(complaint) => anyhow!("{error:#}: {complaint}"),
-                None => error,
-            })?;
-        cluster_info.fill_single_node_version(|| self.request("GET", "/varz", "").ok());
-        cluster_info.show(out)?;
-        ensure!(
-            cluster_info.diverged.is_empty(),
-            "history fork: nodes {:?} have diverged from this node; see `jindou cluster resolve-fork --help`",
-            cluster_info.diverged
-        );
-        if let Some(missing) = cluster_info.missing() {
-            bail!("{}", missing.escape_debug());
+    fn status(&self, json: bool, out: &mut dyn Write, interval: Duration) -> anyhow::Result<()> {
+        let fetch = || {
+            let fetched = self.request("GET", "/cluster/info", "");
+            fetched.and_then(|text| Ok((ClusterInfo::parse(&text)?, text))).map_err(|error| {
+                match self.health_problem() {
+                    Some(complaint) => anyhow!("{error:#}: {complaint}"),
+                    None => error,
+                }
+            })
+        };
+        let (mut cluster_info, mut text) = fetch()?;
+        for _ in 0..PROBE_POLLS_MAX {
+            if cluster_info.partial_service().is_none() {
+                break;
+            }
+            std::thread::sleep(interval);
+            (cluster_info, text) = fetch()?;
         }
-        let without = cluster_info.without_leader();
-        if without.is_empty() {
-            let problem = cluster_info.unavailable().or_else(|| cluster_info.low_disk());
-            return problem.map_or(Ok(()), |text| Err(anyhow!(text)));
+        let problem = cluster_info.problem();
+        if json {
+            let mut fields: serde_json::Map<_, _> = serde_json::from_str(&text)?;
+            fields.insert("problem".to_owned(), problem.clone().into());
+            writeln!(out, "{}", serde_json::Value::Object(fields))?;
+        } else {
+            cluster_info.fill_single_node_version(|| self.request("GET", "/varz", "").ok());
+            cluster_info.show(out)?;
         }
-        let mut named: Vec<_> = without.iter().take(LISTED_MAX).map(u16::to_string).collect();
-        if without.len() > LISTED_MAX {
-            named.push("…".to_owned());
-        }
-        bail!("slots without a leader ({}): {}", without.len(), named.join(", "))
+        problem.map_or(Ok(()), |text| Err(anyhow!(text)))
     }
 
     /// The problem reported by `/health`. A node that has not joined yet lists the peers it is
@@ -281,15 +276,7 @@ impl AdminClient {
     }
 
     fn cluster_info(&self) -> anyhow::Result<ClusterInfo> {
-        let text = self.request("GET", "/cluster/info", "")?;
-        let cluster_info: ClusterInfo =
-            serde_json::from_str(&text).context("GET /cluster/info: invalid response")?;
-        // An empty response must not be reported as healthy.
-        ensure!(
-            !cluster_info.is_empty(),
-            "GET /cluster/info: the response lists no nodes or no slots"
-        );
-        Ok(cluster_info)
+        ClusterInfo::parse(&self.request("GET", "/cluster/info", "")?)
     }
 
     /// The URL without credentials, for error messages.

@@ -5,8 +5,12 @@ use std::{
     io::{self, Write},
 };
 
-use jindou_api::Pause;
+use anyhow::{Context as _, ensure};
+use jindou_api::{NodeResilience, Pause, Tolerance};
 use serde::Deserialize;
+
+/// Maximum number of slots to list.
+const LISTED_MAX: usize = 20;
 
 /// The cluster state. The server omits fields that are zero.
 #[derive(Debug, Default, Deserialize)]
@@ -21,40 +25,9 @@ pub(super) struct ClusterInfo {
     /// The members on the other side of a history fork.
     pub(super) diverged: Vec<u16>,
     paused: Vec<String>,
-}
-
-/// The response of POST /cluster/recover.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Recovery {
-    kept: Vec<u16>,
-    doubtful: Vec<u16>,
-    lost: Vec<u16>,
-}
-
-impl Recovery {
-    /// Prints the outcome and the next steps.
-    pub(super) fn show(&self, node: u16, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(
-            out,
-            "node {node} is now a single-node cluster with {} recovered slots. Writes acknowledged just before the failure may be missing.",
-            self.kept.iter().filter(|slot| **slot != u16::MAX).count()
-        )?;
-        if !self.doubtful.is_empty() {
-            writeln!(
-                out,
-                "INCOMPLETE replicas, which may lack much data: {}",
-                format_slots(&self.doubtful)
-            )?;
-        }
-        if !self.lost.is_empty() {
-            writeln!(out, "LOST, no local replica, now empty: {}", format_slots(&self.lost))?;
-        }
-        writeln!(
-            out,
-            "The other nodes can rejoin with empty data directories. A node that still has data belongs to the old cluster and is rejected."
-        )
-    }
+    /// Absent without a quorum, and on earlier releases.
+    tolerates: Option<Tolerance>,
+    relabelling: bool,
 }
 
 /// Formats slot numbers; `u16::MAX` is the metadata group.
@@ -77,6 +50,8 @@ pub(super) struct Node {
     status: u8,
     app_version: String,
     disk_low: bool,
+    #[serde(flatten)]
+    resilience: NodeResilience,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -101,6 +76,11 @@ impl Node {
     /// Whether it is excluded from leadership.
     pub(super) fn is_drained(&self) -> bool {
         self.status == 5
+    }
+
+    /// Whether it is dead, and other nodes have taken over all its replicas.
+    fn is_rebuilt(&self) -> bool {
+        self.resilience.healing.as_ref().is_some_and(|healing| healing.state == "rebuilt")
     }
 
     fn status(&self) -> &'static str {
@@ -130,9 +110,15 @@ impl fmt::Display for NodeLoad {
 }
 
 impl ClusterInfo {
-    /// Whether nodes or slots are missing.
-    pub(super) fn is_empty(&self) -> bool {
-        self.nodes.is_empty() || self.slots.is_empty()
+    pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
+        let info: Self =
+            serde_json::from_str(text).context("GET /cluster/info: invalid response")?;
+        // An empty response must not be reported as healthy.
+        ensure!(
+            !info.nodes.is_empty() && !info.slots.is_empty(),
+            "GET /cluster/info: the response lists no nodes or no slots"
+        );
+        Ok(info)
     }
 
     /// Describes the nodes that must return before writes can resume.
@@ -142,11 +128,6 @@ impl ClusterInfo {
 
     pub(super) fn slot_ids(&self) -> impl Iterator<Item = u16> {
         self.slots.iter().map(|slot| slot.id)
-    }
-
-    /// Whether every node holds every slot.
-    pub(super) fn is_fully_replicated(&self) -> bool {
-        self.nodes.len() <= self.slot_replica_count
     }
 
     /// Whether the members that are not known to have diverged are a majority.
@@ -227,6 +208,32 @@ impl ClusterInfo {
             .or_else(|| is_paused.then(|| Pause::Clients.advice().to_owned()))
     }
 
+    /// Names a node that failed to use some groups, although all of them work.
+    pub(super) fn partial_service(&self) -> Option<String> {
+        let node = self.nodes.iter().find(|node| node.resilience.unserved > 0);
+        let Node { id, resilience, .. } = node.filter(|_| self.unavailable().is_none())?;
+        Some(format!("node {id} cannot use {} Raft groups; see its /readyz", resilience.unserved))
+    }
+
+    /// Why `jindou cluster status` fails.
+    pub(super) fn problem(&self) -> Option<String> {
+        if !self.diverged.is_empty() {
+            return Some(format!(
+                "history fork: nodes {:?} have diverged from this node; see `jindou cluster resolve-fork --help`",
+                self.diverged
+            ));
+        }
+        let without = self.without_leader();
+        let leaderless =
+            || format!("slots without a leader ({}): {}", without.len(), list(&without));
+        self.missing()
+            .map(|missing| missing.escape_debug().to_string())
+            .or_else(|| (!without.is_empty()).then(leaderless))
+            .or_else(|| self.unavailable())
+            .or_else(|| self.low_disk())
+            .or_else(|| self.partial_service())
+    }
+
     /// Names a node that is at its disk reserve.
     pub(super) fn low_disk(&self) -> Option<String> {
         let node = self.nodes.iter().find(|node| node.disk_low)?;
@@ -238,11 +245,12 @@ impl ClusterInfo {
         if !self.diverged.is_empty() {
             return Some(format!("history fork: nodes {:?} have diverged", self.diverged));
         }
-        let offline = self.nodes.iter().find(|node| !node.online);
+        let offline = self.nodes.iter().find(|node| !node.online && !node.is_rebuilt());
         offline
             .map(|node| format!("node {} is offline", node.id))
             .or_else(|| self.low_disk())
             .or_else(|| self.unavailable())
+            .or_else(|| self.partial_service())
             .or_else(|| {
                 self.describe("under-replicated", |slot| {
                     self.live_replicas(slot).count() < self.target_replicas()
@@ -299,50 +307,138 @@ impl ClusterInfo {
         }
     }
 
-    /// Writes a table of nodes and a summary of slots.
+    /// Writes a table of nodes, a summary of slots, and what needs attention.
     pub(super) fn show(&self, out: &mut dyn Write) -> io::Result<()> {
-        let mut rows = vec![
-            ["NODE", "ADDRESS", "ONLINE", "STATUS", "SLOTS", "LEADS", "VERSION"].map(str::to_owned),
-        ];
-        // Only leaders report replicas.
-        let is_unknown = !self.slots.is_empty() && self.without_leader().len() == self.slots.len();
-        for node in &self.nodes {
-            let share = self.load_of(node.id);
-            let addr = if node.cluster_addr.is_empty() { "-" } else { &node.cluster_addr };
-            rows.push([
-                node.id.to_string(),
-                // Escape remote input so that it cannot inject terminal control sequences.
-                addr.escape_debug().to_string(),
-                if node.online { "yes" } else { "no" }.to_owned(),
-                node.status().to_owned(),
-                if is_unknown { "?".to_owned() } else { share.replicas.to_string() },
-                share.leads.to_string(),
-                node.app_version.escape_debug().to_string(),
-            ]);
-        }
-        let addr_width = rows.iter().map(|[_, addr, ..]| addr.len()).max().unwrap_or(0);
-        for [id, addr, online, status, slots, leads, version] in &rows {
-            let line = format!(
-                "{id:<4}  {addr:<addr_width$}  {online:<6}  {status:<7}  {slots:>5}  {leads:>5}  {version}"
-            );
-            writeln!(out, "{}", line.trim_end())?;
-        }
-        let without = self.without_leader();
-        let led = self.slots.len().saturating_sub(without.len());
+        self.show_nodes(out)?;
         writeln!(
             out,
-            "\n{} slots: {led} have a leader, {} under-replicated (fewer than {} live replicas), {} moving",
+            "\n{} slots: {} have a leader, {} under-replicated (fewer than {} live replicas), {} moving",
             self.slots.len(),
+            self.slots.len().saturating_sub(self.without_leader().len()),
             self.under_replicated(),
             self.target_replicas(),
             self.moving().len(),
         )?;
+        if let Some(Tolerance { nodes, zones }) = self.tolerates {
+            let zones = match zones {
+                None => String::new(),
+                Some(0) => ", no zone".to_owned(),
+                Some(zones) => format!(" or {}", counted(zones, "zone")),
+            };
+            writeln!(out, "further failures tolerated: {}{zones}", counted(nodes, "node"))?;
+        }
+        self.show_groups("UNAVAILABLE", |slot| slot.leader == 0 || slot.stalled, out)?;
+        self.show_groups("REPLICAS UNKNOWN", |slot| slot.replicas.is_empty(), out)?;
+        for Node { id, resilience, .. } in &self.nodes {
+            if let Some(healing) = &resilience.healing {
+                writeln!(out, "node {id}: {}", healing.message.escape_debug())?;
+            }
+        }
+        for Node { id, .. } in self.nodes.iter().filter(|node| node.is_rebuilt()) {
+            writeln!(out, "if node {id} will not return, run `jindou cluster remove {id}`")?;
+        }
         for pause in self.paused.iter().filter_map(|name| Pause::from_name(name)) {
             writeln!(out, "PAUSED: {}", pause.advice())?;
         }
+        self.show_warnings(out)?;
         match self.moving() {
             moving if moving.is_empty() => Ok(()),
             moving => writeln!(out, "moving: {}", format_slots(&moving)),
         }
     }
+
+    fn has_zones(&self) -> bool {
+        self.nodes.iter().any(|node| node.resilience.zone.is_some())
+    }
+
+    fn show_nodes(&self, out: &mut dyn Write) -> io::Result<()> {
+        let header = ["NODE", "ADDRESS", "ZONE", "ONLINE", "STATUS", "SLOTS", "LEADS", "VERSION"];
+        let mut rows = vec![header.map(str::to_owned)];
+        let unknown_count = self.slots.iter().filter(|slot| slot.replicas.is_empty()).count();
+        // Escape remote input so that it cannot inject terminal control sequences.
+        let cell = |text: &str| if text.is_empty() { "-" } else { text }.escape_debug().to_string();
+        for node in &self.nodes {
+            let share = self.load_of(node.id);
+            rows.push([
+                node.id.to_string(),
+                cell(&node.cluster_addr),
+                cell(node.resilience.zone.as_deref().unwrap_or_default()),
+                if node.online { "yes" } else { "no" }.to_owned(),
+                node.status().to_owned(),
+                match unknown_count {
+                    count if count == self.slots.len() => "?".to_owned(),
+                    // Only a node that did not respond can hold a slot of which nothing is known.
+                    1.. if !node.online => format!("{}+", share.replicas),
+                    _ => share.replicas.to_string(),
+                },
+                share.leads.to_string(),
+                node.app_version.escape_debug().to_string(),
+            ]);
+        }
+        let addr_width = rows.iter().map(|[_, addr, ..]| addr.len()).max().unwrap_or(0);
+        let zone_width = rows.iter().map(|[_, _, zone, ..]| zone.len()).max().unwrap_or(0);
+        for [id, addr, zone, online, status, slots, leads, version] in &rows {
+            let zone =
+                if self.has_zones() { format!("{zone:<zone_width$}  ") } else { String::new() };
+            let line = format!(
+                "{id:<4}  {addr:<addr_width$}  {zone}{online:<6}  {status:<7}  {slots:>5}  {leads:>5}  {version}"
+            );
+            writeln!(out, "{}", line.trim_end())?;
+        }
+        Ok(())
+    }
+
+    /// Lists the slots with a property, and the metadata group if it has it.
+    fn show_groups(
+        &self,
+        title: &str,
+        matches: impl Fn(&Slot) -> bool,
+        out: &mut dyn Write,
+    ) -> io::Result<()> {
+        let slots: Vec<u16> =
+            self.slots.iter().filter(|slot| matches(slot)).map(|slot| slot.id).collect();
+        let names = [
+            self.metadata.as_ref().is_some_and(matches).then(|| "the metadata group".to_owned()),
+            (!slots.is_empty())
+                .then(|| format!("{}: {}", counted(slots.len(), "slot"), list(&slots))),
+        ];
+        let names: Vec<String> = names.into_iter().flatten().collect();
+        if names.is_empty() { Ok(()) } else { writeln!(out, "{title}: {}", names.join(" and ")) }
+    }
+
+    /// Risks that do not affect service now.
+    fn show_warnings(&self, out: &mut dyn Write) -> io::Result<()> {
+        for Node { id, resilience, .. } in &self.nodes {
+            for what in &resilience.volatile {
+                writeln!(
+                    out,
+                    "WARNING: node {id} keeps its {} outside every volume or in memory, and loses that when the container is recreated",
+                    what.escape_debug()
+                )?;
+            }
+        }
+        let unlabelled = self.nodes.iter().filter(|node| node.resilience.zone.is_none());
+        let unlabelled: Vec<u64> = unlabelled.map(|node| node.id).collect();
+        if self.has_zones() && !unlabelled.is_empty() {
+            let nodes = list(&unlabelled);
+            writeln!(
+                out,
+                "WARNING: rebalancing is paused until these nodes have cluster.zone: {nodes}"
+            )?;
+        }
+        if self.relabelling {
+            writeln!(out, "rebalancing is paused for 10 minutes after a zone has changed")?;
+        }
+        Ok(())
+    }
+}
+
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// The first few IDs.
+fn list(ids: &[impl ToString]) -> String {
+    let more = (ids.len() > LISTED_MAX).then(|| "…".to_owned());
+    ids.iter().take(LISTED_MAX).map(ToString::to_string).chain(more).collect::<Vec<_>>().join(", ")
 }

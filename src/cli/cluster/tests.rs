@@ -9,6 +9,8 @@ use std::{
 use super::*;
 use crate::config::tests::config;
 
+const STATUS: ClusterCommand = ClusterCommand::Status { json: false };
+
 /// Serves the given responses, one per connection. The thread returns the raw requests.
 fn mock_server(responses: Vec<(u16, String)>) -> (AdminClient, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -86,7 +88,7 @@ const LED: &str = r#"{"leader":1001,"term":1,"replicas":[1001,1002,1003]},
 
 #[test]
 fn status_prints_table_and_summary() {
-    let (out, outcome, requests) = run_command(&ClusterCommand::Status, [info(Some(3), LED)]);
+    let (out, outcome, requests) = run_command(&STATUS, [info(Some(3), LED)]);
     assert_eq!(outcome, Ok(()));
     assert_eq!(
         out,
@@ -109,7 +111,7 @@ NODE  ADDRESS         ONLINE  STATUS   SLOTS  LEADS  VERSION
 fn status_lists_peers_awaited_by_new_node() {
     let health = (500, r#"{"message":"no slots: waiting for node 2","status":"error"}"#.to_owned());
     let responses = [rejected("this node belongs to no cluster yet"), health];
-    let (_, outcome, requests) = run_command(&ClusterCommand::Status, responses);
+    let (_, outcome, requests) = run_command(&STATUS, responses);
     assert!(outcome.unwrap_err().ends_with("no cluster yet: no slots: waiting for node 2"));
     assert!(
         requests[1].starts_with("GET /health ") && !requests[1].contains("sec-ret"),
@@ -120,7 +122,7 @@ fn status_lists_peers_awaited_by_new_node() {
 #[test]
 fn empty_replica_counts_as_under_replicated() {
     let slots = r#"{"leader":1001,"replicas":[1001,1002,1003],"empty":[1002]}"#;
-    let (out, _, _) = run_command(&ClusterCommand::Status, [info(Some(3), slots)]);
+    let (out, _, _) = run_command(&STATUS, [info(Some(3), slots)]);
     assert!(out.contains("1 slots: 1 have a leader, 1 under-replicated"), "{out}");
 }
 
@@ -132,7 +134,7 @@ fn status_fails_on_leaderless_slot() {
             {"id":1004,"online":true,"status":3},{"id":1005,"status":9,"new":[]}],
         "slots":[{"replicas":[1001,1003]},{"id":1,"leader":1001,"replicas":[1001,1002],"learners":[1003]},
             {"id":2,"leader":1002,"replicas":[1002],"changing":true}],"unknown":1}"#;
-    let (out, outcome, _) = run_command(&ClusterCommand::Status, [(200, body.to_owned())]);
+    let (out, outcome, _) = run_command(&STATUS, [(200, body.to_owned())]);
     assert_eq!(outcome, Err("slots without a leader (1): 0".to_owned()));
     assert_eq!(
         out,
@@ -145,17 +147,83 @@ NODE  ADDRESS       ONLINE  STATUS   SLOTS  LEADS  VERSION
 1005  -             no      unknown      0      0
 
 3 slots: 2 have a leader, 2 under-replicated (fewer than 2 live replicas), 2 moving
+UNAVAILABLE: 1 slot: 0
 moving: slot 1, slot 2
 "
     );
     let slots: Vec<_> = (0..30).map(|id| format!(r#"{{"id":{id}}}"#)).collect();
-    let (out, outcome, _) = run_command(&ClusterCommand::Status, [info(Some(3), &slots.join(","))]);
+    let (out, outcome, _) = run_command(&STATUS, [info(Some(3), &slots.join(","))]);
     assert!(out.lines().nth(1).unwrap().contains(" ? "), "replica counts are unknown: {out}");
     let text = outcome.unwrap_err();
     assert!(
         text.starts_with("slots without a leader (30): 0, 1,") && text.ends_with("19, …"),
         "{text}"
     );
+}
+
+/// Four nodes, of which 4 has been replaced by the others. Node 3 has these further fields.
+fn healed(fields: &str) -> (u16, String) {
+    let member = r#""allowVote":true,"status":3"#;
+    let body = format!(
+        r#"{{"slotReplicaCount":3,"tolerates":{{"nodes":1,"zones":1}},"nodes":[
+        {{"id":1,"online":true,"zone":"east",{member}}},{{"id":2,"online":true,"zone":"north-1",{member}}},
+        {{"id":3,"online":true,{fields},{member}}},
+        {{"id":4,"zone":"east","healing":{{"state":"rebuilt","message":"dead"}},{member}}}],
+        "slots":[{{"leader":1,"replicas":[1,2,3]}}]}}"#
+    );
+    (200, body)
+}
+
+#[test]
+fn status_reports_zones_healing_and_volatile_storage() {
+    let (out, outcome, _) = run_command(&STATUS, [healed(r#""volatile":["data"]"#)]);
+    assert_eq!(outcome, Ok(()));
+    assert_eq!(
+        out,
+        "\
+NODE  ADDRESS  ZONE     ONLINE  STATUS   SLOTS  LEADS  VERSION
+1     -        east     yes     joined       1      1
+2     -        north-1  yes     joined       1      0
+3     -        -        yes     joined       1      0
+4     -        east     no      joined       0      0
+
+1 slots: 1 have a leader, 0 under-replicated (fewer than 3 live replicas), 0 moving
+further failures tolerated: 1 node or 1 zone
+node 4: dead
+if node 4 will not return, run `jindou cluster remove 4`
+WARNING: node 3 keeps its data outside every volume or in memory, and loses that when the container is recreated
+WARNING: rebalancing is paused until these nodes have cluster.zone: 3
+"
+    );
+}
+
+#[test]
+fn rebuilt_node_does_not_block_a_restart() {
+    let wait = ClusterCommand::Wait { stable: Duration::ZERO, timeout: Duration::ZERO };
+    assert_eq!(run_command(&wait, [healed(r#""zone":"west""#)]).1, Ok(()));
+}
+
+#[test]
+fn status_fails_if_a_node_keeps_failing_its_probes() {
+    let (failing, passing) = (healed(r#""unserved":2"#), healed(r#""unserved":0"#));
+    assert_eq!(run_command(&STATUS, [failing.clone(), passing]).1, Ok(()));
+    let (out, outcome, _) = run_command(&ClusterCommand::Status { json: true }, vec![failing; 6]);
+    let problem = "node 3 cannot use 2 Raft groups; see its /readyz";
+    assert_eq!(outcome, Err(problem.to_owned()));
+    let json: serde_json::Value = serde_json::from_str(&out).unwrap();
+    assert_eq!((&json["problem"], &json["tolerates"]["zones"]), (&problem.into(), &1.into()));
+}
+
+#[test]
+fn status_distinguishes_slots_without_a_reachable_replica() {
+    let body = r#"{"slotReplicaCount":2,"missing":"no quorum","metadata":{"id":65535,"replicas":[1,2,3]},
+        "nodes":[{"id":1,"online":true},{"id":2},{"id":3}],"slots":[{"replicas":[1,2]},{"id":1}]}"#;
+    let (out, outcome, _) = run_command(&STATUS, [(200, body.to_owned())]);
+    assert_eq!(outcome, Err("no quorum".to_owned()));
+    let counts = out.lines().skip(1).take(3).map(|row| row.split_whitespace().nth(4).unwrap());
+    assert_eq!(counts.collect::<Vec<_>>(), ["1", "1+", "0+"]);
+    let lists = "UNAVAILABLE: the metadata group and 2 slots: 0, 1\nREPLICAS UNKNOWN: 1 slot: 1\n";
+    assert!(out.ends_with(lists), "{out}");
 }
 
 #[test]
@@ -257,14 +325,16 @@ fn drain_and_status_consider_the_metadata_group() {
     let (out, outcome, _) = run_command(&ClusterCommand::Drain { node: 1002 }, responses);
     assert_eq!(out, "waiting for another node to lead the metadata group\n");
     assert!(outcome.unwrap_err().ends_with("the metadata group would lose its quorum"));
-    let (_, outcome, _) =
-        run_command(&ClusterCommand::Status, [with_metadata(r#""leader":1001,"stalled":true"#)]);
+    let (_, outcome, _) = run_command(&STATUS, [with_metadata(r#""leader":1001,"stalled":true"#)]);
     assert_eq!(outcome.unwrap_err(), "the metadata group is unavailable");
 }
 
 #[test]
 fn wait_returns_only_with_full_redundancy() {
-    let wait = |timeout| ClusterCommand::Wait { stable: 0, timeout };
+    let wait = |seconds| ClusterCommand::Wait {
+        stable: Duration::ZERO,
+        timeout: Duration::from_secs(seconds),
+    };
     let lagging = || with_metadata(r#""leader":1001,"lagging":[1003]"#);
     let responses = [
         rejected("starting"),
@@ -285,9 +355,10 @@ fn wait_returns_only_with_full_redundancy() {
 fn no_other_node_may_stop_while_one_is_at_its_disk_reserve() {
     let (status, body) = with_metadata(r#""leader":1001"#);
     let low = || (status, body.replacen(r#""online""#, r#""diskLow":true,"online""#, 1));
-    let (_, outcome, _) = run_command(&ClusterCommand::Wait { stable: 0, timeout: 0 }, [low()]);
+    let wait = ClusterCommand::Wait { stable: Duration::ZERO, timeout: Duration::ZERO };
+    let (_, outcome, _) = run_command(&wait, [low()]);
     assert_eq!(outcome.unwrap_err(), "timed out: node 1001 has reached its disk reserve");
-    assert!(run_command(&ClusterCommand::Status, [low()]).1.unwrap_err().contains("disk reserve"));
+    assert!(run_command(&STATUS, [low()]).1.unwrap_err().contains("disk reserve"));
     let (_, outcome, _) = run_command(&ClusterCommand::Drain { node: 1002 }, [ok(), low()]);
     assert!(outcome.unwrap_err().contains("do not stop it"));
 }
@@ -351,14 +422,14 @@ fn error_responses_are_explained() {
         (200, "{}", "no nodes or no slots"),
         (200, r#"{"nodes":[{"id":1}]}"#, "no nodes or no slots"),
     ] {
-        let (out, outcome, _) = run_command(&ClusterCommand::Status, [(status, body.to_owned())]);
+        let (out, outcome, _) = run_command(&STATUS, [(status, body.to_owned())]);
         let text = outcome.unwrap_err();
         assert!(text.contains(expected), "{status}: {text}");
         assert_eq!(out, "");
     }
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let server = AdminClient { url: format!("127.0.0.1:{port}"), token: None };
-    let outcome = server.execute(&ClusterCommand::Status, &mut Vec::new(), Duration::ZERO);
+    let outcome = server.execute(&STATUS, &mut Vec::new(), Duration::ZERO);
     let text = format!("{:#}", outcome.unwrap_err());
     assert!(text.contains("--server") && text.contains("refused"), "{text}");
 }
@@ -411,6 +482,6 @@ fn status_shows_version_of_single_node() {
     let info = r#"{"nodes":[{"id":1,"online":true}],"slots":[{"leader":1,"replicas":[1]}]}"#;
     let varz = r#"{"version":"0.3.0","commit":"abc1234"}"#;
     let responses = [info, varz].map(|body| (200, body.to_owned()));
-    let (out, _, _) = run_command(&ClusterCommand::Status, responses);
+    let (out, _, _) = run_command(&STATUS, responses);
     assert!(out.contains("  0.3.0 (abc1234)\n"), "{out}");
 }

@@ -3,17 +3,17 @@
 use std::{rc::Rc, time::Duration};
 
 use jindou_api::{
-    ClusterChange, ClusterView, NodeStatus, NodeView, RaftGroupView, Recovery, ReplicaRole,
-    ReplicaView, next_leader,
+    ClusterChange, ClusterView, NodeStatus, NodeView, RaftGroupView, Recovery, RecoveryOptions,
+    ReplicaRole, ReplicaView, next_leader,
 };
 use jindou_cluster::control::{
     Control,
-    message::{ControlRequest, ControlResponse, GroupReport, NodeChange},
+    message::{ControlRequest, ControlResponse, GroupReport, NodeChange, RecoveryRequest},
     metadata::{MemberStatus, Metadata},
 };
 use jindou_core::{
     effect::RemoteTarget,
-    model::id::{NodeId, RaftGroupId, ShardId},
+    model::id::{NodeId, RaftGroupId},
     shard::METADATA_GROUP,
 };
 
@@ -79,20 +79,22 @@ impl ClusterAdmin {
         }
         let metadata_group = observed.leader_reports.get(&METADATA_GROUP);
         let raft_group_view = |raft_group: u16| {
-            let led =
-                observed.leader_reports.get(&RaftGroupId(raft_group)).cloned().unwrap_or_default();
-            let is_empty = |voter: &NodeId| observed.is_non_voting(RaftGroupId(raft_group), *voter);
+            let id = RaftGroupId(raft_group);
+            // Without a leader, the surviving replicas still know the members.
+            let known = observed.report(id).cloned().unwrap_or_default();
+            let led = observed.leader_reports.get(&id);
+            let is_empty = |voter: &NodeId| observed.is_non_voting(id, *voter);
             RaftGroupView {
-                id: RaftGroupId(raft_group),
-                leader: led.leader.map(NodeId),
-                term: led.term,
-                voters: ids(&led.voters),
-                learners: ids(&led.learners),
-                empty: ids(&led.voters).into_iter().filter(is_empty).collect(),
-                last: led.last,
-                changing: led.changing,
-                lagging: ids(&led.lagging),
-                is_stalled: led.stalled,
+                id,
+                leader: led.and_then(|led| led.leader).map(NodeId),
+                term: known.term,
+                voters: ids(&known.voters),
+                learners: ids(&known.learners),
+                empty: ids(&known.voters).into_iter().filter(is_empty).collect(),
+                last: known.last,
+                changing: led.is_some_and(|led| led.changing),
+                lagging: led.map(|led| ids(&led.lagging)).unwrap_or_default(),
+                is_stalled: led.is_some_and(|led| led.stalled),
             }
         };
         let raft_groups: Vec<RaftGroupView> =
@@ -142,8 +144,9 @@ impl ClusterAdmin {
             nodes,
             raft_groups,
             metadata: raft_group_view(METADATA_GROUP.0),
+            resilience: self.assess(&observed),
             disk_low: self.host.health.disk_space.low_nodes(),
-            missing: self.control.quorum_loss().await,
+            missing: self.control.quorum_loss(&observed),
         })
     }
 
@@ -200,20 +203,26 @@ impl ClusterAdmin {
         outcome(self.control.handle(ControlRequest::Node { node: node.0, change, hops: 0 }).await)
     }
 
-    /// Turns this node into a single-node cluster. Runs on the first shard.
-    pub(in crate::node) async fn recover(&self) -> Result<Recovery, AdminError> {
-        let (own, first) = (self.control.settings().node, RemoteTarget::Shard(ShardId(0)));
+    /// Plans or executes a forced recovery.
+    pub(in crate::node) async fn recover(
+        &self,
+        options: RecoveryOptions,
+    ) -> Result<Recovery, String> {
+        let RecoveryOptions { dry_run, plan, accept_data_loss } = options;
+        let plan =
+            self.control.recover(RecoveryRequest { dry_run, plan, accept_data_loss }).await?;
         let raft_groups =
             |raft_groups: Vec<u16>| raft_groups.into_iter().map(RaftGroupId).collect();
-        match self.control.request_node(own, first, ControlRequest::Recover, CHANGE_TIMEOUT).await {
-            ControlResponse::Recovered(recovery) => Ok(Recovery {
-                retained: raft_groups(recovery.kept),
-                incomplete: raft_groups(recovery.doubtful),
-                lost: raft_groups(recovery.lost),
-            }),
-            ControlResponse::Failed { reason, .. } => Err(AdminError::Rejected(reason)),
-            _ => Err(AdminError::UnexpectedResponse("the first shard")),
-        }
+        let source = |(raft_group, node)| (RaftGroupId(raft_group), NodeId(node));
+        Ok(Recovery {
+            id: plan.id,
+            survivors: ids(&plan.survivors),
+            lost_nodes: ids(&plan.lost_nodes),
+            sources: plan.sources.into_iter().map(source).collect(),
+            retained: raft_groups(plan.kept),
+            incomplete: raft_groups(plan.doubtful),
+            lost: raft_groups(plan.lost),
+        })
     }
 
     async fn find_leader(

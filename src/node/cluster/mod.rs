@@ -20,6 +20,7 @@ mod peer_admission;
 mod peer_secret;
 mod raft_log;
 mod reports;
+mod resilience;
 mod secrets;
 mod settings;
 

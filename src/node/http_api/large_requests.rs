@@ -20,7 +20,7 @@ use jindou_api::{
     Api, ApiSettings, AuthorizedRequest, ClusterChange, ClusterStats, ClusterView, Health,
     HttpResponse, InstallStep, IoStats, LogPage, LogQuery, Node, PluginHttpRequest,
     PluginHttpResult, PluginReply, PluginRequest, ProcessStats, PrometheusQuery, Recovery,
-    ReplicaView, Secret, Series, Verification, Warning,
+    RecoveryOptions, ReplicaView, Secret, Series, Verification, Warning,
 };
 use jindou_cluster::{AsyncRuntime as _, Runtime, control::ControlShared};
 use jindou_core::{
@@ -312,6 +312,10 @@ impl Node for WorkerNode {
         Box::pin(self.shard.try_run(async |node| node.cluster_stats().await))
     }
 
+    fn resilience(&self) -> BorrowedFuture<'_, Option<jindou_api::Resilience>> {
+        Box::pin(async { self.shard.run(async |node| node.resilience().await).await.flatten() })
+    }
+
     fn cluster(&self) -> BorrowedFuture<'_, Result<ClusterView, String>> {
         Box::pin(self.shard.try_run(async |node| node.cluster().await))
     }
@@ -327,8 +331,8 @@ impl Node for WorkerNode {
         Box::pin(self.shard.try_run(async move |node| node.change_cluster(change).await))
     }
 
-    fn recover(&self) -> BorrowedFuture<'_, Result<Recovery, String>> {
-        Box::pin(self.shard.try_run(async |node| node.recover().await))
+    fn recover(&self, options: RecoveryOptions) -> BorrowedFuture<'_, Result<Recovery, String>> {
+        Box::pin(self.shard.try_run(async move |node| node.recover(options).await))
     }
 
     fn verify(

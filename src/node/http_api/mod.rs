@@ -20,7 +20,8 @@ use http::StatusCode;
 use jindou_api::{
     Api, ClusterChange, ClusterStats, ClusterView, Health, Histogram, InstallStep, IoStats,
     LogPage, LogQuery, Node, PluginHttpRequest, PluginHttpResult, PluginReply, PluginRequest,
-    ProcessStats, PrometheusQuery, Recovery, ReplicaView, Secret, Series, Verification, Warning,
+    ProcessStats, PrometheusQuery, Recovery, RecoveryOptions, ReplicaView, Secret, Series,
+    Verification, Warning,
 };
 use jindou_cluster::{AsyncRuntime as _, Runtime};
 use jindou_core::{
@@ -149,6 +150,11 @@ impl Node for ShardNode {
         })
     }
 
+    fn resilience(&self) -> LocalBoxFuture<Option<jindou_api::Resilience>> {
+        let admin = self.admin.clone();
+        Box::pin(async move { admin.resilience().await })
+    }
+
     fn cluster(&self) -> LocalBoxFuture<Result<ClusterView, String>> {
         let admin = self.admin.clone();
         Box::pin(async move { Ok(admin.view().await?) })
@@ -167,9 +173,9 @@ impl Node for ShardNode {
         Box::pin(async move { Ok(admin.change(change).await?) })
     }
 
-    fn recover(&self) -> LocalBoxFuture<Result<Recovery, String>> {
+    fn recover(&self, options: RecoveryOptions) -> LocalBoxFuture<Result<Recovery, String>> {
         let admin = self.admin.clone();
-        Box::pin(async move { Ok(admin.recover().await?) })
+        Box::pin(async move { admin.recover(options).await })
     }
 
     fn verify(
@@ -332,7 +338,22 @@ pub(super) struct Service {
     pub(super) listener: HttpListener,
 }
 
+/// The probes and administration on the API port, by the first segment of the path.
+const ESSENTIAL_PATHS: &[&str] = &[
+    "backup", "cluster", "conn", "connz", "debug", "health", "healthz", "manager", "readyz", "varz",
+];
+
 impl HttpService for Service {
+    fn is_essential(&self, path: &str) -> bool {
+        match self.listener {
+            HttpListener::Api => {
+                path.split('/').nth(1).is_some_and(|first| ESSENTIAL_PATHS.contains(&first))
+            }
+            HttpListener::Manager | HttpListener::Metrics => true,
+            HttpListener::Demo => false,
+        }
+    }
+
     fn call(&self, request: HttpRequest) -> LocalBoxFuture<HttpResponse> {
         let (api, large, listener) = (self.api.clone(), self.large.clone(), self.listener);
         Box::pin(async move {

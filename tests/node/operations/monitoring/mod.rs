@@ -17,6 +17,7 @@ use serde_json::Value;
 use self::prometheus::Prometheus;
 
 const RULES: &str = "deploy/monitoring/alerts.yml";
+const CHART_RULES: &str = "deploy/helm/jindou/files/alerts.yml";
 const RULE_TESTS: &str = "deploy/monitoring/alerts.test.yml";
 const RUNBOOK: &str = "docs/operate/troubleshooting.md";
 
@@ -42,6 +43,16 @@ fn every_alert_has_a_test_and_a_troubleshooting_entry() {
     let section = runbook.split("\n## ").find(|text| text.starts_with("By alert")).unwrap();
     let entries: Vec<_> = section.lines().filter_map(|line| line.strip_prefix("### ")).collect();
     assert_eq!(entries, names);
+}
+
+/// A chart cannot read files outside its directory, and a symbolic link breaks when it is copied.
+#[test]
+fn chart_has_the_current_rules() {
+    if std::env::var("JINDOU_GENERATE").is_ok_and(|value| value == "1") {
+        fs::write(repository(CHART_RULES), read(RULES)).unwrap();
+    }
+    let is_current = read(CHART_RULES) == read(RULES);
+    assert!(is_current, "{CHART_RULES} is stale; rerun with JINDOU_GENERATE=1");
 }
 
 #[test]
@@ -72,32 +83,35 @@ fn dashboard_and_alerts_work_on_a_scraped_cluster() {
     sender.deliver(&Channel::person("recipient"), "1", b"hello");
     recipient.receive();
 
+    prometheus.wait_for("min(jindou_tolerated_zone_failures) == 1");
     check_dashboard(&prometheus);
     check_rules(&prometheus);
 
     cluster.node_mut(2).kill();
     let instance = cluster.node(2).manager();
     prometheus.wait_for(&format!(r#"ALERTS{{alertname="NodeDown",instance="{instance}"}}"#));
-    prometheus.wait_for(r#"ALERTS{alertname="NodeNotReached",node="1003"}"#);
+    prometheus.wait_for(r#"ALERTS{alertname="NodeNotReached",exported_node="1003"}"#);
+    prometheus.wait_for(r#"ALERTS{alertname="FaultToleranceReduced"}"#);
     // Its files are deleted with the cluster's.
     drop(prometheus);
 }
 
-/// Three nodes with a certificate and scheduled backups, so that every panel has data.
+/// Three nodes with zones, a certificate and scheduled backups, so that every panel has data.
 fn prepare_nodes(dir: &Path) -> Vec<Node> {
     let path = |name: &str| dir.join(name).to_str().unwrap().to_owned();
     let issued = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     fs::write(path("node.crt"), issued.cert.pem()).unwrap();
     fs::write(path("node.key"), issued.signing_key.serialize_pem()).unwrap();
-    let prepare = |_| {
+    let prepare = |zone| {
         let mut node = Node::prepare(&[]);
+        node.set("WK_CLUSTER_ZONE", zone);
         node.set("WK_WSSADDR", &format!("wss://{}", node.wss()));
         node.set("WK_WSSCONFIG_CERTFILE", &path("node.crt"));
         node.set("WK_WSSCONFIG_KEYFILE", &path("node.key"));
         node.set("WK_BACKUP_DESTINATION", &path("backups"));
         node
     };
-    (0..3).map(prepare).collect()
+    ["a", "b", "c"].into_iter().map(prepare).collect()
 }
 
 /// Every variable has values, and every query returns a number with the labels of its legend.

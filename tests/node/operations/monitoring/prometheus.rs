@@ -24,10 +24,12 @@ impl Prometheus {
     pub fn start(nodes: &[Node]) -> Self {
         let (dir, ports) = (nodes[0].dir().join("prometheus"), Ports::reserve());
         let targets: Vec<String> = nodes.iter().map(Node::manager).collect();
+        // Kubernetes deployments often add this label, which collides with that of the peer metrics.
+        let targets = json!({"targets": targets, "labels": {"node": "host"}});
         let config = json!({
             "global": {"scrape_interval": "2s", "evaluation_interval": "1s"},
             "rule_files": [repository(super::RULES)],
-            "scrape_configs": [{"job_name": "jindou", "static_configs": [{"targets": targets}]}],
+            "scrape_configs": [{"job_name": "jindou", "static_configs": [targets]}],
         });
         fs::create_dir(&dir).unwrap();
         fs::write(dir.join("config.yml"), config.to_string()).unwrap();

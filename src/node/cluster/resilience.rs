@@ -1,0 +1,68 @@
+//! Assesses the cluster's fault tolerance and healing for the API.
+
+use jindou_api::{Healing, NodeResilience, Resilience, Tolerance};
+use jindou_cluster::{
+    METADATA_GROUP,
+    control::{self, ClusterView, HealingState, metadata::Metadata},
+};
+use jindou_core::model::id::{NodeId, RaftGroupId};
+
+use super::ClusterAdmin;
+
+impl ClusterAdmin {
+    /// Queries each node once. `None` until this node belongs to a cluster.
+    pub(in crate::node) async fn resilience(&self) -> Option<Resilience> {
+        let observed = self.control.observe_cluster().await;
+        Some(self.assess(&observed)).filter(|resilience| resilience.cluster_id != 0)
+    }
+
+    pub(super) fn assess(&self, observed: &ClusterView) -> Resilience {
+        let group_count = self.control.settings().group_count;
+        let healing = self.control.healing(observed);
+        let describe = |metadata: &Metadata, id: NodeId| {
+            let report = observed.nodes.get(&id);
+            let vitals = report.and_then(|report| report.vitals.as_ref());
+            let served = report.and_then(|report| report.served).map_or(u64::MAX, u64::from);
+            let is_dead = metadata.outages.get(&id).is_some_and(|outage| outage.is_dead);
+            let replicas = || replica_count(observed, group_count, id);
+            NodeResilience {
+                zone: metadata.zones.get(&id).cloned(),
+                volatile: vitals.map(|vitals| vitals.volatile.clone()).unwrap_or_default(),
+                unserved: (u64::from(group_count) + 1).saturating_sub(served),
+                healing: healing.get(&id).map(|state| healing_view(state, is_dead, replicas())),
+            }
+        };
+        self.control.metadata().read(|metadata| Resilience {
+            cluster_id: metadata.cluster_id,
+            tolerates: observed
+                .tolerance(&metadata.zones, group_count)
+                .map(|tolerance| Tolerance { nodes: tolerance.nodes, zones: tolerance.zones }),
+            is_relabelling: metadata.relabelled_at.is_some(),
+            nodes: metadata.nodes.keys().map(|id| (*id, describe(metadata, *id))).collect(),
+        })
+    }
+}
+
+/// The number of Raft groups in which a node is known to be a voter.
+fn replica_count(observed: &ClusterView, group_count: u16, node: NodeId) -> u64 {
+    let raft_groups = (0..group_count).map(RaftGroupId).chain([METADATA_GROUP]);
+    let reports = raft_groups.filter_map(|raft_group| observed.report(raft_group));
+    reports.map(|report| u64::from(report.voters.contains(&node.0))).sum()
+}
+
+fn healing_view(healing: &control::Healing, was_declared_dead: bool, replicas: u64) -> Healing {
+    let (seconds, reason) = match healing.state {
+        HealingState::Waiting { seconds_left } => (seconds_left, ""),
+        HealingState::Blocked(blocker) => (0, blocker.name()),
+        HealingState::Rebuilding { .. } | HealingState::Rebuilt | HealingState::Returned => (0, ""),
+    };
+    Healing {
+        state: healing.state.name().to_owned(),
+        since: healing.offline_since,
+        dead: was_declared_dead && healing.state != HealingState::Returned,
+        seconds,
+        replicas,
+        reason: reason.to_owned(),
+        message: healing.state.to_string(),
+    }
+}
