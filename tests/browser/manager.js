@@ -360,6 +360,7 @@ async function main(browser, people) {
   }
   say('held: every page on a phone');
   await monitoring.errorsAreTranslated(page, phone.page);
+  await monitoring.partialResults(page);
   await monitoring.settingsAndBackups(page);
   await monitoring.longIds(page, post);
   await erasureFinishes(page);

@@ -49,6 +49,28 @@ async function errorsAreTranslated(english, chinese) {
   say('held: errors appear in the language of the page');
 }
 
+/** Changes some responses, as a loss of quorum or a hung node would. */
+async function partialResults(page) {
+  const unknown = 'Unknown: the data is not fully available.';
+  await page.route('**/manager/overview', async (route) => {
+    await route.fulfill({ json: { ...await (await route.fetch()).json(), changes: null } });
+  });
+  await page.goto(`${manager}/web/`);
+  await page.getByText(/^Further node failures tolerated: \d/).waitFor();
+  await page.locator('section.block', { hasText: 'Recent admin actions' }).getByText(unknown).waitFor();
+  await page.route('**/cluster/audit*', (route) => route.fulfill({ status: 400, json: { msg: 'timed out' } }));
+  await open(page, 'Audit log');
+  await page.getByRole('region', { name: 'Audit log' }).getByText(unknown).waitFor();
+  const connections = [{ id: 1, uid: 'prompt', ip: '127.0.0.1', port: 1, uptime: '1s', idle: '1s', device: 'APP' }];
+  await page.route('**/connz*', async (route) => {
+    if (!route.request().url().includes(`node_id=${dying}`)) await route.fulfill({ json: { connections, total: 1 } });
+  });
+  await open(page, 'Connections');
+  await page.getByRole('link', { name: 'prompt' }).first().waitFor();
+  await page.unrouteAll({ behavior: 'ignoreErrors' });
+  say('held: missing data is unknown instead of empty, and a hung node delays no other');
+}
+
 async function deadNode(page) {
   const [response] = await Promise.all([page.waitForResponse(/\/manager\/samples.*threads/), open(page, 'Machines')]);
   assert.ok((await response.json()).errors.some(({ node_id }) => node_id === dying));
@@ -59,4 +81,4 @@ async function deadNode(page) {
   say('held: a dead node raises an alarm and stays in the charts');
 }
 
-module.exports = { deadNode, errorsAreTranslated, longIds, settingsAndBackups };
+module.exports = { deadNode, errorsAreTranslated, longIds, partialResults, settingsAndBackups };

@@ -18,7 +18,7 @@ const STEPS: usize = 13;
 /// Steps of `room.js`.
 const ROOM_STEPS: usize = 8;
 /// Steps of `manager.js`.
-const MANAGER_STEPS: usize = 20;
+const MANAGER_STEPS: usize = 21;
 /// Steps of `plugins.js`.
 const PLUGIN_STEPS: usize = 6;
 /// The scripts and their package files.

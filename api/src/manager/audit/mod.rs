@@ -259,27 +259,35 @@ impl ApiState {
         }
     }
 
-    /// The newest entries of operators, optionally before a given ID, and whether more exist.
-    pub(crate) async fn audit_entries(
+    /// The newest entries of operators; `None` if they cannot be read by the deadline.
+    pub(crate) async fn recent_actions(
         &self,
-        before: Option<u64>,
         limit: usize,
-    ) -> Result<(Vec<EntryJson>, bool), ApiError> {
-        Ok(page(self.audit_list(Source::Operator).await?, before, limit))
+        deadline_ms: u64,
+    ) -> Option<Vec<EntryJson>> {
+        let (source, group) = (Source::Operator, Target::RaftGroup(METADATA_GROUP));
+        let reply = self.node.request_until(deadline_ms, group, list_request(source)).await;
+        Some(page(decode_list(source, &reply).ok()?, None, limit).0)
     }
 
     async fn audit_list(&self, source: Source) -> Result<Entries, ApiError> {
-        let request = Request::ReadClusterKeys { prefix: source.key_prefix().to_owned() };
-        let reply = self.node.request(Target::RaftGroup(METADATA_GROUP), request).await;
-        let Reply::ClusterKeys(retained) = reply else {
-            return Err(ApiError::from_reply(&reply, ""));
-        };
-        let entries = retained.iter().filter_map(|(_, value)| decode_entry(value));
-        let mut entries: Entries =
-            entries.map(|(number, entry)| (source.id(number), entry)).collect();
-        entries.sort_by_key(|(id, _)| std::cmp::Reverse(*id));
-        Ok(entries)
+        let group = Target::RaftGroup(METADATA_GROUP);
+        decode_list(source, &self.node.request(group, list_request(source)).await)
     }
+}
+
+fn list_request(source: Source) -> Request {
+    Request::ReadClusterKeys { prefix: source.key_prefix().to_owned() }
+}
+
+fn decode_list(source: Source, reply: &Reply) -> Result<Entries, ApiError> {
+    let Reply::ClusterKeys(retained) = reply else {
+        return Err(ApiError::from_reply(reply, ""));
+    };
+    let entries = retained.iter().filter_map(|(_, value)| decode_entry(value));
+    let mut entries: Entries = entries.map(|(number, entry)| (source.id(number), entry)).collect();
+    entries.sort_by_key(|(id, _)| std::cmp::Reverse(*id));
+    Ok(entries)
 }
 
 /// Entries with their IDs, newest first.

@@ -9,12 +9,17 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use futures::future::join;
+use futures::future::join3;
+use jindou_core::model::id::NodeId;
 use serde::Serialize;
 
 use self::status::{Disk, HotChannel, Throttled};
 use crate::{
-    cluster::peer_query::{NodeError, PeerQuery},
+    cluster::{
+        peer_query::{NodeError, PeerQuery},
+        resilience::{NodeResilience, Resilience, Tolerance},
+    },
+    json::is_zero,
     manager::{
         alarms::{self, AlarmJson},
         audit::EntryJson,
@@ -33,20 +38,26 @@ const FAILURES_MAX: usize = 20;
 const HOT_MAX: usize = 10;
 const THROTTLED_MAX: usize = 10;
 const CHANGES_MAX: usize = 5;
+/// The overview matters most when there is no quorum, so it waits only briefly for the audit log.
+const CHANGES_TIMEOUT_MS: u64 = 500;
 
 #[derive(Serialize)]
 struct OverviewJson<'a> {
     time: i64,
     version: String,
     slots: SlotsJson,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tolerates: Option<Tolerance>,
+    #[serde(skip_serializing_if = "is_zero")]
+    relabelling: bool,
     nodes: Vec<NodeJson>,
     alarms: Vec<AlarmJson>,
     advice: Vec<AdviceJson>,
     failures: Vec<WarningJson>,
     hot: Vec<HotChannel>,
     throttled: Vec<&'a Throttled>,
-    /// Recent admin actions; empty if the metadata group is unavailable.
-    changes: Vec<EntryJson>,
+    /// Recent admin actions; `None` if the metadata group did not respond.
+    changes: Option<Vec<EntryJson>>,
     errors: Vec<NodeError>,
 }
 
@@ -72,6 +83,8 @@ struct NodeJson {
     #[serde(flatten)]
     own: Option<SelfReportJson>,
     stop: StopJson,
+    #[serde(flatten)]
+    resilience: NodeResilience,
 }
 
 #[derive(Serialize)]
@@ -119,7 +132,10 @@ type Statuses = BTreeMap<u64, StatusReport>;
 /// GET /manager/overview.
 pub(crate) async fn overview(api: &ApiState) -> ApiResult {
     let statuses = api.query_nodes(PeerQuery::Status, api.local_status(), None);
-    let ((responses, errors), changes) = join(statuses, api.audit_entries(None, CHANGES_MAX)).await;
+    let changes = api.recent_actions(CHANGES_MAX, api.node.now().mono_ms + CHANGES_TIMEOUT_MS);
+    let ((responses, errors), changes, resilience) =
+        join3(statuses, changes, api.node.resilience()).await;
+    let resilience = resilience.unwrap_or_default();
     let all: Statuses = responses.into_iter().map(|(node, status)| (node.0, status)).collect();
     let unreported = unreported::status(api, &all).await;
     let leaders: Vec<&StatusReport> = all.values().chain(&unreported).collect();
@@ -132,24 +148,31 @@ pub(crate) async fn overview(api: &ApiState) -> ApiResult {
         replicated: led.min(count).saturating_sub(sum(|status| status.short)),
         moving: sum(|status| status.moving),
     };
-    let nodes = nodes(&all, &leaders, &slots);
+    let nodes = nodes(&all, &leaders, &slots, &resilience);
     Ok(json_response(&OverviewJson {
         time: api.node.now().unix_ms,
         version: api.settings.version.to_string(),
         slots,
+        tolerates: resilience.tolerates,
+        relabelling: resilience.is_relabelling,
         nodes,
         alarms: merged_alarms(api, &all),
         advice: advice(&all, api.node.layout().group_count),
         failures: failures(&all),
         hot: hot(&all),
         throttled: throttled(&all),
-        changes: changes.map(|(actions, _)| actions).unwrap_or_default(),
+        changes,
         errors,
     }))
 }
 
 /// Every node that appears in any report.
-fn nodes(all: &Statuses, leaders: &[&StatusReport], slots: &SlotsJson) -> Vec<NodeJson> {
+fn nodes(
+    all: &Statuses,
+    leaders: &[&StatusReport],
+    slots: &SlotsJson,
+    cluster: &Resilience,
+) -> Vec<NodeJson> {
     let mut nodes: BTreeMap<u64, NodeJson> = BTreeMap::new();
     for peer in all.values().flat_map(|status| &status.peers) {
         let node = nodes.entry(peer.id).or_default();
@@ -170,6 +193,7 @@ fn nodes(all: &Statuses, leaders: &[&StatusReport], slots: &SlotsJson) -> Vec<No
         nodes.iter().filter(|(_, n)| n.lag_entries > BEHIND_ENTRIES).map(|(id, _)| *id).collect();
     for (id, node) in &mut nodes {
         node.id = id.to_string();
+        node.resilience = cluster.node(NodeId(*id));
         if !node.online {
             node.since = offline_since(all, *id);
         }

@@ -7,7 +7,7 @@
 
 use jindou_core::{
     model::id::{ChannelId, NodeId, RaftGroupId},
-    request::{Reply, Request},
+    request::{Failure, Reply, Request},
 };
 use serde_json::{Value, json};
 
@@ -88,6 +88,16 @@ fn overview_aggregates_responding_nodes() {
         json!({"channel_id": "g", "channel_type": 2, "messages_per_s": 5.0, "node_id": "1001"});
     assert_eq!(response["hot"][0], hot);
     assert_eq!(response["errors"][0]["node_id"], "1003");
+}
+
+#[test]
+fn unavailable_audit_log_is_not_reported_as_empty() {
+    assert_eq!(overview(&fixture(|_| ()))["changes"], json!([]));
+    let no_quorum = Fixture::configured(
+        |_, _| Reply::Failed(Failure::Timeout),
+        |node, _| node.scripts_audit_log = true,
+    );
+    assert_eq!(overview(&no_quorum)["changes"], json!(null));
 }
 
 #[test]

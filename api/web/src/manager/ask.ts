@@ -87,6 +87,9 @@ export function useAsk<T>(path: string | null, everyMs = 0): Asked<T> {
   return state.path === path ? state : { data: fromBefore, problem: undefined, isBusy: true };
 }
 
+/** Whether a request failed, or its response lacks some nodes or slots. */
+export const isPartial = (problem: Problem | undefined, errors?: unknown[]): boolean => !!problem || !!errors?.length;
+
 export type Paged<Row> = {
   rows: Row[];
   /** There are more. */

@@ -34,7 +34,13 @@ type Own = {
   cpu_percent: number | null;
 };
 
+export type Healing = { state: string; since: number; replicas: number; seconds?: number; reason?: string };
+export type Tolerance = { nodes: number; zones?: number };
+
 export type NodeRow = Partial<Own> & {
+  zone?: string;
+  volatile?: string[];
+  healing?: Healing;
   id: string;
   addr: string;
   online: boolean;
@@ -60,7 +66,11 @@ export type Overview = {
   throttled?: Throttled[];
   alarms?: Alarm[];
   advice?: Advice[];
-  changes: AuditRow[];
+  /** Absent without a quorum. */
+  tolerates?: Tolerance;
+  relabelling?: boolean;
+  /** Null while the audit log is unavailable. */
+  changes: AuditRow[] | null;
   errors: unknown[];
 };
 
@@ -116,7 +126,7 @@ async function gather(signal: AbortSignal): Promise<Overview> {
     replicated: slots.filter((slot) => slot.replicas.every(isOnline)).length,
     moving: slots.filter((slot) => slot.status === 2).length,
   };
-  return { time: Date.now(), version: '', slots: count, nodes: rows, failures: [], hot: [], changes: [], errors };
+  return { time: Date.now(), version: '', slots: count, nodes: rows, failures: [], hot: [], changes: null, errors };
 }
 
 /** The overview, and whether the node is too old to give all of it. */

@@ -2,7 +2,7 @@
 
 import { useMemo } from 'preact/hooks';
 import { withQuery } from '../api';
-import { usePages } from '../ask';
+import { isPartial, usePages } from '../ask';
 import { fullMoment, moment } from '../format';
 import { param } from '../router';
 import { actName, type AuditRow, objectOf, Outcome } from '../ui/audit';
@@ -34,7 +34,7 @@ export function AuditPage() {
     <Page title={t('Audit log')} note={t('Admin actions on all nodes.')} filters={filters}>
       <Trouble problem={pages.problem} />
       <Gaps errors={pages.errors} />
-      <Table label={t('Audit log')} columns={shown} rows={pages.rows} keyOf={keyOf} scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={t('No admin actions recorded.')} />
+      <Table label={t('Audit log')} columns={shown} rows={pages.rows} keyOf={keyOf} scrolls onEnd={pages.more} isBusy={pages.isBusy} isPartial={isPartial(pages.problem, pages.errors)} empty={t('No admin actions recorded.')} />
     </Page>
   );
 }

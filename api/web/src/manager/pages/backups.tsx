@@ -111,7 +111,7 @@ export function BackupsPage() {
               [t('Coordinator'), <NodeMark id={data.coordinator} />],
             ]} />
             {data.restorable_ms > 0 && <RestoreCommand status={data} />}
-            <Table label={t('Backups')} columns={COLUMNS} rows={data.backups} keyOf={({ id }) => id} empty={t('No backups yet.')} />
+            <Table label={t('Backups')} columns={COLUMNS} rows={data.backups} keyOf={({ id }) => id} isPartial={!!data.error} empty={t('No backups yet.')} />
           </>
         )}
       </div>

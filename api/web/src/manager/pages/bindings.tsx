@@ -61,7 +61,7 @@ export function BindingsPage() {
   return (
     <Page title={t('Plugin bindings')} note={t('Enter a user and a plugin to add a binding.')} filters={filters}>
       <Trouble problem={problem} />
-      <Table label={t('Plugin bindings')} columns={shown} rows={data ?? []} keyOf={(one) => `${one.uid} ${one.plugin_no}`} scrolls isBusy={isBusy && !data} empty={t('No plugin bindings.')} />
+      <Table label={t('Plugin bindings')} columns={shown} rows={data ?? []} keyOf={(one) => `${one.uid} ${one.plugin_no}`} scrolls isBusy={isBusy && !data} isPartial={!!problem} empty={t('No plugin bindings.')} />
     </Page>
   );
 }

@@ -2,7 +2,7 @@
 
 import { useMemo } from 'preact/hooks';
 import { withQuery } from '../api';
-import { usePages } from '../ask';
+import { isPartial, usePages } from '../ask';
 import { count, fromNs, moment, NONE } from '../format';
 import { nodes } from '../nodes';
 import { at, param } from '../router';
@@ -114,7 +114,7 @@ function List({ path, title, note, columns }: { path: string; title: string; not
       <Trouble problem={pages.problem} />
       <Gaps errors={pages.errors} />
       <div class="split">
-        <Table label={title} columns={columns} rows={pages.rows} keyOf={keyOf} opens scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={t('No channels found.')} />
+        <Table label={title} columns={columns} rows={pages.rows} keyOf={keyOf} opens scrolls onEnd={pages.more} isBusy={pages.isBusy} isPartial={isPartial(pages.problem, pages.errors)} empty={t('No channels found.')} />
         {open && <Details key={open} open={open} row={pages.rows.find((row) => keyOf(row) === open)} />}
       </div>
     </Page>

@@ -91,32 +91,31 @@ async function ofNode(node: string, filter: { uid: string; sort: string }, limit
   }
 }
 
-/** Asks these nodes, and again while somebody looks. */
+type NodeAnswer = { node: string; filter: string; limit: number; rows: Connection[]; total: number; problem?: Problem };
+
+/** Polls these nodes. Each one's rows appear without waiting for the others. */
 function useConnections(ids: string[], uid: string, sort: string, limit: number): Answers {
-  const [state, setState] = useState<Answers>({ rows: [], errors: [], total: 0, hasMore: false, limit: 0 });
+  const [byNode, setByNode] = useState<Record<string, NodeAnswer>>({});
+  const filter = `${uid} ${sort}`;
   useRounds(async (signal) => {
     if (!ids.length) return 0;
     const begun = performance.now();
-    const errors: Answers['errors'] = [];
-    const answers = await Promise.all(ids.map(async (node) => {
-      try {
-        return await ofNode(node, { uid, sort }, limit, signal);
-      } catch (error) {
-        errors.push({ node_id: node, msg: signal.aborted ? '' : explain(error as Problem) });
-        return { rows: [], total: 0 };
-      }
+    await Promise.all(ids.map(async (node) => {
+      const answer = await ofNode(node, { uid, sort }, limit, signal).catch((problem: Problem) => ({ rows: [], total: 0, problem }));
+      if (!signal.aborted) setByNode((before) => ({ ...before, [node]: { ...answer, node, filter, limit } }));
     }));
-    if (signal.aborted) return 0;
-    setState({
+    return Math.max(EVERY_MS, (performance.now() - begun) / SHARE);
+  }, `${ids.join()} ${filter} ${limit}`);
+  return useMemo(() => {
+    const answers = ids.flatMap((node) => byNode[node] ?? []).filter((answer) => answer.filter === filter);
+    return {
       rows: answers.flatMap(({ rows }) => rows),
-      errors,
+      errors: answers.flatMap(({ node, problem }) => (problem ? { node_id: node, msg: explain(problem) } : [])),
       total: answers.reduce((sum, { total }) => sum + total, 0),
       hasMore: answers.some(({ rows }) => rows.length >= limit),
-      limit,
-    });
-    return Math.max(EVERY_MS, (performance.now() - begun) / SHARE);
-  }, `${ids.join()} ${uid} ${sort} ${limit}`);
-  return state;
+      limit: ids.length && answers.length === ids.length ? Math.min(...answers.map((answer) => answer.limit)) : 0,
+    };
+  }, [byNode, ids.join(), filter, limit]);
 }
 
 function Details({ one }: { one: Connection }) {
@@ -162,7 +161,7 @@ export function ConnectionsPage() {
     <Page title={t('Connections')} note={loaded > 0 && (rows.length < total ? t('{0} of {1}', count(rows.length), count(total)) : count(total))} filters={filters}>
       <Gaps errors={errors} />
       <div class="split">
-        <Table label={t('Connections')} columns={shown} rows={rows} keyOf={keyOf} opens scrolls onEnd={() => hasMore && loaded === limit && setLimit(2 * limit)} isBusy={!loaded} empty={t('No matching connections.')} />
+        <Table label={t('Connections')} columns={shown} rows={rows} keyOf={keyOf} opens scrolls onEnd={() => hasMore && loaded === limit && setLimit(2 * limit)} isBusy={!loaded} isPartial={errors.length > 0} empty={t('No matching connections.')} />
         {open && <Details one={open} />}
       </div>
     </Page>

@@ -2,7 +2,7 @@
 
 import { useMemo } from 'preact/hooks';
 import { withQuery } from '../api';
-import { usePages } from '../ask';
+import { isPartial, usePages } from '../ask';
 import { count, moment } from '../format';
 import { param } from '../router';
 import { channelIds, ChannelLink, channelType } from '../ui/channels';
@@ -34,7 +34,7 @@ export function ConversationsPage() {
     <Page title={t('Conversations')} filters={<TextFilter name="uid" label={t('User')} />}>
       <Trouble problem={pages.problem} />
       <Gaps errors={pages.errors} />
-      <Table label={t('Conversations')} columns={shown} rows={pages.rows} keyOf={keyOf} scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={t('No conversations.')} />
+      <Table label={t('Conversations')} columns={shown} rows={pages.rows} keyOf={keyOf} scrolls onEnd={pages.more} isBusy={pages.isBusy} isPartial={isPartial(pages.problem, pages.errors)} empty={t('No conversations.')} />
     </Page>
   );
 }

@@ -2,7 +2,7 @@
 
 import { useMemo } from 'preact/hooks';
 import { withQuery } from '../api';
-import { usePages } from '../ask';
+import { isPartial, usePages } from '../ask';
 import { fromNs, moment } from '../format';
 import { param } from '../router';
 import { Gaps, Page, PickFilter, TextFilter, Trouble, User } from '../ui/parts';
@@ -40,7 +40,7 @@ export function DevicesPage() {
     <Page title={t('Devices')} filters={filters}>
       <Trouble problem={pages.problem} />
       <Gaps errors={pages.errors} />
-      <Table label={t('Devices')} columns={shown} rows={pages.rows} keyOf={keyOf} scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={t('No devices registered.')} />
+      <Table label={t('Devices')} columns={shown} rows={pages.rows} keyOf={keyOf} scrolls onEnd={pages.more} isBusy={pages.isBusy} isPartial={isPartial(pages.problem, pages.errors)} empty={t('No devices registered.')} />
     </Page>
   );
 }

@@ -46,7 +46,7 @@ export function LogPage() {
       }
     >
       <Trouble problem={problem} />
-      <Table label={t('Log')} columns={shown} rows={data?.logs ?? []} keyOf={({ index }) => String(index)} scrolls isBusy={isBusy} empty={t('No log entries.')} />
+      <Table label={t('Log')} columns={shown} rows={data?.logs ?? []} keyOf={({ index }) => String(index)} scrolls isBusy={isBusy || !node_id} isPartial={!!problem} empty={t('No log entries.')} />
     </Page>
   );
 }

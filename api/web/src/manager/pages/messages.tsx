@@ -2,7 +2,7 @@
 
 import { useMemo } from 'preact/hooks';
 import { may, withQuery } from '../api';
-import { usePages } from '../ask';
+import { isPartial, usePages } from '../ask';
 import { fullMoment, moment, payloadText, payloadWhole } from '../format';
 import { at, param } from '../router';
 import { channelIds, ChannelLink, channelType, channelTypes } from '../ui/channels';
@@ -105,7 +105,7 @@ export function MessagesPage() {
       <Trouble problem={pages.problem} />
       <Gaps errors={pages.errors} />
       <div class="split">
-        <Table label={t('Messages')} columns={shown} rows={pages.rows} keyOf={keyOf} opens scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={t('No messages found.')} />
+        <Table label={t('Messages')} columns={shown} rows={pages.rows} keyOf={keyOf} opens scrolls onEnd={pages.more} isBusy={pages.isBusy} isPartial={isPartial(pages.problem, pages.errors)} empty={t('No messages found.')} />
         {open && <Details key={open.message_id} one={open} />}
       </div>
     </Page>

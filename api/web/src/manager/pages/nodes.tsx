@@ -15,6 +15,7 @@ type NodeInfo = {
   role?: number;
   term?: number;
   cluster_addr: string;
+  zone?: string;
   api_server_addr?: string;
   online?: number;
   offline_count?: number;
@@ -83,6 +84,7 @@ function Details({ node }: { node: NodeInfo }) {
         [t('State'), node.online ? t('online') : t('offline')],
         [t('Membership'), joining(node.status)],
         [t('Role'), role(node)],
+        [t('Zone'), node.zone],
         [t('Slots'), t('leads {0} of {1}', node.slot_leader_count ?? 0, node.slot_count ?? 0)],
         [t('Uptime'), duration(node.uptime ?? '')],
         [t('Version'), node.app_version],

@@ -2,7 +2,7 @@
 
 import type { ComponentChildren } from 'preact';
 import { useMemo } from 'preact/hooks';
-import { useAsk } from '../ask';
+import { isPartial, useAsk } from '../ask';
 import { type Hot, type NodeRow, type Overview, type Throttled, useOverview } from '../overview';
 import { bytes, count, microseconds, moment, NONE, percent, span } from '../format';
 import { nodes } from '../nodes';
@@ -11,8 +11,9 @@ import { ConfigAdvice } from '../ui/advice';
 import { Alarms, describeAlarm } from '../ui/alarms';
 import { Audited } from '../ui/audit';
 import { Spark, type Samples } from '../ui/chart';
-import { Gaps, NodeMark, Page, State, Trouble } from '../ui/parts';
+import { Empty, Gaps, NodeMark, Page, State, Trouble } from '../ui/parts';
 import { whyNot } from '../ui/plan';
+import { describeHealing, describeTolerance, Risks } from '../ui/resilience';
 import { SlotMap } from '../ui/slot-map';
 import { type Column, Table } from '../ui/table';
 import { t } from '../words';
@@ -30,8 +31,11 @@ function findings({ slots, nodes, throttled, alarms = [] }: Overview): Finding[]
   const add = (is: Finding['is'], text: ComponentChildren) => found.push({ is, text });
   const unled = slots.count - slots.led;
   if (unled > 0) add('bad', t('{0} of {1} slots have no leader: their channels and users are unavailable.', unled, slots.count));
-  for (const { id, since } of nodes.filter((node) => !node.online)) {
-    add('bad', since ? t('Node {0} has been offline since {1}.', id, moment(since)) : t('Node {0} is offline.', id));
+  for (const { id, since, healing } of nodes.filter((node) => !node.online)) {
+    // Peers forget the time when they restart; the outage record does not.
+    const start = healing ? Math.min(healing.since * 1000, since ?? Infinity) : since;
+    const text = start ? t('Node {0} has been offline since {1}.', id, moment(start)) : t('Node {0} is offline.', id);
+    add(healing?.state === 'rebuilt' ? 'busy' : 'bad', <>{text} {healing && <span class="muted">{describeHealing(healing)}</span>}</>);
   }
   const thin = slots.count - slots.replicated;
   if (thin > 0) add(unled > 0 ? 'bad' : 'busy', t('{0} of {1} slots are under-replicated.', thin, slots.count));
@@ -71,6 +75,7 @@ function Verdict({ overview }: { overview: Overview }) {
       <h1>{found[0]?.text ?? t('All {0} slots have a leader and are fully replicated.', overview.slots.count)}</h1>
       {found.length > 1 && <ul>{found.slice(1, 6).map(({ text }, place) => <li key={place}>{text}</li>)}</ul>}
       {found.length === 0 && <p>{comfort(overview.nodes)}</p>}
+      {overview.tolerates && overview.nodes.length > 1 && <p>{describeTolerance(overview.tolerates)}</p>}
     </section>
   );
 }
@@ -134,9 +139,10 @@ function Disk({ disk }: { disk: NodeRow['disk'] }) {
 /** A node of the release before fills only some. */
 type NodeColumn = Column<NodeRow> & { isOld?: true };
 
-const columns = (): NodeColumn[] => [
+const columns = (hasZones: boolean): NodeColumn[] => [
   { isOld: true, title: t('Node'), width: 92, cell: ({ id }) => <a href={at('/cluster/nodes', { open: id })}><NodeMark id={id} /></a> },
   { isOld: true, title: t('State'), width: 128, cell: ({ online, since }) => (online ? <State is="good">{t('online')}</State> : <State is="bad">{since ? t('offline {0}', moment(since)) : t('offline')}</State>) },
+  ...(hasZones ? [{ title: t('Zone'), width: 130, from: 660, cell: ({ zone }: NodeRow) => zone ?? NONE }] : []),
   { isOld: true, title: t('Leads'), width: 84, from: 620, isNumber: true, cell: ({ leads, replicas }) => (leads === undefined ? NONE : <>{leads}<span class="muted"> / {replicas}</span></>) },
   { title: t('Lag'), width: 76, from: 940, isNumber: true, cell: ({ online, lag_entries }) => (online ? count(lag_entries) : NONE) },
   { isOld: true, title: t('Connections'), width: 100, from: 720, isNumber: true, cell: ({ connections }) => count(connections) },
@@ -169,12 +175,12 @@ function ThrottledChannels({ channels }: { channels: Throttled[] }) {
   );
 }
 
-function Hottest({ hot }: { hot: Hot[] }) {
+function Hottest({ hot, hasGaps }: { hot: Hot[]; hasGaps: boolean }) {
   const most = Math.max(...hot.map(({ messages_per_s }) => messages_per_s), 0.001);
   return (
     <section class="block">
       <h2>{t('Busiest channels')}</h2>
-      {hot.length === 0 && <p class="empty">{t('No busy channels.')}</p>}
+      {hot.length === 0 && <Empty isPartial={hasGaps}>{t('No busy channels.')}</Empty>}
       <ol class="hot">
         {hot.map(({ channel_id, channel_type, messages_per_s }) => (
           <li key={`${channel_type} ${channel_id}`}>
@@ -192,17 +198,21 @@ export function OverviewPage() {
   const { data, problem, isOlder } = useOverview();
   // That a node is away stands above already; why one that is reached does not answer, only here.
   const isAway = (error: unknown) => data?.nodes.some(({ id, online }) => !online && id === (error as { node_id?: string }).node_id);
-  const shown = useMemo(() => columns().filter(({ isOld }) => isOld || !isOlder), [nodes.value, isOlder]);
+  const hasZones = !!data?.nodes.some(({ zone }) => zone);
+  const hasGaps = isPartial(problem, data?.errors);
+  const shown = useMemo(() => columns(hasZones).filter(({ isOld }) => isOld || !isOlder), [nodes.value, isOlder, hasZones]);
   return (
     <Page title={t('Overview')}>
       <div class="flow overview">
         <Trouble problem={problem} />
+        {!data && !problem && <Empty isBusy />}
         {data && (
           <>
             <Verdict overview={data} />
+            <Risks overview={data} />
             <Gaps errors={data.errors.filter((error) => !isAway(error))} />
             {isOlder && <p class="muted">{t('This node runs an older release that does not report latency, disk usage, failures or admin actions.')}</p>}
-            {data.alarms && <Alarms alarms={data.alarms} now={data.time} />}
+            {data.alarms && <Alarms alarms={data.alarms} now={data.time} isPartial={hasGaps} />}
             {!!data.throttled?.length && <ThrottledChannels channels={data.throttled} />}
             <Figures nodes={data.nodes} isOlder={isOlder} />
             <section class="block">
@@ -210,8 +220,8 @@ export function OverviewPage() {
               <Table label={t('Nodes')} columns={shown} rows={data.nodes} keyOf={({ id }) => id} empty="" />
             </section>
             {!isOlder && <div class="columns">
-              {data.advice && <ConfigAdvice advice={data.advice} />}
-              <Hottest hot={data.hot} />
+              {data.advice && <ConfigAdvice advice={data.advice} isPartial={hasGaps} />}
+              <Hottest hot={data.hot} hasGaps={hasGaps} />
               <section class="block">
                 <h2>{t('Recent admin actions')}</h2>
                 <Audited rows={data.changes} />

@@ -3,7 +3,7 @@
 import type { TargetedInputEvent } from 'preact';
 import { useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks';
 import { withQuery } from '../api';
-import { useAsk } from '../ask';
+import { isPartial, useAsk } from '../ask';
 import { bytes, count, fullMoment, moment } from '../format';
 import { at, param } from '../router';
 import { ActButton } from '../ui/act';
@@ -210,7 +210,7 @@ export function PluginsPage() {
       <Gaps errors={data?.errors} />
       {installed && <Answers of={installed} />}
       <div class="split">
-        <Table label={t('Plugins')} columns={shown} rows={data?.data ?? []} keyOf={keyOf} opens scrolls isBusy={isBusy && !data} empty={t('No plugins are running. Each node starts the plugins in its plugins directory.')} />
+        <Table label={t('Plugins')} columns={shown} rows={data?.data ?? []} keyOf={keyOf} opens scrolls isBusy={isBusy && !data} isPartial={isPartial(problem, data?.errors)} empty={t('No plugins are running. Each node starts the plugins in its plugins directory.')} />
         {open && <Details key={keyOf(open)} plugin={open} />}
       </div>
     </Page>

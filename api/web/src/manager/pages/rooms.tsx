@@ -63,7 +63,7 @@ export function RoomsPage() {
       <Trouble problem={problem} />
       <Gaps errors={data?.complete === false ? [t('Some Raft groups did not respond.')] : []} />
       <div class="split">
-        <Table label={t('Rooms')} columns={shown} rows={data?.data ?? []} keyOf={({ channel_id }) => channel_id} opens scrolls isBusy={isBusy && !data && !problem} empty={data ? t('No room has viewers.') : ''} />
+        <Table label={t('Rooms')} columns={shown} rows={data?.data ?? []} keyOf={({ channel_id }) => channel_id} opens scrolls isBusy={isBusy && !data && !problem} isPartial={!!problem || !data?.complete} empty={t('No room has viewers.')} />
         {open && <Details key={open} id={open} />}
       </div>
     </Page>

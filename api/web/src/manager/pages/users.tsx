@@ -2,14 +2,14 @@
 
 import { useMemo } from 'preact/hooks';
 import { withQuery } from '../api';
-import { useAsk, usePages } from '../ask';
+import { type Asked, isPartial, useAsk, usePages } from '../ask';
 import { count, fromNs, fullMoment, moment } from '../format';
 import { at, param } from '../router';
 import { ChannelLink, PERSON } from '../ui/channels';
 import { EraseUser } from '../ui/erasure';
 import { Members } from '../ui/members';
 import { UserActs } from '../ui/moderation';
-import { Facts, Gaps, Page, Panel, Part, TextFilter, Trouble } from '../ui/parts';
+import { Empty, Facts, Gaps, Page, Panel, Part, TextFilter, Trouble } from '../ui/parts';
 import { type Column, Table } from '../ui/table';
 import { t } from '../words';
 import type { Conversation } from './conversations';
@@ -28,9 +28,15 @@ const columns = (): Column<UserRow>[] => [
   { title: t('Updated'), width: 130, from: 760, isNumber: true, cell: ({ updated_at }) => moment(fromNs(updated_at)) },
 ];
 
+type Listed<Row> = { data: Row[]; errors?: unknown[] };
+
+function NoRows({ of: { data, problem }, children }: { of: Asked<Listed<unknown>>; children: string }) {
+  return data?.data.length ? null : <Empty isBusy={!data && !problem} isPartial={isPartial(problem, data?.errors)}>{children}</Empty>;
+}
+
 function Details({ uid, row }: { uid: string; row: UserRow | undefined }) {
-  const { data: devices } = useAsk<{ data: Device[] }>(withQuery('/cluster/devices', { uid, limit: 20 }));
-  const { data: talks } = useAsk<{ data: Conversation[] }>(withQuery('/cluster/conversations', { uid, limit: 8 }));
+  const devices = useAsk<Listed<Device>>(withQuery('/cluster/devices', { uid, limit: 20 }));
+  const talks = useAsk<Listed<Conversation>>(withQuery('/cluster/conversations', { uid, limit: 8 }));
   return (
     <Panel title={uid}>
       <Facts of={[
@@ -45,13 +51,13 @@ function Details({ uid, row }: { uid: string; row: UserRow | undefined }) {
       <UserActs uid={uid} />
       <EraseUser uid={uid} />
       <Part title={t('Devices')}>
-        {devices?.data.length === 0 && <p class="empty">{t('None registered.')}</p>}
-        <ul class="plain">{devices?.data.map((one) => <li key={one.device_flag}>{deviceFlag(one)} <span class="muted">{deviceLevel(one)}, {moment(fromNs(one.updated_at))}</span></li>)}</ul>
+        <NoRows of={devices}>{t('None registered.')}</NoRows>
+        <ul class="plain">{devices.data?.data.map((one) => <li key={one.device_flag}>{deviceFlag(one)} <span class="muted">{deviceLevel(one)}, {moment(fromNs(one.updated_at))}</span></li>)}</ul>
       </Part>
       <Part title={<a href={at('/data/conversation', { uid })}>{t('Conversations')}</a>}>
-        {talks?.data.length === 0 && <p class="empty">{t('None.')}</p>}
+        <NoRows of={talks}>{t('None.')}</NoRows>
         <ul class="plain">
-          {talks?.data.map((one) => (
+          {talks.data?.data.map((one) => (
             <li key={`${one.channel_type} ${one.channel_id}`}>
               <ChannelLink id={one.channel_id} type={one.channel_type} />
               {one.unread_count > 0 && <span class="muted"> {t('{0} unread', count(one.unread_count))}</span>}
@@ -74,7 +80,7 @@ export function UsersPage() {
       <Trouble problem={pages.problem} />
       <Gaps errors={pages.errors} />
       <div class="split">
-        <Table label={t('Users')} columns={shown} rows={pages.rows} keyOf={keyOf} opens scrolls onEnd={pages.more} isBusy={pages.isBusy} empty={uid ? t('User {0} has no registered device. Connecting does not register one.', uid) : t('No user has registered a device yet.')} />
+        <Table label={t('Users')} columns={shown} rows={pages.rows} keyOf={keyOf} opens scrolls onEnd={pages.more} isBusy={pages.isBusy} isPartial={isPartial(pages.problem, pages.errors)} empty={uid ? t('User {0} has no registered device. Connecting does not register one.', uid) : t('No user has registered a device yet.')} />
         {open && <Details key={open} uid={open} row={pages.rows.find((row) => row.uid === open)} />}
       </div>
     </Page>

@@ -1,8 +1,9 @@
 // Recent warnings and errors from the logs of all nodes.
 
+import { isPartial } from '../ask';
 import { count, fullMoment, moment } from '../format';
 import { type Failure, useOverview } from '../overview';
-import { Gaps, NodeMark, Page, Trouble } from '../ui/parts';
+import { Empty, Gaps, NodeMark, Page, Trouble } from '../ui/parts';
 import { t } from '../words';
 
 type Matter = Failure & { nodes: string[] };
@@ -43,7 +44,7 @@ export function WarningsPage() {
       <div class="flow">
         <Trouble problem={problem} />
         <Gaps errors={data?.errors} />
-        {data?.failures.length === 0 && <p class="empty">{t('No recent warnings.')}</p>}
+        {!data?.failures.length && <Empty isBusy={!data && !problem} isPartial={isPartial(problem, data?.errors)}>{t('No recent warnings.')}</Empty>}
         <Matters of={matters(data?.failures ?? [])} />
       </div>
     </Page>

@@ -3,7 +3,7 @@
 import { nodes } from '../nodes';
 import { at } from '../router';
 import { t } from '../words';
-import { NodeMark } from './parts';
+import { Empty, NodeMark } from './parts';
 
 export type Advice = { kind: string; subject: string; node_ids: string[] };
 
@@ -59,11 +59,11 @@ function List({ advice }: { advice: Advice[] }) {
   );
 }
 
-export function ConfigAdvice({ advice }: { advice: Advice[] }) {
+export function ConfigAdvice({ advice, isPartial }: { advice: Advice[]; isPartial: boolean }) {
   return (
     <section class="block" aria-label={t('Configuration advice')}>
       <h2>{t('Configuration advice')}</h2>
-      {advice.length === 0 && <p class="empty">{t('No changes recommended.')}</p>}
+      {advice.length === 0 && <Empty isPartial={isPartial}>{t('No changes recommended.')}</Empty>}
       <List advice={advice.slice(0, SHOWN)} />
       {advice.length > SHOWN && (
         <details>

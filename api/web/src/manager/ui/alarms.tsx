@@ -3,7 +3,7 @@
 import { fullMoment, moment, span } from '../format';
 import { at } from '../router';
 import { t } from '../words';
-import { State } from './parts';
+import { Empty, State } from './parts';
 
 export type Alarm = { kind: string; critical: boolean; node_id: string | null; start: number; end: number | null; reported_by: string[] };
 
@@ -67,13 +67,13 @@ function List({ alarms, now }: { alarms: Alarm[]; now: number }) {
 }
 
 /** `alarms` has the active ones first. */
-export function Alarms({ alarms, now }: { alarms: Alarm[]; now: number }) {
+export function Alarms({ alarms, now, isPartial }: { alarms: Alarm[]; now: number; isPartial: boolean }) {
   const active = alarms.filter(({ end }) => end === null).length;
   const older = alarms.slice(active + ENDED_SHOWN);
   return (
     <section class="block" aria-label={t('Alarms')}>
       <h2>{t('Alarms')}</h2>
-      {active === 0 && <p class="empty">{t('No active alarms.')}</p>}
+      {active === 0 && <Empty isPartial={isPartial}>{t('No active alarms.')}</Empty>}
       <List alarms={alarms.slice(0, active + ENDED_SHOWN)} now={now} />
       {older.length > 0 && (
         <details>

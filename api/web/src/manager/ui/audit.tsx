@@ -3,7 +3,7 @@
 import { fullMoment, moment, span } from '../format';
 import { said } from '../server-text';
 import { t } from '../words';
-import { State } from './parts';
+import { Empty, State } from './parts';
 
 export type AuditRow = { id: string; time: number; user: string; address: string; act: string; target: string; detail: string; ok: boolean; msg: string };
 
@@ -99,8 +99,8 @@ export function objectOf({ act, target, detail }: AuditRow): [what: string, how:
 export const Outcome = ({ row }: { row: AuditRow }) => (row.ok ? <State is="good">{t('done')}</State> : <State is="bad">{said(row.msg) || t('failed')}</State>);
 
 /** The newest few, as sentences. */
-export function Audited({ rows }: { rows: AuditRow[] }) {
-  if (!rows.length) return <p class="empty">{t('No admin actions recorded.')}</p>;
+export function Audited({ rows }: { rows: AuditRow[] | null }) {
+  if (!rows?.length) return <Empty isPartial={!rows}>{t('No admin actions recorded.')}</Empty>;
   return (
     <ul class="changes">
       {rows.map((row) => (

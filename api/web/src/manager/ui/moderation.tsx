@@ -1,6 +1,6 @@
 // What may be done to a channel or a user as a whole. Each button is about what is the case now.
 
-import { type Problem, withQuery } from '../api';
+import { Problem, withQuery } from '../api';
 import { useAsk } from '../ask';
 import { type Act, ActButton } from './act';
 import { PERSON } from './channels';
@@ -14,7 +14,10 @@ const EVERY_MS = 5000;
 
 /** The flags of a channel: a user's are those of its personal one, which may not have been written yet. */
 function useFlags(channel_id: string, channel_type: number): { flags: Flags | undefined; problem: Problem | undefined } {
-  const { data, problem } = useAsk<{ data: Flags[] }>(withQuery('/cluster/channels', { channel_id, channel_type }), EVERY_MS);
+  const path = withQuery('/cluster/channels', { channel_id, channel_type });
+  const { data, problem } = useAsk<{ data: Flags[]; errors?: string[] }>(path, EVERY_MS);
+  // A missing row means "no flags" only if its slot has responded.
+  if (data?.errors?.[0] && !data.data[0]) return { flags: undefined, problem: new Problem(503, data.errors[0], path) };
   return { flags: data && (data.data[0] ?? { ban: 0, disband: 0 }), problem };
 }
 

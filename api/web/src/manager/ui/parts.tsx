@@ -52,6 +52,11 @@ export function Gaps({ errors }: { errors: unknown[] | undefined }) {
   );
 }
 
+/** Replaces an empty list. Its text is shown only if the list is known to be empty. */
+export function Empty({ isBusy, isPartial, children }: { isBusy?: boolean; isPartial?: boolean; children?: ComponentChildren }) {
+  return <p class="empty">{isBusy ? t('Loading …') : isPartial ? t('Unknown: the data is not fully available.') : children}</p>;
+}
+
 /** A text filter; it applies with Enter, or when the field is left. */
 export function TextFilter({ name, label, wide }: { name: string; label: string; wide?: boolean }) {
   const value = param(name);

@@ -1,6 +1,6 @@
 // The effective settings of all nodes. Nodes that agree on a value share a line.
 
-import { useAsk } from '../ask';
+import { isPartial, useAsk } from '../ask';
 import { param } from '../router';
 import { t } from '../words';
 import { Gaps, NodeMark, PickFilter, TextFilter, Trouble } from './parts';
@@ -64,7 +64,7 @@ export function EffectiveSettings() {
       </div>
       <Trouble problem={problem} />
       <Gaps errors={data?.errors} />
-      <Table label={t('Effective settings')} columns={COLUMNS} rows={data ? rowsOf(data).filter(isShown) : []} keyOf={({ key }) => key} isBusy={!data && !problem} empty={data && t('No settings found.')} />
+      <Table label={t('Effective settings')} columns={COLUMNS} rows={data ? rowsOf(data).filter(isShown) : []} keyOf={({ key }) => key} isBusy={!data && !problem} isPartial={isPartial(problem, data?.errors)} empty={t('No settings found.')} />
     </section>
   );
 }

@@ -3,8 +3,8 @@
 import type { ComponentChildren, TargetedKeyboardEvent } from 'preact';
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks';
 import { param, setParams } from '../router';
-import { t } from '../words';
 import { layOut, TYPE, widthFor } from './column-layout';
+import { Empty } from './parts';
 
 export type Column<Row> = {
   title: string;
@@ -33,6 +33,8 @@ type Props<Row> = {
   scrolls?: boolean;
   onEnd?: () => void;
   isBusy?: boolean;
+  /** A request failed or was answered in part, so a lack of rows proves nothing. */
+  isPartial?: boolean;
 };
 
 /** Rows above and below those in sight. */
@@ -76,7 +78,7 @@ function Head<Row>({ columns, order }: { columns: Column<Row>[]; order: string }
   );
 }
 
-export function Table<Row>({ label, columns, rows, keyOf, opens, empty, scrolls, onEnd, isBusy }: Props<Row>) {
+export function Table<Row>({ label, columns, rows, keyOf, opens, empty, scrolls, onEnd, isBusy, isPartial }: Props<Row>) {
   const box = useRef<HTMLDivElement>(null);
   const [size, setSize] = useState({ width: innerWidth, height: innerHeight });
   const [top, setTop] = useState(0);
@@ -162,7 +164,7 @@ export function Table<Row>({ label, columns, rows, keyOf, opens, empty, scrolls,
           {end < all.length && <tr aria-hidden="true" style={{ height: `${(all.length - end) * height}px` }} />}
         </tbody>
       </table>
-      {all.length === 0 && <p class="empty">{isBusy ? t('Loading …') : empty}</p>}
+      {all.length === 0 && <Empty isBusy={isBusy} isPartial={isPartial}>{empty}</Empty>}
     </div>
   );
 }
