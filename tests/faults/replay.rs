@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::workload::limits;
-use jindou_history::{History, Probe, Violation, check_within, gaps, load, save, summary};
+use jindou_history::{History, Probe, Served, Violation, check_within, gaps, load, save, summary};
 
 fn recheck(file: &Path) -> Vec<Violation> {
     let history = load(file).unwrap();
@@ -20,7 +20,7 @@ fn saved_history() {
         let violations = recheck(Path::new(&file));
         assert!(violations.is_empty(), "{}", summary(&violations));
     } else {
-        let failing = |at| Probe { node: 1, at, is_healthy: true, is_served: false };
+        let failing = |at| Probe { node: 1, at, is_healthy: true, served: Served::Nothing };
         let history =
             History { probes: [0, 60_000_000_000].map(failing).into(), ..History::default() };
         let file = tempfile::NamedTempFile::new().unwrap();

@@ -9,9 +9,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Attempt, ChangeLog, Conversation, Erasure, Fault, History, HookStall, Listing, Logout,
-    Membership, Offline, Placement, Position, Presence, Probe, Push, Read, RequestTimeout, RoomLog,
-    Session, Status, Stream, Unacked,
+    Attempt, ChangeLog, Conversation, Erasure, Fault, ForcedRecovery, History, HookStall, Listing,
+    Logout, Membership, Offline, Placement, Position, Presence, Probe, Push, Read, RequestTimeout,
+    RoomLog, Session, Status, Stream, Unacked,
 };
 
 /// Bytes as base64 text.
@@ -41,6 +41,7 @@ enum Line {
     Conversation(Conversation),
     Presence(Presence),
     Fault(Fault),
+    Recovery(ForcedRecovery),
     HookStall(HookStall),
     Silence(RequestTimeout),
     Probe(Probe),
@@ -70,6 +71,7 @@ pub fn save(history: &History, path: &Path) -> io::Result<()> {
         .chain(history.conversations.into_iter().map(Line::Conversation))
         .chain(history.presences.into_iter().map(Line::Presence))
         .chain(history.faults.into_iter().map(Line::Fault))
+        .chain(history.recoveries.into_iter().map(Line::Recovery))
         .chain(history.hook_stalls.into_iter().map(Line::HookStall))
         .chain(history.silences.into_iter().map(Line::Silence))
         .chain(history.probes.into_iter().map(Line::Probe))
@@ -109,6 +111,7 @@ pub fn load(path: &Path) -> io::Result<History> {
             Line::Conversation(one) => history.conversations.push(one),
             Line::Presence(one) => history.presences.push(one),
             Line::Fault(one) => history.faults.push(one),
+            Line::Recovery(one) => history.recoveries.push(one),
             Line::HookStall(one) => history.hook_stalls.push(one),
             Line::Silence(one) => history.silences.push(one),
             Line::Probe(one) => history.probes.push(one),

@@ -21,8 +21,8 @@ mod record;
 mod tests;
 
 use crate::checks::{
-    availability, changes, channel_log, conversation_list, delivery, erasure, health, offline,
-    presence, room, stream, unread, webhook,
+    availability, changes, channel_log, conversation_list, delivery, erasure, forced_recovery,
+    health, offline, presence, room, stream, unread, webhook,
 };
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -31,7 +31,8 @@ pub use checks::{
     changes::{ChangeCall, ChangeLog, ChangeOp, ChannelView, MessageView},
     conversation_list::{ListEntry, Listing},
     erasure::{Erasure, ErasureState, ErasureView, Item, ItemKind, StateRead},
-    health::Probe,
+    forced_recovery::ForcedRecovery,
+    health::{Probe, Served},
     room::{Kick, RoomLog, RoomSend, RoomSettings, RoomStatus, RoomUpdate, Stay},
     stream::{Append, Stream, StreamOp, StreamSeen},
     webhook::{Logout, Offline, Status, Unacked, reported_online},
@@ -55,6 +56,8 @@ pub struct History {
     pub conversations: Vec<Conversation>,
     pub presences: Vec<Presence>,
     pub faults: Vec<Fault>,
+    /// In order. Streams, changes, rooms, erasures and webhooks cannot be checked across them.
+    pub recoveries: Vec<ForcedRecovery>,
     /// Ordered by start.
     pub hook_stalls: Vec<HookStall>,
     pub silences: Vec<RequestTimeout>,
@@ -137,6 +140,8 @@ pub fn check(history: &History) -> Vec<Violation> {
 /// Like [`check`], with custom limits.
 pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     let mut findings = Findings::default();
+    let remaining = forced_recovery::check(history, &mut findings);
+    let history = remaining.as_ref().unwrap_or(history);
     let facts = Facts::build(history, &mut findings);
     channel_log::check(&facts, &mut findings);
     delivery::check(&facts, &mut findings);
@@ -150,7 +155,7 @@ pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     webhook::check(history, limits, &mut findings);
     offline::check(&facts, &mut findings);
     availability::check(&facts, limits, &mut findings);
-    health::check(history, &mut findings);
+    health::check(history, limits, &mut findings);
     findings.0
 }
 

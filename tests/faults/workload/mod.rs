@@ -7,7 +7,7 @@ mod prober;
 
 use std::{
     cell::RefCell,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     rc::Rc,
     sync::{
         Arc, Mutex,
@@ -22,7 +22,7 @@ use futures::{
     executor::LocalPool,
     future::{AbortHandle, Abortable},
 };
-use jindou_history::{Fault, History, Kind, Placement};
+use jindou_history::{Fault, ForcedRecovery, History, Kind, Placement};
 use jindou_workload::{
     Environment, RETRY_DELAY, SharedHistory, SimRng, Workload, WorkloadPlan, nanos,
 };
@@ -120,6 +120,16 @@ impl World {
         let fault = &mut self.history.lock().faults[index];
         fault.end = self.now();
         println!("{:6.1} s: {:?} of {:?} healed", fault.end as f64 / 1e9, fault.kind, fault.nodes);
+    }
+
+    /// Records a forced recovery that has just ended.
+    pub fn record_recovery(&self, lost: u64, held: BTreeSet<i64>) {
+        self.history.lock().recoveries.push(ForcedRecovery { lost, end: self.now(), held });
+    }
+
+    /// Whether a fault in progress may have cost a Raft group its quorum.
+    fn lacks_quorum(&self) -> bool {
+        self.history.lock().faults.iter().any(|fault| !fault.quorum && fault.end == u64::MAX)
     }
 
     /// Records the current distribution of replicas and leaders.

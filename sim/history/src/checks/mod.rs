@@ -6,6 +6,7 @@ pub(crate) mod channel_log;
 pub(crate) mod conversation_list;
 pub(crate) mod delivery;
 pub(crate) mod erasure;
+pub(crate) mod forced_recovery;
 pub(crate) mod health;
 pub(crate) mod offline;
 pub(crate) mod presence;

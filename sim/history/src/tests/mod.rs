@@ -3,6 +3,7 @@
 mod apps;
 mod changes;
 mod erasure;
+mod forced_recovery;
 mod overload;
 mod room;
 

@@ -1,0 +1,99 @@
+//! Histories with a forced recovery.
+
+use super::*;
+
+const OFFSET: u32 = 30_000_000;
+
+/// Of messages 1 to 4, the survivors held two. Message 5 follows the recovery, with this seq.
+fn recovered(seq: u32) -> History {
+    let (mut history, message) = (good(), Stored { seq, ..stored(5) });
+    history.recoveries = vec![ForcedRecovery { lost: 50, end: 60, held: [101, 102].into() }];
+    history.attempts.push(Attempt {
+        client_msg_no: message.client_msg_no.clone(),
+        payload: message.payload.clone(),
+        place: 5,
+        wanted: 70,
+        sent: 70,
+        outcome: Outcome::Acked { at: 75, id: message.id, seq: Some(seq) },
+        ..history.attempts[0].clone()
+    });
+    history.pushes.push(Push { at: 76, message: message.clone(), ..history.pushes[0].clone() });
+    history.reads[1].messages.splice(2.., [message]);
+    history
+}
+
+fn broken(change: impl FnOnce(&mut History)) -> Vec<&'static str> {
+    rules(recovered(OFFSET + 3), change)
+}
+
+#[test]
+fn messages_that_no_survivor_held_may_be_missing() {
+    assert_eq!(check(&recovered(OFFSET + 3)), []);
+    assert!(broken(|h| h.recoveries.clear()).contains(&"G1"));
+}
+
+#[test]
+fn g1_detects_loss_of_a_message_that_a_survivor_held() {
+    assert_eq!(broken(|h| h.recoveries[0].held.extend([103])), ["G1"]);
+}
+
+#[test]
+fn g1_detects_loss_of_a_message_that_survivors_acknowledged() {
+    assert_eq!(broken(|h| h.recoveries[0].lost = 35), ["G1"]);
+    assert_eq!(broken(|h| h.reads[1].messages.truncate(2)), ["G1"]);
+}
+
+#[test]
+fn emptied_channel_may_reject_sends_until_the_recovery_ends() {
+    let emptied = |end| {
+        broken(|h| {
+            h.recoveries = vec![ForcedRecovery { lost: 35, end, held: [].into() }];
+            h.reads[1].messages.drain(..2);
+        })
+    };
+    assert!(emptied(60).is_empty());
+    assert_eq!(emptied(38), ["G1"]);
+}
+
+#[test]
+fn g2_detects_reused_seq() {
+    assert_eq!(rules(recovered(3), |_| ()), ["G2"]);
+    assert_eq!(rules(recovered(4), |_| ()), ["G2"]);
+    // Nobody saw seq 3, but a client that has cached seq 4 would never fetch it.
+    let below = rules(recovered(3), |h| {
+        h.attempts[2].outcome = Outcome::Unknown;
+        h.pushes.remove(2);
+    });
+    assert_eq!(below, ["G2"]);
+}
+
+#[test]
+fn g2_detects_renumbered_message_and_second_gap() {
+    assert!(broken(|h| h.pushes[4].message.seq += 1).contains(&"G2"));
+    let hole = broken(|h| {
+        h.recoveries[0].held.remove(&101);
+        h.reads[1].messages.remove(0);
+    });
+    assert_eq!(hole, ["G2"]);
+}
+
+#[test]
+fn other_rules_hold_across_the_gap() {
+    assert_eq!(broken(|h| h.reads.insert(1, Read { settled: false, ..read(80, 2) })), ["G7"]);
+    let unread = |unread| {
+        broken(|h| {
+            h.memberships = vec![member("bob", true, 0)];
+            let state = Some(Counts { last_seq: OFFSET + 3, read_seq: 0, unread });
+            h.conversations = vec![Conversation { state, ..clustered().conversations.remove(0) }];
+        })
+    };
+    assert!(unread(3).is_empty());
+    assert_eq!(unread(OFFSET + 3), ["G10"]);
+}
+
+#[test]
+fn saved_history_keeps_its_recoveries() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    save(&recovered(OFFSET + 3), file.path()).unwrap();
+    assert_eq!(check(&load(file.path()).unwrap()), []);
+}
