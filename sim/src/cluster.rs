@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures::channel::oneshot;
-use jindou_cluster::{METADATA_GROUP, control::metadata::Metadata, placement};
+use jindou_cluster::{GroupStatus, METADATA_GROUP, control::metadata::Metadata, placement};
 use jindou_core::{
     effect::Event,
     model::{
@@ -26,7 +26,7 @@ use crate::{
     link::{Network, fabric::Fabric},
     node::{NEWEST_FORMAT, Process, ProcessConfig, disk::Disk, limits::Limits, shard::ShardThread},
     runner::{
-        case::{Case, Startup},
+        case::{Case, Startup, Topology},
         trace::Trace,
     },
     runtime::{Clock, Executor, Notify, SimRng, WORLD, sleep, spawn},
@@ -57,6 +57,8 @@ struct Machine {
     known: Option<Metadata>,
     /// False if the node was stopped deliberately.
     should_run: bool,
+    /// The machine is not expected back.
+    is_gone: bool,
 }
 
 pub struct Cluster {
@@ -67,11 +69,14 @@ pub struct Cluster {
     pub features: Vec<WorkloadFeature>,
     /// The webhook receiver.
     pub receiver: Rc<WebhookReceiver>,
+    /// A change applies to a node from its next start.
+    pub topology: Cell<Topology>,
+    probes_health: bool,
     network: Network,
     raft_group_count: u16,
     machines: RefCell<BTreeMap<NodeId, Machine>>,
     rng: RefCell<SimRng>,
-    injected_bug: Option<InjectedBug>,
+    pub(crate) injected_bug: Option<InjectedBug>,
     pub(crate) limits: RefCell<Limits>,
     starts: Cell<u64>,
 }
@@ -100,6 +105,8 @@ impl Cluster {
             trace,
             features: case.features.clone(),
             receiver: Rc::default(),
+            topology: Cell::new(case.topology),
+            probes_health: case.probes_health,
             network,
             raft_group_count,
             machines: RefCell::default(),
@@ -178,7 +185,8 @@ impl Cluster {
         let machines = self.machines.borrow();
         let Machine { init_nodes, join, .. } = &machines[&node];
         let is_there = |other: &NodeId, address: &String| {
-            *other != node && machines.get(other).is_some_and(|machine| machine.address == *address)
+            let listens = |machine: &Machine| !machine.is_gone && machine.address == *address;
+            *other != node && machines.get(other).is_some_and(listens)
         };
         init_nodes.iter().chain(join).any(|(other, address)| is_there(other, address))
     }
@@ -227,15 +235,36 @@ impl Cluster {
             lost: None,
             known: None,
             should_run: false,
+            is_gone: false,
         };
         self.machines.borrow_mut().insert(node, machine);
     }
 
     // ---- accessors ----
 
-    /// All nodes, running or not.
+    /// All nodes, running or not, except those that were [lost](Self::lose).
     pub fn nodes(&self) -> Vec<NodeId> {
-        self.machines.borrow().keys().copied().collect()
+        let machines = self.machines.borrow();
+        machines.iter().filter(|(_, machine)| !machine.is_gone).map(|(node, _)| *node).collect()
+    }
+
+    /// The replicas that each Raft group should have.
+    pub fn replica_count(&self) -> usize {
+        let node_count = self.nodes().len();
+        let configured = self.topology.get().replica_count;
+        configured.unwrap_or(placement::replica_count(node_count)).min(node_count)
+    }
+
+    /// Each Raft group's status at its leader, unless one has none or is changing its voters.
+    pub fn settled_groups(&self) -> Option<Vec<GroupStatus>> {
+        let processes = self.processes();
+        let led = |raft_group| {
+            let threads = processes.iter().flat_map(|process| &process.threads);
+            let statuses = threads.filter_map(|thread| thread.groups.status(raft_group));
+            let led = statuses.filter(|status| status.leading).max_by_key(|status| status.term);
+            led.filter(|status| !status.joint && !status.changing)
+        };
+        (0..self.raft_group_count).map(RaftGroupId).chain([METADATA_GROUP]).map(led).collect()
     }
 
     /// The process of a node, if there is one.
@@ -307,6 +336,7 @@ impl Cluster {
         let mut machines = self.machines.borrow_mut();
         let machine = machines.get_mut(&node).expect("node exists");
         (machine.should_run, machine.process) = (true, Some(process.clone()));
+        machine.is_gone = false;
         drop(machines);
         self.trace.record(|| format!("node {} starts", node.0));
         let cluster = self.clone();
@@ -343,6 +373,8 @@ impl Cluster {
             settings: self.settings(node, machine),
             has_congestion: self.limits.borrow().are_tiny,
             runs_jobs: self.features.iter().any(|feature| feature.needs_jobs()),
+            monitors_health: self.probes_health,
+            topology: self.topology.get(),
             clock: machine.clock,
             open_stores: Box::new(move |process| {
                 disk.open(process, Arc::new(move || on_fatal.notify()))
@@ -457,6 +489,13 @@ impl Cluster {
         self.terminate(node, sends_reset);
     }
 
+    /// Kills a node that is not expected back. It remains a member, and [`Self::launch`] returns it.
+    pub fn lose(&self, node: NodeId, sends_reset: bool) {
+        self.kill(node, sends_reset);
+        self.machines.borrow_mut().get_mut(&node).expect("node exists").is_gone = true;
+        self.trace.record(|| format!("node {} is lost", node.0));
+    }
+
     fn terminate(&self, node: NodeId, sends_reset: bool) {
         let process =
             self.machines.borrow_mut().get_mut(&node).and_then(|machine| machine.process.take());
@@ -552,7 +591,7 @@ impl Cluster {
     }
 
     /// Formats every replica's status for the trace.
-    fn describe_replicas(&self) -> String {
+    pub(crate) fn describe_replicas(&self) -> String {
         let mut lines = Vec::new();
         for process in self.nodes().into_iter().filter_map(|node| self.process(node)) {
             let raft_groups = (0..self.raft_group_count).map(RaftGroupId).chain([METADATA_GROUP]);
@@ -581,7 +620,7 @@ impl Cluster {
     fn is_fully_replicated(&self) -> bool {
         let nodes = self.nodes();
         let processes: Vec<_> = nodes.iter().filter_map(|node| self.process(*node)).collect();
-        let wanted = placement::replica_count(nodes.len());
+        let wanted = self.replica_count();
         let raft_groups = (0..self.raft_group_count).map(RaftGroupId).chain([METADATA_GROUP]);
         let is_whole = |raft_group: RaftGroupId| {
             let statuses = processes.iter().filter_map(|process| {
@@ -592,10 +631,16 @@ impl Cluster {
             let statuses: BTreeMap<_, _> = statuses.collect();
             let may_vote = |voter| statuses.get(voter).is_some_and(|status| status.may_vote);
             statuses.values().any(|led| {
+                // A lost node keeps its vote in the metadata group if no other node can take it.
+                let has_spare = nodes.iter().any(|node| !led.voters.contains(node));
+                let may_stay = raft_group == METADATA_GROUP && !has_spare;
+                let (present, lost): (Vec<_>, Vec<_>) =
+                    led.voters.iter().partition(|voter| nodes.contains(voter));
                 led.leading
                     && !led.joint
-                    && led.voters.len() >= wanted
-                    && led.voters.iter().all(may_vote)
+                    && present.len() >= wanted
+                    && (lost.is_empty() || may_stay && present.len() > lost.len() + 1)
+                    && present.into_iter().all(may_vote)
             })
         };
         processes.len() == nodes.len() && processes.iter().all(|process| process.is_ready()) && {

@@ -26,6 +26,7 @@ guarantees G1 to G16.
 cargo xtask sim --seed N [--trace | --effects] [--shrink]    run, trace or shrink one seed
 cargo xtask sim --seeds COUNT [--from N]                     run many seeds on all cores
 
+--large        generate clusters of four to nine nodes that lose zones, nodes and their quorum
 --bug NAME     run the scenario of a bug in sim/src/injected_bugs/mod.rs instead of a random case
 --no-inject    run that scenario without its bug";
 
@@ -35,6 +36,7 @@ struct Options {
     from: u64,
     detail: TraceLevel,
     shrinks: bool,
+    is_large: bool,
     bug: Option<InjectedBug>,
     injects: bool,
 }
@@ -42,7 +44,7 @@ struct Options {
 impl Options {
     fn run(&self, seed: u64) -> (Case, Outcome) {
         let Some(bug) = self.bug else {
-            let case = Case::from_seed(seed);
+            let case = if self.is_large { Case::large(seed) } else { Case::from_seed(seed) };
             let case = if self.shrinks { shrink(&case) } else { case };
             let outcome = run_case(&case, self.detail);
             return (case, outcome);
@@ -61,6 +63,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Option<Options> {
         from: 0,
         detail: TraceLevel::None,
         shrinks: false,
+        is_large: false,
         bug: None,
         injects: true,
     };
@@ -73,6 +76,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Option<Options> {
             "--trace" => options.detail = TraceLevel::Events,
             "--effects" => options.detail = TraceLevel::Effects,
             "--shrink" => options.shrinks = true,
+            "--large" => options.is_large = true,
             "--bug" => options.bug = Some(InjectedBug::named(&args.next()?)?),
             "--no-inject" => options.injects = false,
             _ => return None,
@@ -82,7 +86,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Option<Options> {
         Some(_) => !(options.shrinks && options.bug.is_some()),
         None => options.count > 0 && !options.shrinks && options.detail == TraceLevel::None,
     };
-    is_valid.then_some(options)
+    (is_valid && !(options.is_large && options.bug.is_some())).then_some(options)
 }
 
 fn main() -> ExitCode {
@@ -161,7 +165,8 @@ fn run_many(options: &Options) -> bool {
     if let Some(seed) = broken.keys().next() {
         let bug = options.bug.map(|bug| format!(" --bug {bug:?}")).unwrap_or_default();
         let no_inject = if options.injects { "" } else { " --no-inject" };
-        println!("replay: cargo xtask sim --seed {seed}{bug}{no_inject} --trace");
+        let large = if options.is_large { " --large" } else { "" };
+        println!("replay: cargo xtask sim --seed {seed}{large}{bug}{no_inject} --trace");
     }
     broken.is_empty()
 }

@@ -109,6 +109,16 @@ injected_bugs! {
     ReplacementLost,
     /// Retention and expiry use the leader's clock alone.
     OwnClockTrusted,
+    /// Placement ignores zones.
+    ZoneIgnored,
+    /// A dead node keeps its replicas.
+    DeadNodeKept,
+    /// A node is healthy only while every Raft group is available.
+    HealthNeedsAllGroups,
+    /// A forced recovery uses the replicas of one surviving node only.
+    RecoveryUsesOneNode,
+    /// Channels skip no seqs after a forced recovery.
+    SeqsNotSkipped,
 }
 
 impl InjectedBug {

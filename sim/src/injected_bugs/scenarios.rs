@@ -1,6 +1,6 @@
 //! The directed scenario of each injected bug: the cluster, workload and faults that expose it on most seeds.
 
-use std::rc::Rc;
+use std::{rc::Rc, time::Duration};
 
 use futures::FutureExt as _;
 use jindou_core::model::id::NodeId;
@@ -11,7 +11,10 @@ use crate::{
     faults::FaultScenario,
     history::Violation,
     run_script,
-    runner::script::{Controller, RAFT_GROUP, Script, ScriptResult},
+    runner::{
+        case::Topology,
+        script::{Controller, RAFT_GROUP, Script, ScriptResult},
+    },
     workload::WorkloadFeature,
 };
 
@@ -62,6 +65,17 @@ impl InjectedBug {
         };
         let nodes = |count| Case { injected_bug: Some(self), ..Case::minimal(seed, count) };
         let with = |count, feature| Case { features: vec![feature], ..nodes(count) };
+        let outage = |count, raft_group_count, fault, rule| {
+            let topology = Topology {
+                zone_count: 3,
+                is_labelled: fault == FaultScenario::ZoneLoss,
+                replica_count: Some(3),
+                heal_after: Some(Duration::from_secs(6)),
+            };
+            let (faults, probes_health) = (vec![fault], rule == "G20");
+            let case = Case { raft_group_count, topology, faults, probes_health, ..nodes(count) };
+            Scenario::without_faults(case, rule, 1)
+        };
         match self {
             Self::AckBeforeFsync => Scenario::new(nodes(1), "G1", crash_during_fsync),
             Self::FsyncIgnored => Scenario::new(nodes(1), "G1", crash_after_failed_fsync),
@@ -98,6 +112,16 @@ impl InjectedBug {
             Self::StatusLost => Scenario::new(with(1, Webhooks), "webhook", crash_with_visitor),
             Self::OwnClockTrusted => {
                 Scenario::new(with(3, Changes), "retention", jump_leader_clock)
+            }
+            Self::ZoneIgnored => outage(4, 2, FaultScenario::ZoneLoss, "zones"),
+            Self::DeadNodeKept => outage(4, 2, FaultScenario::NodeLoss, "healing"),
+            Self::HealthNeedsAllGroups => {
+                outage(6, 6, FaultScenario::QuorumLoss, "G20").with_text("no node was ready")
+            }
+            Self::RecoveryUsesOneNode => outage(5, 5, FaultScenario::ForcedRecovery, "G1")
+                .with_text("a surviving replica held it"),
+            Self::SeqsNotSkipped => {
+                outage(3, 1, FaultScenario::ForcedRecovery, "G2").with_text("reuses seq")
             }
             // The checker excuses these two near any fault.
             Self::LogoutIncomplete => Scenario::without_faults(with(1, Webhooks), "logout", 20),

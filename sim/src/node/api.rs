@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::{FutureExt as _, LocalBoxFuture, ready};
 use jindou_api::{
     ClusterChange, ClusterStats, ClusterView, Health, IoStats, LogPage, LogQuery, Node,
-    ProcessStats, PrometheusQuery, Recovery, ReplicaView, Secret, Series, Warning,
+    ProcessStats, PrometheusQuery, Recovery, RecoveryOptions, ReplicaView, Secret, Series, Warning,
 };
 use jindou_core::{
     effect::Now,
@@ -114,7 +114,7 @@ impl Node for ApiNode {
         not_simulated()
     }
 
-    fn recover(&self) -> LocalBoxFuture<'_, Result<Recovery, String>> {
+    fn recover(&self, _: RecoveryOptions) -> LocalBoxFuture<'_, Result<Recovery, String>> {
         not_simulated()
     }
 

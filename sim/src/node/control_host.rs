@@ -115,7 +115,7 @@ impl Host for SimHost {
 
     fn set_content_epoch(&self, epoch: u64) {
         // Most runs lose no history, and an event would change their schedules.
-        if epoch > 0 {
+        if epoch > 0 && self.common.injected_bug != Some(InjectedBug::SeqsNotSkipped) {
             self.mailbox.push(Event::ContentEpoch(epoch));
         }
     }

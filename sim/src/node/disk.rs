@@ -4,7 +4,7 @@
 //! before it started. A crash keeps a random prefix of the unsynced writes.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -14,9 +14,12 @@ use std::{
 
 use bytes::Bytes;
 use jindou_cluster::repair::NODE_RECORD_GROUP;
-use jindou_core::model::{
-    id::{LogId, RaftGroupId, ShardId},
-    row::{Persist, Read, Row},
+use jindou_core::{
+    entry::{Command, Entry},
+    model::{
+        id::{ChannelId, LogId, RaftGroupId, ShardId},
+        row::{Persist, Read, Row, Rows},
+    },
 };
 use jindou_storage::{
     CompletionSender, Done, LogFull, LogStorage, MemoryLog, MemoryState, OpenedRaftGroup, Outcome,
@@ -31,6 +34,9 @@ use crate::{
 const MICROSECOND: u64 = 1_000;
 /// More Raft groups than any case has.
 const RAFT_GROUP_COUNT_MAX: u16 = 8;
+/// The version and kind of a log record with commands, and where they start (`cluster/src/codec/log_record.rs`).
+const COMMAND_RECORD: [u8; 2] = [1, 1];
+const RECORD_HEADER_SIZE: usize = 18;
 
 /// A disk's current latency and error rate.
 #[derive(Clone, Copy, Debug)]
@@ -180,6 +186,29 @@ impl Disk {
     /// How much was fsynced to it.
     pub fn written(&self) -> u64 {
         self.log.write_count()
+    }
+
+    /// The IDs of a channel's messages in the applied state and in the log, whether or not the
+    /// node still has a role in the Raft group.
+    pub fn message_ids(&self, raft_group: RaftGroupId, channel: &ChannelId) -> BTreeSet<i64> {
+        let (first, last, count_max) = (1, u32::MAX.into(), usize::MAX);
+        let read =
+            Read::Messages { channel: channel.clone(), first, last, count_max, from_start: true };
+        let state = wait(|done| self.state.read(raft_group, read, done));
+        let log = wait(|done| self.log.load(raft_group.0, usize::MAX, done));
+        let (Ok(Outcome::Rows(Rows::Messages(applied))), Ok(Outcome::Log(log))) = (state, log)
+        else {
+            panic!("{raft_group} is unreadable");
+        };
+        let mut ids: BTreeSet<i64> = applied.iter().map(|message| message.id).collect();
+        for (_, record) in log.tail.iter().filter(|(_, one)| one.starts_with(&COMMAND_RECORD)) {
+            let entry = Entry::decode(&record[RECORD_HEADER_SIZE..]).expect("a valid entry");
+            ids.extend(entry.commands.iter().filter_map(|command| match command {
+                Command::Message(message) if message.channel == *channel => Some(message.id),
+                _ => None,
+            }));
+        }
+        ids
     }
 
     /// The hash of a Raft group's rows ([`StateStorage::hash`]).

@@ -20,6 +20,7 @@ use jindou_cluster::{
     Groups, METADATA_GROUP, Node, Router,
     control::{
         self, Control, DiskPositions,
+        health::{Availability, Readiness},
         metadata::{Member, Metadata},
     },
     placement,
@@ -40,7 +41,7 @@ use crate::{
         disk::Stores,
         shard::{Mailbox, NodeShared, ShardThread},
     },
-    runner::trace::Trace,
+    runner::{case::Topology, trace::Trace},
     runtime::{Clock, Executor, Notify, ProcessId, SimRng, sleep, spawn},
     webhook::WebhookReceiver,
 };
@@ -63,6 +64,9 @@ pub struct ProcessConfig {
     pub has_congestion: bool,
     /// Its shards run the retention and erasure jobs.
     pub runs_jobs: bool,
+    /// It runs the health monitor.
+    pub monitors_health: bool,
+    pub topology: Topology,
     pub clock: Clock,
     /// Opens the stores.
     pub open_stores: Box<dyn FnOnce(ProcessId) -> Stores>,
@@ -100,6 +104,8 @@ pub struct Process {
     pub common: Rc<NodeShared>,
     /// The wall clock's offset from the monotonic clock.
     pub wall_ms: Rc<Cell<i64>>,
+    /// The result of `/health`, if the node runs the health monitor.
+    pub is_healthy: Rc<Cell<bool>>,
 }
 
 impl Process {
@@ -133,6 +139,9 @@ impl Process {
         let mailboxes: Vec<_> = ids.clone().map(|id| Mailbox::new(id, wall_ms.clone())).collect();
         let router = Router::new(node, shard_count, raft_group_count);
         let stores = open_stores(process);
+        let is_labelled =
+            start.topology.is_labelled && injected_bug != Some(InjectedBug::ZoneIgnored);
+        let zone = start.topology.zone(node).filter(|_| is_labelled);
         // The configuration, as `src/node/cluster/settings.rs` reads it.
         let configured = control::Settings {
             node,
@@ -143,7 +152,11 @@ impl Process {
             members,
             seed,
             fingerprint: 1,
-            replica_count: None,
+            heal_after: start
+                .topology
+                .heal_after
+                .filter(|_| injected_bug != Some(InjectedBug::DeadNodeKept)),
+            replica_count: start.topology.replica_count,
             format: if injected_bug == Some(InjectedBug::FormatTooEarly) {
                 NEWEST_FORMAT
             } else {
@@ -152,6 +165,8 @@ impl Process {
             version: format!("reads {format}"),
             written_ms: None,
             directory_id: None,
+            volatile: Vec::new(),
+            zone: zone.map(|zone| format!("zone{zone}")),
         };
         let positions = Arc::new(DiskPositions::new(stores.log.clone()));
         let gate = Rc::new(Gate::new(Arc::new(control::ControlShared::new(configured)), positions));
@@ -230,7 +245,11 @@ impl Process {
             });
         }
         spawn(keep_synced(common.clone(), rng));
-        Self { node, process, threads, mailboxes, apis, router, common, wall_ms }
+        let is_healthy = Rc::new(Cell::new(false));
+        if start.monitors_health {
+            spawn(monitor_health(threads[0].control.clone(), is_healthy.clone(), injected_bug));
+        }
+        Self { node, process, threads, mailboxes, apis, router, common, wall_ms, is_healthy }
     }
 
     /// Whether the node leads any Raft group.
@@ -256,7 +275,23 @@ async fn vote_as_before(control: &Control, groups: &Groups, raft_groups: &[RaftG
         metadata.nodes.iter().map(|(id, member)| (*id, node(member))).collect::<BTreeMap<_, _>>()
     });
     let replica_count = placement::replica_count(nodes.len());
-    groups.bootstrap_placed(raft_groups, &nodes, replica_count).await.expect("groups can be made");
+    groups
+        .bootstrap_placed(raft_groups, &nodes, replica_count, &placement::Zones::new())
+        .await
+        .expect("groups can be made");
+}
+
+/// Keeps `is_healthy` equal to what `/health` would report.
+async fn monitor_health(
+    control: Rc<Control>,
+    is_healthy: Rc<Cell<bool>>,
+    bug: Option<InjectedBug>,
+) {
+    let report = |Availability { readiness, unavailable, .. }: &Availability| {
+        let is_withheld = bug == Some(InjectedBug::HealthNeedsAllGroups) && !unavailable.is_empty();
+        is_healthy.set(*readiness == Readiness::Ready && !is_withheld);
+    };
+    control.monitor_health(&|| false, &report).await;
 }
 
 /// Syncs the state store periodically, so that logs can be purged.

@@ -1,6 +1,8 @@
 //! Generates a case from a seed: cluster size, faults and workload.
 
-use jindou_core::release::PREVIOUS;
+use std::time::Duration;
+
+use jindou_core::{model::id::NodeId, release::PREVIOUS};
 
 use crate::{
     faults::FaultScenario, injected_bugs::InjectedBug, link::Capacity, node::NEWEST_FORMAT,
@@ -20,6 +22,27 @@ pub enum Startup {
     WithCrashes,
 }
 
+/// The nodes' placement settings. The default has no zones and no automatic healing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Topology {
+    pub zone_count: u64,
+    /// Whether nodes start with `cluster.zone`. Otherwise [`FaultScenario::ZoneLoss`] adds it.
+    pub is_labelled: bool,
+    /// Replicas per Raft group, if configured.
+    pub replica_count: Option<usize>,
+    /// `cluster.healAfter`.
+    pub heal_after: Option<Duration>,
+}
+
+impl Topology {
+    /// The zone that a node is in, labelled or not. With three, nodes are in 0, 1, 2, 2, 1, 0, 0 and
+    /// so on: placement without labels would spread replicas over round-robin zones by accident.
+    pub fn zone(&self, node: NodeId) -> Option<u64> {
+        let step = (node.0 - 1).checked_rem(2 * self.zone_count)?;
+        Some(step.min(2 * self.zone_count - 1 - step))
+    }
+}
+
 /// The parameters of one run. Everything else is generated from the seed on demand, so a shrunk
 /// case stays similar to the original.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +50,7 @@ pub struct Case {
     pub seed: u64,
     pub node_count: usize,
     pub raft_group_count: u16,
+    pub topology: Topology,
     pub startup: Startup,
     /// The faults to inject, in order.
     pub faults: Vec<FaultScenario>,
@@ -38,6 +62,8 @@ pub struct Case {
     pub scheduler_window: usize,
     /// Flow control limits are so small that ordinary workloads reach them.
     pub has_tiny_limits: bool,
+    /// Nodes monitor their health, and clients compare it with what they serve (G20).
+    pub probes_health: bool,
     pub injected_bug: Option<InjectedBug>,
 }
 
@@ -89,14 +115,38 @@ impl Case {
             seed,
             node_count,
             raft_group_count,
+            topology: Topology::default(),
             startup,
             faults,
             features,
             client_count_max: usize::MAX,
             scheduler_window,
             has_tiny_limits: false,
+            probes_health: false,
             injected_bug: None,
         }
+    }
+
+    /// Four to nine nodes in zones, with at least one of [`FaultScenario::OUTAGES`].
+    pub fn large(seed: u64) -> Self {
+        let (mut case, mut rng) = (Self::unconstrained(seed), SimRng::new(seed, "large"));
+        case.node_count = 4 + rng.below(6);
+        case.raft_group_count = u16::try_from(rng.between(2, 6)).expect("few");
+        case.topology = Topology {
+            zone_count: *rng.pick(&[3, 3, 3, 4]),
+            is_labelled: rng.chance(60),
+            replica_count: rng.chance(60).then_some(3),
+            heal_after: Some(Duration::from_secs(rng.between(6, 20))),
+        };
+        case.startup = *rng.pick(&[Startup::Together, Startup::Together, Startup::WithCrashes]);
+        case.faults = (0..=rng.below(2)).map(|_| *rng.pick(&FaultScenario::OUTAGES)).collect();
+        for _ in 0..rng.below(3) {
+            case.faults.insert(rng.below(case.faults.len() + 1), *rng.pick(&FaultScenario::ALL));
+        }
+        if case.faults.contains(&FaultScenario::ForcedRecovery) {
+            case.features.retain(|feature| feature.allows_lost_writes());
+        }
+        Self { probes_health: true, ..case }
     }
 
     /// A small case for a script: one Raft group, few clients, and no faults or features.
@@ -165,6 +215,9 @@ impl Case {
         }
         if self.node_count > 3 {
             all.push(Self { node_count: 3, ..self.clone() });
+        }
+        if self.node_count > 4 {
+            all.push(Self { node_count: self.node_count - 1, ..self.clone() });
         }
         if self.scheduler_window > 1 {
             all.push(Self { scheduler_window: 1, ..self.clone() });

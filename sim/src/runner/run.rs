@@ -142,6 +142,9 @@ async fn exercise(
     }
     let world = World::new(cluster.clone(), plan, SimRng::new(seed, "clients")).await;
     let clients = world.run();
+    if case.probes_health {
+        world.probe_health();
+    }
     if has_bursts {
         world.check_burst(BURST_WHEN_HEALTHY).await?;
     }
@@ -156,7 +159,7 @@ async fn exercise(
             world.burst(BURST_BEFORE_FAULT).await;
             sleep(Duration::from_millis(rng.between(0, 80))).await;
         }
-        faults.inject(*scenario).await;
+        faults.inject(*scenario).await?;
     }
     if has_bursts {
         world.check_recovery().await?;

@@ -2,18 +2,23 @@
 //! in its history.
 
 mod environment;
+mod prober;
 mod recovery;
 
-use std::{cell::RefCell, rc::Rc};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+    rc::Rc,
+};
 
-use jindou_core::model::id::NodeId;
+use jindou_core::model::id::{ChannelId, NodeId, person_channel};
 pub use jindou_workload::{Clients, WorkloadFeature, WorkloadPlan};
 use jindou_workload::{SharedHistory, Workload};
 
 use self::environment::SimEnvironment;
 use crate::{
     cluster::Cluster,
-    history::{Fault, History, Kind, Violation},
+    history::{Fault, ForcedRecovery, History, Kind, Violation},
     runtime::{Executor, SimRng},
 };
 
@@ -21,7 +26,9 @@ use crate::{
 pub struct World {
     pub cluster: Rc<Cluster>,
     workload: Rc<Workload>,
+    env: Rc<SimEnvironment>,
     history: SharedHistory,
+    is_settling: Cell<bool>,
 }
 
 impl World {
@@ -30,8 +37,8 @@ impl World {
         plan.features.clone_from(&cluster.features);
         let env = Rc::new(SimEnvironment { cluster: cluster.clone(), rng: RefCell::new(rng) });
         let history = SharedHistory::default();
-        let workload = Workload::new(env, plan, history.clone()).await;
-        Rc::new(Self { cluster, workload, history })
+        let workload = Workload::new(env.clone(), plan, history.clone()).await;
+        Rc::new(Self { cluster, workload, env, history, is_settling: Cell::new(false) })
     }
 
     /// Starts all clients.
@@ -70,6 +77,34 @@ impl World {
         self.cluster.trace.record(|| format!("{:?} of {:?} healed", fault.kind, fault.nodes));
     }
 
+    /// The IDs of the workload's messages that are on the disk of any remaining node.
+    pub fn held_messages(&self) -> BTreeSet<i64> {
+        let history = self.history.lock();
+        let names: BTreeSet<&str> = history.memberships.iter().map(|one| &*one.channel).collect();
+        let mut ids = BTreeSet::new();
+        for name in names {
+            let channel = match name.split_once('@') {
+                Some((a, b)) => ChannelId::new(person_channel(a, b), 1),
+                None => ChannelId::new(name, 2),
+            };
+            let raft_group = channel.raft_group(self.cluster.raft_group_count());
+            for node in self.cluster.nodes() {
+                ids.extend(self.cluster.disk(node).message_ids(raft_group, &channel));
+            }
+        }
+        ids
+    }
+
+    /// Creates the group channels again, after a recovery has discarded Raft groups.
+    pub async fn recreate_channels(&self) {
+        self.workload.create_channels().await;
+    }
+
+    /// Records a forced recovery that has just ended.
+    pub fn record_recovery(&self, lost: u64, held: BTreeSet<i64>) {
+        self.history.lock().recoveries.push(ForcedRecovery { lost, end: self.now(), held });
+    }
+
     /// Records that a node's wall clock is wrong from now on.
     pub fn record_clock_jump(&self) {
         let log = &mut self.history.lock().changes;
@@ -82,6 +117,7 @@ impl World {
     /// Drains the workload and reads every node's final state. Returns the history, and a violation
     /// if a queue did not drain.
     pub async fn settle(&self, mut clients: Clients) -> (History, Option<Violation>) {
+        self.is_settling.set(true);
         self.workload.settle(&mut clients).await;
         let undrained = self.check_drained().await.err();
         self.cluster.receiver.drain_into(&mut self.history.lock());

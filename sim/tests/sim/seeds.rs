@@ -1,13 +1,17 @@
 //! The seeds run for every change. To run more: `cargo xtask sim --seeds 10000`.
 
-use std::sync::Mutex;
+use std::{sync::Mutex, time::Duration};
 
+use jindou_core::model::content_epoch::SEQ_MARGIN;
 use jindou_sim::{
-    Case, TraceLevel,
-    faults::FaultScenario::{self, ClockJump, Kill, KillAll, Partition, Rolling, Upgrade, Wipe},
+    Case, Outcome, TraceLevel,
+    faults::FaultScenario::{
+        self, ClockJump, ForcedRecovery, Kill, KillAll, NodeLoss, Partition, Rolling, Upgrade,
+        Wipe, ZoneLoss,
+    },
     history::{BARRED, ErasureState, History, Stay},
     run_case,
-    runner::case::Startup,
+    runner::case::{Startup, Topology},
     sweep,
     workload::WorkloadFeature,
 };
@@ -24,6 +28,33 @@ fn g1_to_g16_hold_under_random_faults() {
     });
     let broken = broken.into_inner().unwrap();
     assert!(broken.is_empty(), "{}\nreplay: cargo xtask sim --seed N --trace", broken.join("\n"));
+}
+
+/// One short run of each outage. For random ones: `cargo xtask sim --large --seeds 1000`.
+#[test]
+fn large_clusters_survive_the_loss_of_zones_nodes_and_quorums() {
+    let cases = [(9, ZoneLoss), (4, NodeLoss), (5, ForcedRecovery)];
+    for (seed, (node_count, fault)) in (0..).zip(cases) {
+        let topology = Topology {
+            zone_count: 3,
+            is_labelled: true,
+            replica_count: Some(3),
+            heal_after: Some(Duration::from_secs(6)),
+        };
+        let case = Case {
+            raft_group_count: 3,
+            topology,
+            faults: vec![fault],
+            probes_health: true,
+            ..Case::minimal(seed, node_count)
+        };
+        let Outcome { violations, history, .. } = run_case(&case, TraceLevel::None);
+        assert_eq!(violations, [], "{case:?}");
+        assert_eq!(history.faults[0].quorum, fault != ForcedRecovery, "{case:?}");
+        let mut seqs = history.reads.iter().flat_map(|read| &read.messages).map(|one| one.seq);
+        let has_gap = seqs.any(|seq| u64::from(seq) > SEQ_MARGIN);
+        assert_eq!(has_gap, fault == ForcedRecovery, "{case:?}");
+    }
 }
 
 /// Runs a feature on three nodes, once per pair of faults. Returns the checked histories.

@@ -122,8 +122,13 @@ impl Workload {
             listening: Cell::new(0),
             pushed: RefCell::default(),
         });
-        Backend::new(&workload).create_channels().await;
+        workload.create_channels().await;
         workload
+    }
+
+    /// Creates the channels of the plan, and adds their members.
+    pub async fn create_channels(self: &Rc<Self>) {
+        Backend::new(self).create_channels().await;
     }
 
     /// Starts all clients.

@@ -58,6 +58,11 @@ impl WorkloadFeature {
         Self::Blocks,
     ];
 
+    /// Whether its checks hold across a forced recovery.
+    pub fn allows_lost_writes(self) -> bool {
+        matches!(self, Self::ReusedMsgNo | Self::ReadMarks | Self::Sleep)
+    }
+
     /// Whether the nodes must run the retention and erasure jobs.
     pub fn needs_jobs(self) -> bool {
         matches!(self, Self::Changes | Self::Erasure)

@@ -1,4 +1,6 @@
-//! Randomized fault injection. Each scenario heals its fault before it returns.
+//! Randomized fault injection. Each scenario returns when the cluster has recovered.
+
+mod outages;
 
 use std::{rc::Rc, time::Duration};
 
@@ -8,12 +10,14 @@ use crate::{
     history::Kind,
     link::fabric::NetworkPath,
     node::disk::DiskProfile,
+    runner::script::ScriptResult,
     runtime::{Executor, SimRng, sleep},
     workload::World,
 };
 
-/// The maximum cluster size.
+/// The size up to which a cluster grows, without zones and with them.
 const NODE_COUNT_MAX: usize = 6;
+const ZONED_NODE_COUNT_MAX: usize = 9;
 
 /// A kind of fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,6 +68,14 @@ pub enum FaultScenario {
     Grow,
     /// A node starts on the disk of another cluster.
     Foreign,
+    /// A whole zone crashes or is partitioned. Nodes without labels get them first.
+    ZoneLoss,
+    /// A node is lost and spare nodes take over its replicas. It may return later.
+    NodeLoss,
+    /// So many nodes are down that some Raft groups have no quorum. They return.
+    QuorumLoss,
+    /// Like `QuorumLoss`, but the nodes are lost, and the operator forces a recovery.
+    ForcedRecovery,
 }
 
 impl FaultScenario {
@@ -91,6 +103,10 @@ impl FaultScenario {
         Self::Grow,
         Self::Foreign,
     ];
+
+    /// The scenarios for clusters with zones and automatic healing.
+    pub const OUTAGES: [Self; 4] =
+        [Self::ZoneLoss, Self::NodeLoss, Self::QuorumLoss, Self::ForcedRecovery];
 }
 
 /// Runs fault scenarios against a cluster.
@@ -124,7 +140,10 @@ impl FaultInjector {
     }
 
     /// Injects one fault and heals it.
-    pub async fn inject(&mut self, scenario: FaultScenario) {
+    ///
+    /// # Errors
+    /// The cluster did not reach a state that the scenario requires.
+    pub async fn inject(&mut self, scenario: FaultScenario) -> ScriptResult {
         let cluster = self.world.cluster.clone();
         let (victim, quorum) = (self.victim(), self.tolerates_one_failure());
         match scenario {
@@ -132,8 +151,12 @@ impl FaultInjector {
             FaultScenario::Vanish => self.down(Kind::Vanish, &[victim], false).await,
             FaultScenario::KillAll => self.down(Kind::Kill, &cluster.nodes(), true).await,
             FaultScenario::Wipe => self.wipe(victim).await,
+            FaultScenario::ZoneLoss => self.lose_zone(victim).await?,
+            FaultScenario::NodeLoss => self.lose_node(victim).await?,
+            FaultScenario::QuorumLoss => self.lose_quorum().await?,
+            FaultScenario::ForcedRecovery => self.force_recovery().await?,
             FaultScenario::Pause => {
-                let Some(process) = cluster.process(victim) else { return };
+                let Some(process) = cluster.process(victim) else { return Ok(()) };
                 let fault = self.world.fault(Kind::Pause, &[victim], quorum);
                 Executor::current().pause(process.process);
                 self.wait(100, 6_000).await;
@@ -220,7 +243,7 @@ impl FaultInjector {
                 }
             }
             FaultScenario::ClockJump => {
-                let Some(process) = cluster.process(victim) else { return };
+                let Some(process) = cluster.process(victim) else { return Ok(()) };
                 let jump_ms = i64::try_from(self.rng.between(0, 7_200_000)).expect("hours");
                 // Some jumps go to 1970, as after an RTC power loss.
                 let jump_ms = match jump_ms % 8 {
@@ -235,6 +258,7 @@ impl FaultInjector {
                 self.wait(500, 3_000).await;
             }
         }
+        Ok(())
     }
 
     async fn down(&mut self, kind: Kind, nodes: &[NodeId], sends_reset: bool) {
@@ -347,6 +371,8 @@ impl FaultInjector {
     async fn grow(&mut self) {
         let cluster = self.world.cluster.clone();
         let nodes = cluster.nodes();
+        let has_zones = cluster.topology.get().zone_count > 0;
+        let node_count_max = if has_zones { ZONED_NODE_COUNT_MAX } else { NODE_COUNT_MAX };
         let is_single_node =
             nodes.len() > 1 && nodes[1..].iter().all(|node| cluster.process(*node).is_none());
         if is_single_node {
@@ -362,7 +388,7 @@ impl FaultInjector {
             }
             cluster.await_fully_replicated().await;
             self.world.healed(fault);
-        } else if nodes.len() < NODE_COUNT_MAX {
+        } else if nodes.len() < node_count_max {
             let through = *self.rng.pick(&nodes);
             let node = cluster.add_node(through);
             let fault = self.world.fault(Kind::Join, &[node], true);
