@@ -19,7 +19,7 @@ use crate::net::{Host, Impairment, Network};
 /// The control file of the `faulty` shim, in a node's directory.
 pub const FAULT: &str = "fault";
 
-/// The endpoints of all nodes; extended when a node joins.
+/// The endpoints of all nodes; updated when a node joins or is lost.
 pub type SharedEndpoints = Arc<RwLock<Vec<Endpoint>>>;
 
 /// A [`TestCluster`] on a test network.
@@ -40,10 +40,26 @@ impl<'n> Cluster<'n> {
         environment: &'n [(&'n str, &'n str)],
         volume_size: Option<u64>,
     ) -> Self {
+        Self::start_in_zones(network, count, environment, volume_size, None)
+    }
+
+    /// Like [`Self::start`], optionally in zones of this many nodes.
+    pub fn start_in_zones(
+        network: &'n Network,
+        count: usize,
+        environment: &'n [(&'n str, &'n str)],
+        volume_size: Option<u64>,
+        zone_size: Option<usize>,
+    ) -> Self {
         let mut nodes =
             TestCluster::of((0..count).map(|index| prepare(network, index, environment)), 1);
         let mount = |node: &Node| volume_size.map(|size| Volume::mount(&node.data(), size));
         let volumes = nodes.iter().filter_map(mount).collect();
+        if let Some(size) = zone_size {
+            for (index, node) in nodes.iter_mut().enumerate() {
+                node.set("WK_CLUSTER_ZONE", &format!("zone{}", index / size));
+            }
+        }
         nodes.bootstrap();
         let endpoints = Arc::new(RwLock::new(nodes.endpoints()));
         Self { network, volumes, nodes, environment, endpoints }
@@ -56,6 +72,11 @@ impl<'n> Cluster<'n> {
         self.set_seed(index, 0);
         self[index].restart();
         *self.endpoints.write().unwrap() = self.nodes.endpoints();
+    }
+
+    /// Makes the clients forget a node that will not return.
+    pub fn forget(&self, index: usize) {
+        self.endpoints.write().unwrap().retain(|endpoint| endpoint.node != self.id(index));
     }
 
     /// The client endpoints, including those of nodes that join later.

@@ -14,6 +14,7 @@ mod benchmarks;
 mod campaign;
 mod cluster;
 mod net;
+mod outages;
 mod replay;
 mod runner;
 mod scenarios;

@@ -161,7 +161,8 @@ pub fn run_scenario(scenario: &Scenario, seed: u64, time: Duration) -> Result<()
 fn run_on(network: &Network, scenario: &Scenario, seed: u64, time: Duration) -> Result<(), String> {
     println!("{}, seed {seed}", scenario.name);
     let mut rng = SeededRng::seeded(seed);
-    let (mut environment, is_brief) = (ENVIRONMENT.to_vec(), time.is_zero());
+    let (mut environment, is_brief) =
+        ([ENVIRONMENT, scenario.environment].concat(), time.is_zero());
     if is_brief {
         environment.extend(SHARED_MACHINE);
         // Enough for each shard of four nodes to lead one.
@@ -177,8 +178,10 @@ fn run_on(network: &Network, scenario: &Scenario, seed: u64, time: Duration) -> 
         // Faults name the files of a single state partition.
         environment.push(("WK_STORAGE_PARTITIONCOUNT", "1"));
     }
-    let mut cluster = Cluster::start(network, scenario.nodes, &environment, scenario.volume_size);
-    let features = features(!is_brief, !scenario.network_faults);
+    let Scenario { nodes, volume_size, zone_size, .. } = *scenario;
+    let mut cluster = Cluster::start_in_zones(network, nodes, &environment, volume_size, zone_size);
+    let mut features = features(!is_brief, !scenario.network_faults);
+    features.retain(|feature| !scenario.loses_writes || feature.allows_lost_writes());
     let world =
         World::start(cluster.shared_endpoints(), plan(default_rate(), features, seed), seed);
     let artifacts = RunArtifacts::new(&world, scenario.name, seed);

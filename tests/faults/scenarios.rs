@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{net::Impairment, runner::Run, volumes, workload::KEEPALIVE_TIMEOUT};
+use crate::{net::Impairment, outages, runner::Run, volumes, workload::KEEPALIVE_TIMEOUT};
 use jindou_history::Kind;
 use nix::sys::signal::Signal;
 
@@ -17,6 +17,12 @@ pub struct Scenario {
     pub disk_faults: bool,
     /// Each node gets a file system of this size, which requires root.
     pub volume_size: Option<u64>,
+    /// Additional settings of every node.
+    pub environment: &'static [(&'static str, &'static str)],
+    /// If set, this many consecutive nodes share a `cluster.zone`.
+    pub zone_size: Option<usize>,
+    /// Whether acknowledged writes may be lost, which only some features' checks allow for.
+    pub loses_writes: bool,
     /// Whether one run can hold several rounds.
     pub repeats: bool,
     pub round: fn(&mut Run<'_, '_>),
@@ -30,6 +36,9 @@ impl Scenario {
             network_faults: false,
             disk_faults: false,
             volume_size: None,
+            environment: &[],
+            zone_size: None,
+            loses_writes: false,
             repeats: true,
             round,
         }
@@ -47,10 +56,25 @@ impl Scenario {
         Self { volume_size: Some(1 << 30), ..self }
     }
 
+    const fn with(self, environment: &'static [(&'static str, &'static str)]) -> Self {
+        Self { environment, ..self }
+    }
+
+    const fn in_three_zones(self) -> Self {
+        Self { zone_size: Some(self.nodes / 3), ..self }
+    }
+
+    const fn losing_writes(self) -> Self {
+        Self { loses_writes: true, ..self }
+    }
+
     const fn once(self) -> Self {
         Self { repeats: false, ..self }
     }
 }
+
+const THREE_REPLICAS: &[(&str, &str)] = &[("WK_CLUSTER_SLOTREPLICACOUNT", "3")];
+const PROMPT_HEALING: &[(&str, &str)] = &[("WK_CLUSTER_HEALAFTER", "10s")];
 
 /// Every scenario, by name.
 pub const ALL: &[Scenario] = &[
@@ -82,6 +106,13 @@ pub const ALL: &[Scenario] = &[
     Scenario::new("join", 3, join).once(),
     Scenario::new("grow", 1, grow).once(),
     Scenario::new("kill_two_of_five", 5, kill_two_of_five),
+    Scenario::new("lose_zone", 6, outages::lose_zone).in_three_zones().with(THREE_REPLICAS),
+    Scenario::new("lose_zone_of_nine", 9, outages::lose_zone).in_three_zones(),
+    Scenario::new("lose_node", 4, outages::lose_node).with(PROMPT_HEALING).once(),
+    Scenario::new("lose_node_of_six", 6, outages::lose_node).with(PROMPT_HEALING).once(),
+    Scenario::new("lose_quorum", 5, outages::lose_quorum).with(THREE_REPLICAS),
+    Scenario::new("recover", 4, outages::force_recovery).losing_writes().once(),
+    Scenario::new("recover_seven", 7, outages::force_recovery).losing_writes().once(),
 ];
 
 /// Rounds of several scenarios on one cluster, whose setup and final checks cost more than a fault.
@@ -139,7 +170,7 @@ fn kill_two_of_five(run: &mut Run<'_, '_>) {
     kill(run, &victims[..2], true);
 }
 
-fn kill(run: &mut Run<'_, '_>, victims: &[usize], quorum: bool) {
+pub fn kill(run: &mut Run<'_, '_>, victims: &[usize], quorum: bool) {
     let fault = run.fault(Kind::Kill, victims, quorum);
     for victim in victims {
         run.cluster[*victim].kill();
@@ -368,7 +399,7 @@ fn grow_by_one(run: &mut Run<'_, '_>) {
 }
 
 /// Ends a fault once replicas and leaders are balanced again (G14).
-fn heal_by_rebalancing(run: &mut Run<'_, '_>, fault: usize) {
+pub fn heal_by_rebalancing(run: &mut Run<'_, '_>, fault: usize) {
     let distribution = run.cluster.await_balance();
     run.world.healed(fault);
     run.world.record_distribution(distribution);

@@ -59,9 +59,10 @@ pub(super) struct RealEnvironment {
 }
 
 impl RealEnvironment {
-    fn endpoint(&self, node: u16) -> Endpoint {
+    /// `None` if the node was lost after a client chose it.
+    fn endpoint(&self, node: u16) -> Option<Endpoint> {
         let endpoints = self.endpoints.read().unwrap();
-        endpoints.iter().find(|endpoint| endpoint.node == node).unwrap().clone()
+        endpoints.iter().find(|endpoint| endpoint.node == node).cloned()
     }
 }
 
@@ -93,7 +94,10 @@ impl Environment for RealEnvironment {
         body: Option<&'a Value>,
         timeout: Duration,
     ) -> LocalBoxFuture<'a, Result<(u16, Value), RequestError>> {
-        let (address, path) = (self.endpoint(node).http, path.to_owned());
+        let Some(Endpoint { http: address, .. }) = self.endpoint(node) else {
+            return Box::pin(async { Err(RequestError::Disconnected) });
+        };
+        let path = path.to_owned();
         let method = if body.is_some() { "POST" } else { "GET" };
         let body = body.map(Value::to_string).unwrap_or_default();
         Box::pin(self.workers.run(move || {
@@ -114,7 +118,9 @@ impl Environment for RealEnvironment {
         login: &'a Login<'a>,
         rng: &'a mut SimRng,
     ) -> LocalBoxFuture<'a, Option<Box<dyn Connection>>> {
-        let Endpoint { tcp, ws, .. } = self.endpoint(node);
+        let Some(Endpoint { tcp, ws, .. }) = self.endpoint(node) else {
+            return Box::pin(async { None });
+        };
         let Login { uid, device, flag, token, timeout } = *login;
         let login =
             client::Login::new(uid, *rng.pick(&TRANSPORTS)).token(token).device(device, flag);
