@@ -2,8 +2,12 @@
 
 use std::fs;
 
-use jindou_testkit::{cached_client::CachedClient, cluster::TestCluster, copy_dir};
+use jindou_testkit::{
+    api::Api, cached_client::CachedClient, client::Channel, cluster::TestCluster, copy_dir,
+    eventually, node::Node,
+};
 use nix::sys::signal::Signal;
+use serde_json::{Value, json};
 
 use crate::{FEW_GROUPS, acked::AckedMessages};
 
@@ -14,14 +18,14 @@ fn quorum_loss_names_the_missing_nodes() {
     cluster[2].kill();
     let text = cluster.await_readyz(0, "no quorum until");
     assert!(text.contains("node 2 or 3 is back"), "{text}");
-    jindou_testkit::eventually("/health fails", || (!cluster[0].is_healthy()).then_some(()));
+    eventually("/health fails", || (!cluster[0].is_healthy()).then_some(()));
     let output = cluster.run_cli(0, &["cluster", "status"]);
     assert!(!output.status.success());
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(text.contains("no quorum until node 2 or 3 is back"), "{text}");
     cluster[1].launch();
     cluster[0].wait_ready();
-    jindou_testkit::eventually("a leader for each slot", || {
+    eventually("a leader for each slot", || {
         cluster.run_cli(0, &["cluster", "status"]).status.success().then_some(())
     });
     cluster[1].wait_ready();
@@ -30,21 +34,48 @@ fn quorum_loss_names_the_missing_nodes() {
 }
 
 #[test]
-fn recovered_node_skips_seqs_in_the_groups_that_it_lacked() {
+fn emptied_groups_skip_seqs_and_reach_other_groups() {
     let environment = [FEW_GROUPS, &[("WK_CLUSTER_SLOTREPLICACOUNT", "1")]].concat();
     let (mut cluster, mut client) =
         (TestCluster::prepare(3, &environment), CachedClient::default());
     cluster.set_init_nodes();
     cluster.launch_all();
     client.write_and_sync(&cluster[0].api());
+    // Each round advances the outbox positions that the surviving groups have received.
+    ["a", "b", "c"].into_iter().for_each(|round| check_conversations(&cluster[0], round));
     cluster[1].kill();
     cluster[2].kill();
-    let output = cluster.run_cli(0, &["cluster", "recover", "1"]);
+    let refused = cluster.run_cli(0, &["cluster", "recover", "1"]);
+    let plan = String::from_utf8_lossy(&refused.stdout).into_owned();
+    assert!(!refused.status.success() && plan.contains("LOST"), "{refused:?}");
+    let id = plan.split_whitespace().nth(2).unwrap();
+    let output =
+        cluster.run_cli(0, &["cluster", "recover", "1", "--plan", id, "--accept-data-loss"]);
     assert!(output.status.success(), "{output:?}");
     // No group has had a write since.
     cluster[0].kill();
     cluster[0].restart();
+    check_conversations(&cluster[0], "d");
     client.write_and_sync(&cluster[0].api());
+}
+
+/// Creates channels in every Raft group, and checks that their members get a conversation for each.
+fn check_conversations(node: &Node, prefix: &str) {
+    let api = node.api();
+    let post = |path: &str, body: Value| eventually(path, || api.try_post_json(path, &body).ok());
+    let users = ["ann", "bob", "cat", "dan", "eve", "fay", "gus", "hal"];
+    let ids: Vec<String> = (0..8).map(|number| format!("{prefix}{number}")).collect();
+    for id in &ids {
+        post("/channel", json!({"channel_id": id, "channel_type": 2, "subscribers": users}));
+        post("/message/send", Api::message("ann", &Channel::group(id), id, b"text"));
+    }
+    for uid in users {
+        eventually("all conversations", || {
+            let rows = post("/conversation/sync", json!({"uid": uid, "msg_count": 1}));
+            let rows = rows.as_array()?;
+            ids.iter().all(|id| rows.iter().any(|row| row["channel_id"] == *id)).then_some(())
+        });
+    }
 }
 
 #[test]
@@ -116,7 +147,7 @@ fn rolled_back_disk_neither_votes_nor_loses_acked_writes() {
     fs::rename(&backup, cluster[2].data()).unwrap();
     cluster[2].launch();
     cluster[1].signal(Signal::SIGCONT);
-    jindou_testkit::eventually("the rollback warning", || {
+    eventually("the rollback warning", || {
         cluster[2].log().contains("data directory rollback detected").then_some(())
     });
     // Node 1 has every acknowledged write, and node 2 catches up from it.

@@ -4,21 +4,16 @@
 
 use std::net::Ipv6Addr;
 
-use jindou_core::{
-    model::id::{NodeId, RaftGroupId},
-    shard::METADATA_GROUP,
-};
-use serde::Serialize;
+use jindou_core::model::id::NodeId;
 use serde_json::{Value, json};
 
 use super::{
-    ClusterChange, ClusterView, NodeStatus, NodeView, RaftGroupView, Recovery, find_node,
-    find_slot, view,
+    ClusterChange, ClusterView, NodeStatus, NodeView, RaftGroupView, find_node, find_slot, view,
 };
 use crate::{
     json::body,
     manager::dry_run::dry_run_steps,
-    protocol::response::{ApiError, ApiResult, json_response, ok},
+    protocol::response::{ApiError, ApiResult, ok},
     request::ApiRequest,
     state::ApiState,
 };
@@ -31,20 +26,6 @@ body! {
 body! {
     /// POST /cluster/nodes/:id/replace.
     ReplaceBody { addr: String, }
-}
-
-body! {
-    /// POST /cluster/recover.
-    RecoverBody { node: u64, }
-}
-
-/// Lists slot numbers; the metadata group is 65535.
-#[derive(Serialize)]
-struct RecoveryJson {
-    status: u8,
-    kept: Vec<u16>,
-    doubtful: Vec<u16>,
-    lost: Vec<u16>,
 }
 
 /// The longest address, in bytes: a DNS name has up to 253.
@@ -264,35 +245,6 @@ async fn validate_replace(api: &ApiState, req: &ApiRequest) -> ValidatedChange {
     }
     let step = json!({"what": "node_moves", "node": id(node), "from": known.addr, "to": addr});
     Ok((ClusterChange::Replace { node, addr: addr.to_owned() }, vec![step]))
-}
-
-/// POST /cluster/recover: after permanent quorum loss, continues as a single-node cluster with the
-/// local data. The body names the node, which guards against addressing the wrong one.
-pub(crate) async fn recover(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    let RecoverBody { node } = req.parse_body()?;
-    let own = api.settings.node.0;
-    if node != own {
-        return Err(ApiError::Other(format!(
-            "this is node {own}: send the request to the node to recover from"
-        )));
-    }
-    let step = json!({"what": "goes_on_alone", "node": own.to_string()});
-    if let Some(response) = dry_run_steps(req, &[step]) {
-        return response;
-    }
-    let Recovery { retained, incomplete, lost } =
-        api.node.recover().await.map_err(ApiError::Other)?;
-    let numbers = |raft_group| match raft_group {
-        METADATA_GROUP => vec![METADATA_GROUP.0],
-        raft_group => api.node.layout().slots_in(raft_group).collect(),
-    };
-    let ids = |raft_groups: Vec<RaftGroupId>| {
-        let mut ids: Vec<u16> = raft_groups.into_iter().flat_map(numbers).collect();
-        ids.sort_unstable();
-        ids
-    };
-    let (kept, doubtful, lost) = (ids(retained), ids(incomplete), ids(lost));
-    Ok(json_response(&RecoveryJson { status: 200, kept, doubtful, lost }))
 }
 
 /// Whether a string is `host:port`, with a host name, IPv4 address or bracketed IPv6 address, and a

@@ -6,7 +6,7 @@ use crate::{
     auth::Access::{self, Write},
     cluster::{
         MigrateBody, RecoverBody, ReplaceBody, change, channel_change, integrity, nodes, raft_log,
-        slots,
+        recover, slots,
     },
     manager::audit,
     pause,
@@ -69,9 +69,10 @@ routes! { |api, req|
         .with("id=1002")
         .audited("node_replace", audit::node)
         .with_body::<ReplaceBody>(r#"{"addr":"10.0.0.9:11110"}"#) => change::replace(api, req).await,
+    get(Both, "/cluster/recover", "The plan of a forced recovery") => recover::plan(api).await,
     post_both(NODES, "/cluster/recover", "Force recovery from permanent quorum loss")
         .audited("cluster_recover", audit::cluster)
-        .with_body::<RecoverBody>(r#"{"node":1001}"#) => change::recover(api, req).await,
+        .with_body::<RecoverBody>(r#"{"node":1001}"#) => recover::recover(api, req).await,
     post_both(NODES, "/cluster/unpause/{name}", "Resume what a restore has paused")
         .audited("cluster_unpause", pause::describe)
         .with("name=retention")

@@ -112,6 +112,11 @@ impl LogCore {
         self.committed
     }
 
+    /// Makes openraft apply the whole log when it starts.
+    pub(crate) fn commit_all(&mut self) {
+        self.committed = self.last;
+    }
+
     pub(crate) fn voting(&self) -> VotingState {
         self.voting
     }

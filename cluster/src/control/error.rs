@@ -55,8 +55,10 @@ pub enum ControlError {
     OutdatedCopy { node: u64 },
     #[error("the data directory of this node needs no confirmation")]
     NothingToConfirm,
-    #[error("failed to read the local node's status")]
-    NoLocalStatus,
+    #[error("this node belongs to no cluster yet")]
+    NoCluster,
+    #[error("waiting for node {0} to commit or abort the recovery")]
+    RecoveryUndecided(u64),
     #[error("failed to revoke a replica's vote: {0}")]
     RevokeVotes(String),
     #[error("joining through node {node} at {addr}: {cause}")]

@@ -4,51 +4,51 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jindou_core::model::id::{NodeId, RaftGroupId};
 
-use super::Client;
+use super::{Client, ClusterView};
+use crate::METADATA_GROUP;
 
-/// Describes the quorum loss among this node's groups, based on the voters that it can reach;
-/// `None` if there is none.
+/// Describes the quorum loss among all groups, based on the nodes that this one can reach; `None`
+/// if there is none.
 pub(super) async fn quorum_loss(client: &Client) -> Option<String> {
-    compute_quorum_loss(client, true).await
+    describe(client, &client.observe_cluster().await, true)
 }
 
 /// Describes the quorum loss that stopping this node would leave.
 pub(super) async fn quorum_loss_after_stop(client: &Client) -> Option<String> {
-    compute_quorum_loss(client, false).await
+    describe(client, &client.observe_cluster().await, false)
 }
 
-async fn compute_quorum_loss(client: &Client, stays: bool) -> Option<String> {
+/// `stays`: this node counts as alive.
+pub(super) fn describe(client: &Client, observed: &ClusterView, stays: bool) -> Option<String> {
     let own = client.settings().node;
-    let observed = client.observe_cluster().await;
-    let alive = observed.nodes.keys().copied().filter(|node| stays || *node != own).collect();
-    let groups = observed.nodes.get(&own)?.groups.iter().map(|group| {
-        // A lagging or removed replica has an outdated voter set.
-        let group = observed.leader_reports.get(&RaftGroupId(group.slot)).unwrap_or(group);
+    observed.nodes.get(&own)?;
+    let alive: BTreeSet<NodeId> =
+        observed.nodes.keys().copied().filter(|node| stays || *node != own).collect();
+    let raft_groups = (0..client.settings().group_count).map(RaftGroupId).chain([METADATA_GROUP]);
+    let groups = raft_groups.map(|raft_group| {
         let voters = |set: &Vec<u64>| {
             let voters: Vec<NodeId> = set.iter().copied().map(NodeId).collect();
-            let is_non_voting =
-                |voter: &NodeId| observed.is_non_voting(RaftGroupId(group.slot), *voter);
+            let is_non_voting = |voter: &NodeId| observed.is_non_voting(raft_group, *voter);
             let empty = voters.iter().copied().filter(is_non_voting).collect();
             Voters { voters, empty }
         };
         // During joint consensus, each set needs a majority.
-        group
-            .voter_sets
-            .iter()
-            .map(voters)
-            .max_by_key(|voters| voters.shortfall(&alive))
-            .unwrap_or_default()
+        let sets = observed.report(raft_group).into_iter().flat_map(|group| &group.voter_sets);
+        sets.map(voters).max_by_key(|voters| voters.shortfall(&alive)).unwrap_or_default()
     });
-    describe_quorum_loss(&groups.collect::<Vec<_>>(), &alive)
+    let offline: Vec<NodeId> = client
+        .metadata()
+        .read(|all| all.nodes.keys().copied().filter(|node| !alive.contains(node)).collect());
+    describe_quorum_loss(&groups.collect::<Vec<_>>(), &alive, &offline)
 }
 
 /// The voters of a group.
 #[derive(Clone, Debug, Default)]
-pub struct Voters {
-    /// All voters.
-    pub voters: Vec<NodeId>,
+struct Voters {
+    /// All voters; none if no replica has reported.
+    voters: Vec<NodeId>,
     /// Voters that are reachable but have lost their log, and so cannot vote.
-    pub empty: Vec<NodeId>,
+    empty: Vec<NodeId>,
 }
 
 impl Voters {
@@ -68,7 +68,11 @@ impl Voters {
 }
 
 /// Describes the quorum loss among these groups; `None` if each has a live majority.
-pub fn describe_quorum_loss(groups: &[Voters], alive: &BTreeSet<NodeId>) -> Option<String> {
+fn describe_quorum_loss(
+    groups: &[Voters],
+    alive: &BTreeSet<NodeId>,
+    offline: &[NodeId],
+) -> Option<String> {
     // Keyed by remedy: how many of which nodes must return.
     let mut lacking: BTreeMap<(usize, Vec<NodeId>), usize> = BTreeMap::new();
     let mut has_lost = false;
@@ -86,14 +90,25 @@ pub fn describe_quorum_loss(groups: &[Voters], alive: &BTreeSet<NodeId>) -> Opti
     let what = if count == groups.len() {
         "no quorum".to_owned()
     } else {
-        format!("{count} of {} local groups have no quorum", groups.len())
+        format!("{count} of {} Raft groups have no quorum", groups.len())
     };
     let wanted: Vec<String> = lacking
         .keys()
         .map(|(needed, unavailable)| describe_needed_nodes(*needed, unavailable))
         .collect();
     let with = if has_lost { " with its data" } else { "" };
-    (!wanted.is_empty()).then(|| format!("{what} until {}{with}", wanted.join(", and ")))
+    let known =
+        (!wanted.is_empty()).then(|| format!("{what} until {}{with}", wanted.join(", and ")));
+    // While all members respond, such a group is still being created.
+    let unknown = groups.iter().filter(|group| group.voters.is_empty()).count();
+    let unknown = (unknown > 0 && !offline.is_empty()).then(|| {
+        let needed = describe_needed_nodes(1, offline);
+        format!(
+            "{unknown} of {} Raft groups have no reachable replica until {needed}",
+            groups.len()
+        )
+    });
+    known.into_iter().chain(unknown).reduce(|known, unknown| format!("{known}; {unknown}"))
 }
 
 fn describe_needed_nodes(needed: usize, unavailable: &[NodeId]) -> String {
@@ -120,7 +135,9 @@ mod tests {
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
         let group = |voters: &&[u64]| Voters { voters: ids(voters), empty: Vec::new() };
         let groups: Vec<Voters> = groups.iter().map(group).collect();
-        describe_quorum_loss(&groups, &ids(alive).into_iter().collect())
+        let mut offline = ids(&[1, 2, 3, 4, 5]);
+        offline.retain(|node| !alive.contains(&node.0));
+        describe_quorum_loss(&groups, &ids(alive).into_iter().collect(), &offline)
     }
 
     #[test]
@@ -137,20 +154,27 @@ mod tests {
         assert_eq!(describe(&[&[1, 2]], &[1]), text("no quorum until node 2 is back"));
         assert_eq!(
             describe(&[three, &[1, 4, 5]], &[1, 4]),
-            text("1 of 2 local groups have no quorum until node 2 or 3 is back")
+            text("1 of 2 Raft groups have no quorum until node 2 or 3 is back")
         );
         assert_eq!(describe(&[three], &[]), text("no quorum until 2 of nodes 1, 2 and 3 are back"));
+    }
+
+    #[test]
+    fn group_without_a_reachable_replica_is_reported() {
+        let text = "1 of 2 Raft groups have no reachable replica until node 4 or 5 is back";
+        assert_eq!(describe(&[&[1, 2, 3], &[]], &[1, 2, 3]).as_deref(), Some(text));
+        assert_eq!(describe(&[&[1, 2, 3], &[]], &[1, 2, 3, 4, 5]), None);
     }
 
     #[test]
     fn empty_voters_do_not_form_a_quorum() {
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
         let group = Voters { voters: ids(&[1, 2, 3]), empty: ids(&[2, 3]) };
-        let text = describe_quorum_loss(&[group], &ids(&[1, 2, 3]).into_iter().collect());
+        let text = describe_quorum_loss(&[group], &ids(&[1, 2, 3]).into_iter().collect(), &[]);
         let wanted = "no quorum until node 2 or 3 is back with its data";
         assert_eq!(text.as_deref(), Some(wanted));
         // With two voters, one intact voter suffices.
         let group = Voters { voters: ids(&[1, 2]), empty: ids(&[2]) };
-        assert_eq!(describe_quorum_loss(&[group], &ids(&[1, 2]).into_iter().collect()), None);
+        assert_eq!(describe_quorum_loss(&[group], &ids(&[1, 2]).into_iter().collect(), &[]), None);
     }
 }

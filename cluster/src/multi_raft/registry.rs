@@ -24,6 +24,8 @@ pub(crate) struct Registry {
     applying: RefCell<BTreeMap<GroupId, Rc<GroupShared>>>,
     /// When each closed group that may have data was closed.
     closed_ms: RefCell<BTreeMap<GroupId, u64>>,
+    /// Groups that peers may not open, and whether each was open before.
+    suspended: RefCell<BTreeMap<GroupId, bool>>,
     is_shut_down: Cell<bool>,
 }
 
@@ -88,6 +90,19 @@ impl Registry {
     pub(super) fn find_closed(&self, matches: impl Fn(GroupId, u64) -> bool) -> Option<GroupId> {
         let closed = self.closed_ms.borrow();
         closed.iter().find(|(id, ms)| matches(**id, **ms) && !self.is_busy(**id)).map(|(id, _)| *id)
+    }
+
+    pub(super) fn suspend(&self, id: GroupId) {
+        self.suspended.borrow_mut().entry(id).or_insert_with(|| self.get(id).is_some());
+    }
+
+    pub(super) fn is_suspended(&self, id: GroupId) -> bool {
+        self.suspended.borrow().contains_key(&id)
+    }
+
+    /// Returns whether the group was open when it was suspended.
+    pub(super) fn resume(&self, id: GroupId) -> bool {
+        self.suspended.borrow_mut().remove(&id) == Some(true)
     }
 
     fn mark_busy(&self, id: GroupId) -> BusyGuard<'_> {

@@ -6,15 +6,14 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use jindou_core::model::id::RaftGroupId;
 use jindou_storage::{Outcome, Storage, empty_snapshot};
 
 use crate::{
     METADATA_GROUP,
     adapter::{log_store::LogCore, storage_client::unexpected},
     group::{run_now, voting::VotingState},
-    multi_raft::{Groups, GroupsError, liveness::millis},
-    types::{GroupId, no_vote},
+    multi_raft::{Groups, liveness::millis},
+    types::{GroupId, RaftLogId, no_vote, to_raft},
 };
 
 /// The delay is this many times shorter while a purge waits for the replica's log.
@@ -46,16 +45,11 @@ impl Groups {
         });
     }
 
-    /// Whether this node stores entries or state of a group, which may be closed or belong to
-    /// another shard.
-    pub async fn has_data(&self, raft_group: RaftGroupId) -> Result<bool, GroupsError> {
-        let group = GroupId::of(raft_group);
-        let log = self.load_unless_empty(group).await;
-        log.map(|log| log.is_some()).map_err(|error| GroupsError::Storage { group, error })
-    }
-
-    /// A replica's log, or `None` if it has neither entries nor state.
-    async fn load_unless_empty(&self, id: GroupId) -> io::Result<Option<LogCore>> {
+    /// A closed replica's log, and its last entry in the log or the state.
+    pub(super) async fn load_closed(
+        &self,
+        id: GroupId,
+    ) -> io::Result<(LogCore, Option<RaftLogId>)> {
         let (client, raft_group) = (&self.0.storage, id.raft_group());
         let log = client.request(|to, done| to.log.load(id.0, 0, done));
         let state = client.request(|to, done| to.state.open_raft_group(raft_group, done));
@@ -65,13 +59,14 @@ impl Groups {
             return Err(unexpected(&log));
         };
         let log = LogCore::restore(stored)?;
-        Ok((log.last().is_some() || state.rows.applied.is_some()).then_some(log))
+        let last = log.last().max(state.rows.applied.map(to_raft));
+        Ok((log, last))
     }
 
     /// Each step leaves a replica that can be opened.
     async fn delete_replica(&self, id: GroupId, storage: &Storage) -> io::Result<()> {
         let (client, raft_group) = (&self.0.storage, id.raft_group());
-        let Some(log) = self.load_unless_empty(id).await? else { return Ok(()) };
+        let (log, Some(_)) = self.load_closed(id).await? else { return Ok(()) };
         let vote = log.vote().unwrap_or_else(no_vote);
         self.save_vote(id, &vote, VotingState::BLANK).await.map_err(io::Error::other)?;
         let steps = async {

@@ -2,6 +2,9 @@
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
+mod cut_off;
+mod forced_recovery;
+mod healing;
 mod injected_bugs;
 mod integrity;
 mod links;

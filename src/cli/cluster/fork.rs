@@ -5,7 +5,7 @@ use std::{io::Write, time::Duration};
 use anyhow::{Context as _, ensure};
 use serde::Deserialize;
 
-use super::{AdminClient, ClusterCommand};
+use super::{AdminClient, ClusterCommand, args::RecoverArgs};
 
 /// The response of GET /cluster/node.
 #[derive(Deserialize)]
@@ -38,12 +38,7 @@ impl AdminClient {
                  `jindou cluster recover {keep}`",
                 missing.escape_debug()
             );
-            ensure!(
-                info.is_fully_replicated(),
-                "this side has no quorum, and node {keep} does not hold every slot. `jindou cluster recover {keep}` \
-                 keeps its slots and loses the others"
-            );
-            return self.execute(&ClusterCommand::Recover { node: keep }, out, interval);
+            return self.recover(&RecoverArgs { node: keep, ..RecoverArgs::default() }, out);
         }
         for node in &info.diverged {
             self.execute(&ClusterCommand::Remove { node: *node, no_wait: false }, out, interval)?;

@@ -7,6 +7,7 @@ pub(super) mod upkeep;
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
 use bytes::Bytes;
+use futures::lock::Mutex;
 use jindou_storage::Outcome;
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +15,7 @@ use self::state::RecordState;
 use super::{
     ControlError, ControlShared, Host,
     bootstrap::negotiation::ClusterIdentity,
-    message::RecoveryReport,
+    message::RecoveryState,
     recovery::{from_backup::Restored, history::Span},
 };
 use crate::{multi_raft::Groups, repair::NODE_RECORD_GROUP};
@@ -28,7 +29,10 @@ pub(super) struct NodeRecord {
     pub(super) agreed: Option<ClusterIdentity>,
     /// A bootstrap in progress: some local groups may be missing.
     pub(super) founding: Option<BootstrapPlan>,
-    /// A forced recovery, until the metadata group reflects it.
+    /// A forced recovery that is neither committed nor aborted yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) prepared: Option<RecoveryState>,
+    /// A committed forced recovery, until the metadata group reflects it.
     pub(super) recovering: Option<RecoveryState>,
     /// The cluster that admitted this node, until the local metadata replica reflects it.
     pub(super) joined: Option<JoinCredentials>,
@@ -76,18 +80,6 @@ impl NodeRecord {
 pub(super) struct JoinCredentials {
     pub(super) cluster_id: u64,
     pub(super) secret: Vec<u8>,
-}
-
-/// The progress of a forced recovery.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct RecoveryState {
-    /// The new cluster's ID.
-    pub(super) cluster_id: u64,
-    /// The replicas present when the recovery started.
-    pub(super) found: RecoveryReport,
-    /// Every group has been reduced to this node. That must not be repeated: others may have joined
-    /// since.
-    pub(super) is_done: bool,
 }
 
 /// The parameters for creating a new cluster's groups.
@@ -139,11 +131,13 @@ pub(super) struct RecordStore {
     host: Rc<dyn Host>,
     shared: Arc<ControlShared>,
     state: RecordState,
+    /// Held across each step of a forced recovery.
+    pub(super) recovery_lock: Mutex<()>,
 }
 
 impl RecordStore {
     pub(super) fn new(host: Rc<dyn Host>, shared: Arc<ControlShared>) -> Self {
-        Self { host, shared, state: RecordState::default() }
+        Self { host, shared, state: RecordState::default(), recovery_lock: Mutex::new(()) }
     }
 
     /// Sets the record at startup, without saving it.

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use jindou_core::model::id::{NodeId, RaftGroupId};
 
-use super::{RecordStore, RecoveryState};
+use super::RecordStore;
 use crate::{
     METADATA_GROUP,
     control::{
         Client, ControlError,
         id_reservation::IdReservation,
-        message::GroupReport,
+        message::{GroupReport, RecoveryState},
         quorum_status::quorum_loss,
         recovery::{Rollback, restore::CopyCheck},
     },
@@ -117,10 +117,11 @@ impl<'a> NodeMonitor<'a> {
     async fn clear_completed_transitions(&self) {
         let has_bootstrapped =
             self.record.read(|record| record.founding.is_some()) && self.has_all_groups().await;
-        let is_single_node = self.client.metadata().read(|m| m.is_stored && m.pinned_id == 0);
-        let is_done = |recovering: &RecoveryState| recovering.is_done;
-        let has_recovered = is_single_node
-            && self.record.read(|record| record.recovering.as_ref().is_some_and(is_done));
+        let stored_id = self.client.metadata().read(|m| m.is_stored.then_some(m.cluster_id));
+        let is_stored =
+            |state: &RecoveryState| state.is_done && Some(state.cluster_id) == stored_id;
+        let has_recovered =
+            self.record.read(|record| record.recovering.as_ref().is_some_and(is_stored));
         let is_in = self.client.metadata().read(|m| m.is_stored && m.expected_id == 0);
         let has_joined = is_in && self.record.read(|record| record.joined.is_some());
         if (has_bootstrapped || has_recovered || has_joined)
@@ -128,8 +129,8 @@ impl<'a> NodeMonitor<'a> {
         {
             self.record
                 .persist_or_warn(|record| {
-                    record.founding.take_if(|_| has_bootstrapped);
-                    record.recovering.take_if(|_| has_recovered);
+                    record.founding.take_if(|_| has_bootstrapped || has_recovered);
+                    record.recovering.take_if(|state| has_recovered && is_stored(state));
                     record.joined.take_if(|_| has_joined);
                 })
                 .await;
@@ -141,13 +142,23 @@ impl<'a> NodeMonitor<'a> {
         let Some(plan) = self.record.read(|record| record.founding.clone()) else { return true };
         let own = self.client.settings();
         let ids: Vec<NodeId> = plan.nodes.iter().map(|(node, _)| NodeId(*node)).collect();
+        let initial = placement::initial_voters(
+            own.group_count,
+            &ids,
+            &plan.birth.zones(),
+            plan.replica_count,
+        );
+        let cluster = self.client.observe_cluster().await;
+        // Rebalancing may already have moved a replica away.
         let is_ours = |raft_group: &RaftGroupId| {
-            placement::replicas(*raft_group, &ids, plan.replica_count).contains(&own.node)
+            let led = cluster.leader_reports.get(raft_group);
+            initial.get(raft_group).is_some_and(|voters| voters.contains(&own.node))
+                && led.is_none_or(|led| led.voters.contains(&own.node.0))
         };
         let has_entries = |reports: &[GroupReport], raft_group: RaftGroupId| {
             reports.iter().any(|group| group.slot == raft_group.0 && group.last > 0)
         };
-        let Some((_, observed)) = self.client.observe_node(own.node).await else { return false };
+        let Some(observed) = cluster.nodes.get(&own.node) else { return false };
         (0..own.group_count)
             .map(RaftGroupId)
             .filter(is_ours)

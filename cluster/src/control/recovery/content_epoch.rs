@@ -19,7 +19,11 @@ pub const UNKNOWN_SEQ_GAP: u64 = 10 * SEQ_MARGIN;
 /// Raises this node's epoch. The next write of the node record persists it.
 pub(in crate::control) fn raise(client: &Client, seq_gap: u64, reason: &'static str) {
     let (old, unix_ms) = (client.metadata().content_epoch(), client.host().now().unix_ms);
-    let epoch = next_epoch_with_gap(old, unix_ms, seq_gap);
+    adopt(client, next_epoch_with_gap(old, unix_ms, seq_gap), reason);
+}
+
+/// Like [`raise`], with an epoch that several nodes have agreed on.
+pub(in crate::control) fn adopt(client: &Client, epoch: u64, reason: &'static str) {
     client.metadata().observe_content_epoch(epoch);
     tracing::info!(epoch, seq_offset = seq_offset(epoch), reason, "content epoch raised");
     if is_exhausted(epoch) {
