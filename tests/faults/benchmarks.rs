@@ -166,6 +166,8 @@ fn failover(table: &mut Table, network: &Network, nodes: usize, kind: Kind, roun
     let world = World::start(endpoints, plan(100, Vec::new(), seed), seed);
     let keep = RunArtifacts::new(&world, &format!("benchmark-{kind:?}"), seed);
     eventually("the first acknowledgements", || (world.acked() >= 5 * WARMUP_ACKS).then_some(()));
+    let stranded =
+        (kind == Kind::Cut).then(|| Client::connect(&cluster[victim], "stranded", Transport::Tcp));
     let fault = world.fault(kind, vec![cluster.id(victim)], true);
     match kind {
         Kind::Stop => {
@@ -175,6 +177,11 @@ fn failover(table: &mut Table, network: &Network, nodes: usize, kind: Kind, roun
         Kind::Pause => cluster[victim].signal(Signal::SIGSTOP),
         Kind::Cut => cluster.set_isolated(victim, true),
         _ => cluster[victim].kill(),
+    }
+    if let Some(mut client) = stranded {
+        let start = Instant::now();
+        client.closed();
+        table.add("Cut: time to disconnect its clients, ms", start.elapsed().as_secs_f64() * 1e3);
     }
     if kind != Kind::Stop {
         // Keep the node down for longer than a failover takes.

@@ -153,19 +153,14 @@ impl Shard {
                     self.on_response(id, ShardResponse::Reply(Reply::Failed(Failure::NoLeader)));
                 }
             }
-            PeerState::Dead => {
-                self.on_node_lost(node);
-                // Disconnect clients so that they reconnect to a node that can serve them (G12).
-                if self.ctx.routing.is_in_minority() {
-                    self.sessions.close_all(&mut self.ctx);
-                }
-            }
+            PeerState::Dead => self.on_node_lost(node),
             PeerState::Removed => {
                 self.on_node_lost(node);
                 self.ctx.routing.forget(node);
                 self.delivery.forget_node(node);
             }
         }
+        self.ctx.routing.update_connectivity(self.ctx.now.mono_ms);
     }
 
     /// Stops waiting for a node and its sessions.
@@ -240,6 +235,10 @@ impl Shard {
             ctx.retry_due_requests();
             self.delivery.send_due_batches(ctx);
             self.presence.open_due(ctx);
+            if ctx.routing.take_cut_off(ctx.now.mono_ms) {
+                ctx.warn(Warning::new("node cut off from the cluster; disconnecting clients"));
+                self.sessions.close_all(ctx);
+            }
         }
     }
 }

@@ -6,11 +6,12 @@
 //! shards of its node and, if its own node leads, all other nodes. All pending work has a retry
 //! time; a leader change makes it due immediately.
 
+mod cut_off;
 mod requests;
 mod sends;
 
 pub(crate) use self::requests::{Caller, Destination, FinishedRequest, Requester};
-use self::{requests::PendingRequests, sends::Sends};
+use self::{cut_off::Connectivity, requests::PendingRequests, sends::Sends};
 use super::{context::Context, invariants::Audit, memory::Memory, schedule::Status};
 use crate::{
     effect::{Effect, RemoteTarget},
@@ -67,6 +68,7 @@ pub(crate) struct Routing {
     /// The Raft groups that this shard leads or is about to lead.
     led: RaftGroupMap<Leadership>,
     peers: Map<NodeId, PeerNode>,
+    connectivity: Connectivity,
     /// Raft groups whose leader changed or reconnected. They are processed at the end of the turn.
     moved: Set<RaftGroupId>,
     /// The earliest retry time of any pending work.
@@ -83,6 +85,7 @@ impl Routing {
             leaders: RaftGroupMap::default(),
             led: RaftGroupMap::default(),
             peers: Map::default(),
+            connectivity: Connectivity::Connected,
             moved: Set::default(),
             due_ms: 0,
             requests: PendingRequests::new(memory),
@@ -98,6 +101,8 @@ impl Routing {
             leaders: _,
             led: _,
             peers: _,
+            // Uses the retry timer.
+            connectivity: _,
             moved: _,
             due_ms,
             requests,
@@ -194,8 +199,8 @@ impl Routing {
             && self.leader_of(raft_group).is_some_and(|node| self.is_up(node))
     }
 
-    /// Whether this node cannot reach a majority of the cluster, and so cannot serve clients.
-    pub(crate) fn is_in_minority(&self) -> bool {
+    /// Whether this node cannot reach a majority of the cluster.
+    fn is_in_minority(&self) -> bool {
         let up = self.peers.values().filter(|peer| peer.up).count() + 1;
         self.has_peers() && 2 * up <= self.peers.len() + 1
     }

@@ -95,6 +95,10 @@ impl Sessions {
             link.reject_connect(ctx, &pending, Code::AuthFail);
             return ReadAction::Close(CloseCode::Policy);
         }
+        if ctx.is_cut_off_from(ctx.raft_group_of(uid)) {
+            link.reject_retryable(ctx, &pending, "this node is cut off from the cluster");
+            return ReadAction::Close(CloseCode::GoingAway);
+        }
         if pending.rpc_id.is_none() && !ctx.settings.encryption_off {
             let salt = new_salt(ctx);
             let server_key = self.server_key(ctx);

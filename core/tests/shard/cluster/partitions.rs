@@ -239,6 +239,49 @@ fn unannounced_sessions_get_message_from_next_owner() {
     }
 }
 
+#[test]
+fn only_a_minority_disconnects_its_clients() {
+    for (count, cut, is_closed) in [(2, 1, true), (3, 1, false), (4, 2, false), (5, 3, true)] {
+        let mut nodes = Nodes::new(&vec![1; count], count.min(3), 8);
+        let ann = nodes.connect(0, "ann");
+        (1..=cut).for_each(|other| nodes.cut(0, other));
+        nodes.advance(3_000);
+        assert_eq!(nodes.is_closed(ann), is_closed, "{cut} of {count} nodes are unreachable");
+    }
+}
+
+#[test]
+fn starved_node_gets_time_to_reconnect() {
+    let mut nodes = Nodes::new(&[1, 1, 1], 3, 8);
+    let ann = nodes.connect(0, "ann");
+    (1..3).for_each(|other| nodes.cut(0, other));
+    nodes.run();
+    nodes.tick(1_100);
+    nodes.advance(300);
+    nodes.heal_all();
+    nodes.advance(3_000);
+    assert!(!nodes.is_closed(ann));
+}
+
+#[test]
+fn cut_off_node_closes_only_the_logins_that_it_cannot_route() {
+    let mut nodes = Nodes::new(&[1; 5], 3, 8);
+    let (near, far) = (nodes.raft_group_of("ann"), nodes.raft_group_of("kim"));
+    assert_ne!(near, far);
+    nodes.lead(near, 1);
+    nodes.lead(far, 2);
+    nodes.advance(1_000);
+    (2..5).for_each(|other| nodes.cut(0, other));
+    nodes.advance(800);
+    let (ann, kim) = (nodes.connect(0, "ann"), nodes.begin_connect(0, "kim", "d"));
+    nodes.run();
+    assert!(nodes.is_closed(kim));
+    nodes.advance(3_000);
+    assert!(!nodes.is_closed(ann));
+    nodes.heal_all();
+    nodes.connect(0, "kim");
+}
+
 /// A node can be removed while it is running with sessions. It is then never declared dead and
 /// never returns.
 #[test]

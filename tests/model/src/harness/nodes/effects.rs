@@ -3,8 +3,12 @@
 use super::*;
 
 /// Warnings that faults and rejected requests explain.
-const EXPECTED_WARNINGS: [&str; 3] =
-    ["request rejected ", "message has no recipients ", "buffer overflowed"];
+const EXPECTED_WARNINGS: &[&str] = &[
+    "request rejected ",
+    "message has no recipients ",
+    "buffer overflowed",
+    "cut off from the cluster",
+];
 
 impl Nodes {
     pub(super) fn perform(&mut self, node: usize, shard: u16, effect: Effect, bytes: &[u8]) {
