@@ -1,5 +1,5 @@
 //! Divides the open file limit, so that client connections cannot exhaust the descriptors needed
-//! for storage, peers and logs.
+//! for storage, peers, logs, probes and administration.
 //!
 //! The reserve is the top of the descriptor range ([`FdLimit`]), where files and links can always be
 //! reopened. Those that were opened before the clients arrived lie below it, so the clients' share
@@ -22,6 +22,9 @@ const PEER_COUNT_MIN: u64 = 4;
 const PER_PAIR_COUNT: u64 = 4;
 /// Maximum in-flight accepts per listening socket.
 const ACCEPT_COUNT_MAX: u64 = 16;
+/// Connections per HTTP socket that remain for probes and administration on a full node.
+const HTTP_RESERVE_MIN: u64 = 2;
+const HTTP_RESERVE_MAX: u64 = 32;
 
 /// The file descriptor budget of the process.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +34,8 @@ pub(super) struct FdBudget {
     pub(super) open_count: usize,
     /// In-flight accepts per listening socket.
     pub(super) accept_count: usize,
+    /// Reserved connections per HTTP socket.
+    pub(super) http_reserve_count: usize,
     /// Reserved for internal use.
     internal: u64,
     /// Reserved for peer links.
@@ -60,6 +65,7 @@ impl FdBudget {
             limit,
             open_count: tables,
             accept_count: usize::try_from(accepts).unwrap_or(1),
+            http_reserve_count: 0,
             internal: storage
                 + u64::from(shard_count) * PER_SHARD_COUNT
                 + OTHER_COUNT
@@ -76,6 +82,14 @@ impl FdBudget {
     pub(super) fn with_partitions(self, count: u16) -> Self {
         let more = u64::from(count.saturating_sub(1)) * PARTITION_FD_COUNT_MAX as u64;
         Self { internal: self.internal + more, ..self }
+    }
+
+    /// Adds the reserves of `socket_count` HTTP sockets, which share a sixteenth of the limit.
+    pub(super) fn with_http_reserve(self, socket_count: usize) -> Self {
+        let sockets = u64::try_from(socket_count).unwrap_or(u64::MAX).max(1);
+        let count = (self.limit / 16 / sockets).clamp(HTTP_RESERVE_MIN, HTTP_RESERVE_MAX);
+        let internal = self.internal.saturating_add(count.saturating_mul(sockets));
+        Self { http_reserve_count: usize::try_from(count).unwrap_or(0), internal, ..self }
     }
 
     /// The budget for client and backend connections.
@@ -133,6 +147,15 @@ mod tests {
     fn small_node_reserves_links_to_large_peers() {
         let budget = FdBudget::new(20_000, 1, 6, 4, 64);
         assert_eq!(budget.clients().reserved - budget.nodes().reserved, 4 * 64 * PER_PAIR_COUNT);
+    }
+
+    #[test]
+    fn http_reserve_takes_nothing_from_storage() {
+        let without = FdBudget::new(20_000, 4, 24, 2, 64);
+        let with = without.with_http_reserve(8);
+        assert_eq!(with.http_reserve_count, 32);
+        assert_eq!(with.nodes().reserved - without.nodes().reserved, 8 * 32);
+        assert_eq!(FdBudget::new(300, 8, 48, 0, 16).with_http_reserve(24).http_reserve_count, 2);
     }
 
     #[test]

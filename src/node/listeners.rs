@@ -57,6 +57,12 @@ impl Listeners {
         listeners.into_iter().flatten().map(Vec::len).sum()
     }
 
+    /// The number of HTTP sockets.
+    pub(super) fn http_count(&self) -> usize {
+        let listeners = [&self.http, &self.manager, &self.metrics, &self.demo];
+        listeners.into_iter().flatten().map(Vec::len).sum()
+    }
+
     /// The ports of the backend API and the manager.
     pub(super) fn api_ports(&self) -> Vec<u16> {
         let sockets = self.http.iter().chain(&self.manager).filter_map(|sockets| sockets.first());

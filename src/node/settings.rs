@@ -146,10 +146,11 @@ pub(super) fn net(config: &Config) -> NetSettings {
     }
 }
 
-pub(super) fn http(config: &Config) -> HttpSettings {
+pub(super) fn http(config: &Config, reserve_count: usize) -> HttpSettings {
     HttpSettings {
         body_size_max: config.limits.http_body_max,
         body_total_size_max: config.memory.http_bodies_max,
+        reserve_count,
         ..HttpSettings::default()
     }
 }
@@ -394,7 +395,7 @@ batch: {sizeMax: 32KiB}
     #[test]
     fn net_and_api_settings_follow_config() {
         let config = config(FILE, &[]);
-        let (net, http, api) = (net(&config), http(&config), api(&config));
+        let (net, http, api) = (net(&config), http(&config, 0), api(&config));
         assert_eq!((net.output_size_max, net.output_total_size_max), (1 << 20, 16 << 20));
         assert_eq!(net.drain_ms, 3_000);
         assert_eq!((http.body_size_max, http.body_total_size_max), (1 << 30, 1 << 30));

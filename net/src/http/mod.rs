@@ -5,6 +5,7 @@
 
 mod body;
 mod lingering_close;
+mod reserve;
 mod socket;
 
 use std::{
@@ -13,6 +14,7 @@ use std::{
     future::{Future, poll_fn},
     io,
     net::{SocketAddr, TcpListener},
+    os::fd::AsRawFd as _,
     pin::{Pin, pin},
     rc::Rc,
     task::{Context, Poll},
@@ -27,7 +29,10 @@ use monoio::net::TcpStream;
 use monoio_compat::hyper::MonoioTimer;
 
 pub use self::body::HttpBody;
-use self::socket::Socket;
+use self::{
+    reserve::{Reserve, ReservePermit},
+    socket::Socket,
+};
 use crate::{
     admission::{Admission, Permit},
     listener::{self, Accept},
@@ -68,6 +73,11 @@ pub struct HttpResponse {
 pub trait HttpService: 'static {
     /// Handles a request. If the body is not fully read, the connection closes after the response.
     fn call(&self, request: HttpRequest) -> LocalBoxFuture<HttpResponse>;
+
+    /// Whether a path is served from the reserve ([`HttpSettings::reserve_count`]). Others get 503.
+    fn is_essential(&self, _path: &str) -> bool {
+        false
+    }
 }
 
 /// Limits of an HTTP listener. Sizes are in bytes, times in milliseconds.
@@ -86,6 +96,8 @@ pub struct HttpSettings {
     pub stall_ms: u32,
     /// How long a drain waits for the first request of a connection.
     pub first_request_ms: u64,
+    /// Connections per listening socket beyond the admission limits, for essential requests.
+    pub reserve_count: usize,
 }
 
 impl Default for HttpSettings {
@@ -97,13 +109,14 @@ impl Default for HttpSettings {
             body_ms: 30_000,
             stall_ms: 30_000,
             first_request_ms: 1_000,
+            reserve_count: 0,
         }
     }
 }
 
 impl Handle {
     /// Serves HTTP on `listener` ([`crate::bind`]) until the drain. Connections rejected by
-    /// `admission` are closed immediately and counted.
+    /// `admission` are counted, and closed immediately unless the reserve takes them.
     pub fn serve_http(
         &self,
         listener: TcpListener,
@@ -117,8 +130,8 @@ impl Handle {
             .header_read_timeout(Duration::from_millis(settings.idle_ms))
             // Serve half-closed clients, as Go does.
             .half_close(true);
-        let server =
-            Server { builder, admission, settings, service, body_size: Rc::new(Cell::new(0)) };
+        let (reserve, body_size) = (Reserve::new(settings.reserve_count), Rc::default());
+        let server = Server { builder, admission, reserve, settings, service, body_size };
         listener::listen(self, listener, server)
     }
 }
@@ -126,6 +139,7 @@ impl Handle {
 struct Server<S> {
     builder: http1::Builder,
     admission: Admission,
+    reserve: Rc<Reserve>,
     settings: HttpSettings,
     service: Rc<S>,
     /// Total size of buffered bodies.
@@ -135,16 +149,21 @@ struct Server<S> {
 impl<S: HttpService> Accept for Server<S> {
     fn accepted(&self, handle: &Handle, stream: TcpStream, peer: SocketAddr) {
         let counters = &handle.0.counters;
-        let Some(permit) = self.admission.admit(&stream, peer.ip()) else {
+        let is_used = Rc::new(Cell::new(false));
+        let permit = self.admission.admit(&stream, peer.ip());
+        let mut reserve_permit = None;
+        if permit.is_none() {
             counters.rejected.add(1);
-            return;
-        };
+            reserve_permit = self.reserve.admit(stream.as_raw_fd(), &is_used);
+            if reserve_permit.is_none() {
+                return;
+            }
+        }
         // Best effort.
         let _ = stream.set_nodelay(true);
         sys::set_user_timeout(&stream, self.settings.stall_ms);
         counters.http_accepted.add(1);
         counters.http_open.add(1);
-        let is_used = Rc::new(Cell::new(false));
         let exchange = ConnectionService {
             handle: handle.clone(),
             service: Rc::clone(&self.service),
@@ -152,10 +171,11 @@ impl<S: HttpService> Accept for Server<S> {
             body_size: Rc::clone(&self.body_size),
             peer,
             is_used: Rc::clone(&is_used),
+            is_reserved: reserve_permit.is_some(),
         };
         let mut connection =
             self.builder.serve_connection(Socket::new(stream, handle.clone()), exchange);
-        let open = ConnectionGuard { handle: handle.clone(), _permit: permit };
+        let open = ConnectionGuard { handle: handle.clone(), _permits: (permit, reserve_permit) };
         let (drain_begun, handle) = (handle.drain_begun(), handle.clone());
         let grace = Duration::from_millis(self.settings.first_request_ms);
         let must_close = async move {
@@ -194,7 +214,7 @@ impl<S: HttpService> Accept for Server<S> {
 /// An open connection; counted until it is dropped.
 struct ConnectionGuard {
     handle: Handle,
-    _permit: Permit,
+    _permits: (Option<Permit>, Option<ReservePermit>),
 }
 
 impl Drop for ConnectionGuard {
@@ -212,6 +232,8 @@ struct ConnectionService<S> {
     peer: SocketAddr,
     /// Whether a request has arrived.
     is_used: Rc<Cell<bool>>,
+    /// Whether the connection is in the reserve.
+    is_reserved: bool,
 }
 
 impl<S: HttpService> Service<Request<Incoming>> for ConnectionService<S> {
@@ -226,22 +248,27 @@ impl<S: HttpService> Service<Request<Incoming>> for ConnectionService<S> {
         let handle = self.handle.clone();
         let (parts, body) = request.into_parts();
         let is_consumed = Rc::new(Cell::new(false));
-        let answer = self.service.call(HttpRequest {
-            method: parts.method,
-            path: parts.uri.path().to_owned(),
-            query: parts.uri.query().unwrap_or_default().to_owned(),
-            headers: parts.headers,
-            body: HttpBody::new(
-                body,
-                self.settings,
-                Rc::clone(&self.body_size),
-                is_consumed.clone(),
-            ),
-            peer: self.peer,
-        });
+        let is_reserved = self.is_reserved;
+        let answer = if is_reserved && !self.service.is_essential(parts.uri.path()) {
+            Box::pin(std::future::ready(connection_limit_response()))
+        } else {
+            self.service.call(HttpRequest {
+                method: parts.method,
+                path: parts.uri.path().to_owned(),
+                query: parts.uri.query().unwrap_or_default().to_owned(),
+                headers: parts.headers,
+                body: HttpBody::new(
+                    body,
+                    self.settings,
+                    Rc::clone(&self.body_size),
+                    is_consumed.clone(),
+                ),
+                peer: self.peer,
+            })
+        };
         Box::pin(async move {
             let answer = answer.await;
-            let must_close = !is_consumed.get();
+            let must_close = is_reserved || !is_consumed.get();
             handle.0.counters.http_requests.add(1);
             handle.0.counters.http_durations.record(started_at.elapsed());
             let mut response = Response::new(FullBody { bytes: answer.body, _hold: hold });
@@ -253,6 +280,16 @@ impl<S: HttpService> Service<Request<Incoming>> for ConnectionService<S> {
             }
             Ok(response)
         })
+    }
+}
+
+fn connection_limit_response() -> HttpResponse {
+    let headers = [(header::CONTENT_TYPE, "application/json"), (header::RETRY_AFTER, "1")];
+    let headers = headers.map(|(name, value)| (name, header::HeaderValue::from_static(value)));
+    HttpResponse {
+        status: StatusCode::SERVICE_UNAVAILABLE,
+        headers: headers.into_iter().collect(),
+        body: Bytes::from_static(br#"{"msg":"too many connections","status":503}"#),
     }
 }
 

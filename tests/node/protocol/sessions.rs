@@ -178,6 +178,45 @@ fn descriptor_exhaustion_loses_no_messages() {
     drop(idle);
 }
 
+#[test]
+fn full_node_serves_probes_metrics_and_administration() {
+    raise_file_limit(4096);
+    let mut node = Node::prepare(&[("WK_SHARDS", "1")]);
+    let mut shell = Command::new("sh");
+    shell.args(["-c", "ulimit -n 300; exec \"$0\""]).arg(server_binary());
+    node.launch_via(shell);
+    node.wait_ready();
+    let (api, manager) = (node.api_address(), node.manager());
+    let status = |address: &str, path: &str| {
+        http::request(address, "GET", path, b"").map_or(0, |reply| reply.status)
+    };
+    // Idle connections on both ports, and requests whose body never arrives.
+    let dial = |n: usize| {
+        let mut stream =
+            TcpStream::connect(if n.is_multiple_of(3) { &manager } else { &api }).unwrap();
+        if n % 3 == 1 {
+            // The node may have closed it already.
+            let _ = stream.write_all(b"POST /conn/kick HTTP/1.1\r\nContent-Length: 9\r\n\r\n{");
+        }
+        stream
+    };
+    let mut held: Vec<_> = (0..400).map(dial).collect();
+    // A request fails while evicted connections are still closing.
+    eventually("only essential requests are served", || {
+        held.push(dial(2));
+        let essential = [
+            (&api, "/healthz"),
+            (&api, "/readyz"),
+            (&api, "/cluster/info"),
+            (&manager, "/metrics"),
+        ];
+        let is_served = essential.iter().all(|(address, path)| status(address, path) == 200);
+        (is_served && status(&api, "/route") == 503).then_some(())
+    });
+    drop(held);
+    eventually("the API recovers", || (status(&api, "/route") == 200).then_some(()));
+}
+
 /// v2.2.5 ignores 1–3% of CONNECTs.
 #[test]
 fn all_10_000_valid_connects_succeed() {
