@@ -1,7 +1,7 @@
 //! Executes the shard effects that the network driver does not handle: proposals go to the Raft
 //! groups, and writes and reads to the state storage thread.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use jindou_cluster::{Groups, Router, control::ControlShared};
 use jindou_core::{
@@ -26,7 +26,7 @@ use jindou_net::{
 };
 use jindou_storage::{Completion, CompletionSender, Outcome, StateStorage, StorageError};
 
-use super::{RunningShards, cluster::Mailboxes, health::NodeHealth, pauses::PauseStore};
+use super::{cluster::Mailboxes, health::NodeHealth, pauses::PauseStore};
 use crate::logging::TRACE;
 
 /// Completions handled per turn; the rest wait for the next turn.
@@ -41,7 +41,6 @@ pub(super) struct NodeExecutor {
     pub(super) links: Links,
     pub(super) router: Router,
     pub(super) health: Arc<NodeHealth>,
-    pub(super) running: Arc<OnceLock<RunningShards>>,
     pub(super) cluster: Arc<ControlShared>,
     pub(super) mailboxes: Mailboxes,
     pub(super) backups: Arc<jindou_api::Backups>,
@@ -128,18 +127,10 @@ impl NodeExecutor {
         }
     }
 
-    /// Records a leader. Once all Raft groups are available, wakes the shards to open their client
-    /// listeners.
     fn on_leader_known(&mut self, raft_group: RaftGroupId, leader: Option<NodeId>) {
         self.router.learn(raft_group, leader);
         if let Some(leader) = leader {
             self.health.count_leader_change(raft_group, leader);
-        }
-        let elsewhere = leader.filter(|leader| *leader != self.router.node());
-        let serves = leader.is_some() && self.groups.is_leading(raft_group);
-        self.health.set_leader(raft_group, elsewhere, serves);
-        if let Some(running) = self.running.get().filter(|_| self.health.is_ready()) {
-            running.wake();
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Node health for /health and /readyz, shared by all shards: Raft group availability, peer
-//! reachability and fatal errors.
+//! Node health for /health and /readyz, shared by all shards: the result of the latest probes
+//! (`jindou_cluster::control::health`), and the local conditions that take the node out of service.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,10 +7,11 @@ use std::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock,
         atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use jindou_api::{CertificateStats, Check, Health, HealthError, Pause, Pauses};
+use jindou_cluster::control::health::{Availability, Readiness};
 use jindou_core::{
     model::id::{NodeId, RaftGroupId},
     release::PREVIOUS,
@@ -21,41 +22,30 @@ use jindou_integrations::webhook;
 use super::disk_space::DiskSpace;
 use crate::systemd;
 
-/// How long a Raft group may be leaderless before this node is unhealthy. An election is normal; a
-/// longer gap means that the node is isolated (docs/operate/health.md).
-const GRACE_MS: u64 = 3_000;
-/// The groups are polled every few seconds. An older result means that a shard of this node is stuck.
-const POLL_AGE_MAX_MS: u64 = 8_000;
-/// The Raft group has never been available.
-const NEVER: u64 = 0;
-/// The Raft group is served locally or has a reachable leader.
-const NOW: u64 = u64::MAX;
+/// The groups are probed every few seconds. An older result means that a shard of this node is stuck.
+const PROBE_AGE_MAX: Duration = Duration::from_secs(8);
 
 /// The state of this node.
 #[derive(Debug)]
 pub(super) struct NodeHealth {
-    /// Per Raft group, the metadata group last: [`NOW`], [`NEVER`], or when its leader was lost, in
-    /// ms since `origin`.
-    raft_groups: Box<[AtomicU64]>,
-    /// The leaders that are on other nodes.
-    leaders: Mutex<BTreeMap<RaftGroupId, NodeId>>,
+    /// The number of Raft groups, including the metadata group.
+    raft_group_count: usize,
+    /// The latest result of the probes, and its time.
+    availability: Mutex<(Availability, Instant)>,
+    /// Copies of what shards read often: whether the node has ever been ready, and whether it can use every group.
+    has_served: AtomicBool,
+    serves_all: AtomicBool,
     /// The last known leader of each Raft group.
     last_leaders: Mutex<BTreeMap<RaftGroupId, NodeId>>,
     /// The number of observed leader changes.
     leader_changes: AtomicU64,
-    /// Other nodes whose links are up.
-    reachable: Mutex<BTreeSet<NodeId>>,
-    /// Groups that the last poll found unavailable, and since when; [`NEVER`] until a poll has found them available.
-    unavailable: Mutex<BTreeMap<RaftGroupId, u64>>,
-    polled_ms: AtomicU64,
     disk_stalled: AtomicBool,
     pub(super) certificates: Mutex<CertificateStats>,
-    origin: Instant,
     draining: AtomicBool,
     /// The condition that startup is waiting for.
     waiting: RwLock<Option<String>>,
-    /// The nodes needed before writes can resume, and since when, in ms since `origin`.
-    missing: RwLock<Option<(String, u64)>>,
+    /// The nodes needed before writes can resume.
+    missing: RwLock<Option<String>>,
     /// The cluster's entry format; 0 until it is known.
     format: AtomicU8,
     /// Rejections from peers of another cluster or an incompatible release, which may explain a missing node.
@@ -84,22 +74,14 @@ pub(super) struct NodeHealth {
 impl NodeHealth {
     pub(super) fn new(raft_group_count: u16, io_uring: bool, started_ms: i64) -> Self {
         Self {
-            raft_groups: (0..=raft_group_count).map(|_| AtomicU64::new(NEVER)).collect(),
-            leaders: Mutex::default(),
+            raft_group_count: usize::from(raft_group_count) + 1,
+            availability: Mutex::new((Availability::at_startup(raft_group_count), Instant::now())),
+            has_served: AtomicBool::new(false),
+            serves_all: AtomicBool::new(false),
             last_leaders: Mutex::default(),
             leader_changes: AtomicU64::new(0),
-            reachable: Mutex::default(),
-            unavailable: Mutex::new(
-                (0..raft_group_count)
-                    .map(RaftGroupId)
-                    .chain([METADATA_GROUP])
-                    .map(|raft_group| (raft_group, NEVER))
-                    .collect(),
-            ),
-            polled_ms: AtomicU64::new(0),
             disk_stalled: AtomicBool::new(false),
             certificates: Mutex::default(),
-            origin: Instant::now(),
             draining: AtomicBool::new(false),
             waiting: RwLock::default(),
             missing: RwLock::default(),
@@ -121,31 +103,6 @@ impl NodeHealth {
         }
     }
 
-    fn now_ms(&self) -> u64 {
-        u64::try_from(self.origin.elapsed().as_millis()).unwrap_or(NOW - 1).max(NEVER + 1)
-    }
-
-    /// Records a Raft group's leader: the remote node `elsewhere`, or else whether this node
-    /// `serves` the group.
-    pub(super) fn set_leader(
-        &self,
-        raft_group: RaftGroupId,
-        elsewhere: Option<NodeId>,
-        serves: bool,
-    ) {
-        let mut leaders = lock(&self.leaders);
-        match elsewhere {
-            Some(node) => {
-                leaders.insert(raft_group, node);
-                self.set_served(raft_group, lock(&self.reachable).contains(&node));
-            }
-            None => {
-                leaders.remove(&raft_group);
-                self.set_served(raft_group, serves);
-            }
-        }
-    }
-
     /// Records a leader and counts a change if it differs from the previous one.
     pub(super) fn count_leader_change(&self, raft_group: RaftGroupId, leader: NodeId) {
         let before = lock(&self.last_leaders).insert(raft_group, leader);
@@ -164,93 +121,61 @@ impl NodeHealth {
         lock(&self.foreign_peers).insert(node, text);
     }
 
-    /// Updates a peer's reachability.
-    pub(super) fn set_reachable(&self, node: NodeId, reachable: bool) {
-        if reachable {
-            lock(&self.foreign_peers).remove(&node);
-        }
-        let leaders = lock(&self.leaders);
-        let mut nodes = lock(&self.reachable);
-        let changed = if reachable { nodes.insert(node) } else { nodes.remove(&node) };
-        if changed {
-            for (raft_group, _) in leaders.iter().filter(|(_, leader)| **leader == node) {
-                self.set_served(*raft_group, reachable);
+    /// Records that a peer has accepted this node.
+    pub(super) fn forget_foreign_peer(&self, node: NodeId) {
+        lock(&self.foreign_peers).remove(&node);
+    }
+
+    /// Records a round of probes. Once the node has been ready, logs what has changed.
+    pub(super) fn set_availability(&self, new: &Availability) {
+        let (mut old, _) =
+            std::mem::replace(&mut *lock(&self.availability), (new.clone(), Instant::now()));
+        self.serves_all.store(new.unavailable.is_empty(), Ordering::Relaxed);
+        let is_ready = new.readiness == Readiness::Ready;
+        if !self.has_served.fetch_or(is_ready, Ordering::AcqRel) {
+            if !is_ready {
+                return;
             }
+            old = Availability { readiness: Readiness::Ready, unavailable: BTreeSet::new() };
         }
-    }
-
-    fn set_served(&self, raft_group: RaftGroupId, served: bool) {
-        let state = match raft_group {
-            METADATA_GROUP => self.raft_groups.last(),
-            RaftGroupId(raft_group) => self.raft_groups.get(usize::from(raft_group)),
+        let name = |raft_group: &RaftGroupId| match *raft_group {
+            METADATA_GROUP => "metadata".to_owned(),
+            other => other.0.to_string(),
         };
-        let Some(state) = state else { return };
-        if served {
-            state.store(NOW, Ordering::Release);
-        } else {
-            // Keep the time of the first loss; a group that was never available stays `NEVER`.
-            let lost_at = self.now_ms();
-            let _ = state.compare_exchange(NOW, lost_at, Ordering::AcqRel, Ordering::Relaxed);
-        }
-    }
-
-    /// Records a poll of all leaders: these groups have none with a quorum, or make no progress.
-    pub(super) fn set_unavailable(&self, raft_groups: &[RaftGroupId]) {
-        let now_ms = self.now_ms();
-        let mut known = lock(&self.unavailable);
-        let previous_ms = self.polled_ms.swap(now_ms, Ordering::Relaxed);
-        *known = raft_groups
-            .iter()
-            .map(|raft_group| (*raft_group, known.get(raft_group).copied().unwrap_or(now_ms)))
-            .collect();
-        let is_due = |since_ms: u64| {
-            since_ms != NEVER && (previous_ms..now_ms).contains(&(since_ms + GRACE_MS))
-        };
-        let groups: Vec<String> = known
-            .iter()
-            .filter(|(_, since_ms)| is_due(**since_ms))
-            .map(|(raft_group, _)| match *raft_group {
-                METADATA_GROUP => "metadata".to_owned(),
-                other => other.0.to_string(),
-            })
-            .collect();
+        let groups: Vec<String> = new.unavailable.difference(&old.unavailable).map(name).collect();
         if !groups.is_empty() {
             tracing::error!(
                 groups = groups.join(","),
                 "Raft groups unavailable: no leader with a quorum, or no progress"
             );
         }
+        if let (Readiness::Ready, Readiness::Outranked { by }) = (old.readiness, new.readiness) {
+            tracing::warn!(peer = by.0, "node not ready: a peer can use more Raft groups");
+        }
     }
 
-    /// Groups that polls have found unavailable for longer than an election takes.
-    fn unavailable(&self) -> BTreeSet<RaftGroupId> {
-        let known = lock(&self.unavailable);
-        let polled_ms = self.polled_ms.load(Ordering::Relaxed);
-        let overdue = known
-            .iter()
-            .filter(|(_, since_ms)| **since_ms == NEVER || polled_ms > **since_ms + GRACE_MS);
-        overdue.map(|(raft_group, _)| *raft_group).collect()
-    }
-
-    /// Each group with [`NOW`], [`NEVER`], or the time when its leader was lost. An unavailable one counts as [`NEVER`].
-    fn groups(&self) -> impl Iterator<Item = (RaftGroupId, u64)> {
-        let unavailable = self.unavailable();
-        let ids = (0..).map(RaftGroupId).take(self.raft_groups.len() - 1).chain([METADATA_GROUP]);
-        ids.zip(&self.raft_groups).map(move |(raft_group, state)| {
-            (
-                raft_group,
-                if unavailable.contains(&raft_group) {
-                    NEVER
-                } else {
-                    state.load(Ordering::Acquire)
-                },
-            )
-        })
-    }
-
-    /// The groups that this node cannot use now.
+    /// The groups that this node cannot use.
     pub(super) fn unserved(&self) -> BTreeSet<RaftGroupId> {
-        self.groups().filter(|(_, state)| *state != NOW).map(|(raft_group, _)| raft_group).collect()
+        lock(&self.availability).0.unavailable.clone()
+    }
+
+    /// Whether this node has been ready since it started.
+    pub(super) fn has_served(&self) -> bool {
+        self.has_served.load(Ordering::Acquire) && !self.is_stopping()
+    }
+
+    /// Whether every Raft group is available.
+    pub(super) fn serves_all(&self) -> bool {
+        self.serves_all.load(Ordering::Relaxed) && !self.is_stopping()
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.is_draining() || self.fatal_error().is_some()
+    }
+
+    /// Whether this node takes no traffic, whatever groups it can use.
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.is_stopping() || self.is_disk_stalled() || self.suspension().is_some()
     }
 
     /// Returns the previous value.
@@ -285,19 +210,12 @@ impl NodeHealth {
     /// Sets or clears the description of the nodes needed for writes, logging changes.
     pub(super) fn set_missing(&self, text: Option<String>) {
         let mut missing = self.missing.write().unwrap_or_else(PoisonError::into_inner);
-        match (text, missing.as_mut()) {
-            (None, None) => {}
-            (None, Some(_)) => {
-                tracing::info!("quorum restored; accepting writes");
-                *missing = None;
-            }
-            (Some(text), Some((known, _))) if *known == text => {}
-            (Some(text), known) => {
-                tracing::warn!(reason = %text, "quorum unavailable");
-                let since_ms = known.map_or_else(|| self.now_ms(), |(_, since_ms)| *since_ms);
-                *missing = Some((text, since_ms));
-            }
+        match &text {
+            _ if text == *missing => {}
+            Some(text) => tracing::warn!(reason = %text, "quorum unavailable"),
+            None => tracing::info!("quorum restored; accepting writes"),
         }
+        *missing = text;
     }
 
     /// Records the cluster's entry format, which never decreases.
@@ -305,10 +223,13 @@ impl NodeHealth {
         self.format.fetch_max(format, Ordering::Relaxed);
     }
 
-    /// Why shards hold all writes, if they do: they write no format older than the previous release's.
-    fn suspension(&self) -> Option<String> {
-        let is_old = (1..PREVIOUS.entry_format).contains(&self.format.load(Ordering::Relaxed));
-        is_old.then(|| "writes are suspended until every member has been upgraded".to_owned())
+    /// Why the node holds all requests of clients, if it does.
+    fn suspension(&self) -> Option<&'static str> {
+        // Shards write no format older than the previous release's.
+        if (1..PREVIOUS.entry_format).contains(&self.format.load(Ordering::Relaxed)) {
+            return Some("writes are suspended until every member has been upgraded");
+        }
+        self.pauses.contains(Pause::Clients).then(|| Pause::Clients.advice())
     }
 
     /// Records a fatal error.
@@ -322,48 +243,40 @@ impl NodeHealth {
         self.fatal_error.get().map(String::as_str)
     }
 
-    /// Whether every Raft group is available and the node is neither draining nor failed.
-    pub(super) fn is_ready(&self) -> bool {
-        self.raft_groups.iter().all(|raft_group| raft_group.load(Ordering::Acquire) == NOW)
-            && !self.is_draining()
-            && self.fatal_error().is_none()
+    /// The nodes needed for a quorum, with the rejections that may explain their absence.
+    fn missing(&self) -> Option<String> {
+        let text = self.missing.read().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let foreign_peers = lock(&self.foreign_peers);
+        let reasons = foreign_peers
+            .iter()
+            .map(|(node, reason)| format!(". Node {} reports: {reason}", node.0));
+        Some(text + &reasons.collect::<String>())
     }
 
     pub(super) fn report(&self) -> Health {
-        let now_ms = self.now_ms();
-        let (mut served, mut lost) = (0, 0);
-        for (_, state) in self.groups() {
-            match state {
-                NOW => served += 1,
-                NEVER => lost += 1,
-                since => lost += usize::from(now_ms.saturating_sub(since) > GRACE_MS),
+        let (Availability { readiness, unavailable }, probed_at) = lock(&self.availability).clone();
+        let obstacle = match (self.suspension(), readiness) {
+            (Some(text), _) => Some(text.to_owned()),
+            _ if probed_at.elapsed() > PROBE_AGE_MAX => {
+                Some("a shard of this node is not responding".to_owned())
             }
-        }
-        let missing = self.missing.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let missing = missing.filter(|(_, since_ms)| now_ms.saturating_sub(*since_ms) > GRACE_MS);
-        let missing = missing.map(|(text, _)| {
-            let foreign_peers = lock(&self.foreign_peers);
-            let reason = foreign_peers
-                .iter()
-                .map(|(node, reason)| format!(". Node {} reports: {reason}", node.0));
-            text + &reason.collect::<String>()
-        });
-        let is_stuck = now_ms > self.polled_ms.load(Ordering::Relaxed) + POLL_AGE_MAX_MS;
-        let missing = missing
-            .or_else(|| self.suspension())
-            .or_else(|| {
-                self.pauses.contains(Pause::Clients).then(|| Pause::Clients.advice().into())
-            })
-            .or_else(|| is_stuck.then(|| "a shard of this node is not responding".to_owned()));
-        let groups = self.raft_groups.len();
+            (None, Readiness::Outranked { by }) => {
+                Some(format!("node {} can use more Raft groups than this node", by.0))
+            }
+            (None, Readiness::Starting | Readiness::ServesNothing | Readiness::Ready) => None,
+        };
         let error = match self.fatal_error() {
             Some(_) => Some(HealthError::Storage),
             None if self.is_disk_stalled() => Some(HealthError::DiskStalled),
             None if self.is_draining() => Some(HealthError::Draining),
-            None if lost == groups => Some(HealthError::NoSlots),
-            None if lost > 0 || missing.is_some() => Some(HealthError::NotReady),
+            None if readiness == Readiness::ServesNothing => Some(HealthError::NoSlots),
+            None if readiness != Readiness::Ready || obstacle.is_some() => {
+                Some(HealthError::NotReady)
+            }
             None => None,
         };
+        let groups = self.raft_group_count;
+        let served = groups.saturating_sub(unavailable.len());
         let storage =
             self.fatal_error().or(self.is_disk_stalled().then_some("writes are not completing"));
         let mut checks = vec![
@@ -380,11 +293,11 @@ impl NodeHealth {
             self.disk_space.check(),
         ];
         let waiting = self.waiting.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let waiting = waiting.or(missing);
+        let waiting = waiting.or(obstacle).or_else(|| self.missing());
         if let Some(text) = &waiting {
             checks.push(Check { name: "cluster", ok: false, detail: text.clone() });
         }
-        Health { error, waiting, checks }
+        Health { error, waiting, unavailable: unavailable.into_iter().collect(), checks }
     }
 }
 
@@ -397,56 +310,53 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use super::*;
 
-    fn polled(raft_group_count: u16) -> NodeHealth {
-        let health = NodeHealth::new(raft_group_count, true, 0);
-        health.set_unavailable(&[]);
+    fn probed(readiness: Readiness, unavailable: &[RaftGroupId]) -> NodeHealth {
+        let (health, unavailable) = (NodeHealth::new(2, true, 0), unavailable.iter().copied());
+        health.set_availability(&Availability { readiness, unavailable: unavailable.collect() });
         health
     }
 
-    #[test]
-    fn stored_leader_needs_confirmation() {
-        let health = NodeHealth::new(0, true, 0);
-        health.set_leader(METADATA_GROUP, Some(NodeId(2)), false);
-        assert!(!health.is_ready());
-        health.set_reachable(NodeId(2), true);
-        health.set_unavailable(&[METADATA_GROUP]);
-        assert_eq!(health.report().error, Some(HealthError::NoSlots));
-        health.set_unavailable(&[]);
-        assert_eq!(health.report().error, None);
+    fn ready() -> NodeHealth {
+        probed(Readiness::Ready, &[])
     }
 
     #[test]
-    fn stuck_group_or_shard_is_unhealthy() {
-        let mut health = polled(1);
-        health.set_leader(RaftGroupId(0), None, true);
-        health.set_leader(METADATA_GROUP, None, true);
-        health.set_unavailable(&[RaftGroupId(0)]);
-        assert_eq!(health.report().error, None);
-        health.origin -= std::time::Duration::from_millis(GRACE_MS + 10);
-        health.set_unavailable(&[RaftGroupId(0)]);
+    fn partial_outage_is_reported_without_failing() {
+        let health = probed(Readiness::Ready, &[RaftGroupId(1)]);
+        health.set_missing(Some("until node 2 is back".into()));
+        health.record_foreign_peer(NodeId(2), "another cluster".into());
+        let report = health.report();
+        assert_eq!((report.error, report.unavailable), (None, vec![RaftGroupId(1)]));
         assert_eq!(
-            (health.report().error, health.unserved()),
-            (Some(HealthError::NotReady), [RaftGroupId(0)].into())
+            report.waiting.as_deref(),
+            Some("until node 2 is back. Node 2 reports: another cluster")
         );
-        health.set_unavailable(&[]);
-        assert_eq!(health.report().error, None);
-        health.origin -= std::time::Duration::from_millis(POLL_AGE_MAX_MS + 10);
+        assert!(health.has_served() && !health.serves_all());
+    }
+
+    #[test]
+    fn unhealthy_until_ready() {
+        assert_eq!(NodeHealth::new(2, true, 0).report().error, Some(HealthError::NoSlots));
+        for readiness in [Readiness::Starting, Readiness::Outranked { by: NodeId(2) }] {
+            let health = probed(readiness, &[RaftGroupId(1)]);
+            assert_eq!(health.report().error, Some(HealthError::NotReady));
+            assert!(!health.has_served());
+        }
+    }
+
+    #[test]
+    fn stuck_shard_is_unhealthy() {
+        let health = ready();
+        lock(&health.availability).1 -= PROBE_AGE_MAX + Duration::from_millis(10);
         assert_eq!(health.report().error, Some(HealthError::NotReady));
     }
 
     #[test]
-    fn unhealthy_until_ready_and_after_fatal_error() {
-        let health = polled(2);
-        assert_eq!(health.report().error, Some(HealthError::NoSlots));
-        health.set_served(RaftGroupId(0), true);
-        assert_eq!(health.report().error, Some(HealthError::NotReady));
-        assert!(!health.is_ready());
-        health.set_served(RaftGroupId(1), true);
-        health.set_served(METADATA_GROUP, true);
-        assert_eq!(health.report().error, None);
-        assert!(health.is_ready());
+    fn unhealthy_while_draining_and_after_fatal_error() {
+        let health = ready();
+        assert!(health.serves_all() && !health.is_withdrawn());
         health.set_draining();
-        assert!(!health.is_ready());
+        assert!(!health.serves_all() && health.is_withdrawn());
         assert_eq!(health.report().error, Some(HealthError::Draining));
         health.set_fatal_error("disk".into());
         health.set_fatal_error("secondary error".into());
@@ -455,40 +365,8 @@ mod tests {
     }
 
     #[test]
-    fn leader_loss_has_grace_period() {
-        let mut health = polled(1);
-        health.set_served(RaftGroupId(0), true);
-        health.set_served(METADATA_GROUP, true);
-        health.set_served(RaftGroupId(0), false);
-        assert_eq!(health.report().error, None);
-        assert!(!health.is_ready());
-        let ago = std::time::Duration::from_millis(GRACE_MS + 10);
-        health.origin -= ago;
-        health.set_served(RaftGroupId(0), false);
-        assert_eq!(health.report().error, Some(HealthError::NotReady));
-        health.set_served(RaftGroupId(0), true);
-        assert_eq!(health.report().error, None);
-    }
-
-    #[test]
-    fn remote_leader_must_be_reachable() {
-        let health = polled(1);
-        health.set_leader(METADATA_GROUP, None, true);
-        health.set_reachable(NodeId(2), false);
-        health.set_leader(RaftGroupId(0), Some(NodeId(2)), false);
-        assert!(!health.is_ready());
-        health.set_reachable(NodeId(2), true);
-        assert!(health.is_ready());
-        health.set_reachable(NodeId(2), false);
-        assert!(!health.is_ready());
-        health.set_reachable(NodeId(3), true);
-        health.set_leader(RaftGroupId(0), Some(NodeId(3)), false);
-        assert!(health.is_ready());
-    }
-
-    #[test]
     fn first_leader_is_not_a_change() {
-        let health = polled(2);
+        let health = ready();
         for (raft_group, leader) in [(0, 1), (1, 2), (0, 1), (0, 3), (1, 2), (0, 1)] {
             health.count_leader_change(RaftGroupId(raft_group), NodeId(leader));
         }
@@ -496,28 +374,8 @@ mod tests {
     }
 
     #[test]
-    fn quorum_loss_reports_missing_nodes() {
-        let mut health = polled(1);
-        health.set_leader(RaftGroupId(0), None, true);
-        health.set_leader(METADATA_GROUP, None, true);
-        health.set_missing(Some("until node 2 is back".into()));
-        health.record_foreign_peer(NodeId(2), "another cluster".into());
-        assert_eq!(health.report().error, None, "still within the grace period");
-        health.origin -= std::time::Duration::from_millis(GRACE_MS + 10);
-        let report = health.report();
-        assert_eq!(report.error, Some(HealthError::NotReady));
-        assert_eq!(
-            report.waiting.as_deref(),
-            Some("until node 2 is back. Node 2 reports: another cluster")
-        );
-        health.set_missing(None);
-        assert_eq!(health.report().error, None);
-    }
-
-    #[test]
     fn g20_unhealthy_while_an_old_format_suspends_writes() {
-        let health = polled(0);
-        health.set_leader(METADATA_GROUP, None, true);
+        let health = ready();
         health.set_format(PREVIOUS.entry_format - 1);
         let report = health.report();
         assert_eq!(report.error, Some(HealthError::NotReady));
@@ -530,7 +388,7 @@ mod tests {
 
     #[test]
     fn report_includes_waiting_reason() {
-        let health = polled(1);
+        let health = ready();
         health.set_waiting(Some("waiting for node 2".into()));
         let is_reported =
             |health: &NodeHealth| health.report().waiting.as_deref() == Some("waiting for node 2");

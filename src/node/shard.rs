@@ -187,7 +187,6 @@ async fn try_run(
         links: links.clone(),
         router: parts.router.clone(),
         health: parts.health.clone(),
-        running: parts.running.clone(),
         cluster: parts.cluster.common.clone(),
         mailboxes: parts.cluster.mailboxes.clone(),
         backups: parts.api.backups.clone(),
@@ -296,7 +295,7 @@ fn spawn_ticker(
             }
             host.withdraw_if_stalled();
             let next_ms = groups.tick(now_ms);
-            if health.is_ready() {
+            if health.serves_all() {
                 groups.delete_removed_replicas(&storage, removed_replica_time);
             }
             let delay_ms = next_ms.saturating_sub(now_ms).clamp(TICK_MIN_MS, TICK_MAX_MS);
@@ -343,7 +342,7 @@ impl ShardDeps {
 }
 
 /// Opens this shard's listeners: HTTP at once, so that /health responds, and client ports once
-/// every Raft group is available. Until then, clients wait in the listen backlog. A CONNECT for a
+/// the node is first ready. Until then, clients wait in the listen backlog. A CONNECT for a
 /// leaderless group would be rejected, and some SDKs never retry after a rejection.
 fn serve(
     handle: &Handle,
@@ -418,7 +417,7 @@ fn serve(
     handle.add_source(move |handle| {
         if !waiting.is_empty()
             && has_id_times.get()
-            && health.is_ready()
+            && health.has_served()
             && !health.pauses.contains(Pause::Clients)
         {
             let open = |(socket, port, tls)| match (tls, port, &affinity) {

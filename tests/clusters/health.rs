@@ -1,6 +1,12 @@
 //! The endpoints, the CLI, the metrics and the manager's API agree about a cluster's health.
 
-use jindou_testkit::{cluster::TestCluster, eventually, http, node::Node};
+use jindou_testkit::{
+    client::{Client, Login, Transport},
+    cluster::TestCluster,
+    eventually, http,
+    node::Node,
+};
+use serde_json::json;
 
 fn statuses(node: &Node) -> [u16; 2] {
     ["/health", "/readyz"].map(|path| {
@@ -54,4 +60,39 @@ fn health_follows_the_loss_of_one_node_and_of_the_quorum() {
     eventually("the node is unhealthy", || (statuses(node) == [500, 503]).then_some(()));
     assert_eq!(metric(node, "jindou_healthy"), 0);
     assert!(!cluster.run_cli(0, &["cluster", "status"]).status.success());
+}
+
+#[test]
+fn node_takes_traffic_during_a_partial_outage_even_after_a_restart() {
+    let environment =
+        [("WK_SHARDS", "1"), ("WK_CLUSTER_GROUPCOUNT", "4"), ("WK_CLUSTER_SLOTREPLICACOUNT", "1")];
+    let mut cluster = TestCluster::prepare(2, &environment);
+    cluster.set_init_nodes();
+    cluster.launch_all();
+    let uid = eventually("each node holds half of the slots", || {
+        let info = cluster[0].api().try_get_json("/cluster/info").ok()?;
+        let slots = info["slots"].as_array()?;
+        let count = |id: u64| slots.iter().filter(|slot| slot["replicas"] == json!([id])).count();
+        if 2 * count(1) != slots.len() || 2 * count(2) != slots.len() {
+            return None;
+        }
+        let slot_of = |uid: &String| crc32fast::hash(uid.as_bytes()) as usize % slots.len();
+        (0..).map(|n| format!("u{n}")).find(|uid| slots[slot_of(uid)]["replicas"] == json!([1]))
+    });
+    let await_partial_service = |node: &Node| {
+        eventually("the node is healthy and lists the lost groups", || {
+            let health = node.api().try_get_json("/health").ok()?;
+            let lost = health["unavailable_groups"].as_array()?;
+            let lost = lost.iter().filter(|group| **group != u16::MAX).count();
+            (lost == 2 && statuses(node) == [200, 200]).then_some(())
+        });
+        eventually("a user of a surviving group logs in", || {
+            Client::login(node, &Login::new(&uid, Transport::Tcp)).ok()
+        });
+    };
+    cluster[1].kill();
+    await_partial_service(&cluster[0]);
+    cluster[0].kill();
+    cluster[0].launch();
+    await_partial_service(&cluster[0]);
 }

@@ -22,14 +22,12 @@ use crate::{
 const LISTED_GROUPS_MAX: usize = 8;
 
 #[derive(Serialize)]
-struct HealthyJson {
+struct HealthJson {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<String>,
     status: &'static str,
-}
-
-#[derive(Serialize)]
-struct UnhealthyJson {
-    message: String,
-    status: &'static str,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unavailable_groups: Vec<u16>,
 }
 
 #[derive(Serialize)]
@@ -37,6 +35,8 @@ struct ReadyJson {
     status: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     message: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unavailable_groups: Vec<u16>,
     checks: Vec<CheckJson>,
 }
 
@@ -50,23 +50,28 @@ struct CheckJson {
 /// GET /health: 200, or 500 with this node's own error.
 pub(crate) fn health(api: &ApiState) -> ApiResult {
     let health = api.node.health();
+    let unavailable_groups = numbers(&health.unavailable);
     let Some(error) = health.error else {
-        return Ok(json_response(&HealthyJson { status: "ok" }));
+        return Ok(json_response(&HealthJson { message: None, status: "ok", unavailable_groups }));
     };
-    let message = match health.waiting {
+    let message = Some(match health.waiting {
         Some(waiting) => format!("{error}: {waiting}"),
         None => error.to_string(),
-    };
-    let body = to_json(&UnhealthyJson { message, status: "error" });
+    });
+    let body = to_json(&HealthJson { message, status: "error", unavailable_groups });
     Ok(HttpResponse::json(StatusCode::INTERNAL_SERVER_ERROR, body))
+}
+
+fn numbers(groups: &[RaftGroupId]) -> Vec<u16> {
+    groups.iter().map(|raft_group| raft_group.0).collect()
 }
 
 /// GET /healthz: the liveness check.
 pub(crate) fn alive() -> ApiResult {
-    Ok(json_response(&HealthyJson { status: "ok" }))
+    Ok(json_response(&HealthJson { message: None, status: "ok", unavailable_groups: Vec::new() }))
 }
 
-/// GET /readyz: 200 when this node can serve, else 503. The checks are details, also about other nodes.
+/// GET /readyz: 200 when this node should receive traffic, else 503. The checks are details, also about other nodes.
 pub(crate) async fn ready(api: &ApiState) -> ApiResult {
     let mut health = api.node.health();
     let stats = api.node.cluster_stats().await;
@@ -79,6 +84,7 @@ pub(crate) async fn ready(api: &ApiState) -> ApiResult {
     let body = ReadyJson {
         status: if is_ready { "ok" } else { "error" },
         message: health.error.map(|error| error.to_string()),
+        unavailable_groups: numbers(&health.unavailable),
         checks: health
             .checks
             .into_iter()

@@ -133,3 +133,16 @@ fn local_checks_come_first() {
     let begin = r#"{"status":"error","message":"slot not ready","checks":[{"name":"slots","ok":false,"detail":"63 of 64"},{"name":"peers","#;
     assert!(status == 503 && body.starts_with(begin), "{body}");
 }
+
+#[test]
+fn unavailable_groups_are_listed_without_failing() {
+    let fixture = Fixture::configured(
+        |_, request| unreachable!("{request:?}"),
+        |node, _| node.health.unavailable = vec![RaftGroupId(3), METADATA_GROUP],
+    );
+    for path in ["/health", "/readyz"] {
+        let (status, body) = fixture.get(path);
+        let begin = r#"{"status":"ok","unavailable_groups":[3,65535]"#;
+        assert!(status == 200 && body.starts_with(begin), "{body}");
+    }
+}

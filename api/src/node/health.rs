@@ -1,5 +1,6 @@
 //! The health and recent warnings that a node reports.
 
+use jindou_core::model::id::RaftGroupId;
 use serde::{Deserialize, Serialize};
 
 /// A group of similar warnings or errors in the log.
@@ -27,7 +28,7 @@ pub enum HealthError {
     /// A Raft group has no known leader.
     #[error("slot leader not found")]
     NoLeader,
-    /// A Raft group that this node leads or routes to does not accept requests yet.
+    /// This node is starting, or other nodes can serve more.
     #[error("slot not ready")]
     NotReady,
     /// The node is shutting down.
@@ -55,10 +56,12 @@ pub struct Check {
 /// The node's state as reported by /health, /healthz and /readyz.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// `None` if this node serves or routes every slot.
+    /// `None` if this node should receive traffic.
     pub error: Option<HealthError>,
     /// The condition that a starting node waits for. /health appends it to the error.
     pub waiting: Option<String>,
+    /// The Raft groups that this node cannot use. It may be healthy nevertheless.
+    pub unavailable: Vec<RaftGroupId>,
     /// Details for /readyz. They do not affect its status.
     pub checks: Vec<Check>,
 }

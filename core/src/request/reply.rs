@@ -85,7 +85,7 @@ pub enum Reply {
     /// Cached summaries of channels that the shard leads. On `None`, query the channel's Raft
     /// group.
     CachedSummaries(Vec<Option<Summary>>),
-    /// The last known leader of each Raft group, which may be stale.
+    /// The last known leader of each Raft group, which may be stale; the metadata group last.
     Leaders(Vec<Option<ShardAddr>>),
     /// A list with the Unix ms when each uid was added.
     List(#[rkyv(with = NamedTimes)] Vec<(Name, i64)>),

@@ -91,7 +91,9 @@ impl LinkInbound for Inbound {
     }
 
     fn peer(&self, node: NodeId, state: PeerState) {
-        self.health.set_reachable(node, matches!(state, PeerState::Up { .. }));
+        if matches!(state, PeerState::Up { .. }) {
+            self.health.forget_foreign_peer(node);
+        }
         // Every shard has its own links; log only once.
         if self.handle.shard() == ShardId(0) {
             match state {

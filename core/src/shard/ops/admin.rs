@@ -5,7 +5,7 @@ use crate::{
     model::id::{RaftGroupId, ShardAddr},
     release::format,
     request::Reply,
-    shard::context::Context,
+    shard::{METADATA_GROUP, context::Context},
 };
 
 requests! {
@@ -64,9 +64,11 @@ requests! {
     }
 }
 
-/// The leader shard of each Raft group, if known.
+/// The leader shard of each Raft group, if known; the metadata group last.
 pub(super) fn leader_shards(ctx: &Context) -> Vec<Option<ShardAddr>> {
     (0..ctx.settings.raft_group_count)
-        .map(|raft_group| ctx.routing.shard_of(RaftGroupId(raft_group)))
+        .map(RaftGroupId)
+        .chain([METADATA_GROUP])
+        .map(|raft_group| ctx.routing.shard_of(raft_group))
         .collect()
 }

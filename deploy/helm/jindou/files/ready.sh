@@ -27,8 +27,7 @@ get() {
 # An operator creates this file to stop traffic to a node before removing it.
 [ ! -e /tmp/unready ] || fail "/tmp/unready exists"
 
-# A new leader takes 3 s to report a lagging replica, so three consecutive probes must agree.
-if [ "${passes:-0}" -ge 3 ]; then
+if [ "$passes" = "done" ]; then
   get /readyz
   exit
 fi
@@ -39,9 +38,16 @@ case $body in
   *"may not vote yet"*) fail "catching up: replicas may not vote yet" ;;
 esac
 
+# A new leader takes 3 s to report a lagging replica, so three consecutive probes must agree. An unavailable group may be
+# waiting for this node's replica, so it holds up the next restart for a minute.
+case $body in
+  *'"unavailable_groups"'*) needed=20 ;;
+  *) needed=3 ;;
+esac
+
 get /cluster/info "$(tr -d '\r\n' <"$WK_MANAGERTOKEN_FILE")"
-# If a leader's report times out, as on a link that is saturated by replication, its groups list no replicas at all.
-if printf '%s\n' "$body" | sed 's/.*"slots"://' | grep -o '[{][^}]*' | grep -qv '"replicas"'; then
+# If a leader's report times out, as on a link that is saturated by replication, its groups list no leader and no lagging replicas.
+if [ "$needed" = 3 ] && printf '%s\n' "$body" | sed 's/.*"slots"://' | grep -o '[{][^}]*' | grep -qv '"leader"'; then
   fail "catching up: a leader has not reported its replicas"
 fi
 # The metadata group has permanent learners.
@@ -50,6 +56,11 @@ if printf '%s\n' "$body" | sed -E 's/("metadata":[^}]*)"learners"/\1/' |
   fail "catching up: replicas are behind their leaders"
 fi
 
-passes=$((${passes:-0} + 1))
-echo "$passes" >"$progress"
-[ "$passes" -ge 3 ] || fail "confirming that replicas are in sync"
+# The count restarts when groups become available, because only then do their replicas catch up.
+case $passes in
+  "$needed":*) passes=$((${passes#*:} + 1)) ;;
+  *) passes=1 ;;
+esac
+echo "$needed:$passes" >"$progress"
+[ "$passes" -ge "$needed" ] || fail "confirming that replicas are in sync: $passes of $needed probes"
+echo "done" >"$progress"

@@ -1,0 +1,124 @@
+use super::{
+    Readiness::{Outranked, Ready, ServesNothing, Starting},
+    *,
+};
+use crate::control::{NodeReport, message::GroupReport};
+
+const GROUP_COUNT: u16 = 3;
+const METADATA: u16 = METADATA_GROUP.0;
+const PEER: NodeId = NodeId(2);
+
+fn groups(ids: &[u16]) -> BTreeSet<RaftGroupId> {
+    ids.iter().copied().map(RaftGroupId).collect()
+}
+
+/// Records an instant round, in which the peer offers this many groups.
+fn record(tracker: &mut Tracker, second: u64, failed: &[u16], peer: Option<u32>) -> Availability {
+    let peers = peer.map(|served| (PEER, served)).into_iter().collect();
+    let (start_ms, end_ms) = (second * 1_000, second * 1_000);
+    tracker.record(&Round { start_ms, end_ms, failed: groups(failed), peers })
+}
+
+#[track_caller]
+fn assert_rounds(rounds: &[(u64, &[u16], Option<u32>, Readiness)]) {
+    let mut tracker = Tracker::new(GROUP_COUNT);
+    for (second, failed, peer, expected) in rounds {
+        let found = record(&mut tracker, *second, failed, *peer).readiness;
+        assert_eq!(found, *expected, "after {second} s");
+    }
+}
+
+/// Every combination of what three connected nodes can use.
+#[test]
+fn a_serving_cluster_has_a_ready_node_and_no_ready_node_is_inferior() {
+    let lacked = |bits: u16| -> BTreeSet<RaftGroupId> {
+        let all = all_groups(GROUP_COUNT).zip(0..);
+        all.filter(|(_, bit)| bits >> bit & 1 == 1).map(|(raft_group, _)| raft_group).collect()
+    };
+    for bits in 0..1 << 12 {
+        let nodes = [lacked(bits), lacked(bits >> 4), lacked(bits >> 8)];
+        let offers = (1..).map(NodeId).zip(&nodes);
+        let offers =
+            offers.filter_map(|(id, lacks)| Some((id, offer(GROUP_COUNT, lacks)?))).collect();
+        let is_ready = |lacks: &&BTreeSet<_>| readiness(GROUP_COUNT, lacks, &offers) == Ready;
+        let serves = |lacks: &BTreeSet<_>| !lacks.is_superset(&groups(&[0, 1, 2]));
+        assert_eq!(nodes.iter().any(|lacks| is_ready(&lacks)), nodes.iter().any(serves));
+        for lacks in nodes.iter().filter(is_ready) {
+            let is_better = |other| serves(other) && other != lacks && lacks.is_superset(other);
+            assert!(serves(lacks) && !nodes.iter().any(is_better), "{nodes:?}");
+        }
+    }
+}
+
+#[test]
+fn group_that_is_unavailable_everywhere_is_only_reported() {
+    for lost in [0, METADATA] {
+        let mut tracker = Tracker::new(GROUP_COUNT);
+        record(&mut tracker, 0, &[], Some(4));
+        // The peer notices a round later.
+        for (second, peer, unavailable) in [(2, 4, 0), (4, 4, 0), (5, 3, 1), (60, 3, 1)] {
+            let found = record(&mut tracker, second, &[lost], Some(peer));
+            assert_eq!((found.readiness, found.unavailable.len()), (Ready, unavailable));
+        }
+        let found = record(&mut tracker, 61, &[lost], Some(4));
+        assert_eq!(found.readiness, Ready, "the peer notices the recovery first");
+        assert_eq!(record(&mut tracker, 62, &[], Some(4)).unavailable, groups(&[]));
+    }
+}
+
+#[test]
+fn node_defers_to_a_peer_that_serves_more() {
+    assert_rounds(&[
+        (0, &[], Some(4), Ready),
+        (2, &[1], Some(4), Ready),
+        (7, &[1], Some(4), Outranked { by: PEER }),
+        (8, &[1], None, Ready),
+    ]);
+}
+
+#[test]
+fn starting_node_waits_only_while_it_gains_groups() {
+    assert_rounds(&[
+        (0, &[0, 1, 2], None, ServesNothing),
+        (1, &[0, 1], None, Starting),
+        (5, &[0], None, Starting),
+        (9, &[0], None, Starting),
+        (10, &[0], Some(4), Outranked { by: PEER }),
+        (11, &[0], Some(3), Ready),
+    ]);
+    assert_rounds(&[(0, &[0], None, Starting), (1, &[], None, Ready)]);
+}
+
+#[test]
+fn total_outage_outlasts_an_election_and_ends_like_a_start() {
+    assert_rounds(&[
+        (0, &[], None, Ready),
+        (2, &[0, 1, 2], None, Ready),
+        (5, &[0, 1, 2], None, ServesNothing),
+        (6, &[0], None, Starting),
+        (7, &[], None, Ready),
+    ]);
+}
+
+#[test]
+fn leader_report_does_not_excuse_a_failed_read() {
+    let is_served = |reply: Reply, stalled: Option<bool>| {
+        let report = |stalled| GroupReport { leads: true, stalled, ..GroupReport::default() };
+        let groups = stalled.map(report).into_iter().collect();
+        let mut observed = ClusterView::default();
+        observed.add(PEER, NodeReport { groups, ..NodeReport::default() });
+        is_served(&reply, RaftGroupId(0), &observed)
+    };
+    let all = |reply: Reply| [None, Some(false), Some(true)].map(|s| is_served(reply.clone(), s));
+    assert_eq!(all(Reply::Online(Vec::new())), [true, true, false]);
+    assert_eq!(all(Reply::Failed(Failure::Timeout)), [false; 3]);
+    assert_eq!(all(Reply::Failed(Failure::Busy)), [false, true, false]);
+}
+
+#[test]
+fn every_group_has_a_probe_uid() {
+    for count in [1, 3, 64, 4_096] {
+        let uids = probe_uids(count);
+        assert!(uids.iter().map(|uid| RaftGroupId::of(uid, count).0).eq(0..count));
+    }
+}
