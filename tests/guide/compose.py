@@ -60,6 +60,7 @@ class Project:
     tmpfs: list[str] = field(default_factory=list)
     command: list[str] = field(default_factory=list)
     cap_drop: list[str] = field(default_factory=list)
+    user: int = 0
 
     def __post_init__(self) -> None:
         service = (REPOSITORY / "deploy/single/compose.yaml").read_text().split(f"  {SERVICE}:\n")[1].split("\n\n")[0]
@@ -78,10 +79,10 @@ class Project:
         path.chmod(mode)
         return path
 
-    def enter(self, root: pathlib.Path, command: list[str]) -> list[str]:
+    def enter(self, root: pathlib.Path, command: list[str], user: int = 0) -> list[str]:
         capabilities = "".join(f",+{name}" for name in CAPABILITIES if name not in self.cap_drop)
         return ["setpriv", f"--bounding-set=-all{capabilities}", "--inh-caps=-all", "--clear-groups",
-                "unshare", f"--root={root}", f"--wd={self.image.directory}", *command]
+                "unshare", f"--root={root}", f"--wd={self.image.directory}", *([f"--setgid={user}", f"--setuid={user}"] if user else []), *command]
 
     def create(self, root: pathlib.Path, arguments: list[str]) -> list[str]:
         """Returns the command line of a new container, with a new writable layer."""
@@ -97,7 +98,7 @@ class Project:
             (root / name).mkdir()
         (root / "etc/hosts").write_text("127.0.0.1 localhost\n")
         return ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-ec", INIT, str(root),
-                "\n".join(map(shlex.join, mounts)), *self.enter(root, [*self.image.entry_point, *arguments])]
+                "\n".join(map(shlex.join, mounts)), *self.enter(root, [*self.image.entry_point, *arguments], self.user)]
 
     def call(self, words: list[str], succeeds: bool = True) -> str:
         done = subprocess.run(words, env=self.env, check=False, text=True, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
@@ -109,6 +110,10 @@ class Project:
 
     def exec(self, *command: str, succeeds: bool = True) -> str:
         return self.call(["nsenter", f"--target={self.node()}", "--mount", "--pid", *self.enter(self.root, list(command))], succeeds)
+
+    def request(self, *command: str) -> str:
+        """Repeats a command that a starved node may refuse."""
+        return eventually(shlex.join(command), lambda: [self.exec(*command)])[0]
 
     def node(self) -> int:
         """The process ID of the node: the child of the container's process 1."""
@@ -123,7 +128,7 @@ class Project:
         with self.log.open("w") as log:
             self.container = subprocess.Popen(self.create(self.root, self.command), env=self.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         eventually("the node accepts clients", lambda: self.node() and "accepting clients" in self.log.read_text())
-        eventually("the health check passes", lambda: self.exec(*self.image.health_check) is not None)
+        self.request(*self.image.health_check)
         assert pathlib.Path(f"/proc/{self.node()}").stat().st_uid == user
 
     def stop(self) -> None:
@@ -169,7 +174,7 @@ def follow_manual(project: Project) -> None:
             case ["docker", "compose", "exec", "wukongim", "jindou", "import", *arguments]:
                 project.exec("jindou", "import", *arguments, "--help")
             case ["docker", "compose", "exec", "wukongim", *command]:
-                output = project.exec(*command)
+                output = project.request(*command)
                 assert "persistent" not in output and "volume" not in output, output
             case ["docker", "compose", "run", "--rm", "wukongim", *arguments]:
                 project.run(*arguments)
@@ -218,8 +223,8 @@ def check_shared_volumes(project: Project) -> None:
         (project.folder / "shared/plugins" / name).symlink_to(target)
     project.up()
     eventually("a scheduled backup", lambda: json.loads(project.exec("jindou", "backup", "list", "--json"))["backups"])
-    project.exec("jindou", "backup", "create", "--to", "/manual")
-    assert "not on persistent storage" in project.exec("jindou", "backup", "create", "--to", "/forgotten")
+    project.request("jindou", "backup", "create", "--to", "/manual")
+    assert "not on persistent storage" in project.request("jindou", "backup", "create", "--to", "/forgotten")
     project.stop()
     assert not project.warnings() and "accepting clients" in (project.folder / "log dir/info.log").read_text()
     assert project.owners("backups") == project.owners("manual") == {USER}
@@ -231,6 +236,16 @@ def check_shared_volumes(project: Project) -> None:
     assert "as user jindou" in project.run(*project.command, succeeds=False)
     assert project.owners("shared/empty") == project.owners("shared/mysql") == {0}
     assert not [path for path in others if path.stat().st_uid or path.parent.stat().st_uid]
+
+
+def check_own_user(project: Project) -> None:
+    """A command of root takes the node's user, also if the image does not know it."""
+    project.user = 1234
+    run("chown", "-R", "1234", project.volume)
+    project.up(user=1234)
+    project.request("jindou", "backup", "create", "--to", "/backup")
+    project.stop()
+    assert project.owners("backups") == project.owners("wukongim_data") == {1234}
 
 
 def check_foreign_data(project: Project) -> None:
@@ -248,7 +263,7 @@ def check_volatile_storage(project: Project) -> None:
     data, backups = project.warnings()
     assert "/data/wukongim" in data and "outside every volume" in data, data
     assert "/memory/backups" in backups and "in memory" in backups, backups
-    assert "volume" in project.exec("jindou", "cluster", "status")
+    assert "volume" in project.request("jindou", "cluster", "status")
     project.exec("env", "WK_HTTPADDR=127.0.0.1:1", *project.image.health_check, succeeds=False)
     project.stop()
 
@@ -262,11 +277,17 @@ def main() -> int:
         run(REPOSITORY / "deploy/package/root.sh", binary, REPOSITORY / "LICENSE", folder / "image")
         return alone(str(folder))
     run("ip", "link", "set", "lo", "up")
+    if run("stat", "--file-system", "--format=%T", folder).strip() == "tmpfs":
+        # The node would rightly warn about every volume.
+        run("mkfs.ext4", "-q", folder / "disk", "4G")
+        run("mount", "--mkdir", "-o", "loop", folder / "disk", folder / "mounted")
+        run("mv", folder / "image", folder / "mounted")
+        folder /= "mounted"
     image = Image(folder / "image")
     project = Project(image, folder / "manual")
     follow_manual(project)
     check_files_of_root(project)
-    for check in (check_shared_volumes, check_foreign_data, check_volatile_storage):
+    for check in (check_shared_volumes, check_own_user, check_foreign_data, check_volatile_storage):
         check(Project(image, folder / check.__name__))
     return 0
 
