@@ -58,6 +58,9 @@ const PIPELINE_SIZE_MAX: usize = 1 << 20;
 const ANNOUNCED_SIZE: usize = 16 << 10;
 /// How often during its timeout a request checks for a backlog.
 const BACKLOG_CHECK_COUNT: u32 = 4;
+/// The most bytes per second in a snapshot for a new replica. A voter's snapshot has no limit,
+/// because the quorum may need it.
+const COPY_RATE_MAX: u32 = 50 << 20;
 /// The timeout for one snapshot chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for installing a snapshot. A large group takes many minutes, and a timeout resends
@@ -361,11 +364,16 @@ impl ReplicaClient {
             }
             other => return Err(network_error(format!("unexpected response: {other:?}"))),
         }
+        let mut voters = snapshot.meta.last_membership.membership().voter_ids();
+        let mut pacer = voters.all(|voter| voter != self.target).then(CopyPacer::new);
         let mut number = 0;
         loop {
             let outcome = self.storage.request(|_, done| reader.next(done)).await;
             match outcome.map_err(network_error)? {
                 Outcome::Chunk(Some(chunk)) => {
+                    if let Some(pacer) = &mut pacer {
+                        pacer.admit(chunk.len()).await;
+                    }
                     let chunk = RaftRequest::SnapshotChunk {
                         transfer: transfer.into(),
                         number,
@@ -507,6 +515,26 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
     }
 }
 
+/// Spaces a snapshot's chunks to keep it within [`COPY_RATE_MAX`].
+struct CopyPacer {
+    next_at: Instant,
+}
+
+impl CopyPacer {
+    fn new() -> Self {
+        Self { next_at: Instant::now() }
+    }
+
+    /// Waits until a chunk may be sent.
+    async fn admit(&mut self, size: usize) {
+        let now = Instant::now();
+        if self.next_at > now {
+            Runtime::sleep_until(self.next_at).await;
+        }
+        self.next_at = self.next_at.max(now) + Duration::from_secs(size as u64) / COPY_RATE_MAX;
+    }
+}
+
 /// Whether a vote requires stepping down: it is higher and names another node.
 fn is_higher(vote: &WireVote, own: &Vote) -> bool {
     vote.term < NUMBER_MAX && vote.node != own.leader_id.node_id && Vote::from(*vote) > *own
@@ -525,6 +553,17 @@ mod tests {
         let response = await_response(pending::<()>(), Duration::from_millis(4), is_backlogged);
         assert_eq!(Runtime::new(1).block_on(response), None);
         assert_eq!(checks.get(), 10 + BACKLOG_CHECK_COUNT);
+    }
+
+    #[test]
+    fn copy_is_paced() {
+        Runtime::new(1).block_on(async {
+            let (started, mut pacer) = (Instant::now(), CopyPacer::new());
+            for _ in 0..3 {
+                pacer.admit(1 << 20).await;
+            }
+            assert!(started.elapsed() >= Duration::from_millis(40));
+        });
     }
 
     #[test]
