@@ -132,7 +132,7 @@ struct Plan<'a> {
     reachable: BTreeSet<NodeId>,
     /// The reachable nodes that are not drained: the targets for rebalancing and leadership.
     eligible: BTreeSet<NodeId>,
-    /// Some usable node has a zone.
+    /// Some usable node that is not lost has a zone.
     has_zones: bool,
     /// The zones are not final, so a replica that moved now might have to move again.
     is_paused: bool,
@@ -165,7 +165,9 @@ impl<'a> Plan<'a> {
         }
         let reachable = without(&usable, &[NodeStatus::Unreachable, NodeStatus::Lost]);
         let eligible = without(&reachable, &[NodeStatus::Drained]);
-        let labelled = usable.iter().filter(|id| constraints.zones.contains_key(id)).count();
+        // A lost node may never return to report a zone.
+        let living = without(&usable, &[NodeStatus::Lost]);
+        let labelled = living.iter().filter(|id| constraints.zones.contains_key(id)).count();
         let is_copying = |learners: &[NodeId]| learners.iter().any(|id| reachable.contains(id));
         let copying = constraints.learners.iter().filter(|(_, learners)| is_copying(learners));
         let copying = copying.map(|(raft_group, _)| *raft_group).collect();
@@ -173,7 +175,7 @@ impl<'a> Plan<'a> {
             nodes,
             constraints,
             has_zones: labelled > 0,
-            is_paused: constraints.is_relabelling || (1..usable.len()).contains(&labelled),
+            is_paused: constraints.is_relabelling || (1..living.len()).contains(&labelled),
             usable,
             reachable,
             eligible,
@@ -269,14 +271,19 @@ impl<'a> Plan<'a> {
 
     /// Plans the new voters that `change` returns for groups without a step, and returns whether
     /// there were any. The metadata group comes first, because nodes discover each other through
-    /// it. Copies in flight follow, so that later choices take them into account.
+    /// it. Copies in flight follow, so that later choices take them into account, and then the
+    /// groups with the most lost voters.
     fn change_each(
         &mut self,
         step_count_max: usize,
         change: impl Fn(&Self, RaftGroupId, &GroupPlacement) -> Option<Vec<NodeId>>,
     ) -> bool {
         let mut raft_groups: Vec<RaftGroupId> = self.raft_groups.keys().copied().collect();
-        raft_groups.sort_by_key(|id| (*id != METADATA_GROUP, !self.copying.contains(id)));
+        raft_groups.sort_by_cached_key(|id| {
+            let voters = self.raft_groups.get(id).into_iter().flat_map(|placed| &placed.voters);
+            let lost_count = voters.filter(|voter| self.is(**voter, NodeStatus::Lost)).count();
+            (*id != METADATA_GROUP, !self.copying.contains(id), Reverse(lost_count))
+        });
         let mut is_needed = false;
         for raft_group in raft_groups {
             if self.steps.len() >= step_count_max {

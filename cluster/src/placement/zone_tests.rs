@@ -351,6 +351,27 @@ fn lost_node_is_replaced_only_by_a_spare() {
 }
 
 #[test]
+fn lost_node_without_a_label_does_not_pause_spreading() {
+    let mut cluster = Cluster::settled("-------", Some(3), 16);
+    cluster.set(7, NodeStatus::Lost);
+    cluster.settle();
+    cluster.label("aabbcc-");
+    cluster.settle();
+    assert_eq!(cluster.tolerance(), Some((1, Some(1))));
+}
+
+#[test]
+fn groups_closest_to_quorum_loss_are_healed_first() {
+    let mut cluster = Cluster::new("-------", None, 7);
+    cluster.set(6, NodeStatus::Lost);
+    cluster.set(7, NodeStatus::Lost);
+    cluster.observed.constraints.copy_count_max = Some(2);
+    // Group 1 has lost one voter, and groups 2 to 5 two each.
+    let changed: Vec<_> = cluster.steps().iter().map(Step::raft_group).collect();
+    assert_eq!(changed, [2, 3].map(RaftGroupId));
+}
+
+#[test]
 fn copies_in_flight_are_continued_and_limited() {
     let mut cluster = Cluster::settled("---", Some(3), 16);
     cluster.set(4, NodeStatus::Joined);

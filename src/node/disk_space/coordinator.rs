@@ -121,10 +121,9 @@ impl Coordinator {
         let (settings, peers) = (self.control.settings(), self.host.peers());
         let own = Member { is_low: space.is_low, is_reachable: true };
         let mut members: Vec<Member> = self.control.metadata().read(|metadata| {
-            // No quorum depends on a dead node whose replicas have been rebuilt.
-            let peer = |node: &NodeId| Member {
-                is_low: low_nodes.contains(node) && !metadata.is_vacated(*node),
-                is_reachable: peers.contains(&(*node, true)) || metadata.is_vacated(*node),
+            let peer = |node: &NodeId| {
+                let is_reachable = peers.contains(&(*node, true));
+                Member::peer(low_nodes.contains(node), is_reachable, metadata.is_vacated(*node))
             };
             let holders =
                 metadata.nodes.iter().filter(|(_, member)| member.status != MemberStatus::Joining);

@@ -73,6 +73,13 @@ pub(super) struct Member {
     pub(super) is_reachable: bool,
 }
 
+impl Member {
+    /// No quorum depends on a dead node that `is_vacated`: its replicas have been rebuilt.
+    pub(super) fn peer(is_low: bool, is_reachable: bool, is_vacated: bool) -> Self {
+        Self { is_low: is_low && !is_vacated, is_reachable: is_reachable || is_vacated }
+    }
+}
+
 /// Whether a Raft group may need a low node for its quorum.
 pub(super) fn rejects_writes(members: &[Member], replica_count: usize) -> bool {
     let unusable = members.iter().filter(|member| member.is_low || !member.is_reachable).count();
@@ -145,7 +152,7 @@ mod tests {
 
     #[test]
     fn writes_need_a_quorum_with_space() {
-        // L: low; d: down; X: both.
+        // L: low; d: down; X: both; V: both, and its replicas were rebuilt.
         for (nodes, replica_count, expected) in [
             ("L", 1, true),
             ("L.", 2, true),
@@ -154,11 +161,14 @@ mod tests {
             ("LL.", 3, true),
             ("Ld.", 3, true),
             ("dd.", 3, false),
+            ("LX..", 3, true),
+            ("LV..", 3, false),
+            ("Vd..", 3, false),
             ("LL...", 5, false),
             ("LL...", 3, true),
         ] {
             let member =
-                |node| Member { is_low: "LX".contains(node), is_reachable: "L.".contains(node) };
+                |node| Member::peer("LXV".contains(node), "L.".contains(node), node == 'V');
             let members: Vec<Member> = nodes.chars().map(member).collect();
             assert_eq!(rejects_writes(&members, replica_count), expected, "{nodes}");
         }

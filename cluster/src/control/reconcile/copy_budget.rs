@@ -1,4 +1,5 @@
-//! Limits the replica copies that start while a node is dead, when no operator is watching the disks.
+//! Limits the replica copies for healing and rebalancing, which start when no operator is watching
+//! the disks.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +8,11 @@ use jindou_core::model::id::NodeId;
 use super::cluster_view::ClusterView;
 use crate::{METADATA_GROUP, placement::Step};
 
-/// The copies in flight in the whole cluster.
+/// The copies in flight in the whole cluster while a node is dead.
 pub(super) const COPY_COUNT_MAX: usize = 2;
-/// Nodes know only the total size of their replicas. One is assumed to be at most this many times
-/// the average.
-const SIZE_MARGIN: u64 = 2;
+/// Nodes know only the total size of their replicas. One is assumed to be at most twice the
+/// average, and a snapshot takes twice its size while it is installed.
+const SIZE_MARGIN: u64 = 4;
 
 /// The disk space that the responding nodes have for new replicas.
 pub(super) struct CopyBudget<'a> {

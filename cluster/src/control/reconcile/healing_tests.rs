@@ -264,7 +264,7 @@ fn copies_are_limited_and_continue() {
 #[test]
 fn no_copy_starts_that_would_reach_the_reserve() {
     let mut model = Model::dead();
-    model.room = 2 * REPLICA_SIZE - 1;
+    model.room = 4 * REPLICA_SIZE - 1;
     assert_eq!(model.copies(), []);
     assert_eq!(model.state(), Some(HealingState::Blocked(HealingBlocker::DiskReserve)));
     // Only node 3 is spare, and it has room for one replica.
@@ -276,6 +276,20 @@ fn no_copy_starts_that_would_reach_the_reserve() {
     assert_eq!(copies.len(), 1);
     model.groups[copies[0].0].learners = vec![3];
     assert_eq!(model.copies(), copies);
+}
+
+/// Its disk still holds the replicas that it has lost.
+#[test]
+fn returned_node_without_space_receives_only_missing_replicas() {
+    let mut model = Model::dead();
+    model.converge();
+    model.online.insert(FAILING.0);
+    model.run(61);
+    assert_ne!(model.copies(), []);
+    model.room = REPLICA_SIZE;
+    assert_eq!(model.copies(), []);
+    model.groups[0].voters.pop();
+    assert!(model.copies().iter().any(|(index, _)| *index == 0));
 }
 
 #[test]

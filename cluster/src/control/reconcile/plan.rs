@@ -41,11 +41,12 @@ pub(in crate::control) fn plan(
     let nodes: BTreeMap<NodeId, NodeStatus> = metadata.nodes.iter().map(status).collect();
     let (mut input, replica_count) =
         (placement_input(metadata, observed), replicas(metadata.data_nodes().len()));
-    if !nodes.values().any(|status| *status == NodeStatus::Lost) {
+    if nodes.values().any(|status| *status == NodeStatus::Lost) {
+        input.constraints.copy_count_max = Some(COPY_COUNT_MAX);
+    } else if is_repairing(&nodes, &input, replica_count) || !observed.has_all_vitals() {
         return input.next_steps(&nodes, replica_count);
     }
     let mut budget = CopyBudget::new(observed);
-    input.constraints.copy_count_max = Some(COPY_COUNT_MAX);
     input.constraints.full =
         observed.nodes.keys().copied().filter(|node| budget.is_full(*node)).collect();
     let mut steps = input.next_steps(&nodes, replica_count);
@@ -54,6 +55,20 @@ pub(in crate::control) fn plan(
         steps.extend(shrink_metadata_group(&nodes, observed));
     }
     steps
+}
+
+/// Whether a node is joining or leaving, or a group lacks a replica. An estimate of disk space must
+/// not block these changes.
+fn is_repairing(
+    nodes: &BTreeMap<NodeId, NodeStatus>,
+    input: &placement::ObservedPlacement,
+    replica_count: usize,
+) -> bool {
+    let is_short = |placed: &GroupPlacement| {
+        placed.voters.iter().filter(|voter| nodes.contains_key(voter)).count() < replica_count
+    };
+    nodes.values().any(|status| matches!(status, NodeStatus::Joining | NodeStatus::Leaving))
+        || input.groups.iter().any(|(id, placed)| *id != METADATA_GROUP && is_short(placed))
 }
 
 /// Drops the dead metadata voters that no node replaces, if the others then tolerate another failure.

@@ -35,13 +35,14 @@ const CHANGES_PER_ENTRY: usize = 256;
 
 /// Metadata keys with these prefixes describe the old cluster: its identity, nodes, manager logins,
 /// load testers and backup status. The names are part of the backup format.
-const DISCARDED_PREFIXES: [&str; 11] = [
+const DISCARDED_PREFIXES: [&str; 12] = [
     "cluster/",
     "node/",
     "removed/",
     "drained/",
     "outage/",
     "replaced/",
+    "zone/",
     "disk_low/",
     LOGIN_KEY,
     LOGOUT_PREFIX,
@@ -169,7 +170,7 @@ mod tests {
 
     use super::*;
     use crate::control::metadata::{
-        ID_KEY, MANAGER_TOKEN, SECRET_KEY, drained_entry, removal, removed_entry,
+        ID_KEY, MANAGER_TOKEN, SECRET_KEY, drained_entry, removal, removed_entry, zone_entry,
     };
 
     #[test]
@@ -177,6 +178,7 @@ mod tests {
         let node = NodeId(2);
         let of_node = [removal(node), removed_entry(node, true), drained_entry(node, true)];
         assert!(!of_node.iter().any(|(key, _)| is_restored_key(key)));
+        assert!(!is_restored_key(&zone_entry(node, "a").0));
         let identity = [ID_KEY, SECRET_KEY, LOGIN_KEY, CONTENT_EPOCH_KEY];
         assert!(!identity.into_iter().any(is_restored_key));
         let kept = [PURGE_KEY, MANAGER_TOKEN, "system_uid/node/1", "retention/policy"];
