@@ -234,9 +234,9 @@ impl ClusterInfo {
             .or_else(|| self.partial_service())
     }
 
-    /// Names a node that is at its disk reserve.
+    /// Names a node that is at its disk reserve. A dead node cannot withdraw its last report.
     pub(super) fn low_disk(&self) -> Option<String> {
-        let node = self.nodes.iter().find(|node| node.disk_low)?;
+        let node = self.nodes.iter().find(|node| node.disk_low && !node.is_rebuilt())?;
         Some(format!("node {} has reached its disk reserve", node.id))
     }
 
@@ -418,6 +418,7 @@ impl ClusterInfo {
             }
         }
         let unlabelled = self.nodes.iter().filter(|node| node.resilience.zone.is_none());
+        let unlabelled = unlabelled.filter(|node| !node.is_rebuilt());
         let unlabelled: Vec<u64> = unlabelled.map(|node| node.id).collect();
         if self.has_zones() && !unlabelled.is_empty() {
             let nodes = list(&unlabelled);

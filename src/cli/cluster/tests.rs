@@ -168,7 +168,7 @@ fn healed(fields: &str) -> (u16, String) {
         r#"{{"slotReplicaCount":3,"tolerates":{{"nodes":1,"zones":1}},"nodes":[
         {{"id":1,"online":true,"zone":"east",{member}}},{{"id":2,"online":true,"zone":"north-1",{member}}},
         {{"id":3,"online":true,{fields},{member}}},
-        {{"id":4,"zone":"east","healing":{{"state":"rebuilt","message":"dead"}},{member}}}],
+        {{"id":4,"diskLow":true,"healing":{{"state":"rebuilt","message":"dead"}},{member}}}],
         "slots":[{{"leader":1,"replicas":[1,2,3]}}]}}"#
     );
     (200, body)
@@ -185,7 +185,7 @@ NODE  ADDRESS  ZONE     ONLINE  STATUS   SLOTS  LEADS  VERSION
 1     -        east     yes     joined       1      1
 2     -        north-1  yes     joined       1      0
 3     -        -        yes     joined       1      0
-4     -        east     no      joined       0      0
+4     -        -        no      joined       0      0
 
 1 slots: 1 have a leader, 0 under-replicated (fewer than 3 live replicas), 0 moving
 further failures tolerated: 1 node or 1 zone
