@@ -90,7 +90,8 @@ fn link_cut_loses_no_messages() {
         nodes.send(kim, "ann", 1, &format!("k{n}"));
         nodes.turn(1);
     }
-    nodes.advance(1_000);
+    // After 700 ms, the node would count as cut off and disconnect Kim.
+    nodes.advance(650);
     for other in 0..3 {
         nodes.heal(other, 3);
     }
