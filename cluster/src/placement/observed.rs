@@ -95,7 +95,7 @@ impl ObservedPlacement {
             Step::Transfer { to, .. } => is_reachable(to) && !self.retiring.contains(to),
             // A voter set without a reachable majority could never be changed again.
             Step::SetVoters { raft_group, voters } => {
-                let before = raft_groups.get(raft_group).map_or(&[][..], |placed| &placed.voters);
+                let before = self.groups.get(raft_group).map_or(&[][..], |placed| &placed.voters);
                 let alive = voters.iter().filter(|voter| is_reachable(voter)).count();
                 2 * alive > voters.len()
                     && voters.iter().filter(|voter| !before.contains(voter)).all(is_reachable)
@@ -104,5 +104,32 @@ impl ObservedPlacement {
         steps.sort_by_key(|step| step.raft_group() != METADATA_GROUP);
         steps.truncate(STEP_COUNT_MAX);
         steps
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise it would never vote again, and the group would tolerate no further failure.
+    #[test]
+    fn wiped_replica_is_readmitted_while_another_voter_is_dead() {
+        let mut nodes: BTreeMap<_, _> =
+            (1..=4).map(|id| (NodeId(id), NodeStatus::Joined)).collect();
+        let reachable = nodes.keys().copied().collect();
+        nodes.insert(NodeId(5), NodeStatus::Lost);
+        let placed =
+            GroupPlacement { voters: nodes.keys().copied().collect(), leader: Some(NodeId(1)) };
+        let observed = ObservedPlacement {
+            groups: [(METADATA_GROUP, placed)].into(),
+            reachable,
+            non_voting: [(METADATA_GROUP, NodeId(4))].into(),
+            ..ObservedPlacement::default()
+        };
+        let voters = [1, 2, 3, 5].map(NodeId).into();
+        assert_eq!(
+            observed.next_steps(&nodes, 3),
+            [Step::SetVoters { raft_group: METADATA_GROUP, voters }]
+        );
     }
 }
