@@ -85,7 +85,7 @@ impl Routing {
             leaders: RaftGroupMap::default(),
             led: RaftGroupMap::default(),
             peers: Map::default(),
-            connectivity: Connectivity::Connected,
+            connectivity: Connectivity::default(),
             moved: Set::default(),
             due_ms: 0,
             requests: PendingRequests::new(memory),

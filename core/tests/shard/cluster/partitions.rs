@@ -282,6 +282,25 @@ fn cut_off_node_closes_only_the_logins_that_it_cannot_route() {
     nodes.connect(0, "kim");
 }
 
+#[test]
+fn cut_off_node_disconnects_again_if_it_loses_another_peer() {
+    let mut nodes = Nodes::new(&[1; 5], 3, 8);
+    let near = nodes.raft_group_of("ann");
+    nodes.lead(near, 1);
+    nodes.advance(1_000);
+    (2..5).for_each(|other| nodes.cut(0, other));
+    nodes.advance(800);
+    let ann = nodes.connect(0, "ann");
+    nodes.cut(0, 1);
+    nodes.advance(300);
+    nodes.heal(0, 1);
+    nodes.advance(3_000);
+    assert!(!nodes.is_closed(ann), "the link returned in time");
+    nodes.cut(0, 1);
+    nodes.advance(800);
+    assert!(nodes.is_closed(ann));
+}
+
 /// A node can be removed while it is running with sessions. It is then never declared dead and
 /// never returns.
 #[test]
