@@ -216,6 +216,9 @@ impl Losses<'_> {
         for change in history.memberships.iter_mut().filter(|change| change.sent <= end) {
             if !initial.insert((change.channel.clone(), change.uid.clone())) {
                 change.answered = None;
+            } else if history.recoveries.iter().any(|one| self.is_emptied(one, &change.channel)) {
+                // It stores messages without members until it is created again.
+                change.answered = change.answered.map(|_| end);
             }
         }
         for position in &mut history.positions {
