@@ -178,7 +178,14 @@ impl Tracker {
             (Phase::Serving { unready_ms }, _) => {
                 let since_ms = unready_ms.unwrap_or(round.start_ms);
                 self.phase = Phase::Serving { unready_ms: Some(since_ms) };
-                if has_lasted(since_ms) { current } else { Readiness::Ready }
+                if !has_lasted(since_ms) {
+                    return Readiness::Ready;
+                }
+                // Under overload, different groups fail in each round, and removing nodes would add to the others' load.
+                let lasting =
+                    self.failing.iter().filter(|(_, due)| has_lasted(due.saturating_sub(GRACE_MS)));
+                let lasting = lasting.map(|(raft_group, _)| *raft_group).collect();
+                readiness(self.group_count, &lasting, &round.peers)
             }
         }
     }

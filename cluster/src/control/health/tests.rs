@@ -77,6 +77,17 @@ fn node_defers_to_a_peer_that_serves_more() {
 }
 
 #[test]
+fn failures_of_different_groups_do_not_add_up() {
+    assert_rounds(&[
+        (0, &[], Some(4), Ready),
+        (2, &[0], Some(4), Ready),
+        (5, &[1], Some(4), Ready),
+        (8, &[2], Some(4), Ready),
+        (13, &[2], Some(4), Outranked { by: PEER }),
+    ]);
+}
+
+#[test]
 fn starting_node_waits_only_while_it_gains_groups() {
     assert_rounds(&[
         (0, &[0, 1, 2], None, ServesNothing),
