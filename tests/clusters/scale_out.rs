@@ -110,6 +110,19 @@ fn wiped_node_does_not_bootstrap_a_second_cluster() {
     cluster.iter().for_each(|node| written.check(node));
 }
 
+#[test]
+fn nodes_with_different_settings_report_the_same_replica_count() {
+    let mut cluster = TestCluster::prepare(2, FEW_GROUPS);
+    cluster[0].set("WK_CLUSTER_SLOTREPLICACOUNT", "1");
+    cluster[0].restart();
+    cluster.set_seed(1, 0);
+    cluster[1].restart();
+    eventually("one replica count", || {
+        let [first, second] = [0, 1].map(|n| cluster.info(n)["slot_replica_count"].as_u64());
+        (first? == second?).then_some(())
+    });
+}
+
 /// Nothing is replicated yet, so it holds the only copy.
 #[test]
 fn first_node_restarts_just_after_a_join() {

@@ -245,7 +245,9 @@ impl Handler {
         (host.shard() == ShardId(0)).then(|| {
             let linked = host.peers().into_iter().filter(|(_, is_up)| *is_up);
             let linked = linked.map(|(node, _)| node.0).collect();
-            Vitals { linked, disk: host.disk(), volatile: self.client.settings().volatile.clone() }
+            let settings = self.client.settings();
+            let (volatile, replica_count) = (settings.volatile.clone(), settings.replica_count);
+            Vitals { linked, disk: host.disk(), volatile, replica_count }
         })
     }
 

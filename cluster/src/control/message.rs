@@ -253,6 +253,9 @@ pub struct Vitals {
     /// See [`super::Settings::volatile`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volatile: Vec<String>,
+    /// See [`super::Settings::replica_count`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replica_count: Option<usize>,
 }
 
 /// A node's disk space, in bytes.

@@ -132,8 +132,13 @@ impl ClusterAdmin {
                 }
             })
             .collect();
-        let replica_count =
-            self.control.settings().replicas(metadata.nodes.len().max(DEFAULT_REPLICA_COUNT));
+        // The metadata leader places the replicas, so its setting applies.
+        let mut settings = self.control.settings().clone();
+        let leader = metadata_group.and_then(|group| observed.nodes.get(&NodeId(group.leader?)));
+        if let Some(vitals) = leader.and_then(|report| report.vitals.as_ref()) {
+            settings.replica_count = vitals.replica_count;
+        }
+        let replica_count = settings.replicas(metadata.nodes.len().max(DEFAULT_REPLICA_COUNT));
         Ok(ClusterView {
             node: self.control.settings().node,
             version: metadata_group.map_or(0, |group| group.applied),
