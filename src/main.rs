@@ -78,6 +78,7 @@ fn run(cli: &Cli, sources: &config::Sources) -> anyhow::Result<()> {
                 eprintln!("note: {advice}");
             }
             print!("{}", config.to_yaml());
+            config.cluster.check_seed()?;
             anyhow::ensure!(
                 !config.warnings.iter().any(config::ConfigWarning::ignores_value),
                 "a node would start, but ignore the values listed as errors; correct or remove them"

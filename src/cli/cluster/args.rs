@@ -36,7 +36,7 @@ pub enum ClusterCommand {
     },
     /// Wait until it is safe to restart the next node
     ///
-    /// Succeeds once all nodes are online and every Raft group has a leader and all its replicas in sync.
+    /// Succeeds once all nodes are online or healed, and every Raft group has a leader and all its replicas in sync.
     Wait {
         /// How long that must hold; nginx avoids a restarted node for 10 s by default
         #[arg(long, value_name = "DURATION", default_value = "11s", value_parser = duration_or_seconds)]

@@ -125,6 +125,23 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Checks what a node needs to join through its seed. Offline commands do not need it.
+    ///
+    /// # Errors
+    /// The node would not start; the message explains how to fix it.
+    pub fn check_seed(&self) -> anyhow::Result<()> {
+        let Some(seed) = &self.seed else { return Ok(()) };
+        anyhow::ensure!(
+            seed.id != self.node_id,
+            "cluster.seed (WK_CLUSTER_SEED) refers to this node itself: use an existing cluster member"
+        );
+        anyhow::ensure!(
+            self.server_addr.is_some(),
+            "cluster.seed requires cluster.serverAddr (WK_CLUSTER_SERVERADDR), the address at which peers reach this node"
+        );
+        Ok(())
+    }
+
     /// Only warns: these settings are ignored once the membership is stored, so they must not
     /// prevent a restart.
     fn warn_about_conflicts(&self, warnings: &mut Vec<ConfigWarning>) {
@@ -160,7 +177,7 @@ impl Cluster {
 fn heal_after(reader: &mut Reader<'_>) -> Option<Duration> {
     let key = &keys::HEAL_AFTER;
     if let Some(Entry { raw: RawValue::Scalar { text, .. }, origin }) = reader.raw(key)
-        && ["off", "false"].iter().any(|word| text.trim().eq_ignore_ascii_case(word))
+        && ["off", "false", "never"].iter().any(|word| text.trim().eq_ignore_ascii_case(word))
     {
         reader.record(key, "off".to_owned(), origin.clone());
         return None;

@@ -39,16 +39,7 @@ impl ClusterSettings {
         let members: Vec<_> =
             cluster.init_nodes.iter().map(|m| (NodeId(m.id.into()), m.addr.clone())).collect();
         let seed = cluster.seed.as_ref().map(|m| (NodeId(m.id.into()), m.addr.clone()));
-        if let Some((seed, _)) = &seed {
-            anyhow::ensure!(
-                *seed != node,
-                "cluster.seed (WK_CLUSTER_SEED) refers to this node itself: use an existing cluster member"
-            );
-            anyhow::ensure!(
-                cluster.server_addr.is_some(),
-                "cluster.seed requires cluster.serverAddr (WK_CLUSTER_SERVERADDR), the address at which peers reach this node"
-            );
-        }
+        cluster.check_seed()?;
         let own = members.iter().find(|(id, _)| *id == node).map(|(_, addr)| addr.clone());
         let control = Settings {
             node,

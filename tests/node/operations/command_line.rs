@@ -126,6 +126,15 @@ fn config_fails_for_an_ignored_value() {
     }
 }
 
+#[test]
+fn config_fails_for_a_seed_that_prevents_startup() {
+    let node = Node::prepare(&[("WK_CLUSTER_SEED", "1001@127.0.0.1:1")]);
+    let mut command = node.command();
+    let output = command.arg("config").stderr(Stdio::piped()).output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(text(&output.stderr).contains("refers to this node itself"), "{output:?}");
+}
+
 /// Starts the node through `env` with this option.
 fn launch_by_env(node: &mut Node, option: &str) {
     let mut env = Command::new("env");

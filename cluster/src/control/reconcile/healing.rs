@@ -76,6 +76,9 @@ impl HealingBlocker {
 impl fmt::Display for HealingState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Waiting { seconds_left: seconds_left @ ..60 } => {
+                write!(f, "offline; it is declared dead in {seconds_left} s")
+            }
             Self::Waiting { seconds_left } => {
                 write!(f, "offline; it is declared dead in {} min", seconds_left.div_ceil(60))
             }
