@@ -106,6 +106,11 @@ fn replica_rejects_a_forked_leader_that_passed_the_handshake() {
 fn finds_mismatch(case: &Case) -> bool {
     simulate(case, async |cluster| {
         let _clients = world(cluster, case.seed).await.run();
+        // A replica that catches up applies many entries in one step, where they can be swapped.
+        cluster.kill(NodeId(3), true);
+        sleep(Duration::from_secs(3)).await;
+        cluster.launch(NodeId(3));
+        sleep(Duration::from_secs(5)).await;
         let mut indexes = BTreeSet::new();
         while indexes.len() < 30 {
             let (process, control) =
