@@ -15,7 +15,9 @@ fn violations_fail_run() {
         (Fault::ForgetSome, "--prove 1000", "acknowledged messages are not in the history"),
     ] {
         let server = MockServer::start(fault);
-        let line = format!("send --target TCP -n 4 -k 8 {strict} {FAULTY}");
+        // The history check samples at most 256 messages, and could miss every lost one among more.
+        let load = if strict.is_empty() { FAULTY } else { &FAULTY.replace("600", "250") };
+        let line = format!("send --target TCP -n 4 -k 8 {strict} {load}");
         let (verdict, json) = bench(&server, &line);
         let error = verdict.unwrap_err();
         assert!(error.contains(words), "{fault:?}: {error}\n{json:#}");
