@@ -118,7 +118,7 @@ fn nodes_with_different_settings_report_the_same_replica_count() {
     cluster.set_seed(1, 0);
     cluster[1].restart();
     eventually("one replica count", || {
-        let [first, second] = [0, 1].map(|n| cluster.info(n)["slot_replica_count"].as_u64());
+        let [first, second] = [0, 1].map(|n| cluster.info(n)["slotReplicaCount"].as_u64());
         (first? == second?).then_some(())
     });
 }
