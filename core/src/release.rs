@@ -36,8 +36,8 @@ pub const PREVIOUS: Release = {
 pub const CURRENT: Release =
     Release { name: "unreleased", entry_format: 9, data_format: 11, ..PREVIOUS };
 
-/// Entry formats, named for what they introduced. A command, request or envelope declares the first
-/// format whose nodes all understand it.
+/// Entry formats: one per feature up to 0.3.0, then one per release. A command, request or envelope
+/// declares the first format whose nodes all understand it.
 pub mod format {
     pub const INITIAL: u8 = 1;
     /// Writes that take effect once, however often they are retried.
@@ -54,8 +54,8 @@ pub mod format {
     /// Message changes, expiry, retention and erasure.
     pub const CHANGES: u8 = 7;
     pub const ROOMS: u8 = 8;
-    /// Seqs that skip ahead after a loss of history, and imports of message changes.
-    pub const SEQ_GAPS: u8 = 9;
+    /// Everything that 0.4.0 added, such as seq gaps and imports of message changes.
+    pub const RELEASE_0_4: u8 = 9;
     /// Not a format: marks what never leaves its node.
     pub const NODE_LOCAL: u8 = u8::MAX;
 }

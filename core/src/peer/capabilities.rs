@@ -115,7 +115,7 @@ fn reply_format(reply: &Reply) -> u8 {
             format::CHANGES
         }
         Reply::Room(_) => format::ROOMS,
-        Reply::Gapped(_) => format::SEQ_GAPS,
+        Reply::Gapped(_) => format::RELEASE_0_4,
         Reply::Throttled(_) => format::NODE_LOCAL,
         Reply::Failed(failure) => match failure {
             Failure::Timeout

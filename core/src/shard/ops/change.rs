@@ -31,7 +31,7 @@ use crate::{
 requests! {
     Change(change) => {
         format: if matches!(change.operation, Operation::Import(_)) {
-            format::SEQ_GAPS
+            format::RELEASE_0_4
         } else {
             format::CHANGES
         },
@@ -45,7 +45,7 @@ requests! {
         },
     }
     Query(query) => {
-        format: if matches!(**query, Query::Channels(_)) { format::SEQ_GAPS } else { format::CHANGES },
+        format: if matches!(**query, Query::Channels(_)) { format::RELEASE_0_4 } else { format::CHANGES },
         size: if let Query::Traces { uids, .. } = &**query { uids_size(uids) } else { 0 },
         adds_data: false,
         serve: |shard, (caller, _)| {

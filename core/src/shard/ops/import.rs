@@ -81,7 +81,7 @@ fn import_format(import: &Import) -> u8 {
         | Import::Conversations { .. }
         | Import::List { .. }
         | Import::Device { .. } => format::INITIAL,
-        Import::MessagesAfterGap(_) => format::SEQ_GAPS,
+        Import::MessagesAfterGap(_) => format::RELEASE_0_4,
     }
 }
 

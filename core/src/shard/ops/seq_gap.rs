@@ -18,7 +18,7 @@ use crate::{
 
 commands! {
     RaiseSeqOffset { offset } => {
-        format: format::SEQ_GAPS,
+        format: format::RELEASE_0_4,
         size: 96,
         reads: |_| (),
         apply: |state| state.output.rows.extend(state.replica.raise_seq_offset(offset)),

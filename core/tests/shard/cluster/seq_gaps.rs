@@ -93,7 +93,7 @@ fn gap_waits_for_the_format_and_survives_failover() {
         nodes.store_of(2).last_seq(&group())
     };
     assert_eq!(send(&mut nodes, "1"), 1);
-    (0..3).for_each(|node| nodes.event(node, 0, Event::Format(format::SEQ_GAPS)));
+    (0..3).for_each(|node| nodes.event(node, 0, Event::Format(format::RELEASE_0_4)));
     nodes.create_group("other", &USERS);
     nodes.open_raft_group(1, raft_group);
     nodes.lead(raft_group, 1);
