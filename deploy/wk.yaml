@@ -169,8 +169,8 @@ customerService:
 # message_id
 #messageIdstrOn: false
 
-# in person channels, /channel/messagesync, /messages and /conversation/sync return the reader's
-# peer as channel_id, which JS SDK 1.4 requires; false: the receiver
+# in person channels, history, lookups and conversations return the reader's peer as channel_id,
+# which JS SDK 1.4 requires; false: the receiver
 #peerChannelIdOn: false
 
 # true: person channels ignore allow lists

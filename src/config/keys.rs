@@ -119,7 +119,7 @@ keys! {
         JSON_RPC_DIALECT = key("jsonrpcDialect", Kind::Choice(&["v2", "v3"]), "v2", "JSON-RPC output format, unless the WebSocket URL selects one; Easy Android and Easy iOS need v3");
         DISABLE_CMD_SYNC = flag("disableCMDMessageSync", API.command_sync_off, "/message/sync and /message/syncack return an empty success response");
         ID_STRINGS_ON = flag("messageIdstrOn", CORE.id_strings_on, "add message_idstr to /message/send responses and EVENTs, because JavaScript rounds the numeric message_id");
-        PEER_CHANNEL_ID_ON = flag("peerChannelIdOn", API.peer_channel_id_on, "in person channels, /channel/messagesync, /messages and /conversation/sync return the reader's peer as channel_id, which JS SDK 1.4 requires; false: the receiver");
+        PEER_CHANNEL_ID_ON = flag("peerChannelIdOn", API.peer_channel_id_on, "in person channels, history, lookups and conversations return the reader's peer as channel_id, which JS SDK 1.4 requires; false: the receiver");
         ALLOW_LIST_OFF = flag("whitelistOffOfPerson", CORE.person_allow_off, "true: person channels ignore allow lists").security();
         _ = time("connIdleTime", core_field!(idle_ms), s(1), s(30 * DAY), "idle timeout: close a session that sends nothing for this long");
         _ = flag("conversation.on", true, "keep recent conversations").unimplemented();

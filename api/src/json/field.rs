@@ -297,3 +297,27 @@ impl Field for Decimal {
         }
     }
 }
+
+/// A message ID on a route of v2, which also accepts negative numbers. JavaScript needs the string
+/// form.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct MessageId(pub(crate) i64);
+
+impl Field for MessageId {
+    const KIND: &'static str = i64::KIND;
+
+    fn schema() -> Schema {
+        Decimal::schema()
+    }
+
+    fn read(&mut self, value: Value<'_>, errors: &mut FieldErrors) {
+        if let Value::Text(text) = value
+            && let Some(Decimal(id)) = Decimal::parse(&text.unescape())
+            && let Ok(id) = id.try_into()
+        {
+            self.0 = id;
+        } else {
+            self.0.read(value, errors);
+        }
+    }
+}

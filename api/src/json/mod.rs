@@ -12,7 +12,7 @@ mod write;
 use jindou_core::protocol::go_json::{Scanner, SyntaxError, first_value};
 
 pub(crate) use self::{
-    field::{Decimal, Field, FieldErrors, Raw},
+    field::{Decimal, Field, FieldErrors, MessageId, Raw},
     value::Value,
     write::{Base64, ListWriter, Quoted, Verbatim, to_json, to_json_with_capacity},
 };
@@ -150,6 +150,10 @@ pub(crate) struct AnyBody {
 impl AnyBody {
     pub(crate) const fn of<T: Field + Default>() -> Self {
         Self { check: |bytes| read::<T>(bytes, 1_000).map(drop), schema: T::schema }
+    }
+
+    pub(crate) fn has_field(self, name: &str) -> bool {
+        (self.schema)().get("properties").is_some_and(|fields| fields.get(name).is_some())
     }
 }
 

@@ -12,6 +12,7 @@ use jindou_core::{
     },
     request::{ClusterWrite, Reply, Request, Target},
     shard::METADATA_GROUP,
+    util::units::is_millisecond_time,
 };
 use serde_json::json;
 
@@ -31,6 +32,7 @@ use crate::{
 pub(super) const KEY: &str = "retention/policy";
 /// The largest limit. JavaScript represents it exactly, and it fits an `i64` as milliseconds.
 const LIMIT_MAX: u64 = (1 << 53) - 1;
+const DAY_MS: u64 = 86_400_000;
 
 body! {
     /// POST /cluster/retention.
@@ -48,6 +50,12 @@ body! {
 pub(super) fn validate(max_age: u64, max_count: u64) -> Result<Policy, ApiError> {
     if max_age.max(max_count) > LIMIT_MAX {
         return Err(invalid("max_age and max_count must be below 2^53"));
+    }
+    // Whole days in milliseconds, from 25 on, exceed 68 years as seconds. Other large values are
+    // how some backends write "unlimited".
+    let is_days_in_ms = max_age >= 1 << 31 && max_age.is_multiple_of(DAY_MS);
+    if is_days_in_ms || is_millisecond_time(max_age) {
+        return Err(invalid("max_age must be in seconds, not milliseconds; 0 is unlimited"));
     }
     Ok(Policy { max_age, max_count })
 }

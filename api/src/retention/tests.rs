@@ -21,6 +21,9 @@ fn invalid_input_reaches_no_shard() {
     let api = Fixture::no_requests();
     for (status, body) in [
         api.post("/cluster/retention", r#"{"max_age":-1}"#),
+        // 30 days and a date, both in milliseconds.
+        api.post("/cluster/retention", r#"{"max_age":2592000000}"#),
+        api.post("/cluster/retention", r#"{"max_age":1798000000001}"#),
         api.post("/cluster/retention", r#"{"max_count":9007199254740992}"#),
         api.post("/channel/retention", r#"{"channel_id":"bob","channel_type":1}"#),
         api.post("/channel/retention", r#"{"channel_id":"g","channel_type":2,"inherit":2}"#),

@@ -16,7 +16,7 @@ use crate::{
     auth::{Access, AuthError, Caller, TOKEN, VIEW, client_ip},
     backend::plugin::install,
     demo,
-    json::to_json,
+    json::{AnyBody, to_json},
     manager::audit::Source,
     node::{Node, plugin::Upload},
     protocol::{
@@ -37,6 +37,7 @@ mod internal;
 mod matcher;
 mod peer_query;
 mod permissions;
+mod safeguards;
 mod table;
 
 /// The API of a node, as one shard serves it. Cheap to hold per shard; not `Send`.
@@ -68,6 +69,7 @@ pub enum Port {
 pub struct AuthorizedRequest {
     handler: Handler,
     body_size_max: usize,
+    declared_body: Option<AnyBody>,
     action: Option<(AdminAction, Source)>,
     has_content_epoch: bool,
     path: String,
@@ -104,6 +106,9 @@ impl AuthorizedRequest {
 const DRY_RUN_PREFIX: &str = "/manager/plan";
 /// The path prefix of v2's charts.
 const CHARTS: &str = "/metrics/";
+
+/// The path prefix of requests that are forwarded to plugins.
+const PLUGINS: &str = "/plugins";
 
 /// The Prometheus scrape path.
 const METRICS: &str = "/metrics";
@@ -260,7 +265,7 @@ impl Api {
                 let action = route.action.zip(audit_source(route, port, &caller));
                 let origin = self.allowed_origin(&head.headers);
                 let count_max = self.state.settings.uids_per_request_max;
-                let is_for_plugin = is_under(path, "/plugins");
+                let is_for_plugin = is_under(path, PLUGINS);
                 let headers = if is_for_plugin { head.headers.clone() } else { HeaderMap::new() };
                 let (method, body) = (head.method.clone(), Bytes::new());
                 let req = ApiRequest {
@@ -287,6 +292,7 @@ impl Api {
                 Ok(AuthorizedRequest {
                     handler,
                     body_size_max: route.body_size_max,
+                    declared_body: route.body.as_ref().map(|body| body.kind),
                     action,
                     has_content_epoch: route.has_content_epoch,
                     path,
@@ -324,7 +330,15 @@ impl Api {
         let epoch = authorized.has_content_epoch.then(|| self.state.node.content_epoch());
         let AuthorizedRequest { handler, action, path, origin, use_gzip, mut req, .. } = authorized;
         req.body = body;
-        let mut result = handler(&self.state, &req).await;
+        // Plugins define their own options, and a plan changes nothing.
+        let mut result = if !is_under(&path, PLUGINS)
+            && req.dry_run.is_none()
+            && let Err(error) = safeguards::check(&path, authorized.declared_body, &req)
+        {
+            Err(error)
+        } else {
+            handler(&self.state, &req).await
+        };
         if let Some(dry_run_target) = req.dry_run {
             result = result.or_else(|error| Ok(dry_run_target.rejected(&error)));
         } else if let Some((action, source)) = action {

@@ -423,6 +423,7 @@ pub(crate) async fn sync_by_channels(api: &ApiState, req: &ApiRequest) -> ApiRes
     let found = fetch_with_sort_keys(api, &uid, &views, recent_count, deadline_ms).await?;
     let streams =
         MessageRenderer::load(api, found.iter().flat_map(|(summary, _)| &summary.recents)).await?;
+    let streams = streams.for_reader(api, &uid);
     let by_channel: BTreeMap<&ChannelId, _> =
         views.iter().zip(&found).map(|(view, found)| (&view.channel, (view, found))).collect();
     let items = wanted.iter().filter_map(|channel| {

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::{CONCURRENCY, channel_of};
 use crate::{
     backend::change::{error::unexpected, query, submit},
-    json::{Decimal, body},
+    json::{Decimal, MessageId, body},
     protocol::response::{ApiError, ApiResult, json_response, ok},
     request::ApiRequest,
     state::ApiState,
@@ -22,7 +22,7 @@ const VERSION_END: u64 = 1 << 53;
 body! {
     /// A changed message, in the history format.
     RevisedBody {
-        message_id: i64,
+        message_id: MessageId,
         message_seq: u64,
         payload: Bytes,
         version: Decimal,
@@ -58,7 +58,7 @@ fn version_of(body: RevisedBody) -> Result<ImportedChange, ApiError> {
         revoker: (body.revoke == 1).then(|| body.revoker.into()),
         is_deleted: body.is_deleted == 1,
     };
-    let (seq, id, payload) = (body.message_seq, body.message_id, body.payload);
+    let (seq, id, payload) = (body.message_seq, body.message_id.0, body.payload);
     Ok(ImportedChange::Version { seq, id, payload, revision })
 }
 

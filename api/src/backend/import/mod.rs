@@ -29,7 +29,7 @@ use crate::{
         ids::{check_text, is_blank, without_blanks},
         message::send::HeaderBody,
     },
-    json::body,
+    json::{MessageId, body},
     protocol::response::{ApiError, ApiResult, json_response, ok},
     request::ApiRequest,
     state::ApiState,
@@ -54,7 +54,7 @@ body! {
     PlacedBody {
         header: HeaderBody,
         setting: u8,
-        message_id: i64,
+        message_id: MessageId,
         client_msg_no: String,
         message_seq: u64,
         from_uid: String,
@@ -220,7 +220,7 @@ pub(crate) async fn messages(api: &ApiState, req: &ApiRequest) -> ApiResult {
 }
 
 fn validate_message(api: &ApiState, body: PlacedBody) -> Result<ImportedMessage, ApiError> {
-    if body.message_seq == 0 || body.message_id <= 0 {
+    if body.message_seq == 0 || body.message_id.0 <= 0 {
         return Err(ApiError::Static("message_id and message_seq is required"));
     }
     check_time(body.timestamp)?;
@@ -231,7 +231,7 @@ fn validate_message(api: &ApiState, body: PlacedBody) -> Result<ImportedMessage,
     let from = if body.from_uid.is_empty() { SYSTEM_UID } else { &body.from_uid };
     Ok(ImportedMessage {
         seq: body.message_seq,
-        id: body.message_id,
+        id: body.message_id.0,
         timestamp: body.timestamp,
         from: from.into(),
         client_msg_no: body.client_msg_no.into(),

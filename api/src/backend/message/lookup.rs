@@ -17,8 +17,11 @@ use crate::{
             read::read_as,
         },
     },
-    json::body,
-    protocol::response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response, status},
+    json::{MessageId, body},
+    protocol::{
+        response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response, status},
+        types::HttpResponse,
+    },
     request::ApiRequest,
     state::ApiState,
 };
@@ -35,7 +38,7 @@ body! {
         channel_id: String,
         channel_type: u8,
         message_seqs: Vec<u32>,
-        message_ids: Vec<i64>,
+        message_ids: Vec<MessageId>,
         client_msg_nos: Vec<String>,
     }
 }
@@ -46,7 +49,7 @@ body! {
         login_uid: String,
         channel_id: String,
         channel_type: u8,
-        message_id: i64,
+        message_id: MessageId,
         client_msg_no: String,
     }
 }
@@ -74,12 +77,12 @@ pub(crate) async fn messages(api: &ApiState, req: &ApiRequest) -> ApiResult {
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let channel = read_channel(&body.login_uid, &body.channel_id, body.channel_type);
     let seqs = body.message_seqs.into_iter().map(|seq| MessageSelector::Seq(seq.into()));
-    let ids = body.message_ids.into_iter().map(MessageSelector::Id);
+    let ids = body.message_ids.into_iter().map(|MessageId(id)| MessageSelector::Id(id));
     let numbers = body.client_msg_nos.into_iter().filter(|number| !number.is_empty());
     let numbers = numbers.map(|number| MessageSelector::Newest(number.into()));
     let selectors = seqs.chain(ids).chain(numbers).collect();
     let found = find(api, (&body.login_uid, &channel), selectors).await?;
-    let reader = if api.settings.peer_channel_id_on { body.login_uid.as_str() } else { "" };
+    let reader = api.settings.peer_reader(&body.login_uid);
     Ok(json_response(&FoundJson {
         start_message_seq: 0,
         end_message_seq: 0,
@@ -103,7 +106,7 @@ pub(crate) async fn message(api: &ApiState, req: &ApiRequest) -> ApiResult {
     api.settings.check_uid("login_uid", &body.login_uid)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let channel = read_channel(&body.login_uid, &body.channel_id, body.channel_type);
-    let selectors = match (body.message_id, body.client_msg_no) {
+    let selectors = match (body.message_id.0, body.client_msg_no) {
         (0, number) if number.is_empty() => return Ok(status(404)),
         (0, number) => MessageSelector::Newest(number.into()),
         (id, _) => MessageSelector::Id(id),
@@ -111,8 +114,8 @@ pub(crate) async fn message(api: &ApiState, req: &ApiRequest) -> ApiResult {
     one(api, (&body.login_uid, &channel), selectors).await
 }
 
-/// GET /message/byclientmsgno: the oldest message with that number. Person channels are named by
-/// stored ID.
+/// GET /message/byclientmsgno: the oldest message with that number. Without `login_uid`, person
+/// channels are named by stored ID.
 pub(crate) async fn by_client_msg_no(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let id = req.query.text("channel_id");
     if is_blank(id) {
@@ -128,15 +131,25 @@ pub(crate) async fn by_client_msg_no(api: &ApiState, req: &ApiRequest) -> ApiRes
     }
     // A person channel's stored ID contains two uids.
     api.settings.check_channel(id, kind::GROUP)?;
-    let channel = ChannelId::new(id, channel_kind);
-    one(api, ("", &channel), MessageSelector::Oldest(number.into())).await
+    let uid = req.query.text("login_uid");
+    api.settings.check_uid("login_uid", uid)?;
+    let channel = if uid.is_empty() || id.contains('@') {
+        ChannelId::new(id, channel_kind)
+    } else {
+        read_channel(uid, id, channel_kind)
+    };
+    one(api, (uid, &channel), MessageSelector::Oldest(number.into())).await
 }
 
 async fn one(api: &ApiState, view: (&str, &ChannelId), selectors: MessageSelector) -> ApiResult {
     let found = find(api, view, vec![selectors]).await?;
-    Ok(found
-        .first()
-        .map_or_else(|| status(404), |message| json_response(&MessageJson::new(message))))
+    Ok(single(api, view.0, found.first()))
+}
+
+/// The response of a route that returns one message.
+pub(super) fn single(api: &ApiState, reader: &str, found: Option<&SharedMessage>) -> HttpResponse {
+    let Some(message) = found else { return status(404) };
+    json_response(&MessageJson::new(message).for_peer(api.settings.peer_reader(reader)))
 }
 
 /// The messages that exist, in request order. Replies are limited in size, so the remainder is
@@ -170,7 +183,7 @@ async fn find(
 #[cfg(test)]
 mod tests {
     #![expect(clippy::panic, reason = "tests")]
-    use jindou_core::request::{Request, Target};
+    use jindou_core::request::{Request, Target, Visibility};
 
     use super::*;
     use crate::testing::{Fixture, err, message};
@@ -203,7 +216,7 @@ mod tests {
     fn batch_keeps_order_across_replies() {
         let fixture = fixture();
         let body = r#"{"channel_id":"g","channel_type":2,"message_seqs":[3,9,1],
-            "message_ids":[1000002,77,1000002],"client_msg_nos":["n3","","x","n1"]}"#;
+            "message_ids":[1000002,77,"1000002"],"client_msg_nos":["n3","","x","n1"]}"#;
         let (status, text) = fixture.post("/messages", body);
         assert_eq!(status, 200);
         let head = r#"{"start_message_seq":0,"end_message_seq":0,"more":0,"messages":[{"header""#;
@@ -246,9 +259,40 @@ mod tests {
         let missing = (200, r#"{"status":404}"#.to_owned());
         let found = |rest: &str| seqs(&fixture().post("/message", &body(rest)).1).join("");
         assert_eq!(found(r#","message_id":1000002,"client_msg_no":"n1""#), "2");
+        assert_eq!(found(r#","message_id":"1000002""#), "2");
         assert_eq!(found(r#","client_msg_no":"n1""#), "1");
         for rest in ["", r#","message_id":-5"#, r#","client_msg_no":"nope""#] {
             assert_eq!(fixture().post("/message", &body(rest)), missing, "{rest}");
+        }
+    }
+
+    #[test]
+    fn single_message_routes_apply_the_reader() {
+        let fixture = Fixture::configured(
+            |_, request| {
+                let mut sent = message(1, "u2@u1", kind::PERSON);
+                sent.from = "u2".into();
+                let visibility = Visibility { floor: 0, needs_reader: true };
+                let Request::ReadAs(read) = request else {
+                    return Reply::Found(vec![None]).pack(visibility);
+                };
+                assert_eq!((&*read.reader, &*read.channel.id), ("u1", "u2@u1"));
+                match read.selection {
+                    Selection::Find(_) => Reply::Found(vec![Some(sent.into())]),
+                    Selection::Range { .. } => Reply::Messages(vec![sent.into()]),
+                }
+                .pack(visibility)
+            },
+            |_, settings| settings.peer_channel_id_on = true,
+        );
+        let query = "login_uid=u1&channel_id=u2&channel_type=1&client_msg_no=n1";
+        let body = r#"{"login_uid":"u1","channel_id":"u2","channel_type":1,"message_id":"1"}"#;
+        for (_, text) in [
+            fixture.get(&format!("/message/byclientmsgno?{query}")),
+            fixture.get(&format!("/channel/last_message?{query}")),
+            fixture.post("/message", body),
+        ] {
+            assert!(text.contains(r#""from_uid":"u2","channel_id":"u2""#), "{text}");
         }
     }
 
@@ -264,7 +308,8 @@ mod tests {
         for bad in [
             r#"{"channel_id":"x","message_seqs":[-1]}"#,
             r#"{"channel_id":"x","message_seqs":[4294967296]}"#,
-            r#"{"channel_id":"x","message_ids":["1"]}"#,
+            r#"{"channel_id":"x","message_ids":["1x"]}"#,
+            r#"{"channel_id":"x","message_ids":["9223372036854775808"]}"#,
             r#"{"channel_id":"x","message_ids":[9223372036854775808]}"#,
         ] {
             assert_eq!(fixture.post("/messages", bad), err("数据格式有误！"), "{bad}");

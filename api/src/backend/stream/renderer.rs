@@ -71,7 +71,7 @@ impl MessageRenderer {
 
     /// Applies the setting `peerChannelIdOn`.
     pub(crate) fn for_reader(self, api: &ApiState, reader: &str) -> Self {
-        if api.settings.peer_channel_id_on { Self { reader: reader.into(), ..self } } else { self }
+        Self { reader: api.settings.peer_reader(reader).into(), ..self }
     }
 
     /// Renders a message with its stream state.

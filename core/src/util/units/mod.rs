@@ -14,6 +14,12 @@ const DAY: u64 = 86_400 * SECOND;
 /// Later digits are worth less than a byte or a nanosecond in every unit.
 const FRACTION_DIGITS_MAX: usize = 18;
 
+/// Whether a Unix time that should be in seconds can only be in milliseconds: the years 2001 to
+/// 5138. As seconds, it would never come.
+pub fn is_millisecond_time(time: u64) -> bool {
+    (1_000_000_000_000..100_000_000_000_000).contains(&time)
+}
+
 /// Parses an integer: decimal, `0x…`, `0o…` or `0b…`, with optional `_` separators; `5.0` is 5.
 pub fn integer(text: &str) -> Option<i64> {
     let text = text.trim().replace('_', "").to_ascii_lowercase();

@@ -11,15 +11,12 @@ use serde::Serialize;
 use crate::{
     backend::{
         ids::{is_blank, read_channel},
-        message::{
-            object::{self, MessageJson},
-            read::read_as,
-        },
+        message::{lookup, object, read::read_as},
         stream::{Detail, renderer::MessageRenderer},
     },
     json::{ListWriter, body, is_zero},
     protocol::{
-        response::{ApiError, ApiResult, json_response, status},
+        response::{ApiError, ApiResult, json_response},
         types::HttpResponse,
     },
     request::ApiRequest,
@@ -253,11 +250,9 @@ pub(crate) async fn max_message_seq(api: &ApiState, req: &ApiRequest) -> ApiResu
 pub(crate) async fn last_message(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let channel = channel_from_query(api, req, false)?;
     let newest = Window { first: 1, last: u64::MAX, count_max: 1, from_start: false };
-    let (found, _) = messages(api, (req.query.text("login_uid"), &channel), newest).await?;
-    Ok(match found.last() {
-        Some(message) => json_response(&MessageJson::new(message)),
-        None => status(404),
-    })
+    let reader = req.query.text("login_uid");
+    let (found, _) = messages(api, (reader, &channel), newest).await?;
+    Ok(lookup::single(api, reader, found.last()))
 }
 
 #[cfg(test)]

@@ -75,6 +75,7 @@ body! {
         channel_id: String,
         channel_type: u8,
         expire: u32,
+        setting: u8,
         subscribers: Vec<String>,
         payload: Bytes,
         tag_key: String,
@@ -97,6 +98,20 @@ fn invalid_send(cause: &str) -> ApiError {
 
 /// Logged for a person message without a sender.
 const NO_SENDER: &str = "offline users will miss person messages without from_uid; set it or enable conversation.systemOn";
+
+// Backends of v2 pass these values, so they cannot be rejected.
+const LIST_IGNORES_FIELDS: &str =
+    "a send to subscribers ignores client_msg_no and is_stream, so a retry is delivered again";
+const SETTING_IGNORED: &str = "an HTTP send ignores all bits of setting except receipt (0x80)";
+
+/// The only bit of `setting` that a backend can set.
+fn receipt_bit(api: &ApiState, bits: u8) -> u8 {
+    // TangSengDaoDao sets 0x40, which the protocol does not define, in every command.
+    if bits & (setting::SIGNAL | setting::TOPIC | setting::STREAM) != 0 {
+        api.warn_rate_limited(SETTING_IGNORED);
+    }
+    bits & setting::RECEIPT
+}
 
 /// POST /message/send: sends to a channel, or a command to a list of uids. Responds once the
 /// message is committed and applied. As in v2, only plugins learn that a channel rule rejected it;
@@ -143,7 +158,7 @@ pub(crate) async fn send(api: &ApiState, req: &ApiRequest) -> ApiResult {
         from,
         client_msg_no: client_msg_no.clone(),
         flags: body.header.flags(),
-        setting: if is_stream { setting::STREAM } else { 0 },
+        setting: receipt_bit(api, body.setting) | if is_stream { setting::STREAM } else { 0 },
         expire: body.expire,
         recipients: None,
         payload: body.payload,
@@ -195,6 +210,9 @@ async fn send_to_list(api: &ApiState, req: &ApiRequest, body: &SendBody, from: &
     if recipients.is_empty() {
         return Err(invalid_send("all subscribers are blank"));
     }
+    if !is_blank(&body.client_msg_no) || body.is_stream == 1 {
+        api.warn_rate_limited(LIST_IGNORES_FIELDS);
+    }
     let channel = if body.header.no_persist == 1 {
         ChannelId::new(ONLINE_COMMAND_CHANNEL, kind::TEMP)
     } else {
@@ -206,7 +224,7 @@ async fn send_to_list(api: &ApiState, req: &ApiRequest, body: &SendBody, from: &
         from: from.into(),
         client_msg_no: generate_client_msg_no(api),
         flags: body.header.flags(),
-        setting: 0,
+        setting: receipt_bit(api, body.setting),
         expire: body.expire,
         recipients: Some(recipients),
         payload: body.payload.clone(),
@@ -272,6 +290,8 @@ body! {
         from_uid: String,
         subscribers: Vec<String>,
         payload: Bytes,
+        expire: u32,
+        setting: u8,
     }
 }
 
@@ -340,8 +360,8 @@ async fn send_to_person(
         from: body.from_uid.as_str().into(),
         client_msg_no: generate_client_msg_no(api),
         flags: body.header.flags(),
-        setting: 0,
-        expire: 0,
+        setting: receipt_bit(api, body.setting),
+        expire: body.expire,
         recipients: None,
         payload: body.payload.clone(),
     };

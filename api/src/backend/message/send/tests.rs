@@ -88,6 +88,33 @@ fn person_message_uses_stored_channel_and_returns_id() {
 }
 
 #[test]
+fn every_send_route_takes_expire_and_the_receipt_bit() {
+    let fixture = sending();
+    for (setting, warnings) in [(0x80, vec![]), (0xc0, vec![]), (0x88, vec![SETTING_IGNORED])] {
+        for (path, to) in [
+            ("/message/send", r#""channel_id":"g","channel_type":2"#),
+            ("/message/send", r#""subscribers":["b"],"header":{"sync_once":1}"#),
+            ("/message/sendbatch", r#""subscribers":["b"]"#),
+        ] {
+            let body = |expire: u64| {
+                let options = format!(r#""setting":{setting},"expire":{expire}"#);
+                format!(r#"{{"from_uid":"a","payload":"aGk=",{options},{to}}}"#)
+            };
+            assert_eq!(fixture.post(path, &body(1_798_000_000_000)).0, 400, "milliseconds");
+            assert_eq!(fixture.post(path, &body(9)).0, 200);
+            let (_, request) = fixture.last_request();
+            assert!(request.contains("setting: 128, expire: 9,"), "{path}: {request}");
+        }
+        assert_eq!(test_log::lines("WARN"), warnings);
+    }
+    let fixture = sending();
+    let numbered = r#"{"subscribers":["b"],"header":{"sync_once":1},"client_msg_no":"n",
+        "payload":"aGk="}"#;
+    assert_eq!(fixture.post("/message/send", numbered), success());
+    assert_eq!(test_log::lines("WARN"), [LIST_IGNORES_FIELDS]);
+}
+
+#[test]
 fn missing_sender_is_logged_once() {
     let fixture = sending();
     let unseen = r#"{"channel_id":"b","channel_type":1,"payload":"aGk="}"#;

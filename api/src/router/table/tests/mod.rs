@@ -1,5 +1,6 @@
 //! Tests of the route table and its derived outputs.
 
+mod consistency;
 mod examples;
 mod matching;
 mod open_api;
