@@ -169,7 +169,8 @@ impl WebhookQueueHead {
             self.next += 1;
             let row = WebhookRow { total, time_ms, record: bytes };
             rows.push(Row::Webhook { number, row: Some(row) });
-            added.push(QueuedWebhook { number, total, time_ms, record: Some(record), message });
+            let (record, is_trimmed) = (Some(record), false);
+            added.push(QueuedWebhook { number, total, time_ms, record, message, is_trimmed });
         }
         rows.push(Row::WebhookQueueHead(*self));
         added
@@ -203,6 +204,8 @@ pub struct QueuedWebhook {
     pub record: Option<WebhookRecord>,
     /// The message of a [`WebhookRecord::Stored`], if requested and found.
     pub message: Option<SharedMessage>,
+    /// Whether that message is at or below its channel's floor.
+    pub is_trimmed: bool,
 }
 
 /// Events numbered from here on are not persisted, so their delivery is best effort.

@@ -8,7 +8,8 @@ use rand_core::{RngCore as _, SeedableRng as _};
 
 use super::{
     flow::Flow, hooks::Hooks, memory::Memory, message_id::MessageIds, rate_limit::SendLimits,
-    routing::Routing, schedule::Status, task::Task, top_channels::TopChannels,
+    revalidation::Revalidation, routing::Routing, schedule::Status, task::Task,
+    top_channels::TopChannels,
 };
 use crate::{
     disk_space::DiskStatus,
@@ -68,6 +69,7 @@ pub(crate) struct Context {
     pub(crate) limits: SendLimits,
     /// Sends that wait for a verdict.
     pub(crate) hooks: Hooks,
+    pub(crate) revalidation: Revalidation,
     /// SENDACKs for this shard's sessions, written once the current frame has been processed.
     pub(crate) acks: VecDeque<(Origin, (i64, u64, Reason))>,
     /// Local tasks, which run before the next event.
@@ -164,6 +166,7 @@ impl Context {
             memory,
             limits: SendLimits::new(&settings),
             hooks: Hooks::new(settings.has_hook),
+            revalidation: Revalidation::default(),
             acks: VecDeque::new(),
             tasks: VecDeque::new(),
             out: Outbox::default(),
@@ -197,6 +200,8 @@ impl Context {
             memory: _,
             limits,
             hooks,
+            // Each of its queues has a request in `routing`.
+            revalidation: _,
             acks: _,
             tasks: _,
             out: _,

@@ -45,6 +45,7 @@ impl Shard {
         presence.check_invariants(ctx, audit);
         ctx.routing.check_invariants(&ctx.memory, audit);
         ctx.hooks.check_invariants(audit);
+        ctx.revalidation.check_invariants(&ctx.memory);
         ctx.flow.check_invariants(delivery.completions.windowed());
         cache.check_invariants(&ctx.memory, audit);
         replicas.check_invariants(&ctx.memory);

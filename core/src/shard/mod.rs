@@ -17,6 +17,7 @@
 //! | `replica` | proposed, committed and applied entries; the outbox to other Raft groups |
 //! | `ops` | no replicated state: it defines each request and command, by resource |
 //! | `delivery` | fan-out of messages to sessions on any node |
+//! | `revalidation` | retransmissions and offline events that wait for a message's current content |
 //! | `rooms` | viewers on this shard; the shards that watch each room led here |
 //! | `cache` | cached rows and in-flight storage reads |
 //! | `webhook` | pending webhook events |
@@ -43,6 +44,7 @@ mod presence;
 mod rate_limit;
 mod replica;
 mod responses;
+mod revalidation;
 mod rooms;
 mod routing;
 mod schedule;

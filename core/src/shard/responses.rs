@@ -128,8 +128,9 @@ impl Shard {
                 self.send_gate.on_confirmation(ctx, (&channel, from, epoch), has_arrived);
             }
             Requester::Unacked { uid, messages } => {
-                webhook::on_offline_checked(ctx, &uid, messages, &response);
+                webhook::on_offline_checked(ctx, &uid, &messages, &response);
             }
+            Requester::Revalidation(raft_group) => self.on_revalidated(raft_group, response),
             Requester::Webhook { raft_group, incarnation, number } => {
                 let event = (raft_group, incarnation, number);
                 self.webhook.on_response(ctx, &self.presence, event, (&request, response));

@@ -78,7 +78,7 @@ impl Shard {
             next_housekeeping_ms,
         } = self;
         ctx.report(status);
-        sessions.report(status);
+        sessions.report(ctx, status);
         delivery.report(ctx, status);
         rooms.report(ctx, status);
         replicas.report(ctx, next_housekeeping_ms.saturating_sub(HOUSEKEEPING_MS), status);

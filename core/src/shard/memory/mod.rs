@@ -30,6 +30,8 @@ pub(crate) struct Memory {
     pub(crate) redelivery: Account,
     /// Unacknowledged RECVs, and the records of sessions that have just closed.
     pub(crate) unacked: Account,
+    /// Retransmissions and offline events that wait for a message's current content.
+    pub(crate) revalidation: Account,
     pub(crate) room_backlogs: Account,
     /// Messages that wait to be written to viewers.
     pub(crate) room_output: Account,
@@ -53,6 +55,7 @@ impl Memory {
             unrouted: account(Queue::Delivery, 1),
             redelivery: account(Queue::Redelivery, 1),
             unacked: account(Queue::Unacked, 1),
+            revalidation: account(Queue::Unacked, 1),
             room_backlogs: account(Queue::Rooms, 2),
             room_output: account(Queue::Rooms, 2),
         }
@@ -72,6 +75,7 @@ impl Memory {
             unrouted,
             redelivery,
             unacked,
+            revalidation,
             room_backlogs,
             room_output,
         } = self;
@@ -88,6 +92,7 @@ impl Memory {
             unrouted,
             redelivery,
             unacked,
+            revalidation,
             room_backlogs,
             room_output,
         ] {

@@ -194,7 +194,7 @@ impl Routing {
     }
 
     /// Whether the Raft group's leader is currently reachable.
-    fn can_reach(&self, raft_group: RaftGroupId) -> bool {
+    pub(crate) fn can_reach(&self, raft_group: RaftGroupId) -> bool {
         !self.moved.contains(&raft_group)
             && self.leader_of(raft_group).is_some_and(|node| self.is_up(node))
     }

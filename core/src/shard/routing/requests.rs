@@ -74,6 +74,8 @@ pub(crate) enum Requester {
         uid: Name,
         messages: Vec<SharedMessage>,
     },
+    /// Copies of a Raft group's messages that wait for their current content.
+    Revalidation(RaftGroupId),
     /// A webhook event of a Raft group, within one period of leadership.
     Webhook {
         raft_group: RaftGroupId,
@@ -119,9 +121,10 @@ impl PendingRequests {
     #[inline]
     pub(super) fn report(&self, ctx: &Context, status: &mut Status) {
         status.wake_at(self.deadlines.front().map(|(due_ms, _)| *due_ms));
-        // The offline check of a connection that closed with unacknowledged messages.
-        let is_offline_check =
-            |open: &PendingRequest| matches!(open.requester, Requester::Unacked { .. });
+        // The offline events of a connection that closed with unacknowledged messages.
+        let is_offline_check = |open: &PendingRequest| {
+            matches!(open.requester, Requester::Unacked { .. } | Requester::Revalidation(_))
+        };
         status.delays_shutdown_if(|| {
             !ctx.is_draining_in_minority() && self.open.values().any(is_offline_check)
         });
@@ -325,6 +328,7 @@ impl Context {
                 | Requester::Detached
                 | Requester::Device { .. }
                 | Requester::Unacked { .. }
+                | Requester::Revalidation(_)
                 | Requester::Webhook { .. }
                 | Requester::Cursors { .. } => ShardResponse::Code(Code::SystemError),
             };

@@ -301,10 +301,7 @@ impl Sessions {
     }
 
     pub(crate) fn set_send_ban(&mut self, conn: ConnId, banned: bool) {
-        if let Some(Some(entry)) = self.conns.get_mut(conn.index())
-            && entry.link.conn == conn
-            && let Some(live) = entry.link.session.live_mut()
-        {
+        if let Some(live) = self.live_mut(conn) {
             live.send_ban = banned;
         }
     }
@@ -312,10 +309,7 @@ impl Sessions {
     /// Records the term in which the session's device was found to have no command cursors; `None`
     /// once it has some.
     pub(crate) fn set_no_cursors_term(&mut self, conn: ConnId, in_term: Option<u64>) {
-        if let Some(Some(entry)) = self.conns.get_mut(conn.index())
-            && entry.link.conn == conn
-            && let Some(live) = entry.link.session.live_mut()
-        {
+        if let Some(live) = self.live_mut(conn) {
             live.no_cursors_term = in_term;
         }
     }
@@ -341,7 +335,7 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn report(&self, status: &mut Status) {
+    pub(crate) fn report(&self, ctx: &Context, status: &mut Status) {
         let Self {
             conns: _,
             connection_count: _,
@@ -357,7 +351,7 @@ impl Sessions {
             batch: _,
         } = self;
         status.has_work |= !window.resumable.is_empty();
-        status.has_output |= retry_cursor.is_some();
+        status.has_output |= retry_cursor.is_some() && ctx.revalidation.accepts_retransmissions();
         status.wake_at(idle_timers.peek().map(|Reverse((due_ms, _))| *due_ms));
         status.wake_at(drain.as_ref().map(Drain::due_ms));
         status.wake_at((*session_count > 0 || !departed.is_empty()).then_some(*next_retry_scan_ms));
@@ -388,6 +382,15 @@ impl Sessions {
     fn find(&self, conn: ConnId) -> Option<&ConnState> {
         let entry = self.conns.get(conn.index())?.as_ref()?;
         (entry.link.conn == conn).then_some(&entry.link)
+    }
+
+    fn find_mut(conns: &mut [Option<Box<Conn>>], conn: ConnId) -> Option<&mut ConnState> {
+        let entry = conns.get_mut(conn.index())?.as_mut()?;
+        (entry.link.conn == conn).then_some(&mut entry.link)
+    }
+
+    fn live_mut(&mut self, conn: ConnId) -> Option<&mut Live> {
+        Self::find_mut(&mut self.conns, conn)?.session.live_mut()
     }
 
     fn take_conn(&mut self, conn: ConnId) -> Option<Box<Conn>> {

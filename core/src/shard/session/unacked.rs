@@ -10,10 +10,12 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct UnackedPush {
     pub(super) message: SharedMessage,
-    /// The time of the last transmission (`Now::mono_ms`).
+    /// The time of the last attempt to transmit it (`Now::mono_ms`).
     pub(super) pushed_ms: u64,
     /// The number of retransmissions.
     pub(super) retries: u8,
+    /// Whether a retransmission is due and has not been written yet.
+    pub(super) is_overdue: bool,
     /// Its bytes in the shard's budget.
     charge: u32,
 }
@@ -21,7 +23,7 @@ pub(super) struct UnackedPush {
 impl UnackedPush {
     /// Creates the entry for a first transmission.
     pub(super) fn new(message: SharedMessage, charge: u32, now_ms: u64) -> Self {
-        Self { message, pushed_ms: now_ms, retries: 0, charge }
+        Self { message, pushed_ms: now_ms, retries: 0, is_overdue: false, charge }
     }
 
     /// A queue entry with its spare capacity, and one connection's part of a shared message.
@@ -155,6 +157,18 @@ impl UnackedQueue {
             dropped.push(message);
         }
         (dropped, repeated - self.queue.len())
+    }
+
+    /// Counts the retransmission of an overdue push. Returns `false` if there is no such push.
+    pub(super) fn count_retry(&mut self, message_id: i64) -> bool {
+        // The scan has just moved it to the back.
+        let is_match = |push: &UnackedPush| push.is_overdue && push.message.id == message_id;
+        let Some(index) = self.queue.iter().rposition(is_match) else {
+            return false;
+        };
+        self.queue
+            .update(index, |push| (push.is_overdue, push.retries) = (false, push.retries + 1));
+        true
     }
 
     /// Removes the first push if it was written at or before `pushed_ms`.

@@ -14,7 +14,10 @@ use std::collections::VecDeque;
 
 use self::offline::{Listing, Lookup};
 pub(crate) use self::{
-    offline::{on_offline_checked, on_offline_request, on_recipients_request, on_unacked},
+    offline::{
+        OfflineEvent, dispatch_unacked, on_offline_checked, on_offline_request,
+        on_recipients_request, on_unacked,
+    },
     online_status::on_status,
 };
 use super::{
@@ -22,6 +25,7 @@ use super::{
     context::Context,
     presence::Presence,
     replica::{Replicas, Waiter},
+    task::Task,
 };
 use crate::{
     effect::Effect,
@@ -277,7 +281,7 @@ impl Webhook {
         raft_group: RaftGroupId,
         stored: QueuedWebhook,
     ) {
-        let QueuedWebhook { number, total, record, message, .. } = stored;
+        let QueuedWebhook { number, total, record, message, is_trimmed, .. } = stored;
         let subscribed = match &record {
             Some(WebhookRecord::Stored { webhook_flags, .. }) if message.is_some() => {
                 *webhook_flags & webhook_flag::ALL
@@ -321,9 +325,15 @@ impl Webhook {
                     let event = WebhookEvent::Stored(message.clone());
                     dispatch(ctx, Dispatch { raft_group, incarnation, number, event });
                 }
-                if webhook_flags & webhook_flag::OFFLINE != 0 {
+                if webhook_flags & webhook_flag::OFFLINE == 0 {
+                    return;
+                }
+                if is_trimmed || ctx.shows_removal(&message) {
+                    ctx.tasks.push_back(Task::Dispatched { raft_group, incarnation, number });
+                } else {
                     let recipients = Some(recipients).filter(|uids| !uids.is_empty());
-                    self.find_offline(ctx, sources, (raft_group, number), (message, recipients));
+                    let subject = (message, ctx.now.mono_ms, recipients);
+                    self.find_offline(ctx, sources, (raft_group, number), subject);
                 }
             }
             (Some(WebhookRecord::Stored { .. }) | None, _) => {}
@@ -369,8 +379,9 @@ impl Webhook {
             .filter(|raft_group| self.is_raft_group_busy(sources.replicas, **raft_group));
         for raft_group in busy.copied().collect::<Vec<RaftGroupId>>() {
             self.check_age(ctx, sources, raft_group);
-            for (number, Lookup { message, recipients, .. }) in self.take_failed(raft_group) {
-                self.find_offline(ctx, sources, (raft_group, number), (message, recipients));
+            for (number, lookup) in self.take_failed(raft_group) {
+                let subject = (lookup.message, lookup.copied_ms, lookup.recipients);
+                self.find_offline(ctx, sources, (raft_group, number), subject);
             }
             self.record_online_devices(ctx, sources, raft_group);
             self.report_offline_devices(ctx, sources, raft_group);

@@ -20,6 +20,7 @@ use crate::{
         cache::StateCache,
         context::Context,
         presence::{Presence, UserSession},
+        revalidation::{FRESH_MS, Recipient},
         routing::{Caller, Destination, Requester},
         task::Task,
     },
@@ -28,6 +29,17 @@ use crate::{
 
 /// The window bytes charged to an event while its recipient count is unknown.
 pub(super) const UNKNOWN_SIZE: usize = WINDOW_SIZE_MAX / 16;
+/// The most users in one event for an unacknowledged message. Larger events omit unread counts.
+const UNACKED_USERS_MAX: usize = 1_000;
+
+/// An event of a Raft group's feed whose offline recipients are known.
+#[derive(Debug)]
+pub(crate) struct OfflineEvent {
+    raft_group: RaftGroupId,
+    incarnation: u64,
+    number: u64,
+    uids: Vec<Name>,
+}
 
 /// Events that need the member list of a channel. One request is in flight at a time, because the list may be large.
 #[derive(Debug, Default)]
@@ -41,6 +53,8 @@ pub(super) struct Listing {
 #[derive(Debug)]
 pub(super) struct Lookup {
     pub(super) message: SharedMessage,
+    /// When the message was applied or read from storage (`Now::mono_ms`).
+    pub(super) copied_ms: u64,
     pub(super) recipients: Option<Vec<Name>>,
     /// The number of outstanding responses.
     pub(super) left: usize,
@@ -85,7 +99,8 @@ impl Webhook {
         feed.next_without_row += 1;
         let size = size_of(Some(&message), 0);
         feed.without_row.insert(number, InFlight { number, total: 0, left: 1, size });
-        self.find_offline(ctx, sources, (raft_group, number), (message, recipients));
+        let subject = (message, ctx.now.mono_ms, recipients);
+        self.find_offline(ctx, sources, (raft_group, number), subject);
     }
 
     /// Starts looking up the recipients that have no master session.
@@ -94,7 +109,7 @@ impl Webhook {
         ctx: &mut Context,
         sources: &mut Sources<'_>,
         (raft_group, number): (RaftGroupId, u64),
-        (message, recipients): (SharedMessage, Option<Vec<Name>>),
+        (message, copied_ms, recipients): (SharedMessage, u64, Option<Vec<Name>>),
     ) {
         let group_count = ctx.settings.raft_group_count;
         let base = message.channel.command_base();
@@ -112,8 +127,8 @@ impl Webhook {
         let Some(feed) = self.0.get_mut(&raft_group) else {
             return;
         };
-        let lookup =
-            Lookup { message, recipients, left: 1, offline: Vec::new(), has_failed: false };
+        let offline = Vec::new();
+        let lookup = Lookup { message, copied_ms, recipients, left: 1, offline, has_failed: false };
         let incarnation = feed.incarnation;
         feed.lookups.insert(number, lookup);
         match plan {
@@ -263,23 +278,43 @@ impl Webhook {
         if lookup.left > 0 || has_failed {
             return;
         }
-        let Some(Lookup { message, mut offline, .. }) = feed.lookups.swap_remove(&number) else {
+        let Some(lookup) = feed.lookups.swap_remove(&number) else {
             return;
         };
-        offline.retain(|uid| *uid != message.from && &**uid != SYSTEM_UID);
-        if offline.is_empty() {
-            ctx.tasks.push_back(Task::Dispatched { raft_group, incarnation, number });
-            return;
+        let Lookup { message, copied_ms, offline: mut uids, .. } = lookup;
+        uids.retain(|uid| *uid != message.from && &**uid != SYSTEM_UID);
+        let event = OfflineEvent { raft_group, incarnation, number, uids };
+        if event.uids.is_empty() {
+            event.finish(ctx, None);
+        } else if message.is_stored() && copied_ms + FRESH_MS <= ctx.now.mono_ms {
+            ctx.revalidate(&message, Recipient::Event(Box::new(event)));
+        } else {
+            event.finish(ctx, Some(message));
         }
-        dispatch(
-            ctx,
-            Dispatch {
-                raft_group,
-                incarnation,
-                number,
-                event: WebhookEvent::Offline { message, uids: offline },
-            },
-        );
+    }
+
+    /// Finishes an event after revalidation, unless another leader has taken it over.
+    pub(crate) fn finish_offline(
+        &mut self,
+        ctx: &mut Context,
+        event: OfflineEvent,
+        message: Option<&SharedMessage>,
+    ) {
+        if self.feed_of(event.raft_group, event.incarnation).is_some() {
+            event.finish(ctx, message.cloned());
+        }
+    }
+}
+
+impl OfflineEvent {
+    /// Dispatches the event. Without a message, completes it with nothing to send.
+    fn finish(self, ctx: &mut Context, message: Option<SharedMessage>) {
+        let Self { raft_group, incarnation, number, uids } = self;
+        let Some(message) = message else {
+            return ctx.tasks.push_back(Task::Dispatched { raft_group, incarnation, number });
+        };
+        let event = WebhookEvent::Offline { message, uids };
+        dispatch(ctx, Dispatch { raft_group, incarnation, number, event });
     }
 }
 
@@ -340,7 +375,7 @@ pub(crate) fn on_unacked(
         return;
     }
     if !is_lost {
-        return dispatch_offline(ctx, uid, messages);
+        return revalidate_unacked(ctx, uid, &messages);
     }
     if ctx.routing.is_request_queue_full() {
         ctx.metrics.webhooks_dropped += u64::try_from(messages.len()).unwrap_or(u64::MAX);
@@ -356,19 +391,31 @@ pub(crate) fn on_unacked(
 pub(crate) fn on_offline_checked(
     ctx: &mut Context,
     uid: &Name,
-    messages: Vec<SharedMessage>,
+    messages: &[SharedMessage],
     response: &ShardResponse,
 ) {
     if matches!(response, ShardResponse::Uids(offline) if offline.is_empty()) {
         return;
     }
-    dispatch_offline(ctx, uid, messages);
+    revalidate_unacked(ctx, uid, messages);
 }
 
-fn dispatch_offline(ctx: &mut Context, uid: &Name, messages: Vec<SharedMessage>) {
+/// Under overload, an event with outdated content is better than a missing one.
+fn revalidate_unacked(ctx: &mut Context, uid: &Name, messages: &[SharedMessage]) {
     for message in messages {
-        let raft_group = message.channel.raft_group(ctx.settings.raft_group_count);
-        let event = WebhookEvent::Offline { message, uids: vec![uid.clone()] };
+        if !ctx.memory.revalidation.is_full() {
+            ctx.revalidate(message, Recipient::User(uid.clone()));
+        } else if !ctx.shows_removal(message) {
+            dispatch_unacked(ctx, message, std::slice::from_ref(uid));
+        }
+    }
+}
+
+/// Dispatches the offline events for a message that these users did not acknowledge.
+pub(crate) fn dispatch_unacked(ctx: &mut Context, message: &SharedMessage, uids: &[Name]) {
+    let raft_group = message.channel.raft_group(ctx.settings.raft_group_count);
+    for uids in uids.chunks(UNACKED_USERS_MAX) {
+        let event = WebhookEvent::Offline { message: message.clone(), uids: uids.to_vec() };
         // The event has no row, so its acknowledgement is ignored.
         dispatch(ctx, Dispatch { raft_group, incarnation: 0, number: TRANSIENT_BASE, event });
     }

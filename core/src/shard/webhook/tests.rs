@@ -43,6 +43,7 @@ impl Fixture {
             time_ms: 0,
             record: Some(WebhookRecord::Status { item: "u-0-1-1-1-1".into() }),
             message: None,
+            is_trimmed: false,
         };
         let events = numbers.map(event).collect();
         self.with(|webhook, ctx, sources| webhook.feed_new(ctx, sources, RAFT_GROUP, events));

@@ -4,6 +4,7 @@ mod failover;
 mod notifications;
 mod patches;
 mod queue;
+mod revalidation;
 
 use jindou_core::{
     model::{

@@ -366,19 +366,20 @@ impl Reader {
             let (_, number) = webhook_event::parse_key(&key)?;
             let row = webhook_event::decode(&value)?;
             let decoded = WebhookRecord::decode(&row.record).ok();
-            let message = match &decoded {
+            let (message, is_trimmed) = match &decoded {
                 Some(WebhookRecord::Stored { channel, seq, .. }) if contents => {
-                    let swept = scan::history_state(self, raft_group, channel)?.swept;
-                    self.message_above(raft_group, channel, *seq, swept)?
+                    let state = scan::history_state(self, raft_group, channel)?;
+                    let message = self.message_above(raft_group, channel, *seq, state.swept)?;
+                    (message, *seq <= state.floor)
                 }
-                _ => None,
+                _ => (None, false),
             };
             let payload_size = message.as_ref().map_or(0, |message| message.payload.len());
             if !budget.take(payload_size + row.record.len()) {
                 break;
             }
-            let (total, time_ms) = (row.total, row.time_ms);
-            events.push(QueuedWebhook { number, total, time_ms, record: decoded, message });
+            let (total, time_ms, record) = (row.total, row.time_ms, decoded);
+            events.push(QueuedWebhook { number, total, time_ms, record, message, is_trimmed });
         }
         Ok(events)
     }

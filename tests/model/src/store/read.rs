@@ -194,11 +194,12 @@ impl MemoryRows {
         let mut budget = SizeBudget::new(WEBHOOK_EVENTS_SIZE_MAX);
         let stored = |(number, row): (&u64, &WebhookRow)| {
             let record = WebhookRecord::decode(&row.record).ok();
-            let message = match &record {
+            let (message, is_trimmed) = match &record {
                 Some(WebhookRecord::Stored { channel, seq, .. }) if contents => {
-                    self.messages.get(channel).and_then(|all| all.get(seq)).cloned()
+                    let message = self.messages.get(channel).and_then(|all| all.get(seq));
+                    (message.cloned(), *seq <= self.history(channel).floor)
                 }
-                _ => None,
+                _ => (None, false),
             };
             let payload_size = message.as_ref().map_or(0, |message| message.payload.len());
             let (number, total, time_ms) = (*number, row.total, row.time_ms);
@@ -208,6 +209,7 @@ impl MemoryRows {
                 time_ms,
                 record,
                 message,
+                is_trimmed,
             })
         };
         self.webhook_events.range(first..).take(count_max).map_while(stored).collect()
