@@ -12,6 +12,7 @@ COMMANDS = "v2 lists command channels, once it has written them, among the conve
 NULL = "v2 answers null for an empty list of system accounts"
 BREAKDOWN = "v2 does not answer for a slot any more, or has lost what it took for a channel: both began anew"
 DELETION = "v2's deletion of conversations: pending rows, cached rows, a bound of one less (docs/concepts/conversations.md#deletion)"
+OUTSIDER = "v2 returns conversations and command messages to outsiders (docs/operate/security.md#who-can-read-a-channel)"
 USELESS = "v2's lists of personal channels make conversations of plain uids"
 
 
@@ -86,6 +87,15 @@ def useless_rows(call, ours, theirs, world, reasons):
     return theirs[0], shown
 
 
+def outsiders(call, ours, theirs, world, reasons):
+    if getattr(call, "path", "") not in ("/conversation/sync", "/conversation/channels", "/message/sync") or not isinstance(theirs[1], list):
+        return theirs
+    kept = [i for i in theirs[1] if not world.is_outsider(call.body["uid"], i["channel_id"].removesuffix("____cmd"), i["channel_type"])]
+    if len(kept) < len(theirs[1]):
+        reasons.add(OUTSIDER)
+    return theirs[0], kept
+
+
 def null(call, ours, theirs, world, reasons):
     if getattr(call, "path", "") == "/user/systemuids" and ours == (200, []) and theirs == (200, None):
         reasons.add(NULL)
@@ -103,4 +113,4 @@ def pushes(only_ours, only_theirs):
     return set()
 
 
-REPAIRS = [null, never_used, useless_rows, underflow, deletion, headers]
+REPAIRS = [null, never_used, useless_rows, outsiders, underflow, deletion, headers]

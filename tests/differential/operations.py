@@ -88,6 +88,7 @@ class World:
                        (f"n{at}", INFO), (f"d{at}", DATA), (f"l{at}", LIVE), (f"s{at}|x", SERVICE), (f"k{at}", 249)]
         self.sent = []        # (channel as the API names it, its type, one of its users, client number)
         self.created = set()  # channels that were created, not only used
+        self.members = {channel: set() for channel, _ in self.groups}
         self.deleted = set()  # (user, channel): a conversation that was deleted
         self.underflown = set()  # (user, channel): v2.2.5 has set its read position to 2^64 - 1
 
@@ -95,6 +96,13 @@ class World:
         """The last seq of the channel whose unread count was set."""
         if last_seq == 0:
             self.underflown.add(call.pair)
+
+    def add_members(self, body):
+        kept = set() if body["reset"] else self.members[body["channel_id"]]
+        self.members[body["channel_id"]] = kept | set(body["subscribers"])
+
+    def is_outsider(self, uid, channel, kind):
+        return kind not in (PERSON, SERVICE, INFO) and channel in self.members and uid not in self.members[channel]
 
     def one(self, values):
         return self.random.choice(values)
@@ -289,6 +297,7 @@ class Operations:
         channel, kind = w.one(w.groups)
         w.created.add(channel)
         body = {"channel_id": channel, "channel_type": kind, "subscribers": w.some(w.users, 4), "reset": int(w.chance(0.2))} | self.flags()
+        w.add_members(body)
         return Call("POST /channel", "POST", "/channel", body)
 
     def channel_info(self):
@@ -310,9 +319,13 @@ class Operations:
         channel, kind = w.one(w.groups)
         if w.chance(0.65):
             body = {"channel_id": channel, "channel_type": kind, "subscribers": w.some(w.users, 4), "reset": int(w.chance(0.1))}
+            w.add_members(body)
             return Call("POST /channel/subscriber_add", "POST", "/channel/subscriber_add", body)
         if w.chance(0.9):
-            return Call("POST /channel/subscriber_remove", "POST", "/channel/subscriber_remove", {"channel_id": channel, "channel_type": kind, "subscribers": w.some(w.users, 2)})
+            uids = w.some(w.users, 2)
+            w.members[channel] -= set(uids)
+            return Call("POST /channel/subscriber_remove", "POST", "/channel/subscriber_remove", {"channel_id": channel, "channel_type": kind, "subscribers": uids})
+        w.members[channel] = set()
         return Call("POST /channel/subscriber_remove_all", "POST", "/channel/subscriber_remove_all", {"channel_id": channel, "channel_type": kind})
 
     def list_change(self):
@@ -399,6 +412,9 @@ class Operations:
         w = self.w
         uid = w.one(w.users)
         channel, kind = self.target(uid)
+        # v2.2.5 would store a read position.
+        if w.is_outsider(uid, channel, kind):
+            return None
         what = w.one(["clearUnread", "setUnread", "delete"])
         body = {"uid": uid, "channel_id": channel, "channel_type": kind}
         if what == "setUnread":

@@ -37,7 +37,7 @@ class Check:
         source, target = await asyncio.gather(observe(self.source, self.workload.tokens), observe(self.target, self.workload.tokens))
         found: Counter[tuple[str, str]] = Counter()
         with (self.directory / "differences.log").open("a") as log:
-            for difference in unexplained(source, target, self.tolerated):
+            for difference in unexplained(source, target, self.workload, self.tolerated):
                 print(f"{stage}: {difference}", file=log)
                 kind = difference.key[0], difference.field
                 found[kind] += 1

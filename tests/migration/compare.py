@@ -7,7 +7,7 @@ from typing import Any
 
 from servers import PERSON, conformance
 from views import RECENTS, View
-from workload import GROUPS
+from workload import GROUPS, Workload
 
 NOT_IN_ALLOW_LIST = 13
 COMMAND_SUFFIX = "____cmd"
@@ -35,13 +35,17 @@ def differences(source: View, target: View) -> Iterator[Difference]:
             yield Difference(key, "", a, b)
 
 
-def explanation(difference: Difference, source: View) -> str | None:
+def explanation(difference: Difference, source: View, workload: Workload) -> str | None:
     row = source.get(difference.key, {})
     match difference.key, difference.field:
         case ("message", _, _, 1) | ("command", *_), "header":
             # A command's real header has sync_once set.
             if not any(difference.source.values()):
                 return "`header` of the first message in a read"
+        case ("conversation" | "listed channel" | "command", uid, (name, kind), *_), "" if (
+            difference.target is None and workload.is_outsider(uid, (name.removesuffix(COMMAND_SUFFIX), kind))
+        ):
+            return "Conversations and command messages of outsiders"
         case ("command", uid, (name, kind), _), "" if difference.target is None:
             group = name.removesuffix(COMMAND_SUFFIX), kind
             if group in GROUPS and ("listed channel", uid, group) not in source:
@@ -61,9 +65,9 @@ def explanation(difference: Difference, source: View) -> str | None:
     return None
 
 
-def unexplained(source: View, target: View, tolerated: Counter[str]) -> Iterator[Difference]:
+def unexplained(source: View, target: View, workload: Workload, tolerated: Counter[str]) -> Iterator[Difference]:
     for difference in differences(source, target):
-        if reason := explanation(difference, source):
+        if reason := explanation(difference, source, workload):
             tolerated[reason] += 1
         else:
             yield difference

@@ -42,6 +42,7 @@ class Workload:
         # v2.2.5 sends these groups' command messages to stale recipients, so they get no more.
         self.reset_groups: set[tuple[str, int]] = set()
         self.chats = [(USERS[0], (USERS[1], PERSON))]
+        self.member_sets: dict[tuple[str, int], set[str]] = {}
 
     async def apply(self, calls: Iterator[Call]) -> None:
         for path, body in calls:
@@ -76,7 +77,9 @@ class Workload:
         for uid in USERS + SAMPLED:
             yield self.token(uid, 0)
         for group in GROUPS:
-            yield "/channel", address(group) | {"subscribers": self.rng.sample(USERS, 5)}
+            uids = self.rng.sample(USERS, 5)
+            self.member_sets[group] = set(uids)
+            yield "/channel", address(group) | {"subscribers": uids}
         yield "/channel", address(NO_MESSAGES) | {"subscribers": USERS}
         yield "/channel", address(LONG) | {"subscribers": SAMPLED[:2]}
         yield "/channel", address(CROWDED) | {"subscribers": CROWD}
@@ -98,6 +101,9 @@ class Workload:
 
     def chance(self, probability: float) -> int:
         return int(self.rng.random() < probability)
+
+    def is_outsider(self, uid: str, channel: tuple[str, int]) -> bool:
+        return channel in self.member_sets and channel[1] not in (3, 6) and uid not in self.member_sets[channel]
 
     def some_users(self) -> list[str]:
         return self.rng.sample(USERS, self.rng.randint(1, 3))
@@ -159,6 +165,8 @@ class Workload:
         group, uids, reset = self.rng.choice(GROUPS), self.some_users(), self.chance(0.1)
         if action == "add" and reset:
             self.reset_groups.add(group)
+        kept = set() if action == "remove_all" or (action == "add" and reset) else self.member_sets[group]
+        self.member_sets[group] = kept | set(uids) if action == "add" else kept - set(uids)
         yield f"/channel/subscriber_{action}", address(group) | {"subscribers": uids, "reset": reset}
 
     def access_list(self) -> Iterator[Call]:

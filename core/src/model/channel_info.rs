@@ -96,6 +96,11 @@ pub mod kind {
         matches!(kind, PERSON | AGENT)
     }
 
+    /// Whether anyone may send to this channel type.
+    pub(crate) fn is_open(kind: u8) -> bool {
+        matches!(kind, INFO | CUSTOMER_SERVICE)
+    }
+
     /// Whether this channel type enforces its flags.
     pub fn has_flags(kind: u8) -> bool {
         !matches!(kind, INFO | CUSTOMER_SERVICE | VISITORS | AGENT)

@@ -1,6 +1,7 @@
 //! The data model: IDs, messages, channels, streams, stored rows, and the values exchanged with
 //! integrations.
 
+pub mod access;
 pub mod change;
 pub mod channel_info;
 pub mod cluster_time;

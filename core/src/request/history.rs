@@ -1,5 +1,5 @@
 //! History requests and replies with the fields that their released encodings lack: the reader,
-//! floors, revisions and gaps.
+//! floors, revisions, gaps and membership.
 
 use rkyv::{Archive, Deserialize, Serialize, with};
 
@@ -71,11 +71,12 @@ pub struct RevisedReply {
     summaries: Vec<(u64, bool)>,
 }
 
-/// Summaries, and a copy of each one's gaps.
+/// Summaries, and copies of the fields that [`RevisedReply`] lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct GappedReply {
+pub struct ExtendedReply {
     revised: RevisedReply,
-    gaps: Vec<SeqGaps>,
+    /// Each summary's `gaps` and `is_outsider`.
+    summaries: Vec<(SeqGaps, bool)>,
 }
 
 /// The replies that have messages.
@@ -126,7 +127,8 @@ impl Content {
 }
 
 impl Reply {
-    /// Wraps a reply in [`Self::Revised`] or [`Self::Gapped`] if its own encoding would lose anything.
+    /// Wraps a reply in [`Self::Revised`] or [`Self::Extended`] if its own encoding would lose
+    /// anything.
     #[must_use]
     pub fn pack(self, visibility: Visibility) -> Self {
         #[expect(clippy::wildcard_enum_match_arm, reason = "new replies use `RevisedMessage`")]
@@ -143,9 +145,10 @@ impl Reply {
             revisions.extend(message.revision.as_deref().map(|known| (position, known.clone())));
         });
         let skipped = |summary: &mut Summary| (summary.floor, summary.repeats_last);
-        let has_gaps = content.summaries().any(|summary| !summary.gaps.is_empty());
+        let is_extended =
+            content.summaries().any(|summary| summary.is_outsider || !summary.gaps.is_empty());
         if revisions.is_empty()
-            && !has_gaps
+            && !is_extended
             && visibility == Visibility::default()
             && content.summaries().map(skipped).all(|fields| fields == (0, false))
         {
@@ -153,23 +156,26 @@ impl Reply {
         }
         let summaries = content.summaries().map(skipped).collect();
         let mut revised = RevisedReply { content, visibility, revisions, summaries };
-        if !has_gaps {
+        if !is_extended {
             return Self::Revised(Box::new(revised));
         }
-        let gaps = revised.content.summaries().map(|summary| summary.gaps.clone()).collect();
-        Self::Gapped(Box::new(GappedReply { revised, gaps }))
+        let extension = |summary: &mut Summary| (summary.gaps.clone(), summary.is_outsider);
+        let summaries = revised.content.summaries().map(extension).collect();
+        Self::Extended(Box::new(ExtendedReply { revised, summaries }))
     }
 
     /// Reverses [`Self::pack`]. Every reader of messages or summaries must call it.
     pub fn unpack(self) -> (Self, Visibility) {
         #[expect(clippy::wildcard_enum_match_arm, reason = "`pack` wraps in only these two")]
-        let (revised, gaps) = match self {
+        let (revised, extensions) = match self {
             Self::Revised(revised) => (*revised, Vec::new()),
-            Self::Gapped(gapped) => (gapped.revised, gapped.gaps),
+            Self::Extended(extended) => (extended.revised, extended.summaries),
             other => return (other, Visibility::default()),
         };
         let RevisedReply { mut content, visibility, revisions, summaries } = revised;
-        content.summaries().zip(gaps).for_each(|(summary, gaps)| summary.gaps = gaps);
+        for (summary, fields) in content.summaries().zip(extensions) {
+            (summary.gaps, summary.is_outsider) = fields;
+        }
         let mut revisions = revisions.into_iter().peekable();
         content.for_each_message(|(position, message)| {
             // A message from this node still has its revision, and is shared with the caches.
@@ -220,6 +226,7 @@ mod tests {
         let gaps = SeqGaps::new(vec![(1, 9)]).unwrap();
         for (message, summary, visibility) in [
             (plain(), Summary { gaps, floor: 3, ..Summary::default() }, none),
+            (plain(), Summary { is_outsider: true, ..Summary::default() }, none),
             (plain().to_deleted(), Summary::default(), none),
             (plain(), Summary { floor: 3, ..Summary::default() }, none),
             (plain(), Summary { repeats_last: true, ..Summary::default() }, none),

@@ -179,7 +179,7 @@ fn route_with_several_requests_responds_in_time() {
         c.cut(b, leader);
         let write = c.mark(|_, io| {
             let Io::Event(Event::Request { request, .. }) = io else { return false };
-            matches!(request, Request::ReadTo { uid, .. } if &**uid == "kim")
+            matches!(request, Request::ReadTo { uid, .. } if &**uid == "w0")
         });
         let process = c.cluster.process(b).unwrap();
         let api = process.apis[0].clone();
@@ -188,7 +188,7 @@ fn route_with_several_requests_responds_in_time() {
             path: "/conversations/clearUnread".to_owned(),
             query: String::new(),
             headers: HeaderMap::new(),
-            body: json!({"uid": "kim", "channel_id": "g0", "channel_type": 2}).to_string().into(),
+            body: json!({"uid": "w0", "channel_id": "g0", "channel_type": 2}).to_string().into(),
             peer: "127.0.0.1:9".parse().unwrap(),
         };
         let start = now_ns();

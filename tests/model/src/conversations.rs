@@ -114,6 +114,11 @@ impl Model {
         }
     }
 
+    /// Whether the channel is a group that the user is not a member of.
+    pub fn is_outsider(&self, uid: &str, channel: &ChannelId) -> bool {
+        channel.kind != 1 && self.channels.get(channel).is_none_or(|c| !c.members.contains(uid))
+    }
+
     /// Advances the read position to `seq`, unless the user has left.
     pub fn read_to(&mut self, uid: &str, channel: &ChannelId, seq: u64) {
         let has_left = self.left.contains(&(uid.into(), channel.clone()));

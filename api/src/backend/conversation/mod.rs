@@ -3,6 +3,8 @@
 //! A row stores only the read and deletion positions. Everything else is fetched from the channels
 //! during a sync ([`summaries`]). A truncated or incremental list first fetches sort keys, which
 //! cost one small row per channel, then the contents of only the conversations that it returns.
+//!
+//! A row grants nothing: each summary says whether the user is an outsider.
 
 pub(crate) mod read_position;
 pub(crate) mod routes;
@@ -27,7 +29,10 @@ use jindou_core::{
 };
 use serde::Serialize;
 
-use self::{summaries::summaries, unread::last_and_read};
+use self::{
+    summaries::{summaries, without_outsiders},
+    unread::last_and_read,
+};
 use super::stream::renderer::{MessageRenderer, RenderedMessages};
 use crate::{
     backend::{
@@ -177,7 +182,7 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
             _ => 0,
         };
         view.after = from.max(view.row.deleted_to);
-        view.shows_changed_last = client_seq > view.row.deleted_to;
+        view.client_seq = client_seq;
     }
     let page = page_range(body.page, body.page_size);
     let is_truncated =
@@ -213,13 +218,15 @@ struct ConversationView {
     row: Conversation,
     /// Only messages above this seq are shown.
     after: u64,
-    /// Whether the client displays message `after`, and needs it again if it is last and changed.
-    shows_changed_last: bool,
+    /// The last seq that the client has cached, or 0.
+    client_seq: u64,
+    /// Whether the backend named the channel, and so has authorized the read.
+    is_authorized: bool,
 }
 
 impl ConversationView {
     fn new(channel: ChannelId, row: Conversation, after: u64) -> Self {
-        Self { channel, row, after, shows_changed_last: false }
+        Self { channel, row, after, client_seq: 0, is_authorized: false }
     }
 
     fn query(&self, count_max: usize) -> SummaryQuery {
@@ -233,8 +240,29 @@ impl ConversationView {
 type SortKey = (i64, i64);
 
 fn sort_key((view, summary): (&ConversationView, &Summary)) -> Option<SortKey> {
-    let is_shown = view.shows_changed_last || !summary.repeats_last;
-    summary.recents.first().filter(|_| is_shown).map(|newest| (newest.timestamp, newest.id))
+    // A client that displays the last message needs it again once it has changed.
+    let is_shown = view.client_seq > view.row.deleted_to || !summary.repeats_last;
+    let newest = summary.recents.first().filter(|_| is_shown);
+    // A client whose cached messages are all gone needs the floor. Such items come last.
+    let cleared = (1..=summary.floor).contains(&view.client_seq).then_some((0, 0));
+    newest.map(|newest| (newest.timestamp, newest.id)).or(cleared)
+}
+
+/// Fetches each view's summary. To an outsider, the channel appears empty.
+async fn fetch_summaries(
+    api: &ApiState,
+    uid: &Name,
+    views: &[ConversationView],
+    query: impl Fn(&ConversationView) -> SummaryQuery,
+    deadline_ms: u64,
+) -> Result<Vec<Summary>, ApiError> {
+    let mut found = summaries(api, uid, views.iter().map(query).collect(), deadline_ms).await?;
+    for (view, summary) in views.iter().zip(&mut found) {
+        if summary.is_outsider && !view.is_authorized {
+            *summary = Summary::default();
+        }
+    }
+    Ok(found)
 }
 
 /// Fetches summaries and sort keys. If a newest message did not fit in the reply, the keys are
@@ -246,8 +274,7 @@ async fn fetch_with_sort_keys(
     count_max: usize,
     deadline_ms: u64,
 ) -> Result<Vec<(Summary, Option<SortKey>)>, ApiError> {
-    let queries = views.iter().map(|view| view.query(count_max)).collect();
-    let found = summaries(api, uid, queries, deadline_ms).await?;
+    let found = fetch_summaries(api, uid, views, |view| view.query(count_max), deadline_ms).await?;
     let is_truncated = |(view, summary): (&ConversationView, &Summary)| {
         summaries::is_truncated(summary, view.after)
     };
@@ -259,7 +286,7 @@ async fn fetch_with_sort_keys(
     Ok(found.into_iter().zip(keys).collect())
 }
 
-/// Fetches sort keys; `None` for a conversation without visible messages.
+/// Fetches sort keys; `None` for a conversation with nothing to report.
 async fn fetch_sort_keys(
     api: &ApiState,
     uid: &Name,
@@ -270,7 +297,7 @@ async fn fetch_sort_keys(
         read_to: SummaryQuery::METADATA_ONLY,
         ..view.query(1)
     };
-    let summaries = summaries(api, uid, views.iter().map(query).collect(), deadline_ms).await?;
+    let summaries = fetch_summaries(api, uid, views, query, deadline_ms).await?;
     Ok(views.iter().zip(&summaries).map(sort_key).collect())
 }
 
@@ -351,10 +378,12 @@ struct ChannelJson<'a> {
 pub(crate) async fn channels(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: UidBody = req.parse_body()?;
     let uid = validate_uid(api, body.uid)?;
-    let mut views = rows(api, &uid).await?;
+    let deadline_ms = api.deadline_ms();
+    let views = rows(api, &uid).await?.into_iter().map(|view| (view.channel.clone(), view));
+    let mut views = without_outsiders(api, &uid, views.collect(), deadline_ms).await?;
     let count_max = api.settings.conversation_count_max;
     if views.len() > count_max {
-        let keys = fetch_sort_keys(api, &uid, &views, api.deadline_ms()).await?;
+        let keys = fetch_sort_keys(api, &uid, &views, deadline_ms).await?;
         // Without a message, use the row's creation time.
         let key = |(view, key): (ConversationView, Option<SortKey>)| {
             (key.unwrap_or((view.row.created_ms.div_euclid(1000), 0)), view)
@@ -384,7 +413,7 @@ body! {
 }
 
 /// POST /conversation/syncByChannels: one item per requested channel, in request order, even
-/// without a conversation. Includes deleted messages.
+/// without a conversation or membership. Includes deleted messages.
 pub(crate) async fn sync_by_channels(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: ByChannelsBody = req.parse_body()?;
     let uid = validate_uid(api, body.uid)?;
@@ -417,7 +446,7 @@ pub(crate) async fn sync_by_channels(api: &ApiState, req: &ApiRequest) -> ApiRes
     let unique: BTreeSet<&ChannelId> = wanted.iter().collect();
     let view = |channel: &ChannelId| {
         let row = rows.get(channel).copied().unwrap_or_default();
-        ConversationView::new(channel.clone(), row, 0)
+        ConversationView { is_authorized: true, ..ConversationView::new(channel.clone(), row, 0) }
     };
     let views: Vec<ConversationView> = unique.into_iter().map(view).collect();
     let found = fetch_with_sort_keys(api, &uid, &views, recent_count, deadline_ms).await?;

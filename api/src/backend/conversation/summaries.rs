@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use jindou_core::{
     model::{
-        id::{Name, RaftGroupId, ShardAddr, ShardId},
+        access,
+        id::{ChannelId, Name, RaftGroupId, ShardAddr, ShardId},
         message::SharedMessage,
         row::{Summary, SummaryQuery},
     },
@@ -69,6 +70,25 @@ pub(crate) async fn summaries(
     queries.iter_mut().zip(counts).for_each(|(query, count)| query.count_max = count);
     add_older(api, uid, &queries, &mut summaries, deadline_ms).await;
     Ok(summaries)
+}
+
+/// Drops the items of whose channel the user is an outsider. Only channels whose ID does not decide
+/// that are queried.
+pub(crate) async fn without_outsiders<T>(
+    api: &ApiState,
+    uid: &Name,
+    items: Vec<(ChannelId, T)>,
+    deadline_ms: u64,
+) -> Result<Vec<T>, ApiError> {
+    let by_id = |channel: &ChannelId| access::is_outsider(channel, uid, |_| Err(())).ok();
+    let undecided = items.iter().filter(|(channel, _)| by_id(channel).is_none());
+    let queries = undecided.map(|(channel, _)| SummaryQuery::without_messages(channel.clone()));
+    let mut found = summaries(api, uid, queries.collect(), deadline_ms).await?.into_iter();
+    let kept = items.into_iter().filter_map(|(channel, item)| {
+        let is_outsider = by_id(&channel).or_else(|| Some(found.next()?.is_outsider))?;
+        (!is_outsider).then_some(item)
+    });
+    Ok(kept.collect())
 }
 
 /// Whether the size limit cut off all messages of a summary.

@@ -26,6 +26,7 @@ use summaries::RECENTS_ERROR;
 type Logs = Vec<(ChannelId, u64, u64)>;
 
 /// One user's rows and channel logs. `a` sent every message except the reader's own last one.
+/// The reader is an outsider of the channels whose ID starts with `foreign`.
 pub(super) fn with_conversations(rows: Vec<(ChannelId, Conversation)>, logs: Logs) -> Fixture {
     Fixture::with_responder(responder(rows, logs))
 }
@@ -50,14 +51,16 @@ fn summary(logs: &Logs, uid: &Name, query: &SummaryQuery) -> Summary {
     let Some((channel, last, own)) = logs.iter().find(|log| log.0 == query.channel) else {
         return Summary::default();
     };
-    let mut recents = read_log(channel, *last, (query.after + 1, u64::MAX), query.count_max, false);
+    let range = (query.after.saturating_add(1), u64::MAX);
+    let mut recents = read_log(channel, *last, range, query.count_max, false);
     recents.reverse();
     for message in &mut recents {
         if message.seq == *own {
             SharedMessage::make_mut(message).from = uid.clone();
         }
     }
-    Summary { last_seq: *last, own_seq: *own, recents, ..Summary::default() }
+    let is_outsider = channel.id.starts_with("foreign");
+    Summary { last_seq: *last, own_seq: *own, recents, is_outsider, ..Summary::default() }
 }
 
 pub(super) fn row(read_to: u64, deleted_to: u64) -> Conversation {
@@ -310,6 +313,26 @@ fn sync_by_channels_returns_item_per_channel() {
 }
 
 #[test]
+fn rows_of_an_outsider_expose_nothing() {
+    // The foreign channels have the newest messages.
+    let logs = [("foreign1", 9), ("foreign2", 8), ("g", 2)].map(|(id, last)| (group(id), last, 0));
+    let rows = logs.iter().map(|log| (log.0.clone(), row(1, 0))).collect();
+    let fixture = with_conversations(rows, logs.into());
+    for rest in [
+        "",
+        r#","only_unread":1"#,
+        r#","page":1,"page_size":1"#,
+        r#","last_msg_seqs":"foreign1:2:1|foreign2:2:8|foreign3:2:1""#,
+    ] {
+        let body = format!(r#"{{"uid":"b","msg_count":1{rest}}}"#);
+        assert_eq!(synced(&fixture, &body), [item_of("g", 1, 2, 1, &[2])], "{body}");
+    }
+    let (_, channels) = fixture.post("/conversation/channels", r#"{"uid":"b"}"#);
+    assert_eq!(channels, r#"[{"channel_id":"g","channel_type":2}]"#);
+    assert_eq!(block_on(fixture.api.unread_total(&"b".into(), &message(2, "g", 2))), Some(1));
+}
+
+#[test]
 fn failures_map_to_v2_errors() {
     let failing = |kind: fn(&Request) -> bool, failure| {
         Fixture::with_responder(move |_, request| match request {
@@ -546,4 +569,24 @@ fn floor_counts_as_read_in_the_total() {
     });
     assert_eq!(block_on(fixture.api.unread_total(&"b".into(), &message(9, "g", 2))), Some(3));
     assert!(fixture.last_request().1.contains("last_seq: 9, read_to: 6"));
+}
+
+#[test]
+fn cleared_conversation_is_listed_last_and_only_for_a_client_that_cached_it() {
+    let rows = vec![(group("cleared"), row(1, 0)), (group("live"), row(0, 0))];
+    let respond = responder(rows, vec![(group("live"), 1, 0)]);
+    let fixture = Fixture::with_responder(move |target, request| {
+        let mut reply = respond(target, request);
+        if let Reply::Summaries(summaries) = &mut reply {
+            for summary in summaries.iter_mut().filter(|summary| summary.last_seq == 0) {
+                (summary.last_seq, summary.floor) = (3, 3);
+            }
+        }
+        reply.pack(Visibility::default())
+    });
+    let sync = |fields: &str| synced(&fixture, &format!(r#"{{"uid":"b","msg_count":5,{fields}}}"#));
+    let both = [item_of("live", 1, 1, 0, &[1]), item_of("cleared", 0, 3, 3, &[])];
+    assert_eq!(sync(r#""last_msg_seqs":"cleared:2:0""#), both[..1]);
+    assert_eq!(sync(r#""last_msg_seqs":"cleared:2:2""#), both);
+    assert_eq!(sync(r#""last_msg_seqs":"cleared:2:3","page":2,"page_size":1"#), both[1..]);
 }

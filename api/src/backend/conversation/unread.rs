@@ -9,7 +9,7 @@ use jindou_core::{
     request::{Reply, Request, Target},
 };
 
-use super::{ConversationView, is_listed, summaries::summaries};
+use super::{ConversationView, fetch_summaries, is_listed};
 use crate::{backend::message::history::may_have_gaps, state::ApiState};
 
 /// A conversation's last seq and effective read position. The last message itself may have been
@@ -60,8 +60,8 @@ impl ApiState {
             .filter(|(channel, row)| is_counted(channel) && !row.is_hidden())
             .map(|(channel, row)| ConversationView::new(channel, row, row.deleted_to))
             .collect();
-        let queries = views.iter().map(|view| view.query(1)).collect();
-        let summaries = summaries(self, uid, queries, deadline_ms).await.ok()?;
+        let summaries = fetch_summaries(self, uid, &views, |view| view.query(1), deadline_ms);
+        let summaries = summaries.await.ok()?;
         let end = |(view, summary): (ConversationView, &Summary)| {
             let (last_seq, read_to) = last_and_read(uid, view.row, summary);
             let read_to = read_to.max(last_seq - summary.gaps.count(read_to, last_seq));

@@ -183,9 +183,7 @@ async fn read_channel(api: &ApiState, channel: &ChannelId) -> Result<ChannelJson
         large: info.large.into(),
     });
     let read_seqs = async {
-        let read_to = SummaryQuery::METADATA_ONLY;
-        let items =
-            vec![SummaryQuery { channel: channel.clone(), after: u64::MAX, count_max: 0, read_to }];
+        let items = vec![SummaryQuery::without_messages(channel.clone())];
         let (reply, _) = request(Request::Summaries { uid: "".into(), items }).await.unpack();
         let Reply::Summaries(found) = reply else { return Err(ApiError::from_reply(&reply, "")) };
         let summary = found.first().ok_or(ApiError::Internal)?;

@@ -20,7 +20,10 @@ use jindou_core::{
 
 use crate::{
     backend::{
-        conversation::{CONVERSATIONS_ERROR, summaries::RECENTS_ERROR},
+        conversation::{
+            CONVERSATIONS_ERROR,
+            summaries::{RECENTS_ERROR, without_outsiders},
+        },
         ids::is_blank,
         message::{object::MessageJson, read::read_as},
         stream::{Detail, renderer::MessageRenderer},
@@ -143,7 +146,10 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let mut messages: Vec<SharedMessage> = Vec::new();
     let mut positions = Vec::new();
     let (mut size, deadline_ms) = (0, api.deadline_ms());
-    for (channel, row) in with_pending_commands(api, &reader, &rows).await? {
+    let pending = with_pending_commands(api, &reader, &rows).await?.into_iter();
+    // A cursor grants nothing: every sender of a command gets one, member or not.
+    let by_base = pending.filter_map(|cursor| Some((cursor.0.command_base()?, cursor))).collect();
+    for (channel, row) in without_outsiders(api, &reader.uid, by_base, deadline_ms).await? {
         if messages.len() >= limit || size >= SIZE_MAX {
             break;
         }
@@ -347,6 +353,32 @@ mod tests {
             vec![(channel("a____cmd"), 3), (channel("c____cmd"), 1)],
         ];
         assert_eq!(*marked.borrow(), expected);
+    }
+
+    #[test]
+    fn cursor_of_an_outsider_returns_nothing() {
+        let fixture = Fixture::with_responder(|_, request| match request {
+            Request::CommandConversations { .. } => {
+                let ids = [("mine", 2), ("other", 2), ("a@b", 1), ("a@u", 1), ("a@bot", 11)];
+                let row = |(id, kind): (&str, u8)| {
+                    (ChannelId::new(format!("{id}____cmd"), kind), Conversation::default())
+                };
+                Reply::Conversations(ids.map(row).into())
+            }
+            Request::Summaries { items, .. } => {
+                let summary = |item: &SummaryQuery| {
+                    let is_outsider = &*item.channel.id != "mine";
+                    Summary { last_seq: 1, is_outsider, ..Summary::default() }
+                };
+                Reply::Summaries(items.iter().map(summary).collect())
+            }
+            Request::Messages { channel, .. } => {
+                assert!(matches!(&*channel.id, "mine____cmd" | "a@u____cmd"), "{channel:?}");
+                Reply::Messages(read_log(channel, 1, (1, 1), 1, true))
+            }
+            _ => Reply::Done,
+        });
+        assert_eq!(fetched(&fixture, 9).len(), 2);
     }
 
     #[test]

@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn command_sync_passes_trimmed_and_expired_commands() {
         let start = CommandPosition::at(0);
-        assert_eq!(sync_commands(start, 0, 1_000), (vec![1_001, 1_002], 14));
+        assert_eq!(sync_commands(start, 0, 1_000), (vec![1_001, 1_002], 15));
         assert_eq!(sync_commands(start, 2_000, 0), (vec![], 2));
         assert!(sync_commands(start, 0, 2_000).0.is_empty());
         // Nothing is left of the gap before the pushed range.

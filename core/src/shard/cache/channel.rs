@@ -7,6 +7,7 @@ use indexmap::map::Entry;
 use super::{command_cursors::MissingCursors, permits::Permits};
 use crate::{
     model::{
+        access::visitor,
         change::HistoryState,
         channel_info::{ChannelInfo, List, ListChange, kind},
         id::{
@@ -350,7 +351,7 @@ impl Channel {
                     let given = given.filter(|uid| !self.has(List::Members, uid));
                     uids.extend(given.cloned());
                 }
-                if let Some(visitor) = self.visitor()
+                if let Some(visitor) = visitor(&self.id)
                     && !self.has(List::Members, visitor)
                 {
                     uids.push(visitor.into());
@@ -361,18 +362,9 @@ impl Channel {
         uids
     }
 
-    /// The recipient implied by the channel ID, if any.
-    fn visitor(&self) -> Option<&str> {
-        match self.id.kind {
-            kind::CUSTOMER_SERVICE => self.id.id.split('|').next(),
-            kind::VISITORS => Some(&*self.id.id),
-            _ => None,
-        }
-    }
-
     /// Whether a user is one of [`Self::recipients`] of a channel with members.
     pub(crate) fn has_recipient(&self, uid: &str) -> bool {
-        self.has(List::Members, uid) || self.visitor() == Some(uid)
+        self.has(List::Members, uid) || visitor(&self.id) == Some(uid)
     }
 
     /// The approximate number of recipients, without listing them.

@@ -95,6 +95,14 @@ impl<K: Hash + Eq + Clone, V, W> ClockCache<K, V, W> {
         matches!(self.entries.get(key), Some(CacheEntry::Loading { .. }))
     }
 
+    /// Returns a loaded value without delaying its eviction.
+    pub(crate) fn peek(&self, key: &K) -> Option<&V> {
+        match self.entries.get(key)? {
+            CacheEntry::Loading { .. } => None,
+            CacheEntry::Ready { value, .. } => Some(value),
+        }
+    }
+
     /// Pins or unpins a loaded or loading value. A pinned value is retained regardless of the size
     /// limit.
     pub(crate) fn pin(&mut self, key: &K, pin: bool) {

@@ -13,8 +13,9 @@ use super::{
 };
 use crate::{
     model::{
+        access,
         id::{ChannelId, Name, RaftGroupId},
-        row::{Read, Rows, SummaryQuery, ViewedRows},
+        row::{ChannelView, Read, Rows, Summary, SummaryQuery, ViewedRows},
     },
     request::{Failure, Reply, Visibility},
     shard::{context::Context, routing::Caller},
@@ -36,8 +37,27 @@ pub(crate) struct MessagesRead {
 pub(crate) struct SummariesRead {
     pub(crate) caller: Caller,
     uid: Name,
-    /// Each query, and its channel's version when the read began.
-    queries: Vec<(SummaryQuery, HistoryVersion)>,
+    items: Vec<SummaryRead>,
+}
+
+/// One query, and what was known about its channel when the read began.
+#[derive(Debug)]
+struct SummaryRead {
+    query: SummaryQuery,
+    version: HistoryVersion,
+    knows_membership: bool,
+    /// The answer, if it lacks only the reader's membership. Storage then reads no message.
+    cached: Option<(Summary, ChannelView)>,
+}
+
+impl SummaryRead {
+    fn storage_query(&self) -> SummaryQuery {
+        if self.cached.is_some() {
+            SummaryQuery::without_messages(self.query.channel.clone())
+        } else {
+            self.query.clone()
+        }
+    }
 }
 
 impl StateCache {
@@ -108,15 +128,45 @@ impl StateCache {
         (raft_group, uid, items): (RaftGroupId, Name, Vec<SummaryQuery>),
     ) {
         let known =
-            |item| Some(visible_summary(ctx, caller, item, self.history.summary(&uid, item)?));
+            |item| Some(visible_summary(ctx, caller, item, self.known_summary(&uid, item)?));
         if let Some(summaries) = items.iter().map(known).collect() {
             return reply_summaries(ctx, caller, summaries);
         }
-        let queries = items.iter().map(|item| (item.clone(), self.history.version(&item.channel)));
-        let queries = queries.collect();
-        let purpose = ReadPurpose::Summaries(SummariesRead { caller, uid: uid.clone(), queries });
-        let read = Box::new(Read::Summaries { uid: uid.clone(), items });
+        let begin = |query: SummaryQuery| {
+            let knows_membership = self.is_outsider(&query.channel, &uid).is_some();
+            let cached = if knows_membership { None } else { self.history.summary(&uid, &query) };
+            let version = self.history.version(&query.channel);
+            SummaryRead { query, version, knows_membership, cached }
+        };
+        let items: Vec<SummaryRead> = items.into_iter().map(begin).collect();
+        let queries = items.iter().map(SummaryRead::storage_query).collect();
+        let purpose = ReadPurpose::Summaries(SummariesRead { caller, uid: uid.clone(), items });
+        let read = Box::new(Read::Summaries { uid: uid.clone(), items: queries });
         self.read(ctx, raft_group, Read::Viewed { reader: uid, read }, purpose);
+    }
+
+    /// `None` if it needs a storage read.
+    fn is_outsider(&self, channel: &ChannelId, uid: &Name) -> Option<bool> {
+        let is_listed = |list| Ok(self.channels.peek(channel).ok_or(())?.has(list, uid));
+        let known = access::is_outsider::<()>(channel, uid, is_listed).ok();
+        known.or_else(|| self.history.is_outsider(channel, uid))
+    }
+
+    /// `None` if it needs a storage read.
+    fn known_summary(
+        &mut self,
+        uid: &Name,
+        query: &SummaryQuery,
+    ) -> Option<(Summary, ChannelView)> {
+        let is_outsider = self.is_outsider(&query.channel, uid)?;
+        let (summary, view) = self.history.summary(uid, query).or_else(|| {
+            let wants_messages = query.count_max > 0 || !query.is_metadata_only();
+            let channel = self.channels.peek(&query.channel).filter(|_| !wants_messages)?;
+            let view = ChannelView::new(&channel.history(), channel.gaps().clone());
+            let summary = Summary { last_seq: channel.last_seq, ..Summary::default() };
+            (!view.depends_on(uid)).then_some((summary, view))
+        })?;
+        Some((summary, ChannelView { is_outsider, ..view }))
     }
 
     pub(crate) fn on_summaries(
@@ -125,14 +175,27 @@ impl StateCache {
         read: SummariesRead,
         rows: ViewedRows,
     ) {
-        let SummariesRead { caller, uid, queries } = read;
+        let SummariesRead { caller, uid, items } = read;
         let ViewedRows { rows: Rows::Summaries(summaries), views, .. } = rows else {
             return ctx.reply(caller, Reply::Failed(Failure::Storage));
         };
         let mut visible = Vec::with_capacity(summaries.len());
-        for (((query, version), summary), view) in queries.iter().zip(summaries).zip(views) {
-            self.history.insert_summary(query, *version, (&uid, &view), &summary);
-            visible.push(visible_summary(ctx, caller, query, (summary, view)));
+        for ((item, summary), view) in items.into_iter().zip(summaries).zip(views) {
+            let SummaryRead { query, version, knows_membership, cached } = item;
+            let (floor, is_outsider) = (view.floor, view.is_outsider);
+            let found = if let Some((mut summary, view)) = cached {
+                // The reader may have joined since, with a floor that hides these messages.
+                summary.recents.retain(|message| message.seq > floor);
+                summary.last_seq = summary.last_seq.max(floor);
+                (summary, ChannelView { floor, is_outsider, ..view })
+            } else {
+                self.history.insert_summary(&query, version, (&uid, &view), &summary);
+                (summary, view)
+            };
+            if !knows_membership {
+                self.history.insert_outsider(&query.channel, version, (&uid, is_outsider));
+            }
+            visible.push(visible_summary(ctx, caller, &query, found));
         }
         reply_summaries(ctx, caller, visible);
     }
@@ -151,7 +214,7 @@ impl StateCache {
             if !ctx.has_lease(item.channel.raft_group(raft_group_count)) {
                 return None;
             }
-            let summary = visible_summary(ctx, caller, item, self.history.summary(uid, item)?);
+            let summary = visible_summary(ctx, caller, item, self.known_summary(uid, item)?);
             left = left.checked_sub(content_size(&summary.recents))?;
             Some(summary)
         };

@@ -8,6 +8,7 @@ use crate::{
         scan::{ScanPage, ScanRows},
         stream::StreamView,
     },
+    release::format,
     request::{Reply, Visibility},
     shard::{context::Context, routing::Caller},
 };
@@ -124,6 +125,9 @@ pub(super) fn visible_summary(
         summary.strip_payloads();
     }
     summary.gaps = view.gaps;
+    // A node that runs 0.3.0 could not decode the reply.
+    summary.is_outsider = view.is_outsider
+        && (caller.from.node == ctx.settings.node || ctx.peer_format() >= format::RELEASE_0_4);
     summary
 }
 

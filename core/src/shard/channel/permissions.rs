@@ -57,8 +57,8 @@ pub(super) fn bypasses_lists(channel: &ChannelId, sender: &str, trusted: bool) -
     let id = &*channel.id;
     trusted
         || sender == SYSTEM_UID
+        || kind::is_open(channel.kind)
         || match channel.kind {
-            kind::INFO | kind::CUSTOMER_SERVICE => true,
             kind::AGENT => id.split('@').any(|part| part == sender),
             kind::VISITORS => id == sender,
             _ => false,

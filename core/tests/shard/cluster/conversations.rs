@@ -118,9 +118,8 @@ fn visible_conversations(
         let request = Request::Summaries { uid: uid.clone(), items };
         let token = nodes.request(node, Target::RaftGroup(raft_group), request);
         nodes.run();
-        let Some(Reply::Summaries(summaries)) = nodes.take_reply(token) else {
-            panic!("no summaries")
-        };
+        let reply = nodes.take_reply(token).map(|reply| reply.unpack().0);
+        let Some(Reply::Summaries(summaries)) = reply else { panic!("no summaries") };
         let [summary] = &summaries[..] else { panic!("{summaries:?}") };
         if let Some(known) = cached_summary(nodes, node, user, &channel) {
             assert_eq!(&known, summary, "the cached summary differs");
@@ -149,7 +148,7 @@ fn cached_summary(
     let request = Request::CachedSummaries { uid: USERS[user].into(), items };
     let token = nodes.request(node, Target::Node(owner.node, owner.shard), request);
     nodes.run();
-    match nodes.take_reply(token) {
+    match nodes.take_reply(token).map(|reply| reply.unpack().0) {
         Some(Reply::CachedSummaries(known)) => known.into_iter().next()?,
         other => panic!("{other:?}"),
     }

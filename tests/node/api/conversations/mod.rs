@@ -4,6 +4,7 @@
 //! `JINDOU_CASES` sets the number of cases. A failing case is shrunk before it is reported.
 
 mod operation;
+mod outsiders;
 mod runner;
 
 use std::{cell::Cell, sync::Arc};

@@ -123,6 +123,12 @@ impl Runner {
         }
     }
 
+    fn mark_read(&mut self, uid: &str, channel: &ChannelId, seq: u64) {
+        if !self.model.is_outsider(uid, channel) {
+            self.model.read_to(uid, channel, seq);
+        }
+    }
+
     fn apply(&mut self, index: usize, operation: &Operation) {
         match *operation {
             Operation::Send { from, to, by_client, flags } => {
@@ -152,7 +158,7 @@ impl Runner {
                         last.checked_sub(unread).unwrap_or(last.saturating_sub(1))
                     }
                 };
-                self.model.read_to(&uid, &stored, seq);
+                self.mark_read(&uid, &stored, seq);
             }
             Operation::Delete { user, of } => {
                 let (named, stored) = self.channel(user, of);
@@ -177,7 +183,7 @@ impl Runner {
                     self.model.delete(&uid, &stored, seen);
                 } else {
                     self.request("/conversations/clearUnread", &body);
-                    self.model.read_to(&uid, &stored, seen);
+                    self.mark_read(&uid, &stored, seen);
                 }
             }
             Operation::Change { user, group, change } => self.change(user, group, change),

@@ -11,10 +11,7 @@ use jindou_core::{
 
 use super::summaries::summaries;
 use crate::{
-    backend::{
-        ids::read_channel,
-        message::history::{last_seq, may_have_gaps},
-    },
+    backend::ids::read_channel,
     json::body,
     protocol::response::{ApiError, ApiResult, ok, write_result},
     request::ApiRequest,
@@ -68,7 +65,7 @@ impl PositionRequest {
 pub(crate) async fn clear_unread(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let conversation = PositionRequest::read(api, req, "uid cannot be empty")?;
     let deadline_ms = api.deadline_ms();
-    let last = last_seq(api, conversation.channel.clone(), deadline_ms).await?;
+    let (last, _) = last_seq_and_gaps(api, &conversation, deadline_ms).await?;
     let seq = conversation.effective_seq(last);
     read_to(api, conversation, seq, deadline_ms).await
 }
@@ -84,18 +81,15 @@ pub(crate) async fn set_unread(api: &ApiState, req: &ApiRequest) -> ApiResult {
     read_to(api, conversation, seq, deadline_ms).await
 }
 
+/// To an outsider the channel appears empty, so that the request changes nothing.
 async fn last_seq_and_gaps(
     api: &ApiState,
     PositionRequest { uid, channel, .. }: &PositionRequest,
     deadline_ms: u64,
 ) -> Result<(u64, SeqGaps), ApiError> {
-    let channel = channel.clone();
-    if !may_have_gaps(api) {
-        return Ok((last_seq(api, channel, deadline_ms).await?, SeqGaps::NONE));
-    }
-    let read_to = SummaryQuery::METADATA_ONLY;
-    let query = SummaryQuery { channel, after: u64::MAX, count_max: 0, read_to };
-    let summary = summaries(api, uid, vec![query], deadline_ms).await?.pop().unwrap_or_default();
+    let query = SummaryQuery::without_messages(channel.clone());
+    let mut found = summaries(api, uid, vec![query], deadline_ms).await?;
+    let summary = found.pop().filter(|summary| !summary.is_outsider).unwrap_or_default();
     Ok((summary.last_seq, summary.gaps))
 }
 
@@ -127,7 +121,7 @@ async fn read_to(
 pub(crate) async fn delete(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let conversation = PositionRequest::read(api, req, "Uid cannot be empty")?;
     let deadline_ms = api.deadline_ms();
-    let last = last_seq(api, conversation.channel.clone(), deadline_ms).await?;
+    let (last, _) = last_seq_and_gaps(api, &conversation, deadline_ms).await?;
     let seq = conversation.effective_seq(last);
     if seq == 0 {
         return Ok(ok());

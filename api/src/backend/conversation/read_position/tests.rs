@@ -1,17 +1,24 @@
 #![expect(clippy::wildcard_enum_match_arm, reason = "tests")]
-use jindou_core::request::Reply;
+use jindou_core::{model::row::Summary, request::Reply};
 
 use super::*;
 use crate::testing::{Fixture, err, success};
 
-/// A group with five messages, and a chat of `u1` and `u2` with four.
+/// A group with five messages, and a chat of `u1` and `u2` with four. Every user but `u1` is an
+/// outsider.
 fn fixture() -> Fixture {
     Fixture::with_responder(|_, request| match request {
-        Request::LastSeq { channel } => Reply::LastSeq(match &*channel.id {
-            "g" => 5,
-            "u2@u1" => 4,
-            _ => 0,
-        }),
+        Request::Summaries { uid, items } => {
+            let summary = |query: &SummaryQuery| {
+                let last_seq = match &*query.channel.id {
+                    "g" => 5,
+                    "u2@u1" => 4,
+                    _ => 0,
+                };
+                Summary { last_seq, is_outsider: &**uid != "u1", ..Summary::default() }
+            };
+            Reply::Summaries(items.iter().map(summary).collect())
+        }
         _ => Reply::Done,
     })
 }
@@ -66,6 +73,16 @@ fn read_positions_advance() {
         assert_eq!(fixture.post(&format!("/conversations/{route}"), empty), success());
     }
     assert_eq!(fixture.requests().len(), count + 3, "a channel without messages changes nothing");
+}
+
+#[test]
+fn outsider_succeeds_without_a_write() {
+    let fixture = fixture();
+    let body = r#"{"uid":"eve","channel_id":"g","channel_type":2,"unread":1,"message_seq":3}"#;
+    for route in ["clearUnread", "setUnread", "delete"] {
+        assert_eq!(fixture.post(&format!("/conversations/{route}"), body), success());
+    }
+    assert!(fixture.requests().iter().all(|(_, request)| request.starts_with("Summaries")));
 }
 
 #[test]

@@ -1,0 +1,103 @@
+//! Who may read a channel (docs/operate/security.md#who-can-read-a-channel).
+//!
+//! `is_listed` looks the user up in one of the channel's lists. It is called only if the channel's
+//! ID does not decide, and its error is passed on.
+
+use super::{
+    channel_info::{List, kind},
+    id::{COMMAND_SUFFIX, ChannelId},
+};
+
+/// Whether the user is a member, a party of a person or agent channel, or the channel's visitor.
+/// Flags, deny lists and conversations play no part. A command channel has no readers: ask for its
+/// base.
+pub(crate) fn may_read<E>(
+    channel: &ChannelId,
+    uid: &str,
+    mut is_listed: impl FnMut(List) -> Result<bool, E>,
+) -> Result<bool, E> {
+    let id = &*channel.id;
+    Ok(match channel.kind {
+        _ if id.ends_with(COMMAND_SUFFIX) => false,
+        kind::PERSON => is_party(id, uid),
+        kind::AGENT if is_party(id, uid) => true,
+        kind::TEMP => is_listed(List::Recipients)? || is_listed(List::Members)?,
+        _ => visitor(channel) == Some(uid) || is_listed(List::Members)?,
+    })
+}
+
+/// Whether the user may have no conversation with the channel. Besides its readers, everyone may
+/// have one with a channel that anyone may send to. An empty uid stands for the backend.
+///
+/// # Errors
+/// The error of `is_listed`.
+pub fn is_outsider<E>(
+    channel: &ChannelId,
+    uid: &str,
+    is_listed: impl FnMut(List) -> Result<bool, E>,
+) -> Result<bool, E> {
+    let is_open = kind::is_open(channel.kind) && !channel.id.ends_with(COMMAND_SUFFIX);
+    Ok(!(uid.is_empty() || is_open || may_read(channel, uid, is_listed)?))
+}
+
+/// The recipient that a channel's ID implies besides its members.
+pub(crate) fn visitor(channel: &ChannelId) -> Option<&str> {
+    match channel.kind {
+        kind::CUSTOMER_SERVICE => channel.id.split('|').next(),
+        kind::VISITORS => Some(&channel.id),
+        _ => None,
+    }
+}
+
+/// The ID is not split, because the sender of a backend's message may contain `@`.
+fn is_party(id: &str, uid: &str) -> bool {
+    id.strip_prefix(uid).is_some_and(|rest| rest.starts_with('@'))
+        || id.strip_suffix(uid).is_some_and(|rest| rest.ends_with('@'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readers_and_outsiders_by_channel_type() {
+        let (member, denied, allowed) = (Some(List::Members), Some(List::Deny), Some(List::Allow));
+        let (reader, bystander, outsider) = ((true, false), (false, false), (false, true));
+        for (id, channel_kind, list, (reads, is_out)) in [
+            ("ann@bob", kind::PERSON, None, reader),
+            ("bob@ann", kind::PERSON, None, reader),
+            ("bot@example.com@ann", kind::PERSON, None, reader),
+            ("anne@joann", kind::PERSON, member, outsider),
+            ("bob@ann@eve", kind::PERSON, None, outsider),
+            ("ann@bob____cmd", kind::PERSON, None, outsider),
+            ("ann@bot", kind::AGENT, None, reader),
+            ("bob@ann", kind::AGENT, None, reader),
+            ("bob@bot", kind::AGENT, None, outsider),
+            ("bot", kind::AGENT, member, reader),
+            ("g", kind::GROUP, member, reader),
+            ("g", kind::GROUP, denied, outsider),
+            ("g", kind::GROUP, allowed, outsider),
+            ("g", kind::GROUP, Some(List::Recipients), outsider),
+            ("ann", kind::GROUP, None, outsider),
+            ("ann@bob", 5, None, outsider),
+            ("g____cmd", kind::GROUP, member, outsider),
+            ("live", kind::LIVE, None, outsider),
+            ("custom", 251, member, reader),
+            ("temp", kind::TEMP, Some(List::Recipients), reader),
+            ("temp", kind::TEMP, None, outsider),
+            ("ann", kind::VISITORS, None, reader),
+            ("bob", kind::VISITORS, member, reader),
+            ("bob", kind::VISITORS, None, outsider),
+            ("ann|shop", kind::CUSTOMER_SERVICE, None, reader),
+            ("bob|ann", kind::CUSTOMER_SERVICE, None, bystander),
+            ("news", kind::INFO, member, reader),
+            ("news", kind::INFO, None, bystander),
+            ("news____cmd", kind::INFO, None, outsider),
+        ] {
+            let channel = ChannelId::new(id, channel_kind);
+            let is_listed = |wanted| Ok::<_, ()>(list == Some(wanted));
+            assert_eq!(may_read(&channel, "ann", is_listed), Ok(reads), "{channel:?} {list:?}");
+            assert_eq!(is_outsider(&channel, "ann", is_listed), Ok(is_out), "{channel:?} {list:?}");
+        }
+    }
+}
