@@ -78,6 +78,7 @@ fn check_reader(api: &Api, uid: &str, expected: &[&str]) {
         assert_eq!(listed, json!((floor < 5).then_some(&item)));
         let known = sync("/conversation/sync", json!({"page": variant, "last_msg_seqs": "g:2:5"}));
         assert_eq!(contents(&known["recents"]), changed_last.as_slice());
+        assert!(floor < 5 || known["offset_msg_seq"] == 5, "{known}");
         let many = sync("/conversation/syncMessages", json!({"order_by_last": variant}));
         assert_eq!(contents(&many["messages"]), expected);
     }

@@ -28,6 +28,8 @@ pub(super) struct Reader<'a> {
     /// The higher of the channel's and the user's.
     floor: u64,
     after: u64,
+    /// Whether the client has read the feed before.
+    is_resuming: bool,
     limit: usize,
 }
 
@@ -44,6 +46,7 @@ impl<'a> Reader<'a> {
             uid: &feed.reader,
             floor: view.state.floor.max(user.floor),
             after: feed.after.max(user.floor_counter),
+            is_resuming: feed.after > 0,
             limit: feed.limit.clamp(1, FEED_LIMIT_MAX) as usize,
             view,
             user,
@@ -72,11 +75,22 @@ impl<'a> Reader<'a> {
         self.view.get(&UserIndex::Hidden.key(self.uid, seq))
     }
 
-    /// Builds a page from rows of counters and seqs. `item` gets the message as the user sees it.
+    /// The message as the user sees it, if at all.
+    fn message(&self, seq: u64) -> StoreResult<Option<Message>> {
+        if seq <= self.floor {
+            return Ok(None);
+        }
+        let Some(stored) = self.view.message(seq)? else { return Ok(None) };
+        let is_deleted =
+            stored.is_expired(self.view.time.quorum_ms) || self.hidden_counter(seq)?.is_some();
+        Ok(Some(if is_deleted { stored.to_deleted() } else { Arc::unwrap_or_clone(stored) }))
+    }
+
+    /// Builds a page from rows of counters and seqs. `item` also gets [`Self::message`].
     fn page<T>(
         &self,
         rows: impl Iterator<Item = StoreResult<(u64, u64)>>,
-        mut item: impl FnMut(u64, Message) -> StoreResult<Option<T>>,
+        mut item: impl FnMut(u64, u64, Option<Message>) -> StoreResult<Option<T>>,
     ) -> StoreResult<FeedPage<T>> {
         let (mut items, mut next, mut size) = (Vec::new(), self.after, 0);
         for row in rows {
@@ -85,22 +99,15 @@ impl<'a> Reader<'a> {
                 return Ok(FeedPage { items, next, has_more: true });
             }
             next = counter;
-            if seq > self.floor
-                && let Some(stored) = self.view.message(seq)?
-            {
-                let is_deleted = stored.is_expired(self.view.time.quorum_ms)
-                    || self.hidden_counter(seq)?.is_some();
-                let seen =
-                    if is_deleted { stored.to_deleted() } else { Arc::unwrap_or_clone(stored) };
-                size += seen.size();
-                items.extend(item(counter, seen)?);
-            }
+            let message = self.message(seq)?;
+            size += message.as_ref().map_or(0, Message::size);
+            items.extend(item(counter, seq, message)?);
         }
         Ok(self.last_page(items))
     }
 
     pub(super) fn updates(&self) -> StoreResult<FeedPage<RevisedMessage>> {
-        self.page(self.rows(Index::Updates), |_, message| Ok(Some(message.into())))
+        self.page(self.rows(Index::Updates), |_, _, message| Ok(message.map(Into::into)))
     }
 
     fn is_pinned(&self, meta: &Meta) -> bool {
@@ -108,15 +115,19 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn pins(&self) -> StoreResult<FeedPage<PinItem>> {
-        self.page(self.rows(Index::Pins), |counter, message| {
-            let meta = self.view.meta(&message)?;
-            Ok(Some(PinItem {
-                message_id: message.id,
-                seq: message.seq,
+        self.page(self.rows(Index::Pins), |counter, seq, message| {
+            // Only a client that has read the feed before can hold the pin of a trimmed message.
+            let is_listed = message.is_some() || (self.is_resuming && seq <= self.view.state.floor);
+            if !is_listed {
+                return Ok(None);
+            }
+            Ok(self.view.get::<Meta>(&Part::Meta.key(seq))?.map(|meta| PinItem {
+                message_id: meta.id,
+                seq,
                 counter,
                 created_ms: meta.pin_created_ms,
                 updated_ms: meta.pin_updated_ms,
-                message: self.is_pinned(&meta).then(|| message.into()),
+                message: message.filter(|_| self.is_pinned(&meta)).map(Into::into),
             }))
         })
     }
@@ -137,7 +148,8 @@ impl<'a> Reader<'a> {
 
     pub(super) fn extras(&self) -> StoreResult<FeedPage<ExtraItem>> {
         let mut positions: Option<Positions> = None;
-        self.page(self.extra_rows(), |counter, message| {
+        self.page(self.extra_rows(), |counter, _, message| {
+            let Some(message) = message else { return Ok(None) };
             let meta = self.view.meta(&message)?;
             // A message with a row in both parts is listed at the later one.
             if counter < meta.extra_counter.max(self.hidden_counter(message.seq)?.unwrap_or(0)) {
@@ -159,8 +171,7 @@ impl<'a> Reader<'a> {
                     empty => empty.insert(self.view.positions()?.unwrap_or_default()),
                 };
                 item.is_read = self.user.receipt >= message.seq && &*message.from != self.uid;
-                item.read_count = positions.count(&message, true);
-                item.unread_count = positions.count(&message, false);
+                (item.read_count, item.unread_count) = positions.counts(&message);
             }
             Ok(Some(item))
         })

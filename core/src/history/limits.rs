@@ -14,7 +14,7 @@ pub const PINS_MAX: usize = 100;
 pub const HIDDEN_MAX: u64 = 10_000;
 /// Members of a channel with receipts.
 pub const RECEIPT_MEMBERS_MAX: usize = 2_000;
-/// Messages that enter the extras feed when a receipt position passes them.
+/// Messages that enter the extras feed when a receipt position passes them, besides those named.
 pub const RECEIPT_MESSAGES_MAX: usize = 100;
 /// Items per feed page, if the caller gives no limit.
 pub const FEED_LIMIT_DEFAULT: u32 = 100;

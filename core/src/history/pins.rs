@@ -1,8 +1,12 @@
 //! Pinned messages.
+//!
+//! Clients store pins apart from messages, and drop one only when its feed row says so. Expiry and
+//! trimming therefore unpin, and the row outlives its message.
 
 use super::{
     Abort, StoreResult,
     draft::Draft,
+    key::Key,
     keys::{self, Index, Part},
     limits::PINS_MAX,
     values::{Meta, Pins},
@@ -35,7 +39,8 @@ impl Draft<'_> {
 
     /// An expired message does not count against the limit, even before its timer has run.
     fn make_room_for_pin(&mut self) -> Result<(), Abort> {
-        let Pins { seqs } = self.pins()?;
+        let Pins { mut seqs } = self.pins()?;
+        seqs.retain(|seq| *seq > self.view.state.floor);
         if seqs.len() < PINS_MAX {
             return Ok(());
         }
@@ -62,20 +67,41 @@ impl Draft<'_> {
         }
         self.reserve(1);
         self.publish(Index::Pins, &mut meta.pin_counter, &seq);
-        self.list_pin(seq, is_pinned)
-    }
-
-    pub(super) fn list_pin(&mut self, seq: u64, is_pinned: bool) -> StoreResult<()> {
         let mut pins = self.pins()?;
         pins.seqs.retain(|pinned| *pinned != seq);
         pins.seqs.extend(is_pinned.then_some(seq));
-        self.set(keys::PINS.into(), &pins);
+        self.set(Key::new(keys::PINS), &pins);
+        Ok(())
+    }
+
+    /// Unpins the messages at or below the channel's floor.
+    pub(super) fn unpin_trimmed(&mut self) -> StoreResult<()> {
+        if self.view.head.pins == 0 {
+            return Ok(());
+        }
+        let floor = self.view.state.floor;
+        for seq in self.pins()?.seqs.into_iter().filter(|seq| *seq <= floor) {
+            let key = Part::Meta.key(seq);
+            if let Some(mut meta) = self.view.get::<Meta>(&key)? {
+                self.set_pin(seq, &mut meta, false)?;
+                self.put(key, &meta);
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the row of a swept message with what its row in the pins feed needs.
+    pub(super) fn keep_removed_pin(&mut self, seq: u64, mut meta: Meta) -> StoreResult<()> {
+        if meta.is_pinned {
+            self.set_pin(seq, &mut meta, false)?;
+        }
+        let Meta { id, pin_counter, pin_created_ms, pin_updated_ms, .. } = meta;
+        let rest = Meta { id, pin_counter, pin_created_ms, pin_updated_ms, ..Meta::default() };
+        self.put(Part::Meta.key(seq), &rest);
         Ok(())
     }
 
     fn pins(&self) -> StoreResult<Pins> {
-        let mut pins: Pins = self.view.get(keys::PINS)?.unwrap_or_default();
-        pins.seqs.retain(|seq| *seq > self.view.state.floor);
-        Ok(pins)
+        Ok(self.view.get(&Key::new(keys::PINS))?.unwrap_or_default())
     }
 }

@@ -75,17 +75,17 @@ impl Draft<'_> {
         Ok(true)
     }
 
-    /// Drops the content of a message that readers no longer see. No feed row moves.
+    /// Drops the content of a message that readers no longer see. Only a pin's feed row moves.
     pub(super) fn expire(&mut self, message: &Message) -> StoreResult<()> {
         if message.is_deleted() {
             return Ok(());
         }
         let key = Part::Meta.key(message.seq);
-        if let Some(meta) = self.view.get::<Meta>(&key)? {
+        if let Some(mut meta) = self.view.get::<Meta>(&key)? {
             if meta.is_pinned {
-                self.list_pin(message.seq, false)?;
+                self.set_pin(message.seq, &mut meta, false)?;
             }
-            self.put(key, &Meta { is_tombstone: true, is_pinned: false, request: 0, ..meta });
+            self.put(key, &Meta { is_tombstone: true, request: 0, ..meta });
         }
         self.replace(message.to_deleted());
         self.close_stream(message)

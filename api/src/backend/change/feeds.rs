@@ -6,19 +6,19 @@ use jindou_core::{
         change::{ExtraItem, Feed, FeedPage, Page, Query},
         message::{Message, SharedMessage},
     },
-    request::Failure,
+    request::{Failure, Reply, Selection},
 };
 use serde::Serialize;
 
 use super::{
     cursor::Cursor,
-    error::{invalid, unavailable, unexpected},
+    error::{from_reply, invalid, unavailable, unexpected},
     input::{Scope, channel_body, parse},
     query,
 };
 use crate::{
     backend::{
-        message::object::MessageJson,
+        message::{object::MessageJson, read::read_as},
         stream::{Detail, renderer::MessageRenderer},
     },
     json::{Decimal, Quoted, Verbatim, is_zero},
@@ -80,6 +80,14 @@ async fn read_items<T>(
     Err(unavailable(Failure::Timeout))
 }
 
+/// The lowest seq that the reader may still display, or 0 without a floor.
+async fn min_available_seq(api: &ApiState, scope: &Scope) -> Result<u64, ApiError> {
+    let nothing = Selection::Range { first: 1, last: 1, count_max: 0, from_start: true };
+    let (reply, visibility) = read_as(api, (&scope.uid, &scope.channel), nothing, None).await;
+    let Reply::Messages(_) = reply else { return Err(from_reply(&reply)) };
+    Ok(if visibility.floor == 0 { 0 } else { visibility.floor.saturating_add(1) })
+}
+
 fn utc(unix_ms: i64) -> String {
     time::seconds(unix_ms, |_| 0)
 }
@@ -90,6 +98,8 @@ struct UpdatesJson<'a> {
     next_update_cursor: String,
     more: bool,
     reset_required: bool,
+    #[serde(skip_serializing_if = "is_zero")]
+    min_available_seq: u64,
 }
 
 /// POST /channel/messageupdates.
@@ -111,6 +121,8 @@ pub(super) async fn updates(api: &ApiState, req: &ApiRequest) -> ApiResult {
         let Page::State(state) = page else { return Err(unexpected()) };
         FeedPage { items: Vec::new(), next: state.counter, has_more: false }
     };
+    // A channel that has never changed has no floor.
+    let min_available_seq = if page.next == 0 { 0 } else { min_available_seq(api, &scope).await? };
     let messages: Vec<Message> = page.items.into_iter().map(Message::from).collect();
     let render = |message| MessageJson::new(message).for_peer(uid).with_quoted_ids();
     Ok(json_response(&UpdatesJson {
@@ -119,6 +131,7 @@ pub(super) async fn updates(api: &ApiState, req: &ApiRequest) -> ApiResult {
         more: page.has_more,
         // A cursor ahead of the channel reveals a restore that the node did not detect.
         reset_required: after.is_none_or(|after| after > page.next),
+        min_available_seq,
     }))
 }
 
@@ -243,12 +256,15 @@ struct PinJson<'a> {
 struct PinsJson<'a> {
     pinned_messages: Vec<PinJson<'a>>,
     messages: Vec<MessageJson<'a>>,
+    #[serde(skip_serializing_if = "is_zero")]
+    min_available_seq: u64,
 }
 
 /// POST /message/pinned/sync.
 pub(super) async fn pins(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: PinsBody = parse(req)?;
-    let feed = feed(&body.scope(api)?.per_user()?, body.version.0, body.limit);
+    let scope = body.scope(api)?.per_user()?;
+    let feed = feed(&scope, body.version.0, body.limit);
     let select = |page| if let Page::Pins(page) = page { Some(page) } else { None };
     let (mut pinned_messages, mut pinned) = (Vec::new(), Vec::new());
     for item in read_items(api, feed, Query::Pins, select).await? {
@@ -264,8 +280,9 @@ pub(super) async fn pins(api: &ApiState, req: &ApiRequest) -> ApiResult {
         });
         pinned.extend(item.message.map(|message| SharedMessage::new(message.into())));
     }
+    let min_available_seq = min_available_seq(api, &scope).await?;
     let renderer = MessageRenderer::load(api, &pinned).await.map_err(unavailable)?;
     let messages = pinned.iter().map(|message| renderer.render(message, Detail::Full));
     let messages = messages.map(|message| message.for_peer(&body.login_uid)).collect();
-    Ok(json_response(&PinsJson { pinned_messages, messages }))
+    Ok(json_response(&PinsJson { pinned_messages, messages, min_available_seq }))
 }

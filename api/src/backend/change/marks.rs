@@ -2,16 +2,21 @@
 
 use jindou_core::{
     history::limits::EMOJI_SIZE_MAX,
-    model::change::{Operation, Page, Query},
+    model::{
+        change::{ChangeError, Operation, Page, Query},
+        row::MessageSelector,
+    },
+    request::{Reply, Selection},
 };
 use serde::Serialize;
 
 use super::{
-    error::unexpected,
+    error::{from_reply, unexpected},
     input::{Scope, bounded, channel_body, flag, message_id, message_ids, missing, parse},
     query, submit,
 };
 use crate::{
+    backend::message::read::read_as,
     json::Decimal,
     protocol::response::{ApiError, ApiResult, json_response, ok},
     request::ApiRequest,
@@ -74,7 +79,16 @@ struct ReceiptJson<'a> {
 /// POST /message/receipt.
 pub(super) async fn receipt(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: ReceiptBody = parse(req)?;
-    let (channel, id) = (body.scope(api)?.channel, message_id(body.message_id)?);
+    let (Scope { channel, uid }, id) = (body.scope(api)?, message_id(body.message_id)?);
+    if !uid.is_empty() {
+        // The user's own floor hides a message's receipts too.
+        let selection = Selection::Find(vec![MessageSelector::Id(id)]);
+        let (reply, _) = read_as(api, (&uid, &channel), selection, None).await;
+        let Reply::Found(found) = reply else { return Err(from_reply(&reply)) };
+        if found.iter().all(Option::is_none) {
+            return Err(ChangeError::NotFound.into());
+        }
+    }
     let page = query(api, &channel, Query::Receipt { channel: channel.clone(), id }).await?;
     let Page::Receipt { readers, unread_count } = page else { return Err(unexpected()) };
     let uids = readers.iter().map(|uid| &**uid).collect();

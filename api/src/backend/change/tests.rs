@@ -55,7 +55,9 @@ fn malformed_bodies_reach_no_shard() {
 fn cursor_from_before_a_restore_requires_a_reset() {
     let state = |counter| reply(Page::State(HistoryState { counter, ..HistoryState::default() }));
     let end = reply(Page::Updates(last_page(Vec::new())));
-    let fixture = Fixture::replies([state(9), end.clone(), end.clone(), state(5), end]);
+    let pages = [state(9), end.clone(), end.clone(), state(5), end];
+    let with_floor = |page| [page, Reply::Messages(Vec::new())];
+    let fixture = Fixture::replies(pages.into_iter().flat_map(with_floor));
     let mut page = Value::Null;
     // No cursor, one ahead of the channel, a valid one, one of another epoch, a valid one.
     let resets = [0, 0, 0, 7, 7].map(|epoch| {
@@ -103,7 +105,13 @@ fn dates_ignore_the_local_time_zone() {
         message: None,
     };
     let fixture = Fixture::configured(
-        move |_, _| reply(Page::Pins(last_page(vec![item.clone()]))),
+        move |_, request| {
+            if matches!(request, Request::Query(_)) {
+                reply(Page::Pins(last_page(vec![item.clone()])))
+            } else {
+                Reply::Messages(Vec::new())
+            }
+        },
         |_, settings| settings.zone = |_| 28_800,
     );
     assert_eq!(

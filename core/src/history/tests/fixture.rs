@@ -281,11 +281,13 @@ impl Fixture {
         rows.map(|(key, _)| char::from(key[0])).collect()
     }
 
-    /// Trims everything, and checks that only the head and users' positions remain.
+    /// Trims everything, and checks that only the head, users' positions and removed pins remain.
     pub(super) fn assert_sweeps_clean(&mut self) {
         self.run("", trim(u64::MAX)).unwrap();
         self.maintain(UNLIMITED);
-        assert_eq!(self.tags().replace(['C', 'u'], ""), "");
+        assert_eq!(self.sync_pins("nobody", &mut 0, 200), []);
+        let pins = self.tags().matches('P').count();
+        assert_eq!(self.tags().replace(['C', 's', 'u'], ""), "M".repeat(pins) + &"P".repeat(pins));
         assert!(self.messages.is_empty() && self.streams.is_empty());
         assert_eq!(self.due(UNLIMITED), []);
     }

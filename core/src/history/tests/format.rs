@@ -3,9 +3,9 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::history::values::{Reaction, Value};
+use crate::history::values::{Reaction, Skipped, Value};
 
-/// A channel with every kind of row.
+/// A channel with every kind of row that two messages can have.
 fn sample() -> Fixture {
     let mut store = Fixture::with(2, |message| expire_in(message, 100));
     let changes = [
@@ -30,6 +30,8 @@ fn encoding_is_stable() {
         format!("{}{}\t{}\n", char::from(key[0]), hex(&key[1..]), hex(&value.unwrap()))
     });
     assert_eq!(rows.collect::<String>(), include_str!("rows.tsv"));
+    let skipped = Skipped { after: 2, through: 3, counter: 4 }.encode();
+    assert_eq!([hex(&keys::skipped_receipts("b")), hex(&skipped)], ["7362", "01020304"]);
 }
 
 /// Reads every row, and returns the first error.

@@ -15,5 +15,5 @@ use super::{limits::*, *};
 use crate::model::{
     change::*,
     id::{ChannelId, Name},
-    message::{Message, TOMBSTONE_PAYLOAD, setting},
+    message::{Message, TOMBSTONE_PAYLOAD, flag, setting},
 };

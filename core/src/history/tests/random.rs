@@ -109,15 +109,15 @@ fn send(rng: &mut Rng, store: &mut Fixture, model: &mut Model) {
     store.send(|message| {
         message.from = rng.pick(&USERS).into();
         message.setting = rng.pick(&[0, setting::RECEIPT]);
+        message.flags = rng.pick(&[0, 0, 0, flag::RED_DOT, flag::SYNC_ONCE]);
         expire_in(message, rng.pick(&[0, 0, 0, 4, 20]));
         if rng.below(6) == 0 {
             make_stream(message);
         }
-        let Message { seq, from, setting, timestamp, expire, payload, .. } = message.clone();
+        let Message { seq, from, setting, flags, timestamp, expire, payload, .. } = message.clone();
         let from = from.to_string();
-        model
-            .entries
-            .insert(seq, Entry { from, setting, timestamp, expire, payload, ..Entry::default() });
+        let entry = Entry { from, setting, flags, timestamp, expire, payload, ..Entry::default() };
+        model.entries.insert(seq, entry);
     });
 }
 
@@ -126,12 +126,21 @@ fn check_user(store: &Fixture, model: &Model, uid: &str, client: &mut Client, li
     assert_eq!(user_floor(store, &store.id(), uid).unwrap().max(store.state.floor), floor);
     client.sync(store, uid, limit);
     new.sync(store, uid, limit);
-    let seqs = new.updates.keys().chain(new.extras.keys()).chain(new.pins.keys());
+    let seqs = new.updates.keys().chain(new.extras.keys());
     assert!(seqs.chain(new.reactions.keys()).all(|seq| *seq > floor));
+    assert!(
+        new.pins.iter().all(|(seq, is_pinned)| *seq > floor || (*seq <= model.floor && !is_pinned))
+    );
+    // A user's own floor removes no pin from the feed; responses report that floor instead.
+    let own_floor = user_floor(store, &store.id(), uid).unwrap();
+    for (seq, _) in client.pins.range(own_floor + 1..).filter(|(_, is_pinned)| **is_pinned) {
+        let stored = store.messages.get(seq);
+        assert!(*seq > model.floor && !stored.unwrap().is_tombstone(), "{seq} is still pinned");
+    }
     let hidden = hidden_seqs(store, &store.id(), uid, 0..=u64::MAX).unwrap();
     for (seq, entry) in model.entries.range(floor + 1..) {
         new.check(uid, *seq, entry);
-        // Expiry moves no feed row.
+        // Expiry moves no feed row but a pin's.
         if !store.messages[seq].is_expired(store.time().quorum_ms) {
             client.check(uid, *seq, entry);
         }
@@ -140,7 +149,8 @@ fn check_user(store: &Fixture, model: &Model, uid: &str, client: &mut Client, li
         assert!(new.updates.get(seq).is_none_or(|message| message.payload == payload));
 
         let has_read = |uid: &str| uid != entry.from && model.receipts.get(uid) >= Some(seq);
-        let others = store.members.iter().filter(|uid| ***uid != entry.from).cloned();
+        let is_counted = |uid: &&Name| ***uid != entry.from && model.floor_of(uid) < *seq;
+        let others = store.members.iter().filter(is_counted).cloned();
         let (readers, rest): (Vec<_>, Vec<_>) = others.partition(|uid| has_read(uid));
         let [read_count, unread_count] =
             [&readers, &rest].map(|uids| u32::try_from(uids.len()).unwrap());

@@ -31,10 +31,15 @@ pub fn pins(chat: &Chat<'_>) {
     let rest = json!({"version": feed["pinned_messages"][1]["version"]});
     let rest = chat.post("bob", "/message/pinned/sync", rest);
     assert_eq!(rest, json!({"pinned_messages": [], "messages": []}));
+
+    chat.post("", "/messages/retention", json!({"through_seq": 2}));
+    let synced = json!({"version": feed["pinned_messages"][1]["version"]});
+    let trimmed = chat.post("bob", "/message/pinned/sync", synced);
+    let expected = json!([[chat.ids[1].to_string(), 1]]);
+    assert_eq!(rows(&trimmed["pinned_messages"], "message_id is_deleted"), expected);
 }
 
 pub fn receipts(chat: &Chat<'_>) {
-    // Only clients can request a receipt.
     let mut ann = Client::connect(&chat.cluster.node(0), "ann", Transport::Json);
     let send = json!({
         "channelId": chat.channel.id, "channelType": 2, "clientMsgNo": "m4",
@@ -54,6 +59,9 @@ pub fn receipts(chat: &Chat<'_>) {
     );
     let counts = rows(&chat.extras("cat"), "message_seq readed readed_count unread_count");
     assert_eq!(counts, json!([[4, 1, 1, 1]]));
+    chat.post("bob", "/message/offset", json!({"message_seq": 3}));
+    let without_bob = json!({"readed_count": 1, "unread_count": 0, "uids": ["cat"]});
+    assert_eq!(receipt(chat.ids[2]), without_bob);
 
     let more: Vec<String> = (3..=2_000).map(|number| format!("member{number}")).collect();
     chat.post("", "/channel/subscriber_add", json!({"subscribers": more}));

@@ -18,6 +18,7 @@ fn change_routes_on_three_nodes() {
     let scenarios: [(&str, Scenario); _] = [
         ("edit", revisions::edit),
         ("remove", revisions::remove),
+        ("sync_once", revisions::sync_once),
         ("person", revisions::person_channel),
         ("clear", revisions::clear_and_trim),
         ("reactions", marks::reactions),

@@ -6,6 +6,7 @@ use super::{Chat, base64, edit_body, with};
 
 const BY_ID: &str = "/message/update /reactions /message/pinned /message/receipt";
 const BY_IDS: &str = "/message/revoke /message/delete /message/readed";
+const REMOVALS: &str = "/message/revoke /message/delete";
 const FLOORS: &str = "/message/offset /messages/retention";
 const FEEDS: &str =
     "/channel/messageupdates /message/extra/sync /reaction/sync /message/pinned/sync";
@@ -70,10 +71,12 @@ pub fn change_nothing(chat: &Chat<'_>) {
         }
     }
     check(BY_ID, "message_id", &foreign, (404, "message_not_found"));
-    check(BY_IDS, "message_ids", &json!([id, foreign]), (404, "message_not_found"));
+    check(REMOVALS, "message_ids", &json!([id, foreign]), (404, "message_not_found"));
+    check(BY_IDS, "message_ids", &json!([foreign]), (404, "message_not_found"));
     let not_updatable = (422, "message_not_updatable");
     check("/message/update /reactions /message/pinned", "message_id", &command, not_updatable);
-    check(BY_IDS, "message_ids", &json!([id, command]), not_updatable);
+    check(REMOVALS, "message_ids", &json!([id, command]), not_updatable);
+    check(BY_IDS, "message_ids", &json!([command]), not_updatable);
     check(EDIT, "message_id", &stream, not_updatable);
     let commands = json!({"channel_id": "rejections____cmd", "through_seq": 1});
     chat.post("", "/messages/retention", commands);

@@ -1,6 +1,6 @@
 //! Edits, removals and floors.
 
-use jindou_testkit::client::Channel;
+use jindou_testkit::client::{Channel, Client, Transport, request};
 use serde_json::{Value, json};
 
 use super::{Chat, TOMBSTONE, base64, edit_body, pick, rows, with};
@@ -65,6 +65,21 @@ pub fn remove(chat: &Chat<'_>) {
     }
 }
 
+/// Unlike a backend's, a client's `syncOnce` message is stored in the channel's own history.
+pub fn sync_once(chat: &Chat<'_>) {
+    let mut cat = Client::connect(&chat.cluster.node(1), "cat", Transport::Json);
+    let send = json!({
+        "channelId": chat.channel.id, "channelType": 2, "clientMsgNo": "m4",
+        "payload": base64("m4"), "header": {"syncOnce": true},
+    });
+    cat.write(&[request("send", "99", &send)]).unwrap();
+    cat.ack(99);
+    let id = chat.history("bob")[3]["message_id"].as_i64().unwrap();
+    chat.assert_fails("/message/update", edit_body(id, 0, "new"), (422, "message_not_updatable"));
+    chat.post("ann", "/message/revoke", json!({"message_ids": [id]}));
+    assert_eq!(chat.history("bob")[3]["payload"], base64(TOMBSTONE));
+}
+
 /// Feeds name the reader's peer, while history names the receiver.
 pub fn person_channel(chat: &Chat<'_>) {
     let id = chat.cluster.api(0).send("ann", &Channel::person("bob"), "p1", b"p1");
@@ -96,9 +111,20 @@ pub fn clear_and_trim(chat: &Chat<'_>) {
         chat.post("", "/messages/retention", json!({"through_seq": through, "dry_run": dry_run}))
     };
     chat.post("ann", "/message/revoke", json!({"message_ids": [chat.ids[0]]}));
+    let offline = chat.updates(&Value::Null, 0);
+    let floors = || {
+        let pins = chat.post("bob", "/message/pinned/sync", json!({}));
+        let updates = chat.updates(&offline, 0);
+        assert_eq!(updates["reset_required"], false);
+        rows(&json!([updates, pins]), "min_available_seq")
+    };
+    assert_eq!(floors(), json!([[null], [null]]));
     for seq in [2, 1] {
         chat.post("bob", "/message/offset", json!({"message_seq": seq}));
     }
+    assert_eq!(floors(), json!([[3], [3]]));
+    let receipt = chat.request("bob", "/message/receipt", json!({"message_id": chat.ids[1]}));
+    assert_eq!(receipt.status, 404);
     assert_eq!((seqs("bob"), chat.extras("bob")), (json!([[3]]), json!([])));
     let expected = json!({
         "channel_id": "clear", "channel_type": 2, "requested_through_seq": 9,
@@ -112,6 +138,7 @@ pub fn clear_and_trim(chat: &Chat<'_>) {
     let trimmed = json!({"message_ids": [chat.ids[1]]});
     chat.assert_fails("/message/revoke", trimmed, (404, "message_not_found"));
     trim(9, false);
+    assert_eq!(floors(), json!([[4], [4]]));
     chat.cluster.api(1).send("ann", &chat.channel, "m4", b"m4");
     assert_eq!(seqs("ann"), json!([[4]]));
 }
