@@ -162,6 +162,10 @@ customerService:
 # (v2, v3)
 #jsonrpcDialect: v2
 
+# cmd names of the commands (payload type 99) that clients may send; none: no command; *: all, so
+# that users can forge the server's notifications; identical on all nodes
+#clientCommands: ["*"]
+
 # /message/sync and /message/syncack return an empty success response
 #disableCMDMessageSync: false
 

@@ -10,7 +10,7 @@ use crate::{
         jwt,
         webhook_event::webhook_flag,
     },
-    protocol::{cidr::CidrSet, jsonrpc::Dialect},
+    protocol::{cidr::CidrSet, command::ClientCommands, jsonrpc::Dialect},
 };
 
 /// A shard's settings. Times are in milliseconds and sizes in bytes.
@@ -124,6 +124,8 @@ pub struct Settings {
     pub hook_ms: u64,
     /// Channel types that accept a send without a verdict. The others reject it (code 15).
     pub hook_fail_open: ChannelTypeSet,
+    /// The commands that clients may send to the channels that this node leads.
+    pub client_commands: ClientCommands,
     /// Enables message tracing ([`crate::effect::Effect::Trace`]).
     pub traces: bool,
     /// Messages that this node stores as a leader expire according to their `expire` field.
@@ -212,6 +214,7 @@ impl Default for Settings {
             has_hook: false,
             hook_ms: 6_250,
             hook_fail_open: ChannelTypeSet::default(),
+            client_commands: ClientCommands::All,
             traces: false,
             expire_on: false,
         }

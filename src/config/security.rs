@@ -1,5 +1,7 @@
 //! Warnings about insecure settings, and the requirements of `profile: closed` (docs/operate/security.md).
 
+use jindou_core::protocol::command::ClientCommands;
+
 use super::{Config, ConfigError, ManagerUser, Tls, keys, parsing::reader::DisplayValue};
 
 impl Config {
@@ -35,6 +37,7 @@ impl Config {
                 admission.token_auth && admission.visitors_suffix.is_some(),
                 "customerService.visitorsOn is true",
             ),
+            (admission.client_commands == ClientCommands::All, "clientCommands is *"),
             (admission.origins.iter().any(|origin| origin == "*"), "corsOrigins is *"),
             (manager_on && self.metrics.is_open(listen), "metrics.token is not set"),
             (listen.demo.is_some(), "demo.on is true"),

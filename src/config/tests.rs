@@ -438,7 +438,7 @@ fn insecure_settings_warn() {
         assert!(warnings.iter().any(|d| d.starts_with(words)), "{words}: {warnings:?}");
     }
     let all = "managerToken: t\ntokenAuthOn: true\nauth: {users: ['a:b:*']}\ndemo: {on: false}\nclientTls: gateway\n\
-               corsOrigins: https://a\nmetrics: {token: t}";
+               corsOrigins: https://a\nmetrics: {token: t}\nclientCommands: none";
     let warnings = config(all, &[]).insecure_settings();
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     assert_eq!(warnings[0], "customerService.visitorsOn is true");
@@ -449,9 +449,26 @@ fn insecure_settings_warn() {
 }
 
 #[test]
+fn client_commands_are_names_or_one_keyword() {
+    use jindou_core::protocol::command::ClientCommands::{All, Only};
+    let read = |text: &str| config(text, &[]).admission.client_commands;
+    assert_eq!([read(""), read("clientCommands: '*'")], [All, All]);
+    assert_eq!(read("clientCommands: none"), Only(Vec::new()));
+    for list in ["[typing, Call]", "typing Call", "'typing, Call'"] {
+        let names = vec!["typing".to_owned(), "Call".to_owned()];
+        assert_eq!(read(&format!("clientCommands: {list}")), Only(names));
+    }
+    for invalid in ["[]", "[none, typing]", "[typing, '*']", "'call*'"] {
+        let error = config_error(&format!("clientCommands: {invalid}"), &[]);
+        assert!(error.to_lowercase().contains("clientcommands"), "{invalid}: {error}");
+    }
+}
+
+#[test]
 fn closed_profile_sets_overridable_defaults() {
     let c = config("profile: closed\nclientTls: gateway", &[]);
-    assert_eq!((warnings_of(&c), c.insecure_settings()), (Vec::new(), Vec::new()));
+    // Only the application knows which commands its clients need.
+    assert_eq!((warnings_of(&c), c.insecure_settings()), (Vec::new(), vec!["clientCommands is *"]));
     assert!(c.admission.token_auth && c.admission.generates_manager_token);
     assert!(c.admission.visitors_suffix.is_none() && c.admission.origins.is_empty());
     assert!(c.manager_users.is_empty() && c.listen.demo.is_none());
@@ -466,7 +483,7 @@ fn closed_profile_sets_overridable_defaults() {
         (c.manager_users.len(), c.admission.origins.as_slice()),
         (1, &["https://a.b".to_owned()][..])
     );
-    assert_eq!(c.insecure_settings().len(), 3, "{:?}", c.insecure_settings());
+    assert_eq!(c.insecure_settings().len(), 4, "{:?}", c.insecure_settings());
 }
 
 #[test]

@@ -93,6 +93,10 @@ pub(super) struct Fields {
 }
 
 impl Fields {
+    pub(super) fn remove(&mut self, name: &str) {
+        self.others.retain(|key, _| key != name);
+    }
+
     /// The message followed by each field as `name=value`.
     pub(super) fn into_text(self) -> String {
         let mut text = self.message;

@@ -16,6 +16,8 @@ use super::json::{self, Fields};
 const KINDS_MAX: usize = 20;
 /// Maximum characters per message.
 const TEXT_MAX: usize = 500;
+/// The field for text from a plugin. It may contain messages, which not every operator may read.
+const PLUGIN_OUTPUT: &str = "plugin_output";
 
 /// Ordered by last occurrence, oldest first.
 static KINDS: Mutex<VecDeque<Warning>> = Mutex::new(VecDeque::new());
@@ -32,6 +34,7 @@ impl<S: Subscriber> Layer<S> for Recent {
         };
         let mut fields = Fields::default();
         event.record(&mut fields);
+        fields.remove(PLUGIN_OUTPUT);
         let text = fields.into_text().chars().take(TEXT_MAX).collect();
         let time_ms = i64::try_from(json::now().as_millis()).unwrap_or(i64::MAX);
         let mut warnings = KINDS.lock().unwrap_or_else(PoisonError::into_inner);
@@ -66,10 +69,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_fields_and_distinguishes_events_by_them() {
+    fn distinguishes_events_by_their_fields_and_omits_plugin_output() {
         tracing::subscriber::with_default(tracing_subscriber::registry().with(Recent), || {
             for (attempt, plugin) in [(1, "a"), (1, "b"), (2, "a")] {
-                tracing::warn!(attempt, plugin, "test failure");
+                tracing::warn!(attempt, plugin, plugin_output = "secret", "test failure");
             }
         });
         let warnings = recent();

@@ -88,6 +88,7 @@ pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
         encryption_off: !admission.encryption,
         json_off: !admission.json_rpc,
         json_dialect: admission.json_dialect,
+        client_commands: admission.client_commands.clone(),
         id_strings_on: config.messaging.id_strings,
         person_allow_off: !admission.person_allow_list,
         trusted_proxies: admission.trusted_proxies.clone(),

@@ -389,6 +389,35 @@ fn reads_require_read_permission() {
 }
 
 #[test]
+fn plugin_output_requires_message_content() {
+    use crate::node::plugin::{PluginInfo, PluginReply};
+    let fixture = Fixture::configured(crate::testing::succeed, |node, settings| {
+        let last_error = "process exited: exit status: 2; panic: secret; text".to_owned();
+        let list = PluginReply::List(vec![PluginInfo { last_error, ..PluginInfo::default() }]);
+        let peer = jindou_core::model::id::NodeId(2);
+        node.peer_responses = vec![(peer, Ok(serde_json::to_string(&list).unwrap()))];
+        settings.login.users = vec![
+            user("guest", &[("*", "r"), ("pluginCall", "w")]),
+            user("viewer", &[("view", "r"), ("pluginCall", "w")]),
+        ];
+    });
+    let call = |name: &str, method: &str, target: &str| {
+        status_and_body(&fixture.call_manager_with(method, target, "", bearer(&fixture, name)))
+    };
+    for (method, target) in
+        [("GET", "/pluginlogs/p"), ("GET", "/plugins/p/"), ("POST", "/plugins/p/search")]
+    {
+        assert_eq!(call("viewer", method, target), (403, FORBIDDEN.to_owned()), "{target}");
+        assert!(call("guest", method, target).1.contains("plugin not found"), "{target}");
+    }
+    for target in ["/plugins?node_id=2", "/manager/plugins"] {
+        let (_, body) = call("viewer", "GET", target);
+        assert!(body.contains(r#""last_error":"process exited: exit status: 2""#), "{body}");
+        assert!(call("guest", "GET", target).1.contains("secret; text"));
+    }
+}
+
+#[test]
 fn manager_token_has_all_permissions() {
     let fixture = configured("sec-ret");
     let right = headers(&[("token", "sec-ret")]);

@@ -87,6 +87,7 @@ fn error_responses() -> Value {
                 "properties": {
                     "code": {"type": "string"},
                     "msg": {"type": "string"},
+                    "reason": {"type": "integer", "description": "The SENDACK code of `send_rejected`"},
                     "status": {"type": "integer"},
                 },
             }}},

@@ -71,11 +71,20 @@ pub struct PluginInfo {
     pub is_there: bool,
     /// The number of restarts.
     pub restarts: u64,
-    /// The reason for the last restart or start failure.
+    /// The reason for the last restart or start failure. Any output of the plugin follows a `; `.
     pub last_error: String,
     /// The last start in Unix ms; 0 if not running.
     #[serde(default)]
     pub started_ms: i64,
+}
+
+impl PluginInfo {
+    /// Removes what the plugin has printed, which may contain messages.
+    pub(crate) fn remove_output(&mut self) {
+        if let Some(end) = self.last_error.find("; ") {
+            self.last_error.truncate(end);
+        }
+    }
 }
 
 /// A configuration field of a plugin.

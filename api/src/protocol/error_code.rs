@@ -5,6 +5,8 @@ use http::StatusCode;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ErrorCode {
     InvalidRequest,
+    /// With the SENDACK reason.
+    SendRejected(u8),
     MessageNotFound,
     RoomNotFound,
     VersionConflict,
@@ -20,6 +22,7 @@ impl ErrorCode {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::InvalidRequest => "invalid_request",
+            Self::SendRejected(_) => "send_rejected",
             Self::MessageNotFound => "message_not_found",
             Self::RoomNotFound => "room_not_found",
             Self::VersionConflict => "version_conflict",
@@ -34,6 +37,7 @@ impl ErrorCode {
     pub(crate) fn status(self) -> StatusCode {
         match self {
             Self::InvalidRequest => StatusCode::BAD_REQUEST,
+            Self::SendRejected(_) => StatusCode::FORBIDDEN,
             Self::MessageNotFound | Self::RoomNotFound => StatusCode::NOT_FOUND,
             Self::VersionConflict | Self::ContentEpochConflict | Self::IdempotencyConflict => {
                 StatusCode::CONFLICT

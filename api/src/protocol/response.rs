@@ -147,6 +147,8 @@ impl ApiError {
             #[serde(skip_serializing_if = "Option::is_none")]
             code: Option<&'static str>,
             msg: String,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            reason: Option<u8>,
             status: u16,
         }
 
@@ -167,7 +169,12 @@ impl ApiError {
             | Self::Internal => StatusCode::BAD_REQUEST,
         };
         let code = if let Self::Coded(code, _) = self { Some(code.name()) } else { None };
-        let body = Body { code, msg: self.to_string(), status: status.as_u16() };
+        let reason = if let Self::Coded(ErrorCode::SendRejected(reason), _) = self {
+            Some(reason)
+        } else {
+            None
+        };
+        let body = Body { code, msg: self.to_string(), reason, status: status.as_u16() };
         let mut response = HttpResponse::json(status, to_json(&body));
         if matches!(self, Self::Rejected(_) | Self::Coded(ErrorCode::Unavailable, _)) {
             response.headers.insert(RETRY_AFTER, RETRY_SECONDS);
@@ -262,9 +269,10 @@ pub(crate) fn write_result(reply: &Reply, storage_error: &'static str) -> ApiRes
         | Reply::Changed(_)
         | Reply::Page(_)
         | Reply::Revised(_)
-        | Reply::Gapped(_)
+        | Reply::Extended(_)
         | Reply::Erasure(_)
         | Reply::Room(_)
+        | Reply::Moderated(_)
         | Reply::Failed(_) => Err(ApiError::from_reply(reply, storage_error)),
     }
 }

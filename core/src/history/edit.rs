@@ -1,27 +1,35 @@
 //! Edits and their retries.
 //!
 //! The message itself is the record of its latest edit. An edit that is superseded within the retry
-//! window gets a row of its own, which a timer deletes.
+//! window, or that a hook has rewritten, gets a row of its own, which a timer deletes.
 
 use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 
 use super::{
-    Abort,
+    Abort, StoreResult,
     draft::Draft,
     keys::{Index, Part},
     values::{Meta, PastEdit},
 };
 use crate::model::{
-    change::{Change, ChangeError, ChangeKind, Changed, Revision},
-    message::{Message, setting},
+    change::{Change, ChangeError, ChangeKind, Changed, Revision, RewrittenEdit},
+    message::{Message, flag, setting},
 };
 
 pub(super) struct Edit<'a> {
     pub(super) payload: &'a Bytes,
+    /// The payload before moderation, by which retries are matched.
+    pub(super) submitted: &'a Bytes,
     pub(super) request_id: &'a str,
     pub(super) expected_version: u64,
-    pub(super) retry_window_ms: u64,
+}
+
+impl<'a> From<&'a RewrittenEdit> for Edit<'a> {
+    fn from(edit: &'a RewrittenEdit) -> Self {
+        let RewrittenEdit { payload, submitted, request_id, .. } = edit;
+        Self { payload, submitted, request_id, expected_version: edit.expected_version }
+    }
 }
 
 /// Never 0. Digests are stored, so the function must not change.
@@ -42,24 +50,21 @@ impl Draft<'_> {
         change: &Change,
         message: &Message,
         edit: &Edit<'_>,
+        retry_window_ms: u64,
     ) -> Result<Changed, Abort> {
-        if message.setting & setting::STREAM != 0 {
+        if message.setting & setting::STREAM != 0 || message.flags & flag::SYNC_ONCE != 0 {
             return Err(ChangeError::NotUpdatable.into());
         }
         let (seq, version) = (message.seq, self.next_version(edit.expected_version));
         let meta = self.view.meta(message)?;
         let request = digest(edit.request_id.as_bytes());
-        let latest = latest_edit(message, edit.retry_window_ms);
-        let first = if meta.request == request || latest.is_none() {
-            latest.clone()
-        } else {
-            self.view.get(&Part::PastEdit(request).key(seq))?
-        };
-        if let Some(first) = first {
+        let latest = latest_edit(message, retry_window_ms);
+        let row = if latest.is_some() { self.past_edit(seq, request)? } else { None };
+        if let Some(first) = row.or_else(|| latest.clone().filter(|_| meta.request == request)) {
             // The first attempt may predate a loss of history.
             let is_next =
                 [version, edit.expected_version.saturating_add(1)].contains(&first.version);
-            if !is_next || first.payload_digest != digest(edit.payload) {
+            if !is_next || first.payload_digest != digest(edit.submitted) {
                 return Err(ChangeError::IdempotencyConflict.into());
             }
             return Ok(Changed::Edited {
@@ -72,16 +77,32 @@ impl Draft<'_> {
             return Err(ChangeError::VersionConflict.into());
         }
 
-        if let Some(latest) = latest.filter(|latest| !self.view.has_reached(latest.forget_at)) {
-            self.put(Part::PastEdit(meta.request).key(seq), &latest);
-            self.start_timer(latest.forget_at, seq, meta.request);
+        if let Some(latest) = latest.filter(|latest| !self.view.has_reached(latest.forget_at))
+            && self.past_edit(seq, meta.request)?.is_none()
+        {
+            self.remember_edit(seq, meta.request, &latest);
         }
         let updated_ms = self.view.now_ms();
         let revision = Some(Box::new(Revision { version, updated_ms, ..Revision::default() }));
         let edited = Message { revision, payload: edit.payload.clone(), ..message.clone() };
+        if edit.submitted != edit.payload
+            && let Some(stored) = latest_edit(&edited, retry_window_ms)
+        {
+            let payload_digest = digest(edit.submitted);
+            self.remember_edit(seq, request, &PastEdit { payload_digest, ..stored });
+        }
         self.publish_version(edited, Meta { request, ..meta });
         self.report(change, ChangeKind::Edit, message);
         Ok(Changed::Edited { seq, version, updated_ms })
+    }
+
+    fn past_edit(&self, seq: u64, request: u64) -> StoreResult<Option<PastEdit>> {
+        self.view.get(&Part::PastEdit(request).key(seq))
+    }
+
+    fn remember_edit(&mut self, seq: u64, request: u64, edit: &PastEdit) {
+        self.put(Part::PastEdit(request).key(seq), edit);
+        self.start_timer(edit.forget_at, seq, request);
     }
 
     /// Stores a new version of a message and moves it to the end of the updates and extras feeds.

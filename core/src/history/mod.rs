@@ -7,9 +7,11 @@
 mod draft;
 mod edit;
 mod erase;
+mod erase_streams;
 mod feeds;
 mod gaps;
 mod import;
+mod key;
 mod keys;
 pub mod limits;
 mod orphan_streams;
@@ -37,7 +39,7 @@ use self::{draft::Draft, view::View};
 pub use self::{
     gaps::{gaps_of_extra, gaps_row, load_gaps},
     keys::uid_of_extra,
-    read_viewed::read_viewed,
+    read_viewed::{read_viewed, user_views},
     store::{Candidates, ChannelSet, Store, StoreError, StoreIter, StoreResult},
     timers::expiry_row,
     triggers::Triggers,
@@ -50,7 +52,7 @@ use crate::{
             Plan, Query,
         },
         id::SYSTEM_UID,
-        message::{SharedMessage, flag},
+        message::SharedMessage,
     },
     protocol::frame::FRAME_SIZE_MAX,
 };
@@ -95,7 +97,11 @@ pub fn plan(store: &dyn Store, batch: &ChangeBatch) -> StoreResult<Plan> {
     let mut draft = Draft::new(View::open(store, &batch.channel, batch.time)?, batch.counter_base);
     let mut results = Vec::with_capacity(count);
     for change in batch.changes.iter().take(count) {
+        let floor = draft.view.state.floor;
         results.push(split(evaluate(&mut draft, change, &found, batch.retry_window_ms))?);
+        if draft.view.state.floor > floor {
+            draft.unpin_trimmed()?;
+        }
         if draft.is_full() || draft.view.work() >= limits::WORK_MAX {
             break;
         }
@@ -105,12 +111,14 @@ pub fn plan(store: &dyn Store, batch: &ChangeBatch) -> StoreResult<Plan> {
 
 fn is_valid(Change { actor, operation, .. }: &Change) -> bool {
     let is_list = |ids: &[i64]| (1..=limits::IDS_MAX).contains(&ids.len());
+    let is_edit = |payload: &[u8], request_id: &str| {
+        (1..=FRAME_SIZE_MAX).contains(&payload.len())
+            && (1..=limits::REQUEST_ID_SIZE_MAX).contains(&request_id.len())
+    };
     let has_actor = !actor.is_empty();
     let has_valid_fields = match operation {
-        Operation::Edit { payload, request_id, .. } => {
-            (1..=FRAME_SIZE_MAX).contains(&payload.len())
-                && (1..=limits::REQUEST_ID_SIZE_MAX).contains(&request_id.len())
-        }
+        Operation::Edit { payload, request_id, .. } => is_edit(payload, request_id),
+        Operation::RewrittenEdit(edit) => is_edit(&edit.payload, &edit.request_id),
         Operation::Revoke { ids } | Operation::Delete { ids, for_all: true } => is_list(ids),
         Operation::MarkRead { ids } | Operation::Delete { ids, for_all: false } => {
             has_actor && is_list(ids)
@@ -131,20 +139,23 @@ fn is_valid(Change { actor, operation, .. }: &Change) -> bool {
     has_valid_fields && actor.len() <= limits::ACTOR_SIZE_MAX
 }
 
-/// The current content of the messages with these IDs, distinct and in seq order.
+/// The current content of the messages that an operation names, distinct and in seq order.
 fn resolve(
     view: &View<'_>,
-    ids: &[i64],
+    operation: &Operation,
     found: &BTreeMap<i64, SharedMessage>,
 ) -> Result<Vec<SharedMessage>, ChangeError> {
-    let mut messages = Vec::with_capacity(ids.len());
-    for id in ids {
-        let message = found.get(id).filter(|message| message.seq > view.state.floor);
-        let message = message.ok_or(ChangeError::NotFound)?;
-        if message.flags & flag::SYNC_ONCE != 0 || view.channel.command_base().is_some() {
-            return Err(ChangeError::NotUpdatable);
+    let mut messages = Vec::with_capacity(operation.ids().len());
+    for id in operation.ids() {
+        match found.get(id).filter(|message| message.seq > view.state.floor) {
+            Some(_) if view.channel.command_base().is_some() => {
+                return Err(ChangeError::NotUpdatable);
+            }
+            Some(message) => messages.push(view.current(message.clone())),
+            // A client confirms what it displays, which may include trimmed messages.
+            None if matches!(operation, Operation::MarkRead { .. }) => {}
+            None => return Err(ChangeError::NotFound),
         }
-        messages.push(view.current(message.clone()));
     }
     messages.sort_unstable_by_key(|message| message.seq);
     messages.dedup_by_key(|message| message.seq);
@@ -160,21 +171,23 @@ fn evaluate(
     if !is_valid(change) {
         return Err(ChangeError::Invalid.into());
     }
-    let messages = resolve(&draft.view, change.operation.ids(), found)?;
-    let last = messages.last().ok_or(ChangeError::NotFound);
+    let messages = resolve(&draft.view, &change.operation, found)?;
     let live = messages.last().filter(|m| !draft.view.is_removed(m)).ok_or(ChangeError::NotFound);
     match &change.operation {
         Operation::Edit { payload, request_id, expected_version, .. } => {
-            let expected_version = *expected_version;
-            let edit = edit::Edit { payload, request_id, expected_version, retry_window_ms };
-            return draft.edit(change, live?, &edit);
+            let (submitted, expected_version) = (payload, *expected_version);
+            let edit = edit::Edit { payload, submitted, request_id, expected_version };
+            return draft.edit(change, live?, &edit, retry_window_ms);
+        }
+        Operation::RewrittenEdit(edit) => {
+            return draft.edit(change, live?, &edit.as_ref().into(), retry_window_ms);
         }
         Operation::Revoke { .. } => draft.remove_all(change, &messages, Some(&change.actor))?,
         Operation::Delete { for_all: true, .. } => draft.remove_all(change, &messages, None)?,
         Operation::Delete { for_all: false, .. } => draft.hide(change, &messages)?,
         Operation::React { emoji, .. } => draft.react(change, live?, emoji)?,
         Operation::Pin { is_pinned, .. } => draft.pin(change, live?, *is_pinned)?,
-        Operation::MarkRead { .. } => draft.mark_read(change, last?)?,
+        Operation::MarkRead { .. } => draft.mark_read(change, &messages)?,
         Operation::Clear { through } => draft.clear(change, *through)?,
         Operation::Trim { through, dry_run } => return Ok(draft.trim(change, *through, *dry_run)?),
         Operation::Import(imported) => draft.import(imported)?,
@@ -213,6 +226,9 @@ pub fn query(
             Page::Preview(View::open(store, channel, time)?.preview(*policy)?)
         }
         Query::Traces { scan, uids } => return split(erase::traces(store, scan, uids, time)),
+        Query::Claims { uids, after, .. } => {
+            return split(erase_streams::claims(store, uids, after.clone()));
+        }
         Query::Channels(scan) => {
             let count = limits::SCAN_CHANNELS_MAX;
             let channels = store.channels(ChannelSet::All, scan.after.as_ref(), count)?;

@@ -6,7 +6,7 @@
 use crate::{
     model::stream::StreamError,
     peer::envelope::{
-        BatchContent, Envelope, RemoteLookup, SendOutcome, ShardRequest, ShardResponse,
+        BatchContent, Envelope, RemoteLookup, RoomEvent, SendOutcome, ShardRequest, ShardResponse,
     },
     release::{self, format},
     request::{Failure, Reply},
@@ -115,8 +115,8 @@ fn reply_format(reply: &Reply) -> u8 {
             format::CHANGES
         }
         Reply::Room(_) => format::ROOMS,
-        Reply::Gapped(_) => format::RELEASE_0_4,
-        Reply::Throttled(_) => format::NODE_LOCAL,
+        Reply::Extended(_) => format::RELEASE_0_4,
+        Reply::Throttled(_) | Reply::Moderated(_) => format::NODE_LOCAL,
         Reply::Failed(failure) => match failure {
             Failure::Timeout
             | Failure::NoLeader
@@ -145,7 +145,17 @@ fn content_format(content: &BatchContent) -> u8 {
         | BatchContent::CloseSessions { .. }
         | BatchContent::SendBan { .. }
         | BatchContent::SystemAccounts { .. } => format::INITIAL,
-        BatchContent::Room(_) => format::ROOMS,
+        BatchContent::Room(batch) => match *batch.event {
+            RoomEvent::Subscribed { .. }
+            | RoomEvent::Joined { .. }
+            | RoomEvent::Backlog(_)
+            | RoomEvent::Message { .. }
+            | RoomEvent::Members { .. }
+            | RoomEvent::Kicked { .. }
+            | RoomEvent::Count(_)
+            | RoomEvent::Closed => format::ROOMS,
+            RoomEvent::UserViews(_) => format::RELEASE_0_4,
+        },
         BatchContent::DeviceRegistered { .. } => format::DEVICES,
         BatchContent::BulkPush { .. }
         | BatchContent::Members(_)

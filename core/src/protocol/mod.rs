@@ -11,6 +11,7 @@
 //! Session and channel logic lives in the shard. The specification is docs/reference/client-protocol.md.
 
 pub mod cidr;
+pub mod command;
 pub mod crypto;
 pub(crate) mod event;
 pub mod forwarded;

@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 
 use serde::Deserialize;
-use serde_json::value::RawValue;
 
+pub use super::command::is_command;
 use super::{
+    command::has_command_type,
     jsonrpc::{
         encode::{number, put, string},
         value::{Members, text},
@@ -15,8 +16,6 @@ use super::{
 use crate::model::{channel_info::kind, room::Credential};
 
 const PARAM_SIZE_MAX: usize = 1 << 10;
-/// The `type` of a command payload.
-const COMMAND_TYPE: f64 = 99.0;
 
 /// What a connection requests of a room.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,38 +75,6 @@ impl Intent {
 /// A `param` member is an object, or a string that contains one.
 pub(super) fn param_text(value: &str) -> Cow<'_, str> {
     text(value).unwrap_or(Cow::Borrowed(value))
-}
-
-/// Whether an SDK could take a payload for a command. Some accept a quoted type or invalid JSON, so
-/// those count too.
-pub fn is_command(payload: &[u8]) -> bool {
-    let payload = String::from_utf8_lossy(payload);
-    match serde_json::from_str(&payload) {
-        Ok(Members(members)) => has_command_type(&members),
-        Err(_) => {
-            // Lenient parsers skip a byte order mark, leading comments and unknown escapes.
-            payload.trim_start().starts_with(['{', '\u{feff}', '/', '#'])
-                && payload.contains('{')
-                && (payload.replace('\\', "").contains("type") || payload.contains("\\u00"))
-        }
-    }
-}
-
-fn has_command_type(members: &[(Cow<'_, str>, &RawValue)]) -> bool {
-    let is_command = |value: &RawValue| {
-        let text = param_text(value.get());
-        let text = text.trim_matches(|c: char| c.is_whitespace() || c.is_control());
-        match text.parse::<f64>() {
-            // A conversion to 32 bits may wrap.
-            Ok(number) => {
-                (COMMAND_TYPE..COMMAND_TYPE + 1.0).contains(&number)
-                    || (number.is_finite() && number.abs() > f64::from(u32::MAX - 99))
-            }
-            // Lenient conversions accept a suffix or hexadecimal.
-            Err(_) => text.starts_with(['+', '.', '0', '9']) && text.contains(['9', 'x', 'X']),
-        }
-    };
-    members.iter().any(|(name, value)| name == "type" && is_command(value))
 }
 
 /// A command from the node to a viewer.
@@ -175,38 +142,6 @@ mod tests {
         assert_eq!(malformed, Some(Intent::Malformed));
         assert_eq!(decode(json!({"type": 1, "cmd": "roomJoin"})), None);
         assert_eq!(decode(json!({"type": 99, "cmd": "roomCount"})), None);
-    }
-
-    #[test]
-    fn disguised_commands_are_recognized() {
-        for payload in [
-            r#"{"type":99}"#,
-            r#" { "cmd":"x", "type" : 9.9e1 }"#,
-            r#"{"type":"99"}"#,
-            r#"{"\u0074ype":99,"\ud800":0}"#,
-            r#"{"type":1,"type":99}"#,
-            r#"{"type":4294967395}"#,
-            r#"{"type":-4294967197}"#,
-            r#"{"type":"99d"}"#,
-            r#"{"type":"0x63"}"#,
-            r#"{"ty\pe":0x63}"#,
-            "/**/{type:99}",
-            "{type:99,cmd:'roomLeft'}",
-            r#"{"type":99} trailing"#,
-        ] {
-            assert!(is_command(payload.as_bytes()), "{payload}");
-        }
-        assert!(is_command(b"{\"type\":99,\"x\":\"\xff\"}"));
-        for payload in [
-            "",
-            "type {x} costs 99",
-            r#"{"type":1,"content":"{\"type\":99}"}"#,
-            r#"{"type":990}"#,
-            r#"{"type":"text"}"#,
-            r#"{"type":"3d_box"}"#,
-        ] {
-            assert!(!is_command(payload.as_bytes()), "{payload}");
-        }
     }
 
     proptest! {

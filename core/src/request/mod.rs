@@ -16,6 +16,7 @@ use crate::{
         erasure::ErasureRequest,
         id::{ChannelId, ConnId, Name, NodeId, RaftGroupId, ShardId},
         import::{Import, ImportUpdate},
+        message::Message,
         room::RoomRequest,
         row::{MessageSelector, SummaryQuery, UnreadRange},
         scan::Scan,
@@ -24,7 +25,7 @@ use crate::{
 };
 
 pub use self::{
-    history::{GappedReply, ReadAs, RevisedReply, Selection, Visibility},
+    history::{ExtendedReply, ReadAs, RevisedReply, Selection, Visibility},
     metrics::{
         CodeCounts, ConnectionInfo, FlowMetrics, HookMetrics, RateLimitMetrics, RoomMetrics,
         ShardMetrics, Traffic,
@@ -341,6 +342,9 @@ pub enum Request {
     Erasure(Box<ErasureRequest>),
     /// Rooms. Each variant documents its target and reply.
     Room(Box<RoomRequest>),
+    /// To any target → [`Reply::Moderated`]. Passes a message through this node's hooks. Nothing is
+    /// stored or delivered.
+    Moderate(Box<Message>),
 }
 
 impl Request {

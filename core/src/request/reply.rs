@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize, with};
 
-use super::{ConnectionInfo, GappedReply, RevisedReply, ShardMetrics};
+use super::{ConnectionInfo, ExtendedReply, RevisedReply, ShardMetrics};
 use crate::{
     entry::{AsStr, NamedTimes, Shared},
     model::{
@@ -136,6 +136,8 @@ pub enum Reply {
     Revised(Box<RevisedReply>),
     Erasure(Box<ErasureReply>),
     Room(Box<RoomReply>),
-    /// Summaries of channels with seq gaps; see [`Self::unpack`].
-    Gapped(Box<GappedReply>),
+    /// Summaries with seq gaps or for an outsider; see [`Self::unpack`].
+    Extended(Box<ExtendedReply>),
+    /// The payload that the hooks accepted, or the SENDACK reason of a rejection.
+    Moderated(Result<Bytes, u8>),
 }

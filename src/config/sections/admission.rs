@@ -2,11 +2,16 @@
 
 use jindou_core::protocol::{
     cidr::{Cidr, CidrSet, ParseCidrError},
+    command::ClientCommands,
     jsonrpc::Dialect,
 };
 
 use super::client_jwt::ClientJwt;
-use crate::config::{ConfigError, keys, parsing::reader::Reader, secret::Secret};
+use crate::config::{
+    ConfigError, keys,
+    parsing::{raw_config::items, reader::Reader},
+    secret::Secret,
+};
 
 /// Authentication and client protocol settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +37,8 @@ pub struct Admission {
     pub json_rpc: bool,
     /// The JSON-RPC dialect of connections whose URL selects none.
     pub json_dialect: Dialect,
+    /// The commands that clients may send.
+    pub client_commands: ClientCommands,
     /// Person channels enforce the recipient's allow list.
     pub person_allow_list: bool,
     /// `/message/sync` is enabled; otherwise it returns an empty success response.
@@ -63,6 +70,7 @@ impl Admission {
             json_rpc: !reader.flag(&keys::DISABLE_JSON_RPC),
             json_dialect: Dialect::from_name(&reader.choice(&keys::JSON_RPC_DIALECT))
                 .unwrap_or_default(),
+            client_commands: client_commands(reader),
             person_allow_list: !reader.flag(&keys::ALLOW_LIST_OFF),
             cmd_message_sync: !reader.flag(&keys::DISABLE_CMD_SYNC),
             trusted_proxies: trusted_proxies(reader),
@@ -81,6 +89,29 @@ fn token_auth(reader: &mut Reader<'_>, has_keys: bool) -> bool {
         return true;
     }
     reader.flag(key)
+}
+
+/// An empty list is an error: it reads like `none`, but would select the default.
+fn client_commands(reader: &mut Reader<'_>) -> ClientCommands {
+    let key = &keys::CLIENT_COMMANDS;
+    let configured = reader.raw(key).and_then(|entry| items(&entry.raw));
+    let default = reader.list(key);
+    let input = configured.unwrap_or(default).join(",");
+    let names: Vec<&str> = input.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
+    let is_name = |name: &&str| *name != "none" && !name.contains(['*', '[', ']', '"', '\'']);
+    match names.as_slice() {
+        ["*"] => ClientCommands::All,
+        ["none"] => ClientCommands::Only(Vec::new()),
+        [_, ..] if names.iter().all(is_name) => {
+            ClientCommands::Only(names.into_iter().map(str::to_owned).collect())
+        }
+        _ => {
+            let reason = "expected command names, or only none, or only *".to_owned();
+            let error = ConfigError::InvalidSecuritySetting { key: key.name, input, reason };
+            reader.fatal.get_or_insert(error);
+            ClientCommands::Only(Vec::new())
+        }
+    }
 }
 
 /// Normalizes origins as browsers send them: lower case, without a path.

@@ -39,6 +39,80 @@ fn send(client: &mut Client, to: &Channel, text: &str) -> u8 {
 }
 
 #[test]
+fn client_commands_are_restricted_on_every_transport() {
+    let command = |name: &str| json!({"type": 99, "cmd": name}).to_string();
+    let node = Node::start_with(&[("WK_CLIENTCOMMANDS", "typing")]);
+    let group = node.api().group("g", &["ann", "bob"]);
+    let mut bob = Client::connect(&node, "bob", Transport::Tcp);
+    for transport in [Transport::Tcp, Transport::Ws, Transport::Json, Transport::JsonTcp] {
+        let mut ann = Client::connect(&node, "ann", transport);
+        for to in [&group, &Channel::person("bob")] {
+            for (name, reason) in [("messageEerase", 11), ("typing", SUCCESS)] {
+                let number = format!("{transport:?}");
+                let client_seq = ann.send(to, &number, command(name).as_bytes()).unwrap();
+                assert_eq!(ann.ack(client_seq).reason, reason, "{transport:?}");
+            }
+            assert_eq!(bob.receive().payload, command("typing").as_bytes());
+        }
+    }
+    node.api().send("ann", &group, "backend", command("messageEerase").as_bytes());
+    assert_eq!(bob.receive().payload, command("messageEerase").as_bytes());
+}
+
+#[test]
+fn moderated_edit_publishes_only_what_its_user_could_send() {
+    const COMMAND: &str = r#"{"type":99,"cmd":"typing"}"#;
+    let receiver = Receiver::start();
+    receiver.set_responder(|body| {
+        moderate(body, |text| match text {
+            "spam" => json!({"reason": 77}),
+            "darn" => json!({"payload": BASE64_STANDARD.encode("****")}),
+            "trick" => json!({"payload": BASE64_STANDARD.encode(COMMAND)}),
+            "confuse" => json!({"allow": false}),
+            _ => Value::Null,
+        })
+    });
+    let environment = [("WK_HOOKS_BEFORESEND", &*receiver.url()), ("WK_HOOKS_TIMEOUT", "10s")];
+    let node = Node::start_with(&environment);
+    let api = node.api();
+    let group = api.group("g", &["ann"]);
+    let id = api.send("ann", &group, "n", b"hello");
+    let update = |uid: &str, text: &str, version: u8, moderate: u8| {
+        let body = json!({
+            "login_uid": uid, "channel_id": "g", "channel_type": 2, "message_id": id,
+            "payload": BASE64_STANDARD.encode(text), "request_id": format!("r{version}"),
+            "expected_version": version.to_string(), "expected_content_epoch": "0",
+            "moderate": moderate,
+        });
+        api.try_post("/message/update", &body).unwrap().json()
+    };
+    let reason = |uid: &str, text: &str, version: u8| {
+        let response = update(uid, text, version, 1);
+        assert_eq!(
+            (&response["status"], &response["code"]),
+            (&json!(403), &json!("send_rejected"))
+        );
+        response["reason"].as_u64().unwrap()
+    };
+    let stored = || api.history("ann", &group).remove(0).payload;
+    let reasons = ["spam", "trick", COMMAND, "confuse"].map(|text| reason("ann", text, 0));
+    assert_eq!((reasons, reason("eve", "hi", 0)), ([77, 11, 11, 15], 3));
+    assert_eq!(update("", "hi", 0, 1)["code"], "invalid_request");
+    let seen = receiver.requests().follow(TEST_TIMEOUT, |call| Some(call.body[0].clone())).unwrap();
+    assert_eq!((&seen["message_id"], &seen["from_uid"]), (&json!(id), &json!("ann")));
+    assert_eq!(stored(), b"hello");
+
+    let first = update("ann", "darn", 0, 1);
+    assert_eq!((&first["data"]["version"], stored()), (&json!("1"), b"****".to_vec()));
+    api.post("/channel", &json!({"channel_id": "ann", "channel_type": 1, "send_ban": 1}));
+    assert_eq!(reason("ann", "hi", 1), 25);
+    assert_eq!(update("ann", "darn", 0, 1), first, "a retry is not moderated again");
+    assert_eq!(update("ann", "spam", 0, 1)["code"], "idempotency_conflict");
+    assert_eq!(stored(), b"****");
+    assert_eq!((&update("ann", "spam", 1, 0)["status"], stored()), (&json!(200), b"spam".to_vec()));
+}
+
+#[test]
 fn hook_allows_modifies_or_rejects() {
     let receiver = Receiver::start();
     receiver.set_responder(|body| {

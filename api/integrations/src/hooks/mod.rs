@@ -358,9 +358,13 @@ impl Pipeline {
 
     /// Logs a rate-limited warning.
     fn warn_throttled(&self, text: &str) {
+        self.warn_with_output(text, None);
+    }
+
+    fn warn_with_output(&self, text: &str, plugin_output: Option<&str>) {
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         if self.log_throttle.lock().is_ok_and(|mut throttle| throttle.should_warn(text, now_ms)) {
-            tracing::warn!(error = text, "moderation hook failed");
+            tracing::warn!(error = text, plugin_output, "moderation hook failed");
         }
     }
 }

@@ -63,6 +63,17 @@ pub(crate) enum RpcError {
     Failed(String),
 }
 
+impl RpcError {
+    /// The cause for a log event, and separately what the plugin wrote, which may contain messages.
+    pub(crate) fn for_log(&self) -> (String, Option<&str>) {
+        if let Self::Failed(output) = self {
+            ("plugin returned an error".to_owned(), Some(output))
+        } else {
+            (self.to_string(), None)
+        }
+    }
+}
+
 /// Receives a response on a connection thread, so it must not block.
 pub(crate) type ResponseCallback = Box<dyn FnOnce(Result<Bytes, RpcError>) + Send>;
 

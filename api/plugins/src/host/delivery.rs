@@ -328,7 +328,8 @@ impl DeliveryWorker {
             Err(error) => {
                 // The plugin received the batch, so it is not retried.
                 let count = records.len();
-                tracing::warn!(plugin = self.no, count, %error, "plugin failed to process stored messages");
+                let (error, plugin_output) = error.for_log();
+                tracing::warn!(plugin = self.no, count, %error, plugin_output, "plugin failed to process stored messages");
             }
             Ok(_) => {}
         }

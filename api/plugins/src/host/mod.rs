@@ -278,7 +278,8 @@ impl Plugins {
             let plugin = no.to_owned();
             let callback = move |result: Result<Bytes, RpcError>| {
                 if let Err(error) = result {
-                    tracing::warn!(plugin, %error, "plugin configuration update failed");
+                    let (error, plugin_output) = error.for_log();
+                    tracing::warn!(plugin, %error, plugin_output, "plugin configuration update failed");
                 }
             };
             let config = Value::Object(config).to_string().into();

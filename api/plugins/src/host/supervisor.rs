@@ -127,8 +127,13 @@ impl ProcessState {
         *lock(&self.rejection) = None;
     }
 
-    pub(super) fn fail(&self, file: &str, reason: String) {
-        tracing::warn!(plugin = file, error = %reason, "plugin failed");
+    /// Records a failure, with the plugin's last line on stderr.
+    fn fail(&self, file: &str, error: String, output: Option<&str>) {
+        tracing::warn!(plugin = file, %error, plugin_output = output, "plugin failed");
+        let reason = match output {
+            Some(output) => format!("{error}; {output}"),
+            None => error,
+        };
         self.output.push("server", reason.clone());
         *lock(&self.last_error) = reason;
     }
@@ -210,15 +215,15 @@ impl SupervisorThread {
                     let exit = self.watch(child);
                     self.shared.started_ms.store(0, Ordering::Relaxed);
                     *lock(&self.shared.leader) = 0;
-                    let reason = match exit {
+                    let (error, output) = match exit {
                         Ok(None) => return,
-                        Ok(Some(status)) => match self.shared.output.last_error(written_before) {
-                            Some(parts) => format!("process exited: {status}; {parts}"),
-                            None => format!("process exited: {status}"),
-                        },
-                        Err(error) => format!("failed to monitor process: {error}"),
+                        Ok(Some(status)) => (
+                            format!("process exited: {status}"),
+                            self.shared.output.last_error(written_before),
+                        ),
+                        Err(error) => (format!("failed to monitor process: {error}"), None),
                     };
-                    self.shared.fail(&(self.name)(), reason);
+                    self.shared.fail(&(self.name)(), error, output.as_deref());
                 }
                 Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {
                     if self.sleep(BUSY_RETRY_INTERVAL) {
@@ -227,7 +232,7 @@ impl SupervisorThread {
                     return;
                 }
                 Err(error) => {
-                    self.shared.fail(&self.spec.file, format!("failed to start: {error}"));
+                    self.shared.fail(&self.spec.file, format!("failed to start: {error}"), None);
                 }
             }
             if started.elapsed() >= STABLE_UPTIME {

@@ -71,7 +71,10 @@ impl ModeratingPlugins for Plugins {
 
 fn verdict(response: Option<Result<Bytes, RpcError>>) -> Result<PluginVerdict, ModerationError> {
     let response = response.ok_or(ModerationError::NotRunning)?;
-    let body = response.map_err(|error| ModerationError::Request(error.into()))?;
+    let body = response.map_err(|error| {
+        let (cause, output) = error.for_log();
+        ModerationError::Request { cause, output: output.map(str::to_owned) }
+    })?;
     let SendPacket { payload, reason, .. } =
         SendPacket::decode(body).map_err(|error| ModerationError::InvalidResponse(error.into()))?;
     Ok(PluginVerdict { payload, reason })

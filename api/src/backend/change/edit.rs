@@ -3,14 +3,15 @@
 use bytes::Bytes;
 use jindou_core::{
     history::limits::REQUEST_ID_SIZE_MAX,
-    model::change::{Changed, Operation},
+    model::change::{Changed, Operation, RewrittenEdit},
     protocol::frame::RecvHead,
 };
 use serde::Serialize;
 
 use super::{
     error::{invalid, unexpected},
-    input::{Scope, bounded, channel_body, message_id, missing, parse},
+    input::{Scope, bounded, channel_body, flag, message_id, missing, parse},
+    moderation::moderate,
     submit,
 };
 use crate::{
@@ -32,6 +33,7 @@ channel_body! {
         expected_version: String,
         expected_content_epoch: String,
         notify: u8,
+        moderate: u8,
     }
 }
 
@@ -46,24 +48,31 @@ struct EditedJson {
 /// POST /message/update.
 pub(super) async fn update(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: UpdateBody = parse(req)?;
-    let scope = body.scope(api)?;
+    let is_moderated = flag("moderate", body.moderate)?;
+    let scope = if is_moderated { body.scope(api)?.per_user()? } else { body.scope(api)? };
     let id = message_id(body.message_id)?;
     check_payload(api, &scope, &body.payload)?;
     if body.request_id.is_empty() {
         return Err(missing("request_id"));
     }
-    let operation = Operation::Edit {
-        id,
-        payload: body.payload,
-        request_id: bounded("request_id", body.request_id, REQUEST_ID_SIZE_MAX)?,
-        expected_version: decimal("expected_version", &body.expected_version)?,
+    let request_id = bounded("request_id", body.request_id, REQUEST_ID_SIZE_MAX)?;
+    let expected_version = decimal("expected_version", &body.expected_version)?;
+    flag("notify", body.notify)?;
+    let epoch = decimal("expected_content_epoch", &body.expected_content_epoch)?;
+    check_epoch(api, epoch)?;
+    let (submitted, mut payload) = (body.payload.clone(), body.payload);
+    if is_moderated {
+        payload = moderate(api, &scope, (id, expected_version), payload).await?;
+        // A recovery may have taken back the version that moderation saw.
+        check_epoch(api, epoch)?;
+    }
+    let operation = if payload == submitted {
+        Operation::Edit { id, payload, request_id, expected_version }
+    } else {
+        let edit = RewrittenEdit { id, payload, request_id, expected_version, submitted };
+        Operation::RewrittenEdit(Box::new(edit))
     };
     let change = scope.change(body.notify, operation)?;
-    if decimal("expected_content_epoch", &body.expected_content_epoch)? != api.node.content_epoch()
-    {
-        let text = "the content epoch has changed; reload the history".to_owned();
-        return Err(ApiError::Coded(ErrorCode::ContentEpochConflict, text));
-    }
     let Changed::Edited { seq, version, updated_ms } = submit(api, change).await? else {
         return Err(unexpected());
     };
@@ -73,6 +82,14 @@ pub(super) async fn update(api: &ApiState, req: &ApiRequest) -> ApiResult {
         version: version.to_string(),
         updated_at_ms: updated_ms,
     }))
+}
+
+fn check_epoch(api: &ApiState, expected: u64) -> Result<(), ApiError> {
+    if expected == api.node.content_epoch() {
+        return Ok(());
+    }
+    let text = "the content epoch has changed; reload the history".to_owned();
+    Err(ApiError::Coded(ErrorCode::ContentEpochConflict, text))
 }
 
 fn decimal(name: &str, text: &str) -> Result<u64, ApiError> {

@@ -6,6 +6,7 @@ pub(crate) mod error;
 mod feeds;
 pub(crate) mod input;
 mod marks;
+mod moderation;
 mod remove;
 pub(crate) mod routes;
 

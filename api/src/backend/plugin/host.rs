@@ -70,7 +70,15 @@ const ONLINE: u8 = 1;
 const OFFLINE: u8 = 3;
 
 impl PluginJson {
-    pub(super) fn new(api: &ApiState, node: NodeId, plugin: PluginInfo) -> Self {
+    pub(super) fn new(
+        api: &ApiState,
+        req: &ApiRequest,
+        node: NodeId,
+        mut plugin: PluginInfo,
+    ) -> Self {
+        if !api.may_read_payloads(req) {
+            plugin.remove_output();
+        }
         let time = |ms| rfc3339(ms, api.settings.zone);
         let is_ai = is_ai(&plugin).then_some(1);
         let fields = plugin.fields;
@@ -123,11 +131,11 @@ pub(crate) async fn list(api: &ApiState, req: &ApiRequest) -> ApiResult {
         plugins.retain(is_ai);
     }
     let node = node_of(api, node_id);
-    let shown = plugins.into_iter().map(|plugin| PluginJson::new(api, node, plugin));
+    let shown = plugins.into_iter().map(|plugin| PluginJson::new(api, req, node, plugin));
     Ok(json_response(&shown.collect::<Vec<PluginJson>>()))
 }
 
-/// GET /pluginlogs/:plugin.
+/// GET /pluginlogs/:plugin. A plugin may print messages.
 pub(crate) async fn lines(api: &ApiState, req: &ApiRequest) -> ApiResult {
     #[derive(Serialize)]
     struct LineJson {
@@ -143,6 +151,9 @@ pub(crate) async fn lines(api: &ApiState, req: &ApiRequest) -> ApiResult {
         entries: Vec<LineJson>,
     }
 
+    if !api.may_read_payloads(req) {
+        return Err(ApiError::Forbidden);
+    }
     let no = req.params.text("plugin").to_owned();
     let node_id = req.query.unsigned("node_id");
     let count = usize::try_from(req.query.unsigned("limit")).unwrap_or(usize::MAX);
@@ -243,6 +254,10 @@ pub(crate) async fn forward(api: &ApiState, req: &ApiRequest) -> HttpResponse {
         status: u16,
     }
 
+    // A plugin may respond with messages.
+    if !api.may_read_payloads(req) {
+        return ApiError::Forbidden.into_response();
+    }
     let reject =
         |msg, status| HttpResponse::json(StatusCode::BAD_REQUEST, to_json(&Body { msg, status }));
     let request = PluginHttpRequest {

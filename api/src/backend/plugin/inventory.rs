@@ -34,7 +34,7 @@ pub(crate) async fn all(api: &ApiState, req: &ApiRequest) -> ApiResult {
     for (node, reply) in responses {
         if let PluginReply::List(plugins) = reply {
             let selected = plugins.into_iter().filter(is_wanted);
-            data.extend(selected.map(|plugin| PluginJson::new(api, node, plugin)));
+            data.extend(selected.map(|plugin| PluginJson::new(api, req, node, plugin)));
         }
     }
     let is_off = api.settings.plugin_uploads == PluginUploads::Off;

@@ -31,13 +31,36 @@ fn invalid_changes_are_rejected() {
 }
 
 #[test]
-fn only_erasure_changes_command_messages() {
+fn only_erasure_changes_the_command_log() {
     let mut store = Fixture::with(1, |message| message.flags = flag::SYNC_ONCE);
+    store.channel = Some(ChannelId::new("g____cmd", 2));
     for operation in [edit(1, "new", "r", 0), revoke([1]), hide([1]), pin(1), react(1, "x")] {
         assert_eq!(store.run("a", operation), Err(ChangeError::NotUpdatable));
     }
     store.erase("a", false);
     assert_eq!(store.messages[&1].payload, TOMBSTONE_PAYLOAD);
+}
+
+#[test]
+fn every_message_in_a_history_can_be_removed() {
+    let kinds = [(flag::SYNC_ONCE, 0), (0, setting::STREAM), (0x0f, u8::MAX)];
+    for (kind, (flags, setting)) in (1..=13).flat_map(|kind| kinds.map(|bits| (kind, bits))) {
+        let mut store = Fixture::with(5, |message| {
+            (message.flags, message.setting) = (flags, setting);
+            expire_in(message, u32::from(message.seq == 3));
+            message.from = if message.seq == 4 { "erased" } else { "a" }.into();
+        });
+        store.channel = Some(ChannelId::new("a@b", kind));
+        assert_eq!(store.run("a", edit(1, "new", "r", 0)), Err(ChangeError::NotUpdatable));
+        let delete = Operation::Delete { ids: vec![2], for_all: true };
+        let changes = [revoke([1]), delete, hide([5])].map(|operation| ("b", operation));
+        assert_eq!(store.run_all(&changes), [DONE, DONE, DONE]);
+        store.elapsed_ms = 1_000;
+        store.maintain(UNLIMITED);
+        store.erase("erased", false);
+        assert!(store.messages.range(..5).all(|(_, message)| message.payload == TOMBSTONE_PAYLOAD));
+        assert_eq!(hidden_seqs(&store, &store.id(), "b", 0..=9), Ok(vec![5]));
+    }
 }
 
 #[test]
@@ -118,6 +141,47 @@ fn removed_messages_do_not_count_as_pins() {
 }
 
 #[test]
+fn synced_pins_are_removed_with_their_messages() {
+    let mut store = Fixture::with(6, |message| expire_in(message, u32::from(message.seq == 5)));
+    store.run_all(&(1..=6).map(|id| ("a", pin(id))).collect::<Vec<_>>());
+    let synced = store.state.counter;
+    let pins_after = |store: &Fixture, mut cursor| -> Vec<(i64, bool)> {
+        let items = store.sync_pins("b", &mut cursor, 100).into_iter();
+        items.map(|item| (item.message_id, item.message.is_some())).collect()
+    };
+    store.run_all(&[("a", Operation::Pin { id: 1, is_pinned: false }), ("a", trim(2))]);
+    assert_eq!(pins_after(&store, synced), [(1, false), (2, false)]);
+
+    let mut cursor = store.state.counter;
+    store.elapsed_ms = 1_000;
+    store.maintain(Policy { max_age: 0, max_count: 2 });
+    assert_eq!(pins_after(&store, synced), [1, 2, 3, 4, 5].map(|id| (id, false)));
+    assert_eq!(pins_after(&store, 0), [(6, true), (5, false)]);
+    assert_eq!(store.sync_updates("b", &mut { cursor }, 100), []);
+    assert_eq!(store.sync_extras("b", &mut cursor, 100), []);
+    store.assert_sweeps_clean();
+}
+
+/// 0.3.0 trims without unpinning, and raises a receipt position without recording what it skipped.
+#[test]
+fn changes_of_an_older_leader_are_completed() {
+    let mut store = Fixture::with(3, |message| message.setting = setting::RECEIPT);
+    assert_eq!(store.run("a", pin(1)), DONE);
+    let mut cursor = store.state.counter;
+    store.state.floor = 1;
+    let user = values::User { receipt: 3, ..values::User::default() };
+    store.extras.insert(keys::user("b").to_vec(), Some(values::Value::encode(&user)));
+
+    store.maintain(UNLIMITED);
+    let pins = store.sync_pins("b", &mut cursor, 100);
+    assert!(pins.iter().map(|pin| (pin.message_id, pin.message.is_some())).eq([(1, false)]));
+    assert_eq!(store.run("b", mark_read(2)), DONE);
+    let extras = store.sync_extras("b", &mut cursor, 100);
+    assert!(extras.iter().map(|item| (item.seq, item.is_read)).eq([(2, true)]));
+    store.assert_sweeps_clean();
+}
+
+#[test]
 fn hidden_messages_are_limited_above_the_floor() {
     let mut store = Fixture::with(HIDDEN_MAX + 2, |_| ());
     (0..100).for_each(|n| assert_eq!(store.run("b", hide(n * 100 + 1..=n * 100 + 100)), DONE));
@@ -143,12 +207,42 @@ fn receipts_publish_the_newest_messages_and_store_nothing_per_member() {
     let items = store.sync_extras("a", &mut 0, 200);
     let counts = items.iter().map(|item| (item.seq, item.read_count, item.unread_count));
     assert!(counts.eq((41..=140).map(|seq| (seq, 1, 1_999))));
-    assert_eq!(store.tags().len(), 2 + 2 * RECEIPT_MESSAGES_MAX);
+    assert_eq!(store.tags().len(), 3 + 2 * RECEIPT_MESSAGES_MAX);
 
     store.members.push("one more".into());
     assert_eq!(store.run("7", mark_read(150)), EXHAUSTED);
     let receipt = Query::Receipt { channel: store.id(), id: 1 };
     assert_eq!(store.query(&receipt), Err(ChangeError::Exhausted));
+}
+
+#[test]
+fn receipts_publish_each_named_message_once_per_reader() {
+    let mut store = Fixture::with(150, |message| message.setting = setting::RECEIPT);
+    store.members = ["a", "b", "c"].map(Name::from).into();
+    let screen = |n: i64| Operation::MarkRead { ids: (n * 15 + 1..=n * 15 + 15).collect() };
+    let mut cursor = 0;
+    for (reader, read_count) in [("b", 1), ("c", 2)] {
+        let screens: Vec<_> = (0..10).rev().map(|n| (reader, screen(n))).collect();
+        assert!(store.run_all(&screens).iter().all(Result::is_ok));
+        let items = store.sync_extras("a", &mut cursor, 200);
+        assert!(items.len() == 150 && items.iter().all(|item| item.read_count == read_count));
+        store.send(|_| ());
+        assert_eq!(store.run(reader, mark_read(151)), DONE);
+        assert!(store.plan(&screens).unwrap().patch.is_none(), "a retry wrote rows");
+    }
+    store.erase("b", true);
+    assert_eq!(store.tags().matches('s').count(), 1);
+}
+
+#[test]
+fn one_receipt_publishes_its_named_and_its_newest_messages() {
+    let mut store = Fixture::with(300, |message| message.setting = setting::RECEIPT);
+    assert_eq!(store.run("", trim(1)), Ok(Changed::Trimmed { floor: 1, has_advanced: true }));
+    let read = |ids: &[i64]| Operation::MarkRead { ids: ids.into() };
+    assert_eq!(store.run("b", read(&[1, 999])), Err(ChangeError::NotFound));
+    assert_eq!(store.run("b", read(&[1, 7, 300, 999])), DONE);
+    let items = store.sync_extras("a", &mut 0, 200);
+    assert!(items.iter().map(|item| item.seq).eq([7].into_iter().chain(201..=300)));
 }
 
 #[test]
@@ -160,4 +254,30 @@ fn receipts_count_users_named_by_the_channel_id() {
         let page = store.query(&Query::Receipt { channel: store.id(), id: 1 });
         assert_eq!(page, Ok(Page::Receipt { readers: vec!["b".into()], unread_count: 0 }));
     }
+}
+
+#[test]
+fn rewritten_edit_is_retried_by_its_submitted_payload() {
+    let rewritten = |payload: &'static str, submitted: &'static str| {
+        Operation::RewrittenEdit(Box::new(RewrittenEdit {
+            id: 1,
+            payload: payload.into(),
+            request_id: "r1".into(),
+            expected_version: 0,
+            submitted: submitted.into(),
+        }))
+    };
+    let mut store = Fixture::with(1, |_| ());
+    let first = Ok(store.run("a", rewritten("****", "darn")).unwrap());
+    for (version, stored) in [(1, "****"), (2, "later")] {
+        for retry in [rewritten("####", "darn"), edit(1, "darn", "r1", 0)] {
+            assert_eq!(store.run("a", retry), first);
+        }
+        for other in [rewritten("****", "heck"), edit(1, "****", "r1", 0)] {
+            assert_eq!(store.run("a", other), Err(ChangeError::IdempotencyConflict));
+        }
+        assert_eq!(store.messages[&1].payload, stored);
+        store.run("a", edit(1, "later", &format!("next {version}"), version)).unwrap();
+    }
+    store.assert_sweeps_clean();
 }

@@ -10,6 +10,7 @@ use super::*;
 pub(super) struct Entry {
     pub(super) from: String,
     pub(super) setting: u8,
+    pub(super) flags: u8,
     pub(super) timestamp: i64,
     pub(super) expire: u32,
     pub(super) payload: Bytes,
@@ -79,8 +80,12 @@ impl Model {
     }
 
     pub(super) fn run(&mut self, actor: &str, operation: &Operation) -> ChangeResult {
-        let seqs: BTreeSet<_> = operation.ids().iter().map(|id| id.cast_unsigned()).collect();
-        if !seqs.iter().all(|seq| self.entries.contains_key(seq)) {
+        let mut seqs: BTreeSet<_> = operation.ids().iter().map(|id| id.cast_unsigned()).collect();
+        let is_stored = |seq: &u64| self.entries.contains_key(seq);
+        if matches!(operation, Operation::MarkRead { .. }) && seqs.iter().any(is_stored) {
+            seqs.retain(is_stored);
+        }
+        if !seqs.iter().all(is_stored) {
             return Err(ChangeError::NotFound);
         }
         let (now_ms, user_floor) = (self.now_ms, self.floor_of(actor));
@@ -90,7 +95,7 @@ impl Model {
         match operation {
             Operation::Edit { payload, request_id, expected_version, .. } => {
                 let entry = live?;
-                if entry.setting & setting::STREAM != 0 {
+                if entry.setting & setting::STREAM != 0 || entry.flags & flag::SYNC_ONCE != 0 {
                     return Err(ChangeError::NotUpdatable);
                 } else if let Some((first, result)) = entry.edits.get(request_id) {
                     let result = (first == operation).then(|| result.clone());
@@ -159,7 +164,7 @@ impl Model {
                 }
                 return Ok(Changed::Trimmed { floor, has_advanced });
             }
-            Operation::Import(_) => unreachable!("no random operation is an import"),
+            Operation::Import(_) | Operation::RewrittenEdit(_) => unreachable!("not generated"),
             Operation::SetPolicy(policy) => self.policy = *policy,
             Operation::Maintain { cluster, .. } => {
                 self.maintain(*cluster);

@@ -74,6 +74,19 @@ pub enum Operation {
         after: u64,
     },
     Import(Box<ImportedChange>),
+    /// → [`Changed::Edited`].
+    RewrittenEdit(Box<RewrittenEdit>),
+}
+
+/// An edit whose payload a hook has replaced.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct RewrittenEdit {
+    pub id: i64,
+    pub payload: Bytes,
+    pub request_id: String,
+    pub expected_version: u64,
+    /// The payload that a retry has. Only its digest is stored.
+    pub submitted: Bytes,
 }
 
 /// A change that another cluster has made to imported messages.
@@ -90,6 +103,9 @@ impl Operation {
     pub fn size(&self) -> usize {
         96 + match self {
             Self::Edit { payload, request_id, .. } => payload.len() + request_id.len(),
+            Self::RewrittenEdit(edit) => {
+                edit.payload.len() + edit.request_id.len() + edit.submitted.len()
+            }
             Self::React { emoji, .. } => emoji.len(),
             Self::Import(change) => match &**change {
                 ImportedChange::Floor(_) => 0,
@@ -112,8 +128,10 @@ impl Operation {
     /// Whether it is rejected when the cluster is out of disk space. Removals and read positions
     /// are not.
     pub fn adds_data(&self) -> bool {
-        matches!(self, Self::Edit { .. } | Self::Pin { is_pinned: true, .. })
-            || matches!(self, Self::React { emoji, .. } if !emoji.is_empty())
+        matches!(
+            self,
+            Self::Edit { .. } | Self::RewrittenEdit(_) | Self::Pin { is_pinned: true, .. }
+        ) || matches!(self, Self::React { emoji, .. } if !emoji.is_empty())
             || matches!(self, Self::Import(change) if matches!(&**change,
                 ImportedChange::Version { revision, .. } if !revision.is_removal()))
     }
@@ -124,6 +142,7 @@ impl Operation {
             Self::Edit { id, .. } | Self::React { id, .. } | Self::Pin { id, .. } => {
                 std::slice::from_ref(id)
             }
+            Self::RewrittenEdit(edit) => std::slice::from_ref(&edit.id),
             Self::Revoke { ids } | Self::Delete { ids, .. } | Self::MarkRead { ids } => ids,
             Self::Clear { .. }
             | Self::Trim { .. }

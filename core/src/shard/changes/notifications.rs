@@ -46,7 +46,7 @@ pub(crate) struct SyncCommands(Map<SyncCommand, bool>);
 pub(super) fn count_of(change: &Change) -> usize {
     let commands = usize::from(change.notify);
     match &change.operation {
-        Operation::Edit { .. } => 1,
+        Operation::Edit { .. } | Operation::RewrittenEdit(_) => 1,
         Operation::Revoke { ids } => ids.len() * (1 + commands),
         Operation::Delete { ids, for_all: true } => ids.len(),
         Operation::Trim { .. } => commands,

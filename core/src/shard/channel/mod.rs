@@ -5,6 +5,7 @@ mod admission;
 mod command_cursors;
 mod permissions;
 mod room_limits;
+mod room_rate;
 mod visitors;
 
 use std::sync::Arc;
@@ -245,6 +246,10 @@ impl SendGate {
         if code == Code::SystemError || rejected {
             return self.request_retry(ctx, raft_group, task, epoch);
         }
+        let code = match code == Code::Success && authorizer.is_forbidden_command(ctx, task) {
+            true => Code::NotAllowSend,
+            false => code,
+        };
         if code != Code::Success
             && !task.trusted
             && authorizer.system_accounts.waits_for_datasource(ctx, &message.from)
@@ -392,6 +397,13 @@ impl SendGate {
 }
 
 impl Authorizer<'_> {
+    /// Whether `clientCommands` forbids a send. Hooks have already rewritten its payload.
+    fn is_forbidden_command(&self, ctx: &Context, task: &SendTask) -> bool {
+        !task.trusted
+            && !ctx.settings.client_commands.allows(&task.message.payload)
+            && !self.system_accounts.is_system(&task.message.from)
+    }
+
     /// Whether a send counts against its channel's rate limit. Only client sends do.
     fn is_rate_limited(&self, ctx: &Context, task: &SendTask) -> bool {
         ctx.limits.channels.is_enabled()

@@ -4,6 +4,8 @@
 //! They wait on their connection's shard, so a leader change never invokes the hook twice, and
 //! every retransmission carries the same message. SENDs from one connection to one channel proceed
 //! in submission order and delay no others. On timeout, the configured fallback verdict applies.
+//!
+//! Moderated edits take the same path, but their result returns to the API instead of being sent.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -23,6 +25,7 @@ use crate::{
     },
     peer::envelope::Origin,
     protocol::reason_code::Code,
+    request::{Reply, RequestToken},
     util::{map::Map, rejection_log::RejectionLog, warning::Warning},
 };
 
@@ -46,14 +49,17 @@ pub(crate) struct Hooks {
     bypass_log: RejectionLog,
 }
 
-/// SENDs with the same connection and channel stay in order.
-type OrderingKey = (ConnId, ChannelId);
+/// SENDs with the same connection and channel stay in order. Edits have no connection.
+type OrderingKey = (Option<ConnId>, ChannelId);
+
+fn conn_of(origin: Origin) -> Option<ConnId> {
+    origin.session().map(|session| session.conn)
+}
 
 #[derive(Debug)]
 struct AwaitingVerdict {
     message: SharedMessage,
     origin: Origin,
-    conn: ConnId,
     /// The deadline for the verdict.
     due_ms: u64,
     since_us: u64,
@@ -62,7 +68,7 @@ struct AwaitingVerdict {
 
 impl AwaitingVerdict {
     fn key(&self) -> OrderingKey {
-        (self.conn, self.message.channel.clone())
+        (conn_of(self.origin), self.message.channel.clone())
     }
 }
 
@@ -87,7 +93,7 @@ impl Hooks {
 
     /// Connections with a send under moderation.
     pub(crate) fn conns(&self) -> impl Iterator<Item = ConnId> {
-        self.by_key.keys().map(|(conn, _)| *conn)
+        self.by_key.keys().filter_map(|(conn, _)| *conn)
     }
 
     /// The earliest verdict deadline.
@@ -108,7 +114,7 @@ impl Hooks {
         assert_eq!(self.count, indexed, "sends under moderation, by key");
         let size: usize = self.queue.iter().map(|waiting| waiting.message.size()).sum();
         assert_eq!(self.size, size, "bytes under moderation");
-        audit.sends.extend(self.queue.iter().map(|waiting| waiting.conn));
+        audit.sends.extend(self.queue.iter().filter_map(|waiting| conn_of(waiting.origin)));
     }
 
     fn push(&mut self, waiting: AwaitingVerdict) -> u64 {
@@ -146,13 +152,13 @@ pub(crate) fn moderate(
     origin: Origin,
     session: SenderSession,
 ) {
-    if ctx.draining && !ctx.routing.has_peers() {
+    if ctx.draining && !ctx.routing.has_peers() && origin.session().is_some() {
         // `queue_send` rejects it during a drain.
         return ctx.queue_send(message, None, false, origin);
     }
     let hooks = &ctx.hooks;
     let has_room = hooks.count < COUNT_MAX && hooks.size + message.size() <= SIZE_MAX;
-    let waits = hooks.by_key.contains_key(&(session.conn, message.channel.clone()));
+    let waits = hooks.by_key.contains_key(&(conn_of(origin), message.channel.clone()));
     let verdict = match (hooks.is_enabled, has_room) {
         (true, true) => None,
         (true, false) => Some(Verdict::Unknown),
@@ -167,7 +173,7 @@ pub(crate) fn moderate(
         // It must not overtake earlier sends.
         Some(_) if waits && !has_room => {
             ctx.metrics.hooks.unknown_rejected += 1;
-            ctx.reply_to_sender(origin, message.id, 0, Code::SystemError);
+            reject(ctx, origin, message.id, Reason::Code(Code::SystemError));
         }
         Some(verdict) if !waits => apply_verdict(ctx, message, origin, verdict),
         verdict => {
@@ -176,7 +182,6 @@ pub(crate) fn moderate(
             let number = ctx.hooks.push(AwaitingVerdict {
                 message: message.clone(),
                 origin,
-                conn: session.conn,
                 due_ms: ctx.now.mono_ms + ctx.settings.hook_ms,
                 since_us: ctx.now.mono_us,
                 verdict,
@@ -187,6 +192,16 @@ pub(crate) fn moderate(
             }
         }
     }
+}
+
+/// Submits an edited message for moderation. Plugins see a connection without an ID or a device.
+pub(crate) fn moderate_for_api(ctx: &mut Context, token: RequestToken, message: Message) {
+    if !ctx.hooks.is_active() {
+        return ctx.reply_local(token, Reply::Moderated(Ok(message.payload)));
+    }
+    let device_id = ctx.empty_name();
+    let session = SenderSession { conn: ConnId(0), device_id, device_flag: 0, device_level: 0 };
+    moderate(ctx, message, Origin::Api { token }, session);
 }
 
 /// Handles a hook's verdict. A late verdict is ignored.
@@ -229,11 +244,11 @@ fn apply_verdict(ctx: &mut Context, mut message: Message, origin: Origin, verdic
         }
         Verdict::Reject(reason) => {
             counts.rejected += 1;
-            return ctx.reject_send(origin, message.id, Reason::from_hook(reason));
+            return reject(ctx, origin, message.id, Reason::from_hook(reason));
         }
         Verdict::Unknown | Verdict::Partial(_) if !fails_open => {
             counts.unknown_rejected += 1;
-            return ctx.reject_send(origin, message.id, Reason::Unmoderated);
+            return reject(ctx, origin, message.id, Reason::Unmoderated);
         }
         Verdict::Unknown => {
             record_bypass(ctx, &message);
@@ -253,10 +268,20 @@ fn apply_verdict(ctx: &mut Context, mut message: Message, origin: Origin, verdic
         }
         message.payload = payload;
         if !message.fits_in_frame(!ctx.settings.encryption_off) {
-            return ctx.reply_to_sender(origin, message.id, 0, Code::NotAllowSend);
+            return reject(ctx, origin, message.id, Reason::Code(Code::NotAllowSend));
         }
     }
-    ctx.queue_moderated(message, original, origin);
+    match origin {
+        Origin::Session { .. } => ctx.queue_moderated(message, original, origin),
+        Origin::Api { token } => ctx.reply_local(token, Reply::Moderated(Ok(message.payload))),
+    }
+}
+
+fn reject(ctx: &mut Context, origin: Origin, message_id: i64, reason: Reason) {
+    match origin {
+        Origin::Session { .. } => ctx.reject_send(origin, message_id, reason),
+        Origin::Api { token } => ctx.reply_local(token, Reply::Moderated(Err(reason.into()))),
+    }
 }
 
 /// Counts a message that failed open, and logs the shard's total once a minute per channel type.

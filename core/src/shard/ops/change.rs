@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     check_lease,
-    stream::mark_changed,
+    stream_cleanup::reset_stream,
     table::{commands, requests},
     uids_size,
 };
@@ -12,14 +12,14 @@ use crate::{
     model::{
         change::{ChangeEvent, ChangeResult, Operation, Patch, Query},
         channel_info::kind,
-        id::{ChannelId, Name},
+        id::ChannelId,
         message::SharedMessage,
         row::{ChannelView, Read, Row},
         stream::StreamKey,
         webhook_event::{ChangeRecord, WebhookRecord},
     },
     release::format,
-    request::Failure,
+    request::{Failure, Reply},
     shard::{
         cache::{Channel, StateCache, stream::Stream},
         changes::{self, notifications::notify, results},
@@ -30,7 +30,7 @@ use crate::{
 
 requests! {
     Change(change) => {
-        format: if matches!(change.operation, Operation::Import(_)) {
+        format: if matches!(change.operation, Operation::Import(_) | Operation::RewrittenEdit(_)) {
             format::RELEASE_0_4
         } else {
             format::CHANGES
@@ -45,10 +45,13 @@ requests! {
         },
     }
     Query(query) => {
-        format: if matches!(**query, Query::Channels(_)) { format::RELEASE_0_4 } else { format::CHANGES },
-        size: if let Query::Traces { uids, .. } = &**query { uids_size(uids) } else { 0 },
+        format: if matches!(**query, Query::Claims { .. } | Query::Channels(_)) { format::RELEASE_0_4 } else { format::CHANGES },
+        size: if let Query::Traces { uids, .. } | Query::Claims { uids, .. } = &**query { uids_size(uids) } else { 0 },
         adds_data: false,
         serve: |shard, (caller, _)| {
+            if matches!(*query, Query::Traces { .. }) && shard.holds_erasures() {
+                return shard.ctx.reply(caller, Reply::Failed(Failure::Busy));
+            }
             let raft_group = query.raft_group(shard.ctx.settings.raft_group_count);
             let read = Read::Query(query, shard.ctx.change_time());
             shard.read_for(caller, raft_group, read);
@@ -139,10 +142,10 @@ fn apply_patch(state: &mut ApplyContext<'_>, patch: Patch) {
         rows.push(Row::Extra { channel: channel.clone(), key, value });
     }
     for (number, _) in patch.closed_streams {
-        reset_stream(state, &channel, number, Stream::to_removed);
+        reset_stream(state, StreamKey::new(channel.clone(), number), Stream::to_removed);
     }
     for (number, _) in patch.deleted_streams {
-        reset_stream(state, &channel, number, |_| Stream::default());
+        reset_stream(state, StreamKey::new(channel.clone(), number), |_| Stream::default());
     }
     report(state, &channel, patch.events, patch.has_webhook);
 }
@@ -152,21 +155,6 @@ fn apply_patch(state: &mut ApplyContext<'_>, patch: Patch) {
 pub(super) fn schedule_purge(cache: &mut StateCache, channel: &ChannelId, rows: &mut Vec<Row>) {
     if cache.loaded_channel(channel).is_some_and(|channel| channel.history().counter > 0) {
         rows.push(Row::DeleteMessages { channel: channel.clone(), after: 0, through: 0 });
-    }
-}
-
-/// Deletes a stream's rows, including those that this entry has yet to write.
-fn reset_stream(
-    state: &mut ApplyContext<'_>,
-    channel: &ChannelId,
-    client_msg_no: Name,
-    remainder: fn(&Stream) -> Stream,
-) {
-    let key = StreamKey::new(channel.clone(), client_msg_no);
-    if let Some(stream) = state.cache.loaded_stream(&key) {
-        *stream = remainder(stream);
-        mark_changed(&key, state.output);
-        state.output.rows.push(Row::DeleteStream(key));
     }
 }
 

@@ -1,9 +1,9 @@
 //! Sending messages (docs/reference/http-api.md#send). Apply deduplicates each message and assigns
 //! its seq (G2, G4).
 //!
-//! The shard that receives `Send` or `TrySend` from the API routes it as a send, so neither is
-//! served as a request. The API starts before the node has loaded its state, so early sends wait
-//! until message IDs can be generated safely.
+//! The shard that receives `Send` or `TrySend` from the API routes it as a send, and passes
+//! `Moderate` to its hooks, so none is served as a request. The API starts before the node has
+//! loaded its state, so early sends wait until message IDs can be generated safely.
 
 use std::sync::Arc;
 
@@ -50,6 +50,12 @@ requests! {
         format: format::INITIAL,
         size: send.payload.len() + send.recipients.as_deref().map_or(0, uids_size),
         adds_data: send.flags & flag::NO_PERSIST == 0,
+        serve: |shard, (caller, _)| shard.ctx.reply(caller, Reply::Failed(Failure::Busy)),
+    }
+    Moderate(message) => {
+        format: format::NODE_LOCAL,
+        size: message.payload.len(),
+        adds_data: false,
         serve: |shard, (caller, _)| shard.ctx.reply(caller, Reply::Failed(Failure::Busy)),
     }
     TrySend { .. } => {

@@ -18,6 +18,7 @@ mod permit;
 mod room;
 mod seq_gap;
 mod stream;
+mod stream_cleanup;
 mod table;
 mod user;
 mod webhook_queue;
@@ -29,6 +30,7 @@ use super::{
     cache::{Channel, ReadPurpose, user::User},
     channel::on_remote_lookup,
     context::Context,
+    hooks,
     routing::{Caller, Destination, Requester},
     webhook,
 };
@@ -38,7 +40,7 @@ use crate::{
         id::{ChannelId, Name, RaftGroupId, ShardAddr},
         row::Read,
     },
-    peer::envelope::{Login, RemoteLookup, ShardRequest},
+    peer::envelope::{JwtLogin, Login, RemoteLookup, ShardRequest},
     request::{Failure, Reply, Request, RequestToken, Target},
 };
 
@@ -74,6 +76,9 @@ impl Shard {
         }
         if let Request::TrySend { channel, from } = request {
             return try_send(ctx, token, channel, from);
+        }
+        if let Request::Moderate(message) = request {
+            return hooks::moderate_for_api(ctx, token, *message);
         }
         if let Request::Leaders = request {
             let leaders = leader_shards(ctx);
@@ -112,7 +117,7 @@ impl Shard {
                 self.log_in((caller, &request, login), None);
             }
             ShardRequest::JwtLogin(verified) => {
-                self.log_in((caller, &request, &verified.login), Some(verified.level));
+                self.log_in((caller, &request, &verified.login), Some(verified));
             }
             ShardRequest::Lookup(RemoteLookup::Commands { sender, trusted, base }) => {
                 let (cache, command) = (&mut self.cache, (sender, *trusted, base));
@@ -137,13 +142,13 @@ impl Shard {
     }
 
     /// Handles the login of a session on any shard.
-    fn log_in(&mut self, incoming: (Caller, &Arc<ShardRequest>, &Login), jwt_level: Option<u8>) {
-        if self.reject_erased_login(incoming.0, &incoming.2.uid) {
+    fn log_in(&mut self, incoming: (Caller, &Arc<ShardRequest>, &Login), jwt: Option<&JwtLogin>) {
+        if self.reject_erased_login(incoming.0, &incoming.2.uid, jwt) {
             return;
         }
         let ctx = &mut self.ctx;
         self.delivery.deliver_small(ctx, &self.presence, &mut self.sessions);
-        self.presence.on_login(ctx, &mut self.cache, incoming, jwt_level);
+        self.presence.on_login(ctx, &mut self.cache, incoming, jwt.map(|jwt| jwt.level));
     }
 
     /// Executes an API request that was routed to this shard.

@@ -206,6 +206,8 @@ table! {
         RaiseSeqOffset,
         // stream.rs
         StreamEvent, AppendEvent, ClaimStream,
+        // stream_cleanup.rs
+        ReleaseClaims,
         // user.rs
         SetToken,
         // webhook_queue.rs
@@ -230,7 +232,7 @@ table! {
         // import.rs
         Import, ImportUpdate, DeviceDigests,
         // message.rs
-        Send, TrySend,
+        Send, TrySend, Moderate,
         // metadata.rs
         ReadClusterKeys, WriteClusterKeys, SwapClusterKeys, AppendClusterKey, ChangeSystemAccounts,
         CacheSystemAccounts,

@@ -7,10 +7,13 @@ use crate::{
 use jindou_core::{
     model::{
         hook::{ChannelTypeSet, Verdict},
-        id::ChannelId,
+        id::{ChannelId, ShardId},
+        message::Message,
     },
-    request::Reply,
+    protocol::command::ClientCommands,
+    request::{Reply, Request, Target},
     settings::Settings,
+    shard::METADATA_GROUP,
 };
 
 const SUCCESS: u64 = 1;
@@ -187,4 +190,76 @@ fn rewritten_message_is_deduplicated_across_nodes() {
     assert_eq!(nodes.send_wait(ann, "g", 2, "1"), (SUCCESS, 1));
     assert_eq!(nodes.send_wait(ann, "g", 2, "2"), (SUCCESS, 2));
     assert!(nodes.replicas_agree());
+}
+
+#[test]
+fn client_commands_apply_to_the_rewritten_payload() {
+    const ERASE: &str = r#"{"type":99,"cmd":"messageEerase"}"#;
+    let client_commands = ClientCommands::Only(vec!["typing".to_owned()]);
+    let mut world = World::with(Settings { client_commands, ..Settings::default() });
+    world.create_group("g", &["ann", "bob"]);
+    let add = Request::ChangeSystemAccounts { add: true, uids: vec!["bot".into()] };
+    world.request_at((0, ShardId(0)), Target::RaftGroup(METADATA_GROUP), add);
+    world.run();
+    let [ann, bob, bot] = ["ann", "bob", "bot"].map(|uid| world.connect(uid));
+    world.set_hooks(true);
+    for (client, payload, expected) in [
+        (ann, ERASE, ack("1", 11, 0)),
+        (ann, r#"{"type":99,"cmd":"typing"}"#, ack("1", SUCCESS, 1)),
+        (bot, ERASE, ack("1", SUCCESS, 2)),
+    ] {
+        world.send(client, "g", 2, "1");
+        world.run();
+        world.moderate(0, rewrite(payload));
+        assert_eq!(acked(&mut world, client), [expected]);
+    }
+    assert_eq!(world.received(bob), [1, 2]);
+}
+
+/// Moderates an edit, with no verdict until the timeout if `verdict` is `None`.
+fn moderate_edit(world: &mut World, verdict: Option<Verdict>) -> Reply {
+    let message = Message {
+        id: 7,
+        seq: 0,
+        channel: ChannelId::new("g", 2),
+        from: "ann".into(),
+        client_msg_no: "1".into(),
+        flags: 0,
+        setting: 0,
+        expire: 0,
+        timestamp: 0,
+        topic: "".into(),
+        stream_no: "".into(),
+        display_channel_id: None,
+        revision: None,
+        payload: "new".into(),
+    };
+    let token = world.request("g", Request::Moderate(Box::new(message)));
+    world.run();
+    match verdict {
+        Some(verdict) => world.moderate(0, verdict),
+        None => world.advance(Settings::default().hook_ms),
+    }
+    world.take_reply(token).unwrap()
+}
+
+#[test]
+fn edit_gets_the_verdict_and_failure_policy_of_a_send() {
+    let accepted = |payload: &'static str| Ok(payload.into());
+    for (fail_open, unknown) in
+        [(ChannelTypeSet::default(), Err(15)), (ChannelTypeSet::ALL, accepted("new"))]
+    {
+        let (mut world, _, bob) = world(fail_open);
+        for (verdict, expected) in [
+            (Some(Verdict::Pass), accepted("new")),
+            (Some(rewrite("***")), accepted("***")),
+            (Some(Verdict::Rewrite(vec![0; 1 << 20].into())), Err(11)),
+            (Some(Verdict::Reject(77)), Err(77)),
+            (Some(Verdict::Unknown), unknown.clone()),
+            (None, unknown),
+        ] {
+            assert_eq!(moderate_edit(&mut world, verdict), Reply::Moderated(expected));
+        }
+        assert!(world.received(bob).is_empty());
+    }
 }

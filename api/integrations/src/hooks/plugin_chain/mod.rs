@@ -67,8 +67,9 @@ pub enum ModerationError {
     NotRunning,
     #[error("was not reached within plugin.timeout")]
     NoTimeLeft,
-    #[error("returned no verdict: {0}")]
-    Request(Box<dyn Error>),
+    /// `output` is the plugin's own error text, which may contain messages.
+    #[error("returned no verdict: {cause}")]
+    Request { cause: String, output: Option<String> },
     #[error("returned an invalid response: {0}")]
     InvalidResponse(Box<dyn Error>),
 }
@@ -228,7 +229,12 @@ impl Pipeline {
 
     /// Handles a missing verdict: continues with the next plugin if the message fails open.
     fn fail(self: &Arc<Self>, mut run: ChainRun, id: Arc<str>, error: &ModerationError) {
-        self.warn_throttled(&format!("plugin {id} {error}"));
+        let output = if let ModerationError::Request { output, .. } = error {
+            output.as_deref()
+        } else {
+            None
+        };
+        self.warn_with_output(&format!("plugin {id} {error}"), output);
         if self.apply_failure_policy(&mut run.job) {
             run.visited.push(id);
             self.advance(run);

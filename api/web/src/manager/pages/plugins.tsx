@@ -2,7 +2,7 @@
 
 import type { TargetedInputEvent } from 'preact';
 import { useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks';
-import { withQuery } from '../api';
+import { may, withQuery } from '../api';
 import { isPartial, useAsk } from '../ask';
 import { bytes, count, fullMoment, moment } from '../format';
 import { at, param } from '../router';
@@ -140,7 +140,9 @@ function Details({ plugin }: { plugin: Plugin }) {
         [t('Priority'), methods?.length ? count(plugin.priority) : undefined],
       ]} />
       {plugin.is_ai === 1 && <p class="links"><a href={at('/data/ai', { plugin_no: no })}>{t('Plugin bindings')}</a></p>}
-      <Output path={withQuery(`/pluginlogs/${encodeURIComponent(no)}`, { node_id, limit: LINES })} />
+      {may('messageContent', 'r')
+        ? <Output path={withQuery(`/pluginlogs/${encodeURIComponent(no)}`, { node_id, limit: LINES })} />
+        : <Part title={t('Output')}><p class="empty">{t('Viewing plugin output requires permission {0}.', 'messageContent:r')}</p></Part>}
       {plugin.config_template && <Settings plugin={plugin} />}
       <Part title={t('Actions')}>
         <p class="acts">
