@@ -147,7 +147,7 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let mut positions = Vec::new();
     let (mut size, deadline_ms) = (0, api.deadline_ms());
     let pending = with_pending_commands(api, &reader, &rows).await?.into_iter();
-    // A cursor grants nothing: every sender of a command gets one, member or not.
+    // A cursor grants nothing: imports and 0.3.0's clearUnread create them for any user.
     let by_base = pending.filter_map(|cursor| Some((cursor.0.command_base()?, cursor))).collect();
     for (channel, row) in without_outsiders(api, &reader.uid, by_base, deadline_ms).await? {
         if messages.len() >= limit || size >= SIZE_MAX {

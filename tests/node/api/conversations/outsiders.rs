@@ -34,28 +34,26 @@ fn outsider_reads_only_open_channels() {
     for to in [&group, &live, &news, &channel("ann", 10), &channel("bot", 11)] {
         api.send("ann", to, &to.id, b"secret");
     }
-    let mut command = Api::message("eve", &group, "own", b"command");
+    let mut command = Api::message("bob", &group, "command", b"secret");
     command["header"]["sync_once"] = json!(1);
     api.post("/message/send", &command);
-    command["from_uid"] = json!("bob");
-    api.post("/message/send", &command);
-    let command_count =
-        |uid: &str| api.post("/message/sync", &json!({"uid": uid})).as_array().unwrap().len();
-    assert_eq!((command_count("ann"), command_count("eve")), (2, 0));
 
     let others = [channel("ann", 10), channel("ann@bot", 11), channel("g____cmd", 2)];
     for named in [&group, &live, &news].into_iter().chain(&others) {
         post_to(api, "/conversations/clearUnread", named, json!({"uid": "eve"}));
     }
     let stored = api.post("/migrate/conversations/read", &json!({"uids": ["eve"]}));
-    assert_eq!(channel_ids(&stored), ["g____cmd", "live", "news"]);
+    assert_eq!(channel_ids(&stored), ["live", "news"]);
     assert_listed(api, "eve", &["live", "news"]);
 
     // Leaving a live channel keeps the row.
     post_to(api, "/channel/subscriber_remove", &live, json!({"subscribers": ["eve"]}));
-    let imported = json!({"uid": "eve", "channel_id": "g", "channel_type": 2});
-    api.post("/migrate/conversations", &json!({"conversations": [imported]}));
+    let rows =
+        ["g", "g____cmd"].map(|id| json!({"uid": "eve", "channel_id": id, "channel_type": 2}));
+    api.post("/migrate/conversations", &json!({"conversations": rows}));
     assert_listed(api, "eve", &["news"]);
+    let commands = ["ann", "eve"].map(|uid| api.post("/message/sync", &json!({"uid": uid})));
+    assert_eq!(commands.map(|list| list.as_array().unwrap().len()), [1, 0]);
 
     post_to(api, "/channel/subscriber_add", &group, json!({"subscribers": ["eve"]}));
     assert_listed(api, "eve", &["g", "news"]);
