@@ -1,6 +1,6 @@
 //! Retention policies, expiry and user erasure on three nodes, one of which has a wrong clock.
 
-use jindou_core::model::id::RaftGroupId;
+use jindou_core::model::id::{RaftGroupId, person_channel};
 use jindou_testkit::{
     TEST_TIMEOUT,
     api::Api,
@@ -207,4 +207,83 @@ fn erasure_survives_a_kill_and_a_fast_clock_removes_nothing() {
     eventually("a login", || Client::login(node, &login).ok());
     send(&api, "bob", &chat, "welcome", 0);
     assert_eq!(eventually("the conversation", || api.conversation("ann", "bob"))["unread"], 1);
+}
+
+#[test]
+fn next_owner_of_an_erased_uid_inherits_nothing() {
+    let cluster = start(0);
+    let (api, other) = (cluster[0].api(), cluster[1].api());
+    let read = |path: &str, body: Value| eventually(path, || other.try_post_json(path, &body).ok());
+    let send = |from: &str, (id, kind): (&str, u8), options: Value| {
+        let mut body = options;
+        (body["from_uid"], body["payload"]) = (from.into(), "eA==".into());
+        (body["channel_id"], body["channel_type"]) = (id.into(), kind.into());
+        post(&api, "/message/send", &body);
+    };
+    let count = |uid: &str, (id, kind): (&str, u8)| {
+        let body = json!({"login_uid": uid, "channel_id": id, "channel_type": kind, "limit": 9});
+        read("/channel/messagesync", body)["messages"].as_array().unwrap().len()
+    };
+    let event_count = |uid: &str, peer: &str, number: &str| {
+        let body = json!({"login_uid": uid, "channel_id": peer, "channel_type": 1, "client_msg_no": number});
+        read("/message/eventsync", body)["data"]["events"].as_array().unwrap().len()
+    };
+    let send_stream = |to: &str, number: &str| {
+        send("bob", (to, 1), json!({"client_msg_no": number, "is_stream": 1}));
+        let event = json!({
+            "channel_id": to, "channel_type": 1, "from_uid": "bob", "client_msg_no": number,
+            "event_id": "1", "event_type": "stream.snapshot", "payload": {"kind": "text", "text": "x"},
+        });
+        post(&api, "/message/event", &event);
+    };
+    let users = [("ann", 0), ("cat", 1)];
+    for (uid, _) in users {
+        send_stream(uid, uid);
+        send("bob", (uid, 1), json!({"client_msg_no": "c", "header": {"sync_once": 1}}));
+        send(uid, ("bot", 11), json!({"client_msg_no": "1"}));
+        send("", (uid, 10), json!({"client_msg_no": "1"}));
+        send("bob", (&format!("{uid}|shop"), 3), json!({"client_msg_no": "1"}));
+    }
+    let counts = |reader: &str, uid: &str| {
+        let (peer, commands) =
+            (if reader == uid { "bob" } else { uid }, person_channel(uid, "bob"));
+        let commands = format!("{commands}____cmd");
+        let path = format!("/message/byclientmsgno?login_uid={reader}&channel_id={commands}");
+        let command = other.try_get_json(&format!("{path}&channel_type=1&client_msg_no=c"));
+        [
+            count(reader, (peer, 1)),
+            event_count(reader, peer, uid),
+            usize::from(command.is_ok_and(|command| command["message_seq"] == 1)),
+            count(reader, (&format!("{uid}@bot"), 11)),
+            count(reader, (uid, 10)),
+            count(reader, (&format!("{uid}|shop"), 3)),
+        ]
+    };
+    let await_counts = |reader: &str, uid: &str, expected: [usize; 6]| {
+        let what = format!("{expected:?} of {uid} for {reader}");
+        eventually(&what, || (counts(reader, uid) == expected).then_some(()));
+    };
+    let allowed = json!({"channel_id": "news", "channel_type": 2, "uids": ["ann", "cat"]});
+    post(&api, "/channel/whitelist_add", &allowed);
+    post(&api, "/user/systemuids_add", &json!({"uids": ["ann", "anne"]}));
+    for (uid, keep_messages) in users {
+        await_counts(uid, uid, [1; 6]);
+        post(&api, "/user/erase", &json!({"uid": uid, "keep_messages": keep_messages}));
+    }
+
+    for (uid, _) in users {
+        let path = format!("/user/erase?uid={uid}");
+        eventually(&path, || (get(&api, &path)["state"] == "done").then_some(()));
+        assert_eq!(counts(uid, uid), [0; 6]);
+        await_counts("bob", uid, [1; 6]);
+        assert_eq!(read("/message/sync", json!({"uid": uid})), json!([]));
+        let number = format!("new-{uid}");
+        send_stream(uid, &number);
+        assert_eq!((count(uid, ("bob", 1)), event_count(uid, "bob", &number)), (1, 1));
+        let conversations = read("/conversation/sync", json!({"uid": uid, "msg_count": 9}));
+        assert_eq!(conversations[0]["recents"].as_array().unwrap().len(), 1, "{conversations}");
+    }
+    assert_eq!(get(&other, "/user/systemuids"), json!(["anne"]));
+    let allowed = get(&other, "/channel/whitelist?channel_id=news&channel_type=2");
+    assert_eq!((&allowed[0]["uid"], &allowed[1]), (&json!("____system"), &Value::Null));
 }

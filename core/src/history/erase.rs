@@ -1,27 +1,24 @@
 //! Finding and removing a user's data in channels.
 
-use std::collections::BTreeSet;
-
 use super::{
     Abort, Candidates, ChannelSet, Store, StoreResult,
     draft::Draft,
+    erase_streams::IN_STREAMS,
     keys::{self, UserIndex},
     limits::{PAGE_SIZE_FULL, SCAN_CHANNELS_MAX, TRACE_USERS_MAX, WORK_MAX},
     store::next_channels,
-    values::User,
+    values::{Skipped, User},
     view::View,
 };
 use crate::model::{
     change::{ChangeError, ChangeTime, ChannelScan, Page, Trace},
-    channel_info::{List, kind},
+    channel_info::List,
     id::Name,
+    room::Room,
 };
 
 /// Reactions, hidden messages and sent messages per step, each.
 const STEP_ROWS_MAX: usize = 256;
-/// The position of an erasure that has only streams left. They have no seq, so a row holds the
-/// cursor.
-const IN_STREAMS: u64 = u64::MAX;
 
 pub(super) fn traces(
     store: &dyn Store,
@@ -40,11 +37,9 @@ pub(super) fn traces(
         let view = View::open(store, channel, time)?;
         let streaming = view.stream_senders(uids)?;
         stream_work += view.work();
-        // Emptying a group's allow list would let every member send.
-        let allow = (channel.kind == kind::PERSON).then_some(List::Allow);
         for uid in uids {
             let mut lists = Vec::new();
-            for list in [List::Members, List::Recipients].into_iter().chain(allow) {
+            for list in [List::Members, List::Recipients, List::Allow] {
                 lists.extend(store.is_listed(channel, list, uid)?.then_some(list));
             }
             if !lists.is_empty() || streaming.contains(uid) || view.has_data_of(uid)? {
@@ -60,19 +55,11 @@ pub(super) fn traces(
 }
 
 impl View<'_> {
-    /// Those of the users who have a stream, or all if there are too many streams to tell.
-    fn stream_senders(&self, uids: &[Name]) -> StoreResult<BTreeSet<Name>> {
-        let (mut senders, mut after) = (BTreeSet::new(), None);
-        while let Some((client_msg_no, head)) = self.next_stream(after.as_ref())? {
-            if self.work() >= WORK_MAX {
-                return Ok(uids.iter().cloned().collect());
-            }
-            if uids.contains(&head.from) {
-                senders.insert(head.from);
-            }
-            after = Some(client_msg_no);
-        }
-        Ok(senders)
+    /// No list keeps a uid out of a channel that names it, so a floor must hide the history from
+    /// the uid's next owner. 0 if none is needed.
+    fn floor_of_next_owner(&self, uid: &str) -> StoreResult<u64> {
+        let last_seq = if self.channel.names(uid) { self.last_seq()? } else { 0 };
+        Ok(if last_seq > self.state.floor { last_seq } else { 0 })
     }
 
     /// Tombstones count, so this may stay true after an erasure. [`Candidates::TracesOf`] must
@@ -80,7 +67,9 @@ impl View<'_> {
     fn has_data_of(&self, uid: &str) -> StoreResult<bool> {
         let first_reaction = || self.user_rows(UserIndex::Reactions, uid, self.state.swept).next();
         Ok(self.store.last_sent(self.channel, uid)? > self.state.swept
+            || self.floor_of_next_owner(uid)? > 0
             || (self.state.counter > 0 && self.user(uid)? != User::default())
+            || Room::has_stored_bar(self.store, self.channel, uid)?
             || (self.head.reactions > 0 && first_reaction().transpose()?.is_some()))
     }
 }
@@ -120,31 +109,21 @@ impl Draft<'_> {
         }
         // The count is not 0 if a backend has hidden messages behind the cursor meanwhile.
         let user = self.view.user(uid)?;
-        let erased = User { hidden_count: user.hidden_count, ..User::default() };
+        let mut erased = User { hidden_count: user.hidden_count, ..User::default() };
+        erased.floor = self.view.floor_of_next_owner(uid)?;
+        if erased.floor > user.floor {
+            erased.floor_counter = self.reserve(1);
+            self.view.state.has_user_views = true;
+        } else if erased.floor > 0 {
+            erased.floor_counter = user.floor_counter;
+        }
         if user != erased {
             self.set(keys::user(uid), &erased);
         }
+        if self.view.get::<Skipped>(&keys::skipped_receipts(uid))?.is_some() {
+            self.delete(keys::skipped_receipts(uid));
+        }
         if keep_messages { Ok(None) } else { self.erase_streams(uid, None) }
-    }
-
-    /// Deletes the user's streams that were not closed with a message.
-    fn erase_streams(&mut self, uid: &str, mut after: Option<Name>) -> StoreResult<Option<u64>> {
-        let (cursor, work_end) = (keys::stream_cursor(uid), self.view.work() + WORK_MAX);
-        while let Some((client_msg_no, head)) = self.view.next_stream(after.as_ref())? {
-            let stream = (client_msg_no.clone(), head.message_id);
-            if &*head.from == uid && !head.is_removed() && !self.closed_streams.contains(&stream) {
-                self.deleted_streams.insert(stream);
-            }
-            if self.is_full() || self.view.work() >= work_end {
-                self.put(cursor, &String::from(&*client_msg_no));
-                return Ok(Some(IN_STREAMS));
-            }
-            after = Some(client_msg_no);
-        }
-        if self.view.get::<String>(&cursor)?.is_some() {
-            self.delete(cursor);
-        }
-        Ok(None)
     }
 
     /// Returns the seq, at most `through`, up to which the user's messages are deleted.

@@ -87,7 +87,7 @@ pub enum Candidates<'a> {
     /// Those with a position at or below one of these limits.
     Due(Triggers),
     /// Those in which one of the users has sent a message, is on a list, has a stream, or has a row
-    /// according to [`super::uid_of_extra`].
+    /// according to [`super::uid_of_extra`], and those that [name](ChannelId::names) one.
     TracesOf(&'a [Name]),
 }
 

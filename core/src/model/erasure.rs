@@ -11,13 +11,18 @@ use crate::{
     entry::{AsStr, AsStrList},
     model::{
         change::Change,
-        channel_info::List,
-        id::{ChannelId, Name, RaftGroupId},
+        channel_info::{List, kind},
+        id::{ChannelId, Name, RaftGroupId, names_size},
     },
+    release::format,
 };
 
 /// The erasures in an [`ErasureReply::List`].
 pub const LIST_MAX: usize = 100;
+
+/// The epoch of a job's first claim. Lower ones belong to 0.3.0, which erased less, so the visits
+/// that it recorded are repeated.
+pub const EPOCH_MIN: u64 = 1 << 32;
 
 /// The state of one user's erasure.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -103,6 +108,8 @@ pub enum ErasureCommand {
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ErasureStep {
+    /// The system account replaces the last entry of a group's allow list, because an empty one
+    /// lets every member send.
     Unlist {
         channel: ChannelId,
         list: List,
@@ -121,6 +128,26 @@ pub enum ErasureStep {
     DeleteKeys { prefix: String },
     /// Rejects all further steps and changes of this epoch and earlier ones.
     Seal,
+    /// To the metadata group. Ends the user's status as a system account.
+    Demote {
+        #[rkyv(with = AsStr)]
+        uid: Name,
+    },
+    /// Deletes the user's bar in a room.
+    Unbar {
+        channel: ChannelId,
+        #[rkyv(with = AsStr)]
+        uid: Name,
+    },
+    /// Deletes the user's stream claims and, unless messages are kept, the streams that only those
+    /// attribute to the user. The seal waits for the streams' Raft groups.
+    DeleteClaims {
+        #[rkyv(with = AsStr)]
+        uid: Name,
+        #[rkyv(with = AsStrList)]
+        client_msg_nos: Vec<Name>,
+        keep_messages: bool,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -163,12 +190,43 @@ impl ErasureCommand {
         128 + match self {
             Self::Start { uid, .. } | Self::Finish { uid, .. } => uid.len(),
             Self::Advance { uids, .. } => uids.iter().map(|uid| 12 + uid.len()).sum(),
-            Self::Step(_, Unlist { channel, uid, .. } | Detach { channel, uid }) => {
-                channel.id.len() + uid.len()
+            Self::Step(
+                _,
+                Unlist { channel, uid, .. }
+                | Detach { channel, uid }
+                | ErasureStep::Unbar { channel, uid },
+            ) => channel.id.len() + uid.len(),
+            Self::Step(_, ErasureStep::Demote { uid }) => uid.len(),
+            Self::Step(_, ErasureStep::DeleteClaims { uid, client_msg_nos, .. }) => {
+                uid.len() + names_size(client_msg_nos)
             }
             Self::Step(_, ClearLists { channel }) => channel.id.len(),
             Self::Step(_, DeleteKeys { prefix }) => prefix.len(),
             Self::Step(_, Seal) | Self::Claim { .. } | Self::Prune { .. } => 0,
+        }
+    }
+
+    /// The first entry format whose nodes all apply the command alike.
+    pub(crate) fn format(&self) -> u8 {
+        match self {
+            Self::Claim { epoch_min: EPOCH_MIN.. }
+            | Self::Step(
+                _,
+                ErasureStep::Demote { .. }
+                | ErasureStep::Unbar { .. }
+                | ErasureStep::DeleteClaims { .. },
+            ) => format::RELEASE_0_4,
+            Self::Step(_, ErasureStep::Unlist { channel, list: List::Allow, .. })
+                if channel.kind != kind::PERSON =>
+            {
+                format::RELEASE_0_4
+            }
+            Self::Start { .. }
+            | Self::Claim { .. }
+            | Self::Step(..)
+            | Self::Advance { .. }
+            | Self::Finish { .. }
+            | Self::Prune { .. } => format::CHANGES,
         }
     }
 

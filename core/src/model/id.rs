@@ -6,7 +6,7 @@ use indexmap::Equivalent;
 use rkyv::{Archive, Deserialize, Serialize};
 
 pub use super::slot_layout::SlotLayout;
-use crate::entry::AsStr;
+use crate::{entry::AsStr, model::channel_info::kind};
 
 /// The origin of message ID timestamps, in Unix ms.
 pub const MESSAGE_EPOCH_MS: i64 = 1_288_834_974_657;
@@ -213,6 +213,24 @@ impl ChannelId {
     pub fn command_base(&self) -> Option<ChannelId> {
         let base = self.id.strip_suffix(COMMAND_SUFFIX)?;
         Some(ChannelId::new(base, self.kind))
+    }
+
+    /// The users who belong to the channel by its ID alone: the parties of a person or agent
+    /// channel, or a visitor. A command channel names those of its base.
+    pub fn named_uids(&self) -> impl Iterator<Item = &str> {
+        let id = self.id.strip_suffix(COMMAND_SUFFIX).unwrap_or(&self.id);
+        let (parties, visitor) = match self.kind {
+            kind::PERSON | kind::AGENT => (Some(id.split('@')), None),
+            kind::CUSTOMER_SERVICE => (None, id.split('|').next()),
+            kind::VISITORS => (None, Some(id)),
+            _ => (None, None),
+        };
+        parties.into_iter().flatten().chain(visitor)
+    }
+
+    /// Whether the user is one of [`Self::named_uids`].
+    pub fn names(&self, uid: &str) -> bool {
+        self.named_uids().any(|named| named == uid)
     }
 }
 

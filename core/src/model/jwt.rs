@@ -27,6 +27,8 @@ pub struct TokenGrant {
     pub level: u8,
     /// The session's expiry in Unix ms.
     pub until_ms: i64,
+    /// `iat` in Unix ms; `None` if it is missing, invalid or in the future.
+    pub issued_ms: Option<i64>,
 }
 
 /// The reason that a JWT was rejected.

@@ -1,6 +1,6 @@
 //! Validates the claims of a JWT whose signature has been verified.
 
-use std::{ops::Range, sync::Once};
+use std::sync::Once;
 
 use jindou_core::model::{
     id::has_special_char,
@@ -12,8 +12,8 @@ use super::JwtSettings;
 
 /// Allowed clock skew, in seconds.
 const LEEWAY_S: u64 = 60;
-/// Times in this range are milliseconds (the years 2001 to 5138); as seconds they would never come.
-const MILLISECOND_TIMES: Range<u64> = 1_000_000_000_000..100_000_000_000_000;
+/// The year 2001 in milliseconds. As seconds, such a time would never come.
+const SECONDS_END: u64 = 1_000_000_000_000;
 /// The level of a master device.
 const MASTER: u8 = 1;
 
@@ -24,7 +24,7 @@ pub(super) struct Client<'a> {
     pub(super) device_flag: u8,
 }
 
-/// Checks the claims against the client and returns its device level and expiry.
+/// Checks the claims against the client and returns what they grant.
 pub(super) fn grant(
     claims: &Map<String, Value>,
     settings: &JwtSettings,
@@ -57,7 +57,9 @@ pub(super) fn grant(
     if until_ms <= now_ms {
         return Err(TokenError::Expired);
     }
-    Ok(TokenGrant { level, until_ms })
+    let issued_s = claim("iat").and_then(whole_seconds);
+    let issued_s = issued_s.filter(|issued_s| to_ms(issued_s.saturating_sub(LEEWAY_S)) <= now_ms);
+    Ok(TokenGrant { level, until_ms, issued_ms: issued_s.map(to_ms) })
 }
 
 fn check_issuer(claim: Option<&Value>, accepted: &[String]) -> Result<(), TokenError> {
@@ -92,26 +94,27 @@ fn check_uid(claim: Option<&Value>, expected: &str) -> Result<(), TokenError> {
     }
 }
 
-/// Parses a Unix time, truncating the fraction that RFC 7519 allows.
+/// Parses a Unix time, truncating the fraction that RFC 7519 allows. Milliseconds, microseconds and
+/// nanoseconds are converted.
 fn whole_seconds(value: &Value) -> Option<u64> {
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "the range is checked"
     )]
-    let of_float = |float: f64| (0.0..1e15).contains(&float).then_some(float as u64);
+    let of_float = |float: f64| (0.0..1e19).contains(&float).then_some(float as u64);
     let time = value.as_u64().or_else(|| value.as_f64().and_then(of_float))?;
-    if !MILLISECOND_TIMES.contains(&time) {
+    if time < SECONDS_END {
         return Some(time);
     }
     static WARNING: Once = Once::new();
     WARNING.call_once(|| {
         tracing::warn!(
             value = time,
-            "JWT exp or nbf is in milliseconds; the issuer should use seconds"
+            "JWT time is in milliseconds or a smaller unit; the issuer should use seconds"
         );
     });
-    Some(time / 1_000)
+    [1_000, 1_000_000, 1_000_000_000].map(|unit| time / unit).into_iter().find(|s| *s < SECONDS_END)
 }
 
 #[cfg(test)]
@@ -143,13 +146,13 @@ mod tests {
 
     #[test]
     fn grants_level_until_expiry() {
-        let granted = |level, until_ms| Ok(TokenGrant { level, until_ms });
+        let granted = |level, until_ms| Ok(TokenGrant { level, until_ms, issued_ms: None });
         let exp = 1_000_500;
         assert_eq!(validate(&json!({"sub": "ann", "exp": exp})), granted(0, 1_000_560_000));
         let all = json!({"sub": "ann", "exp": 1_000_500.7, "device_flag": 1, "device_level": 1});
         assert_eq!(validate(&all), granted(1, 1_000_560_000));
-        let for_ever = json!({"sub": "ann", "exp": u64::MAX, "device_flag": null});
-        assert_eq!(validate(&for_ever), granted(0, i64::MAX));
+        let latest = json!({"sub": "ann", "exp": u64::MAX, "device_flag": null});
+        assert_eq!(validate(&latest), granted(0, 18_446_744_133_000));
     }
 
     #[test]
@@ -211,9 +214,33 @@ mod tests {
     }
 
     #[test]
-    fn expiry_in_milliseconds_ends_the_session() {
+    fn time_of_issue_is_unknown_unless_it_is_plausible() {
+        let settings = settings();
+        for (iat, issued_s) in [
+            (json!(1_799_999_400), Some(1_799_999_400)),
+            (json!(1_799_999_400.9), Some(1_799_999_400)),
+            (json!(1_799_999_400_900_u64), Some(1_799_999_400)),
+            (json!(1_799_999_400_900_000_u64), Some(1_799_999_400)),
+            (json!(1_800_000_060), Some(1_800_000_060)),
+            (json!(1_800_000_061), None),
+            (json!(u64::MAX), None),
+            (json!("1799999400"), None),
+            (json!(null), None),
+        ] {
+            let claims = json!({"sub": "ann", "exp": 1_800_003_600, "iat": iat});
+            let granted =
+                claims.as_object().map(|claims| grant(claims, &settings, ANN, 1_800_000_000_000));
+            let issued_ms = granted.map(|granted| granted.map(|grant| grant.issued_ms));
+            assert_eq!(issued_ms, Some(Ok(issued_s.map(|s: i64| s * 1_000))), "{claims}");
+        }
+    }
+
+    #[test]
+    fn expiry_in_smaller_units_ends_the_session() {
         let until = |exp: u64| validate(&json!({"sub": "ann", "exp": exp})).map(|ok| ok.until_ms);
-        assert_eq!(until(1_800_000_000_123), Ok(1_800_000_060_000));
+        for exp in [1_800_000_000_123, 1_800_000_000_123_456, 1_800_000_000_123_456_789] {
+            assert_eq!(until(exp), Ok(1_800_000_060_000));
+        }
         // The end of the year 9999, in seconds.
         assert_eq!(until(253_402_300_799), Ok(253_402_300_859_000));
     }

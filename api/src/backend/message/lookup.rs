@@ -154,7 +154,7 @@ pub(super) fn single(api: &ApiState, reader: &str, found: Option<&SharedMessage>
 
 /// The messages that exist, in request order. Replies are limited in size, so the remainder is
 /// requested again.
-async fn find(
+pub(crate) async fn find(
     api: &ApiState,
     view: (&str, &ChannelId),
     selectors: Vec<MessageSelector>,

@@ -9,7 +9,8 @@ use jindou_core::{
     entry::StreamClaim,
     model::{
         channel_info::kind,
-        id::{ChannelId, Name, SYSTEM_UID, person_channel},
+        id::{ChannelId, Name, SYSTEM_UID},
+        row::MessageSelector,
         stream::{
             CLIENT_NO_SIZE_MAX, EventAction, FINISH_SUBSTREAM, MAIN_SUBSTREAM, StreamError,
             StreamEvent, StreamHead, StreamKey, SubstreamStatus, SubstreamView,
@@ -22,8 +23,8 @@ use serde::Serialize;
 use self::json::StoredSubstreamJson;
 use crate::{
     backend::{
-        ids::{check_size, is_blank, send_channel},
-        message::lookup::NO_CHANNEL,
+        ids::{check_size, is_blank, read_channel, send_channel},
+        message::lookup::{NO_CHANNEL, find},
     },
     json::{MessageId, Raw, Value, body},
     protocol::{
@@ -294,6 +295,7 @@ pub(crate) async fn claim(
 body! {
     /// POST /message/eventsync.
     EventSyncBody {
+        login_uid: String,
         channel_id: String,
         channel_type: u8,
         from_uid: String,
@@ -332,19 +334,19 @@ pub(crate) async fn event_sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     };
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     api.settings.check_uid("from_uid", &body.from_uid)?;
+    api.settings.check_uid("login_uid", &body.login_uid)?;
     check_size("client_msg_no", &body.client_msg_no, CLIENT_NO_SIZE_MAX)?;
-    let id: Name = if body.channel_type == kind::PERSON && !is_blank(&body.from_uid) {
-        person_channel(&body.from_uid, &body.channel_id).into()
-    } else {
-        body.channel_id.as_str().into()
-    };
-    let key =
-        StreamKey::new(ChannelId::new(id.clone(), body.channel_type), body.client_msg_no.as_str());
-    let request = Request::Streams { streams: vec![key] };
-    let reply = api.node.request(Target::RaftGroup(api.node.raft_group_of(&id)), request).await;
-    let Reply::Streams(views) = reply else {
+    let key = StreamKey::new(synced_channel(&body), body.client_msg_no.as_str());
+    let target = Target::RaftGroup(api.node.raft_group_of(&key.channel.id));
+    let reply = api.node.request(target, Request::Streams { streams: vec![key.clone()] }).await;
+    let Reply::Streams(mut views) = reply else {
         return Err(ApiError::from_reply(&reply, ""));
     };
+    if let Some(view) = views.first().filter(|_| !is_blank(&body.login_uid))
+        && is_hidden(api, &body.login_uid, &key, &view.head).await?
+    {
+        views.clear();
+    }
     let wanted = body.event_key.trim();
     let is_shown = |substream: &&SubstreamView| {
         substream.state.seq > body.from_msg_event_seq
@@ -366,6 +368,37 @@ pub(crate) async fn event_sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
         more,
         next_msg_event_seq: last,
     }))
+}
+
+/// A person channel is named by its stored ID, or by the peer of the sender or the reader.
+fn synced_channel(body: &EventSyncBody) -> ChannelId {
+    let EventSyncBody { login_uid, from_uid, channel_id, channel_type, .. } = body;
+    let has_reader = !is_blank(login_uid) && !channel_id.contains('@');
+    if has_reader && (is_blank(from_uid) || from_uid == channel_id) {
+        read_channel(login_uid, channel_id, *channel_type)
+    } else if is_blank(from_uid) {
+        ChannelId::new(channel_id.as_str(), *channel_type)
+    } else {
+        read_channel(from_uid, channel_id, *channel_type)
+    }
+}
+
+/// Whether the stream extends a message that is below the reader's floor, or deleted for them.
+async fn is_hidden(
+    api: &ApiState,
+    reader: &str,
+    key: &StreamKey,
+    head: &StreamHead,
+) -> Result<bool, ApiError> {
+    let selector = match head.message_id {
+        0 => MessageSelector::Newest(key.client_msg_no.clone()),
+        id => MessageSelector::Id(id),
+    };
+    let find_as = |reader| find(api, (reader, &key.channel), vec![selector.clone()]);
+    Ok(match find_as(reader).await?.first() {
+        Some(message) => message.is_tombstone(),
+        None => !find_as("").await?.is_empty(),
+    })
 }
 
 /// Fuzzes the payload parser.

@@ -1,6 +1,7 @@
 #![expect(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests")]
 
 use jindou_core::model::{
+    id::person_channel,
     message::SharedMessage,
     stream::{EventAck, SnapshotSource, StreamView, Substream},
 };
@@ -195,6 +196,28 @@ fn hidden_substreams_do_not_count_against_limit() {
     assert_eq!(all.matches("event_id").count(), 4, "deltas alone are not stored: {all}");
     let one = send(r#","include_private":1,"event_key":" b ""#);
     assert_eq!(one.matches("event_id").count(), 1, "{one}");
+}
+
+#[test]
+fn event_sync_names_a_person_channel_by_its_sender_or_reader() {
+    for (login_uid, from_uid, channel_id) in [
+        ("", "", "bob@alice"),
+        ("", "bob", "alice"),
+        ("alice", "", "bob@alice"),
+        ("alice", "", "bob"),
+        ("alice", "bob", "bob"),
+        ("alice", "bob", "alice"),
+    ] {
+        let [login_uid, from_uid, channel_id] = [login_uid, from_uid, channel_id].map(String::from);
+        let body = EventSyncBody {
+            login_uid,
+            from_uid,
+            channel_id,
+            channel_type: 1,
+            ..EventSyncBody::default()
+        };
+        assert_eq!(synced_channel(&body), ChannelId::new("bob@alice", 1));
+    }
 }
 
 fn rendered(view: &StreamView, detail: Detail) -> String {

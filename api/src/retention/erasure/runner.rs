@@ -7,7 +7,9 @@ use jindou_core::{
     model::{
         change::{Change, Changed, ChannelScan, Operation, Page, Query, Trace},
         channel_info::kind,
-        erasure::{Erasure, ErasureCommand, ErasureReply, ErasureRequest, ErasureStep, Fence},
+        erasure::{
+            EPOCH_MIN, Erasure, ErasureCommand, ErasureReply, ErasureRequest, ErasureStep, Fence,
+        },
         id::{ChannelId, Name, RaftGroupId},
     },
     request::{Failure, Reply, Request, Target},
@@ -42,7 +44,7 @@ pub(super) fn itinerary(api: &ApiState) -> impl Iterator<Item = RaftGroupId> {
 }
 
 pub(in crate::retention) async fn run(job: Job<'_>) {
-    let mut epoch_min = 0;
+    let mut epoch_min = EPOCH_MIN;
     loop {
         job.idle().await;
         let mut batches = Vec::new();
@@ -131,6 +133,7 @@ impl<'a> Batch<'a> {
             }
             if raft_group != METADATA_GROUP {
                 self.scan(raft_group, &uids).await?;
+                self.erase_claims(raft_group, &uids).await?;
             }
             self.step(raft_group, ErasureStep::Seal).await?;
             let drain = ErasureRequest::Drain { raft_group, source };
@@ -144,7 +147,8 @@ impl<'a> Batch<'a> {
         Ok(())
     }
 
-    /// The steps that need no scan, by Raft group: plugin bindings, own lists and direct chats.
+    /// The steps that need no scan, by Raft group: plugin bindings, the status of a system account,
+    /// own lists and direct chats.
     async fn known_steps(
         &self,
     ) -> Result<BTreeMap<RaftGroupId, Vec<(Name, ErasureStep)>>, Interrupted> {
@@ -153,6 +157,7 @@ impl<'a> Batch<'a> {
             let mut add = |group, step| steps.entry(group).or_default().push((uid.clone(), step));
             let prefix = prefix_of(uid).ok_or(Interrupted::Unexpected)?;
             add(METADATA_GROUP, ErasureStep::DeleteKeys { prefix });
+            add(METADATA_GROUP, ErasureStep::Demote { uid: uid.clone() });
             let channel = ChannelId::new(uid.clone(), kind::PERSON);
             add(self.fence.source, ErasureStep::ClearLists { channel });
             let request = Request::Conversations { uid: uid.clone() };
@@ -198,12 +203,51 @@ impl<'a> Batch<'a> {
         }
     }
 
+    /// Deletes the users' stream claims in a Raft group.
+    async fn erase_claims(
+        &self,
+        raft_group: RaftGroupId,
+        uids: &[Name],
+    ) -> Result<(), Interrupted> {
+        let mut after = None;
+        loop {
+            let started_ms = self.job.now_ms();
+            let query = Query::Claims { raft_group, uids: uids.to_vec(), after };
+            let Reply::Page(page) =
+                send(self.job, raft_group, Request::Query(query.into())).await?
+            else {
+                return Err(Interrupted::Unexpected);
+            };
+            let Ok(Page::Claims { claims, next }) = *page else {
+                return Err(Interrupted::Unexpected);
+            };
+            for Erasure { uid, keep_messages, .. } in &self.erasures {
+                let own = claims.iter().filter(|claim| claim.uid == *uid);
+                let client_msg_nos: Vec<_> = own.map(|claim| claim.client_msg_no.clone()).collect();
+                if !client_msg_nos.is_empty() {
+                    let (uid, keep_messages) = (uid.clone(), *keep_messages);
+                    let step = ErasureStep::DeleteClaims { uid, client_msg_nos, keep_messages };
+                    self.step(raft_group, step).await?;
+                }
+            }
+            if next.is_none() {
+                return Ok(());
+            }
+            after = next;
+            self.job.pace(started_ms).await;
+        }
+    }
+
     async fn erase(&self, group: RaftGroupId, trace: &Trace) -> Result<(), Interrupted> {
         let erasure = self.erasures.iter().find(|erasure| erasure.uid == trace.uid);
         let keep_messages = erasure.ok_or(Interrupted::Unexpected)?.keep_messages;
         for list in &trace.lists {
             let (channel, uid) = (trace.channel.clone(), trace.uid.clone());
             self.step(group, ErasureStep::Unlist { channel, list: *list, uid }).await?;
+        }
+        if trace.channel.kind == kind::LIVE {
+            let (channel, uid) = (trace.channel.clone(), trace.uid.clone());
+            self.step(group, ErasureStep::Unbar { channel, uid }).await?;
         }
         let mut position = Some(0);
         while let Some(after) = position {

@@ -133,12 +133,37 @@ fn traces_find_every_kind_of_data() {
     let page = store.query(&Query::Traces { scan: scan(None), uids: uids.clone() });
     let Ok(Page::Traces { traces, next: None }) = page else { panic!() };
     assert!(traces.iter().map(|trace| &trace.uid).eq(&uids[..5]));
-    assert_eq!(traces[4].lists, [List::Members]);
-
-    store.channel = Some(ChannelId::new("friend", 1));
-    let page = store.query(&Query::Traces { scan: scan(None), uids });
-    let Ok(Page::Traces { traces, .. }) = page else { panic!() };
     assert_eq!(traces[4].lists, [List::Members, List::Allow]);
+}
+
+#[test]
+fn erasure_hides_the_channels_that_name_the_uid_from_its_next_owner() {
+    let named = [("a@b", 1), ("b@a____cmd", 1), ("b@a", 11), ("b|shop", 3), ("b", 10)];
+    let others = [("a@bb", 1), ("b", 2), ("a@b", 2), ("shop|b", 3)];
+    for (id, kind) in named.into_iter().chain(others) {
+        for (keep_messages, has_cleared) in [(false, false), (true, false), (true, true)] {
+            let mut store = Fixture::with(3, |_| ());
+            store.run_all(&[("a", edit(3, "new", "1", 0)), ("a", pin(3)), ("a", react(3, "x"))]);
+            if has_cleared {
+                store.run("b", Operation::Clear { through: 1 }).unwrap();
+            }
+            store.channel = Some(ChannelId::new(id, kind));
+            let is_named = named.contains(&(id, kind));
+            assert_eq!(is_traced(&store, "b"), is_named || has_cleared, "{id}");
+            store.erase("b", keep_messages);
+            let floors = ["a", "b"].map(|uid| user_floor(&store, &store.id(), uid).unwrap());
+            assert_eq!(floors, [0, if is_named { 3 } else { 0 }], "{id}");
+            assert!(store.state.has_user_views || !is_named);
+            for (uid, count) in [("a", 1), ("b", usize::from(!is_named))] {
+                assert_eq!(store.sync_updates(uid, &mut 0, 9).len(), count);
+                assert_eq!(store.sync_extras(uid, &mut 0, 9).len(), count);
+                assert_eq!(store.sync_pins(uid, &mut 0, 9).len(), count);
+                assert_eq!(store.sync_reactions(uid, &mut 0, 9).len(), count);
+            }
+            let retry = ("b", Operation::Erase { keep_messages, after: 0 });
+            assert!(store.plan(&[retry]).unwrap().patch.is_none());
+        }
+    }
 }
 
 #[test]
@@ -182,7 +207,7 @@ fn erasure_deletes_streams_without_a_message() {
     assert!(!is_traced(&store, "a") && is_traced(&store, "b"));
 
     store.channel = Some(ChannelId::new("", 0));
-    assert!(!is_traced(&store, "b"), "claims are kept");
+    assert!(!is_traced(&store, "b"), "claims have their own query");
 }
 
 #[test]
@@ -241,4 +266,76 @@ fn many_streams_are_walked_in_steps_and_rarely() {
         assert!(store.streams.is_empty());
         assert_eq!(store.tags(), tags);
     }
+}
+
+fn anchors(store: &Fixture) -> Vec<i64> {
+    store.streams.values().map(|(anchor, _)| *anchor).collect()
+}
+
+#[test]
+fn trims_delete_the_streams_without_a_message_that_preceded_them() {
+    for is_explicit in [false, true] {
+        let mut store = Fixture::default();
+        add_stream(&mut store, 90, "a");
+        // An imported stream has no time.
+        add_stream(&mut store, 0, "");
+        store.stream_origins.get_mut("s0000").unwrap().1 = 0;
+        store.elapsed_ms = 1_000;
+        add_stream(&mut store, 91, "a");
+        (0..2).for_each(|_| store.send(|_| ()));
+        store.maintain(Policy { max_age: 0, max_count: 2 });
+        assert_eq!(anchors(&store), [0, 90, 91]);
+        if is_explicit {
+            store.run("", trim(1)).unwrap();
+        }
+        store.maintain(Policy { max_age: 0, max_count: u64::from(!is_explicit) });
+        assert_eq!((anchors(&store), &*store.tags()), (vec![91], ""));
+    }
+}
+
+#[test]
+fn trims_walk_many_streams_once_per_hour() {
+    let mut store = Fixture::default();
+    for (elapsed_ms, first) in [(0, 100), (2_000, 200)] {
+        store.elapsed_ms = elapsed_ms;
+        (first..first + 50).for_each(|number| add_stream(&mut store, number, "a"));
+        store.elapsed_ms += 1_000;
+        store.send(|_| ());
+    }
+    for (seq, elapsed_ms, count) in [(1, 3_000, 50), (2, 3_602_999, 50), (2, 3_603_000, 0)] {
+        store.elapsed_ms = elapsed_ms;
+        store.run("", trim(seq)).unwrap();
+        store.maintain(UNLIMITED);
+        assert_eq!(store.streams.len(), count, "after {elapsed_ms} ms");
+    }
+    assert_eq!(store.due(UNLIMITED), []);
+}
+
+#[test]
+fn erasure_leaves_a_peer_only_the_streams_of_stored_messages() {
+    let mut store = Fixture { channel: Some(ChannelId::new("a@b", 1)), ..Fixture::default() };
+    (2..300).for_each(|number| add_stream(&mut store, number, if number < 9 { "a" } else { "" }));
+    assert!(is_traced(&store, "b") && !is_traced(&store, "c"));
+    store.send(make_stream);
+    store.erase("b", false);
+    assert_eq!(anchors(&store), [1]);
+}
+
+#[test]
+fn claims_are_listed_in_bounded_pages() {
+    let mut store = Fixture::default();
+    (0..3_000).for_each(|n| add_stream(&mut store, n, if n < 2_500 { "b" } else { "a" }));
+    let (mut count, mut after) = (0, None);
+    loop {
+        let raft_group = scan(None).raft_group;
+        let page = store.query(&Query::Claims { raft_group, uids: vec!["a".into()], after });
+        let Ok(Page::Claims { claims, next }) = page else { panic!() };
+        assert!(claims.len() <= PATCH_STREAMS_FULL && store.scanned.take() <= 1_024);
+        count += claims.len();
+        after = next;
+        if after.is_none() {
+            break;
+        }
+    }
+    assert_eq!(count, 500);
 }

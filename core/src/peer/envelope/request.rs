@@ -7,7 +7,10 @@ use rkyv::{Archive, Deserialize, Serialize};
 use super::Part;
 use crate::{
     entry::{AsStr, AsStrList},
-    model::id::{ChannelId, Name, SessionAddr, names_size},
+    model::{
+        id::{ChannelId, Name, SessionAddr, names_size},
+        jwt::TokenGrant,
+    },
     protocol::reason_code::Code,
     request::{Reply, Request},
 };
@@ -35,10 +38,22 @@ impl Login {
 /// A login whose JWT was verified by the session's node.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct JwtLogin {
-    /// Without its token.
+    /// The released encoding has no field for the time of issue, so it replaces the token.
     pub login: Login,
     /// The device level.
     pub level: u8,
+}
+
+impl JwtLogin {
+    pub(crate) fn new(login: Login, grant: TokenGrant) -> Self {
+        let token = grant.issued_ms.map(|ms| ms.to_string()).unwrap_or_default().into();
+        Self { login: Login { token, ..login }, level: grant.level }
+    }
+
+    /// See [`TokenGrant::issued_ms`]. A node that runs 0.3.0 sends none.
+    pub(crate) fn issued_ms(&self) -> Option<i64> {
+        self.login.token.parse().ok()
+    }
 }
 
 /// An authorization check that a send needs from another Raft group (ARCHITECTURE.md#operations-across-raft-groups).

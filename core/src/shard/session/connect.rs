@@ -148,10 +148,10 @@ impl Sessions {
             return;
         };
         match outcome {
-            Ok(TokenGrant { level, until_ms }) => {
+            Ok(grant @ TokenGrant { until_ms, .. }) => {
                 let left_ms = u64::try_from(until_ms.saturating_sub(ctx.now.unix_ms)).unwrap_or(0);
                 pending.jwt = Jwt::Valid { until_ms: ctx.now.mono_ms.saturating_add(left_ms) };
-                let request = |login| ShardRequest::JwtLogin(Box::new(JwtLogin { login, level }));
+                let request = |login| ShardRequest::JwtLogin(Box::new(JwtLogin::new(login, grant)));
                 pending.request_login(ctx, conn, request, "".into());
             }
             Err(error) => {

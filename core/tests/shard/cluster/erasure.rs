@@ -1,15 +1,17 @@
 //! The erasure protocol: logins, fencing of stale jobs, and a uid that registers again.
 
 use jindou_core::{
+    effect::Event,
     model::{
-        change::{Change, Operation},
+        change::{Change, ChannelScan, Operation, Query},
         channel_info::{List, ListChange},
-        erasure::{ErasureCommand, ErasureReply, ErasureRequest, ErasureStep, Fence},
-        id::{ChannelId, RaftGroupId, person_channel},
+        erasure::{EPOCH_MIN, ErasureCommand, ErasureReply, ErasureRequest, ErasureStep, Fence},
+        id::{ChannelId, RaftGroupId, ShardId, person_channel},
         jwt::TokenGrant,
     },
     protocol::reason_code::Code,
-    request::{Failure, Reply, Request},
+    release::{PREVIOUS, format},
+    request::{Failure, Reply, Request, Target},
     settings::Settings,
 };
 
@@ -60,6 +62,95 @@ fn fenced(epoch_min: u64) -> Reply {
     Reply::Erasure(ErasureReply::Fenced { epoch_min }.into())
 }
 
+fn accepts_jwt(world: &mut World, uid: &str, issued_ms: Option<i64>) -> bool {
+    let (client, _) = world.try_connect(uid, "d", 0, "eyJhbGciOiJFUzI1NiJ9.e30.c2ln");
+    let until_ms = world.now.unix_ms + 60_000;
+    world.complete_token_check(Ok(TokenGrant { level: 0, until_ms, issued_ms }));
+    let response = world.take_output(client).remove(0);
+    assert!(response["result"]["reasonCode"] == 1 || response["error"]["code"] == 2, "{response}");
+    response["error"].is_null()
+}
+
+#[test]
+fn jwt_must_be_issued_after_the_erasure_has_finished() {
+    let (token_auth, jwt_on, raft_group_count) = (true, true, GROUP_COUNT);
+    let mut world =
+        World::with(Settings { raft_group_count, token_auth, jwt_on, ..Settings::default() });
+    world.request_wait("ann", start(true));
+    world.now.unix_ms += 9_000;
+    let running_ms = world.now.unix_ms;
+    for request in [claim(), finish(1)] {
+        world.request_wait("ann", request);
+    }
+    world.restart();
+    for (issued_ms, is_accepted) in
+        [(None, false), (Some(running_ms), false), (Some(running_ms + 1_000), true)]
+    {
+        assert_eq!(accepts_jwt(&mut world, "ann", issued_ms), is_accepted, "{issued_ms:?}");
+        assert!(accepts_jwt(&mut world, "bob", issued_ms));
+    }
+}
+
+#[test]
+fn erasure_waits_for_a_rolling_upgrade_and_repeats_the_visits_of_the_old_release() {
+    let mut nodes = Nodes::new(&[1, 1, 1], 3, GROUP_COUNT);
+    nodes.format = PREVIOUS.entry_format;
+    (0..3).for_each(|node| nodes.restart_with(node, |_| ()));
+    for id in ["ann", "room"] {
+        nodes.lead(group_of(id), 0);
+    }
+    nodes.run();
+    let advance = |epoch| {
+        write("ann", ErasureCommand::Advance { epoch, uids: vec!["ann".into()], groups_done: 3 })
+    };
+    for request in [start(false), claim(), advance(1)] {
+        nodes.request_wait(0, "ann", request);
+    }
+    let has_work = |nodes: &mut Nodes| {
+        let request = Request::Erasure(ErasureRequest::LedGroups.into());
+        let token = nodes.request(0, Target::Shard(ShardId(0)), request);
+        nodes.run();
+        let Some(Reply::Erasure(reply)) = nodes.take_reply(token) else { panic!() };
+        matches!(*reply, ErasureReply::LedGroups(groups) if groups.contains(&(group_of("ann"), true)))
+    };
+    let scan = ChannelScan { raft_group: group_of("room"), after: None };
+    let traces = Request::Query(Query::Traces { scan, uids: vec!["ann".into()] }.into());
+    assert!(!has_work(&mut nodes));
+    assert_eq!(nodes.request_wait(0, "room", traces.clone()), Reply::Failed(Failure::Busy));
+
+    (0..3).for_each(|node| nodes.event(node, 0, Event::Format(format::RELEASE_0_4)));
+    assert!(has_work(&mut nodes));
+    assert!(matches!(nodes.request_wait(0, "room", traces), Reply::Page(_)));
+    for groups_done in [0, 3] {
+        let claim = write("ann", ErasureCommand::Claim { epoch_min: EPOCH_MIN });
+        let Reply::Erasure(reply) = nodes.request_wait(0, "ann", claim) else { panic!() };
+        let ErasureReply::Claimed { epoch, erasures } = *reply else { panic!() };
+        assert_eq!(erasures[0].groups_done, groups_done);
+        nodes.request_wait(0, "ann", advance(epoch));
+    }
+    assert!(nodes.replicas_agree());
+}
+
+#[test]
+fn group_stays_restricted_without_its_last_allowed_sender() {
+    let mut nodes = cluster();
+    nodes.create_group("room", &["ann", "bob", "cat"]);
+    let (channel, list) = (ChannelId::new("room", 2), List::Allow);
+    let (change, uids) = (ListChange::Add, vec!["ann".into(), "bob".into()]);
+    nodes.request_wait(
+        0,
+        "room",
+        Request::ChangeList { channel: channel.clone(), list, change, uids },
+    );
+    let clients = ["ann", "bob", "cat"].map(|uid| nodes.connect(1, uid));
+    for (uid, codes) in [("ann", [13, 1, 13]), ("cat", [13, 1, 13]), ("bob", [13; 3])] {
+        let unlist = ErasureStep::Unlist { channel: channel.clone(), list, uid: uid.into() };
+        assert_eq!(step(&mut nodes, "room", 1, unlist), Reply::Done);
+        assert_eq!(clients.map(|client| nodes.send_wait(client, "room", 2, uid).0), codes);
+    }
+    assert!(nodes.replicas_agree());
+}
+
 #[test]
 fn logins_and_tokens_are_refused_until_the_end_even_after_a_restart() {
     let (token_auth, jwt_on, raft_group_count) = (true, true, GROUP_COUNT);
@@ -70,9 +161,7 @@ fn logins_and_tokens_are_refused_until_the_end_even_after_a_restart() {
     world.request_wait("ann", register.clone());
     assert_eq!(world.request_wait("ann", start(false)), Reply::Done);
     world.restart();
-    let (client, _) = world.try_connect("ann", "d", 0, "eyJhbGciOiJFUzI1NiJ9.e30.c2ln");
-    world.complete_token_check(Ok(TokenGrant { level: 0, until_ms: world.now.unix_ms + 60_000 }));
-    assert_eq!(world.take_output(client)[0]["error"]["code"], 2);
+    assert!(!accepts_jwt(&mut world, "ann", Some(i64::MAX)));
     assert_eq!(world.request_wait("ann", register.clone()), Reply::Rejected(Code::Ban));
 
     world.request_wait("ann", claim());

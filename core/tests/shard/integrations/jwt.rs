@@ -32,7 +32,7 @@ fn connect_with_jwt(world: &mut World, device: &str) -> Client {
 }
 
 fn grant(world: &World, level: u8, ms: i64) -> Result<TokenGrant, TokenError> {
-    Ok(TokenGrant { level, until_ms: world.now.unix_ms + ms })
+    Ok(TokenGrant { level, until_ms: world.now.unix_ms + ms, issued_ms: None })
 }
 
 fn store_token(world: &mut World, token: &str) {

@@ -244,6 +244,13 @@ pub(crate) fn id_position(id: i64) -> u32 {
     ((id ^ i64::MAX).cast_unsigned() >> 32) as u32
 }
 
+/// The traces of the users that a channel's ID names. They are written with its first summary.
+pub(crate) fn named_traces(raft_group: RaftGroupId, channel: &[u8]) -> Result<Vec<Vec<u8>>> {
+    let digest = short_digest(raft_group, channel);
+    let trace = |uid: &str| Writer::from_vec(trace_prefix(raft_group, uid.as_bytes())).u32(digest);
+    Ok(decode_channel(channel)?.named_uids().map(|uid| trace(uid).finish()).collect())
+}
+
 pub(crate) fn trace_prefix(raft_group: RaftGroupId, uid: &[u8]) -> Vec<u8> {
     start(raft_group, TRACE).u32(short_digest(raft_group, uid)).finish()
 }

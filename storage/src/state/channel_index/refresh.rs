@@ -18,7 +18,11 @@ use crate::{
 
 /// The stored and the new contents of the buckets that a step refreshes.
 #[derive(Default)]
-pub(super) struct Buckets(BTreeMap<(RaftGroupId, u32), [Vec<Summary>; 2]>);
+pub(super) struct Buckets {
+    summaries: BTreeMap<(RaftGroupId, u32), [Vec<Summary>; 2]>,
+    /// The traces of the users that new channels name.
+    traces: Vec<Vec<u8>>,
+}
 
 impl Buckets {
     pub(super) fn refresh(
@@ -28,20 +32,24 @@ impl Buckets {
         channel: &[u8],
     ) -> Result<()> {
         let digest = rows::short_digest(raft_group, channel);
-        let [_, new] = match self.0.entry((raft_group, digest)) {
+        let [_, new] = match self.summaries.entry((raft_group, digest)) {
             Entry::Occupied(bucket) => bucket.into_mut(),
             Entry::Vacant(bucket) => {
                 let stored = reader.bucket(raft_group, digest)?;
                 bucket.insert([stored.clone(), stored])
             }
         };
+        if new.iter().all(|summary| summary.channel != channel) {
+            self.traces.extend(rows::named_traces(raft_group, channel)?);
+        }
         new.retain(|summary| summary.channel != channel);
         new.extend(reader.summarize(raft_group, channel.to_vec()));
         Ok(())
     }
 
     pub(super) fn write(self, update: &mut Update) {
-        for ((raft_group, digest), [old, new]) in self.0 {
+        update.rows.extend(self.traces.into_iter().map(|key| (key, Some(Vec::new()))));
+        for ((raft_group, digest), [old, new]) in self.summaries {
             if new == old {
                 continue;
             }

@@ -407,6 +407,58 @@ fn queries_select_only_the_channels_that_they_need() {
 }
 
 #[test]
+fn user_who_never_sent_is_traced_to_the_channels_that_name_them() {
+    let mut world = World::new(0);
+    let named = [("ann@bob", 1), ("ann@bob____cmd", 1), ("bob|shop", 3), ("bob", 10)];
+    let named = named.map(|(id, kind)| ChannelId::new(id, kind));
+    for channel in named.iter().chain(&[ChannelId::new("ann@cat", 1), ChannelId::new("bob", 2)]) {
+        world.send(channel, "ann".into(), 0);
+    }
+    let backfill = |world: &mut World| {
+        world.reinstall();
+        world.settle();
+    };
+    for prepare in [World::restart, World::settle, backfill] {
+        prepare(&mut world);
+        let traces = world.select(Selection::History(Candidates::TracesOf(&["bob".into()])));
+        assert_eq!(traces.unwrap(), named);
+    }
+}
+
+#[test]
+fn bars_and_claims_are_found_through_the_index() {
+    let (mut world, room) = (World::new(0), ChannelId::new("room", 9));
+    let value = Some([(START * 1000).to_be_bytes(), [0; 8]].concat().into());
+    let head = StreamHead { from: "bot".into(), claimed_ms: 1, ..StreamHead::default() };
+    world.commit(vec![
+        Row::Extra { channel: room, key: "oann".into(), value },
+        Row::Stream { stream: StreamKey::claim("c"), part: StreamPart::Head(head) },
+    ]);
+    world.settle();
+    let page = |world: &World, query: Query| match world
+        .reader()
+        .execute(GROUP, &Read::Query(query.into(), world.time()))
+    {
+        Rows::Page(page) => page.unwrap(),
+        other => panic!("{other:?}"),
+    };
+    let (scan, uids) = (ChannelScan { raft_group: GROUP, after: None }, vec!["ann".into()]);
+    let traces = page(&world, Query::Traces { scan: scan.clone(), uids });
+    assert!(matches!(traces, Page::Traces { traces, .. } if traces.len() == 1));
+    for (uid, count) in [("ann", 0), ("bot", 1)] {
+        let query = Query::Claims { raft_group: GROUP, uids: vec![uid.into()], after: None };
+        assert!(
+            matches!(page(&world, query), Page::Claims { claims, .. } if claims.len() == count)
+        );
+    }
+    for (now, count) in [(START + 59, 0), (START + 60, 1)] {
+        world.now = now;
+        let due = page(&world, Query::Due { scan: scan.clone(), cluster: Policy::default() });
+        assert!(matches!(due, Page::Due { channels, .. } if channels.len() == count));
+    }
+}
+
+#[test]
 fn backfill_is_counted_and_waits_for_the_configured_space() {
     let mut world = World::new(0);
     let backfill = world.options.backfill.clone();

@@ -52,13 +52,18 @@ impl Reader {
 
         let after = after.map(rows::encode_channel).transpose()?.unwrap_or_default();
         let (mut found, mut queued_count) = (Found { after, channels: BTreeSet::new() }, 0);
-        // Unlike summaries, traces are never out of date.
-        let is_by_trace = matches!(selection, Selection::History(Candidates::TracesOf(_)));
+        let may_match = |channel: &[u8]| -> Result<bool> {
+            let Selection::History(Candidates::TracesOf(uids)) = selection else { return Ok(true) };
+            // A queued channel lacks only the traces of the users that it names.
+            let id = rows::decode_channel(channel)?;
+            Ok(digests.contains(&rows::short_digest(raft_group, channel))
+                || id.named_uids().any(|named| uids.iter().any(|uid| **uid == *named)))
+        };
         let key = |number| rows::queue_key(raft_group, number);
         for row in self.snapshot.range(&self.tables.channel_index, key(first_queued)..key(u64::MAX))
         {
             for channel in rows::decode_queued(&row.value().map_err(read_error)?)? {
-                if !is_by_trace || digests.contains(&rows::short_digest(raft_group, channel)) {
+                if may_match(channel)? {
                     found.add(channel);
                 }
                 queued_count += 1;

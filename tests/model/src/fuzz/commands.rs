@@ -127,7 +127,7 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
 
 pub(crate) fn change(input: &mut Input<'_>) -> ConversationChange {
     let (uid, channel, seq) = (input.name(), input.channel(), input.number());
-    let action = match input.byte() % 12 {
+    let action = match input.byte() % 14 {
         0 => ConversationAction::OpenIfAbsent { read_to: seq },
         1 => ConversationAction::Reopen { read_to: seq },
         2 => ConversationAction::ReadTo { read_to: seq },
@@ -139,6 +139,8 @@ pub(crate) fn change(input: &mut Input<'_>) -> ConversationChange {
         8 => ConversationAction::Hide,
         9 => ConversationAction::Show,
         10 => ConversationAction::RevokePermit,
+        12 => ConversationAction::ReleaseClaim { deleted_ms: seq.cast_signed() },
+        13 => ConversationAction::DeleteSenderless,
         _ => ConversationAction::Remove,
     };
     ConversationChange { uid, channel, action }
@@ -148,7 +150,7 @@ fn erasure(input: &mut Input<'_>) -> ErasureCommand {
     let (uid, channel, epoch) = (input.name(), input.channel(), input.number());
     let fence = Fence { source: RaftGroupId(input.byte().into()), epoch };
     let step = |step| ErasureCommand::Step(fence, step);
-    match input.byte() % 10 {
+    match input.byte() % 11 {
         0 => ErasureCommand::Start { uid, keep_messages: input.bit() },
         1 => ErasureCommand::Claim { epoch_min: epoch },
         2 => ErasureCommand::Advance { epoch, uids: vec![uid], groups_done: input.byte().into() },
@@ -158,6 +160,7 @@ fn erasure(input: &mut Input<'_>) -> ErasureCommand {
         6 => step(ErasureStep::Detach { channel, uid }),
         7 => step(ErasureStep::ClearLists { channel }),
         8 => step(ErasureStep::DeleteKeys { prefix: text(input) }),
+        9 => step(ErasureStep::Demote { uid }),
         _ => step(ErasureStep::Seal),
     }
 }

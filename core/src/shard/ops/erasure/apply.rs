@@ -1,16 +1,17 @@
 //! Applies the commands of an erasure.
 
 use super::{
-    super::outbox::push_to_outbox,
+    super::{outbox::push_to_outbox, stream_cleanup::erase_claims},
     records::{self, DONE, EPOCH, RUNNING},
 };
 use crate::{
     entry::{Command, ConversationAction, ConversationChange},
     model::{
         channel_info::{List, ListChange, kind},
-        erasure::{Erasure, ErasureCommand, ErasureReply, ErasureStep, Fence},
-        id::{ChannelId, Name, pair_of},
+        erasure::{EPOCH_MIN, Erasure, ErasureCommand, ErasureReply, ErasureStep, Fence},
+        id::{ChannelId, Name, SYSTEM_UID, pair_of},
         message::Message,
+        stream::StreamKey,
     },
     request::Reply,
     shard::{
@@ -35,11 +36,17 @@ pub(super) fn reads<'a>(command: &'a ErasureCommand, need: &mut impl FnMut(RowKe
         }
         ErasureCommand::Step(
             _,
-            Unlist { channel, .. } | Detach { channel, .. } | ClearLists { channel },
+            Unlist { channel, .. }
+            | Detach { channel, .. }
+            | ClearLists { channel }
+            | ErasureStep::Unbar { channel, .. },
         ) => {
             need(RowKey::Channel(channel));
         }
-        ErasureCommand::Step(_, DeleteKeys { .. } | Seal)
+        ErasureCommand::Step(_, ErasureStep::DeleteClaims { client_msg_nos, .. }) => {
+            client_msg_nos.iter().for_each(|it| need(RowKey::Stream(StreamKey::claim(it.clone()))));
+        }
+        ErasureCommand::Step(_, DeleteKeys { .. } | Seal | ErasureStep::Demote { .. })
         | ErasureCommand::Claim { .. }
         | ErasureCommand::Advance { .. }
         | ErasureCommand::Prune { .. } => {}
@@ -85,6 +92,9 @@ fn claim(state: &mut ApplyContext<'_>, epoch_min: u64) -> ErasureReply {
     erasures.sort_by_key(|erasure| erasure.started_ms);
     erasures.truncate(BATCH_MAX);
     for erasure in &mut erasures {
+        if erasure.epoch < EPOCH_MIN && epoch_min >= EPOCH_MIN {
+            erasure.groups_done = 0;
+        }
         erasure.epoch = epoch;
         records::put(state, erasure);
     }
@@ -146,11 +156,19 @@ fn apply_step(
         return Err(ErasureReply::Fenced { epoch_min });
     }
     match step {
-        ErasureStep::Unlist { channel, list, uid } => {
-            if list != DETACHED || !kind::is_pair(channel.kind) {
-                let (change, uids) = (ListChange::Remove, vec![uid]);
-                Command::ChangeListV3 { channel, list, change, uids }.apply(state);
-            }
+        ErasureStep::Unlist { channel, list, uid } => unlist(state, channel, list, uid),
+        ErasureStep::Demote { uid } => {
+            Command::ChangeSystemAccounts { add: false, uids: vec![uid] }.apply(state);
+        }
+        ErasureStep::Unbar { channel: id, uid } => {
+            state.cache.change_channel(&id, |channel| {
+                if let Some(room) = &mut channel.room {
+                    room.delete_bar(&id, uid, &mut state.output.rows);
+                }
+            });
+        }
+        ErasureStep::DeleteClaims { uid, client_msg_nos, keep_messages } => {
+            erase_claims(state, &uid, client_msg_nos, keep_messages);
         }
         ErasureStep::ClearLists { channel } => {
             for list in [List::Members, List::Deny, List::Allow] {
@@ -172,6 +190,20 @@ fn apply_step(
         }
     }
     Ok(())
+}
+
+fn unlist(state: &mut ApplyContext<'_>, channel: ChannelId, list: List, uid: Name) {
+    if list == DETACHED && kind::is_pair(channel.kind) {
+        return;
+    }
+    let listed = state.cache.loaded_channel(&channel).and_then(|channel| channel.list(list));
+    let is_last = listed.is_some_and(|uids| uids.len() == 1 && uids.contains_key(&uid));
+    let (change, uids) = if is_last && list == List::Allow && channel.kind != kind::PERSON {
+        (ListChange::Set, vec![SYSTEM_UID.into()])
+    } else {
+        (ListChange::Remove, vec![uid])
+    };
+    Command::ChangeListV3 { channel, list, change, uids }.apply(state);
 }
 
 fn detach(state: &mut ApplyContext<'_>, channel: ChannelId, uid: Name) {

@@ -16,7 +16,7 @@ use crate::{
         erasure::{Erasure, ErasureCommand, ErasureReply, ErasureRequest},
         id::RaftGroupId,
     },
-    peer::envelope::ShardResponse,
+    peer::envelope::{JwtLogin, ShardResponse},
     protocol::reason_code::Code,
     release::format,
     request::{Failure, Reply, Request},
@@ -25,7 +25,11 @@ use crate::{
 
 requests! {
     Erasure(request) => {
-        format: format::CHANGES,
+        format: if let ErasureRequest::Write(_, command) = &**request {
+            command.format()
+        } else {
+            format::CHANGES
+        },
         size: request.size(),
         adds_data: false,
         serve: |shard, incoming| {
@@ -38,7 +42,7 @@ requests! {
 
 commands! {
     Erasure(command) => {
-        format: format::CHANGES,
+        format: command.format(),
         size: command.size(),
         reads: |need| apply::reads(command, need),
         apply: |state| apply::apply(state, *command),
@@ -50,16 +54,36 @@ pub(super) fn is_being_erased(replica: &Replica, uid: &str) -> bool {
 }
 
 impl Shard {
-    /// Rejects the login of a user who is being erased, however it is authenticated.
-    pub(super) fn reject_erased_login(&mut self, caller: Caller, uid: &str) -> bool {
+    /// Rejects the login of a user who is being erased, however it is authenticated, and a JWT that
+    /// may belong to the erased owner of the uid.
+    pub(super) fn reject_erased_login(
+        &mut self,
+        caller: Caller,
+        uid: &str,
+        jwt: Option<&JwtLogin>,
+    ) -> bool {
         let raft_group = self.ctx.raft_group_of(uid);
-        let is_rejected = self.ctx.has_lease(raft_group)
-            && self.replicas.get(raft_group).is_some_and(|replica| is_being_erased(replica, uid));
-        if is_rejected {
-            self.ctx.log_rejection(Rejected::Connect, uid, "the user is being erased");
-            self.ctx.respond(caller, ShardResponse::Code(Code::AuthFail));
-        }
-        is_rejected
+        let replica = self.replicas.get(raft_group).filter(|_| self.ctx.has_lease(raft_group));
+        let Some(replica) = replica else { return false };
+        let predates_erasure = |jwt: &JwtLogin| {
+            records::get(replica, DONE, uid).is_some_and(|done| jwt.issued_ms() <= done.finished_ms)
+        };
+        let reason = if is_being_erased(replica, uid) {
+            "the user is being erased"
+        } else if jwt.is_some_and(predates_erasure) {
+            "JWT has no valid iat later than the erasure of the uid"
+        } else {
+            return false;
+        };
+        self.ctx.log_rejection(Rejected::Connect, uid, reason);
+        self.ctx.respond(caller, ShardResponse::Code(Code::AuthFail));
+        true
+    }
+
+    /// Whether erasures wait for the end of a rolling upgrade. A node that runs 0.3.0 would leave
+    /// history and privileges to the uid's next owner.
+    pub(super) fn holds_erasures(&self) -> bool {
+        self.ctx.format < format::RELEASE_0_4
     }
 
     /// Returns the reply, unless the request was rejected or passed on.
@@ -128,8 +152,8 @@ impl Shard {
             return Vec::new();
         }
         let led = self.replicas.led(&self.ctx).filter(|(group, _)| *group != METADATA_GROUP);
-        led.map(|(group, replica)| (group, records::all(replica, RUNNING).next().is_some()))
-            .collect()
+        let is_running = |replica| records::all(replica, RUNNING).next().is_some();
+        led.map(|(group, replica)| (group, !self.holds_erasures() && is_running(replica))).collect()
     }
 }
 

@@ -182,7 +182,7 @@ impl Nodes {
         let mut this = Self {
             short_timer_ms: SHORT_TIMER_MS,
             rejects_warnings: true,
-            token_grant: Some(TokenGrant { level: 1, until_ms: i64::MAX }),
+            token_grant: Some(TokenGrant { level: 1, until_ms: i64::MAX, issued_ms: None }),
             ..Self::stopped(nodes.collect(), replicas)
         };
         for node in 0..shards.len() {
