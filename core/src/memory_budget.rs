@@ -18,7 +18,7 @@ pub enum Queue {
     Redelivery,
     /// RECVs retained for retransmission until their RECVACK.
     Unacked,
-    /// Rooms' backlogs, and messages that wait to be written to viewers.
+    /// Rooms' viewers, allowances and backlogs, and messages that wait to be written to viewers.
     Rooms,
     /// Rows that wait for the storage thread.
     Storage,

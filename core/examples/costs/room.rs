@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use jindou_core::{
+    memory_budget::Budget,
     model::{
         channel_info::kind,
         id::ChannelId,
@@ -14,10 +15,11 @@ use jindou_core::{
         frame::{self, Frame, Sub},
     },
     request::{ApiSend, Request},
+    settings::Settings,
 };
 use jindou_model::harness::world::World;
 
-use crate::{connect, encoded, start_node};
+use crate::{connect, encoded};
 
 const ROOM: &str = "show";
 const MESSAGE_COUNT: u32 = 21;
@@ -81,7 +83,10 @@ fn resident_bytes() -> f64 {
 }
 
 pub(crate) fn run(count: usize) {
-    let mut bench = Bench { world: start_node(), seqs: vec![0; count], joined_count: 0 };
+    // The default budget admits about 190,000 viewers per shard.
+    let mut world = World::with(Settings { budget: Budget(16 << 30), ..Settings::default() });
+    world.skips_invariants = true;
+    let mut bench = Bench { world, seqs: vec![0; count], joined_count: 0 };
     let (key, mut clients) = (ClientKey::from_seed([1; 32]), Vec::with_capacity(count));
     bench.for_all(|world, viewer| clients.push(connect(world, &format!("viewer-{viewer}"), &key)));
 

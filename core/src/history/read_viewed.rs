@@ -4,10 +4,11 @@ use bytes::Bytes;
 
 use super::{Store, StoreResult, hidden_seqs, keys, load_gaps, user_floor, view::View};
 use crate::model::{
+    access,
     change::ChangeTime,
-    id::ChannelId,
+    id::{ChannelId, Name},
     message::SharedMessage,
-    row::{ChannelView, Read, Rows, SummaryQuery, ViewedRows},
+    row::{ChannelView, Read, Rows, SummaryQuery, UserView, ViewedRows},
     stream::{StreamKey, StreamView},
 };
 
@@ -51,6 +52,27 @@ pub fn read_viewed(
     Ok(Rows::Viewed(Box::new(ViewedRows { rows, views, anchors })))
 }
 
+/// The views of those users who may have a floor or deletions. Everything below `first` counts as cleared.
+///
+/// # Errors
+/// A read of `store` failed.
+pub fn user_views(
+    store: &dyn Store,
+    channel: &ChannelId,
+    uids: &[Name],
+    first: u64,
+) -> StoreResult<Vec<UserView>> {
+    let mut views = Vec::new();
+    for uid in uids {
+        if store.extra(channel, &keys::user(uid))?.is_some() {
+            let floor = user_floor(store, channel, uid)?.max(first.saturating_sub(1));
+            let hidden = hidden_seqs(store, channel, uid, floor.saturating_add(1)..=u64::MAX)?;
+            views.push(UserView { uid: uid.clone(), floor, hidden });
+        }
+    }
+    Ok(views)
+}
+
 impl ChannelView {
     /// The users whose floor or deletions these extra rows may change. Either rewrites their row.
     pub(crate) fn changed_readers<V>(extras: &[(Bytes, V)]) -> impl Iterator<Item = &str> {
@@ -75,7 +97,9 @@ impl Viewer<'_> {
     }
 
     fn narrow(&self, query: &mut SummaryQuery) -> StoreResult<ChannelView> {
-        let view = self.view(&query.channel)?;
+        let is_listed = |list| self.store.is_listed(&query.channel, list, self.reader);
+        let is_outsider = access::is_outsider(&query.channel, self.reader, is_listed)?;
+        let view = ChannelView { is_outsider, ..self.view(&query.channel)? };
         let after = if view.is_changed && query.after > view.floor {
             view.summary_after(query, self.store.last_seq(&query.channel)?)
         } else {

@@ -162,7 +162,7 @@ impl Shard {
                 rooms.audiences.on_message((ctx, delivery), (&room, completion), message);
                 delivery.completions.release(ctx, completion);
             }
-            RoomTask::Revised(room, messages) => rooms.audiences.on_revised(&room, messages),
+            RoomTask::Revised(room, messages) => rooms.audiences.on_revised(ctx, &room, messages),
             RoomTask::MembersChanged { room, added, removed } => {
                 rooms.audiences.on_members_changed((ctx, delivery), &room, (added, removed));
             }

@@ -29,7 +29,7 @@ impl Shard {
             ctx,
             sessions,
             presence,
-            send_gate: _,
+            send_gate,
             changes,
             replicas,
             delivery,
@@ -51,6 +51,7 @@ impl Shard {
         replicas.check_invariants(&ctx.memory);
         changes.check_invariants(&ctx.memory);
         webhook.check_invariants();
+        send_gate.room_limits.check_invariants(&ctx.memory.room_senders);
         rooms.check_invariants(&ctx.memory, sessions, audit);
         sessions.check_invariants(&ctx.memory, audit);
         delivery.check_invariants(&ctx.memory, audit);

@@ -400,7 +400,10 @@ impl Shard {
                 }
             }
             Envelope::RoomWatch(watch) => {
-                self.rooms.audiences.on_watch(ctx, (&mut self.cache, &mut self.delivery), watch);
+                let (cache, delivery) = (&mut self.cache, &mut self.delivery);
+                let is_system = &|uid: &str| self.system_accounts.is_system(uid);
+                let sources = rooms::Sources { cache, delivery, is_system };
+                self.rooms.audiences.on_watch(ctx, sources, watch);
             }
             Envelope::RateUsage(spent) => {
                 let now_us = rate_limit::now_us(ctx);

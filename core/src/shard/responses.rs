@@ -170,6 +170,12 @@ impl Shard {
             (ReadPurpose::RoomBacklog(room, number), rows) => {
                 self.rooms.audiences.on_backlog(ctx, (&room, number), rows);
             }
+            (ReadPurpose::RoomViews(room, number), rows) => {
+                let (cache, delivery) = (&mut self.cache, &mut self.delivery);
+                let is_system = &|uid: &str| self.system_accounts.is_system(uid);
+                let sources = super::rooms::Sources { cache, delivery, is_system };
+                self.rooms.audiences.on_views(ctx, sources, (&room, number), rows);
+            }
             (ReadPurpose::Plan(number), rows) => {
                 self.changes.on_planned(ctx, &mut self.replicas, number, rows);
             }
@@ -207,6 +213,7 @@ impl Shard {
                     | Rows::Plan(_)
                     | Rows::Found(_)
                     | Rows::Viewed(_)
+                    | Rows::UserViews(_)
                     | Rows::Messages(_)
                     | Rows::Summaries(_) => Reply::Failed(Failure::Storage),
                 };

@@ -65,7 +65,7 @@ impl Shard {
             // Announcement deadlines use the retry timer of `routing`.
             presence: _,
             // Its sends wait in `flow` and `cache`.
-            send_gate: _,
+            send_gate,
             changes,
             replicas,
             delivery,
@@ -85,6 +85,7 @@ impl Shard {
         cache.report(status);
         changes.report(status);
         status.needs_housekeeping_if(|| webhook.is_busy(replicas));
+        status.needs_housekeeping_if(|| !send_gate.room_limits.is_empty());
     }
 
     /// When the next turn is needed. Unless `checks_busy`, housekeeping is assumed to be needed,
@@ -149,7 +150,7 @@ impl Shard {
         cache.expire_reads(ctx);
         changes.sync_commands.flush(ctx, cache, delivery);
         ctx.flow.forget_idle(now_ms);
-        send_gate.room_limits.expire(now_ms);
+        send_gate.room_limits.expire(ctx);
         delivery.housekeeping(ctx);
         replicas.maintain_outboxes(ctx, |raft_group, applied| {
             delivery.completions.report_delivered_if_needed(raft_group, applied)

@@ -16,6 +16,13 @@ pub type Map<K, V> = indexmap::IndexMap<K, V, FixedState>;
 /// A set with deterministic iteration order.
 pub type Set<K> = indexmap::IndexSet<K, FixedState>;
 
+/// Frees the capacity that a peak has left behind.
+pub(crate) fn shrink_if_sparse<K, V>(map: &mut Map<K, V>) {
+    if map.capacity() > 4 * map.len() + 16 {
+        map.shrink_to_fit();
+    }
+}
+
 /// A [`Map`] keyed by Raft group that looks up without hashing, for per-message hot paths.
 #[derive(Debug)]
 pub(crate) struct RaftGroupMap<V> {

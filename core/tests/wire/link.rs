@@ -179,6 +179,11 @@ impl Sample {
             RoomEvent::Kicked { kick_count: number, uids },
             RoomEvent::Count(7),
             RoomEvent::Closed,
+            RoomEvent::UserViews(vec![jindou_core::model::row::UserView {
+                uid: self.name.clone(),
+                floor: 1,
+                hidden: vec![number],
+            }]),
         ];
         events.into_iter().map(move |event| {
             let (channel, position) = (self.channel(), EventPosition { term: 2, number });

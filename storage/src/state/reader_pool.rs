@@ -69,7 +69,13 @@ impl ReadJob {
                 matches!(change.operation, Operation::Maintain { .. } | Operation::Erase { .. })
             }),
             Some(Read::Query(query, _)) => {
-                matches!(**query, Query::Due { .. } | Query::Traces { .. } | Query::Channels(_))
+                matches!(
+                    **query,
+                    Query::Due { .. }
+                        | Query::Traces { .. }
+                        | Query::Channels(_)
+                        | Query::Claims { .. }
+                )
             }
             _ => false,
         };
@@ -171,7 +177,10 @@ fn serve(shared: &Shared) {
         let (begin, batch_priority) = (Instant::now(), first.0);
         let mut next = Some(first);
         while let Some((priority, since, job)) = next {
-            let may_be_slow = matches!(job.read, None | Some(Read::Users(_) | Read::Scan(_)));
+            let may_be_slow = matches!(
+                job.read,
+                None | Some(Read::Users(_) | Read::UserViews { .. } | Read::Scan(_))
+            );
             if may_be_slow || priority != batch_priority || priority == Priority::Background {
                 responses.publish();
             }

@@ -7,10 +7,8 @@ use std::{fmt, ops::RangeInclusive};
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-pub use self::{
-    state::{Room, is_room_key},
-    ticket::TicketKey,
-};
+pub(crate) use self::ticket::TicketError;
+pub use self::{state::Room, ticket::TicketKey};
 use crate::{
     entry::{AsStr, AsStrList},
     model::id::{ChannelId, Name, RaftGroupId, names_size},
@@ -91,6 +89,8 @@ pub enum RoomChange {
         uids: Vec<Name>,
         seconds: u32,
     },
+    /// Deletes some of the bars that have ended.
+    Prune,
 }
 
 impl RoomCommand {
@@ -100,6 +100,7 @@ impl RoomCommand {
             + match &self.change {
                 RoomChange::Update(update) => update.secret.as_ref().map_or(0, |s| s.0.len()),
                 RoomChange::Kick { uids, .. } => names_size(uids),
+                RoomChange::Prune => 0,
             }
     }
 }
@@ -108,7 +109,7 @@ impl RoomCommand {
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum RoomRequest {
     /// By room ID → [`Reply::Done`](crate::request::Reply::Done). A kick may instead get
-    /// [`RoomReply::NotFound`] or [`RoomReply::TooManyBars`].
+    /// [`RoomReply::NotFound`] or [`RoomReply::TooManyBars`], and a prune the former if no bar has ended.
     Change(RoomCommand),
     /// By room ID → [`RoomReply::Status`] or [`RoomReply::NotFound`].
     Read(#[rkyv(with = AsStr)] Name),

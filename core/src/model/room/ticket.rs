@@ -4,7 +4,21 @@
 use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
 
-use crate::util::secret::constant_time_eq;
+use crate::util::{secret::constant_time_eq, units::is_millisecond_time};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum TicketError {
+    /// Malformed, expired or wrongly signed.
+    Invalid,
+    /// Correctly signed, with an expiry in ms, µs or ns. As seconds, it would never come.
+    WrongUnit,
+}
+
+/// The largest number is no clock reading, but a deliberate "never".
+fn has_wrong_unit(expiry: i64) -> bool {
+    let is_in = |per_ms: u64| is_millisecond_time(expiry.unsigned_abs() / per_ms);
+    expiry < i64::MAX && [1, 1_000, 1_000_000].into_iter().any(is_in)
+}
 
 /// A room's secret, prepared for signing.
 pub struct TicketKey(Hmac<Sha256>);
@@ -20,11 +34,23 @@ impl TicketKey {
         format!("{expiry}.{}", self.mac(room, uid, &expiry.to_string()))
     }
 
-    pub(crate) fn verify(&self, room: &str, uid: &str, ticket: &str, now_ms: i64) -> bool {
-        let Some((expiry, mac)) = ticket.split_once('.') else { return false };
-        expiry.bytes().all(|byte| byte.is_ascii_digit())
-            && expiry.parse::<i64>().is_ok_and(|expiry| expiry >= now_ms / 1_000)
-            && constant_time_eq(mac.as_bytes(), self.mac(room, uid, expiry).as_bytes())
+    pub(crate) fn verify(
+        &self,
+        room: &str,
+        uid: &str,
+        ticket: &str,
+        now_ms: i64,
+    ) -> Result<(), TicketError> {
+        let (digits, mac) = ticket.split_once('.').ok_or(TicketError::Invalid)?;
+        let expiry: i64 = digits.parse().map_err(|_| TicketError::Invalid)?;
+        let is_valid = digits.bytes().all(|byte| byte.is_ascii_digit())
+            && expiry >= now_ms / 1_000
+            && constant_time_eq(mac.as_bytes(), self.mac(room, uid, digits).as_bytes());
+        match is_valid {
+            false => Err(TicketError::Invalid),
+            true if has_wrong_unit(expiry) => Err(TicketError::WrongUnit),
+            true => Ok(()),
+        }
     }
 
     fn mac(&self, room: &str, uid: &str, expiry: &str) -> String {
@@ -49,14 +75,28 @@ mod tests {
         let key = TicketKey::new("0123456789abcdef").unwrap();
         assert_eq!(key.sign("show", "ann", 1_700_000_000), TICKET);
         let now_ms = 1_700_000_000_999;
-        assert!(key.verify("show", "ann", TICKET, now_ms));
-        assert!(!key.verify("show", "ann", TICKET, now_ms + 1));
-        assert!(!key.verify("shows", "ann", TICKET, now_ms));
-        assert!(!key.verify("show", "bob", TICKET, now_ms));
+        assert_eq!(key.verify("show", "ann", TICKET, now_ms), Ok(()));
+        assert!(key.verify("show", "ann", TICKET, now_ms + 1).is_err());
+        assert!(key.verify("shows", "ann", TICKET, now_ms).is_err());
+        assert!(key.verify("show", "bob", TICKET, now_ms).is_err());
         let later = TICKET.replace("1700000000.", "1700000001.");
         for ticket in ["", ".", "1700000000", "1700000000.", &TICKET.to_uppercase(), &later] {
-            assert!(!key.verify("show", "ann", ticket, now_ms), "{ticket}");
+            assert!(key.verify("show", "ann", ticket, now_ms).is_err(), "{ticket}");
         }
         assert!(TicketKey::new("").is_none());
+    }
+
+    #[test]
+    fn expiry_must_be_in_seconds() {
+        let key = TicketKey::new("0123456789abcdef").unwrap();
+        let verify = |uid, expiry| key.verify("show", uid, &key.sign("show", "ann", expiry), 0);
+        for per_second in [1_000, 1_000_000, 1_000_000_000] {
+            assert_eq!(verify("ann", 1_700_000_000 * per_second), Err(TicketError::WrongUnit));
+            assert_eq!(verify("bob", 1_700_000_000 * per_second), Err(TicketError::Invalid));
+        }
+        // The end of the year 9999, and the largest number.
+        for expiry in [253_402_300_799, i64::MAX.unsigned_abs()] {
+            assert_eq!(verify("ann", expiry), Ok(()));
+        }
     }
 }

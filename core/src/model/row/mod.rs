@@ -2,6 +2,7 @@
 //! them, in one source file per keyspace.
 
 mod conversation;
+mod kind;
 mod read;
 pub mod size_budget;
 mod viewed;
@@ -9,12 +10,14 @@ mod viewed;
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
+pub(crate) use self::kind::Tag;
 pub use self::{
     conversation::{Conversation, UnreadRange},
+    kind::{Lifecycle, OnBackup, OnErasure, OnPurge, OnRepair, OnRestore, OnRetention, RowKind},
     read::{
         ChannelRows, MessageSelector, RaftGroupRows, Read, Rows, Summary, SummaryQuery, UserRows,
     },
-    viewed::{ChannelView, ViewedRows},
+    viewed::{ChannelView, UserView, ViewedRows},
 };
 use crate::model::{
     change::HistoryState,
@@ -228,6 +231,38 @@ pub struct Persist {
 }
 
 impl Row {
+    /// Whether it deletes rows, or replaces a message.
+    #[inline]
+    pub fn is_removal(&self) -> bool {
+        match self {
+            Self::ReplaceMessage(_)
+            | Self::DeleteMessages { .. }
+            | Self::DeleteStream(_)
+            | Self::DeleteDevice { .. }
+            | Self::DeleteTimeIndex { .. }
+            | Self::DeleteClusterKey { .. } => true,
+            Self::ListItem { added_ms: ms, .. } | Self::CommandDevice { requested_ms: ms, .. } => {
+                ms.is_none()
+            }
+            Self::Outbox { changes: value, .. } | Self::Extra { value, .. } => value.is_none(),
+            Self::Conversation { conversation, .. } => conversation.is_none(),
+            Self::CommandPosition { position, .. } => position.is_none(),
+            Self::Dedupe { records, .. } => records.is_none(),
+            Self::Webhook { row, .. } => row.is_none(),
+            Self::Message(_)
+            | Self::Sent { .. }
+            | Self::Info { .. }
+            | Self::Device { .. }
+            | Self::Received { .. }
+            | Self::ClusterKey { .. }
+            | Self::Membership(_)
+            | Self::Stream { .. }
+            | Self::TimeIndex { .. }
+            | Self::WebhookQueueHead(_)
+            | Self::HistoryState { .. } => false,
+        }
+    }
+
     /// The approximate size in queues and on disk, in bytes.
     pub fn size(&self) -> usize {
         match self {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{Conversation, DedupeRecord, Device, Row, Timestamps, ViewedRows};
+use super::{Conversation, DedupeRecord, Device, Row, Timestamps, UserView, ViewedRows};
 use crate::{
     entry::{AsCount, AsStr, Shared},
     model::{
@@ -73,6 +73,8 @@ pub enum Read {
     /// A [`Self::Messages`], [`Self::Find`], [`Self::Summaries`] or [`Self::Streams`] as one user
     /// sees it. The reader may be empty.
     Viewed { reader: Name, read: Box<Read> },
+    /// Runs [`crate::history::user_views`].
+    UserViews { channel: ChannelId, uids: Vec<Name>, first: u64 },
 }
 
 /// Selects one message in [`Read::Find`].
@@ -115,6 +117,11 @@ impl SummaryQuery {
     /// returns its [outline](crate::model::message::Message::outline), and no [`Summary::own_seq`].
     pub const METADATA_ONLY: u64 = u64::MAX;
 
+    /// Requests no message: only the last seq, floor, gaps and [`Summary::is_outsider`].
+    pub fn without_messages(channel: ChannelId) -> Self {
+        Self { channel, after: u64::MAX, count_max: 0, read_to: Self::METADATA_ONLY }
+    }
+
     pub fn is_metadata_only(&self) -> bool {
         self.read_to == Self::METADATA_ONLY
     }
@@ -140,6 +147,10 @@ pub struct Summary {
     pub repeats_last: bool,
     #[rkyv(with = rkyv::with::Skip)]
     pub gaps: SeqGaps,
+    /// Whether the reader is an [outsider](crate::model::access::is_outsider). The other fields are
+    /// set regardless, for the routes that the backend authorizes.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub is_outsider: bool,
 }
 
 impl Summary {
@@ -261,4 +272,6 @@ pub enum Rows {
     Page(Box<Result<Page, ChangeError>>),
     /// To [`Read::Viewed`].
     Viewed(Box<ViewedRows>),
+    /// To [`Read::UserViews`].
+    UserViews(Vec<UserView>),
 }

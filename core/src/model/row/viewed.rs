@@ -1,7 +1,12 @@
 //! History rows together with the floors and deletions that apply to their reader.
 
+use rkyv::{Archive, Deserialize, Serialize};
+
 use super::{Rows, SummaryQuery};
-use crate::model::{change::HistoryState, message::SharedMessage, seq_gaps::SeqGaps};
+use crate::{
+    entry::AsStr,
+    model::{change::HistoryState, id::Name, message::SharedMessage, seq_gaps::SeqGaps},
+};
 
 /// The result of [`super::Read::Viewed`]. Floors are applied. Per-user deletion and expiry are not,
 /// so that the messages can be cached for all readers.
@@ -12,6 +17,22 @@ pub struct ViewedRows {
     pub views: Vec<ChannelView>,
     /// For streams: the messages that they extend, if those can expire.
     pub anchors: Vec<SharedMessage>,
+}
+
+/// What one user has cleared or deleted of a channel's latest messages.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct UserView {
+    #[rkyv(with = AsStr)]
+    pub uid: Name,
+    pub floor: u64,
+    /// The seqs above the floor that the user has deleted.
+    pub hidden: Vec<u64>,
+}
+
+impl UserView {
+    pub(crate) fn hides(&self, seq: u64) -> bool {
+        seq <= self.floor || self.hidden.contains(&seq)
+    }
 }
 
 /// How one reader sees a channel.
@@ -26,6 +47,8 @@ pub struct ChannelView {
     /// The seqs of the result that the reader has deleted, ascending.
     pub(crate) hidden: Vec<u64>,
     pub(crate) gaps: SeqGaps,
+    /// Determined for summaries only.
+    pub(crate) is_outsider: bool,
 }
 
 impl ChannelView {
@@ -38,12 +61,14 @@ impl ChannelView {
             has_user_views: state.has_user_views,
             hidden: Vec::new(),
             gaps,
+            is_outsider: false,
         }
     }
 
     /// Removes what is specific to the reader.
     pub(crate) fn without_reader(&self) -> Self {
-        Self { floor: self.channel_floor, hidden: Vec::new(), gaps: self.gaps.clone(), ..*self }
+        let (floor, gaps) = (self.channel_floor, self.gaps.clone());
+        Self { floor, hidden: Vec::new(), gaps, is_outsider: false, ..*self }
     }
 
     /// Whether this reader may have a floor or deletions.

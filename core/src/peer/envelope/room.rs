@@ -10,6 +10,7 @@ use crate::{
         id::{ChannelId, Name, SessionAddr, ShardAddr, ShardId, names_size},
         message::SharedMessage,
         room::Credential,
+        row::UserView,
     },
     protocol::reason_code::Code,
 };
@@ -108,6 +109,8 @@ pub enum RoomEvent {
     /// The viewers in the cluster.
     Count(u32),
     Closed,
+    /// What the users of the next [`Self::Joined`] do not get of the backlog.
+    UserViews(Vec<UserView>),
 }
 
 impl RoomEvent {
@@ -123,6 +126,9 @@ impl RoomEvent {
             Self::Message { message, .. } => message.size(),
             Self::Members { added, removed, .. } => names_size(added) + names_size(removed),
             Self::Kicked { uids, .. } => names_size(uids),
+            Self::UserViews(views) => {
+                views.iter().map(|view| 48 + view.uid.len() + size_of_val(&*view.hidden)).sum()
+            }
             Self::Subscribed { .. } | Self::Count(_) | Self::Closed => 0,
         }
     }

@@ -104,6 +104,8 @@ pub(crate) enum ReadPurpose {
     OldestWebhookEvents(RaftGroupId, u64),
     /// A room's latest messages, and the number of the read.
     RoomBacklog(ChannelId, u64),
+    /// The views of the users who are joining a room, and the number of the read.
+    RoomViews(ChannelId, u64),
 }
 
 /// The result of a read.
@@ -128,6 +130,7 @@ impl ReadPurpose {
             | Self::Stream(_)
             | Self::Plan(_)
             | Self::RoomBacklog(..)
+            | Self::RoomViews(..)
             | Self::WebhookEvents(..)
             | Self::OldestWebhookEvents(..) => None,
         }
@@ -166,6 +169,7 @@ impl Reads {
             | ReadPurpose::Summaries(_)
             | ReadPurpose::Plan(_)
             | ReadPurpose::RoomBacklog(..)
+            | ReadPurpose::RoomViews(..)
             | ReadPurpose::WebhookEvents(..)
             | ReadPurpose::OldestWebhookEvents(..) => return,
         };
@@ -359,6 +363,9 @@ impl StateCache {
         }
         let woken = match (purpose, rows) {
             (ReadPurpose::Channel(id), Rows::Channel(rows)) => {
+                if id.kind != kind::PERSON {
+                    self.history.invalidate_outsiders(&id);
+                }
                 let channel = Channel::new(id.clone(), rows);
                 let size = channel.size();
                 self.channels.put(&id, channel, size)
@@ -394,6 +401,7 @@ impl StateCache {
                     | ReadPurpose::Summaries(_)
                     | ReadPurpose::Plan(_)
                     | ReadPurpose::RoomBacklog(..)
+                    | ReadPurpose::RoomViews(..)
                     | ReadPurpose::WebhookEvents(..)
                     | ReadPurpose::OldestWebhookEvents(..) => {
                         return Some(Loaded::Rows(purpose, rows));
@@ -472,6 +480,7 @@ impl StateCache {
             | ReadPurpose::Summaries(_)
             | ReadPurpose::Plan(_)
             | ReadPurpose::RoomBacklog(..)
+            | ReadPurpose::RoomViews(..)
             | ReadPurpose::WebhookEvents(..)
             | ReadPurpose::OldestWebhookEvents(..) => false,
         };
@@ -538,6 +547,7 @@ pub(super) fn failure_of(rows: &Rows) -> &str {
         | Rows::Plan(_)
         | Rows::Page(_)
         | Rows::Viewed(_)
+        | Rows::UserViews(_)
         | Rows::Found(_)
         | Rows::Stream(_)
         | Rows::Scanned(_)

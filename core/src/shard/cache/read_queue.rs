@@ -193,6 +193,7 @@ fn heap_size(read: &Read) -> usize {
         Read::Channel(_)
         | Read::User(_)
         | Read::Users(_)
+        | Read::UserViews { .. }
         | Read::Stream(_)
         | Read::Webhooks { .. }
         | Read::Plan(_) => 0,

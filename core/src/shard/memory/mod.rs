@@ -35,6 +35,10 @@ pub(crate) struct Memory {
     pub(crate) room_backlogs: Account,
     /// Messages that wait to be written to viewers.
     pub(crate) room_output: Account,
+    /// Viewers, and the subscriptions that serve them.
+    pub(crate) room_viewers: Account,
+    /// What the leaders of rooms remember of recent senders.
+    pub(crate) room_senders: Account,
 }
 
 impl Memory {
@@ -58,6 +62,8 @@ impl Memory {
             revalidation: account(Queue::Unacked, 1),
             room_backlogs: account(Queue::Rooms, 2),
             room_output: account(Queue::Rooms, 2),
+            room_viewers: account(Queue::Rooms, 1),
+            room_senders: account(Queue::Rooms, 8),
         }
     }
 
@@ -78,6 +84,8 @@ impl Memory {
             revalidation,
             room_backlogs,
             room_output,
+            room_viewers,
+            room_senders,
         } = self;
         let mut usage = Usage::default();
         for account in [
@@ -95,6 +103,8 @@ impl Memory {
             revalidation,
             room_backlogs,
             room_output,
+            room_viewers,
+            room_senders,
         ] {
             usage.add(account.0.queue, account.used());
         }

@@ -1,6 +1,7 @@
 //! A room's most recent stored messages. Its leader and each subscribed shard keep a copy, so that
 //! a join needs no storage read and the messages cross the network only once.
 
+use super::budget::message_limit;
 use crate::{
     model::{
         message::{Message, SharedMessage},
@@ -35,30 +36,36 @@ impl Backlog {
         self.messages.binary_search_by_key(&seq, |message| message.seq)
     }
 
-    /// Adds a message, or replaces the one with its seq. If the shard's backlogs are at their limit,
+    /// Adds a message, or replaces an earlier version. If the shard's backlogs are at their limit,
     /// this one makes the room.
-    pub(super) fn insert(&mut self, message: SharedMessage) {
+    pub(super) fn insert(&mut self, memory: &Memory, message: SharedMessage) {
         if message.seq <= self.evicted_seq {
             return;
         }
         match self.find(message.seq) {
-            Ok(index) => self.messages.update(index, |old| *old = message),
+            Ok(index) => self.messages.update(index, |old| {
+                // A tombstone need not have a new version.
+                if !old.is_tombstone()
+                    && (message.is_tombstone() || message.version() > old.version())
+                {
+                    *old = message;
+                }
+            }),
             Err(index) => self.messages.insert(index, message),
         }
         self.evict_while(|messages| {
             messages.len() > usize::from(BACKLOG_MAX)
                 || messages.size() > SIZE_MAX
-                || messages.account().is_full()
+                || messages.account().used() >= message_limit(memory)
         });
     }
 
-    /// Adds messages from storage. Those inserted since the read began are more recent.
-    pub(super) fn fill(&mut self, messages: Vec<SharedMessage>) {
-        for message in messages {
-            if self.find(message.seq).is_err() {
-                self.insert(message);
-            }
-        }
+    pub(super) fn extend(&mut self, memory: &Memory, messages: Vec<SharedMessage>) {
+        messages.into_iter().for_each(|message| self.insert(memory, message));
+    }
+
+    pub(super) fn first_seq(&self) -> Option<u64> {
+        self.messages.front().map(|message| message.seq)
     }
 
     fn evict_while(&mut self, is_too_long: impl Fn(&BudgetQueue<SharedMessage>) -> bool) {
@@ -85,7 +92,7 @@ impl Backlog {
 /// Keeps a quarter of the budget free, so that idle rooms cannot starve new ones. Only backlogs
 /// above an equal share are shortened.
 pub(super) fn rebalance<'a>(memory: &Memory, backlogs: impl Iterator<Item = &'a mut Backlog>) {
-    let (account, target) = (&memory.room_backlogs, memory.room_backlogs.limit() / 4 * 3);
+    let (account, target) = (&memory.room_backlogs, message_limit(memory) / 4 * 3);
     if account.used() > target {
         let backlogs: Vec<&mut Backlog> = backlogs.collect();
         let share = target / backlogs.len().max(1);
@@ -110,15 +117,15 @@ mod tests {
 
     #[test]
     fn read_does_not_undo_a_removal_or_skip_a_large_message() {
-        let mut backlog = Backlog::new(&Memory::new(Budget::default()));
-        backlog.insert(message(2, 1).to_deleted().into());
-        backlog.fill((1..=3).map(|seq| message(seq, 1)).collect());
+        let memory = &Memory::new(Budget::default());
+        let mut backlog = Backlog::new(memory);
+        backlog.insert(memory, message(2, 1).to_deleted().into());
+        backlog.extend(memory, (1..=3).map(|seq| message(seq, 1)).collect());
         assert_eq!(seqs(&backlog), [1, 3]);
 
-        let mut backlog = Backlog::new(&Memory::new(Budget::default()));
-        backlog.insert(message(4, SIZE_MAX));
-        backlog.insert(message(5, 1));
-        backlog.fill((1..=3).map(|seq| message(seq, 1)).collect());
+        let mut backlog = Backlog::new(memory);
+        backlog.extend(memory, vec![message(4, SIZE_MAX), message(5, 1)]);
+        backlog.extend(memory, (1..=3).map(|seq| message(seq, 1)).collect());
         assert_eq!(seqs(&backlog), [5]);
     }
 }

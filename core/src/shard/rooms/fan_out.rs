@@ -3,11 +3,15 @@
 //! A *sweep* takes the queued messages and visits every viewer once, over many turns, so that each
 //! connection gets them in one write. A write costs about twenty times as much as a message in it.
 
-use super::viewers::{Viewer, Viewers};
+use super::{
+    budget::message_limit,
+    viewers::{Viewer, Viewers},
+};
 use crate::{
     model::{
         id::{ChannelId, ConnId, SYSTEM_UID},
         message::{Message, SharedMessage, flag},
+        row::UserView,
     },
     protocol::{reason_code::Code, room::RoomNotification},
     shard::{
@@ -18,7 +22,7 @@ use crate::{
         session::{Broadcast, Sessions},
         task::Completion,
     },
-    util::map::Set,
+    util::map::{Map, Set},
 };
 
 /// The cost of a socket write, in the units of [`Broadcast::cost`].
@@ -72,6 +76,28 @@ impl Budgeted for Queued {
     }
 }
 
+/// The messages of a backlog that one viewer does not get, as a bit for each index.
+#[derive(Clone, Copy, Debug, Default)]
+struct Omitted(u64);
+
+impl Omitted {
+    fn new(replay: &BudgetQueue<Broadcast>, view: &UserView) -> Self {
+        let bits = replay.iter().rev().map(|broadcast| view.hides(broadcast.message.seq));
+        Self(bits.fold(0, |mask, is_hidden| mask << 1 | u64::from(is_hidden)))
+    }
+
+    fn write_others(self, out: &mut Output<'_>, conn: ConnId, replay: &mut BudgetQueue<Broadcast>) {
+        let kept = (0..u64::BITS).zip(replay.iter_mut()).filter(|(bit, _)| self.0 >> bit & 1 == 0);
+        out.sessions.broadcast(out.ctx, conn, kept.map(|(_, broadcast)| broadcast));
+    }
+}
+
+/// Whether the output of all rooms on this shard leaves space for a message.
+fn has_space(memory: &Memory, message: &Broadcast, is_skippable: bool) -> bool {
+    let divisor = if is_skippable { SKIPPABLE_DIVISOR } else { 1 };
+    memory.room_output.used() + message.size() <= message_limit(memory) / divisor
+}
+
 #[derive(Debug)]
 struct Sweep {
     messages: BudgetQueue<Queued>,
@@ -92,7 +118,7 @@ pub(super) struct FanOut {
     next_sweep_ms: u64,
     /// The backlog, and the new viewers that have yet to receive it. No sweep starts until they have.
     replay: BudgetQueue<Broadcast>,
-    replaying: Set<ConnId>,
+    replaying: Map<ConnId, Omitted>,
     /// The viewers in the cluster, or 0 if unknown.
     count: u32,
     has_counters: bool,
@@ -162,7 +188,7 @@ impl FanOut {
             sweep: None,
             next_sweep_ms: 0,
             replay: BudgetQueue::new(&memory.room_output),
-            replaying: Set::default(),
+            replaying: Map::default(),
             count: 0,
             has_counters: false,
             is_count_due: false,
@@ -171,23 +197,24 @@ impl FanOut {
         }
     }
 
-    /// Whether the output of all rooms on this shard leaves space for a message.
-    fn has_space(&self, message: &Broadcast, is_skippable: bool) -> bool {
-        let account = self.queue.account();
-        let divisor = if is_skippable { SKIPPABLE_DIVISOR } else { 1 };
-        account.used() + message.size() <= account.limit() / divisor
-    }
-
     /// Records its holds, and returns the bytes that it should have charged to the budget.
     pub(super) fn audit(&self, audit: &mut Audit) -> usize {
         assert!(
-            self.replaying.iter().all(|conn| self.viewers.contains_key(conn)),
+            self.replaying.keys().all(|conn| self.viewers.contains_key(conn)),
             "replay to a former viewer"
         );
         let queues = || self.sweep.iter().map(|sweep| &sweep.messages).chain([&self.queue]);
         audit.holds.extend(queues().flat_map(|queue| queue.iter()).map(|queued| queued.completion));
         audit.holds.extend(&self.closing);
         self.replay.audit() + queues().map(BudgetQueue::audit).sum::<usize>()
+    }
+
+    /// The bytes that its messages' packets should have charged to the budget.
+    pub(super) fn encoded_size(&self) -> usize {
+        let sweeping = self.sweep.iter().flat_map(|sweep| sweep.messages.iter());
+        let queued = sweeping.chain(self.queue.iter()).map(|queued| &queued.broadcast);
+        let count = self.sweep.iter().filter_map(|sweep| Some(&sweep.count.as_ref()?.1));
+        queued.chain(count).chain(self.replay.iter()).map(Broadcast::encoded_size).sum()
     }
 
     pub(super) fn is_closing(&self) -> bool {
@@ -218,26 +245,41 @@ impl FanOut {
 
     /// Sets the backlog for the viewers that are added next: the newest of these messages that fit.
     /// [`Self::drop_unused_replay`] must follow.
-    pub(super) fn set_replay(&mut self, messages: impl DoubleEndedIterator<Item = SharedMessage>) {
+    pub(super) fn set_replay(
+        &mut self,
+        memory: &Memory,
+        messages: impl DoubleEndedIterator<Item = SharedMessage>,
+    ) {
         self.replay = BudgetQueue::new(self.queue.account());
         for message in messages.rev().map(Broadcast::replay) {
-            if !self.has_space(&message, true) {
+            if !has_space(memory, &message, true) {
                 break;
             }
             self.replay.insert(0, message);
         }
     }
 
+    /// Omits from the new viewers' backlogs what they have deleted or cleared for themselves.
+    pub(super) fn apply_views(&mut self, sessions: &Sessions, views: &[UserView]) {
+        for (conn, omitted) in &mut self.replaying {
+            if let Some(view) = views.iter().find(|view| sessions.uid_of(*conn) == Some(&view.uid))
+            {
+                *omitted = Omitted::new(&self.replay, view);
+            }
+        }
+    }
+
     pub(super) fn drop_unused_replay(&mut self) {
         if !self.is_replaying() && !self.replay.is_empty() {
             self.replay = BudgetQueue::new(self.queue.account());
+            self.replaying = Map::default();
         }
     }
 
     pub(super) fn add(&mut self, conn: ConnId, uid: &str, is_member: bool) {
         self.viewers.insert(conn, Viewer::new(uid, self.next_position, is_member));
         if !self.replay.is_empty() {
-            self.replaying.insert(conn);
+            self.replaying.insert(conn, Omitted::default());
         }
     }
 
@@ -259,8 +301,8 @@ impl FanOut {
         let Some(viewer) = self.viewers.get_mut(&conn).filter(|v| v.is_member != is_member) else {
             return;
         };
-        if self.replaying.swap_remove(&conn) {
-            out.sessions.broadcast(out.ctx, conn, self.replay.iter_mut());
+        if let Some(omitted) = self.replaying.swap_remove(&conn) {
+            omitted.write_others(out, conn, &mut self.replay);
         }
         let sweeping = self.sweep.iter_mut().flat_map(|sweep| sweep.messages.iter_mut());
         write_to(out, (conn, viewer), sweeping.chain(self.queue.iter_mut()), None);
@@ -279,7 +321,7 @@ impl FanOut {
             return;
         }
         let broadcast = Broadcast::new(message);
-        if !self.has_space(&broadcast, is_skippable) {
+        if !has_space(&out.ctx.memory, &broadcast, is_skippable) {
             out.ctx.metrics.rooms.skipped += self.viewers.len() as u64;
             return;
         }
@@ -344,9 +386,9 @@ impl FanOut {
         let viewer_cost = WRITE_COST + self.replay.iter().map(Broadcast::cost).sum::<usize>();
         let mut cost = 0;
         while cost < allowance
-            && let Some(conn) = self.replaying.pop()
+            && let Some((conn, omitted)) = self.replaying.pop()
         {
-            out.sessions.broadcast(out.ctx, conn, self.replay.iter_mut());
+            omitted.write_others(out, conn, &mut self.replay);
             cost += viewer_cost;
         }
         self.drop_unused_replay();
@@ -385,7 +427,7 @@ impl FanOut {
         let slice = self.viewers.get_range_mut(sweep.cursor..top).into_iter().flatten();
         for (&conn, viewer) in slice {
             // A viewer that joined during this sweep may not have its backlog yet.
-            let wants_count = viewer.wants_count && !self.replaying.contains(&conn);
+            let wants_count = viewer.wants_count && !self.replaying.contains_key(&conn);
             let count =
                 sweep.count.as_mut().filter(|_| wants_count).and_then(|(count, message)| {
                     (std::mem::replace(&mut viewer.last_count, *count) != *count).then_some(message)

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use super::{
     backlog::Backlog,
+    budget::VIEWER_SIZE,
     fan_out::{FanOut, Output, notification},
     joins::{Connections, JoinQueue},
     viewers,
@@ -62,6 +63,14 @@ impl Feed {
 
     pub(super) fn is_unused(&self) -> bool {
         self.fan_out.viewers.is_empty() && self.joins.is_empty() && !self.fan_out.has_output()
+    }
+
+    /// Its approximate bytes, without messages and waiting joins.
+    pub(super) fn size(&self) -> usize {
+        size_of::<Self>()
+            + self.channel.id.len()
+            + size_of::<i64>() * self.commands.capacity()
+            + VIEWER_SIZE * self.fan_out.viewers.len()
     }
 
     fn viewer_count(&self) -> u32 {
@@ -123,8 +132,10 @@ impl Feed {
                 self.on_joined((out, connections), *number, (verdicts.as_deref(), *backlog));
             }
             RoomEvent::Backlog(messages) => {
-                self.backlog.insert(Backlog::new(&out.ctx.memory)).fill(messages.clone());
+                let memory = &out.ctx.memory;
+                self.backlog.insert(Backlog::new(memory)).extend(memory, messages.clone());
             }
+            RoomEvent::UserViews(views) => self.joins.set_views(views.clone()),
             RoomEvent::Message { message, sender, is_skippable } => {
                 if message.is_stored() && message.channel == self.channel {
                     // A former leader may have sent it after this shard reported its last seq.
@@ -132,7 +143,9 @@ impl Feed {
                         return;
                     }
                     self.last_seq = message.seq;
-                    self.backlog.iter_mut().for_each(|backlog| backlog.insert(message.clone()));
+                    if let Some(backlog) = &mut self.backlog {
+                        backlog.insert(&out.ctx.memory, message.clone());
+                    }
                 } else if message.channel != self.channel && !self.record_command(message.id) {
                     return;
                 }

@@ -1,11 +1,18 @@
 //! Joins and leaves. The leader authorizes joins in batches, one at a time for each shard and room.
 //! A connection's later requests wait behind its join, so that they take effect in order.
 
-use super::{fan_out::Output, feed::Feed, viewers::Watched};
+use super::{
+    budget::{VIEWER_SIZE, ViewerMemory, admits_viewers},
+    fan_out::Output,
+    feed::Feed,
+    join_rate::JoinRate,
+    viewers::Watched,
+};
 use crate::{
     model::{
         channel_info::kind,
         id::{ChannelId, ConnId},
+        row::UserView,
     },
     peer::envelope::{JoinBatch, JoinVerdict, Joiner},
     protocol::{jsonrpc::RpcId, reason_code::Code, room::Intent},
@@ -16,7 +23,7 @@ use crate::{
         session::Sessions,
         task::{IntentReply, ViewerRequest},
     },
-    util::map::Map,
+    util::map::{Map, shrink_if_sparse},
 };
 
 /// Limits on one batch. Its replies are written in one turn.
@@ -36,9 +43,19 @@ pub(super) struct Connections {
     pub(super) watched: Watched,
     /// The number of waiting requests.
     waiting: Map<ConnId, u32>,
+    join_rate: JoinRate,
+    pub(super) memory: ViewerMemory,
 }
 
 impl Connections {
+    /// Frees what is no longer needed, and recomputes the charge, given the bytes of all subscriptions.
+    pub(super) fn tick(&mut self, ctx: &Context, subscriptions_size: usize) {
+        self.join_rate.expire(ctx.now.mono_ms);
+        self.watched.shrink();
+        shrink_if_sparse(&mut self.waiting);
+        self.memory.set(&ctx.memory, subscriptions_size + self.join_rate.size());
+    }
+
     /// Whether a join or leave, or a SEND behind one, is waiting.
     pub(super) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
@@ -58,6 +75,8 @@ struct Waiting {
     request: ViewerRequest,
     size: usize,
     deadline_ms: u64,
+    /// The rejection of a join above its connection's rate, which applies only if this is a room.
+    verdict: Option<JoinVerdict>,
 }
 
 impl Budgeted for Waiting {
@@ -80,12 +99,17 @@ struct InFlight {
     deadline_ms: u64,
     /// The term of the leader that it was last sent to.
     term: Option<u64>,
+    views: Vec<UserView>,
 }
 
 impl ViewerRequest {
     fn conn(&self) -> ConnId {
         let (Self::Intent { conn, .. } | Self::Send(conn, _)) = self;
         *conn
+    }
+
+    fn is_join(&self) -> bool {
+        matches!(self, Self::Intent { intent: Intent::Join { .. }, .. })
     }
 
     fn size(&self) -> usize {
@@ -133,9 +157,15 @@ impl JoinQueue {
         Some(in_flight.batch.clone())
     }
 
-    fn pop(&mut self, connections: &mut Connections) -> Option<ViewerRequest> {
-        let request = self.waiting.pop_front()?.request;
-        let conn = request.conn();
+    pub(super) fn set_views(&mut self, views: Vec<UserView>) {
+        if let Some(in_flight) = &mut self.in_flight {
+            in_flight.views = views;
+        }
+    }
+
+    fn pop(&mut self, connections: &mut Connections) -> Option<Waiting> {
+        let waiting = self.waiting.pop_front()?;
+        let conn = waiting.request.conn();
         if let Some(count) = connections.waiting.get_mut(&conn) {
             *count -= 1;
             if *count == 0 {
@@ -143,7 +173,7 @@ impl JoinQueue {
             }
         }
         self.waiting.shrink_if_empty();
-        Some(request)
+        Some(waiting)
     }
 }
 
@@ -162,6 +192,11 @@ pub(super) fn pass_through(out: &mut Output<'_>, channel: &ChannelId, request: V
     }
 }
 
+/// Asks a connection to retry a join or leave.
+pub(super) fn reject_busy(out: &mut Output<'_>, to: (ConnId, &ChannelId), reply: IntentReply) {
+    out.sessions.reply_to_intent(out.ctx, to, reply, Some(Code::SystemError));
+}
+
 impl Feed {
     pub(super) fn on_request(
         &mut self,
@@ -176,13 +211,18 @@ impl Feed {
         let is_full = waiting_count >= CONNECTION_COUNT_MAX || out.ctx.memory.joins.is_full();
         // The connection's send window limits its SENDs.
         if is_full && let ViewerRequest::Intent { reply, .. } = request {
-            let code = Some(Code::SystemError);
-            return out.sessions.reply_to_intent(out.ctx, (conn, &self.channel), reply, code);
+            return reject_busy(out, (conn, &self.channel), reply);
+        }
+        let now_ms = out.ctx.now.mono_ms;
+        let is_limited = request.is_join() && !connections.join_rate.try_spend(conn, now_ms);
+        let verdict = is_limited.then_some(JoinVerdict::Rejected(Code::RateLimit));
+        if is_limited && self.is_room && waiting_count == 0 {
+            return self.complete((out, connections), request, verdict);
         }
         let size = request.size() + self.channel.id.len();
         connections.waiting.insert(conn, waiting_count + 1);
-        let deadline_ms = out.ctx.now.mono_ms + out.ctx.settings.request_ms;
-        self.joins.waiting.push_back(Waiting { request, size, deadline_ms });
+        let deadline_ms = now_ms + out.ctx.settings.request_ms;
+        self.joins.waiting.push_back(Waiting { request, size, deadline_ms, verdict });
     }
 
     fn has_viewer(&self, conn: ConnId) -> bool {
@@ -222,7 +262,7 @@ impl Feed {
                 Code::Success
             }
             Intent::Join { wants_count, .. } => {
-                let code = self.join((out.sessions, connections), conn, verdict);
+                let code = self.join((out, connections), conn, verdict);
                 self.fan_out.set_wants_count(conn, wants_count);
                 code
             }
@@ -232,19 +272,21 @@ impl Feed {
 
     fn join(
         &mut self,
-        (sessions, connections): (&Sessions, &mut Connections),
+        (out, connections): (&Output<'_>, &mut Connections),
         conn: ConnId,
         verdict: Option<JoinVerdict>,
     ) -> Code {
-        match (verdict, sessions.uid_of(conn)) {
+        match (verdict, out.sessions.uid_of(conn)) {
             _ if self.has_viewer(conn) && !self.fan_out.is_closing() => Code::Success,
             (Some(JoinVerdict::Rejected(code)), _) => code,
             // The room was reopened, but its earlier viewers are still being removed.
             _ if self.fan_out.is_closing() => Code::SystemError,
             (None, _) | (_, None) => Code::SystemError,
+            _ if !admits_viewers(&out.ctx.memory) => Code::SystemError,
             _ if !connections.watched.try_add(conn, &self.channel.id) => Code::RateLimit,
             (Some(verdict), Some(uid)) => {
                 self.fan_out.add(conn, uid, verdict == JoinVerdict::Member);
+                connections.memory.add(&out.ctx.memory, VIEWER_SIZE);
                 Code::Success
             }
         }
@@ -259,14 +301,16 @@ impl Feed {
         self.joins.in_flight.take_if(|sent| sent.deadline_ms <= now_ms);
         while self.joins.in_flight.is_none()
             && let Some(first) = self.joins.waiting.front()
-            && (first.deadline_ms <= now_ms || self.can_decide(out.sessions, &first.request))
-            && let Some(request) = self.joins.pop(connections)
+            && (first.deadline_ms <= now_ms
+                || (self.is_room && first.verdict.is_some())
+                || self.can_decide(out.sessions, &first.request))
+            && let Some(Waiting { request, verdict, .. }) = self.joins.pop(connections)
         {
-            self.complete((out, connections), request, None);
+            self.complete((out, connections), request, verdict);
         }
         if is_never_room(out.ctx, &self.channel) {
             self.joins.in_flight = None;
-            while let Some(request) = self.joins.pop(connections) {
+            while let Some(Waiting { request, .. }) = self.joins.pop(connections) {
                 pass_through(out, &self.channel, request);
             }
         }
@@ -291,7 +335,8 @@ impl Feed {
         let batch = JoinBatch { number: 0, joiners };
         let oldest_ms = self.joins.waiting.front().map_or(0, |first| first.deadline_ms);
         let deadline_ms = oldest_ms.max(now_ms + BATCH_TIMEOUT_MS_MIN);
-        self.joins.in_flight = Some(InFlight { batch, request_count, deadline_ms, term: None });
+        self.joins.in_flight =
+            Some(InFlight { batch, request_count, deadline_ms, term: None, views: Vec::new() });
         self.watch(out.ctx);
     }
 
@@ -310,19 +355,18 @@ impl Feed {
         let recent =
             self.backlog.as_ref().map(|known| known.after(0, quorum_ms)).unwrap_or_default();
         let older = recent.len().saturating_sub(backlog.into());
-        self.fan_out.set_replay(recent.into_iter().skip(older));
+        self.fan_out.set_replay(&out.ctx.memory, recent.into_iter().skip(older));
         let mut verdicts = verdicts.map(<[JoinVerdict]>::iter);
         for _ in 0..in_flight.request_count {
-            let Some(request) = self.joins.pop(connections) else { break };
+            let Some(Waiting { request, verdict, .. }) = self.joins.pop(connections) else { break };
             let Some(verdicts) = &mut verdicts else {
                 pass_through(out, &self.channel, request);
                 continue;
             };
-            let is_join =
-                matches!(request, ViewerRequest::Intent { intent: Intent::Join { .. }, .. });
-            let verdict = if is_join { verdicts.next().copied() } else { None };
-            self.complete((out, connections), request, verdict);
+            let of_leader = if request.is_join() { verdicts.next().copied() } else { None };
+            self.complete((out, connections), request, verdict.or(of_leader));
         }
+        self.fan_out.apply_views(out.sessions, &in_flight.views);
         self.fan_out.drop_unused_replay();
     }
 }

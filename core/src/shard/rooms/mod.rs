@@ -10,19 +10,22 @@
 
 mod audience;
 mod backlog;
+mod budget;
 mod fan_out;
 mod feed;
 mod invariants;
+mod join_rate;
 mod joins;
 mod viewers;
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
+pub(crate) use self::audience::Sources;
 use self::{
     audience::Audiences,
     fan_out::Output,
     feed::Feed,
-    joins::{Connections, is_never_room, pass_through},
+    joins::{Connections, is_never_room, pass_through, reject_busy},
 };
 use super::{
     context::Context,
@@ -34,7 +37,7 @@ use super::{
 use crate::{
     model::id::{ChannelId, ConnId, Name, RaftGroupId, ShardAddr},
     peer::envelope::{BatchContent, RoomBatch},
-    util::map::{Map, Set},
+    util::map::{Map, Set, shrink_if_sparse},
 };
 
 /// The interval between renewals, count updates and timeout checks.
@@ -71,10 +74,15 @@ impl Rooms {
         self.feeds.values().map(|feed| feed.fan_out.viewers.len()).sum()
     }
 
+    /// Every feed is charged to the budget until the tick that removes it.
+    fn is_active(&self) -> bool {
+        self.connections.memory.size() > 0 || !self.audiences.is_empty()
+    }
+
     pub(crate) fn report(&self, ctx: &Context, status: &mut Status) {
         let Self {
-            audiences,
-            feeds,
+            audiences: _,
+            feeds: _,
             connections,
             backlogged: _,
             schedule: _,
@@ -88,7 +96,7 @@ impl Rooms {
             Some(due_ms) if due_ms <= ctx.now.mono_ms => status.has_output = true,
             due_ms => status.wake_at(due_ms),
         }
-        status.wake_at((!feeds.is_empty() || !audiences.is_empty()).then_some(*next_tick_ms));
+        status.wake_at(self.is_active().then_some(*next_tick_ms));
         status.delays_shutdown_if(|| connections.has_waiting());
     }
 
@@ -99,13 +107,23 @@ impl Rooms {
         request: ViewerRequest,
     ) {
         let out = &mut output(parts, &self.backlogged);
+        let is_new = !self.feeds.contains_key(&channel.id);
         let is_send = matches!(request, ViewerRequest::Send(..));
-        if is_never_room(out.ctx, &channel) || (is_send && !self.feeds.contains_key(&channel.id)) {
+        if is_never_room(out.ctx, &channel) || (is_send && is_new) {
             return pass_through(out, &channel, request);
         }
+        if is_new
+            && !budget::admits_viewers(&out.ctx.memory)
+            && let ViewerRequest::Intent { conn, reply, .. } = request
+        {
+            return reject_busy(out, (conn, &channel), reply);
+        }
         self.touched.insert(channel.id.clone());
-        let feed = self.feeds.entry(channel.id.clone());
-        let feed = feed.or_insert_with(|| Feed::new(out.ctx, channel));
+        let feed = self.feeds.entry(channel.id.clone()).or_insert_with(|| {
+            let feed = Feed::new(out.ctx, channel);
+            self.connections.memory.add(&out.ctx.memory, feed.size());
+            feed
+        });
         feed.on_request((out, &mut self.connections), request);
     }
 
@@ -156,7 +174,7 @@ impl Rooms {
 
     /// Runs timers, writes a slice of the output that is due, and sends the next batches of joins.
     pub(crate) fn step(&mut self, (ctx, sessions, delivery): Parts<'_>, is_congested: bool) {
-        if self.feeds.is_empty() && self.audiences.is_empty() {
+        if !self.is_active() {
             return;
         }
         if self.next_tick_ms <= ctx.now.mono_ms {
@@ -190,15 +208,18 @@ impl Rooms {
             }
             feed.fan_out.skip_overdue(ctx);
             feed.renew(ctx);
+            shrink_if_sparse(&mut feed.fan_out.viewers);
             if !feed.joins.is_empty() || feed.fan_out.due_ms().is_some() {
                 self.touched.insert(room.clone());
             }
             true
         });
+        shrink_if_sparse(&mut self.feeds);
         if self.feeds.is_empty() {
-            // Frees the tables of a large audience.
-            (self.connections, self.schedule) = Default::default();
+            self.schedule = BinaryHeap::new();
         }
+        let size = self.audiences.size() + self.feeds.values().map(Feed::size).sum::<usize>();
+        self.connections.tick(ctx, size);
     }
 
     fn reschedule(&mut self, room: Option<Name>, now_ms: u64) {

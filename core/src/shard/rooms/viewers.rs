@@ -8,7 +8,7 @@ use crate::{
         room::WATCHED_COUNT_MAX,
     },
     shard::session::Sessions,
-    util::map::{Map, Set},
+    util::map::{Map, Set, shrink_if_sparse},
 };
 
 pub(super) type Viewers = Map<ConnId, Viewer>;
@@ -66,6 +66,10 @@ impl Watched {
         if rooms.is_empty() {
             self.0.swap_remove(&conn);
         }
+    }
+
+    pub(super) fn shrink(&mut self) {
+        shrink_if_sparse(&mut self.0);
     }
 
     pub(super) fn contains(&self, conn: ConnId, room: &Name) -> bool {

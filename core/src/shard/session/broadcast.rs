@@ -18,7 +18,10 @@ use crate::{
         jsonrpc::{self, Dialect},
         outbound::Framing,
     },
-    shard::context::Context,
+    shard::{
+        context::Context,
+        memory::{Account, Charge},
+    },
 };
 
 /// A message and the packets that have been encoded from it.
@@ -45,6 +48,7 @@ struct Packet {
     bytes: Vec<u8>,
     /// Present if `bytes` still needs encryption.
     seal: Option<SealTemplate>,
+    charge: Charge,
 }
 
 impl Broadcast {
@@ -61,10 +65,24 @@ impl Broadcast {
         1 + (self.message.size() >> 10)
     }
 
-    fn packet(&mut self, format: WireFormat, cipher: Option<&Cipher>) -> Option<&Packet> {
+    /// The bytes of its packets, which it charges to the budget itself.
+    pub(crate) fn encoded_size(&self) -> usize {
+        let packets = self.packets.iter().filter_map(|(_, packet)| packet.as_ref());
+        packets.map(|packet| packet.charge.size()).sum()
+    }
+
+    /// While the budget is full, only the latest format is kept.
+    fn packet(
+        &mut self,
+        (format, cipher): (WireFormat, Option<&Cipher>),
+        account: &Account,
+    ) -> Option<&Packet> {
         let index = self.packets.iter().position(|(known, _)| *known == format);
         let index = index.unwrap_or_else(|| {
-            self.packets.push((format, encode_packet(&self.message, format, cipher)));
+            if account.is_full() {
+                self.packets.clear();
+            }
+            self.packets.push((format, encode_packet(&self.message, (format, cipher), account)));
             self.packets.len() - 1
         });
         self.packets.get(index)?.1.as_ref()
@@ -72,7 +90,11 @@ impl Broadcast {
 }
 
 #[cold]
-fn encode_packet(message: &Message, format: WireFormat, cipher: Option<&Cipher>) -> Option<Packet> {
+fn encode_packet(
+    message: &Message,
+    (format, cipher): (WireFormat, Option<&Cipher>),
+    account: &Account,
+) -> Option<Packet> {
     let WireFormat { json, version, framing, .. } = format;
     let mut bytes = Vec::new();
     let start = framing.start(&mut bytes);
@@ -105,7 +127,7 @@ fn encode_packet(message: &Message, format: WireFormat, cipher: Option<&Cipher>)
         packet.move_to(end, bytes.len());
         SealTemplate::new(packet, &head)
     });
-    Some(Packet { bytes, seal })
+    Some(Packet { charge: account.charge(bytes.len()), bytes, seal })
 }
 
 impl Live {
@@ -146,7 +168,8 @@ impl Sessions {
                 continue;
             }
             let is_event = broadcast.message.is_event();
-            let Some(Packet { bytes, seal }) = broadcast.packet(format, cipher) else { continue };
+            let packet = broadcast.packet((format, cipher), &ctx.memory.room_output);
+            let Some(Packet { bytes, seal, .. }) = packet else { continue };
             if let (Some(template), Some(cipher)) = (seal, cipher) {
                 self.batch.push_template(template, *cipher, ctx.out.bytes.len());
             }

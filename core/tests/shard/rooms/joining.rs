@@ -103,6 +103,44 @@ fn secret_requires_a_ticket_from_new_viewers_only() {
 }
 
 #[test]
+fn ticket_expiry_in_milliseconds_is_rejected_and_logged_once() {
+    let secret = Some(Credential(SECRET.into()));
+    let mut nodes = cluster(RoomUpdate { secret, ..RoomUpdate::default() });
+    let (ann, key) = (nodes.connect(1, "ann"), TicketKey::new(SECRET).unwrap());
+    for expiry in [1_600_000_000_000, 1_800_000_000_000_000] {
+        assert_eq!(nodes.join(ann, json!({"ticket": key.sign(ROOM, "ann", expiry)})), ["=2"]);
+    }
+    let logged = nodes.warnings.iter().filter(|warning| warning.contains("Unix seconds"));
+    assert_eq!(logged.count(), 1);
+}
+
+#[test]
+fn joins_are_limited_per_connection() {
+    let mut nodes = cluster(RoomUpdate::default());
+    let [ann, bob] = ["ann", "bob"].map(|uid| nodes.connect(2, uid));
+    let rejoin = |nodes: &mut Nodes, count| {
+        for _ in 0..count {
+            nodes.write_sub(ann, "subscribe", ROOM, Value::Null);
+            nodes.write_sub(ann, "unsubscribe", ROOM, Value::Null);
+        }
+        let seen = nodes.seen(ann);
+        assert!(seen.iter().skip(1).step_by(2).all(|leave| leave == "=1"), "{seen:?}");
+        let count_of = |reply: &str| seen.iter().step_by(2).filter(|join| *join == reply).count();
+        (count_of("=1"), count_of("=22"))
+    };
+    // The shard does not know yet that the channel is a room.
+    assert_eq!(rejoin(&mut nodes, 100), (32, 68));
+    assert_eq!(nodes.join(ann, Value::Null), ["=22"]);
+    nodes.write_sub(ann, "subscribe", "plain", Value::Null);
+    assert_eq!(nodes.seen(ann), ["=5"]);
+    nodes.advance(1_000);
+    assert_eq!(rejoin(&mut nodes, 10), (4, 6));
+    for _ in 0..40 {
+        assert_eq!(nodes.join(bob, Value::Null), ["=1"], "a redundant join is free");
+    }
+}
+
+#[test]
 fn connection_watches_a_limited_number_of_rooms() {
     let mut nodes = cluster(RoomUpdate::default());
     let ann = nodes.connect(1, "ann");

@@ -78,7 +78,8 @@ fn g18_backlogs_shrink_to_fit_the_budget() {
     }
 
     rooms.iter().for_each(|(_, viewer)| nodes.disconnect(*viewer));
-    nodes.advance(1_000);
+    // The rate limit remembers ann's 16 joins for 4 s.
+    nodes.advance(5_000);
     assert_eq!([used(&mut nodes, 0), used(&mut nodes, VIEWING)], [0, 0]);
 }
 
@@ -95,13 +96,15 @@ fn g18_queued_output_skips_viewers_messages_first_and_spares_members() {
         nodes.write_sub(ann, "subscribe", room, Value::Null);
         assert_eq!(nodes.seen(ann), ["=1"]);
     }
+    nodes.advance(5_000);
+    let of_state = used(&mut nodes, VIEWING);
     nodes.congested = Some(VIEWING);
     for (room, _) in &rooms {
         (0..50).for_each(|number| nodes.send(ann, room, kind::LIVE, &number.to_string()));
         settle(&mut nodes);
     }
     let of_viewers = used(&mut nodes, VIEWING);
-    assert!((1..LIMIT / 2).contains(&of_viewers), "{of_viewers} bytes");
+    assert!((of_state + 1..LIMIT / 2).contains(&of_viewers), "{of_viewers} bytes");
 
     // Exempt senders have a reserve, but no more than that.
     for (room, _) in &rooms {
@@ -120,5 +123,63 @@ fn g18_queued_output_skips_viewers_messages_first_and_spares_members() {
     let received: usize = rooms[1..].iter().map(|(_, viewer)| nodes.seen(*viewer).len()).sum();
     let skipped = (ROOM_COUNT - 1) * 51 - received + 1;
     assert_eq!(nodes.room_metrics(first_viewer).skipped, skipped as u64);
+    assert_eq!(used(&mut nodes, VIEWING), of_state);
+}
+
+/// One room on a budget of this many bytes for rooms.
+fn small_room(limit: usize, update: RoomUpdate) -> Nodes {
+    let mut nodes = Nodes::with(&[1, 1, 1, 1], 3, 2, |all| all.budget = Budget(32 * limit));
+    (0..2).for_each(|number| nodes.lead(RaftGroupId(number), 0));
+    nodes.advance(2_000);
+    nodes.update_room(update);
+    nodes
+}
+
+#[test]
+fn g18_viewers_count_against_the_budget() {
+    const LIMIT: usize = 16 << 10;
+    let mut nodes = small_room(LIMIT, RoomUpdate { backlog: Some(50), ..Default::default() });
+    let clients: Vec<Client> = (0..120).map(|n| nodes.connect(VIEWING, &format!("u{n}"))).collect();
+    let replies: Vec<_> = clients.iter().map(|client| nodes.join(*client, Value::Null)).collect();
+    let joined = replies.iter().take_while(|reply| **reply == ["=1"]).count();
+    assert!((80..100).contains(&joined), "{joined}");
+    assert!(replies[joined..].iter().all(|reply| *reply == ["=15"]));
+    nodes.advance(1_000);
+
+    // Messages use what is left.
+    for number in 0..50 {
+        nodes.post(post(&number.to_string()));
+        nodes.advance(50);
+    }
+    assert_eq!(nodes.seen(clients[0]), seqs(1..=50));
+    assert!((LIMIT * 3 / 4..=LIMIT).contains(&used(&mut nodes, VIEWING)));
+
+    clients[..joined].iter().for_each(|client| nodes.disconnect(*client));
+    nodes.advance(500);
     assert_eq!(used(&mut nodes, VIEWING), 0);
+    assert_eq!(nodes.join(clients[joined], Value::Null)[0], "=1");
+}
+
+#[test]
+fn g18_slow_mode_rejects_uids_that_it_cannot_remember() {
+    const LIMIT: usize = 32 << 10;
+    let update = RoomUpdate { rate: Some(1_000), slow_mode: Some(40), ..Default::default() };
+    let mut nodes = small_room(LIMIT, update);
+    let clients: Vec<Client> = (0..50).map(|n| nodes.viewer(VIEWING, &format!("u{n}"))).collect();
+    let mut say = |client| nodes.say(client, "a").contains(&"=1".to_owned());
+    let accepted = clients.iter().filter(|client| say(**client)).count();
+    assert!((30..40).contains(&accepted), "{accepted}");
+    assert!((LIMIT / 16..LIMIT / 2).contains(&used(&mut nodes, 0)));
+
+    // Another room still has its share.
+    let update = RoomUpdate { slow_mode: Some(40), ..Default::default() };
+    let create = change(ChannelId::new("other", kind::LIVE), RoomChange::Update(update));
+    assert_eq!(nodes.request_wait(0, "other", create), Reply::Done);
+    let ann = nodes.connect(2, "ann");
+    nodes.write_sub(ann, "subscribe", "other", Value::Null);
+    nodes.send(ann, "other", kind::LIVE, "a");
+    assert_eq!(nodes.seen(ann), ["=1", "=1"]);
+
+    nodes.advance(46_000);
+    assert!(nodes.say(clients[49], "b").contains(&"=1".to_owned()));
 }

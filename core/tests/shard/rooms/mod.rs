@@ -1,5 +1,6 @@
 //! Rooms (docs/develop/rooms.md), on three replicas and a fourth node without any.
 
+mod backlog;
 mod delivery;
 mod failover;
 mod joining;

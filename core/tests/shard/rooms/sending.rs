@@ -80,6 +80,31 @@ fn rate_is_shared_by_all_nodes_and_refusals_cost_nothing() {
 }
 
 #[test]
+fn fast_viewer_on_every_node_does_not_silence_the_others() {
+    let mut nodes = cluster(RoomUpdate::default());
+    let fast = [0, 1, 2, EDGE].map(|node| nodes.viewer(node, "fast"));
+    let others: Vec<Client> = (0..8).map(|n| nodes.viewer(n % 4, &format!("u{n}"))).collect();
+    let count =
+        |nodes: &mut Nodes, client| nodes.seen(client).iter().filter(|s| *s == "=1").count();
+    let (mut likes, mut waiting) = (0, others.iter());
+    for step in 0..80 {
+        nodes.advance(50);
+        for client in fast {
+            nodes.write_payload(client, &format!("l{step}"), json!({}), json!({"noPersist": true}));
+            likes += count(&mut nodes, client);
+        }
+        if step >= 40
+            && step % 5 == 0
+            && let Some(&client) = waiting.next()
+        {
+            nodes.send(client, ROOM, kind::LIVE, "hello");
+            assert_eq!(count(&mut nodes, client), 1, "step {step}");
+        }
+    }
+    assert!((4 * 20..=5 * 20).contains(&(likes + others.len())), "{likes}");
+}
+
+#[test]
 fn slow_mode_limits_each_uid_but_not_repeats() {
     let mut nodes = cluster(RoomUpdate { slow_mode: Some(30), ..RoomUpdate::default() });
     let (ann, bob) = (nodes.viewer(1, "ann"), nodes.viewer(2, "bob"));

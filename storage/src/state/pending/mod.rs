@@ -119,6 +119,7 @@ impl Pending {
         match read {
             Read::Channel(channel)
             | Read::Messages { channel, .. }
+            | Read::UserViews { channel, .. }
             | Read::Find { channel, .. } => has(&channel.id),
             Read::User(uid) => has(uid),
             Read::Users(uids) => uids.iter().any(has),

@@ -108,6 +108,10 @@ impl Reader {
                 history::read_viewed(store, reader, read, |read| self.serve(store, read))
                     .map_err(Into::into)
             }
+            Read::UserViews { channel, uids, first } => {
+                let views = history::user_views(store, channel, uids, *first);
+                views.map(Rows::UserViews).map_err(Into::into)
+            }
             Read::Plan(batch) => {
                 history::plan(store, batch).map(|plan| Rows::Plan(plan.into())).map_err(Into::into)
             }

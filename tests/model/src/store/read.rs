@@ -82,6 +82,10 @@ impl MemoryRows {
                 history::read_viewed(self, &reader, &read, |read| self.read(read.clone()))
                     .unwrap_or_else(|e| Rows::Failed(e.0))
             }
+            Read::UserViews { channel, uids, first } => {
+                history::user_views(self, &channel, &uids, first)
+                    .map_or_else(|e| Rows::Failed(e.0), Rows::UserViews)
+            }
             Read::Plan(batch) => history::plan(self, &batch)
                 .map_or_else(|e| Rows::Failed(e.0), |plan| Rows::Plan(plan.into())),
             Read::Query(query, time) => history::query(self, &query, time)

@@ -1,8 +1,10 @@
 //! The leader's side: the shards that watch each room, and the events that they are sent.
 
+mod admission;
+
 use std::{cmp::Reverse, sync::Arc};
 
-use super::backlog::Backlog;
+use super::{backlog::Backlog, budget::admits_viewers};
 use crate::{
     model::{
         channel_info::List,
@@ -12,10 +14,9 @@ use crate::{
         row::{Read, Rows},
     },
     peer::envelope::{
-        BatchContent, Envelope, EventPosition, JoinBatch, JoinVerdict, Joiner, RoomBatch,
-        RoomEvent, RoomWatch,
+        BatchContent, Envelope, EventPosition, JoinBatch, RoomBatch, RoomEvent, RoomWatch,
     },
-    protocol::reason_code::Code,
+    protocol::room::is_command,
     shard::{
         cache::{Channel, ReadPurpose, StateCache},
         context::Context,
@@ -23,7 +24,7 @@ use crate::{
         flow::ROOM_RECIPIENTS,
         task::{Completion, Eviction, Task},
     },
-    util::map::Map,
+    util::map::{Map, shrink_if_sparse},
 };
 
 /// A subscription ends if it is not renewed for this long. Usually its shard ends it sooner.
@@ -32,6 +33,13 @@ const SUBSCRIPTION_MS: u64 = 30_000;
 const COUNTED_MS: u64 = 3_000;
 /// The uid bytes per event, which keeps events far below the link limit.
 const UIDS_SIZE_MAX: usize = 256 << 10;
+
+/// The other components that answer a watch.
+pub(crate) struct Sources<'a> {
+    pub(crate) cache: &'a mut StateCache,
+    pub(crate) delivery: &'a mut Delivery,
+    pub(crate) is_system: &'a dyn Fn(&str) -> bool,
+}
 
 /// The watched rooms that this shard leads.
 #[derive(Debug, Default)]
@@ -57,9 +65,44 @@ struct Subscriber {
     renewed_ms: u64,
     /// Whether the shard's copy of the backlog is current.
     has_backlog: bool,
+    /// The joins that wait for their users' views, and the number of that read.
+    reading: Option<(u64, JoinBatch)>,
 }
 
 impl Audience {
+    /// Its approximate bytes, without the backlog.
+    fn size(&self) -> usize {
+        let loading = self.loading.iter().flat_map(|(_, watches)| watches.values());
+        let reading =
+            self.subscribers.values().filter_map(|known| Some(&known.reading.as_ref()?.1));
+        let batches = loading.filter_map(|watch| watch.joins.as_ref()).chain(reading);
+        let joiners = batches.flat_map(|batch| &batch.joiners);
+        size_of::<(ChannelId, Self)>()
+            + size_of::<(ShardAddr, Subscriber)>() * self.subscribers.capacity()
+            + joiners
+                .map(|one| size_of_val(one) + one.uid.len() + one.ticket.0.len())
+                .sum::<usize>()
+    }
+
+    /// The backlog above `seq`. Viewers may not send commands, so an edit must not turn their
+    /// messages into one.
+    fn replay(
+        &self,
+        ctx: &Context,
+        (channel, seq): (&Channel, u64),
+        is_system: &dyn Fn(&str) -> bool,
+    ) -> Vec<SharedMessage> {
+        let after = seq.max(channel.history().floor);
+        let mut messages = self.backlog.after(after, ctx.change_time().quorum_ms);
+        messages.retain(|message| {
+            message.version() == 0
+                || channel.has(List::Members, &message.from)
+                || is_system(&message.from)
+                || !is_command(&message.payload)
+        });
+        messages
+    }
+
     fn viewer_count(&self, ctx: &Context) -> u32 {
         let reachable = self.subscribers.iter().filter(|(at, subscriber)| {
             ctx.routing.is_up(at.node) && subscriber.renewed_ms + COUNTED_MS > ctx.now.mono_ms
@@ -137,15 +180,14 @@ impl<'a> Publisher<'a> {
         &mut self,
         watch: &RoomWatch,
         (channel, room): (&Channel, &Room),
-        backlog: &Backlog,
+        missed: Vec<SharedMessage>,
     ) {
         if watch.kick_count < room.kick_count {
             self.send_kick(room.kick_count, room.kicked_after(watch.kick_count));
         }
         let members = channel.list(List::Members).into_iter().flat_map(Map::keys);
         self.send_members(true, members.cloned().collect(), Vec::new());
-        let after = watch.last_seq.max(channel.history().floor);
-        for message in backlog.after(after, self.ctx.change_time().quorum_ms) {
+        for message in missed {
             self.send(RoomEvent::Message { message, sender: None, is_skippable: false });
         }
         if channel.info().disband {
@@ -167,34 +209,13 @@ fn chunks(uids: Vec<Name>) -> Vec<Vec<Name>> {
     chunks
 }
 
-fn authorize(
-    ctx: &Context,
-    (channel, room): (&Channel, &Room),
-    joiners: &[Joiner],
-) -> Vec<JoinVerdict> {
-    let (key, now_ms) = (room.ticket_key(), ctx.timestamp_ms());
-    let verdict = |Joiner { uid, ticket }: &Joiner| {
-        if channel.info().disband {
-            JoinVerdict::Rejected(Code::Disband)
-        } else if room.is_barred(uid, now_ms) {
-            JoinVerdict::Rejected(Code::InBlacklist)
-        } else if key
-            .as_ref()
-            .is_some_and(|key| !key.verify(&channel.id.id, uid, &ticket.0, now_ms))
-        {
-            JoinVerdict::Rejected(Code::AuthFail)
-        } else if channel.has(List::Members, uid) {
-            JoinVerdict::Member
-        } else {
-            JoinVerdict::Viewer
-        }
-    };
-    joiners.iter().map(verdict).collect()
-}
-
 impl Audiences {
     pub(super) fn is_empty(&self) -> bool {
         self.rooms.is_empty()
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.rooms.iter().map(|(channel, audience)| channel.id.len() + audience.size()).sum()
     }
 
     pub(super) fn backlogs(&self) -> impl Iterator<Item = &Backlog> {
@@ -227,7 +248,7 @@ impl Audiences {
     pub(crate) fn on_watch(
         &mut self,
         ctx: &mut Context,
-        (cache, delivery): (&mut StateCache, &mut Delivery),
+        Sources { cache, delivery, is_system }: Sources<'_>,
         watch: Box<RoomWatch>,
     ) {
         let (from, id) = (watch.from, watch.channel.clone());
@@ -253,7 +274,11 @@ impl Audiences {
             return;
         };
         let Some(audience) = self.rooms.get_mut(&id) else {
-            return self.load_backlog(ctx, cache, watch);
+            // Viewers that joined under another leader are served regardless. Others time out.
+            if watch.viewers > 0 || admits_viewers(&ctx.memory) {
+                self.load_backlog(ctx, cache, watch);
+            }
+            return;
         };
         if let Some((_, waiting)) = &mut audience.loading {
             waiting.insert(from, watch);
@@ -262,10 +287,12 @@ impl Audiences {
         if !is_subscribed {
             let (feed, viewers, renewed_ms) =
                 (watch.feed, watch.viewers, publisher.ctx.now.mono_ms);
-            let subscriber = Subscriber { feed, viewers, renewed_ms, has_backlog: false };
+            let subscriber =
+                Subscriber { feed, viewers, renewed_ms, has_backlog: false, reading: None };
             audience.subscribers.insert(from, subscriber);
             if viewers > 0 {
-                publisher.catch_up(&watch, (channel, room), &audience.backlog);
+                let missed = audience.replay(publisher.ctx, (channel, watch.last_seq), is_system);
+                publisher.catch_up(&watch, (channel, room), missed);
             }
             let (kick_count, last_seq) = (room.kick_count, channel.last_seq);
             publisher.send(RoomEvent::Subscribed { kick_count, last_seq });
@@ -274,18 +301,9 @@ impl Audiences {
                 publisher.send(RoomEvent::Count(audience.published_count));
             }
         }
-        let Some(JoinBatch { number, joiners }) = &watch.joins else { return };
-        let backlog = room.settings.backlog;
-        if let Some(subscriber) = audience.subscribers.get_mut(&from)
-            && backlog > 0
-            && !std::mem::replace(&mut subscriber.has_backlog, true)
-        {
-            let quorum_ms = publisher.ctx.change_time().quorum_ms;
-            let messages = audience.backlog.after(channel.history().floor, quorum_ms);
-            publisher.send(RoomEvent::Backlog(messages));
+        if let Some(batch) = watch.joins {
+            self.on_joins(ctx, Sources { cache, delivery, is_system }, (&id, from), batch);
         }
-        let verdicts = Some(authorize(publisher.ctx, (channel, room), joiners));
-        publisher.send(RoomEvent::Joined { number: *number, verdicts, backlog });
     }
 
     /// Updates or ends an existing subscription. Returns whether there was one.
@@ -335,7 +353,7 @@ impl Audiences {
             self.rooms.swap_remove(id);
             return;
         };
-        audience.backlog.fill(messages);
+        audience.backlog.extend(&ctx.memory, messages);
         let watches = waiting.into_values().map(Envelope::RoomWatch);
         ctx.tasks.extend(watches.map(Task::Envelope));
     }
@@ -364,7 +382,7 @@ impl Audiences {
     ) {
         let Some(audience) = self.rooms.get_mut(room) else { return };
         if message.is_stored() && message.channel == *room {
-            audience.backlog.insert(message.clone());
+            audience.backlog.insert(&ctx.memory, message.clone());
         }
         let completion =
             delivery.completions.enter_window(ctx, (&message, ROOM_RECIPIENTS), parent);
@@ -373,9 +391,14 @@ impl Audiences {
         delivery.completions.release(ctx, completion);
     }
 
-    pub(crate) fn on_revised(&mut self, room: &ChannelId, messages: Vec<SharedMessage>) {
+    pub(crate) fn on_revised(
+        &mut self,
+        ctx: &Context,
+        room: &ChannelId,
+        messages: Vec<SharedMessage>,
+    ) {
         if let Some(audience) = self.rooms.get_mut(room) {
-            messages.into_iter().for_each(|message| audience.backlog.insert(message));
+            audience.backlog.extend(&ctx.memory, messages);
             audience.subscribers.values_mut().for_each(|subscriber| subscriber.has_backlog = false);
         }
     }
@@ -417,6 +440,7 @@ impl Audiences {
             }
             audience.loading.is_some() || !audience.subscribers.is_empty()
         });
+        shrink_if_sparse(&mut self.rooms);
     }
 
     /// Shards subscribe again in each term.
