@@ -10,9 +10,10 @@ use jindou_core::model::{
     id::RaftGroupId,
     webhook_event::{Dispatch, WebhookEvent},
 };
+use jindou_workload::CHANGES_CHANNEL;
 
 use crate::{
-    history::{History, HookStall, Offline, Status, reported_online},
+    history::{History, HookStall, Offline, Sighting, Source, Status, reported_online},
     runtime::Executor,
 };
 
@@ -23,6 +24,7 @@ pub struct WebhookReceiver {
     /// ones.
     last: RefCell<BTreeMap<RaftGroupId, u64>>,
     offline: RefCell<Vec<Offline>>,
+    sightings: RefCell<Vec<Sighting>>,
     hook_stalls: RefCell<Vec<HookStall>>,
 }
 
@@ -34,6 +36,15 @@ impl WebhookReceiver {
                 let (id, at) = (message.id, Executor::current().now_ns());
                 let events = uids.iter().map(|uid| Offline { uid: uid.to_string(), id, at });
                 self.offline.borrow_mut().extend(events);
+                if &*message.channel.id == CHANGES_CHANNEL {
+                    let seen = Sighting::new(
+                        Source::OfflineEvent,
+                        (at, at),
+                        message.seq,
+                        &message.payload,
+                    );
+                    self.sightings.borrow_mut().extend(seen);
+                }
             }
             WebhookEvent::Status(item) => {
                 let mut last = self.last.borrow_mut();
@@ -68,6 +79,7 @@ impl WebhookReceiver {
     pub fn drain_into(&self, history: &mut History) {
         history.statuses = self.statuses.take();
         history.offline = self.offline.take();
+        history.changes.sightings.extend(self.sightings.take());
         history.hook_stalls = self.hook_stalls.take();
     }
 }

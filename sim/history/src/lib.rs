@@ -22,18 +22,21 @@ mod tests;
 
 use crate::checks::{
     availability, changes, channel_log, conversation_list, delivery, erasure, forced_recovery,
-    health, offline, presence, room, stream, unread, webhook,
+    health, offline, presence, room, sightings, stream, unread, webhook,
 };
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 pub use checks::{
     availability::{Gaps, gaps},
-    changes::{ChangeCall, ChangeLog, ChangeOp, ChannelView, MessageView},
+    changes::{
+        ChangeCall, ChangeLog, ChangeOp, ChannelView, MessageView, TOMBSTONE_PAYLOAD, text_of,
+    },
     conversation_list::{ListEntry, Listing},
-    erasure::{Erasure, ErasureState, ErasureView, Item, ItemKind, StateRead},
+    erasure::{Erasure, ErasureState, ErasureView, Item, ItemKind, NextOwner, StateRead},
     forced_recovery::ForcedRecovery,
     health::{Probe, Served},
     room::{Kick, RoomLog, RoomSend, RoomSettings, RoomStatus, RoomUpdate, Stay},
+    sightings::{Sighting, Source},
     stream::{Append, Stream, StreamOp, StreamSeen},
     webhook::{Logout, Offline, Status, Unacked, reported_online},
 };
@@ -150,6 +153,7 @@ pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     conversation_list::check(&facts, &mut findings);
     stream::check(history, &mut findings);
     changes::check(&history.changes, &mut findings);
+    sightings::check(history, limits, &mut findings);
     room::check(history, limits, &mut findings);
     erasure::check(history, limits, &mut findings);
     webhook::check(history, limits, &mut findings);

@@ -60,6 +60,7 @@ pub struct Client {
     client_seq: u64,
     last_received: u64,
     is_closed: bool,
+    withholds_acks: bool,
 }
 
 impl Client {
@@ -93,6 +94,7 @@ impl Client {
             client_seq: 0,
             last_received: 0,
             is_closed: false,
+            withholds_acks: false,
         };
         let response = timeout(login.timeout, client.receive()).await;
         // On failure, dropping the client closes the connection.
@@ -124,7 +126,7 @@ impl Client {
         let Some((packet, at)) = self.receive().await else { return Event::Closed };
         match packet {
             ServerPacket::Recv { channel, message } => {
-                if !channel.is_room() {
+                if !channel.is_room() && !self.withholds_acks {
                     self.socket.write(self.codec.acknowledge(&message));
                 }
                 Event::Recv { channel, message, at }
@@ -151,6 +153,10 @@ impl Connection for Client {
 
     fn ping(&mut self) {
         self.socket.write(self.codec.ping());
+    }
+
+    fn withhold_acks(&mut self) {
+        self.withholds_acks = true;
     }
 
     fn next(&mut self, wait: Duration) -> LocalBoxFuture<'_, Option<Event>> {

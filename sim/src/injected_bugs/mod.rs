@@ -10,10 +10,16 @@ use jindou_core::{
     effect::{Effect, Event},
     entry::DedupeWindow,
     model::{
-        cluster_time::ClusterTime, id::Name, message::setting, row::SummaryQuery,
-        stream::EventAction, webhook_event::Dispatch,
+        channel_info::List,
+        cluster_time::ClusterTime,
+        erasure::{ErasureCommand, ErasureRequest, ErasureStep},
+        id::Name,
+        message::setting,
+        row::SummaryQuery,
+        stream::EventAction,
+        webhook_event::Dispatch,
     },
-    peer::envelope::{BatchContent, Envelope},
+    peer::envelope::{BatchContent, Envelope, ShardResponse},
     request::{Reply, Request},
     settings::Settings,
 };
@@ -107,6 +113,16 @@ injected_bugs! {
     RetransmissionLoop,
     /// Edited and removed messages keep their stored content.
     ReplacementLost,
+    /// Messages that are read from another shard seem unchanged, so retransmissions keep their content.
+    RetransmissionNotRevalidated,
+    /// The same, for `msg.offline` events.
+    OfflineEventNotRevalidated,
+    /// Reads ignore the reader's floor, which hides an erased user's chats from the next owner.
+    ReaderFloorIgnored,
+    /// An erased user stays in allow lists.
+    AllowEntryKept,
+    /// Conversations are created and listed without regard to membership.
+    OutsiderAdmitted,
     /// Retention and expiry use the leader's clock alone.
     OwnClockTrusted,
     /// Placement ignores zones.
@@ -169,6 +185,16 @@ impl InjectedBug {
             Request::QuitDevices { device_flags, .. } if self == Self::LogoutIncomplete => {
                 device_flags.truncate(3);
             }
+            Request::ReadAs(read) if self == Self::ReaderFloorIgnored => {
+                read.reader = "other".into()
+            }
+            Request::Erasure(request) if self == Self::AllowEntryKept => {
+                if let ErasureRequest::Write(_, ErasureCommand::Step(_, step)) = &mut **request
+                    && let ErasureStep::Unlist { list: List::Allow, uid, .. } = step
+                {
+                    *uid = "other".into();
+                }
+            }
             Request::StreamEvent(event) => {
                 let id = (event.stream.client_msg_no.clone(), event.event_id.clone());
                 let is_known = !known.insert(id);
@@ -201,7 +227,17 @@ impl InjectedBug {
                     (message.timestamp, message.id) = (0, 0);
                 }
             }
-            (Self::ListsByUpdateTime, _, Reply::CachedSummaries(known)) => known.fill(None),
+            (
+                Self::ListsByUpdateTime | Self::OutsiderAdmitted,
+                _,
+                Reply::CachedSummaries(known),
+            ) => known.fill(None),
+            (Self::OutsiderAdmitted, Request::Summaries { .. }, reply) => {
+                if let (Reply::Summaries(mut summaries), _) = reply.clone().unpack() {
+                    summaries.iter_mut().for_each(|summary| summary.is_outsider = false);
+                    *reply = Reply::Summaries(summaries);
+                }
+            }
             (Self::DeletionIgnored, _, Reply::Conversations(rows)) => {
                 rows.iter_mut().for_each(|(_, row)| row.deleted_to = 0);
             }
@@ -257,6 +293,14 @@ impl InjectedBug {
         {
             // Stream messages are deduplicated by `client_msg_no` only.
             Arc::make_mut(task).message.setting |= setting::STREAM;
+        }
+        if matches!(self, Self::RetransmissionNotRevalidated | Self::OfflineEventNotRevalidated)
+            && let Envelope::Response { response, .. } = envelope
+            && let ShardResponse::Reply(reply) = &mut **response
+            && let (Reply::Found(mut found), _) = reply.clone().unpack()
+        {
+            found.iter_mut().flatten().for_each(|message| Arc::make_mut(message).revision = None);
+            *reply = Reply::Found(found);
         }
         if self == Self::DedupeAfterRewrite {
             if let Envelope::SendRewritten { task, rewrite } = envelope {

@@ -61,7 +61,7 @@ impl Scenario {
 impl InjectedBug {
     pub fn scenario(self, seed: u64) -> Scenario {
         use WorkloadFeature::{
-            Bursts, Changes, Hook, Large, ReadMarks, ReusedMsgNo, Streams, Webhooks,
+            Bursts, Changes, Erasure, Hook, Large, ReadMarks, ReusedMsgNo, Streams, Webhooks,
         };
         let nodes = |count| Case { injected_bug: Some(self), ..Case::minimal(seed, count) };
         let with = |count, feature| Case { features: vec![feature], ..nodes(count) };
@@ -88,6 +88,23 @@ impl InjectedBug {
             Self::DedupeAfterRewrite => Scenario::new(with(3, Hook), "G4", restart_with_lost_acks),
             Self::AppliedTwice => Scenario::new(nodes(1), "G4", restart_all),
             Self::ReplacementLost => Scenario::new(with(1, Changes), "G7", restart_all),
+            Self::RetransmissionNotRevalidated => {
+                Scenario::new(with(3, Changes), "removal", lead_without_clients)
+                    .with_text("Retransmission")
+            }
+            Self::OfflineEventNotRevalidated => {
+                let case = Case { features: vec![Changes, Webhooks], ..nodes(3) };
+                Scenario::new(case, "removal", lead_without_clients).with_text("OfflineEvent")
+            }
+            Self::ReaderFloorIgnored => {
+                Scenario::without_faults(with(1, Erasure), "erasure", 1).with_text("DirectChat")
+            }
+            Self::AllowEntryKept => {
+                Scenario::without_faults(with(1, Erasure), "erasure", 1).with_text("AllowEntry")
+            }
+            Self::OutsiderAdmitted => {
+                Scenario::without_faults(with(1, ReadMarks), "G9", 5).with_text("outsider")
+            }
             Self::OutboxLost => {
                 Scenario::new(Case { raft_group_count: 3, ..nodes(3) }, "G16", crash_with_outbox)
             }

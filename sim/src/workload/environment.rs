@@ -42,6 +42,10 @@ impl Environment for SimEnvironment {
         numbers(&self.cluster.nodes())
     }
 
+    fn is_upgraded(&self) -> bool {
+        self.cluster.is_upgraded()
+    }
+
     /// Calls the API of a random shard.
     fn request<'a>(
         &'a self,

@@ -12,7 +12,7 @@ use std::{
 };
 
 use jindou_core::model::id::{ChannelId, NodeId, person_channel};
-pub use jindou_workload::{Clients, WorkloadFeature, WorkloadPlan};
+pub use jindou_workload::{Clients, OUTSIDER, WorkloadFeature, WorkloadPlan};
 use jindou_workload::{SharedHistory, Workload};
 
 use self::environment::SimEnvironment;

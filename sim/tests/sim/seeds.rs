@@ -1,6 +1,6 @@
 //! The seeds run for every change. To run more: `cargo xtask sim --seeds 10000`.
 
-use std::{sync::Mutex, time::Duration};
+use std::{collections::BTreeSet, sync::Mutex, time::Duration};
 
 use jindou_core::model::content_epoch::SEQ_MARGIN;
 use jindou_sim::{
@@ -9,11 +9,11 @@ use jindou_sim::{
         self, ClockJump, ForcedRecovery, Kill, KillAll, NodeLoss, Partition, Rolling, Upgrade,
         Wipe, ZoneLoss,
     },
-    history::{BARRED, ErasureState, History, Stay},
+    history::{BARRED, ErasureState, History, ItemKind, Limits, Source, Stay},
     run_case,
     runner::case::{Startup, Topology},
     sweep,
-    workload::WorkloadFeature,
+    workload::{OUTSIDER, WorkloadFeature},
 };
 
 const COUNT: u64 = 200;
@@ -57,14 +57,14 @@ fn large_clusters_survive_the_loss_of_zones_nodes_and_quorums() {
     }
 }
 
-/// Runs a feature on three nodes, once per pair of faults. Returns the checked histories.
-fn run_feature(feature: WorkloadFeature, scenarios: &[[FaultScenario; 2]]) -> Vec<History> {
+/// Runs features on three nodes, once per pair of faults. Returns the checked histories.
+fn run_features(features: &[WorkloadFeature], scenarios: &[[FaultScenario; 2]]) -> Vec<History> {
     let run = |(seed, faults): (u64, &[FaultScenario; 2])| {
         let case = Case {
             node_count: 3,
             startup: Startup::Together,
             faults: faults.to_vec(),
-            features: vec![feature],
+            features: features.to_vec(),
             client_count_max: 1,
             ..Case::unconstrained(seed)
         };
@@ -79,14 +79,33 @@ fn run_feature(feature: WorkloadFeature, scenarios: &[[FaultScenario; 2]]) -> Ve
 #[test]
 fn changes_survive_failover_snapshots_and_a_wrong_clock() {
     let scenarios = [[Kill, Wipe], [Partition, Rolling], [ClockJump, Kill], [Upgrade, KillAll]];
-    run_feature(WorkloadFeature::Changes, &scenarios);
+    let features =
+        [WorkloadFeature::Changes, WorkloadFeature::Webhooks, WorkloadFeature::ReadMarks];
+    let histories = run_features(&features, &scenarios);
+    for source in Source::ALL {
+        let checked = |History { changes, faults, .. }: &History| {
+            let later = changes.sightings.iter().filter(|seen| seen.at > faults[0].start);
+            later
+                .filter(|seen| {
+                    seen.source == source && !seen.is_excused(faults, &Limits::default())
+                })
+                .count()
+        };
+        let count: usize = histories.iter().map(checked).sum();
+        assert!(count > 0, "no {source:?} was checked after a fault");
+    }
+    for History { conversations, faults, .. } in &histories {
+        let is_checked =
+            conversations.iter().any(|seen| seen.uid == OUTSIDER && seen.start > faults[0].start);
+        assert!(is_checked, "the outsider listed nothing after {:?}", faults[0]);
+    }
 }
 
 /// Viewers also join on a wiped node that does not know the cluster's entry format yet.
 #[test]
 fn rooms_deliver_and_bar_across_faults() {
     let scenarios = [[Kill, Wipe], [Partition, Rolling], [Wipe, Wipe], [Upgrade, KillAll]];
-    let histories = run_feature(WorkloadFeature::Rooms, &scenarios);
+    let histories = run_features(&[WorkloadFeature::Rooms], &scenarios);
     for History { room, .. } in &histories {
         let deliveries: usize = room.stays.iter().map(|stay| stay.received.len()).sum();
         assert!(room.messages.is_some() && deliveries > 50, "{deliveries} deliveries");
@@ -104,15 +123,20 @@ fn rooms_deliver_and_bar_across_faults() {
 #[test]
 fn erasures_finish_across_faults() {
     let scenarios = [[Kill, Wipe], [Partition, Rolling], [KillAll, KillAll], [Upgrade, Kill]];
-    let mut interrupted = 0;
-    for History { erasures, faults, .. } in run_feature(WorkloadFeature::Erasure, &scenarios) {
+    let (mut interrupted, mut checked) = (0, BTreeSet::new());
+    let features = [WorkloadFeature::Erasure, WorkloadFeature::Webhooks];
+    for History { erasures, faults, .. } in run_features(&features, &scenarios) {
         assert!(!erasures.is_empty());
         for erasure in erasures {
             let done = erasure.states.iter().find(|read| read.state == ErasureState::Done).unwrap();
             let running = erasure.acked..done.start;
             interrupted += faults.iter().filter(|fault| running.contains(&fault.start)).count();
             assert!(erasure.views.len() >= 3, "{erasure:?}");
+            if erasure.next_owner.is_some_and(|owner| owner.reasons.len() >= 2) {
+                checked.extend(erasure.before.iter().map(|item| item.kind));
+            }
         }
     }
     assert!(interrupted >= 3, "only {interrupted} faults began during an erasure");
+    assert_eq!(checked, ItemKind::ALL.into(), "the data that a next owner did not inherit");
 }

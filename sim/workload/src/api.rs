@@ -10,8 +10,6 @@ use crate::{Channel, RequestError, Workload};
 
 /// Messages per history page.
 const PAGE: usize = 1_000;
-/// The payload of a removed message.
-pub(crate) const TOMBSTONE_PAYLOAD: &[u8] = br#"{"type":1006,"content":""}"#;
 
 /// The status and body.
 type Response = (u16, Value);

@@ -13,7 +13,7 @@ use jindou_history::{
 use serde_json::{Value, json};
 
 use crate::{
-    Channel, NodeSelector, Phase, RETRY_DELAY, Task, Workload, WorkloadFeature, blocks,
+    Channel, NodeSelector, OUTSIDER, Phase, RETRY_DELAY, Task, Workload, WorkloadFeature, blocks,
     channel::GROUP, large_payloads::LARGE,
 };
 
@@ -155,7 +155,7 @@ impl Backend {
     }
 
     /// Waits for a number of [`Tuning::read_interval`](crate::Tuning::read_interval)s.
-    async fn idle(&self, count: u32) {
+    pub(crate) async fn idle(&self, count: u32) {
         self.workload.pause(Phase::Running, count * self.workload.plan.tuning.read_interval).await;
     }
 
@@ -291,9 +291,11 @@ impl Backend {
         Some(())
     }
 
+    /// The channels for which the absence of a conversation is recorded.
     fn channels_of(&self, uid: &str) -> BTreeSet<String> {
         let plan = &self.workload.plan;
-        let groups = plan.groups.iter().filter(|(_, all)| all.iter().any(|member| member == uid));
+        let is_named = |all: &[String]| uid == OUTSIDER || all.iter().any(|member| member == uid);
+        let groups = plan.groups.iter().filter(|(_, all)| is_named(all));
         let persons = plan.persons.iter().filter(|(w, r)| w == uid || r == uid);
         let persons = persons.map(|(w, r)| Channel::person(r).name(w));
         groups.map(|(group, _)| group.id.clone()).chain(persons).collect()

@@ -1,17 +1,28 @@
 //! Two backends send, resend, edit, remove and trim the messages of one channel, which may also
-//! have a retention policy. They read it from random nodes.
+//! have a retention policy. They read it from random nodes. One member never acknowledges a message
+//! and another never connects, which causes retransmissions and offline events.
 
-use std::{collections::BTreeMap, rc::Rc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    time::Duration,
+};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use futures::future::join;
-use jindou_history::{ChangeCall, ChangeOp, ChannelView, MessageView, Stored};
+use futures::future::join3;
+use jindou_history::{
+    ChangeCall, ChangeOp, ChannelView, MessageView, Sighting, Source, Stored, text_of,
+};
 use serde_json::{Value, json};
 
-use crate::{Channel, NodeSelector, Phase, RETRY_DELAY, Workload, api::TOMBSTONE_PAYLOAD, nanos};
+use crate::{Channel, Event, NodeSelector, Phase, RETRY_DELAY, Workload, backend::Backend, nanos};
 
-const CHANNEL: &str = "edited";
+pub const CHANGES_CHANNEL: &str = "edited";
 const UID: &str = "editor";
+/// The member that never acknowledges.
+const WATCHER: &str = "watcher";
+/// The lengths of its sessions. The simulator retransmits after 5 to 7.5 s.
+const STAYS_S: [u64; 3] = [9, 12, 3];
 /// The time allowed for a healthy cluster to enforce the policy, including the maximum age.
 const RETENTION_TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -19,14 +30,17 @@ pub(crate) async fn run(workload: Rc<Workload>) {
     let (mut first, mut second) = (Editor::new(&workload, 0), Editor::new(&workload, 1));
     let (max_age, max_count) = *first.route.rng.pick(&[(0, 0), (0, 5), (6, 0), (6, 8)]);
     workload.record(|h| (h.changes.max_age, h.changes.max_count) = (max_age, max_count));
-    first.post("/channel", json!({"subscribers": [UID]})).await.expect("a channel");
+    first
+        .post("/channel", json!({"subscribers": [UID, WATCHER, "absent"]}))
+        .await
+        .expect("a channel");
     // This also waits for a rolling upgrade.
     let policy = json!({"max_age": max_age, "max_count": max_count});
     first.post("/channel/retention", policy).await.expect("a policy");
     let reset = first.post("/channel/messageupdates", json!({"update_cursor": ""})).await;
     first.cursor = reset.expect("a cursor")["next_update_cursor"].take();
     second.cursor = first.cursor.clone();
-    join(first.work(), second.work()).await;
+    join3(first.work(), second.work(), watch(&workload)).await;
 
     // A message that is dated in the future delays trimming by age.
     let ages = max_age > 0 && workload.history.lock().changes.one_clock_wrong.is_none();
@@ -39,6 +53,36 @@ pub(crate) async fn run(workload: Rc<Workload>) {
             assert!(workload.now() < end, "retention left {:?}", first.messages);
             workload.sleep(Duration::from_millis(500)).await;
         }
+    }
+}
+
+/// Connects a master device repeatedly, sometimes for long enough to get retransmissions.
+async fn watch(workload: &Rc<Workload>) {
+    let mut backend = Backend::new(workload);
+    backend.register(WATCHER, 0, 1).await;
+    let (route, mut stays) = (&mut backend.route, STAYS_S.into_iter().cycle());
+    while let Some(mut session) = route.session(WATCHER, 0, Phase::Running).await
+        && let Some(stay) = stays.next().map(Duration::from_secs)
+    {
+        session.client.withhold_acks();
+        let (end, mut received) = (workload.now() + nanos(stay), BTreeSet::new());
+        while workload.now() < end {
+            match session.next(Duration::from_millis(250)).await {
+                Some(Event::Recv {
+                    message: Stored { seq: seq @ 1.., payload, .. }, at, ..
+                }) if !received.insert(seq) => {
+                    let seen =
+                        Sighting::new(Source::Retransmission, (at, at), seq.into(), &payload);
+                    workload.record(|h| h.changes.sightings.extend(seen));
+                }
+                Some(Event::Closed) => break,
+                _ => {}
+            }
+        }
+        drop(session);
+        route.fail_over();
+        // An immediate reconnect would suppress the offline events.
+        workload.pause(Phase::Running, Duration::from_millis(300)).await;
     }
 }
 
@@ -55,8 +99,8 @@ struct Editor {
 }
 
 fn in_channel(mut body: Value) -> Value {
-    body["channel_id"] = CHANNEL.into();
-    body["channel_type"] = Channel::group(CHANNEL).kind.into();
+    body["channel_id"] = CHANGES_CHANNEL.into();
+    body["channel_type"] = Channel::group(CHANGES_CHANNEL).kind.into();
     body["login_uid"] = UID.into();
     body
 }
@@ -84,6 +128,7 @@ impl Editor {
             self.change().await;
             let node = self.route.random_node();
             self.read(node).await;
+            self.read_elsewhere().await;
             workload
                 .pause(Phase::Running, Duration::from_millis(self.route.rng.between(0, 500)))
                 .await;
@@ -117,7 +162,8 @@ impl Editor {
 
     async fn send(&mut self, (text, expire): (String, u64)) {
         let sent = self.workload.now();
-        let mut body = Workload::message(UID, &Channel::group(CHANNEL), &text, text.as_bytes());
+        let mut body =
+            Workload::message(UID, &Channel::group(CHANGES_CHANNEL), &text, text.as_bytes());
         body["expire"] = expire.into();
         let response = self.post("/message/send", body).await.expect("sends do not conflict");
         let id = response["data"]["message_id"].as_i64().expect("a message ID");
@@ -147,7 +193,7 @@ impl Editor {
             }
             1 | 2 => ("/message/revoke", json!({"message_ids": [id], "notify": 1}), remove),
             3 => ("/message/delete", json!({"message_ids": [id], "for_all": 1}), remove),
-            // These add rows for the comparison of replicas.
+            // These add rows for the comparison of replicas, and messages to the pins feed.
             4 => ("/reactions", json!({"message_id": id, "emoji": text}), None),
             5 => ("/message/pinned", json!({"message_id": id, "is_pinned": 1}), None),
             6 => ("/message/readed", json!({"message_ids": [id]}), None),
@@ -165,10 +211,54 @@ impl Editor {
         }
     }
 
+    /// Records the messages of a response. `null` has none.
+    fn record_sightings(&self, source: Source, start: u64, messages: &Value) {
+        for message in messages.as_array().into_iter().flatten() {
+            let seq = &message["message_seq"];
+            let seq = seq.as_u64().unwrap_or_else(|| decimal(seq));
+            let payload = BASE64_STANDARD.decode(message["payload"].as_str().expect("a payload"));
+            let seen =
+                Sighting::new(source, (start, self.workload.now()), seq, &payload.expect("base64"));
+            self.workload.record(|h| h.changes.sightings.extend(seen));
+        }
+    }
+
+    /// Reads the newest messages through another route than the history.
+    async fn read_elsewhere(&mut self) -> Option<()> {
+        let last = self.messages.last()?.seq;
+        let seqs = Vec::from_iter(last.saturating_sub(5).max(1)..=last);
+        let (source, path, body, pointer) = match self.route.rng.below(3) {
+            0 => (
+                Source::Lookup,
+                "/messages",
+                in_channel(json!({"message_seqs": seqs})),
+                "/messages",
+            ),
+            1 => (
+                Source::PinsFeed,
+                "/message/pinned/sync",
+                in_channel(json!({"version": 0})),
+                "/messages",
+            ),
+            _ => (
+                Source::Conversation,
+                "/conversation/sync",
+                json!({"uid": UID, "msg_count": 5}),
+                "/0/recents",
+            ),
+        };
+        let start = self.workload.now();
+        let response = self.workload.post(self.route.random_node(), path, &body).await?;
+        self.record_sightings(source, start, response.pointer(pointer)?);
+        Some(())
+    }
+
     async fn sync_feed(&mut self, node: u16) -> Option<()> {
         loop {
             let body = in_channel(json!({"update_cursor": self.cursor, "limit": 2}));
+            let start = self.workload.now();
             let mut page = self.workload.post(node, "/channel/messageupdates", &body).await?;
+            self.record_sightings(Source::UpdatesFeed, start, &page["updates"]);
             assert_eq!(page["reset_required"], false, "no fault loses acknowledged changes");
             for update in page["updates"].as_array().expect("a list") {
                 self.feed.insert(decimal(&update["message_seq"]), decimal(&update["version"]));
@@ -187,9 +277,7 @@ impl Editor {
         let page = self.workload.post(node, "/channel/messagesync", &body).await?;
         let messages = page["messages"].as_array().expect("a list").iter().map(|message| {
             let Stored { seq, id, payload, .. } = Stored::read(message);
-            // A hook's addition starts with a zero byte.
-            let text = payload.iter().copied().take_while(|byte| *byte != 0).map(char::from);
-            let text = (payload != TOMBSTONE_PAYLOAD).then(|| text.collect());
+            let text = text_of(&payload);
             let (seq, version) = (u64::from(seq), decimal(&message["version"]));
             let feed_version = self.feed.get(&seq).copied().unwrap_or(0);
             MessageView { seq, id, version, text, feed_version }

@@ -22,6 +22,9 @@ pub trait Environment {
     /// The IDs of all nodes, running or not.
     fn nodes(&self) -> Vec<u16>;
 
+    /// False until a rolling upgrade has enabled the newest entry format on all nodes.
+    fn is_upgraded(&self) -> bool;
+
     /// Sends a POST, or a GET if there is no body. Returns the status and the JSON body, if any.
     fn request<'a>(
         &'a self,
@@ -73,6 +76,9 @@ pub trait Connection {
     fn join(&mut self, room: &Channel);
 
     fn ping(&mut self);
+
+    /// Leaves all further messages unacknowledged, if the client supports that.
+    fn withhold_acks(&mut self);
 
     /// Returns the next event within `wait`. Messages are acknowledged.
     fn next(&mut self, wait: Duration) -> LocalBoxFuture<'_, Option<Event>>;

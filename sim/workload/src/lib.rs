@@ -21,6 +21,7 @@ mod environment;
 mod erasure;
 mod final_reads;
 mod large_payloads;
+mod outsider;
 mod plan;
 mod reader;
 mod rng;
@@ -47,8 +48,10 @@ use jindou_history::{History, Push, RequestTimeout, Stored};
 use self::backend::Backend;
 pub use self::{
     bursts::Bursts,
+    changes::CHANGES_CHANNEL,
     channel::Channel,
     environment::{Connection, Environment, Event, Login, RequestError},
+    outsider::OUTSIDER,
     plan::{
         BURST_GROUP, BURST_WRITERS, ReaderPlan, Tuning, WorkloadFeature, WorkloadPlan, WriterPlan,
     },
@@ -151,6 +154,7 @@ impl Workload {
             (WorkloadFeature::Streams, streams::run(self.clone()).boxed_local()),
             (WorkloadFeature::Bursts, bursts::churn(self.clone()).boxed_local()),
             (WorkloadFeature::Blocks, blocks::run(self.clone()).boxed_local()),
+            (WorkloadFeature::ReadMarks, outsider::run(self.clone()).boxed_local()),
             (WorkloadFeature::Changes, changes::run(self.clone()).boxed_local()),
             (WorkloadFeature::Rooms, rooms::run(self.clone()).boxed_local()),
             (WorkloadFeature::Erasure, erasure::run(self.clone()).boxed_local()),

@@ -20,7 +20,7 @@ const CROWD_UID_SIZE: usize = 120;
 pub enum WorkloadFeature {
     /// Writers reuse a `client_msg_no` with a different payload.
     ReusedMsgNo,
-    /// Readers mark read or delete up to a given message.
+    /// Readers mark read or delete up to a given message. So does an outsider.
     ReadMarks,
     /// Devices sleep, and wake up on the same connection.
     Sleep,
@@ -41,7 +41,7 @@ pub enum WorkloadFeature {
     Changes,
     /// Viewers watch a room, while a backend sends to it, changes its settings and kicks users.
     Rooms,
-    /// Users create data and are then erased.
+    /// Users create data and are then erased, and others register their uids.
     Erasure,
 }
 

@@ -87,6 +87,10 @@ impl Environment for RealEnvironment {
         self.endpoints.read().unwrap().iter().map(|endpoint| endpoint.node).collect()
     }
 
+    fn is_upgraded(&self) -> bool {
+        true
+    }
+
     fn request<'a>(
         &'a self,
         node: u16,
@@ -188,6 +192,9 @@ impl Connection for Socket {
     fn ping(&mut self) {
         self.is_broken |= self.client.lock().unwrap().send_ping().is_err();
     }
+
+    /// The test kit acknowledges every message on arrival.
+    fn withhold_acks(&mut self) {}
 
     fn next(&mut self, wait: Duration) -> LocalBoxFuture<'_, Option<Event>> {
         Box::pin(async move {

@@ -2,13 +2,24 @@
 //!
 //! The other checks assume immutable messages, so such a channel has records of its own.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use serde::{Deserialize, Serialize};
 
-use crate::Findings;
+use crate::{Findings, Sighting};
 
-const SECOND: u64 = 1_000_000_000;
+pub(super) const SECOND: u64 = 1_000_000_000;
+/// The payload of a removed message.
+pub const TOMBSTONE_PAYLOAD: &[u8] = br#"{"type":1006,"content":""}"#;
+
+/// The text that a backend wrote; `None` for a tombstone. A hook's addition starts with a zero byte.
+pub fn text_of(payload: &[u8]) -> Option<String> {
+    let text = payload.iter().copied().take_while(|byte| *byte != 0).map(char::from);
+    (payload != TOMBSTONE_PAYLOAD).then(|| text.collect())
+}
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ChangeLog {
@@ -21,6 +32,7 @@ pub struct ChangeLog {
     pub many_clocks_wrong: Option<u64>,
     pub calls: Vec<ChangeCall>,
     pub views: Vec<ChannelView>,
+    pub sightings: Vec<Sighting>,
 }
 
 /// A request with all its retries.
@@ -65,7 +77,7 @@ pub struct MessageView {
 }
 
 impl ChangeCall {
-    fn precedes(&self, time: u64) -> bool {
+    pub(super) fn precedes(&self, time: u64) -> bool {
         self.acked.is_some_and(|acked| acked < time)
     }
 }
@@ -77,14 +89,7 @@ fn tolerance(time: u64) -> u64 {
 
 pub(crate) fn check(log: &ChangeLog, findings: &mut Findings) {
     check_identities(log, findings);
-    let mut calls = BTreeMap::<i64, Vec<&ChangeCall>>::new();
-    for call in &log.calls {
-        if let ChangeOp::Send { id, .. } | ChangeOp::Edit { id, .. } | ChangeOp::Remove { id } =
-            call.op
-        {
-            calls.entry(id).or_default().push(call);
-        }
-    }
+    let mut calls = log.calls_by_message();
     let mut by_end: Vec<_> = log.views.iter().collect();
     by_end.sort_by_key(|view| view.end);
     // When each version of a message was first read.
@@ -143,10 +148,6 @@ fn check_range(log: &ChangeLog, view: &ChannelView, fail: &mut impl FnMut(&'stat
         });
         texts.collect::<BTreeSet<_>>().len() as u64
     };
-    let is_trimmed = |seq, is_counted: &dyn Fn(&ChangeCall) -> bool| {
-        let mut calls = log.calls.iter().filter(|call| is_counted(call));
-        calls.any(|call| matches!(call.op, ChangeOp::Trim { through } if through >= seq))
-    };
     let (floor, count) = (view.floor, view.messages.len() as u64);
     if !view.messages.iter().map(|message| message.seq).eq(floor + 1..=floor + count) {
         fail("G2", "seqs are not dense above the floor");
@@ -157,14 +158,12 @@ fn check_range(log: &ChangeLog, view: &ChannelView, fail: &mut impl FnMut(&'stat
     if floor + count > sends(&|call| call.sent <= view.end) {
         fail("G4", "there are more seqs than distinct messages");
     }
-    if is_trimmed(floor + 1, &|call| call.precedes(view.start))
-        || log.views.iter().any(|other| other.end < view.start && other.floor > floor)
-    {
+    if log.was_trimmed(floor + 1, view.start) {
         fail("G7", "trimmed messages are visible");
     }
     let is_old = |call: &ChangeCall| log.may_have_passed(call.sent + log.max_age * SECOND, view);
     let is_justified = floor == 0
-        || is_trimmed(floor, &|call| call.sent <= view.end)
+        || log.trims(floor).any(|call| call.sent <= view.end)
         || (log.max_count > 0 && count >= log.max_count)
         || (log.max_age > 0 && sends(&is_old) >= floor);
     if !is_justified {
@@ -173,6 +172,30 @@ fn check_range(log: &ChangeLog, view: &ChannelView, fail: &mut impl FnMut(&'stat
 }
 
 impl ChangeLog {
+    pub(super) fn calls_by_message(&self) -> BTreeMap<i64, Vec<&ChangeCall>> {
+        let mut calls = BTreeMap::<i64, Vec<&ChangeCall>>::new();
+        for call in &self.calls {
+            if let ChangeOp::Send { id, .. } | ChangeOp::Edit { id, .. } | ChangeOp::Remove { id } =
+                call.op
+            {
+                calls.entry(id).or_default().push(call);
+            }
+        }
+        calls
+    }
+
+    /// The calls that trim this seq.
+    fn trims(&self, seq: u64) -> impl Iterator<Item = &ChangeCall> {
+        let calls = self.calls.iter();
+        calls.filter(move |call| matches!(call.op, ChangeOp::Trim { through } if through >= seq))
+    }
+
+    /// Whether a trim of this seq was acknowledged or read before `time`.
+    pub(super) fn was_trimmed(&self, seq: u64, time: u64) -> bool {
+        self.trims(seq).any(|call| call.precedes(time))
+            || self.views.iter().any(|view| view.end < time && view.floor >= seq)
+    }
+
     /// Whether a period may have ended early by this time (docs/operate/retention.md#clocks).
     pub(crate) fn lacks_correct_clocks(&self, time: u64) -> bool {
         self.many_clocks_wrong.is_some_and(|at| at <= time)
@@ -183,9 +206,9 @@ impl ChangeLog {
     }
 
     /// Clock samples lag by up to their round trip, of at most 2 s.
-    fn must_have_passed(&self, time: u64, view: &ChannelView) -> bool {
-        time + 2 * SECOND + tolerance(view.end) < view.start
-            && self.one_clock_wrong.is_none_or(|at| at > view.end)
+    pub(super) fn must_have_passed(&self, time: u64, read: Range<u64>) -> bool {
+        time + 2 * SECOND + tolerance(read.end) < read.start
+            && self.one_clock_wrong.is_none_or(|at| at > read.end)
     }
 }
 
@@ -207,7 +230,8 @@ fn check_content(
                 let earliest = call.sent + (expire - 1) * SECOND;
                 has_source |=
                     shows(0, text) || (is_tombstone && log.may_have_passed(earliest, view));
-                let is_due = |acked| log.must_have_passed(acked + expire * SECOND, view);
+                let is_due =
+                    |acked| log.must_have_passed(acked + expire * SECOND, view.start..view.end);
                 if !is_tombstone && call.acked.is_some_and(is_due) {
                     fail("retention", "expired content is visible");
                 }

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Findings, History, Limits};
+use crate::{Findings, History, Limits, SUCCESS};
 
-/// The erasure of one user. Nothing writes to the data of the user or their peer after `before`.
+/// The erasure of one user. After `before`, only the next owner's arrival writes to the data of the
+/// user or their peer.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Erasure {
     pub uid: String,
@@ -25,8 +26,17 @@ pub struct Erasure {
     /// Sequential reads after `acked`, until after the faults.
     pub states: Vec<StateRead>,
     pub views: Vec<ErasureView>,
-    /// Whether a token was accepted for the uid at the end.
-    pub can_register: bool,
+    /// `None` if the uid could not register after the erasure.
+    pub next_owner: Option<NextOwner>,
+}
+
+/// The user who registers the uid once the erasure is done.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct NextOwner {
+    /// When a new direct message from the peer was acknowledged.
+    pub greeted: u64,
+    /// The reason codes of its sends to channels that only the previous owner could send to.
+    pub reasons: Vec<u8>,
 }
 
 /// A piece of a user's data that the API returns.
@@ -44,20 +54,31 @@ pub enum ItemKind {
     Membership,
     /// An entry in the owner's deny list.
     DenyEntry,
+    /// The owner's entry in another user's allow list.
+    AllowEntry,
     Reaction,
     Message,
     Stream,
+    /// A direct message or its tombstone, which the owner can read.
+    DirectChat,
+    /// The owner's entry in a group's allow list.
+    GroupAllowEntry,
+    SystemAccount,
 }
 
 impl ItemKind {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 11] = [
         Self::Device,
         Self::Conversation,
         Self::Membership,
         Self::DenyEntry,
+        Self::AllowEntry,
         Self::Reaction,
         Self::Message,
         Self::Stream,
+        Self::DirectChat,
+        Self::GroupAllowEntry,
+        Self::SystemAccount,
     ];
 }
 
@@ -66,7 +87,10 @@ impl ItemKind {
 pub struct ErasureView {
     pub node: u16,
     pub start: u64,
+    /// Without the next owner's own data.
     pub items: BTreeSet<Item>,
+    /// Whether the uid can read the peer's message to the next owner.
+    pub has_greeting: bool,
 }
 
 /// A response to `GET /user/erase`.
@@ -90,6 +114,7 @@ pub(crate) fn check(history: &History, limits: &Limits, findings: &mut Findings)
         let results = [
             erasure.check_session(history, limits),
             erasure.check_logins(),
+            erasure.check_next_owner(),
             erasure.check_states(history).and_then(|done| erasure.check_views(done)),
         ];
         for text in results.into_iter().filter_map(Result::err) {
@@ -135,10 +160,25 @@ impl Erasure {
             }
         }
         let done = done.ok_or("the erasure did not finish")?;
-        if !self.can_register && !self.is_retried {
+        if self.next_owner.is_none() && !self.is_retried {
             return Err("the uid cannot register again".to_owned());
         }
         Ok(done)
+    }
+
+    /// The next owner can read new messages, and cannot send with the previous owner's permissions.
+    fn check_next_owner(&self) -> Result<(), String> {
+        let Some(NextOwner { greeted, reasons }) = &self.next_owner else { return Ok(()) };
+        if reasons.contains(&SUCCESS) {
+            return Err(format!("the next owner's sends got {reasons:?}"));
+        }
+        let mut later = self.views.iter().filter(|view| view.start >= *greeted);
+        match later.find(|view| !view.has_greeting && !self.is_retried) {
+            Some(view) => {
+                Err(format!("node {} hides a new message from the next owner", view.node))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Afterwards, no node returns the user's data, and every node returns all other data.
@@ -147,7 +187,7 @@ impl Erasure {
             let is_sent = matches!(item.kind, ItemKind::Message | ItemKind::Stream);
             item.owner == self.uid && !(is_sent && self.keeps_messages)
         };
-        for ErasureView { node, start, items } in
+        for ErasureView { node, start, items, .. } in
             self.views.iter().filter(|view| view.start >= done)
         {
             if let Some(item) = items.iter().find(is_erased) {

@@ -1,4 +1,4 @@
-//! G10: unread counts are exact. G9: removed members have no conversation.
+//! G10: unread counts are exact. G9: removed members and outsiders have no conversation.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ pub(crate) fn check(facts: &Facts<'_>, findings: &mut Findings) {
         if !members.changes(channel, uid).is_empty()
             && !members.is_possible_member(channel, uid, seen.start, seen.end)
         {
-            findings.add("G9", format!("{channel}: {uid} has left, and sees a conversation"));
+            findings
+                .add("G9", format!("{channel}: {uid} is not a member, and sees a conversation"));
         }
     }
     for seen in facts.history.conversations.iter().filter(|seen| seen.settled) {

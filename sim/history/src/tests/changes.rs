@@ -24,6 +24,10 @@ fn view(second: u64, floor: u64, messages: &[(u64, &str)]) -> ChannelView {
 
 /// The rules that are violated after a valid log has been altered.
 fn rules(alter: impl FnOnce(&mut ChangeLog)) -> Vec<&'static str> {
+    rules_with_faults(Vec::new(), alter)
+}
+
+fn rules_with_faults(faults: Vec<Fault>, alter: impl FnOnce(&mut ChangeLog)) -> Vec<&'static str> {
     let calls = vec![
         call(1, send(1, "a", 0)),
         call(1, send(2, "b", 0)),
@@ -42,7 +46,7 @@ fn rules(alter: impl FnOnce(&mut ChangeLog)) -> Vec<&'static str> {
     ];
     let mut changes = ChangeLog { max_age: 60, calls, views, ..ChangeLog::default() };
     alter(&mut changes);
-    let violations = check(&History { changes, ..History::default() });
+    let violations = check(&History { changes, faults, ..History::default() });
     let mut rules: Vec<_> = violations.iter().map(|violation| violation.rule).collect();
     rules.dedup();
     rules
@@ -119,4 +123,44 @@ fn one_wrong_clock_does_not_excuse_early_removal() {
 fn excess_trim_and_late_expiry_are_detected() {
     assert_eq!(rules(|log| (log.max_age, log.max_count) = (0, 1)), ["retention"]);
     assert_eq!(rules(|log| log.views[2].messages[2].text = Some("d".into())), ["retention"]);
+}
+
+fn sighting(source: Source, ms: u64, seq: u64, text: &str) -> Sighting {
+    let at = ms * 1_000_000;
+    Sighting::new(source, (at, at), seq, text.as_bytes()).unwrap()
+}
+
+#[test]
+fn outdated_content_ends_at_once_in_reads_and_after_a_second_in_pushes() {
+    for source in Source::ALL {
+        let seen = |ms, seq, text| rules(|log| log.sightings.push(sighting(source, ms, seq, text)));
+        let is_push = matches!(source, Source::Retransmission | Source::OfflineEvent);
+        let due = if is_push { 4_000 } else { 3_000 };
+        for (seq, text) in [(1, "a"), (2, "b"), (3, "c")] {
+            assert!(seen(due, seq, text).is_empty());
+            assert_eq!(seen(due + 1, seq, text), ["removal"], "{source:?} of {text}");
+        }
+        assert!(seen(21_000, 4, "d").is_empty() && seen(61_000, 2, "B").is_empty());
+        assert_eq!(seen(25_000, 4, "d"), ["removal"], "expired");
+        assert_eq!(seen(64_000, 2, "B"), ["removal"], "trimmed by the policy");
+        assert_eq!(seen(2_000, 2, "forged"), ["G5"]);
+    }
+}
+
+#[test]
+fn crash_excuses_only_offline_events_and_partition_only_pushes() {
+    let is_excused = |kind, ms, source| {
+        let fault = Fault { kind, nodes: vec![1], start: 0, end: 5 * SECOND, quorum: true };
+        let add = |log: &mut ChangeLog| log.sightings.push(sighting(source, ms, 3, "c"));
+        rules_with_faults(vec![fault], add).is_empty()
+    };
+    let sources = [Source::Lookup, Source::Retransmission, Source::OfflineEvent];
+    for (kind, ms, expected) in [
+        (Kind::Kill, 7_000, [false, false, true]),
+        (Kind::Kill, 9_000, [false; 3]),
+        (Kind::Cut, 9_000, [false, true, true]),
+        (Kind::Cut, 16_000, [false; 3]),
+    ] {
+        assert_eq!(sources.map(|source| is_excused(kind, ms, source)), expected, "{kind:?} {ms}");
+    }
 }

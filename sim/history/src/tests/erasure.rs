@@ -18,7 +18,12 @@ fn state(second: u64, state: ErasureState) -> StateRead {
 /// Ann is erased in seconds 1 to 4, and logs in again afterwards.
 fn good() -> History {
     let kept = item("bob", ItemKind::Message);
-    let view = |node| ErasureView { node, start: 5 * SECOND, items: [kept.clone()].into() };
+    let view = |node| ErasureView {
+        node,
+        start: 5 * SECOND,
+        items: [kept.clone()].into(),
+        has_greeting: true,
+    };
     let erasure = Erasure {
         uid: "ann".to_owned(),
         before: [item("ann", ItemKind::Device), item("ann", ItemKind::Message), kept.clone()]
@@ -29,7 +34,7 @@ fn good() -> History {
         logins: vec![3 * SECOND + 5],
         states: vec![state(2, Running), state(3, Running), state(4, Done), state(5, Done)],
         views: vec![view(1), view(2)],
-        can_register: true,
+        next_owner: Some(NextOwner { greeted: 4 * SECOND + 2, reasons: vec![NOT_ALLOWED] }),
         ..Erasure::default()
     };
     History { erasures: vec![erasure], ..History::default() }
@@ -59,11 +64,19 @@ fn valid_erasure_passes_after_saving() {
 
 #[test]
 fn no_node_returns_erased_data() {
-    for kind in [ItemKind::Device, ItemKind::Message, ItemKind::Conversation] {
+    for kind in ItemKind::ALL {
         assert_rejects("node 2 returns", |erasure| {
             erasure.views[1].items.extend([item("ann", kind)])
         });
     }
+}
+
+#[test]
+fn next_owner_reads_new_messages_and_inherits_no_permission() {
+    assert_rejects("node 2 hides a new message", |erasure| erasure.views[1].has_greeting = false);
+    assert_rejects("next owner's sends", |erasure| {
+        erasure.next_owner.as_mut().unwrap().reasons.push(SUCCESS);
+    });
 }
 
 #[test]
@@ -102,7 +115,7 @@ fn erasure_is_durable_and_finishes() {
     assert_rejects("the state is None", |erasure| erasure.states[1].state = ErasureState::None);
     assert_rejects("the state is Running", |erasure| erasure.states[3].state = Running);
     assert_rejects("did not finish", |erasure| erasure.states.truncate(2));
-    assert_rejects("cannot register", |erasure| erasure.can_register = false);
+    assert_rejects("cannot register", |erasure| erasure.next_owner = None);
     assert_holds(&altered(|erasure| {
         (erasure.is_retried, erasure.states[3].state) = (true, Running)
     }));
