@@ -19,6 +19,7 @@ mod health;
 mod large_group;
 mod node_loss;
 mod purge;
+mod removal;
 mod restore;
 mod retention;
 mod revised_reads;
