@@ -56,6 +56,12 @@ fn from_eve(nodes: &mut Nodes, text: &str) -> i64 {
     id_of(&nodes.call(send(ApiSend { from: "eve".into(), payload, ..message("") })))
 }
 
+fn remove_member(nodes: &mut Nodes, uid: &str) {
+    let (list, change, uids) = (List::Members, ListChange::Remove, vec![uid.into()]);
+    let request = Request::ChangeList { channel: group(), list, change, uids };
+    assert_eq!(nodes.call(request), Reply::Done);
+}
+
 fn apply_silently(nodes: &mut Nodes, operation: Operation) {
     let change = Change { channel: group(), actor: "ann".into(), notify: false, operation };
     result_of(nodes.call(Request::Change(Box::new(change)))).unwrap();
@@ -120,11 +126,7 @@ fn retransmissions_have_only_current_content() {
         let nodes = &mut three_roles();
         let bob = phone(nodes, "bob");
         // A former member gets no notification of any kind.
-        remove_and_edit(nodes, removal, |nodes| {
-            let (list, change, uids) = (List::Members, ListChange::Remove, vec!["bob".into()]);
-            let request = Request::ChangeList { channel: group(), list, change, uids };
-            assert_eq!(nodes.call(request), Reply::Done);
-        });
+        remove_and_edit(nodes, removal, |nodes| remove_member(nodes, "bob"));
         assert_eq!(received(nodes, bob), ["secret", "draft", "kept"]);
         nodes.advance(RETRY_MS);
         assert_eq!(received(nodes, bob), CURRENT);
@@ -162,7 +164,9 @@ fn backlog_reports_only_current_content_without_a_second_read() {
         let nodes = &mut three_roles();
         remove_and_edit(nodes, removal, |_| {});
         assert_eq!(reported(nodes), ["secret", "draft", "kept"]);
-        // The next leader reads the unacknowledged events from storage. Revalidation needs a lease.
+        // The next leader reads the unacknowledged events from storage. Revalidation would need a
+        // lease, and so would the presence of Eve, who shares the channel's Raft group.
+        remove_member(nodes, "eve");
         nodes.lead(nodes.raft_group_of("g"), 1);
         nodes.lease(nodes.raft_group_of("g"), 0);
         nodes.advance(2_000);
