@@ -13,7 +13,7 @@ use std::{
 use jindou_api::{CertificateStats, Check, Health, HealthError, Pause, Pauses};
 use jindou_cluster::control::health::{Availability, Readiness};
 use jindou_core::{
-    model::id::{NodeId, RaftGroupId},
+    model::id::{NodeId, RaftGroupId, ShardId},
     release::PREVIOUS,
     shard::METADATA_GROUP,
 };
@@ -32,9 +32,10 @@ pub(super) struct NodeHealth {
     raft_group_count: usize,
     /// The latest result of the probes, and its time.
     availability: Mutex<(Availability, Instant)>,
-    /// Copies of what shards read often: whether the node has ever been ready, and whether it can use every group.
+    /// Whether the node has ever been ready.
     has_served: AtomicBool,
-    serves_all: AtomicBool,
+    /// By shard: the age of the oldest replica that was moved away and is not deleted yet.
+    removed_replica_ages: Mutex<BTreeMap<ShardId, Duration>>,
     /// The last known leader of each Raft group.
     last_leaders: Mutex<BTreeMap<RaftGroupId, NodeId>>,
     /// The number of observed leader changes.
@@ -77,7 +78,7 @@ impl NodeHealth {
             raft_group_count: usize::from(raft_group_count) + 1,
             availability: Mutex::new((Availability::at_startup(raft_group_count), Instant::now())),
             has_served: AtomicBool::new(false),
-            serves_all: AtomicBool::new(false),
+            removed_replica_ages: Mutex::default(),
             last_leaders: Mutex::default(),
             leader_changes: AtomicU64::new(0),
             disk_stalled: AtomicBool::new(false),
@@ -130,7 +131,6 @@ impl NodeHealth {
     pub(super) fn set_availability(&self, new: &Availability) {
         let (mut old, _) =
             std::mem::replace(&mut *lock(&self.availability), (new.clone(), Instant::now()));
-        self.serves_all.store(new.unavailable.is_empty(), Ordering::Relaxed);
         let is_ready = new.readiness == Readiness::Ready;
         if !self.has_served.fetch_or(is_ready, Ordering::AcqRel) {
             if !is_ready {
@@ -164,9 +164,24 @@ impl NodeHealth {
         self.has_served.load(Ordering::Acquire) && !self.is_stopping()
     }
 
-    /// Whether every Raft group is available.
-    pub(super) fn serves_all(&self) -> bool {
-        self.serves_all.load(Ordering::Relaxed) && !self.is_stopping()
+    /// Whether recent probes have found a Raft group available.
+    pub(super) fn serves(&self, raft_group: RaftGroupId) -> bool {
+        let (availability, probed_at) = &*lock(&self.availability);
+        !availability.unavailable.contains(&raft_group)
+            && probed_at.elapsed() < PROBE_AGE_MAX
+            && !self.is_stopping()
+    }
+
+    pub(super) fn set_removed_replica_age(&self, shard: ShardId, age: Option<Duration>) {
+        let mut ages = lock(&self.removed_replica_ages);
+        match age {
+            Some(age) => ages.insert(shard, age),
+            None => ages.remove(&shard),
+        };
+    }
+
+    pub(super) fn removed_replica_age(&self) -> Option<Duration> {
+        lock(&self.removed_replica_ages).values().copied().max()
     }
 
     fn is_stopping(&self) -> bool {
@@ -331,7 +346,9 @@ mod tests {
             report.waiting.as_deref(),
             Some("until node 2 is back. Node 2 reports: another cluster")
         );
-        assert!(health.has_served() && !health.serves_all());
+        assert!(
+            health.has_served() && health.serves(RaftGroupId(0)) && !health.serves(RaftGroupId(1))
+        );
     }
 
     #[test]
@@ -349,14 +366,15 @@ mod tests {
         let health = ready();
         lock(&health.availability).1 -= PROBE_AGE_MAX + Duration::from_millis(10);
         assert_eq!(health.report().error, Some(HealthError::NotReady));
+        assert!(!health.serves(RaftGroupId(0)));
     }
 
     #[test]
     fn unhealthy_while_draining_and_after_fatal_error() {
         let health = ready();
-        assert!(health.serves_all() && !health.is_withdrawn());
+        assert!(health.serves(RaftGroupId(0)) && !health.is_withdrawn());
         health.set_draining();
-        assert!(!health.serves_all() && health.is_withdrawn());
+        assert!(!health.serves(RaftGroupId(0)) && health.is_withdrawn());
         assert_eq!(health.report().error, Some(HealthError::Draining));
         health.set_fatal_error("disk".into());
         health.set_fatal_error("secondary error".into());

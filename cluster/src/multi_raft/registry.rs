@@ -86,10 +86,20 @@ impl Registry {
         self.closed_ms.borrow_mut().remove(&id);
     }
 
-    /// A closed group that matches, given the time at which it was closed.
-    pub(super) fn find_closed(&self, matches: impl Fn(GroupId, u64) -> bool) -> Option<GroupId> {
+    /// A closed group that matches, and the time at which it was closed.
+    pub(super) fn find_closed(
+        &self,
+        matches: impl Fn(GroupId, u64) -> bool,
+    ) -> Option<(GroupId, u64)> {
         let closed = self.closed_ms.borrow();
-        closed.iter().find(|(id, ms)| matches(**id, **ms) && !self.is_busy(**id)).map(|(id, _)| *id)
+        closed
+            .iter()
+            .map(|(id, ms)| (*id, *ms))
+            .find(|(id, ms)| matches(*id, *ms) && !self.is_busy(*id))
+    }
+
+    pub(super) fn first_closed_ms(&self) -> Option<u64> {
+        self.closed_ms.borrow().values().copied().min()
     }
 
     pub(super) fn suspend(&self, id: GroupId) {

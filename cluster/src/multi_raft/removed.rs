@@ -6,10 +6,12 @@
 
 use std::{io, sync::Arc, time::Duration};
 
+use jindou_core::model::id::RaftGroupId;
 use jindou_storage::{Outcome, Storage, empty_snapshot};
+use openraft::AsyncRuntime as _;
 
 use crate::{
-    METADATA_GROUP,
+    METADATA_GROUP, Runtime,
     adapter::{log_store::LogCore, storage_client::unexpected},
     group::{run_now, voting::VotingState},
     multi_raft::{Groups, liveness::millis},
@@ -18,12 +20,18 @@ use crate::{
 
 /// The delay is this many times shorter while a purge waits for the replica's log.
 const PURGE_DIVISOR: u32 = 32;
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl Groups {
-    /// Starts deleting a replica that has been closed for `delay`. Call it periodically while all
-    /// groups are available; otherwise a forced recovery may need the data. Does nothing in a
-    /// cluster that has never removed content.
-    pub fn delete_removed_replicas(&self, storage: &Arc<Storage>, delay: Duration) {
+    /// Starts deleting a replica that has been closed for `delay`, if its group and the metadata
+    /// group are available; otherwise a forced recovery may need the data. Call it periodically. Does
+    /// nothing in a cluster that has never removed content.
+    pub fn delete_removed_replicas(
+        &self,
+        storage: &Arc<Storage>,
+        delay: Duration,
+        is_available: impl Fn(RaftGroupId) -> bool,
+    ) {
         if !storage.is_purge_enabled() {
             return;
         }
@@ -31,18 +39,32 @@ impl Groups {
             let is_awaited = self.0.storage.log.purge_target(id.0).is_some();
             let delay = if is_awaited { delay / PURGE_DIVISOR } else { delay };
             self.0.liveness.now_ms().saturating_sub(closed_ms) >= millis(delay)
+                && is_available(id.raft_group())
+                && is_available(METADATA_GROUP)
         };
-        let Some(id) = self.0.registry.find_closed(is_due) else { return };
+        let Some((id, closed_ms)) = self.0.registry.find_closed(is_due) else { return };
         let (groups, storage) = (self.clone(), storage.clone());
         run_now(async move {
             let Some(_busy) = groups.0.registry.begin_open(id) else { return };
-            if id.raft_group() != METADATA_GROUP
-                && let Err(error) = groups.delete_replica(id, &storage).await
-            {
-                tracing::warn!(group = %id, %error, "failed to delete removed replica; retrying");
-                groups.0.registry.note_closed(id, groups.0.liveness.now_ms());
+            if id.raft_group() == METADATA_GROUP {
+                return;
+            }
+            // It counts towards the purge lag until its data is gone.
+            groups.0.registry.note_closed(id, closed_ms);
+            match groups.delete_replica(id, &storage).await {
+                Ok(()) => groups.0.registry.forget_closed(id),
+                Err(error) => {
+                    tracing::warn!(group = %id, %error, "failed to delete removed replica; retrying");
+                    Runtime::sleep(RETRY_DELAY).await;
+                }
             }
         });
+    }
+
+    /// How long the oldest replica that awaits deletion has missed its group's removals.
+    pub fn removed_replica_age(&self) -> Option<Duration> {
+        let closed_ms = self.0.registry.first_closed_ms()?;
+        Some(Duration::from_millis(self.0.liveness.now_ms().saturating_sub(closed_ms)))
     }
 
     /// A closed replica's log, and its last entry in the log or the state.

@@ -528,10 +528,19 @@ fn removed_replica_is_deleted_and_can_be_added_again() {
         let mut cluster = Cluster::start_on(true).await;
         cluster.write(20).await;
         cluster.set_voters(&[1, 2]).await;
+        let removed = cluster.nodes[&3].groups.clone();
+        until("the replica is closed", || removed.removed_replica_age().is_some()).await;
+        for unavailable in [RAFT_GROUP, METADATA_GROUP] {
+            let NodeStorage::Disk(_, Some(storage)) = &cluster.stores[&3] else { panic!() };
+            storage.enable_purge();
+            removed.delete_removed_replicas(storage, Duration::ZERO, |id| id != unavailable);
+            assert_eq!(Arc::strong_count(storage), 1, "a deletion has started");
+        }
+        let is_needed = |id| id == RAFT_GROUP || id == METADATA_GROUP;
         let is_empty = |id| {
             let NodeStorage::Disk(_, Some(storage)) = &cluster.stores[&id] else { panic!() };
             storage.enable_purge();
-            cluster.nodes[&id].groups.delete_removed_replicas(storage, Duration::ZERO);
+            cluster.nodes[&id].groups.delete_removed_replicas(storage, Duration::ZERO, is_needed);
             let opened = wait(|done| storage.state().open_raft_group(RAFT_GROUP, done));
             // The deletion holds the storage until it has finished.
             Arc::strong_count(storage) == 1
@@ -541,7 +550,9 @@ fn removed_replica_is_deleted_and_can_be_added_again() {
             [1, 2, 3].map(is_empty) == [false, false, true]
         })
         .await;
-        assert_eq!(cluster.nodes[&3].groups.log_position(RAFT_GROUP).await.unwrap().0, None);
+        assert_eq!(removed.log_position(RAFT_GROUP).await.unwrap().0, None);
+        assert_eq!(removed.removed_replica_age(), None);
+        drop(removed);
         cluster.kill(3).await;
         cluster.boot(3).await;
         assert!(!cluster.status(3).unwrap().may_vote);
