@@ -21,7 +21,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("jindou-storage", &["jindou-core", "jindou-backup", "jindou-model", "jindou-storage"]),
     ("jindou-backup", &["jindou-mock-s3"]),
     ("jindou-cluster", &["jindou-core", "jindou-storage"]),
-    ("jindou-api", &["jindou-core"]),
+    ("jindou-api", &["jindou-core", "jindou-model"]),
     ("jindou-allocator", &[]),
     ("sc", &[]),
     ("jindou-integrations", &["jindou-core", "jindou-net", "jindou-cluster", "jindou-api"]),

@@ -36,4 +36,6 @@ impl Api {
 }
 
 #[cfg(test)]
+mod lifecycle_tests;
+#[cfg(test)]
 mod tests;

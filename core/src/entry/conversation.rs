@@ -4,13 +4,17 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::AsStr;
 use crate::{
-    model::id::{ChannelId, Name},
+    model::{
+        id::{ChannelId, Name},
+        stream::StreamKey,
+    },
     release::format,
 };
 
 /// A change to a user's conversation row, sent from one Raft group to another.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ConversationChange {
+    /// The `client_msg_no` instead if the action is about a stream.
     #[rkyv(with = AsStr)]
     pub uid: Name,
     pub channel: ChannelId,
@@ -56,12 +60,38 @@ pub enum ConversationAction {
     /// The user may no longer be allowed to send to this person channel. Goes to the channel's Raft
     /// group instead of the user's, and changes no row.
     RevokePermit,
+    /// The channel has deleted its stream. Deletes the claim, unless it was renewed after this Unix
+    /// time.
+    ReleaseClaim { deleted_ms: i64 },
+    /// The sender who claimed the stream is being erased. Deletes it unless it names a sender. Goes
+    /// to the channel's Raft group.
+    DeleteSenderless,
 }
 
 impl ConversationChange {
     /// The user whose rows change.
     pub(crate) fn user(&self) -> Option<&Name> {
-        (self.action != ConversationAction::RevokePermit).then_some(&self.uid)
+        let is_revocation = self.action == ConversationAction::RevokePermit;
+        (!is_revocation && self.stream().is_none()).then_some(&self.uid)
+    }
+
+    /// The stream or claim whose rows change.
+    pub(crate) fn stream(&self) -> Option<StreamKey> {
+        if self.action == ConversationAction::DeleteSenderless {
+            return Some(StreamKey::new(self.channel.clone(), self.uid.clone()));
+        }
+        matches!(self.action, ConversationAction::ReleaseClaim { .. })
+            .then(|| StreamKey::claim(self.uid.clone()))
+    }
+
+    /// The ID whose Raft group applies the change.
+    pub fn target_id(&self) -> &str {
+        use ConversationAction::{DeleteSenderless, RevokePermit};
+        if matches!(self.action, RevokePermit | DeleteSenderless) {
+            &self.channel.id
+        } else {
+            &self.uid
+        }
     }
 }
 
@@ -134,6 +164,7 @@ impl ConversationAction {
             | Self::Show
             | Self::CreateCursor { .. } => format::DEVICES,
             Self::RevokePermit => format::PERMITS,
+            Self::ReleaseClaim { .. } | Self::DeleteSenderless => format::RELEASE_0_4,
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::model::{
     import::{Import, ImportUpdate},
     message::is_stream,
     room::RoomCommand,
-    stream::{StreamAppend, StreamEvent},
+    stream::{StreamAppend, StreamEvent, StreamKey},
 };
 
 mod compare_and_swap;
@@ -330,6 +330,8 @@ pub enum Command {
     RaiseSeqOffset {
         offset: u64,
     },
+    /// Follows a [`Self::Patch`], and deletes the claims of those of its streams that are gone.
+    ReleaseClaims(Vec<StreamKey>),
 }
 
 /// A channel's claim on a `client_msg_no`.

@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, mem, sync::Arc};
 
 use super::{
     StoreResult,
-    keys::{self, Index, Key},
+    key::Key,
+    keys::{self, Index},
     limits::{PATCH_ROWS_FULL, PATCH_SIZE_FULL, PATCH_STREAMS_FULL},
     values::{Head, Value},
     view::View,
@@ -155,7 +156,7 @@ impl<'a> Draft<'a> {
                 first.map_or(Ok(0), |row| keys::number(&row.0, 0))?;
         }
         if self.view.head != self.stored_head {
-            self.set(keys::HEAD.into(), &self.view.head.clone());
+            self.set(Key::new(keys::HEAD), &self.view.head.clone());
         }
         let View { channel, mut state, written, replaced, .. } = self.view;
         if state == self.stored_state

@@ -1,4 +1,4 @@
-//! The keys of a channel's extra rows. They are stored, so tags must never be reused.
+//! The keys of a channel's extra rows. Their tags come from [`RowKind`].
 //!
 //! Numbers are 8 bytes, big-endian. A uid is preceded by its length, as a number, unless it ends
 //! the key. [`super::values`] defines the values.
@@ -17,59 +17,70 @@
 //! | `N` seq | time | an expiring message that has no timer yet; written by its send |
 //! | `T` time seq request | none | a timer for a `PastEdit`, or for the message if request is 0 |
 //! | `u` uid | `User` | a user's positions |
+//! | `s` uid | `Skipped` | messages that the user's receipt position passed without publishing |
 //! | `r` uid seq | slot | the user's reactions |
 //! | `h` uid seq | counter | the messages deleted for the user |
 //! | `x` uid counter | seq | the user's own part of the extras feed |
 //! | `e` hash of uid | `client_msg_no` | the last stream that a running erasure has examined |
 //! | `W` | Unix seconds | when retention last began to walk the streams |
 //! | `w` | `client_msg_no` | the last stream that this walk has examined, until it ends |
+//! | `F` | `StreamFloor` | a trim that streams without a message have yet to follow |
 //! | `o` … | see [`crate::model::room::Room`] | a room's settings and bars |
 //!
-//! A message and its `M` rows lead to all its other rows, so sweeping reads one range.
+//! A message and its `M` rows lead to all its other rows, so sweeping reads one range. Only
+//! a `P` row and its `Meta` outlive the message.
 
 use siphasher::sip128::SipHasher13;
 
-use super::{StoreResult, limits::ACTOR_SIZE_MAX, values::corrupt};
+use super::{StoreResult, key::Key, limits::ACTOR_SIZE_MAX, values::corrupt};
+use crate::model::row::{RowKind, Tag};
 
-pub(super) type Key = Vec<u8>;
-
-pub(super) const STREAM_WALK_TIME: &[u8] = b"W";
-pub(super) const STREAM_WALK_CURSOR: &[u8] = b"w";
-pub(super) const HEAD: &[u8] = b"C";
-pub(super) const GAPS: &[u8] = b"G";
-pub(super) const PINS: &[u8] = b"L";
+pub(super) const STREAM_WALK_TIME: Tag = Tag::of(RowKind::StreamWalkTime);
+pub(super) const STREAM_WALK_CURSOR: Tag = Tag::of(RowKind::StreamWalkCursor);
+pub(super) const STREAM_FLOOR: Tag = Tag::of(RowKind::StreamFloor);
+pub(super) const HEAD: Tag = Tag::of(RowKind::IndexStarts);
+pub(super) const GAPS: Tag = Tag::of(RowKind::SeqGaps);
+pub(super) const PINS: Tag = Tag::of(RowKind::PinList);
 
 /// Rows in the order of a non-zero position: a counter, or a timer's Unix time in seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u8)]
 pub(super) enum Index {
-    Updates = b'U',
-    Extras = b'X',
-    Pins = b'P',
-    Reactions = b'R',
-    Timers = b'T',
+    Updates,
+    Extras,
+    Pins,
+    Reactions,
+    Timers,
 }
 
 impl Index {
     pub(super) fn key(self, position: u64) -> Key {
-        append(vec![self as u8], position)
+        let tag = match self {
+            Self::Updates => const { Tag::of(RowKind::UpdatesFeed) },
+            Self::Extras => const { Tag::of(RowKind::ExtrasFeed) },
+            Self::Pins => const { Tag::of(RowKind::PinsFeed) },
+            Self::Reactions => const { Tag::of(RowKind::ReactionsFeed) },
+            Self::Timers => const { Tag::of(RowKind::Timer) },
+        };
+        Key::new(tag).number(position)
     }
 }
 
 /// One user's rows in the order of a seq or counter.
 #[derive(Clone, Copy)]
-#[repr(u8)]
 pub(super) enum UserIndex {
-    Reactions = b'r',
-    Hidden = b'h',
-    Extras = b'x',
+    Reactions,
+    Hidden,
+    Extras,
 }
 
 impl UserIndex {
     pub(super) fn key(self, uid: &str, position: u64) -> Key {
-        let mut key = append(vec![self as u8], uid.len() as u64);
-        key.extend_from_slice(clamp(uid));
-        append(key, position)
+        let tag = match self {
+            Self::Reactions => const { Tag::of(RowKind::UserReaction) },
+            Self::Hidden => const { Tag::of(RowKind::UserHidden) },
+            Self::Extras => const { Tag::of(RowKind::UserExtrasFeed) },
+        };
+        Key::new(tag).number(uid.len() as u64).bytes(clamp(uid)).number(position)
     }
 }
 
@@ -84,12 +95,12 @@ pub(super) enum Part<'a> {
 
 impl<'a> Part<'a> {
     pub(super) fn key(self, seq: u64) -> Key {
-        let key = |kind, rest: &[u8]| [b"M".as_slice(), &seq.to_be_bytes(), &[kind], rest].concat();
+        let key = |tag, part| Key::new(tag).number(seq).bytes(&[part]);
         match self {
-            Self::Meta => key(0, &[]),
-            Self::Reaction(slot) => key(1, &slot.to_be_bytes()),
-            Self::Hidden(uid) => key(2, clamp(uid)),
-            Self::PastEdit(request) => key(3, &request.to_be_bytes()),
+            Self::Meta => key(const { Tag::of(RowKind::MessageMeta) }, 0),
+            Self::Reaction(slot) => key(const { Tag::of(RowKind::Reaction) }, 1).number(slot),
+            Self::Hidden(uid) => key(const { Tag::of(RowKind::HiddenMark) }, 2).bytes(clamp(uid)),
+            Self::PastEdit(request) => key(const { Tag::of(RowKind::PastEdit) }, 3).number(request),
         }
     }
 
@@ -105,31 +116,35 @@ impl<'a> Part<'a> {
 }
 
 pub(super) fn user(uid: &str) -> Key {
-    [b"u", clamp(uid)].concat()
+    Key::new(const { Tag::of(RowKind::UserPositions) }).bytes(clamp(uid))
 }
 
-/// The user whose data an extra row shows the channel to have. Hidden messages imply a `u` row.
+pub(super) fn skipped_receipts(uid: &str) -> Key {
+    Key::new(const { Tag::of(RowKind::SkippedReceipts) }).bytes(clamp(uid))
+}
+
+/// The user whose data an extra row shows the channel to have. Hidden messages and skipped receipts
+/// imply a `u` row.
 pub fn uid_of_extra(key: &[u8]) -> Option<&[u8]> {
-    match key.split_first()? {
-        (b'u', uid) => Some(uid),
-        (&tag, rest) if tag == UserIndex::Reactions as u8 => {
-            rest.get(8..rest.len().checked_sub(8)?)
-        }
-        _ => None,
+    let (kind, rest) = (RowKind::of_extra(key)?, key.get(1..)?);
+    if kind == RowKind::UserReaction {
+        return rest.get(8..rest.len().checked_sub(8)?);
     }
+    matches!(kind, RowKind::UserPositions | RowKind::RoomBar).then_some(rest)
 }
 
 /// The uid is hashed because erasure accepts any length.
 pub(super) fn stream_cursor(uid: &str) -> Key {
-    [b"e".as_slice(), &SipHasher13::new().hash(uid.as_bytes()).as_bytes()].concat()
+    let hash = SipHasher13::new().hash(uid.as_bytes());
+    Key::new(const { Tag::of(RowKind::ErasureCursor) }).bytes(&hash.as_bytes())
 }
 
 pub(super) fn new_expiry(seq: u64) -> Key {
-    append(vec![b'N'], seq)
+    Key::new(const { Tag::of(RowKind::NewExpiry) }).number(seq)
 }
 
 pub(super) fn timer(time: u64, seq: u64, request: u64) -> Key {
-    append(append(Index::Timers.key(time), seq), request)
+    Index::Timers.key(time).number(seq).number(request)
 }
 
 /// The `n`th number after the tag.
@@ -139,11 +154,6 @@ pub(super) fn number(key: &[u8], n: usize) -> StoreResult<u64> {
 
 pub(super) fn last_number(key: &[u8]) -> StoreResult<u64> {
     key.last_chunk().copied().map(u64::from_be_bytes).ok_or_else(corrupt)
-}
-
-fn append(mut key: Key, number: u64) -> Key {
-    key.extend_from_slice(&number.to_be_bytes());
-    key
 }
 
 /// Keeps the key of an overlong reader short. It still matches no actor's key.

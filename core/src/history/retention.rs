@@ -7,8 +7,9 @@ use super::{
     store::next_channels,
     view::View,
 };
-use crate::model::change::{
-    Change, ChangeKind, ChangeTime, Changed, ChannelScan, Due, Page, Policy,
+use crate::model::{
+    change::{Change, ChangeKind, ChangeTime, Changed, ChannelScan, Due, Page, Policy},
+    room::Room,
 };
 
 /// [`Triggers::of`] must foresee every condition here.
@@ -36,6 +37,7 @@ pub(super) fn due(
             || view.can_sweep()?
             || view.has_timer_work()?
             || view.has_orphan_work(policy.max_age)?
+            || Room::prune_time(store, channel)?.is_some_and(|at| at == 0 || view.has_reached(at))
         {
             channels.push(due);
         }
@@ -130,7 +132,7 @@ impl Draft<'_> {
         if policy.max_age > 0 {
             (view.state.floor, has_more) = view.floor_by_age(policy.max_age, through)?;
         }
-        has_more |= self.sweep()?;
+        has_more |= self.sweep(policy.max_age)?;
         has_more |= self.run_timers()?;
         has_more = has_more || self.delete_orphans(policy.max_age)?;
         Ok(has_more.then_some(self.view.state.swept))

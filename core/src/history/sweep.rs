@@ -3,6 +3,7 @@
 use super::{
     StoreResult,
     draft::Draft,
+    key::Key,
     keys::{self, Index, Part, UserIndex},
     limits::{PATCH_ROWS_FULL, PATCH_STREAMS_FULL, SWEEP_MESSAGES_MAX, WORK_MAX},
     values::{Meta, PastEdit, Reaction, Value},
@@ -33,7 +34,7 @@ impl View<'_> {
 
 impl Draft<'_> {
     /// Returns whether another step can make progress.
-    pub(super) fn sweep(&mut self) -> StoreResult<bool> {
+    pub(super) fn sweep(&mut self, max_age: u64) -> StoreResult<bool> {
         let view = &self.view;
         let after = view.state.swept;
         let step_end =
@@ -43,7 +44,7 @@ impl Draft<'_> {
             return Ok(false);
         }
         let (spared_from, work_end) = (view.spared_from()?, view.work() + WORK_MAX);
-        let (mut expiring, mut streams) = (Vec::new(), Vec::new());
+        let (mut expiring, mut streams, mut times) = (Vec::new(), Vec::new(), Vec::new());
         for message in view.messages(after, through) {
             let message = message?;
             let Message { seq, timestamp, .. } = *message;
@@ -51,6 +52,7 @@ impl Draft<'_> {
                 through = seq - 1;
                 break;
             }
+            times.push((seq, timestamp));
             streams.extend(view.stream_of(&message)?.map(|stream| (seq, stream)));
             if message.expires_at().is_some() {
                 expiring.push(message);
@@ -68,6 +70,9 @@ impl Draft<'_> {
         let streams = streams.into_iter().filter(|(seq, _)| *seq <= through);
         self.deleted_streams.extend(streams.map(|(_, stream)| stream));
         self.view.state.swept = through;
+        if let Some((_, timestamp)) = times.into_iter().rfind(|(seq, _)| *seq <= through) {
+            self.raise_stream_floor(timestamp, max_age)?;
+        }
         self.view.can_sweep()
     }
 
@@ -85,10 +90,10 @@ impl Draft<'_> {
                     let meta = Meta::decode(&value)?;
                     self.unpublish(Index::Updates, meta.update_counter);
                     self.unpublish(Index::Extras, meta.extra_counter);
-                    self.unpublish(Index::Pins, meta.pin_counter);
                     self.unpublish(Index::Reactions, meta.removal_counter);
-                    if meta.is_pinned {
-                        self.list_pin(seq, false)?;
+                    if meta.pin_counter != 0 {
+                        self.keep_removed_pin(seq, meta)?;
+                        continue;
                     }
                 }
                 Part::Reaction(_) => {
@@ -101,7 +106,7 @@ impl Draft<'_> {
                     self.delete_timer(PastEdit::decode(&value)?.forget_at, seq, request);
                 }
             }
-            self.delete(key.into());
+            self.delete(Key::stored(key));
         }
         Ok(through)
     }

@@ -9,6 +9,7 @@ use super::{
 use crate::model::{
     change::{ChangeTime, Policy},
     id::ChannelId,
+    room::Room,
 };
 
 /// A channel's positions in four orders, or a pass's limits in them. A channel can have work only
@@ -51,6 +52,7 @@ impl Triggers {
         let (oldest_stream, walk) = view.stream_times()?;
         let oldest = earliest([first.map(|first| stored_before(first.timestamp)), oldest_stream]);
         let work = if state.swept < state.floor { Some(0) } else { view.next_timer()? };
+        let work = earliest([work, view.next_trim_walk()?, Room::prune_time(store, channel)?]);
         let Some(Policy { max_age, max_count }) = state.policy else {
             // No limit trims a single message.
             return Ok(Self::new([work, oldest, walk], (count > 1).then_some(count)));

@@ -201,6 +201,13 @@ values! {
         forget_at: u64,
     }
 
+    /// Streams without a stored message are deleted if they began before this Unix second.
+    StreamFloor {
+        timestamp: i64,
+        /// Whether the current walk began after it last rose.
+        is_walked: bool,
+    }
+
     /// Exists only for users who have cleared, deleted or sent a receipt.
     User {
         floor: u64,
@@ -208,6 +215,14 @@ values! {
         floor_counter: u64,
         receipt: u64,
         hidden_count: u64,
+    }
+
+    /// The extras feed may not show that a user has read the seqs in `after + 1..=through`, unless
+    /// their rows are above `counter`.
+    Skipped {
+        after: u64,
+        through: u64,
+        counter: u64,
     }
 }
 
@@ -247,6 +262,8 @@ pub fn fuzz_row(key: &[u8], value: &[u8]) {
     check::<ReactionRef>(value);
     check::<PastEdit>(value);
     check::<User>(value);
+    check::<Skipped>(value);
+    check::<StreamFloor>(value);
     check::<SeqGaps>(value);
     if let Ok(part) = Part::parse(key) {
         assert_eq!(part.key(0).get(9), key.get(9));

@@ -11,7 +11,8 @@ use bytes::Bytes;
 
 use super::{
     Store, StoreResult,
-    keys::{self, Index, Key, Part, UserIndex},
+    key::Key,
+    keys::{self, Index, Part, UserIndex},
     limits::WORK_UNIT_SIZE,
     load_gaps,
     timers::expiry_time,
@@ -61,7 +62,7 @@ impl<'a> View<'a> {
             work: Cell::new(0),
         };
         if view.state.counter > 0 {
-            view.head = view.get(keys::HEAD)?.unwrap_or_default();
+            view.head = view.get(&Key::new(keys::HEAD))?.unwrap_or_default();
         }
         Ok(view)
     }
@@ -169,10 +170,10 @@ impl<'a> View<'a> {
             loop {
                 self.charge(1);
                 let first = written.next_if(|(key, _)| {
-                    stored.peek().is_none_or(|row| row.as_ref().is_ok_and(|row| row.0 >= **key))
+                    stored.peek().is_none_or(|row| row.as_ref().is_ok_and(|row| *row.0 >= ***key))
                 });
                 let Some((key, value)) = first else { return stored.next() };
-                stored.next_if(|row| row.as_ref().is_ok_and(|row| row.0 == *key));
+                stored.next_if(|row| row.as_ref().is_ok_and(|row| *row.0 == **key));
                 if let Some(value) = value {
                     return Some(Ok((Bytes::copy_from_slice(key), value.clone())));
                 }

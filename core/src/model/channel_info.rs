@@ -96,6 +96,12 @@ pub mod kind {
         matches!(kind, PERSON | AGENT)
     }
 
+    /// Whether only a channel's first message creates the conversations of the users that its ID
+    /// names.
+    pub fn opens_once(kind: u8) -> bool {
+        is_pair(kind) || kind == CUSTOMER_SERVICE
+    }
+
     /// Whether anyone may send to this channel type.
     pub(crate) fn is_open(kind: u8) -> bool {
         matches!(kind, INFO | CUSTOMER_SERVICE)

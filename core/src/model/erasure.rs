@@ -116,7 +116,8 @@ pub enum ErasureStep {
         #[rkyv(with = AsStr)]
         uid: Name,
     },
-    /// Deletes the user's conversation with a person or agent channel, until its next message.
+    /// Deletes the user's conversation with a channel that [`kind::opens_once`], until its next
+    /// message.
     Detach {
         channel: ChannelId,
         #[rkyv(with = AsStr)]
@@ -219,6 +220,9 @@ impl ErasureCommand {
             Self::Step(_, ErasureStep::Unlist { channel, list: List::Allow, .. })
                 if channel.kind != kind::PERSON =>
             {
+                format::RELEASE_0_4
+            }
+            Self::Step(_, ErasureStep::Detach { channel, .. }) if !kind::is_pair(channel.kind) => {
                 format::RELEASE_0_4
             }
             Self::Start { .. }

@@ -46,11 +46,6 @@ const DELETE_STREAM: u8 = 130;
 /// The placeholder in keys that pass through a keyspace's codec.
 const GROUP: RaftGroupId = RaftGroupId(0);
 
-/// Whether backups include a table. Positions and memberships mean nothing to another cluster.
-pub(crate) fn includes(table: Table) -> bool {
-    table != Table::Applied
-}
-
 fn without_group(key: &[u8]) -> &[u8] {
     key.get(size_of::<u16>()..).unwrap_or_default()
 }
@@ -102,7 +97,7 @@ pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Row> {
     let unknown = || StorageError::corrupt(NAME, "unknown kind");
     let (&kind, rest) = key.split_first().ok_or_else(unknown)?;
     let key = [&GROUP.0.to_be_bytes(), rest].concat();
-    match (Table::from_code(kind).filter(|table| includes(*table)), kind, value) {
+    match (Table::from_code(kind).filter(|table| table.is_backed_up()), kind, value) {
         (Some(table), _, Some(value)) => match keyspace::decode(table, &key, value)?.1 {
             Stored::Row(row) => Ok(row),
             Stored::Applied(_) => Err(unknown()),
@@ -185,7 +180,7 @@ impl RecordWriter {
 
     /// Adds a row of a keyspace, unless backups omit it.
     pub(super) fn stored(&mut self, table: Table, key: &[u8], value: &[u8]) {
-        if includes(table) {
+        if table.is_backed_up() {
             self.put(table, key, value);
         }
     }

@@ -25,7 +25,7 @@ pub(crate) mod webhook_event;
 
 use jindou_core::model::{
     id::{LogId, RaftGroupId},
-    row::Row,
+    row::{OnBackup, OnPurge, Row, RowKind},
 };
 
 use crate::{error::StorageError, keyspace::index::creation_time};
@@ -90,6 +90,35 @@ impl Table {
             Self::WebhookEvent => webhook_event::NAME,
             Self::History => history::NAME,
         }
+    }
+
+    /// One of its kinds of rows. Backups and purges work on whole keyspaces, so all agree on those.
+    fn kind(self) -> RowKind {
+        match self {
+            Self::Message => RowKind::Message,
+            Self::Sent => RowKind::Sent,
+            Self::Channel => RowKind::ChannelInfo,
+            Self::List => RowKind::Member,
+            Self::Device => RowKind::Device,
+            Self::Conversation => RowKind::Conversation,
+            Self::Dedupe => RowKind::Dedupe,
+            Self::Outbox => RowKind::Outbox,
+            Self::Received => RowKind::Received,
+            Self::Cluster => RowKind::ClusterSetting,
+            Self::Applied => RowKind::AppliedPosition,
+            Self::Stream => RowKind::StreamContent,
+            Self::CreationTime => RowKind::UserTime,
+            Self::WebhookEvent => RowKind::WebhookEvent,
+            Self::History => RowKind::HistoryState,
+        }
+    }
+
+    pub(crate) fn is_backed_up(self) -> bool {
+        self.kind().lifecycle().backup == OnBackup::Copies
+    }
+
+    pub(crate) fn is_purged(self) -> bool {
+        self.kind().lifecycle().purge != OnPurge::Skips
     }
 
     /// The number in snapshot chunks.
@@ -332,6 +361,17 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn backups_and_purges_follow_the_row_kinds(row in any_row()) {
+            if let Some(kind) = RowKind::of(&row) {
+                let table = encode(RaftGroupId(0), &row).unwrap().table;
+                let is_copied = kind.lifecycle().backup == OnBackup::Copies;
+                prop_assert_eq!(table.is_backed_up(), is_copied);
+                prop_assert_eq!(crate::backup::record::encode(&row).unwrap().is_some(), is_copied);
+                prop_assert_eq!(table.is_purged(), kind.lifecycle().purge != OnPurge::Skips);
+            }
+        }
+
         #[test]
         fn encoding_round_trips(raft_group: u16, row in any_row()) {
             let raw = encode(RaftGroupId(raft_group), &row).unwrap();

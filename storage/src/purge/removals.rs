@@ -17,8 +17,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use jindou_core::model::room::is_room_key;
-use jindou_core::model::row::Row;
+use jindou_core::model::row::{OnPurge, Row, RowKind};
 
 use crate::{data_dir::sync_dir, mutex::lock};
 
@@ -64,16 +63,18 @@ pub(crate) enum Removal {
 pub(crate) fn removed_by(rows: &[Row]) -> Option<Removal> {
     let mut retry = None;
     let counts = rows.iter().filter_map(|row| {
-        if let Row::DeleteMessages { after, through, .. } = row {
-            if after < through {
-                return Some(through - after);
+        #[expect(clippy::wildcard_enum_match_arm, reason = "`is_removal` is exhaustive")]
+        let count = match row {
+            Row::DeleteMessages { after, through, .. } if after >= through => {
+                retry = Some(Removal::Retry);
+                return None;
             }
-            retry = Some(Removal::Retry);
-        }
-        let removes =
-            matches!(row, Row::ReplaceMessage(_) | Row::DeleteStream(_) | Row::DeleteDevice { .. })
-                || matches!(row, Row::Extra { key, value: None, .. } if !is_room_key(key));
-        removes.then_some(0)
+            Row::DeleteMessages { after, through, .. } => through - after,
+            other if other.is_removal() => 0,
+            _ => return None,
+        };
+        let starts = |kind: RowKind| kind.lifecycle().purge == OnPurge::Starts;
+        RowKind::of(row).is_none_or(starts).then_some(count)
     });
     counts.reduce(u64::saturating_add).map(Removal::Content).or(retry)
 }

@@ -41,7 +41,7 @@ use jindou_core::{
         change::Policy,
         erasure::Erasure,
         id::{MESSAGE_EPOCH_MS, NodeId, RaftGroupId, SlotLayout},
-        row::{Row, TimeIndexed},
+        row::{OnRestore, Row, RowKind, TimeIndexed},
     },
     shard::{METADATA_GROUP, erasure_records::DONE_MS},
 };
@@ -225,6 +225,9 @@ impl Restore {
             }
             Row::Webhook { row: None, .. } | Row::Membership(_) => return Ok(()),
         };
+        debug_assert!(
+            RowKind::of(&row).is_none_or(|it| it.lifecycle().restore == OnRestore::Moves)
+        );
         self.writer.push(raft_group, row)
     }
 
@@ -243,14 +246,21 @@ impl Restore {
 
     /// An empty value deletes the key. The names are part of the backup format.
     fn set_key(&mut self, source: RaftGroupId, key: &str, value: &Bytes) -> Result<()> {
-        if key.starts_with(erasures::PREFIX) {
+        use RowKind::{ErasureFence, FinishedErasure, OnlineDevice, RunningErasure};
+        let kind = RowKind::of_key(key);
+        if kind.is_some_and(|kind| kind.lifecycle().restore == OnRestore::Discards)
+            && source != METADATA_GROUP
+        {
+            return Ok(());
+        }
+        if matches!(kind, Some(RunningErasure | FinishedErasure | ErasureFence)) {
             self.erasures.set(source, key, value)?;
         } else if source == METADATA_GROUP {
             match value.is_empty() {
                 true => self.regrouped.metadata.remove(key),
                 false => self.regrouped.metadata.insert(key.to_owned(), value.clone()),
             };
-        } else if let Some((_, uid)) = key.strip_prefix("online/").and_then(|k| k.split_once('/')) {
+        } else if let (Some(OnlineDevice), Some(uid)) = (kind, key.splitn(3, '/').nth(2)) {
             if self.options.keeps_webhooks {
                 let row = match value.is_empty() {
                     true => Row::DeleteClusterKey { key: key.to_owned() },
@@ -258,7 +268,7 @@ impl Restore {
                 };
                 self.writer.push(self.options.layout.group_of(uid), row)?;
             }
-        } else if !["permits", "seq_offset"].contains(&key) {
+        } else {
             return Err(RestoreError::Invalid("Raft group key"));
         }
         Ok(())

@@ -51,7 +51,7 @@ impl Outboxes {
             for change in decode_changes(&row).map_err(|_| RestoreError::Invalid("outbox row"))? {
                 // Permits are not stored, so the new cluster has none to revoke.
                 if change.action != ConversationAction::RevokePermit {
-                    by_group.entry(layout.group_of(&change.uid)).or_default().push(change);
+                    by_group.entry(layout.group_of(change.target_id())).or_default().push(change);
                 }
             }
         }

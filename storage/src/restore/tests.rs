@@ -139,6 +139,19 @@ fn only_unreceived_conversation_changes_are_applied() {
 }
 
 #[test]
+fn pending_stream_deletions_go_to_the_group_of_their_row() {
+    let change =
+        |action| ConversationChange { uid: "no".into(), channel: ChannelId::new("g", 2), action };
+    let claim = change(ConversationAction::ReleaseClaim { deleted_ms: 1 });
+    let stream = change(ConversationAction::DeleteSenderless);
+    let changes = encode_changes(&vec![claim.clone(), stream.clone()]).ok();
+    let restored =
+        Restored::replay([("g", Row::Outbox { target: RaftGroupId(0), index: 1, changes })]);
+    let expected = [(NEW.group_of("no"), vec![claim]), (NEW.group_of("g"), vec![stream])];
+    assert_eq!(restored.regrouped.changes, expected.into());
+}
+
+#[test]
 fn newest_deduplication_records_follow_their_channel() {
     let add = |index: u64| {
         let record = DedupeRecord { digest: 1, id: 1, seq: index, time_ms: index.cast_signed() };

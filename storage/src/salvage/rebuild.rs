@@ -7,7 +7,7 @@ use fjall::{CompressionType, UserKey, UserValue};
 use jindou_core::model::{
     command_position::CommandPosition,
     id::{ChannelId, RaftGroupId},
-    row::Row,
+    row::{OnRepair, Row, RowKind},
     webhook_event::WebhookRow,
 };
 
@@ -209,6 +209,9 @@ fn cut_stale(
 /// A channel continues after its last readable message: new messages must not count as read, and a retry of a lost one
 /// must not count as a duplicate. Returns whether the row may have changed.
 fn drop_lost_references(row: &mut Row, inventory: &Inventory) -> bool {
+    if RowKind::of(row).is_none_or(|kind| kind.lifecycle().repair != OnRepair::Adjusts) {
+        return false;
+    }
     let last = |channel: &ChannelId| inventory.cursor_max(channel);
     #[expect(clippy::wildcard_enum_match_arm, reason = "other rows tolerate a missing message")]
     match row {

@@ -17,7 +17,7 @@ use jindou_core::model::{
 use proptest::{prelude::*, sample::Index};
 
 use crate::{
-    backup::record::{decode, encode, includes},
+    backup::record::{decode, encode},
     fuzzing,
     keyspace::Table,
     strategies::{any_channel, any_message, any_row, any_stream},
@@ -181,7 +181,10 @@ fn version_1_is_frozen() {
         lines += &format!("{name}\t{}\t{}\n", hex(&key), value.as_deref().map_or("-".into(), hex));
         kinds.insert(key[0]);
     }
-    assert_eq!(Table::ALL.map(|table| kinds.contains(&table.code())), Table::ALL.map(includes));
+    assert_eq!(
+        Table::ALL.map(|table| kinds.contains(&table.code())),
+        Table::ALL.map(Table::is_backed_up)
+    );
     assert!(
         lines == fs::read_to_string(FIXTURE).unwrap(),
         "records differ from {FIXTURE}:\n{lines}"

@@ -166,7 +166,7 @@ impl<'a> Batch<'a> {
                 return Err(Interrupted::Unexpected);
             };
             for (channel, _) in rows {
-                if matches!(channel.kind, kind::PERSON | kind::AGENT) {
+                if kind::opens_once(channel.kind) && channel.names(uid) {
                     let group = self.job.api.node.raft_group_of(&channel.id);
                     add(group, ErasureStep::Detach { channel, uid: uid.clone() });
                 }

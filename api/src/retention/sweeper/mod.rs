@@ -14,8 +14,10 @@ use futures::future::join_all;
 use jindou_core::{
     model::{
         change::{Change, Changed, ChannelScan, Due, Operation, Page, Policy, Query},
+        channel_info::kind,
         erasure::ErasureRequest,
         id::{ChannelId, RaftGroupId},
+        room::{RoomChange, RoomCommand, RoomRequest},
     },
     request::{Reply, Request, Target},
     util::map::Map,
@@ -213,16 +215,16 @@ impl Sweeper {
         let count = self.queue.values().take_while(fits).count();
         let batch: Vec<(ChannelId, Work)> = self.queue.drain(..count).collect();
         let steps = batch.iter().map(|(channel, work)| {
-            let operation = Operation::Maintain { cluster: self.policy, through: work.through };
-            let channel = channel.clone();
-            submit(api, Change { channel, actor: "".into(), notify: false, operation })
+            maintain(
+                api,
+                channel,
+                Operation::Maintain { cluster: self.policy, through: work.through },
+            )
         });
         let results = join_all(steps).await;
         for ((channel, work), result) in batch.into_iter().zip(&results) {
             let rest = match result {
-                Ok(Changed::Step { next: Some(_) }) => {
-                    Work { cost: STEP_COST_MAX, failures: 0, ..work }
-                }
+                Ok(true) => Work { cost: STEP_COST_MAX, failures: 0, ..work },
                 Err(_) if work.failures + 1 < FAILURES_MAX => {
                     Work { failures: work.failures + 1, ..work }
                 }
@@ -260,6 +262,23 @@ impl Sweeper {
         self.scans.extend(next);
         Ok(())
     }
+}
+
+/// Takes a step in a channel, and returns whether work remains.
+async fn maintain(
+    api: &ApiState,
+    channel: &ChannelId,
+    operation: Operation,
+) -> Result<bool, ApiError> {
+    let change = Change { channel: channel.clone(), actor: "".into(), notify: false, operation };
+    let mut has_more = matches!(submit(api, change).await?, Changed::Step { next: Some(_) });
+    if channel.kind == kind::LIVE {
+        // After a failure, the next scan finds the bars again.
+        let prune = RoomCommand { channel: channel.clone(), change: RoomChange::Prune };
+        let request = Request::Room(Box::new(RoomRequest::Change(prune)));
+        has_more |= api.node.request(Target::Id(channel.id.clone()), request).await == Reply::Done;
+    }
+    Ok(has_more)
 }
 
 /// A page of the channels that have work under a cluster policy, and the rest of the scan.

@@ -7,8 +7,11 @@ use std::{collections::BTreeMap, io};
 
 use bytes::Bytes;
 use jindou_core::{
-    entry::{Command, ConversationChange, DedupeWindow, Entry, EntryHeader, FORMAT, LOGOUT_PREFIX},
-    model::id::{LogId, RaftGroupId},
+    entry::{Command, ConversationChange, DedupeWindow, Entry, EntryHeader, FORMAT},
+    model::{
+        id::{LogId, RaftGroupId},
+        row::{OnRestore, RowKind},
+    },
 };
 use jindou_storage::{
     restore::{Regrouped, RestoreOptions},
@@ -24,7 +27,6 @@ use crate::{
         Client, ControlError,
         bootstrap::negotiation::ClusterIdentity,
         id_reservation::IdReservation,
-        metadata::{LOGIN_KEY, PURGE_KEY},
         node_record::{BootstrapPlan, NodeRecord, RecordStore},
     },
     repair::{NODE_RECORD_GROUP, Salvaged},
@@ -32,23 +34,6 @@ use crate::{
 };
 
 const CHANGES_PER_ENTRY: usize = 256;
-
-/// Metadata keys with these prefixes describe the old cluster: its identity, nodes, manager logins,
-/// load testers and backup status. The names are part of the backup format.
-const DISCARDED_PREFIXES: [&str; 12] = [
-    "cluster/",
-    "node/",
-    "removed/",
-    "drained/",
-    "outage/",
-    "replaced/",
-    "zone/",
-    "disk_low/",
-    LOGIN_KEY,
-    LOGOUT_PREFIX,
-    "tester/",
-    "backup/",
-];
 
 /// In the record of every member of a restored cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +48,7 @@ pub(in crate::control) struct Restored {
 
 /// Whether a metadata key is carried over to the new cluster.
 pub fn is_restored_key(key: &str) -> bool {
-    key == PURGE_KEY || !DISCARDED_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+    RowKind::of_key(key).is_none_or(|kind| kind.lifecycle().restore != OnRestore::Discards)
 }
 
 /// The Raft state and node record of a restored node. Each log counts as purged, so nodes that
@@ -166,11 +151,15 @@ pub(in crate::control) async fn skip_restored_ids(
 
 #[cfg(test)]
 mod tests {
-    use jindou_core::model::{content_epoch::CONTENT_EPOCH_KEY, id::NodeId};
+    use jindou_core::{
+        entry::LOGOUT_PREFIX,
+        model::{content_epoch::CONTENT_EPOCH_KEY, id::NodeId},
+    };
 
     use super::*;
     use crate::control::metadata::{
-        ID_KEY, MANAGER_TOKEN, SECRET_KEY, drained_entry, removal, removed_entry, zone_entry,
+        ID_KEY, LOGIN_KEY, MANAGER_TOKEN, PURGE_KEY, SECRET_KEY, drained_entry, removal,
+        removed_entry, zone_entry,
     };
 
     #[test]
@@ -179,7 +168,7 @@ mod tests {
         let of_node = [removal(node), removed_entry(node, true), drained_entry(node, true)];
         assert!(!of_node.iter().any(|(key, _)| is_restored_key(key)));
         assert!(!is_restored_key(&zone_entry(node, "a").0));
-        let identity = [ID_KEY, SECRET_KEY, LOGIN_KEY, CONTENT_EPOCH_KEY];
+        let identity = [ID_KEY, SECRET_KEY, LOGIN_KEY, CONTENT_EPOCH_KEY, LOGOUT_PREFIX];
         assert!(!identity.into_iter().any(is_restored_key));
         let kept = [PURGE_KEY, MANAGER_TOKEN, "system_uid/node/1", "retention/policy"];
         assert!(kept.into_iter().all(is_restored_key));

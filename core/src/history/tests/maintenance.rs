@@ -312,6 +312,25 @@ fn trims_walk_many_streams_once_per_hour() {
 }
 
 #[test]
+fn trims_by_age_cause_no_additional_walks() {
+    let ten_days = Policy { max_age: 864_000, max_count: 0 };
+    let mut store = Fixture::with(1, |_| ());
+    store.elapsed_ms = 863_000_000;
+    (100..200).chain([0]).for_each(|number| add_stream(&mut store, number, "a"));
+    // An imported stream has no time.
+    store.stream_origins.get_mut("s0000").unwrap().1 = 0;
+    store.maintain(ten_days);
+    store.scanned.take();
+    store.elapsed_ms += 7_200_000;
+    store.maintain(ten_days);
+    assert_eq!((store.state.swept, store.streams.len()), (1, 101));
+    assert!(store.scanned.take() < 32);
+    store.elapsed_ms += 86_400_000;
+    store.maintain(ten_days);
+    assert!(anchors(&store).into_iter().eq(100..200));
+}
+
+#[test]
 fn erasure_leaves_a_peer_only_the_streams_of_stored_messages() {
     let mut store = Fixture { channel: Some(ChannelId::new("a@b", 1)), ..Fixture::default() };
     (2..300).for_each(|number| add_stream(&mut store, number, if number < 9 { "a" } else { "" }));

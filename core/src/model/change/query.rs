@@ -39,6 +39,15 @@ pub enum Query {
     },
     /// Channels that have messages, changes, streams or lists.
     Channels(ChannelScan),
+    /// The stream claims of these users. An empty page is not necessarily the last.
+    Claims {
+        raft_group: RaftGroupId,
+        #[rkyv(with = AsStrList)]
+        uids: Vec<Name>,
+        /// The previous page's `next`.
+        #[rkyv(with = rkyv::with::Map<AsStr>)]
+        after: Option<Name>,
+    },
 }
 
 impl Query {
@@ -51,11 +60,11 @@ impl Query {
     pub fn raft_group(&self, raft_group_count: u16) -> RaftGroupId {
         match self.target() {
             Ok(channel) => channel.raft_group(raft_group_count),
-            Err(scan) => scan.raft_group,
+            Err(raft_group) => raft_group,
         }
     }
 
-    fn target(&self) -> Result<&ChannelId, &ChannelScan> {
+    fn target(&self) -> Result<&ChannelId, RaftGroupId> {
         match self {
             Self::State(channel)
             | Self::Receipt { channel, .. }
@@ -63,7 +72,10 @@ impl Query {
             Self::Updates(feed) | Self::Extras(feed) | Self::Reactions(feed) | Self::Pins(feed) => {
                 Ok(&feed.channel)
             }
-            Self::Due { scan, .. } | Self::Traces { scan, .. } | Self::Channels(scan) => Err(scan),
+            Self::Due { scan, .. } | Self::Traces { scan, .. } | Self::Channels(scan) => {
+                Err(scan.raft_group)
+            }
+            Self::Claims { raft_group, .. } => Err(*raft_group),
         }
     }
 }
@@ -112,6 +124,11 @@ pub enum Page {
     Channels {
         channels: Vec<ChannelId>,
         next: Option<ChannelId>,
+    },
+    Claims {
+        claims: Vec<Claim>,
+        #[rkyv(with = rkyv::with::Map<AsStr>)]
+        next: Option<Name>,
     },
 }
 
@@ -176,6 +193,15 @@ pub struct Trace {
     pub channel: ChannelId,
     #[rkyv(with = AsStr)]
     pub uid: Name,
-    /// The lists that have the user, other than deny lists and groups' allow lists.
+    /// The lists that have the user, other than deny lists.
     pub lists: Vec<crate::model::channel_info::List>,
+}
+
+/// A sender's claim on a stream's `client_msg_no`.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Claim {
+    #[rkyv(with = AsStr)]
+    pub uid: Name,
+    #[rkyv(with = AsStr)]
+    pub client_msg_no: Name,
 }

@@ -15,21 +15,18 @@ use crate::{
     model::{
         channel_info::kind,
         id::{ChannelId, Name},
-        row::Row,
+        row::{Row, RowKind, Tag},
     },
     util::map::{Map, Set},
 };
 
-const TAG: u8 = b'o';
+const TAG: u8 = Tag::of(RowKind::RoomSettings).byte();
 /// How long an ended bar is kept, so that a shard that missed its kick still removes the viewers.
 const ENDED_BAR_MS: i64 = 60_000;
-/// The ended bars that one kick deletes. It exceeds the bars that a kick adds.
+/// The ended bars that one command deletes. It exceeds the bars that a kick adds.
 const PRUNED_COUNT_MAX: usize = 2_048;
-
-/// Whether an extra row belongs to a room rather than to the channel's history.
-pub fn is_room_key(key: &[u8]) -> bool {
-    key.first() == Some(&TAG)
-}
+/// The bars that a retention scan reads. Beyond them, it leaves the decision to the room's leader.
+const SCANNED_COUNT_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Bar {
@@ -58,10 +55,36 @@ impl Room {
             for row in store.extras(channel, &[TAG], &[TAG + 1]) {
                 let (key, value) = row?;
                 let decoded = room.get_or_insert_default().decode_row(&key, &value);
-                decoded.ok_or_else(|| StoreError("corrupt room row".to_owned()))?;
+                decoded.ok_or_else(corrupt)?;
             }
         }
         Ok(room)
+    }
+
+    /// Whether the user has a bar, which may have ended.
+    pub(crate) fn has_stored_bar(
+        store: &dyn Store,
+        channel: &ChannelId,
+        uid: &str,
+    ) -> StoreResult<bool> {
+        Ok(channel.kind == kind::LIVE && store.extra(channel, &key(uid))?.is_some())
+    }
+
+    /// The Unix second from which a stored bar can be deleted, or 0 if there are too many to tell.
+    pub(crate) fn prune_time(store: &dyn Store, channel: &ChannelId) -> StoreResult<Option<u64>> {
+        if channel.kind != kind::LIVE {
+            return Ok(None);
+        }
+        let mut times = Vec::new();
+        for row in store.extras(channel, &[TAG, 0], &[TAG + 1]) {
+            if times.len() == SCANNED_COUNT_MAX {
+                return Ok(Some(0));
+            }
+            let until_ms = row?.1.try_get_i64().map_err(|_| corrupt())?;
+            times
+                .push(until_ms.saturating_add(ENDED_BAR_MS).max(0).cast_unsigned().div_ceil(1_000));
+        }
+        Ok(times.into_iter().min())
     }
 
     fn decode_row(&mut self, key: &[u8], mut value: &[u8]) -> Option<()> {
@@ -172,24 +195,38 @@ impl Room {
         rows.push(self.settings_row(channel));
     }
 
-    fn prune(&mut self, channel: &ChannelId, time_ms: i64, rows: &mut Vec<Row>) {
+    /// Whether [`Self::prune`] would delete a bar.
+    pub(crate) fn has_ended_bar(&self, time_ms: i64) -> bool {
+        let kept_ms = if self.bars.len() > 2 * BAR_COUNT_MAX { 0 } else { ENDED_BAR_MS };
+        self.by_end.first().is_some_and(|(end_ms, _)| end_ms.saturating_add(kept_ms) <= time_ms)
+    }
+
+    pub(crate) fn prune(&mut self, channel: &ChannelId, time_ms: i64, rows: &mut Vec<Row>) {
         for _ in 0..PRUNED_COUNT_MAX {
-            let kept_ms = if self.bars.len() > 2 * BAR_COUNT_MAX { 0 } else { ENDED_BAR_MS };
-            let is_due = |(end_ms, _): &(i64, Name)| end_ms.saturating_add(kept_ms) <= time_ms;
-            if !self.by_end.first().is_some_and(is_due) {
-                return;
-            }
-            if let Some((_, uid)) = self.by_end.pop_first() {
-                self.bars.swap_remove(&uid);
-                rows.push(row(channel, &uid, None));
-            }
+            let first = self.by_end.first().filter(|_| self.has_ended_bar(time_ms));
+            let Some((_, uid)) = first.cloned() else { return };
+            self.delete_bar(channel, uid, rows);
+        }
+    }
+
+    pub(crate) fn delete_bar(&mut self, channel: &ChannelId, uid: Name, rows: &mut Vec<Row>) {
+        if let Some(bar) = self.bars.swap_remove(&uid) {
+            rows.push(row(channel, &uid, None));
+            self.by_end.remove(&(bar.until_ms, uid));
         }
     }
 }
 
+fn corrupt() -> StoreError {
+    StoreError("corrupt room row".to_owned())
+}
+
+fn key(uid: &str) -> Bytes {
+    [&[TAG], uid.as_bytes()].concat().into()
+}
+
 fn row(channel: &ChannelId, uid: &str, value: Option<Vec<u8>>) -> Row {
-    let key = [&[TAG], uid.as_bytes()].concat().into();
-    Row::Extra { channel: channel.clone(), key, value: value.map(Bytes::from) }
+    Row::Extra { channel: channel.clone(), key: key(uid), value: value.map(Bytes::from) }
 }
 
 #[cfg(test)]

@@ -27,8 +27,9 @@ use crate::{
     model::{
         change::{Change, ChangeBatch, ChangeResult, Patch, Plan},
         content_epoch::counter_base,
-        id::{ChannelId, RaftGroupId},
+        id::{ChannelId, Name, RaftGroupId},
         row::{Read, Rows},
+        stream::StreamKey,
     },
     request::{Failure, Reply},
     util::{
@@ -252,6 +253,7 @@ impl Changes {
         let Plan { results, patch } = *plan;
         let unplanned = batch.changes.split_off(results.len().min(batch.changes.len()));
         batch.results = results;
+        let release = patch.as_ref().and_then(|patch| release_claims(ctx, patch));
         let (raft_group, command) =
             (ctx.raft_group_of(&batch.channel.id), batch.command(ctx, patch));
         self.requeue(unplanned);
@@ -259,8 +261,11 @@ impl Changes {
             return self.finish(ctx, number, &Outcome::Done);
         };
         if command.size() > COMMAND_SIZE_MAX {
-            self.finish(ctx, number, &Outcome::Failed(Failure::TooLarge));
-        } else if !replicas.offer(ctx, raft_group, [(command, Waiter::Changes(number))]) {
+            return self.finish(ctx, number, &Outcome::Failed(Failure::TooLarge));
+        }
+        let mut commands = vec![(command, Waiter::Changes(number))];
+        commands.extend(release.map(|release| (release, Waiter::Detached)));
+        if !replicas.offer(ctx, raft_group, commands) {
             self.finish(ctx, number, &Outcome::Failed(Failure::Busy));
         }
     }
@@ -336,6 +341,13 @@ impl Changes {
         let served = self.ready.len() + self.batches.len();
         assert_eq!(self.queues.len(), served, "channels whose changes are served");
     }
+}
+
+/// A command of its own, so that the batch does not wait for the claims' Raft groups.
+fn release_claims(ctx: &Context, patch: &Patch) -> Option<Command> {
+    let key = |(number, _): &(Name, i64)| StreamKey::new(patch.channel.clone(), number.clone());
+    let command = Command::ReleaseClaims(patch.deleted_streams.iter().map(key).collect());
+    (!patch.deleted_streams.is_empty() && command.format() <= ctx.format).then_some(command)
 }
 
 impl Batch {

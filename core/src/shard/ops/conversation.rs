@@ -88,7 +88,7 @@ commands! {
     Conversation(change) => {
         format: change.action.format(),
         size: change_size(change),
-        reads: |need| need(RowKey::User(&change.uid)),
+        reads: |need| need(change.stream().map_or(RowKey::User(&change.uid), RowKey::Stream)),
         apply: |state| apply_conversation(state, &change),
     }
 }
@@ -166,6 +166,9 @@ pub(super) fn change_size(change: &ConversationChange) -> usize {
 }
 
 pub(super) fn apply_conversation(state: &mut ApplyContext<'_>, change: &ConversationChange) {
+    if let Some(key) = change.stream() {
+        return super::stream_cleanup::apply_change(state, key, change);
+    }
     let time_ms = state.position.time_ms;
     let ApplyContext { cache, output, .. } = state;
     cache.change_user(&change.uid, |user| {

@@ -26,6 +26,8 @@ commands! {
         reads: |need| {
             let users = changes.iter().filter_map(ConversationChange::user);
             users.for_each(|uid| need(RowKey::User(uid)));
+            let streams = changes.iter().filter_map(ConversationChange::stream);
+            streams.for_each(|key| need(RowKey::Stream(key)));
         },
         apply: |state| apply_outbox_row(state, source, index, &changes),
     }

@@ -22,7 +22,7 @@ use crate::{
 
 requests! {
     Room(request) => {
-        format: format::ROOMS,
+        format: if let RoomRequest::Change(command) = &**request { format_of(command) } else { format::ROOMS },
         size: if let RoomRequest::Change(command) = &**request { command.size() } else { 0 },
         adds_data: false,
         serve: |shard, incoming| match *request {
@@ -40,10 +40,17 @@ requests! {
 
 commands! {
     Room(command) => {
-        format: format::ROOMS,
+        format: format_of(command),
         size: command.size(),
         reads: |need| need(RowKey::Channel(&command.channel)),
         apply: |state| apply(state, *command),
+    }
+}
+
+fn format_of(command: &RoomCommand) -> u8 {
+    match command.change {
+        RoomChange::Update(_) | RoomChange::Kick { .. } => format::ROOMS,
+        RoomChange::Prune => format::RELEASE_0_4,
     }
 }
 
@@ -56,10 +63,12 @@ impl Shard {
     /// Concurrent kicks can therefore exceed the limit by their own size.
     fn change_room(&mut self, (caller, request): Incoming<'_>, command: RoomCommand) {
         let (ctx, id) = (&mut self.ctx, command.channel.id.clone());
-        if let RoomChange::Kick { uids, seconds } = &command.change {
-            if uids.iter().any(|uid| uid.len() > ctx.settings.uid_size_max) {
-                return ctx.reply(caller, Reply::Failed(Failure::TooLarge));
-            }
+        if let RoomChange::Kick { uids, .. } = &command.change
+            && uids.iter().any(|uid| uid.len() > ctx.settings.uid_size_max)
+        {
+            return ctx.reply(caller, Reply::Failed(Failure::TooLarge));
+        }
+        if !matches!(command.change, RoomChange::Update(_)) {
             if !check_lease(ctx, caller, ctx.raft_group_of(&id)) {
                 return;
             }
@@ -68,12 +77,18 @@ impl Shard {
             else {
                 return;
             };
-            match &channel.room {
-                None => return ctx.reply(caller, reply(RoomReply::NotFound)),
-                Some(room) if *seconds > 0 && !room.can_bar(uids, ctx.timestamp_ms()) => {
+            let now_ms = ctx.timestamp_ms();
+            match (&channel.room, &command.change) {
+                (None, _) => return ctx.reply(caller, reply(RoomReply::NotFound)),
+                (Some(room), RoomChange::Prune) if !room.has_ended_bar(now_ms) => {
+                    return ctx.reply(caller, reply(RoomReply::NotFound));
+                }
+                (Some(room), RoomChange::Kick { uids, seconds: 1.. })
+                    if !room.can_bar(uids, now_ms) =>
+                {
                     return ctx.reply(caller, reply(RoomReply::TooManyBars));
                 }
-                Some(_) => {}
+                (Some(_), _) => {}
             }
         }
         self.propose_for(caller, &id, vec![Command::Room(Box::new(command))]);
@@ -116,6 +131,11 @@ fn apply(state: &mut ApplyContext<'_>, RoomCommand { channel: id, change }: Room
                 room.kick(&id, (&uids, seconds), time_ms, &mut output.rows);
                 let kick = Eviction::Kick { kick_count: room.kick_count, uids };
                 output.session_updates.evictions.push((id.clone(), kick));
+            }
+        }
+        RoomChange::Prune => {
+            if let Some(room) = &mut channel.room {
+                room.prune(&id, time_ms, &mut output.rows);
             }
         }
     });

@@ -5,11 +5,13 @@ use crate::nodes::{Client, Nodes};
 use jindou_core::{
     entry::StreamClaim,
     model::{
+        change::{Change, Operation, Policy},
         channel_info::{List, ListChange},
         id::{ChannelId, Name, RaftGroupId, person_channel},
         message::setting,
         stream::{EventAction, StreamError, StreamEvent, StreamKey, StreamView, SubstreamStatus},
     },
+    release::{CURRENT, PREVIOUS},
     request::{ApiSend, Reply, Request, RequestToken, Target},
 };
 use serde_json::Value;
@@ -293,6 +295,39 @@ fn claim_is_unique_cluster_wide() {
     let reply = nodes.request_wait(3, "c", Request::ReadClaim { client_msg_no: "c".into() });
     let Reply::StreamClaim(head) = reply else { panic!("{reply:?}") };
     assert_eq!((head.owner, &*head.from), (channel, "bot"));
+}
+
+#[test]
+fn trimmed_stream_releases_its_own_claim_once_all_nodes_can() {
+    let other = ChannelId::new("other", 2);
+    for (release, owner, is_kept) in
+        [(CURRENT, group(), false), (CURRENT, other, true), (PREVIOUS, group(), true)]
+    {
+        let mut nodes = four_nodes();
+        nodes.format = release.entry_format;
+        (0..4).for_each(|node| nodes.kill(node));
+        (0..4).for_each(|node| nodes.start(node));
+        nodes.lead(nodes.raft_group_of("g"), 0);
+        nodes.lead(nodes.raft_group_of("c"), 1);
+        nodes.advance(1_000);
+        let (client_msg_no, from) = ("c".into(), "bot".into());
+        let claim = StreamClaim { client_msg_no, channel: owner, from, replaces: true };
+        nodes.request_wait(3, "c", Request::ClaimStream(Box::new(claim)));
+        anchor(&mut nodes, &group());
+        for operation in [
+            Operation::Trim { through: 1, dry_run: false },
+            Operation::Maintain { cluster: Policy::default(), through: 1 },
+        ] {
+            let change = Change { channel: group(), actor: "".into(), notify: false, operation };
+            let reply = nodes.request_wait(3, "g", Request::Change(Box::new(change)));
+            assert!(matches!(&reply, Reply::Changed(result) if result.is_ok()), "{reply:?}");
+        }
+        assert_eq!(view(&mut nodes, &group()).head.message_id, 0);
+        let reply = nodes.request_wait(3, "c", Request::ReadClaim { client_msg_no: "c".into() });
+        let Reply::StreamClaim(head) = reply else { panic!("{reply:?}") };
+        assert_eq!(head.claimed_ms > 0, is_kept);
+        assert!(nodes.replicas_agree());
+    }
 }
 
 #[test]

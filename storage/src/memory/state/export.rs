@@ -4,11 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use fjall::UserValue;
-use jindou_core::model::{
-    id::{ChannelId, RaftGroupId},
-    row::{Row, Rows},
-    scan::Scan,
-};
+use jindou_core::model::{id::RaftGroupId, row::Rows, scan::Scan};
 use jindou_model::store::MemoryRows;
 
 use crate::{
@@ -20,106 +16,8 @@ use crate::{
 
 /// All encoded rows, ordered by table and key.
 fn raw_rows(group: &MemoryRows, raft_group: RaftGroupId) -> Result<Vec<RawRow>, StorageError> {
-    let messages = group.messages.values().flat_map(BTreeMap::values);
-    let rows =
-        messages
-            .map(|message| Row::Message(message.clone()))
-            .chain(group.sent.iter().map(|((channel, uid), seq)| Row::Sent {
-                channel: channel.clone(),
-                uid: uid.clone(),
-                seq: *seq,
-            }))
-            .chain(group.infos.iter().map(|(channel, (info, times))| Row::Info {
-                channel: channel.clone(),
-                info: *info,
-                times: *times,
-            }))
-            .chain(group.lists.iter().flat_map(|((channel, list), items)| {
-                items.iter().map(|(uid, added_ms)| Row::ListItem {
-                    channel: channel.clone(),
-                    list: *list,
-                    uid: uid.clone(),
-                    added_ms: Some(*added_ms),
-                })
-            }))
-            .chain(group.devices.iter().flat_map(|(uid, devices)| {
-                devices.iter().map(|(device_flag, device)| Row::Device {
-                    uid: uid.clone(),
-                    device_flag: *device_flag,
-                    device: device.clone(),
-                })
-            }))
-            .chain(group.conversations.iter().flat_map(|(uid, rows)| {
-                rows.iter().map(|((kind, id), row)| Row::Conversation {
-                    uid: uid.clone(),
-                    channel: ChannelId::new(id.clone(), *kind),
-                    conversation: Some(*row),
-                })
-            }))
-            .chain(group.command_devices.iter().flat_map(|(uid, devices)| {
-                devices.iter().map(|(device_id, requested_ms)| Row::CommandDevice {
-                    uid: uid.clone(),
-                    device_id: device_id.clone(),
-                    requested_ms: Some(*requested_ms),
-                })
-            }))
-            .chain(group.command_positions.iter().flat_map(|(uid, positions)| {
-                positions.iter().map(|((device_id, channel), position)| Row::CommandPosition {
-                    uid: uid.clone(),
-                    device_id: device_id.clone(),
-                    channel: channel.clone(),
-                    position: Some(*position),
-                })
-            }))
-            .chain(group.dedupe.iter().map(|(index, records)| Row::Dedupe {
-                index: *index,
-                records: Some(records.clone()),
-            }))
-            .chain(group.outbox.iter().map(|(key, changes)| Row::Outbox {
-                target: key.0,
-                index: key.1,
-                changes: Some(changes.clone()),
-            }))
-            .chain(
-                group
-                    .received
-                    .iter()
-                    .map(|(source, index)| Row::Received { source: *source, index: *index }),
-            )
-            .chain(
-                group
-                    .cluster
-                    .iter()
-                    .map(|(key, value)| Row::ClusterKey { key: key.clone(), value: value.clone() }),
-            )
-            .chain(group.streams.iter().flat_map(|(stream, parts)| {
-                parts
-                    .values()
-                    .map(|part| Row::Stream { stream: stream.clone(), part: part.clone() })
-            }))
-            .chain(group.membership.clone().map(Row::Membership))
-            .chain(group.creation_times.iter().map(|(what, created_ns)| Row::TimeIndex {
-                target: what.clone(),
-                created_ns: *created_ns,
-            }))
-            .chain(group.histories.iter().map(|(channel, state)| Row::HistoryState {
-                channel: channel.clone(),
-                state: *state,
-            }))
-            .chain(group.extras.iter().map(|((channel, key), value)| Row::Extra {
-                channel: channel.clone(),
-                key: key.clone(),
-                value: Some(value.clone()),
-            }))
-            .chain(group.webhook_queue_head.map(Row::WebhookQueueHead))
-            .chain(
-                group
-                    .webhook_events
-                    .iter()
-                    .map(|(number, row)| Row::Webhook { number: *number, row: Some(row.clone()) }),
-            );
     let mut raw: Vec<RawRow> =
-        rows.map(|row| keyspace::encode(raft_group, &row)).collect::<Result<_, _>>()?;
+        group.rows().map(|row| keyspace::encode(raft_group, &row)).collect::<Result<_, _>>()?;
     raw.extend(group.applied.map(|at| keyspace::encode_applied(raft_group, at)));
     let offset = |table| Table::ALL.iter().position(|other| *other == table);
     raw.sort_by(|a, b| (offset(a.table), &a.key).cmp(&(offset(b.table), &b.key)));

@@ -68,7 +68,7 @@ impl<'a> StatePurge<'a> {
 
     /// The keyspaces that can hold removed rows.
     fn keyspaces(&self) -> impl Iterator<Item = &Keyspace> {
-        let tables = Table::ALL.into_iter().filter(|table| *table != Table::Applied);
+        let tables = Table::ALL.into_iter().filter(|table| table.is_purged());
         let index = &self.tables.message_index;
         tables.map(|table| self.tables.get(table)).chain([
             &index.new,

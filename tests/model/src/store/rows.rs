@@ -122,6 +122,104 @@ impl MemoryRows {
         }
     }
 
+    /// Everything but the applied position.
+    pub fn rows(&self) -> impl Iterator<Item = Row> {
+        let messages = self.messages.values().flat_map(BTreeMap::values);
+        messages
+            .map(|message| Row::Message(message.clone()))
+            .chain(self.sent.iter().map(|((channel, uid), seq)| Row::Sent {
+                channel: channel.clone(),
+                uid: uid.clone(),
+                seq: *seq,
+            }))
+            .chain(self.infos.iter().map(|(channel, (info, times))| Row::Info {
+                channel: channel.clone(),
+                info: *info,
+                times: *times,
+            }))
+            .chain(self.lists.iter().flat_map(|((channel, list), items)| {
+                items.iter().map(|(uid, added_ms)| Row::ListItem {
+                    channel: channel.clone(),
+                    list: *list,
+                    uid: uid.clone(),
+                    added_ms: Some(*added_ms),
+                })
+            }))
+            .chain(self.devices.iter().flat_map(|(uid, devices)| {
+                devices.iter().map(|(device_flag, device)| Row::Device {
+                    uid: uid.clone(),
+                    device_flag: *device_flag,
+                    device: device.clone(),
+                })
+            }))
+            .chain(self.conversations.iter().flat_map(|(uid, rows)| {
+                rows.iter().map(|((kind, id), row)| Row::Conversation {
+                    uid: uid.clone(),
+                    channel: ChannelId::new(id.clone(), *kind),
+                    conversation: Some(*row),
+                })
+            }))
+            .chain(self.command_devices.iter().flat_map(|(uid, devices)| {
+                devices.iter().map(|(device_id, requested_ms)| Row::CommandDevice {
+                    uid: uid.clone(),
+                    device_id: device_id.clone(),
+                    requested_ms: Some(*requested_ms),
+                })
+            }))
+            .chain(self.command_positions.iter().flat_map(|(uid, positions)| {
+                positions.iter().map(|((device_id, channel), position)| Row::CommandPosition {
+                    uid: uid.clone(),
+                    device_id: device_id.clone(),
+                    channel: channel.clone(),
+                    position: Some(*position),
+                })
+            }))
+            .chain(self.dedupe.iter().map(|(index, records)| Row::Dedupe {
+                index: *index,
+                records: Some(records.clone()),
+            }))
+            .chain(self.outbox.iter().map(|(key, changes)| Row::Outbox {
+                target: key.0,
+                index: key.1,
+                changes: Some(changes.clone()),
+            }))
+            .chain(
+                self.received
+                    .iter()
+                    .map(|(source, index)| Row::Received { source: *source, index: *index }),
+            )
+            .chain(
+                self.cluster
+                    .iter()
+                    .map(|(key, value)| Row::ClusterKey { key: key.clone(), value: value.clone() }),
+            )
+            .chain(self.streams.iter().flat_map(|(stream, parts)| {
+                parts
+                    .values()
+                    .map(|part| Row::Stream { stream: stream.clone(), part: part.clone() })
+            }))
+            .chain(self.membership.clone().map(Row::Membership))
+            .chain(self.creation_times.iter().map(|(what, created_ns)| Row::TimeIndex {
+                target: what.clone(),
+                created_ns: *created_ns,
+            }))
+            .chain(self.histories.iter().map(|(channel, state)| Row::HistoryState {
+                channel: channel.clone(),
+                state: *state,
+            }))
+            .chain(self.extras.iter().map(|((channel, key), value)| Row::Extra {
+                channel: channel.clone(),
+                key: key.clone(),
+                value: Some(value.clone()),
+            }))
+            .chain(self.webhook_queue_head.map(Row::WebhookQueueHead))
+            .chain(
+                self.webhook_events
+                    .iter()
+                    .map(|(number, row)| Row::Webhook { number: *number, row: Some(row.clone()) }),
+            )
+    }
+
     pub(super) fn history(&self, channel: &ChannelId) -> HistoryState {
         self.histories.get(channel).copied().unwrap_or_default()
     }

@@ -220,8 +220,8 @@ impl User {
         rows: &mut Vec<Row>,
     ) {
         use ConversationAction::{
-            AckTo, CreateCursor, DeleteTo, Hide, Join, Leave, OpenIfAbsent, ReadTo, Remove, Reopen,
-            RevokePermit, Show,
+            AckTo, CreateCursor, DeleteSenderless, DeleteTo, Hide, Join, Leave, OpenIfAbsent,
+            ReadTo, ReleaseClaim, Remove, Reopen, RevokePermit, Show,
         };
         if matches!(action, Join { .. } | Leave) {
             self.remove(command_channel(channel), rows);
@@ -262,7 +262,9 @@ impl User {
                 | DeleteTo { .. }
                 | Hide
                 | Show
-                | RevokePermit,
+                | RevokePermit
+                | ReleaseClaim { .. }
+                | DeleteSenderless,
                 _,
             ) => return,
         };

@@ -24,8 +24,8 @@ use crate::{
 /// The users that share one scan of the channels.
 const BATCH_MAX: usize = 32;
 
-/// Only the first message of a person or agent channel creates conversations. Such a channel has no
-/// other use for this list, so it holds the erased users who need one from the next message.
+/// Channels of a type that [`kind::opens_once`] have no other use for this list, so it holds the
+/// erased users who need a conversation from the next message.
 const DETACHED: List = List::Recipients;
 
 pub(super) fn reads<'a>(command: &'a ErasureCommand, need: &mut impl FnMut(RowKey<'a>)) {
@@ -193,7 +193,7 @@ fn apply_step(
 }
 
 fn unlist(state: &mut ApplyContext<'_>, channel: ChannelId, list: List, uid: Name) {
-    if list == DETACHED && kind::is_pair(channel.kind) {
+    if list == DETACHED && kind::opens_once(channel.kind) {
         return;
     }
     let listed = state.cache.loaded_channel(&channel).and_then(|channel| channel.list(list));
@@ -209,7 +209,8 @@ fn unlist(state: &mut ApplyContext<'_>, channel: ChannelId, list: List, uid: Nam
 fn detach(state: &mut ApplyContext<'_>, channel: ChannelId, uid: Name) {
     let ApplyContext { ctx, cache, output, position, .. } = state;
     let pair = pair_of(&channel.command_base().as_ref().unwrap_or(&channel).id);
-    if kind::is_pair(channel.kind) && pair.contains(&uid) {
+    let is_party = kind::is_pair(channel.kind) && pair.contains(&uid);
+    if is_party || (channel.kind == kind::CUSTOMER_SERVICE && channel.names(&uid)) {
         let (uids, rows) = (std::slice::from_ref(&uid), &mut output.rows);
         cache.change_channel(&channel, |channel| {
             channel.change_list(DETACHED, ListChange::Add, uids, position.time_ms, rows);
@@ -228,7 +229,7 @@ pub(in crate::shard::ops) fn reattach(
     output: &mut ApplyOutput,
 ) {
     let detached = channel.list(DETACHED).filter(|uids| !uids.is_empty());
-    let Some(uids) = detached.filter(|_| kind::is_pair(channel.id.kind)) else { return };
+    let Some(uids) = detached.filter(|_| kind::opens_once(channel.id.kind)) else { return };
     let mut uids: Vec<Name> = uids.keys().cloned().collect();
     // The cached order depends on when the channel was loaded (G16).
     uids.sort_unstable();
