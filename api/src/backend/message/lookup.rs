@@ -114,8 +114,8 @@ pub(crate) async fn message(api: &ApiState, req: &ApiRequest) -> ApiResult {
     one(api, (&body.login_uid, &channel), selectors).await
 }
 
-/// GET /message/byclientmsgno: the oldest message with that number. Without `login_uid`, person
-/// channels are named by stored ID.
+/// GET /message/byclientmsgno: the oldest message with that number. As in v2, person channels are
+/// named by stored ID, even with `login_uid`.
 pub(crate) async fn by_client_msg_no(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let id = req.query.text("channel_id");
     if is_blank(id) {
@@ -133,11 +133,7 @@ pub(crate) async fn by_client_msg_no(api: &ApiState, req: &ApiRequest) -> ApiRes
     api.settings.check_channel(id, kind::GROUP)?;
     let uid = req.query.text("login_uid");
     api.settings.check_uid("login_uid", uid)?;
-    let channel = if uid.is_empty() || id.contains('@') {
-        ChannelId::new(id, channel_kind)
-    } else {
-        read_channel(uid, id, channel_kind)
-    };
+    let channel = ChannelId::new(id, channel_kind);
     one(api, (uid, &channel), MessageSelector::Oldest(number.into())).await
 }
 
@@ -285,11 +281,11 @@ mod tests {
             },
             |_, settings| settings.peer_channel_id_on = true,
         );
-        let query = "login_uid=u1&channel_id=u2&channel_type=1&client_msg_no=n1";
+        let query = "login_uid=u1&channel_type=1&client_msg_no=n1";
         let body = r#"{"login_uid":"u1","channel_id":"u2","channel_type":1,"message_id":"1"}"#;
         for (_, text) in [
-            fixture.get(&format!("/message/byclientmsgno?{query}")),
-            fixture.get(&format!("/channel/last_message?{query}")),
+            fixture.get(&format!("/message/byclientmsgno?{query}&channel_id=u2@u1")),
+            fixture.get(&format!("/channel/last_message?{query}&channel_id=u2")),
             fixture.post("/message", body),
         ] {
             assert!(text.contains(r#""from_uid":"u2","channel_id":"u2""#), "{text}");

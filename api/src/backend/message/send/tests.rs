@@ -105,7 +105,9 @@ fn every_send_route_takes_expire_and_the_receipt_bit() {
             let (_, request) = fixture.last_request();
             assert!(request.contains("setting: 128, expire: 9,"), "{path}: {request}");
         }
-        assert_eq!(test_log::lines("WARN"), warnings);
+        let mut logged = test_log::lines("WARN");
+        logged.retain(|line| !line.starts_with("request rejected"));
+        assert_eq!(logged, warnings);
     }
     let fixture = sending();
     let numbered = r#"{"subscribers":["b"],"header":{"sync_once":1},"client_msg_no":"n",

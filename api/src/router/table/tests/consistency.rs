@@ -38,7 +38,10 @@ fn every_message_id_may_be_a_string() {
 
 #[test]
 fn safeguard_that_a_route_lacks_reaches_no_shard() {
-    let fixture = Fixture::no_requests();
+    let fixture = Fixture::configured(
+        |_, request| panic!("unexpected {request:?}"),
+        |_, settings| settings.stress_on = true,
+    );
     let mut count = 0;
     for route in all_routes() {
         let Some(body) = &route.body else { continue };
