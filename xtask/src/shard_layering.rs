@@ -14,6 +14,7 @@ const COMMON: &[&str] = &[
     "memory",
     "message_id",
     "rate_limit",
+    "revalidation",
     "routing",
     "schedule",
     "task",
@@ -52,6 +53,7 @@ const COMPONENTS: &[(&str, &[&str])] = &[
     ("system_accounts", &["replica", "delivery"]),
     ("channel", &["cache", "replica", "system_accounts"]),
     ("webhook", &["cache", "replica", "presence"]),
+    ("revalidation", &["session", "webhook"]),
     ("changes", &["cache", "replica", "delivery"]),
     ("rooms", &["cache", "delivery", "session"]),
 ];
