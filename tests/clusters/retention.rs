@@ -282,6 +282,10 @@ fn next_owner_of_an_erased_uid_inherits_nothing() {
         assert_eq!((count(uid, ("bob", 1)), event_count(uid, "bob", &number)), (1, 1));
         let conversations = read("/conversation/sync", json!({"uid": uid, "msg_count": 9}));
         assert_eq!(conversations[0]["recents"].as_array().unwrap().len(), 1, "{conversations}");
+        for (id, kind) in [(uid, 10), (&format!("{uid}|shop"), 3)] {
+            send("", (id, kind), json!({"client_msg_no": "2"}));
+            assert_eq!(eventually(id, || other.conversation(uid, id))["unread"], 1, "{id}");
+        }
     }
     assert_eq!(get(&other, "/user/systemuids"), json!(["anne"]));
     let allowed = get(&other, "/channel/whitelist?channel_id=news&channel_type=2");

@@ -219,8 +219,11 @@ impl ChannelId {
     /// channel, or a visitor. A command channel names those of its base.
     pub fn named_uids(&self) -> impl Iterator<Item = &str> {
         let id = self.id.strip_suffix(COMMAND_SUFFIX).unwrap_or(&self.id);
+        // A backend may use a uid that contains `@`.
+        let sides = id.match_indices('@').flat_map(|(at, _)| [id.get(..at), id.get(at + 1..)]);
+        let compound = sides.flatten().filter(|side| side.contains('@'));
         let (parties, visitor) = match self.kind {
-            kind::PERSON | kind::AGENT => (Some(id.split('@')), None),
+            kind::PERSON | kind::AGENT => (Some(id.split('@').chain(compound)), None),
             kind::CUSTOMER_SERVICE => (None, id.split('|').next()),
             kind::VISITORS => (None, Some(id)),
             _ => (None, None),
@@ -297,6 +300,19 @@ mod tests {
         let id = ConnId::new(ShardId(3), 4_000_000, 77);
         assert_eq!((id.shard(), id.index()), (ShardId(3), 4_000_000));
         assert!(id.0 < 1 << 53);
+    }
+
+    #[test]
+    fn person_channel_names_a_uid_that_contains_its_separator() {
+        let email = "ann@example.com";
+        for (id, is_named) in [
+            ("ann@example.com@bob", true),
+            ("bob@ann@example.com____cmd", true),
+            ("joann@example.com@bob", false),
+        ] {
+            assert_eq!(ChannelId::new(id, kind::PERSON).names(email), is_named, "{id}");
+        }
+        assert_eq!(ChannelId::new("ann@bob", kind::PERSON).named_uids().count(), 2);
     }
 
     #[test]

@@ -128,6 +128,9 @@ fn retention_stays_paused_through_joins_and_restarts_until_resumed() {
 #[test]
 fn later_erasures_are_repeated_before_anything_is_served() {
     let (old, from) = production();
+    for uid in ["bob", "cat"] {
+        old.api().send("ann", &Channel::person(uid), uid, b"private");
+    }
     erase(&old.api(), "bob");
     old.api().token("bob", "secret", 0, 0);
     let first = back_up(&old, &from);
@@ -159,6 +162,13 @@ fn later_erasures_are_repeated_before_anything_is_served() {
     assert!(first_read.contains(&"from ann".into()) && !first_read.contains(&"from cat".into()));
     assert_eq!(["bob", "cat"].map(|uid| can_log_in(node, uid)), [true, false]);
     assert_eq!(node.metric("jindou_paused"), 0);
+    for uid in ["bob", "cat"] {
+        let counts = [(uid, "ann"), ("ann", uid)].map(|(reader, peer)| {
+            eventually(reader, || node.api().try_history(reader, &Channel::person(peer), 1).ok())
+                .len()
+        });
+        assert_eq!(counts, [0, 1], "the chat of {uid}");
+    }
 
     fs::remove_dir_all(format!("{from}/data/{second}")).unwrap();
     let mut cluster = TestCluster::prepare(2, &SETTINGS);

@@ -246,22 +246,25 @@ fn repeated_start_restarts_only_to_delete_kept_messages() {
 
 #[test]
 fn next_direct_message_recreates_a_detached_conversation() {
-    let mut nodes = cluster();
-    let (bob, id) = (nodes.connect(1, "bob"), person_channel("ann", "bob"));
     let positions = |nodes: &mut Nodes| {
         let reply = nodes.request_wait(0, "ann", Request::Conversations { uid: "ann".into() });
         let Reply::Conversations(rows) = reply else { panic!("{reply:?}") };
         rows.iter().map(|(_, row)| row.read_to).collect::<Vec<u64>>()
     };
-    nodes.send_wait(bob, "ann", 1, "1");
-    let channel = ChannelId::new(&*id, 1);
-    step(&mut nodes, &id, 1, ErasureStep::Detach { channel: channel.clone(), uid: "ann".into() });
-    let unlist = ErasureStep::Unlist { channel, list: List::Recipients, uid: "ann".into() };
-    step(&mut nodes, &id, 1, unlist);
-    assert!(positions(&mut nodes).is_empty());
-    nodes.send_wait(bob, "ann", 1, "2");
-    assert_eq!(positions(&mut nodes), [1]);
-    assert!(nodes.replicas_agree());
+    for (to, id, kind) in [("ann", &*person_channel("ann", "bob"), 1), ("ann|a", "ann|a", 3)] {
+        let mut nodes = cluster();
+        let bob = nodes.connect(1, "bob");
+        nodes.send_wait(bob, to, kind, "1");
+        let channel = ChannelId::new(id, kind);
+        let detach = ErasureStep::Detach { channel: channel.clone(), uid: "ann".into() };
+        step(&mut nodes, id, 1, detach);
+        let unlist = ErasureStep::Unlist { channel, list: List::Recipients, uid: "ann".into() };
+        step(&mut nodes, id, 1, unlist);
+        assert!(positions(&mut nodes).is_empty());
+        nodes.send_wait(bob, to, kind, "2");
+        assert_eq!(positions(&mut nodes), [1], "{id}");
+        assert!(nodes.replicas_agree());
+    }
 }
 
 #[test]
