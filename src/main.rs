@@ -165,7 +165,7 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
     if !insecure.is_empty() {
         tracing::warn!(
             settings = insecure.join("; "),
-            "insecure settings in use; `profile: closed` selects secure defaults"
+            "insecure settings in use; `profile: closed` selects secure defaults for most"
         );
     }
     let serving = move || {
