@@ -51,7 +51,14 @@ impl Node {
                 let mut world = shared.borrow_mut();
                 let token = world.request_at((0, ShardId(0)), to.clone(), request.clone());
                 world.run();
-                world.take_reply(token).unwrap()
+                // A stream delta waits for a timer.
+                let reply = (0..20).find_map(|_| {
+                    world.take_reply(token).or_else(|| {
+                        world.advance(50);
+                        None
+                    })
+                });
+                reply.unwrap_or_else(|| panic!("no reply to {request:?}"))
             },
             |node, _| (node.shards, node.scripts_audit_log) = (1, true),
         );
@@ -195,8 +202,12 @@ fn erasure_that_keeps_messages_keeps_streams_but_no_claims() {
         node.rows().iter().filter(is_content).count()
     };
     let before = content_count();
+    // No floor would hide this one from the uid's next owner.
+    node.append(&channel("bob", 1), "f", UID, "without-message");
+    assert_eq!(node.kinds_with("without-message"), [RowKind::StreamContent].into());
     node.post("/user/erase", &[&json!({"uid": UID, "keep_messages": 1})]);
     node.run_jobs();
+    assert_eq!(node.kinds_with("without-message"), [].into());
     assert_eq!(content_count(), before);
     assert_eq!(&node.kinds_with(UID) & &[RowKind::StreamClaim, RowKind::RoomBar].into(), [].into());
 }

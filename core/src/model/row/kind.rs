@@ -205,6 +205,7 @@ row_kinds! {
 
     SystemAccount, Keys(&["system_uid/"])
                                     => Deletes,   Keeps,     Follows, Copies, Moves,      Copies;
+    /// One that was unbound earlier stays as an empty row.
     PluginBinding, Keys(&["plugin_user/"])
                                     => Deletes,   Keeps,     Follows, Copies, Moves,      Copies;
     /// Limited by count.

@@ -11,13 +11,14 @@ use crate::{
         erasure::{EPOCH_MIN, Erasure, ErasureCommand, ErasureReply, ErasureStep, Fence},
         id::{ChannelId, Name, SYSTEM_UID, pair_of},
         message::Message,
+        row::Row,
         stream::StreamKey,
     },
     request::Reply,
     shard::{
         cache::Channel,
         context::Context,
-        replica::{ApplyContext, ApplyOutput, Outcome, RowKey},
+        replica::{ApplyContext, ApplyOutput, Outcome, RowKey, system_account_key},
     },
 };
 
@@ -158,7 +159,11 @@ fn apply_step(
     match step {
         ErasureStep::Unlist { channel, list, uid } => unlist(state, channel, list, uid),
         ErasureStep::Demote { uid } => {
+            let key = system_account_key(&uid);
             Command::ChangeSystemAccounts { add: false, uids: vec![uid] }.apply(state);
+            // A removal leaves an empty row whose key has the uid.
+            state.replica.cluster.remove(&key);
+            state.output.rows.push(Row::DeleteClusterKey { key });
         }
         ErasureStep::Unbar { channel: id, uid } => {
             state.cache.change_channel(&id, |channel| {
