@@ -22,6 +22,10 @@ impl ViewerMemory {
     pub(super) fn add(&mut self, memory: &Memory, size: usize) {
         self.set(memory, self.size() + size);
     }
+
+    pub(super) fn subtract(&mut self, memory: &Memory, size: usize) {
+        self.set(memory, self.size().saturating_sub(size));
+    }
 }
 
 /// Whether another viewer or subscription may be added.

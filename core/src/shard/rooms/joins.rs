@@ -56,6 +56,11 @@ impl Connections {
         self.memory.set(&ctx.memory, subscriptions_size + self.join_rate.size());
     }
 
+    /// Whether a tick would have nothing to free.
+    pub(super) fn is_empty(&self) -> bool {
+        self.memory.size() == 0 && self.join_rate.size() == 0
+    }
+
     /// Whether a join or leave, or a SEND behind one, is waiting.
     pub(super) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()

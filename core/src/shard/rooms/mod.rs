@@ -30,6 +30,7 @@ use self::{
 use super::{
     context::Context,
     delivery::Delivery,
+    memory::Memory,
     schedule::Status,
     session::Sessions,
     task::{Completion, ViewerRequest},
@@ -74,9 +75,20 @@ impl Rooms {
         self.feeds.values().map(|feed| feed.fan_out.viewers.len()).sum()
     }
 
-    /// Every feed is charged to the budget until the tick that removes it.
+    /// Every feed is charged to the budget until it is removed.
     fn is_active(&self) -> bool {
-        self.connections.memory.size() > 0 || !self.audiences.is_empty()
+        !self.connections.is_empty() || !self.audiences.is_empty()
+    }
+
+    /// Removes an idle feed of a channel that is not known to be a room. Kept until the next tick,
+    /// one connection's requests to many such channels would use up the budget for viewers.
+    fn release(&mut self, memory: &Memory, room: &Name) {
+        if self.feeds.get(room).is_some_and(|feed| !feed.is_room && feed.is_unused())
+            && let Some(feed) = self.feeds.swap_remove(room)
+        {
+            self.connections.memory.subtract(memory, feed.size());
+            self.touched.swap_remove(room);
+        }
     }
 
     pub(crate) fn report(&self, ctx: &Context, status: &mut Status) {
@@ -102,11 +114,11 @@ impl Rooms {
 
     pub(crate) fn on_request(
         &mut self,
-        parts: Parts<'_>,
+        (ctx, sessions, delivery): Parts<'_>,
         channel: ChannelId,
         request: ViewerRequest,
     ) {
-        let out = &mut output(parts, &self.backlogged);
+        let out = &mut output((ctx, sessions, delivery), &self.backlogged);
         let is_new = !self.feeds.contains_key(&channel.id);
         let is_send = matches!(request, ViewerRequest::Send(..));
         if is_never_room(out.ctx, &channel) || (is_send && is_new) {
@@ -118,13 +130,15 @@ impl Rooms {
         {
             return reject_busy(out, (conn, &channel), reply);
         }
-        self.touched.insert(channel.id.clone());
-        let feed = self.feeds.entry(channel.id.clone()).or_insert_with(|| {
+        let room = channel.id.clone();
+        self.touched.insert(room.clone());
+        let feed = self.feeds.entry(room.clone()).or_insert_with(|| {
             let feed = Feed::new(out.ctx, channel);
             self.connections.memory.add(&out.ctx.memory, feed.size());
             feed
         });
         feed.on_request((out, &mut self.connections), request);
+        self.release(&ctx.memory, &room);
     }
 
     pub(crate) fn on_disconnected(&mut self, conn: ConnId) {
@@ -190,12 +204,15 @@ impl Rooms {
         if !is_congested {
             self.write((ctx, sessions, delivery));
         }
-        let out = &mut output((ctx, sessions, delivery), &self.backlogged);
-        for room in self.touched.drain(..) {
+        let mut touched = std::mem::take(&mut self.touched);
+        for room in touched.drain(..) {
             if let Some(feed) = self.feeds.get_mut(&room) {
+                let out = &mut output((ctx, sessions, delivery), &self.backlogged);
                 feed.advance_joins((out, &mut self.connections));
             }
+            self.release(&ctx.memory, &room);
         }
+        self.touched = touched;
     }
 
     fn tick(&mut self, ctx: &mut Context) {

@@ -161,6 +161,22 @@ fn g18_viewers_count_against_the_budget() {
 }
 
 #[test]
+fn g18_requests_to_other_channels_leave_the_budget_to_viewers() {
+    let mut nodes = small_room(512 << 10, RoomUpdate::default());
+    let [eve, ann] = ["eve", "ann"].map(|uid| nodes.connect(VIEWING, uid));
+    // Those beyond the limit on waiting requests are rejected at once.
+    for number in 0..2_000 {
+        nodes.write_sub(eve, "subscribe", &format!("plain{number}"), Value::Null);
+    }
+    assert_eq!(nodes.seen(eve).len(), 2_000);
+    for number in 0..1_000 {
+        nodes.write_sub(eve, "subscribe", &format!("plain{number}"), Value::Null);
+        assert_eq!(nodes.seen(eve), ["=5"]);
+    }
+    assert_eq!(nodes.join(ann, Value::Null), ["=1"]);
+}
+
+#[test]
 fn g18_slow_mode_rejects_uids_that_it_cannot_remember() {
     const LIMIT: usize = 32 << 10;
     let update = RoomUpdate { rate: Some(1_000), slow_mode: Some(40), ..Default::default() };
