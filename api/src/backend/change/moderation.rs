@@ -1,27 +1,19 @@
-//! Edits with `moderate`: the checks of a client's send (docs/reference/http-api.md#moderated-edits).
+//! Edits with `moderate`: the checks of a client's payload (docs/reference/http-api.md#moderated-edits).
 
 use bytes::Bytes;
-use futures::future::join;
 use jindou_core::{
     model::{
         change::ChangeError,
-        channel_info::kind,
         id::ChannelId,
         message::{Message, SharedMessage},
-        room::VIEWER_PAYLOAD_SIZE_MAX,
         row::MessageSelector,
     },
     protocol::{command::is_command, frame::Flags, reason_code::Code},
-    request::{Failure, Reply, Request, Target},
+    request::{Reply, Request, Target},
 };
 
-use super::{
-    error::{from_reply, unavailable},
-    has_command,
-    input::Scope,
-};
+use super::{error::from_reply, has_command, input::Scope};
 use crate::{
-    backend::room::read_status,
     protocol::{error_code::ErrorCode, response::ApiError},
     state::ApiState,
 };
@@ -40,7 +32,6 @@ pub(super) async fn moderate(
         return Ok(payload);
     }
     reject_command(&payload)?;
-    let size_max = authorize(api, scope).await?;
     let message = Message {
         seq: 0,
         from: scope.uid.clone(),
@@ -54,7 +45,7 @@ pub(super) async fn moderate(
     let Reply::Moderated(verdict) = reply else { return Err(from_reply(&reply)) };
     let payload = verdict.map_err(rejected)?;
     reject_command(&payload)?;
-    if payload.len() > size_max { Err(rejected(Code::NotAllowSend)) } else { Ok(payload) }
+    Ok(payload)
 }
 
 async fn request(api: &ApiState, channel: &ChannelId, request: Request) -> Reply {
@@ -81,33 +72,5 @@ async fn find(api: &ApiState, channel: &ChannelId, id: i64) -> Result<SharedMess
             Err(ChangeError::NotUpdatable.into())
         }
         None => Err(ChangeError::NotFound.into()),
-    }
-}
-
-/// Checks the user's send ban and the channel's rules. Returns the channel's own payload limit.
-async fn authorize(api: &ApiState, Scope { channel, uid }: &Scope) -> Result<usize, ApiError> {
-    let personal = ChannelId::new(uid.clone(), kind::PERSON);
-    let (flags, sent) = join(
-        request(api, &personal, Request::ReadInfo { channel: personal.clone() }),
-        request(api, channel, Request::TrySend { channel: channel.clone(), from: uid.clone() }),
-    )
-    .await;
-    let Reply::Info(flags) = flags else { return Err(from_reply(&flags)) };
-    let Reply::Sent { code, .. } = sent else { return Err(from_reply(&sent)) };
-    #[expect(clippy::wildcard_enum_match_arm, reason = "any other code is passed on")]
-    match code {
-        _ if flags.is_some_and(|flags| flags.send_ban) => Err(rejected(Code::SendBan)),
-        Code::Success => Ok(usize::MAX),
-        Code::SystemError | Code::RateLimit => Err(unavailable(Failure::Busy)),
-        // A room's viewers need no membership.
-        Code::SubscriberNotExist if channel.kind == kind::LIVE => {
-            match read_status(api, &channel.id).await {
-                Ok(room) if room.settings.is_muted => Err(rejected(Code::NotAllowSend)),
-                Ok(_) => Ok(VIEWER_PAYLOAD_SIZE_MAX),
-                Err(ApiError::Coded(ErrorCode::RoomNotFound, _)) => Err(rejected(code)),
-                Err(error) => Err(error),
-            }
-        }
-        code => Err(rejected(code)),
     }
 }
