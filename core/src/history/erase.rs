@@ -83,9 +83,9 @@ impl Draft<'_> {
         keep_messages: bool,
         after: u64,
     ) -> StoreResult<Option<u64>> {
-        if after == IN_STREAMS && !keep_messages {
+        if after == IN_STREAMS {
             let cursor = self.view.get::<String>(&keys::stream_cursor(uid))?;
-            return self.erase_streams(uid, cursor.map(Name::from));
+            return self.erase_streams(uid, keep_messages, cursor.map(Name::from));
         }
         let after = after.max(self.view.state.swept);
         let rows_of = |index| -> StoreResult<Vec<(u64, u64)>> {
@@ -123,7 +123,10 @@ impl Draft<'_> {
         if self.view.get::<Skipped>(&keys::skipped_receipts(uid))?.is_some() {
             self.delete(keys::skipped_receipts(uid));
         }
-        if keep_messages { Ok(None) } else { self.erase_streams(uid, None) }
+        if keep_messages && !self.view.channel.names(uid) {
+            return Ok(None);
+        }
+        self.erase_streams(uid, keep_messages, None)
     }
 
     /// Returns the seq, at most `through`, up to which the user's messages are deleted.

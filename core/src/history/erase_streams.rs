@@ -76,12 +76,13 @@ impl View<'_> {
 }
 
 impl Draft<'_> {
-    /// Deletes the user's streams that were not closed with a message. If the channel's ID names the
-    /// user, it also deletes all streams without a stored message: no floor hides those from the
-    /// uid's next owner, and no peer's history has them.
+    /// Deletes the user's streams that were not closed with a message, unless messages are kept. If
+    /// the channel's ID names the user, it always deletes all streams without a stored message: no
+    /// floor hides those from the uid's next owner, and no peer's history has them.
     pub(super) fn erase_streams(
         &mut self,
         uid: &str,
+        keep_messages: bool,
         mut after: Option<Name>,
     ) -> StoreResult<Option<u64>> {
         let (cursor, work_end) = (keys::stream_cursor(uid), self.view.work() + WORK_MAX);
@@ -89,7 +90,7 @@ impl Draft<'_> {
         while let Some((client_msg_no, head)) = self.view.next_stream(after.take().as_ref())? {
             let stream = (client_msg_no.clone(), head.message_id);
             if !head.is_removed() && !self.closed_streams.contains(&stream) {
-                if &*head.from == uid {
+                if &*head.from == uid && !keep_messages {
                     self.deleted_streams.insert(stream);
                 } else if is_named {
                     others.push(stream);
