@@ -2,7 +2,7 @@
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use hmac::{Hmac, Mac as _};
-use jindou_core::util::units::is_millisecond_time;
+use jindou_core::util::units::is_subsecond_time;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Validation, errors::ErrorKind};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
@@ -109,7 +109,7 @@ pub(super) fn verify(token: &str, key: &[u8], now_s: i64) -> Result<Claims, JwtE
     if claims.exp <= now_s {
         return Err(JwtError::Expired);
     }
-    if claims.username.is_empty() || is_millisecond_time(claims.exp.unsigned_abs()) {
+    if claims.username.is_empty() || is_subsecond_time(claims.exp.unsigned_abs()) {
         return Err(JwtError::Claims);
     }
     Ok(claims)
@@ -192,6 +192,7 @@ mod tests {
             (hs256, r#"{"username":"guest","exp":"200"}"#, JwtError::Claims),
             (hs256, r#"{"username":"guest","exp":1e400}"#, JwtError::Claims),
             (hs256, r#"{"username":"guest","exp":1798000000000}"#, JwtError::Claims),
+            (hs256, r#"{"username":"guest","exp":1798000000000000}"#, JwtError::Claims),
             (hs256, r#"{"exp":200}"#, JwtError::Claims),
             (hs256, r#"{"exp":200,"username":""}"#, JwtError::Claims),
             (hs256, "[]", JwtError::Claims),

@@ -12,7 +12,7 @@ use jindou_core::{
     },
     request::{ClusterWrite, Reply, Request, Target},
     shard::METADATA_GROUP,
-    util::units::is_millisecond_time,
+    util::units::is_subsecond_time,
 };
 use serde_json::json;
 
@@ -54,7 +54,7 @@ pub(super) fn validate(max_age: u64, max_count: u64) -> Result<Policy, ApiError>
     // Whole days in milliseconds, from 25 on, exceed 68 years as seconds. Other large values are
     // how some backends write "unlimited".
     let is_days_in_ms = max_age >= 1 << 31 && max_age.is_multiple_of(DAY_MS);
-    if is_days_in_ms || is_millisecond_time(max_age) {
+    if is_days_in_ms || is_subsecond_time(max_age) {
         return Err(invalid("max_age must be in seconds, not milliseconds; 0 is unlimited"));
     }
     Ok(Policy { max_age, max_count })

@@ -4,7 +4,7 @@
 use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
 
-use crate::util::{secret::constant_time_eq, units::is_millisecond_time};
+use crate::util::{secret::constant_time_eq, units::is_subsecond_time};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum TicketError {
@@ -12,12 +12,6 @@ pub(crate) enum TicketError {
     Invalid,
     /// Correctly signed, with an expiry in ms, µs or ns. As seconds, it would never come.
     WrongUnit,
-}
-
-/// The largest number is no clock reading, but a deliberate "never".
-fn has_wrong_unit(expiry: i64) -> bool {
-    let is_in = |per_ms: u64| is_millisecond_time(expiry.unsigned_abs() / per_ms);
-    expiry < i64::MAX && [1, 1_000, 1_000_000].into_iter().any(is_in)
 }
 
 /// A room's secret, prepared for signing.
@@ -48,7 +42,7 @@ impl TicketKey {
             && constant_time_eq(mac.as_bytes(), self.mac(room, uid, digits).as_bytes());
         match is_valid {
             false => Err(TicketError::Invalid),
-            true if has_wrong_unit(expiry) => Err(TicketError::WrongUnit),
+            true if is_subsecond_time(expiry.unsigned_abs()) => Err(TicketError::WrongUnit),
             true => Ok(()),
         }
     }
