@@ -19,8 +19,8 @@ import time
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+import display
 import launch
-import tables
 import threads
 from retention import PROBE, QUIET_WINDOWS, WINDOW, run_load
 
@@ -75,7 +75,7 @@ def measuring(command: list[str], folder: pathlib.Path, pids: list[int]) -> Iter
         growth = max([0.0, *(peak_mb(pid) - before for pid, before in resident.items())])
         return Usage(report, seconds, used.ru_utime + used.ru_stime, node_cpu, used.ru_maxrss * 1024 / 1e6, growth)
 
-    settings = {**launch.SETTINGS, "WK_ROOTDIR": str(folder)}
+    settings = {**launch.SETTINGS, **launch.IM_SETTINGS, "WK_ROOTDIR": str(folder)}
     with concurrent.futures.ThreadPoolExecutor() as pool, launch.process([*command, "--json"], log, folder, settings) as process:
         yield pool.submit(finish, process.pid)
 
@@ -83,8 +83,8 @@ def measuring(command: list[str], folder: pathlib.Path, pids: list[int]) -> Iter
 def show(name: str, usage: Usage) -> Usage:
     rates = [usage.data_mb, usage.seconds, usage.data_mb / usage.seconds]
     costs = [usage.cpu_seconds, usage.node_cpu_seconds, usage.peak_mb, usage.node_mb]
-    stored = tables.number(usage.report["stored_bytes"] / 1e6) if "stored_bytes" in usage.report else ""
-    print(tables.row([name, stored, *map(tables.number, rates + costs)]), flush=True)
+    stored = display.number(usage.report["stored_bytes"] / 1e6) if "stored_bytes" in usage.report else ""
+    print(display.row([name, stored, *map(display.number, rates + costs)]), flush=True)
     return usage
 
 
@@ -123,7 +123,7 @@ def run(options: argparse.Namespace, folder: pathlib.Path) -> bool:
     """Returns whether all targets are met."""
     server, backups, restored = launch.Server([options.program]), folder / "backups", str(folder / "restored")
     costs = ["command CPU, s", "node CPU, s", "command peak, MB", "node growth, MB"]
-    print(*tables.head(["step", "stored, MB", "data, MB", "seconds", "MB/s", *costs]), sep="\n", flush=True)
+    print(*display.head(["step", "stored, MB", "data, MB", "seconds", "MB/s", *costs]), sep="\n", flush=True)
     with launch.serving(launch.prepare(server, options.nodes)) as running:
         unlimited = [*create(running, backups), "--rate-limit", "0"]
         fill(running, options, 1)
@@ -137,7 +137,7 @@ def run(options: argparse.Namespace, folder: pathlib.Path) -> bool:
     began = time.monotonic()
     with launch.serving(launch.prepare(server, 1, {"WK_DATADIR": restored}), settle=0):
         print(f"\nThe restored node was ready after {time.monotonic() - began:.1f} s.")
-    print(f"Client p99 in windows of {WINDOW} s: {tables.spread(quiet)} ms without a backup, {tables.spread(busy)} ms with one.\n")
+    print(f"Client p99 in windows of {WINDOW} s: {display.spread(quiet)} ms without a backup, {display.spread(busy)} ms with one.\n")
 
     targets = [
         ("backup, MB/s per core", full.per_core, "≥", 100),
@@ -147,11 +147,11 @@ def run(options: argparse.Namespace, folder: pathlib.Path) -> bool:
         ("client p99 ÷ quiet", statistics.median(busy) / statistics.median(quiet), "<", 2),
         ("incremental, % of full", 100 * incremental.report["stored_bytes"] / full.report["stored_bytes"], "<", 3),
     ]
-    print(*tables.head(["result", "measured", "target", "met"]), sep="\n")
+    print(*display.head(["result", "measured", "target", "met"]), sep="\n")
     met = []
     for name, value, relation, limit in targets:
         met.append(value < limit if relation == "<" else value >= limit)
-        print(tables.row([name, tables.number(value), f"{relation} {limit}", "yes" if met[-1] else "NO"]))
+        print(display.row([name, display.number(value), f"{relation} {limit}", "yes" if met[-1] else "NO"]))
     return all(met)
 
 

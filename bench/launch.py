@@ -17,8 +17,9 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 import relay
+import volumes
 
-KINDS = ("im", "nats", "jetstream", "centrifugo")
+KINDS = ("im", "wukongim3", "nats", "jetstream", "centrifugo")
 # The setting and URL scheme of each listener.
 LISTENERS = {
     "tcp": ("WK_ADDR", "tcp://"),
@@ -28,10 +29,9 @@ LISTENERS = {
     "demo": ("WK_DEMO_ADDR", ""),
     "cluster": ("WK_CLUSTER_ADDR", "tcp://"),
 }
+# WuKongIM v3 rejects these.
+IM_SETTINGS = {"WK_EXTERNAL_IP": "127.0.0.1", "WK_EXTERNAL_AUTOGETEXTERNALIP": "false", "WK_MODE": "release"}
 SETTINGS = {
-    "WK_EXTERNAL_IP": "127.0.0.1",
-    "WK_EXTERNAL_AUTOGETEXTERNALIP": "false",
-    "WK_MODE": "release",
     "GOMAXPROCS": "1",
     "CENTRIFUGO_HTTP_SERVER_ADDRESS": "127.0.0.1",
     "CENTRIFUGO_CLIENT_INSECURE": "true",
@@ -59,8 +59,9 @@ class Node(NamedTuple):
     settings: dict[str, str]
     # A readiness URL, or HOST:PORT if the server has none.
     probe: str
-    # Contents of the file passed with -c.
+    # Contents of the configuration file, and the flag that names it.
     config: str = ""
+    config_flag: str = "-c"
 
 
 class Start(NamedTuple):
@@ -79,6 +80,8 @@ class Running(NamedTuple):
     start: Start
     processes: list[subprocess.Popen[bytes]]
     relay: relay.Relay | None
+    # Each node's data directory.
+    folders: list[pathlib.Path]
 
     @property
     def pids(self) -> list[int]:
@@ -120,7 +123,7 @@ def prepare(
     ports = [{name: next(free) for name in names} for _ in range(node_count)]
     addresses = [{name: f"127.0.0.1:{port}" for name, port in own.items()} for own in ports]
     peers = [own["relay" if round_trip_ms else "cluster"] for own in addresses]
-    scheme = transport if server.kind == "im" else server.kind
+    scheme = transport if server.kind in ("im", "wukongim3") else server.kind
     words = ["--target", f"{scheme}://" + ",".join(own[transport] for own in addresses)]
     first = addresses[0]
     if server.kind == "nats":
@@ -130,7 +133,8 @@ def prepare(
     elif server.kind == "jetstream":
         nodes = [jetstream_node(number, own, peers) for number, own in enumerate(addresses, 1)]
     else:
-        nodes = [im_node(number, own, peers) for number, own in enumerate(addresses, 1)]
+        make_node = wukongim3_node if server.kind == "wukongim3" else im_node
+        nodes = [make_node(number, own, peers) for number, own in enumerate(addresses, 1)]
         words += ["--http", f"http://{first['http']}"]
     for node in nodes:
         node.settings.update(settings or {})
@@ -139,6 +143,7 @@ def prepare(
 
 def im_node(number: int, addresses: dict[str, str], peers: list[str]) -> Node:
     settings = {setting: scheme + addresses[name] for name, (setting, scheme) in LISTENERS.items()}
+    settings |= IM_SETTINGS | {"WK_ROOTDIR": str(number)}
     if len(peers) > 1:
         settings |= {
             "WK_CLUSTER_NODEID": str(number),
@@ -147,6 +152,31 @@ def im_node(number: int, addresses: dict[str, str], peers: list[str]) -> Node:
             "WK_CLUSTER_INITNODES": " ".join(f"{n}@{peer}" for n, peer in enumerate(peers, 1)),
         }
     return Node(settings, f"http://{addresses['http']}/readyz")
+
+
+def wukongim3_node(number: int, addresses: dict[str, str], peers: list[str]) -> Node:
+    """Only addresses, replicas and delivery are set. Everything else has its default."""
+    members = ", ".join(f'{{ id = {n}, addr = "{peer}" }}' for n, peer in enumerate(peers, 1))
+    config = f"""
+        node = {{ id = {number}, data_dir = "{number}" }}
+        log.dir = "{number}/logs"
+        plugin.enable = false
+        delivery.enable = true
+        api.listen_addr = "{addresses["http"]}"
+        [cluster]
+        id = "bench"
+        listen_addr = "{addresses["cluster"]}"
+        nodes = [{members}]
+        slot_replica_n = {min(3, len(peers))}
+        initial_slot_count = 10
+        [[gateway.listeners]]
+        name = "tcp"
+        network = "tcp"
+        address = "{addresses["tcp"]}"
+        transport = "gnet"
+        protocol = "wkproto"
+    """
+    return Node({}, f"http://{addresses['http']}/readyz", config, "-config")
 
 
 def jetstream_node(number: int, addresses: dict[str, str], peers: list[str]) -> Node:
@@ -204,27 +234,39 @@ def process(command: list[str], log: pathlib.Path, folder: pathlib.Path, setting
 
 @contextlib.contextmanager
 def serving(
-    start: Start, cpus: Sequence[int] = (), settle: float = SETTLE_TIME, logs: pathlib.Path | None = None, graceful: bool = False
+    start: Start,
+    cpus: Sequence[int] = (),
+    settle: float = SETTLE_TIME,
+    logs: pathlib.Path | None = None,
+    graceful: bool = False,
+    on_volumes: bool = False,
+    timeout: float = START_TIME_MAX,
 ) -> Iterator[Running]:
-    """By default one node gets the first CPU, and several share two. Instrumented builds need a graceful stop to write profiles."""
+    """By default one node gets the first CPU, and several share two. Instrumented builds need a graceful stop to write profiles.
+    `stalling_disk` needs `on_volumes`."""
     # Unwind on SIGTERM, so that no node is left running.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     with contextlib.ExitStack() as stack:
         folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
         delaying = stack.enter_context(relay.running(start.relayed, start.round_trip_ms)) if start.round_trip_ms else None
         processes, paths = [], []
+        folders = [folder / str(number) for number in range(1, len(start.nodes) + 1)]
+        for own in folders if on_volumes else []:
+            stack.enter_context(volumes.mounted(own))
         for number, node in enumerate(start.nodes, 1):
             command = pinned(cpus or CPUS[: min(2, len(start.nodes))], start.command)
             if node.config:
                 (folder / f"{number}.conf").write_text(node.config)
-                command += ["-c", f"{number}.conf"]
+                command += [node.config_flag, f"{number}.conf"]
             paths.append((logs or folder) / f"node-{number}.log")
-            settings = {**SETTINGS, **node.settings, "WK_ROOTDIR": f"{folder}/{number}"}
+            settings = SETTINGS | node.settings
+            if "WK_ROOTDIR" in settings:
+                settings["WK_ROOTDIR"] = str(folder / settings["WK_ROOTDIR"])
             processes.append(stack.enter_context(process(command, paths[-1], folder, settings)))
-        if not wait_ready(start.nodes, processes, settle):
+        if not wait_ready(start.nodes, processes, settle, timeout):
             tails = "\n".join(path.read_text(errors="replace")[-1000:] for path in paths)
             raise NotServing(f"{start.command[0]} did not become ready:\n{tails}")
-        yield Running(start, processes, delaying)
+        yield Running(start, processes, delaying, folders)
         if graceful:
             for child in processes:
                 child.terminate()
@@ -232,8 +274,13 @@ def serving(
                 child.wait()
 
 
-def wait_ready(nodes: list[Node], processes: list[subprocess.Popen[bytes]], settle: float) -> bool:
-    deadline = time.monotonic() + START_TIME_MAX
+def stalling_disk(running: Running, node: int) -> contextlib.AbstractContextManager[None]:
+    """Stalls the disk of a node, counted from 0, repeatedly."""
+    return volumes.stalling(running.folders[node])
+
+
+def wait_ready(nodes: list[Node], processes: list[subprocess.Popen[bytes]], settle: float, timeout: float = START_TIME_MAX) -> bool:
+    deadline = time.monotonic() + timeout
     while not all(is_ready(node.probe) for node in nodes):
         if has_one_ended(processes) or time.monotonic() > deadline:
             return False

@@ -1,0 +1,57 @@
+"""A private file system for a node, whose writes can be stalled. Needs root."""
+import concurrent.futures
+import contextlib
+import fcntl
+import os
+import pathlib
+import subprocess
+import threading
+from collections.abc import Iterator
+
+# The image is sparse.
+SIZE = 16 << 30
+STALL_TIME = 0.1
+STALL_PAUSE = 0.4
+# From linux/fs.h.
+FIFREEZE = 0xC0045877
+FITHAW = 0xC0045878
+
+
+@contextlib.contextmanager
+def mounted(path: pathlib.Path) -> Iterator[pathlib.Path]:
+    image = path.with_suffix(".img")
+    path.mkdir()
+    with image.open("wb") as file:
+        file.truncate(SIZE)
+    subprocess.run(["mkfs.ext4", "-q", "-E", "assume_storage_prezeroed=1", image], check=True)
+    subprocess.run(["mount", "-o", "loop", image, path], check=True)
+    try:
+        yield path
+    finally:
+        subprocess.run(["umount", path], check=True)
+
+
+@contextlib.contextmanager
+def stalling(path: pathlib.Path) -> Iterator[None]:
+    """Blocks all writes for STALL_TIME after each STALL_PAUSE."""
+    # On any other directory, the ioctl would freeze the file system that contains it.
+    if not path.is_mount():
+        raise ValueError(f"{path} is not a volume")
+    stop = threading.Event()
+    descriptor = os.open(path, os.O_RDONLY)
+
+    def stall() -> None:
+        while not stop.wait(STALL_PAUSE):
+            fcntl.ioctl(descriptor, FIFREEZE)
+            stop.wait(STALL_TIME)
+            fcntl.ioctl(descriptor, FITHAW)
+
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        stalls = pool.submit(stall)
+        try:
+            yield
+        finally:
+            stop.set()
+            concurrent.futures.wait([stalls])
+            os.close(descriptor)
+        stalls.result()
