@@ -267,7 +267,7 @@ impl Handle {
         if conns.phase(conn) != Phase::Open {
             return None;
         }
-        let now_ms = self.now().mono_ms;
+        let now_ms = || self.now().mono_ms;
         let taken = conns.receive(conn, bytes, &mut self.0.inbox.borrow_mut(), now_ms);
         self.0.notify.notify();
         match taken {

@@ -73,19 +73,20 @@ impl ConnTls {
 }
 
 impl ConnTable {
-    /// Processes bytes read from an open connection.
+    /// Processes bytes read from an open connection. Only TLS needs the clock.
     pub(crate) fn receive(
         &mut self,
         id: ConnId,
         bytes: &[u8],
         inbox: &mut Inbox,
-        now_ms: u64,
+        now_ms: impl FnOnce() -> u64,
     ) -> ReceiveOutcome {
         let Some(tls) = find(&mut self.slab, self.shard, id).and_then(|conn| conn.tls.as_mut())
         else {
             inbox.push_bytes(id, bytes);
             return ReceiveOutcome::Accepted;
         };
+        let now_ms = now_ms();
         let (is_handshake, had_output) = (tls.is_handshaking(), tls.session.has_output());
         let opens = &mut tls.pending_open;
         let bytes = match opens.as_mut().map_or(Ok(bytes), |open| open.header.strip(bytes)) {
