@@ -61,7 +61,7 @@ pub(crate) fn drive(
             last_checked = now;
             // A lagging open loop must still send the messages that were due before the end.
             let owed = traffic.next_due().is_some();
-            if !owed && traffic.pending() == 0 {
+            if !owed && !traffic.has_pending() {
                 break;
             }
             if now >= end.max(traffic.progress) + drain || now >= end + 6 * drain {

@@ -255,9 +255,10 @@ impl Traffic {
         self.ended.get_or_insert(now);
     }
 
-    /// Number of messages awaiting acknowledgement or delivery.
-    pub(crate) fn pending(&self) -> usize {
-        self.ledgers.iter().map(Ledger::pending).sum()
+    /// Whether any message awaits acknowledgement or delivery. Counting all of them would take CPU
+    /// time from a server that is draining a backlog.
+    pub(crate) fn has_pending(&self) -> bool {
+        self.ledgers.iter().any(|ledger| ledger.pending() > 0)
     }
 
     /// Counts closed connections and stops expecting deliveries to them.
@@ -507,6 +508,7 @@ mod tests {
         for intended in [500, 1_000, 1_999, 2_000] {
             traffic.ledgers.first_mut().unwrap().open(intended, 1);
         }
+        assert!(traffic.has_pending());
         // All responses arrive late, after a server stall.
         Sink::set_now(&mut traffic, 1_000_000);
         for seq in 1..=4 {
@@ -517,7 +519,7 @@ mod tests {
         assert_eq!((acks.count, traffic.counts.recv_latency.summary().count), (2, 2));
         assert!(acks.max.abs_diff(999_000) < 1_000, "{acks:?}");
         assert_eq!((traffic.counts.acked, traffic.counts.window_acked), (4, 0));
-        assert_eq!(traffic.pending(), 0);
+        assert!(!traffic.has_pending());
     }
 
     #[test]
