@@ -101,7 +101,7 @@ impl Salvaged {
         let mut received = Vec::new();
         for entry in self.decoded() {
             let EntryPayload::Normal(bytes) = entry.payload else { continue };
-            for command in Entry::decode(&bytes.0).into_iter().flat_map(|entry| entry.commands) {
+            for command in Entry::decode(&bytes).into_iter().flat_map(|entry| entry.commands) {
                 if let Command::FromOutbox { source, index, .. } = command {
                     received.push((RaftGroupId(source), index));
                 }

@@ -1,8 +1,8 @@
 //! openraft's type configuration, and conversions to and from core types.
 
-use std::fmt;
+use std::{fmt, ops::Deref, sync::Arc};
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use jindou_core::model::id::{LogId, RaftGroupId};
 pub use jindou_core::shard::METADATA_GROUP;
 use openraft::{EntryPayload, RaftTypeConfig, impls::leader_id_adv};
@@ -41,41 +41,92 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// A member's addresses.
+/// A member's addresses. Cheap to clone, because a follower's openraft clones its leader's several
+/// times per entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     /// Its address for peer links, `host:port`.
-    pub addr: String,
+    pub addr: Arc<str>,
     /// The external URL of its HTTP API.
-    pub api_url: String,
+    pub api_url: Arc<str>,
+}
+
+impl Node {
+    pub fn new(addr: &str, api_url: &str) -> Self {
+        Self { addr: addr.into(), api_url: api_url.into() }
+    }
 }
 
 /// The bytes of an entry: an archived [`jindou_core::entry::Entry`], the same in log, wire and
 /// apply. Cheap to clone.
-#[derive(Clone, PartialEq, Eq, Default)]
-pub(crate) struct EntryBytes(pub Bytes);
+///
+/// Once it is in the log, it keeps its whole record, which then serves replication and the
+/// follower's log without being encoded again.
+#[derive(Clone, Default)]
+pub(crate) struct EntryBytes {
+    bytes: Bytes,
+    /// The size of the record header at the start of `bytes`; 0 for a proposal.
+    header_size: usize,
+}
+
+impl EntryBytes {
+    pub(crate) fn new(payload: Bytes) -> Self {
+        Self { bytes: payload, header_size: 0 }
+    }
+
+    /// The payload that follows a record's header.
+    pub(crate) fn in_record(record: Bytes, header_size: usize) -> Self {
+        Self { header_size: header_size.min(record.len()), bytes: record }
+    }
+
+    /// The record around this payload, if it has exactly this header.
+    pub(crate) fn record(&self, header: &[u8]) -> Option<&Bytes> {
+        (self.bytes.get(..self.header_size) == Some(header)).then_some(&self.bytes)
+    }
+
+    pub(crate) fn into_payload(mut self) -> Bytes {
+        self.bytes.advance(self.header_size);
+        self.bytes
+    }
+}
+
+impl Deref for EntryBytes {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        self.bytes.get(self.header_size..).unwrap_or_default()
+    }
+}
+
+impl PartialEq for EntryBytes {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
+
+impl Eq for EntryBytes {}
 
 impl fmt::Debug for EntryBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "EntryBytes({})", self.0.len())
+        write!(f, "EntryBytes({})", self.len())
     }
 }
 
 impl fmt::Display for EntryBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
+        write!(f, "{} bytes", self.len())
     }
 }
 
 impl Serialize for EntryBytes {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.0)
+        serializer.serialize_bytes(self)
     }
 }
 
 impl<'de> Deserialize<'de> for EntryBytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(Self(Vec::<u8>::deserialize(deserializer)?.into()))
+        Ok(Self::new(Vec::<u8>::deserialize(deserializer)?.into()))
     }
 }
 

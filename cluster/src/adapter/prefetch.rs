@@ -31,14 +31,14 @@ impl Prefetch {
                 *bytes = EntryBytes::default();
                 self.last_dropped = entry.log_id.index;
             }
-            self.size += bytes.0.len();
+            self.size += bytes.len();
         }
         entry
     }
 
     /// Returns a held entry with its payload, or the range to read and pass to [`Self::refill`].
     pub(super) fn release(&mut self, entry: RaftEntry) -> Result<RaftEntry, Range<u64>> {
-        let EntryPayload::Normal(EntryBytes(bytes)) = &entry.payload else { return Ok(entry) };
+        let EntryPayload::Normal(bytes) = &entry.payload else { return Ok(entry) };
         if !bytes.is_empty() {
             // The replay at startup does not prefetch.
             self.size = self.size.saturating_sub(bytes.len());
@@ -74,7 +74,7 @@ mod tests {
     fn entry(index: u64) -> RaftEntry {
         RaftEntry {
             log_id: to_raft(LogId { term: 1, node: 1, index }),
-            payload: EntryPayload::Normal(EntryBytes(vec![7; SIZE_MAX / 2].into())),
+            payload: EntryPayload::Normal(EntryBytes::new(vec![7; SIZE_MAX / 2].into())),
         }
     }
 

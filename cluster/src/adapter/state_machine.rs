@@ -73,7 +73,7 @@ impl StateMachine {
                 self.shared.note_blank(log_id);
                 Committed::Blank
             }
-            EntryPayload::Normal(bytes) => Committed::Entry(bytes.0),
+            EntryPayload::Normal(bytes) => Committed::Entry(bytes.into_payload()),
             EntryPayload::Membership(membership) => {
                 let stored = StoredMembership::new(Some(entry.log_id), membership);
                 let bytes = encode_stored_membership(&stored).map_err(io::Error::other)?;

@@ -162,7 +162,7 @@ fn entries_that_wait_to_be_applied_are_limited_in_bytes() {
         let ((), mut store, mut machine) = builder.build().await.unwrap();
         let entries = (0..40).map(|index| RaftEntry {
             log_id: to_raft(LogId { term: 1, node: 1, index }),
-            payload: EntryPayload::Normal(EntryBytes(payload(index))),
+            payload: EntryPayload::Normal(EntryBytes::new(payload(index))),
         });
         store.blocking_append(entries).await.unwrap();
         for range in [0..20, 20..40] {

@@ -12,12 +12,13 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use jindou_storage::{Outcome, StorageError, Wal, WalWrite, disk::stall::InFlight};
 use monoio::{buf::IoBufMut as _, fs::File};
-use openraft::AsyncRuntime as _;
+use openraft::{alias::WatchSenderOf, type_config::TypeConfigExt as _};
+use openraft_rt::{AsyncRuntime as _, WatchReceiver as _, WatchSender as _};
 
 use crate::{
     Runtime,
     adapter::{runtime::spawn, storage_client::Waiter},
-    types::GroupId,
+    types::{GroupId, TypeConfig},
 };
 
 /// Polling interval while the log is full; the log thread does not signal free space.
@@ -33,6 +34,8 @@ pub(crate) struct WalWriter {
     /// Waiters by append number.
     waiting: RefCell<VecDeque<(u64, Waiter)>>,
     last: Cell<u64>,
+    /// Wakes the writing task, which ends when this is dropped.
+    start: WatchSenderOf<TypeConfig, ()>,
     is_writing: Cell<bool>,
     is_wiping: Cell<bool>,
 }
@@ -40,24 +43,30 @@ pub(crate) struct WalWriter {
 impl WalWriter {
     /// Must be called on a shard thread that uses `io_uring`.
     pub(crate) fn new((wal, file): (Wal, std::fs::File)) -> io::Result<Rc<Self>> {
-        Ok(Rc::new(Self {
+        let (start, mut started) = TypeConfig::watch_channel(());
+        let writer = Rc::new(Self {
             wal: RefCell::new(wal),
             file: File::from_std(file)?,
             waiting: RefCell::default(),
             last: Cell::new(0),
+            start,
             is_writing: Cell::new(false),
             is_wiping: Cell::new(false),
-        }))
+        });
+        let weak = Rc::downgrade(&writer);
+        spawn(async move {
+            while started.changed().await.is_ok()
+                && let Some(writer) = weak.upgrade()
+            {
+                writer.write_all().await;
+            }
+        });
+        Ok(writer)
     }
 
     /// Appends to a group's log and completes the waiter once durable. Returns immediately unless
     /// the buffer is full.
-    pub(crate) async fn append(
-        self: &Rc<Self>,
-        group: GroupId,
-        entries: Vec<(u64, Bytes)>,
-        waiter: Waiter,
-    ) {
+    pub(crate) async fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, waiter: Waiter) {
         while self.wal.borrow().is_full() {
             Runtime::sleep(FULL_POLL_INTERVAL).await;
         }
@@ -85,10 +94,10 @@ impl WalWriter {
         }
     }
 
-    fn start_writing(self: &Rc<Self>) {
+    fn start_writing(&self) {
         if !self.is_writing.replace(true) {
             // Deferred, so that all appends of this turn share one write.
-            spawn(self.clone().write_all());
+            self.start.send_if_modified(|()| true);
         }
     }
 
@@ -102,7 +111,7 @@ impl WalWriter {
     }
 
     /// Writes until no waiter remains.
-    async fn write_all(self: Rc<Self>) {
+    async fn write_all(&self) {
         while !self.waiting.borrow().is_empty() || self.wal.borrow().has_wipe_step() {
             let next = self.wal.borrow_mut().next_write();
             match next {

@@ -30,33 +30,39 @@ const BLANK: u8 = 0;
 const NORMAL: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// Encodes an entry. A normal payload is replaced by a slice of the record, so that the log tail
-/// holds only one copy.
+/// Encodes an entry. A normal payload keeps the record, so that the log tail holds only one copy and
+/// the next call is free.
 pub(crate) fn encode_entry(entry: &mut RaftEntry) -> Result<Bytes, WireError> {
-    let head = |kind: u8, size: usize| {
-        let mut record = BytesMut::with_capacity(HEADER_SIZE + size);
-        record.put_u8(VERSION);
-        record.put_u8(kind);
-        record.put_u64(entry.log_id.leader_id.term);
-        record.put_u64(entry.log_id.leader_id.node_id);
-        record
-    };
-    match &entry.payload {
-        EntryPayload::Blank => Ok(head(BLANK, 0).freeze()),
+    let leader = entry.log_id.leader_id;
+    match &mut entry.payload {
+        EntryPayload::Blank => Ok(record(header(BLANK, leader), &[])),
         EntryPayload::Normal(bytes) => {
-            let mut record = head(NORMAL, bytes.0.len());
-            record.put_slice(&bytes.0);
-            let record = record.freeze();
-            entry.payload = EntryPayload::Normal(EntryBytes(record.slice(HEADER_SIZE..)));
+            let header = header(NORMAL, leader);
+            if let Some(record) = bytes.record(&header) {
+                return Ok(record.clone());
+            }
+            let record = record(header, bytes);
+            *bytes = EntryBytes::in_record(record.clone(), HEADER_SIZE);
             Ok(record)
         }
         EntryPayload::Membership(membership) => {
-            let bytes = encode_membership(membership)?;
-            let mut record = head(MEMBERSHIP, bytes.len());
-            record.put_slice(&bytes);
-            Ok(record.freeze())
+            Ok(record(header(MEMBERSHIP, leader), &encode_membership(membership)?))
         }
     }
+}
+
+fn header(kind: u8, leader: LeaderId) -> [u8; HEADER_SIZE] {
+    let mut header = [0; HEADER_SIZE];
+    let mut rest = header.as_mut_slice();
+    rest.put_u8(VERSION);
+    rest.put_u8(kind);
+    rest.put_u64(leader.term);
+    rest.put_u64(leader.node_id);
+    header
+}
+
+fn record(header: [u8; HEADER_SIZE], payload: &[u8]) -> Bytes {
+    [&header, payload].concat().into()
 }
 
 /// Reads a record. A normal payload shares the record's memory.
@@ -71,7 +77,7 @@ pub(crate) fn decode_entry(index: u64, record: &Bytes) -> Result<RaftEntry, Wire
     let (node_id, rest) = take_u64(rest).ok_or_else(|| invalid("too short"))?;
     let payload = match *kind {
         BLANK if rest.is_empty() => EntryPayload::Blank,
-        NORMAL => EntryPayload::Normal(EntryBytes(record.slice(HEADER_SIZE..))),
+        NORMAL => EntryPayload::Normal(EntryBytes::in_record(record.clone(), HEADER_SIZE)),
         MEMBERSHIP => EntryPayload::Membership(decode_membership(rest)?),
         _ => return Err(invalid("unknown kind")),
     };
@@ -82,7 +88,7 @@ pub(crate) fn decode_entry(index: u64, record: &Bytes) -> Result<RaftEntry, Wire
 pub(crate) fn entry_size(entry: &RaftEntry) -> usize {
     let payload = match &entry.payload {
         EntryPayload::Blank => 0,
-        EntryPayload::Normal(bytes) => bytes.0.len(),
+        EntryPayload::Normal(bytes) => bytes.len(),
         // Rare, and small enough.
         EntryPayload::Membership(_) => 512,
     };
@@ -190,8 +196,8 @@ mod tests {
         let membership = Membership::new_with_defaults(vec![BTreeSet::from([1, 2])], []);
         for payload in [
             EntryPayload::Blank,
-            EntryPayload::Normal(EntryBytes(Bytes::new())),
-            EntryPayload::Normal(EntryBytes(Bytes::from_static(b"payload"))),
+            EntryPayload::Normal(EntryBytes::new(Bytes::new())),
+            EntryPayload::Normal(EntryBytes::new(Bytes::from_static(b"payload"))),
             EntryPayload::Membership(membership),
         ] {
             let mut entry = entry(payload);
@@ -200,6 +206,19 @@ mod tests {
             assert_eq!(entry, before);
             assert_eq!(decode_entry(77, &record).unwrap(), before);
         }
+    }
+
+    #[test]
+    fn record_is_reused_unless_the_leader_differs() {
+        let payload = EntryPayload::Normal(EntryBytes::new(Bytes::from_static(b"payload")));
+        let mut proposed = entry(payload);
+        let record = encode_entry(&mut proposed).unwrap();
+        let mut received = decode_entry(77, &record).unwrap();
+        for entry in [&mut proposed, &mut received] {
+            assert_eq!(encode_entry(entry).unwrap().as_ptr(), record.as_ptr());
+        }
+        received.log_id.leader_id.term += 1;
+        assert_eq!(decode_entry(77, &encode_entry(&mut received).unwrap()).unwrap(), received);
     }
 
     #[test]

@@ -4,7 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use rkyv::{Archive, Deserialize, Serialize, rancor};
+use rkyv::{
+    Archive, Deserialize, Serialize,
+    api::high::{HighSerializer, to_bytes_in},
+    rancor,
+    ser::allocator::ArenaHandle,
+};
 
 use crate::types::{LeaderId, Membership, Node, RaftLogId, StoredMembership, Vote};
 
@@ -97,8 +102,8 @@ impl From<&Membership> for WireMembership {
                 .nodes()
                 .map(|(id, node)| WireMember {
                     id: *id,
-                    addr: node.addr.clone(),
-                    api_url: node.api_url.clone(),
+                    addr: node.addr.to_string(),
+                    api_url: node.api_url.to_string(),
                 })
                 .collect(),
         }
@@ -114,10 +119,7 @@ impl TryFrom<WireMembership> for Membership {
         let nodes: BTreeMap<u64, Node> = wire
             .members
             .into_iter()
-            .map(|member| {
-                let node = Node { addr: member.addr, api_url: member.api_url };
-                (member.id, node)
-            })
+            .map(|member| (member.id, Node::new(&member.addr, &member.api_url)))
             .collect();
         // An unset membership is empty, which openraft's constructor rejects.
         if configs.is_empty() && nodes.is_empty() {
@@ -148,23 +150,25 @@ impl TryFrom<WireStoredMembership> for StoredMembership {
     }
 }
 
+/// A version byte and a CRC-32.
+const HEADER_SIZE: usize = 5;
+
 /// Archives a value behind a version byte and a CRC-32: the archive's root is at its end, so a
 /// torn one could pass for another value.
-pub(crate) fn encode<T>(version: u8, value: &T) -> Result<Bytes, WireError>
+///
+/// `nested_size` is the expected size of what precedes the root. If it is exact, this allocates once.
+pub(crate) fn encode<T>(version: u8, value: &T, nested_size: usize) -> Result<Bytes, WireError>
 where
-    T: for<'a> Serialize<
-        rkyv::api::high::HighSerializer<
-            rkyv::util::AlignedVec,
-            rkyv::ser::allocator::ArenaHandle<'a>,
-            rancor::Error,
-        >,
-    >,
+    T: for<'a> Serialize<HighSerializer<Vec<u8>, ArenaHandle<'a>, rancor::Error>>,
 {
-    let body = rkyv::to_bytes::<rancor::Error>(value).map_err(|e| WireError::new("a value", e))?;
-    let mut bytes = Vec::with_capacity(body.len() + 5);
-    bytes.push(version);
-    bytes.extend_from_slice(&crc32fast::hash(&body).to_be_bytes());
-    bytes.extend_from_slice(&body);
+    let mut bytes = Vec::with_capacity(HEADER_SIZE + nested_size + size_of::<T::Archived>());
+    bytes.resize(HEADER_SIZE, 0);
+    // Archives are unaligned and use relative offsets, so the header does not affect the body.
+    let mut bytes = to_bytes_in(value, bytes).map_err(|e| WireError::new("a value", e))?;
+    if let Some((header, body)) = bytes.split_first_chunk_mut::<HEADER_SIZE>() {
+        let [a, b, c, d] = crc32fast::hash(body).to_be_bytes();
+        *header = [version, a, b, c, d];
+    }
     Ok(bytes.into())
 }
 
@@ -175,7 +179,7 @@ where
     T::Archived: for<'a> rkyv::bytecheck::CheckBytes<rkyv::api::high::HighValidator<'a, rancor::Error>>
         + Deserialize<T, rkyv::api::high::HighDeserializer<rancor::Error>>,
 {
-    let Some((&[found, a, b, c, d], body)) = bytes.split_first_chunk::<5>() else {
+    let Some((&[found, a, b, c, d], body)) = bytes.split_first_chunk::<HEADER_SIZE>() else {
         return Err(WireError::new(what, "too short"));
     };
     if found != version {
@@ -191,7 +195,7 @@ const MEMBERSHIP_VERSION: u8 = 1;
 
 /// Encodes a membership for the state store (`Row::Membership`).
 pub(crate) fn encode_stored_membership(stored: &StoredMembership) -> Result<Bytes, WireError> {
-    encode(MEMBERSHIP_VERSION, &WireStoredMembership::from(stored))
+    encode(MEMBERSHIP_VERSION, &WireStoredMembership::from(stored), 0)
 }
 
 /// Reads what [`encode_stored_membership`] wrote.
@@ -201,7 +205,7 @@ pub(crate) fn decode_stored_membership(bytes: &[u8]) -> Result<StoredMembership,
 
 /// Encodes a membership for a log record.
 pub(crate) fn encode_membership(membership: &Membership) -> Result<Bytes, WireError> {
-    encode(MEMBERSHIP_VERSION, &WireMembership::from(membership))
+    encode(MEMBERSHIP_VERSION, &WireMembership::from(membership), 0)
 }
 
 /// Reads what [`encode_membership`] wrote.
@@ -215,10 +219,8 @@ mod tests {
     use super::*;
 
     fn membership() -> Membership {
-        let node = |n: u64| Node {
-            addr: format!("10.0.0.{n}:11110"),
-            api_url: format!("http://10.0.0.{n}:5001"),
-        };
+        let node =
+            |n: u64| Node::new(&format!("10.0.0.{n}:11110"), &format!("http://10.0.0.{n}:5001"));
         Membership::new(
             vec![BTreeSet::from([1, 2]), BTreeSet::from([2, 3])],
             BTreeMap::from([(1, node(1)), (2, node(2)), (3, node(3)), (4, node(4))]),

@@ -311,8 +311,7 @@ impl Handler {
                         // Nodes lost in a forced recovery are replaced one at a time.
                         return Ok((NodeId(*id), current.get(&NodeId(*id)).ok_or(*id)?.clone()));
                     };
-                    let (addr, api_url) = (member.addr.clone(), member.api_url.clone());
-                    Ok((NodeId(*id), Node { addr, api_url }))
+                    Ok((NodeId(*id), Node::new(&member.addr, &member.api_url)))
                 })
                 .collect()
         });

@@ -43,7 +43,7 @@ impl Group {
         // openraft's queue has capacity, so this completes on the first poll.
         run_now(async move {
             let written =
-                group.raft().client_write_ff(EntryBytes(entry), Some(write_responder)).await;
+                group.raft().client_write_ff(EntryBytes::new(entry), Some(write_responder)).await;
             if let Err(error) = written {
                 tracing::debug!(group = %group.shared.group, %error, "proposal failed: Raft group has stopped");
             }

@@ -38,7 +38,7 @@ impl Group {
         let must_fence = !voting.may_vote() && is_far_beyond(&own, leader)
             || is_fresh && self.positions.has_lost_state();
         if must_fence {
-            return self.fence_leaders(leader.leader_id.term).await;
+            return Box::pin(self.fence_leaders(leader.leader_id.term)).await;
         }
         // Ignore a stale leader, whose log may be overwritten.
         if !voting.may_vote() && own <= *leader {

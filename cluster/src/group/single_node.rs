@@ -216,7 +216,7 @@ impl Group {
                 .map(|(proposal, entry)| {
                     index += 1;
                     let log_id = RaftLogId { leader_id, index };
-                    let payload = EntryPayload::Normal(EntryBytes(entry.clone()));
+                    let payload = EntryPayload::Normal(EntryBytes::new(entry.clone()));
                     let appended = Appended { proposal, log_id: to_core(&log_id), entry };
                     self.single_node.appended.borrow_mut().push_back(appended);
                     RaftEntry { log_id, payload }

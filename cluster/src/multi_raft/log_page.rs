@@ -54,7 +54,7 @@ impl Groups {
             term: entry.log_id.leader_id.term,
             content: match entry.payload {
                 EntryPayload::Blank => LogContent::Blank,
-                EntryPayload::Normal(bytes) => LogContent::Entry(bytes.0),
+                EntryPayload::Normal(bytes) => LogContent::Entry(bytes.into_payload()),
                 EntryPayload::Membership(_) => LogContent::Membership,
             },
         });

@@ -511,7 +511,7 @@ fn address_change_reaches_all_members() {
         groups.change_voters(RAFT_GROUP, &desired).await.unwrap();
         groups.change_voters(RAFT_GROUP, &desired).await.unwrap();
         let known = || {
-            (1..=3).all(|id| cluster.status(id).unwrap().members[&NodeId(2)].addr == "10.9.9.9:1")
+            (1..=3).all(|id| &*cluster.status(id).unwrap().members[&NodeId(2)].addr == "10.9.9.9:1")
         };
         until("known to all", known).await;
         let follower = leader % 3 + 1;

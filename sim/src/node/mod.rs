@@ -271,7 +271,7 @@ async fn vote_as_before(control: &Control, groups: &Groups, raft_groups: &[RaftG
     // Wait until the empty disk has been loaded.
     sleep(Duration::from_millis(100)).await;
     let nodes = control.metadata().read(|metadata| {
-        let node = |member: &Member| Node { addr: member.addr.clone(), api_url: String::new() };
+        let node = |member: &Member| Node::new(&member.addr, "");
         metadata.nodes.iter().map(|(id, member)| (*id, node(member))).collect::<BTreeMap<_, _>>()
     });
     let replica_count = placement::replica_count(nodes.len());

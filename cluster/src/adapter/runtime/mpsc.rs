@@ -162,8 +162,12 @@ impl<T> MpscReceiver<T> for Receiver<T> {
             Ok(item) => Poll::Ready(Some(item)),
             Err(TryRecvError::Disconnected) => Poll::Ready(None),
             Err(TryRecvError::Empty) => {
-                let old = self.0.borrow_mut().receiver.replace(context.waker().clone());
-                drop(old);
+                let mut queue = self.0.borrow_mut();
+                if !queue.receiver.as_ref().is_some_and(|known| known.will_wake(context.waker())) {
+                    let old = queue.receiver.replace(context.waker().clone());
+                    // Dropping a waker may re-enter this channel.
+                    drop((queue, old));
+                }
                 Poll::Pending
             }
         })

@@ -28,11 +28,17 @@ struct Shared<T> {
 impl<T> Shared<T> {
     /// Wakes all waiters. Running or dropping a waker may re-enter this channel.
     fn wake(&self) {
-        if !self.waiting.borrow().is_empty() {
-            for (_, waker) in self.waiting.take() {
-                waker.wake();
-            }
+        if self.waiting.borrow().is_empty() {
+            return;
         }
+        let mut woken = self.waiting.take();
+        for (_, waker) in woken.drain(..) {
+            waker.wake();
+        }
+        // Keeps the capacity, or every wait would allocate.
+        let mut waiting = self.waiting.borrow_mut();
+        woken.append(&mut waiting);
+        *waiting = woken;
     }
 
     fn changed(&self) {

@@ -542,8 +542,8 @@ fn lost_disk_message(own: NodeId, member: NodeId) -> String {
 /// The nodes of a new cluster, as Raft members.
 fn nodes_of(plan: &BootstrapPlan, own: NodeId, own_api_url: &str) -> BTreeMap<NodeId, Node> {
     let node = |(id, addr): &(u64, String)| {
-        let api_url = if *id == own.0 { own_api_url.to_owned() } else { String::new() };
-        (NodeId(*id), Node { addr: addr.clone(), api_url })
+        let api_url = if *id == own.0 { own_api_url } else { "" };
+        (NodeId(*id), Node::new(addr, api_url))
     };
     plan.nodes.iter().map(node).collect()
 }

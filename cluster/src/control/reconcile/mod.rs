@@ -436,9 +436,7 @@ impl<'a> Reconciler<'a> {
                     || !has_converged && group.learners.contains(&id.0);
                 stays && !group.voters.contains(&id.0)
             })
-            .map(|(id, member)| {
-                (*id, Node { addr: member.addr.clone(), api_url: member.api_url.clone() })
-            })
+            .map(|(id, member)| (*id, Node::new(&member.addr, &member.api_url)))
             .collect();
         if group.learners.iter().copied().eq(wanted.iter().map(|(id, _)| id.0)) {
             return;

@@ -103,7 +103,7 @@ fn log_entries(
     for (index, changes) in (applied.index + 1..).zip(changes.chunks(CHANGES_PER_ENTRY)) {
         let commands = changes.iter().cloned().map(Command::Conversation).collect();
         let bytes = Entry { head, commands }.encode().map_err(io::Error::other)?;
-        let payload = EntryPayload::Normal(EntryBytes(bytes));
+        let payload = EntryPayload::Normal(EntryBytes::new(bytes));
         let mut entry = RaftEntry { log_id: to_raft(LogId { index, ..applied }), payload };
         entries.insert(index, encode_entry(&mut entry).map_err(io::Error::other)?);
     }

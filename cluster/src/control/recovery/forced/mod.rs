@@ -383,9 +383,7 @@ impl<'a> ForcedRecovery<'a> {
             let members =
                 state.members.iter().filter(|(id, _)| *id == node || raft_group == METADATA_GROUP);
             let members: BTreeMap<NodeId, Node> = members
-                .map(|(id, Member { addr, api_url, .. })| {
-                    (NodeId(*id), Node { addr: addr.clone(), api_url: api_url.clone() })
-                })
+                .map(|(id, Member { addr, api_url, .. })| (NodeId(*id), Node::new(addr, api_url)))
                 .collect();
             if node == own.0 {
                 host.groups().force_sole_voter(raft_group, start, &members).await?;
