@@ -174,6 +174,7 @@ impl Context {
         }
     }
 
+    #[inline]
     pub(crate) fn report(&self, status: &mut Status) {
         let Self {
             id: _,

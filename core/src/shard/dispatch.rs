@@ -30,6 +30,8 @@ impl Shard {
         }
     }
 
+    // Most calls of `run_tasks` find no task, and should not set up this function's stack frame.
+    #[inline(never)]
     fn on_task(&mut self, task: Task) {
         let ctx = &mut self.ctx;
         match task {

@@ -158,6 +158,10 @@ impl Shard {
     /// Runs one turn: consumes all events in `inbox` and appends effects to `outbox`. The caller
     /// must clear both. Work per event is bounded; large fan-outs are sliced across turns
     /// (`StepOutcome::more`).
+    ///
+    /// On a lightly loaded node each turn starts with cold CPU caches, so calling a function costs
+    /// far more than its instructions. A phase that usually has no work is therefore skipped by an
+    /// inlined condition.
     pub fn step(&mut self, now: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> StepOutcome {
         self.ctx.now = now;
         self.delivery.begin_step();
@@ -182,25 +186,39 @@ impl Shard {
             }
             self.run_tasks();
         }
-        self.sessions.resume(&mut self.ctx);
+        if self.sessions.has_resumable() {
+            self.sessions.resume(&mut self.ctx);
+        }
         self.submit_sends();
         self.run_timers();
-        self.flush_routing();
+        if self.ctx.routing.needs_flush(now.mono_ms) {
+            self.flush_routing();
+        }
         self.run_tasks();
-        self.delivery.deliver_small(&mut self.ctx, &self.presence, &mut self.sessions);
-        self.delivery.deliver_bulk(&mut self.ctx, &self.presence);
+        if self.delivery.has_jobs() {
+            self.delivery.deliver_small(&mut self.ctx, &self.presence, &mut self.sessions);
+        }
+        if self.delivery.has_jobs() {
+            self.delivery.deliver_bulk(&mut self.ctx, &self.presence);
+        }
         self.run_tasks();
         let is_congested = inbox.is_output_congested;
-        if !is_congested {
+        if !is_congested && self.delivery.has_pushes() {
             self.delivery.write_slices(&mut self.ctx, &mut self.sessions);
+        }
+        if !is_congested && self.sessions.is_scanning_unacked() {
             self.sessions.retransmit_unacked(&mut self.ctx);
         }
-        self.rooms.step((&mut self.ctx, &mut self.sessions, &mut self.delivery), is_congested);
+        if self.rooms.is_active() {
+            self.rooms.step((&mut self.ctx, &mut self.sessions, &mut self.delivery), is_congested);
+        }
         self.admit_waiting();
-        let completions = &mut self.delivery.completions;
-        self.replicas.flush(&mut self.ctx, |raft_group, applied| {
-            completions.report_delivered(raft_group, applied)
-        });
+        if self.replicas.needs_flush() {
+            let completions = &mut self.delivery.completions;
+            self.replicas.flush(&mut self.ctx, |raft_group, applied| {
+                completions.report_delivered(raft_group, applied)
+            });
+        }
         self.delivery.send_receipts(&mut self.ctx);
         self.run_tasks();
         if self.changes.has_ready() {
@@ -243,8 +261,11 @@ impl Shard {
     }
 
     /// Submits the SENDs read so far, before another event can close their sessions.
+    #[inline]
     fn submit_sends(&mut self) {
-        self.sessions.submit_sends(&mut self.ctx);
+        if self.sessions.has_unsubmitted() {
+            self.sessions.submit_sends(&mut self.ctx);
+        }
         self.run_tasks();
     }
 
@@ -258,7 +279,7 @@ impl Shard {
             Event::Backlogged { conn, is_backlogged } => {
                 self.rooms.on_backlogged(&self.sessions, conn, is_backlogged);
             }
-            Event::Envelope(envelope) => self.on_envelope(envelope),
+            Event::Envelope(envelope) | Event::Remote(envelope) => self.on_envelope(envelope),
             Event::Request { token, to, request } => self.on_request(token, to, request),
             Event::RaftGroupOpened { raft_group, rows } => {
                 self.resign(raft_group);
@@ -287,7 +308,6 @@ impl Shard {
                 }
             }
             Event::Peer { node, state } => self.on_peer(node, state),
-            Event::Remote(envelope) => self.on_envelope(envelope),
             Event::Committed { raft_group, log_id, body } => {
                 self.replicas.on_committed(ctx, &mut self.cache, raft_group, (log_id, body));
             }

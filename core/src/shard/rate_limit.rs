@@ -168,11 +168,16 @@ pub(crate) fn may_send(ctx: &mut Context, uid: &Name, address: IpAddr) -> bool {
 }
 
 /// Reports local usage to the node's other shards, if an update is due.
+#[inline]
 pub(crate) fn sync_usage(ctx: &mut Context) {
     let now_us = now_us(ctx);
-    if ctx.limits.spent.is_empty() || now_us < ctx.limits.synced_us + SYNC_US {
-        return;
+    if !ctx.limits.spent.is_empty() && now_us >= ctx.limits.synced_us + SYNC_US {
+        send_usage(ctx, now_us);
     }
+}
+
+#[cold]
+fn send_usage(ctx: &mut Context, now_us: u64) {
     ctx.limits.synced_us = now_us;
     let spent = std::mem::take(&mut ctx.limits.spent);
     let spent = spent.into_iter().map(|((uid, address), count)| RateUsage { uid, address, count });

@@ -114,6 +114,7 @@ impl Shard {
     }
 
     /// Runs the timers that are due, except those that [`Shard::step`] orders among other work.
+    #[inline]
     pub(super) fn run_timers(&mut self) {
         let ctx = &mut self.ctx;
         rate_limit::sync_usage(ctx);
@@ -122,6 +123,14 @@ impl Shard {
         while let Some(finished) = self.ctx.take_overdue_request() {
             self.on_finished(finished);
         }
+        self.cache.retry_reads(&mut self.ctx);
+        if self.ctx.now.mono_ms >= self.next_housekeeping_ms {
+            self.run_housekeeping();
+        }
+    }
+
+    #[cold]
+    fn run_housekeeping(&mut self) {
         let Self {
             ctx,
             sessions: _,
@@ -138,11 +147,7 @@ impl Shard {
             early_sends: _,
             next_housekeeping_ms,
         } = self;
-        cache.retry_reads(ctx);
         let now_ms = ctx.now.mono_ms;
-        if now_ms < *next_housekeeping_ms {
-            return;
-        }
         *next_housekeeping_ms = now_ms + HOUSEKEEPING_MS;
         replicas.expire_waiters(ctx);
         ctx.expire_sends();

@@ -133,7 +133,14 @@ impl SealBatch {
     }
 
     /// Encrypts and signs the queued packets in `out`.
+    #[inline]
     pub fn seal(&mut self, out: &mut [u8]) {
+        if !self.pending.is_empty() {
+            self.seal_pending(out);
+        }
+    }
+
+    fn seal_pending(&mut self, out: &mut [u8]) {
         // The longest packet determines a group's cost.
         self.pending.sort_unstable_by_key(|pending| Reverse(pending.signed_size()));
         let mut rest = self.pending.as_slice();

@@ -1,5 +1,7 @@
 //! Batched verification of the message keys of a turn's SENDs.
 
+use smallvec::SmallVec;
+
 use super::{
     Cipher, MESSAGE_KEY_SIZE,
     batch::{SealBatch, UnsealedPacket},
@@ -32,7 +34,7 @@ impl VerifyBatch {
     }
 
     /// Returns whether each SEND's key is valid, in order, and clears the batch.
-    pub fn verify(&mut self) -> Vec<bool> {
+    pub fn verify(&mut self) -> SmallVec<[bool; 64]> {
         self.batch.seal(&mut self.expected);
         let expected = self.expected.as_chunks().0;
         let verdicts = self
@@ -107,7 +109,7 @@ mod tests {
                 single.push(cipher.verify_send(&send));
                 prop_assert_eq!(single.last() == Some(&true), matches!(tampering, Tampering::Intact));
             }
-            prop_assert_eq!(checks.verify(), single);
+            prop_assert_eq!(checks.verify().to_vec(), single);
             prop_assert!(checks.verify().is_empty());
         }
     }

@@ -423,6 +423,7 @@ impl StateCache {
         Some(Loaded::Woken(woken))
     }
 
+    #[inline]
     pub(crate) fn report(&self, status: &mut Status) {
         let Self {
             channels: _,
@@ -452,6 +453,7 @@ impl StateCache {
     }
 
     /// Retries the failed loads that are due.
+    #[inline]
     pub(crate) fn retry_reads(&mut self, ctx: &mut Context) {
         while let Some((_, purpose)) =
             self.reads.failed.pop_front_if(|(due, _)| *due <= ctx.now.mono_ms)
@@ -499,6 +501,7 @@ impl StateCache {
     /// login is still loading the personal channel. Evicting these would reload them endlessly.
     ///
     /// Idle caches shrink to [`IDLE_SIZE`].
+    #[inline]
     pub(crate) fn shrink(&mut self, ctx: &Context) {
         let used = [
             self.channels.take_used(),
@@ -510,19 +513,29 @@ impl StateCache {
             (self.used_ms, self.is_idle) = (ctx.now.mono_ms, false);
         }
         let is_idle = self.idle_at_ms().is_some_and(|at| at <= ctx.now.mono_ms);
-        let size_max = ctx.settings.cache_size_max;
+        let sizes =
+            [self.channels.size(), self.users.size(), self.streams.size(), self.history.size()];
+        let limits = size_limits(ctx);
+        if is_idle || sizes.iter().zip(limits).any(|(size, limit)| *size > limit) {
+            self.evict(ctx, is_idle);
+        }
+    }
+
+    #[inline(never)]
+    fn evict(&mut self, ctx: &Context, is_idle: bool) {
+        let [channels_max, users_max, streams_max, history_max] = size_limits(ctx);
         let share = |size: usize| if is_idle { size.min(IDLE_SIZE) } else { size };
         let is_needed = |id: &ChannelId, channel: &Channel| {
             ctx.flow.has_waiting(id) || channel.has_gated() || channel.is_creating_cursors()
         };
-        self.channels.shrink(share(size_max / 2), is_idle, is_needed);
+        self.channels.shrink(share(channels_max), is_idle, is_needed);
         let channels = &self.channels;
         let logs_in =
             |uid: &Name, _: &User| channels.is_loading(&ChannelId::new(uid.clone(), kind::PERSON));
-        self.users.shrink(share(size_max / 2), is_idle, logs_in);
+        self.users.shrink(share(users_max), is_idle, logs_in);
         // Streams in use are pinned.
-        self.streams.shrink(share(size_max / 8), is_idle, |_, _| false);
-        self.history.shrink(share(size_max / 4), is_idle);
+        self.streams.shrink(share(streams_max), is_idle, |_, _| false);
+        self.history.shrink(share(history_max), is_idle);
         self.is_idle |= is_idle;
     }
 
@@ -533,6 +546,12 @@ impl StateCache {
         let is_large = size > IDLE_SIZE;
         (is_large && !self.is_idle).then_some(self.used_ms + IDLE_MS)
     }
+}
+
+/// The size limits of the channel, user, stream and history caches.
+#[inline]
+fn size_limits(ctx: &Context) -> [usize; 4] {
+    [2, 2, 8, 4].map(|divisor| ctx.settings.cache_size_max / divisor)
 }
 
 pub(super) fn failure_of(rows: &Rows) -> &str {

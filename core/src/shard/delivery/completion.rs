@@ -35,14 +35,24 @@ pub(crate) struct Completions {
     messages: Map<u64, Windowed>,
     last_message: u64,
     batches: Map<ShardAddr, IncomingStream>,
-    /// The shards that are owed a receipt, with the numbers of batches completed out of order.
-    owed: Map<ShardAddr, Vec<u64>>,
-    /// The number of batches completed since `owed` was last empty.
+    /// The shards that are owed a receipt, oldest first.
+    owed: Map<ShardAddr, OwedReceipt>,
+    /// The number of batches that those receipts cover.
     owed_count: usize,
     /// Whether a caller or a channel window is waiting for one of these receipts.
     is_urgent: bool,
     /// Deliveries waiting for other shards to close sessions.
     pub(super) pending_closes: PendingCloses,
+}
+
+/// The completed batches of one shard that it has not been notified of.
+#[derive(Debug)]
+struct OwedReceipt {
+    /// When the first completed (`Now::mono_ms`).
+    since_ms: u64,
+    count: usize,
+    /// The numbers of those that completed out of order.
+    later: Vec<u64>,
 }
 
 /// The incomplete batches received from one shard.
@@ -170,7 +180,7 @@ impl Completions {
                     self.release(ctx, done.parent);
                 }
             }
-            Completion::Batch(receipt) => self.release_batch(&receipt),
+            Completion::Batch(receipt) => self.release_batch(&receipt, ctx.now.mono_ms),
             Completion::SessionsClosed(number) => {
                 for missed in self.pending_closes.end(number) {
                     self.release(ctx, missed.completion);
@@ -197,7 +207,7 @@ impl Completions {
         (0..count).for_each(|_| self.hold(*completion));
     }
 
-    fn release_batch(&mut self, receipt: &Receipt) {
+    fn release_batch(&mut self, receipt: &Receipt, now_ms: u64) {
         let Some((count, is_urgent)) = self.count_of(receipt) else {
             return;
         };
@@ -207,12 +217,14 @@ impl Completions {
         }
         self.is_urgent |= *is_urgent;
         self.owed_count += 1;
-        let owed = self.owed.entry(receipt.from).or_default();
+        let first = || OwedReceipt { since_ms: now_ms, count: 0, later: Vec::new() };
+        let owed = self.owed.entry(receipt.from).or_insert_with(first);
+        owed.count += 1;
         let Some(incoming) = self.batches.get_mut(&receipt.from) else {
             return;
         };
         if receipt.number != incoming.first {
-            owed.push(receipt.number);
+            owed.later.push(receipt.number);
             return;
         }
         while incoming.counts.front().is_some_and(|(count, _)| *count == 0) {
@@ -293,24 +305,33 @@ impl Completions {
         incoming.counts.get_mut(position)
     }
 
-    /// Takes the receipts owed to the selected shards. Each covers all batches up to a number, plus
-    /// individual later ones.
-    pub(super) fn take_receipts(
+    /// Sends the receipts that `should_send` selects by their receiver and their age in ms. Each
+    /// covers all batches up to a number, plus individual later ones.
+    pub(super) fn send_receipts(
         &mut self,
-        should_send: impl Fn(ShardAddr) -> bool,
-    ) -> Vec<(ShardAddr, u64, Vec<u64>)> {
-        let owed = self.owed.extract_if(.., |to, _| should_send(*to));
-        let first = |to: &ShardAddr| self.batches.get(to).map(|incoming| incoming.first);
-        let receipts =
-            owed.filter_map(|(to, later)| Some((to, first(&to)?.wrapping_sub(1), later)));
-        let receipts = receipts.collect();
-        if self.owed.is_empty() {
-            self.owed_count = 0;
-        }
-        receipts
+        ctx: &mut Context,
+        should_send: impl Fn(&Context, ShardAddr, u64) -> bool,
+    ) {
+        self.owed.retain(|to, owed| {
+            if !should_send(ctx, *to, ctx.now.mono_ms.saturating_sub(owed.since_ms)) {
+                return true;
+            }
+            self.owed_count -= owed.count;
+            if let Some(incoming) = self.batches.get(to) {
+                let (number, later) =
+                    (incoming.first.wrapping_sub(1), std::mem::take(&mut owed.later));
+                ctx.send_to(*to, Envelope::Delivered { by: ctx.me(), number, later });
+            }
+            false
+        });
     }
 
-    /// An upper bound on the number of batches that need a receipt; 0 if none does.
+    /// When the oldest batch that needs a receipt completed (`Now::mono_ms`).
+    pub(super) fn owed_since_ms(&self) -> Option<u64> {
+        self.owed.first().map(|(_, owed)| owed.since_ms)
+    }
+
+    /// The number of batches that need a receipt.
     pub(super) fn owed_count(&self) -> usize {
         self.owed_count
     }
@@ -392,7 +413,8 @@ impl Completions {
                 );
             }
         }
-        assert_eq!(self.owed_count > 0, !self.owed.is_empty(), "owed receipts");
+        let owed_count: usize = self.owed.values().map(|owed| owed.count).sum();
+        assert_eq!(self.owed_count, owed_count, "owed receipts");
     }
 }
 

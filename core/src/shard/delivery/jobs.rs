@@ -9,9 +9,13 @@ use crate::{
         id::{ChannelId, RaftGroupId},
         message::SharedMessage,
     },
-    peer::envelope::{DeliveryPlan, Except, Part, Parts},
+    peer::envelope::{DeliveryPlan, Except, Part, Parts, Uids},
     shard::{flow::FairQueue, task::Completion},
+    util::prefetch,
 };
+
+/// The maximum number of jobs whose recipients are prefetched in a turn.
+const PREFETCH_COUNT_MAX: usize = 1_024;
 
 /// The recipients of a job.
 #[derive(Debug)]
@@ -83,6 +87,17 @@ impl Jobs {
 
     pub(super) fn push(&mut self, job: Job) {
         self.new.push_back(job);
+    }
+
+    /// Prefetches the first uids of the next `count` jobs, which are all those of a person channel.
+    pub(super) fn prefetch_recipients(&self, count: usize) {
+        for job in self.new.iter().take(count.min(PREFETCH_COUNT_MAX)) {
+            for part in job.remaining().iter().take(2) {
+                if let Uids::List(uids) = &part.uids {
+                    uids.iter().take(2).for_each(prefetch::shared);
+                }
+            }
+        }
     }
 
     /// The next direct message. Others move to their channel's queue.

@@ -40,6 +40,7 @@ impl Delivery {
         presence: &Presence,
         sessions: &mut Sessions,
     ) {
+        self.jobs.prefetch_recipients(self.recipients_left);
         while self.recipients_left > 0
             && let Some(job) = self.jobs.next_direct()
         {

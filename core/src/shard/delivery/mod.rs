@@ -80,8 +80,6 @@ pub(crate) struct Delivery {
     remote_targets: Map<ShardAddr, Conns>,
     remote_parts: Vec<(ShardAddr, Parts)>,
     pub(crate) completions: Completions,
-    /// The deadline for sending pending receipts.
-    receipts_due_ms: Option<u64>,
     /// Delivery batches by destination shard.
     outgoing: Map<ShardAddr, Outgoing>,
     /// Deliveries to Raft groups with no known leader.
@@ -99,11 +97,24 @@ impl Delivery {
         self.recipients_left = lookup::RECIPIENTS_PER_STEP_MAX;
     }
 
+    /// Whether messages wait for a session lookup.
+    #[inline]
+    pub(crate) fn has_jobs(&self) -> bool {
+        self.jobs.len() > 0
+    }
+
+    /// Whether messages wait to be written in slices.
+    #[inline]
+    pub(crate) fn has_pushes(&self) -> bool {
+        !self.pushes.is_empty()
+    }
+
     /// Whether the backlog is large enough to apply backpressure to senders.
     pub(crate) fn is_overloaded(&self, ctx: &Context) -> bool {
         self.jobs.direct_count() + self.untracked_pushes > JOBS_MAX || ctx.memory.direct.is_full()
     }
 
+    #[inline]
     pub(crate) fn report(&self, ctx: &Context, status: &mut Status) {
         let Self {
             jobs,
@@ -116,7 +127,6 @@ impl Delivery {
             remote_targets: _,
             remote_parts: _,
             completions,
-            receipts_due_ms,
             outgoing: _,
             unrouted,
             returned: _,
@@ -125,7 +135,7 @@ impl Delivery {
         } = self;
         status.has_work |= jobs.len() > 0 || completions.has_urgent_receipts();
         status.has_output |= !pushes.is_empty();
-        status.wake_at(*receipts_due_ms);
+        status.wake_at(self.receipts_due_ms());
         status.needs_housekeeping_if(|| *retained_count > 0 || !unrouted.is_empty());
         // Unrouted deliveries do not count, so that a leaderless Raft group does not affect the others.
         status.delays_shutdown_if(|| {

@@ -1,14 +1,15 @@
 //! Delayed receipts for completed batches. No client waits for a message's receipt, and sending it
-//! separately would wake another shard, so it is piggybacked on the next envelope to that shard.
+//! separately would wake another shard, so it is piggybacked on another envelope to that shard.
 
 use super::Delivery;
 use crate::{
     effect::{Effect, RemoteTarget},
     model::id::ShardAddr,
-    peer::envelope::Envelope,
     shard::context::Context,
 };
 
+/// A receipt is not piggybacked earlier than this, so that on a busy link it covers several batches.
+const DELAY_MS_MIN: u64 = 20;
 /// The longest delay of a receipt at each hop. Until it arrives, a new leader would redeliver the
 /// message and the sending node cannot shut down.
 const DELAY_MS_MAX: u64 = 100;
@@ -20,16 +21,20 @@ const FLUSH_THRESHOLD: usize = 32;
 impl Delivery {
     /// At the end of a turn, sends the receipts that are due or can be piggybacked.
     pub(crate) fn send_receipts(&mut self, ctx: &mut Context) {
-        let (by, now_ms) = (ctx.me(), ctx.now.mono_ms);
-        let due_ms = self.receipts_due_ms.unwrap_or(now_ms + DELAY_MS_MAX);
+        let Some(due_ms) = self.receipts_due_ms() else { return };
         let are_many = self.completions.owed_count().max(ctx.out.effects.len()) > FLUSH_THRESHOLD;
-        let send_all =
-            self.completions.take_urgency() || due_ms <= now_ms || ctx.draining || are_many;
-        let should_send = |to| send_all || to == by || gets_envelope(ctx, to);
-        for (to, number, later) in self.completions.take_receipts(should_send) {
-            ctx.send_to(to, Envelope::Delivered { by, number, later });
-        }
-        self.receipts_due_ms = (self.completions.owed_count() > 0).then_some(due_ms);
+        let send_all = self.completions.take_urgency()
+            || due_ms <= ctx.now.mono_ms
+            || ctx.draining
+            || are_many;
+        self.completions.send_receipts(ctx, |ctx, to, age_ms| {
+            send_all || to == ctx.me() || (age_ms >= DELAY_MS_MIN && gets_envelope(ctx, to))
+        });
+    }
+
+    /// The deadline for sending the pending receipts.
+    pub(super) fn receipts_due_ms(&self) -> Option<u64> {
+        self.completions.owed_since_ms().map(|since_ms| since_ms + DELAY_MS_MAX)
     }
 }
 
@@ -60,7 +65,7 @@ mod tests {
             id::{ConnId, NodeId, ShardId},
             message::Message,
         },
-        peer::envelope::{BatchContent, Epoch, Receipt},
+        peer::envelope::{BatchContent, Envelope, Epoch, Receipt},
         settings::Settings,
     };
 
@@ -105,11 +110,16 @@ mod tests {
     #[test]
     fn receipt_is_piggybacked() {
         let (mut ctx, mut delivery) = after(push());
-        for (shard, is_same_shard) in [(ShardId(0), false), (SENDER.shard, true)] {
+        for (now_ms, shard, is_sent) in [
+            (DELAY_MS_MIN - 1, SENDER.shard, false),
+            (DELAY_MS_MIN, ShardId(0), false),
+            (DELAY_MS_MIN, SENDER.shard, true),
+        ] {
+            ctx.now.mono_ms = now_ms;
             ctx.send_to(ShardAddr { shard, ..SENDER }, Envelope::Resumed { from: ctx.me() });
-            assert_eq!(sends_receipt(&mut ctx, &mut delivery), is_same_shard);
+            assert_eq!(sends_receipt(&mut ctx, &mut delivery), is_sent);
         }
-        assert_eq!(delivery.receipts_due_ms, None);
+        assert_eq!(delivery.receipts_due_ms(), None);
     }
 
     #[test]
@@ -118,7 +128,7 @@ mod tests {
         for now_ms in [0, DELAY_MS_MAX - 1] {
             ctx.now.mono_ms = now_ms;
             assert!(!sends_receipt(&mut ctx, &mut delivery));
-            assert_eq!(delivery.receipts_due_ms, Some(DELAY_MS_MAX));
+            assert_eq!(delivery.receipts_due_ms(), Some(DELAY_MS_MAX));
         }
         ctx.now.mono_ms = DELAY_MS_MAX;
         assert!(sends_receipt(&mut ctx, &mut delivery));

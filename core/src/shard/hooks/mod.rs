@@ -216,6 +216,7 @@ pub(crate) fn on_moderated(ctx: &mut Context, number: u64, verdict: Verdict) {
 }
 
 /// Applies the fallback verdict to sends whose deadline has passed.
+#[inline]
 pub(crate) fn expire_moderation(ctx: &mut Context) {
     while ctx.hooks.due_ms().is_some_and(|due_ms| due_ms <= ctx.now.mono_ms) {
         on_moderated(ctx, ctx.hooks.queue.first_number(), Verdict::Unknown);

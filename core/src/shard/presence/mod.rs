@@ -9,6 +9,8 @@ mod change_log;
 mod invariants;
 mod login;
 
+use smallvec::SmallVec;
+
 use self::change_log::ChangeLog;
 use super::{context::Context, routing::ON_ROUTE_CHANGE, task::Task};
 use crate::{
@@ -38,7 +40,8 @@ pub(crate) struct Presence(RaftGroupMap<PresenceTable>);
 /// The sessions of the users in one Raft group.
 #[derive(Debug, Default)]
 pub(crate) struct PresenceTable {
-    by_uid: Map<Name, Vec<UserSession>>,
+    /// Most users have one session. Storing it inline saves a cache miss in every delivery.
+    by_uid: Map<Name, SmallVec<[UserSession; 1]>>,
     /// Every change of `by_uid`.
     changes: ChangeLog,
     /// The shards that have announced their sessions, with the term of the leader they addressed.
@@ -79,7 +82,7 @@ impl PresenceTable {
     }
 
     pub(crate) fn sessions_of(&self, uid: &str) -> &[UserSession] {
-        self.by_uid.get(uid).map_or(&[], Vec::as_slice)
+        self.by_uid.get(uid).map_or(&[], SmallVec::as_slice)
     }
 
     pub(crate) fn uids(&self) -> impl ExactSizeIterator<Item = &Name> {
@@ -145,8 +148,7 @@ impl Presence {
     fn add(&mut self, raft_group: RaftGroupId, uid: Name, session: UserSession) {
         let users = self.0.get_or_insert_with(raft_group, PresenceTable::default);
         users.changes.push(uid.clone());
-        // Most users have one session, and a default `Vec` would allocate room for four.
-        users.by_uid.entry(uid).or_insert_with(|| Vec::with_capacity(1)).push(session);
+        users.by_uid.entry(uid).or_default().push(session);
     }
 
     /// Queues a webhook event for a session that started or ended.
@@ -418,13 +420,13 @@ impl Presence {
             users.changes.invalidate();
             users.announced.retain(|shard, _| shard.node != node);
             users.by_uid.retain(|uid, sessions| {
-                let theirs = sessions.extract_if(.., |known| known.session.node == node);
-                for known in theirs {
+                for known in sessions.iter().filter(|known| known.session.node == node) {
                     forgotten.push((*raft_group, known.session));
                     if ctx.settings.status_webhook_on {
                         ended.push((*raft_group, uid.clone(), known.change(false)));
                     }
                 }
+                sessions.retain(|known| known.session.node != node);
                 !sessions.is_empty()
             });
         }

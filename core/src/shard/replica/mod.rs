@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 pub use self::cluster_keys::SYSTEM_UID_PREFIX;
 use self::{
-    apply::DeferredEntries,
+    apply::{ApplyBuffers, DeferredEntries},
     cluster_keys::{is_device_key, stored_seq_offset},
     dedupe::Dedupe,
     outbox::{DeferredRows, IncomingRow, last_revocations},
@@ -69,6 +69,7 @@ pub(crate) struct Replicas {
     reply_cache: ReplyCache,
     deferred_rows: DeferredRows,
     deferred_entries: DeferredEntries,
+    apply_buffers: ApplyBuffers,
     /// Bytes queued for the state writer that it has not yet consumed.
     state_queue_size: usize,
 }
@@ -127,6 +128,7 @@ impl Outcome {
 #[derive(Debug, Default)]
 struct Batch {
     commands: Vec<Command>,
+    /// One for each command, or none if nothing on this shard waits.
     waiters: Vec<Waiter>,
 }
 
@@ -322,6 +324,7 @@ impl Replicas {
             reply_cache: ReplyCache::default(),
             deferred_rows: DeferredRows::default(),
             deferred_entries: DeferredEntries::default(),
+            apply_buffers: ApplyBuffers::default(),
             state_queue_size: 0,
         }
     }
@@ -364,6 +367,7 @@ impl Replicas {
     }
 
     /// `housekeeping_ms` is the time of the last housekeeping pass.
+    #[inline]
     pub(crate) fn report(&self, ctx: &Context, housekeeping_ms: u64, status: &mut Status) {
         let Self {
             by_id,
@@ -373,6 +377,7 @@ impl Replicas {
             reply_cache: _,
             deferred_rows,
             deferred_entries,
+            apply_buffers: _,
             state_queue_size: _,
         } = self;
         status.has_work |= !dirty.is_empty() || deferred_rows.any() || deferred_entries.any();

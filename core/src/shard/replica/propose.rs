@@ -137,6 +137,12 @@ impl Replicas {
         self.dirty.insert(raft_group);
     }
 
+    /// Whether [`Self::flush`] may have work.
+    #[inline]
+    pub(crate) fn needs_flush(&self) -> bool {
+        !self.dirty.is_empty() || !self.deltas.waiting.is_empty()
+    }
+
     /// At the end of a turn, proposes each accumulator that is full or whose Raft group's pipeline
     /// has room. Given a group's applied index, `delivered` returns the delivered index to
     /// report to followers, if any.
@@ -146,9 +152,12 @@ impl Replicas {
         mut delivered: impl FnMut(RaftGroupId, u64) -> Option<u64>,
     ) {
         self.release_deltas(ctx);
-        for raft_group in std::mem::take(&mut self.dirty) {
-            self.flush_raft_group(ctx, &mut delivered, raft_group);
+        let mut dirty = std::mem::take(&mut self.dirty);
+        for raft_group in &dirty {
+            self.flush_raft_group(ctx, &mut delivered, *raft_group);
         }
+        dirty.clear();
+        self.dirty = dirty;
     }
 
     fn flush_raft_group(
@@ -194,8 +203,10 @@ impl Replicas {
         if let Some((up_to, total)) = state.webhooks_acked.take() {
             batch.push(Command::WebhooksDone { up_to, total });
         }
-        for (target, index) in std::mem::take(&mut state.to_delete) {
-            batch.push(Command::OutboxDone { target: target.0, index });
+        if !state.to_delete.is_empty() {
+            for (target, index) in std::mem::take(&mut state.to_delete) {
+                batch.push(Command::OutboxDone { target: target.0, index });
+            }
         }
         state.proposed_count = batch.commands.len();
         state.next_proposal += 1;

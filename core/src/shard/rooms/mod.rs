@@ -76,7 +76,8 @@ impl Rooms {
     }
 
     /// Every feed is charged to the budget until it is removed.
-    fn is_active(&self) -> bool {
+    #[inline]
+    pub(crate) fn is_active(&self) -> bool {
         !self.connections.is_empty() || !self.audiences.is_empty()
     }
 
@@ -91,6 +92,7 @@ impl Rooms {
         }
     }
 
+    #[inline]
     pub(crate) fn report(&self, ctx: &Context, status: &mut Status) {
         let Self {
             audiences: _,
@@ -188,9 +190,6 @@ impl Rooms {
 
     /// Runs timers, writes a slice of the output that is due, and sends the next batches of joins.
     pub(crate) fn step(&mut self, (ctx, sessions, delivery): Parts<'_>, is_congested: bool) {
-        if !self.is_active() {
-            return;
-        }
         if self.next_tick_ms <= ctx.now.mono_ms {
             self.next_tick_ms = ctx.now.mono_ms + TICK_MS;
             self.audiences.tick(ctx, delivery);

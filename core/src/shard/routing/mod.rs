@@ -289,6 +289,12 @@ impl Routing {
         self.pause_sends_to_group(raft_group);
     }
 
+    /// Whether a route has changed in this turn, or a retry is due.
+    #[inline]
+    pub(crate) fn needs_flush(&self, now_ms: u64) -> bool {
+        !self.moved.is_empty() || self.due_ms <= now_ms
+    }
+
     /// Takes the Raft groups whose route changed in this turn. Their pending work must be
     /// retransmitted.
     pub(crate) fn take_moved(&mut self) -> Set<RaftGroupId> {

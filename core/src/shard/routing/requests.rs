@@ -306,7 +306,12 @@ impl Context {
     }
 
     /// Removes one timed-out request, and returns it with a failure response.
+    #[inline]
     pub(crate) fn take_overdue_request(&mut self) -> Option<FinishedRequest> {
+        if self.routing.requests.deadlines.is_empty() { None } else { self.expire_next_request() }
+    }
+
+    fn expire_next_request(&mut self) -> Option<FinishedRequest> {
         let now = self.overdue_ms();
         while let Some((due, id)) = self.routing.requests.deadlines.front().copied() {
             if self.routing.requests.open.contains_key(&id) && due > now {

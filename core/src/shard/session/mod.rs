@@ -319,6 +319,7 @@ impl Sessions {
     }
 
     /// Runs the idle, drain and retransmission timers.
+    #[inline]
     pub(crate) fn run_timers(&mut self, ctx: &mut Context) {
         while let Some(Reverse((due, conn))) = self.idle_timers.peek().copied() {
             if due > ctx.now.mono_ms {
@@ -327,7 +328,9 @@ impl Sessions {
             self.idle_timers.pop();
             self.check_idle(ctx, conn);
         }
-        self.continue_drain(ctx);
+        if self.drain.is_some() {
+            self.continue_drain(ctx);
+        }
         if ctx.now.mono_ms >= self.next_retry_scan_ms {
             self.next_retry_scan_ms = ctx.now.mono_ms + ctx.settings.retry_scan_ms;
             self.retry_cursor.get_or_insert(0);
@@ -335,6 +338,7 @@ impl Sessions {
         }
     }
 
+    #[inline]
     pub(crate) fn report(&self, ctx: &Context, status: &mut Status) {
         let Self {
             conns: _,

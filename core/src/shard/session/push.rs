@@ -141,6 +141,7 @@ impl Sessions {
     }
 
     /// Encrypts the RECVs written so far.
+    #[inline]
     pub(crate) fn seal(&mut self, ctx: &mut Context) {
         self.batch.seal(&mut ctx.out.bytes);
     }

@@ -17,6 +17,11 @@ const SLICE_COST: usize = 64 << 10;
 const VISIT_COST: usize = 32;
 
 impl Sessions {
+    #[inline]
+    pub(crate) fn is_scanning_unacked(&self) -> bool {
+        self.retry_cursor.is_some()
+    }
+
     /// Continues the scan, if one is in progress.
     pub(crate) fn retransmit_unacked(&mut self, ctx: &mut Context) {
         let mut left = SLICE_COST;

@@ -264,6 +264,12 @@ pub(super) fn route(ctx: &mut Context, send: ClientSend) {
 }
 
 impl Sessions {
+    /// Whether [`Self::submit_sends`] has work.
+    #[inline]
+    pub(crate) fn has_unsubmitted(&self) -> bool {
+        !self.unchecked.sends.is_empty()
+    }
+
     /// Verifies the message keys of the decoded SENDs, then routes them.
     pub(crate) fn submit_sends(&mut self, ctx: &mut Context) {
         if self.unchecked.sends.is_empty() {

@@ -101,6 +101,12 @@ impl ConnState {
 }
 
 impl Sessions {
+    /// Whether [`Self::resume`] has work.
+    #[inline]
+    pub(crate) fn has_resumable(&self) -> bool {
+        !self.window.resumable.is_empty()
+    }
+
     /// Processes the buffered frames of connections that have room again, then resumes their sockets.
     pub(crate) fn resume(&mut self, ctx: &mut Context) {
         for _ in 0..RESUMED_PER_STEP_MAX {

@@ -7,29 +7,35 @@ use crate::{
     util::prefetch,
 };
 
-impl Replicas {
-    /// Prefetches an entry's messages and their deduplication buckets. Returns the digest of each
-    /// command that is a message.
-    pub(super) fn prepare_messages(
-        &self,
-        raft_group: RaftGroupId,
-        batch: &Batch,
-    ) -> Vec<Option<u128>> {
-        for new in batch.commands.iter().filter_map(message_of) {
+impl Batch {
+    /// Prefetches its messages and sends, which may have left the CPU cache during the commit.
+    pub(super) fn prefetch(&self) {
+        for new in self.commands.iter().filter_map(message_of) {
             [&new.channel.id, &new.from, &new.client_msg_no].into_iter().for_each(prefetch::shared);
             prefetch::value(&*new.payload);
         }
-        for waiter in &batch.waiters {
+        for waiter in &self.waiters {
             if let Waiter::Send(task, _) = waiter {
                 prefetch::shared(task);
             }
         }
+    }
+}
+
+impl Replicas {
+    /// Adds an item to `digests` for each command: its digest, if it is a message. Prefetches their
+    /// deduplication buckets.
+    pub(super) fn prepare_messages(
+        &self,
+        raft_group: RaftGroupId,
+        batch: &Batch,
+        digests: &mut Vec<Option<u128>>,
+    ) {
         let digest = |command| message_of(command).map(digest_of);
-        let digests: Vec<_> = batch.commands.iter().map(digest).collect();
+        digests.extend(batch.commands.iter().map(digest));
         if let Some(state) = self.by_id.get(&raft_group) {
             state.dedupe.prefetch(digests.iter().flatten().copied());
         }
-        digests
     }
 }
 

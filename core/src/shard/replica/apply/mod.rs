@@ -37,6 +37,10 @@ use crate::{
 
 /// An entry that is applied within this time of its proposal counts as prompt.
 const PROMPT_MS: u64 = 500;
+/// A Raft group reuses the buffers of a batch with room for at most this many commands.
+const SPARE_BATCH_MAX: usize = 8;
+/// The capacity that [`ApplyBuffers`] retain after a large entry.
+const SPARE_COUNT_MAX: usize = 1_024;
 
 /// The state available to a command during apply.
 pub(crate) struct ApplyContext<'a> {
@@ -77,6 +81,15 @@ pub(crate) struct ApplyOutput {
     pub(crate) session_updates: SessionUpdates,
 }
 
+/// Allocations that all entries share. They are empty between entries.
+#[derive(Debug, Default)]
+pub(super) struct ApplyBuffers {
+    digests: Vec<Option<u128>>,
+    deliveries: Vec<PendingDelivery>,
+    results: Vec<(Waiter, Outcome)>,
+}
+
+#[derive(Debug)]
 pub(crate) struct PendingDelivery {
     pub(crate) message: SharedMessage,
     /// The members at apply time, since the next command may change them. `None`: those of a
@@ -95,12 +108,12 @@ pub(crate) struct EntryPosition {
 
 impl ApplyOutput {
     /// Preallocates for an entry with this many messages.
-    fn with_capacity(messages: usize) -> Self {
+    fn new(messages: usize, buffers: &mut ApplyBuffers) -> Self {
         Self {
             // Two rows per message, and two for the deduplication window.
             rows: Vec::with_capacity(2 * messages + 2),
-            deliveries: Vec::with_capacity(messages),
-            results: Vec::with_capacity(messages),
+            deliveries: std::mem::take(&mut buffers.deliveries),
+            results: std::mem::take(&mut buffers.results),
             ..Self::default()
         }
     }
@@ -125,8 +138,9 @@ impl ApplyOutput {
 
     /// Queues the tasks that follow from an applied entry. Deliveries go first, so that they
     /// precede any login triggered by a reply.
-    fn queue_tasks(self, ctx: &mut Context, raft_group: RaftGroupId, index: u64) {
-        for PendingDelivery { message, recipients, except } in self.deliveries {
+    fn queue_tasks(mut self, ctx: &mut Context, at: EntryPosition, buffers: &mut ApplyBuffers) {
+        let EntryPosition { raft_group, index, .. } = at;
+        for PendingDelivery { message, recipients, except } in self.deliveries.drain(..) {
             ctx.tasks.push_back(Task::Deliver { message, recipients, except, raft_group, index });
         }
         if self.session_updates.count() > 0 {
@@ -136,9 +150,12 @@ impl ApplyOutput {
                 updates: self.session_updates,
             });
         }
-        for (waiter, outcome) in self.results {
+        for (waiter, outcome) in self.results.drain(..) {
             complete(ctx, raft_group, waiter, outcome);
         }
+        self.deliveries.shrink_to(SPARE_COUNT_MAX);
+        self.results.shrink_to(SPARE_COUNT_MAX);
+        (buffers.deliveries, buffers.results) = (self.deliveries, self.results);
     }
 }
 
@@ -241,13 +258,11 @@ impl Replicas {
                 if ctx.routing.has_peers() {
                     state.pipeline.record_commit(latency_us, ctx.now.mono_ms);
                 }
+                proposal.batch.prefetch();
                 (head, proposal.batch)
             }
             None => match Entry::decode(&bytes) {
-                Ok(entry) => {
-                    let waiters = entry.commands.iter().map(|_| Waiter::Detached).collect();
-                    (entry.head, Batch { commands: entry.commands, waiters })
-                }
+                Ok(Entry { head, commands }) => (head, Batch { commands, waiters: Vec::new() }),
                 Err(error) => {
                     // Every replica sees the same bytes and skips the same entry.
                     ctx.warn(
@@ -291,15 +306,22 @@ impl Replicas {
         raft_group: RaftGroupId,
         applying: Applying,
     ) {
-        let Applying { log_id, head: EntryHeader { time_ms, window, .. }, batch, .. } = applying;
+        let Applying { log_id, head: EntryHeader { time_ms, window, .. }, mut batch, .. } =
+            applying;
         let position = EntryPosition { raft_group, index: log_id.index, time_ms };
-        let mut output = ApplyOutput::with_capacity(batch.commands.len());
-        let digests = self.prepare_messages(raft_group, &batch);
-        let waiters = batch.waiters.into_iter().chain(std::iter::repeat_with(|| Waiter::Detached));
-        for ((command, waiter), digest) in batch.commands.into_iter().zip(waiters).zip(digests) {
+        let mut digests = std::mem::take(&mut self.apply_buffers.digests);
+        self.prepare_messages(raft_group, &batch, &mut digests);
+        let messages = digests.iter().flatten().count();
+        let mut output = ApplyOutput::new(messages, &mut self.apply_buffers);
+        let mut waiters = batch.waiters.drain(..);
+        for (command, digest) in batch.commands.drain(..).zip(digests.drain(..)) {
             output.digest = digest;
+            let waiter = waiters.next().unwrap_or(Waiter::Detached);
             self.apply_for(ctx, cache, position, command, waiter, &mut output);
         }
+        drop(waiters);
+        digests.shrink_to(SPARE_COUNT_MAX);
+        self.apply_buffers.digests = digests;
         flush_streams(cache, &mut output);
         if !ctx.leads(raft_group) {
             self.limit_undelivered(ctx, raft_group);
@@ -311,8 +333,8 @@ impl Replicas {
             ctx.metrics.dedupe_evicted +=
                 state.dedupe.close_entry(log_id.index, time_ms, window, rows);
             state.dedupe.mark(ctx.now.mono_ms);
-            for (target, changes) in std::mem::take(&mut output.changes) {
-                if let Ok(row) = entry::encode_changes(&changes) {
+            for (&target, changes) in &output.changes {
+                if let Ok(row) = entry::encode_changes(changes) {
                     state.outbox.insert((target, log_id.index), row.clone());
                     rows.push(Row::Outbox { target, index: log_id.index, changes: Some(row) });
                 }
@@ -343,17 +365,27 @@ impl Replicas {
                 let held = HeldResults { deadline_ms, results, ..HeldResults::default() };
                 state.held_for_sessions.insert(log_id.index, held);
             }
-            let new = std::mem::take(&mut output.webhook_events);
-            events = state.webhook_queue.add(time_ms, new, &mut output.rows);
+            if !output.webhook_events.is_empty() {
+                let new = std::mem::take(&mut output.webhook_events);
+                events = state.webhook_queue.add(time_ms, new, &mut output.rows);
+            }
+            if ctx.leads(raft_group) {
+                self.dirty.insert(raft_group);
+                let is_small = batch.commands.capacity() <= SPARE_BATCH_MAX;
+                if is_small && state.accumulator.commands.is_empty() {
+                    state.accumulator = batch;
+                }
+            }
         }
         self.persist(ctx, raft_group, log_id, time_ms, std::mem::take(&mut output.rows));
-        output.queue_tasks(ctx, raft_group, log_id.index);
+        output.queue_tasks(ctx, position, &mut self.apply_buffers);
         // Queued last, so that sessions closed by this entry already count as offline.
         if !events.is_empty() && ctx.leads(raft_group) {
             ctx.tasks.push_back(Task::NewWebhookEvents { raft_group, events });
         }
-        self.send_outbox(ctx, raft_group, &targets);
-        self.mark_dirty(raft_group);
+        if !targets.is_empty() {
+            self.send_outbox(ctx, raft_group, &targets);
+        }
     }
 
     /// Applies a command and records the result for its waiter.
