@@ -20,8 +20,8 @@ import uuid
 from typing import NamedTuple
 
 import http_load
+import display
 import launch
-import tables
 import threads
 
 PAGE = 50
@@ -96,12 +96,12 @@ def report(case: str, rounds: dict[str, list[Cost]], columns: int) -> None:
     baseline = next(iter(rounds.values()))
     for name, costs in rounds.items():
         ratios = [own.cpu_us / base.cpu_us for own, base in zip(costs, baseline, strict=True)]
-        figures = [tables.spread([cost[column] for cost in costs]) for column in range(columns)]
-        print(tables.row([case, name, tables.spread(ratios), *figures]), flush=True)
+        figures = [display.spread([cost[column] for cost in costs]) for column in range(columns)]
+        print(display.row([case, name, display.spread(ratios), *figures]), flush=True)
 
 
 def measure_cost(running: launch.Running, options: argparse.Namespace) -> None:
-    print(*tables.head(["members", "request", "CPU ÷ send", "CPU, µs", "per second", "p50, ms", "p99, ms", "stored bytes"]), sep="\n")
+    print(*display.head(["members", "request", "CPU ÷ send", "CPU, µs", "per second", "p50, ms", "p99, ms", "stored bytes"]), sep="\n")
     for members in options.members:
         groups = create_groups(running, f"g{members:07}", members, options)
         rounds = collections.defaultdict(list)
@@ -127,7 +127,7 @@ def measure_history(running: launch.Running, options: argparse.Namespace) -> Non
     store(running, groups["unchanged"], options)
     messages = sorted(store(running, groups["10% edited"], options)[1])
     http_load.run(running, [edit(group, message, options.size) for group, message in messages[::10]], options.connections)
-    print(*tables.head(["page", "history", "CPU ÷ unchanged", "CPU, µs", "per second", "p50, ms", "p99, ms"]), sep="\n")
+    print(*display.head(["page", "history", "CPU ÷ unchanged", "CPU, µs", "per second", "p50, ms", "p99, ms"]), sep="\n")
     for case, seqs in {"newest": range(1), "random": range(PAGE, length + 1)}.items():
         rounds = collections.defaultdict(list)
         for _ in range(options.rounds):

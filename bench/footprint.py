@@ -11,8 +11,8 @@ import re
 import time
 from collections.abc import Iterator
 
+import display
 import launch
-import tables
 import threads
 import turns
 
@@ -47,7 +47,7 @@ def measure(counts: list[int], options: argparse.Namespace) -> Iterator[list[obj
         for number, (node, pid) in enumerate(zip(start.nodes, running.pids, strict=True), 1):
             usage = [*(f"{len(os.listdir(f'/proc/{pid}/{name}')):,}" for name in ("fd", "task")), threads.resident_mb(pid)]
             led = groups_led(node)
-            yield [",".join(map(str, counts)), number, *usage, tables.number(100 * cores[pid]), sum(led), f"{min(led)}–{max(led)}"]
+            yield [",".join(map(str, counts)), number, *usage, display.number(100 * cores[pid]), sum(led), f"{min(led)}–{max(led)}"]
 
 
 def main() -> None:
@@ -59,10 +59,10 @@ def main() -> None:
     parser.add_argument("--after-load", action="store_true", help="first send and verify messages for 2 s")
     parser.add_argument("--generator", type=launch.found, help="the program that runs `bench` (default: the server)")
     options = parser.parse_args()
-    print(*tables.head(COLUMNS), sep="\n")
+    print(*display.head(COLUMNS), sep="\n")
     for counts in options.clusters:
         for cells in measure(counts, options):
-            print(tables.row([str(cell) for cell in cells]), flush=True)
+            print(display.row([str(cell) for cell in cells]), flush=True)
 
 
 if __name__ == "__main__":

@@ -25,6 +25,13 @@ def describe() -> dict[str, Any]:
     }
 
 
+def summary(machine: dict[str, Any]) -> str:
+    return (
+        f"{machine['processors']} processors ({machine['model']}), {machine['memory_gb']} GB, Linux "
+        f"{machine['linux']}, fdatasync {machine['fdatasync_ms']} ms"
+    )
+
+
 def core(cpu: int) -> int:
     """The first CPU of the same physical core. Sorting by it keeps SMT siblings together."""
     siblings = pathlib.Path(f"/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list")
@@ -54,14 +61,6 @@ def version(program: str) -> str:
             return f"{module[1]}, {built[1]}".removeprefix("(devel), ")
     told = subprocess.run([program, "--version"], capture_output=True, text=True, timeout=10, check=False)
     return told.stdout.strip().split(" ", 1)[-1] or "unknown"
-
-
-def source() -> str:
-    """The commit that this script belongs to, with `-dirty` if files have changed since."""
-    command = ["git", "describe", "--always", "--dirty", "--abbrev=7", "--exclude=*"]
-    here = pathlib.Path(__file__).parent
-    told = subprocess.run(command, cwd=here, capture_output=True, text=True, check=False)
-    return told.stdout.strip() or "no commit"
 
 
 class Busy:

@@ -20,8 +20,8 @@ import time
 from typing import Any
 
 import http_load
+import display
 import launch
-import tables
 import turns
 
 # Seconds of one latency measurement.
@@ -65,7 +65,7 @@ def measure_disk(running: launch.Running, options: argparse.Namespace) -> None:
     http_load.post(running, "/cluster/retention", max_age=options.max_age)
     load = f"send -n 200 --offline --rate {options.rate} --arrivals batched --size {options.size} --warmup 0s --duration {options.seconds}s"
     message_mb = (options.size + CLIENT_MSG_NO_SIZE) / 1e6
-    print(*tables.head(["seconds", "sent, MB", "live, MB", "disk, MB", "state", "Raft log", "other"]), sep="\n")
+    print(*display.head(["seconds", "sent, MB", "live, MB", "disk, MB", "state", "Raft log", "other"]), sep="\n")
     excess = []
     with concurrent.futures.ThreadPoolExecutor() as pool:
         began, sending = time.monotonic(), pool.submit(run_load, running, load)
@@ -81,7 +81,7 @@ def measure_disk(running: launch.Running, options: argparse.Namespace) -> None:
             sent = message_mb * metric(running, "messages_stored_total") / options.nodes
             live = sent - message_mb * metric(running, "messages_trimmed_total")
             excess.append(sum(peak) - 2 * live)
-            print(tables.row([tables.number(value) for value in (time.monotonic() - began, sent, live, sum(peak), *peak)]), flush=True)
+            print(display.row([display.number(value) for value in (time.monotonic() - began, sent, live, sum(peak), *peak)]), flush=True)
         rate = sending.result()["per_s"]
     print(f"\n{rate:,.0f} sends/s. Peak disk use in the second half: 2 × live data {max(excess[DISK_SAMPLES // 2 :]):+,.0f} MB.")
 
@@ -111,10 +111,10 @@ def measure_pass(running: launch.Running, options: argparse.Namespace, **policy:
         is_done = is_swept and metric(running, "retention_scans_total") >= scans + groups
     elapsed = time.monotonic() - began
     baseline = statistics.median(window["p99_ms"] for window in quiet)
-    print(*tables.head(["phase", f"windows of {WINDOW} s", "p50, ms", "p99, ms", "p99 ÷ quiet", "CPU per send, µs"]), sep="\n")
+    print(*display.head(["phase", f"windows of {WINDOW} s", "p50, ms", "p99, ms", "p99 ÷ quiet", "CPU per send, µs"]), sep="\n")
     for name, windows in (("quiet", quiet), (options.benchmark, busy)):
         columns = (("p50_ms", 1), ("p99_ms", 1), ("p99_ms", baseline), ("server_us", 1))
-        print(tables.row([name, str(len(windows)), *(tables.spread([one[key] / unit for one in windows]) for key, unit in columns)]))
+        print(display.row([name, str(len(windows)), *(display.spread([one[key] / unit for one in windows]) for key, unit in columns)]))
     outcome = "finished within" if is_done else "was still running after"
     print(f"\nThe pass {outcome} {elapsed:.0f} s; {metric(running, 'messages_trimmed_total'):,.0f} messages were trimmed.")
 

@@ -17,13 +17,12 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
+import display
 import launch
 import machine
-import plot
-import tables
 import threads
 import turns
-from tables import number
+from display import number
 from threads import Thread
 
 WARMUP_TIME = 2
@@ -86,7 +85,7 @@ def summary(runs: list[Run], every: list[Run], cpu_count: int) -> list[list[str]
         notes = {"more shards than CPUs": run.shards > cpu_count, "generator saturated": run.results.get("generator_is_limit")}
         rows.append([
             str(run.shards),
-            tables.spread([other.results["per_s"] for other in every if other.shards == run.shards]),
+            display.spread([other.results["per_s"] for other in every if other.shards == run.shards]),
             *(number(run.results[key]) for key in ("p50_ms", "p99_ms", "server_us")),
             number(run.cpu() / run.seconds),
             f"{run.share(busiest.cpu)} ({busiest.name})",
@@ -119,7 +118,7 @@ def charts(runs: list[Run], cpu_count: int) -> list[str]:
         "Latency, ms": {name: [run.results[f"{name}_ms"] for run in runs] for name in ("p50", "p99")},
         "Busiest non-shard thread": {"% of the node's CPU time": [100 * run.busiest().cpu / run.cpu() for run in runs]},
     }
-    return [plot.chart(title, [run.shards for run in runs], own, cpu_count) for title, own in lines.items()]
+    return [display.chart(title, [run.shards for run in runs], own, cpu_count) for title, own in lines.items()]
 
 
 def parse() -> argparse.Namespace:
@@ -158,7 +157,7 @@ def main() -> None:
     words += f" --warmup {WARMUP_TIME}s --duration {options.seconds:g}s"
     load = turns.Load("", words, preload=0 if options.workload else PARTNERS * connections)
     about = (
-        f"{datetime.datetime.now(datetime.UTC).date()}: {tables.hardware(machine.describe())}. Jindou {machine.version(options.program)}. "
+        f"{datetime.datetime.now(datetime.UTC).date()}: {machine.summary(machine.describe())}. Jindou {machine.version(options.program)}. "
         f"Server CPUs: {cpu_count}; generator CPUs: {options.generator_cpus or 'shared'}. Workload: {words}. "
         f"Interleaved rounds: {options.rounds}; the one with the median throughput is shown. All runs passed verification."
     )
@@ -166,12 +165,12 @@ def main() -> None:
     every.sort(key=lambda run: (run.shards, run.results["per_s"]))
     runs = every[(options.rounds - 1) // 2 :: options.rounds]
     sections = {"Results": summary(runs, every, cpu_count), "Threads": by_thread(runs)}
-    texts = ("\n".join([*tables.head(header), *map(tables.row, rows)]) for header, *rows in sections.values())
+    texts = ("\n".join([*display.head(header), *map(display.row, rows)]) for header, *rows in sections.values())
     print(about, *texts, LEGEND, sep="\n\n")
     if options.html:
-        parts = (plot.element("h2", title) + plot.table(rows) for title, rows in sections.items())
-        body = [plot.element("p", about), *charts(runs, cpu_count), *parts, plot.element("p", LEGEND)]
-        options.html.write_text(plot.page("Throughput by shard count", body), encoding="utf-8")
+        parts = (display.element("h2", title) + display.table(rows) for title, rows in sections.items())
+        body = [display.element("p", about), *charts(runs, cpu_count), *parts, display.element("p", LEGEND)]
+        options.html.write_text(display.page("Throughput by shard count", body), encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -11,8 +11,8 @@ import contextlib
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
+import display
 import launch
-import tables
 import turns
 
 
@@ -43,7 +43,7 @@ def main() -> None:
     for name in options.load:
         rounds = [measure(programs, turns.LOADS[name]) for _ in range(options.rounds)]
         for place, other in enumerate(options.others, 1):
-            ratios = tables.spread([each[place] / each[0] for each in rounds])
+            ratios = display.spread([each[place] / each[0] for each in rounds])
             print(f"{name}: {other} takes {ratios} × the CPU of {options.first}", flush=True)
 
 

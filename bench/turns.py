@@ -1,20 +1,15 @@
 #!/usr/bin/python3
-"""Measures servers in turns: a machine whose speed drifts is fair to all of them then.
+"""Runs workloads on several servers, interleaved, so that a drift in the machine's speed affects all alike.
 
-    bench/turns.py --json docs/benchmarks.json --page docs/benchmarks.md Jindou=target/release/jindou \\
-      "v2.2.5=wukongim --config=none.yaml --ignoreMissingConfig=true" \\
-      NATS=nats:nats-server JetStream=jetstream:nats-server Centrifugo=centrifugo:centrifugo
+    bench/turns.py --load three Jindou=target/release/jindou JetStream=jetstream:nats-server \\
+      "v2.2.5=wukongim --config=none.yaml --ignoreMissingConfig=true"
 
-Each server starts on an empty directory, a CPU of its own and free ports; `jindou bench` has the next CPU. Three nodes
-share both CPUs with it. `nats:` and `centrifugo:` run only fan-out, and `jetstream:` only the three-node loads. Prints tables:
-medians, with their range in brackets, and how much CPU others take for what the first server does.
-
---json keeps what each round has shown. --page puts the tables of that file between the two comments of a page; without
-a server it does only that.
+Each run has a fresh server on the first CPU, and `jindou bench` on the second. Three nodes share both CPUs with it. `nats:` and
+`centrifugo:` run only fan-out, and `jetstream:` only the three-node loads. Prints medians, with the range in parentheses.
+The packaged build is trained on these loads. The published results come from page.py.
 """
 import argparse
 import contextlib
-import datetime
 import json
 import pathlib
 import re
@@ -22,19 +17,20 @@ import shlex
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+import display
 import launch
 import machine
-import tables
 from launch import Running, Server, found
 
 SEND = "send -n 100 -k 10 --warmup 2s --duration 5s"
+COLUMNS = {"server_us": "CPU, µs", "per_s": "per second", "p50_ms": "p50, ms", "p99_ms": "p99, ms"}
 
 
 class Load(NamedTuple):
-    """A load, as the tables name it, and what `jindou bench` is asked for."""
+    """A load's title and its arguments to `jindou bench`."""
 
     what: str
     words: str
@@ -47,6 +43,8 @@ class Load(NamedTuple):
     round_trip_ms: float = 0
     # Messages sent beforehand. A timed warm-up would leave a slower server still creating its chats.
     preload: int = 0
+    # CPUs of a single node, which runs a shard on each.
+    cpu_count: int = 0
 
     def prepare(self, server: Server) -> launch.Start:
         return launch.prepare(server, self.node_count, self.settings, self.door, self.round_trip_ms)
@@ -60,6 +58,7 @@ LOADS = {
         "Direct messages, 2,000 × 1, 10 partners each", "send -n 2000 -k 1 --partners 10 --warmup 1s --duration 5s", preload=20_000
     ),
     "100x10": Load("Direct messages, 100 × 10", SEND),
+    "shards": Load("100 × 10 on two shards", "send -n 100 -k 10 --warmup 2s --duration 16s", cpu_count=2),
     "1000x1": Load("Direct messages, 1,000 × 1", "send -n 1000 -k 1 --warmup 2s --duration 5s"),
     "1x1": Load(
         "Direct messages, 2 × 1",
@@ -144,7 +143,7 @@ def read(report: dict[str, Any]) -> dict[str, Any]:
 def measure(bench: str, server: Server, load: Load, is_peer: bool, settle: float) -> dict[str, Any]:
     """A peer that does not come up loses its round, and the table says so."""
     try:
-        with launch.serving(load.prepare(server), settle=settle, graceful=not is_peer) as running:
+        with launch.serving(load.prepare(server), launch.CPUS[: load.cpu_count], settle=settle, graceful=not is_peer) as running:
             preload(bench, running, load)
             return put_on(bench, running, load.words)
     except launch.NotServing as error:
@@ -159,7 +158,9 @@ def preload(bench: str, running: Running, load: Load, cpus: Sequence[int] = ()) 
         put_on(bench, running, f"{load.words} --warmup 0s --duration 2m --messages {load.preload} --unordered --prove 0", cpus)
 
 
-def put_on(bench: str, running: Running, load: str, cpus: Sequence[int] = ()) -> dict[str, Any]:
+def put_on(
+    bench: str, running: Running, load: str, cpus: Sequence[int] = (), extract: Callable[[dict[str, Any]], dict[str, Any]] = read
+) -> dict[str, Any]:
     """Runs a load, by default on the second CPU."""
     start, pids, relay = running.start, running.pids, running.relay
     with tempfile.NamedTemporaryFile() as report:
@@ -174,7 +175,7 @@ def put_on(bench: str, running: Running, load: str, cpus: Sequence[int] = ()) ->
         if done.returncode:
             print(f"{start.command[0]}, {load}:\n{done.stdout}{done.stderr}", file=sys.stderr)
         text = pathlib.Path(report.name).read_text()
-        figures = read(json.loads(text)) if text else {"failures": [done.stderr.strip().rpartition("\n")[2]]}
+        figures = extract(json.loads(text)) if text else {"failures": [done.stderr.strip().rpartition("\n")[2]]}
         return {**figures, **network, "others_cores": others}
 
 
@@ -183,70 +184,36 @@ def read_server(words: list[str]) -> Server:
     if not colon:
         kind, program = "im", words[0]
     if kind not in launch.KINDS:
-        sys.exit(f"unknown server kind {kind}; expected nats, jetstream or centrifugo")
+        sys.exit(f"unknown server kind {kind}; expected one of {', '.join(launch.KINDS)}")
     return Server([found(program), *words[1:]], kind)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("servers", nargs="*", metavar="NAME=COMMAND")
+    parser.add_argument("servers", nargs="+", metavar="NAME=COMMAND")
     parser.add_argument("--load", action="append", choices=LOADS, help="only these; each may be given")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, help="measured time of each run (default: depends on the load)")
     parser.add_argument("--settle", type=float, default=launch.SETTLE_TIME, help="seconds to wait per node after startup")
     parser.add_argument("--bench", help="whose `bench` puts the load on; the first server's when left out")
-    parser.add_argument("--json", type=pathlib.Path, metavar="FILE", help="what was measured")
-    parser.add_argument("--page", type=pathlib.Path, metavar="FILE", help="gets the tables of --json")
     options = parser.parse_args()
-    if options.servers:
-        data = measure_all(options)
-        print(tables.write(data))
-    elif options.json and options.page:
-        data = json.loads(options.json.read_text())
-    else:
-        parser.error("name servers, or --json and --page")
-    if options.page:
-        options.page.write_text(tables.put(options.page.read_text(), data))
-
-
-def measure_all(options: argparse.Namespace) -> dict[str, Any]:
     named = (server.split("=", 1) for server in options.servers)
     servers = {name: read_server(shlex.split(words)) for name, words in named}
     bench = found(options.bench) if options.bench else next(iter(servers.values())).command[0]
-    loads = {name: LOADS[name].lasting(options.seconds) for name in options.load or LOADS}
-    data: dict[str, Any] = {
-        "method": "bench/turns.py: servers in turns, each on an empty directory and a CPU of its own, the generator on "
-        "another; µs are CPU time for each unit",
-        "date": datetime.datetime.now(datetime.UTC).date().isoformat(),
-        "machine": machine.describe(),
-        "source": machine.source(),
-        "servers": {
-            name: {"kind": server.kind, "version": machine.version(server.command[0])}
-            for name, server in servers.items()
-        },
-        "loads": {name: {"what": load.what, "words": load.words} for name, load in loads.items()},
-        "runs": [],
-    }
-    # Loads that are not measured now stay as they were.
-    if options.json and options.json.exists():
-        before = json.loads(options.json.read_text())
-        known = {**before["loads"], **data["loads"]}
-        data["loads"] = {name: known[name] for name in (*LOADS, *known) if name in known}
-        data["runs"] = [run for run in before["runs"] if run["load"] not in loads]
-        for run in data["runs"]:
-            data["servers"].setdefault(run["server"], before["servers"][run["server"]])
-    for name, load in loads.items():
+    print(*display.head(["workload", "server", *COLUMNS.values(), "failures"]), sep="\n")
+    for name in options.load or LOADS:
+        load = LOADS[name].lasting(options.seconds)
+        runs: dict[str, list[dict[str, Any]]] = {}
         for number in range(1, options.rounds + 1):
             for place, (who, server) in enumerate(servers.items()):
-                if server.kind != "im" and name not in PEER_LOADS[server.kind]:
-                    continue
-                run = {"load": name, "round": number, "server": who, **measure(bench, server, load, place > 0, options.settle)}
-                print(json.dumps(run, ensure_ascii=False), file=sys.stderr, flush=True)
-                data["runs"].append(run)
-                # A run of hours that is broken off keeps what it has.
-                if options.json:
-                    options.json.write_text(json.dumps(data, ensure_ascii=False, indent=1) + "\n")
-    return data
+                if server.kind not in PEER_LOADS or name in PEER_LOADS[server.kind]:
+                    run = {"load": name, "round": number, "server": who, **measure(bench, server, load, place > 0, options.settle)}
+                    print(json.dumps(run, ensure_ascii=False), file=sys.stderr, flush=True)
+                    runs.setdefault(who, []).append(run)
+        for who, own in runs.items():
+            columns = ([run[key] for run in own if key in run] for key in COLUMNS)
+            failures = "; ".join(failure for run in own for failure in run["failures"])
+            print(display.row([load.what, who, *(display.spread(values) if values else "–" for values in columns), failures]), flush=True)
 
 
 if __name__ == "__main__":

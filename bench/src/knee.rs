@@ -108,20 +108,29 @@ pub(crate) fn search(
             None => held = Some(rate),
             Some(_) => missed = Some(step),
         }
-        rate = match (held, &missed) {
-            (Some(sustained), Some(missed)) if missed.rate / sustained <= PRECISION => {
-                return Ok(Knee { sustained, missed: missed.clone(), steps });
-            }
-            (Some(held), Some(missed)) => round((held * missed.rate).sqrt()),
-            (Some(held), None) => held * 2.0,
-            (None, _) => round(rate / 2.0),
-        };
+        let next = next_rate(held, missed.as_ref().map(|step| step.rate), PRECISION);
+        if let (None, Some(sustained), Some(missed)) = (next, held, &missed) {
+            return Ok(Knee { sustained, missed: missed.clone(), steps });
+        }
+        rate = next.unwrap_or(start);
         if rate < 1.0 {
             bail!("latency exceeds the limit even at one message per second");
         }
         if rate > 1e8 {
             bail!("no knee found: the server sustained every rate");
         }
+    }
+}
+
+/// The rate to try after the highest sustained and the lowest missed one. `None` if they are within
+/// the factor `precision`, or if neither is known.
+pub(crate) fn next_rate(held: Option<f64>, missed: Option<f64>, precision: f64) -> Option<f64> {
+    match (held, missed) {
+        (Some(held), Some(missed)) => {
+            (missed / held > precision).then(|| round((held * missed).sqrt()))
+        }
+        (Some(held), None) => Some(held * 2.0),
+        (None, missed) => missed.map(|missed| round(missed / 2.0)),
     }
 }
 

@@ -17,8 +17,6 @@ rm -rf "$profiles" "$program"
   build=(cargo build --release --locked --target "$host" --target-dir "$target")
   CARGO_PROFILE_RELEASE_LTO=off RUSTFLAGS="-Cprofile-generate=$profiles" "${build[@]}"
   bench/turns.py --rounds 1 Jindou="$compiled"
-  # Those give a node alone one shard, and most have several.
-  bench/growth.py "$compiled" shards --rounds 2
   "$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata" merge -o "$profiles/all" "$profiles"/*.profraw
   # One unit, optimised as a whole, takes as long as four.
   CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 \

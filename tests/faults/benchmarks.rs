@@ -1,4 +1,4 @@
-//! Benchmarks of a three-node cluster on loopback, for docs/benchmarks.md.
+//! Benchmarks of a three-node cluster on loopback: load, failover and idle cost.
 //!
 //! `JINDOU_FIGURES=3 cargo test --release --test faults benchmarks -- --nocapture` reports the
 //! medians of three rounds, each on fresh nodes. `JINDOU_FIGURES_NODES` sets the node count.

@@ -129,8 +129,8 @@ pub(crate) struct CommonArgs {
     #[arg(long, value_name = "PID")]
     pub(crate) pid: Vec<u32>,
 
-    /// Server metrics URL, used for fsync counts and, without --pid, bytes written. For `group`, `room`,
-    /// `overload` and `reads`, one URL per node, separated by commas [default: http://127.0.0.1:5300/metrics
+    /// Server metrics URL, used for fsync counts and, without --pid, bytes written. For `send`, `fanout`,
+    /// `group`, `room`, `overload` and `reads`, one URL per node, separated by commas [default: http://127.0.0.1:5300/metrics
     /// with --pid and the default --target]
     #[arg(long, value_name = "URL")]
     metrics: Option<String>,

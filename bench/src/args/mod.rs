@@ -9,6 +9,7 @@ mod idle;
 mod load;
 mod manager;
 mod neighbours;
+mod page;
 mod population;
 mod requests;
 mod room;
@@ -32,6 +33,7 @@ pub(crate) use idle::IdleArgs;
 pub(crate) use load::{Arrivals, Guarantees, Load, Pairs, Until};
 pub(crate) use manager::ManagerArgs;
 pub(crate) use neighbours::{Disturbance, NeighboursArgs};
+pub(crate) use page::PageCommand;
 pub(crate) use population::{PopulationArgs, ReadKind, ReadsArgs};
 pub(crate) use requests::{RequestsArgs, Route};
 pub(crate) use room::RoomArgs;
@@ -63,6 +65,9 @@ pub(crate) enum Command {
     Agent(AgentArgs),
     /// Generate load for the stress test page of a Jindou or WuKongIM manager
     Tester(TesterArgs),
+    /// The statistics of bench/page.py
+    #[command(hide = true, subcommand)]
+    Page(PageCommand),
     /// A child process of `group` or `room`
     #[command(hide = true)]
     Worker,
@@ -234,7 +239,11 @@ mod tests {
         let argv = std::iter::once("bench").chain(line.split_whitespace());
         match Bench::try_parse_from(argv)?.command {
             Command::Run(workload) => Ok(workload),
-            Command::Compare(_) | Command::Agent(_) | Command::Tester(_) | Command::Worker => {
+            Command::Compare(_)
+            | Command::Agent(_)
+            | Command::Tester(_)
+            | Command::Page(_)
+            | Command::Worker => {
                 panic!("{line}")
             }
         }

@@ -6,7 +6,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{Unit, format_number, thousands_f};
-use crate::{args::CommonArgs, stats::process::Usage};
+use crate::{
+    args::CommonArgs,
+    stats::{process::Usage, scrape::Counters},
+};
 
 pub(crate) struct Costs {
     /// A line for each process of the server, and one for its disk.
@@ -71,7 +74,8 @@ fn process(
 
 /// The server's written bytes and fsyncs, where available.
 fn disk(unit: &Unit, elapsed: Duration, before: &Usage, after: &Usage) -> (Option<String>, Value) {
-    let (first, last) = (before.scrape.disk(), after.scrape.disk());
+    let [first, last] =
+        [before, after].map(|usage| usage.scrape.nodes().first().copied().unwrap_or_default());
     let since = |first: Option<u64>, last: Option<u64>| Some(last?.saturating_sub(first?));
     // Prefer the kernel's count: it covers all writes and needs no server metrics.
     let written = since(before.written(), after.written()).or(since(first.written, last.written));
@@ -103,6 +107,27 @@ fn disk(unit: &Unit, elapsed: Duration, before: &Usage, after: &Usage) -> (Optio
     (line, json)
 }
 
+/// Link frames, turns and allocations per unit, summed over the nodes that `--metrics` names.
+pub(super) fn work(unit: &Unit, before: &Usage, after: &Usage) -> (Option<String>, Value) {
+    let per_unit = |counter: fn(&Counters) -> Option<u64>| {
+        let nodes = before.scrape.nodes().iter().zip(after.scrape.nodes());
+        let increases = nodes.map(|(first, last)| counter(last)?.checked_sub(counter(first)?));
+        Some(increases.reduce(|a, b| Some(a? + b?))?? as f64 / unit.count.max(1) as f64)
+    };
+    let counts = [
+        ("link_frames", per_unit(|node| node.link_frames)),
+        ("turns", per_unit(|node| node.turns)),
+        ("allocations", per_unit(|node| node.allocations)),
+    ];
+    let text = counts
+        .iter()
+        .filter_map(|(name, n)| Some(format!("{:.1} {}", (*n)?, name.replace('_', " "))));
+    let text: Vec<_> = text.collect();
+    let line =
+        (!text.is_empty()).then(|| format!("work       {} per {}", text.join(", "), unit.name));
+    (line, counts.into_iter().map(|(name, n)| (format!("{name}_per_unit"), n)).collect())
+}
+
 fn generator(unit: &Unit, elapsed: Duration, before: &Usage, after: &Usage) -> (String, Value) {
     let own = after.own.saturating_sub(before.own);
     let cores = own.as_secs_f64() / elapsed.as_secs_f64().max(1e-9);
@@ -130,6 +155,7 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
+    use crate::stats::scrape::Scrape;
 
     fn usage(cpu_ms: [u64; 2], written: u64, own_ms: u64) -> Usage {
         Usage {
@@ -138,6 +164,25 @@ mod tests {
             own: Duration::from_millis(own_ms),
             ..Usage::default()
         }
+    }
+
+    #[test]
+    fn work_is_summed_only_if_every_node_reports_it() {
+        let usage = |nodes: [(u64, Option<u64>); 2]| {
+            let node = |(turns, allocations)| Counters {
+                turns: Some(turns),
+                allocations,
+                ..Counters::default()
+            };
+            Usage { scrape: Scrape::completed(nodes.map(node).to_vec()), ..Usage::default() }
+        };
+        let (before, after) =
+            (usage([(5, Some(1)), (0, Some(1))]), usage([(25, Some(9)), (15, None)]));
+        let unit = Unit { name: "send", count: 10 };
+        let (line, json) = work(&unit, &before, &after);
+        assert_eq!(line.unwrap(), "work       3.5 turns per send");
+        assert_eq!(json.get("turns_per_unit").unwrap(), 3.5);
+        assert_eq!(work(&unit, &Usage::default(), &Usage::default()).0, None);
     }
 
     #[test]

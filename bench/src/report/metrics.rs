@@ -139,15 +139,7 @@ impl Metric {
     }
 
     pub(crate) fn spread(&self) -> Spread {
-        let mut sorted = self.values.clone();
-        sorted.sort_by(f64::total_cmp);
-        let at = |index: usize| sorted.get(index).copied().unwrap_or(f64::NAN);
-        let half = sorted.len() / 2;
-        let median = match sorted.len() % 2 {
-            1 => at(half),
-            _ => f64::midpoint(at(half.wrapping_sub(1)), at(half)),
-        };
-        Spread { low: at(0), median, high: at(sorted.len().wrapping_sub(1)) }
+        Spread::of(&self.values)
     }
 
     /// Classifies the change to `later`. It is significant if the ranges are disjoint and the
@@ -171,6 +163,18 @@ impl Metric {
 }
 
 impl Spread {
+    pub(crate) fn of(values: &[f64]) -> Spread {
+        let mut sorted = values.to_vec();
+        sorted.sort_by(f64::total_cmp);
+        let at = |index: usize| sorted.get(index).copied().unwrap_or(f64::NAN);
+        let half = sorted.len() / 2;
+        let median = match sorted.len() % 2 {
+            1 => at(half),
+            _ => f64::midpoint(at(half.wrapping_sub(1)), at(half)),
+        };
+        Spread { low: at(0), median, high: at(sorted.len().wrapping_sub(1)) }
+    }
+
     pub(crate) fn json(&self) -> Value {
         json!({ "median": self.median, "low": self.low, "high": self.high })
     }

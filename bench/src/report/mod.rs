@@ -32,7 +32,7 @@ use crate::{
     verify::history::HistoryCheck,
 };
 
-use costs::{Costs, costs, micros_per, share};
+use costs::{Costs, costs, micros_per, share, work};
 pub(crate) use day::day;
 pub(crate) use manager::{LoadLevel, RequestTimes, Visit, manager};
 pub(crate) use neighbours::{ClientMeasurement, Neighbour, Phase, RequestStats, neighbours};
@@ -142,7 +142,8 @@ pub(crate) fn messaging(
     lines.extend(table(&rows));
     let Costs { server, generator, processes, disk, own: mut own_json } =
         costs(common, unit, *elapsed, before, after);
-    lines.extend(server);
+    let (work_line, work) = work(unit, before, after);
+    lines.extend(server.into_iter().chain(work_line));
     lines.push(generator);
     let mut limit = generator_bottleneck(measured.generator_cores(), common.threads, counts);
     if !generators.is_empty() {
@@ -176,6 +177,7 @@ pub(crate) fn messaging(
         "unit": unit.name,
         "processes": processes,
         "disk": disk,
+        "work": work,
         "generator": own_json,
         "generators": generators,
         "check": check_json(counts, tally),

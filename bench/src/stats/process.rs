@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use nix::{time::clock_getcpuclockid, unistd::Pid};
 use serde::{Deserialize, Serialize};
 
-use crate::{args::CommonArgs, stats::disk::DiskScrape};
+use crate::{args::CommonArgs, stats::scrape::Scrape};
 
 /// Total CPU time of a process, including exited threads. `None` if it does not exist.
 pub(crate) fn cpu(pid: u32) -> Option<Duration> {
@@ -42,9 +42,9 @@ pub(crate) struct Usage {
     pub(crate) resident: Vec<Option<u64>>,
     /// Bytes written by each process.
     pub(crate) written: Vec<Option<u64>>,
-    /// Disk counters from the server's metrics.
+    /// Counters from the server's metrics.
     #[serde(skip)]
-    pub(crate) scrape: DiskScrape,
+    pub(crate) scrape: Scrape,
     /// The generator's CPU time.
     pub(crate) own: Duration,
 }
@@ -56,7 +56,7 @@ impl Usage {
             cpu: pids.iter().map(|pid| cpu(*pid)).collect(),
             resident: pids.iter().map(|pid| resident(*pid)).collect(),
             written: pids.iter().map(|pid| written(*pid)).collect(),
-            scrape: DiskScrape::new(common),
+            scrape: Scrape::new(common),
             own: cpu(std::process::id()).unwrap_or_default(),
         }
     }

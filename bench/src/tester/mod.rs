@@ -82,7 +82,11 @@ pub(crate) fn tester(args: TesterArgs) -> anyhow::Result<()> {
 pub fn serve(listener: &TcpListener, argv: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     match try_parse(argv).map_err(anyhow::Error::msg)? {
         Command::Tester(args) => serve_with(listener, args),
-        Command::Run(_) | Command::Compare(_) | Command::Agent(_) | Command::Worker => {
+        Command::Run(_)
+        | Command::Compare(_)
+        | Command::Agent(_)
+        | Command::Page(_)
+        | Command::Worker => {
             bail!("expected the tester subcommand")
         }
     }

@@ -1,21 +1,21 @@
-//! Checks that docs/benchmarks.md matches its recorded data.
+//! Checks that docs/benchmarks.md and its chart match their data and template.
 
-use std::{fs, path::Path, process::Command};
+use std::{ffi::OsString, fs, path::Path};
 
 #[test]
 fn benchmark_page_matches_data() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let page = fs::read_to_string(root.join("docs/benchmarks.md")).unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let made = dir.path().join("made.md");
-    fs::write(&made, &page).unwrap();
-    let mut turns = Command::new("python3");
-    turns.arg("-B").arg(root.join("bench/turns.py")).arg("--json");
-    turns.arg(root.join("docs/benchmarks.json")).arg("--page").arg(&made);
-    let done = turns.output().unwrap();
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-    assert!(
-        fs::read_to_string(&made).unwrap() == page,
-        "regenerate the page: bench/turns.py --json docs/benchmarks.json --page docs/benchmarks.md"
-    );
+    let inputs = ["docs/benchmarks.json", "bench/benchmarks.md.in"].map(|name| root.join(name));
+    let outputs = ["benchmarks.md", "benchmarks.svg"];
+    let paths = inputs.into_iter().chain(outputs.map(|name| dir.path().join(name)));
+    let command = ["page", "render"].map(OsString::from);
+    jindou_bench::run(command.into_iter().chain(paths.map(OsString::from))).unwrap();
+    for name in outputs {
+        let read = |folder: &Path| fs::read_to_string(folder.join(name)).unwrap();
+        assert!(
+            read(dir.path()) == read(&root.join("docs")),
+            "docs/{name} is stale; run bench/page.py target/debug/jindou --render"
+        );
+    }
 }

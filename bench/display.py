@@ -1,12 +1,31 @@
-"""Self-contained HTML with SVG line charts, styled like the reports of `jindou bench`."""
+"""Output of the scripts: Markdown tables, and HTML with charts that is styled like the reports of `jindou bench`."""
 import html
 import math
 import pathlib
-
-import tables
+import statistics
 
 STYLE = pathlib.Path(__file__).parent / "src/report/html/page.css"
 LEFT, RIGHT, TOP, BOTTOM = 80, 860, 20, 240
+
+
+def number(value: float) -> str:
+    """Three significant digits."""
+    if value >= 100:
+        return f"{float(f'{value:.3g}'):,.0f}"
+    return f"{value:.{1 if value >= 10 else 2}f}".rstrip("0").rstrip(".")
+
+
+def spread(values: list[float]) -> str:
+    low, middle, high = (number(value) for value in (min(values), statistics.median(values), max(values)))
+    return middle if low == high else f"{middle} ({low}–{high})"
+
+
+def head(names: list[str]) -> list[str]:
+    return [row(names), "|" + "---|" * len(names)]
+
+
+def row(cells: list[str]) -> str:
+    return f"| {' | '.join(cells)} |"
 
 
 def page(title: str, body: list[str]) -> str:
@@ -46,7 +65,7 @@ def chart(title: str, shards: list[int], lines: dict[str, list[float]], cpu_coun
         svg.append(f'<text class="up" x="{RIGHT}" y="{TOP - 6}">shaded: more shards than CPUs</text>')
     for value in (step * index for index in range(steps + 1)):
         svg.append(f'<path class="grid" d="M{LEFT} {y(value)}H{RIGHT}"/>')
-        svg.append(f'<text class="up" x="{LEFT - 8}" y="{y(value) + 4}">{tables.number(value)}</text>')
+        svg.append(f'<text class="up" x="{LEFT - 8}" y="{y(value) + 4}">{number(value)}</text>')
     for colour, values in enumerate(lines.values()):
         points = [(x(count), y(value)) for count, value in zip(shards, values, strict=True)]
         path = "L".join(f"{left} {top}" for left, top in points)

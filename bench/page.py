@@ -1,0 +1,483 @@
+#!/usr/bin/python3
+"""Measures one build, and writes docs/benchmarks.md with its data and chart.
+
+    bench/page.py target/release/jindou --fresh --wukongim2 PATH --wukongim3 PATH --nats PATH
+
+Takes about 25 minutes with all peers, on an otherwise idle machine. The faults section needs root. Every run is saved, and
+without --fresh the command continues where it stopped. The exit status is 1 if a run of Jindou failed or a server did not start.
+
+This script only starts servers and `jindou bench`. The text and the tables' rows are in bench/benchmarks.md.in.
+"""
+import argparse
+import contextlib
+import datetime
+import hashlib
+import json
+import os
+import pathlib
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+import launch
+import machine
+import turns
+from launch import Running
+
+Json = dict[str, Any]
+HERE = pathlib.Path(__file__).resolve().parent
+CPUS = launch.CPUS[:2]
+# Seconds between a server's readiness and its first load.
+SETTLE_TIME = 2
+# v2.2.5 forms a cluster within seconds, or never.
+V2_START_TIMEOUT = 15
+TRIES = 3
+# Seconds from the start of the generator to the kill, so that the warm-up has ended.
+KILL_DELAY = 2
+# The figures of a run: where a report can have each, and a divisor.
+FIGURES = {
+    "rate": (["settings.rate"], 1),
+    "per_s": (["acked_per_s", "per_s"], 1),
+    "p50_ms": (["sendack.p50_us", "latency.p50_us"], 1e3),
+    "p99_ms": (["sendack.p99_us", "latency.p99_us"], 1e3),
+    "max_ms": (["sendack.max_us"], 1e3),
+    "recv_p50_ms": (["recv.p50_us"], 1e3),
+    "recv_p99_ms": (["recv.p99_us"], 1e3),
+    "cpu_us": (["processes.cpu_us_per_unit", "server.cpu_us_per_unit"], 1),
+    "memory_mb": (["processes.resident", "server.resident"], 1e6),
+    "connection_kb": (["processes.bytes_per_connection_end"], 1e3),
+    "link_frames": (["work.link_frames_per_unit"], 1),
+    "turns": (["work.turns_per_unit"], 1),
+    "allocations": (["work.allocations_per_unit"], 1),
+    "peak_per_s": (["peak_per_s"], 1),
+    "goodput_percent": (["goodput_percent"], 1),
+    "unrelated_p99_ms": (["unrelated.during.latency.p99_us"], 1e3),
+    "skipped": (["check.skipped"], 1),
+    "users": (["created.users"], 1),
+    "chats": (["created.direct_chats"], 1),
+    "messages": (["created.messages"], 1),
+}
+
+
+class Server(NamedTuple):
+    """A column of the page."""
+
+    name: str
+    # "subject" for the measured build, "build" for another Jindou, or "peer".
+    role: str
+    command: list[str]
+    kind: str = "im"
+    shards: int = 1
+    driver: str = "auto"
+
+    @property
+    def is_wukongim(self) -> bool:
+        return self.role == "peer" and self.kind != "jetstream"
+
+    def prepare(self, node_count: int, transport: str = "tcp") -> launch.Start:
+        settings = {"WK_SHARDS": str(self.shards), "WK_PINNING": "never", "WK_DRIVER": self.driver}
+        return launch.prepare(launch.Server(self.command, self.kind), node_count, {} if self.role == "peer" else settings, transport)
+
+
+Fleet = list[tuple[Server, Running]]
+
+
+def workloads(is_quick: bool, users: int) -> dict[str, str]:
+    """The arguments of `jindou bench`."""
+
+    def lasting(seconds: int, warmup: int = 1) -> str:
+        return "--warmup 0.2s --duration 0.5s" if is_quick else f"--warmup {warmup}s --duration {seconds}s"
+
+    def size(count: int) -> int:
+        return count // 10 if is_quick else count
+
+    steady, saturated = "send -n 200 --rate 1000 --arrivals poisson", "send -n 200 -k 4"
+    many_chats = f"send -n {size(400)} --partners 10"
+    population = f"--users {users} --token bench"
+    reads = f"{population} --once --duration 2s --before 0.2s --after 1s --normal 1s"
+    return {
+        "capacity": f"{many_chats} -k 1 --arrivals poisson {lasting(3)}",
+        "steady": f"{steady} {lasting(4)}",
+        "saturated": f"{saturated} {lasting(3)}",
+        # Long, because the scrape of the counters takes tens of thousands of allocations.
+        "counts": f"send -n 64 --rate 400 {lasting(30)}",
+        "idle": f"idle -n {size(10_000)} --hold 2s",
+        "group": f"fanout -g {size(1000)} --rate 10 --arrivals poisson {lasting(4, 3)}",
+        "partners": f"send -n {size(2000)} -k 1 --partners 10 {lasting(4)}",
+        # The warm-up outlasts the filling of the socket buffers, and each phase includes a memtable flush.
+        "overload": f"overload --factor 2 {lasting(10, 5)} --before 1s --after 6s",
+        "shards-steady": f"{steady} {lasting(3)}",
+        "shards-saturated": f"{saturated} {lasting(3)}",
+        "stall": f"{steady} {lasting(4)}",
+        "kill": f"{steady} --warmup 1s --duration 4s",
+        "populate": f"populate {population}",
+        "sync": f"reads sync -n 4 {reads}",
+        "history": f"reads history -n 16 {reads}",
+        "store-steady": f"{many_chats} -k 1 --rate 1000 --arrivals poisson {lasting(3)}",
+        "store-saturated": f"{many_chats} -k 1 {lasting(3)}",
+        "room": f"room --viewers {size(10_000)} --rate 20 --duration {1 if is_quick else 4}s --before 0.2s --after 1s "
+        "--unrelated-pairs 1 --unrelated-rate 2 --normal 2s",
+    }
+
+
+def lookup(value: Any, path: list[str]) -> float | None:
+    """Sums over a list, such as that of the nodes' processes."""
+    if isinstance(value, list):
+        parts = [part for item in value if (part := lookup(item, path)) is not None]
+        return sum(parts) if parts and len(parts) == len(value) else None
+    if value is None or not path:
+        return None if value is None else float(value)
+    return lookup(value.get(path[0]), path[1:])
+
+
+def read_figures(report: Json) -> Json:
+    figures: Json = {}
+    for name, (paths, divisor) in FIGURES.items():
+        if found := [value for path in paths if (value := lookup(report, path.split("."))) is not None]:
+            figures[name] = round(found[0] / divisor, 3)
+    if "refused" in (check := report.get("check", {})):
+        unsuccessful = (check[key] for key in ("unknown", "unanswered", "not_offered", "undelivered"))
+        figures["failed"] = sum(check["refused"].values()) + sum(unsuccessful)
+        figures["slower_p99_ms"] = max(figures["p99_ms"], figures["recv_p99_ms"])
+        figures["generator_is_limit"] = report["generator"]["is_limit"]
+    return figures | {"failures": report["failures"]}
+
+
+class Results:
+    """benchmarks.json. It accepts only runs of the binaries, the machine and the arguments that it was started with."""
+
+    def __init__(self, path: pathlib.Path, header: Json, is_fresh: bool) -> None:
+        self.path = path
+        self.data = json.loads(path.read_text()) if path.exists() and not is_fresh else header | {"servers": [], "runs": []}
+        for key in ("hardware", "rounds", "search", "workloads"):
+            self.require(key, self.data.get(key), header[key])
+
+    def require(self, what: str, stored: object, current: object) -> None:
+        if stored != current:
+            sys.exit(f"{self.path} was measured with different {what}; use --fresh to discard it")
+
+    def add_server(self, server: Server) -> None:
+        with open(server.command[0], "rb") as file:
+            digest = hashlib.file_digest(file, "sha256").hexdigest()
+        for known in self.data["servers"]:
+            if known["name"] == server.name or known["role"] == server.role == "subject":
+                self.require(f"binaries of {server.name}", known["sha256"], digest)
+        if all(known["name"] != server.name for known in self.data["servers"]):
+            version = machine.version(server.command[0])
+            self.data["servers"].append({"name": server.name, "role": server.role, "version": version, "sha256": digest})
+        programs = {known["sha256"]: f"{known['name']} ({known['version']})" for known in reversed(self.data["servers"])}
+        self.data["about"]["versions"] = ", ".join(reversed(programs.values()))
+
+    def has(self, workload: str, server: Server, number: int) -> bool:
+        return any((run["workload"], run["server"], run["round"]) == (workload, server.name, number) for run in self.data["runs"])
+
+    def discard(self, matches: Callable[[Json], bool]) -> None:
+        self.data["runs"] = [run for run in self.data["runs"] if not matches(run)]
+
+    def add(self, workload: str, server: Server, number: int, figures: Json) -> None:
+        key = {"workload": workload, "server": server.name, "round": number}
+        self.discard(lambda run: key.items() <= run.items())
+        self.data["runs"].append(key | figures)
+        print(time.strftime("%X"), json.dumps(key | figures), file=sys.stderr, flush=True)
+        self.save()
+
+    def save(self) -> None:
+        """Atomically, with one line per run."""
+        runs = ",\n  ".join(map(json.dumps, self.data["runs"]))
+        text = json.dumps(self.data | {"runs": None}, indent=1).replace('"runs": null', f'"runs": [\n  {runs}\n ]')
+        self.path.with_suffix(".tmp").write_text(text + "\n")
+        self.path.with_suffix(".tmp").replace(self.path)
+
+
+def metrics_urls(running: Running) -> str:
+    return ",".join(f"http://{node.settings['WK_MANAGER_ADDR']}/metrics" for node in running.start.nodes)
+
+
+@contextlib.contextmanager
+def paused(fleet: Fleet) -> Iterator[None]:
+    """Stops single nodes of WuKongIM, which use much CPU while idle."""
+    processes = [process for server, running in fleet if server.is_wukongim for process in running.processes]
+    for process in processes:
+        process.send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for process in processes:
+            process.send_signal(signal.SIGCONT)
+
+
+class Sections:
+    """Each method in SECTIONS measures what the results lack."""
+
+    def __init__(self, results: Results, servers: list[Server], bench: str) -> None:
+        self.results, self.servers, self.bench = results, servers, bench
+        self.jindou = servers[0]
+        self.rounds: Json = results.data["rounds"]
+
+    def run(self, workload: str, server: Server, running: Running, extra: str = "", cpus: Sequence[int] = ()) -> Json:
+        words = f"{self.results.data['workloads'][workload]} {extra}"
+        if server.is_wukongim:
+            # Only Jindou is checked for order and history.
+            words += " --unordered --prove 0"
+        return turns.put_on(self.bench, running, words, cpus, read_figures)
+
+    def preload(self, workload: str, server: Server, running: Running) -> None:
+        """Creates the chats, which costs more than a send. A new cluster may reject the first attempt."""
+        words = self.results.data["workloads"][workload]
+        senders, partners = (int(match[1]) if (match := re.search(f" {flag} (\\d+)", words)) else 1 for flag in ("-n", "--partners"))
+        words = f"send -n {senders} --partners {partners} -k 1 --messages {senders * partners} --warmup 0s --duration 2m --unordered --prove 0"
+        for _ in range(TRIES):
+            figures = turns.put_on(self.bench, running, words, CPUS, read_figures)
+            if figures.get("failed") == 0 and not figures["failures"]:
+                return
+            print(f"preloading {server.name}: {figures}", file=sys.stderr)
+            time.sleep(1)
+        raise launch.NotServing(f"{server.name} did not create the chats")
+
+    def start(self, stack: contextlib.ExitStack, server: Server, node_count: int, workload: str) -> Running:
+        """v2.2.5 sometimes fails to form a cluster, so peers have several tries."""
+        tries = TRIES if server.role == "peer" else 1
+        timeout = V2_START_TIMEOUT if server.is_wukongim and server.kind == "im" else launch.START_TIME_MAX
+        while True:
+            try:
+                with contextlib.ExitStack() as attempt:
+                    serving = launch.serving(server.prepare(node_count), settle=SETTLE_TIME / node_count, timeout=timeout)
+                    running = attempt.enter_context(serving)
+                    if workload:
+                        self.preload(workload, server, running)
+                    stack.push(attempt.pop_all())
+                    return running
+            except launch.NotServing as error:
+                if not (tries := tries - 1):
+                    raise
+                print(error, file=sys.stderr)
+
+    @contextlib.contextmanager
+    def started(self, servers: Sequence[Server], node_count: int, workload: str = "") -> Iterator[Fleet]:
+        """Fresh servers, with the chats of `workload`."""
+        fleet: Fleet = []
+        with contextlib.ExitStack() as stack:
+            for server in servers:
+                fleet.append((server, self.start(stack, server, node_count, workload)))
+            yield fleet
+
+    def round_count(self, workload: str) -> int:
+        return int(self.rounds.get(workload, self.rounds["default"]))
+
+    def missing(self, workload: str, servers: Sequence[Server]) -> list[int]:
+        """An incomplete round is repeated by all servers, so that it remains interleaved."""
+        numbers = range(1, self.round_count(workload) + 1)
+        return [number for number in numbers if not all(self.results.has(workload, server, number) for server in servers)]
+
+    def interleave(self, workload: str, fleet: Fleet) -> None:
+        for number in self.missing(workload, [server for server, _ in fleet]):
+            for server, running in fleet:
+                with paused([other for other in fleet if other[0] is not server]):
+                    self.results.add(workload, server, number, self.run(workload, server, running))
+
+    def capacity(self) -> None:
+        """One cluster at a time, because each needs thousands of chats."""
+
+        def next_rate(server: Server) -> str:
+            return subprocess.check_output([self.bench, "bench", "page", "next-rate", self.results.path, server.name], text=True).strip()
+
+        for server in self.servers:
+            if server.role != "build" and next_rate(server):
+                with self.started([server], 3, "capacity") as fleet:
+                    while rate := next_rate(server):
+                        number = 1 + sum((run["workload"], run["server"]) == ("capacity", server.name) for run in self.results.data["runs"])
+                        figures = self.run("capacity", *fleet[0], f"--rate {rate} --seed {number}")
+                        self.results.add("capacity", server, number, figures | {"rate": float(rate)})
+
+    def cluster(self) -> None:
+        """One cluster at a time: WuKongIM uses much CPU while idle, and a pause could disturb its replication."""
+        plan = {"subject": ["steady", "saturated", "counts"], "build": ["steady"], "peer": ["steady", "saturated"]}
+        missing = {number for server in self.servers for workload in plan[server.role] for number in self.missing(workload, [server])}
+        for number in sorted(missing):
+            for server in self.servers:
+                with self.started([server], 3, "steady") as [(_, running)]:
+                    for workload in (name for name in plan[server.role] if number <= self.round_count(name)):
+                        extra = f"--metrics {metrics_urls(running)}" if workload == "counts" else ""
+                        self.results.add(workload, server, number, self.run(workload, server, running, extra))
+
+    def single(self) -> None:
+        servers = [server for server in self.servers if server is self.jindou or server.is_wukongim]
+        if self.missing("group", servers):
+            with self.started(servers, 1) as fleet:
+                self.interleave("group", fleet)
+        # v3 is left out, because creating these chats takes it about a minute.
+        servers = [server for server in servers if server.kind == "im"]
+        if self.missing("partners", servers):
+            with self.started(servers, 1, "partners") as fleet:
+                self.interleave("partners", fleet)
+
+    def overload(self) -> None:
+        for number in self.missing("overload", [self.jindou]):
+            with self.started([self.jindou], 3) as fleet:
+                self.results.add("overload", self.jindou, number, self.run("overload", *fleet[0], cpus=CPUS))
+
+    def shards(self) -> None:
+        servers = [
+            self.jindou._replace(name=f"{label}, {driver}", shards=shards, driver=driver)
+            for shards, label in ((1, "1 shard"), (4, "4 shards"))
+            for driver in ("io_uring", "epoll")
+        ]
+        for server in servers:
+            self.results.add_server(server)
+        if self.missing("shards-steady", servers) or self.missing("shards-saturated", servers):
+            with self.started(servers, 3, "shards-steady") as fleet:
+                self.interleave("shards-steady", fleet)
+                self.interleave("shards-saturated", fleet)
+
+    def faults(self) -> None:
+        """The third node has the fault, and the clients use the other two."""
+        servers = [server for server in self.servers if server.role != "peer"]
+        for number in self.missing("kill", servers):
+            for server in servers:
+                with launch.serving(server.prepare(3), settle=SETTLE_TIME / 3, on_volumes=True) as running:
+                    flag, targets, *words = running.start.words
+                    healthy = running._replace(start=running.start._replace(words=[flag, targets.rpartition(",")[0], *words]))
+                    self.preload("stall", server, healthy)
+                    with launch.stalling_disk(running, 2):
+                        self.results.add("stall", server, number, self.run("stall", server, healthy))
+                    killer = threading.Timer(KILL_DELAY, running.processes[2].kill)
+                    killer.start()
+                    self.results.add("kill", server, number, self.run("kill", server, healthy))
+                    killer.join()
+
+    def store(self) -> None:
+        """An interrupted fill cannot be resumed, so an incomplete section starts again."""
+        empty, large = self.jindou._replace(name="Empty store"), self.jindou._replace(name="Large store")
+        for server in (empty, large):
+            self.results.add_server(server)
+        if not self.missing("store-saturated", [empty, large]):
+            return
+        self.results.discard(lambda run: run["workload"] in SECTIONS["store"])
+        with tempfile.TemporaryDirectory() as folder:
+
+            def serving(server: Server) -> contextlib.AbstractContextManager[Running]:
+                start = server.prepare(1)
+                start.nodes[0].settings["WK_ROOTDIR"] = f"{folder}/{server.name.split()[0]}"
+                return launch.serving(start, CPUS, settle=0, graceful=True)
+
+            with serving(large) as running:
+                self.results.add("populate", large, 1, figures := self.run("populate", large, running, cpus=CPUS))
+            if figures["failures"]:
+                return
+            for number in self.missing("sync", [large]):
+                # The restart empties the node's caches.
+                with serving(large) as running:
+                    for workload in ("sync", "history"):
+                        self.results.add(workload, large, number, self.run(workload, large, running, cpus=CPUS))
+            with serving(empty) as new, serving(large) as running:
+                fleet = [(empty, new), (large, running)]
+                for server, node in fleet:
+                    self.preload("store-steady", server, node)
+                self.interleave("store-steady", fleet)
+                self.interleave("store-saturated", fleet)
+
+    def connections(self) -> None:
+        for workload, transport in (("idle", "tcp"), ("room", "ws")):
+            for number in self.missing(workload, [self.jindou]):
+                with launch.serving(self.jindou.prepare(1, transport), settle=0) as running:
+                    self.results.add(workload, self.jindou, number, self.run(workload, self.jindou, running))
+
+
+# The workloads of each section.
+SECTIONS = {
+    "capacity": ["capacity"],
+    "cluster": ["steady", "saturated", "counts"],
+    "single": ["group", "partners"],
+    "overload": ["overload"],
+    "shards": ["shards-steady", "shards-saturated"],
+    "faults": ["stall", "kill"],
+    "store": ["populate", "sync", "history", "store-steady", "store-saturated"],
+    "connections": ["idle", "room"],
+}
+
+
+def list_servers(options: argparse.Namespace) -> list[Server]:
+    servers = [Server("Jindou", "subject", [options.program])]
+    for name, _, program in (build.partition("=") for build in options.build):
+        servers.append(Server(name, "build", [launch.found(program)]))
+    peers = [
+        Server("WuKongIM v2.2.5", "peer", [options.wukongim2, "--config=none.yaml", "--ignoreMissingConfig=true"]),
+        Server("WuKongIM v3", "peer", [options.wukongim3], "wukongim3"),
+        Server("JetStream", "peer", [options.nats], "jetstream"),
+    ]
+    return servers + [peer for peer in peers if peer.command[0]]
+
+
+def header(options: argparse.Namespace) -> Json:
+    described = machine.describe()
+    search = {"workload": "capacity", "limit_ms": 50, "first_rate": 400, "lowest_rate": 100, "precision": 1.15, "rounds": 3, "runs_max": 16}
+    date = datetime.datetime.now(datetime.UTC).date().isoformat()
+    return {
+        "about": {"date": date, "machine": machine.summary(described), "note": f" {options.note}".rstrip()},
+        "hardware": [described["model"], described["processors"], described["memory_gb"]],
+        "rounds": {"default": 1} if options.quick else {"default": 3, "overload": 5, "counts": 1, "idle": 1, "room": 1},
+        "search": search | ({"rounds": 1, "runs_max": 2, "lowest_rate": 200} if options.quick else {}),
+        "workloads": workloads(options.quick, options.users or (600 if options.quick else 100_000)),
+    }
+
+
+def measure(options: argparse.Namespace, path: pathlib.Path) -> list[str]:
+    """Returns the incomplete sections and the failures of the measured build."""
+    names = options.section or list(SECTIONS)
+    if "faults" in names and os.geteuid():
+        sys.exit("the faults section mounts file systems, which needs root; select the others with --section")
+    results, servers = Results(path, header(options), options.fresh or options.quick), list_servers(options)
+    for server in servers:
+        results.add_server(server)
+    if options.repeat:
+        results.discard(lambda run: any(run["workload"] in SECTIONS[name] for name in names))
+    results.save()
+    sections, problems = Sections(results, servers, options.bench), []
+    for name in names:
+        began = time.monotonic()
+        try:
+            getattr(sections, name)()
+        except launch.NotServing as error:
+            problems.append(f"section {name} is incomplete: {error}")
+            print(problems[-1], file=sys.stderr)
+        print(f"section {name} took {time.monotonic() - began:.0f} s", file=sys.stderr)
+    subjects = {server["name"] for server in results.data["servers"] if server["role"] == "subject"}
+    return problems + [f"{run['workload']}: {failure}" for run in results.data["runs"] if run["server"] in subjects for failure in run["failures"]]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("program", type=launch.found, help="a release build of Jindou")
+    parser.add_argument("--wukongim2", type=launch.found, metavar="PATH", help="WuKongIM v2.2.5")
+    parser.add_argument("--wukongim3", type=launch.found, metavar="PATH", help="WuKongIM v3")
+    parser.add_argument("--nats", type=launch.found, metavar="PATH", help="nats-server, for JetStream")
+    parser.add_argument("--build", action="append", default=[], metavar="NAME=PATH", help="another Jindou, for 1,000 sends/s and faults")
+    parser.add_argument("--note", default="", help="text for the page's method, such as a peer's commit")
+    parser.add_argument("--bench", type=launch.found, metavar="PATH", help="the Jindou that runs `bench` (default: the measured one)")
+    parser.add_argument("--section", action="append", choices=SECTIONS, help="measure only this section; may be repeated")
+    parser.add_argument("--users", type=int, help="the size of the large store (default: 100,000)")
+    parser.add_argument("--output", type=pathlib.Path, metavar="DIR", help="default: docs, or target/benchmarks with --quick")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--fresh", action="store_true", help="discard all saved results")
+    mode.add_argument("--repeat", action="store_true", help="discard the saved results of the selected sections")
+    mode.add_argument("--quick", action="store_true", help="a smoke test whose figures mean nothing")
+    mode.add_argument("--render", action="store_true", help="only write the page from the saved results")
+    options = parser.parse_args()
+    options.bench = options.bench or options.program
+    output = options.output or HERE.parent / ("target/benchmarks" if options.quick else "docs")
+    output.mkdir(parents=True, exist_ok=True)
+    data, page, chart = (output / f"benchmarks.{suffix}" for suffix in ("json", "md", "svg"))
+    problems = [] if options.render else measure(options, data)
+    subprocess.run([options.bench, "bench", "page", "render", data, HERE / "benchmarks.md.in", page, chart], check=True)
+    if problems:
+        sys.exit("\n".join(problems))
+
+
+if __name__ == "__main__":
+    main()
