@@ -26,8 +26,8 @@ impl Counter {
         self.0.store(self.0.load(Relaxed).wrapping_sub(count), Relaxed);
     }
 
-    /// Sets a gauge.
-    pub(crate) fn set(&self, value: u64) {
+    /// Sets a gauge, or a count that is kept elsewhere.
+    pub fn set(&self, value: u64) {
         self.0.store(value, Relaxed);
     }
 
@@ -111,6 +111,8 @@ pub struct Counters {
     pub turn_durations: TurnDurations,
     /// Steps of the machine.
     pub steps: Counter,
+    /// Heap allocations of the shard's thread. Set by the machine, because this crate does not know the allocator.
+    pub allocations: Counter,
     /// Times that the shard was parked and another thread woke it.
     pub wakeups: Counter,
     /// Envelopes sent to other shards.

@@ -185,6 +185,7 @@ const IO: &[(&str, Kind, IoGetter, &str)] = &[
     ("jindou_writes_total", Counter, |io| io.writes, "Writes queued; one send may carry many."),
     ("jindou_output_bytes", Gauge, |io| io.output_size, "Bytes queued for clients."),
     ("jindou_turns_total", Counter, |io| io.turns, "Event loop iterations."),
+    ("jindou_allocations_total", Counter, |io| io.allocations, "Heap allocations by the shard."),
     ("jindou_wakeups_total", Counter, |io| io.wakeups, "Times the idle event loop was woken."),
     ("jindou_read_pauses_total", Counter, |_| 0, "Deprecated; always 0."),
     ("jindou_envelopes_total", Counter, |io| io.envelopes, "Internal messages to other shards."),

@@ -117,6 +117,8 @@ pub struct IoStats {
     /// Turns of the loop.
     pub turns: u64,
     pub turn_durations: Histogram,
+    /// Heap allocations of the shard's thread.
+    pub allocations: u64,
     /// Times that another thread woke the parked shard.
     pub wakeups: u64,
     /// Envelopes sent to other shards.

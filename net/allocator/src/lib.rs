@@ -25,6 +25,17 @@ const STACK_SIZE_MAX: usize = 256 << 10;
 thread_local! {
     /// Has no destructor, so it stays usable for as long as the thread allocates.
     static STACKS: [Stack; SizeClass::COUNT] = const { [const { Stack::new() }; SizeClass::COUNT] };
+    static ALLOCATION_COUNT: Cell<u64> = const { Cell::new(0) };
+}
+
+/// The blocks that this thread has allocated or resized beyond their size class.
+pub fn allocation_count() -> u64 {
+    ALLOCATION_COUNT.get()
+}
+
+#[inline]
+fn count_allocation() {
+    ALLOCATION_COUNT.set(ALLOCATION_COUNT.get().wrapping_add(1));
 }
 
 /// A size class: 16 bytes, 32 bytes and so on.
@@ -95,6 +106,7 @@ pub struct Allocator;
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        count_allocation();
         let Some(class) = SizeClass::of(layout) else {
             // SAFETY: the caller upholds the same contract.
             return unsafe { MiMalloc.alloc(layout) };
@@ -127,6 +139,7 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        count_allocation();
         match SizeClass::of(layout) {
             // SAFETY: as in `alloc`.
             Some(class) => unsafe { libmimalloc_sys::mi_zalloc(class.size()).cast() },
@@ -142,7 +155,10 @@ unsafe impl GlobalAlloc for Allocator {
         unsafe {
             let new_layout = Layout::from_size_align_unchecked(size, layout.align());
             match SizeClass::of(new_layout) {
-                None => MiMalloc.realloc(block, layout, size),
+                None => {
+                    count_allocation();
+                    MiMalloc.realloc(block, layout, size)
+                }
                 class if class == SizeClass::of(layout) => block,
                 Some(_) => {
                     let new = self.alloc(new_layout);

@@ -106,6 +106,19 @@ fn cache_is_bounded_and_opt_in() {
     assert_eq!(drain_cached(256), 0);
 }
 
+#[test]
+fn allocations_are_counted_per_thread() {
+    let before = allocation_count();
+    let mut block = Block::of_size(20);
+    drop(Block::new(Layout::new::<u64>(), true, 1));
+    // The first size is in the same class.
+    for size in [30, 100, 5_000] {
+        block.resize(size);
+    }
+    thread::spawn(|| Block::of_size(1)).join().unwrap();
+    assert_eq!(allocation_count() - before, 4);
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Allocate { size: usize, align: usize, is_zeroed: bool },

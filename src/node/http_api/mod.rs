@@ -300,6 +300,7 @@ fn io(counters: &Counters) -> IoStats {
             count: counters.turn_durations.count(),
             sum_us: counters.turn_durations.sum_us(),
         },
+        allocations: counters.allocations.get(),
         wakeups: counters.wakeups.get(),
         envelopes: counters.envelopes_out.get(),
         ring_full: counters.ring_full.get(),
