@@ -41,7 +41,7 @@ mod types;
 
 pub use adapter::{
     network::{NoPeers, Transport, TransportError},
-    runtime::{Runtime, Simulation, simulate},
+    runtime::{Runtime, Simulation, install_task_queue, run_tasks_woken_by, simulate},
 };
 pub use group::{membership::MembershipError, shared::Sink, status::GroupStatus};
 pub use multi_raft::{

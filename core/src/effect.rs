@@ -380,4 +380,7 @@ pub trait Executor {
     /// Executes an effect other than [`Effect::Write`], [`Effect::Close`],
     /// [`Effect::ClientAddress`], [`Effect::Send`] or [`Effect::Reply`].
     fn perform(&mut self, effect: Effect);
+
+    /// Called after the last effect of a step, before its output is sent.
+    fn finish_step(&mut self) {}
 }

@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use jindou_cluster::{Groups, Router, control::ControlShared};
+use bytes::Bytes;
+use jindou_cluster::{Groups, Router, control::ControlShared, run_tasks_woken_by};
 use jindou_core::{
     effect::{Effect, Event, Executor, ReadId, RemoteTarget},
     model::{
@@ -51,13 +52,15 @@ pub(super) struct NodeExecutor {
     pub(super) shard: ShardId,
     pub(super) datasource: Datasource,
     pub(super) jwt_verifier: Option<JwtService>,
+    /// The entries of the current step, each with its group and proposal number.
+    pub(super) proposals: Vec<(RaftGroupId, u64, Bytes)>,
 }
 
 impl Executor for NodeExecutor {
     fn perform(&mut self, effect: Effect) {
         match effect {
             Effect::Propose { raft_group, proposal, entry } => {
-                self.groups.propose(raft_group, proposal, entry)
+                self.proposals.push((raft_group, proposal, entry));
             }
             Effect::Applied { raft_group, log_id } => self.groups.applied(raft_group, log_id),
             Effect::Persist(persist) => self.state.persist(persist, &self.completions),
@@ -104,6 +107,16 @@ impl Executor for NodeExecutor {
             | Effect::Send { .. }
             | Effect::Reply { .. } => {}
         }
+    }
+
+    /// Submits the step's entries together, so that they share a log write, and lets Raft queue
+    /// their appends, so that these leave in the same socket writes as the step's envelopes.
+    fn finish_step(&mut self) {
+        run_tasks_woken_by(|| {
+            for (raft_group, proposal, entry) in self.proposals.drain(..) {
+                self.groups.propose(raft_group, proposal, entry);
+            }
+        });
     }
 }
 

@@ -10,7 +10,10 @@ use std::{
 use anyhow::Context as _;
 use futures::future::{Either, select};
 use jindou_api::{Api, ApiSettings, Pause};
-use jindou_cluster::{AsyncRuntime as _, Groups, Router, Runtime, Setup, Sink, control::Control};
+use jindou_cluster::{
+    AsyncRuntime as _, Groups, Router, Runtime, Setup, Sink, control::Control, install_task_queue,
+    run_tasks_woken_by,
+};
 use jindou_core::{
     effect::{Event, Inbox, Now, Outbox, Port, StepOutcome},
     model::id::{LogId, RaftGroupId, ShardId},
@@ -22,7 +25,8 @@ use jindou_integrations::{
     datasource::Datasource, hooks::Hooks, jwt::JwtService, webhook::Webhooks,
 };
 use jindou_net::{
-    Admission, ClientTls, Driver, Handle, HttpSettings, Machine, ShardAffinity, ShardContext,
+    Admission, ClientTls, Counters, Driver, Handle, HttpSettings, Machine, ShardAffinity,
+    ShardContext,
 };
 use jindou_storage::{Storage, completions};
 
@@ -107,19 +111,23 @@ pub(super) struct ShardDeps {
 }
 
 /// Adapts the core state machine to the network driver.
-struct CoreMachine(Shard);
+struct CoreMachine {
+    shard: Shard,
+    counters: Arc<Counters>,
+}
 
 impl Machine for CoreMachine {
     fn step(&mut self, now: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> StepOutcome {
-        self.0.step(now, inbox, outbox)
+        self.counters.allocations.set(jindou_allocator::allocation_count());
+        self.shard.step(now, inbox, outbox)
     }
 
     fn is_idle(&self) -> bool {
-        self.0.is_idle()
+        self.shard.is_idle()
     }
 
     fn unfinished(&self) -> String {
-        self.0.describe_pending()
+        self.shard.describe_pending()
     }
 }
 
@@ -146,7 +154,9 @@ async fn try_run(
 ) -> anyhow::Result<()> {
     let (handle, id) = (context.handle.clone(), context.shard);
     let seed = random::seed().context("failed to read random bytes")?;
-    let core = CoreMachine(Shard::new(id, parts.settings.clone(), seed));
+    install_task_queue();
+    let shard = Shard::new(id, parts.settings.clone(), seed);
+    let core = CoreMachine { shard, counters: handle.counters().clone() };
     let waker = handle.waker();
     let (completions, completed) = completions(id, Arc::new(move || waker.wake()));
     let inbound = Rc::new(Inbound::new(&handle, &parts.health, parts.backups.server.clone()));
@@ -168,7 +178,10 @@ async fn try_run(
     inbound.open(&groups, &control);
     {
         let (groups, completed) = (groups.clone(), completed.clone());
-        handle.add_source(move |handle| drain_completions(&completed, &groups, handle));
+        // The turn that follows then also sends the responses and applies the commits that result.
+        handle.add_source(move |handle| {
+            run_tasks_woken_by(|| drain_completions(&completed, &groups, handle))
+        });
     }
     if let Some(synced) = parts.synced.get(usize::from(id.0)).cloned() {
         let groups = groups.clone();
@@ -197,6 +210,7 @@ async fn try_run(
         shard: id,
         datasource: parts.datasource.clone(),
         jwt_verifier: parts.jwt_verifier.clone(),
+        proposals: Vec::new(),
     };
     disk_space::attach(&handle, &parts, &control, host.clone());
     parts.webhooks.attach(&handle, id);

@@ -25,18 +25,12 @@ pub(crate) mod status;
 mod transfer;
 pub(crate) mod voting;
 
-use std::{
-    cell::RefCell,
-    future::Future,
-    pin::Pin,
-    rc::Rc,
-    sync::Arc,
-    task::{Context, Waker},
-};
+use std::{cell::RefCell, rc::Rc, sync::Arc};
 
 use jindou_core::model::id::LogId;
 use openraft::Instant as _;
 
+pub(crate) use crate::adapter::runtime::run_now;
 use crate::{
     adapter::{
         log_store::{LogCore, LogStore},
@@ -191,15 +185,5 @@ impl Group {
     /// pending.
     pub(crate) fn may_vote(&self) -> bool {
         self.log.borrow().voting().may_vote() && self.positions.lost_position() == 0
-    }
-}
-
-/// Polls a future immediately and spawns it if it is pending, so that the work before its first
-/// suspension runs in call order.
-pub(crate) fn run_now<F: Future<Output = ()> + 'static>(future: F) {
-    let mut future: Pin<Box<F>> = Box::pin(future);
-    let mut context = Context::from_waker(Waker::noop());
-    if future.as_mut().poll(&mut context).is_pending() {
-        spawn(future);
     }
 }

@@ -100,7 +100,14 @@ pub fn encode(envelopes: &[Envelope]) -> Result<Vec<u8>, LinkError> {
 /// The input is not a sequence of records as written by [`push`].
 pub fn decode(bytes: &Bytes) -> Result<Vec<Envelope>, LinkError> {
     let mut envelopes = Vec::new();
-    let mut rest: &[u8] = bytes;
+    decode_into(bytes, &mut envelopes).map(|()| envelopes)
+}
+
+/// Like [`decode`], but appends to a list.
+///
+/// # Errors
+/// As for [`decode`]. The caller must discard what was appended.
+pub fn decode_into(mut rest: &[u8], envelopes: &mut Vec<Envelope>) -> Result<(), LinkError> {
     while let Some((version, after)) = rest.split_first() {
         if *version != VERSION {
             return Err(LinkError::Version(*version));
@@ -116,7 +123,7 @@ pub fn decode(bytes: &Bytes) -> Result<Vec<Envelope>, LinkError> {
         envelopes.push(envelope.map_err(LinkError::Malformed)?);
         rest = after.get(size..).unwrap_or_default();
     }
-    Ok(envelopes)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@
 //! | RelayEnvelopes (version 3) | dialer | target shard u16, concatenated encoded envelopes |
 //! | RelayControl (version 3) | dialer | ID u64, target shard u16, bytes |
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 
 use super::hello::LinkRejection;
 
@@ -161,10 +161,11 @@ impl Kind {
 
 impl Frame {
     /// Reads a frame; `bytes` are kind and body.
-    pub fn decode(mut bytes: Bytes) -> Result<Self, FrameError> {
-        let &byte = bytes.first().ok_or(FrameError::Empty)?;
+    pub fn decode(mut body: Bytes) -> Result<Self, FrameError> {
+        let &byte = body.first().ok_or(FrameError::Empty)?;
         let kind = Kind::from_byte(byte).ok_or(FrameError::Kind(byte))?;
-        let mut body = bytes.split_off(1);
+        // Unlike splitting, advancing allocates no reference count.
+        body.advance(1);
         let short = FrameError::Short(kind);
         Ok(match kind {
             Kind::Hello => Self::Hello(body),
@@ -288,13 +289,13 @@ impl Frame {
 
 fn take_u64(body: &mut Bytes) -> Option<u64> {
     let bytes = *body.first_chunk()?;
-    drop(body.split_to(size_of::<u64>()));
+    body.advance(size_of::<u64>());
     Some(u64::from_le_bytes(bytes))
 }
 
 fn take_u16(body: &mut Bytes) -> Option<u16> {
     let bytes = *body.first_chunk()?;
-    drop(body.split_to(size_of::<u16>()));
+    body.advance(size_of::<u16>());
     Some(u16::from_le_bytes(bytes))
 }
 

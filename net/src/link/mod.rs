@@ -406,10 +406,11 @@ impl Links {
         group: u16,
         place: RemoteTarget,
         body: Bytes,
-    ) -> LocalBoxFuture<Result<Bytes, LinkError>> {
-        self.request(to, place, body, |id, relay_to, body| {
+    ) -> impl Future<Output = Result<Bytes, LinkError>> + use<> {
+        let waiting = self.request(to, place, body, |id, relay_to, body| {
             relay_to.is_none().then_some(Frame::RaftRequest { id, group, body })
-        })
+        });
+        async move { waiting?.await }
     }
 
     /// Sends a control message to a shard of a peer that is up.
@@ -419,12 +420,13 @@ impl Links {
         place: RemoteTarget,
         body: Bytes,
     ) -> LocalBoxFuture<Result<Bytes, LinkError>> {
-        self.request(to, place, body, |id, relay_to, body| {
+        let waiting = self.request(to, place, body, |id, relay_to, body| {
             Some(match relay_to {
                 Some(shard) => Frame::RelayControl { id, shard, body },
                 None => Frame::ControlRequest { id, body },
             })
-        })
+        });
+        Box::pin(async move { waiting?.await })
     }
 
     /// Sends a control message to `address` (host:port) over a dedicated link. Returns the
@@ -445,19 +447,6 @@ impl Links {
     }
 
     fn request(
-        &self,
-        to: NodeId,
-        place: RemoteTarget,
-        body: Bytes,
-        frame: impl FnOnce(u64, Option<u16>, Bytes) -> Option<Frame>,
-    ) -> LocalBoxFuture<Result<Bytes, LinkError>> {
-        match self.try_request(to, place, body, frame) {
-            Ok(waiting) => Box::pin(waiting),
-            Err(error) => Box::pin(async move { Err(error) }),
-        }
-    }
-
-    fn try_request(
         &self,
         to: NodeId,
         place: RemoteTarget,

@@ -6,6 +6,7 @@
 
 use std::{
     cell::{Cell, Ref, RefCell},
+    collections::VecDeque,
     io,
     net::Shutdown,
     rc::Rc,
@@ -67,7 +68,7 @@ pub(crate) struct Flusher(Rc<FlusherInner>);
 
 struct FlusherInner {
     handle: Handle,
-    dirty: RefCell<Vec<Rc<LinkSocket>>>,
+    dirty: RefCell<VecDeque<Rc<LinkSocket>>>,
     /// Shared read buffers for epoll and io_uring respectively, so that idle links hold none.
     shared_buffer: Option<SharedBuffer>,
     buffer: RefCell<Vec<u8>>,
@@ -87,9 +88,9 @@ impl Flusher {
     /// Sends as much link output as the kernel accepts. Returns whether any send is still in
     /// flight.
     pub(crate) fn flush(&self) -> bool {
-        let dirty = std::mem::take(&mut *self.0.dirty.borrow_mut());
         let mut is_late = false;
-        for wire in dirty {
+        let next = || self.0.dirty.borrow_mut().pop_front();
+        while let Some(wire) = next() {
             wire.is_dirty.set(false);
             is_late |= wire.start();
         }
@@ -280,8 +281,10 @@ impl LinkSocket {
     fn mark_dirty(self: &Rc<Self>) {
         if !self.is_dirty.replace(true) {
             let flusher = &self.flusher.0;
-            flusher.dirty.borrow_mut().push(Rc::clone(self));
-            flusher.handle.0.notify.notify();
+            flusher.dirty.borrow_mut().push_back(Rc::clone(self));
+            if !flusher.handle.0.will_flush.get() {
+                flusher.handle.0.notify.notify();
+            }
         }
     }
 
@@ -331,12 +334,43 @@ impl LinkSocket {
     /// afterwards.
     fn start(self: &Rc<Self>) -> bool {
         let Some(half) = self.write.borrow_mut().take() else { return true };
-        match self.pop() {
-            Some(chunk) => rt::poll_or_spawn(send(Rc::clone(self), half, chunk)),
-            None => {
-                self.set_idle(half);
-                false
+        while let Some(mut chunk) = self.pop() {
+            // Most output needs one system call and no task. An error recurs in the task.
+            let is_simple = self.session.is_none() && chunk.len() <= PIECE_SIZE;
+            let sent_size =
+                if is_simple { self.send_direct(&half, &chunk).unwrap_or(0) } else { 0 };
+            self.count_sent(sent_size);
+            chunk.drain(..sent_size);
+            if !is_simple || !chunk.is_empty() {
+                return rt::poll_or_spawn(send(Rc::clone(self), half, chunk));
             }
+            self.output.borrow_mut().recycle(chunk);
+        }
+        self.set_idle(half);
+        false
+    }
+
+    /// Sends without the runtime. Also fails with `WouldBlock` after [`DIRECT_SEND_SIZE_MAX`].
+    fn send_direct(&self, half: &WriteHalf, bytes: &[u8]) -> io::Result<usize> {
+        let size = self.direct_send_size.get() + bytes.len();
+        if size > DIRECT_SEND_SIZE_MAX {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        self.direct_send_size.set(size);
+        let result = sys::send(half, bytes);
+        if !result.as_ref().is_ok_and(|size| *size == bytes.len()) {
+            self.is_blocked.set(true);
+        }
+        result
+    }
+
+    /// Counts sent bytes. Progress on a backlog is also a sign of life from the peer.
+    fn count_sent(&self, size: usize) {
+        let handle = &self.flusher.0.handle;
+        add(&self.traffic.borrow().bytes_out, size as u64);
+        handle.counters().link_bytes_out.add(size as u64);
+        if size > 0 && self.size() > PIECE_SIZE {
+            self.last_progress_ms.set(handle.now().mono_ms);
         }
     }
 
@@ -556,15 +590,7 @@ async fn send_plain(
     let mut start = 0;
     while start < chunk.len() {
         let end = chunk.len().min(start + PIECE_SIZE);
-        let size = wire.direct_send_size.get() + end - start;
-        let mut result = Err(io::ErrorKind::WouldBlock.into());
-        if size <= DIRECT_SEND_SIZE_MAX {
-            wire.direct_send_size.set(size);
-            result = sys::send(half, chunk.get(start..end).unwrap_or_default());
-            if !result.as_ref().is_ok_and(|size| *size == end - start) {
-                wire.is_blocked.set(true);
-            }
-        }
+        let mut result = wire.send_direct(half, chunk.get(start..end).unwrap_or_default());
         if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
             wire.direct_send_size.set(0);
             let slice;
@@ -574,12 +600,7 @@ async fn send_plain(
         match result {
             Ok(size) if size > 0 => {
                 start += size;
-                add(&wire.traffic.borrow().bytes_out, size as u64);
-                let handle = &wire.flusher.0.handle;
-                handle.counters().link_bytes_out.add(size as u64);
-                if wire.size() > PIECE_SIZE {
-                    wire.last_progress_ms.set(handle.now().mono_ms);
-                }
+                wire.count_sent(size);
             }
             Err(error) if is_transient(&error) => {}
             Ok(_) | Err(_) => return (false, chunk),

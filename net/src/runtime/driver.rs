@@ -12,7 +12,7 @@
 //! and the driver yields after each turn. If work remains, a relay task reschedules it. After
 //! several turns, several sends or half a millisecond of work it yields through an eventfd instead.
 //! That empties the run queue, and only then does monoio poll sockets, timers and cross-thread
-//! wakers.
+//! wakers. If no work remains, it only makes sure that timers are not behind.
 
 use std::{io, rc::Rc};
 
@@ -133,7 +133,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         parking.prepare_park();
         let waiter_count: usize = self.handle.0.quotas().map(ReadQuota::waiter_count).sum();
         let is_more = self.poll_sources()
-            || is_due
+            || self.handle.0.notify.is_set()
             || (waiter_count > 0 && !self.handle.0.gate.is_closed())
             || self.stepped.more
             || !self.handle.0.inbox.borrow().is_empty()
@@ -150,6 +150,9 @@ impl<M: Machine, E: Executor> Driver<M, E> {
                 self.yielder.drain_run_queue().await;
             }
         } else {
+            if is_due {
+                self.yielder.serve_timers().await;
+            }
             self.timer.arm(deadline_ms, &self.handle);
             if self.timer.wait(&self.handle.0.notify).await {
                 self.yielder.restart_busy_time();
@@ -180,6 +183,9 @@ impl<M: Machine, E: Executor> Driver<M, E> {
     fn turn(&mut self, now: Now) {
         let shared = Rc::clone(&self.handle.0);
         shared.counters.turns.add(1);
+        // This turn serves every notification so far, and its flush all output up to then.
+        shared.notify.clear();
+        shared.will_flush.set(true);
         let is_closed = self.mesh.is_backlogged();
         if !is_closed {
             shared.quotas().for_each(ReadQuota::refill);
@@ -211,6 +217,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
             self.perform(now);
         }
         self.publish();
+        shared.will_flush.set(false);
         self.yielder.count_sends(self.handle.flush());
         if must_step {
             shared.counters.turn_durations.record(self.handle.now().mono_us - now.mono_us);
@@ -267,6 +274,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
                 | Effect::Trace(_) => self.executor.perform(effect),
             }
         }
+        self.executor.finish_step();
         self.outbox.clear();
         self.outbox.effects = effects;
         shrink(&mut self.outbox.bytes);

@@ -58,6 +58,8 @@ pub(crate) struct Shared {
     pub(crate) inbox: RefCell<Inbox>,
     pub(crate) conns: RefCell<ConnTable>,
     pub(crate) notify: Notify,
+    /// Whether a turn is running that has yet to flush.
+    pub(crate) will_flush: Cell<bool>,
     pub(crate) gate: TurnGate,
     pub(crate) read_quota: ReadQuota,
     pub(crate) sources: RefCell<Vec<Source>>,
@@ -153,6 +155,7 @@ impl Handle {
             inbox: RefCell::default(),
             conns: RefCell::new(ConnTable::new(shard, settings, counters)),
             notify: Notify::default(),
+            will_flush: Cell::new(false),
             gate: TurnGate::default(),
             read_quota: ReadQuota::for_reads(),
             sources: RefCell::default(),

@@ -42,6 +42,11 @@ impl Notify {
         poll_fn(|context| self.poll(context)).await;
     }
 
+    /// Whether a notification is pending.
+    pub(crate) fn is_set(&self) -> bool {
+        self.set.get()
+    }
+
     /// Discards a pending notification.
     pub(crate) fn clear(&self) {
         self.set.set(false);

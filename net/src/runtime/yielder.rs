@@ -79,18 +79,23 @@ impl Yielder {
 
     /// Waits until the run queue has been empty.
     pub(super) async fn drain_run_queue(&mut self) {
-        (self.count, self.send_count) = (0, 0);
         self.signalled.clear();
         self.handle.waker().0.event.write();
         self.signalled.wait().await;
         // monoio also polls I/O while tasks are runnable, so the eventfd does not prove that timers
-        // were served. A deadline in the past does: it is ready immediately unless the timer wheel
-        // lags behind it.
+        // were served.
+        self.serve_timers().await;
+        self.handle.0.notify.clear();
+    }
+
+    /// Waits for a deadline in the past, which is ready immediately unless the timer wheel lags
+    /// behind it.
+    pub(super) async fn serve_timers(&mut self) {
+        (self.count, self.send_count) = (0, 0);
         if let Some(past) = Instant::now().checked_sub(TIMER_LAG_MAX) {
             monoio::time::sleep_until(past.into()).await;
         }
         self.busy_since = Instant::now();
-        self.handle.0.notify.clear();
     }
 }
 

@@ -205,19 +205,19 @@ impl Node {
     }
 
     /// Runs a future on a shard's thread and returns its result.
-    pub(crate) fn wait_on<T: Send + 'static>(
+    pub(crate) fn wait_on<T: Send + 'static, F: Future<Output = T> + 'static>(
         &self,
         shard: u16,
-        run: impl FnOnce(&Links) -> jindou_net::LocalBoxFuture<T> + Send + 'static,
+        run: impl FnOnce(&Links) -> F + Send + 'static,
     ) -> T {
         self.spawn_on(shard, run).recv_timeout(TIMEOUT).unwrap()
     }
 
     /// Like `wait_on`, but returns a receiver for the result.
-    pub(crate) fn spawn_on<T: Send + 'static>(
+    pub(crate) fn spawn_on<T: Send + 'static, F: Future<Output = T> + 'static>(
         &self,
         shard: u16,
-        run: impl FnOnce(&Links) -> jindou_net::LocalBoxFuture<T> + Send + 'static,
+        run: impl FnOnce(&Links) -> F + Send + 'static,
     ) -> flume::Receiver<T> {
         let (sender, result) = flume::bounded(1);
         self.post(shard, move |links| {

@@ -15,7 +15,7 @@ use jindou_cluster::{
 use jindou_core::{
     effect::{Event, PeerState, RemoteTarget},
     model::id::{NodeId, ShardAddr, ShardId},
-    peer::link::decode,
+    peer::{envelope::Envelope, link::decode_into},
 };
 use jindou_net::{
     Handle,
@@ -27,6 +27,9 @@ use crate::{
     node::{backup::BackupServer, health::NodeHealth},
 };
 
+/// The capacity that [`Inbound::decoded`] keeps after a burst.
+const DECODED_KEEP_COUNT: usize = 256;
+
 /// The handler for a shard's incoming link traffic.
 pub(in crate::node) struct Inbound {
     handle: Handle,
@@ -34,6 +37,8 @@ pub(in crate::node) struct Inbound {
     backups: Arc<BackupServer>,
     /// The last known incarnation of each peer.
     incarnations: RefCell<BTreeMap<NodeId, u64>>,
+    /// Scratch space for the envelopes of one frame.
+    decoded: RefCell<Vec<Envelope>>,
     /// Set later, because both depend on the links.
     inner: OnceCell<(Groups, Control)>,
 }
@@ -45,7 +50,8 @@ impl Inbound {
         backups: Arc<BackupServer>,
     ) -> Self {
         let (handle, health) = (handle.clone(), health.clone());
-        Self { handle, health, backups, incarnations: RefCell::default(), inner: OnceCell::new() }
+        let (incarnations, decoded) = Default::default();
+        Self { handle, health, backups, incarnations, decoded, inner: OnceCell::new() }
     }
 
     /// Attaches the Raft groups and the control plane.
@@ -67,16 +73,15 @@ impl LinkInbound for Inbound {
     }
 
     fn envelopes(&self, from: ShardAddr, body: Bytes) {
-        match decode(&body) {
-            Ok(envelopes) => {
-                for envelope in envelopes {
-                    self.handle.push(Event::Remote(envelope));
-                }
-            }
-            Err(error) => {
-                tracing::error!(node = from.node.0, %error, "failed to decode envelopes; dropping them")
-            }
+        let mut envelopes = self.decoded.borrow_mut();
+        if let Err(error) = decode_into(&body, &mut envelopes) {
+            tracing::error!(node = from.node.0, %error, "failed to decode envelopes; dropping them");
+            envelopes.clear();
         }
+        for envelope in envelopes.drain(..) {
+            self.handle.push(Event::Remote(envelope));
+        }
+        envelopes.shrink_to(DECODED_KEEP_COUNT);
     }
 
     fn control(&self, from: HelloInfo, body: Bytes, respond: Responder) {

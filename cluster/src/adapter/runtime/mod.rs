@@ -12,9 +12,16 @@ mod mpsc;
 mod mutex;
 mod oneshot;
 mod sleep;
+mod tasks;
 mod watch;
 
-use std::{cell::Cell, convert::Infallible, future::Future, time::Duration};
+use std::{
+    cell::Cell,
+    convert::Infallible,
+    future::Future,
+    task::{Context, Waker},
+    time::Duration,
+};
 
 use futures::future::LocalBoxFuture;
 use monoio::{FusionDriver, RuntimeBuilder};
@@ -22,12 +29,14 @@ use openraft::{AsyncRuntime, Instant as _};
 use rand::{SeedableRng as _, rngs::SmallRng};
 
 pub(crate) use self::instant::Instant;
+pub use self::tasks::{install_task_queue, run_tasks_woken_by};
 use self::{
     join::JoinHandle,
     mpsc::LocalMpsc,
     mutex::Mutex,
     oneshot::LocalOneshot,
     sleep::{Elapsed, Sleep, Timeout},
+    tasks::TaskQueue,
     watch::LocalWatch,
 };
 
@@ -56,9 +65,25 @@ pub fn simulate(simulation: &'static dyn Simulation) {
 
 /// Spawns a detached task.
 pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) {
-    match SIMULATION.get() {
-        Some(simulation) => simulation.spawn(Box::pin(task)),
-        None => drop(monoio::spawn(task)),
+    spawn_boxed(Box::pin(task));
+}
+
+fn spawn_boxed(task: LocalBoxFuture<'static, ()>) {
+    match (SIMULATION.get(), TaskQueue::current()) {
+        (Some(simulation), _) => simulation.spawn(task),
+        (None, Some(queue)) => queue.spawn(task),
+        (None, None) => drop(monoio::spawn(task)),
+    }
+}
+
+/// Like [`spawn`], but polls the task immediately, so that the work before its first suspension
+/// runs in call order.
+pub(crate) fn run_now(task: impl Future<Output = ()> + 'static) {
+    let mut task: LocalBoxFuture<'static, ()> = Box::pin(task);
+    if let Some(queue) = TaskQueue::current() {
+        queue.start(task);
+    } else if task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+        spawn_boxed(task);
     }
 }
 
@@ -150,7 +175,7 @@ mod tests {
     fn sleep_polled_before_spawn_is_woken() {
         Runtime::new(1).block_on(async {
             let (woken, has_woken) = futures::channel::oneshot::channel();
-            crate::group::run_now(async move {
+            run_now(async move {
                 Runtime::sleep(Duration::from_millis(20)).await;
                 let _ = woken.send(());
             });
