@@ -75,6 +75,8 @@ class Server(NamedTuple):
     kind: str = "im"
     shards: int = 1
     driver: str = "auto"
+    # A peer's GOMAXPROCS. With one, it uses the least CPU.
+    go_threads: int = 1
 
     @property
     def is_wukongim(self) -> bool:
@@ -82,7 +84,9 @@ class Server(NamedTuple):
 
     def prepare(self, node_count: int, transport: str = "tcp") -> launch.Start:
         settings = {"WK_SHARDS": str(self.shards), "WK_PINNING": "never", "WK_DRIVER": self.driver}
-        return launch.prepare(launch.Server(self.command, self.kind), node_count, {} if self.role == "peer" else settings, transport)
+        if self.role == "peer":
+            settings = {"GOMAXPROCS": str(self.go_threads)}
+        return launch.prepare(launch.Server(self.command, self.kind), node_count, settings, transport)
 
 
 Fleet = list[tuple[Server, Running]]
@@ -282,14 +286,14 @@ class Sections:
                     self.results.add(workload, server, number, self.run(workload, server, running))
 
     def capacity(self) -> None:
-        """One cluster at a time, because each needs thousands of chats."""
+        """One cluster at a time, because each needs thousands of chats. Latency decides, so peers keep Go's default threads."""
 
         def next_rate(server: Server) -> str:
             return subprocess.check_output([self.bench, "bench", "page", "next-rate", self.results.path, server.name], text=True).strip()
 
         for server in self.servers:
             if server.role != "build" and next_rate(server):
-                with self.started([server], 3, "capacity") as fleet:
+                with self.started([server._replace(go_threads=len(CPUS))], 3, "capacity") as fleet:
                     while rate := next_rate(server):
                         number = 1 + sum((run["workload"], run["server"]) == ("capacity", server.name) for run in self.results.data["runs"])
                         figures = self.run("capacity", *fleet[0], f"--rate {rate} --seed {number}")
