@@ -26,6 +26,7 @@ mod revised_reads;
 mod rooms;
 mod scale_out;
 mod scheduled_backups;
+mod send_costs;
 mod shards;
 mod upgrade;
 mod verify;
