@@ -1,7 +1,7 @@
 //! Groups pending `message` and `sent` rows by channel. They make up most rows, so a commit sorts
 //! channels instead of rows and builds keys only for the rows it writes.
 
-use std::ops::Range;
+use std::{cmp::Ordering, ops::Range};
 
 use jindou_core::{
     model::{
@@ -11,8 +11,9 @@ use jindou_core::{
     },
     util::map::{Map, Set},
 };
+use smallvec::SmallVec;
 
-use super::{Change, ROW_OVERHEAD, keep_last, rewrites::ChannelRewrite};
+use super::{Change, ROW_OVERHEAD, rewrites::ChannelRewrite};
 use crate::{
     backup::record::RecordWriter,
     codec::{Writer, name_bytes},
@@ -24,8 +25,8 @@ use crate::{
 pub(super) struct Appended {
     /// The concatenated message values.
     values: Vec<u8>,
-    /// In write order.
-    items: Vec<NewRow>,
+    /// In write order. Under light load, an entry has one row of each table.
+    items: SmallVec<[NewRow; 2]>,
 }
 
 struct NewRow {
@@ -50,7 +51,7 @@ impl Appended {
     pub(super) fn new(rows: &[Row]) -> Self {
         let mut values =
             Writer::with_capacity(messages_of(rows).map(message::encoded_size_max).sum());
-        let mut items = Vec::with_capacity(rows.len());
+        let mut items = SmallVec::with_capacity(2 * messages_of(rows).count());
         for row in rows {
             if let Row::Message(stored) = row {
                 let start = values.size();
@@ -95,13 +96,13 @@ pub(super) struct Histories {
     channels: Map<(RaftGroupId, ChannelId), History>,
 }
 
-/// One channel's pending rows, in write order.
+/// One channel's pending rows, in write order. With many channels, most have one message per commit.
 #[derive(Default)]
 struct History {
     /// The channel's key prefix in both tables.
     prefix: Vec<u8>,
-    messages: Vec<PendingMessage>,
-    sent: Vec<(Name, u64)>,
+    messages: SmallVec<[PendingMessage; 1]>,
+    sent: SmallVec<[(Name, u64); 1]>,
 }
 
 /// A message's seq and the location of its value.
@@ -145,7 +146,10 @@ impl Histories {
                     }
                     Kind::SentBy(uid) => {
                         name_bytes(sent::NAME, uid)?;
-                        history.sent.push((uid.clone(), *seq));
+                        match history.sent.last_mut() {
+                            Some((last, last_seq)) if last == uid => *last_seq = *seq,
+                            Some(_) | None => history.sent.push((uid.clone(), *seq)),
+                        }
                     }
                 }
             }
@@ -166,11 +170,11 @@ impl Histories {
     }
 
     /// The rows of both tables, in the order of their keys.
-    pub(super) fn into_changes(self) -> impl Iterator<Item = Change> {
-        let mut histories: Vec<History> = self.channels.into_values().collect();
+    pub(super) fn into_changes(mut self) -> impl Iterator<Item = Change> {
+        let mut histories: Vec<&mut History> = self.channels.values_mut().collect();
         histories.sort_unstable_by(|a, b| a.prefix.cmp(&b.prefix));
-        let (mut messages, mut sent) = (Vec::new(), Vec::new());
-        for mut history in histories {
+        let [mut messages, mut sent] = [histories.len(); 2].map(Vec::with_capacity);
+        for history in histories {
             history.write_messages(&self.values, &mut messages);
             history.write_sent(&mut sent);
         }
@@ -195,16 +199,25 @@ pub(super) fn pack<'a>(
     }
 }
 
+/// Sorts items and yields the last of each set of equals.
+fn last_of_each<T>(
+    items: &mut [T],
+    compare: impl Fn(&T, &T) -> Ordering + Copy,
+) -> impl Iterator<Item = &T> + Clone {
+    items.sort_by(compare);
+    items.chunk_by(move |a, b| compare(a, b).is_eq()).filter_map(<[T]>::last)
+}
+
 impl History {
     fn write_messages(&mut self, values: &[Vec<u8>], changes: &mut Vec<Change>) {
-        keep_last(&mut self.messages, |a, b| a.seq.cmp(&b.seq));
-        let messages = self.messages.iter().map(|message| (message.seq, message.value_in(values)));
+        let messages = last_of_each(&mut self.messages, |a, b| a.seq.cmp(&b.seq));
+        let messages = messages.map(|message| (message.seq, message.value_in(values)));
         pack(&self.prefix, messages, changes);
     }
 
     fn write_sent(&mut self, changes: &mut Vec<Change>) {
-        keep_last(&mut self.sent, |(a, _), (b, _)| a.cmp(b));
-        changes.extend(self.sent.iter().map(|(uid, seq)| Change {
+        let sent = last_of_each(&mut self.sent, |(a, _), (b, _)| a.cmp(b));
+        changes.extend(sent.map(|(uid, seq)| Change {
             table: Table::Sent,
             key: sent::join_key(&self.prefix, uid).into(),
             value: Some(sent::encode(*seq).into()),

@@ -3,7 +3,7 @@
 mod histories;
 mod rewrites;
 
-use std::{cmp::Ordering, collections::BTreeMap, mem};
+use std::{collections::BTreeMap, mem};
 
 use fjall::{Database, UserKey, UserValue};
 use jindou_core::{
@@ -13,6 +13,7 @@ use jindou_core::{
     },
     util::map::Set,
 };
+use smallvec::SmallVec;
 
 use self::{
     histories::{Appended, Histories, messages_of},
@@ -37,14 +38,14 @@ pub(super) struct PreparedRows {
     pub(super) applied: LogId,
     time_ms: i64,
     appended: Appended,
-    index_entries: Vec<IndexEntry>,
+    index_entries: SmallVec<[IndexEntry; 2]>,
     others: Vec<Row>,
 }
 
 impl PreparedRows {
     pub(super) fn new(Persist { raft_group, applied, time_ms, mut rows }: Persist) -> Self {
         let appended = Appended::new(&rows);
-        let mut index_entries = Vec::with_capacity(2 * messages_of(&rows).count());
+        let mut index_entries = SmallVec::with_capacity(2 * messages_of(&rows).count());
         index_entries.extend(
             messages_of(&rows).flat_map(|message| IndexEntry::for_message(raft_group, message)),
         );
@@ -173,15 +174,16 @@ impl Pending {
         changes.extend(
             applied.map(|(raft_group, at)| Change::from(keyspace::encode_applied(raft_group, at))),
         );
-        keep_last(&mut changes, |a, b| (a.table, &a.key).cmp(&(b.table, &b.key)));
+        keep_last(&mut changes);
         self.histories.into_changes().chain(changes)
     }
 }
 
-/// Sorts items and keeps the last of each set of equals.
-fn keep_last<T>(items: &mut Vec<T>, compare: impl Fn(&T, &T) -> Ordering) {
-    items.sort_by(&compare);
-    items.dedup_by(|later, kept| {
+/// Sorts changes and keeps the last of each row.
+fn keep_last(changes: &mut Vec<Change>) {
+    let compare = |a: &Change, b: &Change| (a.table, &a.key).cmp(&(b.table, &b.key));
+    changes.sort_by(compare);
+    changes.dedup_by(|later, kept| {
         let is_same = compare(later, kept).is_eq();
         if is_same {
             mem::swap(later, kept);
