@@ -72,6 +72,7 @@ fn validate(request: RaftRequest) {
         | RaftRequest::SnapshotChunk { .. }
         | RaftRequest::SnapshotEnd { .. }
         | RaftRequest::Removed { .. }
+        | RaftRequest::Replicated { .. }
         | RaftRequest::ProbeTransfer => {}
     }
 }

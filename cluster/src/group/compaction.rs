@@ -72,6 +72,9 @@ impl Groups {
         for (raft_group, durable) in moved {
             if let Some(group) = self.group(*raft_group) {
                 group.shared.durable.set(Some(*durable));
+                if group.log.borrow().grown_size() >= BUSY_SIZE {
+                    self.announce_replicated(&group);
+                }
                 group.compact(&self.0.setup.options);
             }
         }
@@ -79,12 +82,15 @@ impl Groups {
 
     /// Retention also changes while a group is idle: with time, its members and free disk space.
     pub(crate) fn compact_if_due(&self, groups: &[Rc<Group>], now_ms: u64) {
-        if now_ms < self.0.compact_at_ms.get() {
-            return;
+        let are_all_due = now_ms >= self.0.compact_at_ms.get();
+        if are_all_due {
+            self.0.compact_at_ms.set(now_ms + INTERVAL_MS);
         }
-        self.0.compact_at_ms.set(now_ms + INTERVAL_MS);
-        for group in groups.iter().filter(|group| group.is_running() && !group.is_only_member()) {
-            group.compact(&self.0.setup.options);
+        for group in groups {
+            let is_due = are_all_due || group.retention.borrow().has_new_announcement;
+            if is_due && group.is_running() && !group.is_only_member() {
+                group.compact(&self.0.setup.options);
+            }
         }
     }
 }

@@ -2,15 +2,23 @@
 //!
 //! The leader knows their match indexes. Any follower may be the leader by the time a member
 //! returns, so followers infer from their own links that one is behind, and then purge nothing.
+//!
+//! That inference needs a margin of [`Options::keep_ms`], which is too long for a busy group: its
+//! entries would outlive the write-ahead log and be written again, into the database. Its leader
+//! therefore announces the index that all members have reached.
 
 use std::{
     collections::{BTreeMap, VecDeque},
     time::Duration,
 };
 
+use jindou_core::{model::id::NodeId, release::format};
 use openraft::{Instant as _, async_runtime::watch::WatchReceiver as _};
 
-use crate::{METADATA_GROUP, Options, adapter::runtime::Instant, group::Group};
+use crate::{
+    METADATA_GROUP, Options, adapter::runtime::Instant, codec::frame::RaftRequest, group::Group,
+    multi_raft::Groups,
+};
 
 /// A replica's observations of its group.
 #[derive(Default)]
@@ -23,6 +31,10 @@ pub(super) struct Retention {
     live_at: BTreeMap<u64, Instant>,
     /// When a member was last offline or a learner.
     behind_at: Option<Instant>,
+    /// The first entry that a member may lack, according to the last announcement.
+    first_unreplicated: u64,
+    /// An announcement has arrived since the last call of [`Group::first_needed`].
+    pub(super) has_new_announcement: bool,
 }
 
 impl Retention {
@@ -41,7 +53,44 @@ impl Retention {
     }
 }
 
+impl Groups {
+    /// Records the cluster's format, which decides the frames that peers understand.
+    pub fn set_format(&self, format: u8) {
+        self.0.format.set(format);
+    }
+
+    /// If this replica leads, notifies the other members of their lowest match index. A lost
+    /// announcement only delays their purge.
+    pub(super) fn announce_replicated(&self, group: &Group) {
+        let metrics = group.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        let members = metrics.membership_config.membership();
+        let others = || members.nodes().filter(|(id, _)| **id != group.shared.node);
+        let matched = |id| Some(metrics.replication.as_ref()?.get(id)?.as_ref()?.index);
+        let Some(index) = others().map(|(id, _)| matched(id)).min().flatten() else { return };
+        if self.0.format.get() < format::RELEASE_0_4
+            || index < group.retention.borrow().first_unreplicated
+        {
+            return;
+        }
+        group.on_replicated(index);
+        let Ok(frame) = RaftRequest::Replicated { index }.encode() else { return };
+        let transport = &self.0.setup.transport;
+        for (id, node) in others() {
+            drop(transport.call(NodeId(*id), node, group.shared.group, frame.clone()));
+        }
+    }
+}
+
 impl Group {
+    /// Every member has the entries up to `index`. That stays true after a leader change, and a
+    /// purge never passes the durable position, so the announcement needs no vote.
+    pub(super) fn on_replicated(&self, index: u64) {
+        let mut retention = self.retention.borrow_mut();
+        retention.first_unreplicated = index.saturating_add(1);
+        retention.has_new_announcement = true;
+    }
+
     /// The first entry to retain for other members, or `None` if there are none. Call it
     /// periodically, because it also samples their liveness.
     pub(super) fn first_needed(&self, durable: u64, options: &Options) -> Option<u64> {
@@ -54,6 +103,7 @@ impl Group {
         let (now, retention) = (Instant::now(), &mut *self.retention.borrow_mut());
         let is_within = |at: Instant, ms| now < at + Duration::from_millis(ms);
         retention.observe_durable(now, durable, Duration::from_millis(options.keep_ms));
+        retention.has_new_announcement = false;
         retention.live_at.retain(|id, _| members.get_node(id).is_some());
         let mut first = retention.first_recent;
         for id in others() {
@@ -79,6 +129,7 @@ impl Group {
         }
         let may_be_behind =
             retention.behind_at.is_some_and(|at| is_within(at, options.catch_up_ms));
-        Some(if metrics.replication.is_none() && may_be_behind { 0 } else { first })
+        let inferred = if metrics.replication.is_none() && may_be_behind { 0 } else { first };
+        Some(inferred.max(retention.first_unreplicated))
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jindou_cluster::{AsyncRuntime, Options, Runtime};
-use jindou_core::model::id::NodeId;
+use jindou_core::{model::id::NodeId, release::format};
 use openraft::Instant as _;
 
 use crate::support::{
@@ -17,6 +17,8 @@ const CATCH_UP_S: u64 = 10;
 const OUTAGE_S: u64 = 30;
 /// Entries per second.
 const RATE: u64 = 10;
+/// A rate at which the leader announces what all members have.
+const BUSY_RATE: u64 = 300;
 /// The most entries that a log holds when no member needs any.
 const IDLE_COUNT_MAX: u64 = 130;
 
@@ -32,8 +34,13 @@ fn options() -> Options {
 async fn start(node_count: u64, replica_count: usize) -> Cluster {
     let mut cluster =
         Cluster::start_tuned(node_count, replica_count, &[RAFT_GROUP], false, options()).await;
+    set_format(&cluster, format::RELEASE_0_4);
     cluster.write(200).await;
     cluster
+}
+
+fn set_format(cluster: &Cluster, format: u8) {
+    cluster.nodes.values().for_each(|node| node.groups.set_format(format));
 }
 
 /// Writes and syncs every second, without waiting for followers.
@@ -99,9 +106,39 @@ async fn assert_one_snapshot_under_load(cluster: &mut Cluster, id: u64) {
 }
 
 #[test]
-fn healthy_group_retains_only_recent_entries() {
+fn busy_group_purges_what_all_members_have() {
     in_virtual_time(async || {
         let mut cluster = start(3, 3).await;
+        for _ in 0..2 * KEEP_S {
+            load(&mut cluster, 1, BUSY_RATE).await;
+            Runtime::sleep(Duration::from_millis(300)).await;
+            assert_purged(&cluster);
+        }
+    });
+}
+
+#[test]
+fn busy_group_retains_what_a_live_member_lacks() {
+    in_virtual_time(async || {
+        let mut cluster = start(3, 3).await;
+        let [leader, _, slow] = roles(&cluster).await;
+        load(&mut cluster, 2 * KEEP_S, BUSY_RATE).await;
+        cluster.world.borrow_mut().starved = Some(NodeId(slow));
+        load(&mut cluster, KEEP_S - 1, BUSY_RATE).await;
+        Runtime::sleep(Duration::from_millis(300)).await;
+        assert!(!cluster.has_all(slow));
+        cluster.kill(leader).await;
+        cluster.world.borrow_mut().starved = None;
+        cluster.settled().await;
+        assert_eq!(snapshot_count(&cluster, slow), 0);
+    });
+}
+
+#[test]
+fn group_without_announcements_retains_only_recent_entries() {
+    in_virtual_time(async || {
+        let mut cluster = start(3, 3).await;
+        set_format(&cluster, format::ROOMS);
         load(&mut cluster, 3 * KEEP_S, 200).await;
         for id in 1..=3 {
             let seconds = retained(&cluster, id).div_ceil(200);
@@ -192,6 +229,7 @@ fn log_is_released_when_a_snapshot_receiver_dies() {
         let [leader, _, receiver] = roles(&cluster).await;
         grow_state(&mut cluster).await;
         idle(KEEP_S + 2).await;
+        let replicated = cluster.nodes[&leader].groups.status(RAFT_GROUP).unwrap().last_log;
         cluster.kill(receiver).await;
         cluster.wipe(receiver);
         throttle(&cluster, receiver);
@@ -204,7 +242,7 @@ fn log_is_released_when_a_snapshot_receiver_dies() {
         cluster.kill(receiver).await;
         cluster.world.borrow_mut().is_backlogged = false;
         idle(OUTAGE_S - 2).await;
-        assert!(retained(&cluster, cluster.leader().await) >= 50 * RATE);
+        assert!(cluster.first_index(cluster.leader().await) <= replicated.unwrap() + 1);
         idle(CATCH_UP_S + 4).await;
         assert_purged(&cluster);
     });
