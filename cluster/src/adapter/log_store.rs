@@ -19,13 +19,14 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use jindou_storage::{LogState as Stored, Outcome};
 use openraft::{
-    EntryPayload, LogState, RaftLogReader,
+    EntryPayload, Instant as _, LogState, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
 };
 
 use crate::{
     adapter::{
         prefetch::Prefetch,
+        runtime::Instant,
         storage_client::{StorageClient, Waiter, unexpected},
     },
     codec::log_record::{
@@ -230,6 +231,10 @@ impl LogCore {
         self.tail.front().map_or(u64::MAX, |first| first.log_id.index)
     }
 
+    fn cached(&self, index: u64) -> Option<&RaftEntry> {
+        self.tail.get(usize::try_from(index.checked_sub(self.tail_first())?).ok()?)
+    }
+
     /// Cached entries in `start..end`: up to `size_max` bytes, and at least one.
     fn in_memory(&self, start: u64, end: u64, size_max: usize) -> Vec<RaftEntry> {
         let skip = usize::try_from(start - self.tail_first().min(start)).unwrap_or(usize::MAX);
@@ -418,6 +423,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
             if start >= end {
                 return None;
             }
+            if let Some(entry) = reader.core.borrow().cached(start) {
+                return Some((Ok(entry.clone()), (start + 1, read)));
+            }
             match reader.read_some(start, end, size_max).await {
                 Ok(more) => {
                     let next = start + more.len() as u64;
@@ -492,7 +500,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     where
         I: IntoIterator<Item = RaftEntry>,
     {
-        self.write(entries, Waiter::Flushed(callback)).await
+        let node = self.storage.node;
+        let leads = self.core.borrow().vote.is_some_and(|vote| vote.leader_id.node_id == node);
+        let timing = leads.then(|| self.storage.pacer.time(node, Instant::now()));
+        self.write(entries, Waiter::Flushed(callback, timing)).await
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<RaftLogId>) -> io::Result<()> {

@@ -1,7 +1,9 @@
 //! Implementations of openraft's log store, state machine, network and runtime traits.
 
+mod append_stream;
 pub(crate) mod log_store;
 pub(crate) mod network;
+mod pacer;
 mod prefetch;
 pub(crate) mod proposal;
 pub(crate) mod runtime;

@@ -7,24 +7,18 @@
 
 use std::{
     cell::{Cell, RefCell},
-    future::{Future, ready},
-    mem,
+    future::{Future, poll_fn, ready},
     rc::Rc,
-    task::Poll,
+    task::{Context, Poll},
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures::{
-    FutureExt, Stream, StreamExt,
-    future::LocalBoxFuture,
-    stream::{self, FuturesOrdered},
-};
+use futures::{FutureExt, Stream, StreamExt, future::LocalBoxFuture, stream};
 use jindou_core::model::id::NodeId;
 use jindou_storage::Outcome;
 use openraft::{
-    AsyncRuntime, EntryPayload, Instant as _, OptionalSend, RPCTypes, RaftNetworkFactory,
-    RaftNetworkV2,
+    AsyncRuntime, Instant as _, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2,
     base::{BoxFuture, BoxStream},
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
     network::RPCOption,
@@ -37,8 +31,8 @@ use openraft::{
 use crate::{
     Runtime,
     adapter::{
-        log_store::LogCore, runtime::Instant, state_machine::SnapshotData,
-        storage_client::StorageClient,
+        append_stream::AppendStream, log_store::LogCore, runtime::Instant,
+        state_machine::SnapshotData, storage_client::StorageClient,
     },
     codec::{
         frame::{
@@ -47,15 +41,9 @@ use crate::{
         wire::{WireError, WireVote},
     },
     group::{ballot::Ballot, lease::Acks, shared::SnapshotId},
-    types::{GroupId, NO_NODE, Node, RaftEntry, Snapshot, TypeConfig, Vote},
+    types::{GroupId, NO_NODE, Node, RaftLogId, Snapshot, TypeConfig, Vote},
 };
 
-/// The maximum number of in-flight AppendEntries per group and target.
-const PIPELINE_COUNT_MAX: usize = 16;
-/// No further one is read from the log while this many bytes of entries are unacknowledged.
-const PIPELINE_SIZE_MAX: usize = 1 << 20;
-/// A stream whose first request is larger may wait for bandwidth, so a heartbeat precedes it.
-const ANNOUNCED_SIZE: usize = 16 << 10;
 /// How often during its timeout a request checks for a backlog.
 const BACKLOG_CHECK_COUNT: u32 = 4;
 /// The most bytes per second in a snapshot for a new replica. A voter's snapshot has no limit,
@@ -130,14 +118,14 @@ pub(crate) struct NetworkFactory {
 /// A client for one remote replica.
 pub(crate) struct ReplicaClient {
     node: u64,
-    group: GroupId,
-    target: u64,
+    pub(super) group: GroupId,
+    pub(super) target: u64,
     target_node: Node,
     transport: Rc<dyn Transport>,
-    storage: Rc<StorageClient>,
+    pub(super) storage: Rc<StorageClient>,
     transfers: Rc<Cell<u64>>,
-    log: Rc<RefCell<LogCore>>,
-    ballot: Rc<Ballot>,
+    pub(super) log: Rc<RefCell<LogCore>>,
+    pub(super) ballot: Rc<Ballot>,
     acks: Rc<Acks>,
 }
 
@@ -160,91 +148,127 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     }
 }
 
-type RpcError = RPCError<TypeConfig>;
+pub(super) type RpcError = RPCError<TypeConfig>;
+
+/// The response to a frame that has been queued.
+type Call = LocalBoxFuture<'static, Result<Bytes, TransportError>>;
 
 fn network_error(error: impl ToString) -> RpcError {
     RPCError::Network(NetworkError::from_string(error))
 }
 
-/// Waits for a response. A backlog restarts the timeout: a retry would only queue behind the first copy.
-async fn await_response<T>(
-    mut call: impl Future<Output = T> + Unpin,
-    timeout: Duration,
-    is_backlogged: impl Fn() -> bool,
-) -> Option<T> {
-    let mut check_count = 0;
-    while check_count < BACKLOG_CHECK_COUNT {
-        if let Ok(response) = Runtime::timeout(timeout / BACKLOG_CHECK_COUNT, &mut call).await {
-            return Some(response);
+fn failed_call(reason: impl ToString) -> Call {
+    ready(Err(TransportError::Broken(reason.to_string()))).boxed_local()
+}
+
+fn decode_response(response: Result<Bytes, TransportError>) -> Result<RaftResponse, RpcError> {
+    match response {
+        Ok(frame) => match RaftResponse::decode(&frame).map_err(network_error)? {
+            RaftResponse::Failed(reason) => Err(network_error(reason)),
+            response => Ok(response),
+        },
+        Err(error @ TransportError::Unreachable(_)) => {
+            Err(RPCError::Unreachable(Unreachable::new(&error)))
         }
-        check_count = if is_backlogged() { 0 } else { check_count + 1 };
+        Err(error) => Err(network_error(error)),
     }
-    None
 }
 
-/// Runs calls concurrently within the pipeline's limits, and yields their results in order. Each comes with its size.
-fn pipeline<F: Future>(
-    mut calls: impl Stream<Item = (usize, F)> + Unpin,
-) -> impl Stream<Item = F::Output> {
-    let mut in_flight = FuturesOrdered::new();
-    let (mut in_flight_size, mut has_ended) = (0, false);
-    stream::poll_fn(move |context| {
-        while !has_ended
-            && in_flight.len() < PIPELINE_COUNT_MAX
-            && in_flight_size < PIPELINE_SIZE_MAX
-        {
-            match calls.poll_next_unpin(context) {
-                Poll::Ready(Some((size, call))) => {
-                    in_flight_size += size;
-                    in_flight.push_back(call.map(move |result| (size, result)));
-                }
-                Poll::Ready(None) => has_ended = true,
-                Poll::Pending => break,
-            }
-        }
-        match in_flight.poll_next_unpin(context) {
-            Poll::Ready(Some((size, result))) => {
-                in_flight_size -= size;
-                Poll::Ready(Some(result))
-            }
-            Poll::Ready(None) if has_ended => Poll::Ready(None),
-            Poll::Ready(None) | Poll::Pending => Poll::Pending,
-        }
-    })
+/// Times out consecutive requests with one timer, which is armed again only after it has expired.
+/// A backlog restarts the timeout: a retry would only queue behind the first copy.
+pub(super) struct ResponseTimer {
+    timeout: Duration,
+    next_check: Option<(Instant, <Runtime as AsyncRuntime>::Sleep)>,
+    backlogged_at: Option<Instant>,
 }
 
-fn payload_size(entry: &RaftEntry) -> usize {
-    if let EntryPayload::Normal(bytes) = &entry.payload { bytes.0.len() } else { 0 }
+impl ResponseTimer {
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self { timeout, next_check: None, backlogged_at: None }
+    }
+
+    /// Returns the timeout once it has expired for the oldest unanswered request.
+    pub(super) fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+        sent_at: Instant,
+        is_backlogged: impl Fn() -> bool,
+    ) -> Poll<Duration> {
+        let timeout = self.timeout;
+        let deadline = |backlogged_at: Option<Instant>| {
+            backlogged_at.unwrap_or(sent_at).max(sent_at) + timeout
+        };
+        loop {
+            let (at, sleep) = self.next_check.get_or_insert_with(|| {
+                let at = Instant::now() + timeout / BACKLOG_CHECK_COUNT;
+                let at = at.min(deadline(self.backlogged_at));
+                (at, Runtime::sleep_until(at))
+            });
+            std::task::ready!(sleep.poll_unpin(context));
+            let now = Instant::now().max(*at);
+            self.next_check = None;
+            if is_backlogged() {
+                self.backlogged_at = Some(now);
+            } else if now >= deadline(self.backlogged_at) {
+                return Poll::Ready(timeout);
+            }
+        }
+    }
+}
+
+/// An AppendEntries request that awaits its response.
+pub(super) struct SentAppend {
+    pub(super) call: Call,
+    pub(super) sent_at: Instant,
+    /// The follower's match after a full success.
+    pub(super) last: Option<RaftLogId>,
+    prev: Option<RaftLogId>,
+    vote: Vote,
+}
+
+impl SentAppend {
+    /// A request that fails without being sent.
+    pub(super) fn failed(request: &AppendEntriesRequest<TypeConfig>, reason: &str) -> Self {
+        let (prev, vote) = (request.prev_log_id, request.vote);
+        Self { call: failed_call(reason), sent_at: Instant::now(), last: prev, prev, vote }
+    }
 }
 
 impl ReplicaClient {
-    /// Sends a request immediately and returns a future for the response.
-    fn send(
+    /// Queues a request immediately.
+    fn call(&self, request: Result<RaftRequest, WireError>) -> Call {
+        match request.and_then(|request| request.encode()) {
+            Ok(frame) => {
+                self.transport.call(NodeId(self.target), &self.target_node, self.group, frame)
+            }
+            Err(error) => failed_call(error),
+        }
+    }
+
+    /// Sends a request and waits for the response.
+    async fn send(
         &self,
         action: RPCTypes,
-        request: Result<RaftRequest, WireError>,
+        request: RaftRequest,
         timeout: Duration,
-    ) -> impl Future<Output = Result<RaftResponse, RpcError>> + use<> {
-        let (id, target) = (self.node, self.target);
-        let call = request
-            .map_err(|error| error.to_string())
-            .and_then(|request| request.encode().map_err(|error| error.to_string()))
-            .map(|frame| self.transport.call(NodeId(target), &self.target_node, self.group, frame));
-        let (transport, group) = (self.transport.clone(), self.group);
-        let is_backlogged = move || transport.is_backlogged(NodeId(target), group);
-        async move {
-            match await_response(call.map_err(network_error)?, timeout, is_backlogged).await {
-                Some(Ok(frame)) => match RaftResponse::decode(&frame).map_err(network_error)? {
-                    RaftResponse::Failed(reason) => Err(network_error(reason)),
-                    response => Ok(response),
-                },
-                Some(Err(error @ TransportError::Unreachable(_))) => {
-                    Err(RPCError::Unreachable(Unreachable::new(&error)))
-                }
-                Some(Err(error)) => Err(network_error(error)),
-                None => Err(RPCError::Timeout(Timeout { action, id, target, timeout })),
-            }
-        }
+    ) -> Result<RaftResponse, RpcError> {
+        let (mut call, sent_at) = (self.call(Ok(request)), Instant::now());
+        let mut timer = ResponseTimer::new(timeout);
+        poll_fn(|context| match call.poll_unpin(context) {
+            Poll::Ready(response) => Poll::Ready(decode_response(response)),
+            Poll::Pending => timer
+                .poll(context, sent_at, || self.is_backlogged())
+                .map(|timeout| Err(self.timeout_error(action, timeout))),
+        })
+        .await
+    }
+
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.transport.is_backlogged(NodeId(self.target), self.group)
+    }
+
+    pub(super) fn timeout_error(&self, action: RPCTypes, timeout: Duration) -> RpcError {
+        RPCError::Timeout(Timeout { action, id: self.node, target: self.target, timeout })
     }
 
     /// The last index of this node's log.
@@ -252,51 +276,53 @@ impl ReplicaClient {
         self.log.borrow().last().map_or(0, |last| last.index)
     }
 
-    fn append(
+    pub(super) fn send_append(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
-        timeout: Duration,
-    ) -> impl Future<Output = Result<AppendResult<TypeConfig>, RpcError>> + use<> {
-        let prev = request.prev_log_id;
+        now: Instant,
+    ) -> SentAppend {
+        let (prev, vote) = (request.prev_log_id, request.vote);
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
-        let own = request.vote;
-        let request = append_to_wire(request, self.log_end());
-        let (acks, target, sent) = (self.acks.clone(), self.target, Instant::now());
-        let response = self.send(RPCTypes::AppendEntries, request, timeout);
-        async move {
-            match (response.await?, prev) {
-                (RaftResponse::Appended, _) => {
-                    acks.record(target, &own, sent);
-                    Ok(Ok(last))
-                }
-                // The match must lie between the previous entry and the last one sent.
-                (RaftResponse::AppendedTo(to), _)
-                    if (prev..=last).contains(&to.map(Into::into)) =>
-                {
-                    acks.record(target, &own, sent);
-                    Ok(Ok(to.map(Into::into)))
-                }
-                // Nothing can conflict with the beginning of the log.
-                (RaftResponse::Conflict, Some(log_id)) => {
-                    Ok(Err(AppendError::Conflict { log_id, hint: None }))
-                }
-                (RaftResponse::HigherVote(vote), _) if is_higher(&vote, &own) => {
-                    Ok(Err(AppendError::HigherVote(vote.into())))
-                }
-                (other, _) => Err(network_error(format!("unexpected response: {other:?}"))),
+        // A leader can be deposed, and truncate its log, while it holds a request.
+        let log_end = self.log_end().max(last.map_or(0, |last| last.index));
+        let call = self.call(append_to_wire(request, log_end));
+        SentAppend { call, sent_at: now, last, prev, vote }
+    }
+
+    pub(super) fn append_result(
+        &self,
+        append: &SentAppend,
+        response: Result<Bytes, TransportError>,
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
+        let &SentAppend { sent_at, last, prev, vote: own, .. } = append;
+        let matched = match (decode_response(response)?, prev) {
+            (RaftResponse::Appended, _) => last,
+            // The match must lie between the previous entry and the last one sent.
+            (RaftResponse::AppendedTo(to), _) if (prev..=last).contains(&to.map(Into::into)) => {
+                to.map(Into::into)
             }
-        }
+            // Nothing can conflict with the beginning of the log.
+            (RaftResponse::Conflict, Some(log_id)) => {
+                return Ok(Err(AppendError::Conflict { log_id, hint: None }));
+            }
+            (RaftResponse::HigherVote(vote), _) if is_higher(&vote, &own) => {
+                return Ok(Err(AppendError::HigherVote(vote.into())));
+            }
+            (other, _) => return Err(network_error(format!("unexpected response: {other:?}"))),
+        };
+        self.acks.record(self.target, &own, sent_at);
+        Ok(Ok(matched))
     }
 
     /// Sends a heartbeat and ignores the response. A restarted follower starts elections until it knows its leader.
-    fn announce(&self, vote: Vote, timeout: Duration) {
+    pub(super) fn announce(&self, vote: Vote) {
         let heartbeat = AppendEntriesRequest {
             vote,
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,
         };
-        drop(self.append(heartbeat, timeout));
+        drop(self.send_append(heartbeat, Instant::now()));
     }
 
     async fn request_vote(
@@ -306,7 +332,7 @@ impl ReplicaClient {
         timeout: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let (own, log_end) = (request.vote, request.last_log_id);
-        let (round, request) = ((own, pre), Ok(vote_to_wire(&request, pre)));
+        let (round, request) = ((own, pre), vote_to_wire(&request, pre));
         self.ballot.start_round(round, self.node);
         match self.send(RPCTypes::Vote, request, timeout).await? {
             RaftResponse::Voted { vote, granted, last } if vote.term < NUMBER_MAX => {
@@ -346,10 +372,7 @@ impl ReplicaClient {
         self.transfers.set(self.transfers.get() + 1);
         let transfer =
             SnapshotId { node: self.node, term: vote.leader_id.term, count: self.transfers.get() };
-        let part = |request, timeout| async move {
-            let request = Ok(request);
-            self.send(RPCTypes::InstallSnapshot, request, timeout).await
-        };
+        let part = |request, timeout| self.send(RPCTypes::InstallSnapshot, request, timeout);
         let begin = RaftRequest::SnapshotBegin {
             vote: vote.into(),
             transfer: transfer.into(),
@@ -411,10 +434,10 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RpcError> {
-        self.append(request, option.hard_ttl()).await
+        let mut responses = AppendStream::new(self, stream::iter([request]), option.hard_ttl());
+        responses.next().await.unwrap_or_else(|| Err(network_error("no response")))
     }
 
-    /// Pipelines the requests. The first one that does not fully succeed ends the stream.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -423,52 +446,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let timeout = option.hard_ttl();
-        let (is_metadata, ballot) = (self.group == GroupId::METADATA, self.ballot.clone());
-        // A stream's first request always needs a response. For a heartbeat it is the only request.
-        let mut is_first = true;
-        let calls = input
-            .filter(move |request| {
-                // Later empty requests only carry the commit index, as the next entries or a
-                // heartbeat will (`election`). They are still sent for the metadata group, whose
-                // commits nodes act on, and by a sole voter, which sends no heartbeats.
-                let is_needed =
-                    !request.entries.is_empty() || is_metadata || ballot.has_single_voter();
-                ready(mem::take(&mut is_first) || is_needed)
-            })
-            .enumerate()
-            .map(move |(number, request)| {
-                let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-                let size = request.entries.iter().map(payload_size).sum();
-                if number == 0 && size > ANNOUNCED_SIZE {
-                    self.announce(request.vote, timeout);
-                }
-                // openraft postpones a purge for as long as a stream is behind it, which a slow one
-                // may always be. After an error, it purges and sends a snapshot.
-                let required_purge = self.log.borrow().required_purge;
-                let is_purging = request
-                    .entries
-                    .first()
-                    .is_some_and(|first| Some(first.log_id.index) <= required_purge);
-                let appended = (!is_purging).then(|| self.append(request, timeout));
-                (size, async move {
-                    let appended =
-                        appended.ok_or_else(|| network_error("entries are being purged"))?;
-                    let result = appended.await?;
-                    let whole = result == Ok(last);
-                    Ok((result, whole))
-                })
-            });
-        let responses = pipeline(calls);
-        let until_failure = stream::unfold(Some(Box::pin(responses)), |responses| async move {
-            let mut responses = responses?;
-            match responses.next().await? {
-                Ok((result, true)) => Some((Ok(result), Some(responses))),
-                Ok((result, false)) => Some((Ok(result), None)),
-                Err(error) => Some((Err(error), None)),
-            }
-        });
-        let stream: BoxStream<'s, _> = Box::pin(until_failure);
+        let stream: BoxStream<'s, _> = Box::pin(AppendStream::new(self, input, option.hard_ttl()));
         Box::pin(ready(Ok(stream)))
     }
 
@@ -507,7 +485,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        let request = Ok(transfer_to_wire(&request));
+        let request = transfer_to_wire(&request);
         match self.send(RPCTypes::TransferLeader, request, option.hard_ttl()).await? {
             RaftResponse::Accepted => Ok(Ok(())),
             other => Err(network_error(format!("unexpected response: {other:?}"))),
@@ -542,17 +520,18 @@ fn is_higher(vote: &WireVote, own: &Vote) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
-
     use super::*;
 
     #[test]
     fn backlogged_request_does_not_time_out() {
-        let checks = Cell::new(0);
-        let is_backlogged = || checks.replace(checks.get() + 1) < 10;
-        let response = await_response(pending::<()>(), Duration::from_millis(4), is_backlogged);
-        assert_eq!(Runtime::new(1).block_on(response), None);
-        assert_eq!(checks.get(), 10 + BACKLOG_CHECK_COUNT);
+        Runtime::new(1).block_on(async {
+            let (timeout, checks) = (Duration::from_millis(4), Cell::new(0));
+            let is_backlogged = || checks.replace(checks.get() + 1) < 10;
+            let (mut timer, sent_at) = (ResponseTimer::new(timeout), Instant::now());
+            poll_fn(|context| timer.poll(context, sent_at, is_backlogged)).await;
+            assert!(checks.get() > 10);
+            assert!(sent_at.elapsed() >= timeout / BACKLOG_CHECK_COUNT * 10 + timeout);
+        });
     }
 
     #[test]
@@ -564,18 +543,5 @@ mod tests {
             }
             assert!(started.elapsed() >= Duration::from_millis(40));
         });
-    }
-
-    #[test]
-    fn pipeline_is_limited_in_bytes_and_in_requests() {
-        for (size, window) in [(1, PIPELINE_COUNT_MAX), (PIPELINE_SIZE_MAX / 2, 2), (4 << 20, 1)] {
-            let started = Cell::new(0);
-            let calls = stream::repeat_with(|| (size, ready(started.replace(started.get() + 1))));
-            let mut results = pipeline(calls);
-            for number in 0..3 {
-                assert_eq!(results.next().now_or_never(), Some(Some(number)));
-                assert_eq!(started.get(), number + window);
-            }
-        }
     }
 }

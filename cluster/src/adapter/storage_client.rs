@@ -22,7 +22,10 @@ use openraft::{AsyncRuntime, storage::IOFlushed};
 
 use crate::{
     Runtime,
-    adapter::wal::WalWriter,
+    adapter::{
+        pacer::{Pacer, Timing},
+        wal::WalWriter,
+    },
     group::shared::GroupShared,
     multi_raft::snapshot_gate::SnapshotGate,
     types::{GroupId, TypeConfig},
@@ -41,8 +44,8 @@ pub(crate) trait OnDurable {
 }
 
 pub(crate) enum Waiter {
-    /// openraft's append callback, which cannot leave this thread.
-    Flushed(IOFlushed<TypeConfig>),
+    /// openraft's append callback, which cannot leave this thread. A leader's appends are timed.
+    Flushed(IOFlushed<TypeConfig>, Option<Timing>),
     /// A single-node group, and the last index that it appended.
     SingleNode(Rc<dyn OnDurable>, u64),
     /// A task.
@@ -56,7 +59,10 @@ pub(crate) enum Waiter {
 impl Waiter {
     pub(crate) fn complete(self, result: Result<Outcome, StorageError>) {
         match self {
-            Self::Flushed(callback) => {
+            Self::Flushed(callback, timing) => {
+                if let Some(timing) = timing.filter(|_| result.is_ok()) {
+                    timing.finish();
+                }
                 callback.io_completed(result.map(|_| ()).map_err(io::Error::other));
             }
             Self::SingleNode(group, index) => group.on_durable(index, result.map(|_| ())),
@@ -108,6 +114,8 @@ pub(crate) struct StorageClient {
     completion_waiters: RefCell<Vec<oneshot::Sender<()>>>,
     /// Serializes incoming snapshots.
     pub(crate) snapshot_gate: SnapshotGate,
+    /// Compares the latency of this shard's appends with that of its followers.
+    pub(crate) pacer: Rc<Pacer>,
 }
 
 impl StorageClient {
@@ -128,6 +136,7 @@ impl StorageClient {
             append_barriers: RefCell::default(),
             completion_waiters: RefCell::default(),
             snapshot_gate: SnapshotGate::default(),
+            pacer: Pacer::new(node),
         })
     }
 

@@ -5,7 +5,10 @@
 //! majority included one of them. That voter has the committed entries, and would not grant its
 //! vote if another leader had been elected.
 
-use std::{cell::RefCell, collections::BTreeSet};
+use std::{
+    cell::{Ref, RefCell},
+    collections::BTreeSet,
+};
 
 use futures::channel::oneshot;
 
@@ -41,6 +44,11 @@ impl Ballot {
     /// Whether the group has at most one voter.
     pub(crate) fn has_single_voter(&self) -> bool {
         self.voters.borrow().iter().all(|voters| voters.len() < 2)
+    }
+
+    /// The voters, except during joint consensus.
+    pub(crate) fn stable_voters(&self) -> Option<Ref<'_, BTreeSet<u64>>> {
+        Ref::filter_map(self.voters.borrow(), |sets| sets.first().filter(|_| sets.len() == 1)).ok()
     }
 
     /// Called for each outgoing vote request. A new round discards the previous tally.

@@ -1,4 +1,4 @@
-//! Heartbeats. An idle group sends nothing: the leader sends its commit index with the next
+//! Heartbeats. An idle group sends nothing: the leader sends its commit index with later
 //! entries, or in a single heartbeat after the last commit.
 
 use std::{cell::Cell, rc::Rc, time::Duration};

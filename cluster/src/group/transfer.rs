@@ -135,6 +135,8 @@ impl Groups {
         group: &Rc<Group>,
         to: NodeId,
     ) -> Result<(), MembershipError> {
+        // The target needs the whole log.
+        let _unbatched = self.0.storage.pacer.suspend();
         if to != self.0.setup.node {
             let committed = group.status().committed;
             self.probe_transfer_target(group, to).await?;
@@ -146,13 +148,17 @@ impl Groups {
             };
             if is_behind() {
                 let deadline = Instant::now() + TRANSFER_TIMEOUT;
+                let mut metrics = group.raft().metrics();
                 while is_behind() {
                     group.ensure_leader()?;
                     if Instant::now() >= deadline {
                         let reason = "it is still catching up".into();
                         return Err(MembershipError::TransferRejected(to, reason));
                     }
-                    Runtime::sleep(POLL_INTERVAL).await;
+                    if let Ok(Err(error)) = Runtime::timeout(POLL_INTERVAL, metrics.changed()).await
+                    {
+                        return Err(MembershipError::Failed(error.to_string()));
+                    }
                 }
                 // It may have begun to stop in the meantime.
                 self.probe_transfer_target(group, to).await?;

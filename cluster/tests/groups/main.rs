@@ -8,6 +8,7 @@
     reason = "tests"
 )]
 
+mod batching;
 mod crash;
 mod failover;
 mod membership;

@@ -149,8 +149,8 @@ fn commit_index_is_piggybacked_on_entries() {
             until("it is committed", || cluster.has_all(leader)).await;
         }
         let frames = cluster.world.borrow().frames.len() - before;
-        // One for each entry and follower, and the heartbeats of a new leader.
-        assert!((200..210).contains(&frames), "{frames} frames for 100 entries");
+        // One for each entry, the other follower's batches, and the heartbeats of a new leader.
+        assert!((100..115).contains(&frames), "{frames} frames for 100 entries");
         cluster.settled().await;
     });
 }

@@ -46,7 +46,11 @@ pub(crate) fn no_such_group(group: GroupId) -> Bytes {
 }
 
 impl Group {
-    async fn handle_request(&self, request: RaftRequest) -> Result<RaftResponse, FrameError> {
+    /// Rare requests box their futures, which would otherwise enlarge the task of every append.
+    async fn handle_request(
+        self: &Rc<Self>,
+        request: RaftRequest,
+    ) -> Result<RaftResponse, FrameError> {
         match request {
             RaftRequest::Append { vote, prev, entries, commit, log_end } => {
                 let request = append_from_wire(vote, prev, entries, commit)?;
@@ -54,7 +58,7 @@ impl Group {
                 self.ensure_same_history(&request.vote, ids.chain(request.prev_log_id))?;
                 self.on_leader_contact(&request.vote, log_end).await?;
                 if self.is_paused() && !request.entries.is_empty() {
-                    return self.append_while_paused(request).await;
+                    return Box::pin(self.append_while_paused(request)).await;
                 }
                 let response = self.raft().append_entries(request).await?;
                 Ok(response.into())
@@ -63,9 +67,9 @@ impl Group {
                 let (vote, last) = candidate_vote(vote, last)?;
                 self.ensure_remote_vote(&vote)?;
                 if pre {
-                    self.handle_pre_vote(vote, last).await
+                    Box::pin(self.handle_pre_vote(vote, last)).await
                 } else {
-                    self.handle_vote(vote, last, leadership_transfer).await
+                    Box::pin(self.handle_vote(vote, last, leadership_transfer)).await
                 }
             }
             RaftRequest::Transfer { from, to, last } => {
@@ -76,7 +80,7 @@ impl Group {
                 }
                 let last = last.map(Into::into);
                 let request = TransferLeaderRequest::<TypeConfig>::new(from, to, last);
-                self.raft().handle_transfer_leader(request).await??;
+                Box::pin(self.raft().handle_transfer_leader(request)).await??;
                 Ok(RaftResponse::Accepted)
             }
             RaftRequest::SnapshotBegin { vote, transfer, last, membership, log_end } => {
@@ -91,17 +95,21 @@ impl Group {
                 if self.is_paused() {
                     return crate::group::replication_pause::reject().await;
                 }
-                self.begin_snapshot(vote, transfer.into(), meta).await
+                Box::pin(self.begin_snapshot(vote, transfer.into(), meta)).await
             }
             RaftRequest::ProbeTransfer => self.ensure_can_lead().map(|()| RaftResponse::Accepted),
+            RaftRequest::Replicated { index } => {
+                self.on_replicated(index);
+                Ok(RaftResponse::Accepted)
+            }
             RaftRequest::Removed { vote, set_at } => {
                 self.handle_removed(leader_vote(vote)?, set_at)
             }
             RaftRequest::SnapshotChunk { transfer, number, chunk } => {
-                self.receive_chunk(transfer.into(), number, chunk.into()).await
+                Box::pin(self.receive_chunk(transfer.into(), number, chunk.into())).await
             }
             RaftRequest::SnapshotEnd { transfer, count } => {
-                self.end_snapshot(transfer.into(), count).await
+                Box::pin(self.end_snapshot(transfer.into(), count)).await
             }
         }
     }

@@ -1,5 +1,7 @@
 //! Handles vote and pre-vote requests.
 
+use std::rc::Rc;
+
 use openraft::{AsyncRuntime, Instant as _, raft::VoteRequest};
 
 use crate::{
@@ -32,7 +34,7 @@ impl Group {
     /// Handles a pre-vote. Nothing is persisted, but this replica's own campaign may be
     /// rescheduled.
     pub(super) async fn handle_pre_vote(
-        &self,
+        self: &Rc<Self>,
         vote: Vote,
         last: Option<RaftLogId>,
     ) -> Result<RaftResponse, FrameError> {
@@ -52,16 +54,18 @@ impl Group {
         if !self.may_vote() || self.vote_blocked_until(candidate).is_some() {
             return Ok(self.vote_rejection());
         }
-        let log = self.log.borrow();
-        let own = log.vote().unwrap_or_else(no_vote);
-        if last < log.last() {
+        let own = self.log.borrow().vote().unwrap_or_else(no_vote);
+        let own_last = self.log.borrow().last();
+        if last < own_last {
+            // Usual under load, because the candidate may have been outside the quorum.
             self.election.expedite(Instant::now());
+            self.tick();
         }
-        let granted = last >= log.last() && vote >= own;
+        let granted = last >= own_last && vote >= own;
         if granted {
             self.election.postpone(Instant::now());
         }
-        let last = log.last().map(Into::into);
+        let last = own_last.map(Into::into);
         Ok(RaftResponse::Voted { vote: own.into(), granted, last })
     }
 

@@ -38,6 +38,8 @@ pub(crate) struct World {
     pub(crate) starved: Option<NodeId>,
     /// A node whose frames queue for a slow link, and when that queue is empty.
     pub(crate) throttled: Option<(NodeId, Instant)>,
+    /// The time that frames take to reach these nodes.
+    pub(crate) latencies: BTreeMap<NodeId, Duration>,
     /// The maximum delay of each frame, ping and response.
     pub(crate) delay_max: Duration,
     rng_state: u64,
@@ -119,12 +121,16 @@ impl Transport for MockTransport {
         let Some(target) = target else {
             return async move { Err(TransportError::Unreachable(to)) }.boxed_local();
         };
+        let mut arrival =
+            world.borrow().latencies.get(&to).map(|latency| Instant::now() + *latency);
         if let Some((_, free_at)) =
             world.borrow_mut().throttled.as_mut().filter(|(id, _)| *id == to)
         {
             let time = THROTTLED_BYTE_TIME * u32::try_from(frame.len()).unwrap();
             *free_at = Instant::now().max(*free_at) + time;
-            let arrival = *free_at;
+            arrival = Some(*free_at);
+        }
+        if let Some(arrival) = arrival {
             drop(Runtime::spawn(async move {
                 Runtime::sleep_until(arrival).await;
                 target.receive(group, frame, |response| drop(sender.send(response)));
@@ -137,7 +143,8 @@ impl Transport for MockTransport {
             return async move { receiver.await.map_err(|_| TransportError::Unreachable(to)) }
                 .boxed_local();
         };
-        async move {
+        // The frame travels even if the response is not polled.
+        let exchange = Runtime::spawn(async move {
             Runtime::sleep(outbound).await;
             let target = world.borrow().reach(from, to);
             let target = target.ok_or(TransportError::Broken("cut".into()))?;
@@ -148,8 +155,8 @@ impl Transport for MockTransport {
                 return Err(TransportError::Broken("cut".into()));
             }
             Ok(response)
-        }
-        .boxed_local()
+        });
+        exchange.map(Result::unwrap).boxed_local()
     }
 }
 
@@ -222,7 +229,7 @@ impl Drop for NodeStorage {
 
 /// A test member and its address.
 pub(crate) fn member(id: u64) -> (NodeId, Node) {
-    (NodeId(id), Node { addr: format!("10.0.0.{id}:11110"), api_url: String::new() })
+    (NodeId(id), Node::new(&format!("10.0.0.{id}:11110"), ""))
 }
 
 impl Cluster {
@@ -260,6 +267,7 @@ impl Cluster {
             is_backlogged: false,
             starved: None,
             throttled: None,
+            latencies: BTreeMap::new(),
             delay_max: Duration::ZERO,
             rng_state: 7,
             start: Instant::now(),

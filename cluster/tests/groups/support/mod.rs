@@ -123,6 +123,8 @@ pub(crate) struct TestNode {
     pub(crate) positions: Arc<DiskPositions>,
     /// Events wait while this is set.
     pub(crate) paused: Rc<Cell<bool>>,
+    /// Storage completions wait until then.
+    pub(crate) stalled_until: Rc<Cell<Option<Instant>>>,
     /// Extra rows persisted with each applied entry.
     pub(crate) padding_rows: Rc<Cell<usize>>,
     pub(crate) id: NodeId,
@@ -188,12 +190,16 @@ impl TestNode {
             router,
             positions,
             paused: Rc::default(),
+            stalled_until: Rc::default(),
             padding_rows: Rc::default(),
             id,
         };
-        let groups = node.groups.clone();
+        let (groups, stalled_until) = (node.groups.clone(), node.stalled_until.clone());
         drop(Runtime::spawn(async move {
             while let Ok(completion) = receiver.recv_async().await {
+                if let Some(until) = stalled_until.take() {
+                    Runtime::sleep_until(until).await;
+                }
                 if let Completion::Response { token, result } = completion {
                     assert!(Groups::owns(token));
                     groups.on_completion(token, intercept(result));
