@@ -30,7 +30,7 @@ const VERSION: u8 = 1;
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct WireEntry {
     index: u64,
-    record: Vec<u8>,
+    record: Bytes,
 }
 
 /// Identifies a snapshot transfer.
@@ -84,6 +84,8 @@ pub(crate) enum RaftRequest {
     Removed { vote: WireVote, set_at: WireLogId },
     /// Checks whether the receiver would accept a leadership transfer.
     ProbeTransfer,
+    /// Every member has the entries up to `index`. Since `format::RELEASE_0_4`.
+    Replicated { index: u64 },
 }
 
 /// A response to a [`RaftRequest`].
@@ -109,7 +111,18 @@ pub(crate) enum RaftResponse {
 
 impl RaftRequest {
     pub(crate) fn encode(&self) -> Result<Bytes, WireError> {
-        encode(VERSION, self)
+        encode(VERSION, self, self.nested_size())
+    }
+
+    /// The archived size of the entries or the chunk.
+    fn nested_size(&self) -> usize {
+        if let Self::Append { entries, .. } = self {
+            entries.iter().map(|entry| size_of::<ArchivedWireEntry>() + entry.record.len()).sum()
+        } else if let Self::SnapshotChunk { chunk, .. } = self {
+            chunk.len()
+        } else {
+            0
+        }
     }
 
     pub(crate) fn decode(frame: &[u8]) -> Result<Self, WireError> {
@@ -121,7 +134,7 @@ impl RaftResponse {
     pub(crate) fn encode(&self) -> Bytes {
         // Serializing a response to memory cannot fail, and the requester would reject an empty
         // frame.
-        encode(VERSION, self).unwrap_or_default()
+        encode(VERSION, self, 0).unwrap_or_default()
     }
 
     pub(crate) fn decode(frame: &[u8]) -> Result<Self, WireError> {
@@ -138,7 +151,7 @@ pub(crate) fn append_to_wire(
         .entries
         .into_iter()
         .map(|mut entry| {
-            Ok(WireEntry { index: entry.log_id.index, record: encode_entry(&mut entry)?.to_vec() })
+            Ok(WireEntry { index: entry.log_id.index, record: encode_entry(&mut entry)? })
         })
         .collect::<Result<_, WireError>>()?;
     Ok(RaftRequest::Append {
@@ -162,7 +175,7 @@ pub(crate) fn append_from_wire(
     let vote = leader_vote(vote)?;
     let entries = entries
         .into_iter()
-        .map(|entry| decode_entry(entry.index, &entry.record.into()))
+        .map(|entry| decode_entry(entry.index, &entry.record))
         .collect::<Result<Vec<RaftEntry>, WireError>>()?;
     let prev: Option<RaftLogId> = prev.map(Into::into);
     let commit: Option<RaftLogId> = commit.map(Into::into);
@@ -279,7 +292,7 @@ mod tests {
     fn request(first: u64) -> AppendEntriesRequest<TypeConfig> {
         let entry = |index| RaftEntry {
             log_id: log_id(index),
-            payload: EntryPayload::Normal(EntryBytes(Bytes::from_static(b"abc"))),
+            payload: EntryPayload::Normal(EntryBytes::new(Bytes::from_static(b"abc"))),
         };
         AppendEntriesRequest {
             vote: Vote::new_committed(2, 1),
@@ -305,6 +318,15 @@ mod tests {
     fn entries_round_trip() {
         let back = over_the_wire(request(5)).unwrap();
         assert_eq!(format!("{back:?}"), format!("{:?}", request(5)));
+    }
+
+    #[test]
+    fn append_is_a_plain_archive_in_an_exact_buffer() {
+        let append = append_to_wire(request(5), 9).unwrap();
+        let body = rkyv::to_bytes::<rkyv::rancor::Error>(&append).unwrap();
+        let frame = Vec::from(append.encode().unwrap());
+        assert_eq!(frame, [&[VERSION][..], &crc32fast::hash(&body).to_be_bytes(), &body].concat());
+        assert_eq!(frame.capacity(), frame.len());
     }
 
     #[test]
