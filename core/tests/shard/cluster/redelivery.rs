@@ -1,7 +1,7 @@
 //! A new leader delivers the messages that its predecessor may not have delivered (G8).
 
 use super::failover::{four_nodes, seqs};
-use crate::nodes::Nodes;
+use crate::nodes::{Client, Nodes};
 use jindou_core::{
     model::{
         channel_info::{List, ListChange},
@@ -212,6 +212,79 @@ fn g13_idle_leader_closes_no_session_after_a_snapshot() {
     nodes.install_snapshot(0, raft_group, 2);
     nodes.heal(0, 1);
     nodes.lead(raft_group, 0);
+    nodes.advance(3_000);
+    assert_eq!(seqs(&nodes.receive(kim).1), [1, 2]);
+    assert_eq!(nodes.closed.len(), 0);
+}
+
+/// Node 1 leads the group "g". It applies message 2, crashes before any other node learns of it, and
+/// restarts before an election. Returns the sender and the recipient, both on node 3.
+fn restart_leader_ahead_of_followers(nodes: &mut Nodes) -> (Client, Client) {
+    let (ann, kim) = (nodes.connect(3, "ann"), nodes.connect(3, "kim"));
+    nodes.create_group("g", &["ann", "kim"]);
+    nodes.transfer_leadership_from(1);
+    nodes.lead(nodes.raft_group_of("g"), 1);
+    nodes.run();
+    nodes.send_wait(ann, "g", 2, "0");
+    nodes.advance(1_000);
+    nodes.hold_commits = true;
+    nodes.send(ann, "g", 2, "1");
+    nodes.run();
+    for other in [0, 2, 3] {
+        nodes.cut(1, other);
+    }
+    nodes.release_commits();
+    nodes.run();
+    assert_eq!(nodes.stored(&ChannelId::new("g", 2)).len(), 2);
+    nodes.kill(1);
+    nodes.start(1);
+    nodes.run();
+    assert_eq!(nodes.closed.len(), 0);
+    (ann, kim)
+}
+
+/// No follower could return message 2 to the restarted node, so message 3 would follow a gap.
+#[test]
+fn g8_restarted_leader_ahead_of_followers_closes_sessions() {
+    let mut nodes = four_nodes();
+    let (ann, kim) = restart_leader_ahead_of_followers(&mut nodes);
+    nodes.send(ann, "g", 2, "2");
+    nodes.lead(nodes.raft_group_of("g"), 1);
+    nodes.advance(3_000);
+    assert_eq!(seqs(&nodes.receive(kim).1), [1]);
+    assert!(nodes.is_closed(kim));
+}
+
+/// The successor redelivers message 2, so the restarted node can take the group back.
+#[test]
+fn g13_restarted_leader_closes_no_session_after_a_successor() {
+    let mut nodes = four_nodes();
+    let (_, kim) = restart_leader_ahead_of_followers(&mut nodes);
+    for leader in [0, 1] {
+        nodes.lead(nodes.raft_group_of("g"), leader);
+        nodes.advance(3_000);
+    }
+    assert_eq!(seqs(&nodes.receive(kim).1), [1, 2]);
+    assert_eq!(nodes.closed.len(), 0);
+}
+
+/// One follower that has applied everything is enough, however far another lags.
+#[test]
+fn g13_restarted_leader_closes_no_session_if_a_follower_is_current() {
+    let mut nodes = four_nodes();
+    let (ann, kim) = (nodes.connect(3, "ann"), nodes.connect(3, "kim"));
+    nodes.create_group("g", &["ann", "kim"]);
+    let raft_group = nodes.raft_group_of("g");
+    nodes.transfer_leadership_from(1);
+    nodes.lead(raft_group, 1);
+    nodes.run();
+    nodes.send_wait(ann, "g", 2, "0");
+    nodes.cut(1, 2);
+    nodes.send_wait(ann, "g", 2, "1");
+    nodes.kill(1);
+    nodes.start(1);
+    nodes.run();
+    nodes.lead(raft_group, 1);
     nodes.advance(3_000);
     assert_eq!(seqs(&nodes.receive(kim).1), [1, 2]);
     assert_eq!(nodes.closed.len(), 0);
