@@ -59,7 +59,11 @@ impl Shard {
         ctx.out.effects.push(Effect::LeaderKnown { raft_group, leader });
         self.presence.begin(ctx, raft_group);
         self.delivery.send_unrouted(ctx, raft_group);
-        self.resync_if_dropped(raft_group);
+        if self.replicas.settle_restart_gap(raft_group) {
+            self.resync_all(raft_group);
+        } else {
+            self.resync_if_dropped(raft_group);
+        }
         // Redeliver the messages that the previous leader may not have delivered (G8).
         for retained in retained {
             self.redeliver(raft_group, retained);
@@ -74,16 +78,23 @@ impl Shard {
         self.replicas.mark_dirty(raft_group);
     }
 
-    /// A leader that cannot redeliver everything closes all sessions: it does not know which ones would have a gap (G8).
+    /// Closes all sessions if this shard leads with an incomplete redelivery buffer.
     pub(super) fn resync_if_dropped(&mut self, raft_group: RaftGroupId) {
+        if self.ctx.leads(raft_group) && self.replicas.has_dropped_undelivered(raft_group) {
+            self.resync_all(raft_group);
+        }
+    }
+
+    /// A leader that cannot redeliver everything closes all sessions: it does not know which ones would have a gap (G8).
+    fn resync_all(&mut self, raft_group: RaftGroupId) {
         let ctx = &mut self.ctx;
-        if ctx.leads(raft_group) && self.replicas.has_dropped_undelivered(raft_group) {
-            ctx.warn(Warning::new("redelivery buffer overflowed before failover; closing sessions so that clients resync").raft_group(raft_group));
-            let raft_groups: Vec<RaftGroupId> =
-                (0..ctx.settings.raft_group_count).map(RaftGroupId).collect();
-            for shard in ctx.routing.shards_known() {
-                self.delivery.mark_missed(ctx, shard, Vec::new(), raft_groups.clone());
-            }
+        let text =
+            "redelivery buffer overflowed or was lost; closing sessions so that clients resync";
+        ctx.warn(Warning::new(text).raft_group(raft_group));
+        let raft_groups: Vec<RaftGroupId> =
+            (0..ctx.settings.raft_group_count).map(RaftGroupId).collect();
+        for shard in ctx.routing.shards_known() {
+            self.delivery.mark_missed(ctx, shard, Vec::new(), raft_groups.clone());
         }
     }
 
@@ -130,6 +141,9 @@ impl Shard {
             return;
         }
         ctx.routing.set_leader(raft_group, leader, term);
+        if leader.is_some_and(|node| node != ctx.settings.node) {
+            self.replicas.settle_restart_gap(raft_group);
+        }
         self.rooms.audiences.forget_raft_group(ctx, raft_group);
         self.delivery.reclaim_batches(ctx, raft_group);
         // Reroute queued deliveries for a Raft group that another shard now leads.
@@ -209,6 +223,9 @@ impl Shard {
         }
         self.delivery.share_missed(ctx, node);
         self.replicas.share_undelivered(ctx, node);
+        if is_new {
+            self.replicas.report_applied(ctx, node, shard_count);
+        }
     }
 
     /// At the end of a turn, announces sessions and retransmits pending work to Raft groups whose

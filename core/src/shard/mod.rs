@@ -415,7 +415,9 @@ impl Shard {
                 );
             }
             Envelope::UndeliveredOmitted { raft_group, first, last } => {
-                if self.replicas.record_omitted(raft_group, first, last) {
+                if first > last {
+                    self.replicas.on_applied_report(raft_group, first);
+                } else if self.replicas.record_omitted(raft_group, first, last) {
                     self.resync_if_dropped(raft_group);
                 }
             }

@@ -9,6 +9,7 @@ mod pipeline;
 mod propose;
 mod redelivery;
 mod reply_cache;
+mod restart_gap;
 mod stream_deltas;
 mod waiters;
 mod webhook_queue;
@@ -29,6 +30,7 @@ use self::{
     pipeline::Pipeline,
     redelivery::RedeliveryBuffer,
     reply_cache::ReplyCache,
+    restart_gap::RestartGap,
     stream_deltas::Deltas,
 };
 pub(crate) use self::{
@@ -67,6 +69,7 @@ pub(crate) struct Replicas {
     /// Marks this shard's own entries, see [`crate::entry::EntryHeader`].
     proposer: u64,
     reply_cache: ReplyCache,
+    restart_gaps: Map<RaftGroupId, RestartGap>,
     deferred_rows: DeferredRows,
     deferred_entries: DeferredEntries,
     apply_buffers: ApplyBuffers,
@@ -322,6 +325,7 @@ impl Replicas {
             deltas: Deltas::default(),
             proposer,
             reply_cache: ReplyCache::default(),
+            restart_gaps: Map::default(),
             deferred_rows: DeferredRows::default(),
             deferred_entries: DeferredEntries::default(),
             apply_buffers: ApplyBuffers::default(),
@@ -375,6 +379,7 @@ impl Replicas {
             deltas: _,
             proposer: _,
             reply_cache: _,
+            restart_gaps: _,
             deferred_rows,
             deferred_entries,
             apply_buffers: _,
