@@ -19,8 +19,8 @@ import time
 import uuid
 from typing import NamedTuple
 
-import http_load
 import display
+import http_load
 import launch
 import threads
 

@@ -19,8 +19,8 @@ import sys
 import time
 from typing import Any
 
-import http_load
 import display
+import http_load
 import launch
 import turns
 
