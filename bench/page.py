@@ -272,7 +272,7 @@ class Sections:
             yield fleet
 
     def round_count(self, workload: str) -> int:
-        return int(self.rounds.get(workload, self.rounds["default"]))
+        return int(self.rounds[workload if workload in self.rounds else "default"])
 
     def missing(self, workload: str, servers: Sequence[Server]) -> list[int]:
         """An incomplete round is repeated by all servers, so that it remains interleaved."""
