@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use jindou_api::ApiSettings;
 use jindou_cluster::Options;
 use jindou_core::{
-    effect::{Effect, Event},
+    effect::{Committed, Effect, Event},
     entry::DedupeWindow,
     model::{
         channel_info::List,
@@ -268,8 +268,8 @@ impl InjectedBug {
             }
             if self == Self::EntriesSwapped
                 && let [
-                    Event::Committed { log_id: a, body: first, .. },
-                    Event::Committed { log_id: b, body: second, .. },
+                    Event::Committed { log_id: a, body: Committed::Entry(first), .. },
+                    Event::Committed { log_id: b, body: Committed::Entry(second), .. },
                     ..,
                 ] = &mut events[place..]
                 && a.index + 1 == b.index
