@@ -292,12 +292,15 @@ class Sections:
             return subprocess.check_output([self.bench, "bench", "page", "next-rate", self.results.path, server.name], text=True).strip()
 
         for server in self.servers:
-            if server.role != "build" and next_rate(server):
+            while server.role != "build" and next_rate(server):
                 with self.started([server._replace(go_threads=len(CPUS))], 3, "capacity") as fleet:
                     while rate := next_rate(server):
                         number = 1 + sum((run["workload"], run["server"]) == ("capacity", server.name) for run in self.results.data["runs"])
                         figures = self.run("capacity", *fleet[0], f"--rate {rate} --seed {number}")
                         self.results.add("capacity", server, number, figures | {"rate": float(rate)})
+                        if figures.get("failed") != 0:
+                            # The backlog of this run must not fail the next one.
+                            break
 
     def cluster(self) -> None:
         """One cluster at a time: WuKongIM uses much CPU while idle, and a pause could disturb its replication."""

@@ -108,11 +108,16 @@ impl<'a> Table<'a> {
         let Spread { low, median, high } = match row.style {
             Style::Context | Style::Ratio => return None,
             Style::Median | Style::Range => self.spread(row, server)?,
-            Style::Highest => match Search::new(self.results, &server.name).progress() {
-                Progress::Measure(_) => return None,
-                Progress::Highest(rate) => Spread::of(&[rate]),
-                Progress::Never(_) => Spread::of(&[0.0]),
-            },
+            Style::Highest => {
+                let search = Search::new(self.results, &server.name);
+                let rate = match search.progress() {
+                    Progress::Measure(_) => return None,
+                    Progress::Highest(rate) => rate,
+                    Progress::Never(_) => 0.0,
+                };
+                // The true limit lies anywhere below the rate that was missed.
+                Spread::of(&[rate, search.bracket().1.map_or(rate, |missed| missed.rate - 1.0)])
+            }
         };
         Some(match MORE_IS_BETTER.contains(&row.figure) {
             true => Spread { low, median, high },
@@ -166,7 +171,14 @@ impl<'a> Table<'a> {
             let (failed, total, kinds) = (failed.count(), runs.len(), kinds.join("; "));
             notes.push(format!("- {name}, {failed} of {total} runs: {kinds}."));
         }
-        if workloads.contains(self.results.search.workload.as_str())
+        let is_search = workloads.contains(self.results.search.workload.as_str());
+        let counts = runs.iter().filter_map(|run| run.figure("failed"));
+        let send_count: f64 = counts.sum();
+        if send_count > 0.0 && !is_search && self.rows.iter().all(|row| row.figure != "failed") {
+            let (send_count, total) = (number(send_count), runs.len());
+            notes.push(format!("- {name}: {send_count} sends failed in {total} runs."));
+        }
+        if is_search
             && let (_, Some(missed)) = Search::new(self.results, name).bracket()
             && missed.runs.iter().all(|run| run.is_generator_limited())
         {

@@ -119,6 +119,16 @@ fn table_has_medians_ranges_ratios_and_failures() {
 }
 
 #[test]
+fn failed_sends_are_noted_unless_a_row_shows_them() {
+    let results = results(&rounds("Jindou", "failed", &[0.0, 2.0, 5.0]));
+    let page = |template| render(template, &results).unwrap();
+    assert!(
+        page("{{table T\nw us median | CPU\n}}").ends_with("- Jindou: 7 sends failed in 3 runs.")
+    );
+    assert!(page("{{table T\nw failed median | Failed\n}}").ends_with("| Failed | 2 |"));
+}
+
+#[test]
 fn not_ahead_follows_the_data() {
     let list = |figure: &str, server: &str, values: &[f64]| {
         let runs = [rounds("Jindou", figure, &[4.0, 5.0, 6.0]), rounds(server, figure, values)];
