@@ -151,6 +151,9 @@ pub struct Session {
     pub connection: u64,
     pub node: u16,
     pub open: u64,
+    /// How long the login took. The server may know the session for that long before `open`.
+    #[serde(default)]
+    pub login_time: u64,
     /// `None` while open.
     pub closed: Option<u64>,
 }

@@ -49,6 +49,7 @@ pub(crate) async fn run(workload: Rc<Workload>, at: usize, flag: u8) {
             connection: workload.connection(),
             node: conn.node,
             open: workload.now(),
+            login_time: conn.login_time,
             closed: None,
         };
         reader.catch_up().await;

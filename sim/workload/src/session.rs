@@ -15,6 +15,7 @@ pub(crate) struct Session {
     pub(crate) client: Box<dyn Connection>,
     pub(crate) node: u16,
     pinged: u64,
+    pub(crate) login_time: u64,
     /// When the device last woke. Time spent asleep does not count towards the timeout.
     awake: u64,
 }
@@ -38,10 +39,11 @@ impl NodeSelector {
         let device = format!("{uid}-{flag}");
         let token = if workload.needs_tokens() { token(uid) } else { String::new() };
         let login = Login { uid, device: &device, flag, token: &token, timeout: LOGIN_TIMEOUT };
+        let started = workload.now();
         let client = workload.env.login(node, &login, &mut self.rng).await?;
         workload.trace(|| format!("{uid} connected to node {node}"));
         let now = workload.now();
-        Some(Session { workload, client, node, pinged: now, awake: now })
+        Some(Session { workload, client, node, login_time: now - started, pinged: now, awake: now })
     }
 }
 

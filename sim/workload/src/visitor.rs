@@ -30,10 +30,10 @@ pub(crate) async fn run(workload: Rc<Workload>, at: usize) {
         if is_left && backend.is_some() && route.rng.chance(50) {
             log_out(&mut conn, &route, uid).await;
         }
-        let (node, closed) = (conn.node, Some(conn.end_time()));
+        let (node, login_time, closed) = (conn.node, conn.login_time, Some(conn.end_time()));
         let is_there = conn.client.is_node_alive();
         drop(conn);
-        let session = Session { uid: uid.clone(), connection, node, open, closed };
+        let session = Session { uid: uid.clone(), connection, node, open, login_time, closed };
         workload.record(|h| h.sessions.push(session));
         if backend.is_some() && !is_there {
             // A user that never reconnects must still be reported offline.

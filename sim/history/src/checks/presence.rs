@@ -24,7 +24,7 @@ pub(crate) fn check(history: &History, limits: &Limits, findings: &mut Findings)
             let forgotten = seen.start.saturating_sub(idle);
             let lived = |session: &&Session| {
                 let over = session.closed.is_some_and(|closed| closed < forgotten);
-                session.open <= seen.end && !over
+                session.open.saturating_sub(session.login_time) <= seen.end && !over
             };
             let is_online = seen.online.contains(uid);
             let (node, at) = (seen.node, seen.start);

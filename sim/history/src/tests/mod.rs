@@ -249,8 +249,14 @@ fn clustered() -> History {
     (history.reads[0].settled, history.reads[1].start) = (false, 60 * S);
     history.reads[1].end = 60 * S + 1;
     history.memberships = vec![member("ann", true, 0), member("bob", true, 0)];
-    history.sessions =
-        vec![Session { uid: "bob".to_owned(), connection: 2, node: 1, open: 14, closed: None }];
+    history.sessions = vec![Session {
+        uid: "bob".to_owned(),
+        connection: 2,
+        node: 1,
+        open: 14,
+        login_time: 0,
+        closed: None,
+    }];
     let counts = Counts { last_seq: 4, read_seq: 0, unread: 4 };
     history.conversations = vec![Conversation {
         channel: CHANNEL.to_owned(),
@@ -430,6 +436,20 @@ fn g11_detects_wrong_presence_after_recovery_time() {
         h.presences[0].online.clear();
     });
     assert!(flapping.is_empty(), "{flapping:?}");
+}
+
+#[test]
+fn g11_allows_a_user_online_during_the_login() {
+    let seen = |login_time| {
+        rules(clustered(), move |h| {
+            (h.presences[0].start, h.presences[0].end) = (55 * S, 55 * S + 1);
+            h.presences[0].online = vec!["bob".to_owned(), "cid".to_owned()];
+            let (uid, open, closed) = ("cid".to_owned(), 56 * S, Some(56 * S + 1));
+            h.sessions.push(Session { uid, connection: 99, node: 1, open, login_time, closed });
+        })
+    };
+    assert_eq!(seen(S / 2), ["G11"]);
+    assert!(seen(S).is_empty());
 }
 
 #[test]
