@@ -38,6 +38,8 @@ SETTLE_TIME = 2
 # v2.2.5 forms a cluster within seconds, or never.
 V2_START_TIMEOUT = 15
 TRIES = 3
+# Seconds between attempts to preload. WuKongIM reports ready before it accepts every channel.
+RETRY_DELAY = 1
 # Seconds from the start of the generator to the kill, so that the warm-up has ended.
 KILL_DELAY = 2
 # The figures of a run: where a report can have each, and a divisor.
@@ -241,7 +243,7 @@ class Sections:
             if figures.get("failed") == 0 and not figures["failures"]:
                 return
             print(f"preloading {server.name}: {figures}", file=sys.stderr)
-            time.sleep(1)
+            time.sleep(RETRY_DELAY)
         raise launch.NotServing(f"{server.name} did not create the chats")
 
     def start(self, stack: contextlib.ExitStack, server: Server, node_count: int, workload: str) -> Running:
