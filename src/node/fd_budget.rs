@@ -10,8 +10,8 @@ use jindou_storage::{EXTRA_FD_COUNT_MAX, OPEN_COUNT_MAX, PARTITION_FD_COUNT_MAX}
 
 /// With a lower limit there is little left for connections.
 const LIMIT_MIN: u64 = 1024;
-/// Per shard: the write-ahead log, io_uring instance and wake-up descriptors.
-const PER_SHARD_COUNT: u64 = 8;
+/// Per shard: the write-ahead log, io_uring instances and wake-up descriptors.
+const PER_SHARD_COUNT: u64 = 9;
 /// Log files, webhooks, the datasource, DNS lookups and /proc.
 const OTHER_COUNT: u64 = 48;
 /// Webhook and hook connections, per shard beyond the four that [`OTHER_COUNT`] covers.

@@ -1,6 +1,6 @@
 //! Client connections: shard affinity, the connection table, reads, writes and backpressure.
 
-pub(crate) mod buffer_pool;
+pub(crate) mod batch_io;
 mod proxy_header;
 pub(crate) mod read_quota;
 pub(crate) mod readiness;

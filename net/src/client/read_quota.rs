@@ -21,6 +21,8 @@ pub(crate) struct ReadQuota {
     count_max: usize,
     used: Cell<usize>,
     is_lifted: Cell<bool>,
+    /// Whether this turn began by waking readers. They have left the queue, but may not have run yet.
+    has_woken: Cell<bool>,
     next_ticket: Cell<u64>,
     waiting: RefCell<BTreeMap<u64, Waker>>,
 }
@@ -52,6 +54,14 @@ impl ReadQuota {
         Poll::Pending
     }
 
+    /// Charges one read if the turn has room for it and it overtakes no reader that has waited.
+    pub(crate) fn try_charge(&self) -> bool {
+        let is_free =
+            self.used.get() < self.count_max && !self.has_woken.get() && self.waiter_count() == 0;
+        self.charge(usize::from(is_free));
+        is_free
+    }
+
     pub(crate) fn charge(&self, read_count: usize) {
         self.used.set(self.used.get() + read_count);
     }
@@ -70,8 +80,29 @@ impl ReadQuota {
     pub(crate) fn refill(&self) {
         self.used.set(0);
         let mut waiting = self.waiting.borrow_mut();
+        self.has_woken.set(!waiting.is_empty());
         for (_, reader) in std::iter::from_fn(|| waiting.pop_first()).take(self.count_max) {
             reader.wake();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn immediate_reads_keep_the_limit_and_overtake_no_waiter() {
+        let quota = ReadQuota::for_reads();
+        let (mut ticket, context) = (Ticket::default(), Context::from_waker(Waker::noop()));
+        assert!((0..READ_COUNT_MAX).all(|_| quota.try_charge()) && !quota.try_charge());
+        quota.refill();
+        assert!(quota.poll(&mut ticket, false, &context).is_pending());
+        assert!(!quota.try_charge());
+        quota.refill();
+        assert!(!quota.try_charge(), "the woken reader has not run yet");
+        assert!(quota.poll(&mut ticket, true, &context).is_ready());
+        quota.refill();
+        assert!(quota.try_charge());
     }
 }

@@ -2,12 +2,12 @@
 //! that instance.
 //!
 //! An idle connection therefore needs neither a task nor a pending ring operation, and a burst is
-//! read in batches that fit the buffer pool.
+//! read in batches.
 
 use std::{
     cell::{Cell, RefCell},
     io, mem,
-    os::fd::AsRawFd,
+    os::fd::{AsRawFd, RawFd},
     time::Duration,
 };
 
@@ -15,7 +15,6 @@ use jindou_core::model::id::ConnId;
 use mio::{Events, Interest, Token, unix::SourceFd};
 
 use crate::{
-    client::buffer_pool,
     runtime::{
         handle::Handle,
         rt::{self, EventStream, ReadHalf},
@@ -23,26 +22,27 @@ use crate::{
     sys,
 };
 
-/// Events per epoll call. Each needs a buffer, and the pool retains this many, so buffers stay in
-/// the CPU cache and bursts need no extra memory.
-const EVENT_COUNT: usize = buffer_pool::IDLE_COUNT_MAX;
+/// Events per epoll call, and so reads per batch. Each needs a buffer.
+const EVENT_COUNT: usize = 64;
 
-/// The expected result of a read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ready {
-    /// Data or EOF is available, so the read does not block.
-    Certain,
-    /// An earlier read may already have consumed the data.
-    Possible,
-    /// Like `Possible`, but a short read may leave data, because reads stop at this peer's urgent
-    /// bytes.
-    UrgentData,
+/// A connection that may have input.
+pub(crate) struct Readable {
+    pub(crate) conn: ConnId,
+    pub(crate) half: ReadHalf,
+    /// A short read may leave data, because reads stop at this peer's urgent bytes.
+    pub(crate) has_urgent: bool,
+}
+
+impl AsRawFd for Readable {
+    fn as_raw_fd(&self) -> RawFd {
+        self.half.as_raw_fd()
+    }
 }
 
 /// A connection's readiness, cached because epoll is edge-triggered.
 struct Registration {
     conn: ConnId,
-    /// `None` while a task reads.
+    /// `None` while it is being read.
     half: Option<ReadHalf>,
     is_ready: bool,
     /// EOF follows the buffered data, and no further event will arrive.
@@ -50,14 +50,8 @@ struct Registration {
     has_urgent: bool,
 }
 
-impl Registration {
-    fn ready(&self, usually: Ready) -> Ready {
-        if self.has_urgent { Ready::UrgentData } else { usually }
-    }
-}
-
-/// Starts the read task of a readable connection.
-pub(crate) type StartReader = fn(Handle, ConnId, ReadHalf, Ready);
+/// Takes all the connections and reads them. Each is parked again once it is drained.
+pub(crate) type ReadBatch = fn(&Handle, &mut Vec<Readable>);
 
 pub(crate) struct Readiness {
     epoll: RefCell<mio::Poll>,
@@ -104,25 +98,18 @@ impl Readiness {
     }
 
     /// Parks a connection until it is readable. Returns it if it already is.
-    pub(crate) fn park(&self, conn: ConnId, half: ReadHalf) -> Option<(ReadHalf, Ready)> {
+    pub(crate) fn park(&self, readable: Readable) -> Option<Readable> {
         let mut entries = self.registrations.borrow_mut();
-        let Some(entry) = find(&mut entries, conn) else { return Some((half, Ready::Possible)) };
+        let Some(entry) = find(&mut entries, readable.conn) else { return Some(readable) };
         if mem::take(&mut entry.is_ready) || entry.has_ended {
-            return Some((half, entry.ready(Ready::Possible)));
+            return Some(Readable { has_urgent: entry.has_urgent, ..readable });
         }
-        entry.half = Some(half);
+        entry.half = Some(readable.half);
         None
     }
 
-    /// Records that a read may have left data, for which no new event arrives.
-    pub(crate) fn mark_ready(&self, conn: ConnId) {
-        if let Some(entry) = find(&mut self.registrations.borrow_mut(), conn) {
-            entry.is_ready = true;
-        }
-    }
-
-    /// Starts readers for readable connections.
-    fn poll_events(&self, events: &mut Events, handle: &Handle, start: StartReader) {
+    /// Adds parked connections that have become readable to `batch`.
+    fn poll_events(&self, events: &mut Events, batch: &mut Vec<Readable>) {
         // The call does not block, so signals cannot interrupt it.
         let _ = self.epoll.borrow_mut().poll(events, Some(Duration::ZERO));
         let mut entries = self.registrations.borrow_mut();
@@ -132,8 +119,9 @@ impl Readiness {
             entry.has_ended |= event.is_read_closed();
             entry.has_urgent |= event.is_priority();
             match entry.half.take() {
-                // No read is in flight, so the reported data is still there.
-                Some(half) => start(handle.clone(), entry.conn, half, entry.ready(Ready::Certain)),
+                Some(half) => {
+                    batch.push(Readable { conn: entry.conn, half, has_urgent: entry.has_urgent })
+                }
                 None => entry.is_ready = true,
             }
         }
@@ -144,19 +132,21 @@ fn find(entries: &mut [Option<Registration>], conn: ConnId) -> Option<&mut Regis
     entries.get_mut(conn.index())?.as_mut().filter(|entry| entry.conn == conn)
 }
 
-/// Starts the task that starts a shard's readers, if it is on `io_uring`.
-pub(crate) fn watch(handle: &Handle, start: StartReader) -> io::Result<()> {
+/// Starts the task that reads a shard's clients, if it is on `io_uring`.
+pub(crate) fn watch(handle: &Handle, read: ReadBatch) -> io::Result<()> {
     let Some(readiness) = &handle.0.readiness else { return Ok(()) };
     let epoll = EventStream::new(sys::duplicate(&readiness.epoll.borrow().as_raw_fd())?)?;
-    rt::spawn(poll_loop(handle.clone(), epoll, start));
+    rt::spawn(poll_loop(handle.clone(), epoll, read));
     Ok(())
 }
 
-async fn poll_loop(handle: Handle, epoll: EventStream, start: StartReader) {
+async fn poll_loop(handle: Handle, epoll: EventStream, read: ReadBatch) {
     let Some(readiness) = &handle.0.readiness else { return };
     let mut events = Events::with_capacity(EVENT_COUNT);
+    let mut batch = Vec::new();
     while epoll.readable().await.is_ok() {
-        readiness.poll_events(&mut events, &handle, start);
+        readiness.poll_events(&mut events, &mut batch);
+        read(&handle, &mut batch);
     }
     // The epoll instance cannot fail. If it did, no client would be read again.
     panic!("client epoll descriptor failed");

@@ -1,14 +1,14 @@
-//! Client socket I/O: one read task per connection and one write task per burst of output.
+//! Client socket I/O. A turn's output is sent as one batch, and on io_uring input is read in batches too. A connection
+//! gets a task only when it has to wait: for room in its socket, or for its turn to be read.
 //!
 //! An idle connection holds no buffer. On io_uring it has no task either; on epoll its reader stays
 //! parked.
 
 use std::{
-    cell::Cell,
     future::poll_fn,
     io::ErrorKind,
-    mem,
     pin::pin,
+    slice,
     task::{Context, Poll, ready},
 };
 
@@ -16,45 +16,19 @@ use jindou_core::{effect::Event, model::id::ConnId};
 
 use crate::{
     client::{
+        batch_io::{DIRECT_COUNT_MAX, READ_SIZE},
         read_quota::Ticket,
-        readiness::Ready,
+        readiness::Readable,
         table::{PendingSend, Phase, ReceiveOutcome, SendOutcome},
     },
     runtime::{
         handle::Handle,
         rt::{self, ReadHalf, WriteHalf, is_transient},
     },
-    sys,
 };
 
 /// Reads of one connection per turn.
 const READ_COUNT_MAX: u32 = 4;
-/// On io_uring reads start before their sizes are known. One that follows a full buffer counts as this many.
-const FULL_READ_COST: usize = 4;
-
-/// Up to this many reads or sends per turn use direct system calls. The ring is cheaper for larger
-/// batches but costs an extra runtime iteration.
-const DIRECT_IO_COUNT_MAX: usize = 4;
-
-/// Estimates read load from the last turn that had reads. All reads of a turn take the same path:
-/// otherwise the faster ones would cause an extra turn, which costs more than they save.
-#[derive(Debug, Default)]
-pub(crate) struct ReadLoad {
-    turn: Cell<u64>,
-    count: Cell<usize>,
-    is_low: Cell<bool>,
-}
-
-impl ReadLoad {
-    /// Records a read in this turn and returns whether load is low.
-    fn read(&self, turn: u64) -> bool {
-        if self.turn.replace(turn) != turn {
-            self.is_low.set(self.count.replace(0) <= DIRECT_IO_COUNT_MAX);
-        }
-        self.count.set(self.count.get().saturating_add(1));
-        self.is_low.get()
-    }
-}
 
 /// The reason a reader stopped.
 enum ReadEnd {
@@ -69,15 +43,13 @@ pub(crate) struct Reader {
     handle: Handle,
     conn: ConnId,
     half: ReadHalf,
-    /// Whether the previous read filled its buffer.
-    was_full: bool,
 }
 
 impl Reader {
     /// Starts reading a new connection.
     pub(crate) fn start(handle: Handle, conn: ConnId, half: ReadHalf) {
         let Some(readiness) = &handle.0.readiness else {
-            let mut reader = Self { handle, conn, half, was_full: false };
+            let mut reader = Self { handle, conn, half };
             return rt::spawn(async move {
                 let end = reader.read_shared().await;
                 reader.end(&end);
@@ -89,19 +61,21 @@ impl Reader {
         }
     }
 
-    /// On io_uring: drains the socket, then returns the connection to [`crate::client::readiness`].
-    pub(crate) fn resume(handle: Handle, conn: ConnId, half: ReadHalf, mut ready: Ready) {
-        let mut reader = Self { handle, conn, half, was_full: false };
-        rt::spawn(async move {
-            loop {
-                if let Some(end) = reader.read_pooled(ready).await {
-                    return reader.end(&end);
-                }
-                let Some(readiness) = &reader.handle.0.readiness else { return };
-                let Some(more) = readiness.park(conn, reader.half) else { return };
-                (reader.half, ready) = more;
+    /// On io_uring: reads each connection once. Those that must wait, or have more input, get a task.
+    pub(crate) fn read_batch(handle: &Handle, batch: &mut Vec<Readable>) {
+        for readable in batch.extract_if(.., |readable| !handle.try_begin_read(readable.conn)) {
+            rt::spawn(read_until_drained(
+                handle.clone(),
+                Undrained { readable, must_yield: false },
+            ));
+        }
+        let mut batch_io = handle.0.batch_io.borrow_mut();
+        let reads = batch_io.receive(batch.as_slice());
+        for (readable, (result, bytes)) in batch.drain(..).zip(reads) {
+            if let Some(undrained) = handle.finish_read(readable, &result, bytes) {
+                rt::spawn(read_until_drained(handle.clone(), undrained));
             }
-        });
+        }
     }
 
     fn end(self, end: &ReadEnd) {
@@ -109,42 +83,11 @@ impl Reader {
         self.handle.read_ended(self.conn, end);
     }
 
-    /// On io_uring: one read into a pooled buffer. A short read means the socket is drained.
-    ///
-    /// Under load the read goes through the ring. That costs the same as a pending read with a
-    /// dedicated buffer, and 12 % less than one `recv` per connection (128 B echo: 6.2 against 7.1
-    /// µs).
-    async fn read_pooled(&mut self, ready: Ready) -> Option<ReadEnd> {
-        let shared = &*self.handle.0;
-        let mut buffer = self.acquire_buffer().await;
-        let is_low_load = shared.read_load.read(shared.gate.turn());
-        // While a read is in the ring, its socket is empty and its handshake would seem stalled.
-        let (result, buffer) = if is_low_load || ready != Ready::Certain || self.is_handshaking() {
-            (sys::receive(&self.half, &mut buffer), buffer)
-        } else {
-            // Data is available, so this completes with the next submission.
-            self.half.read(buffer).await
-        };
-        self.was_full = buffer.len() == buffer.capacity();
-        let is_drained = match &result {
-            Ok(size) => *size < buffer.capacity() && ready != Ready::UrgentData,
-            Err(error) => error.kind() == ErrorKind::WouldBlock,
-        };
-        let end = self.on_read(&result, &buffer);
-        shared.pool.borrow_mut().release(buffer);
-        if end.is_none() && !is_drained {
-            shared.readiness.as_ref()?.mark_ready(self.conn);
-            // Yield, so that a continuous sender cannot starve other connections.
-            self.handle.yield_turn().await;
-        }
-        end
-    }
-
     /// On epoll: a pending read uses the shared buffer only once data arrives.
     async fn read_shared(&mut self) -> ReadEnd {
         let (mut turn, mut count) = (0, 0);
         loop {
-            self.wait_for_handshake_quota().await;
+            self.handle.wait_for_handshake_quota(self.conn).await;
             let Some(buffer) = &self.handle.0.shared_buffer else { return ReadEnd::Broken };
             let result = {
                 let (mut read, mut ticket) =
@@ -158,7 +101,7 @@ impl Reader {
             };
             self.handle.0.read_quota.charge(1);
             let size = *result.as_ref().unwrap_or(&0);
-            let end = buffer.with(size, |bytes| self.on_read(&result, bytes));
+            let end = buffer.with(size, |bytes| self.handle.on_read(self.conn, &result, bytes));
             if let Some(end) = end {
                 return end;
             }
@@ -171,39 +114,74 @@ impl Reader {
             }
         }
     }
+}
 
-    /// Waits for a free read buffer and for room in the next step.
-    async fn acquire_buffer(&self) -> Vec<u8> {
-        self.wait_for_handshake_quota().await;
-        let mut ticket = Ticket::default();
-        poll_fn(|context| self.handle.poll_may_read(self.conn, &mut ticket, context)).await;
-        self.handle.0.read_quota.charge(if self.was_full { FULL_READ_COST } else { 1 });
-        let mut has_waited = false;
-        loop {
-            let pool = &self.handle.0.pool;
-            if let Some(buffer) = pool.borrow_mut().try_acquire() {
-                return buffer;
-            }
-            // Nothing else wakes a read task, so it is enqueued only once.
-            let mut is_woken = false;
-            poll_fn(|context| {
-                if mem::replace(&mut is_woken, true) {
-                    return Poll::Ready(());
-                }
-                pool.borrow_mut().wait(context.waker().clone(), has_waited);
-                Poll::Pending
-            })
-            .await;
-            has_waited = true;
+/// A connection that has to be read again before it is parked.
+struct Undrained {
+    readable: Readable,
+    /// The last read may have left data. Yielding keeps a continuous sender from starving other connections.
+    must_yield: bool,
+}
+
+/// On io_uring: drains a socket, then returns the connection to [`crate::client::readiness`].
+async fn read_until_drained(handle: Handle, first: Undrained) {
+    let mut next = Some(first);
+    while let Some(Undrained { readable, must_yield }) = next {
+        if must_yield {
+            handle.yield_turn().await;
         }
+        let (conn, mut ticket) = (readable.conn, Ticket::default());
+        handle.wait_for_handshake_quota(conn).await;
+        poll_fn(|context| handle.poll_may_read(conn, &mut ticket, context)).await;
+        handle.0.read_quota.charge(1);
+        next = handle.read_once(readable);
+    }
+}
+
+impl Handle {
+    /// Charges a read to this turn, unless the connection has to wait.
+    fn try_begin_read(&self, conn: ConnId) -> bool {
+        let is_paused = self.0.conns.borrow().is_paused(conn);
+        !is_paused
+            && !self.is_handshaking(conn)
+            && self.has_room()
+            && self.0.read_quota.try_charge()
+    }
+
+    fn read_once(&self, readable: Readable) -> Option<Undrained> {
+        let mut batch_io = self.0.batch_io.borrow_mut();
+        let (result, bytes) = batch_io.receive(slice::from_ref(&readable)).next()?;
+        self.finish_read(readable, &result, bytes)
+    }
+
+    /// On io_uring: handles a read, and parks the connection if it is drained, which a short read shows.
+    fn finish_read(
+        &self,
+        readable: Readable,
+        result: &std::io::Result<usize>,
+        bytes: &[u8],
+    ) -> Option<Undrained> {
+        let conn = readable.conn;
+        if let Some(end) = self.on_read(conn, result, bytes) {
+            drop(readable);
+            self.read_ended(conn, &end);
+            return None;
+        }
+        let is_drained = match result {
+            Ok(size) => *size < READ_SIZE && !readable.has_urgent,
+            Err(error) => error.kind() == ErrorKind::WouldBlock,
+        };
+        let readable =
+            if is_drained { self.0.readiness.as_ref()?.park(readable)? } else { readable };
+        Some(Undrained { readable, must_yield: !is_drained })
     }
 
     /// Delays a TLS handshake step while this turn has had enough of them: each may cost a signature.
-    async fn wait_for_handshake_quota(&self) {
-        if !self.is_handshaking() {
+    async fn wait_for_handshake_quota(&self, conn: ConnId) {
+        if !self.is_handshaking(conn) {
             return;
         }
-        let (shared, mut ticket) = (&self.handle.0, Ticket::default());
+        let (shared, mut ticket) = (&self.0, Ticket::default());
         poll_fn(|context| {
             let poll = shared.handshake_quota.poll(&mut ticket, true, context);
             if poll.is_pending() {
@@ -215,22 +193,25 @@ impl Reader {
         shared.handshake_quota.charge(1);
     }
 
-    fn is_handshaking(&self) -> bool {
-        self.handle.0.has_tls.get() && self.handle.0.conns.borrow_mut().is_handshaking(self.conn)
+    fn is_handshaking(&self, conn: ConnId) -> bool {
+        self.0.has_tls.get() && self.0.conns.borrow_mut().is_handshaking(conn)
     }
 
     /// Handles the result of a read that received `bytes`.
-    fn on_read(&self, result: &std::io::Result<usize>, bytes: &[u8]) -> Option<ReadEnd> {
+    fn on_read(
+        &self,
+        conn: ConnId,
+        result: &std::io::Result<usize>,
+        bytes: &[u8],
+    ) -> Option<ReadEnd> {
         match result {
             Ok(0) => Some(ReadEnd::Clean),
-            Ok(_) => self.handle.on_bytes(self.conn, bytes),
+            Ok(_) => self.on_bytes(conn, bytes),
             Err(error) if is_transient(error) => None,
             Err(_) => Some(ReadEnd::Broken),
         }
     }
-}
 
-impl Handle {
     fn has_room(&self) -> bool {
         !self.0.gate.is_closed()
             && self.0.inbox.borrow().bytes.len() <= self.0.settings.inbox_size_max
@@ -280,7 +261,7 @@ impl Handle {
     }
 
     /// Starts all ready sends, links first, so that peers learn of a change before clients can act
-    /// on it. Returns the number queued in the ring.
+    /// on it. Returns their number, or 0 if a few were made directly.
     pub(crate) fn flush(&self) -> usize {
         let mut is_behind_others = false;
         for flush in self.0.flushers.borrow().iter() {
@@ -288,23 +269,27 @@ impl Handle {
         }
         let mut sends = self.0.sends.take();
         self.0.conns.borrow_mut().flush(|send| sends.push(send));
-        let are_few = sends.len() <= DIRECT_IO_COUNT_MAX && !is_behind_others;
-        let mut count = 0;
-        for send in sends.drain(..) {
-            let rest = if are_few { self.send_now(send) } else { Some(send) };
-            if let Some(rest) = rest {
-                count += 1;
-                rt::spawn(write(self.clone(), rest));
+        let count = sends.len();
+        let start_task = |send| rt::spawn(write(self.clone(), send));
+        if is_behind_others {
+            sends.drain(..).for_each(start_task);
+        } else {
+            let mut batch_io = self.0.batch_io.borrow_mut();
+            let results =
+                batch_io.send(sends.iter().map(|send| (&send.write, send.buffer.as_slice())));
+            for (send, result) in sends.drain(..).zip(results) {
+                // An error recurs when the remainder is sent, and is handled there.
+                if let Some(rest) = self.remainder(send, result.unwrap_or(0)) {
+                    start_task(rest);
+                }
             }
         }
         self.0.sends.replace(sends);
-        count
+        if is_behind_others || count > DIRECT_COUNT_MAX { count } else { 0 }
     }
 
-    /// Sends without blocking and returns any remainder.
-    fn send_now(&self, mut send: PendingSend) -> Option<PendingSend> {
-        // An error recurs when the remainder is sent, and is handled there.
-        let size = sys::send(&send.write, &send.buffer).unwrap_or(0);
+    /// Records that the socket accepted `size` bytes, and returns any output that remains.
+    fn remainder(&self, mut send: PendingSend, size: usize) -> Option<PendingSend> {
         self.count_send(size);
         if size < send.buffer.len() {
             send.buffer.drain(..size);
@@ -354,21 +339,5 @@ async fn write(handle: Handle, mut send: PendingSend) {
             Some(more) => send = more,
             None => return,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn reads_of_one_turn_use_same_path() {
-        let calm = ReadLoad::default();
-        let read = |turn, count| -> Vec<bool> { (0..count).map(|_| calm.read(turn)).collect() };
-        assert_eq!(read(1, DIRECT_IO_COUNT_MAX), [true; DIRECT_IO_COUNT_MAX]);
-        // A burst changes the path only from the next turn on.
-        assert_eq!(read(4, DIRECT_IO_COUNT_MAX + 1), [true; DIRECT_IO_COUNT_MAX + 1]);
-        assert_eq!(read(5, 1), [false]);
-        assert_eq!(read(9, 1), [true]);
     }
 }

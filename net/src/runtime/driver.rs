@@ -93,7 +93,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
     /// A driver for the shard of this thread. Fails when the system is out of descriptors.
     pub fn new(context: ShardContext, machine: M, executor: E) -> io::Result<Self> {
         let ShardContext { handle, mesh, stop, .. } = context;
-        readiness::watch(&handle, Reader::resume)?;
+        readiness::watch(&handle, Reader::read_batch)?;
         Ok(Self {
             machine,
             executor,

@@ -22,10 +22,9 @@ use jindou_core::{
 
 use crate::{
     client::{
-        buffer_pool::BufferPool,
+        batch_io::{BatchIo, READ_SIZE},
         read_quota::ReadQuota,
         readiness::Readiness,
-        socket_io::ReadLoad,
         table::{ConnTable, PendingSend},
     },
     counters::Counters,
@@ -38,12 +37,6 @@ use crate::{
     },
     settings::NetSettings,
 };
-
-/// The read buffer size, which limits a single read.
-const READ_SIZE: usize = 16 << 10;
-/// Maximum concurrent reads. When all clients send at once, one buffer each would use more memory
-/// than the connections themselves.
-const READ_BUFFER_COUNT_MAX: usize = 512;
 
 /// Drains a queue filled by another thread. Returns whether items remain.
 type Source = Box<dyn FnMut(&Handle) -> bool>;
@@ -66,16 +59,15 @@ pub(crate) struct Shared {
     pub(crate) flushers: RefCell<Vec<Flusher>>,
     pub(crate) listening: RefCell<Vec<Rc<Listener>>>,
     pub(crate) driver: DriverKind,
+    pub(crate) batch_io: RefCell<BatchIo>,
     /// For reads on epoll.
     pub(crate) shared_buffer: Option<SharedBuffer>,
     /// For reads on io_uring.
     pub(crate) readiness: Option<Readiness>,
-    pub(crate) pool: RefCell<BufferPool>,
     /// Whether a listener with TLS is open.
     pub(crate) has_tls: Cell<bool>,
     pub(crate) handshake_quota: ReadQuota,
     pub(crate) handshake_queue: HandshakeQueue,
-    pub(crate) read_load: ReadLoad,
     /// Scratch space for sends being started.
     pub(crate) sends: RefCell<Vec<PendingSend>>,
     draining: Draining,
@@ -162,13 +154,12 @@ impl Handle {
             flushers: RefCell::default(),
             listening: RefCell::default(),
             driver,
+            batch_io: RefCell::new(BatchIo::new(driver)?),
             shared_buffer: SharedBuffer::new(driver, READ_SIZE),
             readiness: (driver == DriverKind::IoUring).then(Readiness::new).transpose()?,
-            pool: RefCell::new(BufferPool::new(READ_SIZE, READ_BUFFER_COUNT_MAX)),
             has_tls: Cell::new(false),
             handshake_quota: ReadQuota::for_handshakes(),
             handshake_queue: HandshakeQueue::default(),
-            read_load: ReadLoad::default(),
             sends: RefCell::default(),
             draining: Draining::default(),
             holds: Cell::new(0),

@@ -71,7 +71,7 @@ pub enum ProbeError {
     Unavailable(String),
 }
 
-/// Tries to create one io_uring per shard, unless epoll is configured.
+/// Tries to create the rings of all shards, unless epoll is configured.
 pub fn probe(choice: DriverChoice, shard_count: u16) -> Result<Probe, ProbeError> {
     let found = match choice {
         DriverChoice::Epoll => {

@@ -1,8 +1,8 @@
 //! Sizes each shard's io_uring.
 //!
 //! Kernels before 5.12 charge rings to RLIMIT_MEMLOCK unless the process has CAP_IPC_LOCK, and any
-//! kernel may lack enough contiguous memory. The size is therefore probed by creating one ring per
-//! shard.
+//! kernel may lack enough contiguous memory. The size is therefore probed by creating the rings of
+//! all shards.
 
 use std::io;
 
@@ -33,12 +33,16 @@ impl Default for UringSize {
 }
 
 impl UringSize {
-    /// The largest size at which `count` rings can be allocated.
+    /// A shard's second ring, for [`crate::client::batch_io`].
+    pub(crate) const BATCH: Self = Self { entry_count: 64, completion_count: 128 };
+
+    /// The largest size at which the rings of `count` shards can be allocated.
     pub(crate) fn find(count: u16) -> io::Result<Self> {
         let mut rejected = io::Error::from_raw_os_error(libc::ENOMEM);
         for ring in SIZES {
             match (0..count)
-                .map(|_| ring.build(Builder::build))
+                .flat_map(|_| [ring, Self::BATCH])
+                .map(|size| size.build(Builder::build))
                 .collect::<io::Result<Vec<IoUring>>>()
             {
                 Ok(_) => return Ok(ring),

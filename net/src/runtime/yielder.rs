@@ -15,8 +15,8 @@ use crate::runtime::{
 /// Limits on turns and busy time before the run queue is emptied.
 const TURN_COUNT_MAX: u32 = 64;
 const BUSY_MAX: Duration = Duration::from_micros(500);
-/// The same limit for sends, which wait in the ring until then and cost the kernel more than the
-/// turn.
+/// The same limit for sends, which cost the kernel more than the turn, and may wait in the ring
+/// until then.
 const SEND_COUNT_MAX: usize = 32;
 /// How far timers, and with them the pings of links, may fall behind on a busy shard.
 const TIMER_LAG_MAX: Duration = Duration::from_millis(20);

@@ -80,9 +80,9 @@ fn large_messages_echo_intact() {
     }
 }
 
-/// A read that waited for more would hold a buffer, and there are fewer of them than connections.
+/// The read after a full one finds nothing, and must not wait for more.
 #[test]
-fn exactly_full_read_releases_buffer() {
+fn exactly_full_reads_block_nothing() {
     for node in echo_nodes(1) {
         let mut streams: Vec<TcpStream> = (0..600).map(|_| node.connect()).collect();
         for size in [16 << 10, 32 << 10, 1] {

@@ -20,6 +20,10 @@ impl ConnTable {
         }
     }
 
+    pub(crate) fn is_paused(&self, id: ConnId) -> bool {
+        self.paused.contains_key(&id)
+    }
+
     /// Ready unless the connection is paused.
     pub(crate) fn poll_resumed(&mut self, id: ConnId, context: &Context<'_>) -> Poll<()> {
         let Some(reader) = self.paused.get_mut(&id) else { return Poll::Ready(()) };
