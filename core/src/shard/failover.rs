@@ -202,6 +202,10 @@ impl Shard {
         }
         let is_new = known.is_some_and(|known| known.incarnation != incarnation);
         ctx.routing.set_up(node, (incarnation, shard_count), ctx.now.clock_ms());
+        if known.is_some() {
+            // First, because an election overtakes queued envelopes. Every time, because the previous link may have lost it.
+            self.replicas.report_applied(ctx, node);
+        }
         if is_new {
             self.presence.forget_sessions_of(ctx, node);
             self.rooms.audiences.forget_node(node);
@@ -223,9 +227,6 @@ impl Shard {
         }
         self.delivery.share_missed(ctx, node);
         self.replicas.share_undelivered(ctx, node);
-        if is_new {
-            self.replicas.report_applied(ctx, node, shard_count);
-        }
     }
 
     /// At the end of a turn, announces sessions and retransmits pending work to Raft groups whose

@@ -179,6 +179,12 @@ impl RedeliveryBuffer {
         }
     }
 
+    /// The index of the first message that was applied at or after a time.
+    pub(super) fn first_since(&self, since_ms: i64) -> Option<u64> {
+        let first = self.queue.iter().find(|retained| retained.applied_ms >= since_ms);
+        first.map(|retained| retained.index)
+    }
+
     /// Inserts an older message in log order, unless it is present or already delivered.
     fn restore(&mut self, retained: RetainedMessage) -> bool {
         let key = |retained: &RetainedMessage| (retained.message.id, retained.message.seq);

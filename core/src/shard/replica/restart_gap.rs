@@ -21,11 +21,12 @@ pub(super) enum RestartGap {
 }
 
 impl Replicas {
-    /// Tells a node that has just restarted where this shard's redelivery buffers end.
-    pub(crate) fn report_applied(&self, ctx: &mut Context, node: NodeId, shard_count: u16) {
+    /// Tells a node that may have restarted where [`Self::share_undelivered`] ends.
+    pub(crate) fn report_applied(&self, ctx: &mut Context, node: NodeId) {
+        let Some(peer) = ctx.routing.peer(node) else { return };
         for (raft_group, state) in self.all().filter(|(id, _)| *id != METADATA_GROUP) {
-            let to = ShardAddr { node, shard: ShardId::of(raft_group, shard_count) };
-            let first = state.applied + 1;
+            let to = ShardAddr { node, shard: ShardId::of(raft_group, peer.shard_count) };
+            let first = state.redelivery.first_since(peer.since_ms).unwrap_or(state.applied + 1);
             ctx.send_to(to, Envelope::UndeliveredOmitted { raft_group, first, last: 0 });
         }
     }

@@ -238,21 +238,30 @@ fn restart_leader_ahead_of_followers(nodes: &mut Nodes) -> (Client, Client) {
     assert_eq!(nodes.stored(&ChannelId::new("g", 2)).len(), 2);
     nodes.kill(1);
     nodes.start(1);
-    nodes.run();
-    assert_eq!(nodes.closed.len(), 0);
     (ann, kim)
 }
 
 /// No follower could return message 2 to the restarted node, so message 3 would follow a gap.
 #[test]
 fn g8_restarted_leader_ahead_of_followers_closes_sessions() {
-    let mut nodes = four_nodes();
-    let (ann, kim) = restart_leader_ahead_of_followers(&mut nodes);
-    nodes.send(ann, "g", 2, "2");
-    nodes.lead(nodes.raft_group_of("g"), 1);
-    nodes.advance(3_000);
-    assert_eq!(seqs(&nodes.receive(kim).1), [1]);
-    assert!(nodes.is_closed(kim));
+    for first_links_fail in [false, true] {
+        let mut nodes = four_nodes();
+        let (ann, kim) = restart_leader_ahead_of_followers(&mut nodes);
+        if first_links_fail {
+            for other in [0, 2, 3] {
+                nodes.stall(1, other);
+            }
+            nodes.run();
+            nodes.heal_all();
+        }
+        nodes.run();
+        assert_eq!(nodes.closed.len(), 0);
+        nodes.send(ann, "g", 2, "2");
+        nodes.lead(nodes.raft_group_of("g"), 1);
+        nodes.advance(3_000);
+        assert_eq!(seqs(&nodes.receive(kim).1), [1], "first links fail: {first_links_fail}");
+        assert!(nodes.is_closed(kim));
+    }
 }
 
 /// The successor redelivers message 2, so the restarted node can take the group back.
@@ -260,6 +269,7 @@ fn g8_restarted_leader_ahead_of_followers_closes_sessions() {
 fn g13_restarted_leader_closes_no_session_after_a_successor() {
     let mut nodes = four_nodes();
     let (_, kim) = restart_leader_ahead_of_followers(&mut nodes);
+    nodes.run();
     for leader in [0, 1] {
         nodes.lead(nodes.raft_group_of("g"), leader);
         nodes.advance(3_000);
