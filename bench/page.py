@@ -79,6 +79,8 @@ class Server(NamedTuple):
     driver: str = "auto"
     # A peer's GOMAXPROCS. With one, it uses the least CPU.
     go_threads: int = 1
+    # Between nodes.
+    round_trip_ms: float = 0
 
     @property
     def is_wukongim(self) -> bool:
@@ -88,7 +90,7 @@ class Server(NamedTuple):
         settings = {"WK_SHARDS": str(self.shards), "WK_PINNING": "never", "WK_DRIVER": self.driver}
         if self.role == "peer":
             settings = {"GOMAXPROCS": str(self.go_threads)}
-        return launch.prepare(launch.Server(self.command, self.kind), node_count, settings, transport)
+        return launch.prepare(launch.Server(self.command, self.kind), node_count, settings, transport, self.round_trip_ms)
 
 
 Fleet = list[tuple[Server, Running]]
@@ -122,6 +124,7 @@ def workloads(is_quick: bool, users: int) -> dict[str, str]:
         "shards-saturated": f"{saturated} {lasting(3)}",
         "stall": f"{steady} {lasting(4)}",
         "kill": f"{steady} --warmup 1s --duration 4s",
+        "distance": f"{steady} {lasting(4)}",
         "populate": f"populate {population}",
         "sync": f"reads sync -n 4 {reads}",
         "history": f"reads history -n 16 {reads}",
@@ -360,6 +363,13 @@ class Sections:
                     self.results.add("kill", server, number, self.run("kill", server, healthy))
                     killer.join()
 
+    def distance(self) -> None:
+        servers = [server._replace(round_trip_ms=10) for server in self.servers if server is self.jindou or server.kind == "jetstream"]
+        for number in self.missing("distance", servers):
+            for server in servers:
+                with self.started([server], 3, "distance") as fleet:
+                    self.results.add("distance", server, number, self.run("distance", *fleet[0]))
+
     def store(self) -> None:
         """An interrupted fill cannot be resumed, so an incomplete section starts again."""
         empty, large = self.jindou._replace(name="Empty store"), self.jindou._replace(name="Large store")
@@ -406,6 +416,7 @@ SECTIONS = {
     "overload": ["overload"],
     "shards": ["shards-steady", "shards-saturated"],
     "faults": ["stall", "kill"],
+    "distance": ["distance"],
     "store": ["populate", "sync", "history", "store-steady", "store-saturated"],
     "connections": ["idle", "room"],
 }
@@ -482,6 +493,8 @@ def main() -> None:
     output = options.output or HERE.parent / ("target/benchmarks" if options.quick else "docs")
     output.mkdir(parents=True, exist_ok=True)
     data, page, chart = (output / f"benchmarks.{suffix}" for suffix in ("json", "md", "svg"))
+    if options.render and not data.exists():
+        parser.error(f"--render needs saved results in {data}")
     problems = [] if options.render else measure(options, data)
     subprocess.run([options.bench, "bench", "page", "render", data, HERE / "benchmarks.md.in", page, chart], check=True)
     if problems:
