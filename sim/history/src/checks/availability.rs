@@ -19,6 +19,9 @@ const FAILOVER_WINDOW: u64 = 30_000_000_000;
 const CLOSE_TOLERANCE: u64 = 3_000_000_000;
 /// A session younger than this when a node fails may be out of sync with the next leader.
 const SESSION_AGE_MIN: u64 = 2_000_000_000;
+/// A crashed node that serves again this soon may be its own successor, and must then close sessions
+/// (docs/internals/delivery.md#restart_gap).
+const QUICK_RESTART_MAX: u64 = 1_500_000_000;
 
 pub(crate) fn check(facts: &Facts<'_>, limits: &Limits, findings: &mut Findings) {
     if facts.history.faults.is_empty() {
@@ -268,7 +271,9 @@ fn check_sessions_survive(history: &History, findings: &mut Findings) {
         let Some(closed) = session.closed.filter(|at| *at < until) else { continue };
         let is_excused = |fault: &Fault| {
             let during = closed + CLOSE_TOLERANCE >= fault.start && closed <= fault.end;
-            during && fault.nodes.contains(&node)
+            let is_quick_restart = matches!(fault.kind, Kind::Kill | Kind::Vanish)
+                && fault.end.saturating_sub(fault.start) <= QUICK_RESTART_MAX;
+            during && (fault.nodes.contains(&node) || is_quick_restart)
         };
         let was_there =
             |fault: &Fault| fault.start > session.open + SESSION_AGE_MIN && fault.start <= closed;

@@ -560,6 +560,21 @@ fn g13_detects_disconnect_on_surviving_node() {
     assert!(loses_bob(Kind::Cut, 2).is_empty());
 }
 
+#[test]
+fn g13_exempts_disconnect_only_during_a_quick_restart() {
+    let loses_bob = |kind, start, end| {
+        rules(clustered(), move |h| {
+            h.faults = vec![fault(kind, start, end)];
+            h.presences.clear();
+            h.sessions[0].closed = Some(7 * S);
+        })
+    };
+    assert!(loses_bob(Kind::Vanish, 6 * S, 7 * S).is_empty());
+    assert_eq!(loses_bob(Kind::Vanish, 5 * S, 7 * S), ["G13"]);
+    assert_eq!(loses_bob(Kind::Vanish, 5 * S, 6 * S), ["G13"]);
+    assert_eq!(loses_bob(Kind::Stop, 6 * S, 7 * S), ["G13"]);
+}
+
 /// Message 4 fails `times` times during the fault before it is acknowledged.
 fn fails(kind: Kind, times: u64) -> Vec<&'static str> {
     rules(clustered(), move |h| {
