@@ -1,13 +1,11 @@
 // Edits, recalls, reactions and read receipts. The server's feeds hold their latest state; a notification only
 // triggers a sync. That state is kept apart from the lines, so a late history page or RECV cannot undo a change.
 
-import { type Api, ApiError } from './api';
+import type { Api } from './api';
 import { type Chat, keyOf, type Line, lineOf } from './chats';
 import { newNumber } from './connection';
 import { contentOf, payloadOf } from './content';
-
-/** The backoff after a failed sync or receipt. */
-const RETRY_MS = 5000;
+import type { Tasks } from './tasks';
 
 /** A message that is being edited, with the version that the edit replaces. */
 export type Edit = { id: string; seq: number; text: string; version: string; epoch: string };
@@ -33,10 +31,10 @@ export function reactionsOf(chat: Chat, line: Line): Map<string, string[]> {
 }
 
 /** The reader count of a user's lines, by seq. The feed skips some, but reading a line implies reading earlier ones. */
-export function readCounts(chat: Chat, uid: string): Map<number, number> {
+export function readCounts(chat: Chat, lines: Line[], uid: string): Map<number, number> {
   const counts = new Map<number, number>();
   let count = 0;
-  for (const { seq } of chat.lines.filter((line) => line.from === uid).reverse()) {
+  for (const { seq } of lines.filter((line) => line.from === uid).reverse()) {
     count = Math.max(count, chat.readCounts.get(seq) ?? 0);
     counts.set(seq, count);
   }
@@ -44,10 +42,7 @@ export function readCounts(chat: Chat, uid: string): Map<number, number> {
 }
 
 export class Changes {
-  /** Tasks in flight, and whether each must run again. */
-  private readonly running = new Map<string, boolean>();
-
-  constructor(private readonly api: Api, private readonly changed: () => void) {}
+  constructor(private readonly api: Api, private readonly tasks: Tasks, private readonly changed: () => void) {}
 
   sync(chat: Chat): void {
     this.syncExtras(chat);
@@ -65,7 +60,7 @@ export class Changes {
     const line = chat.lines.findLast(({ from }) => from !== this.api.uid);
     if (!line || line.seq <= chat.receipt.seq) return;
     chat.receipt = { seq: line.seq, id: line.id };
-    void this.run(`receipt ${keyOf(chat)}`, () => this.api.markRead(chat, chat.receipt.id));
+    void this.tasks.run(`receipt ${keyOf(chat)}`, () => this.api.markRead(chat, chat.receipt.id));
   }
 
   async recall(chat: Chat, line: Line): Promise<void> {
@@ -94,7 +89,7 @@ export class Changes {
   }
 
   private syncExtras(chat: Chat): void {
-    void this.run(`extras ${keyOf(chat)}`, async () => {
+    void this.tasks.run(`extras ${keyOf(chat)}`, async () => {
       for (let page; (page = await this.api.extras(chat, chat.cursors.extras)).length; ) {
         for (const extra of page) {
           chat.extras.set(extra.message_seq, extra);
@@ -110,7 +105,7 @@ export class Changes {
   }
 
   private syncReactions(chat: Chat): void {
-    void this.run(`reactions ${keyOf(chat)}`, async () => {
+    void this.tasks.run(`reactions ${keyOf(chat)}`, async () => {
       for (let page; (page = await this.api.reactions(chat, chat.cursors.reactions)).length; ) {
         for (const { message_id, uid, emoji, is_deleted, seq } of page) {
           const users = chat.reactions.get(message_id) ?? new Map<string, string>();
@@ -121,23 +116,5 @@ export class Changes {
         }
       }
     });
-  }
-
-  /** Runs one task per key at a time, once more if it was requested meanwhile, and retries temporary failures. */
-  private async run(key: string, task: () => Promise<unknown>): Promise<void> {
-    if (this.running.has(key)) return void this.running.set(key, true);
-    do {
-      this.running.set(key, false);
-      try {
-        await task();
-      } catch (error) {
-        if (error instanceof ApiError && (error.kind === 'away' || error.code === 'unavailable')) {
-          this.running.set(key, true);
-          await new Promise((wake) => setTimeout(wake, RETRY_MS));
-        }
-      }
-      this.changed();
-    } while (this.running.get(key));
-    this.running.delete(key);
   }
 }

@@ -86,6 +86,11 @@ export class Chats {
     return [...this.all.values()].filter((chat) => chat.newest).sort((a, b) => (b.newest?.time ?? 0) - (a.newest?.time ?? 0));
   }
 
+  /** Those whose read position has to be fetched. */
+  unknown(): Chat[] {
+    return [...this.all.values()].filter((chat) => !chat.isKnown);
+  }
+
   /** Where a line waits for its answer. */
   waitingFor(clientNo: string): Chat | undefined {
     return [...this.all.values()].find((chat) => chat.lines.some((line) => line.seq === 0 && line.clientNo === clientNo));

@@ -39,7 +39,7 @@ export function payloadOf(content: Content): object {
 }
 
 /** Text in base64. */
-function decode(base64: string): string {
+export function decode(base64: string): string {
   return new TextDecoder().decode(Uint8Array.from(atob(base64), (byte) => byte.charCodeAt(0)));
 }
 

@@ -1,11 +1,20 @@
 // Turns failures into text for the user.
 
-import { ApiError } from './api';
+import { ApiError } from './http';
 import { words } from './words';
+
+/** The SENDACK code of a change that moderation has rejected. */
+const NOT_ALLOWED = 11;
 
 export function explain(error: unknown): string {
   if (!(error instanceof ApiError)) return String(error);
-  if (error.kind === 'guarded') return words.guarded;
   if (error.code === 'message_not_found') return words.gone;
+  if (error.code === 'send_rejected') {
+    const { reason = 0 } = error.details;
+    return words.notSent(reason === NOT_ALLOWED ? words.notAllowed : (words.reasons[reason] ?? reason));
+  }
+  const known = words.errors[error.code];
+  if (known) return known;
+  if (error.kind === 'guarded') return words.guarded;
   return error.kind === 'away' ? `${words.unreachable} ${error.message}` : error.message;
 }

@@ -3,6 +3,8 @@
 import { h, render } from 'preact';
 import { language } from '../shared/language';
 import { Api } from './api';
+import { Backend } from './backend';
+import { clientApi } from './client_api';
 import { explain } from './errors';
 import { Session } from './session';
 import { App } from './view/app';
@@ -16,22 +18,26 @@ const FAREWELL = 'jindou-demo-farewell';
 /** The token of who leaves the password empty, as in v2.2.5's demo. */
 const TOKEN = 'default111111';
 
-/** The address of the API: of the page's query, as the server wrote it. */
-function apiAddress(): string | undefined {
-  const given = new URLSearchParams(location.search).get('apiurl') ?? `${location.protocol}//${location.hostname}:5001`;
+/** A base URL without its trailing slash, if it is valid. */
+function baseUrl(given: string): string | undefined {
   try {
-    const url = new URL(given);
-    return /^https?:$/.test(url.protocol) ? given.replace(/\/+$/, '') : undefined;
+    return /^https?:$/.test(new URL(given).protocol) ? given.replace(/\/+$/, '') : undefined;
   } catch {
     return undefined;
   }
 }
 
 const page = document.getElementById('page') ?? document.body;
-const base = apiAddress();
+// The server writes its addresses into the page's query.
+const query = new URLSearchParams(location.search);
+const base = baseUrl(query.get('apiurl') ?? `${location.protocol}//${location.hostname}:5001`);
+const clientUrl = query.get('clientapiurl');
+/** Empty if the client API is off. An invalid address is an error, not a reason to use the backend's API. */
+const clientBase = clientUrl ? baseUrl(clientUrl) : '';
 
 function showLogin(error: string, isBusy = false): void {
-  render(h(Login, { api: base ?? '', error, isBusy, logIn: (uid: string, token: string) => void logIn(uid, token || TOKEN) }), page);
+  const addresses = { apiurl: base ?? '', clientapiurl: clientBase ?? '' };
+  render(h(Login, { addresses, error, isBusy, logIn: (uid: string, token: string) => void logIn(uid, token || TOKEN) }), page);
 }
 
 /** Back to the log-in, on a new page: nothing of the session is left. */
@@ -43,20 +49,21 @@ function leave(why: string): void {
 }
 
 async function logIn(uid: string, token: string): Promise<void> {
-  if (!base) return showLogin(words.badAddress);
+  if (!base || clientBase === undefined) return showLogin(words.badAddress);
   showLogin('', true);
-  const api = new Api(base, uid);
+  const backend = new Backend(base, uid);
+  const transport = clientBase ? clientApi(clientBase, uid, token, () => leave(words.expired)) : backend.forward;
   try {
-    await api.register(token);
-    const address = await api.route();
-    sessionStorage.setItem(SESSION, JSON.stringify({ base, uid, token }));
-    begin(api, token, address);
+    await backend.issueToken(token);
+    const address = await backend.route();
+    sessionStorage.setItem(SESSION, JSON.stringify({ base, clientBase, uid, token }));
+    begin(new Api(uid, transport), backend, token, address);
   } catch (error) {
     showLogin(explain(error));
   }
 }
 
-function begin(api: Api, token: string, address: string): void {
+function begin(api: Api, backend: Backend, token: string, address: string): void {
   let isDue = false;
   const show = () => {
     isDue = false;
@@ -69,7 +76,7 @@ function begin(api: Api, token: string, address: string): void {
     if (!isDue) setTimeout(show);
     isDue = true;
   };
-  const session: Session = new Session(api, token, address, changed, leave);
+  const session: Session = new Session(api, backend, token, address, changed, leave);
 }
 
 function main(): void {
@@ -77,7 +84,7 @@ function main(): void {
   document.title = words.title;
   const kept = JSON.parse(sessionStorage.getItem(SESSION) ?? '{}');
   // Whoever leads somebody here by a link names another server: that is to see no token of this one.
-  if (kept.uid && kept.base === base) {
+  if (kept.uid && kept.base === base && kept.clientBase === clientBase) {
     void logIn(kept.uid, kept.token);
   } else {
     showLogin(base ? (sessionStorage.getItem(FAREWELL) ?? '') : words.badAddress);

@@ -1,6 +1,6 @@
 // The state of the open room. Nothing of it is kept after leaving: a room is not a conversation.
 
-import type { Api } from './api';
+import type { Backend } from './backend';
 import { explain } from './errors';
 import { RoomConnection, type RoomMessage } from './room_connection';
 import { words } from './words';
@@ -22,14 +22,14 @@ export class Room {
   private connection: RoomConnection | undefined;
   private isClosed = false;
 
-  constructor(private readonly api: Api, private readonly token: string, readonly id: string, private readonly changed: () => void) {}
+  constructor(private readonly backend: Backend, private readonly token: string, readonly id: string, private readonly changed: () => void) {}
 
   async join(): Promise<void> {
     if (!isRoomId(this.id)) return this.leave(words.badRoomId);
     this.update({ status: 'connecting', error: '' });
     try {
       // The server does not answer a SUB for a channel that is not a room.
-      const [exists, address] = await Promise.all([this.api.isRoom(this.id), this.api.route()]);
+      const [exists, address] = await Promise.all([this.backend.isRoom(this.id), this.backend.route()]);
       if (!exists) this.leave(words.noRoom);
       else if (!this.isClosed) this.connect(address);
     } catch (error) {
@@ -54,7 +54,7 @@ export class Room {
   }
 
   private connect(address: string): void {
-    this.connection = new RoomConnection(this.api, this.token, address, this.id, {
+    this.connection = new RoomConnection(this.backend, this.token, address, this.id, {
       joined: () => this.update({ status: 'online' }),
       interrupted: () => this.update({ status: 'offline', viewers: 0 }),
       rejected: (reason) => this.leave(words.joinReasons[reason] ?? words.joinFailed(reason)),

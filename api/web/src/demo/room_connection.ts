@@ -2,7 +2,8 @@
 // reconnects and rejoins on its own. The SDK is a singleton, so only one room is watched at a time.
 
 import { Channel, type CMDContent, ConnectStatus, type Message, MessageText, type SendackPacket, WKSDK } from 'wukongimjssdk';
-import { type Api, LIVE } from './api';
+import { LIVE } from './api';
+import type { Backend } from './backend';
 import { isRefusal } from './connection';
 import { type Content, contentOf } from './content';
 
@@ -32,10 +33,10 @@ export class RoomConnection {
   private backoffMs = BACKOFF_MS_MIN;
   private retryTimer: number | undefined;
 
-  constructor(private readonly api: Api, token: string, addr: string, id: string, private readonly listener: RoomListener) {
+  constructor(private readonly backend: Backend, token: string, addr: string, id: string, private readonly listener: RoomListener) {
     const { sdk } = this;
     this.channel = new Channel(id, LIVE);
-    Object.assign(sdk.config, { uid: api.uid, token, addr });
+    Object.assign(sdk.config, { uid: backend.uid, token, addr });
     sdk.connectManager.addConnectStatusListener(this.onStatus);
     sdk.chatManager.addCMDListener(this.onCommand);
     sdk.chatManager.addMessageStatusListener(this.onSendack);
@@ -71,7 +72,7 @@ export class RoomConnection {
     clearTimeout(this.retryTimer);
     this.listener.interrupted();
     // Another node may serve by now. If the API is down too, the SDK retries the old address.
-    this.api.route().then((addr) => (this.sdk.config.addr = addr), () => undefined);
+    this.backend.route().then((addr) => (this.sdk.config.addr = addr), () => undefined);
   };
 
   /** The SDK passes either a message or the reason code of a SUBACK. */
@@ -106,6 +107,6 @@ export class RoomConnection {
     this.pending.delete(clientSeq);
     if (isRefusal(reasonCode)) return this.listener.sendRejected(text, reasonCode);
     const time = Math.floor(Date.now() / 1000);
-    this.listener.received({ id: messageID.toFixed(), seq, from: this.api.uid, time, content: { kind: 'text', text } });
+    this.listener.received({ id: messageID.toFixed(), seq, from: this.backend.uid, time, content: { kind: 'text', text } });
   };
 }

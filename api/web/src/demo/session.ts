@@ -1,7 +1,8 @@
 // What a user who has logged in does: keeps up with the server, reads and writes.
 
 import type { EventNotification, RecvMessage } from 'easyjssdk';
-import { type Address, type Api, ApiError, GROUP, LIVE } from './api';
+import { type Address, type Api, GROUP, LIVE, UNREAD_CLEAR } from './api';
+import type { Backend } from './backend';
 import { Changes, type Edit } from './changes';
 import {
   change, type Chat, Chats, cutAtHole, hear, keyOf, lastLoaded, type Line, lineOf, merge, shorten, summarize,
@@ -10,10 +11,14 @@ import {
 import { Connection, isRefusal, newNumber, type Status } from './connection';
 import { type Content, contentOf, payloadOf } from './content';
 import { explain } from './errors';
+import { Excerpt } from './excerpt';
+import { ApiError } from './http';
 import { pictureOf } from './picture';
 import { People } from './people';
 import { Room } from './room';
-import { Streams, writeStream } from './streams';
+import { Search } from './search';
+import { Streams } from './streams';
+import { Tasks } from './tasks';
 import { words } from './words';
 
 /** How often who is online is asked, while the page is seen. */
@@ -22,7 +27,6 @@ const PRESENCE_MS = 15_000;
 const AGAIN_MS = 5000;
 /** Pages that are loaded at once after a long absence. */
 const PAGES_MAX = 10;
-const READ = 'unreadClear';
 
 /** The chat that the page's address names, so that going back leads to the list. */
 function addressed(): Address | undefined {
@@ -38,23 +42,36 @@ export class Session {
   readonly chats = new Chats();
   readonly people: People;
   readonly changes: Changes;
+  readonly search: Search;
   status: Status = 'connecting';
   error = '';
   open: Chat | undefined;
   room: Room | undefined;
   editing: Edit | undefined;
+  /** The search result at which the chat was opened. */
+  excerpt: Excerpt | undefined;
   private isSeeingEnd = true;
   /** The first line, while what comes before it is loaded. */
   private loadingAt = 0;
+  private readonly tasks: Tasks;
   private readonly streams: Streams;
   private readonly connection: Connection;
 
   /** `changed`: there is something new to show. `ended`: the user has to log in again. */
-  constructor(readonly api: Api, private readonly token: string, address: string, private readonly changed: () => void, ended: (why: string) => void) {
-    this.people = new People(api);
-    this.changes = new Changes(api, changed);
+  constructor(
+    readonly api: Api,
+    readonly backend: Backend,
+    private readonly token: string,
+    address: string,
+    private readonly changed: () => void,
+    ended: (why: string) => void,
+  ) {
+    this.tasks = new Tasks(changed);
+    this.people = new People(backend);
+    this.changes = new Changes(api, this.tasks, changed);
+    this.search = new Search(api, changed);
     this.streams = new Streams(api, this.chats, changed);
-    this.connection = new Connection(api.uid, token, address, () => api.route(), {
+    this.connection = new Connection(api.uid, token, address, () => backend.route(), {
       status: (status) => {
         this.status = status;
         changed();
@@ -79,16 +96,30 @@ export class Session {
     location.hash = address ? keyOf(address) : '';
   }
 
+  /** Opens a chat at one of its messages. */
+  reveal(address: Address, seq: number): void {
+    this.excerpt = new Excerpt(this.api, this.chats.of(address), seq, (work) => void this.attempt(work));
+    this.choose(address);
+    this.changed();
+  }
+
+  /** Returns to the end of the chat. */
+  closeExcerpt(): void {
+    this.excerpt = undefined;
+    this.changed();
+  }
+
   private enter(): void {
     const address = addressed();
     const isRoom = address?.type === LIVE;
     this.watch(isRoom ? address.id : undefined);
     const chat = address && !isRoom ? this.chats.of(address) : undefined;
+    if (chat !== this.excerpt?.chat) this.excerpt = undefined;
     if (chat === this.open) return;
     this.open = chat;
     this.editing = undefined;
     this.error = '';
-    this.isSeeingEnd = true;
+    this.isSeeingEnd = !this.excerpt;
     this.loadingAt = 0;
     this.people.forget();
     if (chat) {
@@ -102,7 +133,7 @@ export class Session {
   private watch(id: string | undefined): void {
     if (id === this.room?.id) return;
     this.room?.close();
-    this.room = id ? new Room(this.api, this.token, id, this.changed) : undefined;
+    this.room = id ? new Room(this.backend, this.token, id, this.changed) : undefined;
     this.error = '';
     void this.room?.join();
   }
@@ -131,16 +162,22 @@ export class Session {
   }
 
   private async load(chat: Chat): Promise<void> {
-    if (!chat.isKnown) await this.learn(chat);
+    if (!chat.isKnown) await this.learn();
     await this.loadNewest(chat).finally(() => this.changes.sync(chat));
     this.changed();
     if (chat === this.open) await this.people.load(chat);
   }
 
-  /** Asks how far a chat is read that was in no list. */
-  private async learn(chat: Chat): Promise<void> {
-    const told = await this.api.conversation(chat);
-    if (told) summarize(chat, told);
+  /** Fetches the read positions. The client API has no route for a single conversation. */
+  private async learn(): Promise<void> {
+    const unknown = this.chats.unknown();
+    for (const told of await this.api.conversations()) summarize(this.chats.of({ id: told.channel_id, type: told.channel_type }), told);
+    // A chat that is not listed had no messages.
+    for (const chat of unknown) chat.isKnown = true;
+  }
+
+  private learnInBackground(): void {
+    void this.tasks.run('positions', () => this.learn());
   }
 
   private async loadNewest(chat: Chat): Promise<void> {
@@ -177,7 +214,7 @@ export class Session {
     const { channelId: id, channelType: type, messageSeq: seq, fromUid: from, timestamp: time, clientMsgNo: clientNo = '' } = message;
     // A host also receives a room's messages here, as a member.
     if (type === LIVE) return;
-    if (message.header?.syncOnce) return this.commanded(from, message.payload);
+    if (message.header?.syncOnce) return this.commanded(message.payload);
     // What is not stored has no place among the lines.
     if (!seq) return;
     const chat = this.chats.of({ id, type });
@@ -186,7 +223,7 @@ export class Session {
     line.isStream = message.setting?.stream;
     if (line.isStream) line.stream = 'whole';
     hear(chat, line, from === this.api.uid);
-    if (!chat.isKnown) void this.attempt(() => this.learn(chat));
+    if (!chat.isKnown) this.learnInBackground();
     if (seq <= lastLoaded(chat) + 1) merge(chat, [line]);
     else if (chat === this.open) void this.attempt(() => this.loadNewest(chat));
     if (this.isSeeingEnd || chat !== this.open) shorten(chat);
@@ -194,17 +231,14 @@ export class Session {
     this.changed();
   }
 
-  /** Messages have changed, or the user has read a chat on another device. */
-  private commanded(from: string, payload: { cmd?: string; param?: { channel_id?: string; channel_type?: number; message_seq?: number } }): void {
-    const { channel_id = '', channel_type = 0, message_seq = 0 } = payload?.param ?? {};
+  /** Messages have changed, or the user has read a chat on another device. A command only triggers a sync, so forging one changes nothing. */
+  private commanded(payload: { cmd?: string; param?: { channel_id?: string; channel_type?: number; unread?: number } }): void {
+    const { channel_id = '', channel_type = 0, unread = 0 } = payload?.param ?? {};
     const chat = this.chats.find({ id: channel_id, type: channel_type });
     if (!chat) return;
     this.changes.notified(chat, payload.cmd ?? '');
-    if (payload.cmd !== READ || from !== this.api.uid) return;
-    // Without a seq it is all that there is.
-    const seq = message_seq || chat.last;
-    Object.assign(chat, { read: Math.max(chat.read, seq), saved: Math.max(chat.saved, seq) });
-    this.changed();
+    // The device that has read the chat gets the command too, and already has this count.
+    if (payload.cmd === UNREAD_CLEAR && (!chat.isKnown || unreadOf(chat) > unread)) this.learnInBackground();
   }
 
   /** The page shows the end of the chat, or has left it. */
@@ -227,14 +261,13 @@ export class Session {
       try {
         await this.api.read(chat, seq);
       } catch (error) {
+        if (error instanceof ApiError && error.code === 'forbidden') throw error;
         setTimeout(() => {
           chat.saved = saved;
           this.read();
         }, AGAIN_MS);
         throw error;
       }
-      const param = { channel_id: chat.id, channel_type: chat.type, message_seq: seq };
-      await this.api.command([this.api.uid], READ, param);
     });
   }
 
@@ -282,12 +315,15 @@ export class Session {
   /** Writes as models answer: word by word. */
   writeSlowly(text: string): void {
     const chat = this.open;
-    if (chat && text.trim()) void this.attempt(() => writeStream(this.api, chat, text));
+    if (!chat || !text.trim()) return;
+    this.closeExcerpt();
+    void this.attempt(() => this.backend.writeStream(chat, text));
   }
 
   private send(content: Content): void {
     const chat = this.open;
     if (!chat) return;
+    this.closeExcerpt();
     const clientNo = newNumber();
     const time = Math.floor(Date.now() / 1000);
     merge(chat, [{ seq: 0, id: '', clientNo, from: this.api.uid, content, time, state: 'sending', wantsReceipt: true }]);
@@ -317,26 +353,26 @@ export class Session {
   }
 
   async join(id: string): Promise<void> {
-    await this.attempt(() => this.api.addMembers(id, [this.api.uid]));
+    await this.attempt(() => this.backend.addMembers(id, [this.api.uid]));
     if (!this.error) this.choose({ id, type: GROUP });
   }
 
   /** Opens a room, creating it if necessary. */
   async openRoom(id: string): Promise<void> {
-    await this.attempt(() => this.api.ensureRoom(id));
+    await this.attempt(() => this.backend.ensureRoom(id));
     if (!this.error) this.choose({ id, type: LIVE });
   }
 
   async invite(chat: Chat, uid: string): Promise<void> {
     await this.attempt(async () => {
-      await this.api.addMembers(chat.id, [uid]);
+      await this.backend.addMembers(chat.id, [uid]);
       await this.people.load(chat);
     });
   }
 
   async leave(chat: Chat): Promise<void> {
     await this.attempt(async () => {
-      await this.api.leave(chat.id);
+      await this.backend.leave(chat.id);
       this.chats.forget(chat);
       this.choose(undefined);
     });

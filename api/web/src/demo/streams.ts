@@ -2,13 +2,10 @@
 // lost connection or on a page that was opened late, the history is asked at each event.
 
 import type { EventNotification } from 'easyjssdk';
-import { type Address, type Api, PERSON } from './api';
+import { type Api, PERSON } from './api';
 import { change, type Chat, type Chats, type Line, lineOf } from './chats';
-import { newNumber } from './connection';
 
 const MAIN = 'main';
-/** Between two words, in milliseconds. */
-const PAUSE = 60;
 
 type Data = {
   client_msg_no: string;
@@ -83,17 +80,4 @@ export class Streams {
       this.asking.delete(clientNo);
     }
   }
-}
-
-/** Sends a text word by word, as a back end does with a model's answer. */
-export async function writeStream(api: Api, chat: Address, text: string): Promise<void> {
-  const clientNo = newNumber();
-  await api.beginStream(chat, clientNo);
-  const words = text.match(/\s*\S{1,6}/gu) ?? [];
-  for (const [place, delta] of words.entries()) {
-    await api.streamEvent(chat, clientNo, place, 'stream.delta', { kind: 'text', delta });
-    await new Promise((wake) => setTimeout(wake, PAUSE));
-  }
-  await api.streamEvent(chat, clientNo, words.length, 'stream.close', {});
-  await api.streamEvent(chat, clientNo, words.length + 1, 'stream.finish', {});
 }

@@ -26,7 +26,7 @@ export function Reactions({ session, chat, line }: Props) {
   );
 }
 
-/** The server leaves authorization to the backend. This page offers editing and recall to the author only. */
+/** Only the author may edit or recall a message. The client API enforces this, and the time limits. */
 export function Actions({ session, chat, line }: Props) {
   const [isOpen, setOpen] = useState(false);
   const opener = useRef<HTMLButtonElement>(null);

@@ -41,9 +41,10 @@ export function Bubble(props: { session: Session; chat: Chat; line: Line; reader
   const isOwn = line.from === session.api.uid;
   const hasFace = chat.type === GROUP && !isOwn;
   const isRemoved = line.content.kind === 'removed';
+  const isFound = session.excerpt?.chat === chat && session.excerpt.seq === line.seq;
   const why = words.reasons[line.reason ?? 0] ?? `${line.reason ?? 0}`;
   return (
-    <li class={`line${isOwn ? ' own' : ''}${isFirst ? ' first' : ''}`} data-state={line.state}>
+    <li class={`line${isOwn ? ' own' : ''}${isFirst ? ' first' : ''}${isFound ? ' found' : ''}`} data-state={line.state}>
       {hasFace && (isFirst ? <Face name={line.from || '?'} type={1} /> : <span class="face none" />)}
       <div class="bubble">
         {hasFace && isFirst && <span class="from">{line.from}</span>}

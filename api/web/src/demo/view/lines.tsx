@@ -4,6 +4,7 @@ import { Fragment } from 'preact';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { latest, readCounts } from '../changes';
 import { type Chat, keyOf, type Line, unreadOf } from '../chats';
+import type { Excerpt } from '../excerpt';
 import type { Session } from '../session';
 import { words } from '../words';
 import { Bubble } from './line';
@@ -19,10 +20,10 @@ const TOGETHER = 300;
 const keyOfLine = (line: Line | undefined): string => (line ? line.clientNo || String(line.seq) : '');
 
 /** Where the reader was when the lines were drawn last. */
-type Place = { chat: string; first: string; last: string; isAtEnd: boolean; below: number };
+type Place = { chat: string; first: string; last: string; isAtEnd: boolean; below: number; revealed?: Excerpt | undefined };
 
 /** Keeps who reads the end at the end, and who reads above at the same lines. */
-function usePlace(session: Session, chat: Chat) {
+function usePlace(session: Session, chat: Chat, lines: Line[], excerpt: Excerpt | undefined) {
   const scroll = useRef<HTMLDivElement>(null);
   const place = useRef<Place>({ chat: '', first: '', last: '', isAtEnd: true, below: 0 });
   const [isAtEnd, setAtEnd] = useState(true);
@@ -30,19 +31,31 @@ function usePlace(session: Session, chat: Chat) {
   const note = (element: HTMLElement) => {
     const below = element.scrollHeight - element.scrollTop;
     const isNear = below - element.clientHeight < NEAR_END;
-    Object.assign(place.current, { below, isAtEnd: isNear });
-    setAtEnd(isNear);
-    session.seesEnd(isNear);
-    if (element.scrollTop < NEAR_TOP) void session.loadOlder();
+    const isEnd = isNear && !excerpt?.isDetached;
+    Object.assign(place.current, { below, isAtEnd: isEnd });
+    setAtEnd(isEnd);
+    session.seesEnd(isEnd);
+    if (excerpt?.isDetached) {
+      if (element.scrollTop < NEAR_TOP) excerpt.loadOlder();
+      if (below - element.clientHeight < NEAR_TOP) excerpt.loadNewer();
+    } else if (element.scrollTop < NEAR_TOP) {
+      void session.loadOlder();
+    }
   };
 
   useLayoutEffect(() => {
     const element = scroll.current;
     if (!element) return;
-    const [key, first, newest] = [keyOf(chat), keyOfLine(chat.lines[0]), chat.lines.at(-1)];
+    const [key, first, newest] = [keyOf(chat), keyOfLine(lines[0]), lines.at(-1)];
     const last = keyOfLine(newest);
     const hasJustWritten = last !== place.current.last && newest?.state === 'sending';
-    if (key !== place.current.chat || place.current.isAtEnd || hasJustWritten) element.scrollTop = element.scrollHeight;
+    // A search result is centred once. Closing its excerpt returns to the end.
+    const isNewExcerpt = excerpt !== place.current.revealed;
+    const found = isNewExcerpt ? element.querySelector('.found') : null;
+    if (found || !excerpt) place.current.revealed = excerpt;
+    const isEndWanted = key !== place.current.chat || place.current.isAtEnd || hasJustWritten || (isNewExcerpt && !excerpt);
+    if (found) found.scrollIntoView({ block: 'center' });
+    else if (isEndWanted) element.scrollTop = element.scrollHeight;
     else if (first !== place.current.first) element.scrollTop = element.scrollHeight - place.current.below;
     Object.assign(place.current, { chat: key, first, last });
     note(element);
@@ -63,25 +76,27 @@ function usePlace(session: Session, chat: Chat) {
 }
 
 export function Lines({ session, chat }: { session: Session; chat: Chat }) {
-  const { scroll, isAtEnd, note } = usePlace(session, chat);
+  const excerpt = session.excerpt?.chat === chat ? session.excerpt : undefined;
+  const { lines, isWhole } = excerpt?.isDetached ? excerpt : chat;
+  const { scroll, isAtEnd, note } = usePlace(session, chat, lines, excerpt);
   const picture = useRef<HTMLDialogElement>(null);
   const [shown, setShown] = useState('');
   const enlarge = (url: string) => {
     setShown(url);
     picture.current?.showModal();
   };
-  const readers = readCounts(chat, session.api.uid);
+  const readers = readCounts(chat, excerpt?.isDetached ? [...lines, ...chat.lines] : lines, session.api.uid);
   const unread = unreadOf(chat);
   const empty = session.people.isStranger ? words.strangerNotice(chat.id) : words.noLines;
-  const beginning = chat.lines.length ? words.begin : empty;
-  const toEnd = () => scroll.current?.scrollTo({ top: scroll.current.scrollHeight });
+  const beginning = lines.length ? words.begin : empty;
+  const toEnd = () => (excerpt ? session.closeExcerpt() : scroll.current?.scrollTo({ top: scroll.current.scrollHeight }));
   return (
     <div class="scroller">
       <div id="scroll" ref={scroll} tabIndex={0} role="log" aria-live="polite" onScroll={(event) => note(event.currentTarget)}>
-        {chat.isWhole && <p class="notice">{beginning}</p>}
+        {isWhole && <p class="notice">{beginning}</p>}
         <ol id="lines">
-          {chat.lines.map((line, place) => {
-            const before = chat.lines[place - 1];
+          {lines.map((line, place) => {
+            const before = lines[place - 1];
             const isNewDay = !before || dayOf(before.time) !== dayOf(line.time);
             const isNew = chat.firstUnread > 0 && line.seq === chat.firstUnread;
             const isFirst = isNewDay || isNew || before.from !== line.from || line.time - before.time > TOGETHER;

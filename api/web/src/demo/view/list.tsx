@@ -1,6 +1,6 @@
 // The chats of the user, and the way to new ones.
 
-import { useEffect, useState } from 'preact/hooks';
+import { useEffect, useRef, useState } from 'preact/hooks';
 import { GROUP, LIVE, PERSON } from '../api';
 import { latest } from '../changes';
 import { type Chat, keyOf, type Line, unreadOf } from '../chats';
@@ -9,7 +9,8 @@ import { type Known, lookUp } from '../people';
 import { isRoomId } from '../room';
 import type { Session } from '../session';
 import { words } from '../words';
-import { Face, shortTime, Sign } from './parts';
+import { Face, Icon, shortTime, Sign } from './parts';
+import { SearchView } from './search';
 
 /** Nobody waits for an answer about half a name. */
 const TYPING_MS = 200;
@@ -60,7 +61,7 @@ function Offers({ session, name, done }: { session: Session; name: string; done:
     // Another name may have been typed before the answer comes.
     let isWanted = true;
     const told = (answer: Known | string) => isWanted && setKnown(answer);
-    const timer = setTimeout(() => void lookUp(session.api, name).then(told, (error) => told(explain(error))), TYPING_MS);
+    const timer = setTimeout(() => void lookUp(session.backend, name).then(told, (error) => told(explain(error))), TYPING_MS);
     return () => {
       clearTimeout(timer);
       isWanted = false;
@@ -93,21 +94,13 @@ function Offers({ session, name, done }: { session: Session; name: string; done:
   );
 }
 
-export function List({ session, leave }: { session: Session; leave: () => void }) {
+function ChatList({ session }: { session: Session }) {
   const [typed, setTyped] = useState('');
   const name = typed.trim();
   const chats = session.chats.sorted();
   const shown = chats.filter((chat) => chat.id.toLowerCase().includes(name.toLowerCase()));
   return (
-    <nav aria-label={words.conversations}>
-      <header>
-        <Face name={session.api.uid} type={PERSON} />
-        <div class="who">
-          <strong id="me">{session.api.uid}</strong>
-          <span id="status" role="status" data-status={session.status}>{words[session.status]}</span>
-        </div>
-        <Sign icon="leave" label={words.logOut} onClick={leave} />
-      </header>
+    <>
       <input id="find" type="search" value={typed} maxLength={200} placeholder={words.findHint} aria-label={words.find}
         autocapitalize="none" autocomplete="off" spellcheck={false} onInput={(event) => setTyped(event.currentTarget.value)}
         onKeyDown={(event) => {
@@ -121,6 +114,45 @@ export function List({ session, leave }: { session: Session; leave: () => void }
         <ul id="chats">{shown.map((chat) => <Entry key={keyOf(chat)} session={session} chat={chat} />)}</ul>
         {!chats.length && !name && session.status === 'online' && <p class="notice">{words.noChats}</p>}
       </div>
+    </>
+  );
+}
+
+export function List({ session, leave }: { session: Session; leave: () => void }) {
+  const { search } = session;
+  const opener = useRef<HTMLButtonElement>(null);
+  const open = () => {
+    search.open();
+    document.getElementById('query')?.focus();
+  };
+  const close = () => {
+    search.close();
+    opener.current?.focus();
+  };
+  useEffect(() => {
+    const onKeyDown = (event: KeyboardEvent) => {
+      if (event.key !== 'k' || !(event.ctrlKey || event.metaKey)) return;
+      event.preventDefault();
+      // In a narrow window, an open chat hides the list.
+      if (!opener.current?.offsetParent) session.choose(undefined);
+      open();
+    };
+    addEventListener('keydown', onKeyDown);
+    return () => removeEventListener('keydown', onKeyDown);
+  }, []);
+  return (
+    <nav aria-label={words.conversations}>
+      <header>
+        <Face name={session.api.uid} type={PERSON} />
+        <div class="who">
+          <strong id="me">{session.api.uid}</strong>
+          <span id="status" role="status" data-status={session.status}>{words[session.status]}</span>
+        </div>
+        <button ref={opener} type="button" id="open-search" class="sign" aria-label={words.search} title={`${words.search} (Ctrl+K)`}
+          aria-keyshortcuts="Control+K Meta+K" aria-expanded={search.isOpen} onClick={search.isOpen ? close : open}><Icon name="search" /></button>
+        <Sign icon="leave" label={words.logOut} onClick={leave} />
+      </header>
+      {search.isOpen ? <SearchView session={session} close={close} /> : <ChatList session={session} />}
     </nav>
   );
 }

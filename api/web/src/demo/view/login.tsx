@@ -2,9 +2,21 @@
 
 import { words } from '../words';
 
-type Props = { api: string; error: string; isBusy: boolean; logIn: (uid: string, token: string) => void };
+/** The query parameters that name the server. */
+type Addresses = { apiurl: string; clientapiurl: string };
+type Props = { addresses: Addresses; error: string; isBusy: boolean; logIn: (uid: string, token: string) => void };
 
-export function Login({ api, error, isBusy, logIn }: Props) {
+export function Login({ addresses, error, isBusy, logIn }: Props) {
+  // The server lets the page speak only with the APIs that its address names: another one is another page.
+  const address = (name: keyof Addresses, label: string) => (
+    <label>
+      {label}
+      <input type="url" value={addresses[name]} spellcheck={false} onChange={(event) => {
+        const field = event.currentTarget;
+        if (field.reportValidity()) location.search = new URLSearchParams({ ...addresses, [name]: field.value }).toString();
+      }} />
+    </label>
+  );
   return (
     <main id="login">
       <form autocomplete="on" onSubmit={(event) => {
@@ -27,14 +39,8 @@ export function Login({ api, error, isBusy, logIn }: Props) {
         {error && <p role="alert">{error}</p>}
         <details>
           <summary>{words.server}</summary>
-          <label>
-            {words.apiAddress}
-            {/* The server lets the page speak only with the API that its address names: another one is another page. */}
-            <input type="url" value={api} spellcheck={false} onChange={(event) => {
-              const field = event.currentTarget;
-              if (field.reportValidity()) location.search = new URLSearchParams({ apiurl: field.value }).toString();
-            }} />
-          </label>
+          {address('apiurl', words.apiAddress)}
+          {address('clientapiurl', words.clientApiAddress)}
         </details>
       </form>
     </main>

@@ -23,9 +23,9 @@ function grow(field: HTMLTextAreaElement): void {
 function Writer({ session, chat }: { session: Session; chat: Chat }) {
   const field = useRef<HTMLTextAreaElement>(null);
   const file = useRef<HTMLInputElement>(null);
-  // On a phone the keyboard would cover what there is to read.
+  // On a phone the keyboard would cover what there is to read. After a search, the results keep the focus.
   useEffect(() => {
-    if (matchMedia('(pointer: fine)').matches) field.current?.focus();
+    if (matchMedia('(pointer: fine)').matches && !session.excerpt) field.current?.focus();
   }, []);
   const take = (write: (text: string) => void) => {
     const element = field.current;

@@ -1,0 +1,34 @@
+// Background requests that must eventually succeed.
+
+import { ApiError } from './http';
+
+/** The backoff after a temporary failure. */
+const RETRY_MS = 5000;
+
+const isTemporary = (error: unknown): boolean =>
+  error instanceof ApiError && (error.kind === 'away' || ['unavailable', 'rate_limited'].includes(error.code));
+
+export class Tasks {
+  /** Tasks in flight, and whether each must run again. */
+  private readonly running = new Map<string, boolean>();
+
+  constructor(private readonly changed: () => void) {}
+
+  /** Runs one task per key at a time, once more if it was requested meanwhile, and retries temporary failures. */
+  async run(key: string, task: () => Promise<unknown>): Promise<void> {
+    if (this.running.has(key)) return void this.running.set(key, true);
+    do {
+      this.running.set(key, false);
+      try {
+        await task();
+      } catch (error) {
+        if (isTemporary(error)) {
+          this.running.set(key, true);
+          await new Promise((wake) => setTimeout(wake, RETRY_MS));
+        }
+      }
+      this.changed();
+    } while (this.running.get(key));
+    this.running.delete(key);
+  }
+}
