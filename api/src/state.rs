@@ -2,6 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
+    ops::Deref,
     rc::Rc,
     sync::atomic::Ordering,
 };
@@ -11,9 +12,10 @@ use jindou_core::{memory_budget::Queue, model::id::ChannelId, util::rejection_lo
 use crate::{
     auth::CONTENTS,
     backend::{
-        admission::{Admission, Permit},
+        admission::{Admission, Permit, Reservation},
         message::json_cache::MessageJsonCache,
     },
+    client::gate::{Gate, Grant},
     manager::audit::BackendRate,
     node::Node,
     protocol::response::{ApiError, ApiResult, Rejection},
@@ -27,9 +29,30 @@ const REQUEST_TIMEOUT_MS: u64 = 6_000;
 /// The subject of a rejection is untrusted input, so the log truncates it.
 const SUBJECT_CHARS_MAX: usize = 64;
 
-/// The first argument of every handler.
+/// The first argument of every handler. Each client API request has its own.
 pub(crate) struct ApiState {
-    pub(crate) node: Box<dyn Node>,
+    pub(crate) node: Gate,
+    shared: Rc<ShardState>,
+}
+
+impl Deref for ApiState {
+    type Target = ShardState;
+
+    fn deref(&self) -> &ShardState {
+        &self.shared
+    }
+}
+
+#[cfg(test)]
+impl std::ops::DerefMut for ApiState {
+    #[expect(clippy::expect_used, reason = "tests")]
+    fn deref_mut(&mut self) -> &mut ShardState {
+        Rc::get_mut(&mut self.shared).expect("no client request is in flight")
+    }
+}
+
+/// The part of [`ApiState`] that outlives a request.
+pub(crate) struct ShardState {
     pub(crate) settings: ApiSettings,
     /// Shared with responses that are being serialized.
     pub(crate) message_cache: Rc<MessageJsonCache>,
@@ -47,9 +70,8 @@ pub(crate) struct ApiState {
 impl ApiState {
     pub(crate) fn new(node: Box<dyn Node>, settings: ApiSettings) -> Self {
         let limits = settings.queue_limits;
-        Self {
+        let shared = ShardState {
             admission: Admission::new(limits.get(Queue::Sends), limits.get(Queue::Requests)),
-            node,
             settings,
             message_cache: Rc::default(),
             rejection_log: RefCell::default(),
@@ -57,7 +79,13 @@ impl ApiState {
             can_read_as: Cell::default(),
             has_age_limit: Cell::default(),
             trimmed: RefCell::default(),
-        }
+        };
+        Self { node: Gate::open(node.into()), shared: Rc::new(shared) }
+    }
+
+    /// The state for one client API request.
+    pub(crate) fn for_client(&self, grant: Grant) -> Self {
+        Self { node: self.node.restricted(grant), shared: self.shared.clone() }
     }
 
     /// The deadline of a request that starts now, for [`Node::request_until`].
@@ -104,9 +132,23 @@ impl ApiState {
         req: &ApiRequest,
         handler: impl AsyncFnOnce(&Self, &ApiRequest) -> ApiResult,
     ) -> ApiResult {
+        // Clients have a window of their own, and must not occupy the backends'.
+        if self.is_client() {
+            return handler(self, req).await;
+        }
         let admitted = self.admission.admit_sync(|| self.node.now().mono_ms, req.body.len()).await;
         let _reservation = admitted.map_err(|rejection| self.admission_error(rejection))?;
         handler(self, req).await.map_err(ApiError::for_read)
+    }
+
+    /// Waits until a client's request is admitted. `is_sync` marks one that reads many channels.
+    pub(crate) async fn admit_client(
+        &self,
+        size: usize,
+        is_sync: bool,
+    ) -> Result<Reservation<'_>, ApiError> {
+        let admitted = self.admission.admit_client(|| self.node.now().mono_ms, size, is_sync).await;
+        admitted.map_err(ApiError::Rejected)
     }
 
     fn admission_error(&self, rejection: Rejection) -> ApiError {

@@ -54,11 +54,6 @@ pub(crate) fn check_size(what: &'static str, text: &str, max: usize) -> Result<(
 }
 
 impl ApiSettings {
-    /// The reader by whose peer person channels are named (`peerChannelIdOn`), or else nobody.
-    pub(crate) fn peer_reader<'a>(&self, uid: &'a str) -> &'a str {
-        if self.peer_channel_id_on { uid } else { "" }
-    }
-
     /// Rejects an oversized uid.
     pub(crate) fn check_uid(&self, what: &'static str, uid: &str) -> Result<(), ApiError> {
         check_size(what, uid, self.uid_size_max)

@@ -36,7 +36,7 @@ const SECTIONS: &[(&str, &str)] = &[
     ("Disk", "disk log_fsyncs purge scrub storage"),
     ("Backups", "backup"),
     ("Webhooks and datasource", "datasource notice webhook"),
-    ("HTTP", "http manager"),
+    ("HTTP", "client_api http manager"),
 ];
 /// The heading of all other `jindou_` metrics.
 const NODE: &str = "Node";

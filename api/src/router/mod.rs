@@ -9,12 +9,14 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use serde::Serialize;
 
 use self::{
+    client::ClientCall,
     matcher::{RouteMatch, Routes},
     permissions::Permissions,
 };
 use crate::{
     auth::{Access, AuthError, Caller, TOKEN, VIEW, client_ip},
     backend::plugin::install,
+    client::response::ClientRejection,
     demo,
     json::{AnyBody, to_json},
     manager::audit::Source,
@@ -31,6 +33,7 @@ use crate::{
     state::ApiState,
 };
 
+mod client;
 mod cors;
 pub(crate) mod fuzz;
 mod internal;
@@ -38,7 +41,7 @@ mod matcher;
 mod peer_query;
 mod permissions;
 mod safeguards;
-mod table;
+pub(crate) mod table;
 
 /// The API of a node, as one shard serves it. Cheap to hold per shard; not `Send`.
 ///
@@ -63,6 +66,8 @@ pub enum Port {
     Manager,
     /// The dedicated `/metrics` port (`metrics.addr`).
     Metrics,
+    /// The client API port (`clientApi.addr`).
+    Client,
 }
 
 /// A request that is routed and authorized, but whose body is not read yet.
@@ -78,6 +83,8 @@ pub struct AuthorizedRequest {
     is_upload: bool,
     /// Whether to compress the response.
     use_gzip: bool,
+    /// Set on the client port.
+    client: Option<Box<ClientCall>>,
     req: ApiRequest,
 }
 
@@ -143,6 +150,9 @@ impl Api {
         port: Port,
         head: &'a HttpRequest,
     ) -> LocalBoxFuture<'a, Result<AuthorizedRequest, HttpResponse>> {
+        if port == Port::Client {
+            return Box::pin(self.authorize_client(head));
+        }
         Box::pin(self.authorize_head(port, head))
     }
 
@@ -160,6 +170,7 @@ impl Api {
         let found = match port {
             Port::Api => self.routes.find(&head.method, path),
             Port::Manager | Port::Metrics => self.routes.find_manager(&head.method, path),
+            Port::Client => RouteMatch::NotFound,
         };
         let client = client_ip(head, &self.state.settings.login.trusted_proxies);
         if port == Port::Api && !self.passes_token_check(&head.headers, &found) {
@@ -210,6 +221,7 @@ impl Api {
             return Err(HttpResponse::not_found());
         }
         let (caller, is_allowed) = match port {
+            Port::Client => return Err(HttpResponse::not_found()),
             Port::Metrics if path != METRICS => return Err(HttpResponse::not_found()),
             Port::Metrics => {
                 let is_open = self.state.settings.metrics.token.is_none();
@@ -299,6 +311,7 @@ impl Api {
                     origin,
                     is_upload,
                     use_gzip,
+                    client: None,
                     req,
                 })
             }
@@ -319,9 +332,13 @@ impl Api {
     /// Runs the handler of an authorized request.
     pub fn respond(
         &self,
-        authorized: AuthorizedRequest,
+        mut authorized: AuthorizedRequest,
         body: Bytes,
     ) -> LocalBoxFuture<'_, HttpResponse> {
+        if let Some(call) = authorized.client.take() {
+            let req = ApiRequest { body, ..authorized.req };
+            return Box::pin(self.respond_to_client(call, authorized.handler, req));
+        }
         Box::pin(self.run_handler(authorized, body))
     }
 
@@ -372,6 +389,9 @@ impl Api {
     pub(crate) async fn serve(&self, port: Port, request: HttpRequest) -> HttpResponse {
         match self.authorize(port, &request).await {
             Ok(authorized) if request.body.len() > authorized.body_size_max() => {
+                if port == Port::Client {
+                    return self.reject_client(Some(authorized), ClientRejection::TooLarge);
+                }
                 HttpResponse::empty(StatusCode::PAYLOAD_TOO_LARGE)
             }
             Ok(authorized) => self.respond(authorized, request.body).await,

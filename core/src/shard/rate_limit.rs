@@ -28,11 +28,12 @@ const SYNC_US: u64 = 20_000;
 /// The maximum number of entries in one usage update.
 const SYNC_COUNT_MAX: usize = 4_096;
 
-/// One token bucket per key. Each holds one second's allowance and refills in one second.
+/// One token bucket per key. Each holds the allowance of `burst_us`, and refills in that time.
 #[derive(Debug)]
-pub(crate) struct TokenBuckets<K> {
+pub struct TokenBuckets<K> {
     /// The cost of one SEND, in µs of refill time; 0 disables the limit.
     cost_us: u64,
+    burst_us: u64,
     /// The time at which each bucket is full again.
     full_us: Map<K, u64>,
     swept_us: u64,
@@ -40,8 +41,13 @@ pub(crate) struct TokenBuckets<K> {
 
 impl<K: Hash + Eq + Clone> TokenBuckets<K> {
     fn new(per_second_max: u32) -> Self {
+        Self::with_burst(per_second_max, 1)
+    }
+
+    /// Buckets that hold the allowance of `burst_s` seconds. A rate of 0 disables the limit.
+    pub fn with_burst(per_second_max: u32, burst_s: u64) -> Self {
         let cost_us = SECOND_US.checked_div(per_second_max.into()).map_or(0, |cost| cost.max(1));
-        Self { cost_us, full_us: Map::default(), swept_us: 0 }
+        Self { cost_us, burst_us: burst_s * SECOND_US, full_us: Map::default(), swept_us: 0 }
     }
 
     pub(crate) const fn is_enabled(&self) -> bool {
@@ -49,13 +55,16 @@ impl<K: Hash + Eq + Clone> TokenBuckets<K> {
     }
 
     /// Whether the bucket has a token for one SEND.
-    pub(crate) fn has_room(&self, key: &K, now_us: u64) -> bool {
+    pub fn has_room(&self, key: &K, now_us: u64) -> bool {
         !self.is_enabled()
-            || self.full_us.get(key).is_none_or(|full| full + self.cost_us <= now_us + SECOND_US)
+            || self
+                .full_us
+                .get(key)
+                .is_none_or(|full| full + self.cost_us <= now_us + self.burst_us)
     }
 
     /// Consumes tokens for `count` SENDs.
-    pub(crate) fn spend(&mut self, key: &K, count: u32, now_us: u64) {
+    pub fn spend(&mut self, key: &K, count: u32, now_us: u64) {
         if !self.is_enabled() {
             return;
         }
@@ -71,7 +80,7 @@ impl<K: Hash + Eq + Clone> TokenBuckets<K> {
         };
         let spent = u64::from(count).saturating_mul(self.cost_us);
         // Excess admitted by other shards is carried as debt, up to one second's allowance.
-        *full = (*full).max(now_us).saturating_add(spent).min(now_us + 2 * SECOND_US);
+        *full = (*full).max(now_us).saturating_add(spent).min(now_us + self.burst_us + SECOND_US);
     }
 }
 

@@ -25,7 +25,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jindou_api::Secret;
+use jindou_api::{Secret, WordList};
 use jindou_core::{
     effect::Event,
     model::{
@@ -181,6 +181,11 @@ impl Hooks {
         self.pipeline.set_plugins(plugins);
     }
 
+    /// The word list, which follows reloads; `None` if there is none.
+    pub fn word_list(&self) -> Option<Arc<dyn WordList>> {
+        Some(Arc::new(SharedWords(self.pipeline.words.clone()?)))
+    }
+
     /// Sends an event to every shard.
     pub fn broadcast(&self, event: impl Fn() -> Event) {
         self.pipeline.shards.broadcast(event);
@@ -208,6 +213,15 @@ impl Hooks {
             events.try_iter().for_each(|event| handle.push(event));
             false
         });
+    }
+}
+
+#[derive(Debug)]
+struct SharedWords(Arc<RwLock<WordFilter>>);
+
+impl WordList for SharedWords {
+    fn matches(&self, text: &str) -> bool {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).matches(text)
     }
 }
 

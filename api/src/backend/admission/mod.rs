@@ -10,8 +10,10 @@
 //! Syncs have one window of their own. A sync reads from many Raft groups, so it is admitted as a whole: rejecting one
 //! of its reads would waste the others. The excess waits before it is rejected, which paces callers that retry at once.
 //!
+//! Client API requests share one smaller window, and are rejected while sends or syncs of backends wait.
+//!
 //! A shard and its thread for large calls have one set of windows each. Together they use at most half of the
-//! shard's budgets for sends and requests; the rest is left to SDK clients and other routes.
+//! shard's budget for sends and three quarters of that for requests; the rest is left to SDK clients and other routes.
 
 use std::{cell::RefCell, collections::VecDeque, net::IpAddr};
 
@@ -25,6 +27,9 @@ const TOTAL_UNITS: usize = 2_048;
 const CALLER_UNITS: usize = 1_024;
 const BATCH_UNITS: usize = 256;
 const CHANNEL_UNITS: usize = 64;
+const CLIENT_UNITS: usize = 1_024;
+/// The most client API requests in flight.
+const CLIENT_COUNT_MAX: usize = 256;
 /// The most syncs in flight: enough to hide the round trips between nodes, and few enough to keep turns short.
 const SYNC_COUNT_MAX: usize = 64;
 /// The assumed bytes of a sync's shard requests, beyond those that its body lists.
@@ -41,6 +46,7 @@ enum Scope {
     Caller(IpAddr),
     Total,
     Syncs,
+    Clients,
 }
 
 impl Scope {
@@ -51,6 +57,7 @@ impl Scope {
             Self::Batches(_) => BATCH_UNITS,
             Self::Caller(_) => CALLER_UNITS,
             Self::Total | Self::Syncs => TOTAL_UNITS,
+            Self::Clients => CLIENT_UNITS,
         };
         used == 0 || used + units <= limit
     }
@@ -128,9 +135,31 @@ impl Admission {
         if now_ms() > deadline_ms { Err(Rejection::Overload) } else { Ok(reservation) }
     }
 
+    /// Waits for room for a client API request, or for its authentication.
+    pub(crate) async fn admit_client(
+        &self,
+        now_ms: impl Fn() -> u64,
+        size: usize,
+        is_sync: bool,
+    ) -> Result<Reservation<'_>, Rejection> {
+        let has_backlog = |scope: &Scope| {
+            self.windows.borrow().get(scope).is_some_and(|window| !window.waiting.is_empty())
+        };
+        if [Scope::Total, Scope::Syncs].iter().any(has_backlog) {
+            return Err(Rejection::Overload);
+        }
+        let sync_size = (SYNC_SIZE + size).max(self.sync_unit_size * TOTAL_UNITS / SYNC_COUNT_MAX);
+        let deadline_ms = now_ms() + WAIT_MS_MAX;
+        let reservation =
+            self.reserve(Scope::Clients, if is_sync { sync_size } else { size }).await;
+        if now_ms() > deadline_ms { Err(Rejection::Overload) } else { Ok(reservation) }
+    }
+
     async fn reserve(&self, scope: Scope, size: usize) -> Reservation<'_> {
         let units = if scope == Scope::Syncs {
             size.div_ceil(self.sync_unit_size).max(TOTAL_UNITS / SYNC_COUNT_MAX)
+        } else if scope == Scope::Clients {
+            size.div_ceil(self.sync_unit_size).max(CLIENT_UNITS / CLIENT_COUNT_MAX)
         } else {
             size.div_ceil(self.send_unit_size).max(1)
         };

@@ -6,6 +6,7 @@ use jindou_core::{
     model::change::{Changed, Operation, RewrittenEdit},
     protocol::frame::RecvHead,
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
@@ -37,8 +38,9 @@ channel_body! {
     }
 }
 
-#[derive(Serialize)]
-struct EditedJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "EditedMessage")]
+pub(super) struct EditedJson {
     message_id: Quoted,
     message_seq: String,
     version: String,
@@ -48,7 +50,7 @@ struct EditedJson {
 /// POST /message/update.
 pub(super) async fn update(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: UpdateBody = parse(req)?;
-    let is_moderated = flag("moderate", body.moderate)?;
+    let is_moderated = flag("moderate", body.moderate)? || api.is_client();
     let scope = if is_moderated { body.scope(api)?.per_user()? } else { body.scope(api)? };
     let id = message_id(body.message_id)?;
     check_payload(api, &scope, &body.payload)?;

@@ -26,6 +26,9 @@ pub(crate) fn unexpected() -> ApiError {
 
 /// Maps a failed or unexpected reply.
 pub(crate) fn from_reply(reply: &Reply) -> ApiError {
+    if let Reply::Denied(denial) = reply {
+        return ApiError::from(*denial);
+    }
     let Reply::Failed(failure) = reply else { return unexpected() };
     if *failure == Failure::TooLarge { invalid(failure) } else { unavailable(failure) }
 }

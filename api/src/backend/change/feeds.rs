@@ -8,6 +8,7 @@ use jindou_core::{
     },
     request::{Failure, Reply, Selection},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
@@ -18,7 +19,10 @@ use super::{
 };
 use crate::{
     backend::{
-        message::{object::MessageJson, read::read_as},
+        message::{
+            object::{MessageJson, QuotedMessage},
+            read::read_as,
+        },
         stream::{Detail, renderer::MessageRenderer},
     },
     json::{Decimal, Quoted, Verbatim, is_zero},
@@ -92,8 +96,10 @@ fn utc(unix_ms: i64) -> String {
     time::seconds(unix_ms, |_| 0)
 }
 
-#[derive(Serialize)]
-struct UpdatesJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MessageUpdates")]
+pub(super) struct UpdatesJson<'a> {
+    #[schemars(with = "Vec<QuotedMessage>")]
     updates: Vec<MessageJson<'a>>,
     next_update_cursor: String,
     more: bool,
@@ -135,8 +141,9 @@ pub(super) async fn updates(api: &ApiState, req: &ApiRequest) -> ApiResult {
     }))
 }
 
-#[derive(Serialize)]
-struct ExtraJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MessageExtra")]
+pub(super) struct ExtraJson<'a> {
     message_id: i64,
     message_id_str: Quoted,
     message_seq: u64,
@@ -207,8 +214,9 @@ pub(super) async fn extras(api: &ApiState, req: &ApiRequest) -> ApiResult {
     Ok(json_response(&rows))
 }
 
-#[derive(Serialize)]
-struct ReactionJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Reaction")]
+pub(super) struct ReactionJson<'a> {
     message_id: Quoted,
     channel_id: &'a str,
     channel_type: u8,
@@ -240,7 +248,8 @@ pub(super) async fn reactions(api: &ApiState, req: &ApiRequest) -> ApiResult {
     Ok(json_response(&rows.collect::<Vec<_>>()))
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Pin")]
 struct PinJson<'a> {
     message_id: Quoted,
     message_seq: u64,
@@ -252,8 +261,9 @@ struct PinJson<'a> {
     updated_at: String,
 }
 
-#[derive(Serialize)]
-struct PinsJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "PinPage")]
+pub(super) struct PinsJson<'a> {
     pinned_messages: Vec<PinJson<'a>>,
     messages: Vec<MessageJson<'a>>,
     #[serde(skip_serializing_if = "is_zero")]
@@ -281,8 +291,10 @@ pub(super) async fn pins(api: &ApiState, req: &ApiRequest) -> ApiResult {
         pinned.extend(item.message.map(|message| SharedMessage::new(message.into())));
     }
     let min_available_seq = min_available_seq(api, &scope).await?;
-    let renderer = MessageRenderer::load(api, &pinned).await.map_err(unavailable)?;
+    let renderer = MessageRenderer::load(api, &pinned).await.map_err(|error| {
+        if matches!(error, ApiError::Coded(..)) { error } else { unavailable(error) }
+    })?;
     let messages = pinned.iter().map(|message| renderer.render(message, Detail::Full));
-    let messages = messages.map(|message| message.for_peer(&body.login_uid)).collect();
+    let messages = messages.map(|message| message.for_peer(&scope.uid)).collect();
     Ok(json_response(&PinsJson { pinned_messages, messages, min_available_seq }))
 }

@@ -28,7 +28,8 @@ macro_rules! channel_body {
 
         impl $name {
             fn scope(&self, api: &ApiState) -> Result<Scope, ApiError> {
-                Scope::new(api, &self.login_uid, &self.channel_id, self.channel_type)
+                let uid = api.acting_uid(&self.login_uid);
+                Scope::new(api, uid, &self.channel_id, self.channel_type)
             }
         }
     };

@@ -8,11 +8,13 @@ use jindou_core::{
     },
     request::{Reply, Selection},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
     error::{from_reply, unexpected},
     input::{Scope, bounded, channel_body, flag, message_id, message_ids, missing, parse},
+    moderation::check_reaction,
     query, submit,
 };
 use crate::{
@@ -48,6 +50,7 @@ pub(super) async fn react(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: ReactionBody = parse(req)?;
     let (scope, id) = (body.scope(api)?.per_user()?, message_id(body.message_id)?);
     let emoji = bounded("emoji", body.emoji.ok_or_else(|| missing("emoji"))?, EMOJI_SIZE_MAX)?;
+    check_reaction(api, &emoji)?;
     submit(api, scope.change(body.notify, Operation::React { id, emoji })?).await?;
     Ok(ok())
 }
@@ -69,8 +72,9 @@ pub(super) async fn mark_read(api: &ApiState, req: &ApiRequest) -> ApiResult {
     Ok(ok())
 }
 
-#[derive(Serialize)]
-struct ReceiptJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MessageReceipt")]
+pub(super) struct ReceiptJson<'a> {
     readed_count: usize,
     unread_count: u32,
     uids: Vec<&'a str>,

@@ -35,13 +35,17 @@ pub(crate) async fn submit(api: &ApiState, change: Change) -> Result<Changed, Ap
     Ok((*result)?)
 }
 
-/// Whether one of the IDs is a command message of the channel. Another Raft group stores those.
+/// Whether one of the IDs is a command message of the channel. Another Raft group stores those, and
+/// does not serve them to clients.
 async fn has_command(
     api: &ApiState,
     channel: &ChannelId,
     ids: Vec<i64>,
     deadline_ms: u64,
 ) -> Result<bool, ApiError> {
+    if api.is_client() {
+        return Ok(false);
+    }
     let channel = ChannelId::new(format!("{}{COMMAND_SUFFIX}", channel.id), channel.kind);
     let target = Target::Id(channel.id.clone());
     let selectors = ids.into_iter().map(MessageSelector::Id).collect();

@@ -26,6 +26,10 @@ pub(super) async fn moderate(
     payload: Bytes,
 ) -> Result<Bytes, ApiError> {
     let current = find(api, &scope.channel, id).await?;
+    // The leader denies this too, but hooks must not see it as the user's message.
+    if api.is_client() && current.from != scope.uid {
+        return Err(ApiError::forbidden());
+    }
     // Versions only rise, so this edit can store nothing. If it is a retry, it must get its first
     // result, whatever the verdict would be now.
     if current.version() > expected_version {
@@ -46,6 +50,15 @@ pub(super) async fn moderate(
     let payload = verdict.map_err(rejected)?;
     reject_command(&payload)?;
     Ok(payload)
+}
+
+/// Rejects a client's reaction that contains a listed word.
+pub(super) fn check_reaction(api: &ApiState, emoji: &str) -> Result<(), ApiError> {
+    let words = api.settings.word_list.as_ref().filter(|_| api.is_client());
+    if words.is_some_and(|words| words.matches(emoji)) {
+        return Err(rejected(Code::NotAllowSend));
+    }
+    Ok(())
 }
 
 async fn request(api: &ApiState, channel: &ChannelId, request: Request) -> Reply {

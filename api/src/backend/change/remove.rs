@@ -1,6 +1,7 @@
 //! Removal of messages and of a history's prefix (docs/reference/http-api.md#recall-and-delete).
 
 use jindou_core::model::change::{Changed, Operation};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
@@ -66,8 +67,9 @@ pub(super) async fn offset(api: &ApiState, req: &ApiRequest) -> ApiResult {
     Ok(ok())
 }
 
-#[derive(Serialize)]
-struct TrimmedJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "TrimResult")]
+pub(super) struct TrimmedJson<'a> {
     channel_id: &'a str,
     channel_type: u8,
     requested_through_seq: u64,

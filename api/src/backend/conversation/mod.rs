@@ -10,6 +10,7 @@ pub(crate) mod read_position;
 pub(crate) mod routes;
 pub(crate) mod summaries;
 mod unread;
+mod unread_clear;
 
 use std::{
     cmp::Reverse,
@@ -27,6 +28,7 @@ use jindou_core::{
     },
     request::{Reply, Request, Target},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::{
@@ -37,12 +39,14 @@ use super::stream::renderer::{MessageRenderer, RenderedMessages};
 use crate::{
     backend::{
         ids::{display_id, is_blank, read_channel},
+        message::object::MessageJson,
         stream::Detail,
     },
+    client::RECENT_COUNT_MAX,
     json::{body, to_json_with_capacity},
     protocol::{
         query::unsigned,
-        response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response},
+        response::{ApiError, ApiResult, json_response},
         types::HttpResponse,
     },
     request::ApiRequest,
@@ -77,7 +81,8 @@ body! {
 }
 
 /// One conversation, as the user sees it.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Conversation")]
 struct ItemJson<'a> {
     channel_id: &'a str,
     channel_type: u8,
@@ -88,6 +93,7 @@ struct ItemJson<'a> {
     offset_msg_seq: u64,
     readed_to_msg_seq: u64,
     version: i64,
+    #[schemars(with = "Vec<MessageJson<'static>>")]
     recents: RenderedMessages<'a>,
 }
 
@@ -95,10 +101,10 @@ struct ItemJson<'a> {
 const ITEM_SIZE: usize = 320;
 
 /// Serializes the items within the response size limit.
-fn list(mut items: Vec<ItemJson<'_>>) -> HttpResponse {
+fn list(api: &ApiState, mut items: Vec<ItemJson<'_>>) -> HttpResponse {
     let mut size = items.iter().map(|item| item.recents.size()).sum();
-    if size > RESPONSE_SIZE_MAX {
-        size = truncate_recents(&mut items, RESPONSE_SIZE_MAX);
+    if size > api.response_size_max() {
+        size = truncate_recents(&mut items, api.response_size_max());
     }
     let size = ITEM_SIZE * items.len() + size;
     HttpResponse::json(StatusCode::OK, to_json_with_capacity(&items, size))
@@ -162,6 +168,7 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: SyncBody = req.parse_body()?;
     let uid = validate_uid(api, body.uid)?;
     let recent_count = usize::try_from(body.msg_count).unwrap_or(0);
+    let recent_count = api.client_cap(recent_count, RECENT_COUNT_MAX);
     if recent_count == 0 {
         return Ok(json_response::<[ItemJson<'_>; 0]>(&[]));
     }
@@ -203,7 +210,7 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
         MessageRenderer::load(api, found.iter().flat_map(|(summary, _)| &summary.recents)).await?;
     let streams = streams.for_reader(api, &uid);
     let items = shown.into_iter().map(|(view, found)| item(&uid, view, found, &streams));
-    Ok(list(items.collect()))
+    Ok(list(api, items.collect()))
 }
 
 /// Whether a channel appears in the user's list. For the system account, this depends on a setting.
@@ -313,8 +320,11 @@ fn newest(mut keyed: Vec<(SortKey, ConversationView)>, count_max: usize) -> Vec<
     keyed.into_iter().map(|(_, view)| view).collect()
 }
 
-/// Rejects a blank or oversized uid.
+/// The user that the request acts for. Rejects a blank or oversized uid.
 fn validate_uid(api: &ApiState, uid: String) -> Result<Name, ApiError> {
+    if let Some(uid) = api.client_uid() {
+        return Ok(uid.clone());
+    }
     if is_blank(&uid) {
         return Err(ApiError::Static("uid cannot be empty"));
     }
@@ -367,7 +377,8 @@ body! {
     UidBody { uid: String, }
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ConversationChannel")]
 struct ChannelJson<'a> {
     channel_id: &'a str,
     channel_type: u8,
@@ -378,12 +389,22 @@ struct ChannelJson<'a> {
 pub(crate) async fn channels(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: UidBody = req.parse_body()?;
     let uid = validate_uid(api, body.uid)?;
+    let channels = listed(api, &uid).await?;
+    let list: Vec<ChannelJson<'_>> = channels
+        .iter()
+        .map(|channel| ChannelJson { channel_id: &channel.id, channel_type: channel.kind })
+        .collect();
+    Ok(json_response(&list))
+}
+
+/// The channels of the user's newest conversations, up to `conversation.userMaxCount`.
+pub(crate) async fn listed(api: &ApiState, uid: &Name) -> Result<Vec<ChannelId>, ApiError> {
     let deadline_ms = api.deadline_ms();
-    let views = rows(api, &uid).await?.into_iter().map(|view| (view.channel.clone(), view));
-    let mut views = without_outsiders(api, &uid, views.collect(), deadline_ms).await?;
+    let views = rows(api, uid).await?.into_iter().map(|view| (view.channel.clone(), view));
+    let mut views = without_outsiders(api, uid, views.collect(), deadline_ms).await?;
     let count_max = api.settings.conversation_count_max;
     if views.len() > count_max {
-        let keys = fetch_sort_keys(api, &uid, &views, deadline_ms).await?;
+        let keys = fetch_sort_keys(api, uid, &views, deadline_ms).await?;
         // Without a message, use the row's creation time.
         let key = |(view, key): (ConversationView, Option<SortKey>)| {
             (key.unwrap_or((view.row.created_ms.div_euclid(1000), 0)), view)
@@ -392,14 +413,7 @@ pub(crate) async fn channels(api: &ApiState, req: &ApiRequest) -> ApiResult {
     } else {
         views.sort_by(|a, b| Conversation::by_recency((&a.channel, &a.row), (&b.channel, &b.row)));
     }
-    let list: Vec<ChannelJson<'_>> = views
-        .iter()
-        .map(|ConversationView { channel, .. }| ChannelJson {
-            channel_id: &channel.id,
-            channel_type: channel.kind,
-        })
-        .collect();
-    Ok(json_response(&list))
+    Ok(views.into_iter().map(|view| view.channel).collect())
 }
 
 body! {
@@ -459,7 +473,7 @@ pub(crate) async fn sync_by_channels(api: &ApiState, req: &ApiRequest) -> ApiRes
         let (view, found) = *by_channel.get(channel)?;
         Some(item(&uid, view, found, &streams))
     });
-    Ok(list(items.collect()))
+    Ok(list(api, items.collect()))
 }
 
 /// Fuzzes the `last_msg_seqs` parser.

@@ -3,12 +3,12 @@
 use crate::{
     backend::{
         conversation::{
-            self, ByChannelsBody, SyncBody, UidBody,
+            self, ByChannelsBody, ChannelJson, ItemJson, SyncBody, UidBody,
             read_position::{self, ReadBody},
         },
         message::sync_messages::{self, SyncMessagesBody},
     },
-    protocol::response::ApiError,
+    protocol::response::{ApiError, Status},
     route_spec::{post, routes},
 };
 
@@ -18,25 +18,41 @@ routes! { |api, req|
     post("/conversation/sync", "A user's conversations with their newest messages")
         .with_content_epoch()
         .with_body::<SyncBody>(r#"{"uid":"u1","msg_count":3,"page":1,"page_size":100}"#)
+        .requires(&["uid", "msg_count"])
+        .returns::<Vec<ItemJson<'_>>>("syncConversations")
         => api.run_sync(req, conversation::sync).await,
     post("/conversation/syncByChannels", "The conversations of these channels")
         .with_body::<ByChannelsBody>(
             r#"{"uid":"u1","channels":[{"channel_id":"g1","channel_type":2}],"msg_count":15}"#,
-        ) => api.run_sync(req, conversation::sync_by_channels).await,
+        )
+        .requires(&["uid", "channels"])
+        .returns::<Vec<ItemJson<'_>>>("syncConversationsByChannels")
+        => api.run_sync(req, conversation::sync_by_channels).await,
     post("/conversation/channels", "The channels of a user's conversations")
         .with_body::<UidBody>(r#"{"uid":"u1"}"#)
+        .requires(&["uid"])
+        .returns::<Vec<ChannelJson<'_>>>("listConversationChannels")
         => conversation::channels(api, req).await.map_err(ApiError::for_read),
     post("/conversation/syncMessages", "Messages of many channels")
         .with_body::<SyncMessagesBody>(
             r#"{"uid":"u1","channels":[{"channel_id":"g1","channel_type":2,"last_msg_seq":1}]}"#,
-        ) => api.run_sync(req, sync_messages::sync_messages).await,
+        )
+        .requires(&["channels"])
+        .returns::<Vec<sync_messages::ChannelJson<'_>>>("syncChannelsMessages")
+        => api.run_sync(req, sync_messages::sync_messages).await,
     post("/conversations/clearUnread", "Mark a conversation as read")
         .with_body::<ReadBody>(SEEN)
+        .requires(&["uid", "channel_id", "channel_type"])
+        .returns::<Status>("clearUnread")
         => read_position::clear_unread(api, req).await.map_err(ApiError::for_read),
     post("/conversations/setUnread", "Set the unread count")
         .with_body::<ReadBody>(r#"{"uid":"u1","channel_id":"g1","channel_type":2,"unread":2}"#)
+        .requires(&["uid", "channel_id", "channel_type"])
+        .returns::<Status>("setUnread")
         => read_position::set_unread(api, req).await.map_err(ApiError::for_read),
     post("/conversations/delete", "Hide a conversation until a new message arrives")
         .with_body::<ReadBody>(SEEN)
+        .requires(&["uid", "channel_id", "channel_type"])
+        .returns::<Status>("deleteConversation")
         => read_position::delete(api, req).await.map_err(ApiError::for_read),
 }

@@ -14,11 +14,7 @@ use jindou_core::{
     request::{Reply, Request, Selection, Target},
 };
 
-use crate::{
-    backend::message::read::read_as,
-    protocol::response::{ApiError, RESPONSE_SIZE_MAX},
-    state::ApiState,
-};
+use crate::{backend::message::read::read_as, protocol::response::ApiError, state::ApiState};
 
 /// The maximum number of recent messages per channel.
 const RECENT_COUNT_MAX: usize = 10_000;
@@ -59,9 +55,12 @@ pub(crate) async fn summaries(
         let found = found.map(|(query, summary)| is_truncated(summary, query.after)).enumerate();
         pending = found.filter(|(_, is_truncated)| *is_truncated).map(|(index, _)| index).collect();
         if is_last_try && pending.len() >= requested {
-            return Err(ApiError::Static(RECENTS_ERROR));
+            return Err(ApiError::FailedAs(RECENTS_ERROR));
         }
-        if !pending.is_empty() && !sort_keys_only && !make_room(&mut summaries, RESPONSE_SIZE_MAX) {
+        if !pending.is_empty()
+            && !sort_keys_only
+            && !make_room(&mut summaries, api.response_size_max())
+        {
             break;
         }
         is_last_try = true;
@@ -73,14 +72,16 @@ pub(crate) async fn summaries(
 }
 
 /// Drops the items of whose channel the user is an outsider. Only channels whose ID does not decide
-/// that are queried.
+/// that are queried. For a client, leaders decide all, and everyone but a reader is an outsider.
 pub(crate) async fn without_outsiders<T>(
     api: &ApiState,
     uid: &Name,
     items: Vec<(ChannelId, T)>,
     deadline_ms: u64,
 ) -> Result<Vec<T>, ApiError> {
-    let by_id = |channel: &ChannelId| access::is_outsider(channel, uid, |_| Err(())).ok();
+    let by_id = |channel: &ChannelId| {
+        access::is_outsider(channel, uid, |_| Err(())).ok().filter(|_| !api.is_client())
+    };
     let undecided = items.iter().filter(|(channel, _)| by_id(channel).is_none());
     let queries = undecided.map(|(channel, _)| SummaryQuery::without_messages(channel.clone()));
     let mut found = summaries(api, uid, queries.collect(), deadline_ms).await?.into_iter();
@@ -111,7 +112,7 @@ async fn add_older(
         while let Some(oldest) = summary.recents.last().map(|message| message.seq)
             && let Some(count_max @ 1..) = query.count_max.checked_sub(summary.recents.len())
             && summary.gaps.count(query.after.max(summary.floor), oldest) > 1
-            && size < RESPONSE_SIZE_MAX
+            && size < api.response_size_max()
         {
             let (first, last) = (query.after + 1, oldest - 1);
             let range = Selection::Range { first, last, count_max, from_start: false };

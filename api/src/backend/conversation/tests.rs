@@ -18,6 +18,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{
     backend::message::object,
+    protocol::response::RESPONSE_SIZE_MAX,
     testing::{Fixture, err, message, read_log},
 };
 use summaries::RECENTS_ERROR;

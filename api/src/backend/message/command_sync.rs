@@ -28,6 +28,7 @@ use crate::{
         message::{object::MessageJson, read::read_as},
         stream::{Detail, renderer::MessageRenderer},
     },
+    client::PAGE_COUNT_MAX,
     json::body,
     protocol::response::{ApiError, ApiResult, json_response, ok, write_result},
     request::ApiRequest,
@@ -60,8 +61,8 @@ struct Reader {
 }
 
 impl Reader {
-    fn of(api: &ApiState, uid: String, device_id: String) -> Result<Self, ApiError> {
-        api.settings.check_uid("uid", &uid)?;
+    fn of(api: &ApiState, uid: &str, device_id: String) -> Result<Self, ApiError> {
+        api.settings.check_uid("uid", uid)?;
         api.settings.check_uid("device_id", &device_id)?;
         let device_id = Some(device_id).filter(|id| !is_blank(id)).map(Name::from);
         Ok(Self { uid: uid.into(), device_id })
@@ -134,14 +135,16 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
         return Ok(json_response::<[MessageJson<'_>; 0]>(&[]));
     }
     let body: SyncBody = req.parse_body()?;
-    if is_blank(&body.uid) {
+    let uid = api.acting_uid(&body.uid);
+    if is_blank(uid) {
         return Err(ApiError::Static("用户uid不能为空！"));
     }
     let Ok(limit) = usize::try_from(body.limit) else {
         return Err(ApiError::Static("limit不能为负数！"));
     };
     let limit = if limit == 0 { LIMIT_DEFAULT } else { limit.min(LIMIT_MAX) };
-    let reader = Reader::of(api, body.uid, body.device_id)?;
+    let limit = api.client_cap(limit, PAGE_COUNT_MAX);
+    let reader = Reader::of(api, uid, body.device_id)?;
     let rows = reader.positions(api).await?;
     let mut messages: Vec<SharedMessage> = Vec::new();
     let mut positions = Vec::new();
@@ -178,13 +181,14 @@ pub(crate) async fn ack(api: &ApiState, req: &ApiRequest) -> ApiResult {
         return Ok(ok());
     }
     let body: AckBody = req.parse_body()?;
-    if is_blank(&body.uid) {
+    let uid = api.acting_uid(&body.uid);
+    if is_blank(uid) {
         return Err(ApiError::Static("用户UID不能为空！"));
     }
     if body.last_message_seq == 0 {
         return Err(ApiError::Static("最后一次messageSeq不能为0！"));
     }
-    let reply = Reader::of(api, body.uid, body.device_id)?.ack_fetched(api).await;
+    let reply = Reader::of(api, uid, body.device_id)?.ack_fetched(api).await;
     write_result(&reply, "消息同步回执失败！")
 }
 

@@ -7,6 +7,7 @@ use jindou_core::{
     model::{channel_info::kind, id::ChannelId, message::SharedMessage, row::MessageSelector},
     request::{Reply, Selection},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
@@ -17,9 +18,10 @@ use crate::{
             read::read_as,
         },
     },
+    client::PAGE_COUNT_MAX,
     json::{MessageId, body},
     protocol::{
-        response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response, status},
+        response::{ApiError, ApiResult, json_response, status},
         types::HttpResponse,
     },
     request::ApiRequest,
@@ -54,8 +56,9 @@ body! {
     }
 }
 
-#[derive(Serialize)]
-struct FoundJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "FoundMessages")]
+pub(super) struct FoundJson<'a> {
     start_message_seq: u64,
     end_message_seq: u64,
     more: u8,
@@ -70,19 +73,21 @@ pub(crate) async fn messages(api: &ApiState, req: &ApiRequest) -> ApiResult {
         return Err(NO_CHANNEL);
     }
     let count = body.message_seqs.len() + body.message_ids.len() + body.client_msg_nos.len();
-    if count > LOOKUPS_MAX {
-        return Err(ApiError::TooMany { what: "message", max: LOOKUPS_MAX });
+    let max = api.client_cap(LOOKUPS_MAX, PAGE_COUNT_MAX);
+    if count > max {
+        return Err(ApiError::TooMany { what: "message", max });
     }
-    api.settings.check_uid("login_uid", &body.login_uid)?;
+    let uid = api.acting_uid(&body.login_uid);
+    api.settings.check_uid("login_uid", uid)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
-    let channel = read_channel(&body.login_uid, &body.channel_id, body.channel_type);
+    let channel = read_channel(uid, &body.channel_id, body.channel_type);
     let seqs = body.message_seqs.into_iter().map(|seq| MessageSelector::Seq(seq.into()));
     let ids = body.message_ids.into_iter().map(|MessageId(id)| MessageSelector::Id(id));
     let numbers = body.client_msg_nos.into_iter().filter(|number| !number.is_empty());
     let numbers = numbers.map(|number| MessageSelector::Newest(number.into()));
     let selectors = seqs.chain(ids).chain(numbers).collect();
-    let found = find(api, (&body.login_uid, &channel), selectors).await?;
-    let reader = api.settings.peer_reader(&body.login_uid);
+    let found = find(api, (uid, &channel), selectors).await?;
+    let reader = api.peer_reader(uid);
     Ok(json_response(&FoundJson {
         start_message_seq: 0,
         end_message_seq: 0,
@@ -145,7 +150,7 @@ async fn one(api: &ApiState, view: (&str, &ChannelId), selectors: MessageSelecto
 /// The response of a route that returns one message.
 pub(super) fn single(api: &ApiState, reader: &str, found: Option<&SharedMessage>) -> HttpResponse {
     let Some(message) = found else { return status(404) };
-    json_response(&MessageJson::new(message).for_peer(api.settings.peer_reader(reader)))
+    json_response(&MessageJson::new(message).for_peer(api.peer_reader(reader)))
 }
 
 /// The messages that exist, in request order. Replies are limited in size, so the remainder is
@@ -167,8 +172,8 @@ pub(crate) async fn find(
             return Err(ApiError::Internal);
         }
         size += found.iter().flatten().map(|message| object::size(message)).sum::<usize>();
-        if size > RESPONSE_SIZE_MAX {
-            return Err(ApiError::TooLong { what: "the response", max: RESPONSE_SIZE_MAX });
+        if size > api.response_size_max() {
+            return Err(ApiError::TooLong { what: "the response", max: api.response_size_max() });
         }
         rest.drain(..found.len());
         messages.extend(found.into_iter().flatten());

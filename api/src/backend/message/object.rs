@@ -1,10 +1,13 @@
 //! The message object of history and conversations (docs/reference/http-api.md#message-object).
 
+use std::borrow::Cow;
+
 use jindou_core::model::{
     channel_info::kind,
     id::{COMMAND_SUFFIX, SYSTEM_UID},
     message::{Message, flag},
 };
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Serialize, Serializer};
 
 use crate::{
@@ -15,13 +18,16 @@ use crate::{
     json::{Base64, Quoted, is_zero},
 };
 
-/// A message as returned to backends.
-#[derive(Serialize)]
+/// A stored message.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Message")]
 pub(crate) struct MessageJson<'a> {
     #[serde(skip)]
     message: &'a Message,
     header: Header,
     setting: u8,
+    /// JavaScript rounds this number; use `message_idstr`.
+    #[schemars(with = "i64")]
     message_id: Integer<i64>,
     message_idstr: Quoted,
     client_msg_no: &'a str,
@@ -38,6 +44,7 @@ pub(crate) struct MessageJson<'a> {
     pub(crate) event_meta: Option<EventMeta<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) event_sync_hint: Option<SyncHint<'a>>,
+    #[schemars(with = "u64")]
     message_seq: Integer<u64>,
     from_uid: &'a str,
     channel_id: &'a str,
@@ -49,6 +56,7 @@ pub(crate) struct MessageJson<'a> {
     payload: Base64<'a>,
     // Not a flattened `RevisionJson`, which would make the serializer escape every key.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Quoted")]
     version: Option<Integer<u64>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     updated_at_ms: Option<i64>,
@@ -60,10 +68,31 @@ pub(crate) struct MessageJson<'a> {
     is_deleted: u8,
 }
 
+/// The schema of [`MessageJson::with_quoted_ids`].
+pub(crate) enum QuotedMessage {}
+
+impl JsonSchema for QuotedMessage {
+    fn schema_name() -> Cow<'static, str> {
+        "UpdatedMessage".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        let mut schema = MessageJson::json_schema(generator);
+        for pointer in ["/properties/message_id", "/properties/message_seq"] {
+            if let Some(field) = schema.pointer_mut(pointer) {
+                *field = generator.subschema_for::<Quoted>().to_value();
+            }
+        }
+        schema
+    }
+}
+
 /// The fields that only changed messages have.
-#[derive(Default, Serialize)]
+#[derive(Default, Serialize, JsonSchema)]
+#[schemars(rename = "MessageRevision")]
 pub(crate) struct RevisionJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Quoted")]
     version: Option<Integer<u64>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     updated_at_ms: Option<i64>,
@@ -105,7 +134,8 @@ impl<T: Serialize + itoa::Integer + Copy> Serialize for Integer<T> {
     }
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MessageHeader")]
 struct Header {
     no_persist: u8,
     red_dot: u8,

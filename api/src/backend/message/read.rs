@@ -9,7 +9,8 @@ use crate::state::ApiState;
 
 /// Returns an unpacked reply. An empty `reader` has no floor or deletions.
 ///
-/// The reader is omitted until some channel reports per-user views. That one read is repeated.
+/// A backend's reader is omitted until some channel reports per-user views. That one read is
+/// repeated.
 pub(crate) async fn read_as(
     api: &ApiState,
     (reader, channel): (&str, &ChannelId),
@@ -23,7 +24,7 @@ pub(crate) async fn read_as(
             None => api.node.request(target, request),
         }
     };
-    if reader.is_empty() || !api.can_read_as.get() {
+    if reader.is_empty() || !(api.can_read_as.get() || api.is_client()) {
         let request = selection.clone().into_request(channel.clone());
         let (reply, visibility) = send(request).await.unpack();
         if reader.is_empty() || !visibility.needs_reader {

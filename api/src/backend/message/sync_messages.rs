@@ -12,6 +12,7 @@ use jindou_core::{
     },
     request::{Reply, Selection},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
@@ -49,8 +50,9 @@ body! {
     }
 }
 
-#[derive(Serialize)]
-struct ChannelJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ChannelMessages")]
+pub(crate) struct ChannelJson<'a> {
     channel_id: &'a str,
     channel_type: u8,
     messages: Vec<MessageJson<'a>>,

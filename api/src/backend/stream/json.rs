@@ -7,6 +7,7 @@ use jindou_core::model::{
         FINISH_SUBSTREAM, MAIN_SUBSTREAM, Snapshot, StreamView, SubstreamStatus, SubstreamView,
     },
 };
+use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
@@ -25,7 +26,7 @@ pub(crate) enum Detail {
 }
 
 /// `event_meta`.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct EventMeta<'a> {
     has_events: bool,
     completed: bool,
@@ -42,19 +43,22 @@ pub(crate) struct EventMeta<'a> {
 }
 
 /// `event_sync_hint`.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "EventSyncHint")]
 pub(crate) struct SyncHint<'a> {
     client_msg_no: &'a str,
     from_msg_event_seq: u64,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Substream")]
 struct SubstreamJson<'a> {
     event_key: &'a str,
     status: &'static str,
     #[serde(skip_serializing_if = "is_zero")]
     last_msg_event_seq: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Verbatim<'static>")]
     snapshot: Option<SnapshotJson<'a>>,
     #[serde(skip_serializing_if = "is_zero")]
     end_reason: u64,
@@ -158,13 +162,15 @@ fn stream_data(snapshot: Snapshot<'_>) -> String {
 }
 
 /// A substream's last stored event, as returned by eventsync.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "StreamEvent")]
 pub(crate) struct StoredSubstreamJson<'a> {
     event_id: &'a str,
     event_key: &'a str,
     event_type: &'a str,
     pub(crate) msg_event_seq: u64,
     occurred_at: i64,
+    #[schemars(with = "Verbatim<'static>")]
     payload: StoredPayload<'a>,
     visibility: &'a str,
 }

@@ -18,6 +18,7 @@ use jindou_core::{
     },
     request::{Reply, Request, Target},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::json::StoredSubstreamJson;
@@ -65,8 +66,9 @@ body! {
     }
 }
 
-#[derive(Serialize)]
-struct AppendedJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "AppendedEvent")]
+pub(crate) struct AppendedJson<'a> {
     client_msg_no: &'a str,
     event_key: &'a str,
     event_id: &'a str,
@@ -307,8 +309,9 @@ body! {
     }
 }
 
-#[derive(Serialize)]
-struct SubstreamsJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "StreamEvents")]
+pub(crate) struct SubstreamsJson<'a> {
     client_msg_no: &'a str,
     events: Vec<StoredSubstreamJson<'a>>,
     filtered_by_event_key: &'a str,

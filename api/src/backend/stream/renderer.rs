@@ -52,7 +52,8 @@ impl MessageRenderer {
         }
         let cache = api.message_cache.clone();
         let mut streams = Self { views: BTreeMap::new(), cache, reader: String::new() };
-        let mut left = STREAMS_SIZE_MAX;
+        // A stream's text appears twice in a response.
+        let mut left = STREAMS_SIZE_MAX.min(api.response_size_max() / 2);
         let requests = by_raft_group.into_iter().map(|(raft_group, keys)| async move {
             // Each Raft group is read sequentially, in replies that fit on a link.
             read_all(api, raft_group, keys).await
@@ -71,7 +72,7 @@ impl MessageRenderer {
 
     /// Applies the setting `peerChannelIdOn`.
     pub(crate) fn for_reader(self, api: &ApiState, reader: &str) -> Self {
-        Self { reader: api.settings.peer_reader(reader).into(), ..self }
+        Self { reader: api.peer_reader(reader).into(), ..self }
     }
 
     /// Renders a message with its stream state.

@@ -47,6 +47,11 @@ impl WordFilter {
         self.wildcards.len()
     }
 
+    /// Whether a plain text contains a blocked word, even if it looks like JSON or binary data.
+    pub(super) fn matches(&self, text: &str) -> bool {
+        !self.find(text.as_bytes(), 0..text.len(), Escapes::None).is_empty()
+    }
+
     /// Replaces each character of a blocked word with `*`; `None` if nothing matches.
     pub(super) fn mask(&self, payload: &[u8]) -> Option<Vec<u8>> {
         let find = |range, escapes| self.find(payload, range, escapes);

@@ -6,10 +6,10 @@ use jindou_core::{
         row::SummaryQuery,
         seq_gaps::SeqGaps,
     },
-    request::{Request, Target},
+    request::{Reply, Request, Target},
 };
 
-use super::summaries::summaries;
+use super::{summaries::summaries, unread_clear};
 use crate::{
     backend::ids::read_channel,
     json::body,
@@ -41,17 +41,18 @@ struct PositionRequest {
 impl PositionRequest {
     fn read(api: &ApiState, req: &ApiRequest, no_uid: &'static str) -> Result<Self, ApiError> {
         let body: ReadBody = req.parse_body()?;
-        if body.uid.is_empty() {
+        let uid = api.acting_uid(&body.uid);
+        if uid.is_empty() {
             return Err(ApiError::Static(no_uid));
         }
         if body.channel_id.is_empty() || body.channel_type == 0 {
             return Err(ApiError::Static("channel_id or channel_type cannot be empty"));
         }
-        api.settings.check_uid("uid", &body.uid)?;
+        api.settings.check_uid("uid", uid)?;
         api.settings.check_channel(&body.channel_id, body.channel_type)?;
-        let channel = read_channel(&body.uid, &body.channel_id, body.channel_type);
+        let channel = read_channel(uid, &body.channel_id, body.channel_type);
         let (seen, unread) = (body.message_seq.into(), body.unread);
-        Ok(Self { uid: body.uid.into(), channel, seen, unread })
+        Ok(Self { uid: uid.into(), channel, seen, unread })
     }
 
     /// The last seq that the request covers. A delayed request must not affect newer messages that
@@ -81,7 +82,8 @@ pub(crate) async fn set_unread(api: &ApiState, req: &ApiRequest) -> ApiResult {
     read_to(api, conversation, seq, deadline_ms).await
 }
 
-/// To an outsider the channel appears empty, so that the request changes nothing.
+/// To an outsider the channel appears empty, so that the request changes nothing. A client is
+/// denied instead.
 async fn last_seq_and_gaps(
     api: &ApiState,
     PositionRequest { uid, channel, .. }: &PositionRequest,
@@ -89,7 +91,11 @@ async fn last_seq_and_gaps(
 ) -> Result<(u64, SeqGaps), ApiError> {
     let query = SummaryQuery::without_messages(channel.clone());
     let mut found = summaries(api, uid, vec![query], deadline_ms).await?;
-    let summary = found.pop().filter(|summary| !summary.is_outsider).unwrap_or_default();
+    let summary = found.pop().filter(|summary| !summary.is_outsider);
+    if summary.is_none() && api.is_client() {
+        return Err(ApiError::forbidden());
+    }
+    let summary = summary.unwrap_or_default();
     Ok((summary.last_seq, summary.gaps))
 }
 
@@ -113,8 +119,13 @@ async fn read_to(
         return Ok(ok());
     }
     let PositionRequest { uid, channel, .. } = conversation;
-    let request = Request::ReadTo { uid: uid.clone(), channel, seq };
-    write_result(&api.node.request_until(deadline_ms, Target::Id(uid), request).await, "")
+    let notifies = api.is_client() && unread_clear::would_move(api, &uid, &channel, seq).await?;
+    let request = Request::ReadTo { uid: uid.clone(), channel: channel.clone(), seq };
+    let reply = api.node.request_until(deadline_ms, Target::Id(uid.clone()), request).await;
+    if notifies && reply == Reply::Done {
+        Box::pin(unread_clear::send(api, &uid, channel, seq)).await;
+    }
+    write_result(&reply, "")
 }
 
 /// POST /conversations/delete: hides all current messages, or those up to `message_seq`.

@@ -6,6 +6,7 @@ use jindou_core::{
     model::{channel_info::kind, content_epoch::seq_offset, id::ChannelId, message::SharedMessage},
     request::{Reply, Request, Selection, Target, Visibility},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
@@ -14,6 +15,7 @@ use crate::{
         message::{lookup, object, read::read_as},
         stream::{Detail, renderer::MessageRenderer},
     },
+    client::PAGE_COUNT_MAX,
     json::{ListWriter, body, is_zero},
     protocol::{
         response::{ApiError, ApiResult, json_response},
@@ -88,14 +90,29 @@ struct Page {
     is_truncated: bool,
 }
 
-/// A page before its messages are written.
-#[derive(Serialize)]
-struct PageJson {
+impl Page {
+    /// Keeps at least one message, and those that fit from the end at which the read started.
+    fn shorten(&mut self, size_max: usize, from_start: bool) {
+        let mut size: usize = self.messages.iter().map(|message| object::size(message)).sum();
+        while size > size_max && self.messages.len() > 1 {
+            let index = if from_start { self.messages.len() - 1 } else { 0 };
+            size -= object::size(&self.messages.remove(index));
+            self.is_truncated = true;
+        }
+    }
+}
+
+/// A page of a channel's messages, ascending.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "HistoryPage")]
+pub(super) struct PageJson {
     start_message_seq: u64,
     end_message_seq: u64,
     more: u8,
     #[serde(skip_serializing_if = "is_zero")]
     min_available_seq: u64,
+    // `ListWriter` appends them.
+    #[schemars(with = "Vec<object::MessageJson<'static>>")]
     messages: [(); 0],
 }
 
@@ -108,24 +125,29 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     if is_blank(&body.channel_id) {
         return Err(ApiError::Static("channel_id不能为空！"));
     }
-    if is_blank(&body.login_uid) {
+    let uid = api.acting_uid(&body.login_uid);
+    if is_blank(uid) {
         return Err(ApiError::Static("login_uid不能为空！"));
     }
     // v2 returns one unrequested message for a negative limit.
     let Ok(limit) = usize::try_from(body.limit) else {
         return Err(ApiError::Static("limit不能为负数！"));
     };
-    let limit = limit.min(LIMIT_MAX);
-    api.settings.check_uid("login_uid", &body.login_uid)?;
+    let limit = api.client_cap(limit.min(LIMIT_MAX), PAGE_COUNT_MAX);
+    api.settings.check_uid("login_uid", uid)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
-    let channel = read_channel(&body.login_uid, &body.channel_id, body.channel_type);
+    let channel = read_channel(uid, &body.channel_id, body.channel_type);
     let (start, end) = (body.start_message_seq, body.end_message_seq);
     let window = Window::new(start, end, limit, body.pull_mode == 1, may_have_gaps(api));
     // An empty page still reports the floor.
     let window = window.unwrap_or(Window { first: 1, last: 1, count_max: 0, from_start: true });
-    let Page { messages, floor, is_truncated } =
-        page(api, (&body.login_uid, &channel), window).await?;
-    let streams = MessageRenderer::load(api, &messages).await?.for_reader(api, &body.login_uid);
+    let window = Window { count_max: api.client_cap(window.count_max, PAGE_COUNT_MAX), ..window };
+    let mut page = page(api, (uid, &channel), window).await?;
+    if api.is_client() {
+        page.shorten(api.response_size_max(), window.from_start);
+    }
+    let Page { messages, floor, is_truncated } = page;
+    let streams = MessageRenderer::load(api, &messages).await?.for_reader(api, uid);
     let is_full = matches!(body.event_summary_mode.trim().to_lowercase().as_str(), "" | "full");
     let detail = if is_full { Detail::Full } else { Detail::Basic };
     let page = PageJson {
@@ -234,8 +256,9 @@ fn channel_from_query(
     Ok(read_channel(uid, id, channel_kind))
 }
 
-#[derive(Serialize)]
-struct SeqJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MaxMessageSeq")]
+pub(super) struct SeqJson {
     message_seq: u64,
 }
 

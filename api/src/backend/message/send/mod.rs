@@ -19,6 +19,7 @@ use jindou_core::{
     request::{ApiSend, Failure, Reply, Request, Target},
     util::rejection_log::cause,
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
@@ -82,8 +83,9 @@ body! {
     }
 }
 
-#[derive(Serialize)]
-struct SentJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "SentMessage")]
+pub(super) struct SentJson {
     client_msg_no: Name,
     message_id: i64,
     /// JavaScript rounds the number.
@@ -236,7 +238,7 @@ async fn send_to_list(api: &ApiState, req: &ApiRequest, body: &SendBody, from: &
 }
 
 /// The default client message number: 32 random hex digits and a 0.
-fn generate_client_msg_no(api: &ApiState) -> Name {
+pub(crate) fn generate_client_msg_no(api: &ApiState) -> Name {
     format!("{:032x}0", api.node.random()).into()
 }
 
@@ -295,8 +297,9 @@ body! {
     }
 }
 
-#[derive(Default, Serialize)]
-struct BatchJson<'a> {
+#[derive(Default, Serialize, JsonSchema)]
+#[schemars(rename = "SendBatchResult")]
+pub(super) struct BatchJson<'a> {
     fail_uids: Vec<&'a str>,
     reason: Vec<String>,
 }

@@ -1,0 +1,150 @@
+//! The path of all shard requests from handlers. It enforces the rule of a client's route.
+
+use std::{future::ready, ops::Deref, rc::Rc};
+
+use futures::future::LocalBoxFuture;
+use jindou_core::{
+    model::{
+        change::{Operation, Query},
+        id::{ChannelId, Name, ONLINE_COMMAND_CHANNEL},
+    },
+    request::{Denial, Principal, Reply, Request, Target},
+};
+
+use super::routes::Rule;
+use crate::node::Node;
+
+/// An authenticated user, and the rule of the route that they called.
+#[derive(Clone, Debug)]
+pub(crate) struct Grant {
+    pub(crate) principal: Principal,
+    pub(crate) rule: Rule,
+}
+
+/// A handler's [`Node`]. Its two request methods take precedence over the trait's.
+pub(crate) struct Gate {
+    node: Rc<dyn Node>,
+    /// `None` for backends, operators and jobs, whose requests pass unchanged.
+    grant: Option<Grant>,
+}
+
+impl Deref for Gate {
+    type Target = dyn Node;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.node
+    }
+}
+
+impl Gate {
+    pub(crate) fn open(node: Rc<dyn Node>) -> Self {
+        Self { node, grant: None }
+    }
+
+    pub(crate) fn restricted(&self, grant: Grant) -> Self {
+        Self { node: self.node.clone(), grant: Some(grant) }
+    }
+
+    pub(crate) fn grant(&self) -> Option<&Grant> {
+        self.grant.as_ref()
+    }
+
+    /// [`Node::request`], within the grant.
+    pub(crate) fn request(&self, to: Target, request: Request) -> LocalBoxFuture<'_, Reply> {
+        self.pass(request).map_or_else(denied, |request| self.node.request(to, request))
+    }
+
+    /// [`Node::request_until`], within the grant.
+    pub(crate) fn request_until(
+        &self,
+        deadline_ms: u64,
+        to: Target,
+        request: Request,
+    ) -> LocalBoxFuture<'_, Reply> {
+        let send = |request| self.node.request_until(deadline_ms, to, request);
+        self.pass(request).map_or_else(denied, send)
+    }
+
+    #[inline]
+    fn pass(&self, request: Request) -> Option<Request> {
+        match &self.grant {
+            None => Some(request),
+            Some(grant) => grant.authorize(request),
+        }
+    }
+}
+
+fn denied<'a>() -> LocalBoxFuture<'a, Reply> {
+    Box::pin(ready(Reply::Denied(Denial::Forbidden)))
+}
+
+impl Grant {
+    /// The request to send instead; `None` if the rule does not allow it.
+    pub(super) fn authorize(&self, mut request: Request) -> Option<Request> {
+        if self.needs_no_leader_check(&request) {
+            return Some(request);
+        }
+        if let Request::Change(change) = &mut request {
+            if !self.allows(&change.operation) {
+                return None;
+            }
+            change.notify = true;
+        }
+        self.principal.authorize(request)
+    }
+
+    fn allows(&self, operation: &Operation) -> bool {
+        matches!(
+            (self.rule, operation),
+            (Rule::Mark, Operation::MarkRead { .. } | Operation::Clear { .. })
+                | (Rule::React, Operation::React { .. })
+                | (Rule::Edit, Operation::Edit { .. } | Operation::RewrittenEdit(_))
+                | (Rule::Remove, Operation::Revoke { .. } | Operation::Delete { .. })
+        )
+    }
+
+    /// Whether the rule lists the request, and it concerns only the user.
+    fn needs_no_leader_check(&self, request: &Request) -> bool {
+        let is_own = |uid: &Name| *uid == self.principal.uid;
+        // A command channel has no members. The handler first asks the leader of its base.
+        let has_commands = |channel: &ChannelId| channel.command_base().is_some();
+        match (self.rule, request) {
+            (_, Request::Leaders) => true,
+            (Rule::Conversations | Rule::Search | Rule::Mark, Request::Conversations { uid })
+            | (
+                Rule::Mark,
+                Request::ReadTo { uid, .. }
+                | Request::DeleteConversation { uid, .. }
+                | Request::InvalidateUnread { uid },
+            )
+            | (
+                Rule::Commands,
+                Request::CommandPositions { uid, .. }
+                | Request::CommandConversations { uid }
+                | Request::MarkFetched { uid, .. }
+                | Request::AckFetched { uid }
+                | Request::AckCommand { uid, .. },
+            ) => is_own(uid),
+            (Rule::Commands, Request::ChangeDevice(change)) => is_own(&change.uid),
+            (Rule::Commands, Request::ReadAs(read)) => {
+                is_own(&read.reader) && has_commands(&read.channel)
+            }
+            (Rule::Commands, Request::Summaries { uid, items }) => {
+                is_own(uid) && items.iter().all(|item| has_commands(&item.channel))
+            }
+            (Rule::Commands, Request::Streams { streams }) => {
+                streams.iter().all(|key| has_commands(&key.channel))
+            }
+            (Rule::Mark, Request::Send(send)) => {
+                &*send.channel.id == ONLINE_COMMAND_CHANNEL
+                    && matches!(send.recipients.as_deref(), Some([uid]) if is_own(uid))
+            }
+            (Rule::Edit, Request::Moderate(message)) => is_own(&message.from),
+            // The scan checks each channel itself.
+            (Rule::Search, Request::Query(query)) => {
+                matches!(&**query, Query::Search(search) if is_own(&search.reader))
+            }
+            _ => false,
+        }
+    }
+}
