@@ -220,11 +220,7 @@ pub enum Event {
         uids: Option<Arc<[Name]>>,
     },
     /// The result of [`Effect::CheckToken`].
-    TokenChecked {
-        /// The connection that presented the token.
-        conn: ConnId,
-        outcome: Result<TokenGrant, TokenError>,
-    },
+    TokenChecked { check: Box<TokenCheck>, outcome: Result<TokenGrant, TokenError> },
     /// Moderation of client sends was enabled or disabled.
     Hooks { enabled: bool },
     /// Message events wanted by consumers other than the webhook endpoint: bits of
@@ -302,7 +298,7 @@ pub enum Effect {
     /// Queries the datasource now, because a send depends on it. Completed by
     /// [`Event::SystemAccountsFetched`].
     FetchSystemAccounts,
-    /// Verifies a client's JWT. The login waits for [`Event::TokenChecked`].
+    /// Verifies a client's JWT. Its origin waits for [`Event::TokenChecked`].
     CheckToken(Box<TokenCheck>),
     /// Submits a client's SEND to the hook. Limited in number and subject to a timeout. Completed
     /// by [`Event::Moderated`].

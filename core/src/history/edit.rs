@@ -12,9 +12,12 @@ use super::{
     keys::{Index, Part},
     values::{Meta, PastEdit},
 };
-use crate::model::{
-    change::{Change, ChangeError, ChangeKind, Changed, Revision, RewrittenEdit},
-    message::{Message, flag, setting},
+use crate::{
+    model::{
+        change::{Change, ChangeError, ChangeKind, Changed, Revision, RewrittenEdit},
+        message::{Message, flag, setting},
+    },
+    request::Denial,
 };
 
 pub(super) struct Edit<'a> {
@@ -49,7 +52,7 @@ impl Draft<'_> {
         &mut self,
         change: &Change,
         message: &Message,
-        edit: &Edit<'_>,
+        (edit, is_late): (&Edit<'_>, bool),
         retry_window_ms: u64,
     ) -> Result<Changed, Abort> {
         if message.setting & setting::STREAM != 0 || message.flags & flag::SYNC_ONCE != 0 {
@@ -72,6 +75,9 @@ impl Draft<'_> {
                 version: first.version,
                 updated_ms: first.updated_ms,
             });
+        }
+        if is_late {
+            return Err(Abort::Denied(Denial::WindowExpired));
         }
         if edit.expected_version != message.version() {
             return Err(ChangeError::VersionConflict.into());

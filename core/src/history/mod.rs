@@ -21,6 +21,7 @@ mod read_viewed;
 mod receipts;
 mod remove;
 mod retention;
+mod search;
 mod store;
 mod sweep;
 #[cfg(test)]
@@ -55,6 +56,7 @@ use crate::{
         message::SharedMessage,
     },
     protocol::frame::FRAME_SIZE_MAX,
+    request::Denial,
 };
 
 /// Why evaluation stopped. An operation is rejected only before its first write.
@@ -62,6 +64,8 @@ use crate::{
 enum Abort {
     #[error(transparent)]
     Rejected(#[from] ChangeError),
+    #[error("the user may not make this change")]
+    Denied(Denial),
     #[error(transparent)]
     Store(#[from] StoreError),
 }
@@ -70,6 +74,7 @@ fn split<T>(result: Result<T, Abort>) -> StoreResult<Result<T, ChangeError>> {
     match result {
         Ok(value) => Ok(Ok(value)),
         Err(Abort::Rejected(error)) => Ok(Err(error)),
+        Err(Abort::Denied(_)) => Ok(Err(ChangeError::Invalid)),
         Err(Abort::Store(error)) => Err(error),
     }
 }
@@ -95,10 +100,15 @@ pub fn plan(store: &dyn Store, batch: &ChangeBatch) -> StoreResult<Plan> {
     let found = found.into_iter().flatten().map(|message| (message.id, message)).collect();
 
     let mut draft = Draft::new(View::open(store, &batch.channel, batch.time)?, batch.counter_base);
-    let mut results = Vec::with_capacity(count);
-    for change in batch.changes.iter().take(count) {
+    let (mut results, mut denials) = (Vec::with_capacity(count), Vec::new());
+    for (position, change) in batch.changes.iter().take(count).enumerate() {
         let floor = draft.view.state.floor;
-        results.push(split(evaluate(&mut draft, change, &found, batch.retry_window_ms))?);
+        let window_ms = batch.author_windows_ms.get(position).copied().flatten();
+        let result = evaluate(&mut draft, (change, window_ms), &found, batch.retry_window_ms);
+        if let Err(Abort::Denied(denial)) = result {
+            denials.push((position, denial));
+        }
+        results.push(split(result)?);
         if draft.view.state.floor > floor {
             draft.unpin_trimmed()?;
         }
@@ -106,7 +116,7 @@ pub fn plan(store: &dyn Store, batch: &ChangeBatch) -> StoreResult<Plan> {
             break;
         }
     }
-    Ok(Plan { results, patch: draft.finish()? })
+    Ok(Plan { results, denials, patch: draft.finish()? })
 }
 
 fn is_valid(Change { actor, operation, .. }: &Change) -> bool {
@@ -162,9 +172,33 @@ fn resolve(
     Ok(messages)
 }
 
+/// Checks a change by the messages' author. Returns whether it is too late to edit them. A removal
+/// is rejected only for messages that it would change, so that its retry always succeeds.
+fn check_author(
+    view: &View<'_>,
+    change: &Change,
+    messages: &[SharedMessage],
+    window_ms: u64,
+) -> Result<bool, Abort> {
+    if messages.iter().any(|message| message.from != change.actor) {
+        return Err(Abort::Denied(Denial::Forbidden));
+    }
+    let is_late = |message: &SharedMessage| {
+        let age_ms = view.now_ms().saturating_sub(message.timestamp.saturating_mul(1000));
+        u64::try_from(age_ms).unwrap_or(0) >= window_ms
+    };
+    let is_recall = matches!(change.operation, Operation::Revoke { .. });
+    let is_removal = is_recall || matches!(change.operation, Operation::Delete { .. });
+    let mut changed = messages.iter().filter(|message| view.would_remove(message, is_recall));
+    if is_removal && changed.any(&is_late) {
+        return Err(Abort::Denied(Denial::WindowExpired));
+    }
+    Ok(messages.iter().any(is_late))
+}
+
 fn evaluate(
     draft: &mut Draft<'_>,
-    change: &Change,
+    (change, author_window_ms): (&Change, Option<u64>),
     found: &BTreeMap<i64, SharedMessage>,
     retry_window_ms: u64,
 ) -> Result<Changed, Abort> {
@@ -172,15 +206,19 @@ fn evaluate(
         return Err(ChangeError::Invalid.into());
     }
     let messages = resolve(&draft.view, &change.operation, found)?;
+    let is_late = match author_window_ms {
+        Some(window_ms) => check_author(&draft.view, change, &messages, window_ms)?,
+        None => false,
+    };
     let live = messages.last().filter(|m| !draft.view.is_removed(m)).ok_or(ChangeError::NotFound);
     match &change.operation {
         Operation::Edit { payload, request_id, expected_version, .. } => {
             let (submitted, expected_version) = (payload, *expected_version);
             let edit = edit::Edit { payload, submitted, request_id, expected_version };
-            return draft.edit(change, live?, &edit, retry_window_ms);
+            return draft.edit(change, live?, (&edit, is_late), retry_window_ms);
         }
         Operation::RewrittenEdit(edit) => {
-            return draft.edit(change, live?, &edit.as_ref().into(), retry_window_ms);
+            return draft.edit(change, live?, (&edit.as_ref().into(), is_late), retry_window_ms);
         }
         Operation::Revoke { .. } => draft.remove_all(change, &messages, Some(&change.actor))?,
         Operation::Delete { for_all: true, .. } => draft.remove_all(change, &messages, None)?,
@@ -229,6 +267,7 @@ pub fn query(
         Query::Claims { uids, after, .. } => {
             return split(erase_streams::claims(store, uids, after.clone()));
         }
+        Query::Search(search) => Page::Search(search::step(store, search, time)?),
         Query::Channels(scan) => {
             let count = limits::SCAN_CHANNELS_MAX;
             let channels = store.channels(ChannelSet::All, scan.after.as_ref(), count)?;

@@ -98,8 +98,8 @@ impl Viewer<'_> {
 
     fn narrow(&self, query: &mut SummaryQuery) -> StoreResult<ChannelView> {
         let is_listed = |list| self.store.is_listed(&query.channel, list, self.reader);
-        let is_outsider = access::is_outsider(&query.channel, self.reader, is_listed)?;
-        let view = ChannelView { is_outsider, ..self.view(&query.channel)? };
+        let is_unreadable = !access::may_read(&query.channel, self.reader, is_listed)?;
+        let view = ChannelView { is_unreadable, ..self.view(&query.channel)? };
         let after = if view.is_changed && query.after > view.floor {
             view.summary_after(query, self.store.last_seq(&query.channel)?)
         } else {

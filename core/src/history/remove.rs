@@ -11,6 +11,13 @@ use crate::model::{
 };
 
 impl View<'_> {
+    /// Whether a recall or a deletion would give the message a new version.
+    pub(super) fn would_remove(&self, message: &Message, is_recall: bool) -> bool {
+        !(message.is_expired(self.time.quorum_ms)
+            || message.is_deleted()
+            || (message.is_tombstone() && is_recall))
+    }
+
     /// The message's stream and its anchor. The setting does not tell: a tombstone has lost it,
     /// and another message may have the same `client_msg_no`.
     pub(super) fn stream_of(&self, message: &Message) -> StoreResult<Option<(Name, i64)>> {
@@ -54,7 +61,7 @@ impl Draft<'_> {
             // An acknowledged removal must not depend on the clocks.
             return self.expire(message).map(|()| false);
         }
-        if message.is_deleted() || (message.is_tombstone() && revoker.is_some()) {
+        if !self.view.would_remove(message, revoker.is_some()) {
             return Ok(false);
         }
         let mut meta = self.view.meta(message)?;

@@ -11,14 +11,17 @@ use super::{
 /// Whether the user is a member, a party of a person or agent channel, or the channel's visitor.
 /// Flags, deny lists and conversations play no part. A command channel has no readers: ask for its
 /// base.
-pub(crate) fn may_read<E>(
+///
+/// # Errors
+/// The error of `is_listed`.
+pub fn may_read<E>(
     channel: &ChannelId,
     uid: &str,
     mut is_listed: impl FnMut(List) -> Result<bool, E>,
 ) -> Result<bool, E> {
     let id = &*channel.id;
     Ok(match channel.kind {
-        _ if id.ends_with(COMMAND_SUFFIX) => false,
+        _ if uid.is_empty() || id.ends_with(COMMAND_SUFFIX) => false,
         kind::PERSON => is_party(id, uid),
         kind::AGENT if is_party(id, uid) => true,
         kind::TEMP => is_listed(List::Recipients)? || is_listed(List::Members)?,
@@ -26,8 +29,8 @@ pub(crate) fn may_read<E>(
     })
 }
 
-/// Whether the user may have no conversation with the channel. Besides its readers, everyone may
-/// have one with a channel that anyone may send to. An empty uid stands for the backend.
+/// Whether the user may have no conversation with the channel on the API port. An empty uid stands
+/// for the backend.
 ///
 /// # Errors
 /// The error of `is_listed`.
@@ -36,8 +39,16 @@ pub fn is_outsider<E>(
     uid: &str,
     is_listed: impl FnMut(List) -> Result<bool, E>,
 ) -> Result<bool, E> {
-    let is_open = kind::is_open(channel.kind) && !channel.id.ends_with(COMMAND_SUFFIX);
-    Ok(!(uid.is_empty() || is_open || may_read(channel, uid, is_listed)?))
+    Ok(!(is_admitted_by_id(channel, uid) || may_read(channel, uid, is_listed)?))
+}
+
+/// Who is no outsider, even without read access: everyone in a channel that anyone may send to, and
+/// each possible party of a pair's ID.
+pub(crate) fn is_admitted_by_id(channel: &ChannelId, uid: &str) -> bool {
+    let id = &*channel.id;
+    let is_admitted =
+        kind::is_open(channel.kind) || kind::is_pair(channel.kind) && may_be_party(id, uid);
+    uid.is_empty() || is_admitted && !id.ends_with(COMMAND_SUFFIX)
 }
 
 /// The recipient that a channel's ID implies besides its members.
@@ -49,8 +60,13 @@ pub(crate) fn visitor(channel: &ChannelId) -> Option<&str> {
     }
 }
 
-/// The ID is not split, because the sender of a backend's message may contain `@`.
+/// An ID with a second `@` has no parties, because it could belong to several pairs.
 fn is_party(id: &str, uid: &str) -> bool {
+    id.split_once('@').is_some_and(|(a, b)| !b.contains('@') && (a == uid || b == uid))
+}
+
+/// The ID is not split, because the sender of a backend's message may contain `@`.
+fn may_be_party(id: &str, uid: &str) -> bool {
     id.strip_prefix(uid).is_some_and(|rest| rest.starts_with('@'))
         || id.strip_suffix(uid).is_some_and(|rest| rest.ends_with('@'))
 }
@@ -60,13 +76,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn empty_uid_reads_nothing() {
+        for (id, channel_kind) in [("@bob", kind::PERSON), ("|shop", kind::CUSTOMER_SERVICE)] {
+            let channel = ChannelId::new(id, channel_kind);
+            assert_eq!(may_read(&channel, "", |_| Ok::<_, ()>(false)), Ok(false), "{id}");
+        }
+    }
+
+    #[test]
     fn readers_and_outsiders_by_channel_type() {
         let (member, denied, allowed) = (Some(List::Members), Some(List::Deny), Some(List::Allow));
         let (reader, bystander, outsider) = ((true, false), (false, false), (false, true));
         for (id, channel_kind, list, (reads, is_out)) in [
             ("ann@bob", kind::PERSON, None, reader),
             ("bob@ann", kind::PERSON, None, reader),
-            ("bot@example.com@ann", kind::PERSON, None, reader),
+            ("bot@example.com@ann", kind::PERSON, None, bystander),
+            ("ann@example.com@bob", kind::PERSON, None, bystander),
+            ("ann@example.com@bob", kind::AGENT, None, bystander),
             ("anne@joann", kind::PERSON, member, outsider),
             ("bob@ann@eve", kind::PERSON, None, outsider),
             ("ann@bob____cmd", kind::PERSON, None, outsider),

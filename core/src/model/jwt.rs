@@ -1,7 +1,10 @@
 //! Types for client JWT authentication. Signatures are verified outside the core
 //! ([`crate::effect::Effect::CheckToken`]).
 
-use crate::model::id::{ConnId, Name};
+use crate::{
+    model::id::{ConnId, Name, ShardId},
+    request::RequestToken,
+};
 
 /// Whether a token looks like a JWT: three parts, the first a base64 JSON object. A registered
 /// token may also match.
@@ -14,10 +17,29 @@ pub(crate) fn is_jwt(token: &str) -> bool {
 /// A token to verify, and the client that presented it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenCheck {
-    pub conn: ConnId,
+    pub origin: TokenOrigin,
     pub uid: Name,
     pub device_flag: u8,
+    /// Whether the token must name its device flag.
+    pub requires_flag_claim: bool,
     pub token: Name,
+}
+
+/// What waits for a [`TokenCheck`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TokenOrigin {
+    Connect(ConnId),
+    /// A [`crate::request::Request::Authenticate`].
+    Api(ShardId, RequestToken),
+}
+
+impl TokenOrigin {
+    pub fn shard(self) -> ShardId {
+        match self {
+            Self::Connect(conn) => conn.shard(),
+            Self::Api(shard, _) => shard,
+        }
+    }
 }
 
 /// The permissions granted by a valid token.
@@ -51,6 +73,7 @@ pub enum TokenError {
     ExpiryClaim,
     NotBeforeClaim,
     DeviceClaim,
+    NoDeviceClaim,
     InvalidUid,
     User,
     Device,
@@ -67,9 +90,11 @@ impl TokenError {
             Self::KeyAlgorithm | Self::Signature => TokenErrorKind::Signature,
             Self::Expired | Self::NotYetValid => TokenErrorKind::Time,
             Self::Issuer | Self::Audience | Self::UnexpectedAudience => TokenErrorKind::Issuer,
-            Self::UidClaim | Self::ExpiryClaim | Self::NotBeforeClaim | Self::DeviceClaim => {
-                TokenErrorKind::Claims
-            }
+            Self::UidClaim
+            | Self::ExpiryClaim
+            | Self::NotBeforeClaim
+            | Self::DeviceClaim
+            | Self::NoDeviceClaim => TokenErrorKind::Claims,
             Self::InvalidUid | Self::User | Self::Device => TokenErrorKind::User,
             Self::Unchecked => TokenErrorKind::Unchecked,
         }
@@ -95,6 +120,7 @@ impl TokenError {
             Self::ExpiryClaim => "JWT has no Unix time in clientJwt.expiryClaim",
             Self::NotBeforeClaim => "JWT nbf is not a Unix time",
             Self::DeviceClaim => "JWT device flag or level is not a valid number",
+            Self::NoDeviceClaim => "JWT has no device flag, which clientApi.deviceFlags requires",
             Self::InvalidUid => "JWT uid contains @, # or &; choose another clientJwt.uidClaim",
             Self::User => "JWT was issued for another user",
             Self::Device => "JWT was issued for another device flag",

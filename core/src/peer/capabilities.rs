@@ -115,7 +115,7 @@ fn reply_format(reply: &Reply) -> u8 {
             format::CHANGES
         }
         Reply::Room(_) => format::ROOMS,
-        Reply::Extended(_) => format::RELEASE_0_4,
+        Reply::Extended(_) | Reply::Authenticated { .. } | Reply::Denied(_) => format::RELEASE_0_4,
         Reply::Throttled(_) | Reply::Moderated(_) => format::NODE_LOCAL,
         Reply::Failed(failure) => match failure {
             Failure::Timeout

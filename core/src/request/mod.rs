@@ -1,6 +1,7 @@
 //! Requests from the HTTP API to a shard, and their replies. Each request involves one Raft group;
 //! the API composes operations that span several.
 
+mod client;
 mod history;
 mod metrics;
 mod reply;
@@ -24,7 +25,9 @@ use crate::{
     },
 };
 
+pub(crate) use self::client::Rule;
 pub use self::{
+    client::{Authorized, ChannelRequest, Credentials, Denial, Principal, Proof},
     history::{ExtendedReply, ReadAs, RevisedReply, Selection, Visibility},
     metrics::{
         CodeCounts, ConnectionInfo, FlowMetrics, HookMetrics, RateLimitMetrics, RoomMetrics,
@@ -345,6 +348,11 @@ pub enum Request {
     /// To any target → [`Reply::Moderated`]. Passes a message through this node's hooks. Nothing is
     /// stored or delivered.
     Moderate(Box<Message>),
+    /// By uid → [`Reply::Authenticated`] or [`Reply::Denied`]. Checks credentials like a CONNECT,
+    /// without a session.
+    Authenticate(Box<Credentials>),
+    /// To the wrapped request's target → its reply, or [`Reply::Denied`].
+    Authorized(Box<Authorized>),
 }
 
 impl Request {
@@ -362,7 +370,9 @@ impl Request {
                 | Self::Query(_)
                 | Self::Scan(_)
                 | Self::PendingWebhooks { .. }
-        )
+                | Self::Authenticate(_)
+        ) || matches!(self, Self::Authorized(authorized)
+            if !matches!(authorized.request, ChannelRequest::Change(_)))
     }
 }
 

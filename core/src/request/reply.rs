@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize, with};
 
-use super::{ConnectionInfo, ExtendedReply, RevisedReply, ShardMetrics};
+use super::{ConnectionInfo, Denial, ExtendedReply, RevisedReply, ShardMetrics};
 use crate::{
     entry::{AsStr, NamedTimes, Shared},
     model::{
@@ -140,4 +140,10 @@ pub enum Reply {
     Extended(Box<ExtendedReply>),
     /// The payload that the hooks accepted, or the SENDACK reason of a rejection.
     Moderated(Result<Bytes, u8>),
+    /// The credentials are valid.
+    Authenticated {
+        /// The user may not send.
+        send_ban: bool,
+    },
+    Denied(Denial),
 }

@@ -84,6 +84,7 @@ pub(crate) enum Rejected {
     Connection,
     Connect,
     Send,
+    ClientApi,
 }
 
 /// The reason reported in a SENDACK.
@@ -133,6 +134,7 @@ impl Rejected {
             Self::Connection => "connection",
             Self::Connect => "CONNECT",
             Self::Send => "SEND",
+            Self::ClientApi => "client API request",
         }
     }
 }
@@ -261,6 +263,7 @@ impl Context {
                     | Request::ReadAs(_)
                     | Request::Change(_)
                     | Request::Query(_)
+                    | Request::Authorized(_)
             )
     }
 

@@ -42,6 +42,9 @@ impl Shard {
             Task::Conversations { caller, uid } => {
                 self.cache.reply_conversations(ctx, caller, &uid);
             }
+            Task::AccessChecked { caller, request, may_read } => {
+                self.on_access_checked((caller, &request), may_read);
+            }
             Task::OpenForVisitor(channel) => authorizer!(self).open_if_absent(ctx, &channel),
             Task::FanOut(fan_out) => {
                 let completion = fan_out.completion;

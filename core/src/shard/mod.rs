@@ -86,6 +86,7 @@ use crate::{
 };
 
 pub use ops::erasure_records;
+pub use rate_limit::TokenBuckets;
 pub use replica::SYSTEM_UID_PREFIX;
 
 /// The ID of the metadata group, which replicates the cluster's own state.
@@ -333,9 +334,7 @@ impl Shard {
                 self.system_accounts.on_datasource_response(ctx.now.mono_ms, uids.as_deref());
                 self.system_accounts.update_exemptions(ctx);
             }
-            Event::TokenChecked { conn, outcome } => {
-                self.sessions.on_token_checked(ctx, conn, outcome);
-            }
+            Event::TokenChecked { check, outcome } => self.on_token_checked(*check, outcome),
             Event::Dispatched { raft_group, incarnation, number } => {
                 self.webhook.on_dispatched(ctx, sources!(self), (raft_group, incarnation, number));
             }
@@ -432,6 +431,13 @@ impl Shard {
                 ctx.limits.merge_usage(&spent, now_us);
             }
         }
+    }
+
+    /// Whether sends or requests have used half of their budget, so that less important work should be shed.
+    pub fn is_congested(&self) -> bool {
+        let memory = &self.ctx.memory;
+        let accounts = [&memory.sends, &memory.requests, &memory.reads, &memory.changes];
+        accounts.iter().any(|account| account.used() >= account.limit() / 2)
     }
 
     /// A one-line summary of pending work, for logging.

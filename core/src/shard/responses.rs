@@ -91,6 +91,12 @@ impl Shard {
                     if let ShardResponse::Reply(reply) = response { reply } else { failed() };
                 ctx.reply_local(token, reply);
             }
+            Requester::InvalidJwt { caller, uid, error } => {
+                self.on_invalid_jwt_compared(caller, (&uid, error), response);
+            }
+            Requester::SendRule { caller, request } => {
+                self.on_send_looked_up((caller, &request), &response);
+            }
             Requester::Session(conn) => {
                 let outcome = match response {
                     ShardResponse::LoginAccepted { level, send_ban, .. } => Ok((level, send_ban)),

@@ -12,6 +12,7 @@
 mod atomic_updates;
 mod changes;
 mod chat;
+mod client_api;
 mod cluster;
 mod conversations;
 mod costs;

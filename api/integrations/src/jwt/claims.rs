@@ -22,6 +22,7 @@ const MASTER: u8 = 1;
 pub(super) struct Client<'a> {
     pub(super) uid: &'a str,
     pub(super) device_flag: u8,
+    pub(super) requires_flag_claim: bool,
 }
 
 /// Checks the claims against the client and returns what they grant.
@@ -40,8 +41,10 @@ pub(super) fn grant(
     check_issuer(claim("iss"), settings.issuer.as_slice())?;
     check_audience(claim("aud"), &settings.audiences)?;
     check_uid(claim(&names.uid), client.uid)?;
-    if small(&names.device_flag)?.is_some_and(|flag| flag != client.device_flag) {
-        return Err(TokenError::Device);
+    match small(&names.device_flag)? {
+        Some(flag) if flag != client.device_flag => return Err(TokenError::Device),
+        None if client.requires_flag_claim => return Err(TokenError::NoDeviceClaim),
+        Some(_) | None => {}
     }
     let level = small(&names.device_level)?.unwrap_or(0);
     if level > MASTER {
@@ -136,7 +139,7 @@ mod tests {
         }
     }
 
-    const ANN: Client<'_> = Client { uid: "ann", device_flag: 1 };
+    const ANN: Client<'_> = Client { uid: "ann", device_flag: 1, requires_flag_claim: false };
     const NOW_MS: i64 = 1_000_000_000;
 
     fn validate(claims: &Value) -> Result<TokenGrant, TokenError> {
@@ -157,12 +160,26 @@ mod tests {
 
     #[test]
     fn claim_names_are_configurable() {
-        let numbered = Client { uid: "7", device_flag: 0 };
+        let numbered = Client { uid: "7", device_flag: 0, ..ANN };
         let claims =
             Map::from_iter([("id".to_owned(), json!(7)), ("end".to_owned(), json!(2_000_000))]);
         let mut settings = settings();
         (settings.claims.uid, settings.claims.expiry) = ("id".to_owned(), "end".to_owned());
         assert!(grant(&claims, &settings, numbered, NOW_MS).is_ok());
+    }
+
+    #[test]
+    fn device_flag_can_be_required() {
+        let client = Client { requires_flag_claim: true, ..ANN };
+        for (flag, error) in [
+            (json!(1), None),
+            (json!(0), Some(TokenError::Device)),
+            (json!(null), Some(TokenError::NoDeviceClaim)),
+        ] {
+            let claims = [("sub", json!("ann")), ("exp", json!(2_000_000)), ("device_flag", flag)];
+            let claims = Map::from_iter(claims.map(|(name, value)| (name.to_owned(), value)));
+            assert_eq!(grant(&claims, &settings(), client, NOW_MS).err(), error);
+        }
     }
 
     /// The error after setting one claim of a valid token.

@@ -28,7 +28,7 @@ use flume::RecvTimeoutError;
 use jindou_core::{
     effect::Event,
     model::{
-        id::{ConnId, ShardId},
+        id::ShardId,
         jwt::{TokenCheck, TokenError, TokenGrant},
     },
 };
@@ -76,7 +76,7 @@ pub struct JwtService {
 struct TokenVerifier {
     state: Arc<RwLock<KeyState>>,
     settings: Arc<JwtSettings>,
-    results: ShardQueues<(ConnId, Outcome)>,
+    results: ShardQueues<(TokenCheck, Outcome)>,
 }
 
 #[derive(Clone, Default)]
@@ -98,12 +98,13 @@ impl TokenVerifier {
     fn validate_claims(&self, claims: &Map<String, Value>, check: &TokenCheck) -> Outcome {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now_ms = i64::try_from(now.as_millis()).unwrap_or(i64::MAX);
-        let client = Client { uid: &check.uid, device_flag: check.device_flag };
+        let TokenCheck { ref uid, device_flag, requires_flag_claim, .. } = *check;
+        let client = Client { uid, device_flag, requires_flag_claim };
         grant(claims, &self.settings, client, now_ms)
     }
 
-    fn respond(&self, conn: ConnId, outcome: Outcome) {
-        self.results.send(conn.shard(), (conn, outcome));
+    fn respond(&self, check: TokenCheck, outcome: Outcome) {
+        self.results.send(check.origin.shard(), (check, outcome));
     }
 
     /// Reloads the keys, keeping the current ones on failure.
@@ -174,9 +175,9 @@ impl JwtService {
     /// [`jindou_core::effect::Effect::CheckToken`].
     pub fn check(&self, check: TokenCheck) {
         if check.token.len() > TOKEN_SIZE_MAX {
-            self.verifier.respond(check.conn, Err(TokenError::TooLarge));
+            self.verifier.respond(check, Err(TokenError::TooLarge));
         } else if let Err(error) = self.queue.try_send(check) {
-            self.verifier.respond(error.into_inner().conn, Err(TokenError::Unchecked));
+            self.verifier.respond(error.into_inner(), Err(TokenError::Unchecked));
         }
     }
 
@@ -186,8 +187,8 @@ impl JwtService {
             return;
         };
         handle.add_source(move |handle| {
-            for (conn, outcome) in results.try_iter() {
-                handle.push(Event::TokenChecked { conn, outcome });
+            for (check, outcome) in results.try_iter() {
+                handle.push(Event::TokenChecked { check: Box::new(check), outcome });
             }
             false
         });
@@ -199,12 +200,12 @@ impl TokenVerifier {
     fn check(&self, check: TokenCheck, retry_queue: &flume::Sender<TokenCheck>) {
         let KeyState { keys, is_stale } = self.state();
         if let Some(outcome) = self.final_outcome(&keys, &check) {
-            self.respond(check.conn, outcome);
+            self.respond(check, outcome);
         } else if is_stale && !self.has_key_file() {
             // Waiting for an unreachable provider would time out stored tokens that look like JWTs.
-            self.respond(check.conn, Err(TokenError::Unchecked));
+            self.respond(check, Err(TokenError::Unchecked));
         } else if let Err(error) = retry_queue.try_send(check) {
-            self.respond(error.into_inner().conn, Err(TokenError::Unchecked));
+            self.respond(error.into_inner(), Err(TokenError::Unchecked));
         }
     }
 
@@ -253,7 +254,7 @@ impl TokenVerifier {
         let keys = self.state().keys;
         waiting.retain(|check| {
             let Some(outcome) = self.final_outcome(&keys, check) else { return true };
-            self.respond(check.conn, outcome);
+            self.respond(check.clone(), outcome);
             false
         });
         if waiting.is_empty() {
@@ -266,7 +267,7 @@ impl TokenVerifier {
         for check in waiting {
             let outcome =
                 if is_stale { Err(TokenError::Unchecked) } else { self.validate(&keys, &check) };
-            self.respond(check.conn, outcome);
+            self.respond(check, outcome);
         }
     }
 }

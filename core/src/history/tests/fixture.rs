@@ -190,6 +190,7 @@ impl Fixture {
             &ChangeBatch {
                 channel: self.id(),
                 changes,
+                author_windows_ms: Vec::new(),
                 time: self.time(),
                 retry_window_ms,
                 counter_base: 0,

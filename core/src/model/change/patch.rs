@@ -10,6 +10,7 @@ use crate::{
         id::{ChannelId, Name},
         message::Message,
     },
+    request::Denial,
 };
 
 /// Changes of one channel, to be evaluated in order.
@@ -17,6 +18,8 @@ use crate::{
 pub struct ChangeBatch {
     pub channel: ChannelId,
     pub changes: Vec<Change>,
+    /// By position in `changes`: the actor must have sent every message, less than this many ms ago.
+    pub author_windows_ms: Vec<Option<u64>>,
     pub time: ChangeTime,
     /// How long an edit's `request_id` is remembered (G4).
     pub retry_window_ms: u64,
@@ -39,6 +42,8 @@ pub struct Plan {
     /// For a non-empty prefix of the changes, which is shorter if the patch is full. They are valid
     /// once the patch has been applied.
     pub results: Vec<ChangeResult>,
+    /// The positions in `results` of the changes that their author window rejects, ascending.
+    pub denials: Vec<(usize, Denial)>,
     pub patch: Option<Patch>,
 }
 

@@ -148,7 +148,8 @@ pub struct Summary {
     #[rkyv(with = rkyv::with::Skip)]
     pub gaps: SeqGaps,
     /// Whether the reader is an [outsider](crate::model::access::is_outsider). The other fields are
-    /// set regardless, for the routes that the backend authorizes.
+    /// set regardless, for the routes that the backend authorizes. In the reply to an
+    /// [authorized](crate::request::Authorized) request, it marks a channel that the user may not read.
     #[rkyv(with = rkyv::with::Skip)]
     pub is_outsider: bool,
 }

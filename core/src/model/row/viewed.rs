@@ -48,7 +48,7 @@ pub struct ChannelView {
     pub(crate) hidden: Vec<u64>,
     pub(crate) gaps: SeqGaps,
     /// Determined for summaries only.
-    pub(crate) is_outsider: bool,
+    pub(crate) is_unreadable: bool,
 }
 
 impl ChannelView {
@@ -61,14 +61,14 @@ impl ChannelView {
             has_user_views: state.has_user_views,
             hidden: Vec::new(),
             gaps,
-            is_outsider: false,
+            is_unreadable: false,
         }
     }
 
     /// Removes what is specific to the reader.
     pub(crate) fn without_reader(&self) -> Self {
         let (floor, gaps) = (self.channel_floor, self.gaps.clone());
-        Self { floor, hidden: Vec::new(), gaps, is_outsider: false, ..*self }
+        Self { floor, hidden: Vec::new(), gaps, is_unreadable: false, ..*self }
     }
 
     /// Whether this reader may have a floor or deletions.

@@ -84,6 +84,16 @@ pub enum RemoteLookup {
     },
 }
 
+impl RemoteLookup {
+    /// The ID whose Raft group serves it.
+    pub(crate) fn target(&self) -> &str {
+        match self {
+            Self::Person { receiver, .. } => receiver,
+            Self::Member { channel, .. } | Self::Commands { base: channel, .. } => &channel.id,
+        }
+    }
+}
+
 /// A request to a Raft group's leader or a specific shard.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ShardRequest {

@@ -10,7 +10,7 @@
 //! Messages are cached as stored, next to the floor and the readers' own views. A patch that changes
 //! messages or the floor drops the channel; one that changes a user drops only that user's view.
 //!
-//! Whether a reader is an outsider is cached only while the channel's lists are not loaded. Apply
+//! Whether a user may read the channel is cached only while the channel's lists are not loaded. Apply
 //! loads them before any change, so dropping the answers on load keeps them exact.
 
 use std::hash::BuildHasher as _;
@@ -48,8 +48,8 @@ struct CachedHistory {
     view: ChannelView,
     /// Empty unless the channel has per-user views.
     user_views: Map<Name, UserView>,
-    /// Whether each reader is an outsider. Empty while the channel's lists are loaded.
-    outsiders: Map<Name, bool>,
+    /// Whether each user is denied read access. Empty while the channel's lists are loaded.
+    unreadable: Map<Name, bool>,
 }
 
 /// A reader's floor, and their deletions from seq `first` on.
@@ -96,13 +96,13 @@ impl Default for HistoryCache {
 
 impl CachedHistory {
     fn new(last_seq: u64, view: ChannelView) -> Self {
-        let (tail, own_seqs, user_views, outsiders) = Default::default();
-        Self { last_seq, tail, outline: None, own_seqs, view, user_views, outsiders }
+        let (tail, own_seqs, user_views, unreadable) = Default::default();
+        Self { last_seq, tail, outline: None, own_seqs, view, user_views, unreadable }
     }
 
     fn size(&self) -> usize {
         let messages = self.tail.size() + 256 * usize::from(self.outline.is_some());
-        let readers = self.own_seqs.len() + self.outsiders.len();
+        let readers = self.own_seqs.len() + self.unreadable.len();
         256 + messages + 80 * readers + 96 * self.user_views.len()
     }
 
@@ -168,30 +168,30 @@ impl HistoryCache {
         }
     }
 
-    /// Invalidates who is an outsider, and the results of the channel's in-flight reads.
-    pub(crate) fn invalidate_outsiders(&mut self, channel: &ChannelId) {
+    /// Invalidates who may read, and the results of the channel's in-flight reads.
+    pub(crate) fn invalidate_access(&mut self, channel: &ChannelId) {
         self.advance_version(channel);
         if let Some(end) = self.channels.get(channel) {
-            end.outsiders = Map::default();
+            end.unreadable = Map::default();
             self.channels.resize(channel, CachedHistory::size);
         }
     }
 
-    pub(crate) fn is_outsider(&self, channel: &ChannelId, uid: &Name) -> Option<bool> {
-        self.channels.peek(channel)?.outsiders.get(uid).copied()
+    pub(crate) fn is_unreadable(&self, channel: &ChannelId, uid: &Name) -> Option<bool> {
+        self.channels.peek(channel)?.unreadable.get(uid).copied()
     }
 
     /// Caches the result of a lookup that began while the channel's lists were not loaded.
-    pub(crate) fn insert_outsider(
+    pub(crate) fn insert_access(
         &mut self,
         channel: &ChannelId,
         version: HistoryVersion,
-        (uid, is_outsider): (&Name, bool),
+        (uid, is_unreadable): (&Name, bool),
     ) {
         if self.version(channel) == version
             && let Some(end) = self.channels.get(channel)
         {
-            insert_bounded(&mut end.outsiders, uid, is_outsider);
+            insert_bounded(&mut end.unreadable, uid, is_unreadable);
             self.channels.resize(channel, CachedHistory::size);
         }
     }
@@ -487,10 +487,10 @@ mod tests {
             let version = recents.version(&channel());
             let reader = Name::from(reader.to_string());
             recents.insert_summary(&query(0, 1, 0), version, (&reader, &view), &summary);
-            recents.insert_outsider(&channel(), version, (&reader, false));
+            recents.insert_access(&channel(), version, (&reader, false));
         }
-        let outsiders = recents.channels.get(&channel()).map_or(0, |end| end.outsiders.len());
-        assert_eq!(outsiders, READER_COUNT_MAX);
+        let unreadable = recents.channels.get(&channel()).map_or(0, |end| end.unreadable.len());
+        assert_eq!(unreadable, READER_COUNT_MAX);
         let own_seqs = recents.channels.get(&channel()).map_or(0, |end| end.own_seqs.len());
         assert_eq!(own_seqs, READER_COUNT_MAX);
         let views = recents.channels.get(&channel()).map_or(0, |end| end.user_views.len());

@@ -3,6 +3,8 @@
 //!
 //! [`history`]: super::history
 
+use std::sync::Arc;
+
 use super::{
     ReadPurpose, SeqRange, StateCache,
     history::HistoryVersion,
@@ -17,8 +19,9 @@ use crate::{
         id::{ChannelId, Name, RaftGroupId},
         row::{ChannelView, Read, Rows, Summary, SummaryQuery, ViewedRows},
     },
-    request::{Failure, Reply, Visibility},
-    shard::{context::Context, routing::Caller},
+    peer::envelope::ShardRequest,
+    request::{Denial, Failure, Reply, Visibility},
+    shard::{context::Context, routing::Caller, task::Task},
 };
 
 /// An in-flight storage read of messages or their streams.
@@ -38,6 +41,40 @@ pub(crate) struct SummariesRead {
     pub(crate) caller: Caller,
     uid: Name,
     items: Vec<SummaryRead>,
+    usage: SummaryUse,
+}
+
+/// What summaries are read for. Only the backend gets those of unreadable channels.
+#[derive(Debug)]
+pub(crate) enum SummaryUse {
+    Backend,
+    Client,
+    /// A client's request for one channel's last seq.
+    LastSeq,
+    /// The access check of this authorized request.
+    Access(Arc<ShardRequest>),
+}
+
+impl SummaryUse {
+    /// Whether the user counts as a reader without a lookup.
+    fn admits(&self, channel: &ChannelId, uid: &str) -> bool {
+        matches!(self, Self::Backend) && access::is_admitted_by_id(channel, uid)
+    }
+
+    fn finish(self, ctx: &mut Context, caller: Caller, summaries: Vec<Summary>) {
+        match self {
+            Self::Backend | Self::Client => reply_summaries(ctx, caller, summaries),
+            Self::LastSeq => {
+                let readable = summaries.first().filter(|summary| !summary.is_outsider);
+                let reply = readable.map(|summary| Reply::LastSeq(summary.last_seq));
+                ctx.reply(caller, reply.unwrap_or(Reply::Denied(Denial::Forbidden)));
+            }
+            Self::Access(request) => {
+                let may_read = summaries.iter().all(|summary| !summary.is_outsider);
+                ctx.tasks.push_back(Task::AccessChecked { caller, request, may_read });
+            }
+        }
+    }
 }
 
 /// One query, and what was known about its channel when the read began.
@@ -126,30 +163,35 @@ impl StateCache {
         ctx: &mut Context,
         caller: Caller,
         (raft_group, uid, items): (RaftGroupId, Name, Vec<SummaryQuery>),
+        usage: SummaryUse,
     ) {
-        let known =
-            |item| Some(visible_summary(ctx, caller, item, self.known_summary(&uid, item)?));
+        let known = |item| {
+            let found = self.known_summary(&uid, item, &usage)?;
+            Some(visible_summary(ctx, caller, (item, &usage), found))
+        };
         if let Some(summaries) = items.iter().map(known).collect() {
-            return reply_summaries(ctx, caller, summaries);
+            return usage.finish(ctx, caller, summaries);
         }
         let begin = |query: SummaryQuery| {
-            let knows_membership = self.is_outsider(&query.channel, &uid).is_some();
+            let knows_membership = usage.admits(&query.channel, &uid)
+                || self.is_unreadable(&query.channel, &uid).is_some();
             let cached = if knows_membership { None } else { self.history.summary(&uid, &query) };
             let version = self.history.version(&query.channel);
             SummaryRead { query, version, knows_membership, cached }
         };
         let items: Vec<SummaryRead> = items.into_iter().map(begin).collect();
         let queries = items.iter().map(SummaryRead::storage_query).collect();
-        let purpose = ReadPurpose::Summaries(SummariesRead { caller, uid: uid.clone(), items });
+        let purpose =
+            ReadPurpose::Summaries(SummariesRead { caller, uid: uid.clone(), items, usage });
         let read = Box::new(Read::Summaries { uid: uid.clone(), items: queries });
         self.read(ctx, raft_group, Read::Viewed { reader: uid, read }, purpose);
     }
 
     /// `None` if it needs a storage read.
-    fn is_outsider(&self, channel: &ChannelId, uid: &Name) -> Option<bool> {
+    pub(crate) fn is_unreadable(&self, channel: &ChannelId, uid: &Name) -> Option<bool> {
         let is_listed = |list| Ok(self.channels.peek(channel).ok_or(())?.has(list, uid));
-        let known = access::is_outsider::<()>(channel, uid, is_listed).ok();
-        known.or_else(|| self.history.is_outsider(channel, uid))
+        let known = access::may_read::<()>(channel, uid, is_listed).ok();
+        known.map(|may_read| !may_read).or_else(|| self.history.is_unreadable(channel, uid))
     }
 
     /// `None` if it needs a storage read.
@@ -157,8 +199,10 @@ impl StateCache {
         &mut self,
         uid: &Name,
         query: &SummaryQuery,
+        usage: &SummaryUse,
     ) -> Option<(Summary, ChannelView)> {
-        let is_outsider = self.is_outsider(&query.channel, uid)?;
+        let is_unreadable =
+            !usage.admits(&query.channel, uid) && self.is_unreadable(&query.channel, uid)?;
         let (summary, view) = self.history.summary(uid, query).or_else(|| {
             let wants_messages = query.count_max > 0 || !query.is_metadata_only();
             let channel = self.channels.peek(&query.channel).filter(|_| !wants_messages)?;
@@ -166,7 +210,7 @@ impl StateCache {
             let summary = Summary { last_seq: channel.last_seq, ..Summary::default() };
             (!view.depends_on(uid)).then_some((summary, view))
         })?;
-        Some((summary, ChannelView { is_outsider, ..view }))
+        Some((summary, ChannelView { is_unreadable, ..view }))
     }
 
     pub(crate) fn on_summaries(
@@ -175,29 +219,33 @@ impl StateCache {
         read: SummariesRead,
         rows: ViewedRows,
     ) {
-        let SummariesRead { caller, uid, items } = read;
+        let SummariesRead { caller, uid, items, usage } = read;
         let ViewedRows { rows: Rows::Summaries(summaries), views, .. } = rows else {
             return ctx.reply(caller, Reply::Failed(Failure::Storage));
         };
+        if summaries.len() != items.len() || views.len() != items.len() {
+            return ctx.reply(caller, Reply::Failed(Failure::Storage));
+        }
         let mut visible = Vec::with_capacity(summaries.len());
         for ((item, summary), view) in items.into_iter().zip(summaries).zip(views) {
             let SummaryRead { query, version, knows_membership, cached } = item;
-            let (floor, is_outsider) = (view.floor, view.is_outsider);
-            let found = if let Some((mut summary, view)) = cached {
+            let (floor, is_unreadable) = (view.floor, view.is_unreadable);
+            let (summary, mut view) = if let Some((mut summary, view)) = cached {
                 // The reader may have joined since, with a floor that hides these messages.
                 summary.recents.retain(|message| message.seq > floor);
                 summary.last_seq = summary.last_seq.max(floor);
-                (summary, ChannelView { floor, is_outsider, ..view })
+                (summary, ChannelView { floor, ..view })
             } else {
                 self.history.insert_summary(&query, version, (&uid, &view), &summary);
                 (summary, view)
             };
             if !knows_membership {
-                self.history.insert_outsider(&query.channel, version, (&uid, is_outsider));
+                self.history.insert_access(&query.channel, version, (&uid, is_unreadable));
             }
-            visible.push(visible_summary(ctx, caller, &query, found));
+            view.is_unreadable = is_unreadable && !usage.admits(&query.channel, &uid);
+            visible.push(visible_summary(ctx, caller, (&query, &usage), (summary, view)));
         }
-        reply_summaries(ctx, caller, visible);
+        usage.finish(ctx, caller, visible);
     }
 
     /// Replies with the cached conversation summaries of the channels that this shard leads.
@@ -206,6 +254,7 @@ impl StateCache {
         ctx: &mut Context,
         caller: Caller,
         (uid, items): (&Name, &[SummaryQuery]),
+        usage: &SummaryUse,
     ) {
         let is_local = caller.from.node == ctx.settings.node;
         let mut left = if is_local { usize::MAX } else { REPLY_SIZE_MAX };
@@ -214,7 +263,8 @@ impl StateCache {
             if !ctx.has_lease(item.channel.raft_group(raft_group_count)) {
                 return None;
             }
-            let summary = visible_summary(ctx, caller, item, self.known_summary(uid, item)?);
+            let found = self.known_summary(uid, item, usage)?;
+            let summary = visible_summary(ctx, caller, (item, usage), found);
             left = left.checked_sub(content_size(&summary.recents))?;
             Some(summary)
         };

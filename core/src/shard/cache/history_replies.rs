@@ -1,6 +1,7 @@
 //! Turns stored or cached history into replies: applies expiry and the reader's deletions, and
 //! truncates to the link limit.
 
+use super::SummaryUse;
 use crate::{
     model::{
         message::SharedMessage,
@@ -111,9 +112,12 @@ pub(super) fn reply_streams(
 pub(super) fn visible_summary(
     ctx: &Context,
     caller: Caller,
-    query: &SummaryQuery,
+    (query, usage): (&SummaryQuery, &SummaryUse),
     (mut summary, view): (Summary, ChannelView),
 ) -> Summary {
+    if view.is_unreadable && !matches!(usage, SummaryUse::Backend) {
+        return Summary { is_outsider: true, ..Summary::default() };
+    }
     redact(ctx, &view.hidden, &mut summary.recents);
     summary.floor = view.floor;
     if view.summary_after(query, summary.last_seq) < query.after {
@@ -126,7 +130,7 @@ pub(super) fn visible_summary(
     }
     summary.gaps = view.gaps;
     // A node that runs 0.3.0 could not decode the reply.
-    summary.is_outsider = view.is_outsider
+    summary.is_outsider = view.is_unreadable
         && (caller.from.node == ctx.settings.node || ctx.peer_format() >= format::RELEASE_0_4);
     summary
 }

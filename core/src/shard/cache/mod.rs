@@ -45,6 +45,7 @@ use crate::{
 pub(crate) use self::{
     channel::{Channel, Gated},
     command_cursors::NeededCursors,
+    history_reads::SummaryUse,
     history_replies::reply_scanned,
     tail::SeqRange,
 };
@@ -364,7 +365,7 @@ impl StateCache {
         let woken = match (purpose, rows) {
             (ReadPurpose::Channel(id), Rows::Channel(rows)) => {
                 if id.kind != kind::PERSON {
-                    self.history.invalidate_outsiders(&id);
+                    self.history.invalidate_access(&id);
                 }
                 let channel = Channel::new(id.clone(), rows);
                 let size = channel.size();

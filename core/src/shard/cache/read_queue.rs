@@ -23,6 +23,8 @@ use crate::{
 
 /// The reads in storage at a time: enough to keep the readers busy between two turns.
 const WINDOW: usize = 64;
+/// While this many reads wait, the client API's requests are rejected (G18).
+const CLIENT_WAITING_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub(super) struct ReadQueue {
@@ -87,6 +89,11 @@ impl StateCache {
         let charge = ctx.memory.reads.charge(size_of::<Waiting>() + size);
         let deadline_ms = ctx.now.mono_ms + wait_ms;
         self.queue.waiting.push_back(Waiting { caller, raft_group, work, deadline_ms, charge });
+    }
+
+    /// Whether the rest of the queue is reserved for backends.
+    pub(crate) fn sheds_clients(&self) -> bool {
+        self.queue.waiting.len() >= CLIENT_WAITING_MAX
     }
 
     /// Serves a request for a user's conversations.
@@ -188,7 +195,8 @@ fn heap_size(read: &Read) -> usize {
         Read::Scan(scan) => scan.size(),
         Read::Query(query, _) => {
             let uids = if let Query::Traces { uids, .. } = &**query { names_size(uids) } else { 0 };
-            uids + query.channel().map_or(0, |channel| channel.id.len())
+            let search = if let Query::Search(search) = &**query { search.size() } else { 0 };
+            uids + search + query.channel().map_or(0, |channel| channel.id.len())
         }
         Read::Channel(_)
         | Read::User(_)

@@ -18,7 +18,7 @@ use super::{
     cache::{ReadPurpose, StateCache, failure_of},
     context::Context,
     memory::{Charge, Memory},
-    replica::{Outcome, Replicas, Waiter},
+    replica::{Outcome, Replica, Replicas, Waiter},
     routing::Caller,
     schedule::Status,
 };
@@ -76,6 +76,8 @@ struct Batch {
 struct Pending {
     caller: Caller,
     change: Change,
+    /// See [`ChangeBatch::author_windows_ms`].
+    author_window_ms: Option<u64>,
     /// It is rejected if it is still queued at this time (`Now::mono_ms`).
     deadline_ms: u64,
     charge: Charge,
@@ -127,7 +129,13 @@ impl ChannelQueue {
 
 impl Changes {
     /// Queues a change, unless an earlier transmission of its request is still unanswered.
-    pub(crate) fn push(&mut self, ctx: &mut Context, caller: Caller, change: Change) {
+    pub(crate) fn push(
+        &mut self,
+        ctx: &mut Context,
+        caller: Caller,
+        change: Change,
+        author_window_ms: Option<u64>,
+    ) {
         if self.load.callers.contains(&caller) {
             return;
         }
@@ -149,7 +157,18 @@ impl Changes {
         self.load.callers.insert(caller);
         // Reject it before the caller times out, so that the outcome is known.
         let deadline_ms = ctx.now.mono_ms + ctx.settings.request_ms * 4 / 5;
-        queue.waiting.push_back(Pending { caller, change, deadline_ms, charge });
+        queue.waiting.push_back(Pending { caller, change, author_window_ms, deadline_ms, charge });
+    }
+
+    /// Whether an earlier transmission of a request was accepted, in which case the caller gets its
+    /// result.
+    pub(crate) fn answers(&self, ctx: &mut Context, replica: &Replica, caller: Caller) -> bool {
+        if self.load.callers.contains(&caller) {
+            return true;
+        }
+        let Some(first) = results::find(replica, results::key_of(caller)) else { return false };
+        ctx.reply(caller, Reply::Changed(Box::new(first)));
+        true
     }
 
     pub(crate) fn has_ready(&self) -> bool {
@@ -174,6 +193,7 @@ impl Changes {
             let read = Read::Plan(Box::new(ChangeBatch {
                 channel: channel.clone(),
                 changes: changes.iter().map(|pending| pending.change.clone()).collect(),
+                author_windows_ms: changes.iter().map(|next| next.author_window_ms).collect(),
                 time: ctx.change_time(),
                 retry_window_ms: ctx.settings.dedupe_window.ms,
                 counter_base: counter_base(ctx.seq_offset.max(stored)),
@@ -250,8 +270,15 @@ impl Changes {
             ctx.warn(warning.reason(failure_of(&rows)));
             return self.finish(ctx, number, &Outcome::Failed(Failure::Storage));
         };
-        let Plan { results, patch } = *plan;
+        let Plan { mut results, denials, patch } = *plan;
         let unplanned = batch.changes.split_off(results.len().min(batch.changes.len()));
+        // A denial does not depend on the patch, and a retransmission is denied again.
+        for (position, denial) in denials.into_iter().rev() {
+            if position < batch.changes.len() {
+                let _ = results.remove(position);
+                self.load.reply(ctx, &batch.changes.remove(position), Reply::Denied(denial));
+            }
+        }
         batch.results = results;
         let release = patch.as_ref().and_then(|patch| release_claims(ctx, patch));
         let (raft_group, command) =

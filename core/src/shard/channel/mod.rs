@@ -75,7 +75,7 @@ impl Inflow {
     }
 }
 
-enum Verdict {
+pub(crate) enum Verdict {
     Decided(Code),
     NeedsLookup(RemoteLookup),
 }
@@ -196,12 +196,9 @@ impl SendGate {
         {
             return *id;
         }
-        let (to, is_shared) = match &lookup {
-            RemoteLookup::Person { receiver, .. } => (ctx.raft_group_of(receiver), true),
-            RemoteLookup::Member { channel, .. } => (ctx.raft_group_of(&channel.id), true),
-            // The response may be valid for only one command message.
-            RemoteLookup::Commands { base, .. } => (ctx.raft_group_of(&base.id), false),
-        };
+        let to = ctx.raft_group_of(lookup.target());
+        // The response may be valid for only one command message.
+        let is_shared = !matches!(lookup, RemoteLookup::Commands { .. });
         let (request, requester) =
             (ShardRequest::Lookup(lookup.clone()), Requester::Gate(channel.id.clone()));
         let id = ctx.request(request, Destination::RaftGroup(to), requester);
@@ -412,7 +409,7 @@ impl Authorizer<'_> {
     }
 
     /// Authorizes a send from cached state, or returns the remote lookup that it needs.
-    fn authorize(&mut self, ctx: &Context, task: &SendTask) -> Verdict {
+    pub(crate) fn authorize(&mut self, ctx: &Context, task: &SendTask) -> Verdict {
         let message = &task.message;
         let (channel_id, sender) = (&message.channel, &*message.from);
         let trusted = task.trusted || self.system_accounts.is_system(sender);

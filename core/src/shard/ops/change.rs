@@ -40,13 +40,19 @@ requests! {
         serve: |shard, (caller, _)| {
             let raft_group = shard.ctx.raft_group_of(&change.channel.id);
             if check_lease(&mut shard.ctx, caller, raft_group) {
-                shard.changes.push(&mut shard.ctx, caller, *change);
+                shard.changes.push(&mut shard.ctx, caller, *change, None);
             }
         },
     }
     Query(query) => {
-        format: if matches!(**query, Query::Claims { .. } | Query::Channels(_)) { format::RELEASE_0_4 } else { format::CHANGES },
-        size: if let Query::Traces { uids, .. } | Query::Claims { uids, .. } = &**query { uids_size(uids) } else { 0 },
+        format: if matches!(**query, Query::Claims { .. } | Query::Channels(_) | Query::Search(_)) { format::RELEASE_0_4 } else { format::CHANGES },
+        size: if let Query::Traces { uids, .. } | Query::Claims { uids, .. } = &**query {
+            uids_size(uids)
+        } else if let Query::Search(search) = &**query {
+            search.size()
+        } else {
+            0
+        },
         adds_data: false,
         serve: |shard, (caller, _)| {
             if matches!(*query, Query::Traces { .. }) && shard.holds_erasures() {

@@ -14,7 +14,7 @@ use crate::{
     request::Reply,
     shard::{
         Shard,
-        cache::user::UnreadStamp,
+        cache::{SummaryUse, user::UnreadStamp},
         presence::UserSession,
         replica::{ApplyContext, RowKey},
         routing::Caller,
@@ -39,7 +39,7 @@ requests! {
         size: items.iter().map(|item| 64 + item.channel.id.len()).sum(),
         adds_data: false,
         serve: |shard, (caller, _)| {
-            shard.cache.cached_summaries(&mut shard.ctx, caller, (&uid, &items));
+            shard.cache.cached_summaries(&mut shard.ctx, caller, (&uid, &items), &SummaryUse::Backend);
         },
     }
     ReadTo { uid, channel, seq } => {
@@ -109,7 +109,7 @@ impl Shard {
         };
         let raft_group = first.channel.raft_group(ctx.settings.raft_group_count);
         if check_lease(ctx, caller, raft_group) {
-            self.cache.read_summaries(ctx, caller, (raft_group, uid, items));
+            self.cache.read_summaries(ctx, caller, (raft_group, uid, items), SummaryUse::Backend);
         }
     }
 

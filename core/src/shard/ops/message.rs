@@ -152,12 +152,17 @@ pub(super) fn send_for(ctx: &mut Context, token: RequestToken, send: ApiSend) {
 
 /// Dry run: authorizes a message that is not stored and has no recipients.
 pub(super) fn try_send(ctx: &mut Context, token: RequestToken, channel: ChannelId, from: Name) {
-    let message = Message {
-        id: ctx.ids.next(ctx.now.unix_ms),
+    let message = dry_run_message(ctx.ids.next(ctx.now.unix_ms), channel, from);
+    ctx.queue_send(message, Some(Vec::new()), false, Origin::Api { token });
+}
+
+pub(super) fn dry_run_message(id: i64, channel: ChannelId, from: Name) -> Message {
+    Message {
+        id,
         seq: 0,
         channel,
         from,
-        client_msg_no: ctx.empty_name(),
+        client_msg_no: "".into(),
         flags: flag::NO_PERSIST,
         setting: 0,
         expire: 0,
@@ -167,8 +172,7 @@ pub(super) fn try_send(ctx: &mut Context, token: RequestToken, channel: ChannelI
         display_channel_id: None,
         revision: None,
         payload: Bytes::new(),
-    };
-    ctx.queue_send(message, Some(Vec::new()), false, Origin::Api { token });
+    }
 }
 
 fn message_size(message: &NewMessage) -> usize {

@@ -3,6 +3,8 @@
 //! lists them all. This file admits and routes requests, and has the helpers that handlers share.
 
 mod admin;
+mod authenticate;
+mod authorized;
 mod change;
 mod channel;
 mod command_cursor;
@@ -86,6 +88,9 @@ impl Shard {
         }
         if request.format() > ctx.peer_format() {
             return ctx.reply_local(token, Reply::Failed(Failure::Unsupported));
+        }
+        if let Request::Authenticate(credentials) = request {
+            return authenticate::begin(ctx, token, *credentials);
         }
         let to = match to {
             Target::Id(id) => Destination::RaftGroup(ctx.raft_group_of(&id)),

@@ -216,6 +216,10 @@ table! {
     requests {
         // admin.rs
         Leaders, Connections, CloseConnection, Metrics, Throttled, Busiest,
+        // authenticate.rs
+        Authenticate,
+        // authorized.rs
+        Authorized,
         // change.rs
         Change, Query,
         // channel.rs

@@ -16,23 +16,27 @@ use crate::{
     util::{rejection_log::cause, secret},
 };
 
-/// Describes why a token was rejected, for logging.
-fn auth_failure_reason(is_registered: bool, user: &User, login: &Login) -> String {
-    let flag = login.device_flag;
-    let other = user.flag_of(&login.token).filter(|_| !login.token.is_empty());
-    match (other, is_registered) {
-        _ if login.token.is_empty() => "tokenAuthOn is set but the client sent no token".to_owned(),
+/// Compares a token with the device's registered one in constant time. Returns the device level, or
+/// the reason for the log.
+pub(crate) fn check_registered_token(user: &User, flag: u8, token: &str) -> Result<u8, String> {
+    let device = user.device(flag);
+    if token.is_empty() {
+        return Err("tokenAuthOn is set but the client sent no token".to_owned());
+    }
+    if let Some(device) = device
+        && secret::constant_time_eq(token.as_bytes(), device.token.as_bytes())
+    {
+        return Ok(device.level);
+    }
+    Err(match (user.flag_of(token), device) {
         (Some(other), _) => {
             format!("token is registered for device flag {other}, but the client sent {flag}")
         }
-        (None, true) => format!("token does not match the one registered for device flag {flag}"),
-        (None, false) => format!("no token is registered for device flag {flag}"),
-    }
-}
-
-/// Compares the login's token in constant time.
-fn token_matches(login: &Login, wanted: &str) -> bool {
-    secret::constant_time_eq(login.token.as_bytes(), wanted.as_bytes())
+        (None, Some(_)) => {
+            format!("token does not match the one registered for device flag {flag}")
+        }
+        (None, None) => format!("no token is registered for device flag {flag}"),
+    })
 }
 
 /// Accepts `managerToken` or its previous value. The client's copy may end in a newline.
@@ -70,12 +74,7 @@ fn authenticate(
         return Some(Ok(0));
     }
     let user = cache.user(ctx, &login.uid, || caller.replay(request))?;
-    Some(match user.device(login.device_flag) {
-        Some(device) if !device.token.is_empty() && token_matches(login, &device.token) => {
-            Ok(device.level)
-        }
-        device => Err(auth_failure_reason(device.is_some(), user, login)),
-    })
+    Some(check_registered_token(user, login.device_flag, &login.token))
 }
 
 impl Presence {

@@ -7,7 +7,7 @@
 
 mod change_log;
 mod invariants;
-mod login;
+pub(super) mod login;
 
 use smallvec::SmallVec;
 

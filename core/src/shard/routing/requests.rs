@@ -7,6 +7,7 @@ use super::{Context, ON_ROUTE_CHANGE, RETRY_MS, Routing};
 use crate::{
     model::{
         id::{ChannelId, ConnId, Name, NodeId, RaftGroupId, ShardAddr},
+        jwt::TokenError,
         message::SharedMessage,
     },
     peer::envelope::{BatchContent, Envelope, Epoch, ShardRequest, ShardResponse},
@@ -52,6 +53,17 @@ impl Caller {
 pub(crate) enum Requester {
     /// A caller of the API.
     Api(RequestToken),
+    /// A caller of the API whose token did not pass as a JWT, but may be a registered one.
+    InvalidJwt {
+        caller: RequestToken,
+        uid: Name,
+        error: TokenError,
+    },
+    /// An authorized change that requires permission to send.
+    SendRule {
+        caller: Caller,
+        request: Arc<ShardRequest>,
+    },
     /// A connection that is logging in.
     Session(ConnId),
     /// The gate of a channel.
@@ -326,8 +338,11 @@ impl Context {
             let has_no_leader = rejected || due_ms == Some(ON_ROUTE_CHANGE);
             let failure = if has_no_leader { Failure::NoLeader } else { Failure::Timeout };
             let response = match requester {
-                Requester::Api(_) => ShardResponse::Reply(Reply::Failed(failure)),
+                Requester::Api(_) | Requester::InvalidJwt { .. } => {
+                    ShardResponse::Reply(Reply::Failed(failure))
+                }
                 Requester::Session(_)
+                | Requester::SendRule { .. }
                 | Requester::Gate(_)
                 | Requester::Rejections { .. }
                 | Requester::Detached

@@ -11,7 +11,7 @@ use crate::{
     effect::Effect,
     model::{
         id::{ConnId, Name, SYSTEM_DEVICE, SYSTEM_UID, has_special_char},
-        jwt::{TokenCheck, TokenError, TokenGrant},
+        jwt::{TokenCheck, TokenError, TokenGrant, TokenOrigin},
     },
     peer::envelope::{JwtLogin, Login, ShardRequest},
     protocol::{
@@ -116,8 +116,13 @@ impl Sessions {
         }
         let token: Name = connect.token.into();
         if ctx.settings.should_verify_jwt(uid, &token) {
-            let (conn, uid, device_flag) = (link.conn, pending.uid.clone(), pending.device_flag);
-            let check = TokenCheck { conn, uid, device_flag, token: token.clone() };
+            let check = TokenCheck {
+                origin: TokenOrigin::Connect(link.conn),
+                uid: pending.uid.clone(),
+                device_flag: pending.device_flag,
+                requires_flag_claim: false,
+                token: token.clone(),
+            };
             ctx.out.effects.push(Effect::CheckToken(Box::new(check)));
             pending.jwt = Jwt::Verifying(token);
         } else {

@@ -22,7 +22,8 @@ use crate::{
         webhook_event::QueuedWebhook,
     },
     peer::envelope::{
-        BatchContent, DeliveryPlan, Envelope, Epoch, Except, Receipt, SendTask, ShardResponse,
+        BatchContent, DeliveryPlan, Envelope, Epoch, Except, Receipt, SendTask, ShardRequest,
+        ShardResponse,
     },
 };
 
@@ -36,6 +37,12 @@ pub(crate) enum Task {
     Conversations {
         caller: Caller,
         uid: Name,
+    },
+    /// The read access of an authorized request has been looked up.
+    AccessChecked {
+        caller: Caller,
+        request: Arc<ShardRequest>,
+        may_read: bool,
     },
     /// The visitor of this channel is loaded, and may have no conversation with it.
     OpenForVisitor(ChannelId),

@@ -124,8 +124,8 @@ impl World {
 
     /// Completes the most recent JWT verification.
     pub fn complete_token_check(&mut self, outcome: Result<TokenGrant, TokenError>) {
-        let conn = self.token_checks.pop().expect("a JWT").conn;
-        self.event(NODE, conn.shard().0, Event::TokenChecked { conn, outcome });
+        let check = Box::new(self.token_checks.pop().expect("a JWT"));
+        self.event(NODE, check.origin.shard().0, Event::TokenChecked { check, outcome });
         self.run();
     }
 

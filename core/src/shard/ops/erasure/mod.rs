@@ -53,9 +53,27 @@ pub(super) fn is_being_erased(replica: &Replica, uid: &str) -> bool {
     records::get(replica, RUNNING, uid).is_some()
 }
 
+/// Why an erasure rejects credentials: the user is being erased, or a JWT with this time of issue may
+/// belong to the erased owner of the uid.
+pub(super) fn erasure_rejection(
+    replica: &Replica,
+    uid: &str,
+    jwt_issued_ms: Option<Option<i64>>,
+) -> Option<&'static str> {
+    let predates_erasure = |issued_ms: Option<i64>| {
+        records::get(replica, DONE, uid).is_some_and(|done| issued_ms <= done.finished_ms)
+    };
+    if is_being_erased(replica, uid) {
+        Some("the user is being erased")
+    } else if jwt_issued_ms.is_some_and(predates_erasure) {
+        Some("JWT has no valid iat later than the erasure of the uid")
+    } else {
+        None
+    }
+}
+
 impl Shard {
-    /// Rejects the login of a user who is being erased, however it is authenticated, and a JWT that
-    /// may belong to the erased owner of the uid.
+    /// Rejects a login because of an erasure, however it is authenticated.
     pub(super) fn reject_erased_login(
         &mut self,
         caller: Caller,
@@ -65,14 +83,7 @@ impl Shard {
         let raft_group = self.ctx.raft_group_of(uid);
         let replica = self.replicas.get(raft_group).filter(|_| self.ctx.has_lease(raft_group));
         let Some(replica) = replica else { return false };
-        let predates_erasure = |jwt: &JwtLogin| {
-            records::get(replica, DONE, uid).is_some_and(|done| jwt.issued_ms() <= done.finished_ms)
-        };
-        let reason = if is_being_erased(replica, uid) {
-            "the user is being erased"
-        } else if jwt.is_some_and(predates_erasure) {
-            "JWT has no valid iat later than the erasure of the uid"
-        } else {
+        let Some(reason) = erasure_rejection(replica, uid, jwt.map(JwtLogin::issued_ms)) else {
             return false;
         };
         self.ctx.log_rejection(Rejected::Connect, uid, reason);
@@ -142,7 +153,7 @@ impl Shard {
     }
 
     /// The replica, if this shard holds its lease. Otherwise rejects the request.
-    fn leased(&mut self, caller: Caller, raft_group: RaftGroupId) -> Option<&Replica> {
+    pub(super) fn leased(&mut self, caller: Caller, raft_group: RaftGroupId) -> Option<&Replica> {
         let has_lease = check_lease(&mut self.ctx, caller, raft_group);
         self.replicas.get(raft_group).filter(|_| has_lease)
     }

@@ -89,7 +89,7 @@ impl Nodes {
             Effect::FetchSystemAccounts => self.datasource_queries += 1,
             Effect::CheckToken(check) => match self.token_grant {
                 Some(grant) => {
-                    let event = Event::TokenChecked { conn: check.conn, outcome: Ok(grant) };
+                    let event = Event::TokenChecked { check, outcome: Ok(grant) };
                     self.event(node, shard, event);
                 }
                 None => self.token_checks.push(*check),

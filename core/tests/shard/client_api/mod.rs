@@ -1,0 +1,80 @@
+//! Authentication and authorization of the client API's requests.
+
+mod authentication;
+mod changes;
+mod reads;
+
+use jindou_core::{
+    effect::Event,
+    model::{
+        channel_info::{Flag, List, ListChange},
+        id::ChannelId,
+    },
+    release,
+    request::{Credentials, Denial, Failure, Principal, Reply, Request, Target},
+    settings::Settings,
+};
+
+use crate::{nodes::Nodes, world::World};
+
+const FORBIDDEN: Reply = Reply::Denied(Denial::Forbidden);
+const EDIT_MS: u64 = 60_000;
+const RECALL_MS: u64 = 10_000;
+
+fn group() -> ChannelId {
+    ChannelId::new("g", 2)
+}
+
+fn user(uid: &str) -> Principal {
+    let (edit_window_ms, recall_window_ms) = (EDIT_MS, RECALL_MS);
+    Principal { uid: uid.into(), send_ban: false, edit_window_ms, recall_window_ms }
+}
+
+fn by(uid: &str, request: Request) -> Request {
+    user(uid).authorize(request).unwrap()
+}
+
+fn change_list(channel: ChannelId, list: List, change: ListChange, uid: &str) -> Request {
+    Request::ChangeList { channel, list, change, uids: vec![uid.into()] }
+}
+
+fn remove(uid: &str) -> Request {
+    change_list(group(), List::Members, ListChange::Remove, uid)
+}
+
+fn set_flag(world: &mut World, channel: ChannelId, flag: Flag, value: bool) {
+    let id = channel.id.clone();
+    assert_eq!(world.request_wait(&id, Request::SetFlag { channel, flag, value }), Reply::Done);
+}
+
+/// A node whose cache is too small for the members of a [`create_large`] channel.
+fn small_cache() -> World {
+    let settings = Settings { shard_count: 1, raft_group_count: 8, ..Settings::default() };
+    World::with(Settings { cache_size_max: 16 << 10, ..settings })
+}
+
+/// Creates a channel with the members `m0` to `m199`.
+fn create_large(world: &mut World, channel: &ChannelId) {
+    let members = (0..200).map(|n| format!("m{n}").into()).collect();
+    let create =
+        Request::WriteChannel { channel: channel.clone(), info: None, reset: true, members };
+    assert_eq!(world.request_wait(&channel.id, create), Reply::Done);
+}
+
+#[test]
+fn requests_are_unsupported_until_all_nodes_are_upgraded() {
+    let mut nodes = Nodes::new(&[1, 1, 1], 3, 4);
+    let current = std::mem::replace(&mut nodes.format, release::PREVIOUS.entry_format);
+    (0..3).for_each(|node| nodes.restart_with(node, |_| {}));
+    nodes.lead(nodes.raft_group_of("g"), 0);
+    nodes.run();
+    let credentials = Credentials::new("g".into(), 1, "token".into(), false);
+    let requests = [
+        Request::Authenticate(credentials.into()),
+        by("ann", Request::LastSeq { channel: group() }),
+    ];
+    let replies = |nodes: &mut Nodes| requests.clone().map(|one| nodes.request_wait(1, "g", one));
+    assert_eq!(replies(&mut nodes), [const { Reply::Failed(Failure::Unsupported) }; 2]);
+    (0..3).for_each(|node| nodes.broadcast(node, || Event::Format(current)));
+    assert_eq!(replies(&mut nodes), [Reply::Denied(Denial::Unauthenticated), FORBIDDEN]);
+}
