@@ -9,9 +9,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Attempt, ChangeLog, Conversation, Erasure, Fault, ForcedRecovery, History, HookStall, Listing,
-    Logout, Membership, Offline, Placement, Position, Presence, Probe, Push, Read, RequestTimeout,
-    RoomLog, Session, Status, Stream, Unacked,
+    AccessLog, Attempt, ChangeLog, Conversation, Erasure, Fault, ForcedRecovery, History,
+    HookStall, Listing, Logout, Membership, Offline, Placement, Position, Presence, Probe, Push,
+    Read, RequestTimeout, RoomLog, Session, Status, Stream, Unacked,
 };
 
 /// Bytes as base64 text.
@@ -56,6 +56,7 @@ enum Line {
     Changes(ChangeLog),
     Room(RoomLog),
     Erasure(Erasure),
+    Access(AccessLog),
     Settled(u64),
 }
 
@@ -87,6 +88,7 @@ pub fn save(history: &History, path: &Path) -> io::Result<()> {
         .chain([
             Line::Changes(history.changes),
             Line::Room(history.room),
+            Line::Access(history.access),
             Line::Settled(history.settled),
         ]);
     let mut out = BufWriter::new(File::create(path)?);
@@ -126,6 +128,7 @@ pub fn load(path: &Path) -> io::Result<History> {
             Line::Changes(log) => history.changes = log,
             Line::Room(log) => history.room = log,
             Line::Erasure(one) => history.erasures.push(one),
+            Line::Access(log) => history.access = log,
             Line::Settled(at) => history.settled = at,
         }
     }

@@ -21,12 +21,13 @@ mod record;
 mod tests;
 
 use crate::checks::{
-    availability, changes, channel_log, conversation_list, delivery, erasure, forced_recovery,
-    health, offline, presence, room, sightings, stream, unread, webhook,
+    access, availability, changes, channel_log, conversation_list, delivery, erasure,
+    forced_recovery, health, offline, presence, room, sightings, stream, unread, webhook,
 };
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 pub use checks::{
+    access::{AccessLog, ClientCall},
     availability::{Gaps, gaps},
     changes::{
         ChangeCall, ChangeLog, ChangeOp, ChannelView, MessageView, TOMBSTONE_PAYLOAD, text_of,
@@ -75,6 +76,7 @@ pub struct History {
     pub changes: ChangeLog,
     pub room: RoomLog,
     pub erasures: Vec<Erasure>,
+    pub access: AccessLog,
     /// Users that never connect, if `msg.offline` is enabled.
     pub never_online: Vec<String>,
     /// When the cluster settled, or 0 if the run did not wait for that.
@@ -156,6 +158,7 @@ pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     sightings::check(history, limits, &mut findings);
     room::check(history, limits, &mut findings);
     erasure::check(history, limits, &mut findings);
+    access::check(&history.access, &mut findings);
     webhook::check(history, limits, &mut findings);
     offline::check(&facts, &mut findings);
     availability::check(&facts, limits, &mut findings);

@@ -123,6 +123,8 @@ injected_bugs! {
     AllowEntryKept,
     /// Conversations are created and listed without regard to membership.
     OutsiderAdmitted,
+    /// The client API's requests are served without authorization.
+    AccessNotChecked,
     /// Retention and expiry use the leader's clock alone.
     OwnClockTrusted,
     /// Placement ignores zones.
@@ -187,6 +189,9 @@ impl InjectedBug {
             }
             Request::ReadAs(read) if self == Self::ReaderFloorIgnored => {
                 read.reader = "other".into()
+            }
+            Request::Authorized(authorized) if self == Self::AccessNotChecked => {
+                *request = authorized.clone().into_request();
             }
             Request::Erasure(request) if self == Self::AllowEntryKept => {
                 if let ErasureRequest::Write(_, ErasureCommand::Step(_, step)) = &mut **request

@@ -61,7 +61,8 @@ impl Scenario {
 impl InjectedBug {
     pub fn scenario(self, seed: u64) -> Scenario {
         use WorkloadFeature::{
-            Bursts, Changes, Erasure, Hook, Large, ReadMarks, ReusedMsgNo, Streams, Webhooks,
+            Bursts, Changes, ClientApi, Erasure, Hook, Large, ReadMarks, ReusedMsgNo, Streams,
+            Webhooks,
         };
         let nodes = |count| Case { injected_bug: Some(self), ..Case::minimal(seed, count) };
         let with = |count, feature| Case { features: vec![feature], ..nodes(count) };
@@ -104,6 +105,9 @@ impl InjectedBug {
             }
             Self::OutsiderAdmitted => {
                 Scenario::without_faults(with(1, ReadMarks), "G9", 5).with_text("outsider")
+            }
+            Self::AccessNotChecked => {
+                Scenario::without_faults(with(1, ClientApi), "G9", 1).with_text("after a removal")
             }
             Self::OutboxLost => {
                 Scenario::new(Case { raft_group_count: 3, ..nodes(3) }, "G16", crash_with_outbox)

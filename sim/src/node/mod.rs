@@ -15,7 +15,7 @@ use std::{
 };
 
 use futures::FutureExt as _;
-use jindou_api::{Api, ApiSettings};
+use jindou_api::{Api, ApiSettings, ClientApiSettings};
 use jindou_cluster::{
     Groups, METADATA_GROUP, Node, Router,
     control::{
@@ -208,8 +208,18 @@ impl Process {
             let (mailbox, known) = (mailbox.clone(), RefCell::default());
             let api_node =
                 ApiNode { mailbox, raft_group_count, shard_count, rng, injected_bug, known };
-            let mut settings =
-                ApiSettings { node, retention_interval_ms: 2_000, ..ApiSettings::default() };
+            let client = Some(ClientApiSettings {
+                device_flags: None,
+                recall_time_ms: u64::MAX,
+                rate_max: 0,
+                ..ClientApiSettings::default()
+            });
+            let mut settings = ApiSettings {
+                node,
+                client,
+                retention_interval_ms: 2_000,
+                ..ApiSettings::default()
+            };
             if let Some(bug) = injected_bug {
                 bug.mutate_api_settings(&mut settings);
             }

@@ -78,6 +78,7 @@ impl Case {
             (WorkloadFeature::Changes, "changes"),
             (WorkloadFeature::Rooms, "rooms"),
             (WorkloadFeature::Erasure, "erasure"),
+            (WorkloadFeature::ClientApi, "client API"),
         ];
         let enabled = rare.into_iter().filter(|(_, stream)| SimRng::new(seed, stream).chance(10));
         case.features.extend(enabled.map(|(feature, _)| feature));

@@ -4,7 +4,7 @@ use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
 
 use futures::future::LocalBoxFuture;
 use http::{HeaderMap, Method};
-use jindou_api::HttpRequest;
+use jindou_api::{HttpRequest, Port};
 use jindou_core::model::id::NodeId;
 use jindou_workload::{Connection, Environment, Login, RequestError, WorkloadFeature};
 use serde_json::Value;
@@ -19,6 +19,43 @@ use crate::{
 pub(super) struct SimEnvironment {
     pub(super) cluster: Rc<Cluster>,
     pub(super) rng: RefCell<SimRng>,
+}
+
+impl SimEnvironment {
+    /// Calls the API of a random shard.
+    async fn call(
+        &self,
+        node: u16,
+        (port, headers): (Port, HeaderMap),
+        (path, body): (&str, Option<&Value>),
+        limit: Duration,
+    ) -> Result<(u16, Value), RequestError> {
+        let process = self.cluster.process(NodeId(node.into()));
+        let process = process.ok_or(RequestError::Disconnected)?;
+        let api = self.rng.borrow_mut().pick(&process.apis).clone();
+        let (path, query) = path.split_once('?').unwrap_or((path, ""));
+        let request = HttpRequest {
+            method: if body.is_some() { Method::POST } else { Method::GET },
+            path: path.to_owned(),
+            query: query.to_owned(),
+            headers,
+            body: body.map(|body| self.cluster.body(body).to_string().into()).unwrap_or_default(),
+            peer: "127.0.0.1:9".parse().expect("an address"),
+        };
+        let latency = Duration::from_micros(self.rng.borrow_mut().between(50, 900));
+        sleep(latency).await;
+        let handled = self.cluster.run_at(&process, async move {
+            match api.authorize(port, &request).await {
+                Ok(authorized) => api.respond(authorized, request.body).await,
+                Err(response) => response,
+            }
+        });
+        let response = timeout(limit, handled).await.map_err(|_| RequestError::Timeout)?;
+        let response = response.ok_or(RequestError::Disconnected)?;
+        sleep(latency).await;
+        let json = serde_json::from_slice(&response.body).unwrap_or(Value::Null);
+        Ok((response.status.as_u16(), json))
+    }
 }
 
 impl Environment for SimEnvironment {
@@ -46,7 +83,6 @@ impl Environment for SimEnvironment {
         self.cluster.is_upgraded()
     }
 
-    /// Calls the API of a random shard.
     fn request<'a>(
         &'a self,
         node: u16,
@@ -54,30 +90,25 @@ impl Environment for SimEnvironment {
         body: Option<&'a Value>,
         limit: Duration,
     ) -> LocalBoxFuture<'a, Result<(u16, Value), RequestError>> {
-        Box::pin(async move {
-            let process = self.cluster.process(NodeId(node.into()));
-            let process = process.ok_or(RequestError::Disconnected)?;
-            let api = self.rng.borrow_mut().pick(&process.apis).clone();
-            let (path, query) = path.split_once('?').unwrap_or((path, ""));
-            let request = HttpRequest {
-                method: if body.is_some() { Method::POST } else { Method::GET },
-                path: path.to_owned(),
-                query: query.to_owned(),
-                headers: HeaderMap::new(),
-                body: body
-                    .map(|body| self.cluster.body(body).to_string().into())
-                    .unwrap_or_default(),
-                peer: "127.0.0.1:9".parse().expect("an address"),
-            };
-            let latency = Duration::from_micros(self.rng.borrow_mut().between(50, 900));
-            sleep(latency).await;
-            let handled = self.cluster.run_at(&process, async move { api.handle(request).await });
-            let response = timeout(limit, handled).await.map_err(|_| RequestError::Timeout)?;
-            let response = response.ok_or(RequestError::Disconnected)?;
-            sleep(latency).await;
-            let json = serde_json::from_slice(&response.body).unwrap_or(Value::Null);
-            Ok((response.status.as_u16(), json))
-        })
+        Box::pin(self.call(node, (Port::Api, HeaderMap::new()), (path, body), limit))
+    }
+
+    fn client_request<'a>(
+        &'a self,
+        node: u16,
+        login: &'a Login<'a>,
+        path: &'a str,
+        body: &'a Value,
+    ) -> LocalBoxFuture<'a, Result<(u16, Value), RequestError>> {
+        let mut headers = HeaderMap::new();
+        for (name, value) in [
+            ("authorization", format!("Bearer {}", login.token)),
+            ("x-wk-uid", login.uid.to_owned()),
+            ("x-wk-device-flag", login.flag.to_string()),
+        ] {
+            headers.insert(name, value.parse().expect("a header value"));
+        }
+        Box::pin(self.call(node, (Port::Client, headers), (path, Some(body)), login.timeout))
     }
 
     fn login<'a>(

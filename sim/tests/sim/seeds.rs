@@ -121,6 +121,18 @@ fn rooms_deliver_and_bar_across_faults() {
 }
 
 #[test]
+fn client_api_denies_removed_members_across_faults() {
+    let scenarios = [[Kill, Wipe], [Partition, Rolling], [Upgrade, KillAll]];
+    let mut checked = BTreeSet::new();
+    for History { access, faults, .. } in run_features(&[WorkloadFeature::ClientApi], &scenarios) {
+        let later = access.calls.iter().filter(|call| call.start > faults[0].start);
+        let certain = later.filter(|call| access.is_member_during(call).is_some());
+        checked.extend(certain.map(|call| (call.path.clone(), call.is_allowed)));
+    }
+    assert_eq!(checked.len(), 12, "each of six routes is allowed and denied: {checked:?}");
+}
+
+#[test]
 fn erasures_finish_across_faults() {
     let scenarios = [[Kill, Wipe], [Partition, Rolling], [KillAll, KillAll], [Upgrade, Kill]];
     let (mut interrupted, mut checked) = (0, BTreeSet::new());

@@ -34,6 +34,17 @@ pub trait Environment {
         timeout: Duration,
     ) -> LocalBoxFuture<'a, Result<(u16, Value), RequestError>>;
 
+    /// Sends a POST to the client API with these credentials. By default, its port is closed.
+    fn client_request<'a>(
+        &'a self,
+        _node: u16,
+        _login: &'a Login<'a>,
+        _path: &'a str,
+        _body: &'a Value,
+    ) -> LocalBoxFuture<'a, Result<(u16, Value), RequestError>> {
+        Box::pin(async { Err(RequestError::Disconnected) })
+    }
+
     /// Opens a session. Returns `None` on any failure.
     fn login<'a>(
         &'a self,

@@ -17,6 +17,7 @@ mod blocks;
 mod bursts;
 mod changes;
 mod channel;
+mod client_api;
 mod environment;
 mod erasure;
 mod final_reads;
@@ -158,6 +159,7 @@ impl Workload {
             (WorkloadFeature::Changes, changes::run(self.clone()).boxed_local()),
             (WorkloadFeature::Rooms, rooms::run(self.clone()).boxed_local()),
             (WorkloadFeature::Erasure, erasure::run(self.clone()).boxed_local()),
+            (WorkloadFeature::ClientApi, client_api::run(self.clone()).boxed_local()),
         ];
         let enabled = features.into_iter().filter(|(feature, _)| self.has_feature(*feature));
         changing.extend(enabled.map(|(_, client)| self.start(client)));

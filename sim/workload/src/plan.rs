@@ -43,6 +43,8 @@ pub enum WorkloadFeature {
     Rooms,
     /// Users create data and are then erased, and others register their uids.
     Erasure,
+    /// A user calls the client API while being removed from a group and added again.
+    ClientApi,
 }
 
 impl WorkloadFeature {

@@ -1,5 +1,6 @@
 //! The checks, with one module per group of guarantees.
 
+pub(crate) mod access;
 pub(crate) mod availability;
 pub(crate) mod changes;
 pub(crate) mod channel_log;

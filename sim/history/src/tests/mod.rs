@@ -1,5 +1,6 @@
 //! Tests the checker with valid histories and with mutations that violate each rule.
 
+mod access;
 mod apps;
 mod changes;
 mod erasure;
