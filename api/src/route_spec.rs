@@ -1,6 +1,7 @@
 //! The declaration of a route, with all its metadata.
 
 use futures::future::LocalBoxFuture;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::{
     auth::Access,
@@ -26,6 +27,11 @@ pub(crate) struct RouteSpec {
     /// Example path and query parameters: `id=1&limit=20`.
     pub(crate) params: &'static str,
     pub(crate) body: Option<Body>,
+    /// The fields that the body must have. Only the documentation reads this.
+    pub(crate) required: &'static [&'static str],
+    /// The OpenAPI operation ID.
+    pub(crate) id: &'static str,
+    pub(crate) success: Success,
     /// The body is a file that is streamed to disk.
     pub(crate) is_upload: bool,
     pub(crate) endpoint: Endpoint,
@@ -95,6 +101,18 @@ pub(crate) struct Body {
     pub(crate) kind: AnyBody,
 }
 
+/// A route's successful response.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Success {
+    Json(SchemaOf),
+    /// Content of this media type.
+    Media(&'static str),
+    Redirect,
+}
+
+/// Returns a type's schema, and registers the types that it refers to.
+pub(crate) type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
+
 /// A GET route.
 pub(crate) const fn get(ports: Ports, path: &'static str, summary: &'static str) -> RouteSpec {
     RouteSpec::new(Verb::Get, ports, Access::Unrestricted, path, summary)
@@ -139,6 +157,9 @@ impl RouteSpec {
             summary,
             params: "",
             body: None,
+            required: &[],
+            id: "",
+            success: Success::Media("*/*"),
             is_upload: false,
             endpoint: Endpoint::NotImplemented,
             switch: Switch::Always,
@@ -159,6 +180,33 @@ impl RouteSpec {
     /// Declares the body type and an example.
     pub(crate) const fn with_body<T: Field + Default>(mut self, example: &'static str) -> Self {
         self.body = Some(Body { example, kind: AnyBody::of::<T>() });
+        self
+    }
+
+    /// Declares the required fields of the body.
+    pub(crate) const fn requires(mut self, fields: &'static [&'static str]) -> Self {
+        self.required = fields;
+        self
+    }
+
+    /// Declares the operation ID, and the type that the handler serializes.
+    pub(crate) const fn returns<T: JsonSchema + ?Sized>(mut self, id: &'static str) -> Self {
+        self.id = id;
+        self.success = Success::Json(SchemaGenerator::subschema_for::<T>);
+        self
+    }
+
+    /// Declares the operation ID, and the media type of a response without a schema.
+    pub(crate) const fn returns_media(mut self, id: &'static str, media: &'static str) -> Self {
+        self.id = id;
+        self.success = Success::Media(media);
+        self
+    }
+
+    /// Declares the operation ID of a permanent redirect.
+    pub(crate) const fn redirects(mut self, id: &'static str) -> Self {
+        self.id = id;
+        self.success = Success::Redirect;
         self
     }
 
@@ -237,11 +285,13 @@ impl RouteSpec {
     }
 
     pub(crate) const fn with_handler(mut self, handler: Handler) -> Self {
+        assert!(!self.id.is_empty(), "declare the response with `returns`");
         self.endpoint = Endpoint::Handler(handler);
         self
     }
 
     pub(crate) const fn with_page(mut self, page: Page) -> Self {
+        assert!(!self.id.is_empty(), "declare the response with `returns_media`");
         self.endpoint = Endpoint::Page(page);
         self
     }
@@ -285,7 +335,7 @@ impl RouteSpec {
 /// ```text
 /// routes! { |api, req|
 ///     post("/user/token", "Register a device").with_body::<TokenBody>("{}")
-///         => devices::token(api, req).await,
+///         .returns::<Status>("setToken") => devices::token(api, req).await,
 /// }
 /// ```
 macro_rules! routes {

@@ -33,6 +33,7 @@ use crate::{
     IoStats, LogPage, LogQuery, Node, Port, ProcessStats, PrometheusQuery, Recovery,
     RecoveryOptions, ReplicaView, Secret, Series, Verification, Warning,
     auth::testing::{admin, admin_token},
+    docs::testing::assert_documented,
     test_log,
 };
 
@@ -54,6 +55,7 @@ pub(crate) struct MockNode {
     pub(crate) change: Result<(), String>,
     /// The requested cluster changes.
     pub(crate) changes: RefCell<Vec<ClusterChange>>,
+    pub(crate) verification: Option<Verification>,
     /// Serves Raft log queries for all nodes.
     pub(crate) logs: fn(LogQuery) -> Result<LogPage, String>,
     pub(crate) login_key: Result<Secret, String>,
@@ -72,6 +74,8 @@ pub(crate) struct MockNode {
     pub(crate) tester_requests: RefCell<Vec<(String, Option<String>)>>,
     pub(crate) prometheus_queries: RefCell<Vec<PrometheusQuery>>,
     pub(crate) failures: Vec<Warning>,
+    /// The ID of an installed plugin, which responds with the requested path.
+    pub(crate) plugin: Option<&'static str>,
     random: Cell<u128>,
     /// Local requests come from another user's process.
     pub(crate) has_local_proxy: Cell<bool>,
@@ -198,7 +202,7 @@ impl Node for Rc<MockNode> {
     }
 
     fn verify(&self, _: RaftGroupId) -> LocalBoxFuture<'_, Result<Option<Verification>, String>> {
-        async { Ok(Some(Verification::default())) }.boxed_local()
+        async { Ok(self.verification.clone()) }.boxed_local()
     }
 
     fn read_for_backup(&self, request: String) -> LocalBoxFuture<'_, Result<Bytes, String>> {
@@ -246,6 +250,16 @@ impl Node for Rc<MockNode> {
             response.map_or_else(|| Err("no such path".to_owned()), |(_, it)| it.clone());
         self.tester_requests.borrow_mut().push((url, body));
         async { response }.boxed_local()
+    }
+
+    fn call_plugin(
+        &self,
+        no: String,
+        req: crate::PluginHttpRequest,
+    ) -> LocalBoxFuture<'_, crate::PluginHttpResult> {
+        let response = (http::StatusCode::ACCEPTED, Vec::new(), req.path.into());
+        let response = (self.plugin == Some(no.as_str())).then_some(response);
+        async { response.ok_or(crate::PluginHttpError::Unknown) }.boxed_local()
     }
 
     fn recent_warnings(&self) -> Vec<Warning> {
@@ -317,6 +331,7 @@ impl Fixture {
             replicas: Ok(Vec::new()),
             change: Ok(()),
             changes: RefCell::default(),
+            verification: Some(Verification::default()),
             logs: |_| Err("no log".to_owned()),
             login_key: Ok(Secret::new("drawn")),
             manager_token: None,
@@ -329,6 +344,7 @@ impl Fixture {
             tester_requests: RefCell::default(),
             prometheus_queries: RefCell::default(),
             failures: Vec::new(),
+            plugin: None,
             random: Cell::new(0xabc),
             has_local_proxy: Cell::default(),
             yields: Cell::default(),
@@ -344,6 +360,14 @@ impl Fixture {
         Self { api: Api::new(node.clone(), settings), node }
     }
 
+    /// Calls a port, and validates the response against the OpenAPI document.
+    pub(crate) fn serve(&self, port: Port, request: HttpRequest) -> HttpResponse {
+        let (method, path) = (request.method.clone(), request.path.clone());
+        let response = block_on(self.api.serve(port, request));
+        assert_documented(port, (method.as_str(), &path), &response);
+        response
+    }
+
     /// Calls the API port.
     pub(crate) fn call(&self, method: &str, target: &str, body: &str) -> HttpResponse {
         self.call_with(method, target, body, HeaderMap::new())
@@ -357,14 +381,14 @@ impl Fixture {
         body: &str,
         headers: HeaderMap,
     ) -> HttpResponse {
-        block_on(self.api.handle(request(method, target, body, headers)))
+        self.serve(Port::Api, request(method, target, body, headers))
     }
 
     /// As [`Self::call`], from another machine.
     pub(crate) fn call_from_remote(&self, method: &str, target: &str, body: &str) -> HttpResponse {
         let mut request = request(method, target, body, HeaderMap::new());
         request.peer = ([10, 0, 0, 9], 4711).into();
-        block_on(self.api.handle(request))
+        self.serve(Port::Api, request)
     }
 
     /// Calls the manager port.
@@ -380,7 +404,7 @@ impl Fixture {
         body: &str,
         headers: HeaderMap,
     ) -> HttpResponse {
-        block_on(self.api.serve(Port::Manager, request(method, target, body, headers)))
+        self.serve(Port::Manager, request(method, target, body, headers))
     }
 
     /// Calls another port.
@@ -391,7 +415,7 @@ impl Fixture {
         target: &str,
         headers: HeaderMap,
     ) -> HttpResponse {
-        block_on(self.api.serve(port, request(method, target, "", headers)))
+        self.serve(port, request(method, target, "", headers))
     }
 
     /// The status and body of a GET.

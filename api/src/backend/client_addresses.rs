@@ -1,6 +1,7 @@
 //! Client connection addresses: /route and /route/batch (docs/reference/http-api.md#system). Each node
 //! returns its own, because any node accepts any user.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
@@ -9,15 +10,17 @@ use crate::{
     state::ApiState,
 };
 
-#[derive(Serialize)]
-struct AddressesJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Addresses")]
+pub(crate) struct AddressesJson<'a> {
     tcp_addr: &'a str,
     ws_addr: &'a str,
     wss_addr: &'a str,
 }
 
-#[derive(Serialize)]
-struct BatchJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "BatchAddresses")]
+pub(crate) struct BatchAddressesJson<'a> {
     #[serde(flatten)]
     addresses: AddressesJson<'a>,
     uids: Option<Vec<String>>,
@@ -40,5 +43,5 @@ pub(crate) fn route(api: &ApiState, req: &ApiRequest) -> ApiResult {
 pub(crate) fn batch(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let uids: Option<Vec<String>> = req.parse_body().map_err(ApiError::bad_body)?;
     api.settings.check_count("uids", uids.as_ref().map_or(0, Vec::len))?;
-    Ok(json_response(&[BatchJson { addresses: addresses(api, req), uids }]))
+    Ok(json_response(&[BatchAddressesJson { addresses: addresses(api, req), uids }]))
 }

@@ -10,6 +10,7 @@ use jindou_core::{
     },
     request::{Reply, Request, Target},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
@@ -28,20 +29,22 @@ body! {
     RemoveBody { tag_key: String, channel_id: String, channel_type: u8, node_id: u64, }
 }
 
-#[derive(Serialize)]
-struct TagJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Tag")]
+pub(crate) struct TagJson<'a> {
     key: String,
     channel_id: &'a str,
     channel_type: u8,
-    nodes: Vec<NodeJson>,
+    nodes: Vec<TagNodeJson>,
     created_at: &'a str,
     last_get_time: &'a str,
     node_version: u64,
     get_count: u64,
 }
 
-#[derive(Serialize)]
-struct NodeJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "TagNode")]
+struct TagNodeJson {
     leader_id: u64,
     uids: Vec<Name>,
     slot_ids: BTreeSet<u16>,
@@ -84,11 +87,11 @@ pub(crate) async fn tag(api: &ApiState, req: &ApiRequest) -> ApiResult {
         .iter()
         .filter_map(|raft_group| Some((raft_group.id, raft_group.leader?)))
         .collect();
-    let mut nodes: BTreeMap<u64, NodeJson> = BTreeMap::new();
+    let mut nodes: BTreeMap<u64, TagNodeJson> = BTreeMap::new();
     for (uid, _) in recipients {
         let raft_group = api.node.raft_group_of(&uid);
         let leader_id = leaders.get(&raft_group).map_or(0, |leader| leader.0);
-        let node = nodes.entry(leader_id).or_insert_with(|| NodeJson {
+        let node = nodes.entry(leader_id).or_insert_with(|| TagNodeJson {
             leader_id,
             uids: Vec::new(),
             slot_ids: BTreeSet::new(),
@@ -111,7 +114,7 @@ pub(crate) async fn tag(api: &ApiState, req: &ApiRequest) -> ApiResult {
 
 /// GET /tags.
 pub(crate) fn tags() -> ApiResult {
-    Ok(json_response::<[(); 0]>(&[]))
+    Ok(json_response::<[TagJson<'_>]>(&[]))
 }
 
 /// POST /tag/remove: a no-op that fails only for an unknown node.

@@ -1,12 +1,21 @@
 //! API documentation at /docs (docs/reference/http-api.md#system), generated from the route table. Disabled
 //! in release mode.
 
+mod client;
 mod open_api;
 mod page;
+mod schemas;
+#[cfg(test)]
+pub(crate) mod testing;
+#[cfg(test)]
+mod tests;
 
 use http::{HeaderValue, StatusCode};
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 
+pub(crate) use self::client::client_document;
 use crate::{
     json::to_json,
     protocol::{
@@ -53,16 +62,35 @@ pub(crate) fn open_api(api: &ApiState, groups: &[RouteGroup]) -> ApiResult {
     })
 }
 
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "DocsHealth")]
+pub(crate) struct DocsHealthJson {
+    description: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    endpoints: Option<DocsEndpointsJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mode: Option<&'static str>,
+    service: &'static str,
+    /// `ok` or `disabled`.
+    status: &'static str,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct DocsEndpointsJson {
+    docs: &'static str,
+    openapi: &'static str,
+}
+
 /// GET /docs/health.
 pub(crate) fn health(api: &ApiState) -> ApiResult {
-    Ok(json_response(&if api.settings.release {
-        json!({"description": DISABLED, "mode": "release", "service": "docs", "status": "disabled"})
-    } else {
-        json!({
-            "description": "API documentation",
-            "endpoints": {"docs": "/docs", "openapi": "/docs/openapi.json"},
-            "service": "docs",
-            "status": "ok",
-        })
+    let is_off = api.settings.release;
+    let endpoints = DocsEndpointsJson { docs: "/docs", openapi: "/docs/openapi.json" };
+    Ok(json_response(&DocsHealthJson {
+        description: if is_off { DISABLED } else { "API documentation" },
+        endpoints: (!is_off).then_some(endpoints),
+        mode: is_off.then_some("release"),
+        service: "docs",
+        status: if is_off { "disabled" } else { "ok" },
     }))
 }

@@ -2,17 +2,24 @@
 
 use std::collections::BTreeMap;
 
+use schemars::SchemaGenerator;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
+use super::schemas::Schemas;
 use crate::{
     auth::Access,
-    route_spec::{Ports, RouteGroup, RouteSpec, Verb},
+    protocol::response::ErrorBody,
+    route_spec::{Ports, RouteGroup, RouteSpec, Success, Verb},
 };
+
+pub(super) const OPEN_API_VERSION: &str = "3.0.3";
 
 /// One method on one path.
 #[derive(Serialize)]
 struct Operation {
+    #[serde(rename = "operationId")]
+    id: String,
     tags: [&'static str; 1],
     summary: &'static str,
     #[serde(skip_serializing_if = "str::is_empty")]
@@ -30,7 +37,8 @@ struct Operation {
 /// `managerToken`.
 pub(super) fn document(groups: &[RouteGroup], version: &str, token_set: bool) -> Value {
     let mut tags = Vec::new();
-    let mut paths: BTreeMap<String, BTreeMap<&str, Operation>> = BTreeMap::new();
+    let mut schemas = Schemas::new();
+    let mut paths: BTreeMap<String, BTreeMap<String, Operation>> = BTreeMap::new();
     for (tag, rows) in groups {
         let served = rows.iter().filter(|row| row.is_served());
         if served.clone().next().is_some() {
@@ -38,20 +46,31 @@ pub(super) fn document(groups: &[RouteGroup], version: &str, token_set: bool) ->
         }
         for row in served {
             let methods: &[&str] = match row.verb {
-                Verb::Get => &["get"],
-                Verb::Post => &["post"],
-                Verb::Any => &["get", "post", "put", "patch", "delete"],
+                Verb::Get => &["Get"],
+                Verb::Post => &["Post"],
+                Verb::Any => &["Get", "Post", "Put", "Patch", "Delete"],
             };
             let path = paths.entry(row.path.replace("{*", "{")).or_default();
-            path.extend(methods.iter().map(|method| (*method, operation(row, tag, token_set))));
+            for method in methods {
+                let mut operation = operation(row, tag, token_set, &mut schemas);
+                if row.verb == Verb::Any {
+                    operation.id += method;
+                }
+                path.insert(method.to_lowercase(), operation);
+            }
         }
     }
+    let responses = error_responses(&mut schemas);
     json!({
-        "openapi": "3.0.3",
+        "openapi": OPEN_API_VERSION,
         "info": {"title": "Jindou", "version": version},
         "tags": tags,
         "paths": paths,
-        "components": {"securitySchemes": security_schemes(), "responses": error_responses()},
+        "components": {
+            "securitySchemes": security_schemes(),
+            "responses": responses,
+            "schemas": schemas.into_components(),
+        },
     })
 }
 
@@ -71,45 +90,61 @@ fn security_schemes() -> Value {
     })
 }
 
-fn error_responses() -> Value {
+fn error_responses(schemas: &mut Schemas) -> Value {
+    let refused = "The request was rejected or failed; the X-Cause header may give details";
+    let coded = "The request was rejected, or its outcome is unknown (503); see `code`";
     json!({
-        "Refused": {
-            "description": "The request was rejected or failed; the X-Cause header may give details",
-            "content": {"application/json": {"schema": {
-                "type": "object",
-                "properties": {"msg": {"type": "string"}, "status": {"type": "integer"}},
-            }}},
-        },
-        "Coded": {
-            "description": "The request was rejected, or its outcome is unknown (503); see `code`",
-            "content": {"application/json": {"schema": {
-                "type": "object",
-                "properties": {
-                    "code": {"type": "string"},
-                    "msg": {"type": "string"},
-                    "reason": {"type": "integer", "description": "The SENDACK code of `send_rejected`"},
-                    "status": {"type": "integer"},
-                },
-            }}},
-        },
+        "Refused": error_response(refused, schemas),
+        "Coded": error_response(coded, schemas),
         "Unknown": {"description": "Missing or invalid token"},
         "NoRight": {"description": "Permission denied"},
     })
 }
 
-fn operation(row: &RouteSpec, tag: &'static str, token_set: bool) -> Operation {
-    let error = |name: &str| json!({"$ref": format!("#/components/responses/{name}")});
-    let mut responses =
-        BTreeMap::from([("200", json!({"description": "Success"})), ("400", error("Refused"))]);
+pub(super) fn error_response(description: &str, schemas: &mut Schemas) -> Map<String, Value> {
+    let schema = schemas.add(SchemaGenerator::subschema_for::<ErrorBody>);
+    Map::from_iter([
+        ("description".to_owned(), description.into()),
+        ("content".to_owned(), json!({"application/json": {"schema": schema}})),
+    ])
+}
+
+pub(super) fn response_reference(name: &str) -> Value {
+    json!({"$ref": format!("#/components/responses/{name}")})
+}
+
+/// The status and description of a successful response.
+pub(super) fn success(row: &RouteSpec, schemas: &mut Schemas) -> (&'static str, Value) {
+    let content = match row.success {
+        Success::Json(schema_of) => json!({"application/json": {"schema": schemas.add(schema_of)}}),
+        Success::Media(media) => json!({media: {}}),
+        Success::Redirect => return ("301", json!({"description": "Redirect"})),
+    };
+    if !row.has_content_epoch {
+        return ("200", json!({"description": "Success", "content": content}));
+    }
+    let headers = json!({"X-WK-Content-Epoch": {
+        "description": "Rises when a restore or forced recovery may have lost changes",
+        "schema": {"type": "string"},
+    }});
+    ("200", json!({"description": "Success", "content": content, "headers": headers}))
+}
+
+fn operation(
+    row: &RouteSpec,
+    tag: &'static str,
+    token_set: bool,
+    schemas: &mut Schemas,
+) -> Operation {
+    let error = response_reference;
+    let mut responses = BTreeMap::from([success(row, schemas), ("400", error("Refused"))]);
     if row.has_error_codes {
         responses.extend(["400", "4XX", "503"].map(|status| (status, error("Coded"))));
     }
-    if row.has_content_epoch {
-        let headers = json!({"X-WK-Content-Epoch": {
-            "description": "Rises when a restore or forced recovery may have lost changes",
-            "schema": {"type": "string"},
-        }});
-        responses.insert("200", json!({"description": "Success", "headers": headers}));
+    if row.is_health {
+        let (_, response) = success(row, schemas);
+        let content = response.get("content");
+        responses.insert("5XX", json!({"description": "The check failed", "content": content}));
     }
     if !is_public(row) {
         responses.insert("401", error("Unknown"));
@@ -122,6 +157,7 @@ fn operation(row: &RouteSpec, tag: &'static str, token_set: bool) -> Operation {
         "variables": {"host": {"default": "localhost"}, "port": {"default": "5300"}},
     });
     Operation {
+        id: row.id.to_owned(),
         tags: [tag],
         summary: row.summary,
         description: match row.ports {
@@ -142,9 +178,24 @@ fn body(row: &RouteSpec) -> Option<Value> {
         let content = json!({"schema": {"type": "string", "format": "binary"}});
         return Some(json!({"required": true, "content": {"application/octet-stream": content}}));
     }
+    json_body(row, &[])
+}
+
+/// The JSON request body, without the `omitted` fields.
+pub(super) fn json_body(row: &RouteSpec, omitted: &[&str]) -> Option<Value> {
     let body = row.body.as_ref()?;
-    let example: Value = serde_json::from_str(body.example).unwrap_or_default();
-    let content = json!({"schema": (body.kind.schema)(), "example": example});
+    let mut example: Value = serde_json::from_str(body.example).unwrap_or_default();
+    let mut schema = (body.kind.schema)();
+    for fields in [Some(&mut example), schema.get_mut("properties")] {
+        if let Some(Value::Object(fields)) = fields {
+            fields.retain(|name, _| !omitted.contains(&name.as_str()));
+        }
+    }
+    let required = Vec::from_iter(row.required.iter().filter(|name| !omitted.contains(name)));
+    if let Some(schema) = schema.as_object_mut().filter(|_| !required.is_empty()) {
+        schema.insert("required".to_owned(), json!(required));
+    }
+    let content = json!({"schema": schema, "example": example});
     Some(json!({"required": true, "content": {"application/json": content}}))
 }
 

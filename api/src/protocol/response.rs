@@ -1,7 +1,8 @@
 //! Common responses and errors (docs/reference/http-api.md#responses-and-errors), and their mapping from shard replies.
 
 use http::{HeaderName, HeaderValue, StatusCode, header::RETRY_AFTER};
-use jindou_core::request::{Failure, Reply};
+use jindou_core::request::{Denial, Failure, Reply};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
@@ -79,6 +80,9 @@ pub(crate) enum ApiError {
     /// The shard failed the request.
     #[error("{0}")]
     Failed(Failure),
+    /// A failure with v2's message for it.
+    #[error("{0}")]
+    FailedAs(&'static str),
     /// HTTP 429, 503 or 507 with `Retry-After`.
     #[error("{}", .0.failure())]
     Rejected(Rejection),
@@ -96,13 +100,34 @@ pub(crate) enum ApiError {
     Internal,
 }
 
+impl From<Denial> for ApiError {
+    fn from(denial: Denial) -> Self {
+        let (code, text) = match denial {
+            Denial::Unauthenticated => {
+                (ErrorCode::Unauthenticated, "missing or invalid credentials")
+            }
+            Denial::Forbidden => (ErrorCode::Forbidden, "permission denied"),
+            Denial::WindowExpired => (ErrorCode::WindowExpired, "the message is too old to change"),
+            Denial::SendRejected(reason) => {
+                (ErrorCode::SendRejected(reason.into()), "the user could not send this message")
+            }
+        };
+        Self::Coded(code, text.to_owned())
+    }
+}
+
 impl ApiError {
+    /// The client API's 403, which is the same for every cause.
+    pub(crate) fn forbidden() -> Self {
+        Denial::Forbidden.into()
+    }
+
     /// Maps a failure. `storage_error`, unless empty, is the route's message for storage failures.
     pub(crate) fn from_failure(failure: Failure, storage_error: &'static str) -> Self {
         match failure {
-            Failure::NoLeader => Self::Static(NO_LEADER),
+            Failure::NoLeader => Self::FailedAs(NO_LEADER),
             Failure::DiskFull => Self::Rejected(Rejection::DiskFull),
-            Failure::Storage if !storage_error.is_empty() => Self::Static(storage_error),
+            Failure::Storage if !storage_error.is_empty() => Self::FailedAs(storage_error),
             Failure::Timeout
             | Failure::Busy
             | Failure::Storage
@@ -116,6 +141,8 @@ impl ApiError {
     pub(crate) fn from_reply(reply: &Reply, storage_error: &'static str) -> Self {
         if let Reply::Failed(failure) = reply {
             Self::from_failure(*failure, storage_error)
+        } else if let Reply::Denied(denial) = reply {
+            Self::from(*denial)
         } else {
             Self::Internal
         }
@@ -142,16 +169,6 @@ impl ApiError {
 
     /// `{"msg":…,"status":…}`, with the matching HTTP status.
     pub(crate) fn into_response(self) -> HttpResponse {
-        #[derive(Serialize)]
-        struct Body {
-            #[serde(skip_serializing_if = "Option::is_none")]
-            code: Option<&'static str>,
-            msg: String,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            reason: Option<u8>,
-            status: u16,
-        }
-
         let status = match self {
             Self::Coded(code, _) => code.status(),
             Self::Forbidden => StatusCode::FORBIDDEN,
@@ -165,6 +182,7 @@ impl ApiError {
             | Self::TooLong { .. }
             | Self::TooMany { .. }
             | Self::Failed(_)
+            | Self::FailedAs(_)
             | Self::Other(_)
             | Self::Internal => StatusCode::BAD_REQUEST,
         };
@@ -174,9 +192,12 @@ impl ApiError {
         } else {
             None
         };
-        let body = Body { code, msg: self.to_string(), reason, status: status.as_u16() };
+        let body = ErrorBody { code, msg: self.to_string(), reason, status: status.as_u16() };
         let mut response = HttpResponse::json(status, to_json(&body));
-        if matches!(self, Self::Rejected(_) | Self::Coded(ErrorCode::Unavailable, _)) {
+        if matches!(
+            self,
+            Self::Rejected(_) | Self::Coded(ErrorCode::Unavailable | ErrorCode::RateLimited, _)
+        ) {
             response.headers.insert(RETRY_AFTER, RETRY_SECONDS);
         }
         // Backends compare the message, so the cause goes in a header.
@@ -205,6 +226,35 @@ impl ApiError {
     }
 }
 
+/// A failed request.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ErrorBody {
+    /// Identifies the error, on routes that have error codes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    code: Option<&'static str>,
+    msg: String,
+    /// The SENDACK code of `send_rejected`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u8")]
+    reason: Option<u8>,
+    status: u16,
+}
+
+/// The result of a write.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Status {
+    /// 200, or the reason code of a rejection.
+    status: u16,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+pub(crate) struct Data<T> {
+    data: T,
+    status: u16,
+}
+
 /// HTTP 200 with `value` as the body.
 pub(crate) fn json_response<T: Serialize + ?Sized>(json_response: &T) -> HttpResponse {
     HttpResponse::json(StatusCode::OK, to_json(json_response))
@@ -212,12 +262,7 @@ pub(crate) fn json_response<T: Serialize + ?Sized>(json_response: &T) -> HttpRes
 
 /// HTTP 200 with the body `{"status":n}`.
 pub(crate) fn status(status: u16) -> HttpResponse {
-    #[derive(Serialize)]
-    struct Body {
-        status: u16,
-    }
-
-    json_response(&Body { status })
+    json_response(&Status { status })
 }
 
 /// `{"status":200}`.
@@ -227,13 +272,7 @@ pub(crate) fn ok() -> HttpResponse {
 
 /// `{"data":…,"status":200}`.
 pub(crate) fn ok_data<T: Serialize>(data: T) -> HttpResponse {
-    #[derive(Serialize)]
-    struct Body<T> {
-        data: T,
-        status: u16,
-    }
-
-    json_response(&Body { data, status: 200 })
+    json_response(&Data { data, status: 200 })
 }
 
 /// Maps the reply to a write.
@@ -273,6 +312,8 @@ pub(crate) fn write_result(reply: &Reply, storage_error: &'static str) -> ApiRes
         | Reply::Erasure(_)
         | Reply::Room(_)
         | Reply::Moderated(_)
+        | Reply::Authenticated { .. }
+        | Reply::Denied(_)
         | Reply::Failed(_) => Err(ApiError::from_reply(reply, storage_error)),
     }
 }

@@ -12,4 +12,5 @@ pub mod conversations;
 pub mod fuzz;
 pub mod harness;
 pub mod link_contract;
+pub mod open_api;
 pub mod store;

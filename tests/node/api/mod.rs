@@ -1,12 +1,15 @@
 //! The HTTP API and the manager.
 
 mod backpressure;
-mod browser;
+pub(crate) mod browser;
 mod change_routes;
+mod client;
 mod command_messages;
 mod conversations;
 mod large_datasets;
 mod metrics_history;
+mod open_api;
 mod routes;
+mod search;
 mod streams;
 mod stress_test;

@@ -8,6 +8,7 @@ use crate::{
         list::{self, ClearBody, ListBody, RecipientsBody, SubscriberBody},
     },
     manager::audit,
+    protocol::response::Status,
     route_spec::{Ports::Api, get, post, routes},
 };
 
@@ -19,41 +20,56 @@ routes! { |api, req|
     post("/channel", "Create a channel, or overwrite its flags")
         .with_body::<ChannelBody>(
             r#"{"channel_id":"g1","channel_type":2,"ban":0,"subscribers":["u1","u2"],"reset":0}"#,
-        ) => channel::create(api, req).await,
+        )
+        .returns::<Status>("createChannel") => channel::create(api, req).await,
     post("/channel/info", "Overwrite the flags of a channel")
         .with_body::<InfoBody>(r#"{"channel_id":"g1","channel_type":2,"ban":1}"#)
-        => channel::info(api, req).await,
+        .returns::<Status>("updateChannel") => channel::info(api, req).await,
     post("/channel/delete", "Disband a channel")
         .recorded("channel_disband", audit::whole_channel)
-        .with_body::<DeleteBody>(CHANNEL) => channel::delete(api, req).await,
+        .with_body::<DeleteBody>(CHANNEL)
+        .returns::<Status>("disbandChannel") => channel::delete(api, req).await,
     post("/channel/subscriber_add", "Add members")
-        .with_body::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_add(api, req).await,
+        .with_body::<SubscriberBody>(SUBSCRIBERS)
+        .returns::<Status>("addSubscribers") => list::subscriber_add(api, req).await,
     post("/channel/subscriber_remove", "Remove members")
-        .with_body::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_remove(api, req).await,
+        .with_body::<SubscriberBody>(SUBSCRIBERS)
+        .returns::<Status>("removeSubscribers") => list::subscriber_remove(api, req).await,
     post("/channel/subscriber_remove_all", "Remove all members")
         .recorded("channel_empty", audit::whole_channel)
-        .with_body::<ClearBody>(CHANNEL) => list::subscriber_remove_all(api, req).await,
+        .with_body::<ClearBody>(CHANNEL)
+        .returns::<Status>("removeAllSubscribers") => list::subscriber_remove_all(api, req).await,
     post("/tmpchannel/subscriber_set", "Set a temporary channel's recipients")
         .with_body::<RecipientsBody>(r#"{"channel_id":"t1","uids":["u1","u2"]}"#)
-        => list::set_recipients(api, req).await,
+        .returns::<Status>("setTemporarySubscribers") => list::set_recipients(api, req).await,
     post("/channel/blacklist_add", "Add to the deny list")
-        .with_body::<ListBody>(UIDS) => list::blacklist(api, req, Add).await,
+        .with_body::<ListBody>(UIDS)
+        .returns::<Status>("addToDenyList") => list::blacklist(api, req, Add).await,
     post("/channel/blacklist_set", "Replace the deny list")
-        .with_body::<ListBody>(UIDS) => list::blacklist(api, req, Set).await,
+        .with_body::<ListBody>(UIDS)
+        .returns::<Status>("setDenyList") => list::blacklist(api, req, Set).await,
     post("/channel/blacklist_remove", "Remove from the deny list")
-        .with_body::<ListBody>(UIDS) => list::blacklist(api, req, Remove).await,
+        .with_body::<ListBody>(UIDS)
+        .returns::<Status>("removeFromDenyList") => list::blacklist(api, req, Remove).await,
     post("/channel/blacklist_remove_all", "Empty the deny list")
         .recorded("channel_pardon_all", audit::whole_channel)
-        .with_body::<ClearBody>(CHANNEL) => list::blacklist(api, req, Clear).await,
+        .with_body::<ClearBody>(CHANNEL)
+        .returns::<Status>("clearDenyList") => list::blacklist(api, req, Clear).await,
     post("/channel/whitelist_add", "Add to the allow list")
-        .with_body::<ListBody>(UIDS) => list::whitelist(api, req, Add).await,
+        .with_body::<ListBody>(UIDS)
+        .returns::<Status>("addToAllowList") => list::whitelist(api, req, Add).await,
     post("/channel/whitelist_set", "Replace the allow list")
-        .with_body::<ListBody>(UIDS) => list::whitelist(api, req, Set).await,
+        .with_body::<ListBody>(UIDS)
+        .returns::<Status>("setAllowList") => list::whitelist(api, req, Set).await,
     post("/channel/whitelist_remove", "Remove from the allow list")
-        .with_body::<ListBody>(UIDS) => list::whitelist(api, req, Remove).await,
+        .with_body::<ListBody>(UIDS)
+        .returns::<Status>("removeFromAllowList") => list::whitelist(api, req, Remove).await,
     post("/channel/whitelist_remove_all", "Empty the allow list")
         .recorded("channel_disallow_all", audit::whole_channel)
-        .with_body::<ClearBody>(CHANNEL) => list::whitelist(api, req, Clear).await,
+        .with_body::<ClearBody>(CHANNEL)
+        .returns::<Status>("clearAllowList") => list::whitelist(api, req, Clear).await,
     get(Api, "/channel/whitelist", "The allow list")
-        .with("channel_id=g1&channel_type=2") => list::read_whitelist(api, req).await,
+        .with("channel_id=g1&channel_type=2")
+        .returns::<Vec<list::AllowedUserJson>>("getAllowList")
+        => list::read_whitelist(api, req).await,
 }

@@ -4,6 +4,7 @@ use jindou_core::{
     model::id::{ConnId, Name, NodeId},
     request::{ConnectionInfo, Failure, Reply, Request},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 
@@ -24,7 +25,8 @@ const LIMIT_DEFAULT: usize = 20;
 const LIMIT_MAX: usize = 10_000;
 
 /// One connection, as v2 shows it.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Connection")]
 pub(crate) struct ConnectionJson {
     id: u64,
     uid: Name,
@@ -113,8 +115,9 @@ pub(crate) fn limit(requested: i64) -> usize {
     }
 }
 
-#[derive(Serialize)]
-struct ConnzJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ConnectionPage")]
+pub(crate) struct ConnzJson {
     connections: Vec<ConnectionJson>,
     now: String,
     total: usize,

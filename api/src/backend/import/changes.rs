@@ -5,6 +5,7 @@ use futures::future::join_all;
 use jindou_core::model::change::{
     Change, Feed, ImportedChange, Operation, Page, Query, RevisedMessage, Revision,
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{CONCURRENCY, channel_of};
@@ -84,15 +85,16 @@ pub(super) async fn write(api: &ApiState, req: &ApiRequest) -> ApiResult {
     Ok(ok())
 }
 
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ChangedSeqs")]
+pub(crate) struct ChangedSeqsJson {
+    seqs: Vec<u64>,
+    next: u64,
+    more: bool,
+}
+
 /// POST /migrate/changes/read: the seqs of the messages that have a new version.
 pub(super) async fn read(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    #[derive(Serialize)]
-    struct PageJson {
-        seqs: Vec<u64>,
-        next: u64,
-        more: bool,
-    }
-
     let ReadChangesBody { channel_id, channel_type, after } = req.parse_body()?;
     let channel = channel_of(api, &channel_id, channel_type)?;
     let feed = Feed { channel: channel.clone(), reader: "".into(), after, limit: u32::MAX };
@@ -100,5 +102,5 @@ pub(super) async fn read(api: &ApiState, req: &ApiRequest) -> ApiResult {
         return Err(unexpected());
     };
     let seqs = page.items.iter().map(RevisedMessage::seq).collect();
-    Ok(json_response(&PageJson { seqs, next: page.next, more: page.has_more }))
+    Ok(json_response(&ChangedSeqsJson { seqs, next: page.next, more: page.has_more }))
 }

@@ -12,6 +12,7 @@ use jindou_core::{
     request::{Reply, Request, Target},
     shard::METADATA_GROUP,
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
@@ -31,20 +32,22 @@ body! {
     PartBody { part: u32, }
 }
 
-#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
-struct ChannelJson {
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
+#[schemars(rename = "ChannelKey")]
+struct ChannelKeyJson {
     channel_id: Name,
     channel_type: u8,
 }
 
-#[derive(Default, Serialize)]
-struct KeysJson {
+#[derive(Default, Serialize, JsonSchema)]
+#[schemars(rename = "StoredKeys")]
+pub(crate) struct KeysJson {
     part_count: u32,
     /// The content epoch and the cluster ID, in part 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     origin: Option<(u64, String)>,
     uids: BTreeSet<Name>,
-    channels: BTreeSet<ChannelJson>,
+    channels: BTreeSet<ChannelKeyJson>,
     /// The approximate size of the JSON.
     #[serde(skip)]
     size: usize,
@@ -60,7 +63,7 @@ impl KeysJson {
 
     fn add_channel(&mut self, ChannelId { id, kind }: ChannelId) {
         let size = 37 + id.len();
-        if self.channels.insert(ChannelJson { channel_id: id, channel_type: kind }) {
+        if self.channels.insert(ChannelKeyJson { channel_id: id, channel_type: kind }) {
             self.size += size;
         }
     }

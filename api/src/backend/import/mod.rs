@@ -22,6 +22,7 @@ use jindou_core::{
     },
     request::{Reply, Request, Target},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
@@ -41,8 +42,9 @@ const CONCURRENCY: usize = 64;
 /// The highest seq that a conversation may name.
 const SEQ_MAX: u64 = u64::MAX >> 1;
 
-#[derive(Serialize)]
-struct ResultJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ImportResult")]
+pub(crate) struct ImportResultJson {
     status: &'static str,
     step: &'static str,
     last_err: Option<()>,
@@ -117,7 +119,8 @@ body! {
 
 body! {
     /// The flags of a channel, each 0 or 1.
-    #[derive(Serialize)]
+    #[derive(Serialize, JsonSchema)]
+    #[schemars(rename = "StoredChannelFlags")]
     FlagsBody { ban: u8, disband: u8, send_ban: u8, allow_stranger: u8, large: u8, }
 }
 
@@ -134,7 +137,7 @@ body! {
 /// GET /migrate/result: importing from v1 is not supported. v2 also reports `running` when it
 /// imports nothing.
 pub(crate) fn result() -> ApiResult {
-    Ok(json_response(&ResultJson {
+    Ok(json_response(&ImportResultJson {
         status: "running",
         step: "message",
         last_err: None,
@@ -191,13 +194,14 @@ async fn write_all(api: &ApiState, items: Vec<(Name, Request)>) -> ApiResult {
     Ok(ok())
 }
 
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ImportedSeq")]
+pub(crate) struct ImportedSeqJson {
+    last_message_seq: u64,
+}
+
 /// POST /migrate/messages: returns the channel's resulting last seq.
 pub(crate) async fn messages(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    #[derive(Serialize)]
-    struct LastJson {
-        last_message_seq: u64,
-    }
-
     let body: ImportMessagesBody = req.parse_body()?;
     let channel = channel_of(api, &body.channel_id, body.channel_type)?;
     let messages = body.messages.into_iter().map(|message| validate_message(api, message));
@@ -216,7 +220,7 @@ pub(crate) async fn messages(api: &ApiState, req: &ApiRequest) -> ApiResult {
     if after_gap.is_some_and(|first| last_message_seq + 1 + body.gap_size == first) {
         return Err(ApiError::Static("the gap exceeds the seq offset of the cluster"));
     }
-    Ok(json_response(&LastJson { last_message_seq }))
+    Ok(json_response(&ImportedSeqJson { last_message_seq }))
 }
 
 fn validate_message(api: &ApiState, body: PlacedBody) -> Result<ImportedMessage, ApiError> {

@@ -10,6 +10,7 @@ use jindou_core::{
     },
     request::{Reply, Request, Target},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{CONCURRENCY, FlagsBody, channel_of, uid_of};
@@ -61,24 +62,25 @@ async fn request_users(
     Ok(replies)
 }
 
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "StoredConversation")]
+pub(crate) struct StoredConversationJson {
+    uid: Name,
+    channel_id: Name,
+    channel_type: u8,
+    readed_to_msg_seq: u64,
+    deleted_to_msg_seq: u64,
+    created_at: i64,
+    updated_at: i64,
+}
+
 /// POST /migrate/conversations/read: the rows by user and channel.
 pub(super) async fn conversations(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    #[derive(Serialize)]
-    struct RowJson {
-        uid: Name,
-        channel_id: Name,
-        channel_type: u8,
-        readed_to_msg_seq: u64,
-        deleted_to_msg_seq: u64,
-        created_at: i64,
-        updated_at: i64,
-    }
-
     let mut rows = Vec::new();
     for (uid, reply) in request_users(api, req, |uid| Request::Conversations { uid }).await? {
         let Reply::Conversations(mut found) = reply else { return Err(ApiError::Internal) };
         found.sort_by(|(a, _), (b, _)| a.cmp(b));
-        rows.extend(found.into_iter().map(|(channel, row)| RowJson {
+        rows.extend(found.into_iter().map(|(channel, row)| StoredConversationJson {
             uid: uid.clone(),
             channel_id: channel.id,
             channel_type: channel.kind,
@@ -91,20 +93,22 @@ pub(super) async fn conversations(api: &ApiState, req: &ApiRequest) -> ApiResult
     Ok(json_response(&rows))
 }
 
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "StoredDevice")]
+pub(crate) struct StoredDeviceJson {
+    uid: Name,
+    device_flag: u8,
+    device_level: u8,
+    #[schemars(with = "serde_json::Number", description = "An unsigned 64-bit hash.")]
+    token_digest: u64,
+}
+
 /// POST /migrate/devices/read.
 pub(super) async fn devices(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    #[derive(Serialize)]
-    struct DeviceJson {
-        uid: Name,
-        device_flag: u8,
-        device_level: u8,
-        token_digest: u64,
-    }
-
     let mut rows = Vec::new();
     for (uid, reply) in request_users(api, req, |uid| Request::DeviceDigests { uid }).await? {
         let Reply::DeviceDigests(found) = reply else { return Err(ApiError::Internal) };
-        rows.extend(found.into_iter().map(|device| DeviceJson {
+        rows.extend(found.into_iter().map(|device| StoredDeviceJson {
             uid: uid.clone(),
             device_flag: device.device_flag,
             device_level: device.device_level,
@@ -114,15 +118,16 @@ pub(super) async fn devices(api: &ApiState, req: &ApiRequest) -> ApiResult {
     Ok(json_response(&rows))
 }
 
-#[derive(Serialize)]
-struct ChannelJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "StoredChannel")]
+pub(crate) struct StoredChannelJson {
     flags: Option<FlagsBody>,
     subscribers: Vec<Name>,
     denylist: Vec<Name>,
     allowlist: Vec<Name>,
     last_message_seq: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    changes: Option<ChangesJson>,
+    changes: Option<StoredChangesJson>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     seq_gaps: Vec<(u64, u64)>,
     /// Only if it makes channels skip seqs.
@@ -130,8 +135,9 @@ struct ChannelJson {
     content_epoch: Option<u64>,
 }
 
-#[derive(Serialize)]
-struct ChangesJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "StoredChanges")]
+struct StoredChangesJson {
     counter: u64,
     floor: u64,
     has_user_views: bool,
@@ -158,7 +164,7 @@ pub(super) async fn channels(api: &ApiState, req: &ApiRequest) -> ApiResult {
     Ok(json_response(&rows))
 }
 
-async fn read_channel(api: &ApiState, channel: &ChannelId) -> Result<ChannelJson, ApiError> {
+async fn read_channel(api: &ApiState, channel: &ChannelId) -> Result<StoredChannelJson, ApiError> {
     let request = |request| api.node.request(Target::Id(channel.id.clone()), request);
     let read_list = async |list| {
         let reply = request(Request::ReadList { channel: channel.clone(), list }).await;
@@ -169,7 +175,7 @@ async fn read_channel(api: &ApiState, channel: &ChannelId) -> Result<ChannelJson
     let info = request(Request::ReadInfo { channel: channel.clone() });
     let (reply, page) = join(info, query(api, channel, Query::State(channel.clone()))).await;
     let Page::State(state) = page? else { return Err(ApiError::Internal) };
-    let changes = (state.counter > 0).then_some(ChangesJson {
+    let changes = (state.counter > 0).then_some(StoredChangesJson {
         counter: state.counter,
         floor: state.floor,
         has_user_views: state.has_user_views,
@@ -197,7 +203,7 @@ async fn read_channel(api: &ApiState, channel: &ChannelId) -> Result<ChannelJson
     )
     .await?;
     let content_epoch = may_have_gaps(api).then(|| api.node.content_epoch());
-    Ok(ChannelJson {
+    Ok(StoredChannelJson {
         flags,
         subscribers,
         denylist,

@@ -9,6 +9,7 @@ use jindou_core::{
     },
     request::{Reply, Request, Target},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 
@@ -23,7 +24,8 @@ use crate::{
 
 body! {
     /// A substream and its last stored event. `snapshot` is JSON text, or empty.
-    #[derive(Serialize)]
+    #[derive(Serialize, JsonSchema)]
+    #[schemars(rename = "StoredSubstream")]
     SubstreamBody {
         event_key: String,
         status: String,

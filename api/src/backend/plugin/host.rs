@@ -6,6 +6,7 @@ use std::time::Duration;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use jindou_core::model::id::NodeId;
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -36,13 +37,14 @@ const LINES_DEFAULT: usize = 100;
 const NOT_FOUND: ApiError = ApiError::Static("plugin not found");
 
 /// v2's plugin object, extended with restarts and the last error.
-#[derive(Serialize)]
-pub(super) struct PluginJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Plugin")]
+pub(crate) struct PluginJson {
     node_id: u64,
     no: String,
     name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    config_template: Option<Template>,
+    config_template: Option<PluginTemplate>,
     #[serde(skip_serializing_if = "Map::is_empty")]
     config: Map<String, Value>,
     created_at: String,
@@ -60,8 +62,8 @@ pub(super) struct PluginJson {
     started_at: Option<String>,
 }
 
-#[derive(Serialize)]
-struct Template {
+#[derive(Serialize, JsonSchema)]
+struct PluginTemplate {
     fields: Vec<PluginField>,
 }
 
@@ -86,7 +88,7 @@ impl PluginJson {
             node_id: node.0,
             no: plugin.no,
             name: plugin.name,
-            config_template: (!fields.is_empty()).then_some(Template { fields }),
+            config_template: (!fields.is_empty()).then_some(PluginTemplate { fields }),
             config: plugin.config,
             created_at: time(plugin.created_ms),
             updated_at: time(plugin.updated_ms),
@@ -135,22 +137,25 @@ pub(crate) async fn list(api: &ApiState, req: &ApiRequest) -> ApiResult {
     Ok(json_response(&shown.collect::<Vec<PluginJson>>()))
 }
 
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "PluginLogLine")]
+struct PluginLineJson {
+    sequence: u64,
+    stream: String,
+    timestamp: i64,
+    message: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "PluginLog")]
+pub(crate) struct PluginLogJson {
+    plugin_no: String,
+    node_id: u64,
+    entries: Vec<PluginLineJson>,
+}
+
 /// GET /pluginlogs/:plugin. A plugin may print messages.
 pub(crate) async fn lines(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    #[derive(Serialize)]
-    struct LineJson {
-        sequence: u64,
-        stream: String,
-        timestamp: i64,
-        message: String,
-    }
-    #[derive(Serialize)]
-    struct LinesJson {
-        plugin_no: String,
-        node_id: u64,
-        entries: Vec<LineJson>,
-    }
-
     if !api.may_read_payloads(req) {
         return Err(ApiError::Forbidden);
     }
@@ -167,7 +172,7 @@ pub(crate) async fn lines(api: &ApiState, req: &ApiRequest) -> ApiResult {
             | PluginReply::Away
             | PluginReply::Answer { .. } => return Err(ApiError::Internal),
         };
-    let entry = |line: PluginLine| LineJson {
+    let entry = |line: PluginLine| PluginLineJson {
         sequence: line.sequence,
         stream: line.stream,
         timestamp: line.unix_ms,
@@ -175,7 +180,7 @@ pub(crate) async fn lines(api: &ApiState, req: &ApiRequest) -> ApiResult {
     };
     let node_id = node_of(api, node_id).0;
     let entries = lines.into_iter().map(entry).collect();
-    Ok(json_response(&LinesJson { plugin_no: no, node_id, entries }))
+    Ok(json_response(&PluginLogJson { plugin_no: no, node_id, entries }))
 }
 
 /// POST /pluginconfig/:plugin.
@@ -248,27 +253,42 @@ fn finish(reply: PluginReply) -> ApiResult {
 
 /// Forwards any method on /plugins/:plugin/… to the plugin. The status in error bodies matches v2.
 pub(crate) async fn forward(api: &ApiState, req: &ApiRequest) -> HttpResponse {
+    let target = (req.params.text("plugin"), req.params.text("path"));
+    match try_forward(api, req, target).await {
+        Ok(response) => response.unwrap_or_else(|| reject("plugin not found", 404)),
+        Err(error) => error.into_response(),
+    }
+}
+
+fn reject(msg: &'static str, status: u16) -> HttpResponse {
     #[derive(Serialize)]
     struct Body {
         msg: &'static str,
         status: u16,
     }
 
+    HttpResponse::json(StatusCode::BAD_REQUEST, to_json(&Body { msg, status }))
+}
+
+/// The response of a plugin; `None` if it is not installed.
+pub(crate) async fn try_forward(
+    api: &ApiState,
+    req: &ApiRequest,
+    (plugin, path): (&str, &str),
+) -> Result<Option<HttpResponse>, ApiError> {
     // A plugin may respond with messages.
     if !api.may_read_payloads(req) {
-        return ApiError::Forbidden.into_response();
+        return Err(ApiError::Forbidden);
     }
-    let reject =
-        |msg, status| HttpResponse::json(StatusCode::BAD_REQUEST, to_json(&Body { msg, status }));
     let request = PluginHttpRequest {
         method: req.method.clone(),
-        path: format!("/{}", req.params.text("path")),
+        path: format!("/{path}"),
         headers: req.headers.clone(),
         query: req.query.first_values(),
         body: req.body.clone(),
         timeout: REQUEST_TIMEOUT,
     };
-    match api.node.call_plugin(req.params.text("plugin").to_owned(), request).await {
+    let response = match api.node.call_plugin(plugin.to_owned(), request).await {
         Ok((status, headers, body)) => {
             let named = headers.into_iter().filter_map(|(name, value)| {
                 let name =
@@ -277,13 +297,14 @@ pub(crate) async fn forward(api: &ApiState, req: &ApiRequest) -> HttpResponse {
             });
             HttpResponse { status, headers: named.collect(), body }
         }
-        Err(PluginHttpError::Unknown) => reject("plugin not found", 404),
+        Err(PluginHttpError::Unknown) => return Ok(None),
         Err(PluginHttpError::Offline) => reject("plugin offline", 503),
         Err(PluginHttpError::Failed(text)) => {
             let plain = HeaderValue::from_static("text/plain; charset=utf-8");
             HttpResponse::text(StatusCode::INTERNAL_SERVER_ERROR, plain, text)
         }
-    }
+    };
+    Ok(Some(response))
 }
 
 /// Handles a peer's request for this node's plugins.

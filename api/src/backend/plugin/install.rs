@@ -3,6 +3,7 @@
 
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream};
 use jindou_core::model::id::NodeId;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
@@ -34,8 +35,9 @@ const UPLOADS_DISABLED: &str = "plugin uploads are disabled: plugin.uploadOn is 
 const PEER_UPLOADS_DISABLED: &str =
     "plugins from peers are rejected: neither cluster.secret nor cluster.tls is set";
 
-#[derive(Serialize)]
-struct InstalledJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "InstalledPlugin")]
+pub(crate) struct InstalledPluginJson<'a> {
     file: &'a str,
     size: u64,
     sha256: &'a str,
@@ -101,7 +103,7 @@ async fn install_everywhere(api: &ApiState, file: &str, upload: &Upload) -> ApiR
         }
     }
     nodes.sort_unstable();
-    Ok(json_response(&InstalledJson { file, size: *size, sha256, nodes, errors }))
+    Ok(json_response(&InstalledPluginJson { file, size: *size, sha256, nodes, errors }))
 }
 
 /// Sends the file to a peer and installs it there.

@@ -1,6 +1,7 @@
 //! GET /manager/plugins: the plugins of all nodes, and whether new ones may be uploaded.
 
 use jindou_core::model::id::NodeId;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
@@ -16,8 +17,9 @@ use crate::{
     state::ApiState,
 };
 
-#[derive(Serialize)]
-struct InventoryJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "PluginInventory")]
+pub(crate) struct PluginInventoryJson {
     data: Vec<PluginJson>,
     errors: Vec<NodeError>,
     /// The upload size limit in bytes; 0 if uploads are disabled.
@@ -39,5 +41,5 @@ pub(crate) async fn all(api: &ApiState, req: &ApiRequest) -> ApiResult {
     }
     let is_off = api.settings.plugin_uploads == PluginUploads::Off;
     let upload_size_max = if is_off { 0 } else { PLUGIN_SIZE_MAX };
-    Ok(json_response(&InventoryJson { data, errors, upload_size_max }))
+    Ok(json_response(&PluginInventoryJson { data, errors, upload_size_max }))
 }

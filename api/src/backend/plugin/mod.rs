@@ -11,6 +11,7 @@ use jindou_core::{
     request::{Reply, Request, Target},
     shard::METADATA_GROUP,
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
@@ -44,8 +45,9 @@ body! {
 }
 
 /// A user's binding to a plugin. Times are Unix ns.
-#[derive(Serialize)]
-struct BindingJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "PluginBinding")]
+pub(crate) struct BindingJson {
     plugin_no: String,
     uid: String,
     created_at: i64,

@@ -7,6 +7,7 @@ use jindou_core::{
     model::room::{BAR_COUNT_MAX, RoomCommand, RoomReply, RoomRequest, RoomStatus},
     request::{Reply, Request, Target},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::input::{KickBody, RoomBody, room_channel};
@@ -25,7 +26,8 @@ use crate::{
 };
 
 /// The response of GET /room.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Room")]
 pub(crate) struct RoomJson<'a> {
     channel_id: &'a str,
     rate: u16,

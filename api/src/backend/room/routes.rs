@@ -5,6 +5,7 @@ use crate::{
         self,
         input::{KickBody, RoomBody},
     },
+    protocol::response::Status,
     route_spec::{Ports::Api, get, post, routes},
 };
 
@@ -14,11 +15,14 @@ pub(crate) const KICK: &str = r#"{"channel_id":"show","uids":["u1"],"seconds":60
 routes! { |api, req|
     post("/room", "Create a room, or update its settings")
         .with_body::<RoomBody>(ROOM)
-        .with_error_codes() => room::update(api, req).await,
+        .with_error_codes()
+        .returns::<Status>("updateRoom") => room::update(api, req).await,
     get(Api, "/room", "A room's settings and viewer count")
         .with("channel_id=show")
-        .with_error_codes() => room::get(api, req).await,
+        .with_error_codes()
+        .returns::<room::RoomJson<'_>>("getRoom") => room::get(api, req).await,
     post("/room/kick", "Remove users' viewers and bar them")
         .with_body::<KickBody>(KICK)
-        .with_error_codes() => room::kick(api, req).await,
+        .with_error_codes()
+        .returns::<Status>("kickFromRoom") => room::kick(api, req).await,
 }

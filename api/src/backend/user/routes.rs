@@ -5,6 +5,8 @@ use crate::{
         devices::{self, DeviceQuitBody, TokenBody},
         system_accounts::{self, UidsBody},
     },
+    json::Either,
+    protocol::response::Status,
     route_spec::{Ports::Api, get, post, routes},
 };
 
@@ -13,20 +15,29 @@ const UIDS: &str = r#"{"uids":["u_10000"]}"#;
 routes! { |api, req|
     post("/user/token", "Register a device, or change its token")
         .with_body::<TokenBody>(r#"{"uid":"u1","token":"t0k3n","device_flag":0,"device_level":1}"#)
-        => devices::token(api, req).await,
+        .returns::<Status>("setToken") => devices::token(api, req).await,
     post("/user/device_quit", "Revoke a device's token and close its connections")
         .with_body::<DeviceQuitBody>(r#"{"uid":"u1","device_flag":-1}"#)
-        => devices::device_quit(api, req).await,
+        .returns::<Status>("quitDevice") => devices::device_quit(api, req).await,
     post("/user/onlinestatus", "Online status of users")
-        .with_body::<Vec<String>>(r#"["u1","u2"]"#) => devices::online_status(api, req).await,
+        .with_body::<Vec<String>>(r#"["u1","u2"]"#)
+        .returns::<Either<Vec<devices::OnlineJson<'_>>, Status>>("getOnlineStatus")
+        => devices::online_status(api, req).await,
     get(Api, "/user/systemuids", "The system accounts")
-        => system_accounts::list(api).await,
+        .returns::<Vec<&str>>("listSystemAccounts") => system_accounts::list(api).await,
     post("/user/systemuids_add", "Add system accounts")
-        .with_body::<UidsBody>(UIDS) => system_accounts::change(api, req, true).await,
+        .with_body::<UidsBody>(UIDS)
+        .returns::<Status>("addSystemAccounts") => system_accounts::change(api, req, true).await,
     post("/user/systemuids_remove", "Remove system accounts")
-        .with_body::<UidsBody>(UIDS) => system_accounts::change(api, req, false).await,
+        .with_body::<UidsBody>(UIDS)
+        .returns::<Status>("removeSystemAccounts")
+        => system_accounts::change(api, req, false).await,
     post("/user/systemuids_add_to_cache", "Add system accounts on this node only")
-        .with_body::<UidsBody>(UIDS) => system_accounts::change_cache(api, req, true).await,
+        .with_body::<UidsBody>(UIDS)
+        .returns::<Status>("addCachedSystemAccounts")
+        => system_accounts::change_cache(api, req, true).await,
     post("/user/systemuids_remove_from_cache", "Remove system accounts on this node only")
-        .with_body::<UidsBody>(UIDS) => system_accounts::change_cache(api, req, false).await,
+        .with_body::<UidsBody>(UIDS)
+        .returns::<Status>("removeCachedSystemAccounts")
+        => system_accounts::change_cache(api, req, false).await,
 }

@@ -41,12 +41,14 @@ pub(crate) fn all_routes() -> impl Iterator<Item = &'static RouteSpec> {
 
 // The documentation routes are declared here because they read the table.
 routes! { |api, req|
-    get(Api, "/docs", "API reference as HTML") => docs::index(api, GROUPS),
-    get(Api, "/docs/", "Redirects to /docs") => docs::redirect_to_index(api),
+    get(Api, "/docs", "API reference as HTML")
+        .returns_media("getDocs", "text/html") => docs::index(api, GROUPS),
+    get(Api, "/docs/", "Redirects to /docs")
+        .redirects("redirectToDocs") => docs::redirect_to_index(api),
     get(Api, "/docs/openapi.json", "API reference as OpenAPI")
-        => docs::open_api(api, GROUPS),
+        .returns::<serde_json::Value>("getOpenApiDocument") => docs::open_api(api, GROUPS),
     get(Api, "/docs/health", "Whether the documentation is served")
-        => docs::health(api),
+        .returns::<docs::DocsHealthJson>("getDocsHealth") => docs::health(api),
 }
 
 #[cfg(test)]

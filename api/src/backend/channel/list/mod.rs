@@ -8,6 +8,7 @@ use jindou_core::{
     },
     request::{Reply, Request, Target},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::chunked_update::{change_list, write_channel};
@@ -213,8 +214,10 @@ async fn change(
     write_result(&change_list(api, &channel, (list, change), uids).await, storage_error)
 }
 
-#[derive(Serialize)]
-struct ItemJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "AllowedUser")]
+pub(crate) struct AllowedUserJson {
+    #[schemars(with = "serde_json::Number", description = "An unsigned 64-bit hash.")]
     id: u64,
     uid: Name,
     created_at: String,
@@ -231,11 +234,11 @@ pub(crate) async fn read_whitelist(api: &ApiState, req: &ApiRequest) -> ApiResul
     let Reply::List(items) = reply else {
         return Err(ApiError::from_reply(&reply, ""));
     };
-    let list: Vec<ItemJson> = items
+    let list: Vec<AllowedUserJson> = items
         .into_iter()
         .map(|(uid, added_ms)| {
             let added = rfc3339(added_ms, api.settings.zone);
-            ItemJson {
+            AllowedUserJson {
                 // v2 returns a row ID derived from the uid. No route accepts it as input.
                 id: fnv1a_64(uid.as_bytes()).max(1),
                 uid,

@@ -8,6 +8,7 @@ use jindou_core::{
     request::{Reply, Request, Target},
     util::map::{Map, Set},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
@@ -76,8 +77,9 @@ pub(crate) async fn device_quit(api: &ApiState, req: &ApiRequest) -> ApiResult {
     write_result(&api.node.request(Target::Id(uid), request).await, "")
 }
 
-#[derive(Serialize)]
-struct OnlineJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "OnlineDevice")]
+pub(crate) struct OnlineJson<'a> {
     uid: &'a str,
     device_flag: u8,
     online: u8,

@@ -64,8 +64,10 @@ fn references_resolve_and_path_parameters_are_declared() {
                     assert!(!document["components"]["securitySchemes"][scheme].is_null());
                 }
             }
-            assert!(operation["responses"]["200"].is_object(), "{method} {path}");
-            assert!(operation["responses"]["400"].is_object(), "{method} {path}");
+            let responses = &operation["responses"];
+            let has_content = responses["200"]["content"].is_object();
+            assert!(has_content || responses["301"].is_object(), "{method} {path}");
+            assert!(responses["400"].is_object(), "{method} {path}");
         }
     }
 }
@@ -74,7 +76,8 @@ fn references_resolve_and_path_parameters_are_declared() {
 fn is_known(example: &Value, schema: &Value) -> bool {
     match example {
         Value::Object(members) if schema["type"] == "object" => {
-            let field = |name: &str| schema["properties"].get(name);
+            let other = schema.get("additionalProperties");
+            let field = |name: &str| schema["properties"].get(name).or(other);
             members.iter().all(|(name, value)| field(name).is_some_and(|it| is_known(value, it)))
         }
         Value::Array(items) => items.iter().all(|item| is_known(item, &schema["items"])),
@@ -89,6 +92,9 @@ fn example_bodies_match_schemas() {
         assert_eq!((body.kind.check)(body.example.as_bytes()), Ok(()), "{}", route.path);
         let example = serde_json::from_str(body.example).unwrap();
         assert!(is_known(&example, &(body.kind.schema)()), "{}: {example}", route.path);
+        for name in route.required {
+            assert!(example.get(name).is_some(), "{}: the example lacks {name}", route.path);
+        }
     }
 }
 

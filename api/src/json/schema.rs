@@ -1,0 +1,49 @@
+//! Response schemas that cannot be derived.
+
+use std::{borrow::Cow, marker::PhantomData};
+
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+
+use super::{Base64, Quoted, Verbatim};
+
+/// Implements a constant, inlined schema.
+macro_rules! schemas {
+    ($($type:ty => $schema:tt,)*) => {
+        $(impl JsonSchema for $type {
+            fn inline_schema() -> bool {
+                true
+            }
+
+            fn schema_name() -> Cow<'static, str> {
+                stringify!($type).into()
+            }
+
+            fn json_schema(_: &mut SchemaGenerator) -> Schema {
+                json_schema!($schema)
+            }
+        })*
+    };
+}
+
+schemas! {
+    Base64<'_> => {"type": "string", "format": "byte"},
+    Quoted => {"type": "string", "pattern": "^-?[0-9]+$"},
+    Verbatim<'_> => {},
+}
+
+/// The schema of a route whose handler serializes either of two types.
+pub(crate) struct Either<A, B>(PhantomData<(A, B)>);
+
+impl<A: JsonSchema, B: JsonSchema> JsonSchema for Either<A, B> {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        format!("{}Or{}", A::schema_id(), B::schema_id()).into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        json_schema!({"anyOf": [generator.subschema_for::<A>(), generator.subschema_for::<B>()]})
+    }
+}
