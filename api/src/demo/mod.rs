@@ -1,5 +1,5 @@
-//! Serves the chat demo from `api/web` on port 5172. It uses the HTTP API and client ports like any
-//! other client.
+//! Serves the chat demo from `api/web` on port 5172. It uses the HTTP API, the client API and the
+//! client ports like any other client.
 
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, StatusCode,
@@ -46,6 +46,10 @@ fn page(request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
     match path.as_ref() {
         "/" => redirect_with_api_url("/chatdemo", request, addresses),
         "/login" => redirect_with_api_url(DEMO_PATH, request, addresses),
+        // Without a query, the page could not know that the client API is on.
+        DEMO_PATH if request.query.is_empty() && !addresses.client_api_url.is_empty() => {
+            redirect_with_api_url(DEMO_PATH, request, addresses)
+        }
         "/chatdemo" => {
             // Relative, because a reverse proxy has a different host name.
             let query = &request.query;
@@ -60,14 +64,16 @@ fn page(request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
     }
 }
 
-/// A redirect that adds the API URL to the query.
+/// A redirect that adds the URLs of the API and the client API to the query.
 fn redirect_with_api_url(
     location: &str,
     request: &HttpRequest,
     addresses: &Addresses,
 ) -> HttpResponse {
     let api = with_host(&addresses.api_url, &request.headers);
-    HttpResponse::redirect(StatusCode::FOUND, &format!("{location}?apiurl={api}"))
+    let client_api = with_host(&addresses.client_api_url, &request.headers);
+    let name = if client_api.is_empty() { "" } else { "&clientapiurl=" };
+    HttpResponse::redirect(StatusCode::FOUND, &format!("{location}?apiurl={api}{name}{client_api}"))
 }
 
 /// Serves a static file, falling back to the index page.
@@ -84,7 +90,8 @@ fn file(name: &str, request: &HttpRequest, addresses: &Addresses) -> HttpRespons
 }
 
 /// The Content Security Policy. It allows only the page's own files, the API in its URL (this
-/// node's by default), and WebSockets on that host or at this node's /route addresses.
+/// node's by default), WebSockets on that host or at this node's /route addresses, and the client
+/// API in its URL.
 fn policy(query: &Query, headers: &HeaderMap, addresses: &Addresses) -> HeaderValue {
     let given = query.text("apiurl");
     let api = if given.is_empty() { &addresses.api_url } else { given };
@@ -94,6 +101,10 @@ fn policy(query: &Query, headers: &HeaderMap, addresses: &Addresses) -> HeaderVa
         sources.push(format!("{scheme}://{host}{port}"));
         sources.push(format!("ws://{host}:*"));
         sources.push(format!("wss://{host}:*"));
+    }
+    let client_api = origin(query.text("clientapiurl")).filter(|(scheme, ..)| is_http(scheme));
+    if let Some((scheme, host, port)) = client_api {
+        sources.push(format!("{scheme}://{host}{port}"));
     }
     for address in [&addresses.ws, &addresses.wss] {
         if let Some((scheme, host, port)) = origin(address) {

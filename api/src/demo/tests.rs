@@ -115,6 +115,29 @@ fn csp_allows_only_api_and_client_ports() {
 }
 
 #[test]
+fn entry_paths_name_the_client_api() {
+    let addresses = Addresses { client_api_url: "https://:5002".into(), ..addresses() };
+    let get = |path| handle(&request(Method::GET, path), &addresses);
+    let page = "/chatdemo/?apiurl=http://10.0.0.1:5001&clientapiurl=https://gw:5002";
+    for path in ["/login", "/chatdemo/"] {
+        assert_eq!(location(&get(path)), (302, page));
+    }
+    assert_eq!(get(page).status, StatusCode::OK);
+}
+
+#[test]
+fn csp_allows_only_a_valid_client_api() {
+    assert_eq!(
+        connect_sources("apiurl=x&clientapiurl=https://im.example:15002/x"),
+        "'self' https://im.example:15002 ws://gw:15200"
+    );
+    for bad in ["http://a%3bscript-src%20*", "http://*", "ws://a", "x", ""] {
+        let sources = connect_sources(&format!("apiurl=x&clientapiurl={bad}"));
+        assert_eq!(sources, "'self' ws://gw:15200", "{bad}");
+    }
+}
+
+#[test]
 fn missing_host_falls_back_to_host_header() {
     let nowhere = Addresses { api_url: "http://:5001".into(), ..Addresses::default() };
     let redirect_for = |host: &'static str| {
