@@ -52,7 +52,7 @@ find_skips() {
   needs mmdebstrap 'test(debian_package::)' has mmdebstrap
   needs "Debian's apt" 'test(container_image::)' has apt-get
   needs "Node.js and npm" 'test(/::npm_|browser::/)' has node npm
-  needs Chromium 'test(/browser::(demo|manager)_/)' has chromium
+  needs Chromium 'test(/browser::(demo|first_app|manager)_/)' has chromium
   needs "Python with venv" 'test(/::pypi_|conformance::/)' /usr/bin/python3 -c 'import ensurepip, venv'
   needs "nginx with its stream module" 'test(reverse_proxy::)' has_nginx
   needs Prometheus 'test(/monitoring::(promtool|dashboard_and_alerts)_/)' has prometheus promtool

@@ -196,6 +196,49 @@ async function manyLines(bob) {
   say('held: history by scrolling');
 }
 
+async function search(bob, phone) {
+  const { page } = bob;
+  const lines = (count) => Array.from({ length: count }, (_, n) => [`line ${74 - n}`, 'line']);
+  await bob.search('LINE', lines(20));
+  await page.getByRole('button', { name: 'Search older messages' }).click();
+  await bob.finds(lines(40));
+  await bob.search('onerror', [['<img src=x onerror="document.title=1">', 'onerror']]);
+  await bob.search('mistake', []);
+  await page.getByText('No messages found.').waitFor();
+  say('held: search pages through results, shows markup as text and omits a recalled message');
+
+  // The result is more than a page away from the end of the chat.
+  await bob.search('all hello', [['hello all', 'hello', 'all']]);
+  await page.keyboard.press('ArrowDown');
+  await page.keyboard.press('Enter');
+  const isShown = (person, text) => holds(`${text} is in view`, async () => {
+    const found = person.page.locator('#lines .found').filter({ hasText: text });
+    const [line, view] = [await found.boundingBox(), await person.page.locator('#scroll').boundingBox()];
+    assert.ok(line.y >= view.y && line.y + line.height <= view.y + view.height);
+  });
+  await isShown(bob, 'hello all');
+  assert.ok(!(await bob.texts()).includes('below'));
+  await holds('scrolling reaches the end', async () => {
+    await page.locator('#scroll').evaluate((element) => (element.scrollTop = element.scrollHeight));
+    const texts = await bob.texts();
+    assert.deepEqual([texts.length, texts.at(-1)], [78, 'below']);
+  });
+  await page.keyboard.press('Escape');
+  await page.locator('#open-search:focus').waitFor();
+
+  await phone.page.getByRole('button', { name: '搜索消息' }).click();
+  await phone.search('好', [['你好 Ann 🦀', '好']]);
+  await phone.search('ine 35', [['line 35', 'ine', '35']]);
+  await phone.page.locator('#results button').click();
+  await isShown(phone, 'line 35');
+  await phone.page.locator('#to-end').click();
+  await holds('the phone is at the end', async () => assert.equal((await phone.texts()).at(-1), 'below'));
+  await phone.page.goBack();
+  await phone.page.getByText('1 条结果').waitFor();
+  assert.ok(await phone.page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), 'the results are as wide as the phone');
+  say('held: a result opens its chat at the message');
+}
+
 async function killedNode(ann, bob, chat) {
   await bob.choose('ann');
   // What cannot be told is told later, and not in a hurry.
@@ -259,6 +302,7 @@ async function main(browser, people) {
   await changes(ann, bob, phone, chat);
   complainedOnlyOf([ann], /status of 409/);
   await manyLines(bob);
+  await search(bob, phone);
   complainedOnlyOf(people);
   await killedNode(ann, bob, chat);
   // A node that has just begun may refuse for a moment.

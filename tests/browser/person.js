@@ -1,4 +1,4 @@
-// Drives the demo page for `main.js` and `room.js`.
+// Drives the demo page, and starts the browser for the first app.
 'use strict';
 const assert = require('node:assert/strict');
 const path = require('node:path');
@@ -121,6 +121,21 @@ class Person {
   reactions(expected) {
     return holds(`${this.uid} sees reactions`, async () => {
       assert.deepEqual((await this.page.locator('.reactions button').allTextContents()).sort(), expected);
+    });
+  }
+
+  /** Searches with the keyboard. Each expected result is its text, followed by its highlights. */
+  async search(query, expected) {
+    await this.page.keyboard.press('Control+k');
+    await this.page.locator('#query').fill(query);
+    await this.finds(expected);
+  }
+
+  finds(expected) {
+    return holds(`${this.uid} finds`, async () => {
+      const found = await this.page.locator('#results .match').evaluateAll((matches) =>
+        matches.map((match) => [match, ...match.children].map((node) => node.textContent)));
+      assert.deepEqual(found, expected);
     });
   }
 

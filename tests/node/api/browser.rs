@@ -12,9 +12,11 @@ use jindou_testkit::{
 use crate::integrations::plugin_upload;
 
 /// Timeout of a browser script. The page reconnects after three seconds.
-const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
+pub(crate) const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
 /// Steps that `main.js` must report.
-const STEPS: usize = 13;
+const STEPS: usize = 15;
+/// Steps of `client_api.js`.
+const CLIENT_API_STEPS: usize = 5;
 /// Steps of `room.js`.
 const ROOM_STEPS: usize = 8;
 /// Steps of `manager.js`.
@@ -22,10 +24,12 @@ const MANAGER_STEPS: usize = 21;
 /// Steps of `plugins.js`.
 const PLUGIN_STEPS: usize = 6;
 /// The scripts and their package files.
-const SCRIPT_FILES: [&str; 10] = [
+const SCRIPT_FILES: [&str; 12] = [
     "package.json",
     "package-lock.json",
     ".npmrc",
+    "client_api.js",
+    "first_app.js",
     "main.js",
     "manager.js",
     "monitoring.js",
@@ -35,26 +39,40 @@ const SCRIPT_FILES: [&str; 10] = [
     "room.js",
 ];
 
+/// A command that runs a script of `tests/browser`.
+pub(crate) fn script(name: &str) -> Command {
+    let mut command = Command::new("node");
+    command
+        .arg(name)
+        .current_dir(npm("browser", &repository("tests/browser"), &SCRIPT_FILES))
+        .env("JINDOU_CHROMIUM", tool("chromium"));
+    command
+}
+
 #[test]
 fn demo_page_chat() {
-    run_demo_script("main.js", STEPS);
+    run_demo_script(Node::start(), "main.js", STEPS);
+}
+
+#[test]
+fn demo_page_client_api() {
+    let mut node = Node::prepare(&[("WK_CLIENTAPI_RECALLTIME", "0")]);
+    node.enable_client_api("1");
+    node.launch();
+    node.wait_ready();
+    run_demo_script(node, "client_api.js", CLIENT_API_STEPS);
 }
 
 #[test]
 fn demo_page_room() {
-    run_demo_script("room.js", ROOM_STEPS);
+    run_demo_script(Node::start(), "room.js", ROOM_STEPS);
 }
 
-fn run_demo_script(script: &str, steps: usize) {
-    let program = npm("browser", &repository("tests/browser"), &SCRIPT_FILES);
-    let mut node = Node::start();
-    let mut command = Command::new("node");
+fn run_demo_script(mut node: Node, name: &str, steps: usize) {
+    let mut command = script(name);
     command
-        .arg(script)
-        .current_dir(program)
         .env("JINDOU_API", format!("http://{}", node.api_address()))
         .env("JINDOU_DEMO", format!("http://{}", node.demo()))
-        .env("JINDOU_CHROMIUM", tool("chromium"))
         .env("JINDOU_FOLDER", node.dir());
     run_client(&mut node, &mut command, steps, SCRIPT_TIMEOUT);
 }
@@ -62,7 +80,7 @@ fn run_demo_script(script: &str, steps: usize) {
 /// One of three nodes is killed while the manager is open.
 #[test]
 fn manager_administers_cluster() {
-    let program = npm("browser", &repository("tests/browser"), &SCRIPT_FILES);
+    let mut command = script("manager.js");
     let permissions = "*:r,slotMigrate:w,channelChange:w,userChange:w,nodeChange:w,retention:w";
     let users = format!("guest:guest:[*:r] op:op:[{permissions}]");
     let backups = tempfile::tempdir().unwrap();
@@ -74,21 +92,17 @@ fn manager_administers_cluster() {
         ("WK_BACKUP_ARCHIVEON", "false"),
     ];
     let nodes = Nodes::start(3, &environment);
-    let mut command = Command::new("node");
     command
-        .arg("manager.js")
-        .current_dir(program)
         .env("JINDOU_API", format!("http://{}", nodes.node(1).api_address()))
         .env("JINDOU_MANAGER", format!("http://{}", nodes.node(1).manager()))
         .env("JINDOU_DYING", nodes.endpoints()[0].node.to_string())
-        .env("JINDOU_CHROMIUM", tool("chromium"))
         .env("JINDOU_FOLDER", nodes.node(1).dir());
     run_client(&mut nodes.node_mut(0), &mut command, MANAGER_STEPS, SCRIPT_TIMEOUT);
 }
 
 #[test]
 fn manager_administers_plugins() {
-    let program = npm("browser", &repository("tests/browser"), &SCRIPT_FILES);
+    let mut command = script("plugins.js");
     let environment = [
         ("WK_AUTH_USERS", "guest:guest:[*:r] admin:admin:*"),
         ("WK_PLUGIN_UPLOADON", "true"),
@@ -98,13 +112,9 @@ fn manager_administers_plugins() {
     let nodes = Nodes::start(2, &environment);
     let plugin = nodes.node(0).dir().join("test.wkp");
     fs::write(&plugin, plugin_upload::plugin_script(1 << 20)).unwrap();
-    let mut command = Command::new("node");
     command
-        .arg("plugins.js")
-        .current_dir(program)
         .env("JINDOU_MANAGER", format!("http://{}", nodes.node(0).manager()))
         .env("JINDOU_PLUGIN", plugin)
-        .env("JINDOU_CHROMIUM", tool("chromium"))
         .env("JINDOU_FOLDER", nodes.node(0).dir());
     run_client(&mut nodes.node_mut(0), &mut command, PLUGIN_STEPS, SCRIPT_TIMEOUT);
 }

@@ -1,6 +1,7 @@
 //! Tests the nginx reverse proxy of `deploy/cluster` with a published SDK, TCP clients, the API and
 //! the web UI. Skipped if nginx is missing and cannot be installed.
 
+mod browser;
 mod rolling_restart;
 
 use std::{
@@ -50,6 +51,7 @@ impl ReverseProxy {
             (5300, nodes.map(Node::manager)),
             (5200, nodes.map(Node::ws)),
             (5100, nodes.map(Node::tcp)),
+            (5002, nodes.map(Node::client_api)),
         ];
         for ((usual, addresses), index) in inner.into_iter().zip(0..) {
             for (number, address) in (1..).zip(addresses) {
@@ -99,6 +101,10 @@ impl ReverseProxy {
 
     fn tcp(&self) -> String {
         self.ports.address(4)
+    }
+
+    fn client_api(&self) -> String {
+        self.ports.address(5)
     }
 }
 
