@@ -1,6 +1,7 @@
 //! POST /manager/login on both ports (docs/reference/manager-api.md#login).
 
 use http::{HeaderValue, StatusCode, header::RETRY_AFTER};
+use schemars::JsonSchema;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
@@ -25,8 +26,9 @@ body! {
     LoginBody { username: String, password: String, }
 }
 
-#[derive(Serialize)]
-struct LoginJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ManagerLogin")]
+pub(crate) struct LoginJson {
     exp: i64,
     permissions: String,
     token: String,

@@ -25,13 +25,14 @@ pub(crate) mod testing;
 mod tests;
 
 pub(crate) use self::{
-    authenticate::{AuthError, TOKEN, client_ip},
+    authenticate::{AuthError, TOKEN},
     caller::Caller,
-    login::{LoginBody, login},
+    login::{LoginBody, LoginJson, login},
     logout::logout,
     permissions::{Access, BACKUP, CHANNELS, CONTENTS, RETENTION, USERS, VIEW},
 };
 pub use self::{
+    authenticate::client_ip,
     rate_limit::AuthAttempts,
     rotation::{PreviousSecret, PreviousSecrets},
     settings::LoginSettings,

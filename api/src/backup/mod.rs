@@ -24,7 +24,7 @@ use crate::{
     },
     json::body,
     protocol::{
-        response::{ApiError, ApiResult, json_response, ok, write_result},
+        response::{ApiError, ApiResult, Status, json_response, ok, write_result},
         types::HttpResponse,
     },
     request::ApiRequest,
@@ -42,18 +42,21 @@ routes! { |api, req|
         .audited("backup_begin", describe_begin)
         .without_dry_run()
         .with_body::<BeginBody>(r#"{"session":"REPLACE-WITH-32-RANDOM-CHARACTERS","destination":"/backup"}"#)
-        .body_limit(BODY_SIZE_MAX) => begin(api, req),
+        .body_limit(BODY_SIZE_MAX)
+        .returns::<Status>("beginBackup") => begin(api, req),
     // `Write` would search the kernel's socket tables for every page that a local caller reads.
     post_both(WriteOrAnonymous(BACKUP), "/backup/read", "Read a page within a backup session")
         .with_body::<ReadBody>(r#"{"session":"REPLACE-WITH-32-RANDOM-CHARACTERS","request":""}"#)
-        .body_limit(BODY_SIZE_MAX) => read(api, req).await,
+        .body_limit(BODY_SIZE_MAX)
+        .returns_media("readBackupPage", "application/octet-stream") => read(api, req).await,
     post_both(Write(BACKUP), "/backup/end", "End a backup session and record its outcome")
         .audited("backup_end", describe_end)
         .without_dry_run()
         .with_body::<EndBody>(r#"{"session":"","destination":"/backup","id":"","error":"cancelled"}"#)
-        .body_limit(BODY_SIZE_MAX) => end(api, req).await,
+        .body_limit(BODY_SIZE_MAX)
+        .returns::<Status>("endBackup") => end(api, req).await,
     get(Manager, "/manager/backups", "The backup schedule, its status and its backups")
-        => Ok(json_response(&api.settings.backups.view())),
+        .returns::<BackupView>("getBackups") => Ok(json_response(&api.settings.backups.view())),
 }
 
 body! {

@@ -4,6 +4,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use jindou_core::request::ClusterWrite;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::sessions::Sessions;
@@ -90,7 +91,7 @@ pub struct BackupIntegrity {
 }
 
 /// An intact backup in the destination.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct BackupSummary {
     pub id: String,
@@ -103,7 +104,8 @@ pub struct BackupSummary {
 }
 
 /// The response of GET /manager/backups.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
+#[schemars(rename = "BackupStatus")]
 pub(crate) struct BackupView {
     pub(crate) destination: String,
     pub(crate) interval_s: u64,

@@ -1,7 +1,8 @@
 //! Replica verification, and confirmation of a copied data directory.
 
 use jindou_core::{model::id::NodeId, shard::METADATA_GROUP};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::{ClusterChange, view::Verification};
 use crate::{
@@ -10,6 +11,29 @@ use crate::{
     request::ApiRequest,
     state::ApiState,
 };
+
+/// `index` and `replicas` are present once the verification is done.
+#[derive(Default, Serialize, JsonSchema)]
+#[schemars(rename = "SlotVerification")]
+pub(super) struct VerificationJson {
+    done: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    index: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replicas: Option<Vec<HashJson>>,
+    slots: Vec<u16>,
+}
+
+/// A replica's hash, or why there is none.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ReplicaHash")]
+struct HashJson {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hash: Option<String>,
+    node: u64,
+}
 
 /// POST /cluster/slots/:id/verify.
 pub(crate) async fn verify(api: &ApiState, req: &ApiRequest) -> ApiResult {
@@ -23,14 +47,14 @@ pub(crate) async fn verify(api: &ApiState, req: &ApiRequest) -> ApiResult {
     };
     let verification = api.node.verify(raft_group).await.map_err(ApiError::Other)?;
     let Some(Verification { index, hashes }) = verification else {
-        return Ok(json_response(&json!({"slots": slots, "done": false})));
+        return Ok(json_response(&VerificationJson { slots, ..VerificationJson::default() }));
     };
     let replica = |(node, hash): (NodeId, Result<String, String>)| match hash {
-        Ok(hash) => json!({"node": node.0, "hash": hash}),
-        Err(error) => json!({"node": node.0, "error": error}),
+        Ok(hash) => HashJson { error: None, hash: Some(hash), node: node.0 },
+        Err(error) => HashJson { error: Some(error), hash: None, node: node.0 },
     };
-    let replicas: Vec<Value> = hashes.into_iter().map(replica).collect();
-    Ok(json_response(&json!({"slots": slots, "done": true, "index": index, "replicas": replicas})))
+    let replicas = Some(hashes.into_iter().map(replica).collect());
+    Ok(json_response(&VerificationJson { done: true, index: Some(index), replicas, slots }))
 }
 
 /// POST /cluster/nodes/:id/confirm. The node has no links yet, so the request cannot be forwarded to it.

@@ -1,6 +1,7 @@
 //! Cluster members (/cluster/nodes, /cluster/simpleNodes, /cluster/node) and the full topology
 //! (/cluster/info).
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
@@ -18,8 +19,9 @@ use crate::{
     state::ApiState,
 };
 
-#[derive(Serialize)]
-struct NodeJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ClusterNode")]
+pub(super) struct NodeJson<'a> {
     id: u64,
     #[serde(skip_serializing_if = "is_zero")]
     is_leader: u8,
@@ -54,7 +56,8 @@ struct NodeJson<'a> {
 }
 
 /// A slot that is moving to a node. `from` sends the data.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "SlotImport")]
 struct ImportJson {
     slot_id: u16,
     from: u64,
@@ -137,8 +140,9 @@ fn status(status: NodeStatus) -> (u8, &'static str) {
     }
 }
 
-#[derive(Serialize)]
-struct Total<T> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "{T}List")]
+pub(super) struct Total<T> {
     total: usize,
     data: Vec<T>,
 }
@@ -165,9 +169,10 @@ pub(crate) async fn node(api: &ApiState) -> ApiResult {
 }
 
 /// The cluster topology in protobuf's JSON style: zero values are omitted.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct InfoJson<'a> {
+#[schemars(rename = "ClusterInfo")]
+pub(super) struct InfoJson<'a> {
     #[serde(skip_serializing_if = "is_zero")]
     version: u64,
     #[serde(skip_serializing_if = "is_zero")]
@@ -202,8 +207,10 @@ struct InfoJson<'a> {
     paused: Vec<&'static str>,
 }
 
-#[derive(Serialize)]
+/// A member of the cluster.
+#[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(rename = "ClusterInfoNode")]
 struct InfoNodeJson<'a> {
     #[serde(skip_serializing_if = "is_zero")]
     id: u64,
@@ -231,8 +238,9 @@ struct InfoNodeJson<'a> {
     resilience: NodeResilience,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(rename = "ClusterInfoSlot")]
 struct InfoSlotJson {
     #[serde(skip_serializing_if = "is_zero")]
     id: u16,

@@ -6,6 +6,7 @@ use jindou_core::{
     model::id::{NodeId, ShardId},
     request::{Reply, Request, Target},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -34,7 +35,7 @@ pub(crate) enum PeerQuery {
 }
 
 /// A node whose result is missing.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct NodeError {
     node_id: String,
     msg: String,

@@ -1,6 +1,7 @@
 //! GET /cluster/logs: one replica's Raft log, newest first (docs/reference/manager-api.md#cluster). Entry
 //! contents are omitted because they include messages and tokens.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{LogQuery, find_node, find_slot, view};
@@ -20,8 +21,9 @@ const LIMIT_MAX: u64 = 200;
 const LOG_TYPE_METADATA: u64 = 1;
 const LOG_TYPE_SLOT: u64 = 2;
 
-#[derive(Serialize)]
-struct LogsJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "RaftLogPage")]
+pub(super) struct LogsJson {
     next: u64,
     pre: u64,
     applied: u64,
@@ -30,7 +32,8 @@ struct LogsJson {
     logs: Vec<LogJson>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "RaftLogEntry")]
 struct LogJson {
     id: String,
     index: u64,

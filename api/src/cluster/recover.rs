@@ -6,6 +6,7 @@ use jindou_core::{
     model::id::{NodeId, RaftGroupId},
     shard::METADATA_GROUP,
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -24,8 +25,9 @@ body! {
 }
 
 /// Lists slot numbers; the metadata group is 65535.
-#[derive(Serialize)]
-struct RecoveryJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ClusterRecovery")]
+pub(super) struct RecoveryJson {
     status: u8,
     plan: String,
     survivors: Vec<u64>,
@@ -37,7 +39,8 @@ struct RecoveryJson {
 }
 
 /// The slots without a quorum that continue on one node.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ClusterRecoverySource")]
 struct SourceJson {
     node: u64,
     slots: Vec<u16>,

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jindou_core::model::id::NodeId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::json::is_zero;
@@ -21,7 +22,8 @@ pub struct Resilience {
 }
 
 /// The further failures that leave every Raft group a quorum, in the worst case.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "FailureTolerance")]
 pub struct Tolerance {
     pub nodes: usize,
     /// `None` unless all voters have a zone.
@@ -30,7 +32,7 @@ pub struct Tolerance {
 }
 
 /// The fields that this module adds to a node's JSON.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeResilience {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,8 +49,9 @@ pub struct NodeResilience {
 
 /// What the cluster does about a node that is, or has just been, offline. The names are strings so
 /// that the CLI can show those of a newer release.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(rename = "NodeHealing")]
 pub struct Healing {
     /// `waiting`, `rebuilding`, `blocked`, `rebuilt` or `returned`.
     pub state: String,

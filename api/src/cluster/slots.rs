@@ -1,5 +1,6 @@
 //! The slots: /cluster/slots, /cluster/allslot, and one slot's replicas.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{ClusterView, RaftGroupView, ReplicaView, find_slot, raw_node_id, raw_node_ids, view};
@@ -9,8 +10,9 @@ use crate::{
     state::ApiState,
 };
 
-#[derive(Serialize)]
-struct SlotJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Slot")]
+pub(super) struct SlotJson {
     id: u16,
     leader_id: u64,
     term: u64,
@@ -80,8 +82,9 @@ pub(crate) async fn slots(api: &ApiState, req: &ApiRequest) -> ApiResult {
     Ok(json_response(&found))
 }
 
-#[derive(Serialize)]
-struct AllSlotsJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "SlotList")]
+pub(super) struct AllSlotsJson {
     total: usize,
     data: Vec<SlotJson>,
 }
@@ -93,8 +96,9 @@ pub(crate) async fn all_slots(api: &ApiState) -> ApiResult {
     Ok(json_response(&AllSlotsJson { total: data.len(), data }))
 }
 
-#[derive(Serialize)]
-struct ConfigJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "SlotReplication")]
+pub(super) struct ConfigJson {
     id: u16,
     leader_id: u64,
     term: u64,
@@ -134,8 +138,9 @@ pub(crate) async fn config(api: &ApiState, req: &ApiRequest) -> ApiResult {
 }
 
 /// A replica as reported by its own node.
-#[derive(Serialize)]
-struct LocalReplicaJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "LocalSlotReplica")]
+pub(super) struct LocalReplicaJson {
     replica_id: u64,
     leader_id: u64,
     running: u8,
@@ -148,8 +153,9 @@ struct LocalReplicaJson {
     conf_version: u64,
 }
 
-#[derive(Serialize)]
-struct ReplicaJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "SlotReplica")]
+pub(super) struct ReplicaJson {
     #[serde(flatten)]
     local: LocalReplicaJson,
     role: u8,

@@ -5,6 +5,7 @@ use jindou_core::{
     model::id::{RaftGroupId, SlotLayout},
     shard::METADATA_GROUP,
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
@@ -21,8 +22,9 @@ use crate::{
 /// The number of Raft groups that a check lists; the rest are only counted.
 const LISTED_GROUPS_MAX: usize = 8;
 
-#[derive(Serialize)]
-struct HealthJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Health")]
+pub(crate) struct HealthJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     message: Option<String>,
     status: &'static str,
@@ -30,8 +32,9 @@ struct HealthJson {
     unavailable_groups: Vec<u16>,
 }
 
-#[derive(Serialize)]
-struct ReadyJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Readiness")]
+pub(crate) struct ReadyJson {
     status: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     message: Option<String>,
@@ -40,7 +43,8 @@ struct ReadyJson {
     checks: Vec<CheckJson>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ReadinessCheck")]
 struct CheckJson {
     name: &'static str,
     ok: bool,

@@ -1,6 +1,7 @@
 //! GET /manager/config, and advice on the configuration
 //! (docs/reference/manager-api.md#effective-configuration).
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -17,14 +18,15 @@ pub struct ConfigReport {
 }
 
 /// The effective value of a key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "EffectiveSetting")]
 pub struct Setting {
     pub key: String,
     pub value: String,
     pub source: SettingSource,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SettingSource {
     Default,
@@ -36,15 +38,17 @@ pub enum SettingSource {
 }
 
 /// A recommended change. Unlike an alarm, it does not indicate a fault.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Advice {
     pub kind: AdviceKind,
-    /// The setting concerned, or the log message for [`AdviceKind::Other`].
+    /// The setting concerned, or the log message for the kind `other`.
     pub subject: String,
 }
 
 /// In display order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum AdviceKind {
     Invalid,
@@ -58,13 +62,15 @@ pub enum AdviceKind {
     Other,
 }
 
-#[derive(Serialize)]
-struct ConfigJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ClusterSettings")]
+pub(crate) struct ConfigJson {
     nodes: Vec<NodeJson>,
     errors: Vec<NodeError>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "NodeSettings")]
 struct NodeJson {
     id: String,
     settings: Vec<Setting>,

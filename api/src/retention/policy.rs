@@ -14,7 +14,8 @@ use jindou_core::{
     shard::METADATA_GROUP,
     util::units::is_subsecond_time,
 };
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::{
     backend::change::{
@@ -45,6 +46,23 @@ body! {
         channel_id: String, channel_type: u8, login_uid: String,
         max_age: u64, max_count: u64, inherit: u8,
     }
+}
+
+/// `max_age` is in seconds. 0 means unlimited.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "RetentionPolicy")]
+pub(super) struct PolicyJson {
+    max_age: u64,
+    max_count: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ChannelRetentionPolicy")]
+pub(super) struct ChannelPolicyJson {
+    /// 1 if the limits are those of the cluster.
+    inherit: u8,
+    #[serde(flatten)]
+    policy: PolicyJson,
 }
 
 pub(super) fn validate(max_age: u64, max_count: u64) -> Result<Policy, ApiError> {
@@ -90,7 +108,7 @@ pub(super) fn with_commands(channel: ChannelId) -> impl Iterator<Item = ChannelI
 pub(super) async fn get_cluster(api: &ApiState, req: &ApiRequest) -> ApiResult {
     input::check_query(req, &[])?;
     let Policy { max_age, max_count } = cluster_policy(api).await?;
-    Ok(json_response(&json!({"max_age": max_age, "max_count": max_count})))
+    Ok(json_response(&PolicyJson { max_age, max_count }))
 }
 
 /// POST /cluster/retention.
@@ -132,7 +150,7 @@ pub(super) async fn get_channel(api: &ApiState, req: &ApiRequest) -> ApiResult {
         None => cluster_policy(api).await?,
     };
     let inherit = u8::from(state.policy.is_none());
-    Ok(json_response(&json!({"max_age": max_age, "max_count": max_count, "inherit": inherit})))
+    Ok(json_response(&ChannelPolicyJson { inherit, policy: PolicyJson { max_age, max_count } }))
 }
 
 /// POST /channel/retention.

@@ -6,6 +6,7 @@ use jindou_core::model::{
     change::{ChannelScan, Due, Page, Policy, Query},
     id::{Name, RaftGroupId},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
@@ -28,15 +29,17 @@ pub(super) const PAGES_MAX: usize = 8_192;
 /// The channels that are listed.
 const LISTED_MAX: usize = 10;
 
-#[derive(Default, Serialize)]
-struct Preview {
+#[derive(Default, Serialize, JsonSchema)]
+#[schemars(rename = "RetentionPreview")]
+pub(super) struct Preview {
     channel_count: u64,
     message_count: u64,
     complete: bool,
     channels: Vec<ChannelJson>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "RetentionPreviewChannel")]
 struct ChannelJson {
     channel_id: Name,
     channel_type: u8,

@@ -12,6 +12,7 @@ use std::{
 };
 
 use jindou_core::effect::Now;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use self::rules::{Counters, Fault};
@@ -21,7 +22,7 @@ use crate::{metrics::samples::Reading, state::ApiState};
 const ENDED_MAX: usize = 100;
 
 /// One occurrence of a fault. Times are Unix ms.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Alarm {
     /// A string, because a newer node may report other kinds.
     kind: String,
@@ -124,7 +125,8 @@ impl ApiState {
     }
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "ClusterAlarm")]
 pub(crate) struct AlarmJson {
     #[serde(flatten)]
     alarm: Alarm,

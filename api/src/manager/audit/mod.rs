@@ -10,6 +10,7 @@ use jindou_core::{
     request::{Reply, Request, Target},
     shard::METADATA_GROUP,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::source::{BackendRate, Source};
@@ -47,7 +48,7 @@ const LIMIT_DEFAULT: usize = 50;
 const LIMIT_MAX: usize = 500;
 
 /// A stored admin action.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 struct AuditEntry {
     time: i64,
@@ -70,7 +71,8 @@ impl AuditEntry {
     }
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "AuditLogEntry")]
 pub(crate) struct EntryJson {
     id: String,
     #[serde(flatten)]
@@ -321,8 +323,9 @@ fn decode_entry(value: &[u8]) -> Option<(u64, AuditEntry)> {
     Some((u64::from_le_bytes(*number), serde_json::from_slice(entry).ok()?))
 }
 
-#[derive(Serialize)]
-struct AuditJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "AuditLogPage")]
+pub(crate) struct AuditJson {
     data: Vec<EntryJson>,
     more: u8,
 }

@@ -9,6 +9,7 @@ use jindou_core::{
     },
     request::{Reply, Request, Target},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
@@ -26,7 +27,8 @@ const READERS_MAX: usize = 100;
 /// The number of recipients queried concurrently.
 const CONCURRENCY: usize = 16;
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MessageTrace")]
 struct FoundJson {
     message_idstr: Quoted,
     client_msg_no: Name,
@@ -45,8 +47,9 @@ struct FoundJson {
 }
 
 /// The delivery state of a message's webhook event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(rename = "MessageWebhookState")]
 enum WebhookState {
     /// No receiver subscribes to message events.
     None,
@@ -56,7 +59,8 @@ enum WebhookState {
     Told,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MessageTraceReader")]
 struct ReaderJson {
     uid: Name,
     /// `None` if unknown, and always for command messages.
@@ -65,8 +69,9 @@ struct ReaderJson {
     online: Option<bool>,
 }
 
-#[derive(Serialize)]
-struct MessagesJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MessageTraces")]
+pub(crate) struct MessagesJson {
     found: Vec<FoundJson>,
     errors: Vec<String>,
 }

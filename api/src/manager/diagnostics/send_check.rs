@@ -11,8 +11,8 @@ use jindou_core::{
     protocol::reason_code::Code,
     request::{Failure, Reply, Request, Target},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use crate::{
     auth::{CHANNELS, USERS},
@@ -27,7 +27,8 @@ use crate::{
 };
 
 /// One rule; `ok` is null if it was not evaluated.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "SendCheck")]
 struct CheckJson {
     rule: &'static str,
     ok: Option<bool>,
@@ -37,16 +38,28 @@ struct CheckJson {
 }
 
 /// A manager request that fixes a failed check.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "SendCheckFix")]
 struct Fix {
     method: &'static str,
     path: &'static str,
-    body: Value,
+    body: FixBody,
     right: &'static str,
 }
 
-#[derive(Serialize)]
-struct DiagnosisJson {
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+#[schemars(rename = "SendCheckFixBody")]
+enum FixBody {
+    List { channel_id: Name, channel_type: u8, uids: [Name; 1] },
+    Members { channel_id: Name, channel_type: u8, subscribers: [Name; 1] },
+    Channel { channel_id: Name, channel_type: u8 },
+    User { uid: Name },
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "SendDiagnosis")]
+pub(crate) struct DiagnosisJson {
     allowed: bool,
     checks: Vec<CheckJson>,
 }
@@ -67,7 +80,7 @@ struct SendAttempt<'a> {
     channel_type: u8,
 }
 
-fn fix(path: &'static str, permission: &'static str, body: Value) -> Option<Fix> {
+fn fix(path: &'static str, permission: &'static str, body: FixBody) -> Option<Fix> {
     Some(Fix { method: "POST", path, body, right: permission })
 }
 
@@ -89,12 +102,11 @@ impl SendAttempt<'_> {
 
     /// The fix for a rejection code.
     fn fix(&self, code: Code) -> Option<Fix> {
-        let (id, channel_type) = (self.channel_id, self.channel_type);
-        let list = json!({"channel_id": id, "channel_type": channel_type, "uids": [self.uid]});
-        let members = json!({
-            "channel_id": id, "channel_type": channel_type, "subscribers": [self.uid],
-        });
-        let channel = json!({"channel_id": id, "channel_type": channel_type});
+        let (id, channel_type) = (Name::from(self.channel_id), self.channel_type);
+        let uids = [Name::from(self.uid)];
+        let list = FixBody::List { channel_id: id.clone(), channel_type, uids: uids.clone() };
+        let members = FixBody::Members { channel_id: id.clone(), channel_type, subscribers: uids };
+        let channel = FixBody::Channel { channel_id: id, channel_type };
         let (path, body) = if code == Code::InBlacklist {
             ("/manager/channel/blacklist_remove", list)
         } else if code == Code::NotInWhitelist {
@@ -157,8 +169,8 @@ pub(crate) async fn diagnose(api: &ApiState, req: &ApiRequest) -> ApiResult {
     // Being offline is not a failure. The other checks show whether a login would be rejected.
     let connected =
         CheckJson { rule: "connected", ok: is_online.then_some(true), reason: None, fix: None };
-    let may_login = fix("/manager/user/unban", USERS, json!({"uid": uid}));
-    let may_send = fix("/manager/user/unmute", USERS, json!({"uid": uid}));
+    let may_login = fix("/manager/user/unban", USERS, FixBody::User { uid: uid.into() });
+    let may_send = fix("/manager/user/unmute", USERS, FixBody::User { uid: uid.into() });
     let mut checks = vec![
         connected,
         check("login_ban", own.ban, Code::Ban, may_login),
@@ -188,6 +200,7 @@ mod tests {
         channel_info::ChannelInfo,
         room::{RoomReply, RoomRequest, RoomSettings, RoomStatus},
     };
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::testing::Fixture;

@@ -3,12 +3,14 @@
 //! `stressTesters`.
 
 pub(crate) mod routes;
+mod templates;
 
 use futures::future::join_all;
 use jindou_core::{
     request::{Reply, Request, Target},
     shard::METADATA_GROUP,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -72,6 +74,17 @@ struct TaskJson<'a> {
     user_prefix: &'a str,
     channel_prefix: &'a str,
 }
+
+/// The status that a tester reports, unchanged except for `no` and `addr`.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "LoadTester", extend("required" = ["no", "addr"]))]
+#[schemars(extend("properties" = {"no": {"type": "string"}, "addr": {"type": "string"}}))]
+struct TesterJson(Map<String, Value>);
+
+/// The results that a tester reports, unchanged.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "LoadTestReport")]
+struct ReportJson(Map<String, Value>);
 
 /// The error for a failed request to a tester.
 fn failed(cause: String) -> ApiError {
@@ -202,7 +215,8 @@ pub(crate) async fn stop(api: &ApiState, req: &ApiRequest) -> ApiResult {
 pub(crate) async fn report(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: TesterBody = req.parse_body()?;
     let tester = tester(api, &body.no).await?;
-    Ok(json_response(&request_tester(api, &tester.addr, "/v1/stress/report", None).await?))
+    let report = request_tester(api, &tester.addr, "/v1/stress/report", None).await?;
+    Ok(json_response(&ReportJson(report)))
 }
 
 /// GET /stress/infoList: the status of each tester.
@@ -214,7 +228,7 @@ pub(crate) async fn list(api: &ApiState) -> ApiResult {
         // Use the stored values, by which the other routes identify the tester.
         info.insert("no".to_owned(), tester.no.as_str().into());
         info.insert("addr".to_owned(), tester.addr.as_str().into());
-        info
+        TesterJson(info)
     }));
     Ok(json_response(&infos.await))
 }
@@ -242,29 +256,6 @@ fn unreachable_info(reason: &str) -> Map<String, Value> {
     ];
     let others = others.into_iter().map(|(name, value)| (name.to_owned(), value));
     numbers.chain(texts).chain(others).collect()
-}
-
-/// GET /stress/templates: example tasks. Rates are messages per minute.
-pub(crate) fn templates() -> ApiResult {
-    let groups = |count: u32, members: u32, online: u32, rate: u32| {
-        let members = json!({ "count": members, "online": online });
-        json!({ "count": count, "type": 2, "subscriber": members, "msg_rate": rate })
-    };
-    let task = |online: u32, channels: Value, pairs: u32, rate: u32| {
-        json!({
-            "online": online,
-            "channels": channels,
-            "p2p": { "count": pairs, "msg_rate": rate },
-            "user_prefix": "",
-            "channel_prefix": "",
-        })
-    };
-    let office = json!([groups(100, 20, 12, 20), groups(1, 1_500, 1_000, 6)]);
-    Ok(json_response(&json!([
-        { "name": "办公 · Office", "task": task(1_000, office, 500, 12) },
-        { "name": "直播 · Live stream", "task": task(3_000, json!([groups(1, 3_000, 3_000, 120)]), 0, 0) },
-        { "name": "客服 · Support", "task": task(2_000, json!([]), 1_000, 60) },
-    ])))
 }
 
 #[cfg(test)]

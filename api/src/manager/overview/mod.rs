@@ -11,6 +11,7 @@ use std::{
 
 use futures::future::join3;
 use jindou_core::model::id::NodeId;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::status::{Disk, HotChannel, Throttled};
@@ -41,8 +42,9 @@ const CHANGES_MAX: usize = 5;
 /// The overview matters most when there is no quorum, so it waits only briefly for the audit log.
 const CHANGES_TIMEOUT_MS: u64 = 500;
 
-#[derive(Serialize)]
-struct OverviewJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Overview")]
+pub(crate) struct OverviewJson<'a> {
     time: i64,
     version: String,
     slots: SlotsJson,
@@ -61,7 +63,8 @@ struct OverviewJson<'a> {
     errors: Vec<NodeError>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "OverviewSlots")]
 struct SlotsJson {
     count: u64,
     led: u64,
@@ -70,7 +73,8 @@ struct SlotsJson {
 }
 
 /// A node. Without its own report, only its peers' observations are included.
-#[derive(Default, Serialize)]
+#[derive(Default, Serialize, JsonSchema)]
+#[schemars(rename = "OverviewNode")]
 struct NodeJson {
     id: String,
     addr: String,
@@ -87,7 +91,7 @@ struct NodeJson {
     resilience: NodeResilience,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct SelfReportJson {
     version: String,
     leads: u64,
@@ -103,13 +107,15 @@ struct SelfReportJson {
 }
 
 /// Whether the node may be stopped, and why not.
-#[derive(Default, Serialize)]
+#[derive(Default, Serialize, JsonSchema)]
+#[schemars(rename = "NodeStopCheck")]
 struct StopJson {
     safe: bool,
     reasons: Vec<&'static str>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "NodeWarning")]
 struct WarningJson {
     node_id: String,
     time: i64,
@@ -118,7 +124,8 @@ struct WarningJson {
     count: u64,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ConfigAdvice")]
 struct AdviceJson {
     #[serde(flatten)]
     advice: Advice,

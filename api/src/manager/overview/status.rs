@@ -6,6 +6,7 @@ use jindou_core::{
     request::{Reply, Request, Target},
     shard::METADATA_GROUP,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -69,8 +70,9 @@ pub(super) struct PeerStatus {
 }
 
 /// The file system of the data directory, in bytes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(rename = "NodeDisk")]
 pub(super) struct Disk {
     size: u64,
     free: u64,
@@ -87,7 +89,7 @@ pub(super) struct Disk {
 }
 
 /// A channel with many messages.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(super) struct HotChannel {
     pub(super) channel_id: String,
     pub(super) channel_type: u8,
@@ -97,7 +99,8 @@ pub(super) struct HotChannel {
 }
 
 /// A channel whose senders are being delayed or rejected.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ThrottledChannel")]
 pub(super) struct Throttled {
     pub(super) channel_id: String,
     pub(super) channel_type: u8,

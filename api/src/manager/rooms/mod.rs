@@ -5,13 +5,13 @@ pub(crate) mod routes;
 use futures::future::join_all;
 use jindou_core::{
     model::{
-        id::RaftGroupId,
+        id::{Name, RaftGroupId},
         room::{LIST_COUNT_MAX, RoomReply, RoomRequest, RoomViewers},
     },
     request::{Reply, Request, Target},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use crate::{
     backend::{
@@ -23,13 +23,30 @@ use crate::{
     state::ApiState,
 };
 
-#[derive(Serialize)]
+/// A room's settings and status.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ManagerRoom")]
 struct StatusJson<'a> {
     #[serde(flatten)]
     room: RoomJson<'a>,
     bars: u32,
     closed: u8,
     has_secret: u8,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ManagerRoomList")]
+struct ListJson {
+    /// Whether every Raft group responded.
+    complete: bool,
+    data: Vec<ViewersJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "RoomViewers")]
+struct ViewersJson {
+    channel_id: Name,
+    viewers: u32,
 }
 
 /// GET /manager/room.
@@ -63,9 +80,9 @@ async fn list(api: &ApiState) -> ApiResult {
         return Err(error);
     }
     rooms.sort_by(|a, b| b.viewers.cmp(&a.viewers).then_with(|| a.room.cmp(&b.room)));
-    let item = |room: &RoomViewers| json!({"channel_id": room.room, "viewers": room.viewers});
-    let data: Vec<Value> = rooms.iter().take(LIST_COUNT_MAX).map(item).collect();
-    Ok(json_response(&json!({"data": data, "complete": complete})))
+    let item = |RoomViewers { room, viewers }| ViewersJson { channel_id: room, viewers };
+    let data = rooms.into_iter().take(LIST_COUNT_MAX).map(item).collect();
+    Ok(json_response(&ListJson { complete, data }))
 }
 
 async fn list_group(api: &ApiState, group: RaftGroupId) -> Result<Vec<RoomViewers>, ApiError> {

@@ -5,6 +5,7 @@ use jindou_core::{
     model::room::{RoomSettings, RoomStatus},
     request::Failure,
 };
+use serde_json::{Value, json};
 
 use super::*;
 use crate::{

@@ -7,6 +7,7 @@ use jindou_core::{
     },
     request::{Reply, Request},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
@@ -32,8 +33,10 @@ impl Timestamped for ChannelSummary {
     }
 }
 
-#[derive(Serialize)]
-struct ChannelJson {
+/// A channel with its flags and list sizes.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ClusterChannel")]
+pub(super) struct ChannelJson {
     id: u64,
     slot: u16,
     channel_id: String,
@@ -134,7 +137,9 @@ pub(crate) async fn search(api: &ApiState, req: &ApiRequest) -> ApiResult {
     Ok(json_response(&PageJson::new(data, more, errors)))
 }
 
-#[derive(Serialize)]
+/// A channel with its leader and replicas.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "NodeChannel")]
 struct NodeChannelJson {
     channel_id: String,
     channel_type: u8,
@@ -185,8 +190,10 @@ impl NodeChannelJson {
     }
 }
 
-#[derive(Serialize)]
-struct NodeChannelsJson {
+/// A page of the channels that a node leads.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "NodeChannelPage")]
+pub(super) struct NodeChannelsJson {
     /// Channels that the node has in memory.
     running: u64,
     #[serde(flatten)]

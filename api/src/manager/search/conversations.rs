@@ -11,6 +11,7 @@ use jindou_core::{
     },
     request::{Reply, Request, Target},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
@@ -27,7 +28,8 @@ use crate::{
     state::ApiState,
 };
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ClusterConversation")]
 struct ConversationJson {
     id: u64,
     uid: Name,
@@ -70,8 +72,9 @@ impl ConversationJson {
     }
 }
 
-#[derive(Serialize)]
-struct ConversationsJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ClusterConversationPage")]
+pub(super) struct ConversationsJson {
     total: usize,
     data: Vec<ConversationJson>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

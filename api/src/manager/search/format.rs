@@ -5,12 +5,13 @@ use jindou_core::model::{
     id::{ChannelId, fnv1a_64},
     row::Timestamps,
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::protocol::time::{Zone, minutes};
 
 /// `created_at` and `updated_at` in ns and as formatted strings, which are empty if unknown.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(super) struct TimesJson {
     created_at: i64,
     updated_at: i64,

@@ -15,6 +15,7 @@ use jindou_core::{
     },
     protocol::go_json::decode_base64,
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
@@ -38,7 +39,9 @@ const PAGE_SIZE_MAX: usize = 16 << 20;
 /// The longest payload substring that can be searched for.
 const PATTERN_SIZE_MAX: usize = 64 << 10;
 
-#[derive(Serialize)]
+/// A stored message. The payload is empty unless the caller may read contents.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ClusterMessage")]
 struct MessageJson<'a> {
     message_id: String,
     message_seq: u64,
@@ -79,8 +82,9 @@ impl<'a> MessageJson<'a> {
     }
 }
 
-#[derive(Serialize)]
-struct MessagesJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ClusterMessagePage")]
+pub(super) struct MessagesJson<'a> {
     /// Always 0: messages are not counted.
     total: usize,
     data: Vec<MessageJson<'a>>,

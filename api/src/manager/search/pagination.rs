@@ -10,6 +10,7 @@ use jindou_core::model::{
     id::RaftGroupId,
     scan::{Scan, ScanPage, ScanQuery, ScanRows, TimeRange},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::scan;
@@ -224,7 +225,8 @@ async fn scan_group<T: Timestamped>(
 }
 
 /// `{"total":0,"more":0|1,"data":[…]}`. v2 does not compute a total either.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "{T}Page")]
 pub(super) struct PageJson<T> {
     total: u64,
     more: u8,

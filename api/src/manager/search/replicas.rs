@@ -15,6 +15,7 @@ use jindou_core::{
     },
     request::{Reply, Request, Target},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
@@ -31,8 +32,9 @@ use crate::{
     state::ApiState,
 };
 
-#[derive(Serialize)]
-struct ConfigJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ChannelReplication")]
+pub(super) struct ConfigJson {
     id: u64,
     channel_id: Name,
     channel_type: u8,
@@ -105,8 +107,9 @@ pub(crate) async fn config(api: &ApiState, req: &ApiRequest) -> ApiResult {
     }))
 }
 
-#[derive(Serialize)]
-struct LocalReplicaJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "LocalChannelReplica")]
+pub(super) struct LocalReplicaJson {
     replica_id: u64,
     leader_id: u64,
     running: u8,
@@ -117,8 +120,9 @@ struct LocalReplicaJson {
     conf_version: u64,
 }
 
-#[derive(Serialize)]
-struct ReplicaJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ChannelReplica")]
+pub(super) struct ReplicaJson {
     #[serde(flatten)]
     local: LocalReplicaJson,
     role: u8,
@@ -208,8 +212,9 @@ body! {
 /// The maximum number of channels per request.
 const STATUS_COUNT_MAX: usize = 10_000;
 
-#[derive(Clone, Serialize)]
-struct StatusJson {
+#[derive(Clone, Serialize, JsonSchema)]
+#[schemars(rename = "ChannelReplicationStatus")]
+pub(super) struct StatusJson {
     channel_id: String,
     channel_type: u8,
     running: u8,

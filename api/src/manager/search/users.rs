@@ -10,6 +10,7 @@ use jindou_core::{
     },
     request::{Reply, Request, Target},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
@@ -48,7 +49,7 @@ impl Timestamped for DeviceSummary {
 
 /// Traffic of a user or device. Counters exist only per connection (/connz) and do not outlive it,
 /// as in v2.
-#[derive(Default, Serialize)]
+#[derive(Default, Serialize, JsonSchema)]
 struct TrafficJson {
     conn_count: usize,
     send_msg_count: u64,
@@ -57,8 +58,10 @@ struct TrafficJson {
     recv_msg_bytes: u64,
 }
 
-#[derive(Serialize)]
-struct UserJson {
+/// A user with device and connection counts.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ClusterUser")]
+pub(super) struct UserJson {
     id: u64,
     uid: Name,
     device_count: u64,
@@ -70,8 +73,10 @@ struct UserJson {
     slot: u16,
 }
 
-#[derive(Serialize)]
-struct DeviceJson {
+/// A registered device. Its token is masked.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ClusterDevice")]
+pub(super) struct DeviceJson {
     id: u64,
     uid: Name,
     token: &'static str,

@@ -17,6 +17,7 @@ mod v2;
 use std::collections::BTreeMap;
 
 use jindou_core::{model::id::NodeId, request::ShardMetrics};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::{
@@ -38,7 +39,7 @@ use crate::{
 };
 
 pub use self::prometheus_query::PrometheusQuery;
-pub(crate) use self::v2::{app, cluster, system};
+pub(crate) use self::v2::{AppPoint, ClusterPoint, SystemPoint, app, cluster, system};
 
 /// The default chart range in seconds.
 const RANGE_S: i64 = 300;
@@ -136,8 +137,9 @@ fn window(api: &ApiState, req: &ApiRequest, name: &str) -> Window {
     Window::last(range_s, now_s)
 }
 
-#[derive(Serialize)]
-struct SamplesJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ChartSamples")]
+pub(crate) struct SamplesJson {
     step_s: i64,
     from: i64,
     count: usize,

@@ -1,12 +1,14 @@
 //! A query for samples, and its result.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::ring::Window;
 
 /// A float that serializes whole values as integers.
-#[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, JsonSchema)]
 #[serde(transparent)]
+#[schemars(inline, description = "")]
 pub(crate) struct Number(pub(crate) f32);
 
 impl Serialize for Number {
@@ -36,7 +38,8 @@ impl SampleQuery {
 }
 
 /// One series of a node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ChartSeries")]
 pub struct Series {
     pub(super) name: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]

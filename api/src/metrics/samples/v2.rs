@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -86,10 +87,53 @@ fn at<'a>(all: &'a [Series], name: &str, index: usize) -> Vec<(&'a str, f32)> {
 }
 
 /// A point of a chart with a line for each node.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ChartNodeValue")]
 struct Labelled<'a> {
     label: &'a str,
     value: f32,
+}
+
+/// A `timestamp` and the fields of one route.
+type Point = Map<String, Value>;
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "AppChartPoint")]
+pub(crate) struct AppPoint(#[schemars(schema_with = "app_schema")] Point);
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ClusterChartPoint")]
+pub(crate) struct ClusterPoint(#[schemars(schema_with = "cluster_schema")] Point);
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "SystemChartPoint")]
+pub(crate) struct SystemPoint(#[schemars(schema_with = "system_schema")] Point);
+
+fn app_schema(generator: &mut SchemaGenerator) -> Schema {
+    point_schema(generator, APP, |_| true)
+}
+
+fn cluster_schema(generator: &mut SchemaGenerator) -> Schema {
+    point_schema(generator, CLUSTER, |_| false)
+}
+
+fn system_schema(generator: &mut SchemaGenerator) -> Schema {
+    point_schema(generator, SYSTEM, |field| field == FILES)
+}
+
+fn point_schema(
+    generator: &mut SchemaGenerator,
+    fields: &[Field],
+    is_sum: fn(&str) -> bool,
+) -> Schema {
+    let sum = generator.subschema_for::<Number>();
+    let by_node = generator.subschema_for::<Option<Vec<Labelled<'_>>>>();
+    let timestamp = generator.subschema_for::<i64>();
+    let fields =
+        fields.iter().map(|&(field, _)| (field, if is_sum(field) { &sum } else { &by_node }));
+    let properties: BTreeMap<&str, &Schema> = fields.chain([("timestamp", &timestamp)]).collect();
+    let required: Vec<&str> = properties.keys().copied().collect();
+    json_schema!({"type": "object", "properties": properties, "required": required})
 }
 
 fn sum(_: &str, known: Vec<(&str, f32)>) -> Value {
@@ -112,7 +156,7 @@ async fn points(
     req: &ApiRequest,
     fields: &[Field],
     show: impl Fn(&str, Vec<(&str, f32)>) -> Value,
-) -> BTreeMap<i64, Map<String, Value>> {
+) -> BTreeMap<i64, Point> {
     let window = window(api, req, "latest");
     let names = fields.iter().map(|(_, name)| (*name).to_owned()).collect();
     // As in v2, a Prometheus failure yields no data.
@@ -140,18 +184,18 @@ async fn points(
     points
 }
 
-fn list(points: BTreeMap<i64, Map<String, Value>>) -> ApiResult {
-    Ok(json_response(&points.into_values().collect::<Vec<_>>()))
+fn list<T: Serialize>(points: BTreeMap<i64, Point>, wrap: fn(Point) -> T) -> ApiResult {
+    Ok(json_response(&points.into_values().map(wrap).collect::<Vec<_>>()))
 }
 
 /// GET /metrics/app: sums over the nodes. Counts are whole numbers.
 pub(crate) async fn app(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    list(points(api, req, APP, sum).await)
+    list(points(api, req, APP, sum).await, AppPoint)
 }
 
 /// GET /metrics/cluster.
 pub(crate) async fn cluster(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    list(points(api, req, CLUSTER, by_node).await)
+    list(points(api, req, CLUSTER, by_node).await, ClusterPoint)
 }
 
 /// GET /metrics/system.
@@ -160,5 +204,5 @@ pub(crate) async fn system(api: &ApiState, req: &ApiRequest) -> ApiResult {
         FILES => sum(field, known),
         _ => by_node(field, known),
     };
-    list(points(api, req, SYSTEM, show).await)
+    list(points(api, req, SYSTEM, show).await, SystemPoint)
 }

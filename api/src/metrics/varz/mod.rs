@@ -9,6 +9,7 @@ use jindou_core::{
     model::id::{NodeId, ShardId},
     request::{Reply, Request, ShardMetrics, Target},
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
@@ -24,8 +25,9 @@ use crate::{
     state::ApiState,
 };
 
-#[derive(Serialize)]
-struct VarzJson<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "NodeStats")]
+pub(crate) struct VarzJson<'a> {
     server_id: String,
     server_name: &'static str,
     version: &'a str,
@@ -136,14 +138,16 @@ pub(crate) async fn local_varz(api: &ApiState, conn_limit: usize) -> Result<Byte
     }))
 }
 
-#[derive(Serialize)]
-struct SettingJson {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "NodeFeatures")]
+pub(crate) struct SettingJson {
     logger: LoggerJson,
     prometheus_on: u8,
     stress_on: u8,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "LoggerFeatures")]
 struct LoggerJson {
     trace_on: u8,
     loki_on: u8,

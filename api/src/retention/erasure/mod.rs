@@ -10,7 +10,8 @@ use jindou_core::{
     },
     request::{Reply, Request, Target},
 };
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::job::{Job, read};
 use crate::{
@@ -35,6 +36,35 @@ const LISTS_IN_FLIGHT: usize = 8;
 body! {
     /// POST /user/erase.
     EraseBody { uid: String, keep_messages: u8, }
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ErasureStatus")]
+pub(super) struct StatusJson {
+    /// `none`, `running` or `done`.
+    state: &'static str,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ErasureList")]
+pub(super) struct ListJson {
+    data: Vec<ErasureJson>,
+    done_count: u64,
+    group_count: usize,
+    running_count: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Erasure")]
+struct ErasureJson {
+    /// 0 while it is running.
+    finished_at_ms: i64,
+    groups_done: u16,
+    keep_messages: u8,
+    started_at_ms: i64,
+    /// `running` or `done`.
+    state: &'static str,
+    uid: Name,
 }
 
 fn validate(api: &ApiState, uid: &str) -> Result<Name, ApiError> {
@@ -71,7 +101,7 @@ pub(super) async fn status(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let uid = validate(api, req.query.text("uid"))?;
     let reply = read(api, Target::Id(uid.clone()), ErasureRequest::Status(uid)).await?;
     let ErasureReply::Status(erasure) = reply else { return Err(unexpected()) };
-    Ok(json_response(&json!({"state": erasure.as_ref().map_or("none", state_of)})))
+    Ok(json_response(&StatusJson { state: erasure.as_ref().map_or("none", state_of) }))
 }
 
 /// On a restored node, ends the pause of clients once no erasure is running.
@@ -107,22 +137,20 @@ async fn read_all(api: &ApiState) -> Result<(u64, u64, Vec<Erasure>), ApiError> 
 /// GET /manager/erasures.
 pub(super) async fn list(api: &ApiState) -> ApiResult {
     let (running, done, listed) = read_all(api).await?;
-    let item = |erasure: &Erasure| {
-        json!({
-            "uid": erasure.uid,
-            "state": state_of(erasure),
-            "keep_messages": u8::from(erasure.keep_messages),
-            "started_at_ms": erasure.started_ms,
-            "finished_at_ms": erasure.finished_ms.unwrap_or(0),
-            "groups_done": erasure.groups_done,
-        })
+    let item = |erasure: Erasure| ErasureJson {
+        finished_at_ms: erasure.finished_ms.unwrap_or(0),
+        groups_done: erasure.groups_done,
+        keep_messages: erasure.keep_messages.into(),
+        started_at_ms: erasure.started_ms,
+        state: state_of(&erasure),
+        uid: erasure.uid,
     };
-    Ok(json_response(&json!({
-        "running_count": running,
-        "done_count": done,
-        "group_count": runner::itinerary(api).count(),
-        "data": listed.iter().map(item).collect::<Vec<Value>>(),
-    })))
+    Ok(json_response(&ListJson {
+        data: listed.into_iter().map(item).collect(),
+        done_count: done,
+        group_count: runner::itinerary(api).count(),
+        running_count: running,
+    }))
 }
 
 pub(super) fn describe(req: &ApiRequest) -> (String, String) {

@@ -4,3 +4,4 @@ mod consistency;
 mod examples;
 mod matching;
 mod open_api;
+mod populated;
