@@ -18,6 +18,7 @@
 mod auth;
 mod backend;
 mod backup;
+mod client;
 mod cluster;
 mod demo;
 mod docs;
@@ -32,6 +33,7 @@ mod request;
 mod retention;
 mod route_spec;
 mod router;
+mod search;
 mod settings;
 mod state;
 
@@ -43,7 +45,7 @@ mod testing;
 pub use self::{
     auth::{
         AuthAttempts, LoginSettings, ManagerUser, Permission, PreviousSecret, PreviousSecrets,
-        crypto_provider::install_jwt_provider, secret::Secret,
+        client_ip, crypto_provider::install_jwt_provider, secret::Secret,
     },
     backend::{
         plugin::install::{PLUGIN_CHUNK_SIZE, PLUGIN_SIZE_MAX, PLUGIN_TOO_LARGE, is_plugin_name},
@@ -52,6 +54,10 @@ pub use self::{
     backup::{
         BackupIntegrity, BackupSchedule, BackupStatus, BackupSummary, Backups,
         UNKNOWN_BACKUP_SESSION,
+    },
+    client::{
+        ClientApiSettings, WordList, fuzz::fuzz_client_request, limits::ClientLimits,
+        response::ClientRejection,
     },
     cluster::{
         ClusterChange, ClusterView, LogEntryView, LogPage, LogQuery, NodeStatus, NodeView,
@@ -82,5 +88,6 @@ pub use self::{
     },
     retention::{RetentionStats, RetentionTriggers, has_cluster_policy},
     router::{Api, AuthorizedRequest, Port, fuzz::fuzz_body},
+    search::Searches,
     settings::{Addresses, ApiSettings, MetricsAccess, PluginUploads, Version},
 };

@@ -13,11 +13,13 @@ use jindou_core::{
 use crate::{
     auth::{LoginSettings, secret::Secret},
     backup::Backups,
+    client::{ClientApiSettings, WordList},
     manager::{alarms::Alarms, config::ConfigReport},
     metrics::samples::history::Samples,
     pause::Pauses,
     protocol::time::Zone,
     retention::{RetentionStats, RetentionTriggers},
+    search::Searches,
 };
 
 /// The addresses advertised to clients (docs/operate/configuration.md#advertised-addresses).
@@ -33,6 +35,8 @@ pub struct Addresses {
     pub manager: String,
     /// `external.apiUrl`: `http://host:port`.
     pub api_url: String,
+    /// The client API's URL for the demo, empty when that API is off.
+    pub client_api_url: String,
     /// `intranet.tcpAddr`: `host:port`, may be empty.
     pub intranet_tcp: String,
 }
@@ -109,6 +113,8 @@ pub struct ApiSettings {
     pub version: Version,
     /// `conversation.userMaxCount`: the maximum number of conversations per sync.
     pub conversation_count_max: usize,
+    /// `search.scanMax`: the messages that a search examines; 0 disables search.
+    pub search_scan_max: usize,
     /// `conversation.systemOn`: a sync returns conversations with the system account.
     pub system_conversations_on: bool,
     /// `disableCMDMessageSync`: /message/sync and /message/syncack return an empty success.
@@ -147,6 +153,10 @@ pub struct ApiSettings {
     pub release: bool,
     pub plugin_uploads: PluginUploads,
     pub login: LoginSettings,
+    /// `None` if the client API is off.
+    pub client: Option<ClientApiSettings>,
+    /// `hooks.words`, for the reactions of clients.
+    pub word_list: Option<Arc<dyn WordList>>,
     /// The node's metric history, shared by all shards.
     pub samples: Arc<Samples>,
     /// The alarms that this node has raised, shared by all shards.
@@ -162,6 +172,8 @@ pub struct ApiSettings {
     pub retention_triggers: Arc<RetentionTriggers>,
     /// Shared by all shards.
     pub backups: Arc<Backups>,
+    /// Shared by all shards.
+    pub searches: Arc<Searches>,
     /// Shared by all shards.
     pub pauses: Arc<Pauses>,
 }
@@ -183,6 +195,7 @@ impl Default for ApiSettings {
             addresses: Addresses::default(),
             version: Version::default(),
             conversation_count_max: 1000,
+            search_scan_max: 100_000,
             system_conversations_on: false,
             command_sync_off: false,
             uid_size_max: 4096,
@@ -203,6 +216,8 @@ impl Default for ApiSettings {
             release: false,
             plugin_uploads: PluginUploads::Off,
             login: LoginSettings::default(),
+            client: None,
+            word_list: None,
             samples: Arc::default(),
             alarms: Arc::default(),
             config: Arc::default(),
@@ -211,6 +226,7 @@ impl Default for ApiSettings {
             retention_stats: Arc::default(),
             retention_triggers: Arc::default(),
             backups: Arc::default(),
+            searches: Arc::default(),
             pauses: Arc::default(),
         }
     }

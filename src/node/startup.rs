@@ -30,7 +30,10 @@ use super::{
     disk_space, disk_watchdog,
     fd_budget::FdBudget,
     health::NodeHealth,
-    http_api::{load_testers::LoadTesters, local_auth::LocalAuth, prometheus::Prometheus},
+    http_api::{
+        client_port::ClientPort, load_testers::LoadTesters, local_auth::LocalAuth,
+        prometheus::Prometheus,
+    },
     integration_settings,
     listeners::Listeners,
     pauses::PauseStore,
@@ -136,7 +139,7 @@ pub(super) fn start(
     let parts = ShardDeps {
         cpus: cpus.clone().into(),
         settings: core,
-        api: ApiSettings { pauses: pauses.active.clone(), ..api },
+        api: ApiSettings { pauses: pauses.active.clone(), word_list: hooks.word_list(), ..api },
         http: settings::http(config, fd_budget.http_reserve_count),
         storage: storage.clone(),
         removed_replica_time: config.retention.purge_time / 8,
@@ -152,6 +155,7 @@ pub(super) fn start(
             config.limits.connection_max,
             PerAddressLimit::default(),
         ),
+        client_port: ClientPort::new(config, &fd_budget, tls.as_ref()),
         affinity: settings::shard_affinity(layout.group_count, shard_count),
         synced: receivers.into(),
         listeners,

@@ -9,6 +9,7 @@
 
 mod backup;
 mod certificates;
+mod client_api;
 mod cluster;
 mod disk_space;
 mod flow;
@@ -21,6 +22,7 @@ mod rooms;
 mod rotation;
 pub(crate) mod samples;
 mod scrape;
+mod search;
 mod shard;
 mod v2;
 pub(crate) mod varz;
@@ -142,7 +144,9 @@ fn render(
     flow::put(&page, shards, io, settings)?;
     disk_space::put(&page, shards)?;
     hooks::put(&page, shards)?;
+    client_api::put(&page, settings.client.as_ref())?;
     rooms::put(&page, shards)?;
+    search::put(&page, &settings.searches)?;
     backup::put(&page, &settings.backups)?;
     let (logins_failed, logins_limited) = attempts.counts();
     let logins = [
@@ -229,7 +233,7 @@ fn render(
         1,
     )?;
     let mut text = page.text()?;
-    TextEncoder::new().encode(&latency::families(shards, io, process), &mut text)?;
+    TextEncoder::new().encode(&latency::families(shards, io, process, settings), &mut text)?;
     Ok(text)
 }
 
