@@ -410,6 +410,8 @@ fn plugin_output_requires_message_content() {
         assert_eq!(call("viewer", method, target), (403, FORBIDDEN.to_owned()), "{target}");
         assert!(call("guest", method, target).1.contains("plugin not found"), "{target}");
     }
+    assert_eq!(call("viewer", "POST", crate::search::PATH), (403, FORBIDDEN.to_owned()));
+    assert!(call("guest", "POST", crate::search::PATH).1.contains("invalid_request"));
     for target in ["/plugins?node_id=2", "/manager/plugins"] {
         let (_, body) = call("viewer", "GET", target);
         assert!(body.contains(r#""last_error":"process exited: exit status: 2""#), "{body}");

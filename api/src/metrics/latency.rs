@@ -5,17 +5,21 @@ use std::{ops::RangeInclusive, time::Duration};
 use jindou_core::{request::ShardMetrics, util::histogram::LatencyHistogram};
 use prometheus::proto::{self, Bucket, LabelPair, Metric, MetricFamily, MetricType};
 
-use crate::node::stats::{Histogram, IoStats, ProcessStats};
+use crate::{
+    node::stats::{Histogram, IoStats, ProcessStats},
+    settings::ApiSettings,
+};
 
 /// Bucket bounds are powers of two in microseconds, from 64 µs to 16.8 s.
 const EXPONENTS: RangeInclusive<u32> = 6..=24;
-/// Deliveries are measured in whole milliseconds.
+/// Deliveries and searches are measured in whole milliseconds.
 const DELIVERY_EXPONENTS: RangeInclusive<u32> = 10..=24;
 
 pub(super) fn families(
     shards: &[ShardMetrics],
     io: &[IoStats],
     process: &ProcessStats,
+    settings: &ApiSettings,
 ) -> Vec<MetricFamily> {
     let mut families = vec![
         family(
@@ -42,6 +46,11 @@ pub(super) fn families(
             "jindou_log_fsync_seconds",
             "Duration of Raft log writes, including the fsync.",
             vec![merged([&process.fsyncs], EXPONENTS)],
+        ),
+        family(
+            "jindou_search_seconds",
+            "Duration of the message searches that this node coordinated.",
+            vec![merged([&settings.searches.durations.snapshot()], DELIVERY_EXPONENTS)],
         ),
     ];
     // Empty until the shards run, and the encoder rejects a family without series.

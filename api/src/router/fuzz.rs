@@ -6,6 +6,7 @@ use super::table::all_routes;
 use crate::{
     backend::{change::cursor::Cursor, conversation, stream},
     json::to_json,
+    search,
 };
 
 /// Fuzz entry point: feeds arbitrary bytes to every route's body parser, the base64 decoder and the
@@ -15,6 +16,7 @@ pub fn fuzz_body(bytes: &[u8]) {
         let _ = (body.kind.check)(bytes).map_err(|error| error.to_string());
     }
     stream::fuzz_payload(bytes);
+    search::fuzz(bytes);
     let _ = decode_base64(bytes);
     let _ = to_json(&String::from_utf8_lossy(bytes));
     let _ = Cursor::decode(&String::from_utf8_lossy(bytes), "u", &ChannelId::new("g", 2));

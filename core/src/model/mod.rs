@@ -17,6 +17,7 @@ pub mod message;
 pub mod room;
 pub mod row;
 pub mod scan;
+pub mod search;
 pub mod seq_gaps;
 mod slot_layout;
 pub mod stream;

@@ -24,4 +24,5 @@ pub mod outbound;
 pub mod proxy;
 pub mod reason_code;
 pub mod room;
+pub mod search;
 pub mod websocket;

@@ -12,9 +12,9 @@ pub(super) const READER_COUNT: usize = 3;
 pub(super) enum Priority {
     /// Rows that apply, a login, a send or a change may be waiting for.
     Load,
-    /// Syncs, history pages, feeds and searches.
+    /// Syncs, history pages, feeds and the manager's scans.
     Api,
-    /// Retention and erasure.
+    /// Retention, erasure and users' searches.
     Background,
 }
 

@@ -75,6 +75,7 @@ impl ReadJob {
                         | Query::Traces { .. }
                         | Query::Channels(_)
                         | Query::Claims { .. }
+                        | Query::Search(_)
                 )
             }
             _ => false,

@@ -9,6 +9,7 @@ mod import;
 mod maintenance;
 mod model;
 mod random;
+mod search;
 
 use self::fixture::*;
 use super::{limits::*, *};

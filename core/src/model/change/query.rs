@@ -6,7 +6,10 @@ use rkyv::{Archive, Deserialize, Serialize};
 use super::{HistoryState, Policy, RevisedMessage};
 use crate::{
     entry::{AsStr, AsStrList},
-    model::id::{ChannelId, Name, RaftGroupId},
+    model::{
+        id::{ChannelId, Name, RaftGroupId},
+        search::{Search, Searched},
+    },
 };
 
 /// Each variant yields the [`Page`] of the same name.
@@ -48,6 +51,8 @@ pub enum Query {
         #[rkyv(with = rkyv::with::Map<AsStr>)]
         after: Option<Name>,
     },
+    /// One step of a user's search.
+    Search(Box<Search>),
 }
 
 impl Query {
@@ -76,6 +81,7 @@ impl Query {
                 Err(scan.raft_group)
             }
             Self::Claims { raft_group, .. } => Err(*raft_group),
+            Self::Search(search) => Err(search.raft_group),
         }
     }
 }
@@ -130,6 +136,8 @@ pub enum Page {
         #[rkyv(with = rkyv::with::Map<AsStr>)]
         next: Option<Name>,
     },
+    /// The results of the first [`Search::ranges`].
+    Search(Vec<Searched>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]

@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, mem};
 use fjall::{Database, UserKey, UserValue};
 use jindou_core::{
     model::{
+        change::Query,
         id::{LogId, Name, RaftGroupId},
         row::{Persist, Read, Row},
     },
@@ -130,6 +131,9 @@ impl Pending {
             Read::Viewed { read, .. } => self.affects(read),
             Read::Plan(batch) => has(&batch.channel.id),
             Read::Query(query, _) => {
+                if let Query::Search(search) = &**query {
+                    return search.ranges.iter().any(|range| has(&range.channel.id));
+                }
                 query.channel().map_or(!self.is_empty(), |channel| has(&channel.id))
             }
             Read::Scan(_) | Read::Webhooks { .. } => !self.is_empty(),

@@ -26,6 +26,7 @@ use crate::{
     codec::channel_prefix,
     keyspace::{Table, history, index::lookup, list, message, sent, stream, webhook_event},
     scan::{self, KeyRange, RowSource as _, Selection},
+    state::reader_pool::yield_if_due,
 };
 
 type Bounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
@@ -98,6 +99,7 @@ impl Store for HistoryStore<'_> {
         };
         let channel = channel.clone();
         self.iter(Table::Message, bounds, move |key, value| {
+            yield_if_due();
             message::decode(&channel, message::seq_of(key)?, value)
         })
     }

@@ -46,7 +46,9 @@ fn safeguard_that_a_route_lacks_reaches_no_shard() {
     for route in all_routes() {
         let Some(body) = &route.body else { continue };
         let Ok(Value::Object(example)) = serde_json::from_str(body.example) else { continue };
-        if route.verb != Verb::Post || route.ports == Ports::Manager || route.path.contains('{') {
+        // Plugins define their own options.
+        let is_exempt = route.path.contains('{') || route.path.starts_with("/plugins/");
+        if route.verb != Verb::Post || route.ports == Ports::Manager || is_exempt {
             continue;
         }
         for (name, value) in [("dry_run", json!(true)), ("moderate", json!(1))] {

@@ -1,0 +1,124 @@
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use proptest::prelude::*;
+use serde_json::{Value, json};
+use unicode_normalization::UnicodeNormalization as _;
+
+use super::*;
+
+fn matcher(fields: &[(&str, &str)], types: &[i64]) -> Matcher {
+    let field =
+        |&(path, query): &(&str, &str)| FieldQuery { path: path.into(), query: query.into() };
+    let (fields, types) = (fields.iter().map(field).collect(), types.to_vec());
+    Matcher::new(&SearchFilter { fields, types, ..SearchFilter::default() })
+}
+
+fn naive_fold(text: &str) -> String {
+    text.nfkc().collect::<String>().to_lowercase().replace('ς', "σ")
+}
+
+/// A payload whose content is written entirely with `\u` escapes.
+fn escaped_payload(text: &str) -> String {
+    let units: Vec<String> = text.encode_utf16().map(|unit| format!("\\u{unit:04x}")).collect();
+    format!(r#"{{"content":"{}"}}"#, units.concat())
+}
+
+fn highlighted(query: &str, text: &str) -> String {
+    let paths = ["content".to_owned()];
+    let json = matcher(&[("content", query)], &[]).highlight(&escaped_payload(text), &paths);
+    let payload: Value = serde_json::from_str(&json).unwrap();
+    payload.get("content").unwrap().as_str().unwrap().to_owned()
+}
+
+#[test]
+fn terms_match_as_normalized_substrings() {
+    for (query, text, expected) in [
+        ("北京", "你是北京大学的吗", Some("你是<mark>北京</mark>大学的吗")),
+        ("大学\u{3000}北京", "北京的大学", Some("<mark>北京</mark>的<mark>大学</mark>")),
+        ("北京 上海", "北京大学", None),
+        ("hel", "ＨＥＬＬＯ", Some("<mark>ＨＥＬ</mark>ＬＯ")),
+        ("café", "CAFE\u{301}!", Some("<mark>CAFE\u{301}</mark>!")),
+        ("cafe", "café", None),
+        ("g", "5㎏", Some("5<mark>㎏</mark>")),
+        ("ガ", "ｶﾞｽ", Some("<mark>ｶﾞ</mark>ｽ")),
+        ("οδος", "ΟΔΟΣ", Some("<mark>ΟΔΟΣ</mark>")),
+        ("abc bcd", "abcde", Some("<mark>abcd</mark>e")),
+        ("👍", "ok👍", Some("ok<mark>👍</mark>")),
+        ("<b", "<b>&'\"", Some("<mark>&lt;b</mark>&gt;&amp;&#39;&#34;")),
+        ("amp", "a&b", None),
+        (" ", "<i>", Some("&lt;i&gt;")),
+    ] {
+        let is_match =
+            matcher(&[("content", query)], &[]).matches(escaped_payload(text).as_bytes());
+        assert_eq!(is_match.then(|| highlighted(query, text)).as_deref(), expected, "{query}");
+    }
+}
+
+#[test]
+fn fields_types_and_commands() {
+    let any_field = matcher(&[("content", "x"), ("file.name", "y z"), ("empty", "")], &[]);
+    let typed = matcher(&[], &[1, 8]);
+    for (payload, expected) in [
+        (r#"{"type":1,"content":"x"}"#, (true, true)),
+        (r#" {"type":8,"file":{"name":"zy"}} "#, (true, true)),
+        (r#"{"type":2,"content":"y z","file":{"name":"y"},"empty":""}"#, (false, false)),
+        (r#"{"file.name":"yz","content":["x"],"type":"1"}"#, (false, false)),
+        (r#"{"content":"x","content":"other"}"#, (false, false)),
+        (r#"{"c\u006fntent":"\ud800x"}"#, (true, false)),
+        (r#"{"type":99,"content":"x"}"#, (false, false)),
+        (r#"{"type":1,"content":"x""#, (false, false)),
+        (r#"["x"]"#, (false, false)),
+    ] {
+        let found = (any_field.matches(payload.as_bytes()), typed.matches(payload.as_bytes()));
+        assert_eq!(found, expected, "{payload}");
+    }
+    assert!(!any_field.matches(b"{\"content\":\"x\xff\"}"));
+}
+
+#[test]
+fn every_string_of_a_named_field_is_escaped_once() {
+    let paths = ["a", "a", "b.c", "b", "list", "absent"].map(str::to_owned);
+    let payload =
+        r#"{"a":"<x", "a":"\u003c","b":{"c":"x&"},"list":[1,"\"x",{"<":">"}],"d":"<x","n":1e400}"#;
+    let expected = concat!(
+        r#"{"a":"&lt;<mark>x</mark>", "a":"&lt;","b":{"c":"<mark>x</mark>&amp;"},"#,
+        r#""list":[1,"&#34;x",{"&lt;":"&gt;"}],"d":"<x","n":1e400}"#
+    );
+    let matcher = matcher(&[("a", "x"), ("b.c", "x"), ("list", "x"), ("d", "x")], &[]);
+    assert_eq!(matcher.highlight(payload, &paths), expected);
+}
+
+/// Characters that compose, reorder, expand or change case.
+const TEXT: &str =
+    "[aeA <&\"北京ΣςİÅ㎏①ｶﾞカ가ㅏ¨ำ\u{301}\u{323}\u{1100}\u{1161}\u{11a8}\u{b47}\u{b3e}👍]{0,10}";
+
+proptest! {
+    #[test]
+    fn folding_by_segment_equals_folding_the_whole(text in prop_oneof![TEXT, ".{0,12}"]) {
+        prop_assert_eq!(fold(&text), naive_fold(&text));
+    }
+
+    #[test]
+    fn matches_and_highlights_agree_with_a_naive_model(text in TEXT, other in TEXT, skip in 0..8_usize) {
+        let part: String = text.chars().skip(skip).take(2).collect();
+        for query in [part, other.chars().take(2).collect()] {
+            let (folded, terms) = (naive_fold(&text), naive_fold(&query));
+            let is_match = terms.split_whitespace().all(|term| folded.contains(term));
+            let matcher = matcher(&[("content", query.as_str())], &[]);
+            for payload in [escaped_payload(&text), json!({"content": text}).to_string()] {
+                prop_assert_eq!(matcher.matches(payload.as_bytes()), is_match);
+            }
+            let html = highlighted(&query, &text).replace("</mark>", "<mark>");
+            let unescape = |part: &str| {
+                assert!(!part.contains(['<', '"']));
+                part.replace("&lt;", "<").replace("&#34;", "\"").replace("&amp;", "&")
+            };
+            let parts: Vec<String> = html.split("<mark>").map(unescape).collect();
+            prop_assert_eq!(&parts.concat(), &text);
+            for (index, part) in parts.iter().enumerate() {
+                let has_term = terms.split_whitespace().any(|term| naive_fold(part).contains(term));
+                prop_assert_eq!(has_term, index % 2 == 1, "{:?}", parts);
+            }
+        }
+    }
+}
