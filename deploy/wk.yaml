@@ -47,8 +47,8 @@
 #wssAddr: ""
 
 wssConfig:
-  # PEM certificate chain for wssAddr and clientTls: own; reloaded within 5 s of a change and on
-  # SIGHUP
+  # PEM certificate chain for wssAddr, clientTls: own and an https clientApi.addr; reloaded within 5
+  # s of a change and on SIGHUP
   #certFile: ""
 
   # PEM private key for wssConfig.certFile
@@ -152,6 +152,30 @@ customerService:
   # (default with profile: closed: false)
   #visitorsOn: true
 
+clientApi:
+  # listener for apps that read history and change messages with their own credentials:
+  # http://HOST:PORT behind a TLS proxy, or https://HOST:PORT with the wssConfig certificate;
+  # conventionally port 5002; requires tokenAuthOn and clientApi.deviceFlags; empty: disabled
+  #addr: ""
+
+  # device flags whose credentials the client API accepts, * for all; omit those of SDKs that send
+  # their token without TLS
+  #deviceFlags: []
+
+  # how long after sending a user may edit a message through the client API; 0: never
+  # (1s to 36500d)
+  #editTime: 15m
+
+  # how long after sending a user may recall a message, or delete it for everyone, through the
+  # client API; 0: never
+  # (1s to 36500d)
+  #recallTime: 2m
+
+  # rate limit per user on this node, in client API requests per second, with bursts of five
+  # seconds' worth; excess gets HTTP 429
+  # (1 to 1000000)
+  #rateMax: 20
+
 # disable payload encryption; most SDKs do not support this
 #disableEncryption: false
 
@@ -196,6 +220,12 @@ conversation:
   # include conversations with the system account in a sync; otherwise offline users miss person
   # messages sent without from_uid
   #systemOn: false
+
+search:
+  # messages that one search request examines; a cursor reaches the rest; 0 disables the built-in
+  # search
+  # (0 to 10000000)
+  #scanMax: 100000
 
 messageRetry:
   # delay before redelivering a RECV that has no RECVACK
@@ -532,8 +562,8 @@ limits:
   # (1 or more)
   #connectionMax: 200000
 
-  # maximum client connections per IP address (IPv6: per /64), using the address reported by
-  # trustedProxies; further ones are closed; 0: no limit
+  # maximum client connections per IP address (IPv6: per /64), and separately client API
+  # connections, using the address reported by trustedProxies; further ones are closed; 0: no limit
   # (0 or more)
   #connectionPerIpMax: 0
 

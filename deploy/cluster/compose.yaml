@@ -14,6 +14,10 @@ x-environment: &environment
   WK_EXTERNAL_TCPADDR: ${GATEWAY:-127.0.0.1}:15100
   WK_TRACE_PROMETHEUSAPIURL: http://prometheus:9090
   WK_CLUSTER_INITNODES: 1@node1 2@node2 3@node3
+  # For the client API, uncomment these and add "15002:15002" to the gateway's ports. See nginx.conf for TLS.
+  # WK_TOKENAUTHON: "true"
+  # WK_CLIENTAPI_ADDR: http://0.0.0.0:5002
+  # WK_CLIENTAPI_DEVICEFLAGS: "1"
 
 services:
   node1:

@@ -122,6 +122,13 @@ impl Admission {
         taken.map_err(|rejection| self.0.log_rejection(rejection, address)).ok()
     }
 
+    /// Like a connection from `address`, but without a socket: for a request that a proxy forwards.
+    /// It counts until the result is dropped.
+    pub fn admit_forwarded(&self, address: IpAddr) -> Option<impl Sized + use<>> {
+        let taken = self.try_acquire(0, address);
+        taken.map_err(|rejection| self.0.log_rejection(rejection, address)).ok()
+    }
+
     fn try_acquire(&self, fd: RawFd, address: IpAddr) -> Result<Permit, AdmissionError> {
         let inner = &self.0;
         if !inner.descriptors.allow(fd) {
@@ -132,8 +139,7 @@ impl Admission {
         if inner.total_max > 0 && before >= inner.total_max {
             return Err(AdmissionError::Total(inner.total_max));
         }
-        let proxies = inner.per_address.trusted_proxies.as_ref();
-        if !proxies.is_some_and(|proxies| proxies.contains(address)) {
+        if !permit.is_trusted_proxy(address) {
             permit.count(address)?;
         }
         Ok(permit)
@@ -144,6 +150,11 @@ impl Permit {
     /// Whether the connection may use this descriptor.
     pub(crate) fn allows(&self, fd: RawFd) -> bool {
         self.inner.descriptors.allow(fd)
+    }
+
+    pub(crate) fn is_trusted_proxy(&self, address: IpAddr) -> bool {
+        let proxies = self.inner.per_address.trusted_proxies.as_ref();
+        proxies.is_some_and(|proxies| proxies.contains(address))
     }
 
     /// Counts the connection against the client address reported by a proxy. Logs and returns

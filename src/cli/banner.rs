@@ -19,6 +19,11 @@ pub fn addresses(config: &Config) -> String {
     line("manager", listen.manager.as_ref(), "/web/");
     // `/docs` is disabled in release mode.
     line("API", Some(&listen.http), if config.mode == Mode::Release { "/health" } else { "/docs" });
+    if let Some(listener) = &listen.client_api {
+        let scheme = if listen.is_client_api_tls { "https" } else { "http" };
+        let address = reachable_addr(listener, host);
+        let _ = writeln!(lines, "  {:8} {scheme}://{address}/openapi.json", "apps");
+    }
     lines
 }
 
@@ -53,6 +58,9 @@ mod tests {
         assert!(text.ends_with(expected), "{text}");
         let text = addresses(&config("demo: {on: false}", &[]));
         assert!(!text.contains("chat"), "{text}");
+        let file = "{tokenAuthOn: true, clientApi: {addr: 'http://:5002', deviceFlags: 1}}";
+        let text = addresses(&config(file, &[]));
+        assert!(text.ends_with("  apps     http://10.1.2.3:5002/openapi.json\n"), "{text}");
         assert_eq!(host_of("http://[::1]:80/x"), "[::1]");
         assert_eq!(host_of("https://im.example.com"), "im.example.com");
     }

@@ -14,7 +14,7 @@
 
 use std::sync::LazyLock;
 
-use jindou_api::ApiSettings;
+use jindou_api::{ApiSettings, ClientApiSettings};
 use jindou_core::settings::Settings;
 use jindou_net::NetSettings;
 
@@ -38,6 +38,7 @@ pub(super) const DOCS_ONLY_PREFIXES: &[&str] = &["monitor."];
 
 static CORE: LazyLock<Settings> = LazyLock::new(Settings::default);
 static API: LazyLock<ApiSettings> = LazyLock::new(ApiSettings::default);
+static CLIENT_API: LazyLock<ClientApiSettings> = LazyLock::new(ClientApiSettings::default);
 
 /// Binds a key to a numeric field of the core's [`Settings`], which supplies the default and
 /// receives the configured value. Durations are in milliseconds.
@@ -79,7 +80,7 @@ keys! {
         ADDR = text("addr", "tcp://0.0.0.0:5100", "client TCP listener");
         WS_ADDR = text("wsAddr", "ws://0.0.0.0:5200", "client WebSocket listener");
         WSS_ADDR = text("wssAddr", "", "client WebSocket listener with TLS, conventionally wss://0.0.0.0:5210; empty: disabled");
-        WSS_CERT = text("wssConfig.certFile", "", "PEM certificate chain for wssAddr and clientTls: own; reloaded within 5 s of a change and on SIGHUP");
+        WSS_CERT = text("wssConfig.certFile", "", "PEM certificate chain for wssAddr, clientTls: own and an https clientApi.addr; reloaded within 5 s of a change and on SIGHUP");
         WSS_KEY = text("wssConfig.keyFile", "", "PEM private key for wssConfig.certFile");
         CLIENT_TLS = key("clientTls", Kind::Choice(&["own", "gateway", "none"]), "none", "own: addr and wsAddr use TLS with the wssConfig certificate; gateway: a reverse proxy terminates TLS; none: no TLS").closed("own").security();
         HTTP_ADDR = text("httpAddr", "0.0.0.0:5001", "HTTP API listener");
@@ -113,6 +114,13 @@ keys! {
         VISITORS_SUFFIX = text("customerService.visitorsSuffix", &*CORE.visitor_suffix, "uids with this suffix need no token; an empty string in the file disables the exemption").security();
         VISITORS_ON = flag("customerService.visitorsOn", true, "false: all uids need a token, regardless of suffix").closed("false").security();
     }
+    "Client API" {
+        CLIENT_API_ADDR = text("clientApi.addr", "", "listener for apps that read history and change messages with their own credentials: http://HOST:PORT behind a TLS proxy, or https://HOST:PORT with the wssConfig certificate; conventionally port 5002; requires tokenAuthOn and clientApi.deviceFlags; empty: disabled").security();
+        CLIENT_API_FLAGS = list("clientApi.deviceFlags", "", "device flags whose credentials the client API accepts, * for all; omit those of SDKs that send their token without TLS").security();
+        CLIENT_API_EDIT_TIME = time("clientApi.editTime", CLIENT_API.edit_time_ms, s(1), s(36_500 * DAY), "how long after sending a user may edit a message through the client API; 0: never").security();
+        CLIENT_API_RECALL_TIME = time("clientApi.recallTime", CLIENT_API.recall_time_ms, s(1), s(36_500 * DAY), "how long after sending a user may recall a message, or delete it for everyone, through the client API; 0: never").security();
+        CLIENT_API_RATE = int("clientApi.rateMax", CLIENT_API.rate_max, 1, 1_000_000, "rate limit per user on this node, in client API requests per second, with bursts of five seconds' worth; excess gets HTTP 429").security();
+    }
     "Clients and messages" {
         DISABLE_ENCRYPTION = flag("disableEncryption", CORE.encryption_off, "disable payload encryption; most SDKs do not support this").security();
         DISABLE_JSON_RPC = flag("disableJSONRPC", CORE.json_off, "reject JSON-RPC on the client ports").security();
@@ -126,6 +134,7 @@ keys! {
         _ = flag("conversation.on", true, "keep recent conversations").unimplemented();
         CONVERSATION_MAX = int("conversation.userMaxCount", API.conversation_count_max, 1, 1_000_000, "maximum number of recent conversations returned by a sync");
         CONVERSATION_SYSTEM = flag("conversation.systemOn", API.system_conversations_on, "include conversations with the system account in a sync; otherwise offline users miss person messages sent without from_uid");
+        SEARCH_SCAN_MAX = int("search.scanMax", API.search_scan_max, 0, 10_000_000, "messages that one search request examines; a cursor reaches the rest; 0 disables the built-in search");
         _ = time("messageRetry.interval", core_field!(retry_ms), s(1), s(DAY), "delay before redelivering a RECV that has no RECVACK");
         _ = time("messageRetry.scanInterval", core_field!(retry_scan_ms), ms(100), s(DAY), "interval between checks for unacknowledged RECVs");
         _ = int("messageRetry.maxCount", core_field!(retry_count_max), 1, 255, "maximum number of redeliveries");
@@ -220,7 +229,7 @@ keys! {
         OUTPUT_TOTAL_MAX = bytes("limits.outputTotalMax", "0", MIB, 1 << 40, "maximum unsent bytes of all connections, split evenly among shards; above a quarter of it, stalled readers are disconnected, largest backlog first; above half, group fan-out waits; above the limit, a client is disconnected once 64KiB queue behind an unfinished write; 0: a quarter of queueMemoryMax");
         BODY_MAX = bytes("limits.httpBodyMax", "32MiB", 64 * KIB, GIB, "maximum size of an HTTP request body, except plugin uploads; larger bodies get HTTP 413").security();
         CONNECTION_MAX = int("limits.connectionMax", "200000", 1, ANY, "maximum client connections on this node, and separately HTTP connections; further ones are closed at once; the open file limit may allow fewer").security();
-        CONNECTION_IP_MAX = int("limits.connectionPerIpMax", "0", 0, ANY, "maximum client connections per IP address (IPv6: per /64), using the address reported by trustedProxies; further ones are closed; 0: no limit").security();
+        CONNECTION_IP_MAX = int("limits.connectionPerIpMax", "0", 0, ANY, "maximum client connections per IP address (IPv6: per /64), and separately client API connections, using the address reported by trustedProxies; further ones are closed; 0: no limit").security();
         _ = int("limits.connectionPerUserMax", core_field!(sessions_per_user_max), 1, ANY, "maximum connections per uid across the cluster; further logins fail with reason 22").security();
         _ = time("limits.connectDeadline", core_field!(connect_ms), ms(100), s(600), "timeout for a new connection to start sending CONNECT; the whole frame may take five times as long");
         _ = time("limits.authDeadline", core_field!(auth_ms), ms(100), s(600), "authentication timeout, from CONNECT to CONNACK; the login then fails with reason 15 and may be retried");

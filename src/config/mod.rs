@@ -33,7 +33,7 @@ mod warning;
 
 use crate::config::{
     parsing::{file_format, reader},
-    sections::{cluster, manager_users, rotation},
+    sections::{client_api, cluster, manager_users, rotation},
 };
 use std::{collections::BTreeMap, io, path::PathBuf};
 
@@ -65,7 +65,7 @@ pub use sections::{
 };
 pub use warning::{ConfigWarning, Origin};
 
-use jindou_api::PreviousSecrets;
+use jindou_api::{ClientApiSettings, PreviousSecrets};
 use jindou_core::{model::id::fnv1a_64, settings::Settings};
 
 use parsing::reader::{EffectiveValue, Reader};
@@ -116,9 +116,17 @@ pub enum ConfigError {
         /// Why it is invalid.
         reason: &'static str,
     },
-    /// `wssAddr` or `clientTls: own` without both files.
-    #[error("wssAddr and clientTls: own require both wssConfig.certFile and wssConfig.keyFile")]
+    /// A listener with TLS lacks one of the files.
+    #[error(
+        "an https clientApi.addr, wssAddr and clientTls: own require both wssConfig.certFile and wssConfig.keyFile"
+    )]
     IncompleteKeyPair,
+    /// Requirements of the client API are not met.
+    #[error("clientApi.addr requires {}", .missing.join("; it also requires "))]
+    ClientApi {
+        /// The settings to change.
+        missing: Vec<&'static str>,
+    },
     /// Requirements of `profile: closed` are not met.
     #[error("profile: closed requires {}", .missing.join("; it also requires "))]
     Closed {
@@ -226,6 +234,8 @@ pub struct Config {
     pub route: AdvertisedAddrs,
     /// Authentication and client protocol settings.
     pub admission: Admission,
+    /// `None`: the client API is off.
+    pub client_api: Option<ClientApiSettings>,
     /// Manager users. The default is a read-only `guest`, except with `profile: closed`.
     pub manager_users: Vec<ManagerUser>,
     /// Manager login tokens.
@@ -361,6 +371,7 @@ impl Config {
         let listen = Listen::read(r)?;
         let route = AdvertisedAddrs::read(r, &listen, machine);
         let admission = Admission::read(r);
+        let client_api = client_api::read(r, &listen, &admission);
         let manager_users = manager_users::read(r, &admission.manager_uid)?;
         let cluster = Cluster::read(r)?;
         cluster::record_members(r, &cluster.init_nodes);
@@ -376,6 +387,7 @@ impl Config {
             listen,
             route,
             admission,
+            client_api,
             manager_users,
             jwt: ManagerJwt::read(r),
             metrics: Metrics::read(r),

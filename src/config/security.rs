@@ -42,6 +42,17 @@ impl Config {
             (manager_on && self.metrics.is_open(listen), "metrics.token is not set"),
             (listen.demo.is_some(), "demo.on is true"),
             (listen.tls == Tls::None, "clientTls is none"),
+            (
+                listen.client_api.is_some()
+                    && !listen.is_client_api_tls
+                    && listen.tls != Tls::Gateway,
+                "clientApi.addr is http, and clientTls is not gateway",
+            ),
+            (
+                self.client_api.as_ref().is_some_and(|api| api.device_flags.is_none())
+                    && listen.tls == Tls::None,
+                "clientApi.deviceFlags is *, and clients send their tokens without TLS",
+            ),
             (!admission.encryption, "disableEncryption is true"),
             (self.plugins.upload_on, "plugin.uploadOn is true"),
             (

@@ -108,7 +108,7 @@ impl FdBudget {
     }
 
     /// The connections that fit while all links and tables are open.
-    fn capacity(&self) -> u64 {
+    pub(super) fn capacity(&self) -> u64 {
         (self.limit - self.clients().reserved).saturating_sub(self.standing)
     }
 

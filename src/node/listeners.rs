@@ -22,6 +22,7 @@ pub(super) struct Listeners {
     pub(super) ws: Vec<Sockets>,
     pub(super) wss: Vec<Sockets>,
     pub(super) http: Vec<Sockets>,
+    pub(super) client_api: Vec<Sockets>,
     pub(super) manager: Vec<Sockets>,
     pub(super) metrics: Vec<Sockets>,
     pub(super) demo: Vec<Sockets>,
@@ -43,6 +44,7 @@ impl Listeners {
             ws: all("wsAddr", &listen.ws)?,
             wss: if_on("wssAddr", &listen.wss)?,
             http: all("httpAddr", &listen.http)?,
+            client_api: if_on("clientApi.addr", &listen.client_api)?,
             manager: if_on("manager.addr", &listen.manager)?,
             metrics: if_on("metrics.addr", &listen.metrics)?,
             demo: if_on("demo.addr", &listen.demo)?,
@@ -52,12 +54,12 @@ impl Listeners {
 
     /// The total number of sockets.
     pub(super) fn count(&self) -> usize {
-        let Self { tcp, ws, wss, http, manager, metrics, demo, cluster } = self;
-        let listeners = [tcp, ws, wss, http, manager, metrics, demo, cluster];
+        let Self { tcp, ws, wss, http, client_api, manager, metrics, demo, cluster } = self;
+        let listeners = [tcp, ws, wss, http, client_api, manager, metrics, demo, cluster];
         listeners.into_iter().flatten().map(Vec::len).sum()
     }
 
-    /// The number of HTTP sockets.
+    /// The number of HTTP sockets with a reserve. The client API has none.
     pub(super) fn http_count(&self) -> usize {
         let listeners = [&self.http, &self.manager, &self.metrics, &self.demo];
         listeners.into_iter().flatten().map(Vec::len).sum()
@@ -134,6 +136,8 @@ mod tests {
             tls: Tls::None,
             certificate: None,
             http: loopback(),
+            client_api: None,
+            is_client_api_tls: false,
             manager: None,
             metrics: None,
             demo,
@@ -181,5 +185,7 @@ mod tests {
             panic!("bound a taken port");
         };
         expect("demo.addr", error);
+        let listen = Listen { client_api: Some(address.clone()), ..listen(None) };
+        expect("clientApi.addr", Listeners::bind(&listen, 1).err().unwrap());
     }
 }

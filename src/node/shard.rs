@@ -1,7 +1,7 @@
 //! Wires up one shard thread: Raft groups, the core state machine, sockets and the API.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     rc::Rc,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -38,8 +38,9 @@ use super::{
     executor::{NodeExecutor, drain_completions},
     health::NodeHealth,
     http_api::{
-        HttpListener, NodeShared, Service, ShardNode, large_requests::LargeRequests,
-        load_testers::LoadTesters, local_auth::LocalAuth, prometheus::Prometheus,
+        HttpListener, NodeShared, Service, ShardNode, client_port::ClientPort,
+        large_requests::LargeRequests, load_testers::LoadTesters, local_auth::LocalAuth,
+        prometheus::Prometheus,
     },
     listeners::Listeners,
     pauses::PauseStore,
@@ -80,6 +81,7 @@ pub(super) struct ShardDeps {
     pub(super) health: Arc<NodeHealth>,
     pub(super) admission: Admission,
     pub(super) http_admission: Admission,
+    pub(super) client_port: ClientPort,
     /// `None`: connections stay on the accepting shard.
     pub(super) affinity: Option<ShardAffinity>,
     /// Sync notifications from the state store, per shard.
@@ -114,12 +116,18 @@ pub(super) struct ShardDeps {
 struct CoreMachine {
     shard: Shard,
     counters: Arc<Counters>,
+    /// Tells the client API when to shed requests; `None` if it is off.
+    is_congested: Option<Rc<Cell<bool>>>,
 }
 
 impl Machine for CoreMachine {
     fn step(&mut self, now: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> StepOutcome {
         self.counters.allocations.set(jindou_allocator::allocation_count());
-        self.shard.step(now, inbox, outbox)
+        let outcome = self.shard.step(now, inbox, outbox);
+        if let Some(is_congested) = &self.is_congested {
+            is_congested.set(self.shard.is_congested());
+        }
+        outcome
     }
 
     fn is_idle(&self) -> bool {
@@ -142,7 +150,7 @@ pub(super) async fn run(context: ShardContext, parts: ShardDeps) {
         watchdog.arm(ShutdownCause::FatalError);
         stop.drain();
     };
-    if let Err(error) = try_run(context, parts, &fail).await {
+    if let Err(error) = Box::pin(try_run(context, parts, &fail)).await {
         fail(&error);
     }
 }
@@ -156,7 +164,12 @@ async fn try_run(
     let seed = random::seed().context("failed to read random bytes")?;
     install_task_queue();
     let shard = Shard::new(id, parts.settings.clone(), seed);
-    let core = CoreMachine { shard, counters: handle.counters().clone() };
+    let is_congested = Rc::new(Cell::new(false));
+    let core = CoreMachine {
+        shard,
+        counters: handle.counters().clone(),
+        is_congested: parts.api.client.is_some().then(|| is_congested.clone()),
+    };
     let waker = handle.waker();
     let (completions, completed) = completions(id, Arc::new(move || waker.wake()));
     let inbound = Rc::new(Inbound::new(&handle, &parts.health, parts.backups.server.clone()));
@@ -221,7 +234,7 @@ async fn try_run(
     let _keeping = jindou_allocator::enable_thread_cache();
     spawn_ticker((&handle, id), &groups, &parts, host.clone(), fail.clone());
     let opening = async {
-        serve(&handle, id, &parts, (&control, &host), fail)?;
+        serve(&handle, id, &parts, (&control, &host), &is_congested, fail)?;
         control.bootstrap(&parts.raft_groups_of(id)).await.map_err(anyhow::Error::msg)?;
         if id == ShardId(0) {
             parts.pauses.may_call_out.get_or_init(|| ());
@@ -365,6 +378,7 @@ fn serve(
     id: ShardId,
     parts: &ShardDeps,
     (control, host): (&Control, &Rc<NodeHost>),
+    is_congested: &Rc<Cell<bool>>,
     fail: &(impl Fn(&anyhow::Error) + Clone + 'static),
 ) -> anyhow::Result<()> {
     let own =
@@ -416,6 +430,9 @@ fn serve(
             let service = Rc::new(Service { api: api.clone(), large: large.clone(), listener });
             handle.serve_http(socket, parts.http_admission.clone(), parts.http, service)?;
         }
+    }
+    for socket in own(&listeners.client_api)? {
+        parts.client_port.serve(handle, socket, &api, is_congested)?;
     }
     let mut waiting = Vec::new();
     let tls = parts.tls.as_ref();

@@ -67,7 +67,9 @@ fn room_workload_accounts_for_every_delivery() {
 #[test]
 fn population_is_written_and_read() {
     // One node: an election would cause retries, which can change the counts.
-    let cluster = [Node::start_with(&[("WK_TOKENAUTHON", "true")])];
+    let mut cluster = [Node::prepare(&[])];
+    cluster[0].enable_client_api("0");
+    cluster[0].restart();
     let size = "--users 30 --prefix= --token t";
     let report = succeed(&cluster, &format!("populate {size} -n 32"));
     let created = json!({"users": 32, "direct_chats": 1_285, "groups": 2, "messages": 2_021});
@@ -93,12 +95,24 @@ fn population_is_written_and_read() {
 
     let options = "--once --before 0s --after 0s --normal 60s --unrelated-pairs 2 -n 4";
     // History reads 20 chats with six messages and 40 with two.
-    for (kind, responses, messages) in [("sync", 1, 200), ("unchanged", 1, 0), ("history", 60, 200)]
-    {
+    let client_api = format!("--client-api http://{}", cluster[0].client_api());
+    for (kind, responses, messages) in [
+        ("sync", 1, 200),
+        ("unchanged", 1, 0),
+        ("history", 60, 200),
+        (&format!("hall --add-members 7 {client_api}"), 30, 300),
+    ] {
         let report = succeed(&cluster, &format!("reads {kind} {size} {options}"));
         assert_eq!([&report["answered"], &report["messages"]], [responses, messages], "{report:#}");
         assert_eq!(report["rejected"], json!({"429": 0, "503": 0}), "{report:#}");
     }
+    assert_eq!(cluster[0].metric("jindou_client_api_requests_total"), 30);
+    // Searches run at the lowest priority, so on a busy machine they may need retries.
+    let search = format!("reads search {size} {options} {client_api} --duration 120s --tries 20");
+    let report = succeed(&cluster, &search);
+    assert_eq!([&report["answered"], &report["messages"]], [4, 0], "{report:#}");
+    assert!(cluster[0].metric("jindou_search_scanned_total") >= 4 * 201);
+    assert!(api.conversation("guest-6", "hall-0").is_some());
     let (output, _) = run(&cluster, &format!("reads unchanged --users 30 {options}"));
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && error.contains("run `populate`"), "{output:?}");

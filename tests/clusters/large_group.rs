@@ -46,6 +46,11 @@ impl LargeGroup {
         Self { channel, users, rounds: 0, last_seq: 0, disconnects: 0 }
     }
 
+    /// The users that connect.
+    pub fn uids(&self) -> impl Iterator<Item = &str> {
+        self.users.iter().map(|user| user.uid.as_str()).chain([SENDER])
+    }
+
     pub fn count(&self) -> u32 {
         self.last_seq
     }

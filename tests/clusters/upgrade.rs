@@ -16,6 +16,7 @@ use jindou_testkit::{
     chat_pairs::StopGuard,
     client::{Channel, Client, SUCCESS, Transport},
     cluster::TestCluster,
+    eventually,
     node::Node,
     server_binary,
 };
@@ -69,6 +70,29 @@ fn assert_room_works(nodes: &[Node]) {
     }
 }
 
+/// Whether the node's binary has the client API.
+fn has_client_api(node: &Node) -> bool {
+    let output = node.command().arg("config").stdout(Stdio::piped()).output().unwrap();
+    let settings = String::from_utf8(output.stdout).unwrap();
+    assert!(settings.contains("tokenAuthOn"), "{settings}");
+    settings.contains("clientApi")
+}
+
+/// Checks the client API of upgraded nodes, which must not serve while any node lacks it.
+fn check_client_api(nodes: &[Node], is_supported: bool) {
+    let body = json!({"channel_id": "peer0", "channel_type": 1});
+    for api in nodes.iter().map(|node| node.user_api("ann", "any", 0)) {
+        for path in ["/channel/messagesync", "/conversation/sync"] {
+            if is_supported {
+                eventually(path, || api.try_post_json(path, &body).ok());
+            } else {
+                let reply = api.try_post(path, &body).unwrap();
+                assert_eq!((reply.status, &reply.json()["code"]), (503, &json!("unavailable")));
+            }
+        }
+    }
+}
+
 #[test]
 fn rolling_upgrade_loses_nothing() {
     let earlier = match std::env::var("JINDOU_FROM") {
@@ -76,7 +100,7 @@ fn rolling_upgrade_loses_nothing() {
         Ok(commit) => build(&commit),
         Err(_) => server_binary(),
     };
-    let mut cluster = TestCluster::prepare(3, &[]);
+    let mut cluster = TestCluster::prepare(3, &[("WK_TOKENAUTHON", "true")]);
     cluster.iter_mut().for_each(|node| node.set_binary(&earlier));
     cluster.bootstrap();
     let mut written = WRITERS.map(AckedMessages::with_prefix);
@@ -85,6 +109,10 @@ fn rolling_upgrade_loses_nothing() {
     }
     let addresses = cluster.endpoints();
     let mut large = LargeGroup::create(&cluster[0]);
+    for uid in large.uids().chain(["ann", "viewer0", "viewer1", "viewer2"]) {
+        cluster[0].api().post_with_retries("/user/token", &json!({"uid": uid, "token": "any"}));
+    }
+    let had_client_api = has_client_api(&cluster[0]);
     let recalls = prepare_recalls(&cluster[0]);
     for index in 0..3 {
         cluster.await_replicas(index, 3);
@@ -113,8 +141,10 @@ fn rolling_upgrade_loses_nothing() {
             let (status, _) = upgraded.terminate();
             assert!(status.success(), "{status}");
             upgraded.set_binary(&server_binary());
+            upgraded.enable_client_api("0");
             upgraded.restart();
         });
+        check_client_api(&cluster[..=index], had_client_api || index == 2);
     }
     cluster.await_replicas(0, 3);
     large.cycle(&addresses);

@@ -83,6 +83,11 @@ def validate_values(release: Release) -> None:
     release.assert_rejected("readiness probe", "--set=secret.files.WK_MANAGERTOKEN_FILE=null")
     release.assert_rejected("requires serviceMonitor", "--set=prometheusRule.enabled=true")
     release.assert_rejected("no alert is named Typo", MONITORING, "--set=prometheusRule.omit={Typo}")
+    release.assert_rejected("config.clientApi.deviceFlags", "--set=clientApi.enabled=true")
+    client_api = "--set=clientApi.enabled=true,config.clientApi.deviceFlags=0"
+    assert "http://:5002" in run("helm", "template", CHART, IMAGE, client_api)
+    assert "https://:5002" in run("helm", "template", CHART, IMAGE, client_api, "--set=tls.clientSecret=tls")
+    assert "5002" not in run("helm", "template", CHART, IMAGE, "--set=clientApi=null")
     # After `--reuse-values`, a release of an earlier chart lacks the newer values.
     assert "WK_CLUSTER_ZONE" in run("helm", "template", CHART, IMAGE, "--set=zones=null,prometheusRule=null")
     assert ZONE not in run("helm", "template", CHART, IMAGE, "--set=zones.enabled=false")

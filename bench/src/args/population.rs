@@ -50,6 +50,15 @@ pub(crate) struct ReadsArgs {
     #[arg(long, default_value = "20s", value_parser = duration, value_name = "TIME")]
     pub(crate) duration: Duration,
 
+    /// Read through the client API at this URL (http://HOST:PORT,HOST:PORT for several nodes), as
+    /// each user with --token and device flag 0
+    #[arg(long, value_name = "URL")]
+    pub(crate) client_api: Option<String>,
+
+    /// Before `hall`, permanently add this many members to the group
+    #[arg(long, default_value_t = 0, value_name = "N")]
+    pub(crate) add_members: usize,
+
     /// Stop early when every list or chat has been read once
     #[arg(long)]
     pub(crate) once: bool,
@@ -64,6 +73,10 @@ pub(crate) enum ReadKind {
     Unchanged,
     /// /channel/messagesync, the latest page of a direct chat
     History,
+    /// The same in the first large group, by each of its members
+    Hall,
+    /// A search without matches in a tenth of the small groups, by one user per connection
+    Search,
 }
 
 impl ReadKind {
@@ -73,6 +86,8 @@ impl ReadKind {
             Self::Sync => "sync",
             Self::Unchanged => "unchanged",
             Self::History => "history",
+            Self::Hall => "hall",
+            Self::Search => "search",
         }
     }
 }

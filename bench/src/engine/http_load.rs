@@ -44,6 +44,8 @@ pub(crate) struct ApiClient<'a> {
     /// Index of the node in use, modulo their number.
     node: usize,
     token: Option<&'a str>,
+    /// The header lines with a user's credentials, for the client API.
+    credentials: String,
     connection: Option<Connection>,
 }
 
@@ -122,7 +124,25 @@ impl<'a> ApiClient<'a> {
     pub(crate) fn on_node(common: &'a CommonArgs, node: usize) -> anyhow::Result<ApiClient<'a>> {
         let authorities = common.all_http().map(authority_of).collect::<Result<_, _>>()?;
         let token = common.manager_token.as_deref();
-        Ok(ApiClient { authorities, node, token, connection: None })
+        Ok(ApiClient { authorities, node, token, credentials: String::new(), connection: None })
+    }
+
+    /// A client of the client API. `urls` has one per node, separated by commas.
+    pub(crate) fn for_users(urls: &str, node: usize) -> anyhow::Result<ApiClient<'a>> {
+        let authorities = urls.split(',').map(authority_of).collect::<Result<_, _>>()?;
+        let credentials = String::new();
+        Ok(ApiClient { authorities, node, token: None, credentials, connection: None })
+    }
+
+    /// Sends the following requests as this user, with device flag 0.
+    pub(crate) fn set_user(&mut self, uid: &str, token: &str) {
+        let encode = |byte: u8| match byte {
+            b'0'..=b'9' | b'a'..=b'z' | b'-' => char::from(byte).to_string(),
+            _ => format!("%{byte:02X}"),
+        };
+        let uid: String = uid.bytes().map(encode).collect();
+        self.credentials =
+            format!("Authorization: Bearer {token}\r\nX-WK-Uid: {uid}\r\nX-WK-Device-Flag: 0\r\n");
     }
 
     pub(crate) fn use_next_node(&mut self) {
@@ -162,7 +182,7 @@ impl<'a> ApiClient<'a> {
             Some(connection) => connection,
             None => self.open()?,
         };
-        let result = read(connection.request(path, body)?)?;
+        let result = read(connection.request_with(&self.credentials, path, body)?)?;
         self.connection = Some(connection);
         Ok(result)
     }

@@ -25,6 +25,10 @@ const PASSES: usize = 3;
 const PAYLOAD_SIZE: usize = 128;
 const LARGE_PAYLOAD_SIZE: usize = 1_000;
 const PAGE_COUNT: usize = 20;
+/// Members per request when a group is extended.
+const JOIN_BATCH_SIZE: usize = 5_000;
+/// No word of a payload contains this.
+const ABSENT_TEXT: &str = "404";
 
 /// A kind of user or group, named `NAME-0`, `NAME-1` and so on.
 #[derive(Clone, Copy)]
@@ -62,6 +66,14 @@ pub(crate) struct Request {
     pub(crate) body: Value,
     /// A substring of every successful response.
     pub(crate) expected: &'static str,
+}
+
+impl Request {
+    /// The user whose data it reads.
+    pub(crate) fn reader(&self) -> &str {
+        let uid = self.body.get("login_uid").or_else(|| self.body.get("uid"));
+        uid.and_then(Value::as_str).unwrap_or_default()
+    }
 }
 
 /// Requests that may run concurrently, once the previous step has finished.
@@ -127,6 +139,40 @@ impl<'a> Population<'a> {
         page(&reader, (&partner, 1), 0)
     }
 
+    pub(crate) fn hall_member_count(self) -> usize {
+        self.member_count(HALL)
+    }
+
+    /// Reads the first hall as one of its original members.
+    pub(crate) fn hall_history(self, member: usize) -> Request {
+        page(&self.member(HALL, 0, member), (&self.name(HALL, 0), 2), 0)
+    }
+
+    /// Adds members without a token to the first hall.
+    pub(crate) fn extend_hall(self, count: usize) -> Vec<Request> {
+        let uids: Vec<_> = (0..count).map(|at| self.prefixed(format!("guest-{at}"))).collect();
+        uids.chunks(JOIN_BATCH_SIZE).map(|uids| join(&self.name(HALL, 0), uids)).collect()
+    }
+
+    /// Adds users to the teams with the most messages, and checks that a search finds those.
+    pub(crate) fn add_searchers(self, count: usize, token: &str) -> Vec<Request> {
+        let uids: Vec<_> = (0..count).map(|at| self.searcher(at)).collect();
+        let teams = 0..self.count(TEAM).div_ceil(10);
+        let mut requests: Vec<_> = uids.iter().map(|uid| register(uid, token)).collect();
+        requests.extend(teams.map(|team| join(&self.name(TEAM, team), &uids)));
+        requests.push(search(&self.searcher(0), "e", MESSAGE));
+        requests
+    }
+
+    /// Scans all of a searcher's messages.
+    pub(crate) fn search(self, searcher: usize) -> Request {
+        search(&self.searcher(searcher), ABSENT_TEXT, "\"messages\":[]")
+    }
+
+    fn searcher(self, number: usize) -> String {
+        self.prefixed(format!("searcher-{number}"))
+    }
+
     /// Reads the conversations of a busy user.
     pub(crate) fn sync(self, number: usize) -> Request {
         let body = json!({ "uid": self.name(BUSY, number), "msg_count": 1 });
@@ -154,11 +200,7 @@ impl<'a> Population<'a> {
     /// The steps that write the population. The last one reads samples back, because a send returns 200
     /// even if it is rejected by a channel rule, or creates no conversation.
     pub(crate) fn steps(self, token: &'a str) -> Vec<Step<'a>> {
-        let register = move |uid: String| Request {
-            path: "/user/token",
-            body: json!({ "uid": uid, "token": token, "device_flag": 0, "device_level": 0 }),
-            expected: SUCCESS,
-        };
+        let register = move |uid: String| register(&uid, token);
         let mut steps = vec![Step::new("users", self.users, 0, move |at| register(self.uid(at)))];
         steps.extend([BUSY, HEAVY].map(|kind| {
             Step::new("users", self.count(kind), 0, move |at| register(self.name(kind, at)))
@@ -273,6 +315,21 @@ impl<'a> Population<'a> {
 
 fn digest(text: &str) -> u128 {
     u128::from_be_bytes(Md5::digest(text).into())
+}
+
+fn register(uid: &str, token: &str) -> Request {
+    let body = json!({ "uid": uid, "token": token, "device_flag": 0, "device_level": 0 });
+    Request { path: "/user/token", body, expected: SUCCESS }
+}
+
+fn join(group: &str, uids: &[String]) -> Request {
+    let body = json!({ "channel_id": group, "channel_type": 2, "subscribers": uids });
+    Request { path: "/channel/subscriber_add", body, expected: SUCCESS }
+}
+
+fn search(uid: &str, text: &str, expected: &'static str) -> Request {
+    let body = json!({ "uid": uid, "payload": { "content": text } });
+    Request { path: "/plugins/wk.plugin.search/usersearch", body, expected }
 }
 
 fn batch(sender: &str, recipients: impl Iterator<Item = String>) -> Request {

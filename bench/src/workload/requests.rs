@@ -325,12 +325,22 @@ impl Connection {
 
     /// Sends a GET, or a POST if `body` is not empty. Returns the body of a 200 response.
     pub(crate) fn request(&mut self, path: &str, body: &str) -> anyhow::Result<&[u8]> {
+        self.request_with("", path, body)
+    }
+
+    /// Like [`Self::request`], with further header lines.
+    pub(crate) fn request_with(
+        &mut self,
+        more: &str,
+        path: &str,
+        body: &str,
+    ) -> anyhow::Result<&[u8]> {
         let Self { socket, headers, request, received } = self;
         request.clear();
         let (method, size) = (if body.is_empty() { "GET" } else { "POST" }, body.len());
         write!(
             request,
-            "{method} {path} HTTP/1.1\r\n{headers}Content-Length: {size}\r\n\r\n{body}"
+            "{method} {path} HTTP/1.1\r\n{headers}{more}Content-Length: {size}\r\n\r\n{body}"
         )?;
         socket.write_all(request)?;
         let (mut filled, mut whole) = (0, None);

@@ -90,6 +90,22 @@ fn full_queue_rejects_at_once_and_recovers() {
 }
 
 #[test]
+fn congestion_precedes_the_first_rejection() {
+    let mut nodes = stalled(Budget(1 << 20));
+    let mut tokens = Vec::new();
+    while !nodes.is_congested(0) {
+        let id = format!("id{}", tokens.len());
+        let token = nodes.request(1, Target::Id(id.as_str().into()), page(&id));
+        nodes.run();
+        assert_eq!(nodes.take_reply(token), None);
+        tokens.push(token);
+    }
+    nodes.release_reads();
+    assert!(tokens.len() > WINDOW && are_served(&mut nodes, &tokens));
+    assert!(!nodes.is_congested(0));
+}
+
+#[test]
 fn queued_read_is_not_executed_without_a_lease() {
     let mut nodes = stalled(Budget::default());
     let tokens = flood(&mut nodes, WINDOW + 1, page);

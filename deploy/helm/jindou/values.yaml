@@ -65,6 +65,10 @@ service:
   # For NodePort and LoadBalancer. Local preserves client addresses.
   externalTrafficPolicy: Local
 
+# Adds the client API to the Service for clients, on port 5002, with TLS like the client ports. Requires config.clientApi.deviceFlags.
+clientApi:
+  enabled: false
+
 # Requires the Prometheus Operator.
 serviceMonitor:
   enabled: false

@@ -17,7 +17,7 @@ use jindou_core::{effect::Event, model::id::ConnId};
 use crate::{
     client::{
         batch_io::{DIRECT_COUNT_MAX, READ_SIZE},
-        read_quota::Ticket,
+        read_quota::{ReadQuota, Ticket},
         readiness::Readable,
         table::{PendingSend, Phase, ReceiveOutcome, SendOutcome},
     },
@@ -178,19 +178,23 @@ impl Handle {
 
     /// Delays a TLS handshake step while this turn has had enough of them: each may cost a signature.
     async fn wait_for_handshake_quota(&self, conn: ConnId) {
-        if !self.is_handshaking(conn) {
-            return;
+        if self.is_handshaking(conn) {
+            self.wait_for_quota(&self.0.handshake_quota).await;
         }
-        let (shared, mut ticket) = (&self.0, Ticket::default());
+    }
+
+    /// Waits for a turn that has room in `quota`, and charges one read.
+    pub(crate) async fn wait_for_quota(&self, quota: &ReadQuota) {
+        let mut ticket = Ticket::default();
         poll_fn(|context| {
-            let poll = shared.handshake_quota.poll(&mut ticket, true, context);
+            let poll = quota.poll(&mut ticket, true, context);
             if poll.is_pending() {
-                shared.notify.notify();
+                self.0.notify.notify();
             }
             poll
         })
         .await;
-        shared.handshake_quota.charge(1);
+        quota.charge(1);
     }
 
     fn is_handshaking(&self, conn: ConnId) -> bool {

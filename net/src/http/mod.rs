@@ -5,8 +5,10 @@
 
 mod body;
 mod lingering_close;
+mod preamble;
 mod reserve;
 mod socket;
+mod tls;
 
 use std::{
     cell::Cell,
@@ -30,8 +32,10 @@ use monoio_compat::hyper::MonoioTimer;
 
 pub use self::body::HttpBody;
 use self::{
+    preamble::Preamble,
     reserve::{Reserve, ReservePermit},
     socket::Socket,
+    tls::Stream,
 };
 use crate::{
     admission::{Admission, Permit},
@@ -41,7 +45,11 @@ use crate::{
         rt,
     },
     sys,
+    tls::client::ClientTls,
 };
+
+/// The most that a connection to a public listener buffers of a request's head. It fits the largest JWT.
+const PUBLIC_HEAD_SIZE_MAX: usize = 64 << 10;
 
 /// A boxed future that is not `Send`.
 pub type LocalBoxFuture<T> = Pin<Box<dyn Future<Output = T>>>;
@@ -124,14 +132,23 @@ impl Handle {
         settings: HttpSettings,
         service: Rc<impl HttpService>,
     ) -> io::Result<()> {
-        let mut builder = http1::Builder::new();
-        builder
-            .timer(MonoioTimer)
-            .header_read_timeout(Duration::from_millis(settings.idle_ms))
-            // Serve half-closed clients, as Go does.
-            .half_close(true);
-        let (reserve, body_size) = (Reserve::new(settings.reserve_count), Rc::default());
-        let server = Server { builder, admission, reserve, settings, service, body_size };
+        listener::listen(self, listener, Server::new(admission, settings, service))
+    }
+
+    /// Like [`Self::serve_http`], for end users: with optional TLS, PROXY headers from trusted
+    /// proxies, smaller request heads and no reserve.
+    pub fn serve_public_http(
+        &self,
+        listener: TcpListener,
+        admission: Admission,
+        settings: HttpSettings,
+        tls: Option<ClientTls>,
+        service: Rc<impl HttpService>,
+    ) -> io::Result<()> {
+        let mut server =
+            Server::new(admission, HttpSettings { reserve_count: 0, ..settings }, service);
+        server.builder.max_buf_size(PUBLIC_HEAD_SIZE_MAX);
+        server.preamble = Some(Preamble { tls });
         listener::listen(self, listener, server)
     }
 }
@@ -144,6 +161,20 @@ struct Server<S> {
     service: Rc<S>,
     /// Total size of buffered bodies.
     body_size: Rc<Cell<usize>>,
+    preamble: Option<Preamble>,
+}
+
+impl<S> Server<S> {
+    fn new(admission: Admission, settings: HttpSettings, service: Rc<S>) -> Self {
+        let mut builder = http1::Builder::new();
+        builder
+            .timer(MonoioTimer)
+            .header_read_timeout(Duration::from_millis(settings.idle_ms))
+            // Serve half-closed clients, as Go does.
+            .half_close(true);
+        let (reserve, body_size) = (Reserve::new(settings.reserve_count), Rc::default());
+        Self { builder, admission, reserve, settings, service, body_size, preamble: None }
+    }
 }
 
 impl<S: HttpService> Accept for Server<S> {
@@ -164,7 +195,7 @@ impl<S: HttpService> Accept for Server<S> {
         sys::set_user_timeout(&stream, self.settings.stall_ms);
         counters.http_accepted.add(1);
         counters.http_open.add(1);
-        let exchange = ConnectionService {
+        let mut exchange = ConnectionService {
             handle: handle.clone(),
             service: Rc::clone(&self.service),
             settings: self.settings,
@@ -173,9 +204,9 @@ impl<S: HttpService> Accept for Server<S> {
             is_used: Rc::clone(&is_used),
             is_reserved: reserve_permit.is_some(),
         };
-        let mut connection =
-            self.builder.serve_connection(Socket::new(stream, handle.clone()), exchange);
-        let open = ConnectionGuard { handle: handle.clone(), _permits: (permit, reserve_permit) };
+        let mut stream = Stream { socket: Socket::new(stream, handle.clone()), tls: None };
+        let (builder, preamble) = (self.builder.clone(), self.preamble.clone());
+        let mut open = ConnectionGuard { handle: handle.clone(), permit, _reserve: reserve_permit };
         let (drain_begun, handle) = (handle.drain_begun(), handle.clone());
         let grace = Duration::from_millis(self.settings.first_request_ms);
         let must_close = async move {
@@ -187,9 +218,25 @@ impl<S: HttpService> Accept for Server<S> {
             }
         };
         rt::spawn(async move {
+            let mut must_close = pin!(must_close);
+            if let (Some(preamble), Some(permit)) = (&preamble, &mut open.permit) {
+                let mut read = Box::pin(preamble.read(&open.handle, &mut stream, peer, permit));
+                let read = poll_fn(|context| match must_close.as_mut().poll(context) {
+                    Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
+                    Poll::Pending => read.as_mut().poll(context),
+                });
+                match read.await {
+                    Ok(client) => exchange.peer = client,
+                    Err(error) => {
+                        tracing::debug!(%error, %peer, "http connection closed");
+                        return;
+                    }
+                }
+            }
+            let mut connection = builder.serve_connection(stream, exchange);
             // During a drain, finish the current request and close.
             let ended = {
-                let (mut must_close, mut is_last) = (pin!(must_close), false);
+                let mut is_last = false;
                 let serve = poll_fn(|context| {
                     if !is_last && must_close.as_mut().poll(context).is_ready() {
                         is_last = true;
@@ -204,7 +251,7 @@ impl<S: HttpService> Accept for Server<S> {
                 tracing::debug!(%error, %peer, "http connection closed");
             }
             if !ended.is_err_and(|error| error.is_timeout()) {
-                lingering_close::linger(connection.into_parts().io).await;
+                lingering_close::linger(connection.into_parts().io.socket).await;
             }
             drop(open);
         });
@@ -214,7 +261,8 @@ impl<S: HttpService> Accept for Server<S> {
 /// An open connection; counted until it is dropped.
 struct ConnectionGuard {
     handle: Handle,
-    _permits: (Option<Permit>, Option<ReservePermit>),
+    permit: Option<Permit>,
+    _reserve: Option<ReservePermit>,
 }
 
 impl Drop for ConnectionGuard {

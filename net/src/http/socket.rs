@@ -81,6 +81,12 @@ impl Socket {
         self.taken += size_max.min(self.input.len() - begin);
         Poll::Ready(Ok(self.input.get(begin..self.taken).unwrap_or_default()))
     }
+
+    /// Makes `bytes`, from `start` on, the next input. All earlier input must have been consumed.
+    pub(super) fn put_back(&mut self, bytes: Vec<u8>, start: usize) {
+        self.taken = start.min(bytes.len());
+        self.input = bytes;
+    }
 }
 
 /// Returns an empty buffer for the next read.

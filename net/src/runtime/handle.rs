@@ -67,6 +67,8 @@ pub(crate) struct Shared {
     /// Whether a listener with TLS is open.
     pub(crate) has_tls: Cell<bool>,
     pub(crate) handshake_quota: ReadQuota,
+    /// Separate, so that HTTPS cannot delay the handshakes of the client ports.
+    pub(crate) http_handshake_quota: ReadQuota,
     pub(crate) handshake_queue: HandshakeQueue,
     /// Scratch space for sends being started.
     pub(crate) sends: RefCell<Vec<PendingSend>>,
@@ -78,7 +80,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn quotas(&self) -> impl Iterator<Item = &ReadQuota> {
-        [&self.read_quota, &self.handshake_quota].into_iter()
+        [&self.read_quota, &self.handshake_quota, &self.http_handshake_quota].into_iter()
     }
 }
 
@@ -159,6 +161,7 @@ impl Handle {
             readiness: (driver == DriverKind::IoUring).then(Readiness::new).transpose()?,
             has_tls: Cell::new(false),
             handshake_quota: ReadQuota::for_handshakes(),
+            http_handshake_quota: ReadQuota::for_handshakes(),
             handshake_queue: HandshakeQueue::default(),
             sends: RefCell::default(),
             draining: Draining::default(),

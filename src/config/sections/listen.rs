@@ -102,6 +102,10 @@ pub struct Listen {
     pub certificate: Option<Certificate>,
     /// The HTTP API.
     pub http: ListenAddr,
+    /// The client API.
+    pub client_api: Option<ListenAddr>,
+    /// Whether the client API uses `certificate`.
+    pub is_client_api_tls: bool,
     /// The manager pages and `/metrics`.
     pub manager: Option<ListenAddr>,
     /// The dedicated `/metrics` listener.
@@ -140,11 +144,13 @@ impl Listen {
             "gateway" => Tls::Gateway,
             _ => Tls::None,
         };
-        let is_required = wss.is_some() || tls == Tls::Own;
+        let is_client_api_tls = is_https(reader, &keys::CLIENT_API_ADDR)?;
+        let has_tls_listener = wss.is_some() || is_client_api_tls;
+        let is_required = has_tls_listener || tls == Tls::Own;
         let certificate = match (reader.path(&keys::WSS_CERT), reader.path(&keys::WSS_KEY)) {
             (Some(cert), Some(key)) if is_required => Some(Certificate { cert, key }),
             // Reported later, together with the other requirements of `profile: closed`.
-            (None, None) if wss.is_none() && reader.is_closed => None,
+            (None, None) if !has_tls_listener && reader.is_closed => None,
             _ if is_required => return Err(ConfigError::IncompleteKeyPair),
             (None, None) => None,
             _ => {
@@ -163,11 +169,26 @@ impl Listen {
             tls,
             certificate,
             http: listen_addr(reader, &keys::HTTP_ADDR)?,
+            client_api: optional_addr(reader, &keys::CLIENT_API_ADDR)?,
+            is_client_api_tls,
             manager: reader.flag(&keys::MANAGER_ON).then_some(manager_addr),
             metrics: optional_addr(reader, &keys::METRICS_ADDR)?,
             demo: reader.flag(&keys::DEMO_ON).then_some(demo_addr),
             cluster: listen_addr(reader, &keys::CLUSTER_ADDR)?,
         })
+    }
+}
+
+/// The scheme is mandatory, so that a listener is never without TLS by accident.
+fn is_https(reader: &mut Reader<'_>, key: &'static Key) -> Result<bool, ConfigError> {
+    let Some(value) = reader.optional_string(key) else { return Ok(false) };
+    match value.trim().to_ascii_lowercase().split_once("://") {
+        Some(("https", _)) => Ok(true),
+        Some(("http", _)) => Ok(false),
+        _ => {
+            let reason = "must start with http:// or https://";
+            Err(ConfigError::Address { key: key.name, value, reason })
+        }
     }
 }
 
@@ -198,6 +219,8 @@ pub struct AdvertisedAddrs {
     pub manager: String,
     /// Base URL of the API for the demo page.
     pub api: String,
+    /// Base URL of the client API for the demo page; empty while it is off.
+    pub client_api: String,
     /// `tcp_addr` of `/route?intranet=1`.
     pub intranet_tcp: String,
 }
@@ -211,21 +234,24 @@ impl AdvertisedAddrs {
         let configured = configured_ip(reader, machine);
         let is_configured = configured.is_some();
         let ip = configured.unwrap_or_else(|| local_ip(reader, machine));
-        let mut or = |key: &'static Key, form: AddressFormat, listener: Option<&ListenAddr>| {
-            if let Some(text) = reader.advertised_addr(key, form) {
-                return text;
-            }
-            let Some(ListenAddr { host, port }) = listener else {
-                return String::new();
-            };
+        let derive = |form: AddressFormat, ListenAddr { host, port }: &ListenAddr| {
             // A listener bound to one address is reachable only there.
             let is_bound = !is_configured && !is_any(host);
             let host = if is_bound { host } else { &ip };
             let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
-            let text = match form {
+            match form {
                 AddressFormat::Url(scheme) => format!("{scheme}://{host}:{port}"),
                 AddressFormat::Host | AddressFormat::HostPort => format!("{host}:{port}"),
+            }
+        };
+        let mut or = |key: &'static Key, form: AddressFormat, listener: Option<&ListenAddr>| {
+            if let Some(text) = reader.advertised_addr(key, form) {
+                return text;
+            }
+            let Some(listener) = listener else {
+                return String::new();
             };
+            let text = derive(form, listener);
             reader.derive(key, text.clone());
             text
         };
@@ -233,6 +259,9 @@ impl AdvertisedAddrs {
         let wss = listen.wss.as_ref().or(Some(&listen.ws).filter(|_| is_tls));
         let ws_form = AddressFormat::Url(if is_tls { "wss" } else { "ws" });
         let manager = listen.manager.as_ref();
+        let client_api_form =
+            AddressFormat::Url(if listen.is_client_api_tls { "https" } else { "http" });
+        let client_api = listen.client_api.as_ref().map(|at| derive(client_api_form, at));
         let route = AdvertisedAddrs {
             // The Helm chart writes a scheme here.
             tcp: or(&keys::EXTERNAL_TCP, AddressFormat::HostPort, Some(&listen.tcp)),
@@ -240,6 +269,7 @@ impl AdvertisedAddrs {
             wss: or(&keys::EXTERNAL_WSS, AddressFormat::Url("wss"), wss),
             manager: or(&keys::EXTERNAL_MANAGER, AddressFormat::HostPort, manager),
             api: or(&keys::EXTERNAL_API, AddressFormat::Url("http"), Some(&listen.http)),
+            client_api: client_api.unwrap_or_default(),
             intranet_tcp: or(&keys::INTRANET_TCP, AddressFormat::HostPort, None),
         };
         if ip.is_empty() && (route.tcp.starts_with(':') || route.ws.contains("://:")) {

@@ -2,6 +2,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod backup;
+pub(super) mod client_api;
 pub(crate) mod client_jwt;
 pub(crate) mod cluster;
 pub(crate) mod hooks;

@@ -1,5 +1,6 @@
 //! Serves the HTTP API on a shard, adapting the net crate's requests to the api crate.
 
+pub(crate) mod client_port;
 pub(crate) mod large_requests;
 pub(crate) mod load_testers;
 pub(crate) mod local_auth;

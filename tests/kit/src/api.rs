@@ -41,9 +41,26 @@ impl Api {
         Self { headers: format!("token: {token}\r\n"), ..self }
     }
 
-    fn request(&self, method: &str, path: &str, body: &[u8]) -> io::Result<Reply> {
-        let request = http::encode(&self.address, method, path, &self.headers, body);
-        http::exchange(self.timeout, &self.address, &request)
+    /// Authenticates as a user of the client API. `uid` is already percent-encoded.
+    pub fn with_user(self, uid: &str, token: &str, device_flag: u8) -> Self {
+        self.with_header("Authorization", &format!("Bearer {token}"))
+            .with_header("X-WK-Uid", uid)
+            .with_header("X-WK-Device-Flag", &device_flag.to_string())
+    }
+
+    /// Adds a header to every request.
+    pub fn with_header(self, name: &str, value: &str) -> Self {
+        Self { headers: format!("{}{name}: {value}\r\n", self.headers), ..self }
+    }
+
+    /// The bytes of a request.
+    pub fn encode(&self, method: &str, path: &str, body: &[u8]) -> Vec<u8> {
+        http::encode(&self.address, method, path, &self.headers, body)
+    }
+
+    /// Any request.
+    pub fn request(&self, method: &str, path: &str, body: &[u8]) -> io::Result<Reply> {
+        http::exchange(self.timeout, &self.address, &self.encode(method, path, body))
     }
 
     /// A POST whose outcome may stay unknown.

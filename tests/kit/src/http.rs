@@ -16,10 +16,17 @@ pub struct Reply {
     pub status: u16,
     pub retry_after: Option<String>,
     pub content_epoch: Option<String>,
+    /// The status line and the headers.
+    pub head: String,
     pub body: Vec<u8>,
 }
 
 impl Reply {
+    /// The first value of a header.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        header(&self.head, name)
+    }
+
     /// The body as JSON.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body)
@@ -77,16 +84,17 @@ pub fn exchange(timeout: Duration, address: &str, bytes: &[u8]) -> io::Result<Re
     })
 }
 
+fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
+    let mut lines = head.lines().filter_map(|line| line.split_once(':'));
+    lines.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
+}
+
 /// Parses a response; `None` if it is incomplete.
-fn parse(raw: &[u8]) -> Option<Reply> {
+pub fn parse(raw: &[u8]) -> Option<Reply> {
     let end = raw.windows(4).position(|four| four == b"\r\n\r\n")?;
     let (head, rest) = (String::from_utf8_lossy(&raw[..end]), &raw[end + 4..]);
     let status = head.split(' ').nth(1)?.parse().ok()?;
-    let header = |name: &str| {
-        let lines = head.lines().filter_map(|line| line.split_once(':'));
-        let mut values = lines.filter(|(key, _)| key.eq_ignore_ascii_case(name));
-        values.next().map(|(_, value)| value.trim().to_owned())
-    };
+    let header = |name: &str| header(&head, name).map(str::to_owned);
     let body = match header("content-length") {
         Some(size) => rest.get(..size.parse().ok()?)?.to_vec(),
         None if header("transfer-encoding").as_deref() == Some("chunked") => join_chunks(rest)?,
@@ -96,6 +104,7 @@ fn parse(raw: &[u8]) -> Option<Reply> {
         status,
         retry_after: header("retry-after"),
         content_epoch: header("x-wk-content-epoch"),
+        head: head.to_string(),
         body,
     })
 }

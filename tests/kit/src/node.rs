@@ -34,8 +34,8 @@ pub enum Location {
     Host { address: String, spawn: Spawn },
 }
 
-/// The default ports of the seven listeners.
-const DEFAULT_PORTS: [u16; 7] = [5100, 5200, 5001, 5300, 5172, 11110, 5210];
+/// The default ports of the eight listeners.
+const DEFAULT_PORTS: [u16; 8] = [5100, 5200, 5001, 5300, 5172, 11110, 5210, 5002];
 
 impl Location {
     fn host(&self) -> &str {
@@ -212,6 +212,23 @@ impl Node {
     /// The TLS WebSocket address, if enabled.
     pub fn wss(&self) -> String {
         self.location.address(6)
+    }
+
+    /// The client API address, if enabled.
+    pub fn client_api(&self) -> String {
+        self.location.address(7)
+    }
+
+    /// Enables token authentication and the client API for these device flags, from the next start.
+    pub fn enable_client_api(&mut self, device_flags: &str) {
+        self.set("WK_TOKENAUTHON", "true");
+        self.set("WK_CLIENTAPI_ADDR", &format!("http://{}", self.client_api()));
+        self.set("WK_CLIENTAPI_DEVICEFLAGS", device_flags);
+    }
+
+    /// The client API, with a user's credentials.
+    pub fn user_api(&self, uid: &str, token: &str, device_flag: u8) -> Api {
+        Api::new(self.client_api()).with_user(uid, token, device_flag)
     }
 
     /// The client addresses, labelled with the node ID.

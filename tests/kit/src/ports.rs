@@ -13,7 +13,7 @@ use socket2::{Domain, Socket, Type};
 use super::SeededRng;
 
 /// How many ports a node takes.
-const COUNT: u16 = 7;
+const COUNT: u16 = 8;
 /// The first port of the first block. The last block ends below the ephemeral range.
 const FIRST: u16 = 12_000;
 const BLOCKS: u16 = 2000;

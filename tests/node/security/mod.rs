@@ -3,6 +3,6 @@
 mod abusive_clients;
 mod closed_profile;
 mod hostile_input;
-mod jwt;
+pub(crate) mod jwt;
 mod secrets;
-mod tls;
+pub(crate) mod tls;

@@ -57,7 +57,7 @@ impl TlsFiles {
     }
 
     /// Issues, writes and returns a new certificate.
-    fn issue(&self) -> CertificateDer<'static> {
+    pub(crate) fn issue(&self) -> CertificateDer<'static> {
         let params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.authority).unwrap();
@@ -92,7 +92,7 @@ impl TlsFiles {
         self.handshake_on(connect(address, b""))
     }
 
-    fn handshake_on(
+    pub(crate) fn handshake_on(
         &self,
         socket: TcpStream,
     ) -> (StreamOwned<ClientConnection, TcpStream>, CertificateDer<'static>) {
@@ -114,7 +114,7 @@ impl TlsFiles {
 }
 
 /// Connects and sends `header` one byte at a time.
-fn connect(address: &str, header: &[u8]) -> TcpStream {
+pub(crate) fn connect(address: &str, header: &[u8]) -> TcpStream {
     let mut socket = TcpStream::connect(address).unwrap();
     socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     socket.set_nodelay(true).unwrap();

@@ -41,6 +41,7 @@ pub(crate) fn run(args: &ReadsArgs) -> anyhow::Result<Report> {
     let population = Population { prefix: &common.prefix, users: *users };
     read(&mut ApiClient::new(common)?, &population.probe())
         .context("cannot read the population; run `populate` with this --users and --prefix")?;
+    set_up(args, population)?;
     // Each run starts elsewhere, so that it does not find the previous run's data in the caches.
     let offset = (new_run_id(common.seed) >> 33) as usize;
     let pairs = population.pair_count();
@@ -52,6 +53,30 @@ pub(crate) fn run(args: &ReadsArgs) -> anyhow::Result<Report> {
     };
     let clock = Instant::now();
     observe_users(common, &observation, clock, &uid, || apply(args, population, offset, clock))
+}
+
+/// Adds the members that this kind of read needs.
+fn set_up(args: &ReadsArgs, population: Population<'_>) -> anyhow::Result<()> {
+    let PopulationArgs { common, connections, backoff, .. } = &args.population;
+    ensure!(args.add_members == 0 || args.kind == ReadKind::Hall, "--add-members needs `hall`");
+    let requests = match args.kind {
+        ReadKind::Hall => population.extend_hall(args.add_members),
+        ReadKind::Search => population.add_searchers(*connections, &common.token),
+        ReadKind::Sync | ReadKind::Unchanged | ReadKind::History => Vec::new(),
+    };
+    let mut client = ApiClient::new(common)?;
+    for request in &requests {
+        let mut tries = 1;
+        while let Err(error) = read(&mut client, request) {
+            if tries >= common.tries || !error.downcast_ref().is_some_and(StatusError::is_overload)
+            {
+                return Err(error.context("setup"));
+            }
+            tries += 1;
+            sleep(*backoff);
+        }
+    }
+    Ok(())
 }
 
 /// Returns the bytes and messages of the response.
@@ -73,25 +98,36 @@ fn apply(
     let (count, objects) = match args.kind {
         ReadKind::Sync | ReadKind::Unchanged => (population.busy_count(), "lists"),
         ReadKind::History => (population.history_count(), "chats"),
+        ReadKind::Hall => (population.hall_member_count(), "members"),
+        ReadKind::Search => (*connections, "users"),
     };
-    let build = |number| match args.kind {
+    let build = |number, connection| match args.kind {
         ReadKind::Sync => population.sync(number),
         ReadKind::Unchanged => population.unchanged_sync(number),
         ReadKind::History => population.history(number),
+        ReadKind::Hall => population.hall_history(number),
+        // A user may run only two searches at a time.
+        ReadKind::Search => population.search(connection),
     };
     let rejected = BTreeMap::from([(429, 0), (503, 0)]);
     let tally = Mutex::new(Tally { stats: RequestStats::new()?, rejected });
     let next = AtomicUsize::new(0);
     let (before, start) = (Usage::read(common), Instant::now());
     run_parallel(&vec![(); *connections], |index, ()| {
-        let mut client = ApiClient::on_node(common, index)?;
+        let mut client = match &args.client_api {
+            Some(urls) => ApiClient::for_users(urls, index)?,
+            None => ApiClient::on_node(common, index)?,
+        };
         let mut retry = None;
         while start.elapsed() < args.duration {
             let number = retry.take().unwrap_or_else(|| next.fetch_add(1, Relaxed));
             if args.once && number >= count {
                 break;
             }
-            let request = build((offset + number) % count);
+            let request = build((offset + number) % count, index);
+            if args.client_api.is_some() {
+                client.set_user(request.reader(), &common.token);
+            }
             let sent_at = Instant::now();
             let result = read(&mut client, &request);
             let latency = nanos(sent_at.elapsed());
@@ -123,15 +159,16 @@ fn apply(
     let Tally { stats, rejected } = tally.into_inner().unwrap_or_else(PoisonError::into_inner);
     let RequestStats { latency, failed, first_error, bytes, items, .. } = stats;
     let (kind, latency) = (args.kind.name(), latency.summary());
+    let target = args.client_api.as_deref().unwrap_or(common.http());
     let title = format!(
-        "reads      {kind} of {} {objects} in turn on {}, {connections} connections",
+        "reads      {kind} of {} {objects} in turn on {target}, {connections} connections",
         thousands(count as u64),
-        common.http()
     );
     let settings = json!({
         "workload": "reads",
         "kind": kind,
-        "target": common.http(),
+        "target": target,
+        "client_api": args.client_api.is_some(),
         "users": users,
         "connections": connections,
         "backoff_s": backoff.as_secs_f64(),
@@ -167,7 +204,7 @@ fn warning(kind: ReadKind, responses: u64, messages: u64) -> Option<&'static str
         ),
         ReadKind::Unchanged => (messages > 0)
             .then_some("some lists had changes, because their chats were populated more than once"),
-        ReadKind::History => None,
+        ReadKind::History | ReadKind::Hall | ReadKind::Search => None,
     }
 }
 

@@ -99,6 +99,9 @@ env:
   - { name: WK_ADDR, value: ":5100" }
   - { name: WK_WSADDR, value: ":5200" }
   - { name: WK_HTTPADDR, value: ":5001" }
+  {{- if (.Values.clientApi).enabled }}
+  - { name: WK_CLIENTAPI_ADDR, value: "{{ ternary "https" "http" (eq (include "jindou.config" . | fromYaml).clientTls "own") }}://:5002" }
+  {{- end }}
   - { name: WK_MANAGER_ADDR, value: ":5300" }
   - { name: WK_CLUSTER_ADDR, value: ":11110" }
   - { name: WK_ROOTDIR, value: /root/wukongim }

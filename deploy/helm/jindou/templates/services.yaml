@@ -19,6 +19,9 @@ spec:
   ports:
     - { name: tcp, port: 5100, targetPort: tcp }
     - { name: websocket, port: 5200, targetPort: websocket }
+    {{- if (.Values.clientApi).enabled }}
+    - { name: client-api, port: 5002, targetPort: client-api }
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service

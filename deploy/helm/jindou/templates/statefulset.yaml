@@ -80,6 +80,9 @@ spec:
           ports:
             - { name: tcp, containerPort: 5100 }
             - { name: websocket, containerPort: 5200 }
+            {{- if (.Values.clientApi).enabled }}
+            - { name: client-api, containerPort: 5002 }
+            {{- end }}
             - { name: api, containerPort: 5001 }
             - { name: manager, containerPort: 5300 }
             - { name: cluster, containerPort: 11110 }

@@ -15,6 +15,10 @@
 {{- fail "the Service would expose plaintext ports: set tls.clientSecret, or config.clientTls=gateway if the load balancer terminates TLS" }}
 {{- end }}
 
+{{- if and (.Values.clientApi).enabled (kindIs "invalid" ((.Values.config).clientApi).deviceFlags) }}
+{{- fail "clientApi.enabled requires config.clientApi.deviceFlags: list the device flags whose credentials it accepts" }}
+{{- end }}
+
 {{- /* Every pod with an empty volume would become a separate cluster. */}}
 {{- if and .Values.restore.from (ne $replicas 1) }}
 {{- fail "restore.from requires replicas=1: clear it before adding nodes" }}

@@ -245,6 +245,11 @@ impl Nodes {
         self.nodes[node].inboxes.iter_mut().for_each(|inbox| inbox.events.push(event()));
     }
 
+    /// Whether any shard of a node is congested.
+    pub fn is_congested(&self, node: usize) -> bool {
+        self.nodes[node].shards.iter().any(Shard::is_congested)
+    }
+
     pub fn store_of(&self, node: usize) -> &Store {
         &self.nodes[node].store
     }
