@@ -169,7 +169,7 @@ impl ApiState {
 }
 
 /// The client address: the socket's peer, or the address forwarded by one of `trustedProxies`.
-pub(crate) fn client_ip(request: &HttpRequest, trusted: &CidrSet) -> IpAddr {
+pub fn client_ip(request: &HttpRequest, trusted: &CidrSet) -> IpAddr {
     let peer = request.peer.ip().to_canonical();
     if !trusted.contains(peer) {
         return peer;
