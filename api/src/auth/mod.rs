@@ -24,17 +24,17 @@ pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::{
-    authenticate::{AuthError, TOKEN},
-    caller::Caller,
-    login::{LoginBody, LoginJson, login},
-    logout::logout,
-    permissions::{Access, BACKUP, CHANNELS, CONTENTS, RETENTION, USERS, VIEW},
-};
 pub use self::{
     authenticate::client_ip,
     rate_limit::AuthAttempts,
     rotation::{PreviousSecret, PreviousSecrets},
     settings::LoginSettings,
     users::{ManagerUser, Permission},
+};
+pub(crate) use self::{
+    authenticate::{AuthError, TOKEN},
+    caller::Caller,
+    login::{LoginBody, LoginJson, login},
+    logout::logout,
+    permissions::{Access, BACKUP, CHANNELS, CONTENTS, RETENTION, USERS, VIEW},
 };

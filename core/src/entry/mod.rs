@@ -332,6 +332,9 @@ pub enum Command {
     },
     /// Follows a [`Self::Patch`], and deletes the claims of those of its streams that are gone.
     ReleaseClaims(Vec<StreamKey>),
+    /// Precedes a client's stream message. If another sender has a stream with its number, it is
+    /// stored as a plain message: otherwise its sender could read or recall that stream.
+    FromClient,
 }
 
 /// A channel's claim on a `client_msg_no`.

@@ -16,7 +16,8 @@ fn send(api: &Api, from: &str, to: &Channel, text: &str) -> i64 {
 
 /// Repeats a request that ran out of time on a busy machine.
 fn complete_page(api: &Api, body: &Value) -> Value {
-    eventually("a complete page", || Some(api.post(PATH, body)).filter(|it| it["partial"] == false))
+    let page = || api.try_post_json(PATH, body).ok();
+    eventually("a complete page", || page().filter(|page| page["partial"] == false))
 }
 
 fn contents(page: &Value) -> Vec<String> {
@@ -142,7 +143,7 @@ fn cursors_reach_matches_beyond_the_budget_across_a_restart() {
         send(&api, "ann", &busy, &text);
     }
     let mut body = json!({"uid": "ann", "payload": {"content": "hit"}});
-    let first = api.post(PATH, &body);
+    let first = eventually("a page", || api.try_post_json(PATH, &body).ok());
     assert_eq!(contents(&first), ["hit 10", "hit quiet"]);
     assert_eq!(first["partial"], true);
     assert_eq!(node.metric("jindou_search_partial_total"), 1);

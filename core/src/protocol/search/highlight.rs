@@ -11,6 +11,10 @@ use super::{
     members_of, split_path, text,
 };
 
+/// The bytes of a payload's text in which matches are marked. Folding runs on a shard, and can
+/// multiply the size.
+const MARKED_SIZE_MAX: usize = 16 << 10;
+
 impl Matcher {
     /// HTML-escapes the fields at these paths, and marks each field's own terms.
     ///
@@ -32,9 +36,13 @@ impl Matcher {
             }
         }
         let (mut json, mut copied) = (String::with_capacity(payload.len()), 0);
+        let mut room = MARKED_SIZE_MAX;
         for (position, (string, terms)) in replaced {
             json.push_str(payload.get(copied..position).unwrap_or_default());
-            let html = to_html(&text(string).unwrap_or_default(), terms);
+            let text = text(string).unwrap_or_default();
+            let size = if terms.is_empty() { 0 } else { text.floor_char_boundary(room) };
+            room -= size;
+            let html = to_html(&text, marked_ranges(text.get(..size).unwrap_or_default(), terms));
             json.push_str(&Value::String(html).to_string());
             copied = position + string.len();
         }
@@ -63,9 +71,9 @@ fn strings(mut json: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-fn to_html(text: &str, terms: &[Finder<'static>]) -> String {
+fn to_html(text: &str, marked: Vec<Range<usize>>) -> String {
     let (mut html, mut copied) = (String::with_capacity(text.len()), 0);
-    for range in marked_ranges(text, terms) {
+    for range in marked {
         push_escaped(&mut html, text.get(copied..range.start));
         copied = range.end;
         html.push_str("<mark>");
@@ -79,13 +87,12 @@ fn to_html(text: &str, terms: &[Finder<'static>]) -> String {
 /// The parts of the text that fold to a term, in order. Overlapping and adjacent ones are merged.
 fn marked_ranges(text: &str, terms: &[Finder<'static>]) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
-    if terms.is_empty() {
-        return ranges;
-    }
     let folded = fold(text);
     let mut is_marked = vec![false; folded.len()];
     for term in terms {
-        for start in term.find_iter(folded.as_bytes()) {
+        // Unlike `find_iter`, this also finds a term that overlaps itself.
+        let find = |from: usize| Some(from + term.find(folded.as_bytes().get(from..)?)?);
+        for start in iter::successors(find(0), |start| find(start + 1)) {
             is_marked.get_mut(start..start + term.needle().len()).unwrap_or_default().fill(true);
         }
     }

@@ -43,6 +43,7 @@ fn terms_match_as_normalized_substrings() {
         ("ガ", "ｶﾞｽ", Some("<mark>ｶﾞ</mark>ｽ")),
         ("οδος", "ΟΔΟΣ", Some("<mark>ΟΔΟΣ</mark>")),
         ("abc bcd", "abcde", Some("<mark>abcd</mark>e")),
+        ("aa", "aaab", Some("<mark>aaa</mark>b")),
         ("👍", "ok👍", Some("ok<mark>👍</mark>")),
         ("<b", "<b>&'\"", Some("<mark>&lt;b</mark>&gt;&amp;&#39;&#34;")),
         ("amp", "a&b", None),
@@ -86,6 +87,13 @@ fn every_string_of_a_named_field_is_escaped_once() {
     );
     let matcher = matcher(&[("a", "x"), ("b.c", "x"), ("list", "x"), ("d", "x")], &[]);
     assert_eq!(matcher.highlight(payload, &paths), expected);
+}
+
+#[test]
+fn long_text_is_escaped_whole_but_marked_only_at_its_start() {
+    let filler = "京".repeat(6_000);
+    let html = highlighted("x", &format!("x{filler}<x"));
+    assert!(html == format!("<mark>x</mark>{filler}&lt;x"));
 }
 
 /// Characters that compose, reorder, expand or change case.

@@ -30,6 +30,7 @@ use crate::{
         Envelope, Epoch, RemoteLookup, SendOutcome, SendTask, ShardRequest, ShardResponse,
     },
     protocol::reason_code::Code,
+    release::format,
     shard::{
         cache::{Channel, Gated, StateCache},
         context::Context,
@@ -321,12 +322,18 @@ impl SendGate {
             None => Command::Message(new),
         };
         let sent = (command, Waiter::Send(task.clone(), epoch));
-        let is_accepted = match task.original {
-            Some(original) => {
-                let changed = Command::Rewritten { original: original.to_le_bytes() };
-                authorizer.replicas.offer(ctx, raft_group, [(changed, Waiter::Detached), sent])
+        let changed =
+            task.original.map(|original| Command::Rewritten { original: original.to_le_bytes() });
+        let is_guarded = message.is_stream() && !task.trusted && ctx.format >= format::RELEASE_0_4;
+        let (replicas, marker) = (&mut authorizer.replicas, |command| (command, Waiter::Detached));
+        let is_accepted = match (changed, is_guarded.then_some(Command::FromClient)) {
+            (None, None) => replicas.offer(ctx, raft_group, [sent]),
+            (Some(only), None) | (None, Some(only)) => {
+                replicas.offer(ctx, raft_group, [marker(only), sent])
             }
-            None => authorizer.replicas.offer(ctx, raft_group, [sent]),
+            (Some(changed), Some(guard)) => {
+                replicas.offer(ctx, raft_group, [marker(changed), marker(guard), sent])
+            }
         };
         if !is_accepted {
             return self.request_retry(ctx, raft_group, task, epoch);

@@ -14,7 +14,7 @@ use super::{
     erasure::reattach,
     outbox::push_to_outbox,
     seq_gap::skip_lost_seqs,
-    stream::anchor_stream,
+    stream::{anchor_stream, has_foreign_stream},
     table::{commands, requests},
     uids_size,
 };
@@ -25,7 +25,7 @@ use crate::{
     model::{
         channel_info::kind::is_pair,
         id::{ChannelId, Name, pair_of},
-        message::{Message, SharedMessage, flag},
+        message::{Message, SharedMessage, flag, setting},
         row::Row,
         stream::StreamKey,
         trace::{Action, TraceRecord},
@@ -84,6 +84,12 @@ commands! {
         size: 96,
         reads: |_| (),
         apply: |state| state.output.original = Some(u128::from_le_bytes(original)),
+    }
+    FromClient {} => {
+        format: format::RELEASE_0_4,
+        size: 96,
+        reads: |_| (),
+        apply: |state| state.output.is_from_client = true,
     }
     Delivered { index } => {
         format: format::INITIAL,
@@ -189,7 +195,7 @@ fn need_message<'a>(message: &'a NewMessage, need: &mut impl FnMut(RowKey<'a>)) 
 
 fn apply_message(
     state: &mut ApplyContext<'_>,
-    new: NewMessage,
+    mut new: NewMessage,
     recipients: Option<Vec<Name>>,
 ) -> Outcome {
     let EntryPosition { raft_group, index, time_ms } = state.position;
@@ -197,6 +203,9 @@ fn apply_message(
     let digest = output.digest.take().unwrap_or_else(|| digest_of(&new));
     let other = other_digest_of(&new, replica.dedupe.has_plain());
     let original = output.original.take();
+    if std::mem::take(&mut output.is_from_client) && has_foreign_stream(cache, &new) {
+        new.setting &= !setting::STREAM;
+    }
     let first = replica.dedupe.find(digest);
     let first = first.or_else(|| replica.dedupe.find(other?));
     let first = first.or_else(|| replica.dedupe.find(original?));

@@ -8,7 +8,7 @@ use super::{
     table::{Incoming, commands, requests},
 };
 use crate::{
-    entry::{Command, StreamClaim},
+    entry::{Command, NewMessage, StreamClaim},
     model::{
         id::Name,
         message::{Message, SharedMessage, flag},
@@ -211,6 +211,13 @@ fn apply_claim(state: &mut ApplyContext<'_>, claim: &StreamClaim) -> Outcome {
     let head = Box::new(stream.head.clone());
     mark_changed(&key, output);
     replied(Reply::StreamClaim(head))
+}
+
+/// Whether another sender has a stream with this message's number.
+pub(super) fn has_foreign_stream(cache: &mut StateCache, new: &NewMessage) -> bool {
+    let key = StreamKey::new(new.channel.clone(), new.client_msg_no.clone());
+    let owner = cache.loaded_stream(&key).map(|stream| &stream.head.from);
+    owner.is_some_and(|owner| !owner.is_empty() && *owner != new.from)
 }
 
 /// Links a stream to the stored message that its events extend.

@@ -350,3 +350,46 @@ fn first_event_requires_claim() {
     };
     assert_eq!(&*ack.from, "____system", "no sender was given");
 }
+
+/// The new owner could read the stream in its own message, and remove it by recalling that.
+#[test]
+fn client_takes_over_no_stream_of_another_sender() {
+    for (uid, format, takes_over) in [
+        ("ann", CURRENT.entry_format, false),
+        ("bot", CURRENT.entry_format, true),
+        ("ann", PREVIOUS.entry_format, true),
+    ] {
+        let mut nodes = four_nodes();
+        nodes.format = format;
+        (0..4).for_each(|node| nodes.restart_with(node, |_| {}));
+        nodes.transfer_leadership_from(0);
+        nodes.advance(3_000);
+        nodes.create_group("g", &["ann", "bot"]);
+        let Request::StreamEvent(first) = delta(&group(), "1") else { unreachable!() };
+        let first = StreamEvent { from: "bot".into(), ..*first };
+        let reply = nodes.request_wait(0, "g", Request::StreamEvent(first.into()));
+        assert!(matches!(reply, Reply::Event(_)), "{reply:?}");
+
+        let client = nodes.connect(3, uid);
+        let params = serde_json::json!({"channelId": "g", "channelType": 2, "clientMsgNo": "c",
+                                        "payload": "aGk=", "setting": {"stream": true}});
+        nodes.write(client, &serde_json::json!({"method": "send", "id": "1", "params": params}));
+        nodes.advance(1_000);
+
+        let read = Request::Messages {
+            channel: group(),
+            first: 1,
+            last: 9,
+            count_max: 9,
+            from_start: true,
+        };
+        let Reply::Messages(messages) = nodes.request_wait(0, "g", read) else { panic!() };
+        assert_eq!(messages[0].is_stream(), takes_over, "{uid} in format {format}");
+        let streams = vec![StreamKey::new(group(), "c")];
+        let Reply::Streams(views) = nodes.request_wait(0, "g", Request::Streams { streams }) else {
+            panic!()
+        };
+        assert_eq!(views[0].head.message_id == messages[0].id, takes_over);
+        assert!(nodes.replicas_agree());
+    }
+}

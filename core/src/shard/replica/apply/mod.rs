@@ -77,6 +77,8 @@ pub(crate) struct ApplyOutput {
     pub(crate) digest: Option<u128>,
     /// The next message's digest before a hook changed it. It is recorded as well.
     pub(crate) original: Option<u128>,
+    /// Whether the next message is a client's stream message.
+    pub(crate) is_from_client: bool,
     /// Updates that sessions must receive before the callers are answered.
     pub(crate) session_updates: SessionUpdates,
 }
