@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jindou_testkit::{SeededRng, cluster::TestCluster, node::Node};
+use jindou_testkit::{SeededRng, cluster::TestCluster, eventually, node::Node};
 
 use crate::{FEW_GROUPS, acked::AckedMessages};
 
@@ -92,6 +92,10 @@ fn wiped_nodes_join_recovered_cluster_after_second_wipe() {
     let mut cluster = TestCluster::start(3, FEW_GROUPS);
     let mut written = AckedMessages::default();
     written.write(&cluster[0], 48);
+    // Node 1 may be outside a quorum, and then gets its copy in a later batch.
+    eventually("identical replicas", || {
+        cluster.run_cli(0, &["cluster", "verify"]).status.success().then_some(())
+    });
     cluster[1..].iter_mut().for_each(Node::kill);
     for node in &mut cluster[1..] {
         node.wipe();
