@@ -16,6 +16,8 @@ from pathlib import Path
 from typing import Any
 
 HOST = "127.0.0.1"
+# In seconds.
+START_TIMEOUT = 60
 LISTENERS = {
     "WK_HTTPADDR": "",
     "WK_CLIENTAPI_ADDR": "http://",
@@ -48,7 +50,8 @@ def free_addresses() -> dict[str, str]:
 
 
 def wait_ready(node: subprocess.Popen[bytes], api: str) -> None:
-    while node.poll() is None:
+    deadline = time.monotonic() + START_TIMEOUT
+    while node.poll() is None and time.monotonic() < deadline:
         with contextlib.suppress(OSError):
             request(f"{api}/readyz")
             return
