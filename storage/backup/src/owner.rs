@@ -29,9 +29,12 @@ pub(crate) fn claim(repository: &Repository, cluster_id: &str) -> Result<(), Err
         }
         Some(_) | None => Ok(()),
     };
-    if let Some(stored) = owner(repository)? {
-        return ensure_own(Some(stored));
-    }
+    let is_corrupt = match owner(repository) {
+        Ok(Some(stored)) => return ensure_own(Some(stored)),
+        Ok(None) => false,
+        Err(Error::Repository(repository::Error::Corrupt { .. })) => true,
+        Err(error) => return Err(error),
+    };
     // Release 0.3.0 recorded no owner.
     for backup in Catalog::load_part(repository, Scope::Backups)?.backups {
         ensure_own(Some(backup.info.cluster.cluster_id))?;
@@ -49,6 +52,9 @@ pub(crate) fn claim(repository: &Repository, cluster_id: &str) -> Result<(), Err
         repository.put_new(&digit(*position, 0), cluster_id.as_bytes())?;
         (1..4).try_for_each(|offset| ensure_own(read(repository, &digit(*position, offset))?))
     })?;
+    if is_corrupt {
+        repository.delete(OWNER)?;
+    }
     repository.put_new(OWNER, cluster_id.as_bytes())?;
     Ok(())
 }

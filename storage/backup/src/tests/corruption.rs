@@ -7,6 +7,7 @@ use crate::{
     Error, Target, VerifyOptions,
     catalog::Catalog,
     manifest::{Document, Manifest, Run},
+    owner::claim,
     plan,
     run::seal_object,
     verify,
@@ -48,6 +49,18 @@ fn every_corrupt_or_missing_object_is_reported() {
         fs::write(&path, original).unwrap();
     }
     fixture.assert_intact();
+}
+
+#[test]
+fn corrupt_owner_is_rewritten_only_by_its_cluster() {
+    let fixture = Fixture::new(1);
+    fixture.backup(&FULL);
+    fs::write(fixture.directory.path().join("owner"), "corrupt").unwrap();
+    assert!(matches!(claim(&fixture.repository, "other"), Err(Error::OtherCluster { .. })));
+    assert_eq!(fixture.list().problems[0].object, "owner");
+    fixture.backup(&INCREMENTAL);
+    fixture.assert_intact();
+    assert_eq!(fixture.list().problems, []);
 }
 
 #[test]

@@ -75,9 +75,8 @@ fn version_1_restores_and_later_versions_are_rejected() {
     assert!(matches!(result, Err(Error::Repository(repository::Error::UnsupportedVersion(3)))));
 }
 
-/// Two backups and two runs of a node that received five messages.
-#[test]
-fn destination_of_release_0_3_0_is_restored_adopted_and_pruned() {
+/// A copy of a destination that a release wrote.
+fn destination_of(release: &str) -> Fixture {
     fn copy(from: &Path, to: &Path) {
         for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
             let target = to.join(entry.file_name());
@@ -89,12 +88,19 @@ fn destination_of_release_0_3_0_is_restored_adopted_and_pruned() {
             }
         }
     }
-    const END_MS: u64 = 1_798_588_130_909;
     let mut fixture = Fixture::new(1);
-    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tests/fixtures/0.3.0");
+    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tests/fixtures").join(release);
     copy(&released, fixture.directory.path());
     let repository = Repository::open(&Config::directory(fixture.directory.path())).unwrap();
     fixture.repository = repository.with_faults(fixture.bucket.clone());
+    fixture
+}
+
+/// Two backups and two runs of a node that received five messages.
+#[test]
+fn destination_of_release_0_3_0_is_restored_adopted_and_pruned() {
+    const END_MS: u64 = 1_798_588_130_909;
+    let fixture = destination_of("0.3.0");
     fixture.model.state().clock_ms = END_MS + 1000;
     fixture.advance(0);
     let restored_bytes = |target| {
@@ -120,6 +126,23 @@ fn destination_of_release_0_3_0_is_restored_adopted_and_pruned() {
             .any(|name| name.contains("06215f10") || name.contains("048c0c20"))
     );
     fixture.assert_intact();
+}
+
+/// A full backup, an incremental one and the archive of a node that received a few messages.
+#[test]
+fn destination_of_release_0_4_0_is_restored() {
+    let fixture = destination_of("0.4.0");
+    let listing = fixture.check();
+    assert_eq!((listing.backups.len(), listing.windows.len()), (2, 1));
+    assert_eq!(listing.problems, []);
+    fixture.assert_intact();
+    let backups = listing.backups.iter().map(|backup| Target::Backup(backup.id.clone()));
+    for target in backups.chain([Target::Time(listing.latest_ms.unwrap()), Target::Latest]) {
+        let (mut restored, plan) = (Vec::new(), plan(&fixture.repository, &target).unwrap());
+        restore(&fixture.repository, &plan, &mut restored, &()).unwrap();
+        assert!(restored.iter().any(|record: &String| record.contains("first message")));
+    }
+    assert!(matches!(fixture.create(&FULL, &()), Err(Error::OtherCluster { .. })));
 }
 
 #[test]
