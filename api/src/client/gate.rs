@@ -6,7 +6,7 @@ use futures::future::LocalBoxFuture;
 use jindou_core::{
     model::{
         change::{Operation, Query},
-        id::{ChannelId, Name, ONLINE_COMMAND_CHANNEL},
+        id::{ChannelId, Name},
     },
     request::{Denial, Principal, Reply, Request, Target},
 };
@@ -110,10 +110,12 @@ impl Grant {
         let has_commands = |channel: &ChannelId| channel.command_base().is_some();
         match (self.rule, request) {
             (_, Request::Leaders) => true,
-            (Rule::Conversations | Rule::Search | Rule::Mark, Request::Conversations { uid })
+            (Rule::Conversations | Rule::Search, Request::Conversations { uid })
             | (
                 Rule::Mark,
-                Request::ReadTo { uid, .. }
+                Request::ReadPosition { uid, .. }
+                | Request::ReadTo { uid, .. }
+                | Request::PushCommand { uid, .. }
                 | Request::DeleteConversation { uid, .. }
                 | Request::InvalidateUnread { uid },
             )
@@ -134,10 +136,6 @@ impl Grant {
             }
             (Rule::Commands, Request::Streams { streams }) => {
                 streams.iter().all(|key| has_commands(&key.channel))
-            }
-            (Rule::Mark, Request::Send(send)) => {
-                &*send.channel.id == ONLINE_COMMAND_CHANNEL
-                    && matches!(send.recipients.as_deref(), Some([uid]) if is_own(uid))
             }
             (Rule::Edit, Request::Moderate(message)) => is_own(&message.from),
             // The scan checks each channel itself.

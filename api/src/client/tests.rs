@@ -112,6 +112,7 @@ fn serve(request: &Request) -> Reply {
         Request::Streams { streams } => Reply::Streams(vec![StreamView::default(); streams.len()]),
         Request::Conversations { .. } => rows(["closed", "g1"]),
         Request::CommandConversations { .. } => rows(["closed____cmd", "g1____cmd"]),
+        Request::ReadPosition { .. } => Reply::LastSeq(row.read_to),
         Request::CommandPositions { .. } => Reply::CommandPositions(Vec::new()),
         Request::Moderate(message) => Reply::Moderated(Ok(message.payload.clone())),
         Request::Change(change) => Reply::Changed(Box::new(Ok(match change.operation {
@@ -283,7 +284,8 @@ fn every_route_acts_for_the_user_and_sends_no_unauthorized_channel_request() {
                 | Request::DeleteConversation { .. }
                 | Request::InvalidateUnread { .. }
                 | Request::Moderate(_)
-                | Request::Send(_) => text.contains("\"ann\""),
+                | Request::ReadPosition { .. }
+                | Request::PushCommand { .. } => text.contains("\"ann\""),
                 _ => false,
             };
             assert!(is_allowed, "{path}: {text}");
@@ -374,6 +376,8 @@ fn gate_denies_what_the_rule_does_not_list() {
         Request::Change(Box::new(change))
     };
     let read_to = |uid: &str| Request::ReadTo { uid: uid.into(), channel: group("g"), seq: 1 };
+    let position = |uid: &str| Request::ReadPosition { uid: uid.into(), channel: group("g") };
+    let push = |uid: &str| Request::PushCommand { uid: uid.into(), payload: "{}".into() };
     let read = |id: &str| {
         let selection = Selection::Find(Vec::new());
         Request::ReadAs(Box::new(ReadAs { reader: "ann".into(), channel: group(id), selection }))
@@ -385,6 +389,10 @@ fn gate_denies_what_the_rule_does_not_list() {
             (change(Operation::Pin { id: 1, is_pinned: true }), None),
             (read_to("ann"), Some(Rule::Mark)),
             (read_to("eve"), None),
+            (position("ann"), Some(Rule::Mark)),
+            (position("eve"), None),
+            (push("ann"), Some(Rule::Mark)),
+            (push("eve"), None),
             (Request::Disband { channel: group("g") }, None),
         ] {
             assert_eq!(passes(*rule, &request).is_some(), allowed == Some(*rule), "{request:?}");
@@ -421,6 +429,19 @@ fn hooks_never_see_an_edit_of_another_author() {
     let edit = request("POST", "/message/update", &body, credentials("bob", "secret", "1"));
     assert_eq!(outcome(&cluster.serve(edit)), "403 forbidden");
     assert_eq!(cluster.sent.borrow().len(), 1);
+}
+
+#[test]
+fn message_deleted_for_oneself_has_no_receipts_and_reaches_no_hook() {
+    let cluster = Cluster::with(|request| {
+        let found = || Reply::Found(vec![Some(message(1, "g1", 2).to_deleted().into())]);
+        matches!(request, Request::ReadAs(_)).then(found)
+    });
+    for path in ["/message/receipt", "/message/update"] {
+        assert_eq!(outcome(&cluster.post(path, &json!({}))), "404 message_not_found");
+    }
+    let sent = cluster.sent.borrow();
+    assert!(sent.iter().all(|request| matches!(unwrapped(request), Request::ReadAs(_))));
 }
 
 #[test]
@@ -478,7 +499,9 @@ fn unread_clear_is_sent_only_when_the_position_moves() {
         let cluster = Cluster::new();
         assert_eq!(outcome(&cluster.post(path, &fields)), "200");
         let command = match cluster.sent.borrow().last() {
-            Some(Request::Send(send)) => serde_json::from_slice::<Value>(&send.payload).ok(),
+            Some(Request::PushCommand { payload, .. }) => {
+                serde_json::from_slice::<Value>(payload).ok()
+            }
             _ => None,
         };
         let expected = unread.map(|unread: u64| {
@@ -486,6 +509,8 @@ fn unread_clear_is_sent_only_when_the_position_moves() {
             json!({"type": 99, "cmd": "unreadClear", "param": param})
         });
         assert_eq!(command, expected, "{path} {fields}");
+        let reads_all = |request: &Request| matches!(request, Request::Conversations { .. });
+        assert!(!cluster.sent.borrow().iter().any(reads_all), "{path} {fields}");
     }
 }
 

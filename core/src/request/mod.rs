@@ -25,9 +25,8 @@ use crate::{
     },
 };
 
-pub(crate) use self::client::Rule;
 pub use self::{
-    client::{Authorized, ChannelRequest, Credentials, Denial, Principal, Proof},
+    client::{Authorized, ChannelRequest, Credentials, Denial, Principal, Proof, Rule},
     history::{ExtendedReply, ReadAs, RevisedReply, Selection, Visibility},
     metrics::{
         CodeCounts, ConnectionInfo, FlowMetrics, HookMetrics, RateLimitMetrics, RoomMetrics,
@@ -353,6 +352,19 @@ pub enum Request {
     Authenticate(Box<Credentials>),
     /// To the wrapped request's target → its reply, or [`Reply::Denied`].
     Authorized(Box<Authorized>),
+    /// By uid → [`Reply::LastSeq`]: the read position of one conversation, or 0 without one.
+    ReadPosition {
+        #[rkyv(with = AsStr)]
+        uid: Name,
+        channel: ChannelId,
+    },
+    /// By uid → [`Reply::Done`]. Pushes a transient command message to the user's connections. It
+    /// raises no webhook event.
+    PushCommand {
+        #[rkyv(with = AsStr)]
+        uid: Name,
+        payload: Bytes,
+    },
 }
 
 impl Request {

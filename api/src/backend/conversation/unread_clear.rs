@@ -3,21 +3,16 @@
 
 use jindou_core::{
     model::{
-        channel_info::kind,
-        id::{ChannelId, Name, ONLINE_COMMAND_CHANNEL, SYSTEM_UID},
-        message::flag,
+        id::{ChannelId, Name},
         row::Conversation,
     },
-    request::{ApiSend, Request, Target},
+    request::{Reply, Request, Target},
 };
 use serde_json::json;
 
-use super::{ConversationView, fetch_summaries, rows, unread::last_and_read};
+use super::{ConversationView, fetch_summaries, unread::last_and_read};
 use crate::{
-    backend::{ids::display_id, message::send::generate_client_msg_no},
-    json::to_json,
-    protocol::response::ApiError,
-    state::ApiState,
+    backend::ids::display_id, json::to_json, protocol::response::ApiError, state::ApiState,
 };
 
 /// How long the response waits for the command.
@@ -27,12 +22,13 @@ const TIMEOUT_MS: u64 = 1_000;
 pub(super) async fn would_move(
     api: &ApiState,
     uid: &Name,
-    channel: &ChannelId,
-    seq: u64,
+    (channel, seq): (&ChannelId, u64),
+    deadline_ms: u64,
 ) -> Result<bool, ApiError> {
-    let views = rows(api, uid).await?;
-    let view = views.iter().find(|view| view.channel == *channel);
-    Ok(view.is_none_or(|view| view.row.read_position() < seq))
+    let request = Request::ReadPosition { uid: uid.clone(), channel: channel.clone() };
+    let reply = api.node.request_until(deadline_ms, Target::Id(uid.clone()), request).await;
+    let Reply::LastSeq(position) = reply else { return Err(ApiError::from_reply(&reply, "")) };
+    Ok(position < seq)
 }
 
 /// Sends the command. The position is stored, so a failure is not reported: devices get the count
@@ -49,17 +45,7 @@ pub(super) async fn send(api: &ApiState, uid: &Name, channel: ChannelId, read_to
         "channel_type": channel.kind,
         "unread": summary.gaps.count(read, last),
     });
-    let send = ApiSend {
-        channel: ChannelId::new(ONLINE_COMMAND_CHANNEL, kind::TEMP),
-        display_channel_id: None,
-        from: SYSTEM_UID.into(),
-        client_msg_no: generate_client_msg_no(api),
-        flags: flag::NO_PERSIST | flag::SYNC_ONCE,
-        setting: 0,
-        expire: 0,
-        recipients: Some(vec![uid.clone()]),
-        payload: to_json(&json!({"type": 99, "cmd": "unreadClear", "param": param})),
-    };
-    let target = Target::Id(send.channel.id.clone());
-    api.node.request_until(deadline_ms, target, Request::Send(Box::new(send))).await;
+    let payload = to_json(&json!({"type": 99, "cmd": "unreadClear", "param": param}));
+    let request = Request::PushCommand { uid: uid.clone(), payload };
+    api.node.request_until(deadline_ms, Target::Id(uid.clone()), request).await;
 }

@@ -82,6 +82,14 @@ requests! {
             });
         },
     }
+    ReadPosition { uid, channel } => {
+        format: format::RELEASE_0_4,
+        size: 0,
+        adds_data: false,
+        serve: |shard, incoming| {
+            shard.reply_from_user(incoming, &uid, |user| Reply::LastSeq(user.read_position(&channel)));
+        },
+    }
 }
 
 commands! {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::{
     change::schedule_purge,
+    check_lease,
     erasure::reattach,
     outbox::push_to_outbox,
     seq_gap::skip_lost_seqs,
@@ -23,15 +24,15 @@ use crate::{
     entry::{ConversationAction, ConversationChange, NewMessage},
     history::expiry_row,
     model::{
-        channel_info::kind::is_pair,
-        id::{ChannelId, Name, pair_of},
+        channel_info::kind::{self, is_pair},
+        id::{ChannelId, Name, ONLINE_COMMAND_CHANNEL, SYSTEM_UID, pair_of},
         message::{Message, SharedMessage, flag, setting},
         row::Row,
         stream::StreamKey,
         trace::{Action, TraceRecord},
         webhook_event::{WebhookRecord, webhook_flag},
     },
-    peer::envelope::{Origin, Part},
+    peer::envelope::{Except, Origin, Part},
     release::format,
     request::{ApiSend, Failure, Reply, Request, RequestToken, Target},
     shard::{
@@ -42,6 +43,8 @@ use crate::{
             ApplyContext, EntryPosition, Outcome, PendingDelivery, RowKey, Waiter, digest_of,
             other_digest_of,
         },
+        routing::Caller,
+        task::Completion,
     },
 };
 
@@ -57,6 +60,12 @@ requests! {
         size: message.payload.len(),
         adds_data: false,
         serve: |shard, (caller, _)| shard.ctx.reply(caller, Reply::Failed(Failure::Busy)),
+    }
+    PushCommand { uid, payload } => {
+        format: format::RELEASE_0_4,
+        size: uid.len() + payload.len(),
+        adds_data: false,
+        serve: |shard, (caller, _)| shard.push_command(caller, uid, payload),
     }
     TrySend { .. } => {
         format: format::DEVICES,
@@ -132,6 +141,32 @@ impl Shard {
         for (token, to, request) in std::mem::take(&mut self.early_sends).waiting {
             self.on_request(token, to, request);
         }
+    }
+
+    /// Clients see a transient command message to a list. It starts at the user's presence owner,
+    /// not at its channel's leader, which is the same for all users.
+    fn push_command(&mut self, caller: Caller, uid: Name, payload: Bytes) {
+        let ctx = &mut self.ctx;
+        let raft_group = ctx.raft_group_of(&uid);
+        if !check_lease(ctx, caller, raft_group) {
+            return;
+        }
+        if ctx.is_overloaded || !ctx.ids.is_ready() {
+            ctx.metrics.shed += 1;
+            return ctx.reply(caller, Reply::Failed(Failure::Busy));
+        }
+        let id = ctx.ids.next(ctx.now.unix_ms);
+        let channel = ChannelId::new(ONLINE_COMMAND_CHANNEL, kind::TEMP);
+        let message: SharedMessage = Arc::new(Message {
+            client_msg_no: id.to_string().into(),
+            flags: flag::NO_PERSIST | flag::SYNC_ONCE,
+            timestamp: ctx.now.unix_ms.div_euclid(1000),
+            payload,
+            ..dry_run_message(id, channel, SYSTEM_UID.into())
+        });
+        let subject = (message, Some(Part::plan(vec![uid], ctx.settings.raft_group_count)));
+        self.delivery.deliver(ctx, &mut self.cache, subject, (Except::None, Completion::None));
+        ctx.reply(caller, Reply::Done);
     }
 }
 

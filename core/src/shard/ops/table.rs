@@ -228,7 +228,7 @@ table! {
         CommandConversations, MarkFetched, AckFetched, AckCommand, CommandPositions, ChangeDevice,
         // conversation.rs
         Conversations, Summaries, CachedSummaries, ReadTo, DeleteConversation, Unread, CacheUnread,
-        InvalidateUnread,
+        InvalidateUnread, ReadPosition,
         // erasure/
         Erasure,
         // history.rs
@@ -236,7 +236,7 @@ table! {
         // import.rs
         Import, ImportUpdate, DeviceDigests,
         // message.rs
-        Send, TrySend, Moderate,
+        Send, TrySend, Moderate, PushCommand,
         // metadata.rs
         ReadClusterKeys, WriteClusterKeys, SwapClusterKeys, AppendClusterKey, ChangeSystemAccounts,
         CacheSystemAccounts,

@@ -3,6 +3,7 @@
 mod authentication;
 mod changes;
 mod reads;
+mod unread;
 
 use jindou_core::{
     effect::Event,

@@ -7,6 +7,8 @@ use jindou_testkit::{
     api::Api,
     client::{Channel, Event},
     http,
+    http_receiver::Receiver,
+    node::Node,
 };
 use serde_json::{Value, json};
 
@@ -187,4 +189,25 @@ pub fn unread_clear(chat: &Chat<'_>) {
     }
     chat.post("ann", "/message/revoke", json!({"message_ids": [chat.ids[0]], "notify": 0}));
     assert_eq!(next_command()["cmd"], "messageRevoke");
+}
+
+#[test]
+fn unread_clear_raises_no_offline_event() {
+    let receiver = Receiver::start();
+    let mut node = Node::prepare(&[
+        ("WK_WEBHOOK_HTTPADDR", &receiver.url()),
+        ("WK_WEBHOOK_FOCUSEVENTS", "msg.offline"),
+    ]);
+    node.enable_client_api("1");
+    node.restart();
+    let chat = Chat::new(&node, "offline");
+    chat.post("bob", "/conversations/clearUnread", json!({}));
+    // A backend's command is still reported.
+    let (header, payload) = (json!({"sync_once": 1, "no_persist": 1}), "bGFzdA==");
+    let send = json!({"header": header, "subscribers": [chat.uid("bob")], "payload": payload});
+    node.api().post("/message/send", &send);
+    let first = receiver.requests().follow(TEST_TIMEOUT, |request| {
+        (request.body["header"]["sync_once"] == 1).then(|| request.body["payload"].clone())
+    });
+    assert_eq!(first, Some(json!(payload)));
 }

@@ -119,7 +119,8 @@ async fn read_to(
         return Ok(ok());
     }
     let PositionRequest { uid, channel, .. } = conversation;
-    let notifies = api.is_client() && unread_clear::would_move(api, &uid, &channel, seq).await?;
+    let notifies = api.is_client()
+        && unread_clear::would_move(api, &uid, (&channel, seq), deadline_ms).await?;
     let request = Request::ReadTo { uid: uid.clone(), channel: channel.clone(), seq };
     let reply = api.node.request_until(deadline_ms, Target::Id(uid.clone()), request).await;
     if notifies && reply == Reply::Done {

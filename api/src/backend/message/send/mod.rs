@@ -238,7 +238,7 @@ async fn send_to_list(api: &ApiState, req: &ApiRequest, body: &SendBody, from: &
 }
 
 /// The default client message number: 32 random hex digits and a 0.
-pub(crate) fn generate_client_msg_no(api: &ApiState) -> Name {
+fn generate_client_msg_no(api: &ApiState) -> Name {
     format!("{:032x}0", api.node.random()).into()
 }
 

@@ -119,6 +119,11 @@ impl User {
         self.conversations.get(channel).is_some_and(|row| !row.has_left())
     }
 
+    /// The read position of a conversation, or 0 without one.
+    pub(crate) fn read_position(&self, channel: &ChannelId) -> u64 {
+        self.conversations.get(channel).map_or(0, Conversation::read_position)
+    }
+
     /// The command conversations whose messages the user should still receive. An earlier release
     /// deleted the conversation of a user leaving a channel, but not its cursor.
     pub(crate) fn own_command_conversations(&self) -> Vec<(ChannelId, Conversation)> {
