@@ -30,6 +30,12 @@ async function chat(ann, bob, phone) {
   await bob.page.keyboard.press('Escape');
   complainedOnlyOf([ann, bob, phone]);
   say('held: an edit, a reaction and a search');
+
+  // JavaScript cannot convert this object to a string.
+  const payload = Buffer.from('{"type":1,"content":{"toString":0}}').toString('base64');
+  await post('/message/send', { from_uid: 'ann', channel_id: 'bob', channel_type: 1, payload });
+  await bob.reads(['hello <i>again</i>', '']);
+  complainedOnlyOf([ann, bob, phone]);
 }
 
 /** Answers the next history request with an error. */

@@ -24,6 +24,7 @@ async function startBackend() {
   process.on('exit', () => backend.kill());
   await Promise.race([once(backend.stdout, 'data'), once(backend, 'exit')]);
   assert.equal(backend.exitCode, null, 'the backend has exited');
+  for (const target of ['//', '/login?uid=ann']) assert.equal((await fetch(app + target)).status, 404);
 }
 
 async function logIn({ page, uid }) {
@@ -93,6 +94,10 @@ async function change(ann, bob) {
   await finds(bob, '北京', ['ann: 北京 in private', 'team: meet in 北京 at <b>noon</b>']);
   await finds(bob, 'mistake', ['No matches']);
   say('held: search');
+
+  // JavaScript cannot convert this object to a string.
+  await ann.page.evaluate(() => wk.WKSDK.shared().chatManager.send(new wk.MessageText({ toString: 0 }), new wk.Channel('team', 2)).then(() => undefined));
+  await reads(bob, ['ann: meet in 北京 at <b>noon</b>', 'ann: (recalled)', 'ann: ']);
 }
 
 async function removal(ann, bob) {

@@ -46,10 +46,6 @@ fn page(request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
     match path.as_ref() {
         "/" => redirect_with_api_url("/chatdemo", request, addresses),
         "/login" => redirect_with_api_url(DEMO_PATH, request, addresses),
-        // Without a query, the page could not know that the client API is on.
-        DEMO_PATH if request.query.is_empty() && !addresses.client_api_url.is_empty() => {
-            redirect_with_api_url(DEMO_PATH, request, addresses)
-        }
         "/chatdemo" => {
             // Relative, because a reverse proxy has a different host name.
             let query = &request.query;
@@ -76,9 +72,30 @@ fn redirect_with_api_url(
     HttpResponse::redirect(StatusCode::FOUND, &format!("{location}?apiurl={api}{name}{client_api}"))
 }
 
+/// A redirect for a page whose query does not say that the client API is on. The page would
+/// otherwise send the user's requests to the API port.
+fn redirect_to_client_api(request: &HttpRequest, addresses: &Addresses) -> Option<HttpResponse> {
+    let query = &request.query;
+    let is_named = query.split('&').any(|pair| pair.starts_with("clientapiurl="));
+    if is_named || addresses.client_api_url.is_empty() {
+        return None;
+    }
+    if query.is_empty() {
+        return Some(redirect_with_api_url(DEMO_PATH, request, addresses));
+    }
+    let client_api = with_host(&addresses.client_api_url, &request.headers);
+    let location = format!("{DEMO_PATH}?{query}&clientapiurl={client_api}");
+    Some(HttpResponse::redirect(StatusCode::FOUND, &location))
+}
+
 /// Serves a static file, falling back to the index page.
 fn file(name: &str, request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
     let file = FILES.iter().find(|file| file.name == name).unwrap_or(&PAGE);
+    if file.name == PAGE.name
+        && let Some(redirect) = redirect_to_client_api(request, addresses)
+    {
+        return redirect;
+    }
     let mut response = file.serve(request);
     let policy = policy(&Query::parse(&request.query), &request.headers, addresses);
     let headers: [(HeaderName, HeaderValue); 2] = [

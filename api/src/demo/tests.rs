@@ -119,10 +119,14 @@ fn entry_paths_name_the_client_api() {
     let addresses = Addresses { client_api_url: "https://:5002".into(), ..addresses() };
     let get = |path| handle(&request(Method::GET, path), &addresses);
     let page = "/chatdemo/?apiurl=http://10.0.0.1:5001&clientapiurl=https://gw:5002";
-    for path in ["/login", "/chatdemo/"] {
+    for path in
+        ["/login", "/chatdemo/", "/chatdemo/index.html", "/chatdemo/?apiurl=http://10.0.0.1:5001"]
+    {
         assert_eq!(location(&get(path)), (302, page));
     }
-    assert_eq!(get(page).status, StatusCode::OK);
+    for path in [page, "/chatdemo/?clientapiurl=", "/chatdemo/app.js?v=1"] {
+        assert_eq!(get(path).status, StatusCode::OK);
+    }
 }
 
 #[test]

@@ -21,7 +21,10 @@ export class Backend {
     return (await request<T>(this.base, path, body)).value;
   }
 
-  /** Registers the user's token. Level 0 allows several sessions at once. */
+  /**
+   * Registers the user's token. Level 0 allows several sessions at once.
+   * The demo uses the password as the token. A real backend checks the login, and returns a random token.
+   */
   issueToken(token: string): Promise<unknown> {
     return this.call('/user/token', { uid: this.uid, token, device_flag: DEVICE_FLAG, device_level: 0 });
   }

@@ -24,13 +24,16 @@ export type Content =
 
 const side = (value: unknown): number => (typeof value === 'number' && value >= 1 && value <= SIDE_MAX ? value : SIDE);
 
+/** A field of a payload as text. `String` throws for an object such as `{"toString":0}`, which any sender can write. */
+export const textOf = (value: unknown): string => (typeof value === 'object' ? '' : String(value ?? ''));
+
 export function contentOf(payload: unknown): Content {
   const { type, content, url, width, height } = (payload ?? {}) as Record<string, unknown>;
-  if (type === TEXT) return { kind: 'text', text: String(content ?? '') };
+  if (type === TEXT) return { kind: 'text', text: textOf(content) };
   if (type === IMAGE && typeof url === 'string' && PICTURE.test(url)) {
     return { kind: 'picture', url, width: side(width), height: side(height) };
   }
-  return { kind: 'other', type: String(type ?? '?') };
+  return { kind: 'other', type: textOf(type) || '?' };
 }
 
 export function payloadOf(content: Content): object {

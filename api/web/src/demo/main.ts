@@ -28,7 +28,7 @@ function baseUrl(given: string): string | undefined {
 }
 
 const page = document.getElementById('page') ?? document.body;
-// The server writes its addresses into the page's query.
+// The server writes its addresses into the page's query. An app must build them in, or a link could choose who gets the token.
 const query = new URLSearchParams(location.search);
 const base = baseUrl(query.get('apiurl') ?? `${location.protocol}//${location.hostname}:5001`);
 const clientUrl = query.get('clientapiurl');

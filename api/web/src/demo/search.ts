@@ -1,7 +1,7 @@
 // Message search (docs/develop/search.md): the query, its results and the cursor to older ones.
 
 import { type Address, type Api, type Found, LIVE } from './api';
-import { decode } from './content';
+import { decode, textOf } from './content';
 import { explain } from './errors';
 import { Tasks } from './tasks';
 
@@ -26,7 +26,7 @@ function partsOf(html: string): string[] {
 
 function resultOf(found: Found): Result {
   const { message_idstr: id, message_seq: seq, from_uid: from, timestamp: time } = found;
-  const parts = partsOf(String(JSON.parse(decode(found.payload)).content));
+  const parts = partsOf(textOf(JSON.parse(decode(found.payload)).content));
   return { id, chat: { id: found.channel_id, type: found.channel_type }, seq, from, time, parts };
 }
 
