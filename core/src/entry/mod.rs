@@ -332,8 +332,8 @@ pub enum Command {
     },
     /// Follows a [`Self::Patch`], and deletes the claims of those of its streams that are gone.
     ReleaseClaims(Vec<StreamKey>),
-    /// Precedes a client's stream message. If another sender has a stream with its number, it is
-    /// stored as a plain message: otherwise its sender could read or recall that stream.
+    /// Precedes a client's stream message. If its number names the stream of another sender or
+    /// message, it is stored as a plain message: otherwise its sender could read or recall that.
     FromClient,
 }
 

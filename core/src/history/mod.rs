@@ -36,7 +36,7 @@ use std::collections::BTreeMap;
 
 #[cfg(any(test, fuzzing))]
 pub use self::values::fuzz_row;
-use self::{draft::Draft, view::View};
+use self::{draft::Draft, values::User, view::View};
 pub use self::{
     gaps::{gaps_of_extra, gaps_row, load_gaps},
     keys::uid_of_extra,
@@ -56,7 +56,7 @@ use crate::{
         message::SharedMessage,
     },
     protocol::frame::FRAME_SIZE_MAX,
-    request::Denial,
+    request::{Denial, Rule},
 };
 
 /// Why evaluation stopped. An operation is rejected only before its first write.
@@ -103,8 +103,8 @@ pub fn plan(store: &dyn Store, batch: &ChangeBatch) -> StoreResult<Plan> {
     let (mut results, mut denials) = (Vec::with_capacity(count), Vec::new());
     for (position, change) in batch.changes.iter().take(count).enumerate() {
         let floor = draft.view.state.floor;
-        let window_ms = batch.author_windows_ms.get(position).copied().flatten();
-        let result = evaluate(&mut draft, (change, window_ms), &found, batch.retry_window_ms);
+        let rule = batch.client_rules.get(position).copied().flatten();
+        let result = evaluate(&mut draft, (change, rule), &found, batch.retry_window_ms);
         if let Err(Abort::Denied(denial)) = result {
             denials.push((position, denial));
         }
@@ -149,22 +149,32 @@ fn is_valid(Change { actor, operation, .. }: &Change) -> bool {
     has_valid_fields && actor.len() <= limits::ACTOR_SIZE_MAX
 }
 
-/// The current content of the messages that an operation names, distinct and in seq order.
+/// The current content of the messages that an operation names, distinct and in seq order. For a
+/// client, those that it cannot see are missing.
 fn resolve(
     view: &View<'_>,
-    operation: &Operation,
+    (Change { actor, operation, .. }, is_client): (&Change, bool),
     found: &BTreeMap<i64, SharedMessage>,
-) -> Result<Vec<SharedMessage>, ChangeError> {
+) -> Result<Vec<SharedMessage>, Abort> {
+    let user = if is_client { view.user(actor)? } else { User::default() };
+    let floor = view.state.floor.max(user.floor);
+    // A deletion for oneself must succeed when it is retried.
+    let skips_hidden =
+        user.hidden_count > 0 && !matches!(operation, Operation::Delete { for_all: false, .. });
     let mut messages = Vec::with_capacity(operation.ids().len());
     for id in operation.ids() {
-        match found.get(id).filter(|message| message.seq > view.state.floor) {
+        let visible = match found.get(id).filter(|message| message.seq > floor) {
+            Some(message) if skips_hidden && view.is_hidden(actor, message.seq)? => None,
+            other => other,
+        };
+        match visible {
             Some(_) if view.channel.command_base().is_some() => {
-                return Err(ChangeError::NotUpdatable);
+                return Err(ChangeError::NotUpdatable.into());
             }
             Some(message) => messages.push(view.current(message.clone())),
             // A client confirms what it displays, which may include trimmed messages.
             None if matches!(operation, Operation::MarkRead { .. }) => {}
-            None => return Err(ChangeError::NotFound),
+            None => return Err(ChangeError::NotFound.into()),
         }
     }
     messages.sort_unstable_by_key(|message| message.seq);
@@ -198,15 +208,15 @@ fn check_author(
 
 fn evaluate(
     draft: &mut Draft<'_>,
-    (change, author_window_ms): (&Change, Option<u64>),
+    (change, client_rule): (&Change, Option<Rule>),
     found: &BTreeMap<i64, SharedMessage>,
     retry_window_ms: u64,
 ) -> Result<Changed, Abort> {
     if !is_valid(change) {
         return Err(ChangeError::Invalid.into());
     }
-    let messages = resolve(&draft.view, &change.operation, found)?;
-    let is_late = match author_window_ms {
+    let messages = resolve(&draft.view, (change, client_rule.is_some()), found)?;
+    let is_late = match client_rule.and_then(|rule| rule.author_window_ms) {
         Some(window_ms) => check_author(&draft.view, change, &messages, window_ms)?,
         None => false,
     };

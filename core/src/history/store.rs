@@ -41,8 +41,7 @@ pub trait Store {
     fn is_listed(&self, channel: &ChannelId, list: List, uid: &str) -> StoreResult<bool>;
     /// The last seq that a user sent, or 0.
     fn last_sent(&self, channel: &ChannelId, uid: &str) -> StoreResult<u64>;
-    /// The ID of the message that a stream extends, if there is such a stream.
-    fn stream_anchor(&self, channel: &ChannelId, client_msg_no: &Name) -> StoreResult<Option<i64>>;
+    fn stream_head(&self, channel: &ChannelId, number: &Name) -> StoreResult<Option<StreamHead>>;
     /// The `client_msg_no` and head of the channel's next stream in storage order.
     fn next_stream(
         &self,
@@ -67,6 +66,10 @@ pub trait Store {
     }
     /// The entry time of the oldest queued webhook event, in Unix ms.
     fn oldest_webhook_ms(&self) -> StoreResult<Option<i64>>;
+    /// Whether this read has taken so long that it should return what it has.
+    fn is_overdue(&self) -> bool {
+        false
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

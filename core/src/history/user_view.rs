@@ -8,6 +8,7 @@ use super::{
     keys::{self, Part, UserIndex},
     limits::HIDDEN_MAX,
     values::{User, Value},
+    view::View,
 };
 use crate::model::{
     change::{Change, ChangeError, ChangeKind},
@@ -41,6 +42,13 @@ pub fn hidden_seqs(
     store.extras(channel, &from, &to).map(|row| keys::last_number(&row?.0)).collect()
 }
 
+impl View<'_> {
+    /// Whether the user has deleted the message for themselves.
+    pub(super) fn is_hidden(&self, uid: &str, seq: u64) -> StoreResult<bool> {
+        Ok(self.get::<u64>(&UserIndex::Hidden.key(uid, seq))?.is_some())
+    }
+}
+
 impl Draft<'_> {
     pub(super) fn clear(&mut self, change: &Change, through: u64) -> StoreResult<()> {
         let (mut user, last_seq) = (self.view.user(&change.actor)?, self.view.last_seq()?);
@@ -72,7 +80,7 @@ impl Draft<'_> {
             if message.seq > floor
                 && !message.is_deleted()
                 && !message.is_expired(self.view.time.quorum_ms)
-                && self.view.get::<u64>(&UserIndex::Hidden.key(uid, message.seq))?.is_none()
+                && !self.view.is_hidden(uid, message.seq)?
             {
                 shown.push(message);
             }

@@ -90,8 +90,8 @@ pub enum ChannelRequest {
 }
 
 /// What a request requires besides read access.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Rule {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Rule {
     /// The user must be allowed to send to the channel.
     pub(crate) sends: bool,
     /// The user must have sent every message, less than this many ms ago.

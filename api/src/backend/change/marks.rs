@@ -14,6 +14,7 @@ use serde::Serialize;
 use super::{
     error::{from_reply, unexpected},
     input::{Scope, bounded, channel_body, flag, message_id, message_ids, missing, parse},
+    is_visible,
     moderation::check_reaction,
     query, submit,
 };
@@ -89,7 +90,7 @@ pub(super) async fn receipt(api: &ApiState, req: &ApiRequest) -> ApiResult {
         let selection = Selection::Find(vec![MessageSelector::Id(id)]);
         let (reply, _) = read_as(api, (&uid, &channel), selection, None).await;
         let Reply::Found(found) = reply else { return Err(from_reply(&reply)) };
-        if found.iter().all(Option::is_none) {
+        if !found.iter().flatten().any(|message| is_visible(api, message)) {
             return Err(ChangeError::NotFound.into());
         }
     }

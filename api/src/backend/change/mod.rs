@@ -14,6 +14,7 @@ use jindou_core::{
     model::{
         change::{Change, ChangeError, Changed, Page, Query},
         id::{COMMAND_SUFFIX, ChannelId},
+        message::Message,
         row::MessageSelector,
     },
     request::{Reply, Request, Target},
@@ -53,6 +54,12 @@ async fn has_command(
     let (reply, _) = api.node.request_until(deadline_ms, target, request).await.unpack();
     let Reply::Found(found) = reply else { return Err(error::from_reply(&reply)) };
     Ok(found.iter().any(Option::is_some))
+}
+
+/// Whether a request may name a message that its read has found. For a client, a message that it
+/// deleted for itself is missing, and a read returns that as deleted.
+fn is_visible(api: &ApiState, message: &Message) -> bool {
+    !(api.is_client() && message.is_deleted())
 }
 
 /// Runs a query on the channel's leader.

@@ -12,7 +12,7 @@ use jindou_core::{
     request::{Reply, Request, Target},
 };
 
-use super::{error::from_reply, has_command, input::Scope};
+use super::{error::from_reply, has_command, input::Scope, is_visible};
 use crate::{
     protocol::{error_code::ErrorCode, response::ApiError},
     state::ApiState,
@@ -79,7 +79,7 @@ async fn find(api: &ApiState, channel: &ChannelId, id: i64) -> Result<SharedMess
     let find = Request::Find { channel: channel.clone(), selectors: vec![MessageSelector::Id(id)] };
     let reply = request(api, channel, find).await;
     let Reply::Found(mut found) = reply else { return Err(from_reply(&reply)) };
-    match found.pop().flatten() {
+    match found.pop().flatten().filter(|message| is_visible(api, message)) {
         Some(message) => Ok(message),
         None if has_command(api, channel, vec![id], deadline_ms).await? => {
             Err(ChangeError::NotUpdatable.into())

@@ -64,6 +64,20 @@ fn every_message_in_a_history_can_be_removed() {
 }
 
 #[test]
+fn stream_without_an_anchor_is_removed_only_with_a_message_of_its_sender() {
+    for (sender, is_closed) in [("bot", false), ("a", true), ("", true)] {
+        let mut store = Fixture::with(1, |message| message.client_msg_no = "same".into());
+        store.streams.insert("same".into(), (0, false));
+        store.stream_origins.insert("same".into(), (sender.into(), START_MS + 1_000));
+        assert_eq!(store.run("a", revoke([1])), DONE);
+        assert_eq!(store.streams["same"], (0, is_closed), "{sender:?}");
+        store.run("", trim(1)).unwrap();
+        store.maintain(UNLIMITED);
+        assert_eq!(store.streams.is_empty(), is_closed, "{sender:?}");
+    }
+}
+
+#[test]
 fn tombstone_loses_topic_and_only_its_own_stream() {
     let mut store = Fixture::with(2, |message| {
         message.setting = setting::STREAM | setting::TOPIC | setting::RECEIPT;
@@ -169,7 +183,7 @@ fn changes_of_an_older_leader_are_completed() {
     assert_eq!(store.run("a", pin(1)), DONE);
     let mut cursor = store.state.counter;
     store.state.floor = 1;
-    let user = values::User { receipt: 3, ..values::User::default() };
+    let user = User { receipt: 3, ..User::default() };
     store.extras.insert(keys::user("b").to_vec(), Some(values::Value::encode(&user)));
 
     store.maintain(UNLIMITED);

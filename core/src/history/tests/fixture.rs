@@ -39,9 +39,14 @@ pub(super) struct Fixture {
     /// Rows and tombstones that iterators have passed.
     pub(super) scanned: Cell<usize>,
     pub(super) sent: BTreeMap<Name, u64>,
+    pub(super) is_overdue: bool,
 }
 
 impl Store for Fixture {
+    fn is_overdue(&self) -> bool {
+        self.is_overdue
+    }
+
     fn state(&self, _: &ChannelId) -> StoreResult<HistoryState> {
         Ok(self.state)
     }
@@ -81,8 +86,12 @@ impl Store for Fixture {
         Ok(self.sent.get(uid).copied().unwrap_or(0))
     }
 
-    fn stream_anchor(&self, _: &ChannelId, client_msg_no: &Name) -> StoreResult<Option<i64>> {
-        Ok(self.streams.get(client_msg_no).map(|(anchor, _)| *anchor))
+    fn stream_head(&self, _: &ChannelId, number: &Name) -> StoreResult<Option<StreamHead>> {
+        Ok(self.streams.get(number).map(|&(message_id, is_closed)| {
+            let (from, claimed_ms) = self.stream_origins[number].clone();
+            let size = if is_closed { StreamHead::REMOVED } else { 0 };
+            StreamHead { from, message_id, size, claimed_ms, ..StreamHead::default() }
+        }))
     }
 
     fn next_stream(
@@ -91,15 +100,9 @@ impl Store for Fixture {
         after: Option<&Name>,
     ) -> StoreResult<Option<(Name, StreamHead)>> {
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        Ok(self.streams.range::<Name, _>(range).next().map(|(name, &(message_id, is_closed))| {
-            self.scanned.update(|n| n + 1);
-            let (from, claimed_ms) = self.stream_origins[name].clone();
-            let size = if is_closed { StreamHead::REMOVED } else { 0 };
-            (
-                name.clone(),
-                StreamHead { from, message_id, size, claimed_ms, ..StreamHead::default() },
-            )
-        }))
+        let Some((name, _)) = self.streams.range::<Name, _>(range).next() else { return Ok(None) };
+        self.scanned.update(|n| n + 1);
+        Ok(self.stream_head(&self.id(), name)?.map(|head| (name.clone(), head)))
     }
 
     fn channels(
@@ -190,7 +193,7 @@ impl Fixture {
             &ChangeBatch {
                 channel: self.id(),
                 changes,
-                author_windows_ms: Vec::new(),
+                client_rules: Vec::new(),
                 time: self.time(),
                 retry_window_ms,
                 counter_base: 0,

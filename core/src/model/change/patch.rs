@@ -10,7 +10,7 @@ use crate::{
         id::{ChannelId, Name},
         message::Message,
     },
-    request::Denial,
+    request::{Denial, Rule},
 };
 
 /// Changes of one channel, to be evaluated in order.
@@ -18,8 +18,8 @@ use crate::{
 pub struct ChangeBatch {
     pub channel: ChannelId,
     pub changes: Vec<Change>,
-    /// By position in `changes`: the actor must have sent every message, less than this many ms ago.
-    pub author_windows_ms: Vec<Option<u64>>,
+    /// By position in `changes`: the rule of a change from the client API.
+    pub client_rules: Vec<Option<Rule>>,
     pub time: ChangeTime,
     /// How long an edit's `request_id` is remembered (G4).
     pub retry_window_ms: u64,

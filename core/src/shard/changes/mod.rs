@@ -31,7 +31,7 @@ use crate::{
         row::{Read, Rows},
         stream::StreamKey,
     },
-    request::{Failure, Reply},
+    request::{Failure, Reply, Rule},
     util::{
         map::{Map, Set},
         warning::Warning,
@@ -76,8 +76,8 @@ struct Batch {
 struct Pending {
     caller: Caller,
     change: Change,
-    /// See [`ChangeBatch::author_windows_ms`].
-    author_window_ms: Option<u64>,
+    /// See [`ChangeBatch::client_rules`].
+    client_rule: Option<Rule>,
     /// It is rejected if it is still queued at this time (`Now::mono_ms`).
     deadline_ms: u64,
     charge: Charge,
@@ -134,7 +134,7 @@ impl Changes {
         ctx: &mut Context,
         caller: Caller,
         change: Change,
-        author_window_ms: Option<u64>,
+        client_rule: Option<Rule>,
     ) {
         if self.load.callers.contains(&caller) {
             return;
@@ -157,7 +157,7 @@ impl Changes {
         self.load.callers.insert(caller);
         // Reject it before the caller times out, so that the outcome is known.
         let deadline_ms = ctx.now.mono_ms + ctx.settings.request_ms * 4 / 5;
-        queue.waiting.push_back(Pending { caller, change, author_window_ms, deadline_ms, charge });
+        queue.waiting.push_back(Pending { caller, change, client_rule, deadline_ms, charge });
     }
 
     /// Whether an earlier transmission of a request was accepted, in which case the caller gets its
@@ -193,7 +193,7 @@ impl Changes {
             let read = Read::Plan(Box::new(ChangeBatch {
                 channel: channel.clone(),
                 changes: changes.iter().map(|pending| pending.change.clone()).collect(),
-                author_windows_ms: changes.iter().map(|next| next.author_window_ms).collect(),
+                client_rules: changes.iter().map(|next| next.client_rule).collect(),
                 time: ctx.change_time(),
                 retry_window_ms: ctx.settings.dedupe_window.ms,
                 counter_base: counter_base(ctx.seq_offset.max(stored)),

@@ -198,7 +198,7 @@ impl Shard {
         let Request::Change(change) = request else { return request.serve(self, incoming) };
         let raft_group = ctx.raft_group_of(&change.channel.id);
         if check_lease(ctx, caller, raft_group) {
-            self.changes.push(ctx, caller, *change, rule.author_window_ms);
+            self.changes.push(ctx, caller, *change, Some(rule));
         }
     }
 

@@ -13,7 +13,9 @@ use crate::{
         id::Name,
         message::{Message, SharedMessage, flag},
         row::Read,
-        stream::{STREAMS_PER_READ_MAX, StreamAppend, StreamError, StreamEvent, StreamKey},
+        stream::{
+            STREAMS_PER_READ_MAX, StreamAppend, StreamError, StreamEvent, StreamHead, StreamKey,
+        },
     },
     peer::envelope::Except,
     protocol::event::{EventData, encode_event_data},
@@ -213,11 +215,14 @@ fn apply_claim(state: &mut ApplyContext<'_>, claim: &StreamClaim) -> Outcome {
     replied(Reply::StreamClaim(head))
 }
 
-/// Whether another sender has a stream with this message's number.
+/// Whether a stream with this message's number belongs to another message, or does not name its
+/// sender. An earlier message of the same uid may be below their floor, or from an erased owner.
 pub(super) fn has_foreign_stream(cache: &mut StateCache, new: &NewMessage) -> bool {
     let key = StreamKey::new(new.channel.clone(), new.client_msg_no.clone());
-    let owner = cache.loaded_stream(&key).map(|stream| &stream.head.from);
-    owner.is_some_and(|owner| !owner.is_empty() && *owner != new.from)
+    cache.loaded_stream(&key).is_some_and(|Stream { head, .. }| {
+        let is_anchored = head.message_id != 0 && !head.is_removed();
+        *head != StreamHead::default() && (is_anchored || head.from != new.from)
+    })
 }
 
 /// Links a stream to the stored message that its events extend.

@@ -2,7 +2,7 @@
 
 use jindou_core::{
     model::{
-        change::{Change, Changed, Operation, Query},
+        change::{Change, ChangeError, Changed, Operation, Query},
         id::person_channel,
     },
     protocol::reason_code::Code,
@@ -72,6 +72,38 @@ fn only_the_author_edits_and_removes() {
     assert_eq!(state(world), before);
     for operation in [react(foreign), delete(foreign, false), revoke(&[own]), delete(own, true)] {
         assert_eq!(apply(world, "ann", operation), done());
+    }
+}
+
+#[test]
+fn invisible_messages_are_missing_only_for_clients() {
+    let world = &mut world();
+    let ids = [("ann", "1"), ("bob", "2"), ("ann", "3"), ("bob", "4")]
+        .map(|(uid, number)| id_of(&world.api_send(uid, group(), number)));
+    let (cleared, hidden) = ids.split_at(2);
+    assert_eq!(apply(world, "ann", Operation::Clear { through: 2 }), done());
+    // The second time is a retry.
+    for id in hidden.repeat(2) {
+        assert_eq!(apply(world, "ann", delete(id, false)), done());
+    }
+
+    let (before, missing) = (state(world), Reply::Changed(Box::new(Err(ChangeError::NotFound))));
+    for id in ids.into_iter().chain([1]) {
+        let mark = Operation::MarkRead { ids: vec![id] };
+        for operation in [react(id), edit(id, 0), revoke(&[id]), delete(id, true), mark] {
+            assert_eq!(apply(world, "ann", operation.clone()), missing, "{operation:?}");
+        }
+    }
+    for id in cleared {
+        assert_eq!(apply(world, "ann", delete(*id, false)), missing);
+    }
+    assert_eq!(state(world), before);
+
+    for id in ids {
+        assert_eq!(apply(world, "bob", react(id)), done());
+        let backend =
+            Change { channel: group(), actor: "ann".into(), notify: false, operation: react(id) };
+        assert_eq!(world.request_wait("g", Request::Change(backend.into())), done());
     }
 }
 

@@ -353,11 +353,14 @@ fn first_event_requires_claim() {
 
 /// The new owner could read the stream in its own message, and remove it by recalling that.
 #[test]
-fn client_takes_over_no_stream_of_another_sender() {
-    for (uid, format, takes_over) in [
-        ("ann", CURRENT.entry_format, false),
-        ("bot", CURRENT.entry_format, true),
-        ("ann", PREVIOUS.entry_format, true),
+fn client_takes_over_no_stream_of_another_sender_or_message() {
+    for (uid, (from, message_id), format, takes_over) in [
+        ("ann", ("bot", 0), CURRENT.entry_format, false),
+        ("ann", ("", 0), CURRENT.entry_format, false),
+        // The uid may have had another owner.
+        ("bot", ("bot", 7), CURRENT.entry_format, false),
+        ("bot", ("bot", 0), CURRENT.entry_format, true),
+        ("ann", ("bot", 0), PREVIOUS.entry_format, true),
     ] {
         let mut nodes = four_nodes();
         nodes.format = format;
@@ -366,7 +369,7 @@ fn client_takes_over_no_stream_of_another_sender() {
         nodes.advance(3_000);
         nodes.create_group("g", &["ann", "bot"]);
         let Request::StreamEvent(first) = delta(&group(), "1") else { unreachable!() };
-        let first = StreamEvent { from: "bot".into(), ..*first };
+        let first = StreamEvent { from: from.into(), message_id, ..*first };
         let reply = nodes.request_wait(0, "g", Request::StreamEvent(first.into()));
         assert!(matches!(reply, Reply::Event(_)), "{reply:?}");
 
@@ -384,7 +387,7 @@ fn client_takes_over_no_stream_of_another_sender() {
             from_start: true,
         };
         let Reply::Messages(messages) = nodes.request_wait(0, "g", read) else { panic!() };
-        assert_eq!(messages[0].is_stream(), takes_over, "{uid} in format {format}");
+        assert_eq!(messages[0].is_stream(), takes_over, "{uid} after {from:?} in format {format}");
         let streams = vec![StreamKey::new(group(), "c")];
         let Reply::Streams(views) = nodes.request_wait(0, "g", Request::Streams { streams }) else {
             panic!()

@@ -186,7 +186,7 @@ impl World {
         let batch = ChangeBatch {
             channel: channel.clone(),
             changes,
-            author_windows_ms: Vec::new(),
+            client_rules: Vec::new(),
             time,
             retry_window_ms: 90_000,
             counter_base: 0,

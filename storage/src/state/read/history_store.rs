@@ -26,7 +26,7 @@ use crate::{
     codec::channel_prefix,
     keyspace::{Table, history, index::lookup, list, message, sent, stream, webhook_event},
     scan::{self, KeyRange, RowSource as _, Selection},
-    state::reader_pool::yield_if_due,
+    state::reader_pool::{is_overdue, yield_if_due},
 };
 
 type Bounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
@@ -75,6 +75,10 @@ impl<'a> HistoryStore<'a> {
 }
 
 impl Store for HistoryStore<'_> {
+    fn is_overdue(&self) -> bool {
+        is_overdue()
+    }
+
     fn state(&self, channel: &ChannelId) -> StoreResult<HistoryState> {
         self.checked(|| self.history_state(channel))
     }
@@ -159,17 +163,13 @@ impl Store for HistoryStore<'_> {
         })
     }
 
-    fn stream_anchor(&self, channel: &ChannelId, client_msg_no: &Name) -> StoreResult<Option<i64>> {
-        let stream = StreamKey { channel: channel.clone(), client_msg_no: client_msg_no.clone() };
+    fn stream_head(&self, channel: &ChannelId, number: &Name) -> StoreResult<Option<StreamHead>> {
+        let stream = StreamKey::new(channel.clone(), number.clone());
         let head = self.checked(|| {
             let key = stream::metadata_range(self.raft_group, &stream)?.start;
             self.reader.get(Table::Stream, &key, |value| stream::decode(&key, value))
         })?;
-        Ok(if let Some((_, _, StreamPart::Head(head))) = head {
-            Some(head.message_id)
-        } else {
-            None
-        })
+        Ok(if let Some((_, _, StreamPart::Head(head))) = head { Some(head) } else { None })
     }
 
     fn next_stream(

@@ -281,7 +281,7 @@ pub(super) fn requests(
                 ChangeBatch {
                     channel: channel.clone(),
                     changes,
-                    author_windows_ms: Vec::new(),
+                    client_rules: Vec::new(),
                     time: TIME,
                     retry_window_ms: 1,
                     counter_base: 0,

@@ -10,7 +10,7 @@ use jindou_core::{
         erasure::{ErasureCommand, ErasureStep, Fence},
         id::RaftGroupId,
         room::{Credential, RoomChange, RoomCommand, RoomUpdate},
-        stream::StreamAppend,
+        stream::{StreamAppend, StreamKey},
     },
 };
 
@@ -21,7 +21,7 @@ use crate::fuzz::{
 };
 
 /// The number of variants that [`command`] generates.
-const KINDS: u8 = 35;
+const KINDS: u8 = 38;
 
 pub(crate) fn command(input: &mut Input<'_>) -> Command {
     match input.byte() % KINDS {
@@ -118,6 +118,11 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
         32 => changes::command(input),
         33 => Command::Erasure(Box::new(erasure(input))),
         34 => Command::Room(Box::new(room(input))),
+        35 => Command::RaiseSeqOffset { offset: input.number() },
+        36 => Command::ReleaseClaims(some(input, |input| {
+            StreamKey::new(input.channel(), input.name())
+        })),
+        37 => Command::FromClient,
         _ => Command::Once {
             key: std::array::from_fn(|_| input.byte()),
             count: u32::from(input.byte()),

@@ -5,4 +5,5 @@ mod commands;
 pub mod entry;
 mod input;
 pub mod node;
+mod users;
 mod values;

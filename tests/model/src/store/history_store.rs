@@ -63,10 +63,10 @@ impl Store for MemoryRows {
         Ok(self.sent.get(&(channel.clone(), uid.into())).copied().unwrap_or(0))
     }
 
-    fn stream_anchor(&self, channel: &ChannelId, client_msg_no: &Name) -> StoreResult<Option<i64>> {
-        let stream = StreamKey { channel: channel.clone(), client_msg_no: client_msg_no.clone() };
+    fn stream_head(&self, channel: &ChannelId, number: &Name) -> StoreResult<Option<StreamHead>> {
+        let stream = StreamKey::new(channel.clone(), number.clone());
         let first = self.streams.get(&stream).and_then(|parts| parts.values().next());
-        Ok(if let Some(StreamPart::Head(head)) = first { Some(head.message_id) } else { None })
+        Ok(if let Some(StreamPart::Head(head)) = first { Some(head.clone()) } else { None })
     }
 
     fn next_stream(

@@ -72,6 +72,35 @@ pub fn only_authors_change(chat: &Chat<'_>) {
     chat.post("bob", "/message/revoke", json!({"message_ids": [own]}));
 }
 
+pub fn invisible_messages_are_missing(chat: &Chat<'_>) {
+    for user in ["ann", "bob"] {
+        chat.post(user, "/message/offset", json!({"message_seq": 1}));
+        chat.post(user, "/message/delete", json!({"message_ids": [chat.ids[1]]}));
+    }
+    let before = chat.state();
+    for (path, more) in [
+        ("/reactions", json!({"emoji": "+"})),
+        (EDIT, json!({})),
+        ("/message/revoke", json!({})),
+        ("/message/delete", json!({"for_all": 1})),
+        ("/message/readed", json!({})),
+        ("/message/receipt", json!({})),
+    ] {
+        let fields =
+            |id| with(with(edit(id, 0, "new"), json!({"message_ids": [id]})), more.clone());
+        for user in ["ann", "bob"] {
+            let missing = chat.request(user, path, fields(1));
+            assert_fails(&missing, (404, "message_not_found"), path);
+            for id in [chat.ids[0], chat.ids[1]] {
+                assert_eq!(chat.request(user, path, fields(id)).text(), missing.text(), "{path}");
+            }
+        }
+    }
+    assert_eq!(chat.state(), before);
+    chat.backend("bob", "/reactions", json!({"message_id": chat.ids[0], "emoji": "+"}));
+    chat.backend("bob", "/message/receipt", json!({"message_id": chat.ids[1]}));
+}
+
 /// The hook's response.
 pub fn moderate(body: &Value) -> String {
     let verdict = |message: &Value| {

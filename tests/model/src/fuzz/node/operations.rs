@@ -15,7 +15,7 @@ use jindou_core::{
 };
 
 use super::{Conn, NODE, Node};
-use crate::fuzz::{changes, input::Input, values};
+use crate::fuzz::{changes, input::Input, users, values};
 
 /// The X25519 base point, which is always a valid public key.
 const CLIENT_KEY: &str = "CQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
@@ -43,7 +43,7 @@ pub(super) fn next(node: &mut Node, input: &mut Input<'_>) {
         10 => packet(node, index, input.bit(), b"{\"method\":\"ping\",\"id\":\"p\"}", &Frame::Ping),
         11..=13 => {
             let (to, request) = request(node, input);
-            node.request(to, request);
+            node.request(to, users::maybe_authorized(input, request));
         }
         14 => {
             let ms = u64::from(input.byte());
@@ -180,7 +180,12 @@ fn connect(node: &mut Node, index: usize, input: &mut Input<'_>, json: bool) {
 fn send(node: &mut Node, index: usize, input: &mut Input<'_>) {
     let channel = input.channel();
     let (choice, setting, number) = (input.byte(), input.byte(), input.byte() % 8);
-    let client_msg_no = if number == 0 { String::new() } else { number.to_string() };
+    let client_msg_no = match number {
+        0 => String::new(),
+        // Streams take their numbers from the pool of names.
+        7 => input.name().to_string(),
+        _ => number.to_string(),
+    };
     let flags = Flags::from_bits(choice & 0x0f);
     let topic = input.name();
     let payload = input.bytes();
@@ -210,11 +215,12 @@ fn send(node: &mut Node, index: usize, input: &mut Input<'_>) {
     let _ = write!(
         text,
         "{{\"method\":\"send\",\"id\":\"s{id}\",\"params\":{{\"channelId\":\"{}\",\
-         \"channelType\":{},\"clientMsgNo\":\"{client_msg_no}\",\"topic\":\"{}\",\
+         \"channelType\":{},\"clientMsgNo\":\"{}\",\"topic\":\"{}\",\
          \"header\":{{\"noPersist\":{},\"redDot\":{},\"syncOnce\":{},\"dup\":{}}},\
-         \"setting\":{{\"receipt\":{},\"topic\":{}}},\"payload\":\"aGk=\"}}}}",
+         \"setting\":{{\"receipt\":{},\"topic\":{},\"stream\":{}}},\"payload\":\"aGk=\"}}}}",
         escaped(&channel.id),
         channel.kind,
+        escaped(&client_msg_no),
         escaped(&topic),
         flags.no_persist,
         flags.red_dot,
@@ -222,6 +228,7 @@ fn send(node: &mut Node, index: usize, input: &mut Input<'_>) {
         flags.dup,
         setting & 0x80 != 0,
         setting & 0x08 != 0,
+        setting & frame::setting::STREAM != 0,
     );
     packet(node, index, json, text.as_bytes(), &Frame::Send(frame));
 }
@@ -241,12 +248,18 @@ fn acknowledge(node: &mut Node, index: usize, input: &mut Input<'_>) {
     packet(node, index, json, text.as_bytes(), &Frame::Recvack(ack));
 }
 
-/// Changes or queries a stored message, if there is one.
+/// Changes, queries or searches a stored message, if there is one.
 fn change(node: &mut Node, input: &mut Input<'_>) {
     let messages = node.world.store().messages();
     let stored = messages.values().nth(usize::from(input.byte()) % messages.len().max(1));
     let (channel, id) = stored.map_or_else(|| (input.channel(), 1), |m| (m.channel.clone(), m.id));
-    node.request(Target::Id(channel.id.clone()), changes::request(input, channel, id));
+    let to = Target::Id(channel.id.clone());
+    let request = if input.byte() >= 0xe0 {
+        users::search(input, channel, node.world.settings.raft_group_count)
+    } else {
+        changes::request(input, channel, id)
+    };
+    node.request(to, users::maybe_authorized(input, request));
 }
 
 fn opt_in(node: &mut Node, index: usize, input: &mut Input<'_>) {
@@ -300,7 +313,7 @@ fn request(node: &Node, input: &mut Input<'_>) -> (Target, Request) {
     let shard = ShardId(u16::from(input.byte()) % node.world.settings.shard_count);
     let by_shard = Target::Shard(shard);
     let list = values::list(input);
-    match input.byte() % 26 {
+    match input.byte() % 30 {
         0 | 1 => {
             let info = input.bit().then(|| values::info(input));
             let (reset, members) = (input.bit(), input.names());
@@ -402,6 +415,13 @@ fn request(node: &Node, input: &mut Input<'_>) -> (Target, Request) {
             let import = values::import(input);
             (Target::Id(import.id().clone()), Request::Import(Box::new(import)))
         }
+        26 => (by_uid, users::authenticate(input, uid)),
+        27 => {
+            let streams = vec![StreamKey::new(channel, input.name())];
+            (by_channel, Request::Streams { streams })
+        }
+        28 => (by_uid, Request::ReadPosition { uid, channel }),
+        29 => (by_uid, Request::PushCommand { uid, payload: input.bytes().to_vec().into() }),
         _ => match input.byte() % 4 {
             0 => (by_shard, Request::Connections),
             1 => (by_shard, Request::Metrics),
