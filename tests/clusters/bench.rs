@@ -107,11 +107,12 @@ fn population_is_written_and_read() {
         assert_eq!(report["rejected"], json!({"429": 0, "503": 0}), "{report:#}");
     }
     assert_eq!(cluster[0].metric("jindou_client_api_requests_total"), 30);
-    // Searches run at the lowest priority, so on a busy machine they may need retries.
-    let search = format!("reads search {size} {options} {client_api} --duration 120s --tries 20");
+    let search = format!("reads search {size} {options} {client_api} --duration 120s");
     let report = succeed(&cluster, &search);
     assert_eq!([&report["answered"], &report["messages"]], [4, 0], "{report:#}");
-    assert!(cluster[0].metric("jindou_search_scanned_total") >= 4 * 201);
+    // On a busy machine a search can use up its time.
+    let complete = 4_u64.saturating_sub(cluster[0].metric("jindou_search_partial_total"));
+    assert!(cluster[0].metric("jindou_search_scanned_total") >= (complete * 201).max(4));
     assert!(api.conversation("guest-6", "hall-0").is_some());
     let (output, _) = run(&cluster, &format!("reads unchanged --users 30 {options}"));
     let error = String::from_utf8_lossy(&output.stderr);

@@ -47,6 +47,8 @@ pub enum ClientRejection {
     TooLarge,
     /// The node lacks the resources.
     Overloaded,
+    /// The user has not read their earlier large responses.
+    SlowReader,
     /// The body is broken or timed out.
     Malformed,
 }
@@ -59,6 +61,9 @@ impl From<ClientRejection> for ApiError {
                 Self::Coded(ErrorCode::TooLarge, text)
             }
             ClientRejection::Overloaded => Self::Rejected(Rejection::Overload),
+            ClientRejection::SlowReader => {
+                Self::Coded(ErrorCode::RateLimited, "earlier responses are still unread".to_owned())
+            }
             ClientRejection::Malformed => invalid("the request could not be read"),
         }
     }

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use jindou_core::request::Principal;
+use jindou_core::{model::id::Name, request::Principal};
 
 use super::{Api, AuthorizedRequest, safeguards};
 use crate::{
@@ -39,6 +39,14 @@ pub(super) struct ClientCall {
     route: &'static ClientRoute,
     principal: Principal,
     _permit: UserPermit,
+}
+
+impl AuthorizedRequest {
+    /// The authenticated user of a client API request.
+    #[must_use]
+    pub fn client_uid(&self) -> Option<&Name> {
+        self.client.as_ref().map(|call| &call.principal.uid)
+    }
 }
 
 fn not_found() -> ApiError {

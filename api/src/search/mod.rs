@@ -98,7 +98,7 @@ pub(crate) fn fuzz(bytes: &[u8]) {
     let Ok(body) = json::read(body, 1_000) else { return };
     let Ok(input) = Input::new(&ApiSettings::default(), body, Some(&"u".into())) else { return };
     let matcher = Matcher::new(&input.filter);
-    if matcher.matches(payload) {
+    if matcher.matches(payload, &mut 0) {
         let marked = matcher.highlight(&String::from_utf8_lossy(payload), &input.highlights);
         let is_json = serde_json::from_str::<serde::de::IgnoredAny>(&marked).is_ok();
         assert!(is_json, "highlighting broke a payload");

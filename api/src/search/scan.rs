@@ -25,7 +25,7 @@ use crate::{
     state::ApiState,
 };
 
-/// The payload bytes that a request examines.
+/// The bytes that a request examines, as in [`Searched::size`].
 const SIZE_MAX: u64 = 64 << 20;
 /// The time after which no further step starts.
 const TIME_MAX_MS: u64 = 2_000;

@@ -18,6 +18,8 @@ use crate::{
 
 /// The work after which a step ends, in the units of [`super::limits::WORK_MAX`].
 const STEP_WORK_MAX: usize = 4_096;
+/// The work that even an overdue step does, so that a search progresses on a busy machine.
+const STEP_WORK_MIN: usize = 64;
 /// The cost of checking access to a channel and seeking in it.
 const CHANNEL_WORK: usize = 16;
 
@@ -51,7 +53,9 @@ struct Step<'a> {
 
 impl Step<'_> {
     fn is_full(&self) -> bool {
-        self.work >= STEP_WORK_MAX || self.reply_size >= PAGE_SIZE_FULL
+        self.work >= STEP_WORK_MAX
+            || self.reply_size >= PAGE_SIZE_FULL
+            || (self.work >= STEP_WORK_MIN && self.store.is_overdue())
     }
 
     fn channel(&mut self, range: &SearchRange) -> StoreResult<Searched> {
@@ -80,10 +84,12 @@ impl Step<'_> {
                 result.next = message.seq;
                 break;
             }
+            let mut extra_size = 0;
+            let is_match = self.matches(&message, &mut extra_size);
             result.count += 1;
-            result.size += message.payload.len() as u64;
-            self.work += 1 + message.size() / WORK_UNIT_SIZE;
-            if self.matches(&message) && !is_hidden(message.seq)? {
+            result.size += (message.payload.len() + extra_size) as u64;
+            self.work += 1 + (message.size() + extra_size) / WORK_UNIT_SIZE;
+            if is_match && !is_hidden(message.seq)? {
                 self.reply_size += message.size();
                 result.matches.push(Message::clone(&message));
             }
@@ -91,7 +97,7 @@ impl Step<'_> {
         Ok(result)
     }
 
-    fn matches(&self, message: &Message) -> bool {
+    fn matches(&self, message: &Message, extra_size: &mut usize) -> bool {
         let SearchFilter { from, topic, start_time, end_time, .. } = &self.search.filter;
         !message.is_tombstone()
             && !message.is_expired(self.time.quorum_ms)
@@ -101,6 +107,6 @@ impl Step<'_> {
             && (topic.is_empty() || **topic == *message.topic)
             && (*start_time == 0 || message.timestamp >= *start_time)
             && (*end_time == 0 || message.timestamp <= *end_time)
-            && self.matcher.matches(&message.payload)
+            && self.matcher.matches(&message.payload, extra_size)
     }
 }

@@ -64,7 +64,7 @@ pub struct SearchRange {
     pub last: u64,
     /// Messages to examine.
     pub count_max: u64,
-    /// Payload bytes to examine. The last message may exceed it.
+    /// Bytes to examine, as in [`Searched::size`]. The last message may exceed it.
     pub size_max: u64,
     pub matches_max: u64,
 }
@@ -78,6 +78,6 @@ pub struct Searched {
     pub next: u64,
     /// Examined messages.
     pub count: u64,
-    /// Their payload bytes.
+    /// Their payload bytes, plus those that normalization added and those parsed again.
     pub size: u64,
 }

@@ -18,11 +18,8 @@ use crate::{
 use super::{context::Context, schedule::Status};
 
 const SECOND_US: u64 = 1_000_000;
-/// The maximum number of users, addresses or channels tracked. Further ones within the same second
-/// are not limited.
+/// The maximum number of users, addresses or channels tracked.
 const COUNT_MAX: usize = 65_536;
-/// The interval between sweeps for idle keys while the table is full.
-const SWEEP_US: u64 = 100_000;
 /// The interval between usage updates to other shards.
 const SYNC_US: u64 = 20_000;
 /// The maximum number of entries in one usage update.
@@ -36,7 +33,6 @@ pub struct TokenBuckets<K> {
     burst_us: u64,
     /// The time at which each bucket is full again.
     full_us: Map<K, u64>,
-    swept_us: u64,
 }
 
 impl<K: Hash + Eq + Clone> TokenBuckets<K> {
@@ -47,7 +43,7 @@ impl<K: Hash + Eq + Clone> TokenBuckets<K> {
     /// Buckets that hold the allowance of `burst_s` seconds. A rate of 0 disables the limit.
     pub fn with_burst(per_second_max: u32, burst_s: u64) -> Self {
         let cost_us = SECOND_US.checked_div(per_second_max.into()).map_or(0, |cost| cost.max(1));
-        Self { cost_us, burst_us: burst_s * SECOND_US, full_us: Map::default(), swept_us: 0 }
+        Self { cost_us, burst_us: burst_s * SECOND_US, full_us: Map::default() }
     }
 
     pub(crate) const fn is_enabled(&self) -> bool {
@@ -68,19 +64,25 @@ impl<K: Hash + Eq + Clone> TokenBuckets<K> {
         if !self.is_enabled() {
             return;
         }
-        if self.full_us.len() >= COUNT_MAX && now_us >= self.swept_us + SWEEP_US {
-            self.swept_us = now_us;
-            self.full_us.retain(|_, full| *full > now_us);
-        }
-        let has_capacity = self.full_us.len() < COUNT_MAX;
-        let full = match self.full_us.get_mut(key) {
-            Some(full) => full,
-            None if has_capacity => self.full_us.entry(key.clone()).or_default(),
-            None => return,
+        let full = if let Some(full) = self.full_us.get_mut(key) {
+            full
+        } else {
+            self.make_room(now_us);
+            self.full_us.entry(key.clone()).or_default()
         };
         let spent = u64::from(count).saturating_mul(self.cost_us);
         // Excess admitted by other shards is carried as debt, up to one second's allowance.
         *full = (*full).max(now_us).saturating_add(spent).min(now_us + self.burst_us + SECOND_US);
+    }
+
+    /// If the table is full, forgets the idle keys, and at least the half that has spent least. A
+    /// flood of keys thus neither frees the heavy spenders nor locks out new keys.
+    fn make_room(&mut self, now_us: u64) {
+        if self.full_us.len() >= COUNT_MAX {
+            let mut times: Vec<u64> = self.full_us.values().copied().collect();
+            let cutoff_us = now_us.max(*times.select_nth_unstable(COUNT_MAX / 2).1);
+            self.full_us.retain(|_, full| *full > cutoff_us);
+        }
     }
 }
 
@@ -230,14 +232,26 @@ mod tests {
     }
 
     #[test]
+    fn flood_of_keys_neither_lifts_nor_imposes_limits() {
+        let mut buckets = TokenBuckets::new(10);
+        let heavy = |key: &usize| key.is_multiple_of(1_000);
+        for key in 0..3 * COUNT_MAX {
+            assert!(buckets.has_room(&key, 0));
+            for _ in 0..if heavy(&key) { 10 } else { 1 } {
+                buckets.spend(&key, 1, 0);
+            }
+            assert!(buckets.full_us.len() <= COUNT_MAX);
+        }
+        assert!((0..3 * COUNT_MAX).all(|key| buckets.has_room(&key, 0) != heavy(&key)));
+    }
+
+    #[test]
     fn full_table_evicts_idle_keys() {
         let mut buckets = TokenBuckets::new(1);
-        for key in 0..COUNT_MAX + 10 {
-            buckets.spend(&key, 1, 0);
+        for key in 0..COUNT_MAX {
+            buckets.spend(&key, 1, key as u64);
         }
-        assert_eq!(buckets.full_us.len(), COUNT_MAX);
-        assert!(!buckets.has_room(&0, 1) && buckets.has_room(&(COUNT_MAX + 1), 1));
-        buckets.spend(&(COUNT_MAX + 1), 1, 2 * SECOND_US);
+        buckets.spend(&COUNT_MAX, 1, 2 * SECOND_US);
         assert_eq!(buckets.full_us.len(), 1);
         assert!(!TokenBuckets::<u8>::new(0).is_enabled());
     }

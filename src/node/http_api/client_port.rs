@@ -1,16 +1,7 @@
 //! Serves the client API on a shard. The port faces the internet, so it gets a fixed share of the
 //! node's descriptors and memory, and is shed first (docs/reference/client-api.md#limits).
 
-use std::{
-    cell::Cell,
-    io,
-    net::TcpListener,
-    rc::Rc,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
-};
+use std::{cell::Cell, io, net::TcpListener, rc::Rc};
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -21,6 +12,7 @@ use jindou_net::{
     LocalBoxFuture,
 };
 
+use super::unsent_responses::UnsentResponses;
 use crate::{
     config::Config,
     node::{fd_budget::FdBudget, settings},
@@ -33,8 +25,6 @@ const MEMORY_PER_CONNECTION: usize = 512 << 10;
 /// Fractions of a shard's memory budget for request bodies, and for unsent responses.
 const BODY_DIVISOR: usize = 16;
 const RESPONSE_DIVISOR: usize = 8;
-/// A response up to this size is always sent; the connection limit bounds their total.
-const SMALL_RESPONSE_SIZE: usize = 64 << 10;
 
 /// The port's limits, shared by all shards.
 #[derive(Clone)]
@@ -80,7 +70,7 @@ impl ClientPort {
             port: self.clone(),
             api: api.clone(),
             is_congested: is_congested.clone(),
-            unsent_size: Arc::default(),
+            unsent: UnsentResponses::new(self.unsent_size_max),
         }));
         let (admission, tls) = (self.connections.clone(), self.tls.clone());
         handle.serve_public_http(socket, admission, self.http, tls, Rc::new(service))
@@ -100,8 +90,7 @@ struct ShardPort {
     port: ClientPort,
     api: Rc<Api>,
     is_congested: Rc<Cell<bool>>,
-    /// The total size of the large responses that clients have yet to read.
-    unsent_size: Arc<AtomicUsize>,
+    unsent: UnsentResponses,
 }
 
 impl HttpService for Service {
@@ -131,7 +120,15 @@ impl ShardPort {
             Err(response) => return response,
         };
         let rejection = match body.read(authorized.body_size_max()).await {
-            Ok(bytes) => return self.charge(self.api.respond(authorized, bytes).await),
+            Ok(bytes) => {
+                let uid = authorized.client_uid().cloned().unwrap_or_default();
+                let response = self.api.respond(authorized, bytes).await;
+                // Only reads have large responses, so a rejection hides no change.
+                return match self.unsent.charge(uid, response.body) {
+                    Ok(body) => jindou_api::HttpResponse { body, ..response },
+                    Err(rejection) => self.api.reject_client(None, rejection),
+                };
+            }
             Err(response) => match response.status {
                 StatusCode::PAYLOAD_TOO_LARGE => ClientRejection::TooLarge,
                 StatusCode::SERVICE_UNAVAILABLE => ClientRejection::Overloaded,
@@ -139,38 +136,6 @@ impl ShardPort {
             },
         };
         self.api.reject_client(Some(authorized), rejection)
-    }
-
-    /// Counts a large response until it is sent, or replaces it if slow readers hold too much. Only
-    /// reads have large responses.
-    fn charge(&self, response: jindou_api::HttpResponse) -> jindou_api::HttpResponse {
-        if response.body.len() <= SMALL_RESPONSE_SIZE {
-            return response;
-        }
-        if self.unsent_size.load(Relaxed) >= self.port.unsent_size_max {
-            return self.api.reject_client(None, ClientRejection::Overloaded);
-        }
-        self.unsent_size.fetch_add(response.body.len(), Relaxed);
-        let unsent = Unsent { bytes: response.body, total: self.unsent_size.clone() };
-        jindou_api::HttpResponse { body: Bytes::from_owner(unsent), ..response }
-    }
-}
-
-/// A response body that is part of `total` until the HTTP server drops it.
-struct Unsent {
-    bytes: Bytes,
-    total: Arc<AtomicUsize>,
-}
-
-impl AsRef<[u8]> for Unsent {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
-impl Drop for Unsent {
-    fn drop(&mut self) {
-        self.total.fetch_sub(self.bytes.len(), Relaxed);
     }
 }
 

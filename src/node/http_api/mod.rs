@@ -6,6 +6,7 @@ pub(crate) mod load_testers;
 pub(crate) mod local_auth;
 pub(crate) mod prometheus;
 pub(crate) mod request_pool;
+mod unsent_responses;
 
 use std::{
     cell::RefCell,

@@ -34,8 +34,13 @@ const BATCH_TIME: Duration = Duration::from_micros(500);
 const YIELD_INTERVAL: Duration = Duration::from_micros(200);
 /// An API read that has waited this long is dropped: no request timeout is longer.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+/// The age, including its wait, at which a read that can end early does so. On a busy machine every
+/// yield costs a scheduling round, so a limit on work alone would let it outlast its caller.
+const OVERDUE_TIME: Duration = Duration::from_secs(1);
 
 thread_local! {
+    /// When the current read was requested.
+    static REQUESTED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
     /// When the current background read started or last yielded. `None` during other reads.
     static RUNNING_SINCE: Cell<Option<Instant>> = const { Cell::new(None) };
 }
@@ -47,6 +52,11 @@ pub(super) fn yield_if_due() {
         thread::yield_now();
         RUNNING_SINCE.set(Some(Instant::now()));
     }
+}
+
+/// Whether the current read has reached [`OVERDUE_TIME`].
+pub(super) fn is_overdue() -> bool {
+    REQUESTED_AT.get().is_some_and(|since| since.elapsed() >= OVERDUE_TIME)
 }
 
 /// A read request. Without `read`, it opens the Raft group.
@@ -186,6 +196,7 @@ fn serve(shared: &Shared) {
                 responses.publish();
             }
             RUNNING_SINCE.set((priority == Priority::Background).then(Instant::now));
+            REQUESTED_AT.set(Some(since));
             let result = job.execute(since.elapsed());
             responses.push(job.done, result);
             let mut state = shared.lock();

@@ -14,10 +14,11 @@ fn send(api: &Api, from: &str, to: &Channel, text: &str) -> i64 {
     api.send(from, to, "", payload(text).as_bytes())
 }
 
-/// Repeats a request that ran out of time on a busy machine.
+/// Repeats a request that used up its 2 s on a busy machine. An error fails the test.
 fn complete_page(api: &Api, body: &Value) -> Value {
-    let page = || api.try_post_json(PATH, body).ok();
-    eventually("a complete page", || page().filter(|page| page["partial"] == false))
+    eventually("a complete page", || {
+        Some(api.post(PATH, body)).filter(|page| page["partial"] == false)
+    })
 }
 
 fn contents(page: &Value) -> Vec<String> {
@@ -143,7 +144,7 @@ fn cursors_reach_matches_beyond_the_budget_across_a_restart() {
         send(&api, "ann", &busy, &text);
     }
     let mut body = json!({"uid": "ann", "payload": {"content": "hit"}});
-    let first = eventually("a page", || api.try_post_json(PATH, &body).ok());
+    let first = api.post(PATH, &body);
     assert_eq!(contents(&first), ["hit 10", "hit quiet"]);
     assert_eq!(first["partial"], true);
     assert_eq!(node.metric("jindou_search_partial_total"), 1);
@@ -155,7 +156,7 @@ fn cursors_reach_matches_beyond_the_budget_across_a_restart() {
     let mut rest = Vec::new();
     body["cursor"] = first["next_cursor"].clone();
     while body["cursor"] != "" {
-        let mut page = eventually("a page", || api.try_post_json(PATH, &body).ok());
+        let mut page = api.post(PATH, &body);
         rest.extend(contents(&page));
         body["cursor"] = page["next_cursor"].take();
     }

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     model::{
         id::RaftGroupId,
-        search::{Search, SearchFilter, SearchRange, Searched},
+        search::{FieldQuery, Search, SearchFilter, SearchRange, Searched},
     },
     release::format::RELEASE_0_4,
     request::Request,
@@ -91,7 +91,25 @@ fn stops_at_each_limit() {
     ];
     assert_eq!(ends(&fixture(9, |_| ()), &ranges), [(2, 7), (3, 6), (1, 6), (4, 0), (0, 0)]);
     assert_eq!(ends(&fixture(5_000, |_| ()), &[whole(), whole()]), [(4_096, 904)]);
+    let late = Fixture { is_overdue: true, ..fixture(100, |_| ()) };
+    assert_eq!(ends(&late, &[whole(), whole()]), [(64, 36)]);
     let large = format!(r#"{{"content":"{}"}}"#, "x".repeat(600_000));
     let store = fixture(3, |message| message.payload = large.clone().into());
     assert_eq!(ends(&store, &[whole(), whole()]), [(2, 1)]);
+}
+
+#[test]
+fn normalized_and_nested_text_counts_against_the_limits() {
+    let examine = |path: &str, payload: String, size_max| {
+        let store = fixture(40, |message| message.payload = payload.clone().into());
+        let fields = vec![FieldQuery { path: path.into(), query: "y".into() }];
+        let filter = SearchFilter { fields, ..SearchFilter::default() };
+        let result = step(&store, "a", filter, &[SearchRange { size_max, ..whole() }]).remove(0);
+        (result.count, result.size)
+    };
+    // The ligature has 3 bytes, and 33 when it is normalized.
+    let ligatures = format!(r#"{{"a":"{}"}}"#, "\u{fdfa}".repeat(100));
+    assert_eq!(examine("a", ligatures, 5_000), (2, 2 * 3_308));
+    let nested = format!(r#"{{"a":{{"b":"{}"}}}}"#, "x".repeat(60_000));
+    assert_eq!(examine("a.b", nested, u64::MAX), (18, 18 * (60_014 + 60_008)));
 }

@@ -42,6 +42,18 @@ pub(super) fn fold_segments(
     folded
 }
 
+/// The start of the text that fits in `room` bytes both before and after normalization. Deducts it.
+pub(super) fn take_prefix<'a>(text: &'a str, room: &mut usize) -> &'a str {
+    for (index, c) in text.char_indices() {
+        let normalized = if is_stable(c) { 0 } else { once(c).nfkc().map(char::len_utf8).sum() };
+        let Some(rest) = room.checked_sub(c.len_utf8().max(normalized)) else {
+            return text.get(..index).unwrap_or_default();
+        };
+        *room = rest;
+    }
+    text
+}
+
 /// The most frequent characters, which need no table lookup.
 fn is_ascii_or_han(c: char) -> bool {
     matches!(c, '\0'..='\x7f' | '\u{4e00}'..='\u{9fff}')

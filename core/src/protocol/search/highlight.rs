@@ -7,12 +7,11 @@ use serde_json::{Deserializer, Value, value::RawValue};
 
 use super::{
     Matcher,
-    fold::{fold, fold_segments},
+    fold::{fold, fold_segments, take_prefix},
     members_of, split_path, text,
 };
 
-/// The bytes of a payload's text in which matches are marked. Folding runs on a shard, and can
-/// multiply the size.
+/// The bytes of a payload's normalized text in which matches are marked. This runs on a shard.
 const MARKED_SIZE_MAX: usize = 16 << 10;
 
 impl Matcher {
@@ -40,9 +39,8 @@ impl Matcher {
         for (position, (string, terms)) in replaced {
             json.push_str(payload.get(copied..position).unwrap_or_default());
             let text = text(string).unwrap_or_default();
-            let size = if terms.is_empty() { 0 } else { text.floor_char_boundary(room) };
-            room -= size;
-            let html = to_html(&text, marked_ranges(text.get(..size).unwrap_or_default(), terms));
+            let marked = if terms.is_empty() { "" } else { take_prefix(&text, &mut room) };
+            let html = to_html(&text, marked_ranges(marked, terms));
             json.push_str(&Value::String(html).to_string());
             copied = position + string.len();
         }

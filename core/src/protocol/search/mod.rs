@@ -42,9 +42,10 @@ impl Field {
         (!terms.is_empty()).then(|| Self { path: path.clone(), terms })
     }
 
-    fn matches(&self, members: &[Member<'_>]) -> bool {
-        value_at(members, &self.path).and_then(text).is_some_and(|text| {
+    fn matches(&self, members: &[Member<'_>], extra_size: &mut usize) -> bool {
+        value_at(members, &self.path, extra_size).and_then(text).is_some_and(|text| {
             let folded = fold(&text);
+            *extra_size += folded.len().saturating_sub(text.len());
             self.terms.iter().all(|term| term.find(folded.as_bytes()).is_some())
         })
     }
@@ -57,11 +58,15 @@ impl Matcher {
     }
 
     /// Whether the payload is a JSON object that meets the conditions, and not a command.
-    pub fn matches(&self, payload: &[u8]) -> bool {
+    ///
+    /// Adds to `extra_size` the bytes that it processes beyond the payload's own: nested objects
+    /// are parsed again, and folding can turn one character into 18.
+    pub fn matches(&self, payload: &[u8], extra_size: &mut usize) -> bool {
         let Some(members) = str::from_utf8(payload).ok().and_then(members_of) else { return false };
-        let kind = || value_at(&members, "type")?.parse::<i64>().ok();
+        let kind = || value_at(&members, "type", &mut 0)?.parse::<i64>().ok();
         (self.types.is_empty() || kind().is_some_and(|kind| self.types.contains(&kind)))
-            && (self.fields.is_empty() || self.fields.iter().any(|field| field.matches(&members)))
+            && (self.fields.is_empty()
+                || self.fields.iter().any(|field| field.matches(&members, extra_size)))
             && !has_command_type(&members)
     }
 }
@@ -72,13 +77,12 @@ fn members_of(json: &str) -> Option<Vec<Member<'_>>> {
 }
 
 /// The JSON text at a path. Of members with the same name, the last counts.
-fn value_at<'a>(members: &[Member<'a>], path: &str) -> Option<&'a str> {
+fn value_at<'a>(members: &[Member<'a>], path: &str, extra_size: &mut usize) -> Option<&'a str> {
     let (name, rest) = split_path(path);
     let value: &'a RawValue = members.iter().rfind(|(key, _)| key == name)?.1;
-    match rest {
-        Some(rest) => value_at(&members_of(value.get())?, rest),
-        None => Some(value.get()),
-    }
+    let Some(rest) = rest else { return Some(value.get()) };
+    *extra_size += value.get().len();
+    value_at(&members_of(value.get())?, rest, extra_size)
 }
 
 fn split_path(path: &str) -> (&str, Option<&str>) {

@@ -50,7 +50,7 @@ fn terms_match_as_normalized_substrings() {
         (" ", "<i>", Some("&lt;i&gt;")),
     ] {
         let is_match =
-            matcher(&[("content", query)], &[]).matches(escaped_payload(text).as_bytes());
+            matcher(&[("content", query)], &[]).matches(escaped_payload(text).as_bytes(), &mut 0);
         assert_eq!(is_match.then(|| highlighted(query, text)).as_deref(), expected, "{query}");
     }
 }
@@ -70,10 +70,13 @@ fn fields_types_and_commands() {
         (r#"{"type":1,"content":"x""#, (false, false)),
         (r#"["x"]"#, (false, false)),
     ] {
-        let found = (any_field.matches(payload.as_bytes()), typed.matches(payload.as_bytes()));
+        let found = (
+            any_field.matches(payload.as_bytes(), &mut 0),
+            typed.matches(payload.as_bytes(), &mut 0),
+        );
         assert_eq!(found, expected, "{payload}");
     }
-    assert!(!any_field.matches(b"{\"content\":\"x\xff\"}"));
+    assert!(!any_field.matches(b"{\"content\":\"x\xff\"}", &mut 0));
 }
 
 #[test]
@@ -91,9 +94,11 @@ fn every_string_of_a_named_field_is_escaped_once() {
 
 #[test]
 fn long_text_is_escaped_whole_but_marked_only_at_its_start() {
-    let filler = "京".repeat(6_000);
-    let html = highlighted("x", &format!("x{filler}<x"));
-    assert!(html == format!("<mark>x</mark>{filler}&lt;x"));
+    // The ligature has 3 bytes, and 33 when it is normalized.
+    for filler in ["京".repeat(6_000), "\u{fdfa}".repeat(500)] {
+        let html = highlighted("x", &format!("x{filler}<x"));
+        assert!(html == format!("<mark>x</mark>{filler}&lt;x"));
+    }
 }
 
 /// Characters that compose, reorder, expand or change case.
@@ -114,7 +119,7 @@ proptest! {
             let is_match = terms.split_whitespace().all(|term| folded.contains(term));
             let matcher = matcher(&[("content", query.as_str())], &[]);
             for payload in [escaped_payload(&text), json!({"content": text}).to_string()] {
-                prop_assert_eq!(matcher.matches(payload.as_bytes()), is_match);
+                prop_assert_eq!(matcher.matches(payload.as_bytes(), &mut 0), is_match);
             }
             let html = highlighted(&query, &text).replace("</mark>", "<mark>");
             let unescape = |part: &str| {

@@ -3,8 +3,10 @@
 use std::{fs, path::Path, sync::Arc};
 
 use jindou_core::model::{
+    change::{self, ChangeTime, Page},
     id::{ChannelId, ShardId},
     row::{Conversation, Persist, Read, Row, Rows},
+    search::{Search, SearchFilter, SearchRange},
 };
 
 use rustix::process::{Pid, getpriority_process};
@@ -143,6 +145,29 @@ fn only_api_reads_expire() {
         let job = |done| ReadJob { view, raft_group: OTHER, read, done };
         let outcome = wait(|done| writer.readers.read(since, job(done))).unwrap();
         assert_eq!(matches!(outcome, Outcome::Rows(Rows::Expired)), expires, "{outcome:?}");
+    }
+}
+
+#[test]
+fn overdue_search_ends_early() {
+    let dir = tempfile::tempdir().unwrap();
+    let Harness { writer, .. } = Harness::open(dir.path());
+    let channel = ChannelId::new("g", 2);
+    let ranges =
+        vec![SearchRange { channel, last: 1, count_max: 1, size_max: 1, matches_max: 1 }; 9];
+    let search =
+        Search { raft_group: OTHER, reader: "u".into(), filter: SearchFilter::default(), ranges };
+    let query = change::Query::Search(Box::new(search));
+    let read = Read::Query(Box::new(query), ChangeTime { now_ms: 0, quorum_ms: 0 });
+    // Independent of machine speed.
+    let early = Instant::now() + Duration::from_hours(1);
+    let late = Instant::now().checked_sub(Duration::from_secs(1)).unwrap();
+    for (since, count) in [(late, 4), (early, 9)] {
+        let (view, read) = (Arc::new(writer.new_view()), Some(read.clone()));
+        let job = |done| ReadJob { view, raft_group: OTHER, read, done };
+        let outcome = wait(|done| writer.readers.read(since, job(done))).unwrap();
+        let Outcome::Rows(Rows::Page(page)) = outcome else { panic!("{outcome:?}") };
+        assert!(matches!(*page, Ok(Page::Search(results)) if results.len() == count));
     }
 }
 

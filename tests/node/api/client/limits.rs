@@ -125,8 +125,8 @@ fn rate_and_connection_limits_spare_other_users_and_ports() {
 }
 
 #[test]
-fn slow_readers_hold_a_limited_share_of_memory() {
-    // One shard with 8 MiB for unsent responses.
+fn slow_reader_loses_only_its_own_large_responses() {
+    // One shard with the smallest budget.
     let mut node = Node::prepare(&[("WK_SHARDS", "1"), ("WK_LIMITS_QUEUEMEMORYMAX", "64MiB")]);
     node.enable_client_api("1");
     node.restart();
@@ -152,10 +152,11 @@ fn slow_readers_hold_a_limited_share_of_memory() {
         socket.read_to_end(&mut raw).unwrap();
         http::parse(&raw)
     });
-    assert_fails(&rejected, UNAVAILABLE, "a large page");
-    chat.post("bob", "/messages", json!({"message_seqs": [1]}));
+    assert_eq!(count(&chat.post("bob", HISTORY, json!({"limit": 3}))["messages"]), 3);
+    assert_fails(&rejected, RATE_LIMITED, "a large page");
+    chat.post("ann", "/messages", json!({"message_seqs": [1]}));
     drop(readers);
     eventually("a large page", || {
-        chat.api("bob").try_post_json(HISTORY, &chat.body(json!({"limit": 10}))).ok()
+        chat.api("ann").try_post_json(HISTORY, &chat.body(json!({"limit": 10}))).ok()
     });
 }

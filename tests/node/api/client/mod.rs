@@ -12,7 +12,6 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use jindou_testkit::{
     api::Api,
     client::{Channel, Client, Login, Transport},
-    eventually,
     http::Reply,
     http_receiver::Receiver,
     node::Node,
@@ -71,6 +70,7 @@ fn client_api_on_one_node() {
         ("jwt", &jwt),
         ("members", &rules::only_members_read),
         ("authors", &rules::only_authors_change),
+        ("invisible", &rules::invisible_messages_are_missing),
         ("moderation", &rules::moderation),
         ("pages", &limits::pages_are_capped),
         ("concurrency", &limits::concurrency),
@@ -134,7 +134,7 @@ impl<'a> Chat<'a> {
     }
 
     fn request(&self, user: &str, path: &str, fields: Value) -> Reply {
-        post(&self.api(user), path, &self.body(fields))
+        self.api(user).try_post(path, &self.body(fields)).unwrap()
     }
 
     #[track_caller]
@@ -149,7 +149,7 @@ impl<'a> Chat<'a> {
     #[track_caller]
     fn backend(&self, user: &str, path: &str, fields: Value) -> Value {
         let user = json!({"uid": self.uid(user), "login_uid": self.uid(user)});
-        let reply = post(&self.node.api(), path, &with(self.body(fields), user));
+        let reply = self.node.api().try_post(path, &with(self.body(fields), user)).unwrap();
         assert_eq!(reply.status, 200, "{path}: {}", reply.text());
         reply.json()
     }
@@ -179,14 +179,6 @@ impl<'a> Chat<'a> {
             json!({"message_ids": [self.ids[0]], "emoji": "+", "message_seq": 1, "msg_count": 1});
         with(edit(self.ids[0], 0, "new"), more)
     }
-}
-
-/// Retries only searches: they run at the lowest priority, and may time out on a busy machine.
-fn post(api: &Api, path: &str, body: &Value) -> Reply {
-    eventually(path, || {
-        Some(api.try_post(path, body).unwrap())
-            .filter(|reply| path != SEARCH || reply.status != 503)
-    })
 }
 
 fn with(mut object: Value, mut fields: Value) -> Value {
