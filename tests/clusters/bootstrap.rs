@@ -107,6 +107,12 @@ fn wiped_nodes_join_recovered_cluster_after_second_wipe() {
     cluster[1..].iter_mut().for_each(Node::kill);
     let output = cluster.run_cli(0, &["cluster", "recover", "1"]);
     assert!(output.status.success(), "{output:?}");
+    // Node 1 cannot know that it has every acknowledged write.
+    let report = eventually("the recovery's report", || {
+        let log = cluster[0].log();
+        log.lines().find(|line| line.contains("forced recovery completed")).map(str::to_owned)
+    });
+    assert!(report.contains("metadata"), "no group is possibly incomplete: {report}");
     for node in &mut cluster[1..] {
         node.wipe();
         node.launch();

@@ -81,9 +81,9 @@ impl Plan {
         let is_forced = |slot: &u16| self.sources.iter().any(|source| source.slots.contains(slot));
         list("intact", &self.kept, &|slot| !is_forced(slot))?;
         for Source { node, slots } in &self.sources {
-            let is_complete =
-                |slot: &u16| !self.doubtful.contains(slot) && !self.lost.contains(slot);
-            list(&format!("recovered from node {node}"), slots, &is_complete)?;
+            let is_recent = |slot: &u16| !self.doubtful.contains(slot) && !self.lost.contains(slot);
+            let label = format!("recovered from node {node}, may lack acknowledged writes");
+            list(&label, slots, &is_recent)?;
             let label = format!("INCOMPLETE, recovered from an outdated replica on node {node}");
             list(&label, slots, &|slot| self.doubtful.contains(slot))?;
         }
@@ -121,8 +121,8 @@ mod tests {
 surviving nodes: 1, 2
 lost nodes: 3, 4
 intact: slots 0
-recovered from node 1: slots 1 and the metadata group
-recovered from node 2: slots 2
+recovered from node 1, may lack acknowledged writes: slots 1 and the metadata group
+recovered from node 2, may lack acknowledged writes: slots 2
 INCOMPLETE, recovered from an outdated replica on node 2: slots 3
 LOST, no surviving replica, restarted empty: slots 4
 ";

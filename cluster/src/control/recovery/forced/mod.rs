@@ -301,7 +301,8 @@ impl<'a> ForcedRecovery<'a> {
             survivors = ?plan.survivors,
             lost_nodes = ?plan.lost_nodes,
             recovered_groups = plan.sources.len(),
-            possibly_incomplete = %format_groups(&plan.doubtful),
+            possibly_incomplete = %format_groups(&plan.possibly_incomplete()),
+            outdated = %format_groups(&plan.doubtful),
             lost = %format_groups(&plan.lost),
             "forced recovery completed; lost Raft groups restart empty"
         );

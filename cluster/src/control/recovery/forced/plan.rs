@@ -114,6 +114,13 @@ impl RecoveryPlan {
         !self.doubtful.is_empty() || !self.lost.is_empty()
     }
 
+    /// The groups that continue from a replica without a quorum. Even a replica that was in sync can
+    /// lack acknowledged writes, and no survivor can tell.
+    pub(super) fn possibly_incomplete(&self) -> Vec<u16> {
+        let recovered = self.sources.iter().map(|(group, _)| *group);
+        recovered.filter(|group| !self.lost.contains(group)).collect()
+    }
+
     /// Whether no surviving replica is ahead of its group's source, and no source has lost its data.
     pub(super) fn has_best_sources(&self, surveys: &Surveys) -> bool {
         self.sources.iter().all(|(group, source)| {
@@ -201,6 +208,17 @@ mod tests {
         let wiped = ReplicaSurvey { may_vote: false, ..voter(&[1, 2, 3], 2, 3) };
         let recovered = plan([wiped, old()]);
         assert_eq!((recovered.loses_data(), recovered.sources), (false, vec![(0, 2)]));
+    }
+
+    #[test]
+    fn only_a_quorum_proves_that_a_group_is_complete() {
+        let in_sync = || voter(&[1, 3, 4], 2, 8);
+        let recovered = plan([in_sync(), ReplicaSurvey::default()]);
+        assert_eq!((recovered.possibly_incomplete(), recovered.doubtful), (vec![0], vec![]));
+        let intact = plan([voter(&[1, 2, 3], 2, 8), voter(&[1, 2, 3], 2, 8)]);
+        assert!(intact.possibly_incomplete().is_empty());
+        let emptied = plan([ReplicaSurvey::default(), ReplicaSurvey::default()]);
+        assert_eq!((emptied.possibly_incomplete(), emptied.lost), (vec![], vec![0]));
     }
 
     #[test]
