@@ -165,6 +165,9 @@ pub enum Event {
         /// The new state.
         state: PeerState,
     },
+    /// The Raft groups that have failed this node's health probes for longer than an election takes.
+    /// Replaces the previous list.
+    UnavailableGroups(Vec<RaftGroupId>),
     /// From a shard of another node, in send order.
     Remote(Envelope),
     /// An entry was committed. Entries arrive in index order, possibly before the previous one's

@@ -8,7 +8,7 @@ use jindou_core::{
     effect::{Now, RemoteTarget},
     model::{
         cluster_time::ClusterTime,
-        id::{NodeId, ShardId},
+        id::{NodeId, RaftGroupId, ShardId},
     },
     request::{Reply, Request, Target},
 };
@@ -104,6 +104,8 @@ pub trait Host: 'static {
     fn set_content_epoch(&self, epoch: u64);
     /// Sets the time for retention and expiry.
     fn set_cluster_time(&self, time: ClusterTime);
+    /// Sends [`jindou_core::effect::Event::UnavailableGroups`] to every shard of this node.
+    fn set_unavailable_groups(&self, raft_groups: Vec<RaftGroupId>);
     /// Sets the timestamp range for message IDs: [`jindou_core::effect::Event::IdRangeReserved`].
     fn set_id_times(&self, after_ms: i64, until_ms: i64);
 

@@ -309,6 +309,7 @@ impl Shard {
                 }
             }
             Event::Peer { node, state } => self.on_peer(node, state),
+            Event::UnavailableGroups(raft_groups) => ctx.set_unavailable_groups(raft_groups),
             Event::Committed { raft_group, log_id, body } => {
                 self.replicas.on_committed(ctx, &mut self.cache, raft_group, (log_id, body));
             }

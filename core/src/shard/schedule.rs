@@ -151,6 +151,7 @@ impl Shard {
         *next_housekeeping_ms = now_ms + HOUSEKEEPING_MS;
         replicas.expire_waiters(ctx);
         ctx.expire_sends();
+        ctx.expire_cut_off_requests();
         changes.expire(ctx);
         cache.expire_reads(ctx);
         changes.sync_commands.flush(ctx, cache, delivery);

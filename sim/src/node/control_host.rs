@@ -19,7 +19,7 @@ use jindou_core::{
     effect::{Event, Now, RemoteTarget},
     model::{
         cluster_time::ClusterTime,
-        id::{NodeId, ShardId},
+        id::{NodeId, RaftGroupId, ShardId},
     },
     request::{Reply, Request, Target},
 };
@@ -122,6 +122,12 @@ impl Host for SimHost {
 
     fn set_cluster_time(&self, time: ClusterTime) {
         self.mailbox.push(Event::ClusterTime(time));
+    }
+
+    fn set_unavailable_groups(&self, raft_groups: Vec<RaftGroupId>) {
+        for mailbox in &self.common.mailboxes {
+            mailbox.push(Event::UnavailableGroups(raft_groups.clone()));
+        }
     }
 
     fn set_id_times(&self, after_ms: i64, until_ms: i64) {

@@ -8,7 +8,10 @@ use jindou_sim::{
     Case, TraceLevel,
     client::Client,
     run_script,
-    runner::script::{Controller, ScriptResult},
+    runner::{
+        case::Topology,
+        script::{Controller, ScriptResult},
+    },
     runtime::now_ns,
 };
 use jindou_workload::{Channel, Connection as _, Event, Login};
@@ -38,10 +41,14 @@ fn run(seed_count: u64, script: impl AsyncFn(&Controller, NodeId, [NodeId; 2]) -
 }
 
 async fn login(c: &Controller, node: NodeId) -> Option<Client> {
-    let uid = format!("kim{}", Settings::default().visitor_suffix);
+    login_as(c, node, "kim").await
+}
+
+async fn login_as(c: &Controller, node: NodeId, name: &str) -> Option<Client> {
+    let uid = format!("{name}{}", Settings::default().visitor_suffix);
     let timeout = Duration::from_secs(3);
     let login = Login { uid: &uid, device: "phone", flag: 0, token: "", timeout };
-    Client::login(&c.cluster, node, &login, false, &mut c.rng("kim")).await
+    Client::login(&c.cluster, node, &login, false, &mut c.rng(name)).await
 }
 
 #[test]
@@ -60,6 +67,58 @@ fn clients_are_disconnected_in_time_and_not_readmitted() {
         assert!(now_ns() - start_ns < 200_000_000, "the login waited for a timeout");
         c.heal(outage).await
     });
+}
+
+/// The only Raft group has three replicas on four nodes. In odd seeds, its leader is in the half
+/// without a quorum, where it looks reachable.
+#[test]
+fn even_split_disconnects_only_the_half_without_a_quorum() {
+    for seed in 0..2 {
+        let script = move |c: Controller| {
+            async move {
+                c.within("the replicas are placed", c.cluster.await_fully_replicated()).await?;
+                let groups = c.find("the placement has settled", || c.cluster.settled_groups());
+                let voters = groups.await?.swap_remove(0).voters;
+                let mut nodes: [NodeId; 4] = c.roles().await?;
+                nodes.sort_by_key(|node| voters.contains(node));
+                nodes.swap(1, if seed % 2 == 0 { 2 } else { 1 });
+                let mut clients: Vec<Client> = Vec::new();
+                for node in nodes {
+                    clients.push(login_as(&c, node, &format!("kim{}", node.0)).await.unwrap());
+                }
+                let outage = c.begin_outage();
+                for (a, b) in [(0, 2), (0, 3), (1, 2), (1, 3)] {
+                    c.cut(nodes[a], nodes[b]);
+                    c.cut(nodes[b], nodes[a]);
+                }
+                let mut closed = [false; 4];
+                for _ in 0..8 {
+                    c.wait(1_000).await;
+                    for (client, is_closed) in clients.iter_mut().zip(&mut closed) {
+                        client.ping();
+                        while !*is_closed
+                            && let Some(event) = client.next(Duration::from_millis(1)).await
+                        {
+                            *is_closed = matches!(event, Event::Closed);
+                        }
+                    }
+                }
+                assert_eq!(closed, [true, true, false, false]);
+                for node in &nodes[..2] {
+                    let start_ns = now_ns();
+                    assert!(login(&c, *node).await.is_none());
+                    assert!(now_ns() - start_ns < 200_000_000, "the login waited for a timeout");
+                }
+                c.heal(outage).await
+            }
+            .boxed_local()
+        };
+        let topology = Topology { replica_count: Some(3), ..Topology::default() };
+        let case = Case { topology, probes_health: true, ..Case::minimal(seed, 4) };
+        let outcome = run_script(&case, &script, TraceLevel::Events);
+        let (violations, trace) = (outcome.violations, outcome.lines.join("\n"));
+        assert!(violations.is_empty(), "{trace}\n{case:?}: {violations:?}");
+    }
 }
 
 #[test]

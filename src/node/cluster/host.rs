@@ -21,7 +21,7 @@ use jindou_core::{
     effect::{Event, Now, RemoteTarget},
     model::{
         cluster_time::ClusterTime,
-        id::{NodeId, ShardId, SlotLayout},
+        id::{NodeId, RaftGroupId, ShardId, SlotLayout},
     },
     request::{Reply, Request, Target},
 };
@@ -121,6 +121,10 @@ impl Host for NodeHost {
 
     fn set_cluster_time(&self, time: ClusterTime) {
         self.handle.push(Event::ClusterTime(time));
+    }
+
+    fn set_unavailable_groups(&self, raft_groups: Vec<RaftGroupId>) {
+        self.mailboxes.broadcast_unavailable_groups(&raft_groups);
     }
 
     fn set_id_times(&self, after_ms: i64, until_ms: i64) {

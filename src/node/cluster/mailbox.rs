@@ -12,7 +12,10 @@ use jindou_cluster::{
         message::{ControlRequest, ControlResponse},
     },
 };
-use jindou_core::model::id::ShardId;
+use jindou_core::{
+    effect::Event,
+    model::id::{RaftGroupId, ShardId},
+};
 use jindou_net::ShardWaker;
 
 use super::{
@@ -26,6 +29,8 @@ pub(super) enum Message {
     ControlRequest(ControlRequest, flume::Sender<ControlResponse>),
     /// A request for the shard's link and Raft group metrics.
     Metrics(flume::Sender<ShardClusterMetrics>),
+    /// Becomes [`Event::UnavailableGroups`].
+    UnavailableGroups(Vec<RaftGroupId>),
 }
 
 /// Handles the messages queued for this shard.
@@ -34,6 +39,9 @@ pub(super) fn process_messages(control: &Control, host: &NodeHost) {
         // The requester may have timed out.
         match message {
             Message::Metrics(reply) => drop(reply.send(shard_metrics(control, host))),
+            Message::UnavailableGroups(raft_groups) => {
+                host.handle.push(Event::UnavailableGroups(raft_groups));
+            }
             Message::ControlRequest(request, reply) => {
                 let control = control.clone();
                 drop(Runtime::spawn(async move {
@@ -95,6 +103,12 @@ impl Mailboxes {
         let (reply, response_rx) = flume::bounded(1);
         self.send(shard, Message::Metrics(reply));
         response_rx
+    }
+
+    pub(super) fn broadcast_unavailable_groups(&self, raft_groups: &[RaftGroupId]) {
+        for shard in (0..u16::try_from(self.boxes.len()).unwrap_or(u16::MAX)).map(ShardId) {
+            self.send(shard, Message::UnavailableGroups(raft_groups.to_vec()));
+        }
     }
 
     /// Makes every shard transfer its leaderships. Blocks, so it must not run on a shard.

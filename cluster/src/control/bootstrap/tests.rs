@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::{FutureExt as _, future::LocalBoxFuture};
 use jindou_core::{
     effect::{Now, RemoteTarget},
-    model::id::ShardId,
+    model::id::{RaftGroupId, ShardId},
     request::{Reply, Request, Target},
 };
 use jindou_storage::{Completion, MemoryLog, MemoryState, completions};
@@ -104,6 +104,8 @@ impl Host for IsolatedHost {
     fn set_content_epoch(&self, _: u64) {}
 
     fn set_cluster_time(&self, _: ClusterTime) {}
+
+    fn set_unavailable_groups(&self, _: Vec<RaftGroupId>) {}
 
     fn set_id_times(&self, _: i64, _: i64) {}
 

@@ -200,6 +200,7 @@ pub(super) async fn run(
     let (own, group_count) = (client.settings().node, client.settings().group_count);
     let (uids, mut tracker) = (probe_uids(group_count), Tracker::new(group_count));
     let first_ms = client.host().now().mono_ms;
+    let mut known_to_shards: BTreeSet<RaftGroupId> = BTreeSet::new();
     loop {
         let start_ms = client.host().now().mono_ms;
         let (replies, observed) = join(probe_all(client, &uids), client.observe_cluster()).await;
@@ -211,7 +212,12 @@ pub(super) async fn run(
         let peers = observed.nodes.iter().filter(|(node, _)| **node != own);
         let peers = peers.filter_map(|(node, report)| Some((*node, report.served?))).collect();
         let round = Round { start_ms, end_ms: client.host().now().mono_ms, failed, peers };
-        report(&tracker.record(&round));
+        let availability = tracker.record(&round);
+        if availability.unavailable != known_to_shards {
+            known_to_shards.clone_from(&availability.unavailable);
+            client.host().set_unavailable_groups(known_to_shards.iter().copied().collect());
+        }
+        report(&availability);
         let is_offered = matches!(tracker.phase, Phase::Serving { .. }) && !is_withdrawn();
         client.shared().offer.set(offer(group_count, &round.failed).filter(|_| is_offered));
         if round.failed.is_empty() {

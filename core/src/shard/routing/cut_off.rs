@@ -1,8 +1,8 @@
-//! Detects that this node is cut off from the cluster, so that its clients should move to another
-//! node (G12).
+//! Detects that this node is cut off from the cluster, so that its clients and backends should move
+//! to another node (G11, G12).
 
 use super::{Context, Routing};
-use crate::model::id::RaftGroupId;
+use crate::{model::id::RaftGroupId, util::map::Set};
 
 /// How long links may take to reconnect. With their timeout of at most 750 ms, clients wait less
 /// than 1.5 s.
@@ -18,16 +18,21 @@ pub(super) struct Connectivity {
     /// While the node is cut off, the number of peers that it has reached since. Losing one of them
     /// disconnects the clients again.
     cut_off_with: Option<usize>,
+    /// The Raft groups that fail the health probes. Links alone do not reveal a leader without a quorum.
+    unavailable: Set<RaftGroupId>,
+    /// Whether that includes every group with slots.
+    serves_nothing: bool,
 }
 
 impl Routing {
-    /// Call this after a peer's state has changed. A node that reaches half of the cluster is not
-    /// cut off, because no other side is larger.
+    /// Call this after a peer's state has changed. A node that reaches exactly half of the cluster
+    /// is cut off only if it serves nothing, because either half may have the quorums.
     pub(crate) fn update_connectivity(&mut self, now_ms: u64) {
         let up = self.up_count();
         let down = self.peers.len() - up;
-        if down == 0 || (up > 0 && down <= up + 1) {
-            self.connectivity = Connectivity::default();
+        let is_serving_half = up > 0 && down == up + 1 && !self.connectivity.serves_nothing;
+        if down <= up || is_serving_half {
+            (self.connectivity.until_ms, self.connectivity.cut_off_with) = (None, None);
         } else if self.connectivity.cut_off_with.is_some_and(|before| up >= before) {
             self.set_cut_off();
         } else if self.connectivity.until_ms.is_none() {
@@ -46,12 +51,30 @@ impl Routing {
         self.connectivity.until_ms.is_none()
     }
 
+    #[inline]
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.connectivity.cut_off_with.is_some()
+    }
+
+    /// Whether sends and API requests to the Raft group should fail instead of waiting for their
+    /// timeout. They still wait for a leadership transfer or a reconnecting link, because a minority
+    /// may serve groups indefinitely.
+    pub(super) fn fails_fast(&self, raft_group: RaftGroupId) -> bool {
+        let is_leader_lost = || {
+            self.connectivity.until_ms.is_none()
+                && self.leader_of(raft_group).is_some_and(|leader| !self.is_up(leader))
+        };
+        self.is_cut_off()
+            && (self.connectivity.unavailable.contains(&raft_group) || is_leader_lost())
+    }
+
     fn up_count(&self) -> usize {
         self.peers.values().filter(|peer| peer.up).count()
     }
 
     fn set_cut_off(&mut self) {
-        self.connectivity = Connectivity { until_ms: None, cut_off_with: Some(self.up_count()) };
+        self.connectivity.until_ms = None;
+        self.connectivity.cut_off_with = Some(self.up_count());
     }
 
     fn await_reconnect(&mut self, until_ms: u64) {
@@ -61,11 +84,20 @@ impl Routing {
 }
 
 impl Context {
+    pub(crate) fn set_unavailable_groups(&mut self, raft_groups: Vec<RaftGroupId>) {
+        let connectivity = &mut self.routing.connectivity;
+        connectivity.unavailable = raft_groups.into_iter().collect();
+        connectivity.serves_nothing = (0..self.settings.raft_group_count)
+            .all(|id| connectivity.unavailable.contains(&RaftGroupId(id)));
+        self.routing.update_connectivity(self.now.mono_ms);
+    }
+
     /// Whether this node is cut off, and the Raft group is not among those that it still serves.
     pub(crate) fn is_cut_off_from(&self, raft_group: RaftGroupId) -> bool {
         let routing = &self.routing;
-        routing.connectivity.cut_off_with.is_some()
+        routing.is_cut_off()
             && match routing.shard_of(raft_group) {
+                _ if routing.connectivity.unavailable.contains(&raft_group) => true,
                 Some(leader) if leader == self.me() => !self.has_lease(raft_group),
                 // Another shard's lease is unknown here.
                 Some(leader) => !routing.is_up(leader.node),

@@ -133,6 +133,7 @@ impl PendingRequests {
     #[inline]
     pub(super) fn report(&self, ctx: &Context, status: &mut Status) {
         status.wake_at(self.deadlines.front().map(|(due_ms, _)| *due_ms));
+        status.needs_housekeeping_if(|| ctx.routing.is_cut_off() && !self.open.is_empty());
         // The offline events of a connection that closed with unacknowledged messages.
         let is_offline_check = |open: &PendingRequest| {
             matches!(open.requester, Requester::Unacked { .. } | Requester::Revalidation(_))
@@ -315,6 +316,21 @@ impl Context {
             request,
             response,
         }))
+    }
+
+    /// Makes the API requests time out now whose Raft group this node is cut off from.
+    pub(crate) fn expire_cut_off_requests(&mut self) {
+        if !self.routing.is_cut_off() {
+            return;
+        }
+        let fails = |open: &PendingRequest| {
+            matches!(open.requester, Requester::Api(_) | Requester::InvalidJwt { .. })
+                && matches!(open.to, Destination::RaftGroup(to) if self.routing.fails_fast(to))
+        };
+        let failing = self.routing.requests.open.iter().filter(|(_, open)| fails(open));
+        for id in failing.map(|(id, _)| *id).collect::<Vec<u64>>() {
+            self.routing.requests.deadlines.push_front((self.now.mono_ms, id));
+        }
     }
 
     /// Removes one timed-out request, and returns it with a failure response.

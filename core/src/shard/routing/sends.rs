@@ -22,7 +22,7 @@ use crate::{
         flow::{Backoff, Meter, NumberedQueue, has_large_payload},
         memory::{Charge, Memory},
     },
-    util::map::RaftGroupMap,
+    util::map::{RaftGroupMap, Set},
 };
 
 /// The last quarter of the budget is reserved for clients' sends up to this size.
@@ -345,14 +345,19 @@ impl Context {
         }
     }
 
-    /// Fails the sends that have timed out. They may or may not have been stored.
+    /// Fails the sends that have timed out, or whose Raft group this node is cut off from. They may or
+    /// may not have been stored.
     pub(crate) fn expire_sends(&mut self) {
         if self.routing.sends.count == 0 {
             return;
         }
         let now = self.overdue_ms();
         let mut overdue = Vec::new();
-        for (_, state) in self.routing.sends.queues.iter_mut() {
+        let raft_groups = self.routing.sends.queues.keys().copied();
+        let failing: Set<RaftGroupId> =
+            raft_groups.filter(|raft_group| self.routing.fails_fast(*raft_group)).collect();
+        for (raft_group, state) in self.routing.sends.queues.iter_mut() {
+            let now = if failing.contains(raft_group) { u64::MAX } else { now };
             for slot in state.queue.slots_mut() {
                 if slot.as_ref().is_some_and(|pending| pending.deadline_ms > now) {
                     break;

@@ -2,6 +2,7 @@
 
 use crate::nodes::{Client, Nodes};
 use jindou_core::{
+    effect::Event,
     entry::DedupeWindow,
     model::{
         channel_info::ChannelInfo,
@@ -247,6 +248,115 @@ fn only_a_minority_disconnects_its_clients() {
         (1..=cut).for_each(|other| nodes.cut(0, other));
         nodes.advance(3_000);
         assert_eq!(nodes.is_closed(ann), is_closed, "{cut} of {count} nodes are unreachable");
+    }
+}
+
+/// Reports that the node's health probes fail for the groups that `is_unavailable` selects.
+fn fail_probes(nodes: &mut Nodes, node: usize, is_unavailable: impl Fn(&RaftGroupId) -> bool) {
+    let all = (0..nodes.raft_group_count).map(RaftGroupId);
+    let failed: Vec<RaftGroupId> = all.filter(is_unavailable).collect();
+    nodes.broadcast(node, || Event::UnavailableGroups(failed.clone()));
+}
+
+#[test]
+fn half_disconnects_its_clients_only_if_it_serves_nothing() {
+    for (cut, served_count, is_closed) in
+        [(2, 0, true), (2, 1, false), (1, 0, false), (0, 0, false)]
+    {
+        let mut nodes = Nodes::new(&[2, 1, 1, 1], 3, 8);
+        let ann = nodes.connect(0, "ann");
+        (1..=cut).for_each(|other| nodes.cut(0, other));
+        nodes.advance(3_000);
+        fail_probes(&mut nodes, 0, |raft_group| raft_group.0 >= served_count);
+        nodes.advance(800);
+        assert_eq!(nodes.is_closed(ann), is_closed, "{cut} unreachable, {served_count} served");
+    }
+}
+
+#[test]
+fn cut_off_half_closes_logins_until_it_serves_again() {
+    let mut nodes = Nodes::new(&[1; 4], 3, 8);
+    let near = nodes.raft_group_of("ann");
+    nodes.lead(near, 1);
+    nodes.advance(1_000);
+    (2..4).for_each(|other| nodes.cut(0, other));
+    fail_probes(&mut nodes, 0, |_| true);
+    nodes.advance(800);
+    let ann = nodes.begin_connect(0, "ann", "d");
+    nodes.run();
+    assert!(nodes.is_closed(ann), "the leader is reachable, but has no quorum");
+    fail_probes(&mut nodes, 0, |raft_group| *raft_group != near);
+    nodes.run();
+    let ann = nodes.connect(0, "ann");
+    nodes.advance(3_000);
+    assert!(!nodes.is_closed(ann));
+}
+
+/// A send to the group channel "g", and a write to it.
+fn backend_requests() -> [Request; 2] {
+    let channel = ChannelId::new("g", 2);
+    let send = ApiSend {
+        channel: channel.clone(),
+        display_channel_id: None,
+        from: "ann".into(),
+        client_msg_no: "".into(),
+        flags: 0,
+        setting: 0,
+        expire: 0,
+        recipients: None,
+        payload: vec![0].into(),
+    };
+    let info = Some(ChannelInfo::default());
+    let write = Request::WriteChannel { channel, info, reset: false, members: Vec::new() };
+    [Request::Send(Box::new(send)), write]
+}
+
+/// Five nodes, of which node 0 has just lost all but node 1. `leader` leads the group channel "g".
+fn minority(leader: usize) -> Nodes {
+    let mut nodes = Nodes::new(&[1; 5], 3, 8);
+    nodes.create_group("g", &["ann"]);
+    nodes.lead(nodes.raft_group_of("g"), leader);
+    nodes.advance(1_000);
+    (2..5).for_each(|other| nodes.cut(0, other));
+    nodes
+}
+
+/// The backend must get to another node in time (G12).
+#[test]
+fn cut_off_node_fails_requests_to_an_unreachable_leader() {
+    for request in backend_requests() {
+        let mut nodes = minority(2);
+        let pending = nodes.request(0, Target::Id("g".into()), request.clone());
+        nodes.advance(600);
+        assert_eq!(nodes.take_reply(pending), None, "the links may still return");
+        nodes.advance(800);
+        assert!(matches!(nodes.take_reply(pending), Some(Reply::Failed(_))), "{request:?}");
+        let later = nodes.request(0, Target::Id("g".into()), request.clone());
+        nodes.advance(600);
+        assert!(matches!(nodes.take_reply(later), Some(Reply::Failed(_))), "{request:?}");
+        nodes.heal_all();
+        nodes.run();
+        let reply = nodes.request_wait(0, "g", request);
+        assert!(matches!(reply, Reply::Sent { seq: 1, .. } | Reply::Done), "{reply:?}");
+    }
+}
+
+#[test]
+fn cut_off_node_waits_for_a_reachable_leader_until_its_probes_fail() {
+    for leader in [0, 1] {
+        for request in backend_requests() {
+            let mut nodes = minority(leader);
+            nodes.advance(800);
+            nodes.hold_commits = true;
+            let token = nodes.request(0, Target::Id("g".into()), request.clone());
+            nodes.advance(2_000);
+            assert_eq!(nodes.take_reply(token), None, "{request:?}");
+            let raft_group = nodes.raft_group_of("g");
+            fail_probes(&mut nodes, 0, |other| *other == raft_group);
+            nodes.advance(600);
+            // The outcome is unknown, so the failure must not be a rejection (G5).
+            assert_eq!(nodes.take_reply(token), Some(Reply::Failed(Failure::Timeout)));
+        }
     }
 }
 
