@@ -8,13 +8,19 @@ use std::{
 };
 
 use bytes::Bytes;
-use jindou_core::model::{
-    change::{HistoryState, Policy, Revision},
-    channel_info::{ChannelInfo, List},
-    id::{ChannelId, LogId, NodeId, RaftGroupId, ShardId, SlotLayout},
-    message::Message,
-    row::{
-        Conversation, DedupeRecord, Device, MessageSelector, Persist, Read, Row, Rows, Timestamps,
+use jindou_core::{
+    history::gaps_row,
+    model::{
+        change::{HistoryState, Policy, Revision},
+        channel_info::{ChannelInfo, List},
+        id::{ChannelId, LogId, NodeId, RaftGroupId, ShardId, SlotLayout},
+        message::Message,
+        row::{
+            Conversation, DedupeRecord, Device, MessageSelector, Persist, Read, Row, Rows,
+            Timestamps,
+        },
+        scan::{MessageFilter, Scan, ScanQuery, ScanRows},
+        seq_gaps::SeqGaps,
     },
 };
 use jindou_storage::{
@@ -39,7 +45,7 @@ const HASHES: [u128; FORMAT_VERSION as usize] = [
     110_852_929_240_539_051_818_157_204_591_685_581_190,
     110_852_929_240_539_051_818_157_204_591_685_581_190,
     30_597_821_853_594_783_765_088_999_915_619_042_882,
-    30_597_821_853_594_783_765_088_999_915_619_042_882,
+    337_313_529_786_983_957_960_265_393_126_614_811_441,
 ];
 
 fn fixture(version: u32) -> std::path::PathBuf {
@@ -48,6 +54,15 @@ fn fixture(version: u32) -> std::path::PathBuf {
 
 fn group() -> ChannelId {
     ChannelId::new("群组", 2)
+}
+
+/// A channel whose only message follows [`gaps`].
+fn restored_group() -> ChannelId {
+    ChannelId::new("restored", 2)
+}
+
+fn gaps() -> SeqGaps {
+    SeqGaps::new(vec![(0, 100)]).unwrap()
 }
 
 /// Sample rows of each kind.
@@ -123,13 +138,21 @@ fn rows(index: u64) -> Vec<Row> {
     ];
     if index == LAST
         && let Row::Message(old) = message(7, 30)
+        && let Row::Message(after_gap) = message(101, 30)
     {
+        let after_gap = Message { channel: restored_group(), ..Message::clone(&after_gap) };
+        let state = HistoryState { has_gaps: true, ..HistoryState::default() };
+        let (key, value) = gaps_row(&gaps());
         let new = Message { revision: Some(revision()), ..Message::clone(&old) };
         rows.extend([
             Row::ReplaceMessage(new.into()),
             Row::HistoryState { channel: group(), state: HISTORY },
             Row::DeleteMessages { channel: group(), after: 0, through: HISTORY.swept },
             Row::Extra { channel: group(), key: "key".into(), value: Some("value".into()) },
+            Row::Message(after_gap.into()),
+            Row::Sent { channel: restored_group(), uid: "ann".into(), seq: 101 },
+            Row::HistoryState { channel: restored_group(), state },
+            Row::Extra { channel: restored_group(), key, value: Some(value) },
         ]);
     }
     rows
@@ -198,6 +221,7 @@ fn write_fixture(path: &Path) {
     drop((dir, receiver));
     // This also trims the journals.
     repartition(path);
+    complete_channel_index(path);
     let options =
         LogOptions { wal_count: 1, batch_delay: Duration::from_hours(1), ..LogOptions::new(log) };
     let log = DiskLog::open(&options, Arc::new(|e| panic!("{e}"))).unwrap();
@@ -211,6 +235,17 @@ fn write_fixture(path: &Path) {
     // As if the process were killed.
     std::mem::forget(log);
     strip_padding(path);
+}
+
+/// Repartitioning discards the index.
+fn complete_channel_index(path: &Path) {
+    let storage = open(path);
+    let backfill = storage.index_backfill();
+    backfill.set_free_min(1);
+    while backfill.raft_group_count() > 0 {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    storage.close();
 }
 
 /// Strips preallocated space from journals and WALs.
@@ -347,6 +382,29 @@ fn every_format_verifies_and_a_rebuild_keeps_everything() {
     }
 }
 
+/// Uses the channel index, if it is complete.
+fn newest_seqs_of_sender(state: &dyn StateStorage) -> Vec<u64> {
+    let filter = MessageFilter { from: Some("ann".into()), ..MessageFilter::default() };
+    let query =
+        ScanQuery::Messages { above: 1_000_059, below: i64::MAX, newest_first: true, filter };
+    let (mut seqs, mut after) = (Vec::new(), None);
+    loop {
+        let scan = Scan { raft_group: RAFT_GROUP, query: query.clone(), after, count_max: 10 };
+        let Outcome::Rows(Rows::Scanned(page)) =
+            wait(|done| state.read(RAFT_GROUP, Read::Scan(Box::new(scan)), done)).unwrap()
+        else {
+            panic!("no page");
+        };
+        let ScanRows::Messages(messages) = page.rows else { panic!("no messages") };
+        seqs.extend(messages.iter().map(|message| message.seq));
+        after = page.next;
+        if after.is_none() {
+            seqs.sort_unstable();
+            return seqs;
+        }
+    }
+}
+
 /// Opens a fixture and verifies its contents.
 fn check(path: &Path, version: u32) {
     let storage = open(path);
@@ -399,6 +457,14 @@ fn check(path: &Path, version: u32) {
     assert_eq!(seqs, [7, 60]);
     assert_eq!(channel.history, if version >= 10 { HISTORY } else { HistoryState::default() });
     assert_eq!(found.iter().flatten().next().unwrap().revision, (version >= 10).then(revision));
+    let Outcome::Rows(Rows::Channel(restored)) =
+        wait(|done| state.read(RAFT_GROUP, Read::Channel(restored_group()), done)).unwrap()
+    else {
+        panic!("no channel");
+    };
+    assert_eq!(restored.gaps, if version >= 11 { gaps() } else { SeqGaps::NONE });
+    let expected: &[u64] = if version >= 11 { &[60, 101] } else { &[60] };
+    assert_eq!(newest_seqs_of_sender(state.as_ref()), expected, "format {version}");
     let Outcome::Hash(hash) = wait(|done| state.hash(RAFT_GROUP, done)).unwrap() else {
         panic!("no hash");
     };

@@ -10,7 +10,7 @@
 //! 130 | channel | client_msg_no  none         deletes a stream
 //! ```
 //!
-//! Version 1 uses the table numbers and row encodings of data format 10, and is frozen by
+//! Version 1 uses the table numbers and row encodings of data format 11, and is frozen by
 //! `tests/fixtures/backup-records-1.tsv`. A keyspace that changes its encoding must be translated
 //! here. New kinds of rows or values need a new [`VERSION`].
 

@@ -72,6 +72,7 @@ fn channel_rows() -> Vec<Row> {
         Row::Sent { channel: channel(), uid: "u".into(), seq: 1 },
         Row::HistoryState { channel: channel(), state },
         Row::HistoryState { channel: channel(), state: limited },
+        Row::HistoryState { channel: channel(), state: HistoryState { has_gaps: true, ..state } },
         Row::Extra { channel: channel(), key: "k".into(), value: Some("v".into()) },
         Row::Extra { channel: channel(), key: "k".into(), value: None },
         item(List::Members, Some(1)),
