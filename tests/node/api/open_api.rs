@@ -49,7 +49,7 @@ const CREATING: &[&str] = &[
 ];
 
 /// These go last, because other operations fail after them.
-const ENDING: &[&str] = &["/manager/logout", "/user/erase"];
+const ENDING: &[&str] = &["/manager/logout", "/message/offset", "/user/erase"];
 
 #[derive(Clone, Copy, PartialEq)]
 enum Phase {
@@ -177,6 +177,7 @@ fn every_example_succeeds_and_matches_its_schema() {
         client.call(Phase::Read),
         backend.call(Phase::Read),
         client.call(Phase::Change),
+        client.call(Phase::End),
         backend.call(Phase::Change),
         backend.call(Phase::End),
     ];
