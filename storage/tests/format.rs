@@ -242,7 +242,9 @@ fn complete_channel_index(path: &Path) {
     let storage = open(path);
     let backfill = storage.index_backfill();
     backfill.set_free_min(1);
+    let deadline = std::time::Instant::now() + Duration::from_secs(120);
     while backfill.raft_group_count() > 0 {
+        assert!(std::time::Instant::now() < deadline, "the channel index was not completed");
         std::thread::sleep(Duration::from_millis(10));
     }
     storage.close();
