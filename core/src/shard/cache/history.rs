@@ -30,8 +30,6 @@ use crate::{
     util::map::Map,
 };
 
-/// The maximum number of users per channel whose last sent seq, view or membership is cached.
-const READER_COUNT_MAX: usize = 1_024;
 /// The number of version counters. Channels may share one.
 const COUNTER_COUNT: usize = 4_096;
 
@@ -102,8 +100,11 @@ impl CachedHistory {
 
     fn size(&self) -> usize {
         let messages = self.tail.size() + 256 * usize::from(self.outline.is_some());
-        let readers = self.own_seqs.len() + self.unreadable.len();
-        256 + messages + 80 * readers + 96 * self.user_views.len()
+        256 + messages + self.readers_size()
+    }
+
+    fn readers_size(&self) -> usize {
+        80 * (self.own_seqs.len() + self.unreadable.len()) + 96 * self.user_views.len()
     }
 
     /// The reader's view, and the lowest seq that it describes; `None` if it needs a storage read.
@@ -191,7 +192,7 @@ impl HistoryCache {
         if self.version(channel) == version
             && let Some(end) = self.channels.get(channel)
         {
-            insert_bounded(&mut end.unreadable, uid, is_unreadable);
+            end.unreadable.insert(uid.clone(), is_unreadable);
             self.channels.resize(channel, CachedHistory::size);
         }
     }
@@ -284,7 +285,7 @@ impl HistoryCache {
         }
         // An implied 0 holds only above this query's read position.
         if summary.implied_own_seq(uid, query) != Some(0) {
-            insert_bounded(&mut end.own_seqs, uid, summary.own_seq);
+            end.own_seqs.insert(uid.clone(), summary.own_seq);
         }
         self.channels.resize(channel, CachedHistory::size);
     }
@@ -305,13 +306,22 @@ impl HistoryCache {
             let first = messages.peek().map_or(last_seq.saturating_add(1), |oldest| oldest.seq);
             let user = UserView::new(view, first, last_seq);
             if end.user_views.get(reader).is_none_or(|known| user.first < known.first) {
-                insert_bounded(&mut end.user_views, reader, user);
+                end.user_views.insert(reader.clone(), user);
             }
         }
         if messages.len() > end.tail.count() {
             end.tail = Tail::of(messages, &end.view.gaps);
         }
         self.channels.resize(channel, CachedHistory::size);
+    }
+
+    /// Drops what is cached about a channel's readers if it exceeds `size_max`, so that past readers
+    /// of a busy channel displace neither current ones nor other channels.
+    pub(crate) fn limit_readers(&mut self, channel: &ChannelId, size_max: usize) {
+        if let Some(end) = self.channels.get(channel).filter(|end| end.readers_size() > size_max) {
+            (end.own_seqs, end.user_views, end.unreadable) = Default::default();
+            self.channels.resize(channel, CachedHistory::size);
+        }
     }
 
     /// Invalidates the matching channels, and the results of all in-flight reads.
@@ -336,13 +346,6 @@ impl HistoryCache {
     pub(crate) fn size(&self) -> usize {
         self.channels.size()
     }
-}
-
-fn insert_bounded<T>(readers: &mut Map<Name, T>, reader: &Name, value: T) {
-    if readers.len() >= READER_COUNT_MAX {
-        readers.swap_remove_index(0);
-    }
-    readers.insert(reader.clone(), value);
 }
 
 fn counter_index(channel: &ChannelId) -> usize {
@@ -478,23 +481,21 @@ mod tests {
     }
 
     #[test]
-    fn readers_are_bounded() {
-        let mut recents = read_by_bob();
-        let summary =
-            Summary { last_seq: 9, own_seq: 1, recents: Vec::new(), ..Summary::default() };
+    fn readers_are_bounded_and_new_ones_replace_old_ones() {
+        let (mut recents, size_max) = (read_by_bob(), 100 * 256);
+        let base_size = recents.size();
+        let summary = Summary { last_seq: 9, own_seq: 1, ..Summary::default() };
         let view = ChannelView { has_user_views: true, ..ChannelView::default() };
-        for reader in 0..2 * READER_COUNT_MAX {
+        let reader = |number: usize| Name::from(number.to_string());
+        for reader in (0..1_050).map(reader) {
             let version = recents.version(&channel());
-            let reader = Name::from(reader.to_string());
             recents.insert_summary(&query(0, 1, 0), version, (&reader, &view), &summary);
             recents.insert_access(&channel(), version, (&reader, false));
+            recents.limit_readers(&channel(), size_max);
+            assert!(recents.size() <= base_size + size_max);
         }
-        let unreadable = recents.channels.get(&channel()).map_or(0, |end| end.unreadable.len());
-        assert_eq!(unreadable, READER_COUNT_MAX);
-        let own_seqs = recents.channels.get(&channel()).map_or(0, |end| end.own_seqs.len());
-        assert_eq!(own_seqs, READER_COUNT_MAX);
-        let views = recents.channels.get(&channel()).map_or(0, |end| end.user_views.len());
-        assert_eq!(views, READER_COUNT_MAX);
+        let is_known = |number| recents.is_unreadable(&channel(), &reader(number)).is_some();
+        assert!((1_020..1_050).all(is_known) && !(0..900).any(is_known));
         recents.shrink(0, false);
         recents.shrink(0, false);
         assert_eq!(recents.size(), 0);

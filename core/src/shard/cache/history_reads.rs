@@ -12,6 +12,7 @@ use super::{
         REPLY_SIZE_MAX, content_size, reply_found, reply_messages, reply_streams, reply_summaries,
         visible_summary,
     },
+    size_limits,
 };
 use crate::{
     model::{
@@ -97,6 +98,12 @@ impl SummaryRead {
     }
 }
 
+/// One channel's readers may take a quarter of the history cache.
+fn readers_size_max(ctx: &Context) -> usize {
+    let [.., history_max] = size_limits(ctx);
+    history_max / 4
+}
+
 impl StateCache {
     /// Drops a channel's cached history after its messages or floor have changed.
     pub(crate) fn invalidate_history(&mut self, channel: &ChannelId) {
@@ -148,6 +155,7 @@ impl StateCache {
             (Rows::Messages(messages), Some(view)) => {
                 if let Some((channel, version, reader)) = end_of {
                     self.history.insert_messages(&channel, version, (&reader, &view), &messages);
+                    self.history.limit_readers(&channel, readers_size_max(ctx));
                 }
                 reply_messages(ctx, caller, (messages, view), from_start);
             }
@@ -242,6 +250,7 @@ impl StateCache {
             if !knows_membership {
                 self.history.insert_access(&query.channel, version, (&uid, is_unreadable));
             }
+            self.history.limit_readers(&query.channel, readers_size_max(ctx));
             view.is_unreadable = is_unreadable && !usage.admits(&query.channel, &uid);
             visible.push(visible_summary(ctx, caller, (&query, &usage), (summary, view)));
         }

@@ -111,6 +111,31 @@ fn access_takes_one_lookup_and_is_cached_without_the_members() {
 }
 
 #[test]
+fn access_of_thousands_of_readers_stays_cached() {
+    let world = &mut World::new(1);
+    let members: Vec<_> = (0..3_000).map(|n| format!("m{n}").into()).collect();
+    let create = Request::WriteChannel {
+        channel: group(),
+        info: None,
+        reset: true,
+        members: members.clone(),
+    };
+    world.request_wait("g", create);
+    world.api_send("m0", group(), "1");
+    world.advance(100);
+    world.restart();
+    world.request_wait("g", page(group()));
+    let mut count_reads = || {
+        let before = world.read_count;
+        assert!(
+            members.iter().all(|uid| is_served(world.request_wait("g", by(uid, page(group())))))
+        );
+        world.read_count - before
+    };
+    assert_eq!([count_reads(), count_reads()], [3_000, 0]);
+}
+
+#[test]
 fn cached_summaries_of_open_channels_are_empty_for_outsiders() {
     let (mut world, news) = (World::new(1), ChannelId::new("news", kind::INFO));
     create_large(&mut world, &news);
