@@ -82,6 +82,16 @@ impl<K: Hash + Eq + Clone, V, W> ClockCache<K, V, W> {
         }
     }
 
+    /// Marks a missing value as loading, without a waiter. Returns whether the caller must load it.
+    pub(crate) fn reserve(&mut self, key: &K) -> bool {
+        let is_missing = !self.entries.contains_key(key);
+        if is_missing {
+            let loading = CacheEntry::Loading { waiters: Vec::new(), pinned: false };
+            self.entries.insert(key.clone(), loading);
+        }
+        is_missing
+    }
+
     /// The number of waiters for the value.
     pub(crate) fn waiting_count(&self, key: &K) -> usize {
         match self.entries.get(key) {

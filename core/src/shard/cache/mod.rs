@@ -196,6 +196,13 @@ impl StateCache {
         None
     }
 
+    /// Starts loading a channel that is about to be needed.
+    pub(crate) fn prefetch_channel(&mut self, ctx: &mut Context, id: ChannelId) {
+        if self.channels.reserve(&id) {
+            self.reads.load(ctx, ReadPurpose::Channel(id));
+        }
+    }
+
     /// Returns a cached user. On a miss, loads it and then runs `waiting`.
     pub(crate) fn user(
         &mut self,

@@ -133,13 +133,16 @@ impl Shard {
             return Some(deny(&mut self.ctx, uid, reason, Denial::Unauthenticated));
         }
         let ctx = &mut self.ctx;
+        let personal = ChannelId::new(uid.clone(), kind::PERSON);
         if let Proof::Token { token, .. } = proof {
-            let user = self.cache.user(ctx, uid, || caller.replay(request))?;
+            let Some(user) = self.cache.user(ctx, uid, || caller.replay(request)) else {
+                self.cache.prefetch_channel(ctx, personal);
+                return None;
+            };
             if let Err(reason) = check_registered_token(user, *device_flag, token) {
                 return Some(deny(ctx, uid, &reason, Denial::Unauthenticated));
             }
         }
-        let personal = ChannelId::new(uid.clone(), kind::PERSON);
         let info = self.cache.channel(ctx, &personal, || caller.replay(request))?.info();
         if info.ban {
             return Some(deny(ctx, uid, cause(Code::Ban), Denial::Forbidden));

@@ -71,6 +71,20 @@ fn token_is_valid_for_its_device_until_replacement_or_logout() {
 }
 
 #[test]
+fn token_and_ban_are_read_concurrently() {
+    let world = &mut world();
+    register(world, "ann", "token");
+    world.restart();
+    let before = world.read_count;
+    world.hold_reads = true;
+    let token = world.request("ann", request("ann", 1, "token"));
+    world.run();
+    assert_eq!(world.read_count - before, 2);
+    world.release_reads();
+    assert_eq!((world.take_reply(token), world.read_count - before), (Some(ACCEPTED), 2));
+}
+
+#[test]
 fn reserved_uids_and_visitors_without_a_token_are_rejected() {
     let world = &mut world();
     let manager = world.settings.manager_uid.clone();
