@@ -151,6 +151,11 @@ impl ApiState {
         admitted.map_err(ApiError::Rejected)
     }
 
+    /// Waits for a turn of the shard that has room for a client's request.
+    pub(crate) async fn pace_client(&self) {
+        self.admission.pace_client(self.node.yield_now()).await;
+    }
+
     fn admission_error(&self, rejection: Rejection) -> ApiError {
         self.settings.admission_timeouts.fetch_add(1, Ordering::Relaxed);
         ApiError::Rejected(rejection)

@@ -10,7 +10,8 @@
 //! Syncs have one window of their own. A sync reads from many Raft groups, so it is admitted as a whole: rejecting one
 //! of its reads would waste the others. The excess waits before it is rejected, which paces callers that retry at once.
 //!
-//! Client API requests share one smaller window, and are rejected while sends or syncs of backends wait.
+//! Client API requests share one smaller window, and are rejected while sends or syncs of backends wait. Only one of
+//! them starts in each turn of the shard, because every step of a send waits for all the responses of a turn.
 //!
 //! A shard and its thread for large calls have one set of windows each. Together they use at most half of the
 //! shard's budget for sends and three quarters of that for requests; the rest is left to SDK clients and other routes.
@@ -47,6 +48,7 @@ enum Scope {
     Total,
     Syncs,
     Clients,
+    ClientStart,
 }
 
 impl Scope {
@@ -58,6 +60,7 @@ impl Scope {
             Self::Caller(_) => CALLER_UNITS,
             Self::Total | Self::Syncs => TOTAL_UNITS,
             Self::Clients => CLIENT_UNITS,
+            Self::ClientStart => 1,
         };
         used == 0 || used + units <= limit
     }
@@ -153,6 +156,12 @@ impl Admission {
         let reservation =
             self.reserve(Scope::Clients, if is_sync { sync_size } else { size }).await;
         if now_ms() > deadline_ms { Err(Rejection::Overload) } else { Ok(reservation) }
+    }
+
+    /// Waits until an admitted client API request may start. `next_turn` ends with the shard's next turn.
+    pub(crate) async fn pace_client(&self, next_turn: impl Future<Output = ()>) {
+        let _reservation = self.reserve(Scope::ClientStart, 0).await;
+        next_turn.await;
     }
 
     async fn reserve(&self, scope: Scope, size: usize) -> Reservation<'_> {

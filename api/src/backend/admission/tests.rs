@@ -1,4 +1,4 @@
-use std::cell::Cell;
+use std::{cell::Cell, future::poll_fn, task::Poll};
 
 use futures::{FutureExt as _, future::LocalBoxFuture};
 use http::{HeaderMap, StatusCode, header::RETRY_AFTER};
@@ -50,6 +50,22 @@ fn stalled_channel_is_isolated_and_backlog_expires() {
     fixture.now_ms.set(WAIT_MS_MAX + 1);
     permits.pop();
     assert!(admitted(&mut stalled).is_empty() && stalled.is_empty());
+}
+
+#[test]
+fn one_client_request_starts_in_each_turn() {
+    let (fixture, turn) = (Fixture::new(), Cell::new(0));
+    let next_turn = async || {
+        let current = turn.get();
+        poll_fn(|_| if turn.get() > current { Poll::Ready(()) } else { Poll::Pending }).await;
+    };
+    let start = |number| fixture.admission.pace_client(next_turn()).map(move |()| Ok(number));
+    let mut requests = (0..3).map(|number| start(number).boxed_local()).collect();
+    assert!(admitted(&mut requests).is_empty());
+    for number in 0..3 {
+        turn.set(turn.get() + 1);
+        assert_eq!(admitted(&mut requests), [number]);
+    }
 }
 
 #[test]
