@@ -37,7 +37,8 @@ pub enum Failure {
     /// most once.
     #[error("context deadline exceeded")]
     Timeout,
-    /// The Raft group has no reachable leader.
+    /// The Raft group has no reachable leader. The outcome is *unknown* if an earlier leader
+    /// received the request.
     #[error("slot leader not found")]
     NoLeader,
     /// A queue is full; try again.
