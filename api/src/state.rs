@@ -152,8 +152,9 @@ impl ApiState {
     }
 
     /// Waits for a turn of the shard that has room for a client's request.
-    pub(crate) async fn pace_client(&self) {
-        self.admission.pace_client(self.node.yield_now()).await;
+    pub(crate) async fn pace_client(&self) -> Result<(), ApiError> {
+        let paced = self.admission.pace_client(|| self.node.now().mono_ms, self.node.yield_now());
+        paced.await.map_err(ApiError::Rejected)
     }
 
     fn admission_error(&self, rejection: Rejection) -> ApiError {

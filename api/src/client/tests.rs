@@ -234,6 +234,13 @@ fn channel_paths() -> impl Iterator<Item = &'static str> {
 }
 
 #[test]
+fn request_waits_for_a_turn_of_the_shard() {
+    let cluster = Cluster::new();
+    assert_eq!(outcome(&cluster.post(HISTORY, &json!({ "limit": 1 }))), "200");
+    assert_eq!(cluster.fixture.node.yields.get(), 1);
+}
+
+#[test]
 fn every_route_requires_credentials() {
     let mut repeated = credentials("ann", "secret", "1");
     repeated.append(UID, HeaderValue::from_static("eve"));

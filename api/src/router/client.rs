@@ -143,7 +143,7 @@ impl Api {
     ) -> ApiResult {
         let ClientRoute { spec, rule } = *call.route;
         let _reservation = self.state.admit_client(req.body.len(), !rule.has_channel()).await?;
-        self.state.pace_client().await;
+        self.state.pace_client().await?;
         safeguards::check(spec.path, spec.body.as_ref().map(|body| body.kind), req)?;
         if rule.has_channel() {
             check_channel(&parse(req)?)?;

@@ -159,9 +159,18 @@ impl Admission {
     }
 
     /// Waits until an admitted client API request may start. `next_turn` ends with the shard's next turn.
-    pub(crate) async fn pace_client(&self, next_turn: impl Future<Output = ()>) {
+    pub(crate) async fn pace_client(
+        &self,
+        now_ms: impl Fn() -> u64,
+        next_turn: impl Future<Output = ()>,
+    ) -> Result<(), Rejection> {
+        let deadline_ms = now_ms() + WAIT_MS_MAX;
         let _reservation = self.reserve(Scope::ClientStart, 0).await;
+        if now_ms() > deadline_ms {
+            return Err(Rejection::Overload);
+        }
         next_turn.await;
+        Ok(())
     }
 
     async fn reserve(&self, scope: Scope, size: usize) -> Reservation<'_> {

@@ -53,19 +53,25 @@ fn stalled_channel_is_isolated_and_backlog_expires() {
 }
 
 #[test]
-fn one_client_request_starts_in_each_turn() {
+fn one_client_request_starts_in_each_turn_and_backlog_expires() {
     let (fixture, turn) = (Fixture::new(), Cell::new(0));
     let next_turn = async || {
         let current = turn.get();
         poll_fn(|_| if turn.get() > current { Poll::Ready(()) } else { Poll::Pending }).await;
     };
-    let start = |number| fixture.admission.pace_client(next_turn()).map(move |()| Ok(number));
-    let mut requests = (0..3).map(|number| start(number).boxed_local()).collect();
+    let start = |number| {
+        let paced = fixture.admission.pace_client(|| fixture.now_ms.get(), next_turn());
+        paced.map(move |result| result.map(|()| number))
+    };
+    let mut requests = (0..9).map(|number| start(number).boxed_local()).collect();
     assert!(admitted(&mut requests).is_empty());
     for number in 0..3 {
         turn.set(turn.get() + 1);
         assert_eq!(admitted(&mut requests), [number]);
     }
+    fixture.now_ms.set(WAIT_MS_MAX + 1);
+    turn.set(turn.get() + 1);
+    assert_eq!((admitted(&mut requests), requests.len()), (vec![3], 0));
 }
 
 #[test]
