@@ -1,11 +1,16 @@
 //! Read access.
 
-use jindou_core::model::{
-    change::{Change, ChannelScan, Feed, Operation, Query},
-    channel_info::kind,
-    id::RaftGroupId,
-    row::{MessageSelector, SummaryQuery},
-    stream::StreamKey,
+use std::ops::Range;
+
+use jindou_core::{
+    model::{
+        change::{Change, ChannelScan, Feed, Operation, Query},
+        channel_info::kind,
+        id::RaftGroupId,
+        row::{MessageSelector, SummaryQuery},
+        stream::StreamKey,
+    },
+    request::{ReadAs, Selection},
 };
 
 use super::*;
@@ -110,29 +115,60 @@ fn access_takes_one_lookup_and_is_cached_without_the_members() {
     assert_eq!(world.request_wait("g", by("m1", page(group()))), FORBIDDEN);
 }
 
-#[test]
-fn access_of_thousands_of_readers_stays_cached() {
-    let world = &mut World::new(1);
-    let members: Vec<_> = (0..3_000).map(|n| format!("m{n}").into()).collect();
-    let create = Request::WriteChannel {
-        channel: group(),
-        info: None,
-        reset: true,
-        members: members.clone(),
-    };
+const READER_COUNT: u64 = 3_000;
+
+/// A restarted node whose group has [`READER_COUNT`] members, and only its newest page cached.
+fn group_of_thousands(mut world: World, has_user_views: bool) -> World {
+    let members = (0..READER_COUNT).map(|n| format!("m{n}").into()).collect();
+    let create = Request::WriteChannel { channel: group(), info: None, reset: true, members };
     world.request_wait("g", create);
     world.api_send("m0", group(), "1");
     world.advance(100);
+    if has_user_views {
+        let operation = Operation::Clear { through: 1 };
+        let clear = Change { channel: group(), actor: "m0".into(), notify: false, operation };
+        world.request_wait("g", by("m0", Request::Change(clear.into())));
+    }
     world.restart();
     world.request_wait("g", page(group()));
-    let mut count_reads = || {
-        let before = world.read_count;
-        assert!(
-            members.iter().all(|uid| is_served(world.request_wait("g", by(uid, page(group())))))
-        );
-        world.read_count - before
+    world
+}
+
+/// The storage reads that one request of each member causes.
+fn count_reads(world: &mut World, members: Range<u64>, read: fn(&str) -> Request) -> u64 {
+    let before = world.read_count;
+    assert!(
+        members.into_iter().all(|n| is_served(world.request_wait("g", read(&format!("m{n}")))))
+    );
+    world.read_count - before
+}
+
+fn client_page(uid: &str) -> Request {
+    by(uid, page(group()))
+}
+
+#[test]
+fn access_of_thousands_of_readers_stays_cached() {
+    let world = &mut group_of_thousands(World::new(1), false);
+    let counts = [(); 2].map(|()| count_reads(world, 0..READER_COUNT, client_page));
+    assert_eq!(counts, [READER_COUNT, 0]);
+}
+
+#[test]
+fn new_readers_replace_old_ones_beyond_a_channels_share_of_the_cache() {
+    let backend_page: fn(&str) -> Request = |uid| {
+        let selection =
+            Selection::Range { first: 1, last: u64::MAX, count_max: 9, from_start: false };
+        Request::ReadAs(ReadAs { reader: uid.into(), channel: group(), selection }.into())
     };
-    assert_eq!([count_reads(), count_reads()], [3_000, 0]);
+    for (read, has_user_views) in [(backend_page, true), (client_page, false)] {
+        // All readers fit in the history cache, but not in a quarter of it.
+        let settings = Settings { shard_count: 1, cache_size_max: 3 << 20, ..Settings::default() };
+        let world = &mut group_of_thousands(World::with(settings), has_user_views);
+        count_reads(world, 0..READER_COUNT, read);
+        let newest = count_reads(world, READER_COUNT - 10..READER_COUNT, read);
+        assert_eq!((newest, count_reads(world, 1..11, read)), (0, 10), "{has_user_views}");
+    }
 }
 
 #[test]
