@@ -12,6 +12,8 @@ use crate::{Channel, Login, Phase, Workload, backend::Backend};
 const UID: &str = "app";
 const TOKEN: &str = "token-of-app";
 const DEVICE_FLAG: u8 = 1;
+/// The SENDACK code for a sender who is not a member.
+const NOT_A_MEMBER: u8 = 3;
 const PATHS: [&str; 6] = [
     "/channel/messagesync",
     "/message/extra/sync",
@@ -101,6 +103,8 @@ async fn call(workload: &Workload, node: u16, path: &str, (group, id): (&Channel
         // A recalled message takes no reaction.
         (200, _) | (_, Some("message_not_found")) => true,
         (_, Some("forbidden")) => false,
+        // The removal took effect between a reaction's read check and its send check.
+        (_, Some("send_rejected")) if response["reason"] == NOT_A_MEMBER => false,
         (_, Some("unavailable")) => return,
         _ => panic!("{path} rejected {body}: {status} {response}"),
     };
