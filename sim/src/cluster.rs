@@ -113,11 +113,7 @@ impl Cluster {
             machines: RefCell::default(),
             rng: RefCell::new(SimRng::new(seed, "nodes")),
             injected_bug,
-            limits: RefCell::new(Limits {
-                are_tiny: case.has_tiny_limits,
-                has_bounded_links: case.link_capacity().is_some(),
-                rng: SimRng::new(seed, "limits"),
-            }),
+            limits: RefCell::new(Limits::new(case)),
             starts: Cell::new(0),
             is_upgraded: Cell::new(format == NEWEST_FORMAT),
         });

@@ -2,10 +2,11 @@
 
 use jindou_core::settings::Settings;
 
-use crate::runtime::SimRng;
+use crate::{Case, runtime::SimRng};
 
 /// The credit window that fits a scaled-down link buffer.
 const LINK_WINDOW: usize = 16 << 10;
+const TINY_LINK_WINDOWS: [usize; 3] = [1, 1 << 10, LINK_WINDOW];
 /// Client output is congested, or not, for this long at a time.
 const CONGESTION_MS: u64 = 20;
 
@@ -13,11 +14,23 @@ const CONGESTION_MS: u64 = 20;
 pub struct Limits {
     /// See [`Case::has_tiny_limits`](crate::Case::has_tiny_limits).
     pub are_tiny: bool,
-    pub has_bounded_links: bool,
-    pub rng: SimRng,
+    has_bounded_links: bool,
+    /// The same in all processes, as on real nodes. A receiver returns credit in steps that fit its own window, so a
+    /// sender with a much smaller one would wait for a delayed receipt after each batch.
+    tiny_link_window: usize,
+    rng: SimRng,
 }
 
 impl Limits {
+    pub fn new(case: &Case) -> Self {
+        Self {
+            are_tiny: case.has_tiny_limits,
+            has_bounded_links: case.link_capacity().is_some(),
+            tiny_link_window: *SimRng::new(case.seed, "link window").pick(&TINY_LINK_WINDOWS),
+            rng: SimRng::new(case.seed, "limits"),
+        }
+    }
+
     pub fn apply(&mut self, settings: &mut Settings) {
         // Simulated latencies vary so much that the default would rarely pipeline.
         if self.rng.chance(50) {
@@ -28,7 +41,7 @@ impl Limits {
             // Groups have 5 to 10 members, so churn crosses some of these thresholds.
             settings.inline_members_max = *rng.pick(&[0, 0, 6, 7]);
             settings.direct_recipients_max = *rng.pick(&[0, 1, 2]);
-            settings.link_window = *rng.pick(&[1, 1 << 10, LINK_WINDOW]);
+            settings.link_window = self.tiny_link_window;
             settings.channel_window_max = *rng.pick(&[1, 2, 4, 16]);
             settings.connection_window_max = *rng.pick(&[1, 2, 4, 64, 64]);
         } else if self.has_bounded_links {
@@ -41,4 +54,26 @@ impl Limits {
 /// no fault would ever meet a queued push.
 pub fn is_output_congested(mono_ms: u64) -> bool {
     (mono_ms / CONGESTION_MS).is_multiple_of(4)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn link_window_differs_between_runs_but_not_between_processes() {
+        let windows_of_run = |seed| {
+            let mut limits = Limits::new(&Case { has_tiny_limits: true, ..Case::minimal(seed, 3) });
+            let start = |_| {
+                let mut settings = Settings::default();
+                limits.apply(&mut settings);
+                settings.link_window
+            };
+            (0..50).map(start).collect::<BTreeSet<_>>()
+        };
+        let runs: BTreeSet<_> = (0..50).map(windows_of_run).collect();
+        assert_eq!(runs, TINY_LINK_WINDOWS.map(|window| BTreeSet::from([window])).into());
+    }
 }
