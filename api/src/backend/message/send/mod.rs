@@ -277,7 +277,8 @@ async fn submit(api: &ApiState, send: ApiSend) -> Result<(i64, u64, Code), ApiEr
         return Err(ApiError::Rejected(Rejection::Channel));
     }
     if code == Code::SystemError {
-        return Err(ApiError::Failed(Failure::Busy));
+        // The message may still be stored, and `Busy` would promise that it is not (G5).
+        return Err(ApiError::Failed(Failure::Timeout));
     }
     if code != Code::Success {
         api.log_rejection("send", &sender, cause(code));

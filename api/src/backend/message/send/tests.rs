@@ -238,7 +238,6 @@ fn rejected_send_returns_id_and_failed_send_returns_error() {
     for (reply, expected) in [
         (sent(Code::Ban), response.clone()),
         (sent(Code::Disband), response),
-        (sent(Code::SystemError), err("server is busy")),
         (Reply::Failed(Failure::Timeout), err("context deadline exceeded")),
         (Reply::Failed(Failure::NoLeader), err("获取频道所在节点失败！")),
         (Reply::Failed(Failure::Storage), err("storage error")),
@@ -306,6 +305,18 @@ fn flow_control_rejections_are_retryable_on_every_sending_route() {
     for route in ["/message/send", "/message/event"] {
         check(route, stream, Reply::Failed(Failure::Busy), 503);
     }
+}
+
+#[test]
+fn g5_unknown_outcome_is_not_reported_as_a_rejection() {
+    let unknown = Reply::Sent { message_id: 3, seq: 0, code: Code::SystemError };
+    let fixture = Fixture::with_responder(move |_, _| unknown.clone());
+    let timeout = "context deadline exceeded";
+    for body in [r#"{"channel_id":"g","channel_type":2,"payload":"YQ=="}"#, BATCH] {
+        assert_eq!(fixture.post("/message/send", body), err(timeout), "{body}");
+    }
+    let failed = format!(r#"{{"fail_uids":["b","c"],"reason":["{timeout}","{timeout}"]}}"#);
+    assert_eq!(fixture.post("/message/sendbatch", BATCH), (200, failed));
 }
 
 #[test]
