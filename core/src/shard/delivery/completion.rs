@@ -474,6 +474,15 @@ mod tests {
         Context::new(ShardId(0), Arc::new(Settings::default()), [0; 32])
     }
 
+    /// Otherwise a node with more shards than its peer would run out of credit before any is returned.
+    #[test]
+    fn credit_step_fits_the_window_of_every_shard_count() {
+        for shard_count in 1..=1_024 {
+            let window = window_of(&Settings { shard_count, ..Settings::default() });
+            assert!(CREDIT_STEP <= window / 4, "{shard_count} shards have {window} bytes");
+        }
+    }
+
     #[test]
     fn single_node_reports_delivered_index_to_first_follower() {
         let mut completions = Completions::default();

@@ -137,6 +137,27 @@ fn removed_author_changes_nothing() {
 }
 
 #[test]
+fn removal_after_the_read_check_rejects_a_change_as_a_send() {
+    for operation in [react, |id| edit(id, 0)] {
+        let world = &mut world();
+        let id = id_of(&world.api_send("ann", group(), "1"));
+        let before = state(world);
+        // With empty caches, the read check waits for storage.
+        world.restart();
+        world.hold_reads = true;
+        let token = world.request("g", by("ann", change(group(), operation(id))));
+        world.run();
+        world.hold_reads = false;
+        assert_eq!(world.request_wait("g", remove("ann")), Reply::Done);
+        assert_eq!(world.take_reply(token), None);
+
+        world.release_reads();
+        assert_eq!(world.take_reply(token), Some(rejected(Code::SubscriberNotExist)));
+        assert_eq!(state(world), before);
+    }
+}
+
+#[test]
 fn windows_close_except_for_retries() {
     let world = &mut world();
     let [a, b, c] = ["a", "b", "c"].map(|number| id_of(&world.api_send("ann", group(), number)));
