@@ -129,6 +129,8 @@ impl Coordinator {
                 metadata.nodes.iter().filter(|(_, member)| member.status != MemberStatus::Joining);
             holders.map(|(node, _)| if *node == settings.node { own } else { peer(node) }).collect()
         });
+        // A starting node knows neither its members nor its peers, and must pause before one sends it a backlog.
+        let is_alone = members.len() == 1 && peers.is_empty();
         if members.is_empty() {
             members.push(own);
         }
@@ -136,7 +138,7 @@ impl Coordinator {
         let is_needed =
             rejects_writes && policy::is_needed(&members, self.has_backlog, self.started.elapsed());
         let is_replication_paused =
-            !peers.is_empty() && space.pauses_replication(is_needed, status.is_replication_paused);
+            !is_alone && space.pauses_replication(is_needed, status.is_replication_paused);
         // A node that has applied its own report knows all earlier ones, so this holds for a minority only.
         let falls_behind =
             is_replication_paused && !rejects_writes && low_nodes.contains(&settings.node);

@@ -218,6 +218,21 @@ fn one_full_disk_of_three_stops_no_writes_as_root() {
     send_to_all("3", 100);
 }
 
+/// A member that paused any later could receive a backlog first. A single node shows the order without that race.
+#[test]
+fn full_node_starts_paused_until_it_knows_its_members_as_root() {
+    let cluster = Cluster::start(1);
+    let volume = &cluster.volumes[0];
+    volume.fill(RESERVE / 4);
+    eventually("the ballast's release", || (volume.available() > RESERVE / 2).then_some(()));
+    cluster.nodes.node_mut(0).terminate();
+    volume.fill(RESERVE / 4);
+    cluster.nodes.node_mut(0).restart();
+    let node = cluster.nodes.node(0);
+    eventually("the end of a pause", || node.log().contains("resuming replication").then_some(()));
+    await_metric(&node, "jindou_disk_replication_paused", 0);
+}
+
 #[test]
 fn single_node_resumes_well_above_reserve_as_root() {
     let cluster = Cluster::start(1);
