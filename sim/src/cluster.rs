@@ -509,14 +509,17 @@ impl Cluster {
         self.disk(node).crash();
     }
 
-    /// Erases a stopped node's disk.
+    /// Erases a stopped node's disk. Also unsets a `cluster.seed` that names a lost node, because it overrides
+    /// `cluster.initNodes`.
     pub fn wipe(&self, node: NodeId) {
+        let remaining = self.nodes();
         let disk = Disk::new(SimRng::new(self.rng.borrow_mut().next(), "disk"), self.injected_bug);
         let mut machines = self.machines.borrow_mut();
         let machine = machines.get_mut(&node).expect("node exists");
         assert!(machine.process.is_none(), "node must be stopped");
         machine.disk = Rc::new(disk);
         machine.lost.clone_from(&machine.known);
+        machine.join.take_if(|(seed, _)| !remaining.contains(seed));
     }
 
     /// Changes a node's shard count from its next start.

@@ -164,3 +164,16 @@ fn seed_joined_nodes_find_each_other_after_all_have_moved() {
         });
     }
 }
+
+#[test]
+fn wiped_node_joins_although_its_seed_is_lost() {
+    simulate(&case(0), async |cluster| {
+        cluster.await_fully_replicated().await;
+        let node = cluster.add_node(NodeId(3));
+        cluster.lose(NodeId(3), true);
+        cluster.configure();
+        cluster.wipe(node);
+        cluster.launch(node);
+        assert!(timeout(Duration::from_secs(20), cluster.await_serving(node)).await.is_ok());
+    });
+}
