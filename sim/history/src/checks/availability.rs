@@ -270,9 +270,11 @@ fn check_sessions_survive(history: &History, findings: &mut Findings) {
         let (uid, node) = (&*session.uid, session.node);
         let Some(closed) = session.closed.filter(|at| *at < until) else { continue };
         let is_excused = |fault: &Fault| {
-            let during = closed + CLOSE_TOLERANCE >= fault.start && closed <= fault.end;
             let is_quick_restart = matches!(fault.kind, Kind::Kill | Kind::Vanish)
                 && fault.end.saturating_sub(fault.start) <= QUICK_RESTART_MAX;
+            // A node can be ready before all of its links are up, so its close may arrive later.
+            let end = if is_quick_restart { fault.start + QUICK_RESTART_MAX } else { fault.end };
+            let during = closed + CLOSE_TOLERANCE >= fault.start && closed <= end;
             during && (fault.nodes.contains(&node) || is_quick_restart)
         };
         let was_there =
