@@ -573,6 +573,9 @@ fn g13_exempts_disconnect_only_during_a_quick_restart() {
     assert!(loses_bob(Kind::Vanish, 6 * S, 7 * S).is_empty());
     // The close reaches Bob's node after the restarted one is ready.
     assert!(loses_bob(Kind::Vanish, 6 * S, 7 * S - S / 100).is_empty());
+    // The exemption ends 1.5 s after the crash.
+    assert!(loses_bob(Kind::Vanish, 5 * S + S / 2, 6 * S).is_empty());
+    assert_eq!(loses_bob(Kind::Vanish, 5 * S + S / 2 - 1, 6 * S), ["G13"]);
     assert_eq!(loses_bob(Kind::Vanish, 5 * S, 7 * S), ["G13"]);
     assert_eq!(loses_bob(Kind::Vanish, 5 * S, 6 * S), ["G13"]);
     assert_eq!(loses_bob(Kind::Stop, 6 * S, 7 * S), ["G13"]);
