@@ -41,7 +41,9 @@ fn scale_workloads_verify_every_delivery() {
         assert_eq!(report["churn"]["failed"], 0, "{report:#}");
         assert!(report["nodes"]["link_bytes"].as_f64() > Some(0.0), "{report:#}");
     }
-    let report = bench(&cluster, "overload -n 2 -k 1 --warmup 0s --prove 4");
+    // The peak needs an acknowledgement within the duration, and an fsync can take a second.
+    let overload = format!("overload -n 2 -k 1 --warmup 0s --prove 4 {SHORT} --duration 4s");
+    let report = succeed(&cluster, &overload);
     assert!(report["settings"]["rate"].as_f64() > report["peak_per_s"].as_f64(), "{report:#}");
     assert!(report["unrelated"]["during"]["sends"]["accepted"].as_u64() > Some(0), "{report:#}");
 }

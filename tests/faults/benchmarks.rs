@@ -63,7 +63,8 @@ impl Table {
 fn measure_cluster() {
     let mut table = Table::default();
     let Some(rounds) = env_number("JINDOU_FIGURES") else {
-        send(&mut table, 1, "short", "send -n 1 -k 1 --warmup 0s --duration 500ms");
+        // It ends after a count, because one slow fsync can outlast a short duration.
+        send(&mut table, 1, "short", "send -n 1 -k 1 --warmup 0s --messages 20 --duration 60s");
         for (name, values) in &table.0 {
             assert_eq!(values[0] > 0.0, !name.ends_with("violations"), "{name}: {values:?}");
         }
