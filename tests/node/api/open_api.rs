@@ -6,6 +6,7 @@ use jindou_model::open_api::check_response;
 use jindou_testkit::{
     api::Api,
     client::{Client, Login, Transport},
+    eventually,
     external_clients::{npm, repository, run_checked},
     node::Node,
 };
@@ -171,6 +172,9 @@ fn every_example_succeeds_and_matches_its_schema() {
         manager: None,
         message_id: second,
     };
+    eventually("the new cluster's ID", || {
+        backend.api.try_post_json("/migrate/keys/read", &json!({"part": 0})).ok()
+    });
     let failures = [
         backend.call(Phase::Create),
         client.call(Phase::Create),

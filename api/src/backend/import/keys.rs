@@ -9,7 +9,7 @@ use jindou_core::{
         id::{ChannelId, Name, RaftGroupId},
         scan::{ChannelFilter, Scan, ScanQuery, ScanRows, TimeRange},
     },
-    request::{Reply, Request, Target},
+    request::{Failure, Reply, Request, Target},
     shard::METADATA_GROUP,
 };
 use schemars::JsonSchema;
@@ -102,7 +102,7 @@ pub(super) async fn read(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let created = TimeRange { after_ns: -1, before_ns: i64::MAX, newest_first: false };
     let mut keys = KeysJson { part_count, ..KeysJson::default() };
     if part == 0 {
-        keys.origin = origin(api).await?;
+        keys.origin = Some(origin(api).await?);
     }
     let query = match part % TABLE_COUNT {
         0 => ScanQuery::Channels { created, filter: ChannelFilter::default() },
@@ -141,11 +141,14 @@ async fn read_histories(api: &ApiState, raft_group: RaftGroupId, mut keys: KeysJ
     }
 }
 
-async fn origin(api: &ApiState) -> Result<Option<(u64, String)>, ApiError> {
+/// A new cluster serves before it has stored its ID. Until then this fails with an error that an
+/// import retries, because a response without an origin means 0.3.0.
+async fn origin(api: &ApiState) -> Result<(u64, String), ApiError> {
     let request = Request::ReadClusterKeys { prefix: CLUSTER_ID_KEY.to_owned() };
     let reply = api.node.request(Target::RaftGroup(METADATA_GROUP), request).await;
     let Reply::ClusterKeys(keys) = reply else { return Err(ApiError::from_reply(&reply, "")) };
     let id =
         keys.iter().find(|(key, _)| key == CLUSTER_ID_KEY).and_then(|(_, id)| id.first_chunk());
-    Ok(id.map(|id| (api.node.content_epoch(), format!("{:016x}", u64::from_le_bytes(*id)))))
+    let id = id.ok_or_else(|| ApiError::from_failure(Failure::Busy, ""))?;
+    Ok((api.node.content_epoch(), format!("{:016x}", u64::from_le_bytes(*id))))
 }

@@ -103,6 +103,12 @@ fn conversations_are_read_back() {
 }
 
 #[test]
+fn keys_are_unavailable_until_the_cluster_id_is_stored() {
+    let fixture = Fixture::with_responder(|_, _| Reply::ClusterKeys(Vec::new()));
+    assert_eq!(fixture.post("/migrate/keys/read", r#"{"part":0}"#), err("server is busy"));
+}
+
+#[test]
 fn anonymous_import_is_rejected() {
     let fixture = Fixture::no_requests();
     let routes = [

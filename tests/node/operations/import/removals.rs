@@ -55,10 +55,6 @@ fn removals_in_a_jindou_source_are_copied() {
             assert_eq!(view(&copy, id, kind), view(&api, id, kind), "{id}");
         }
     };
-    // A new cluster serves before it has stored its ID, by which a later import recognizes it.
-    eventually("the source's cluster ID", || {
-        api.post("/migrate/keys/read", &json!({"part": 0})).get("origin").map(drop)
-    });
     let from = source.api_address();
     output_of(&mut import(&from, &node), 0);
     assert_same();
