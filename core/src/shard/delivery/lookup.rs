@@ -98,7 +98,8 @@ impl Delivery {
     fn push_bulk(&mut self, ctx: &mut Context, presence: &Presence, job: &mut Job) -> usize {
         let (channel, now_ms) = (&job.message.channel, ctx.now.mono_ms);
         let mut targets: Map<ShardAddr, Vec<ConnId>> = Map::default();
-        let mut is_indexed = vec![false; ctx.settings.raft_group_count.into()];
+        // The login cutoffs of the Raft groups that are served from the index.
+        let mut cutoffs: Vec<Option<i64>> = vec![None; ctx.settings.raft_group_count.into()];
         let (mut served, mut cost) = (Parts::new(), 0);
         while cost < LOOKUPS_PER_STEP
             && let Some(part) = job.parts.get(job.part)
@@ -109,9 +110,10 @@ impl Delivery {
                 continue;
             };
             if let Some(members) = part.uids.as_set() {
-                cost += self.online_indexes.of(channel).refresh(part.raft_group, members, users);
-                if let Some(is_indexed) = is_indexed.get_mut(usize::from(part.raft_group.0)) {
-                    *is_indexed = true;
+                let index = self.online_indexes.of(channel);
+                cost += index.refresh(part.raft_group, members, users);
+                if let Some(cutoff) = cutoffs.get_mut(usize::from(part.raft_group.0)) {
+                    *cutoff = Some(index.cutoff_ms(part.raft_group, &job.message, job.except));
                 }
             } else {
                 cost += part.uids.len();
@@ -119,13 +121,14 @@ impl Delivery {
             }
             served.push(part.clone());
         }
-        if is_indexed.contains(&true) {
+        if cutoffs.iter().any(Option::is_some) {
+            let sender = job.except.sender();
             let listeners = self.online_indexes.sessions(channel, now_ms);
             cost += listeners.len() / INDEX_ENTRIES_PER_LOOKUP;
             for run in listeners.chunk_by(|a, b| a.session.shard() == b.session.shard()) {
                 let mut wanted = run.iter().filter(|one| {
-                    is_indexed.get(usize::from(one.raft_group.0)) == Some(&true)
-                        && !job.except.excludes(one.session, one.earliest_ms)
+                    let cutoff = cutoffs.get(usize::from(one.raft_group.0)).copied().flatten();
+                    cutoff.is_some_and(|ms| one.earliest_ms <= ms) && sender != Some(one.session)
                 });
                 if let Some(first) = wanted.next() {
                     let conns = targets.entry(first.session.shard()).or_default();

@@ -6,7 +6,9 @@ use crate::{
     model::{
         id::{ChannelId, Name, RaftGroupId, SessionAddr},
         member_set::MemberSet,
+        message::Message,
     },
+    peer::envelope::Except,
     shard::presence::PresenceTable,
     util::map::{Map, Set},
 };
@@ -26,6 +28,8 @@ pub(super) struct MemberSession {
 pub(super) struct OnlineIndex {
     /// The membership and the presence version that `sessions` reflects.
     raft_groups: Map<RaftGroupId, (MemberSet, u64)>,
+    /// The latest login cutoff of any stored message, and the last seq that had it.
+    cutoffs: Map<RaftGroupId, (i64, u64)>,
     sessions: Vec<MemberSession>,
     is_sorted: bool,
 }
@@ -77,6 +81,31 @@ impl OnlineIndex {
         rebuild_cost
     }
 
+    /// The time by which a session must have started to get this message.
+    ///
+    /// A delivery's own cutoff depends on where it was delayed, so it can precede that of an
+    /// earlier message. It is then raised, or a session that started between the two would see a gap.
+    pub(super) fn cutoff_ms(
+        &mut self,
+        raft_group: RaftGroupId,
+        message: &Message,
+        except: Except,
+    ) -> i64 {
+        let Except::Since { ms, .. } = except else {
+            return i64::MAX;
+        };
+        if !message.is_stored() {
+            return ms;
+        }
+        let (latest_ms, seq) = self.cutoffs.entry(raft_group).or_insert((ms, message.seq));
+        // A repeat is not raised, because further sessions may have only newer messages (G6).
+        if message.seq <= *seq && ms <= *latest_ms {
+            return ms;
+        }
+        (*latest_ms, *seq) = (ms.max(*latest_ms), message.seq);
+        *latest_ms
+    }
+
     fn add<'a>(
         &mut self,
         raft_group: RaftGroupId,
@@ -126,6 +155,7 @@ impl OnlineIndexes {
     /// ownership returns.
     pub(super) fn forget_raft_group(&mut self, raft_group: RaftGroupId) {
         for Cached { value: index, .. } in self.0.values_mut() {
+            index.cutoffs.swap_remove(&raft_group);
             if index.raft_groups.swap_remove(&raft_group).is_some() {
                 index.sessions.retain(|member| member.raft_group != raft_group);
             }
@@ -138,5 +168,23 @@ impl OnlineIndexes {
 
     pub(super) fn size(&self) -> usize {
         self.0.values().map(|cached| cached.size).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cutoff_is_raised_only_for_later_seqs() {
+        let mut index = OnlineIndex::default();
+        let mut cutoff = |raft_group, seq, ms| {
+            let message = Message { seq, flags: 0, ..Message::example() };
+            index.cutoff_ms(RaftGroupId(raft_group), &message, Except::Since { ms, sender: None })
+        };
+        assert_eq!([cutoff(0, 1, 50), cutoff(0, 2, 10), cutoff(0, 3, 20)], [50, 50, 50]);
+        assert_eq!(cutoff(1, 4, 30), 30, "another Raft group");
+        assert_eq!([cutoff(0, 2, 10), cutoff(0, 3, 20), cutoff(0, 4, 30)], [10, 20, 50], "repeats");
+        assert_eq!([cutoff(0, 2, 60), cutoff(0, 3, 20)], [60, 60], "a slow repeat");
     }
 }

@@ -236,3 +236,61 @@ fn restarted_leader_pushes_older_messages_first() {
         Op::Send { from: 0 },
     ]);
 }
+
+/// A member logs in while message 2 is in transit and message 3 waits for credit. `fault` happens
+/// once it has message 2.
+fn assert_no_gap_after_login(fault: impl FnOnce(&mut Nodes)) {
+    let mut nodes = Nodes::with(&[1; 3], REPLICAS, 8, |all| {
+        (all.inline_members_max, all.link_window) = (0, 1);
+    });
+    let (group, owner) = (nodes.raft_group_of("g"), nodes.raft_group_of("kim"));
+    assert_ne!(group, owner);
+    nodes.lead(group, 0);
+    nodes.lead(owner, 1);
+    nodes.create_group("g", &["ann", "kim"]);
+    let ann = nodes.connect(0, "ann");
+    nodes.send_wait(ann, "g", 2, "1");
+    nodes.advance(1_000);
+
+    nodes.stall(0, 1);
+    assert_eq!(nodes.send_wait(ann, "g", 2, "2"), (1, 2));
+    assert_eq!(nodes.send_wait(ann, "g", 2, "3"), (1, 3));
+    nodes.advance(100);
+    let kim = nodes.connect(1, "kim");
+    nodes.resume(0, 1);
+    let received = |nodes: &mut Nodes| -> Vec<u64> {
+        nodes.receive(kim).1.into_iter().map(|(_, seq)| seq).collect()
+    };
+    let mut first = Vec::new();
+    while first.is_empty() && nodes.turn(1) {
+        first = received(&mut nodes);
+    }
+    assert_eq!(first, [2]);
+
+    fault(&mut nodes);
+    nodes.send(ann, "g", 2, "4");
+    nodes.advance(2_000);
+    assert_eq!(received(&mut nodes), [3, 4]);
+    assert!(!nodes.is_closed(kim));
+}
+
+#[test]
+fn new_session_has_no_gap_after_credit_wait() {
+    assert_no_gap_after_login(|_| {});
+}
+
+#[test]
+fn new_session_has_no_gap_after_retransmission() {
+    assert_no_gap_after_login(|nodes| {
+        nodes.cut(0, 1);
+        nodes.heal(0, 1);
+    });
+}
+
+#[test]
+fn new_session_has_no_gap_after_redelivery() {
+    assert_no_gap_after_login(|nodes| {
+        nodes.cut(0, 1);
+        nodes.lead(nodes.raft_group_of("g"), 2);
+    });
+}

@@ -71,6 +71,11 @@ impl Nodes {
         }
     }
 
+    /// Ends a stall before it times out, so that no envelope is lost.
+    pub fn resume(&mut self, a: usize, b: usize) {
+        self.stalled.remove(&Self::pair(a, b));
+    }
+
     /// Drops in-flight envelopes and keeps the link down until it is healed.
     pub fn cut(&mut self, a: usize, b: usize) {
         if self.is_connected(a, b) && a != b {
