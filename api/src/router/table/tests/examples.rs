@@ -8,6 +8,7 @@
 
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use jindou_core::{
+    entry::CLUSTER_ID_KEY,
     model::{
         change::{Changed, Due, FeedPage, Operation, Page, Query},
         erasure::{ErasureReply, ErasureRequest},
@@ -114,6 +115,9 @@ fn reply(request: &Request) -> Reply {
         Request::Busiest => Reply::Busiest(Vec::new()),
         Request::Connections => Reply::Connections(Vec::new()),
         Request::Metrics => Reply::Metrics(Box::default()),
+        Request::ReadClusterKeys { prefix } if prefix == CLUSTER_ID_KEY => {
+            Reply::ClusterKeys(vec![(prefix.clone(), vec![7; 8].into())])
+        }
         // All logins are revoked, and one tester is registered.
         Request::ReadClusterKeys { prefix } => {
             let ended = (format!("{prefix}all"), format!("all {}", i64::MAX).into());
