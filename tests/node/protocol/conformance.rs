@@ -2,14 +2,11 @@
 
 use std::process::Command;
 
-use jindou_testkit::{
-    external_clients::{python, repository},
-    server_binary,
-};
+use jindou_testkit::{external_clients::repository, server_binary};
 
 fn run_scenarios(more: &[&str]) {
-    let python = python("venv-conformance", "tests/conformance/requirements.txt");
-    let output = Command::new(python)
+    let output = Command::new("python3")
+        .arg("-B")
         .arg(repository("tests/conformance/run.py"))
         .arg("--bin")
         .arg(server_binary())
