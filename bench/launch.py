@@ -63,6 +63,9 @@ class Node(NamedTuple):
     config: str = ""
     config_flag: str = "-c"
 
+    def port(self, listener: str) -> int:
+        return int(self.settings[LISTENERS[listener][0]].rpartition(":")[2])
+
 
 class Start(NamedTuple):
     """A server that is ready to be started."""
@@ -115,11 +118,17 @@ def free_ports(count: int) -> list[int]:
 
 
 def prepare(
-    server: Server, node_count: int = 1, settings: dict[str, str] | None = None, transport: str = "tcp", round_trip_ms: float = 0
+    server: Server,
+    node_count: int = 1,
+    settings: dict[str, str] | None = None,
+    transport: str = "tcp",
+    round_trip_ms: float = 0,
+    first_port: int = 0,
 ) -> Start:
     """With a round trip, nodes advertise the relay's ports to each other. Clients connect directly."""
     names = [*LISTENERS, "relay"]
-    free = iter(free_ports(len(names) * node_count))
+    count = len(names) * node_count
+    free = iter(range(first_port, first_port + count) if first_port else free_ports(count))
     ports = [{name: next(free) for name in names} for _ in range(node_count)]
     addresses = [{name: f"127.0.0.1:{port}" for name, port in own.items()} for own in ports]
     peers = [own["relay" if round_trip_ms else "cluster"] for own in addresses]

@@ -18,7 +18,7 @@ Server = SeaweedFS | MinIO
 
 
 def restore(node: Node, name: str, options: str) -> list[tuple[int, int, str]]:
-    target = Node(node.binary, node.directory.with_name(name), node.port + 10, node.env)
+    target = Node(node.binary, node.directory.with_name(name), node.settings)
     target.run(f"restore {options}")
     with target.running():
         return target.messages()
@@ -132,11 +132,13 @@ def main() -> None:
     binaries = parser.add_mutually_exclusive_group(required=True)
     binaries.add_argument("--weed", type=Path, help="SeaweedFS binary")
     binaries.add_argument("--minio", type=Path, help="MinIO binary")
-    parser.add_argument("--port", type=int, default=11930, help="first of 30 loopback ports")
     args = parser.parse_args()
     directory = Path(tempfile.mkdtemp(prefix="jindou-s3-"))
     print(f"logs are kept in {directory} on failure", flush=True)
-    s3: Server = (MinIO if args.minio else SeaweedFS)((args.minio or args.weed).resolve(), directory / "s3", args.port)
+    # The servers must not inherit the user's AWS or proxy settings.
+    for name in os.environ.keys() - {"PATH"}:
+        del os.environ[name]
+    s3: Server = (MinIO if args.minio else SeaweedFS)((args.minio or args.weed).resolve(), directory / "s3")
     settings = {
         "WK_BACKUP_ENCRYPTIONKEY": "the test encryption key",
         "WK_BACKUP_S3_CAFILE": str(s3.ca_file or ""),
@@ -144,7 +146,7 @@ def main() -> None:
         "AWS_ACCESS_KEY_ID": ACCESS_KEY,
         "AWS_SECRET_ACCESS_KEY": SECRET_KEY,
     }
-    node = Node(args.jindou.resolve(), directory / "node", args.port + 10, settings)
+    node = Node(args.jindou.resolve(), directory / "node", settings)
     with s3.running() as server:
         with node.running():
             for scenario in (incremental_backups, wrong_settings, corrupt_and_missing_objects, paginated_prune):

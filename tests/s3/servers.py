@@ -8,13 +8,16 @@ import http.client
 import json
 import os
 import re
-import socket
 import subprocess
+import sys
 import time
 import urllib.parse
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "bench"))
+import launch
 
 HOST = "127.0.0.1"
 TIMEOUT_S = 180
@@ -42,38 +45,14 @@ def wait_until(what: str, condition: Callable[[], object]) -> None:
     raise TimeoutError(f"timed out waiting for {what}")
 
 
-def can_bind(port: int) -> bool:
-    with contextlib.suppress(OSError), socket.create_server((HOST, port)):
-        return True
-    return False
-
-
-def is_listening(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex((HOST, port)) == 0
-
-
-@contextlib.contextmanager
-def process(command: list[str], directory: Path, env: dict[str, str], ports: range) -> Iterator[subprocess.Popen[bytes]]:
-    # io_uring releases a killed node's sockets asynchronously.
-    wait_until(f"free ports from {ports.start}", lambda: all(map(can_bind, ports)))
-    with (directory / "output.log").open("ab") as log:
-        child = subprocess.Popen(command, cwd=directory, env=env, stdout=log, stderr=log)
-    try:
-        yield child
-    finally:
-        child.kill()
-        child.wait()
-
-
 class SeaweedFS:
     """An S3 server that checks signatures. Its filer API gives direct access to the objects."""
 
     LISTENERS = (*(f"{part}.port{kind}" for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")), "s3.port.https")
 
-    def __init__(self, binary: Path, directory: Path, port: int) -> None:
-        self.binary, self.directory, self.port_range = binary, directory, range(port, port + len(self.LISTENERS))
-        self.ports = dict(zip(self.LISTENERS, self.port_range, strict=True))
+    def __init__(self, binary: Path, directory: Path) -> None:
+        self.binary, self.directory = binary, directory
+        self.ports = dict(zip(self.LISTENERS, launch.free_ports(len(self.LISTENERS)), strict=True))
         self.http, self.endpoint = f"http://{HOST}:{self.ports['s3.port']}", f"https://{HOST}:{self.ports['s3.port.https']}"
         self.ca_file = directory / "ca.pem"
         directory.mkdir()
@@ -90,8 +69,8 @@ class SeaweedFS:
             -volume.max=30 -filer.localSocket=filer.sock -s3 -s3.config=s3.json -s3.localSocket=s3.sock -s3.port.iceberg=0
             -s3.cert.file=server.pem -s3.key.file=server.key"""
         command = [str(self.binary), "-logtostderr", "server", *options.split(), *(f"-{name}={port}" for name, port in self.ports.items())]
-        with process(command, self.directory, {"HOME": str(self.directory)}, self.port_range) as child:
-            wait_until("SeaweedFS", lambda: is_listening(self.ports["s3.port"]) and is_listening(self.ports["s3.port.https"]))
+        with launch.process(command, self.directory / "output.log", self.directory, {"HOME": str(self.directory)}) as child:
+            wait_until("SeaweedFS", lambda: all(launch.is_ready(f"{HOST}:{self.ports[name]}") for name in ("s3.port", "s3.port.https")))
             wait_until("the bucket", lambda: self.file("PUT", "foreign/photo", b"photo"))
             yield child
 
@@ -108,9 +87,9 @@ class MinIO:
 
     ca_file = None
 
-    def __init__(self, binary: Path, directory: Path, port: int) -> None:
-        self.binary, self.directory, self.port = binary, directory, port
-        self.http = self.endpoint = f"http://{HOST}:{port}"
+    def __init__(self, binary: Path, directory: Path) -> None:
+        self.binary, self.directory, self.port = binary, directory, launch.free_ports(1)[0]
+        self.http = self.endpoint = f"http://{HOST}:{self.port}"
         directory.mkdir()
 
     @contextlib.contextmanager
@@ -118,7 +97,7 @@ class MinIO:
         env = {"HOME": str(self.directory), "MINIO_ROOT_USER": ACCESS_KEY, "MINIO_ROOT_PASSWORD": SECRET_KEY}
         env |= {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off"}
         command = [str(self.binary), "server", "data", "--address", f"{HOST}:{self.port}"]
-        with process(command, self.directory, env, range(self.port, self.port + 1)) as child:
+        with launch.process(command, self.directory / "output.log", self.directory, env) as child:
             wait_until("the bucket", lambda: self.call("PUT", f"/{BUCKET}") == b"")
             self.file("PUT", "foreign/photo", b"photo")
             yield child
@@ -145,32 +124,28 @@ class MinIO:
 
 
 class Node:
-    """A single node. It inherits no environment, and so none of the user's AWS settings."""
+    """A single node, whose data outlasts its process."""
 
-    def __init__(self, binary: Path, directory: Path, port: int, settings: dict[str, str]) -> None:
-        self.binary, self.directory, self.port = binary, directory, port
+    def __init__(self, binary: Path, directory: Path, settings: dict[str, str]) -> None:
+        self.binary, self.directory = binary, directory
         directory.mkdir()
-        self.env = settings | {
-            "HOME": str(directory),
-            "WK_MANAGERTOKEN": MANAGER_TOKEN,
-            "WK_EXTERNAL_IP": HOST,
-            "WK_HTTPADDR": f"{HOST}:{port}",
-            "WK_ADDR": f"tcp://{HOST}:{port + 1}",
-            "WK_WSADDR": f"ws://{HOST}:{port + 2}",
-            "WK_MANAGER_ADDR": f"{HOST}:{port + 3}",
-            "WK_DEMO_ADDR": f"{HOST}:{port + 4}",
-            "WK_CLUSTER_ADDR": f"tcp://{HOST}:{port + 5}",
-        }
+        self.settings = settings | {"HOME": str(directory), "WK_ROOTDIR": str(directory / "root"), "WK_MANAGERTOKEN": MANAGER_TOKEN}
+        self.prepare({})
+
+    def prepare(self, settings: dict[str, str]) -> launch.Start:
+        """Selects new ports, because io_uring releases a killed node's sockets asynchronously."""
+        start = launch.prepare(launch.Server([str(self.binary)]), settings=self.settings | settings)
+        (self.node,) = start.nodes
+        return start
 
     @contextlib.contextmanager
     def running(self, **settings: str) -> Iterator[None]:
-        with process([str(self.binary)], self.directory, self.env | settings, range(self.port, self.port + 6)):
-            wait_until("the node", lambda: request(self.port, "GET", "/health"))
+        with launch.serving(self.prepare(settings), launch.CPUS, settle=0, logs=self.directory, timeout=TIMEOUT_S):
             yield
 
     def run(self, line: str, status: int = 0, **settings: str) -> Any:
         """Checks a command's exit status. Returns its JSON result, or all its output if it failed."""
-        command, env = [str(self.binary), *line.split(), "--json"], self.env | settings
+        command, env = [str(self.binary), *line.split(), "--json"], self.node.settings | settings
         done = subprocess.run(command, cwd=self.directory, env=env, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
         output = done.stdout + done.stderr
         assert done.returncode == status, f"{line}: exit status {done.returncode}\n{output}"
@@ -178,10 +153,10 @@ class Node:
         return output if status else json.loads(done.stdout)
 
     def post(self, path: str, **body: object) -> Any:
-        return json.loads(request(self.port, "POST", path, json.dumps(CHANNEL | body).encode()))
+        return json.loads(request(self.node.port("http"), "POST", path, json.dumps(CHANNEL | body).encode()))
 
     def backup_status(self) -> Any:
-        return json.loads(request(self.port + 3, "GET", "/manager/backups"))
+        return json.loads(request(self.node.port("manager"), "GET", "/manager/backups"))
 
     def messages(self) -> list[tuple[int, int, str]]:
         page = self.post("/channel/messagesync", login_uid="user", start_message_seq=1, pull_mode=1, limit=1000)
