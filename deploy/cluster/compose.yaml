@@ -1,10 +1,17 @@
 # Three nodes behind an nginx load balancer, on one machine. Set GATEWAY to the address that clients connect to:
 #   GATEWAY=203.0.113.7 docker compose up -d
 # For separate machines, run node.yaml on each node, and the gateway and prometheus services on the load balancer.
+
+# By default, Docker keeps a container's log for ever.
+x-logging: &logging
+  driver: json-file
+  options: { max-size: 50m, max-file: "5" }
+
 x-node: &node
   image: jindou
   build: { context: ../.., dockerfile: deploy/Dockerfile }
   restart: always
+  logging: *logging
   security_opt: ["seccomp=../seccomp.json"]
   stop_grace_period: 15s
 
@@ -36,6 +43,7 @@ services:
   gateway:
     image: nginx:1.30.0
     restart: always
+    logging: *logging
     depends_on: [node1, node2, node3]
     environment: { GATEWAY: "${GATEWAY:-127.0.0.1}" }
     # The image substitutes ${GATEWAY} at startup.
@@ -46,6 +54,7 @@ services:
   prometheus:
     image: prom/prometheus:v2.53.1
     restart: always
+    logging: *logging
     volumes:
       - ./prometheus.yml:/etc/prometheus/prometheus.yml:ro
       - ../monitoring/alerts.yml:/etc/prometheus/rules/jindou.yml:ro

@@ -1,10 +1,17 @@
 # One cluster node on its own machine. Requires the jindou image (deploy/README.md) and ../seccomp.json.
 # Set the node ID and the addresses below, and open port 11110 between the nodes.
 # Start the nodes in any order: docker compose -f node.yaml up -d
+
+# By default, Docker keeps a container's log for ever.
+x-logging: &logging
+  driver: json-file
+  options: { max-size: 50m, max-file: "5" }
+
 services:
   wukongim:
     image: jindou
     restart: always
+    logging: *logging
     security_opt: ["seccomp=../seccomp.json"]
     stop_grace_period: 15s
     environment:

@@ -1,10 +1,17 @@
 # A single node with Prometheus. Set EXTERNAL_IP to the address that clients connect to:
 #   EXTERNAL_IP=203.0.113.7 docker compose up -d
+
+# By default, Docker keeps a container's log for ever.
+x-logging: &logging
+  driver: json-file
+  options: { max-size: 50m, max-file: "5" }
+
 services:
   wukongim:
     image: jindou
     build: { context: ../.., dockerfile: deploy/Dockerfile }
     restart: always
+    logging: *logging
     # Docker's default seccomp profile blocks io_uring. Without this profile, the node falls back to epoll.
     security_opt: ["seccomp=../seccomp.json"]
     environment:
@@ -22,6 +29,7 @@ services:
   prometheus:
     image: prom/prometheus:v2.53.1
     restart: always
+    logging: *logging
     volumes:
       - ./prometheus.yml:/etc/prometheus/prometheus.yml:ro
       - ../monitoring/alerts.yml:/etc/prometheus/rules/jindou.yml:ro

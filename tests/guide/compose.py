@@ -268,12 +268,24 @@ def check_volatile_storage(project: Project) -> None:
     project.stop()
 
 
+def check_compose_files() -> None:
+    files = [file for file in REPOSITORY.glob("deploy/**/*.y*ml") if "\nservices:\n" in file.read_text()]
+    assert len(files) >= 3, files
+    for file in files:
+        text = re.sub(r"(?m)^ *(#.*)?\n", "", file.read_text())
+        # An engine that cannot raise a limit does not start the container.
+        assert "ulimits" not in text, file
+        sections = dict(re.findall(r"(?m)^([\w-]+):.*\n((?: .*\n)*)", text))
+        assert "max-size:" in sections["x-logging"], file
+        for service in re.split(r"\n  (?=\w)", sections["services"]):
+            assert "logging: *logging" in service.replace("<<: *node", sections.get("x-node", "")), f"{file}: unlimited log:\n{service}"
+
+
 def main() -> int:
     binary, folder = (pathlib.Path(argument).resolve() for argument in sys.argv[1:])
     os.umask(0o022)
     if "JINDOU_ALONE" not in os.environ:
-        # An engine that cannot raise a limit does not start the container.
-        assert not [file for file in REPOSITORY.glob("deploy/*/*.yaml") if "ulimits" in file.read_text()]
+        check_compose_files()
         run(REPOSITORY / "deploy/package/root.sh", binary, REPOSITORY / "LICENSE", folder / "image")
         return alone(str(folder))
     run("ip", "link", "set", "lo", "up")
