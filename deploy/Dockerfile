@@ -6,8 +6,8 @@ WORKDIR /src
 COPY . .
 # The build context has no .git: pass --build-arg JINDOU_COMMIT=$(git rev-parse --short HEAD).
 ARG JINDOU_COMMIT
-RUN cargo build --release --locked
-RUN apt-get update && deploy/package/licences.sh >/licences.txt && deploy/package/root.sh target/release/jindou /licences.txt /image
+RUN cargo build --profile dist --locked
+RUN apt-get update && deploy/package/licences.sh >/licences.txt && deploy/package/root.sh target/dist/jindou /licences.txt /image
 
 FROM scratch
 COPY --from=build /image /

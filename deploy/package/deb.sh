@@ -4,7 +4,8 @@
 set -euo pipefail
 binary=$(realpath "$1") version=$2 licences=$(realpath "$3") out=$(realpath "$4")
 cd "$(dirname "$0")/../.."
-arch=$(dpkg --print-architecture)
+needs=$(deploy/package/portable.sh "$binary")
+read -r arch glibc <<<"$needs"
 umask 022
 deb=$(mktemp -d)
 trap 'rm -rf "$deb"' EXIT
@@ -16,7 +17,6 @@ install -D -m 644 -t "$deb/usr/share/jindou" deploy/wk.yaml deploy/package/envir
 install -d "$deb/etc/jindou" "$deb/lib/systemd/system"
 sed 's,/usr/local/bin/,/usr/bin/,' deploy/jindou.service >"$deb/lib/systemd/system/jindou.service"
 install -D -t "$deb/DEBIAN" deploy/package/{postinst,prerm,postrm}
-glibc=$(objdump -T "$binary" | grep -o 'GLIBC_[0-9.]*' | sort -Vu | tail -n 1 | cut -d_ -f2)
 # A version such as 0.2.0-rc.1 comes before 0.2.0.
 sed "s/@VERSION@/${version/-/\~}/; s/@ARCH@/$arch/; s/@GLIBC@/$glibc/; s/@SIZE@/$(du -sk "$deb" | cut -f1)/" \
   deploy/package/control >"$deb/DEBIAN/control"

@@ -1,34 +1,67 @@
 #!/usr/bin/env bash
-# Makes the program that packages ship, and prints its path. The load tests have shown what it runs, alone and as three nodes:
-# first to the compiler (a profile-guided build), then to BOLT, which puts that side by side. What they do not run is made small
-# instead of fast. Needs rustup, Python and LLVM's BOLT.
+# Builds the amd64 binary of the packages, and prints its path: profiled.sh [instrument|train|libraries|link|bolt]
+# Load tests of one and three nodes guide first the compiler, and then BOLT, which puts the hot code side by side.
+# Without an argument, it runs all stages. setup.sh installs the tools.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-bolt=$(dirname "$(printf '%s\n' /usr/lib/llvm-*/bin/llvm-bolt | sort -V | tail -n 1)")
-[ -x "$bolt/merge-fdata" ] || { echo "LLVM's BOLT is missing: apt-get install bolt-22" >&2; exit 1; }
-host=$(rustc -vV | sed -n 's/^host: //p')
-target=$(realpath -m "${CARGO_TARGET_DIR:-target}")/profiled
-compiled=$target/$host/release/jindou
-program=$target/jindou
-profiles=$target/profiles
-rm -rf "$profiles" "$program"
-{
-  rustup component add llvm-tools
-  build=(cargo build --release --locked --target "$host" --target-dir "$target")
-  CARGO_PROFILE_RELEASE_LTO=off RUSTFLAGS="-Cprofile-generate=$profiles" "${build[@]}"
-  bench/turns.py --rounds 1 Jindou="$compiled"
-  "$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata" merge -o "$profiles/all" "$profiles"/*.profraw
-  # One unit, optimised as a whole, takes as long as four.
-  CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 \
-    RUSTFLAGS="-Cprofile-use=$profiles/all -Clink-arg=-Wl,--emit-relocs" "${build[@]}"
+# The profile's format depends on the compiler's version of LLVM.
+llvm=/usr/lib/llvm-$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')/bin
+work=$(realpath -m "${CARGO_TARGET_DIR:-target}/profiled")
 
-  "$bolt/llvm-bolt" "$compiled" -o "$profiles/jindou" -instrument \
-    --instrumentation-file="$profiles/bolt" --instrumentation-file-append-pid
-  bench/turns.py --rounds 1 --bench "$compiled" Jindou="$profiles/jindou"
-  "$bolt/merge-fdata" "$profiles"/bolt.*.fdata -o "$profiles/bolt"
-  "$bolt/llvm-bolt" "$compiled" -o "$profiles/jindou" -data="$profiles/bolt" -use-gnu-stack -icf=1 \
-    -reorder-blocks=ext-tsp -reorder-functions=cdsort -split-functions -split-all-cold -split-eh
-  bench/turns.py --rounds 1 --load 1x1 Jindou="$profiles/jindou"
-  mv "$profiles/jindou" "$program"
-} >&2
-echo "$program"
+require() {
+  [ -e "$1" ] || { echo "error: $1 is missing: run $2" >&2 && exit 1; }
+}
+
+compile_with_profile() {
+  require "$work/profile" "$0 train"
+  # One unit, optimized as a whole, takes as long as four.
+  CARGO_PROFILE_DIST_LTO=fat CARGO_PROFILE_DIST_CODEGEN_UNITS=1 RUSTFLAGS="-Cprofile-use=$work/profile -Clink-arg=-Wl,--emit-relocs" \
+    deploy/package/compile.sh amd64 "$@"
+}
+
+run_stage() {
+  local binary
+  case $1 in
+    instrument)
+      rm -rf "$work"
+      binary=$(CARGO_PROFILE_DIST_LTO=off RUSTFLAGS="-Cprofile-generate=$work/samples" deploy/package/compile.sh amd64)
+      install -D "$binary" "$work/instrumented/jindou"
+      ;;
+    train)
+      require "$work/instrumented/jindou" "$0 instrument"
+      rm -rf "$work"/{samples,profile,linked,jindou}
+      bench/turns.py --rounds 1 Jindou="$work/instrumented/jindou"
+      "$llvm/llvm-profdata" merge -o "$work/profile" "$work"/samples/*.profraw
+      ;;
+    libraries) compile_with_profile --lib ;;
+    link)
+      rm -rf "$work"/{linked,jindou}
+      binary=$(compile_with_profile)
+      install -D "$binary" "$work/linked/jindou"
+      ;;
+    bolt)
+      require "$work/linked/jindou" "$0 link"
+      rm -rf "$work"/{bolt,jindou}
+      mkdir "$work/bolt"
+      binary=$work/bolt/jindou
+      "$llvm/llvm-bolt" "$work/linked/jindou" -o "$binary" -instrument \
+        --instrumentation-file="$work/bolt/samples" --instrumentation-file-append-pid
+      bench/turns.py --rounds 1 --bench "$work/linked/jindou" Jindou="$binary"
+      "$llvm/merge-fdata" "$work"/bolt/samples.*.fdata -o "$work/bolt/profile"
+      "$llvm/llvm-bolt" "$work/linked/jindou" -o "$binary" -data="$work/bolt/profile" -icf=all \
+        -reorder-blocks=ext-tsp -reorder-functions=cdsort -split-functions -split-all-cold -split-eh
+      deploy/package/portable.sh "$binary"
+      bench/turns.py --rounds 1 --load 1x1 Jindou="$binary"
+      mv "$binary" "$work/jindou"
+      ;;
+    *) echo "error: unknown stage $1" && exit 2 ;;
+  esac
+  echo "finished stage $1"
+}
+
+require "$llvm/llvm-profdata" deploy/package/setup.sh
+require "$llvm/merge-fdata" deploy/package/setup.sh
+export JINDOU_PROFILE=dist
+(($#)) || set -- instrument train libraries link bolt
+for stage; do run_stage "$stage" >&2; done
+[ "$stage" != bolt ] || echo "$work/jindou"

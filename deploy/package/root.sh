@@ -1,17 +1,27 @@
 #!/usr/bin/env bash
-# Makes the image's root file system of a few Debian packages, unpacked: root.sh BINARY LICENCES FOLDER
+# Makes the image's root file system of a few Debian packages, unpacked: root.sh BINARY LICENCES FOLDER [ARCH]
 set -euo pipefail
 binary=$(realpath "$1") licences=$(realpath "$2")
 mkdir -p "$3"
 root=$(realpath "$3")
+scripts=$(realpath "$(dirname "$0")") native=$(dpkg --print-architecture)
+arch=${4:-$native}
 umask 022
 
 packages=$(mktemp -d)
 trap 'rm -rf "$packages"' EXIT
 cd "$packages"
-fetch() { apt-get -qq -o APT::Sandbox::User=root download busybox ca-certificates libc6 libgcc-s1 tzdata; }
+apt=(apt-get -qq -o APT::Sandbox::User=root)
+if [ "$arch" != "$native" ]; then
+  # Private package lists leave the machine's configuration unchanged.
+  mkdir -p lists/partial
+  apt+=(-o "APT::Architecture=$arch" -o "APT::Architectures=$arch" -o "Dir::State::Lists=$packages/lists"
+    -o Dir::State::Status=/dev/null -o "Dir::Cache=$packages")
+  "${apt[@]}" update
+fi
+fetch() { "${apt[@]}" download busybox ca-certificates libc6 libgcc-s1 tzdata; }
 # What an old list names may be gone.
-fetch || { apt-get -qq update && fetch; }
+fetch || { "${apt[@]}" update && fetch; }
 for package in *.deb; do dpkg-deb --extract "$package" "$root"; done
 
 cd "$root"
@@ -26,7 +36,7 @@ chmod 1777 tmp
 # Whoever a compose file names by `user:` passes through /root to the volume.
 install -d -m 711 root
 install -d root/wukongim
-bin/busybox --list-full | while read -r tool; do
+"$scripts/run.sh" "$arch" "$root" bin/busybox --list-full | while read -r tool; do
   mkdir -p "$(dirname "$tool")"
   [ -e "$tool" ] || ln -s /bin/busybox "$tool"
 done

@@ -151,7 +151,7 @@ def main() -> int:
     packages, port = pathlib.Path(sys.argv[1]), int(sys.argv[2]) if len(sys.argv) > 2 else 29400
     for sums in packages.glob("*.sha256"):
         subprocess.run(["sha256sum", "--check", "--quiet", sums.name], cwd=packages, check=True)
-    (old,) = packages.glob("*.deb")
+    (old,) = packages.glob(f"*_{run('dpkg', '--print-architecture').strip()}.deb")
     with tempfile.TemporaryDirectory(prefix="jindou-install-") as folder:
         root, parts = pathlib.Path(folder, "root"), pathlib.Path(folder, "parts")
         make_debian(root, old)

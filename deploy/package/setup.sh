@@ -1,0 +1,8 @@
+#!/usr/bin/env bash
+# Installs the tools that build and test the packages, except Rust and micromamba. Runs as root on Debian 12.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+apt-get -q update
+DEBIAN_FRONTEND=noninteractive apt-get -qy -o DPkg::Lock::Timeout=600 install --no-install-recommends \
+  binutils "bolt-$llvm" "llvm-$llvm" buildah gpg iproute2 mmdebstrap python3 qemu-user-static
