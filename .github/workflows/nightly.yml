@@ -1,0 +1,24 @@
+name: Nightly
+on:
+  schedule:
+    - cron: "17 19 * * *"
+  workflow_dispatch:
+permissions:
+  contents: read
+
+jobs:
+  lints-and-full-tier:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container:
+      image: rust:1.95.0-bookworm
+      # The tests create namespaces and loop devices, and store data in /tmp.
+      options: --privileged --init --volume /dev:/dev --volume /tmp
+      # The checkout belongs to the runner's user.
+      env: { GIT_CONFIG_COUNT: 1, GIT_CONFIG_KEY_0: safe.directory, GIT_CONFIG_VALUE_0: "*" }
+    steps:
+      - uses: actions/checkout@v5
+        with: { fetch-depth: 0, persist-credentials: false }
+      - uses: mamba-org/setup-micromamba@v2
+        with: { init-shell: none }
+      - run: .ci/run
