@@ -104,7 +104,7 @@ def main() -> None:
     directory = Path(tempfile.mkdtemp(prefix="migration-"))
     try:
         asyncio.run(run(args, directory))
-    except (Failure, conformance.Mismatch, OSError) as failure:
+    except (Failure, conformance.Mismatch, SystemExit, OSError) as failure:
         replay = shlex.join([sys.executable, *sys.argv, "--seed", str(args.seed)])
         sys.exit(f"FAILED: {failure}\nlogs and data: {directory}\nreplay: {replay}")
     shutil.rmtree(directory)

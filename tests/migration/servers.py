@@ -5,15 +5,16 @@ import asyncio
 import contextlib
 import importlib
 import json
-import signal
 import struct
 import sys
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import Any, TypeVar
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "conformance"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "bench"))
+import launch
+
 conformance = importlib.import_module("run")
 
 PERSON, GROUP = 1, 2
@@ -33,7 +34,7 @@ def common_arguments(description: str | None) -> argparse.ArgumentParser:
     parser.add_argument("--jindou", required=True, help="jindou binary")
     parser.add_argument("--source-nodes", type=int, choices=(1, 3), default=1, help="WuKongIM nodes")
     parser.add_argument("--target-nodes", type=int, choices=(1, 3), default=1, help="Jindou nodes")
-    parser.add_argument("--port", type=int, default=11500, help="first of 40 loopback ports")
+    parser.add_argument("--port", type=int, default=11500, help="first of the source's 21 loopback ports")
     return parser
 
 
@@ -72,35 +73,34 @@ class Server:
 
     def __init__(self, args: argparse.Namespace, is_source: bool, directory: Path, config: dict[str, str]) -> None:
         self.name = "source" if is_source else "target"
-        binary, count, port = (
-            (args.wukongim, args.source_nodes, args.port) if is_source else (args.jindou, args.target_nodes, args.port + 20)
-        )
-        names = conformance.PORTS
-        ports = [(None, {name: port + node * len(names) + i for i, name in enumerate(names)}) for node in range(count)]
-        options = argparse.Namespace(bin=binary, nodes=count, peer=is_source)
+        self.is_source, self.directory = is_source, directory.resolve() / self.name
+        binary, count, port = (args.wukongim, args.source_nodes, args.port) if is_source else (args.jindou, args.target_nodes, 0)
         config = {"WK_TOKENAUTHON": "true", "WK_DISABLEENCRYPTION": "true"} | config
-        if not is_source:
+        if is_source:
+            config |= {"GOMAXPROCS": str(len(launch.CPUS)), "WK_LOGGER_LEVEL": "3"}
+        else:
             config["WK_MANAGERTOKEN"] = MANAGER_TOKEN
-        self.nodes = [conformance.Node(options, node, directory.resolve() / self.name, config, ports) for node in range(count)]
+        self.start = launch.prepare(launch.Server([launch.found(binary)]), count, config, first_port=port)
+        self.nodes = self.start.nodes
+        for number, (node, shards) in enumerate(zip(self.nodes, "231", strict=False), 1):
+            node.settings.update(WK_ROOTDIR=f"{self.directory}/{number}", WK_CLUSTER_NODEID=str(number), WK_SHARDS=shards)
+            node.settings["WK_PLUGIN_SOCKETPATH"] = f"{self.directory}/{number}.sock"
         # The importer uses the last node, and clients the first.
-        self.url = f"http://127.0.0.1:{self.nodes[-1].ports['api']}"
+        self.url = f"http://127.0.0.1:{self.nodes[-1].port('http')}"
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator["Server"]:
-        try:
-            for node in self.nodes:
-                node.launch()
-            await asyncio.gather(*(node.wait(time.monotonic() + TIMEOUT_S) for node in self.nodes))
+        self.directory.mkdir(exist_ok=True)
+        settle = launch.SETTLE_TIME if self.is_source else 0
+        with launch.serving(self.start, launch.CPUS, settle, self.directory, graceful=True, timeout=TIMEOUT_S):
             yield self
-        finally:
-            await asyncio.gather(*(node.stop(signal.SIGTERM) for node in self.nodes))
 
     async def call(self, path: str, body: dict[str, Any] | None = None, node: int = 0) -> Any:
         """POSTs the body, or GETs without one. Any status but 200 is a failure."""
         method, data = ("GET", None) if body is None else ("POST", json.dumps(body).encode())
-        request = (self.nodes[node].ports["api"], method, path, data, {"Content-Type": "application/json", "token": MANAGER_TOKEN})
+        request = (self.nodes[node].port("http"), method, path, data, {"Content-Type": "application/json", "token": MANAGER_TOKEN})
         # v2.2.5 occasionally times out waiting for its own Raft log.
-        for _ in range(3 if self.nodes[node].is_peer else 1):
+        for _ in range(3 if self.is_source else 1):
             status, _, raw = await asyncio.to_thread(conformance.http_request, *request)
             if status == 200:
                 break
@@ -112,7 +112,7 @@ class Server:
         """None if rejected. v2.2.5 answers no rejected CONNECT, and occasionally drops a valid one."""
         for _ in range(attempts):
             client = Client(uid)
-            await client.conn.open("127.0.0.1", self.nodes[0].ports["tcp"])
+            await client.conn.open("127.0.0.1", self.nodes[0].port("tcp"))
             connect = conformance.connect_frame(client.conn, {"uid": uid, "token": token, "device_flag": device_flag})
             client.conn.private = None
             await client.conn.write(connect)

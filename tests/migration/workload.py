@@ -54,7 +54,7 @@ class Workload:
         names = [message["channel_id"], *([message["from_uid"]] if message["channel_type"] == PERSON else [])]
         stored_id = b"@".join(sorted((name.encode() for name in names), key=zlib.crc32, reverse=True))
         leaders = {slot.get("id", 0): slot["leader"] for slot in (await self.source.call("/cluster/info"))["slots"]}
-        ids = [int(node.env["WK_CLUSTER_NODEID"]) for node in self.source.nodes]
+        ids = [int(node.settings["WK_CLUSTER_NODEID"]) for node in self.source.nodes]
         return ids.index(leaders[zlib.crc32(stored_id) % len(leaders)])
 
     async def round(self, operations: int) -> None:
