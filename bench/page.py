@@ -3,24 +3,26 @@
 
     bench/page.py target/release/jindou --fresh --wukongim2 PATH --wukongim3 PATH --nats PATH
 
-Takes about 25 minutes with all peers, on an otherwise idle machine. The faults section needs root. Every run is saved, and
+Takes about 30 minutes with all peers, on an otherwise idle machine. The faults section needs root. Every run is saved, and
 without --fresh the command continues where it stopped. The exit status is 1 if a run of Jindou failed or a server did not start.
 
 This script only starts servers and `jindou bench`. The text and the tables' rows are in bench/benchmarks.md.in.
 """
 import argparse
+import concurrent.futures
 import contextlib
 import datetime
 import hashlib
+import itertools
 import json
 import os
 import pathlib
 import re
+import select
 import signal
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
@@ -40,8 +42,9 @@ V2_START_TIMEOUT = 15
 TRIES = 3
 # Seconds between attempts to preload. WuKongIM reports ready before it accepts every channel.
 RETRY_DELAY = 1
-# Seconds from the start of the generator to the kill, so that the warm-up has ended.
-KILL_DELAY = 2
+# Seconds from the start of the generator to a signal, so that the warm-up has ended.
+SIGNAL_DELAY = 2
+SIGNALS = {"kill": signal.SIGKILL, "stop": signal.SIGTERM, "pause": signal.SIGSTOP}
 # The figures of a run: where a report can have each, and a divisor.
 FIGURES = {
     "rate": (["settings.rate"], 1),
@@ -52,7 +55,9 @@ FIGURES = {
     "recv_p50_ms": (["recv.p50_us"], 1e3),
     "recv_p99_ms": (["recv.p99_us"], 1e3),
     "cpu_us": (["processes.cpu_us_per_unit", "server.cpu_us_per_unit"], 1),
-    "memory_mb": (["processes.resident", "server.resident"], 1e6),
+    "memory_mb": (["processes.resident", "server.resident", "processes.resident_end"], 1e6),
+    "idle_percent": (["processes.idle_cores"], 0.01),
+    "connects_per_s": (["connect.per_s"], 1),
     "connection_kb": (["processes.bytes_per_connection_end"], 1e3),
     "link_frames": (["work.link_frames_per_unit"], 1),
     "turns": (["work.turns_per_unit"], 1),
@@ -113,6 +118,12 @@ def workloads(is_quick: bool, users: int) -> dict[str, str]:
         "capacity": f"{many_chats} -k 1 --arrivals poisson {lasting(3)}",
         "steady": f"{steady} {lasting(4)}",
         "saturated": f"{saturated} {lasting(3)}",
+        "serial": f"send -n 1 -k 1 {lasting(4)}",
+        "light": f"send -n 200 --rate 200 --arrivals poisson {lasting(4)}",
+        "heavy": f"send -n 200 --rate {size(5000)} --arrivals poisson {lasting(4)}",
+        "connect": f"idle -n {size(6000)} --dials 64 --hold 1s",
+        "chats": f"send -n {size(1000)} --partners {size(200)}",
+        "quiet": f"idle -n 1 --hold {size(30)}s",
         # Long, because the scrape of the counters takes tens of thousands of allocations.
         "counts": f"send -n 64 --rate 400 {lasting(30)}",
         "idle": f"idle -n {size(10_000)} --hold 2s",
@@ -123,7 +134,7 @@ def workloads(is_quick: bool, users: int) -> dict[str, str]:
         "shards-steady": f"{steady} {lasting(3)}",
         "shards-saturated": f"{saturated} {lasting(3)}",
         "stall": f"{steady} {lasting(4)}",
-        "kill": f"{steady} --warmup 1s --duration 4s",
+        **dict.fromkeys(SIGNALS, f"{steady} --warmup 1s --duration 4s"),
         "distance": f"{steady} {lasting(4)}",
         "populate": f"populate {population}",
         "sync": f"reads sync -n 4 {reads}",
@@ -219,6 +230,39 @@ def paused(fleet: Fleet) -> Iterator[None]:
     finally:
         for process in processes:
             process.send_signal(signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def signalled(running: Running, number: signal.Signals, times: Json) -> Iterator[None]:
+    """Signals the last node during the block, and then resumes or restarts it. Records the seconds to exit and to be ready."""
+    node, process = running.start.nodes[-1], running.processes[-1]
+
+    def interrupt() -> None:
+        time.sleep(SIGNAL_DELAY)
+        began = time.monotonic()
+        process.send_signal(number)
+        if number != signal.SIGSTOP:
+            # This does not reap the process, whose CPU time is read later.
+            with open(os.pidfd_open(process.pid), "rb") as descriptor:
+                select.select([descriptor], [], [], launch.START_TIME_MAX)
+            times["exit_s"] = round(time.monotonic() - began, 2)
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        interrupted = pool.submit(interrupt)
+        yield
+        interrupted.result()
+    if process.poll() != 0 and number == signal.SIGTERM:
+        raise launch.NotServing(f"the node did not exit cleanly after SIGTERM; status: {process.returncode}")
+    began = time.monotonic()
+    with contextlib.ExitStack() as stack:
+        if number == signal.SIGSTOP:
+            process.send_signal(signal.SIGCONT)
+            if not launch.wait_ready([node], [process], 0):
+                raise launch.NotServing("the resumed node did not become ready")
+        else:
+            node.settings["WK_ROOTDIR"] = str(running.folders[-1])
+            stack.enter_context(launch.serving(running.start._replace(nodes=[node]), CPUS, settle=0))
+        times["ready_s"] = round(time.monotonic() - began, 2)
 
 
 class Sections:
@@ -318,6 +362,19 @@ class Sections:
                         extra = f"--metrics {metrics_urls(running)}" if workload == "counts" else ""
                         self.results.add(workload, server, number, self.run(workload, server, running, extra))
 
+    def loads(self) -> None:
+        for number in self.missing("connect", [self.jindou]):
+            with self.started([self.jindou], 3, "light") as fleet:
+                for workload in SECTIONS["loads"]:
+                    self.results.add(workload, self.jindou, number, self.run(workload, *fleet[0]))
+
+    def quiet(self) -> None:
+        for number in self.missing("quiet", [self.jindou]):
+            with self.started([self.jindou], 3, "chats") as fleet:
+                # The first run includes the flushes that follow the writes.
+                self.run("quiet", *fleet[0])
+                self.results.add("quiet", self.jindou, number, self.run("quiet", *fleet[0]))
+
     def single(self) -> None:
         servers = [server for server in self.servers if server is self.jindou or server.is_wukongim]
         if self.missing("group", servers):
@@ -350,18 +407,16 @@ class Sections:
     def faults(self) -> None:
         """The third node has the fault, and the clients use the other two."""
         servers = [server for server in self.servers if server.role != "peer"]
-        for number in self.missing("kill", servers):
-            for server in servers:
+        for workload in SECTIONS["faults"]:
+            for number, server in itertools.product(self.missing(workload, servers), servers):
                 with launch.serving(server.prepare(3), settle=SETTLE_TIME / 3, on_volumes=True) as running:
                     flag, targets, *words = running.start.words
                     healthy = running._replace(start=running.start._replace(words=[flag, targets.rpartition(",")[0], *words]))
-                    self.preload("stall", server, healthy)
-                    with launch.stalling_disk(running, 2):
-                        self.results.add("stall", server, number, self.run("stall", server, healthy))
-                    killer = threading.Timer(KILL_DELAY, running.processes[2].kill)
-                    killer.start()
-                    self.results.add("kill", server, number, self.run("kill", server, healthy))
-                    killer.join()
+                    self.preload(workload, server, healthy)
+                    times: Json = {}
+                    with signalled(running, SIGNALS[workload], times) if workload in SIGNALS else launch.stalling_disk(running, 2):
+                        figures = self.run(workload, server, healthy)
+                    self.results.add(workload, server, number, figures | times)
 
     def distance(self) -> None:
         servers = [server._replace(round_trip_ms=10) for server in self.servers if server is self.jindou or server.kind == "jetstream"]
@@ -412,10 +467,12 @@ class Sections:
 SECTIONS = {
     "capacity": ["capacity"],
     "cluster": ["steady", "saturated", "counts"],
+    "loads": ["serial", "light", "heavy", "connect"],
+    "quiet": ["quiet"],
     "single": ["group", "partners"],
     "overload": ["overload"],
     "shards": ["shards-steady", "shards-saturated"],
-    "faults": ["stall", "kill"],
+    "faults": ["stall", *SIGNALS],
     "distance": ["distance"],
     "store": ["populate", "sync", "history", "store-steady", "store-saturated"],
     "connections": ["idle", "room"],
@@ -441,7 +498,7 @@ def header(options: argparse.Namespace) -> Json:
     return {
         "about": {"date": date, "machine": machine.summary(described), "note": f" {options.note}".rstrip()},
         "hardware": [described["model"], described["processors"], described["memory_gb"]],
-        "rounds": {"default": 1} if options.quick else {"default": 3, "overload": 5, "counts": 1, "idle": 1, "room": 1},
+        "rounds": {"default": 1} if options.quick else {"default": 3, "overload": 5, "counts": 1, "quiet": 1, "idle": 1, "room": 1},
         "search": search | ({"rounds": 1, "runs_max": 2, "lowest_rate": 200} if options.quick else {}),
         "workloads": workloads(options.quick, options.users or (600 if options.quick else 100_000)),
     }

@@ -33,18 +33,8 @@ pub struct Cluster<'n> {
 }
 
 impl<'n> Cluster<'n> {
-    /// Bootstraps `count` nodes, optionally with a file system of this size for each.
+    /// Bootstraps `count` nodes, optionally on file systems and in zones of these sizes.
     pub fn start(
-        network: &'n Network,
-        count: usize,
-        environment: &'n [(&'n str, &'n str)],
-        volume_size: Option<u64>,
-    ) -> Self {
-        Self::start_in_zones(network, count, environment, volume_size, None)
-    }
-
-    /// Like [`Self::start`], optionally in zones of this many nodes.
-    pub fn start_in_zones(
         network: &'n Network,
         count: usize,
         environment: &'n [(&'n str, &'n str)],

@@ -10,7 +10,6 @@
     reason = "tests panic on unexpected results"
 )]
 
-mod benchmarks;
 mod campaign;
 mod cluster;
 mod net;

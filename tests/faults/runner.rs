@@ -23,7 +23,7 @@ use jindou_testkit::{SeededRng, cluster::SHARED_MACHINE, eventually, shim};
 const ENVIRONMENT: &[(&str, &str)] = &[("WK_CONNIDLETIME", "15s")];
 
 /// Acknowledged messages before the first fault.
-pub const WARMUP_ACKS: usize = 100;
+const WARMUP_ACKS: usize = 100;
 
 /// A running scenario.
 pub struct Run<'a, 'n> {
@@ -109,7 +109,7 @@ impl Run<'_, '_> {
 }
 
 /// Saves the history of a failed run. Dropping it stops the clients.
-pub struct RunArtifacts<'a> {
+struct RunArtifacts<'a> {
     world: &'a World,
     file: PathBuf,
     name: String,
@@ -117,7 +117,7 @@ pub struct RunArtifacts<'a> {
 }
 
 impl<'a> RunArtifacts<'a> {
-    pub fn new(world: &'a World, name: &str, seed: u64) -> Self {
+    fn new(world: &'a World, name: &str, seed: u64) -> Self {
         let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("histories");
         fs::create_dir_all(&dir).unwrap();
         let file = dir.join(format!("{name}-{seed}.jsonl"));
@@ -125,7 +125,7 @@ impl<'a> RunArtifacts<'a> {
     }
 
     /// Saves the history. Returns its path and the commands to recheck and rerun it.
-    pub fn save(&self) -> String {
+    fn save(&self) -> String {
         let Self { world, file, name, seed } = self;
         let file = match save(&world.history(), file) {
             Ok(()) => file.display().to_string(),
@@ -179,7 +179,7 @@ fn run_on(network: &Network, scenario: &Scenario, seed: u64, time: Duration) -> 
         environment.push(("WK_STORAGE_PARTITIONCOUNT", "1"));
     }
     let Scenario { nodes, volume_size, zone_size, .. } = *scenario;
-    let mut cluster = Cluster::start_in_zones(network, nodes, &environment, volume_size, zone_size);
+    let mut cluster = Cluster::start(network, nodes, &environment, volume_size, zone_size);
     let mut features = features(!is_brief, !scenario.network_faults);
     features.retain(|feature| !scenario.loses_writes || feature.allows_lost_writes());
     let world =
