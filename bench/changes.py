@@ -7,6 +7,7 @@ cost: edits, reactions and recalls beside /message/send, for each group size. Al
 history: pages in which every tenth message was edited, beside unchanged pages.
 """
 import argparse
+import base64
 import collections
 import json
 import os
@@ -14,13 +15,14 @@ import pathlib
 import random
 import re
 import statistics
+import subprocess
 import sys
 import time
 import uuid
-from typing import NamedTuple
+from collections.abc import Iterable
+from typing import Any, NamedTuple
 
 import display
-import http_load
 import launch
 import threads
 
@@ -28,6 +30,10 @@ PAGE = 50
 MEMBERS_PER_REQUEST = 2000
 # Seconds until the state writer has committed its batch.
 COMMIT_TIME = 0.3
+WORDS = (pathlib.Path(__file__).parent / "src/content/words.txt").read_text().split()
+ENVELOPE = '{"type":1,"content":"%s"}'
+# A path and a body.
+Request = tuple[str, str]
 
 
 class Cost(NamedTuple):
@@ -40,6 +46,24 @@ class Cost(NamedTuple):
     stored: float
 
 
+def payload(size: int) -> str:
+    """A text message like those of `jindou bench`, in base64."""
+    text = " ".join(random.choices(WORDS, k=size // 2))[: max(1, size - len(ENVELOPE % ""))]
+    return base64.b64encode((ENVELOPE % text).encode()).decode()
+
+
+def request(path: str, **fields: object) -> Request:
+    return path, json.dumps(fields)
+
+
+def replay(running: launch.Running, requests: Iterable[Request], connections: int = 1) -> Any:
+    """Spreads the connections over all nodes. Returns the report of bench/src/replay.rs."""
+    nodes = running.start.nodes
+    addresses = [nodes[number % len(nodes)].settings["WK_HTTPADDR"] for number in range(connections)]
+    command = [running.start.command[0], "bench", "replay", *addresses]
+    return json.loads(subprocess.check_output(command, input=json.dumps(list(requests)).encode()))
+
+
 def journal_bytes(pid: int) -> int:
     """Bytes that the state writers have appended to their journals."""
     writers = [tid for tid, thread in threads.read(pid).items() if thread.name.startswith("state-lane")]
@@ -47,30 +71,28 @@ def journal_bytes(pid: int) -> int:
     return sum(map(int, re.findall(r"wchar: (\d+)", counters)))
 
 
-def measure(running: launch.Running, requests: list[bytes], connections: int) -> tuple[Cost, list[bytes]]:
+def measure(running: launch.Running, requests: list[Request], connections: int) -> tuple[Cost, list[str]]:
     def usage() -> tuple[float, float]:
         time.sleep(COMMIT_TIME)
         return sum(map(threads.cpu_seconds, running.pids)), statistics.mean(map(journal_bytes, running.pids))
 
-    before, began = usage(), time.monotonic()
-    responses = http_load.run(running, requests, connections)
-    per_s = len(requests) / (time.monotonic() - began)
+    before = usage()
+    done = replay(running, requests, connections)
     cpu, stored = ((now - then) / len(requests) for now, then in zip(usage(), before, strict=True))
-    times = sorted(1e3 * response.seconds for response in responses)
-    return Cost(1e6 * cpu, per_s, times[len(times) // 2], times[len(times) * 99 // 100], stored), [one.body for one in responses]
+    return Cost(1e6 * cpu, done["per_s"], done["latency"]["p50_us"] / 1e3, done["latency"]["p99_us"] / 1e3, stored), done["responses"]
 
 
-def in_group(path: str, group: str, **fields: object) -> bytes:
-    return http_load.request(path, channel_id=group, channel_type=2, login_uid="u0", **fields)
+def in_group(path: str, group: str, **fields: object) -> Request:
+    return request(path, channel_id=group, channel_type=2, login_uid="u0", **fields)
 
 
-def send(group: str, size: int) -> bytes:
-    content = {"client_msg_no": uuid.uuid4().hex, "payload": http_load.payload(size)}
+def send(group: str, size: int) -> Request:
+    content = {"client_msg_no": uuid.uuid4().hex, "payload": payload(size)}
     return in_group("/message/send", group, header={"red_dot": 1}, from_uid="u0", **content)
 
 
-def edit(group: str, message_id: int, size: int) -> bytes:
-    content = {"request_id": uuid.uuid4().hex, "payload": http_load.payload(size)}
+def edit(group: str, message_id: int, size: int) -> Request:
+    content = {"request_id": uuid.uuid4().hex, "payload": payload(size)}
     return in_group("/message/update", group, message_id=message_id, expected_version="0", expected_content_epoch="0", **content)
 
 
@@ -79,8 +101,8 @@ def create_groups(running: launch.Running, name: str, members: int, options: arg
     groups = [f"{name}-{number}" for number in range(options.groups)]
     uids = [f"u{number}" for number in range(members)]
     batches = [uids[first : first + MEMBERS_PER_REQUEST] for first in range(0, members, MEMBERS_PER_REQUEST)]
-    http_load.run(running, (in_group("/channel/subscriber_add", group, subscribers=batch) for batch in batches for group in groups), 2)
-    http_load.run(running, (send(group, options.size) for group in groups), 1)
+    replay(running, (in_group("/channel/subscriber_add", group, subscribers=batch) for batch in batches for group in groups), 2)
+    replay(running, (send(group, options.size) for group in groups), 1)
     return groups
 
 
@@ -126,7 +148,7 @@ def measure_history(running: launch.Running, options: argparse.Namespace) -> Non
     groups = {name: create_groups(running, name[0], 2, options) for name in ("unchanged", "10% edited")}
     store(running, groups["unchanged"], options)
     messages = sorted(store(running, groups["10% edited"], options)[1])
-    http_load.run(running, [edit(group, message, options.size) for group, message in messages[::10]], options.connections)
+    replay(running, [edit(group, message, options.size) for group, message in messages[::10]], options.connections)
     print(*display.head(["page", "history", "CPU ÷ unchanged", "CPU, µs", "per second", "p50, ms", "p99, ms"]), sep="\n")
     for case, seqs in {"newest": range(1), "random": range(PAGE, length + 1)}.items():
         rounds = collections.defaultdict(list)
@@ -135,7 +157,7 @@ def measure_history(running: launch.Running, options: argparse.Namespace) -> Non
             for name, own in groups.items():
                 requests = [in_group("/channel/messagesync", random.choice(own), start_message_seq=seq, limit=PAGE) for seq in starts]
                 cost, pages = measure(running, requests, options.connections)
-                if any(page.count(b'"message_idstr"') != PAGE or (b'"version"' in page) == (name == "unchanged") for page in pages):
+                if any(page.count('"message_idstr"') != PAGE or ('"version"' in page) == (name == "unchanged") for page in pages):
                     sys.exit(f"unexpected page of {name} history")
                 rounds[name].append(cost)
         report(case, rounds, 4)

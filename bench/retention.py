@@ -20,9 +20,9 @@ import time
 from typing import Any
 
 import display
-import http_load
 import launch
 import turns
+from changes import Request, payload, replay, request
 
 # Seconds of one latency measurement.
 WINDOW = 3
@@ -50,6 +50,10 @@ def run_load(running: launch.Running, load: str) -> dict[str, Any]:
     return figures
 
 
+def post(running: launch.Running, path: str, **fields: object) -> None:
+    replay(running, [request(path, **fields)])
+
+
 def disk_mb(pid: int, number: int) -> list[float]:
     """Allocated space of a node's state, its Raft log and its other files, mainly the ballast."""
     root, sizes = f"/proc/{pid}/cwd/{number}/data/", [0.0, 0.0, 0.0]
@@ -62,7 +66,7 @@ def disk_mb(pid: int, number: int) -> list[float]:
 
 
 def measure_disk(running: launch.Running, options: argparse.Namespace) -> None:
-    http_load.post(running, "/cluster/retention", max_age=options.max_age)
+    post(running, "/cluster/retention", max_age=options.max_age)
     load = f"send -n 200 --offline --rate {options.rate} --arrivals batched --size {options.size} --warmup 0s --duration {options.seconds}s"
     message_mb = (options.size + CLIENT_MSG_NO_SIZE) / 1e6
     print(*display.head(["seconds", "sent, MB", "live, MB", "disk, MB", "state", "Raft log", "other"]), sep="\n")
@@ -90,7 +94,7 @@ def exempt_probe(running: launch.Running) -> None:
     """Creates the measured users' channels, and exempts them from the cluster's policy."""
     run_load(running, PROBE)
     for user in range(0, PROBE_USERS, 2):
-        http_load.post(running, "/channel/retention", login_uid=f"probe-{user}", channel_id=f"probe-{user + 1}", channel_type=1, max_age=0)
+        post(running, "/channel/retention", login_uid=f"probe-{user}", channel_id=f"probe-{user + 1}", channel_type=1, max_age=0)
 
 
 def measure_pass(running: launch.Running, options: argparse.Namespace, **policy: int) -> None:
@@ -99,7 +103,7 @@ def measure_pass(running: launch.Running, options: argparse.Namespace, **policy:
     quiet = [run_load(running, PROBE) for _ in range(QUIET_WINDOWS)]
     # The metadata group is not scanned.
     groups = metric(running, "slots_leading") - 1
-    http_load.post(running, "/cluster/retention", **policy)
+    post(running, "/cluster/retention", **policy)
     scans = metric(running, "retention_scans_total")
     while not metric(running, "retention_backlog") and metric(running, "retention_scans_total") == scans:
         time.sleep(0.1)
@@ -126,13 +130,13 @@ def measure_trim(running: launch.Running, options: argparse.Namespace) -> None:
 
 
 def measure_scan(running: launch.Running, options: argparse.Namespace) -> None:
-    def batch(first: int) -> bytes:
+    def batch(first: int) -> Request:
         uids = [f"to{number}" for number in range(min(CHANNELS_PER_REQUEST, options.channels - first))]
-        return http_load.request("/message/sendbatch", from_uid=f"from{first}", subscribers=uids, payload=http_load.payload(options.size))
+        return request("/message/sendbatch", from_uid=f"from{first}", subscribers=uids, payload=payload(options.size))
 
     exempt_probe(running)
-    for response in http_load.run(running, map(batch, range(0, options.channels, CHANNELS_PER_REQUEST)), 4):
-        if reasons := json.loads(response.body)["reason"]:
+    for response in replay(running, map(batch, range(0, options.channels, CHANNELS_PER_REQUEST)), 4)["responses"]:
+        if reasons := json.loads(response)["reason"]:
             sys.exit(f"failed to create channels: {reasons[0]}")
     measure_pass(running, options, max_age=YEAR)
 

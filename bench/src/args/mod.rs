@@ -68,6 +68,13 @@ pub(crate) enum Command {
     /// The statistics of bench/page.py
     #[command(hide = true, subcommand)]
     Page(PageCommand),
+    /// The HTTP client of bench/changes.py and bench/retention.py
+    #[command(hide = true)]
+    Replay {
+        /// HOST:PORT of each connection
+        #[arg(required = true)]
+        addresses: Vec<String>,
+    },
     /// A child process of `group` or `room`
     #[command(hide = true)]
     Worker,
@@ -243,6 +250,7 @@ mod tests {
             | Command::Agent(_)
             | Command::Tester(_)
             | Command::Page(_)
+            | Command::Replay { .. }
             | Command::Worker => {
                 panic!("{line}")
             }

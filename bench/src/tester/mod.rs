@@ -86,6 +86,7 @@ pub fn serve(listener: &TcpListener, argv: impl Iterator<Item = OsString>) -> an
         | Command::Compare(_)
         | Command::Agent(_)
         | Command::Page(_)
+        | Command::Replay { .. }
         | Command::Worker => {
             bail!("expected the tester subcommand")
         }
