@@ -190,6 +190,13 @@ def summarize(report: dict[str, Any]) -> Iterator[str]:
            f"peak {nodes['peak_resident'] / 1e6:.0f} MB (+{nodes['added_resident'] / 1e6:.0f})")
 
 
+def part(text: str) -> slice:
+    number, count = map(int, text.split("/"))
+    if not 1 <= number <= count:
+        raise ValueError(text)
+    return slice(number - 1, None, count)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", type=launch.found, help="the server")
@@ -198,12 +205,15 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--shards", type=int, default=1, help="per node")
     parser.add_argument("--seconds", type=int, help="length of the load (default: depends on the row)")
+    parser.add_argument("--part", type=part, default="1/1", metavar="I/N", help="run every Nth of the rows, from the Ith")
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--extra", default="", help="generator arguments that override the row's")
     parser.add_argument("--output", type=pathlib.Path, help="keep logs and JSON reports in this directory")
     options = parser.parse_args()
+    if not (names := list(ROWS if "all" in options.rows else options.rows)[options.part]):
+        parser.error("--part selects no row")
     has_failed = False
-    for name in ROWS if "all" in options.rows else options.rows:
+    for name in names:
         row = ROWS[name]._replace(seconds=options.seconds or ROWS[name].seconds)
         for number in range(1, options.rounds + 1):
             try:

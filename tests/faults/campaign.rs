@@ -1,10 +1,11 @@
 //! Runs all scenarios for a given time.
 //!
-//! `JINDOU_FAULTS_SECONDS=3600 cargo test --release --test faults campaign -- --nocapture` cycles
+//! `JINDOU_FAULTS_SECONDS=3600 cargo test --workspace --release --test faults campaign -- --nocapture` cycles
 //! through the scenarios for an hour, with a new seed for each run. `JINDOU_SCENARIO` and
 //! `JINDOU_SEED` select a scenario and its seed. `JINDOU_FAULTS_RATE` sets the sends per second.
 //! `JINDOU_KEEP` keeps the history and node logs of passing runs too. Without a duration, one
-//! brief round runs, by default of `kill_all`.
+//! brief round runs, by default of `kill_all`. `JINDOU_FAULTS_PART=2/4` selects every fourth
+//! scenario from the second, and runs each at least once, even if that exceeds the duration.
 
 use std::{
     panic,
@@ -24,9 +25,13 @@ const RUN_DURATION: Duration = Duration::from_secs(60);
 #[test]
 fn run_scenarios() {
     let time = env_number("JINDOU_FAULTS_SECONDS").map(Duration::from_secs);
+    let part = std::env::var("JINDOU_FAULTS_PART").ok();
+    let (number, count) = part.as_deref().unwrap_or("1/1").split_once('/').unwrap();
+    let [number, count] = [number, count].map(|text| text.parse::<usize>().unwrap());
+    assert!((1..=count.min(ALL.len())).contains(&number), "no part {number} of {count}");
     let all: Vec<_> = match std::env::var("JINDOU_SCENARIO") {
         Ok(name) => vec![named(&name)],
-        Err(_) if time.is_some() => ALL.iter().collect(),
+        Err(_) if time.is_some() => ALL.iter().skip(number - 1).step_by(count).collect(),
         Err(_) => vec![named("kill_all")],
     };
     let mut rng = SeededRng::from_clock();
@@ -43,7 +48,7 @@ fn run_scenarios() {
             failed.push(text);
         }
         runs += 1;
-        if start.elapsed() >= time.unwrap_or_default() {
+        if start.elapsed() >= time.unwrap_or_default() && (part.is_none() || runs >= all.len()) {
             break;
         }
     }

@@ -31,7 +31,7 @@ fn main() -> ExitCode {
         Some("release-check") => release_check::run(&tidy::root(), args),
         Some(_) | None => {
             eprintln!(
-                "usage: cargo xtask tidy | sim [OPTION]... | release-check [OPTION]... [CHECK]..."
+                "usage: cargo xtask tidy | sim [OPTION]... | release-check [OPTION]... [STEP]..."
             );
             return ExitCode::from(2);
         }

@@ -57,6 +57,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "jindou-integrations",
             "jindou-plugins",
             "jindou-bench",
+        ],
+    ),
+    // Few crates of the server, so that editing it seldom rebuilds the process tests.
+    (
+        "jindou-tests",
+        &[
+            "jindou-core",
+            "jindou-backup",
             "jindou-history",
             "jindou-workload",
             "jindou-mock-s3",

@@ -1,143 +1,213 @@
-//! The release checks: what each needs, what it runs, and the output that proves that it ran.
+//! The steps of the release check: what each needs, what it runs, and the output that proves that
+//! it ran. Split a step that takes more than half an hour on two cores.
 
 use anyhow::{Context, Result};
 
 use super::{
-    options::{Parameters, hash},
-    runner::{Check, Requirement},
+    options::Parameters,
+    runner::{Requirement, Step},
 };
 
 /// The commit of the release from which a rolling upgrade is supported.
-const PREVIOUS_RELEASE: &str = "dcf2eab0";
+const PREVIOUS_RELEASE: &str = "1be96bbe";
 const SEED_COUNT: u64 = 10_000;
-
-pub(super) const NAMES: [&str; 7] =
-    ["deny", "seeds", "upgrade", "faults", "overload", "packages", "guide"];
+const SEED_PARTS: u64 = 10;
+/// The parts of the fault campaign, and of the overload workloads.
+const PARTS: u64 = 4;
 
 const ROOT: Requirement = ("root", "[ $EUID = 0 ]");
 const NAMESPACES: Requirement = ("network and mount namespaces", "unshare --net --mount true");
 const IPROUTE: Requirement = ("iproute2", "type ip tc");
 const PYTHON: Requirement = ("python3", "type /usr/bin/python3");
+const BINUTILS: Requirement = ("binutils", "type readelf");
+const MICROMAMBA: Requirement = ("micromamba", "type micromamba");
+const QEMU: Requirement = ("qemu-user-static", "type qemu-aarch64-static");
 
-/// Returns the checks in the order of [`NAMES`].
-pub(super) fn all(commit: &str, parameters: &Parameters) -> Result<Vec<Check>> {
+/// Returns the steps, each after its inputs.
+pub(super) fn all(commit: &str, parameters: &Parameters) -> Result<Vec<Step>> {
     let prefix = commit.get(..8).context("short commit ID")?;
     // Commits with different prefixes share no seed.
     let first_seed = u64::from_str_radix(prefix, 16)? * SEED_COUNT;
-    let build = |parameters| {
-        [
-            deny(),
-            seeds(parameters, first_seed),
-            upgrade(parameters),
-            faults(parameters),
-            overload(parameters),
-            packages(parameters),
-            guide(parameters),
-        ]
+    let list = |parameters| {
+        let others = [server, upgrade, faults, overload, sdk, platforms, packages];
+        let others = others.into_iter().flat_map(move |steps| steps(parameters));
+        [deny()].into_iter().chain(seeds(parameters, first_seed)).chain(others)
     };
-    let full = Parameters::default();
-    let checks = build(parameters).into_iter().zip(build(&full));
-    Ok(checks
-        .map(|(check, full)| Check { is_reduced: check.script != full.script, ..check })
-        .collect())
-}
-
-fn deny() -> Check {
-    Check {
-        requirements: vec![("cargo-deny", "cargo deny --version")],
-        // New advisories apply to old commits.
-        is_resumable: false,
-        ..Check::new("deny", "cargo deny --locked check".to_owned(), |log| {
-            line_with(log, "advisories ok")
-        })
+    let (full, mut steps) = (Parameters::default(), Vec::<Step>::new());
+    for mut step in list(parameters) {
+        step.is_reduced = !list(&full).any(|full| full.script == step.script)
+            || steps.iter().any(|input| input.is_reduced && step.inputs.contains(&&*input.name));
+        steps.push(step);
     }
+    Ok(steps)
 }
 
-fn seeds(parameters: &Parameters, first: u64) -> Check {
-    let count = if parameters.is_short { 100 } else { SEED_COUNT };
+fn deny() -> Step {
+    let step =
+        Step::new("deny", "cargo deny --locked check", |log| line_with(log, "advisories ok"));
+    // New advisories apply to old commits.
+    Step { is_resumable: false, ..step.needs(&[], &[("cargo-deny", "cargo deny --version")]) }
+}
+
+fn seeds(parameters: &Parameters, first: u64) -> Vec<Step> {
+    let (parts, count) =
+        if parameters.is_short { (1, 100) } else { (SEED_PARTS, SEED_COUNT / SEED_PARTS) };
     let (selection, directory) = if parameters.is_dev {
         // Selecting a test shares dependencies with `cargo test`.
         ("--workspace --bin jindou-sim --test features", "debug")
     } else {
         ("--profile sim --package jindou-sim", "sim")
     };
-    let script = format!(
-        "cargo build --locked {selection}
-\"$TARGET/{directory}/jindou-sim\" --from {first} --seeds {count}"
-    );
-    Check::new("seeds", script, |log| line_with(log, " seeds from "))
+    let script = format!("cargo build --locked {selection}\nbinary=$TARGET/{directory}/jindou-sim");
+    let runs = (1..=parts).map(|part| {
+        let from = first + (part - 1) * count;
+        let script = format!("\"$SIM/jindou\" --from {from} --seeds {count}");
+        Step::new(&format!("seeds-{part}"), &script, |log| line_with(log, " seeds from "))
+            .needs(&["sim"], &[])
+    });
+    [build("sim", &script)].into_iter().chain(runs).collect()
 }
 
-fn upgrade(parameters: &Parameters) -> Check {
-    // Given a commit, the test builds it once, under the target directory.
-    let previous = parameters.previous.as_ref().map_or_else(
-        || format!("export JINDOU_FROM={PREVIOUS_RELEASE}"),
-        |binary| binary.assign_to("export JINDOU_FROM"),
+/// Builds the server under test.
+fn server(parameters: &Parameters) -> Vec<Step> {
+    if let Some(binary) = &parameters.binary {
+        return vec![build("server", &binary.assign_to("binary"))];
+    }
+    if !is_published(parameters) {
+        let (flag, directory) = profile(parameters);
+        let script = format!("cargo build --locked {flag}\nbinary=$TARGET/{directory}/jindou");
+        return vec![build("server", &script)];
+    }
+    let llvm = ("bolt-22 and llvm-22", "ls /usr/lib/llvm-22/bin/{merge-fdata,llvm-profdata}");
+    let (mut steps, mut inputs) = (Vec::new(), Vec::new());
+    // The stages work in the first one's directory, where no other build can replace their files.
+    let command = "CARGO_TARGET_DIR=${SERVER_INSTRUMENT:-$OUT} deploy/package/profiled.sh";
+    for name in ["server-instrument", "server-train", "server-libraries", "server-link", "server"] {
+        let step = match name.strip_prefix("server-") {
+            Some(stage) => Step::new(name, &format!("{command} {stage}"), |log| {
+                line_with(log, "finished stage ")
+            }),
+            None => build(name, &format!("binary=$({command} bolt)")),
+        };
+        steps.push(step.needs(&inputs, &[MICROMAMBA, BINUTILS, PYTHON, llvm]));
+        inputs.push(name);
+    }
+    steps
+}
+
+fn upgrade(parameters: &Parameters) -> Vec<Step> {
+    let compile = format!(
+        "source=$TARGET/tmp/source-{PREVIOUS_RELEASE}
+mkdir -p \"$source\"
+git archive {PREVIOUS_RELEASE} | tar -xC \"$source\"
+cd \"$source\"
+JINDOU_COMMIT={PREVIOUS_RELEASE} cargo build --locked --release --target-dir target --package jindou"
     );
-    let (script, requirements) = cargo_test(parameters, &previous, "clusters rolling_upgrade");
+    let mut steps = match &parameters.previous {
+        Some(binary) => vec![build("previous", &binary.assign_to("binary"))],
+        None => vec![
+            libraries("previous-libraries", &compile),
+            build("previous", &format!("{compile}\nbinary=target/release/jindou"))
+                .needs(&["previous-libraries"], &[]),
+        ],
+    };
+    let script = cargo_test(parameters, "JINDOU_FROM=$PREVIOUS/jindou", "clusters rolling_upgrade");
     let figure = |log: &str| line_with(log, " messages were acknowledged");
-    Check { requirements, ..Check::new("upgrade", script, figure) }
+    steps.push(Step::new("upgrade", &script, figure).needs(&["server", "previous"], &[]));
+    steps
 }
 
-fn faults(parameters: &Parameters) -> Check {
-    let length = if parameters.is_short {
-        "export JINDOU_SCENARIO=kill_one"
-    } else {
-        "export JINDOU_FAULTS_SECONDS=3600"
+fn faults(parameters: &Parameters) -> Vec<Step> {
+    let step = |part, settings: &str| {
+        let script = cargo_test(parameters, settings, "faults campaign");
+        Step::new(&format!("faults-{part}"), &script, |log| line_with(log, " runs in "))
+            .needs(&["server"], &[ROOT, NAMESPACES, IPROUTE, ("/dev/net/tun", ": <>/dev/net/tun")])
+            .needs(&[], &[("e2fsprogs", "type mkfs.ext4"), ("loop devices", "losetup --find")])
     };
-    let (script, mut requirements) = cargo_test(parameters, length, "faults campaign");
-    requirements.extend([
-        ROOT,
-        NAMESPACES,
-        IPROUTE,
-        ("/dev/net/tun", ": <>/dev/net/tun"),
-        ("e2fsprogs", "type mkfs.ext4"),
-        ("loop devices", "losetup --find"),
-    ]);
-    Check { requirements, ..Check::new("faults", script, |log| line_with(log, " runs in ")) }
+    if parameters.is_short {
+        return vec![step(1, "JINDOU_SCENARIO=kill_one")];
+    }
+    let settings = format!("JINDOU_FAULTS_SECONDS={} JINDOU_FAULTS_PART", 3600 / PARTS);
+    (1..=PARTS).map(|part| step(part, &format!("{settings}={part}/{PARTS}"))).collect()
 }
 
-fn overload(parameters: &Parameters) -> Check {
-    let (server, mut requirements) = server(parameters);
-    let (arguments, tools) = if parameters.is_short {
-        ("overload-2 --seconds 3", vec![PYTHON])
-    } else {
-        ("all", vec![PYTHON, ROOT, NAMESPACES, IPROUTE])
-    };
-    requirements.extend(tools);
-    let script = format!("{server}\nbench/scale.py \"$server\" {arguments}");
+fn overload(parameters: &Parameters) -> Vec<Step> {
     let figure = |log: &str| {
-        let (_, report) = log.split_once("overload-2, round 1")?;
-        let (percent, _) = report.split_once("goodput_percent ")?.1.split_once(',')?;
         let count = log.matches(", round 1").count();
+        let Some((_, report)) = log.split_once("overload-2, round 1") else {
+            return (count > 0).then(|| format!("workloads: {count}"));
+        };
+        let (percent, _) = report.split_once("goodput_percent ")?.1.split_once(',')?;
         Some(format!("workloads: {count}; {percent}% of the peak throughput at twice the load"))
     };
-    Check { requirements, ..Check::new("overload", script, figure) }
+    let step = |part, arguments: &str, tools: &[Requirement]| {
+        let script = format!("bench/scale.py \"$SERVER/jindou\" {arguments}");
+        Step::new(&format!("overload-{part}"), &script, figure).needs(&["server"], tools)
+    };
+    if parameters.is_short {
+        return vec![step(1, "overload-2 --seconds 3", &[PYTHON])];
+    }
+    let tools = [PYTHON, ROOT, NAMESPACES, IPROUTE];
+    (1..=PARTS).map(|part| step(part, &format!("all --part {part}/{PARTS}"), &tools)).collect()
 }
 
-fn packages(parameters: &Parameters) -> Check {
-    let (build, mut requirements) = build_packages(parameters);
-    requirements.push(("mmdebstrap", "type mmdebstrap"));
-    let script = format!("{build}\ntests/guide/install.py \"$packages\"");
-    let figure = |log: &str| steps_through(log, "held: removed");
-    Check { requirements, ..Check::new("packages", script, figure) }
+fn sdk(_: &Parameters) -> Vec<Step> {
+    let script = "JINDOU_TEST_BINARY=$SERVER/jindou ./test.sh release";
+    let figure = |log: &str| line_with(log, "Summary").filter(|line| !line.contains(" 0 passed"));
+    vec![Step::new("sdk", script, figure).needs(&["server"], &[])]
 }
 
-fn guide(parameters: &Parameters) -> Check {
-    let (build, mut requirements) = build_packages(parameters);
-    requirements.extend([
-        NAMESPACES,
-        IPROUTE,
+/// Builds for arm64, and runs both binaries on the oldest supported glibc.
+fn platforms(parameters: &Parameters) -> Vec<Step> {
+    if !is_published(parameters) {
+        return Vec::new();
+    }
+    let glibc = |name, directory| {
+        let script = format!("tests/guide/old_glibc.py \"{directory}/jindou\"");
+        Step::new(name, &script, |log| line_with(log, "held: chat on glibc"))
+            .needs(&[], &[ROOT, NAMESPACES, IPROUTE, PYTHON, MICROMAMBA])
+    };
+    let (compile, tools) = ("deploy/package/compile.sh arm64", [MICROMAMBA, BINUTILS]);
+    let conformance = "tests/conformance/emulated.sh \"$ARM64/jindou\"";
+    vec![
+        libraries("arm64-libraries", compile).needs(&[], &tools),
+        build("arm64", &format!("binary=$({compile})")).needs(&["arm64-libraries"], &tools),
+        Step::new("emulation", conformance, |log| line_with(log, "conformance passed on arm64"))
+            .needs(&["arm64"], &[MICROMAMBA, QEMU, PYTHON]),
+        glibc("glibc-amd64", "$SERVER").needs(&["server"], &[]),
+        glibc("glibc-arm64", "$ARM64").needs(&["arm64"], &[QEMU]),
+    ]
+}
+
+/// The tarballs contain the manual, and `install.py` runs its commands.
+fn packages(parameters: &Parameters) -> Vec<Step> {
+    let command = "JINDOU_PACKAGES=$OUT deploy/package/build.sh";
+    let pack = |script: String| Step::new("pack", &script, |log| line_with(log, "packed jindou "));
+    let pack = if is_published(parameters) {
+        pack(format!("{command} \"$ARM64/jindou\"\n{command} \"$SERVER/jindou\""))
+            .needs(&["arm64"], &[QEMU])
+    } else {
+        pack(format!("JINDOU_GLIBC_MAX=2.36 {command} \"$SERVER/jindou\""))
+    };
+    let install = "tests/guide/install.py \"$PACK\"";
+    let walk = "tests/guide/walk.py \"$PACK\"/jindou-*-image-amd64.tar.gz";
+    let tools = [
         ("python3-yaml", "/usr/bin/python3 -c 'import yaml'"),
         ("nginx", "type nginx"),
         ("libnginx-mod-stream", "[ -e /usr/lib/nginx/modules/ngx_stream_module.so ]"),
         ("prometheus", "type prometheus"),
         ("chromium", "type chromium"),
         ("npm", "type npm node"),
-    ]);
-    let script = format!("{build}\ntests/guide/walk.py \"$packages\"/jindou-*-image-*.tar.gz");
-    let figure = |log: &str| steps_through(log, "held: the loss of a node");
-    Check { requirements, ..Check::new("guide", script, figure) }
+    ];
+    let steps = [
+        pack.needs(&["server"], &[BINUTILS, ("buildah", "type buildah")]),
+        Step::new("packages", install, |log| steps_through(log, "held: removed"))
+            .needs(&["pack"], &[("mmdebstrap", "type mmdebstrap")]),
+        Step::new("guide", walk, |log| steps_through(log, "held: the loss of a node"))
+            .needs(&["pack"], &[NAMESPACES, IPROUTE])
+            .needs(&[], &tools),
+    ];
+    steps.map(|step| Step { reads_docs: true, ..step.needs(&[], &[ROOT, PYTHON]) }).into()
 }
 
 /// Cargo's profile flag, and the profile's directory.
@@ -145,77 +215,33 @@ fn profile(parameters: &Parameters) -> (&'static str, &'static str) {
     if parameters.is_dev { ("--profile dev", "debug") } else { ("--release", "release") }
 }
 
-/// Whether the checks test the profile-optimized server, which is the one that is published.
-fn is_optimized(parameters: &Parameters) -> bool {
+/// Whether the steps build and test the binaries that are published.
+fn is_published(parameters: &Parameters) -> bool {
     !parameters.is_short && !parameters.is_dev && parameters.binary.is_none()
 }
 
-/// A script that sets `$server` to the server under test, and what the script needs.
-fn server(parameters: &Parameters) -> (String, Vec<Requirement>) {
-    if let Some(binary) = &parameters.binary {
-        return (binary.assign_to("server"), Vec::new());
-    }
-    if is_optimized(parameters) {
-        let (build, requirements) = build_packages(parameters);
-        let script = format!(
-            "{build}
-dpkg-deb --extract \"$packages\"/jindou_*.deb \"$ARTIFACTS/installed\"
-server=$ARTIFACTS/installed/usr/bin/jindou"
-        );
-        return (script, requirements);
-    }
-    let (flag, directory) = profile(parameters);
-    // Selecting a test enables the features of dev-dependencies, so `cargo test` reuses this build.
-    let script = format!(
-        "cargo build --locked --workspace {flag} --bin jindou --test clusters
-server=$TARGET/{directory}/jindou"
-    );
-    (script, Vec::new())
+/// The first half of a build. It only fills Cargo's cache.
+fn libraries(name: &str, compile: &str) -> Step {
+    Step::new(name, &format!("{compile} --lib"), |log| line_with(log, "Finished"))
 }
 
-/// A script that runs `setup`, and then a test target with a filter. Also returns what it needs.
-fn cargo_test(
-    parameters: &Parameters,
-    setup: &str,
-    target_and_filter: &str,
-) -> (String, Vec<Requirement>) {
-    let ((server, requirements), (flag, _)) = (server(parameters), profile(parameters));
+/// Runs a script that sets `$binary`, and keeps that file as `jindou`.
+fn build(name: &str, script: &str) -> Step {
     let script = format!(
-        "{server}
-{setup}
-JINDOU_TEST_BINARY=$server cargo test --locked --workspace {flag} --test {target_and_filter} -- --nocapture"
+        "{script}
+cp \"$binary\" \"$OUT/jindou\"
+echo \"SHA-256 $(sha256sum <\"$binary\" | cut -c-16)\""
     );
-    (script, requirements)
+    Step::new(name, &script, |log| line_with(log, "SHA-256 "))
 }
 
-/// A script that sets `$packages` to a directory of packages, which it builds unless an earlier
-/// check has. Also returns what the script needs.
-fn build_packages(parameters: &Parameters) -> (String, Vec<Requirement>) {
-    let mut requirements =
-        vec![ROOT, PYTHON, ("binutils", "type objdump"), ("buildah", "type buildah")];
-    let (setup, name) = if is_optimized(parameters) {
-        requirements.push(("bolt-22", "ls /usr/lib/llvm-*/bin/merge-fdata"));
-        // Without a binary, build.sh makes the profile-optimized one.
-        ("server=".to_owned(), "packages".to_owned())
-    } else {
-        let (server, _) = server(parameters);
-        let name = format!("packages-{:016x}", hash(&server));
-        (server, name)
-    };
-    // The runner misses an edit if it is interrupted, or if the edit is reverted before the check ends.
-    let script = format!(
-        "tree() {{ git rev-parse HEAD && git status --porcelain --untracked-files=normal; }}
-source=$(tree)
-{setup}
-packages=$ARTIFACTS/{name}
-if [ ! -d \"$packages\" ]; then
-  rm -rf \"$packages.partial\"
-  JINDOU_PACKAGES=$packages.partial deploy/package/build.sh \"$server\"
-  [ \"$(tree)\" = \"$source\" ]
-  mv \"$packages.partial\" \"$packages\"
-fi"
-    );
-    (script, requirements)
+/// A script that runs a test target with a filter against the server.
+fn cargo_test(parameters: &Parameters, settings: &str, target_and_filter: &str) -> String {
+    let (flag, _) = profile(parameters);
+    format!(
+        "{settings} JINDOU_TEST_BINARY=$SERVER/jindou \
+cargo test --locked {flag} --package jindou-tests --test {target_and_filter} -- --nocapture"
+    )
 }
 
 /// The last line that contains `text`.

@@ -16,17 +16,17 @@ use self::{options::Options, runner::Runner};
 
 /// Runs the command in the repository at `root`.
 pub(crate) fn run(root: &Path, args: impl Iterator<Item = String>) -> Result<ExitCode> {
-    let options = match Options::parse(args, &checks::NAMES) {
+    let options = match Options::parse(args) {
         Ok(options) => options,
         Err(error) => {
-            eprintln!("{error:#}\n\n{}", options::usage(&checks::NAMES));
+            eprintln!("{error:#}\n\n{}", options::USAGE);
             return Ok(ExitCode::from(2));
         }
     };
     let target = env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
     let runner = Runner::new(root, &root.join(target))?;
-    let checks = checks::all(runner.commit(), &options.parameters)?;
-    let report = runner.run(&checks, &options)?;
+    let steps = checks::all(runner.code_commit(), &options.parameters)?;
+    let report = runner.run(&steps, &options)?;
     print!("\n{report}");
     Ok(if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -8,29 +8,25 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
-pub(super) fn usage(names: &[&str]) -> String {
-    format!(
-        "\
-usage: cargo xtask release-check [OPTION]... [CHECK]...
+pub(super) const USAGE: &str = "\
+usage: cargo xtask release-check [OPTION]... [STEP]...
 
-Runs the named checks, or all: {}.
-A check that has passed for this commit with the same options is not repeated.
+Runs all steps, or the named ones and the builds that they need. `seeds` selects `seeds-1`, `seeds-2`
+and so on. A step that has passed with the same inputs is not repeated. docs/internals/releasing.md
+lists the steps.
 
---again          repeat such checks
+--again          repeat the selected steps
 
 These options make checks cheaper. The table marks the affected results as reduced.
 
 --short          run 100 seeds, one fault scenario and one overload workload, and skip profile optimization
 --dev            build with the dev profile
 --binary FILE    test this server instead of building one
---previous FILE  upgrade from this server instead of building the previous release",
-        names.join(", ")
-    )
-}
+--previous FILE  upgrade from this server instead of building the previous release";
 
 #[derive(Default)]
 pub(super) struct Options {
-    /// The selected checks. Empty selects all.
+    /// The selected steps. Empty selects all.
     pub(super) names: Vec<String>,
     pub(super) repeats_passes: bool,
     pub(super) parameters: Parameters,
@@ -52,7 +48,7 @@ pub(super) struct Binary {
 }
 
 impl Options {
-    pub(super) fn parse(mut args: impl Iterator<Item = String>, known: &[&str]) -> Result<Self> {
+    pub(super) fn parse(mut args: impl Iterator<Item = String>) -> Result<Self> {
         let mut options = Self::default();
         while let Some(arg) = args.next() {
             let mut binary = || Binary::open(&args.next().context("missing FILE")?).map(Some);
@@ -62,8 +58,8 @@ impl Options {
                 "--dev" => options.parameters.is_dev = true,
                 "--binary" => options.parameters.binary = binary()?,
                 "--previous" => options.parameters.previous = binary()?,
-                name if known.contains(&name) => options.names.push(arg),
-                _ => bail!("unknown check or option: {arg}"),
+                name if !name.starts_with('-') => options.names.push(arg),
+                _ => bail!("unknown option: {arg}"),
             }
         }
         Ok(options)

@@ -8,12 +8,12 @@ pub(super) enum Outcome {
     /// A stored pass was reused.
     PassedEarlier,
     Failed,
-    /// A tool or privilege is missing, so the check did not run, or not completely.
+    /// A tool, privilege or build is missing, so the step did not run, or not completely.
     Unavailable,
 }
 
 pub(super) struct Row {
-    pub(super) name: &'static str,
+    pub(super) name: String,
     pub(super) outcome: Outcome,
     pub(super) is_reduced: bool,
     pub(super) seconds: u64,
@@ -38,12 +38,12 @@ pub(super) struct Report {
     pub(super) commit: String,
     pub(super) is_dirty: bool,
     pub(super) rows: Vec<Row>,
-    /// The checks that were not selected.
-    pub(super) omitted: Vec<&'static str>,
+    /// The number of steps that were not selected.
+    pub(super) omitted: usize,
 }
 
 impl Report {
-    /// Whether every selected check passed.
+    /// Whether every selected step passed.
     pub(super) fn is_success(&self) -> bool {
         self.rows.iter().all(|row| matches!(row.outcome, Outcome::Passed | Outcome::PassedEarlier))
     }
@@ -53,7 +53,7 @@ impl Report {
         let gaps = [
             self.is_dirty.then(|| "uncommitted changes".to_owned()),
             self.rows.iter().any(|row| row.is_reduced).then(|| "reduced checks".to_owned()),
-            (!self.omitted.is_empty()).then(|| format!("omitted {}", self.omitted.join(", "))),
+            (self.omitted > 0).then(|| format!("omitted {} of its steps", self.omitted)),
         ];
         let gaps = gaps.into_iter().flatten().collect::<Vec<_>>().join("; ");
         match (self.is_success(), gaps.is_empty()) {
@@ -67,11 +67,10 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut lines =
-            vec![["check", "result", "duration", "key figure", "log"].map(String::from)];
+        let mut lines = vec![["step", "result", "duration", "key figure", "log"].map(String::from)];
         lines.extend(self.rows.iter().map(|row| {
             let duration = format!("{}m{:02}s", row.seconds / 60, row.seconds % 60);
-            [row.name.to_owned(), row.result(), duration, row.detail.clone(), row.log.clone()]
+            [row.name.clone(), row.result(), duration, row.detail.clone(), row.log.clone()]
         }));
         let mut widths = [0; 5];
         for line in &lines {

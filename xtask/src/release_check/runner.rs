@@ -1,13 +1,17 @@
-//! Runs checks as shell scripts, and stores their passes by commit and script.
+//! Runs steps as shell scripts, and stores their results in `.release-check/COMMIT/STEP-KEY`.
+//!
+//! `COMMIT` is the last commit that changed more than documentation, or `HEAD` for a step that reads
+//! documentation. `KEY` is a hash of the script and of the passes of the step's inputs. Each pass is
+//! unique, so repeating a build invalidates every result that was obtained with the earlier one.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     env,
     fs::{self, File},
     io,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use anyhow::{Context, Result, ensure};
@@ -19,66 +23,79 @@ use super::{
 
 /// The exit status with which a script reports that this machine cannot run it.
 const UNAVAILABLE_STATUS: i32 = 77;
-/// Several times as long as the slowest check takes on two cores.
-const TIMEOUT: Duration = Duration::from_secs(8 * 3600);
+/// With the minute between SIGTERM and SIGKILL, no step exceeds an hour.
+const TIMEOUT: Duration = Duration::from_secs(59 * 60);
+/// Git pathspecs for everything but documentation.
+const CODE: &[&str] = &[":!docs", ":!*.md"];
 
 /// The name of a tool or privilege, and a script that succeeds if it is present.
 pub(super) type Requirement = (&'static str, &'static str);
 
-pub(super) struct Check {
-    pub(super) name: &'static str,
+pub(super) struct Step {
+    pub(super) name: String,
     pub(super) requirements: Vec<Requirement>,
+    /// Earlier steps that must have passed. The script finds the files of `a-b` in `$A_B`.
+    pub(super) inputs: Vec<&'static str>,
     /// Runs in the repository root and stops at the first error. `$TARGET` is Cargo's target
-    /// directory, and `$ARTIFACTS` is shared by the checks of one commit.
+    /// directory, and `$OUT` is an empty directory for the files that the step keeps.
     pub(super) script: String,
-    /// Extracts the key figure from the output. Without one, the check did not run and fails.
+    /// Extracts the key figure from the output. Without one, the step did not run and fails.
     pub(super) figure: fn(&str) -> Option<String>,
     pub(super) timeout: Duration,
     pub(super) is_resumable: bool,
-    /// The script differs from that of a full release check.
+    pub(super) reads_docs: bool,
+    /// The script or an input differs from that of a full release check.
     pub(super) is_reduced: bool,
 }
 
-impl Check {
-    pub(super) fn new(
-        name: &'static str,
-        script: String,
-        figure: fn(&str) -> Option<String>,
-    ) -> Self {
+impl Step {
+    pub(super) fn new(name: &str, script: &str, figure: fn(&str) -> Option<String>) -> Self {
         Self {
-            name,
+            name: name.to_owned(),
             requirements: Vec::new(),
-            script,
+            inputs: Vec::new(),
+            script: script.to_owned(),
             figure,
             timeout: TIMEOUT,
             is_resumable: true,
+            reads_docs: false,
             is_reduced: false,
         }
     }
 
-    fn uses_artifacts(&self) -> bool {
-        self.script.contains("$ARTIFACTS")
+    pub(super) fn needs(mut self, inputs: &[&'static str], requirements: &[Requirement]) -> Self {
+        self.inputs.extend(inputs);
+        self.requirements.extend(requirements);
+        self
+    }
+
+    fn matches(&self, name: &str) -> bool {
+        self.name == name || self.name.split('-').next() == Some(name)
     }
 }
 
-/// The state of the work tree.
+/// The state of some paths of the work tree, or of all if there are none.
 #[derive(PartialEq)]
 struct Tree {
+    paths: &'static [&'static str],
+    /// The last commit that changed them.
     commit: String,
     is_dirty: bool,
 }
 
 impl Tree {
-    fn read(root: &Path) -> Result<Self> {
+    fn read(root: &Path, paths: &'static [&'static str]) -> Result<Self> {
         let git = |args: &[&str]| {
-            let output = Command::new("git").args(args).current_dir(root).output();
+            let output = Command::new("git").args(args).args(paths).current_dir(root).output();
             let output = output.context("failed to run git")?;
             ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
             Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
         };
         Ok(Self {
-            commit: git(&["rev-parse", "HEAD"])?,
-            is_dirty: !git(&["status", "--porcelain", "--untracked-files=normal"])?.is_empty(),
+            paths,
+            commit: git(&["rev-list", "-1", "HEAD", "--"])?,
+            is_dirty: !git(&["status", "--porcelain", "--untracked-files=normal", "--"])?
+                .is_empty(),
         })
     }
 }
@@ -86,131 +103,146 @@ impl Tree {
 pub(super) struct Runner {
     root: PathBuf,
     target: PathBuf,
-    tree: Tree,
-    /// Holds the logs, passes and artifacts of this commit.
-    directory: PathBuf,
+    head: Tree,
+    code: Tree,
+    /// The directory and the pass of each step that has passed.
+    passed: BTreeMap<String, (PathBuf, String)>,
 }
 
 impl Runner {
     pub(super) fn new(root: &Path, target: &Path) -> Result<Self> {
-        let tree = Tree::read(root)?;
-        let name = if tree.is_dirty { "uncommitted" } else { &tree.commit };
-        let directory = target.join("release-check").join(name.get(..12).unwrap_or(name));
-        if tree.is_dirty {
-            ignore_missing(fs::remove_dir_all(&directory))?;
+        let (head, code) = (Tree::read(root, &[])?, Tree::read(root, CODE)?);
+        Ok(Self { root: root.into(), target: target.into(), head, code, passed: BTreeMap::new() })
+    }
+
+    pub(super) fn code_commit(&self) -> &str {
+        &self.code.commit
+    }
+
+    /// Runs the selected steps and their inputs in order. A failure stops only its dependants.
+    pub(super) fn run(mut self, steps: &[Step], options: &Options) -> Result<Report> {
+        let Options { names, repeats_passes, .. } = options;
+        for name in names {
+            ensure!(
+                steps.iter().any(|step| step.matches(name)),
+                "no step {name} with these options"
+            );
         }
-        fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
-        Ok(Self { root: root.to_owned(), target: target.to_owned(), tree, directory })
-    }
-
-    pub(super) fn commit(&self) -> &str {
-        &self.tree.commit
-    }
-
-    fn artifacts(&self) -> PathBuf {
-        self.directory.join("artifacts")
-    }
-
-    /// Runs the selected checks in order. A failure does not stop the others.
-    pub(super) fn run(&self, checks: &[Check], options: &Options) -> Result<Report> {
-        let (selected, omitted): (Vec<&Check>, Vec<&Check>) = checks.iter().partition(|check| {
-            options.names.is_empty() || options.names.iter().any(|name| name == check.name)
-        });
-        // Reported first, so that a missing tool is not discovered hours later.
-        let missing: Vec<_> = selected.iter().map(|check| self.missing(check)).collect();
-        if options.repeats_passes && selected.iter().any(|check| check.uses_artifacts()) {
-            ignore_missing(fs::remove_dir_all(self.artifacts()))?;
+        if self.head.is_dirty {
+            ignore_missing(fs::remove_dir_all(self.directory(&self.head)))?;
+        }
+        let (mut selected, mut inputs) = (Vec::new(), Vec::new());
+        for step in steps.iter().rev() {
+            let is_named = names.is_empty() || names.iter().any(|name| step.matches(name));
+            if is_named || inputs.contains(&step.name.as_str()) {
+                inputs.extend(&step.inputs);
+                // Reported first, so that a missing tool is not discovered hours later.
+                selected.push((step, self.missing(step), is_named && *repeats_passes));
+            }
         }
         let mut rows = Vec::new();
-        for (check, missing) in selected.into_iter().zip(missing) {
-            rows.push(self.row(check, missing, options.repeats_passes)?);
+        for (step, missing, repeats) in selected.into_iter().rev() {
+            rows.push(self.row(step, missing, repeats)?);
         }
-        Ok(Report {
-            commit: self.tree.commit.clone(),
-            is_dirty: self.tree.is_dirty,
-            rows,
-            omitted: omitted.iter().map(|check| check.name).collect(),
-        })
+        let Tree { commit, is_dirty, .. } = self.head;
+        Ok(Report { commit, is_dirty, omitted: steps.len() - rows.len(), rows })
+    }
+
+    fn directory(&self, tree: &Tree) -> PathBuf {
+        let name = if tree.is_dirty { "uncommitted" } else { &tree.commit };
+        self.root.join(".release-check").join(name.get(..12).unwrap_or(name))
     }
 
     /// Names the requirements that this machine lacks.
-    fn missing(&self, check: &Check) -> Option<String> {
+    fn missing(&self, step: &Step) -> Option<String> {
         let is_missing = |(_, probe): &&Requirement| {
             !self.shell(probe, TIMEOUT).output().is_ok_and(|output| output.status.success())
         };
-        let names: BTreeSet<_> =
-            check.requirements.iter().filter(is_missing).map(|r| r.0).collect();
+        let names: BTreeSet<_> = step.requirements.iter().filter(is_missing).map(|r| r.0).collect();
         let names = Vec::from_iter(names);
         let reason = (!names.is_empty()).then(|| format!("needs {}", names.join(", ")));
-        reason.inspect(|reason| eprintln!("{}: {reason}", check.name))
+        reason.inspect(|reason| eprintln!("{}: {reason}", step.name))
     }
 
-    /// Reuses a stored pass, or runs the check.
-    fn row(&self, check: &Check, missing: Option<String>, repeats_passes: bool) -> Result<Row> {
-        let name = format!("{}-{:016x}", check.name, hash(&check.script));
-        let log = self.directory.join(&name).with_extension("log");
-        // Deleting the artifacts revokes the passes of the checks that tested them.
-        let passes = if check.uses_artifacts() { self.artifacts() } else { self.directory.clone() };
-        let pass = passes.join(name).with_extension("pass");
-        let shown = log.strip_prefix(&self.root).unwrap_or(&log).display().to_string();
-        let row = |outcome, seconds, detail, log| Row {
-            name: check.name,
-            outcome,
-            is_reduced: check.is_reduced,
-            seconds,
-            detail,
-            log,
+    /// Reuses a stored pass, or runs the step.
+    fn row(&mut self, step: &Step, missing: Option<String>, repeats: bool) -> Result<Row> {
+        let row = |outcome, seconds, detail, log| {
+            let (name, is_reduced) = (step.name.clone(), step.is_reduced);
+            Row { name, outcome, is_reduced, seconds, detail, log }
         };
-        if !repeats_passes && let Some((seconds, figure)) = read_pass(&pass) {
+        let mut shell = self.shell(&format!("set -x\n{}", step.script), step.timeout);
+        let mut key = hash(&step.script);
+        for input in &step.inputs {
+            let Some((directory, pass)) = self.passed.get(*input) else {
+                return Ok(row(Outcome::Unavailable, 0, format!("needs {input}"), String::new()));
+            };
+            shell.env(input.to_uppercase().replace('-', "_"), directory);
+            key = hash(&(key, pass));
+        }
+        let tree = if step.reads_docs { &self.head } else { &self.code };
+        let out = self.directory(tree).join(format!("{}-{key:016x}", step.name));
+        let log = out.with_extension("log");
+        let shown = log.strip_prefix(&self.root).unwrap_or(&log).display().to_string();
+        let pass = fs::read_to_string(out.join(".pass")).unwrap_or_default();
+        if !repeats
+            && step.is_resumable
+            && let Some((seconds, figure)) = parse_pass(&pass)
+        {
+            self.passed.insert(step.name.clone(), (out, pass));
             return Ok(row(Outcome::PassedEarlier, seconds, figure, shown));
         }
         if let Some(reason) = missing {
             return Ok(row(Outcome::Unavailable, 0, reason, String::new()));
         }
-        ignore_missing(fs::remove_file(&pass))?;
-        eprintln!("{}: running; output in {shown}", check.name);
+        ignore_missing(fs::remove_file(out.join(".pass")))?;
+        ignore_missing(fs::remove_dir_all(&out))?;
+        fs::create_dir_all(&out).with_context(|| out.display().to_string())?;
+        eprintln!("{}: running; output in {shown}", step.name);
         let start = Instant::now();
-        let (outcome, detail) = self.execute(check, &log)?;
+        let (outcome, detail) = self.execute(step, shell.env("OUT", &out), tree, &log)?;
         let seconds = start.elapsed().as_secs();
-        if outcome == Outcome::Passed && check.is_resumable && !self.tree.is_dirty {
-            fs::write(&pass, format!("{seconds} {detail}\n"))?;
+        if outcome == Outcome::Passed {
+            let pass = format!("{seconds} {detail}\n{:?}\n", SystemTime::UNIX_EPOCH.elapsed()?);
+            fs::write(out.join(".pass"), &pass)?;
+            self.passed.insert(step.name.clone(), (out, pass));
         }
         let row = row(outcome, seconds, detail, shown);
-        eprintln!("{}: {}; {}", check.name, row.result(), row.detail);
+        eprintln!("{}: {}; {}", step.name, row.result(), row.detail);
         Ok(row)
     }
 
     /// Returns the outcome, with the key figure or the reason.
-    fn execute(&self, check: &Check, log: &Path) -> Result<(Outcome, String)> {
-        let artifacts = self.artifacts();
-        fs::create_dir_all(&artifacts)?;
-        let has_changed = || Ok::<_, anyhow::Error>(Tree::read(&self.root)? != self.tree);
+    fn execute(
+        &self,
+        step: &Step,
+        shell: &mut Command,
+        tree: &Tree,
+        log: &Path,
+    ) -> Result<(Outcome, String)> {
+        let has_changed = || Tree::read(&self.root, tree.paths).map(|now| now != *tree);
         let changed = (Outcome::Failed, "the work tree changed during the run".to_owned());
         let file = File::create(log)?;
         if has_changed()? {
             return Ok(changed);
         }
-        let mut shell = self.shell(&format!("set -x\n{}", check.script), check.timeout);
-        shell.env("TARGET", &self.target).env("ARTIFACTS", &artifacts);
         let start = Instant::now();
         let status = shell.stdout(file.try_clone()?).stderr(file).status();
         let status = status.context("failed to run setpriv")?;
         if has_changed()? {
-            fs::remove_dir_all(&artifacts)?;
             return Ok(changed);
         }
 
         let text = fs::read(log)?;
         let text = String::from_utf8_lossy(&text);
         // The shell's trace of a command is no evidence of its result.
-        let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with("+ ")).collect();
+        let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('+')).collect();
         Ok(if status.code() == Some(UNAVAILABLE_STATUS) {
             (Outcome::Unavailable, lines.last().copied().unwrap_or_default().to_owned())
-        } else if !status.success() && start.elapsed() >= check.timeout {
-            (Outcome::Failed, format!("timed out after {:?}", check.timeout))
+        } else if !status.success() && start.elapsed() >= step.timeout {
+            (Outcome::Failed, format!("timed out after {:?}", step.timeout))
         } else if !status.success() {
             (Outcome::Failed, status.to_string())
-        } else if let Some(figure) = (check.figure)(&lines.join("\n")) {
+        } else if let Some(figure) = (step.figure)(&lines.join("\n")) {
             (Outcome::Passed, figure)
         } else {
             (Outcome::Failed, "exited with 0 without reporting a result".to_owned())
@@ -228,6 +260,9 @@ impl Runner {
         for (name, _) in env::vars_os().filter(|(name, _)| is_withheld(&name.to_string_lossy())) {
             command.env_remove(name);
         }
+        // The binary's version must not depend on the documentation commit at which it was built.
+        command.env("JINDOU_COMMIT", self.code.commit.get(..7).unwrap_or_default());
+        command.env("TARGET", &self.target);
         command
     }
 }
@@ -236,13 +271,12 @@ impl Runner {
 /// unnoticed, and the variables that `cargo run` sets make Cargo rebuild dependencies.
 pub(super) fn is_withheld(name: &str) -> bool {
     let prefixes = ["JINDOU_", "WK_", "PYTHONOPTIMIZE", "CARGO_PKG_", "CARGO_MANIFEST_"];
-    name != "JINDOU_COMMIT" && prefixes.iter().any(|prefix| name.starts_with(prefix))
+    prefixes.iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// The duration in seconds and the key figure of a stored pass.
-fn read_pass(path: &Path) -> Option<(u64, String)> {
-    let text = fs::read_to_string(path).ok()?;
-    let (seconds, figure) = text.strip_suffix('\n')?.split_once(' ')?;
+fn parse_pass(text: &str) -> Option<(u64, String)> {
+    let (seconds, figure) = text.split_once('\n')?.0.split_once(' ')?;
     Some((seconds.parse().ok()?, figure.to_owned()))
 }
 

@@ -11,13 +11,13 @@ use std::{
 use anyhow::{Context, Result, ensure};
 
 use super::{
-    checks::{self, NAMES},
+    checks,
     options::Options,
     report::{
         Outcome::{self, Failed, Passed, PassedEarlier, Unavailable},
         Report,
     },
-    runner::{Check, Runner, is_withheld},
+    runner::{Runner, Step, is_withheld},
 };
 
 const COMMIT: &str = "0000000a11111111111111111111111111111111";
@@ -37,7 +37,9 @@ impl Repository {
         let path = env::temp_dir().join(format!("xtask-{}-{test}", process::id()));
         fs::create_dir(&path)?;
         let repository = Self(path);
-        repository.shell("git init -q && echo /target >.gitignore")?;
+        repository.shell(
+            "git init -q && mkdir target docs && printf '/target\\n/.release-check\\n' >.gitignore",
+        )?;
         repository.commit()?;
         Ok(repository)
     }
@@ -55,26 +57,25 @@ impl Repository {
         )
     }
 
-    fn run(&self, checks: &[Check], args: &str) -> Result<Report> {
-        let names: Vec<_> = checks.iter().map(|check| check.name).collect();
-        let options = Options::parse(args.split_whitespace().map(String::from), &names)?;
+    fn run(&self, checks: &[Step], args: &str) -> Result<Report> {
+        let options = Options::parse(args.split_whitespace().map(String::from))?;
         Runner::new(&self.0, &self.0.join("target"))?.run(checks, &options)
     }
 
-    fn outcomes(&self, checks: &[Check], args: &str) -> Result<Vec<Outcome>> {
+    fn outcomes(&self, checks: &[Step], args: &str) -> Result<Vec<Outcome>> {
         Ok(self.run(checks, args)?.rows.iter().map(|row| row.outcome).collect())
     }
 }
 
 /// A check whose key figure is its line that ends with "cases".
-fn check(name: &'static str, script: &str) -> Check {
-    Check::new(name, script.to_owned(), |log| {
+fn check(name: &'static str, script: &str) -> Step {
+    Step::new(name, script, |log| {
         log.lines().find(|line| line.ends_with("cases")).map(String::from)
     })
 }
 
-fn release_checks(commit: &str, args: &[&str]) -> Result<Vec<Check>> {
-    let options = Options::parse(args.iter().copied().map(String::from), &NAMES)?;
+fn release_checks(commit: &str, args: &[&str]) -> Result<Vec<Step>> {
+    let options = Options::parse(args.iter().copied().map(String::from))?;
     checks::all(commit, &options.parameters)
 }
 
@@ -83,14 +84,14 @@ fn only_a_successful_complete_run_passes() -> Result<()> {
     let requirements = vec![("sh", "type sh"), ("a tool", "type no-such-tool"), ("root", "false")];
     let timeout = Duration::from_millis(50);
     let cases = [
-        (Check { timeout, ..check("a", "echo 3 cases; sleep 9") }, Failed, "timed out after 50ms"),
+        (Step { timeout, ..check("a", "echo 3 cases; sleep 9") }, Failed, "timed out after 50ms"),
         (check("a", "echo 3 cases"), Passed, "3 cases"),
         (check("a", "echo 3 cases; exit 3"), Failed, "exit status: 3"),
         (check("a", "false | cat; echo 3 cases"), Failed, "exit status: 1"),
         (check("a", "echo 3 cases; kill -9 $$"), Failed, "signal: 9 (SIGKILL)"),
         (check("a", "true 3 cases"), Failed, "exited with 0 without reporting a result"),
         (check("a", "echo no chroot >&2; exit 77"), Unavailable, "no chroot"),
-        (Check { requirements, ..check("a", "echo 4 cases") }, Unavailable, "needs a tool, root"),
+        (Step { requirements, ..check("a", "echo 4 cases") }, Unavailable, "needs a tool, root"),
     ];
     let repository = Repository::new()?;
     for (failing, outcome, detail) in cases {
@@ -109,7 +110,7 @@ fn resuming_repeats_only_what_has_not_passed() -> Result<()> {
     let checks = [
         check("a", "echo run >>target/runs; echo 1 cases"),
         check("b", "[ -e target/fixed ]; echo 2 cases"),
-        Check { is_resumable: false, ..check("c", "echo 3 cases") },
+        Step { is_resumable: false, ..check("c", "echo 3 cases") },
     ];
     assert_eq!(repository.outcomes(&checks, "")?, [Passed, Failed, Passed]);
     repository.shell("touch target/fixed")?;
@@ -126,7 +127,7 @@ fn resuming_repeats_only_what_has_not_passed() -> Result<()> {
 #[test]
 fn a_pass_applies_to_one_commit_and_script() -> Result<()> {
     let repository = Repository::new()?;
-    let checks = [check("a", "mkdir \"$ARTIFACTS/built\"; echo 1 cases")];
+    let checks = [check("a", "mkdir \"$OUT/built\"; echo 1 cases")];
     assert_eq!(repository.outcomes(&checks, "")?, [Passed]);
     assert_eq!(repository.outcomes(&[check("a", "echo 2 cases")], "")?, [Passed]);
     for edit in ["touch untracked", "git add untracked", "echo x >>.gitignore"] {
@@ -143,7 +144,7 @@ fn a_pass_applies_to_one_commit_and_script() -> Result<()> {
 #[test]
 fn an_edit_during_the_run_fails_the_remaining_checks() -> Result<()> {
     let repository = Repository::new()?;
-    let script = "mkdir \"$ARTIFACTS/built\"; [ -e target/once ] || touch target/once edited
+    let script = "mkdir \"$OUT/built\"; [ -e target/once ] || touch target/once edited
 echo 1 cases";
     let checks = [check("a", script), check("b", "rm -f edited; echo 2 cases")];
     assert_eq!(repository.outcomes(&checks, "")?, [Failed, Failed]);
@@ -153,36 +154,57 @@ echo 1 cases";
 }
 
 #[test]
-fn repeating_a_check_discards_the_artifacts_and_their_passes() -> Result<()> {
+fn a_pass_applies_to_one_build_of_its_inputs() -> Result<()> {
     let repository = Repository::new()?;
     let checks = [
-        check("a", "mkdir \"$ARTIFACTS/built\"; echo 1 cases"),
-        check("b", "[ -e \"$ARTIFACTS/built\" ]; echo 2 cases"),
+        check("a-1", "[ ! -e target/broken ]; mkdir \"$OUT/built\"; echo 1 cases"),
+        check("b", "[ -e \"$A_1/built\" ]; echo 2 cases").needs(&["a-1"], &[]),
         check("c", "echo 3 cases"),
     ];
     assert_eq!(repository.outcomes(&checks, "")?, [Passed; 3]);
-    assert_eq!(repository.outcomes(&checks, "c --again")?, [Passed]);
-    assert_eq!(repository.outcomes(&checks, "")?, [PassedEarlier; 3]);
+    assert_eq!(repository.outcomes(&checks, "b --again")?, [PassedEarlier, Passed]);
     assert_eq!(repository.outcomes(&checks, "a --again")?, [Passed]);
     assert_eq!(repository.outcomes(&checks, "")?, [PassedEarlier, Passed, PassedEarlier]);
+    repository.shell("rm -r .release-check/*/a-1-*; touch target/broken")?;
+    assert_eq!(repository.outcomes(&checks, "")?, [Failed, Unavailable, PassedEarlier]);
+    assert!(repository.run(&checks, "a-2").is_err());
     Ok(())
 }
 
 #[test]
-fn packages_of_an_edited_tree_are_not_kept() -> Result<()> {
+fn documentation_invalidates_only_the_steps_that_read_it() -> Result<()> {
     let repository = Repository::new()?;
-    repository.shell(
-        r#"mkdir -p deploy/package tests/guide
-echo 'mkdir "$JINDOU_PACKAGES"; [ -e target/once ] || touch target/once edited' >deploy/package/build.sh
-echo 'rm -f edited; echo held: removed' >tests/guide/install.py
-chmod +x deploy/package/build.sh tests/guide/install.py"#,
-    )?;
+    let script = "git rev-list --max-parents=0 HEAD | grep ^$JINDOU_COMMIT; echo 1 cases";
+    let checks = [check("a", script), Step { reads_docs: true, ..check("b", script) }];
+    assert_eq!(repository.outcomes(&checks, "")?, [Passed; 2]);
+    repository.shell("rm -r target; touch README.md docs/chart.svg")?;
+    assert_eq!(repository.outcomes(&checks, "")?, [PassedEarlier, Passed]);
     repository.commit()?;
-    let mut checks = release_checks(COMMIT, &[])?;
-    checks.iter_mut().for_each(|check| check.requirements.clear());
-    assert_eq!(repository.outcomes(&checks, "packages")?, [Failed]);
-    repository.shell("rm edited")?;
-    assert_eq!(repository.outcomes(&checks, "packages")?, [Passed]);
+    assert_eq!(repository.outcomes(&checks, "")?, [PassedEarlier, Passed]);
+    repository.shell("mkdir -p api/docs; touch api/docs/mod.rs")?;
+    repository.commit()?;
+    assert_eq!(repository.outcomes(&checks, "")?, [Failed; 2], "the version has changed");
+    Ok(())
+}
+
+/// Otherwise a stored binary would be stale after a documentation commit.
+#[test]
+fn binaries_embed_no_documentation() -> Result<()> {
+    let mut grep = Command::new("grep");
+    grep.args(["-rlzP", r#"include_(str|bytes)!\([^;]*(\.\./docs/|\.md")"#, "--include=*.rs"]);
+    grep.args([
+        "--exclude=tests.rs",
+        "api",
+        "bench",
+        "cluster",
+        "core",
+        "net",
+        "sim",
+        "src",
+        "storage",
+    ]);
+    let output = grep.current_dir(crate::tidy::root()).output()?;
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
     Ok(())
 }
 
@@ -190,8 +212,11 @@ chmod +x deploy/package/build.sh tests/guide/install.py"#,
 fn the_table_distinguishes_partial_runs() -> Result<()> {
     let repository = Repository::new()?;
     let checks = [check("a", "echo 1 cases"), check("long", "echo 20 cases")];
-    let table = |checks: &[Check], args| repository.run(checks, args).map(|it| it.to_string());
-    assert!(table(&checks, "long")?.ends_with(" passed a PARTIAL release check: omitted a.\n"));
+    let table = |checks: &[Step], args| repository.run(checks, args).map(|it| it.to_string());
+    assert!(
+        table(&checks, "long")?
+            .ends_with(" passed a PARTIAL release check: omitted 1 of its steps.\n")
+    );
 
     let mut report = repository.run(&checks, "")?;
     for row in &mut report.rows {
@@ -200,16 +225,16 @@ fn the_table_distinguishes_partial_runs() -> Result<()> {
     }
     report.commit = COMMIT.to_owned();
     let expected = "\
-check  result          duration  key figure  log
-a      passed          1m01s     1 cases     x.log
-long   passed earlier  1m01s     20 cases    x.log
+step  result          duration  key figure  log
+a     passed          1m01s     1 cases     x.log
+long  passed earlier  1m01s     20 cases    x.log
 
 0000000a1111 passed the full release check.
 ";
     assert_eq!(report.to_string(), expected);
 
     repository.shell("touch untracked")?;
-    let text = table(&[Check { is_reduced: true, ..check("a", "echo 1 cases") }], "")?;
+    let text = table(&[Step { is_reduced: true, ..check("a", "echo 1 cases") }], "")?;
     assert!(text.contains("passed (reduced)"), "{text}");
     assert!(text.ends_with("PARTIAL release check: uncommitted changes; reduced checks.\n"));
     assert!(table(&[check("a", "false")], "")?.contains(" FAILED a partial release check"));
@@ -218,7 +243,7 @@ long   passed earlier  1m01s     20 cases    x.log
 
 #[test]
 fn invalid_arguments_are_rejected() {
-    for args in [&["seed"][..], &["--fast"], &["--binary"], &["--previous", "no/such/file"]] {
+    for args in [&["--fast"][..], &["--binary"], &["--previous", "no/such/file"]] {
         assert!(release_checks(COMMIT, args).is_err(), "{args:?}");
     }
 }
@@ -227,15 +252,22 @@ fn invalid_arguments_are_rejected() {
 fn options_mark_the_checks_that_they_reduce() -> Result<()> {
     let reduced = |args: &[&str]| -> Result<String> {
         let checks = release_checks(COMMIT, args)?;
-        assert_eq!(checks.iter().map(|check| check.name).collect::<Vec<_>>(), NAMES);
-        let names = checks.iter().filter(|check| check.is_reduced).map(|check| check.name);
-        Ok(names.collect::<Vec<_>>().join(" "))
+        let mut names = Vec::new();
+        for (index, step) in checks.iter().enumerate() {
+            for input in &step.inputs {
+                assert!(checks.iter().take(index).any(|step| step.name == *input), "{input}");
+            }
+            names.extend(step.name.split('-').next().filter(|_| step.is_reduced));
+        }
+        names.dedup();
+        Ok(names.join(" "))
     };
+    let server = "server upgrade faults overload sdk pack packages guide";
     assert_eq!(reduced(&["--again"])?, "");
-    assert_eq!(reduced(&["--short"])?, "seeds upgrade faults overload packages guide");
-    assert_eq!(reduced(&["--dev"])?, "seeds upgrade faults overload packages guide");
-    assert_eq!(reduced(&["--binary", "/bin/sh"])?, "upgrade faults overload packages guide");
-    assert_eq!(reduced(&["--previous", "/bin/sh"])?, "upgrade");
+    assert_eq!(reduced(&["--short"])?, format!("seeds {server}"));
+    assert_eq!(reduced(&["--dev"])?, format!("sim seeds {server}"));
+    assert_eq!(reduced(&["--binary", "/bin/sh"])?, server);
+    assert_eq!(reduced(&["--previous", "/bin/sh"])?, "previous upgrade");
     Ok(())
 }
 
@@ -246,7 +278,7 @@ fn a_replaced_binary_changes_the_script() -> Result<()> {
     let assignment = |content: &str| {
         fs::write(&path, content)?;
         let args = ["--binary".to_owned(), path.display().to_string()];
-        let binary = Options::parse(args.into_iter(), &[])?.parameters.binary;
+        let binary = Options::parse(args.into_iter())?.parameters.binary;
         Ok::<_, anyhow::Error>(binary.context("no binary")?.assign_to("server"))
     };
     let (first, second) = (assignment("1")?, assignment("2")?);
@@ -257,15 +289,18 @@ fn a_replaced_binary_changes_the_script() -> Result<()> {
 #[test]
 fn each_commit_has_its_own_seeds() -> Result<()> {
     for (commit, first) in [(COMMIT, 100_000), ("0000000b2222", 110_000)] {
-        let expected = format!("--from {first} --seeds 10000");
-        assert!(release_checks(commit, &[])?.iter().any(|check| check.script.ends_with(&expected)));
+        let steps = release_checks(commit, &[])?;
+        let ranges = steps.iter().filter_map(|step| Some(step.script.split_once("--from ")?.1));
+        let expected = (0..10).map(|part| format!("{} --seeds 1000", first + part * 1000));
+        assert_eq!(Vec::from_iter(ranges), Vec::from_iter(expected));
     }
     Ok(())
 }
 
 #[test]
 fn no_check_passes_on_a_filter_that_matches_nothing() -> Result<()> {
-    let log = "running 0 tests\n\ntest result: ok. 0 passed; 0 failed; 9 filtered out";
+    let log = "running 0 tests\n\ntest result: ok. 0 passed; 0 failed; 9 filtered out
+Summary [0.0s] 0 tests run: 0 passed, 9 skipped";
     for check in release_checks(COMMIT, &[])? {
         assert_eq!((check.figure)(log), None, "{}", check.name);
     }
@@ -282,7 +317,7 @@ overload-2, round 1
 overload-5, round 1
   load       goodput_percent 40, peak_per_s 10,786";
     let checks = release_checks(COMMIT, &[])?;
-    let overload = checks.iter().find(|check| check.name == "overload").context("no check")?;
+    let overload = checks.iter().find(|check| check.name == "overload-1").context("no check")?;
     let expected = "workloads: 3; 62% of the peak throughput at twice the load";
     assert_eq!((overload.figure)(log).as_deref(), Some(expected));
     Ok(())
@@ -291,5 +326,5 @@ overload-5, round 1
 #[test]
 fn test_settings_are_not_inherited() {
     let names = ["JINDOU_SCENARIO", "WK_SHARDS", "JINDOU_COMMIT", "CARGO_TARGET_DIR", "PATH"];
-    assert_eq!(names.map(is_withheld), [true, true, false, false, false]);
+    assert_eq!(names.map(is_withheld), [true, true, true, false, false]);
 }
