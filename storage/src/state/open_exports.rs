@@ -17,10 +17,8 @@ const MEMTABLE_COUNT_MAX: u64 = 2;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Snapshot,
-    /// Waits for nobody, and a verification asks for one at a time.
-    Hash,
-    /// Limited by number instead (`backup/pins.rs`).
-    Backup,
+    /// Limited by number instead: backups in `backup/pins.rs`, and a verification to one hash.
+    BackupOrHash,
 }
 
 pub(super) struct OpenExports {

@@ -89,7 +89,7 @@ pub(in crate::state) fn hash(
     done: Done,
 ) {
     let (sender, receiver) = flume::bounded::<Done>(1);
-    let started = exports.open(Purpose::Hash, view, raft_group).and_then(|rows| {
+    let started = exports.open(Purpose::BackupOrHash, view, raft_group).and_then(|rows| {
         spawn("hash", move || {
             if let Ok(done) = receiver.recv() {
                 done.respond(hash_rows(rows).map(Outcome::Hash));

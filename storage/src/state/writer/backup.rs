@@ -31,7 +31,7 @@ impl StateWriter {
         let (Some(applied), _) = self.alarm.check_read(view.applied(raft_group))? else {
             return Ok(None);
         };
-        let rows = self.exports.open(Purpose::Backup, view, raft_group)?;
+        let rows = self.exports.open(Purpose::BackupOrHash, view, raft_group)?;
         Ok(Some(Export { index: applied.index, rows }))
     }
 
