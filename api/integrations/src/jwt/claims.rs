@@ -2,9 +2,12 @@
 
 use std::sync::Once;
 
-use jindou_core::model::{
-    id::has_special_char,
-    jwt::{TokenError, TokenGrant},
+use jindou_core::{
+    model::{
+        id::has_special_char,
+        jwt::{TokenError, TokenGrant},
+    },
+    util::units::subsecond_time_to_seconds,
 };
 use serde_json::{Map, Value};
 
@@ -12,8 +15,6 @@ use super::JwtSettings;
 
 /// Allowed clock skew, in seconds.
 const LEEWAY_S: u64 = 60;
-/// The year 2001 in milliseconds. As seconds, such a time would never come.
-const SECONDS_END: u64 = 1_000_000_000_000;
 /// The level of a master device.
 const MASTER: u8 = 1;
 
@@ -107,9 +108,7 @@ fn whole_seconds(value: &Value) -> Option<u64> {
     )]
     let of_float = |float: f64| (0.0..1e19).contains(&float).then_some(float as u64);
     let time = value.as_u64().or_else(|| value.as_f64().and_then(of_float))?;
-    if time < SECONDS_END {
-        return Some(time);
-    }
+    let Some(seconds) = subsecond_time_to_seconds(time) else { return Some(time) };
     static WARNING: Once = Once::new();
     WARNING.call_once(|| {
         tracing::warn!(
@@ -117,7 +116,7 @@ fn whole_seconds(value: &Value) -> Option<u64> {
             "JWT time is in milliseconds or a smaller unit; the issuer should use seconds"
         );
     });
-    [1_000, 1_000_000, 1_000_000_000].map(|unit| time / unit).into_iter().find(|s| *s < SECONDS_END)
+    Some(seconds)
 }
 
 #[cfg(test)]
@@ -155,7 +154,7 @@ mod tests {
         let all = json!({"sub": "ann", "exp": 1_000_500.7, "device_flag": 1, "device_level": 1});
         assert_eq!(validate(&all), granted(1, 1_000_560_000));
         let latest = json!({"sub": "ann", "exp": u64::MAX, "device_flag": null});
-        assert_eq!(validate(&latest), granted(0, 18_446_744_133_000));
+        assert_eq!(validate(&latest), granted(0, i64::MAX));
     }
 
     #[test]

@@ -14,12 +14,18 @@ const DAY: u64 = 86_400 * SECOND;
 /// Later digits are worth less than a byte or a nanosecond in every unit.
 const FRACTION_DIGITS_MAX: usize = 18;
 
-/// Whether a Unix time that should be in seconds can only be in ms, µs or ns. As seconds, it would
-/// never come. The largest number is no clock reading, but a deliberate "never".
+/// Converts a Unix time that should be in seconds, if it can only be in ms, µs or ns. As seconds, it
+/// would never come. The largest number is no clock reading, but a deliberate "never".
+pub fn subsecond_time_to_seconds(time: u64) -> Option<u64> {
+    let years_2001_to_5138 = 1_000_000_000..100_000_000_000;
+    let candidates = [1_000, 1_000_000, 1_000_000_000].map(|per_second| time / per_second);
+    let seconds = candidates.into_iter().find(|seconds| years_2001_to_5138.contains(seconds));
+    seconds.filter(|_| time < i64::MAX.unsigned_abs())
+}
+
+/// Whether [`subsecond_time_to_seconds`] would convert this time.
 pub fn is_subsecond_time(time: u64) -> bool {
-    let years_2001_to_5138_ms = 1_000_000_000_000..100_000_000_000_000;
-    let is_in = |per_ms: u64| years_2001_to_5138_ms.contains(&(time / per_ms));
-    time < i64::MAX.unsigned_abs() && [1, 1_000, 1_000_000].into_iter().any(is_in)
+    subsecond_time_to_seconds(time).is_some()
 }
 
 /// Parses an integer: decimal, `0x…`, `0o…` or `0b…`, with optional `_` separators; `5.0` is 5.
