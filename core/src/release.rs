@@ -9,9 +9,6 @@ pub struct Release {
     pub name: &'static str,
     /// Commands in the Raft log, and envelopes between shards: see [`format`](mod@format).
     pub entry_format: u8,
-    /// Advertised in the greeting. Releases up to 0.3.0 choose envelopes by it instead of by the
-    /// entry format.
-    pub capability_level: u64,
     /// The handshake and frames of peer links.
     pub link_version: u8,
     /// The data directory (docs/internals/storage-formats.md).
@@ -20,10 +17,11 @@ pub struct Release {
 
 /// Oldest first. Releasing appends the values of [`CURRENT`]; rows never change.
 #[rustfmt::skip]
-pub const RELEASED: [Release; 3] = [
-    Release { name: "6365441", entry_format: 2, capability_level: 0, link_version: 1, data_format: 2 },
-    Release { name: "6dab5f0", entry_format: 4, capability_level: 3, link_version: 1, data_format: 8 },
-    Release { name: "0.3.0", entry_format: 8, capability_level: 8, link_version: 3, data_format: 10 },
+pub const RELEASED: [Release; 4] = [
+    Release { name: "6365441", entry_format: 2, link_version: 1, data_format: 2 },
+    Release { name: "6dab5f0", entry_format: 4, link_version: 1, data_format: 8 },
+    Release { name: "0.3.0", entry_format: 8, link_version: 3, data_format: 10 },
+    Release { name: "0.4.0", entry_format: 9, link_version: 3, data_format: 11 },
 ];
 
 /// The oldest release that a peer may run.
@@ -33,8 +31,7 @@ pub const PREVIOUS: Release = {
 };
 
 /// This build.
-pub const CURRENT: Release =
-    Release { name: "unreleased", entry_format: 9, data_format: 11, ..PREVIOUS };
+pub const CURRENT: Release = Release { name: "unreleased", ..PREVIOUS };
 
 /// Entry formats: one per feature up to 0.3.0, then one per release. A command, request or envelope
 /// declares the first format whose nodes all understand it.
@@ -67,10 +64,9 @@ mod tests {
     /// Earlier releases raised a version for each feature.
     const FIRST_CHECKED: &str = "0.3.0";
 
-    fn versions(release: &Release) -> [u64; 4] {
-        let Release { name: _, entry_format, capability_level, link_version, data_format } =
-            *release;
-        [entry_format.into(), capability_level, link_version.into(), data_format.into()]
+    fn versions(release: &Release) -> [u32; 3] {
+        let Release { name: _, entry_format, link_version, data_format } = *release;
+        [entry_format.into(), link_version.into(), data_format]
     }
 
     #[test]

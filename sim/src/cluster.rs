@@ -79,7 +79,6 @@ pub struct Cluster {
     pub(crate) injected_bug: Option<InjectedBug>,
     pub(crate) limits: RefCell<Limits>,
     starts: Cell<u64>,
-    is_upgraded: Cell<bool>,
 }
 
 /// The first node ID.
@@ -115,7 +114,6 @@ impl Cluster {
             injected_bug,
             limits: RefCell::new(Limits::new(case)),
             starts: Cell::new(0),
-            is_upgraded: Cell::new(format == NEWEST_FORMAT),
         });
         let nodes: Vec<NodeId> = (FIRST..).take(node_count).map(NodeId).collect();
         for node in &nodes {
@@ -530,17 +528,6 @@ impl Cluster {
     /// Upgrades a node to the newest release from its next start.
     pub fn upgrade(&self, node: NodeId) {
         self.machines.borrow_mut().get_mut(&node).expect("node exists").format = NEWEST_FORMAT;
-    }
-
-    /// Whether all nodes have been seen running with the newest entry format enabled.
-    pub fn is_upgraded(&self) -> bool {
-        let has_format = |node| {
-            let format =
-                |process: Rc<Process>| process.common.gate.common.metadata.read(|of| of.format);
-            self.process(node).map(format) == Some(NEWEST_FORMAT)
-        };
-        self.is_upgraded.update(|was| was || self.nodes().into_iter().all(has_format));
-        self.is_upgraded.get()
     }
 
     /// Stops a node gracefully: transfers leadership, drains clients and exits.

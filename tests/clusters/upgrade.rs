@@ -2,7 +2,7 @@
 //! a large one.
 //!
 //! The nodes start on the current build by default. `JINDOU_FROM` selects the previous release, as a
-//! commit or an absolute path: `JINDOU_FROM=dcf2eab0`, `JINDOU_FROM=/usr/bin/jindou`.
+//! commit or an absolute path: `JINDOU_FROM=1be96bbe`, `JINDOU_FROM=/usr/bin/jindou`.
 
 use std::{
     path::{Path, PathBuf},
@@ -17,6 +17,7 @@ use jindou_testkit::{
     client::{Channel, Client, SUCCESS, Transport},
     cluster::TestCluster,
     eventually,
+    external_clients::repository,
     node::Node,
     server_binary,
 };
@@ -29,7 +30,7 @@ const WRITERS: [&str; 2] = ["a", "b"];
 
 /// Builds the server at a commit, under cargo's target directory.
 fn build(commit: &str) -> PathBuf {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = repository("");
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("source-{commit}"));
     std::fs::create_dir_all(&dir).unwrap();
     let mut git = Command::new("git");
@@ -70,25 +71,11 @@ fn assert_room_works(nodes: &[Node]) {
     }
 }
 
-/// Whether the node's binary has the client API.
-fn has_client_api(node: &Node) -> bool {
-    let output = node.command().arg("config").stdout(Stdio::piped()).output().unwrap();
-    let settings = String::from_utf8(output.stdout).unwrap();
-    assert!(settings.contains("tokenAuthOn"), "{settings}");
-    settings.contains("clientApi")
-}
-
-/// Checks the client API of upgraded nodes, which must not serve while any node lacks it.
-fn check_client_api(nodes: &[Node], is_supported: bool) {
+fn check_client_api(nodes: &[Node]) {
     let body = json!({"channel_id": "peer0", "channel_type": 1});
     for api in nodes.iter().map(|node| node.user_api("ann", "any", 0)) {
         for path in ["/channel/messagesync", "/conversation/sync"] {
-            if is_supported {
-                eventually(path, || api.try_post_json(path, &body).ok());
-            } else {
-                let reply = api.try_post(path, &body).unwrap();
-                assert_eq!((reply.status, &reply.json()["code"]), (503, &json!("unavailable")));
-            }
+            eventually(path, || api.try_post_json(path, &body).ok());
         }
     }
 }
@@ -100,8 +87,11 @@ fn rolling_upgrade_loses_nothing() {
         Ok(commit) => build(&commit),
         Err(_) => server_binary(),
     };
-    let mut cluster = TestCluster::prepare(3, &[("WK_TOKENAUTHON", "true")]);
-    cluster.iter_mut().for_each(|node| node.set_binary(&earlier));
+    let mut cluster = TestCluster::prepare(3, &[]);
+    for node in cluster.iter_mut() {
+        node.set_binary(&earlier);
+        node.enable_client_api("0");
+    }
     cluster.bootstrap();
     let mut written = WRITERS.map(AckedMessages::with_prefix);
     for writer in &mut written {
@@ -112,7 +102,6 @@ fn rolling_upgrade_loses_nothing() {
     for uid in large.uids().chain(["ann", "viewer0", "viewer1", "viewer2"]) {
         cluster[0].api().post_with_retries("/user/token", &json!({"uid": uid, "token": "any"}));
     }
-    let had_client_api = has_client_api(&cluster[0]);
     let recalls = prepare_recalls(&cluster[0]);
     for index in 0..3 {
         cluster.await_replicas(index, 3);
@@ -141,10 +130,9 @@ fn rolling_upgrade_loses_nothing() {
             let (status, _) = upgraded.terminate();
             assert!(status.success(), "{status}");
             upgraded.set_binary(&server_binary());
-            upgraded.enable_client_api("0");
             upgraded.restart();
         });
-        check_client_api(&cluster[..=index], had_client_api || index == 2);
+        check_client_api(&cluster);
     }
     cluster.await_replicas(0, 3);
     large.cycle(&addresses);

@@ -12,7 +12,6 @@ use super::sessions::Sessions;
 const STATUS_KEY: &str = "backup/status";
 /// Separate from the status, which is written far more often.
 const LIST_KEY: &str = "backup/list";
-/// Also separate because a coordinator of release 0.3.0 drops the fields that it does not know.
 const INTEGRITY_KEY: &str = "backup/integrity";
 /// The time of the last successful `jindou backup create`.
 const MANUAL_KEY: &str = "backup/manual";

@@ -94,7 +94,7 @@ fn only_the_coordinator_advances_the_restorable_time() {
     };
     assert_eq!(apply(backups.writes(&status)), (4, 4, 8));
     assert_eq!(apply(vec![status::manual_success(10)]), (4, 4, 8));
-    // A coordinator of release 0.3.0 checks nothing, and keeps the finding.
+    // A status that release 0.3.0 stored has no restorable time.
     backups.on_cluster_key("backup/status", br#"{"archived_ms":11}"#);
     assert_eq!(apply(Vec::new()), (0, 0, 8));
 }

@@ -73,7 +73,7 @@ pub struct Healing {
 
 impl Healing {
     /// The values of [`Self::reason`].
-    pub const REASONS: [&str; 4] = ["no_spare_node", "disk_reserve", "no_quorum", "upgrade"];
+    pub const REASONS: [&str; 3] = ["no_spare_node", "disk_reserve", "no_quorum"];
 }
 
 impl Resilience {

@@ -84,7 +84,7 @@ pub(crate) enum RaftRequest {
     Removed { vote: WireVote, set_at: WireLogId },
     /// Checks whether the receiver would accept a leadership transfer.
     ProbeTransfer,
-    /// Every member has the entries up to `index`. Since `format::RELEASE_0_4`.
+    /// Every member has the entries up to `index`.
     Replicated { index: u64 },
 }
 

@@ -99,7 +99,6 @@ pub(super) fn apply_metadata(client: &Client) {
     host.set_format(metadata.format.max(1));
     host.set_content_epoch(client.metadata().content_epoch());
     host.set_identity(metadata.cluster_id, metadata.secret.as_ref());
-    client.groups().set_format(metadata.format);
     client.groups().set_drained(metadata.drained);
     for (node, member) in metadata.nodes.iter().filter(|(node, _)| **node != own.node) {
         let mut addresses: Vec<String> = Vec::new();

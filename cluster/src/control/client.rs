@@ -152,6 +152,23 @@ impl Client {
         Ok((node, read_response(&response)))
     }
 
+    /// Sends a request without links, and returns the responses of the intended nodes.
+    pub(super) async fn request_addresses(
+        &self,
+        nodes: &[u64],
+        request: &ControlRequest,
+    ) -> Vec<(u64, ControlResponse)> {
+        let requests = nodes.iter().map(|node| async move {
+            let id = NodeId(*node);
+            let addr = self.metadata().read(|all| {
+                all.announced.get(&id).or(all.nodes.get(&id).map(|member| &member.addr)).cloned()
+            })?;
+            let response = self.request_address(addr, request, STATUS_TIMEOUT).await;
+            response.ok().filter(|(from, _)| *from == id).map(|(_, response)| (*node, response))
+        });
+        join_all(requests).await.into_iter().flatten().collect()
+    }
+
     pub(super) fn shard_of(&self, raft_group: RaftGroupId) -> ShardId {
         if raft_group == METADATA_GROUP {
             return ShardId(0);
@@ -209,7 +226,7 @@ impl Client {
             mut groups,
             served,
             zone,
-            vitals,
+            vitals: Some(vitals),
             shard_count,
             uptime_s,
             version,

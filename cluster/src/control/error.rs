@@ -53,6 +53,12 @@ pub enum ControlError {
         "node {node} belongs to the same cluster, but this data directory lists no other node: it is an outdated copy from before the cluster grew. Start this node on an empty directory to replicate the data from the others. (If node {node} was removed from the cluster, stop that node instead.)"
     )]
     OutdatedCopy { node: u64 },
+    /// Fatal: a member runs a release before the previous one.
+    #[error(
+        "node {node} runs a release older than {previous}, which is too old for a rolling upgrade: stop all nodes and then upgrade them, or upgrade all nodes to {previous} first",
+        previous = jindou_core::release::PREVIOUS.name
+    )]
+    OldMember { node: u64 },
     #[error("the data directory of this node needs no confirmation")]
     NothingToConfirm,
     #[error("this node belongs to no cluster yet")]

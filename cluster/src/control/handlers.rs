@@ -149,7 +149,7 @@ impl Handler {
                     uptime_s: now.mono_ms / 1_000,
                     version: self.client.settings().version.clone(),
                     format: self.client.settings().format,
-                    zone: Some(self.client.settings().zone.clone().unwrap_or_default()),
+                    zone: self.client.settings().zone.clone().unwrap_or_default(),
                     unix_ms: now.unix_ms,
                     vitals: self.vitals(),
                     served: self.client.shared().offer.get(),

@@ -185,7 +185,7 @@ pub enum ControlResponse {
         /// See [`super::Host::pauses`].
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         paused: Vec<String>,
-        /// The cluster's entry format, which 0.3.0 omits. The node may lead a group, and must
+        /// The cluster's entry format. The node may lead a group, and must
         /// write to it, before it has a replica of the metadata.
         #[serde(default)]
         format: u8,
@@ -208,16 +208,16 @@ pub enum ControlResponse {
         /// The newest entry format that it can read.
         #[serde(default = "first_format")]
         format: u8,
-        /// Its zone, or an empty string; `None` from 0.3.0.
+        /// Its zone, or an empty string.
         #[serde(default)]
-        zone: Option<String>,
+        zone: String,
         /// Its wall-clock time in Unix ms; 0 if not reported.
         #[serde(default)]
         unix_ms: i64,
-        /// From the first shard only. 0.3.0 omits it.
+        /// From the first shard only.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         vitals: Option<Vitals>,
-        /// The number of groups that the node can use, if it takes traffic. 0.3.0 omits it.
+        /// The number of groups that the node can use, if it takes traffic.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         served: Option<u32>,
     },

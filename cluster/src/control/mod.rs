@@ -47,6 +47,7 @@ mod log_line;
 pub mod message;
 pub mod metadata;
 mod node_record;
+mod old_members;
 mod purge_switch;
 mod quorum_status;
 mod reconcile;
@@ -62,7 +63,7 @@ use std::{collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{
     FutureExt as _,
-    future::{Either, LocalBoxFuture, join4, select},
+    future::{Either, LocalBoxFuture, join4, select, try_join},
 };
 use jindou_core::{
     effect::RemoteTarget,
@@ -158,7 +159,7 @@ impl Control {
     /// belongs to a cluster, which may take indefinitely.
     ///
     /// # Errors
-    /// The disk cannot be read or written.
+    /// The disk cannot be read or written, or a member is too old.
     pub fn bootstrap<'a>(
         &'a self,
         raft_groups: &'a [RaftGroupId],
@@ -169,10 +170,11 @@ impl Control {
     /// Runs on the first shard for the lifetime of the node.
     ///
     /// # Errors
-    /// The data directory is unusable and the node must exit.
+    /// The data directory is unusable or a member is too old, and the node must exit.
     pub fn reconcile(&self) -> LocalBoxFuture<'_, Result<(), ControlError>> {
         let client = &self.client;
         let monitor = NodeMonitor::new(client, &self.record, &self.ids).run();
+        let monitor = try_join(monitor, old_members::watch(client, &self.record));
         let upkeep = join4(
             ForcedRecovery::new(client, &self.record).run(),
             Reconciler::new(client).run(),
@@ -181,7 +183,7 @@ impl Control {
         );
         Box::pin(select(Box::pin(monitor), Box::pin(upkeep)).map(|ended| match ended {
             Either::Left((Err(reason), _)) => Err(reason),
-            Either::Left((Ok(()), _)) | Either::Right(_) => Ok(()),
+            Either::Left((Ok(_), _)) | Either::Right(_) => Ok(()),
         }))
     }
 

@@ -1,6 +1,4 @@
 //! Copies the zones that the nodes report into the metadata, where they outlast a node's outage.
-//!
-//! Each label has its own key, because release 0.3.0 drops unknown fields when it rewrites a member.
 
 use jindou_core::model::id::NodeId;
 
@@ -38,9 +36,9 @@ fn update(metadata: &mut Metadata, observed: &ClusterView, now_s: i64) -> Vec<(S
     let mut is_relabelled = false;
     for (node, report) in observed.nodes.iter().filter(|(node, _)| is_member(node)) {
         let stored = metadata.zones.get(node).map_or("", String::as_str);
-        if let Some(zone) = report.zone.as_deref().filter(|zone| *zone != stored) {
+        if report.zone != stored {
             is_relabelled |= !stored.is_empty();
-            entries.push(zone_entry(*node, zone));
+            entries.push(zone_entry(*node, &report.zone));
         }
     }
     if is_relabelled {
@@ -59,34 +57,32 @@ mod tests {
     use super::*;
     use crate::control::{NodeReport, metadata::removal};
 
-    /// A member as release 0.3.0 writes it.
     const MEMBER: &[u8] = br#"{"addr":"h:1","api_url":"","status":"joined","created_at":0}"#;
 
-    fn report(metadata: &mut Metadata, zone: Option<&str>, now_s: i64) -> usize {
+    fn report(metadata: &mut Metadata, zone: &str, now_s: i64) -> usize {
         let mut observed = ClusterView::default();
-        let zone = zone.map(str::to_owned);
-        observed.add(NodeId(1), NodeReport { zone, ..NodeReport::default() });
+        observed.add(NodeId(1), NodeReport { zone: zone.to_owned(), ..NodeReport::default() });
         update(metadata, &observed, now_s).len()
     }
 
     fn labelled() -> Metadata {
         let mut metadata = Metadata::default();
         metadata.apply("node/1", &MEMBER.into());
-        assert_eq!(report(&mut metadata, Some(""), 0), 0);
-        assert_eq!(report(&mut metadata, Some("a"), 0), 1);
+        assert_eq!(report(&mut metadata, "", 0), 0);
+        assert_eq!(report(&mut metadata, "a", 0), 1);
         metadata
     }
 
     #[test]
-    fn label_outlasts_outages_and_older_releases_but_not_removal() {
+    fn label_outlasts_outages_but_not_removal() {
         let mut metadata = labelled();
         metadata.apply("node/1", &MEMBER.into());
         assert_eq!(update(&mut metadata, &ClusterView::default(), 0), []);
-        assert_eq!([None, Some("a")].map(|zone| report(&mut metadata, zone, 0)), [0, 0]);
+        assert_eq!(report(&mut metadata, "a", 0), 0);
         assert_eq!(metadata.zones, [(NodeId(1), "a".to_owned())].into());
         let (key, value) = removal(NodeId(1));
         metadata.apply(&key, &value.into());
-        report(&mut metadata, Some("a"), 0);
+        report(&mut metadata, "a", 0);
         assert_eq!(metadata, Metadata::default());
     }
 
@@ -95,12 +91,12 @@ mod tests {
         let mut metadata = labelled();
         let reports = [("a", 5), ("b", 10), ("c", 500), ("c", 1_099), ("c", 1_100), ("", 9_000)];
         let paused = reports.map(|(zone, now_s)| {
-            report(&mut metadata, Some(zone), now_s);
+            report(&mut metadata, zone, now_s);
             metadata.relabelled_at
         });
         assert_eq!(paused, [None, Some(10), Some(500), Some(500), None, Some(9_000)]);
         // The time came from a clock that was far ahead.
-        report(&mut metadata, Some(""), 2_000);
+        report(&mut metadata, "", 2_000);
         assert_eq!((metadata.relabelled_at, metadata.zones.len()), (None, 0));
     }
 }

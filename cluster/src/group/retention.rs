@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use jindou_core::{model::id::NodeId, release::format};
+use jindou_core::model::id::NodeId;
 use openraft::{Instant as _, async_runtime::watch::WatchReceiver as _};
 
 use crate::{
@@ -54,11 +54,6 @@ impl Retention {
 }
 
 impl Groups {
-    /// Records the cluster's format, which decides the frames that peers understand.
-    pub fn set_format(&self, format: u8) {
-        self.0.format.set(format);
-    }
-
     /// If this replica leads, notifies the other members of their lowest match index. A lost
     /// announcement only delays their purge.
     pub(super) fn announce_replicated(&self, group: &Group) {
@@ -68,9 +63,7 @@ impl Groups {
         let others = || members.nodes().filter(|(id, _)| **id != group.shared.node);
         let matched = |id| Some(metrics.replication.as_ref()?.get(id)?.as_ref()?.index);
         let Some(index) = others().map(|(id, _)| matched(id)).min().flatten() else { return };
-        if self.0.format.get() < format::RELEASE_0_4
-            || index < group.retention.borrow().first_unreplicated
-        {
+        if index < group.retention.borrow().first_unreplicated {
             return;
         }
         group.on_replicated(index);

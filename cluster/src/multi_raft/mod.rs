@@ -154,8 +154,6 @@ pub(crate) struct Inner {
     campaign_count: Rc<Cell<u64>>,
     /// When the next periodic compaction is due.
     pub(crate) compact_at_ms: Cell<u64>,
-    /// The cluster's format; 0 until it is known.
-    pub(crate) format: Cell<u8>,
 }
 
 /// The Raft groups of one shard. Confined to the shard's thread; clones share state.
@@ -219,7 +217,6 @@ impl Groups {
             transfers: Rc::default(),
             campaign_count: Rc::default(),
             compact_at_ms: Cell::default(),
-            format: Cell::default(),
         })))
     }
 

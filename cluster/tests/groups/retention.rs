@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jindou_cluster::{AsyncRuntime, Options, Runtime};
-use jindou_core::{model::id::NodeId, release::format};
+use jindou_core::model::id::NodeId;
 use openraft::Instant as _;
 
 use crate::support::{
@@ -34,13 +34,8 @@ fn options() -> Options {
 async fn start(node_count: u64, replica_count: usize) -> Cluster {
     let mut cluster =
         Cluster::start_tuned(node_count, replica_count, &[RAFT_GROUP], false, options()).await;
-    set_format(&cluster, format::RELEASE_0_4);
     cluster.write(200).await;
     cluster
-}
-
-fn set_format(cluster: &Cluster, format: u8) {
-    cluster.nodes.values().for_each(|node| node.groups.set_format(format));
 }
 
 /// Writes and syncs every second, without waiting for followers.
@@ -135,12 +130,13 @@ fn busy_group_retains_what_a_live_member_lacks() {
 }
 
 #[test]
-fn group_without_announcements_retains_only_recent_entries() {
+fn follower_without_announcements_retains_only_recent_entries() {
     in_virtual_time(async || {
         let mut cluster = start(3, 3).await;
-        set_format(&cluster, format::ROOMS);
+        let [_, followers @ ..] = roles(&cluster).await;
+        cluster.world.borrow_mut().drops_announcements = true;
         load(&mut cluster, 3 * KEEP_S, 200).await;
-        for id in 1..=3 {
+        for id in followers {
             let seconds = retained(&cluster, id).div_ceil(200);
             assert!((KEEP_S..=KEEP_S + 2).contains(&seconds), "node {id} retains {seconds} s");
         }

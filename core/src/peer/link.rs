@@ -13,7 +13,7 @@ use rkyv::{
     ser::{Positional, Writer},
 };
 
-pub use super::capabilities::{greeting, required_format};
+pub use super::compatibility::required_format;
 use super::envelope::Envelope;
 
 /// The only supported record version.

@@ -1,5 +1,5 @@
 //! Messages between shards, and their encoding on links between nodes.
 
-pub(crate) mod capabilities;
+mod compatibility;
 pub mod envelope;
 pub mod link;

@@ -318,20 +318,20 @@ pub enum Request {
     },
     /// Each shard of this node → [`Reply::Throttled`].
     Throttled,
-    /// By channel ID → [`Reply::Done`], or [`Failure::Unsupported`]. Changes one flag atomically.
+    /// By channel ID → [`Reply::Done`]. Changes one flag atomically.
     SetFlag { channel: ChannelId, flag: Flag, value: bool },
-    /// To [`crate::shard::METADATA_GROUP`] → [`Reply::Done`], [`Failure::Conflict`] or [`Failure::Unsupported`].
+    /// To [`crate::shard::METADATA_GROUP`] → [`Reply::Done`] or [`Failure::Conflict`].
     SwapClusterKeys(Box<KeySwap>),
-    /// By [`ImportUpdate::id`] → [`Reply::Done`], [`Reply::StreamRejected`] or [`Failure::Unsupported`].
+    /// By [`ImportUpdate::id`] → [`Reply::Done`] or [`Reply::StreamRejected`].
     ImportUpdate(Box<ImportUpdate>),
-    /// By uid → [`Reply::DeviceDigests`], or [`Failure::Unsupported`].
+    /// By uid → [`Reply::DeviceDigests`].
     DeviceDigests {
         #[rkyv(with = AsStr)]
         uid: Name,
     },
-    /// By stored channel ID → [`Reply::Changed`], or [`Failure::Unsupported`].
+    /// By stored channel ID → [`Reply::Changed`].
     Change(Box<Change>),
-    /// To [`Query::raft_group`] → [`Reply::Page`], or [`Failure::Unsupported`].
+    /// To [`Query::raft_group`] → [`Reply::Page`].
     Query(Box<Query>),
     /// By stored channel ID. Like [`Self::Messages`] or [`Self::Find`], as one user sees the channel.
     ReadAs(Box<ReadAs>),

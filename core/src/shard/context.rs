@@ -225,7 +225,7 @@ impl Context {
         self.seq_offset = self.seq_offset.max(content_epoch::seq_offset(epoch));
     }
 
-    /// The entry format that all linked nodes read. Links reject releases before the previous one.
+    /// The entry format that all linked nodes read. None runs a release before the previous one.
     pub(crate) fn peer_format(&self) -> u8 {
         self.format.max(release::PREVIOUS.entry_format)
     }

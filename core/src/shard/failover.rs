@@ -33,10 +33,7 @@ use super::{
 use crate::{
     effect::{Effect, PeerState},
     model::id::{NodeId, RaftGroupId},
-    peer::{
-        capabilities,
-        envelope::{AnnouncedSession, Envelope, Except, ShardResponse},
-    },
+    peer::envelope::{AnnouncedSession, Envelope, Except, ShardResponse},
     request::{Failure, Reply},
     util::{
         map::{Map, Set},
@@ -222,7 +219,6 @@ impl Shard {
         );
         let from = ctx.me();
         for to in shards_of(node, shard_count) {
-            ctx.send_to(to, capabilities::greeting());
             ctx.send_to(to, Envelope::Resumed { from });
         }
         self.delivery.share_missed(ctx, node);

@@ -13,7 +13,7 @@ use jindou_core::{
         stream::{EventAction, StreamEvent, StreamKey},
         webhook_event::WebhookEvent,
     },
-    release::{PREVIOUS, RELEASED},
+    release::{PREVIOUS, RELEASED, format},
     request::{ClusterWrite, Failure, Reply, Request, Target},
     settings::Settings,
     shard::METADATA_GROUP,
@@ -178,7 +178,9 @@ fn older_cluster_writes_only_metadata_until_its_format_is_raised() {
             nodes.take_reply(token)
         };
         let swap = crate::atomic_updates::swap(&[("a", "", "1")]);
-        assert_eq!(write_metadata(swap), Some(Reply::Failed(Failure::Busy)));
+        let can_swap = release.entry_format >= format::ATOMIC_UPDATES;
+        let expected = if can_swap { Reply::Done } else { Reply::Failed(Failure::Busy) };
+        assert_eq!(write_metadata(swap), Some(expected));
         let raise = ClusterWrite { key: FORMAT_KEY.into(), value: vec![FORMAT], if_absent: false };
         let raise = Request::WriteClusterKeys { entries: vec![raise] };
         assert_eq!(write_metadata(raise), Some(Reply::Done));

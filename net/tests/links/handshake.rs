@@ -88,7 +88,7 @@ fn older_releases_are_rejected_in_both_directions() {
             assert!(text.contains(part), "{text}");
         }
     };
-    let older = RELEASED.iter().filter(|release| **release != PREVIOUS);
+    let older = RELEASED.iter().filter(|release| release.link_version < PREVIOUS.link_version);
     for (driver, release) in drivers().into_iter().cycle().zip(older) {
         let version = release.link_version;
         let a = NodeBuilder::new(driver, 1, 1).start();

@@ -19,7 +19,7 @@ use jindou_api::{Api, ApiSettings, ClientApiSettings};
 use jindou_cluster::{
     Groups, METADATA_GROUP, Node, Router,
     control::{
-        self, Control, DiskPositions,
+        self, Control, ControlError, DiskPositions,
         health::{Availability, Readiness},
         metadata::{Member, Metadata},
     },
@@ -244,13 +244,15 @@ impl Process {
                 let (control, raft_groups) = (control.clone(), raft_groups.clone());
                 spawn(async move { vote_as_before(&control, &groups, &raft_groups).await });
             }
+            let fatal = common.fatal.clone();
             spawn(async move {
-                control.bootstrap(&raft_groups).await.expect("the disk can be read");
-                if id == ShardId(0) {
-                    control
-                        .reconcile()
-                        .await
-                        .expect("no scenario restores a disk from before the cluster grew");
+                let mut result = control.bootstrap(&raft_groups).await;
+                if result.is_ok() && id == ShardId(0) {
+                    result = control.reconcile().await;
+                }
+                match result {
+                    Err(ControlError::OldMember { .. }) => fatal.notify(),
+                    other => other.expect("the disk is readable and is not an outdated copy"),
                 }
             });
         }

@@ -79,10 +79,6 @@ impl Environment for SimEnvironment {
         numbers(&self.cluster.nodes())
     }
 
-    fn is_upgraded(&self) -> bool {
-        self.cluster.is_upgraded()
-    }
-
     fn request<'a>(
         &'a self,
         node: u16,

@@ -34,7 +34,6 @@ fn for_older_releases(node_count: usize, scenario: impl AsyncFn(&Rc<Cluster>)) {
     }
 }
 
-/// Writes a command that no older release has.
 async fn write(cluster: &Cluster, node: NodeId) -> Reply {
     let process = cluster.process(node).unwrap();
     let mailbox = process.mailboxes[0].clone();
@@ -67,16 +66,39 @@ fn full_stop_upgrade_accepts_writes_once_every_member_has_started() {
 }
 
 #[test]
-fn member_that_reads_an_older_format_gets_no_newer_entry() {
+fn node_does_not_start_beside_an_older_member() {
     for_older_releases(3, async |cluster| {
         let nodes = cluster.nodes();
-        for node in &nodes {
-            assert_eq!(write(cluster, *node).await, Reply::Failed(Failure::Timeout));
-            cluster.stop(*node).await;
-            start_upgraded(cluster, &[*node]).await;
-            sleep(Duration::from_secs(3)).await;
+        cluster.stop(nodes[0]).await;
+        cluster.upgrade(nodes[0]);
+        cluster.launch(nodes[0]);
+        while let Some(process) = cluster.process(nodes[0]) {
+            assert_eq!(process.threads[0].links.peers(), []);
+            sleep(Duration::from_millis(1)).await;
         }
+        // It is restarted automatically.
+        nodes[1..].iter().for_each(|node| cluster.kill(*node, true));
+        start_upgraded(cluster, &nodes[1..]).await;
+        cluster.await_serving(nodes[0]).await;
+        sleep(Duration::from_secs(3)).await;
         assert_eq!(write(cluster, nodes[0]).await, Reply::Done);
+    });
+}
+
+#[test]
+fn node_exits_when_an_older_member_starts() {
+    for_older_releases(3, async |cluster| {
+        let nodes = cluster.nodes();
+        nodes.iter().for_each(|node| cluster.kill(*node, true));
+        start_upgraded(cluster, &nodes[..2]).await;
+        assert_eq!(write(cluster, nodes[0]).await, Reply::Failed(Failure::Timeout));
+        cluster.launch(nodes[2]);
+        let exit = async {
+            while cluster.process(nodes[0]).is_some() {
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        assert!(timeout(Duration::from_secs(5), exit).await.is_ok());
     });
 }
 

@@ -22,9 +22,6 @@ pub trait Environment {
     /// The IDs of all nodes, running or not.
     fn nodes(&self) -> Vec<u16>;
 
-    /// False until a rolling upgrade has enabled the newest entry format on all nodes.
-    fn is_upgraded(&self) -> bool;
-
     /// Sends a POST, or a GET if there is no body. Returns the status and the JSON body, if any.
     fn request<'a>(
         &'a self,

@@ -27,10 +27,7 @@ pub(crate) async fn run(workload: Rc<Workload>) {
             "uid": OUTSIDER, "channel_id": group.id, "channel_type": group.kind, "unread": 1,
         });
         workload.post(route.random_node(), path, &body).await;
-        // Until then, these calls create rows, which must expose nothing afterwards.
-        if workload.env.is_upgraded() {
-            let node = route.random_node();
-            backend.conversations(node, OUTSIDER, false).await;
-        }
+        let node = route.random_node();
+        backend.conversations(node, OUTSIDER, false).await;
     }
 }

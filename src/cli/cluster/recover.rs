@@ -31,14 +31,7 @@ struct Source {
 
 impl AdminClient {
     pub(super) fn recover(&self, args: &RecoverArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-        let response = self.request("GET", PATH, "").map_err(|error| {
-            // Only the errors for a missing route name it.
-            if error.to_string().contains(PATH) {
-                error.context("the node cannot plan a recovery: upgrade it if it runs 0.3.0")
-            } else {
-                error
-            }
-        })?;
+        let response = self.request("GET", PATH, "")?;
         let plan: Plan =
             serde_json::from_str(&response).context("GET /cluster/recover: invalid response")?;
         plan.show(out)?;

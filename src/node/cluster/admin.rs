@@ -135,8 +135,8 @@ impl ClusterAdmin {
         // The metadata leader places the replicas, so its setting applies.
         let mut settings = self.control.settings().clone();
         let leader = metadata_group.and_then(|group| observed.nodes.get(&NodeId(group.leader?)));
-        if let Some(vitals) = leader.and_then(|report| report.vitals.as_ref()) {
-            settings.replica_count = vitals.replica_count;
+        if let Some(leader) = leader {
+            settings.replica_count = leader.vitals.replica_count;
         }
         let replica_count = settings.replicas(metadata.nodes.len().max(DEFAULT_REPLICA_COUNT));
         Ok(ClusterView {

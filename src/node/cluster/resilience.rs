@@ -21,7 +21,7 @@ impl ClusterAdmin {
         let healing = self.control.healing(observed);
         let describe = |metadata: &Metadata, id: NodeId| {
             let report = observed.nodes.get(&id);
-            let vitals = report.and_then(|report| report.vitals.as_ref());
+            let vitals = report.map(|report| &report.vitals);
             let served = report.and_then(|report| report.served).map_or(u64::MAX, u64::from);
             let is_dead = metadata.outages.get(&id).is_some_and(|outage| outage.is_dead);
             let replicas = || replica_count(observed, group_count, id);

@@ -87,10 +87,6 @@ impl Environment for RealEnvironment {
         self.endpoints.read().unwrap().iter().map(|endpoint| endpoint.node).collect()
     }
 
-    fn is_upgraded(&self) -> bool {
-        true
-    }
-
     fn request<'a>(
         &'a self,
         node: u16,

@@ -11,7 +11,6 @@ export const chinese = {
   '7 days': '7 天',
   'A backup has been running since {0}.': '备份正在进行，开始于 {0}。',
   'A connection of {0} on node {1} will be closed.': '{0} 在节点 {1} 上的一个连接断开。',
-  'a node runs an older release': '有节点运行旧版本',
   'Alarms': '告警',
   'Any website can call the HTTP API.': '任何网站都可以调用 HTTP API。',
   'Archiving': '持续归档',

@@ -31,6 +31,7 @@ use super::{
     message::{ControlRequest, ControlResponse},
     metadata::{Member, MemberStatus, Metadata},
     node_record::{BootstrapPlan, JoinCredentials, NodeRecord, RecordStore},
+    old_members,
     recovery::{
         Rollback,
         forced::ForcedRecovery,
@@ -172,6 +173,7 @@ impl<'a> Bootstrap<'a> {
         self.copy_check.isolate_if_copied();
         self.rollback.handle().await?;
         self.rollback.start_run(self.client.host().positions().own())?;
+        old_members::check(self.client, self.record).await?;
         self.state.finish_loading(self.client.settings().shard_count);
         Ok(())
     }

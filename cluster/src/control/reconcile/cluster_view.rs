@@ -18,12 +18,12 @@ pub struct NodeReport {
     pub version: String,
     /// The newest entry format that it can read.
     pub format: u8,
-    /// Its zone, or an empty string; `None` if its release has no zones.
-    pub zone: Option<String>,
+    /// Its zone, or an empty string.
+    pub zone: String,
     /// How far its wall clock is ahead of the requester's, if reported.
     pub clock_ahead_ms: Option<i64>,
-    /// Its links and disk space, unless it runs 0.3.0.
-    pub vitals: Option<Vitals>,
+    /// Its links and disk space.
+    pub vitals: Vitals,
     /// The number of groups that it can use, if it takes traffic.
     pub served: Option<u32>,
 }
@@ -56,13 +56,8 @@ impl ClusterView {
 
     /// Whether a node did not respond, and none of those that did has links to it.
     pub(super) fn is_offline(&self, node: NodeId) -> bool {
-        let mut vitals = self.nodes.values().filter_map(|report| report.vitals.as_ref());
+        let mut vitals = self.nodes.values().map(|report| &report.vitals);
         !self.nodes.contains_key(&node) && vitals.all(|vitals| !vitals.linked.contains(&node.0))
-    }
-
-    /// Whether every responding node has reported its links and disk space.
-    pub(super) fn has_all_vitals(&self) -> bool {
-        self.nodes.values().all(|report| report.vitals.is_some())
     }
 
     /// A group's report from its leader, or else from its longest responding replica.

@@ -26,8 +26,7 @@ impl<'a> CopyBudget<'a> {
     pub(super) fn new(observed: &'a ClusterView) -> Self {
         let (mut size, mut count) = (0_u64, 0_u64);
         for report in observed.nodes.values() {
-            let Some(vitals) = &report.vitals else { continue };
-            size = size.saturating_add(vitals.disk.data_size);
+            size = size.saturating_add(report.vitals.disk.data_size);
             let replicas = report.groups.iter().filter(|group| group.slot != METADATA_GROUP.0);
             count += replicas.count() as u64;
         }
@@ -41,8 +40,7 @@ impl<'a> CopyBudget<'a> {
     }
 
     fn room(&self, node: NodeId) -> u64 {
-        let vitals = self.observed.nodes.get(&node).and_then(|report| report.vitals.as_ref());
-        vitals.map_or(0, |vitals| vitals.disk.room)
+        self.observed.nodes.get(&node).map_or(0, |report| report.vitals.disk.room)
     }
 
     /// Whether another replica fits above a node's reserve, beside those that it is receiving.

@@ -44,8 +44,6 @@ pub enum HealingBlocker {
     DiskReserve,
     /// The groups, or the metadata group, cannot change their members.
     NoQuorum,
-    /// A running node is too old to report its links and disk space.
-    Upgrade,
 }
 
 impl HealingState {
@@ -68,7 +66,6 @@ impl HealingBlocker {
             Self::NoSpareNode => "no_spare_node",
             Self::DiskReserve => "disk_reserve",
             Self::NoQuorum => "no_quorum",
-            Self::Upgrade => "upgrade",
         }
     }
 }
@@ -100,7 +97,6 @@ impl fmt::Display for HealingBlocker {
                 "the spare nodes would reach their disk reserve; add disk space or a node"
             }
             Self::NoQuorum => "a Raft group has no quorum",
-            Self::Upgrade => "a node runs an older release; finish the upgrade",
         })
     }
 }
@@ -156,8 +152,6 @@ fn progress(
         HealingBlocker::NoQuorum
     } else if spares.is_empty() {
         HealingBlocker::NoSpareNode
-    } else if !observed.has_all_vitals() {
-        HealingBlocker::Upgrade
     } else if spares.iter().all(|node| budget.is_full(*node)) {
         HealingBlocker::DiskReserve
     } else {

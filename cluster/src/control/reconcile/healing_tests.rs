@@ -42,7 +42,6 @@ struct Model {
     /// The nodes to which node 2 has links.
     linked: Vec<u64>,
     room: u64,
-    old_node: Option<u64>,
 }
 
 impl Model {
@@ -67,7 +66,6 @@ impl Model {
             online: [1, 2, 3].into(),
             linked: Vec::new(),
             room: u64::MAX,
-            old_node: None,
         };
         let (addr, api_url) = Default::default();
         let member = Member { addr, api_url, status: MemberStatus::Joined, created_at: 0 };
@@ -100,7 +98,6 @@ impl Model {
             let disk = DiskReport { data_size: count as u64 * REPLICA_SIZE, room: self.room };
             let linked = if *node == 2 { self.linked.clone() } else { Vec::new() };
             let vitals = Vitals { linked, disk, ..Vitals::default() };
-            let vitals = (self.old_node != Some(*node)).then_some(vitals);
             view.add(NodeId(*node), NodeReport { groups, vitals, ..NodeReport::default() });
         }
         view
@@ -296,9 +293,6 @@ fn returned_node_without_space_receives_only_missing_replicas() {
 fn status_names_what_blocks_healing() {
     let blocked = |blocker| (Some(HealingState::Blocked(blocker)), Vec::new());
     let mut model = Model::dead();
-    model.old_node = Some(3);
-    assert_eq!((model.state(), model.copies()), blocked(HealingBlocker::Upgrade));
-    model.old_node = None;
     model.groups.iter_mut().for_each(|group| group.voters = vec![1, 2, 3, 4]);
     assert_eq!(model.state(), blocked(HealingBlocker::NoSpareNode).0);
     model.groups[..8].iter_mut().for_each(|group| group.leader = None);

@@ -28,9 +28,7 @@ pub(in crate::control) fn plan(
         let status = match member.status {
             MemberStatus::Leaving => NodeStatus::Leaving,
             _ if metadata.drained.contains(id) => NodeStatus::Drained,
-            _ if is_dead && observed.is_offline(*id) && observed.has_all_vitals() => {
-                NodeStatus::Lost
-            }
+            _ if is_dead && observed.is_offline(*id) => NodeStatus::Lost,
             // It has just returned, and may be in a crash loop.
             _ if is_dead => NodeStatus::Drained,
             MemberStatus::Joining => NodeStatus::Joining,
@@ -43,7 +41,7 @@ pub(in crate::control) fn plan(
         (placement_input(metadata, observed), replicas(metadata.data_nodes().len()));
     if nodes.values().any(|status| *status == NodeStatus::Lost) {
         input.constraints.copy_count_max = Some(COPY_COUNT_MAX);
-    } else if is_repairing(&nodes, &input, replica_count) || !observed.has_all_vitals() {
+    } else if is_repairing(&nodes, &input, replica_count) {
         return input.next_steps(&nodes, replica_count);
     }
     let mut budget = CopyBudget::new(observed);

@@ -36,6 +36,8 @@ pub(crate) struct World {
     pub(crate) is_backlogged: bool,
     /// A node that receives no frame large enough to hold a proposal.
     pub(crate) starved: Option<NodeId>,
+    /// Drops the leader's announcements of what all members have.
+    pub(crate) drops_announcements: bool,
     /// A node whose frames queue for a slow link, and when that queue is empty.
     pub(crate) throttled: Option<(NodeId, Instant)>,
     /// The time that frames take to reach these nodes.
@@ -115,7 +117,12 @@ impl Transport for MockTransport {
             let mut world = world.borrow_mut();
             world.frames.push((from, to, frame.clone()));
             let delays = (!world.delay_max.is_zero()).then(|| (world.delay(), world.delay()));
-            let is_dropped = world.starved == Some(to) && frame.len() >= 500;
+            let is_dropped = if frame.len() >= 500 {
+                world.starved == Some(to)
+            } else {
+                // The variant tag of `RaftRequest::Replicated` follows the version.
+                world.drops_announcements && frame[1] == 8
+            };
             (world.reach(from, to).filter(|_| !is_dropped), delays)
         };
         let Some(target) = target else {
@@ -266,6 +273,7 @@ impl Cluster {
             frames: Vec::new(),
             is_backlogged: false,
             starved: None,
+            drops_announcements: false,
             throttled: None,
             latencies: BTreeMap::new(),
             delay_max: Duration::ZERO,

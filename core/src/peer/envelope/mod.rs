@@ -197,7 +197,7 @@ pub enum Envelope {
     /// occupy its window.
     Credit { by: ShardAddr, number: u64 },
     /// In place of [`Self::Undelivered`] for the entries `first..=last`, whose messages were too large to send.
-    /// An empty range, which 0.3.0 ignores, means that the sender has applied only the entries before `first`.
+    /// An empty range means that the sender has applied only the entries before `first`.
     UndeliveredOmitted { raft_group: RaftGroupId, first: u64, last: u64 },
     /// To the sender of a delivery batch: it is waiting for an unreachable node and should not hold
     /// its channel's window.

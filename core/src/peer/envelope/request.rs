@@ -50,7 +50,7 @@ impl JwtLogin {
         Self { login: Login { token, ..login }, level: grant.level }
     }
 
-    /// See [`TokenGrant::issued_ms`]. A node that runs 0.3.0 sends none.
+    /// See [`TokenGrant::issued_ms`].
     pub(crate) fn issued_ms(&self) -> Option<i64> {
         self.login.token.parse().ok()
     }

@@ -9,7 +9,6 @@ use crate::{
         scan::{ScanPage, ScanRows},
         stream::StreamView,
     },
-    release::format,
     request::{Reply, Visibility},
     shard::{context::Context, routing::Caller},
 };
@@ -129,9 +128,7 @@ pub(super) fn visible_summary(
         summary.strip_payloads();
     }
     summary.gaps = view.gaps;
-    // A node that runs 0.3.0 could not decode the reply.
-    summary.is_outsider = view.is_unreadable
-        && (caller.from.node == ctx.settings.node || ctx.peer_format() >= format::RELEASE_0_4);
+    summary.is_outsider = view.is_unreadable;
     summary
 }
 

@@ -280,7 +280,7 @@ impl Changes {
             }
         }
         batch.results = results;
-        let release = patch.as_ref().and_then(|patch| release_claims(ctx, patch));
+        let release = patch.as_ref().and_then(release_claims);
         let (raft_group, command) =
             (ctx.raft_group_of(&batch.channel.id), batch.command(ctx, patch));
         self.requeue(unplanned);
@@ -371,10 +371,10 @@ impl Changes {
 }
 
 /// A command of its own, so that the batch does not wait for the claims' Raft groups.
-fn release_claims(ctx: &Context, patch: &Patch) -> Option<Command> {
+fn release_claims(patch: &Patch) -> Option<Command> {
     let key = |(number, _): &(Name, i64)| StreamKey::new(patch.channel.clone(), number.clone());
     let command = Command::ReleaseClaims(patch.deleted_streams.iter().map(key).collect());
-    (!patch.deleted_streams.is_empty() && command.format() <= ctx.format).then_some(command)
+    (!patch.deleted_streams.is_empty()).then_some(command)
 }
 
 impl Batch {

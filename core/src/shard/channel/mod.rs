@@ -30,7 +30,6 @@ use crate::{
         Envelope, Epoch, RemoteLookup, SendOutcome, SendTask, ShardRequest, ShardResponse,
     },
     protocol::reason_code::Code,
-    release::format,
     shard::{
         cache::{Channel, Gated, StateCache},
         context::Context,
@@ -324,7 +323,7 @@ impl SendGate {
         let sent = (command, Waiter::Send(task.clone(), epoch));
         let changed =
             task.original.map(|original| Command::Rewritten { original: original.to_le_bytes() });
-        let is_guarded = message.is_stream() && !task.trusted && ctx.format >= format::RELEASE_0_4;
+        let is_guarded = message.is_stream() && !task.trusted;
         let (replicas, marker) = (&mut authorizer.replicas, |command| (command, Waiter::Detached));
         let is_accepted = match (changed, is_guarded.then_some(Command::FromClient)) {
             (None, None) => replicas.offer(ctx, raft_group, [sent]),

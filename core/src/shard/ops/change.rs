@@ -19,7 +19,7 @@ use crate::{
         webhook_event::{ChangeRecord, WebhookRecord},
     },
     release::format,
-    request::{Failure, Reply},
+    request::Failure,
     shard::{
         cache::{Channel, StateCache, stream::Stream},
         changes::{self, notifications::notify, results},
@@ -55,9 +55,6 @@ requests! {
         },
         adds_data: false,
         serve: |shard, (caller, _)| {
-            if matches!(*query, Query::Traces { .. }) && shard.holds_erasures() {
-                return shard.ctx.reply(caller, Reply::Failed(Failure::Busy));
-            }
             let raft_group = query.raft_group(shard.ctx.settings.raft_group_count);
             let read = Read::Query(query, shard.ctx.change_time());
             shard.read_for(caller, raft_group, read);

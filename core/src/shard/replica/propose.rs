@@ -191,8 +191,8 @@ impl Replicas {
         self.deltas.waiting.swap_remove(&raft_group);
         let mut batch = std::mem::take(&mut state.accumulator);
         state.accumulated_size = 0;
-        if state.seq_offset < ctx.seq_offset {
-            batch.raise_seq_offset(ctx, raft_group);
+        if state.seq_offset < ctx.seq_offset && raft_group != METADATA_GROUP {
+            batch.raise_seq_offset(ctx.seq_offset);
         }
         if ctx.routing.has_peers() {
             state.quiet_ms = ctx.now.mono_ms + QUIET_MS;
@@ -292,8 +292,8 @@ impl Replicas {
     }
 }
 
-/// Whether a member may be older than the previous release. It has no link to this node, but could
-/// get its entries from a node of the previous release, and would skip or misread them.
+/// Whether a member may be older than the previous release. Even without a link to this node, it
+/// could get its entries from a node of the previous release, and would skip or misread them.
 fn awaits_upgrade(ctx: &Context) -> bool {
     ctx.format < release::PREVIOUS.entry_format
 }
@@ -309,12 +309,9 @@ impl Batch {
     /// Every entry starts with the raise until one is applied, so that no message precedes it,
     /// whichever entries are lost.
     #[cold]
-    fn raise_seq_offset(&mut self, ctx: &Context, raft_group: RaftGroupId) {
-        let command = Command::RaiseSeqOffset { offset: ctx.seq_offset };
-        if command.format() <= ctx.format && raft_group != METADATA_GROUP {
-            self.commands.insert(0, command);
-            self.waiters.insert(0, Waiter::Detached);
-        }
+    fn raise_seq_offset(&mut self, offset: u64) {
+        self.commands.insert(0, Command::RaiseSeqOffset { offset });
+        self.waiters.insert(0, Waiter::Detached);
     }
 
     /// Adds a command that has no waiter.

@@ -6,12 +6,10 @@ mod reads;
 mod unread;
 
 use jindou_core::{
-    effect::Event,
     model::{
         channel_info::{Flag, List, ListChange},
         id::ChannelId,
     },
-    release,
     request::{Credentials, Denial, Failure, Principal, Reply, Request, Target},
     settings::Settings,
 };
@@ -60,22 +58,4 @@ fn create_large(world: &mut World, channel: &ChannelId) {
     let create =
         Request::WriteChannel { channel: channel.clone(), info: None, reset: true, members };
     assert_eq!(world.request_wait(&channel.id, create), Reply::Done);
-}
-
-#[test]
-fn requests_are_unsupported_until_all_nodes_are_upgraded() {
-    let mut nodes = Nodes::new(&[1, 1, 1], 3, 4);
-    let current = std::mem::replace(&mut nodes.format, release::PREVIOUS.entry_format);
-    (0..3).for_each(|node| nodes.restart_with(node, |_| {}));
-    nodes.lead(nodes.raft_group_of("g"), 0);
-    nodes.run();
-    let credentials = Credentials::new("g".into(), 1, "token".into(), false);
-    let requests = [
-        Request::Authenticate(credentials.into()),
-        by("ann", Request::LastSeq { channel: group() }),
-    ];
-    let replies = |nodes: &mut Nodes| requests.clone().map(|one| nodes.request_wait(1, "g", one));
-    assert_eq!(replies(&mut nodes), [const { Reply::Failed(Failure::Unsupported) }; 2]);
-    (0..3).for_each(|node| nodes.broadcast(node, || Event::Format(current)));
-    assert_eq!(replies(&mut nodes), [Reply::Denied(Denial::Unauthenticated), FORBIDDEN]);
 }

@@ -1,17 +1,15 @@
 //! The erasure protocol: logins, fencing of stale jobs, and a uid that registers again.
 
 use jindou_core::{
-    effect::Event,
     model::{
-        change::{Change, ChannelScan, Operation, Query},
+        change::{Change, Operation},
         channel_info::{List, ListChange},
         erasure::{EPOCH_MIN, ErasureCommand, ErasureReply, ErasureRequest, ErasureStep, Fence},
-        id::{ChannelId, RaftGroupId, ShardId, person_channel},
+        id::{ChannelId, RaftGroupId, person_channel},
         jwt::TokenGrant,
     },
     protocol::reason_code::Code,
-    release::{PREVIOUS, format},
-    request::{Failure, Reply, Request, Target},
+    request::{Failure, Reply, Request},
     settings::Settings,
 };
 
@@ -92,35 +90,14 @@ fn jwt_must_be_issued_after_the_erasure_has_finished() {
 }
 
 #[test]
-fn erasure_waits_for_a_rolling_upgrade_and_repeats_the_visits_of_the_old_release() {
-    let mut nodes = Nodes::new(&[1, 1, 1], 3, GROUP_COUNT);
-    nodes.format = PREVIOUS.entry_format;
-    (0..3).for_each(|node| nodes.restart_with(node, |_| ()));
-    for id in ["ann", "room"] {
-        nodes.lead(group_of(id), 0);
-    }
-    nodes.run();
+fn erasure_repeats_the_visits_that_an_old_release_recorded() {
+    let mut nodes = cluster();
     let advance = |epoch| {
         write("ann", ErasureCommand::Advance { epoch, uids: vec!["ann".into()], groups_done: 3 })
     };
     for request in [start(false), claim(), advance(1)] {
         nodes.request_wait(0, "ann", request);
     }
-    let has_work = |nodes: &mut Nodes| {
-        let request = Request::Erasure(ErasureRequest::LedGroups.into());
-        let token = nodes.request(0, Target::Shard(ShardId(0)), request);
-        nodes.run();
-        let Some(Reply::Erasure(reply)) = nodes.take_reply(token) else { panic!() };
-        matches!(*reply, ErasureReply::LedGroups(groups) if groups.contains(&(group_of("ann"), true)))
-    };
-    let scan = ChannelScan { raft_group: group_of("room"), after: None };
-    let traces = Request::Query(Query::Traces { scan, uids: vec!["ann".into()] }.into());
-    assert!(!has_work(&mut nodes));
-    assert_eq!(nodes.request_wait(0, "room", traces.clone()), Reply::Failed(Failure::Busy));
-
-    (0..3).for_each(|node| nodes.event(node, 0, Event::Format(format::RELEASE_0_4)));
-    assert!(has_work(&mut nodes));
-    assert!(matches!(nodes.request_wait(0, "room", traces), Reply::Page(_)));
     for groups_done in [0, 3] {
         let claim = write("ann", ErasureCommand::Claim { epoch_min: EPOCH_MIN });
         let Reply::Erasure(reply) = nodes.request_wait(0, "ann", claim) else { panic!() };

@@ -1,14 +1,12 @@
 //! Summaries say whether their reader is an outsider: exactly (G9), and without loading members.
 
 use jindou_core::{
-    effect::Event,
     model::{
         change::{Change, Operation},
         channel_info::{List, ListChange},
         id::ChannelId,
         row::{Summary, SummaryQuery},
     },
-    release,
     request::{Reply, Request},
     settings::Settings,
 };
@@ -130,17 +128,4 @@ fn every_node_and_leader_reports_a_removal() {
     };
     check_everywhere(None);
     check_everywhere(Some("bob"));
-}
-
-#[test]
-fn other_nodes_get_released_replies_during_an_upgrade() {
-    let mut nodes = Nodes::new(&[1, 1, 1], 3, 4);
-    let current = std::mem::replace(&mut nodes.format, release::PREVIOUS.entry_format);
-    (0..3).for_each(|node| nodes.restart_with(node, |_| {}));
-    nodes.lead(nodes.raft_group_of("g"), 0);
-    nodes.run();
-    assert!(matches!(nodes.request_wait(1, "g", read("eve")), Reply::Summaries(_)));
-    assert!(summary(nodes.request_wait(0, "g", read("eve"))).is_outsider);
-    (0..3).for_each(|node| nodes.broadcast(node, || Event::Format(current)));
-    assert!(summary(nodes.request_wait(1, "g", read("eve"))).is_outsider);
 }

@@ -13,7 +13,6 @@ use jindou_core::{
         row::{Persist, Row, SummaryQuery},
     },
     protocol::reason_code::Code,
-    release::{PREVIOUS, format},
     request::{Reply, Request},
 };
 use proptest::prelude::*;
@@ -75,25 +74,22 @@ fn page(
 }
 
 #[test]
-fn gap_waits_for_the_format_and_survives_failover() {
+fn gap_survives_failover() {
     let epoch = next_epoch(0, 0);
     let mut nodes = Nodes::new(&[1, 1, 1], 3, 1);
-    nodes.format = PREVIOUS.entry_format;
-    (0..3).for_each(|node| nodes.restart_with(node, |_| ()));
     let raft_group = nodes.raft_group_of("g");
     nodes.lead(raft_group, 0);
     nodes.advance(1_000);
     nodes.create_group("g", &USERS);
     let [ann, bob] = USERS.map(|uid| nodes.connect(2, uid));
-    // The other nodes know the offset only from the log.
-    nodes.event(0, 0, Event::ContentEpoch(epoch));
     let send = |nodes: &mut Nodes, number: &str| {
         nodes.send(ann, "g", 2, number);
         nodes.advance(1_000);
         nodes.store_of(2).last_seq(&group())
     };
     assert_eq!(send(&mut nodes, "1"), 1);
-    (0..3).for_each(|node| nodes.event(node, 0, Event::Format(format::RELEASE_0_4)));
+    // The other nodes know the offset only from the log.
+    nodes.event(0, 0, Event::ContentEpoch(epoch));
     nodes.create_group("other", &USERS);
     nodes.open_raft_group(1, raft_group);
     nodes.lead(raft_group, 1);

@@ -11,7 +11,6 @@ use jindou_core::{
         message::setting,
         stream::{EventAction, StreamError, StreamEvent, StreamKey, StreamView, SubstreamStatus},
     },
-    release::{CURRENT, PREVIOUS},
     request::{ApiSend, Reply, Request, RequestToken, Target},
 };
 use serde_json::Value;
@@ -298,15 +297,9 @@ fn claim_is_unique_cluster_wide() {
 }
 
 #[test]
-fn trimmed_stream_releases_its_own_claim_once_all_nodes_can() {
-    let other = ChannelId::new("other", 2);
-    for (release, owner, is_kept) in
-        [(CURRENT, group(), false), (CURRENT, other, true), (PREVIOUS, group(), true)]
-    {
+fn trimmed_stream_releases_its_own_claim() {
+    for (owner, is_kept) in [(group(), false), (ChannelId::new("other", 2), true)] {
         let mut nodes = four_nodes();
-        nodes.format = release.entry_format;
-        (0..4).for_each(|node| nodes.kill(node));
-        (0..4).for_each(|node| nodes.start(node));
         nodes.lead(nodes.raft_group_of("g"), 0);
         nodes.lead(nodes.raft_group_of("c"), 1);
         nodes.advance(1_000);
@@ -354,19 +347,14 @@ fn first_event_requires_claim() {
 /// The new owner could read the stream in its own message, and remove it by recalling that.
 #[test]
 fn client_takes_over_no_stream_of_another_sender_or_message() {
-    for (uid, (from, message_id), format, takes_over) in [
-        ("ann", ("bot", 0), CURRENT.entry_format, false),
-        ("ann", ("", 0), CURRENT.entry_format, false),
+    for (uid, (from, message_id), takes_over) in [
+        ("ann", ("bot", 0), false),
+        ("ann", ("", 0), false),
         // The uid may have had another owner.
-        ("bot", ("bot", 7), CURRENT.entry_format, false),
-        ("bot", ("bot", 0), CURRENT.entry_format, true),
-        ("ann", ("bot", 0), PREVIOUS.entry_format, true),
+        ("bot", ("bot", 7), false),
+        ("bot", ("bot", 0), true),
     ] {
         let mut nodes = four_nodes();
-        nodes.format = format;
-        (0..4).for_each(|node| nodes.restart_with(node, |_| {}));
-        nodes.transfer_leadership_from(0);
-        nodes.advance(3_000);
         nodes.create_group("g", &["ann", "bot"]);
         let Request::StreamEvent(first) = delta(&group(), "1") else { unreachable!() };
         let first = StreamEvent { from: from.into(), message_id, ..*first };
@@ -387,7 +375,7 @@ fn client_takes_over_no_stream_of_another_sender_or_message() {
             from_start: true,
         };
         let Reply::Messages(messages) = nodes.request_wait(0, "g", read) else { panic!() };
-        assert_eq!(messages[0].is_stream(), takes_over, "{uid} after {from:?} in format {format}");
+        assert_eq!(messages[0].is_stream(), takes_over, "{uid} after {from:?}");
         let streams = vec![StreamKey::new(group(), "c")];
         let Reply::Streams(views) = nodes.request_wait(0, "g", Request::Streams { streams }) else {
             panic!()

@@ -1,9 +1,6 @@
 //! What a backlog omits.
 
-use jindou_core::{
-    model::change::{Change, Operation},
-    release::PREVIOUS,
-};
+use jindou_core::model::change::{Change, Operation};
 
 use super::*;
 
@@ -84,20 +81,6 @@ fn kick_while_a_join_waits_for_storage_is_respected() {
     nodes.hold_reads = false;
     nodes.release_reads();
     assert_eq!([nodes.seen(ann).join(" "), nodes.seen(bob).join(" ")], ["=1 2", "=4"]);
-}
-
-#[test]
-fn nodes_of_the_previous_release_get_no_views() {
-    let mut nodes = with_backlog();
-    nodes.format = PREVIOUS.entry_format;
-    (0..SHARDS.len()).for_each(|node| nodes.restart_with(node, |_| {}));
-    nodes.lead(nodes.raft_group_of(ROOM), 0);
-    nodes.advance(2_000);
-    nodes.post(post("a"));
-    apply(&mut nodes, "ann", Operation::Clear { through: 1 });
-    let [local, remote] = [0, 2].map(|node| nodes.connect_as(node, "ann", &node.to_string()));
-    assert_eq!(nodes.join(local, Value::Null), ["=1"]);
-    assert_eq!(nodes.join(remote, Value::Null), ["=1", "1"]);
 }
 
 #[test]

@@ -13,7 +13,6 @@ export function describeHealing({ state, replicas, seconds = 0, reason = '' }: H
     no_spare_node: t('there is no spare node'),
     disk_reserve: t('the other nodes lack disk space'),
     no_quorum: t('there is no quorum'),
-    upgrade: t('a node runs an older release'),
   };
   const states: Record<string, string> = {
     waiting: t('Healing starts in {0}.', span(seconds)),

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use jindou_core::{
     effect::TERMS_SKIPPED,
     model::{
@@ -20,7 +19,7 @@ use super::{
 use crate::{
     Runtime,
     control::{
-        ControlError, Introduction, STATUS_TIMEOUT,
+        ControlError, Introduction,
         message::{ControlRequest, ControlResponse},
         recovery::content_epoch::{FORK_SEQ_GAP, UNKNOWN_SEQ_GAP},
     },
@@ -66,7 +65,7 @@ pub(in crate::control) enum RecoveryError {
     )]
     LosesData(String),
     #[error(
-        "node {0} rejects the recovery: upgrade it if it runs 0.3.0, or else run the command on another node. Stopping it gives up its replicas"
+        "node {0} rejects the recovery: run the command on another node. Stopping it gives up its replicas"
     )]
     Unsupported(u64),
     #[error(
@@ -157,7 +156,7 @@ impl ForcedRecovery<'_> {
         // A copied data directory that awaits confirmation has no links, nor has a diverged node.
         others.retain(|node| !surveys.contains_key(node));
         let request = ControlRequest::Introduce { own: Introduction::default() };
-        for (node, response) in self.request_addresses(&others, &request).await {
+        for (node, response) in self.client.request_addresses(&others, &request).await {
             if matches!(response, ControlResponse::Introduced { own } if own.cluster_id == cluster_id)
             {
                 return Err(RecoveryError::Unlinked(node));
@@ -231,23 +230,6 @@ impl ForcedRecovery<'_> {
             && state.plan.has_best_sources(&surveys)
             && highest_term(&surveys) < state.term;
         if is_unchanged { Ok(()) } else { Err(RecoveryError::PlanChanged) }
-    }
-
-    /// Sends a request without links, and returns the responses of the intended nodes.
-    pub(super) async fn request_addresses(
-        &self,
-        nodes: &[u64],
-        request: &ControlRequest,
-    ) -> Vec<(u64, ControlResponse)> {
-        let requests = nodes.iter().map(|node| async move {
-            let id = NodeId(*node);
-            let addr = self.client.metadata().read(|all| {
-                all.announced.get(&id).or(all.nodes.get(&id).map(|member| &member.addr)).cloned()
-            })?;
-            let response = self.client.request_address(addr, request, STATUS_TIMEOUT).await;
-            response.ok().filter(|(from, _)| *from == id).map(|(_, response)| (*node, response))
-        });
-        join_all(requests).await.into_iter().flatten().collect()
     }
 }
 

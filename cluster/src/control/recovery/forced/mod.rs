@@ -247,7 +247,7 @@ impl<'a> ForcedRecovery<'a> {
         let mut others = state.plan.survivors.clone();
         others.retain(|node| *node != own);
         let request = ControlRequest::Recovery { step: NodeStep::Status };
-        let responses = self.request_addresses(&others, &request).await;
+        let responses = self.client.request_addresses(&others, &request).await;
         apply_metadata(self.client);
         let has_committed = |(_, response): &(u64, ControlResponse)| matches!(response, ControlResponse::RecoveryStatus { cluster_id, .. } if *cluster_id == state.cluster_id);
         responses.iter().any(has_committed).then_some(true)

@@ -91,12 +91,6 @@ impl Shard {
         true
     }
 
-    /// Whether erasures wait for the end of a rolling upgrade. A node that runs 0.3.0 would leave
-    /// history and privileges to the uid's next owner.
-    pub(super) fn holds_erasures(&self) -> bool {
-        self.ctx.format < format::RELEASE_0_4
-    }
-
     /// Returns the reply, unless the request was rejected or passed on.
     fn serve_erasure(&mut self, incoming: Incoming<'_>, request: ErasureRequest) -> Option<Reply> {
         let caller = incoming.0;
@@ -164,7 +158,7 @@ impl Shard {
         }
         let led = self.replicas.led(&self.ctx).filter(|(group, _)| *group != METADATA_GROUP);
         let is_running = |replica| records::all(replica, RUNNING).next().is_some();
-        led.map(|(group, replica)| (group, !self.holds_erasures() && is_running(replica))).collect()
+        led.map(|(group, replica)| (group, is_running(replica))).collect()
     }
 }
 

@@ -10,7 +10,6 @@ use crate::{
     },
     peer::envelope::{JoinBatch, JoinVerdict, Joiner, RoomEvent},
     protocol::reason_code::Code,
-    release::format,
     shard::{
         cache::{Channel, ReadPurpose},
         context::Context,
@@ -60,8 +59,7 @@ impl Audiences {
         let Some(channel) = sources.cache.loaded_channel(id) else { return };
         let needs_views = channel.history().has_user_views
             && channel.room.as_ref().is_some_and(|room| room.settings.backlog > 0)
-            && !batch.joiners.is_empty()
-            && (from.node == ctx.settings.node || ctx.peer_format() >= format::RELEASE_0_4);
+            && !batch.joiners.is_empty();
         if !needs_views {
             return self.admit(ctx, sources, (id, from), (&batch, Vec::new()));
         }

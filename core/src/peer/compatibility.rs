@@ -8,21 +8,9 @@ use crate::{
     peer::envelope::{
         BatchContent, Envelope, RemoteLookup, RoomEvent, SendOutcome, ShardRequest, ShardResponse,
     },
-    release::{self, format},
+    release::format,
     request::{Failure, Reply},
 };
-
-/// The response ID of a greeting, which matches no pending request.
-const GREETING: u64 = u64::MAX;
-
-/// Advertises the capability level, without which 0.3.0 would treat this node as the first release.
-/// Later releases ignore it as a stale response.
-pub fn greeting() -> Envelope {
-    Envelope::Response {
-        id: GREETING,
-        response: Box::new(ShardResponse::Reply(Reply::LastSeq(release::CURRENT.capability_level))),
-    }
-}
 
 /// The first entry format whose nodes all decode this envelope. This match and those below are
 /// exhaustive, so that a new variant cannot default to an old format.
