@@ -1,4 +1,5 @@
-//! Scheduled backups and continuous archiving.
+//! Scheduled backups and continuous archiving on real nodes. The decisions themselves are tested in
+//! virtual time, in `src/node/backup/schedule/tests/`.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -7,12 +8,13 @@ use jindou_backup::{
     repository::{Config, Repository},
 };
 use jindou_mock_s3::{BUCKET, Faults, MockS3, Provider};
-use jindou_testkit::{api::Api, cluster::TestCluster, eventually, http, node::Node};
-use serde_json::{Value, json};
+use jindou_testkit::{cluster::TestCluster, eventually, http, node::Node};
+use serde_json::Value;
 
-use crate::acked::AckedMessages;
-
-const RESTORABLE: &str = "jindou_backup_restorable_timestamp_seconds";
+use crate::{
+    acked::AckedMessages,
+    backup::audit::{restorable_ms, status},
+};
 
 fn time(status: &Value, field: &str) -> u64 {
     status[field].as_u64().unwrap()
@@ -26,11 +28,7 @@ fn schedule(node: &mut Node, destination: &Path) {
 
 /// Waits for a response of `/manager/backups`.
 fn await_status(node: &Node, what: &str, is_expected: impl Fn(&Value) -> bool) -> Value {
-    let (manager, guest) =
-        (Api::new(node.manager()), json!({"username": "guest", "password": "guest"}));
-    let login = eventually("a login", || manager.try_post_json("/manager/login", &guest).ok());
-    let path = format!("/manager/backups?Authorization={}", login["token"].as_str().unwrap());
-    eventually(what, || manager.try_get_json(&path).ok().filter(&is_expected))
+    eventually(what, || Some(status(node)).filter(&is_expected))
 }
 
 fn await_metric(node: &Node, series: &str) {
@@ -114,44 +112,32 @@ fn single_node_prunes_and_flushes_and_its_restored_copy_touches_nothing() {
     let restored = restore(dir.path());
     written.check(&restored);
     await_metric(&restored, "jindou_backup_failing 1");
-    assert_eq!(restored.metric(RESTORABLE), 0);
+    assert_eq!(restorable_ms(&restored), 0);
     assert_eq!(ids(), before);
 }
 
-fn start_with_bucket(s3: &MockS3, environment: &[(&str, &str)]) -> Node {
-    let mut node = Node::prepare(environment);
-    schedule(&mut node, Path::new(&format!("s3://{BUCKET}/p")));
-    s3.settings().iter().for_each(|(name, value)| node.set(name, value));
-    node.restart();
-    node
-}
-
-/// Restores the time that a status reports, and compares the messages.
-fn check_restorable(s3: &MockS3, status: &Value, written: &AckedMessages) {
-    let mut node = Node::prepare(&[("WK_CLUSTER_NODEID", "1"), ("WK_CLUSTER_SLOTCOUNT", "4")]);
-    s3.settings().iter().for_each(|(name, value)| node.set(name, value));
-    let (from, at) = (format!("s3://{BUCKET}/p"), status["restorable_ms"].to_string());
-    let output = node.command().args(["restore", "--from", &from, "--at", &at]).output().unwrap();
-    assert!(output.status.success(), "{output:?}\n{status}");
-    node.restart();
-    written.check(&node);
-}
-
 /// No backup is due for a day, so each new one replaces a loss.
-fn replaces_lost_backups(archive_on: &str) {
+#[test]
+fn bucket_restores_after_it_was_corrupted_emptied_and_throttled() {
     let (s3, mut written) = (MockS3::start(Provider::Tencent, 1), AckedMessages::default());
     s3.set_faults(Faults { listing_lag: Duration::from_secs(1), ..Faults::default() });
-    let environment = [("WK_BACKUP_ARCHIVEON", archive_on), ("WK_BACKUP_VERIFYINTERVAL", "1s")];
-    let mut node = start_with_bucket(&s3, &environment);
+    let [mut node, mut restored] = [(); 2].map(|()| {
+        let mut node =
+            Node::prepare(&[("WK_CLUSTER_NODEID", "1"), ("WK_BACKUP_VERIFYINTERVAL", "1s")]);
+        schedule(&mut node, Path::new(&format!("s3://{BUCKET}/p")));
+        s3.settings().iter().for_each(|(name, value)| node.set(name, value));
+        node
+    });
+    // `terminate` times out if the node waits for a flush, which may take a quarter of this.
+    node.set("WK_LIMITS_DRAINTIMEMAX", "10m");
+    node.restart();
     let mut status = await_status(&node, "a verification", |status| status["verified_ms"] != 0);
     assert_eq!(status["loss"], "", "a lagging listing is no loss");
     for is_emptied in [false, true] {
         written.write(&node, 24);
         let (lost, lost_ms) = (status["backups"][0]["id"].clone(), now_ms());
         if is_emptied {
-            assert!(node.terminate().0.success());
-            s3.keys().iter().for_each(|key| assert!(s3.remove(key)));
-            node.restart();
+            s3.keys().iter().for_each(|key| _ = s3.remove(key));
         } else {
             let prefix = format!("p/data/{}/group", lost.as_str().unwrap());
             let key = s3.keys().into_iter().find(|key| key.starts_with(&prefix)).unwrap();
@@ -167,94 +153,15 @@ fn replaces_lost_backups(archive_on: &str) {
                 && status["error"] == ""
         });
         assert!(time(&status, "loss_found_ms") + 1000 > lost_ms, "{status}");
-        assert_eq!(status["loss"].as_str().unwrap().contains("repository.json"), is_emptied);
     }
-    check_restorable(&s3, &status, &written);
-}
-
-#[test]
-fn corrupt_or_emptied_bucket_gets_a_new_backup() {
-    replaces_lost_backups("false");
-}
-
-#[test]
-fn corrupt_or_emptied_bucket_gets_a_new_archive() {
-    replaces_lost_backups("true");
-}
-
-#[test]
-fn bucket_that_is_emptied_under_the_archiver_gets_a_new_archive() {
-    let (s3, mut written) = (MockS3::start(Provider::Tencent, 1), AckedMessages::default());
-    let node = start_with_bucket(&s3, &[("WK_BACKUP_ARCHIVEON", "true")]);
-    let status = await_status(&node, "a backup", |status| status["backups"][0].is_object());
-    let lost = &status["backups"][0]["id"];
-    written.write(&node, 24);
-    for key in s3.keys() {
-        s3.remove(&key);
-    }
-    let lost_ms = now_ms();
-    let status = await_status(&node, "a new backup", |status| {
-        let newest = &status["backups"][0];
-        newest.is_object() && newest["id"] != *lost && time(status, "restorable_ms") > lost_ms
-    });
-    assert_ne!(status["loss"], "");
-    check_restorable(&s3, &status, &written);
-}
-
-#[test]
-fn full_bucket_is_pruned_and_backups_resume() {
-    let (s3, destination) = (MockS3::start(Provider::MinIo, 1), format!("s3://{BUCKET}/p"));
-    let mut node = Node::prepare(&[("WK_CLUSTER_SLOTCOUNT", "4")]);
-    s3.settings().iter().for_each(|(name, value)| node.set(name, value));
-    node.restart();
-    for _ in 0..5 {
-        let arguments = ["backup", "create", "--full", "--to", &destination];
-        let output = node.command().args(arguments).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-    }
-    assert!(node.terminate().0.success());
-    s3.set_faults(Faults { capacity: Some(s3.stored_bytes()), ..Faults::default() });
-    let full_ms = now_ms();
-    schedule(&mut node, Path::new(&destination));
-    node.set("WK_BACKUP_INTERVAL", "1s");
-    node.set("WK_BACKUP_RETENTION", "1s");
-    node.restart();
-    await_status(&node, "a new backup", |status| time(status, "last_success_ms") > full_ms);
-}
-
-#[test]
-fn unmounted_directory_is_not_restorable_despite_a_backup_elsewhere() {
-    let dir = tempfile::tempdir().unwrap();
-    let [destination, unmounted, elsewhere] = ["a", "b", "c"].map(|name| dir.path().join(name));
-    let mut node = Node::prepare(&[("WK_BACKUP_ARCHIVEON", "false")]);
-    schedule(&mut node, &destination);
-    node.restart();
-    let before = await_status(&node, "a verification", |status| status["verified_ms"] != 0);
-    assert_eq!(node.metric(RESTORABLE), time(&before, "restorable_ms") / 1000);
-
-    fs::rename(&destination, &unmounted).unwrap();
-    fs::create_dir(&destination).unwrap();
-    let output = node.command().args(["backup", "create", "--to"]).arg(elsewhere).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    let status = await_status(&node, "the loss", |status| status["loss"] != "");
-    assert!(time(&status, "last_success_ms") > time(&before, "last_success_ms"));
-    assert_eq!((node.metric(RESTORABLE), node.metric("jindou_backup_failing")), (0, 1));
-
-    // This fails unless the mount point is still empty.
-    fs::rename(&unmounted, &destination).unwrap();
-    let after = await_status(&node, "the recovery", |status| status["error"] == "");
-    assert_eq!(after["restorable_ms"], before["restorable_ms"]);
-    assert_eq!(after["loss"], status["loss"]);
-}
-
-#[test]
-fn retries_show_in_the_status_and_do_not_delay_a_shutdown() {
-    let s3 = MockS3::start(Provider::Amazon, 1);
-    // A flush could take a quarter of this.
-    let mut node = start_with_bucket(&s3, &[("WK_LIMITS_DRAINTIMEMAX", "120s")]);
-    await_status(&node, "archiving", |status| status["archived_ms"] != 0);
     s3.set_faults(Faults { throttle: 1.0, ..Faults::default() });
     await_metric(&node, "jindou_backup_failing 1");
-    let (exit, duration) = node.terminate();
-    assert!(exit.success() && duration < Duration::from_secs(20), "{exit} after {duration:?}");
+    assert!(node.terminate().0.success());
+
+    s3.set_faults(Faults::default());
+    let at = status["restorable_ms"].to_string();
+    let output = restored.command().args(["restore", "--at", &at]).output().unwrap();
+    assert!(output.status.success(), "{output:?}\n{status}");
+    restored.restart();
+    written.check(&restored);
 }

@@ -1,42 +1,42 @@
-//! The coordinator's role and status. The role follows the leadership of the metadata group. Only
-//! the status is handed over, because the next coordinator resumes from the destination.
+//! Connects the schedule to the node's clock, role and threads. Each job has a thread and its own
+//! connections, so that none delays another, and a hung destination does not delay the status.
 
 use std::{
     collections::BTreeMap,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Condvar, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     thread,
     time::{Duration, Instant},
 };
 
+use anyhow::Context as _;
 use jindou_api::{BackupStatus, Backups};
-use jindou_backup::repository::Repository;
+use jindou_backup::{Trust, repository::Repository};
 use jindou_cluster::Router;
 use jindou_core::shard::METADATA_GROUP;
 
 use super::{
-    jobs::{Job, truncate},
+    jobs,
     local::LocalTransport,
-    server::LEASE,
+    schedule::{Assignment, Event, Job, Now, Report, Schedule, Term, Tick},
+    server::{LEASE, format_cluster_id},
 };
 use crate::{
     config::{Backup, Config},
     node::health::NodeHealth,
 };
 
-/// How often idle threads check their role and schedule.
-pub(super) const TICK: Duration = Duration::from_millis(250);
-/// If only the archive's progress changes, it is published at this interval.
-const PUBLISH_INTERVAL_MS: u64 = 10_000;
-/// A request that has been retried for this long shows in the status.
-const RETRY_NOTICE: Duration = Duration::from_secs(10);
-/// After this many failed checks, restarting the archiver has not helped.
-const FAILED_CHECKS_MAX: u32 = 3;
-const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(10);
-const INEXACT: &str = "clocks disagree; recent times cannot be restored with --at";
+const TICK: Duration = Duration::from_millis(250);
+const THREADS: [(Job, &str); 5] = [
+    (Job::Archive, "backup-archive"),
+    (Job::Backup, "backup-schedule"),
+    (Job::Prune, "backup-prune"),
+    (Job::Check, "backup-check"),
+    (Job::Verify, "backup-verify"),
+];
 
 pub(super) struct Coordinator {
     pub(super) settings: Backup,
@@ -44,96 +44,36 @@ pub(super) struct Coordinator {
     pub(super) data_dir: PathBuf,
     pub(super) transport: LocalTransport,
     pub(super) health: Arc<NodeHealth>,
-    pub(super) published: Arc<Backups>,
+    published: Arc<Backups>,
     /// Held while the destination is opened, so that two jobs do not both initialize it.
     pub(super) opening: Mutex<()>,
+    /// By term, the handle that each job opened last.
+    pub(super) repositories: Mutex<BTreeMap<u64, BTreeMap<Job, Repository>>>,
     router: Router,
     /// A single node has no leadership to transfer, which leaves time for a last flush.
     flush_timeout: Duration,
-    term: Mutex<Option<Arc<Term>>>,
+    schedule: Mutex<Schedule>,
+    schedule_changed: Condvar,
+    /// Each holds at most one task.
+    queues: BTreeMap<Job, flume::Sender<Assignment>>,
+    started: Instant,
     is_finished: AtomicBool,
 }
 
-/// A period in which this node is the coordinator. A job that outlives it changes no later one.
-pub(super) struct Term(Mutex<State>);
-
-/// What the jobs of a term share.
-#[derive(Default)]
-pub(super) struct State {
-    pub(super) status: BackupStatus,
-    /// The archiver is following the feed, rather than starting, failing or taking a backup.
-    pub(super) is_archiving: bool,
-    /// Its newest checkpoint with an exact time since then.
-    pub(super) checkpoint_ms: Option<u64>,
-    /// Counts the times that the archiver has stopped following the feed.
-    pub(super) timeline: u64,
-    /// A check has found that the archiver continues an intact backup.
-    pub(super) is_timeline_intact: bool,
-    /// A check has found that it does not.
-    pub(super) restarts_archive: bool,
-    /// How many checks in a row have found that, since the last backup.
-    pub(super) failed_checks: u32,
-    pub(super) wants_check: bool,
-    /// Stays set until a prune starts.
-    pub(super) wants_prune: bool,
-    pub(super) is_pruning: bool,
-    /// The time after which the shards acknowledged nothing.
-    stopped_ms: Option<u64>,
-    pub(super) repositories: BTreeMap<Job, Repository>,
-}
-
-impl Term {
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl State {
-    pub(super) fn on_archived(&mut self, time_ms: u64, is_exact: bool) {
-        (self.status.archived_ms, self.is_archiving) = (time_ms, true);
-        if !is_exact {
-            INEXACT.clone_into(&mut self.status.archive_error);
-            return;
-        }
-        self.status.archive_error.clear();
-        self.checkpoint_ms = Some(time_ms);
-        if self.is_timeline_intact {
-            self.set_restorable(self.status.restorable_ms.max(time_ms));
-        }
-    }
-
-    /// The archiver has stopped, or is taking a backup. What it continues next is unchecked.
-    pub(super) fn leave_timeline(&mut self) {
-        self.wants_check |= self.is_archiving;
-        self.timeline += u64::from(self.checkpoint_ms.take().is_some());
-        (self.is_archiving, self.is_timeline_intact, self.restarts_archive) = (false, false, false);
-    }
-
-    /// Whether the archiver keeps resuming from a point that is not restorable.
-    pub(super) fn is_archive_stuck(&self) -> bool {
-        self.failed_checks >= FAILED_CHECKS_MAX
-    }
-
-    /// Whether the shards have stopped, and their last changes are not archived yet.
-    pub(super) fn needs_flush(&self) -> bool {
-        self.stopped_ms.is_some_and(|stopped_ms| self.status.archived_ms <= stopped_ms)
-    }
-
-    pub(super) fn set_restorable(&mut self, time_ms: u64) {
-        let limit_ms = self.status.integrity.restorable_ms_max;
-        self.status.restorable_ms = time_ms.min(limit_ms.unwrap_or(u64::MAX));
-    }
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Coordinator {
-    pub(super) fn new(
+    pub(super) fn start(
         config: &Config,
         transport: LocalTransport,
         router: &Router,
         health: &Arc<NodeHealth>,
         published: &Arc<Backups>,
-    ) -> Self {
-        Self {
+    ) -> anyhow::Result<Arc<Self>> {
+        let threads = THREADS.map(|(job, name)| (job, name, flume::unbounded()));
+        let this = Arc::new(Self {
             settings: config.backup.clone(),
             feed_size_max: config.memory.feed_max,
             data_dir: config.data_dir.clone(),
@@ -141,17 +81,57 @@ impl Coordinator {
             health: health.clone(),
             published: published.clone(),
             opening: Mutex::default(),
+            repositories: Mutex::default(),
             router: router.clone(),
             flush_timeout: config.limits.drain_time_max / 4,
-            term: Mutex::default(),
+            schedule: Mutex::new(Schedule::new(config.backup.clone(), router.node().0)),
+            schedule_changed: Condvar::new(),
+            queues: threads.iter().map(|(job, _, (queue, _))| (*job, queue.clone())).collect(),
+            started: Instant::now(),
             is_finished: AtomicBool::default(),
+        });
+        this.keep_feed();
+        for (job, name, (_, assignments)) in threads {
+            this.spawn(name, move |this| {
+                for assignment in assignments {
+                    this.report(job, Report::Finished(jobs::run(this, &assignment)));
+                }
+            })?;
         }
+        let (publisher, updates) = flume::bounded(0);
+        this.spawn("backup-status", move |this| {
+            for status in updates {
+                if !this.transport.write(this.published.writes(&status)) {
+                    tracing::debug!("failed to publish the backup status; retrying");
+                }
+            }
+        })?;
+        this.spawn("backup-timer", move |this| {
+            loop {
+                this.keep_feed();
+                // No status is queued behind a slow write. A later tick has a newer one.
+                if let Some(status) = this.tick() {
+                    drop(publisher.try_send(status));
+                }
+                thread::sleep(TICK);
+            }
+        })?;
+        Ok(this)
     }
 
-    fn term_slot(&self) -> MutexGuard<'_, Option<Arc<Term>>> {
-        self.term.lock().unwrap_or_else(PoisonError::into_inner)
+    fn spawn<F>(self: &Arc<Self>, name: &str, work: F) -> anyhow::Result<()>
+    where
+        F: FnOnce(&Arc<Self>) + Send + 'static,
+    {
+        let this = self.clone();
+        let spawned = thread::Builder::new().name(name.into()).spawn(move || {
+            jindou_net::make_background_thread(&jindou_net::allowed_cpus().unwrap_or_default());
+            work(&this);
+        });
+        spawned.map(drop).with_context(|| format!("failed to spawn thread {name}"))
     }
 
+    /// The role follows the leadership of the metadata group.
     fn has_role(&self) -> bool {
         let server = &self.transport.server;
         let leads = self.router.leader(METADATA_GROUP) == Some(self.router.node());
@@ -160,90 +140,70 @@ impl Coordinator {
         (leads || has_no_successor) && server.cluster_id() != 0 && !self.is_finished.load(SeqCst)
     }
 
-    /// The current term. Whichever thread notices the loss of the role ends it.
-    pub(super) fn term(&self) -> Option<Arc<Term>> {
-        if !self.has_role() {
-            *self.term_slot() = None;
+    /// Locks the schedule. Whichever thread notices the loss of the role ends the term.
+    pub(super) fn schedule(&self) -> MutexGuard<'_, Schedule> {
+        let mut schedule = lock(&self.schedule);
+        if schedule.term().is_some() && !self.has_role() {
+            self.handle(&mut schedule, Event::RoleLost);
         }
-        self.term_slot().clone()
+        schedule
     }
 
-    pub(super) fn is_current(&self, term: &Arc<Term>) -> bool {
-        self.term().is_some_and(|current| Arc::ptr_eq(&current, term))
+    pub(super) fn report(&self, job: Job, report: Report) {
+        self.handle(&mut self.schedule(), Event::Report(job, report));
     }
 
-    /// The cluster's time, which no single clock decides. It is known before any term begins.
-    pub(super) fn now_ms(&self) -> u64 {
-        self.transport.server.time().map_or(0, |time| time.ms)
+    fn handle(&self, schedule: &mut Schedule, event: Event<'_>) {
+        let time = self.transport.server.time();
+        let now = Now {
+            mono: self.started.elapsed(),
+            ms: time.map_or(0, |time| time.ms),
+            is_disputed: time.is_none_or(|time| time.trust == Trust::Disputed),
+        };
+        for assignment in schedule.handle(event, now) {
+            // The threads never exit.
+            drop(self.queues.get(&assignment.job).map(|queue| queue.send(assignment)));
+        }
+        self.schedule_changed.notify_all();
+    }
+
+    /// Returns the status to publish, if any.
+    fn tick(&self) -> Option<BackupStatus> {
+        let (mut schedule, mut repositories) = (self.schedule(), lock(&self.repositories));
+        repositories.retain(|term, _| schedule.is_current(*term));
+        let opened = repositories.values().flat_map(BTreeMap::values);
+        let published = self.has_role().then(|| self.published.status())?;
+        let tick = Tick {
+            cluster_id: &format_cluster_id(self.transport.server.cluster_id()),
+            published: &published,
+            manual_ms: self.published.last_manual_ms(),
+            is_disk_low: self.health.disk_space.is_near_reserve(),
+            retrying: opened.filter_map(Repository::retrying).max(),
+        };
+        self.handle(&mut schedule, Event::Tick(tick));
+        schedule.term()?.status_update(published)
     }
 
     /// With archiving, every node keeps its feed from startup and through destination outages.
-    pub(super) fn keep_feed(&self) {
+    fn keep_feed(&self) {
         if self.settings.archive_on {
             // A lapsed lease shows as a gap.
             let _ = self.transport.server.reader.renew(LEASE, self.feed_size_max);
         }
     }
 
-    /// Takes or gives up the role, and publishes a changed status.
-    pub(super) fn publish(&self) {
-        let mut published = self.published.status();
-        if self.has_role() && self.now_ms() > 0 {
-            self.term_slot().get_or_insert_with(|| self.inherit(published.clone()));
-        }
-        let Some(term) = self.term() else { return };
-        let status = {
-            let State { status, repositories, .. } = &mut *term.state();
-            let retried = repositories.values().filter_map(Repository::retrying);
-            let longest = retried.filter(|(duration, _)| *duration >= RETRY_NOTICE).max();
-            status.retry_error = longest.map(|(_, error)| truncate(&error)).unwrap_or_default();
-            if status.error().is_none() {
-                status.failing_since_ms = 0;
-            } else if status.failing_since_ms == 0 {
-                status.failing_since_ms = self.now_ms();
-            }
-            status.clone()
-        };
-        for (old_ms, new_ms) in [
-            (&mut published.archived_ms, status.archived_ms),
-            (&mut published.restorable_ms, status.restorable_ms),
-        ] {
-            // A fall is published at once.
-            if new_ms.checked_sub(*old_ms).is_some_and(|rise| rise < PUBLISH_INTERVAL_MS) {
-                *old_ms = new_ms;
-            }
-        }
-        if status != published && !self.transport.write(self.published.writes(&status)) {
-            tracing::debug!("failed to publish the backup status; retrying");
-        }
-    }
-
-    /// Errors and findings are inherited, so that a failover does not resolve an alert.
-    fn inherit(&self, mut status: BackupStatus) -> Arc<Term> {
-        tracing::info!(destination = status.destination, "this node now coordinates backups");
-        if !self.settings.archive_on {
-            (status.archived_ms, status.archive_error) = (0, String::new());
-        }
-        (status.coordinator, status.running_since_ms) = (self.router.node().0, 0);
-        Arc::new(Term(Mutex::new(State { status, wants_prune: true, ..State::default() })))
-    }
-
     /// Waits for the last flush, and cancels the jobs. They may hang on the destination, so they
     /// are not joined. In a cluster the other replicas have the feed, and nothing is flushed.
     pub(super) fn finish(&self) {
-        if self.transport.server.is_single_node()
-            && self.health.fatal_error().is_none()
-            && let Some(term) = self.term()
-            && term.state().is_archiving
-        {
-            term.state().stopped_ms = Some(self.now_ms());
-            let deadline = Instant::now() + self.flush_timeout;
-            let is_pending =
-                |state: &State| state.needs_flush() && state.status.retry_error.is_empty();
-            while is_pending(&term.state()) && Instant::now() < deadline {
-                thread::sleep(FLUSH_POLL_INTERVAL);
-            }
-            if term.state().needs_flush() {
+        if self.transport.server.is_single_node() && self.health.fatal_error().is_none() {
+            let mut schedule = self.schedule();
+            self.handle(&mut schedule, Event::ShardsStopped);
+            let waits =
+                |schedule: &mut Schedule| schedule.term().is_some_and(Term::delays_shutdown);
+            let woken =
+                self.schedule_changed.wait_timeout_while(schedule, self.flush_timeout, waits);
+            let (schedule, _) = woken.unwrap_or_else(PoisonError::into_inner);
+            if schedule.term().is_some_and(Term::needs_flush) {
                 tracing::warn!("timed out archiving the last changes before shutdown");
             }
         }

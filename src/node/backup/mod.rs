@@ -2,7 +2,6 @@
 //! leads the metadata group and `backup.destination` is set.
 
 mod coordinator;
-mod integrity;
 mod jobs;
 mod local;
 mod schedule;
@@ -47,9 +46,7 @@ impl BackupService {
             return Ok(Self { server, coordinator: None });
         }
         let transport = LocalTransport::new(server.clone());
-        let coordinator = Arc::new(Coordinator::new(config, transport, router, health, published));
-        coordinator.keep_feed();
-        jobs::spawn(&coordinator)?;
+        let coordinator = Coordinator::start(config, transport, router, health, published)?;
         Ok(Self { server, coordinator: Some(coordinator) })
     }
 

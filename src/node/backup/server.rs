@@ -132,7 +132,7 @@ impl BackupServer {
             api_url: member.api_url,
         });
         let info = ClusterInfo {
-            cluster_id: format!("{cluster_id:016x}"),
+            cluster_id: format_cluster_id(cluster_id),
             content_epoch: self.cluster.metadata.content_epoch(),
             raft_groups: self.layout.group_count + 1,
             slots: self.layout.slot_count.into(),
@@ -153,6 +153,11 @@ impl BackupServer {
         };
         protocol::json(&Vec::from_iter((0..=self.layout.group_count).map(leader)))
     }
+}
+
+/// As the destination records it.
+pub(super) fn format_cluster_id(cluster_id: u64) -> String {
+    format!("{cluster_id:016x}")
 }
 
 fn read_storage(

@@ -23,7 +23,7 @@ const VERSION: u32 = 2;
 pub(crate) const CHAIN_MAX: usize = 24;
 
 /// A summary of a complete backup.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupInfo {
     pub id: String,
     /// The backup that this one was compared with; `None` for a full backup.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Entry, Time};
 
 /// The identity and shape of a cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterInfo {
     pub cluster_id: String,
     pub content_epoch: u64,

@@ -22,8 +22,6 @@ use super::{
 };
 
 const NODE_COUNT: usize = 4;
-/// Also the interval at which the destination is checked.
-const INTERVAL: Duration = Duration::from_secs(2);
 /// Longer than the archive's interval, so that every fault meets a checkpoint.
 const ROUND: Duration = Duration::from_millis(2500);
 /// The longest backoff of the schedule, and as much again.
@@ -150,6 +148,7 @@ impl Run {
         }
         let listing_lag = faults.listing_lag;
         self.s3.set_faults(faults);
+        let request_count = self.s3.requests().len();
         let fault_time =
             now_ms() + self.rng.between(0, self.duration.as_millis().try_into().unwrap());
         match node_fault {
@@ -157,6 +156,9 @@ impl Run {
             NodeFault::Clock(_, offset) => self.clocks[victim].set_error(offset),
         }
         thread::sleep(self.duration);
+        eventually_within(CATCH_UP_TIMEOUT, "a request during the faults", || {
+            (self.s3.requests().len() > request_count).then_some(())
+        });
 
         // `backup list` would wait for the other faults to end.
         self.s3.set_faults(Faults { listing_lag, ..Faults::default() });
@@ -190,14 +192,12 @@ impl Run {
     /// Waits for a check that began after this call.
     fn await_check(&self, index: usize) {
         let checked_ms = || status(&self.cluster[index])["checked_ms"].as_u64().unwrap();
-        let (start, mut previous_ms) = (Instant::now(), now_ms());
+        let mut previous_ms = now_ms();
         for _ in 0..2 {
-            // The rest of the time is for a failover, and for a busy machine.
-            previous_ms = eventually_within(8 * INTERVAL, "a check of the destination", || {
+            previous_ms = eventually_within(CATCH_UP_TIMEOUT, "a check of the destination", || {
                 Some(checked_ms()).filter(|time_ms| *time_ms > previous_ms)
             });
         }
-        eprintln!("two checks took {:?}", start.elapsed());
     }
 
     /// The newest time of each report, and the newly listed times of past faults.

@@ -1,6 +1,6 @@
 //! Online backups and restores, through the command line.
 
-mod audit;
+pub mod audit;
 mod clocks;
 mod faults;
 mod load;

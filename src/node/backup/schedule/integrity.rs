@@ -1,90 +1,107 @@
-//! Checks and verifies the destination, and derives the newest restorable time from the results.
+//! Derives the newest restorable time from what the archiver, checks and verifications report.
+//!
+//! The archiver can keep writing after an object that it builds on is lost. A *timeline* is a
+//! period in which it follows the feed without interruption. Its checkpoints count as restorable
+//! only once a check has reached one of them from an intact backup.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use jindou_api::{BackupStatus, BackupSummary};
-use jindou_backup::{BackupInfo, Error, Listing, Problem, VerifyOptions, repository};
+use jindou_backup::{BackupInfo, Error, Listing, Problem, VerifyReport, repository};
 
-use super::{
-    coordinator::State,
-    jobs::{Attempt, BACKOFF_MAX, BACKOFF_MIN, truncate},
-    schedule::is_due,
-};
-use crate::config::Backup;
-
-const CHECK_INTERVAL_MAX: Duration = Duration::from_mins(10);
+/// After this many failed checks, restarting the archiver has not helped.
+const FAILED_CHECKS_MAX: u32 = 3;
+const INEXACT: &str = "clocks disagree; recent times cannot be restored with --at";
 /// A finding is shown for the retention period, and at least this long.
 const LOSS_SHOWN_MIN: Duration = Duration::from_hours(24);
-/// Verification reads at this fraction of `backup.rateMax`.
-const VERIFY_RATE_DIVISOR: u64 = 4;
 /// Limits of the published status.
 const LISTED_MAX: usize = 100;
 const DAMAGED_MAX: usize = 256;
+const ERROR_CHARS_MAX: usize = 500;
+
+/// The status, and how far the archiver can be trusted to advance it.
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) status: BackupStatus,
+    /// The archiver is following the feed, rather than starting, failing or taking a backup.
+    pub(super) is_archiving: bool,
+    /// Its newest checkpoint with an exact time since then.
+    pub(super) checkpoint_ms: Option<u64>,
+    /// Counts the times that the archiver has stopped following the feed.
+    timeline: u64,
+    /// A check has found that the archiver continues an intact backup.
+    pub(super) is_timeline_intact: bool,
+    /// A check has found that it does not.
+    pub(super) restarts_archive: bool,
+    /// How many checks in a row have found that, since the last backup.
+    failed_checks: u32,
+    pub(super) wants_check: bool,
+}
+
+impl State {
+    pub(super) fn on_archived(&mut self, time_ms: u64, is_exact: bool) {
+        (self.status.archived_ms, self.is_archiving) = (time_ms, true);
+        if !is_exact {
+            INEXACT.clone_into(&mut self.status.archive_error);
+            return;
+        }
+        self.status.archive_error.clear();
+        self.checkpoint_ms = Some(time_ms);
+        if self.is_timeline_intact {
+            self.set_restorable(self.status.restorable_ms.max(time_ms));
+        }
+    }
+
+    /// The archiver has stopped, or is taking a backup. What it continues next is unchecked.
+    pub(super) fn leave_timeline(&mut self) {
+        self.wants_check |= self.is_archiving;
+        self.timeline += u64::from(self.checkpoint_ms.take().is_some());
+        (self.is_archiving, self.is_timeline_intact, self.restarts_archive) = (false, false, false);
+    }
+
+    /// Whether the archiver keeps resuming from a point that is not restorable.
+    pub(super) fn is_archive_stuck(&self) -> bool {
+        self.failed_checks >= FAILED_CHECKS_MAX
+    }
+
+    pub(super) fn has_unrecorded_loss(&self) -> bool {
+        self.status.integrity.restorable_ms_max.is_some()
+    }
+
+    /// The archiver takes the first backup, and one after each gap or loss.
+    pub(super) fn leaves_backup_to_archiver(&self, has_backups: bool) -> bool {
+        let is_trusted = self.is_timeline_intact || !self.status.check_error.is_empty();
+        let is_following = self.is_archiving && is_trusted;
+        let is_failing = has_backups && !self.status.archive_error.is_empty();
+        !is_following && !is_failing && !self.is_archive_stuck()
+    }
+
+    pub(super) fn on_backup(&mut self, finished_ms: u64) {
+        (self.status.last_success_ms, self.wants_check) = (finished_ms, true);
+        (self.status.integrity.restorable_ms_max, self.failed_checks) = (None, 0);
+    }
+
+    fn set_restorable(&mut self, time_ms: u64) {
+        let limit_ms = self.status.integrity.restorable_ms_max;
+        self.status.restorable_ms = time_ms.min(limit_ms.unwrap_or(u64::MAX));
+    }
+}
 
 /// What the status claimed before a check began. The check must confirm it.
-#[derive(Clone, Copy)]
-struct Claim {
+#[derive(Clone, Copy, Default)]
+pub(super) struct Claim {
     restorable_ms: u64,
-    checkpoint_ms: Option<u64>,
+    pub(super) checkpoint_ms: Option<u64>,
     timeline: u64,
 }
 
 impl Claim {
-    fn of(&State { ref status, checkpoint_ms, timeline, .. }: &State) -> Self {
+    pub(super) fn of(&State { ref status, checkpoint_ms, timeline, .. }: &State) -> Self {
         Self { restorable_ms: status.restorable_ms, checkpoint_ms, timeline }
     }
 }
 
-pub(super) fn check_interval(settings: &Backup) -> Duration {
-    settings.interval.min(CHECK_INTERVAL_MAX)
-}
-
-pub(super) fn check_owner(listing: &Listing, cluster_id: &str) -> Result<(), Error> {
-    match listing.owner.clone().filter(|owner| owner != cluster_id) {
-        Some(stored) => Err(Error::OtherCluster { stored, current: cluster_id.to_owned() }),
-        None => Ok(()),
-    }
-}
-
-/// Looks for missing objects at an interval, and after every event that changes the destination.
-pub(super) fn check(attempt: &Attempt<'_>) -> anyhow::Result<()> {
-    let Attempt { coordinator, term, repository, .. } = attempt;
-    let settings = &coordinator.settings;
-    let mut backoff = Duration::ZERO;
-    loop {
-        let manual_ms = coordinator.published.last_manual_ms();
-        term.state().wants_check = false;
-        let claim = Claim::of(&term.state());
-        let listing = jindou_backup::check(repository, attempt)?;
-        check_owner(&listing, &attempt.cluster_id)?;
-        let (now_ms, ended) = (coordinator.now_ms(), Instant::now());
-        on_listing(&mut term.state(), claim, &listing, now_ms);
-        if listing.problems.is_empty() {
-            expire_loss(&mut term.state().status, settings.retention, now_ms);
-        }
-        attempt.clear_error();
-        // An unconfirmed archive is checked again soon, but less often if it stays so.
-        backoff = match claim.checkpoint_ms.is_some() && !term.state().is_timeline_intact {
-            true => (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX),
-            false => Duration::ZERO,
-        };
-        if !attempt.wait_until(|| {
-            let state = term.state();
-            let is_unconfirmed = state.checkpoint_ms.is_some() && !state.is_timeline_intact;
-            state.wants_check
-                || (is_unconfirmed && ended.elapsed() >= backoff)
-                || ended.elapsed() >= check_interval(settings)
-                || coordinator.published.last_manual_ms() != manual_ms
-        }) {
-            return Ok(());
-        }
-    }
-}
-
-fn on_listing(state: &mut State, claim: Claim, listing: &Listing, now_ms: u64) {
+pub(super) fn on_listing(state: &mut State, claim: Claim, listing: &Listing, now_ms: u64) {
     let latest_ms = listing.latest_ms.unwrap_or(0);
     let status = &mut state.status;
     let known = std::mem::replace(&mut status.integrity.damaged, damaged(&listing.problems));
@@ -136,47 +153,28 @@ pub(super) fn on_failure(state: &mut State, error: &anyhow::Error, now_ms: u64) 
     state.restarts_archive = state.is_archiving;
 }
 
-/// Reads the whole destination at an interval, and continues where another coordinator stopped.
-pub(super) fn verify(attempt: &Attempt<'_>) -> anyhow::Result<()> {
-    let Attempt { coordinator, term, repository, .. } = attempt;
-    let settings = &coordinator.settings;
-    while attempt.wait_until(|| {
-        let now_ms = coordinator.now_ms();
-        let status = &mut term.state().status;
-        let last_ms = Some(status.integrity.verified_ms).filter(|time_ms| *time_ms > 0);
-        let is_ready =
-            !status.backups.is_empty() && is_due(last_ms, settings.verify_interval, now_ms);
-        if !is_ready {
-            status.verify_error.clear();
-        }
-        is_ready
-    }) {
-        repository.confirm()?;
-        let options = VerifyOptions {
-            rate_limit: settings.rate_max / VERIFY_RATE_DIVISOR,
-            resume_after: term.state().status.integrity.cursor.clone(),
-            ..VerifyOptions::default()
-        };
-        let report = jindou_backup::verify(repository, &options, attempt)?;
-        tracing::info!(bytes = report.bytes, problems = report.problems.len(), "backups verified");
-        if !report.problems.is_empty() {
-            let listed = jindou_backup::list(repository).unwrap_or_default().problems;
-            let recorded = damaged(&listed);
-            let is_missed = |each: &&Problem| !recorded.iter().any(|id| id == writer(each));
-            let latest_ms = report.latest_ms.unwrap_or(0);
-            let status = &mut term.state().status;
-            if let Some(problem) = report.problems.iter().find(is_missed) {
-                report_loss(status, &describe(problem, &report.problems), coordinator.now_ms());
-                status.integrity.restorable_ms_max = Some(latest_ms);
-                status.restorable_ms = status.restorable_ms.min(latest_ms);
-            }
-        }
-        let mut state = term.state();
-        state.wants_check |= !report.problems.is_empty();
-        state.status.integrity.verified_ms = coordinator.now_ms();
-        state.status.integrity.cursor.clear();
+/// The next check reports the problems that are `recorded`, but cannot see the others.
+pub(super) fn on_verified(
+    state: &mut State,
+    report: &VerifyReport,
+    recorded: &[Problem],
+    now_ms: u64,
+) {
+    let (status, recorded) = (&mut state.status, damaged(recorded));
+    let is_missed = |each: &&Problem| !recorded.iter().any(|id| id == writer(each));
+    if let Some(problem) = report.problems.iter().find(is_missed) {
+        let latest_ms = report.latest_ms.unwrap_or(0);
+        report_loss(status, &describe(problem, &report.problems), now_ms);
+        status.integrity.restorable_ms_max = Some(latest_ms);
+        status.restorable_ms = status.restorable_ms.min(latest_ms);
     }
-    Ok(())
+    (status.integrity.verified_ms, status.integrity.cursor) = (now_ms, String::new());
+    state.wants_check |= !report.problems.is_empty();
+}
+
+/// Shortens an error for the published status.
+pub(super) fn truncate(error: &str) -> String {
+    error.chars().take(ERROR_CHARS_MAX).collect()
 }
 
 fn report_loss(status: &mut BackupStatus, error: &str, now_ms: u64) {
@@ -185,7 +183,7 @@ fn report_loss(status: &mut BackupStatus, error: &str, now_ms: u64) {
     status.integrity.loss_found_ms = now_ms;
 }
 
-fn expire_loss(status: &mut BackupStatus, retention: Duration, now_ms: u64) {
+pub(super) fn expire_loss(status: &mut BackupStatus, retention: Duration, now_ms: u64) {
     let integrity = &mut status.integrity;
     let age = Duration::from_millis(now_ms.saturating_sub(integrity.loss_found_ms));
     if age > retention.max(LOSS_SHOWN_MIN) {
@@ -317,10 +315,12 @@ mod tests {
     #[test]
     fn unrecorded_finding_limits_the_restorable_time() {
         let mut state = archiving();
-        state.status.integrity.restorable_ms_max = Some(7);
+        let problems = vec![Problem { object: "data/a/feed.0".into(), reason: "corrupt".into() }];
+        let report = VerifyReport { problems, latest_ms: Some(7), ..VerifyReport::default() };
+        on_verified(&mut state, &report, &[], 99);
         checked(&mut state, 20, &[]);
         state.on_archived(30, true);
-        assert_eq!(times(&state), (7, 0));
+        assert_eq!(times(&state), (7, 99));
     }
 
     #[test]

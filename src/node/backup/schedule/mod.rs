@@ -1,0 +1,186 @@
+//! The backup schedule as a state machine (docs/internals/backup-format.md#the-schedule).
+//!
+//! [`Schedule::handle`] takes an event and the time, and returns the tasks to start. It reads no
+//! clock and does no I/O except logging. Each [`Job`] runs one task at a time.
+//!
+//! A *term* is a period in which this node is the coordinator. Only the published status is handed
+//! over, because the next coordinator resumes from the destination. A task that outlives its term
+//! is cancelled, and its reports are ignored.
+
+mod integrity;
+mod term;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use anyhow::bail;
+use jindou_api::BackupStatus;
+use jindou_backup::{Listing, Problem, PruneOptions, Trust, VerifyReport};
+
+pub(super) use self::term::Term;
+use crate::config::Backup;
+
+#[derive(Clone, Copy)]
+pub(super) struct Now {
+    /// The monotonic clock, for backoffs and timeouts.
+    pub(super) mono: Duration,
+    /// The cluster's Unix time, which no single clock decides; 0 until it is known.
+    pub(super) ms: u64,
+    pub(super) is_disputed: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Job {
+    Archive,
+    Backup,
+    Prune,
+    Check,
+    Verify,
+}
+
+/// A blocking operation of [`jindou_backup`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Task {
+    /// Runs until it fails or is cancelled.
+    Archive,
+    List,
+    Create,
+    Prune,
+    Check,
+    /// Resumes after this cursor.
+    Verify(String),
+}
+
+/// How a task gets its handle of the destination.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    /// From the job's previous task.
+    Reuse,
+    Open,
+    OpenOrCreate,
+}
+
+#[derive(Clone)]
+pub(super) struct Assignment {
+    pub(super) term: u64,
+    pub(super) job: Job,
+    pub(super) task: Task,
+    pub(super) access: Access,
+}
+
+pub(super) enum Event<'a> {
+    /// Time has passed, and this node has the coordinator's role.
+    Tick(Tick<'a>),
+    RoleLost,
+    /// A single node acknowledges nothing more.
+    ShardsStopped,
+    Report(Job, Report),
+}
+
+/// The inputs that are sampled, because nothing announces their changes.
+pub(super) struct Tick<'a> {
+    pub(super) cluster_id: &'a str,
+    pub(super) published: &'a BackupStatus,
+    /// The time of the last `jindou backup create`, to any destination.
+    pub(super) manual_ms: u64,
+    pub(super) is_disk_low: bool,
+    /// The age and last error of the oldest request that is being retried.
+    pub(super) retrying: Option<(Duration, String)>,
+}
+
+/// What a running task reports.
+pub(super) enum Report {
+    BackingUp,
+    BackedUp { finished_ms: u64 },
+    Archived { time_ms: u64, is_exact: bool },
+    Verifying { cursor: String },
+    Finished(anyhow::Result<Outcome>),
+}
+
+pub(super) enum Outcome {
+    Cancelled,
+    Listed(Listing),
+    Created,
+    /// The number of backups that were removed.
+    Pruned(usize),
+    Checked(Listing),
+    /// With the problems that the destination has recorded.
+    Verified(VerifyReport, Vec<Problem>),
+}
+
+pub(super) struct Schedule {
+    settings: Backup,
+    node: u64,
+    term: Option<Term>,
+    term_count: u64,
+    /// The term of each running task.
+    running: BTreeMap<Job, u64>,
+}
+
+impl Schedule {
+    pub(super) fn new(settings: Backup, node: u64) -> Self {
+        Self { settings, node, term: None, term_count: 0, running: BTreeMap::new() }
+    }
+
+    /// Returns the tasks to start. Each must end with [`Report::Finished`].
+    pub(super) fn handle(&mut self, event: Event<'_>, now: Now) -> Vec<Assignment> {
+        match event {
+            Event::Tick(tick) => {
+                if self.term.is_none() && now.ms > 0 {
+                    self.term_count += 1;
+                    self.term = Some(Term::inherit(&self.settings, self.node, &tick));
+                }
+                self.term.iter_mut().for_each(|term| term.on_tick(&tick, now));
+            }
+            Event::RoleLost => self.term = None,
+            Event::ShardsStopped => self.term.iter_mut().for_each(|term| term.on_stopped(now)),
+            Event::Report(job, report) => {
+                let is_current = self.running.get(&job) == Some(&self.term_count);
+                if matches!(report, Report::Finished(_)) {
+                    self.running.remove(&job);
+                }
+                if is_current && let Some(term) = &mut self.term {
+                    term.on_report(&self.settings, job, report, now);
+                }
+            }
+        }
+        let start = |job| {
+            let term = self.term.as_mut().filter(|_| !self.running.contains_key(&job))?;
+            let (task, access) = term.next_task(&self.settings, job, now)?;
+            self.running.insert(job, self.term_count);
+            Some(Assignment { term: self.term_count, job, task, access })
+        };
+        let jobs = [Job::Archive, Job::Backup, Job::Prune, Job::Check, Job::Verify];
+        jobs.into_iter().filter_map(start).collect()
+    }
+
+    pub(super) fn term(&self) -> Option<&Term> {
+        self.term.as_ref()
+    }
+
+    pub(super) fn is_current(&self, term: u64) -> bool {
+        self.term.is_some() && term == self.term_count
+    }
+
+    pub(super) fn is_cancelled(&self, assignment: &Assignment) -> bool {
+        !self.is_current(assignment.term)
+            || (assignment.job == Job::Archive && self.term().is_some_and(Term::restarts_archive))
+    }
+}
+
+/// What to keep, given how far the time of the nodes and the destination can be trusted.
+pub(super) fn prune_options(settings: &Backup, trust: Trust) -> anyhow::Result<PruneOptions> {
+    let keep = match trust {
+        Trust::Agreed => 1,
+        // A single clock may have been wrong since boot, so the number of backups must agree.
+        Trust::Alone => {
+            let intervals = settings.retention.as_millis() / settings.interval.as_millis().max(1);
+            usize::try_from(intervals + 1).unwrap_or(usize::MAX)
+        }
+        Trust::Disputed => {
+            bail!("the clocks of the nodes or the destination disagree; not pruning")
+        }
+    };
+    Ok(PruneOptions { keep, keep_for: settings.retention, dry_run: false })
+}
