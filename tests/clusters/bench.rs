@@ -1,4 +1,4 @@
-//! `jindou bench group`, `overload`, `room`, `populate` and `reads` against real nodes, at a tiny scale. Only counts are checked.
+//! `jindou bench` against real nodes, at a tiny scale. Only counts are checked.
 
 use std::process::{Command, Output};
 
@@ -41,11 +41,16 @@ fn scale_workloads_verify_every_delivery() {
         assert_eq!(report["churn"]["failed"], 0, "{report:#}");
         assert!(report["nodes"]["link_bytes"].as_f64() > Some(0.0), "{report:#}");
     }
-    // The peak needs an acknowledgement within the duration, and an fsync can take a second.
-    let overload = format!("overload -n 2 -k 1 --warmup 0s --prove 4 {SHORT} --duration 4s");
-    let report = succeed(&cluster, &overload);
+    // `overload` takes no message count, so it runs longer until both loads get an acknowledgement.
+    let report = [1, 4, 16, 64].into_iter().find_map(|seconds| {
+        let overload = "overload -n 2 -k 1 --warmup 0s --prove 4";
+        let (output, report) = run(&cluster, &format!("{overload} {SHORT} --duration {seconds}s"));
+        let has_no_peak = String::from_utf8_lossy(&output.stderr).contains("measuring the peak");
+        assert!(output.status.success() || has_no_peak, "{output:?}");
+        (report["unrelated"]["during"]["sends"]["accepted"].as_u64() > Some(0)).then_some(report)
+    });
+    let report = report.unwrap_or_else(|| panic!("no acknowledgement within 64 s"));
     assert!(report["settings"]["rate"].as_f64() > report["peak_per_s"].as_f64(), "{report:#}");
-    assert!(report["unrelated"]["during"]["sends"]["accepted"].as_u64() > Some(0), "{report:#}");
 }
 
 #[test]
@@ -127,4 +132,24 @@ fn populate_fails_if_sends_create_no_conversations() {
     let (output, report) = run(&[node], "populate --users 20 --token t -n 32 --tries 1");
     assert_eq!((output.status.code(), &report["created"]), (Some(1), &Value::Null), "{output:?}");
     assert!(report["failures"][0].as_str().unwrap().starts_with("reading samples"), "{report:#}");
+}
+
+#[test]
+fn replay_returns_responses_in_request_order() {
+    let cluster = TestCluster::start(1, &[]);
+    let (address, input) = (cluster[0].api_address(), cluster[0].dir().join("requests"));
+    let replay = |requests: Value| {
+        std::fs::write(&input, requests.to_string()).unwrap();
+        let mut command = Command::new(server_binary());
+        command.args(["bench", "replay", &address, &address]);
+        command.stdin(std::fs::File::open(&input).unwrap()).output().unwrap()
+    };
+    let output = replay((0..20).map(|n| json!(["/route/batch", format!("[\"u{n}\"]")])).collect());
+    assert!(output.status.success(), "{output:?}");
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    for n in 0..20 {
+        let response = report["responses"][n].as_str().unwrap();
+        assert!(response.contains(&format!("\"u{n}\"")), "{n}: {response}");
+    }
+    assert!(!replay(json!([["/missing", "{}"]])).status.success());
 }

@@ -141,16 +141,18 @@ fn node_killed_during_bootstrap_restarts() {
     written.check(&node);
 }
 
-/// The cluster metadata may not be on its disk yet.
+/// The node has just dropped its bootstrap plan, so only the metadata on its disk has the secret.
 #[test]
 fn node_killed_just_after_bootstrap_rejoins() {
-    for ms in [500, 700, 900, 1_000] {
-        let mut cluster = TestCluster::prepare(3, &[]);
+    let log = [("RUST_LOG", "info,openraft=off,jindou_cluster::control::node_record=debug")];
+    for index in 0..3 {
+        let mut cluster = TestCluster::prepare(3, &log);
         cluster.set_init_nodes();
-        cluster.launch_all();
-        // The sleep chooses the kill point; it does not wait for a condition.
-        std::thread::sleep(Duration::from_millis(ms));
-        cluster[2].kill();
-        cluster[2].restart();
+        cluster.iter_mut().for_each(Node::launch);
+        eventually("the end of the bootstrap", || {
+            cluster[index].log().contains("cluster metadata is durable").then_some(())
+        });
+        cluster[index].kill();
+        cluster[index].restart();
     }
 }

@@ -134,6 +134,12 @@ impl<'a> NodeMonitor<'a> {
                     record.joined.take_if(|_| has_joined);
                 })
                 .await;
+            tracing::debug!(
+                has_bootstrapped,
+                has_recovered,
+                has_joined,
+                "cluster metadata is durable"
+            );
         }
     }
 

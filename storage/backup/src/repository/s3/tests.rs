@@ -230,10 +230,11 @@ fn wrong_endpoint_fails_quickly() {
     // Holding the port keeps other tests off it. It hangs up on every connection.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     config.s3.endpoint = format!("http://{}", listener.local_addr().unwrap());
-    thread::spawn(move || listener.incoming().for_each(drop));
-    let started = Instant::now();
+    let (sender, attempts) = std::sync::mpsc::channel();
+    thread::spawn(move || listener.incoming().try_for_each(|_connection| sender.send(())));
     assert!(matches!(Repository::open(&config), Err(Error::Unavailable { .. })));
-    assert!(started.elapsed() < Duration::from_secs(5));
+    // The shortest backoffs allow six attempts. A known endpoint would get over a hundred.
+    assert!((1..=6).contains(&attempts.try_iter().count()));
 }
 
 #[test]
