@@ -1,16 +1,23 @@
 #!/usr/bin/env bash
 # Runs the tests. Further arguments go to `cargo nextest run`, such as part of a test's name.
 #
-#   ./test.sh [all]   install missing tools, then run every test
-#   ./test.sh AREA    test one directory: core, net, storage, cluster, api, bench, src, sim or xtask
-#   ./test.sh SUITE   run one black-box suite: node, clusters or faults
-#   ./test.sh setup   only install missing tools
+#   ./test.sh [quick]   the first tier, which needs only Rust, a C compiler and Python
+#   ./test.sh slow      the other tests, after installing their tools
+#   ./test.sh full      both
+#   ./test.sh release   the tests that only the release check runs
+#   ./test.sh AREA      the first tier of core, net, storage, cluster, api, bench, src, sim or xtask
+#   ./test.sh SUITE     a whole black-box suite: node, clusters or faults
+#   ./test.sh all NAME  the tests with this name, from any tier
+#   ./test.sh setup     only install the tools of `full`, and report what is still missing
+#
+# With --list as the second argument, it prints the tests instead.
 
 # shellcheck disable=SC2329 # The probes are called through `needs`.
 set -euo pipefail
 cd "$(dirname "$0")"
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export PATH="$target/tools/bin:$PATH:$HOME/.cargo/bin:/usr/sbin:$target/tools/usr/bin:$target/tools/usr/sbin"
+export RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/tests/rustc.sh}
 source tests/step.sh
 
 # Prints cargo's arguments for the packages under a directory, and for their tests.
@@ -34,26 +41,22 @@ has_io_uring() { python3 -c 'import ctypes as c; exit(c.CDLL(None).syscall(425, 
 has_nginx() { nginx -v && [[ -e $(dirname "$(type -P nginx)")/../lib/nginx/modules/ngx_stream_module.so ]]; }
 has_baseline_cpu() { grep -w avx2 /proc/cpuinfo | grep -qw aes; }
 
-# Skips the tests of a filterset unless a probe succeeds. Without this, they fail.
+# Records that the tests of a filterset cannot run, unless a probe succeeds.
+declare -A unmet=()
 needs() {
   local what=$1 tests=$2
   shift 2
   "$@" 2>/dev/null && return
-  if [[ ${CI:-} ]]; then
-    echo "error: CI skips no test, and some need $what" >&2
-    exit 1
-  fi
-  cargo nextest list --locked --cargo-quiet "${selection[@]}" -T oneline -E "$tests" | sed "s|.*|SKIP &: needs $what|"
-  runnable+=" - ($tests)"
+  echo "some tests need $what" >&2
+  unmet[$what]=$tests
 }
 
-find_skips() {
+check_prerequisites() {
   needs "root, with network namespaces and loop devices" 'test(/(^|::)root::|_as_root$/)' has_root
-  needs mmdebstrap 'test(debian_package::)' has mmdebstrap
   needs "Debian's apt" 'test(container_image::)' has apt-get
   needs "Node.js and npm" 'test(/::npm_|browser::/)' has node npm
   needs Chromium 'test(/browser::(demo|first_app|manager)_/)' has chromium
-  needs "Python with venv" 'test(/::pypi_|conformance::/)' /usr/bin/python3 -c 'import ensurepip, venv'
+  needs "Python with venv" 'test(::pypi_)' /usr/bin/python3 -c 'import ensurepip, venv'
   needs "nginx with its stream module" 'test(reverse_proxy::)' has_nginx
   needs Prometheus 'test(/monitoring::(promtool|dashboard_and_alerts)_/)' has prometheus promtool
   needs valgrind 'test(instruction_counts)' has valgrind
@@ -61,39 +64,72 @@ find_skips() {
   needs io_uring 'test(falls_back_when_ring_memory_is_low)' has_io_uring
   needs "two CPUs" 'test(small_node_is_unpinned)' test "$(nproc)" -ge 2
   needs "16,384 open files (ulimit -Hn)" 'test(/abusive_clients::|hostile_input::/)' test "$(ulimit -Hn)" -ge 16384
+  [[ ! ${CI:-} || ${#unmet[@]} = 0 ]] || fail "CI skips no test"
 }
 
-area=${1:-all}
+fail() {
+  echo "error: $1" >&2
+  exit 1
+}
+
+nextest() { cargo nextest "$1" --locked --cargo-quiet --ignore-default-filter "${selection[@]}" "${@:2}"; }
+
+# `default()` is the first tier, which .config/nextest.toml defines.
+release='test(crate_wukong_easy_sdk_round_trip)'
+selection=(--workspace --bins --tests) filter="not $release"
+what=${1:-quick}
 shift || true
-step tools tests/setup.sh
-case $area in
-  all) selection=(--workspace --tests) ;;
-  core | net | storage | cluster | api | bench | sim | xtask) read -ra selection < <(select_directory "$area") ;;
+case $what in
+  quick) filter='default()' ;;
+  slow) filter+=' and not default()' ;;
+  full | setup) ;;
+  release) selection=(--workspace --bin jindou --test node) filter=$release ;;
+  core | net | storage | cluster | api | bench | sim | xtask)
+    read -ra selection < <(select_directory "$what")
+    (($#)) || filter='default()'
+    ;;
   src) selection=(--lib --bins -p jindou -p jindou-features) ;;
-  node | clusters | faults) selection=(--workspace --test "$area") ;;
-  setup) exit ;;
+  node | clusters | faults) selection=(--workspace --bin jindou --test "$what") filter+=" and binary($what)" ;;
+  all) filter='all()' ;;
   *)
-    sed -n '2,7s/^# \?//p' "$0" >&2
+    sed -n '2,/^$/s/^# \?//p' test.sh >&2
     exit 2
     ;;
 esac
-if [[ $area != all && $# = 0 ]]; then
-  export NEXTEST_PROFILE=area
-fi
 
-step build cargo test --locked --no-run "${selection[@]}"
-if [[ $area = all && $# = 0 ]]; then
+python3 -c 'import sys; sys.exit(sys.version_info < (3, 9))' || fail "the tests need Python 3.9 or later"
+[[ " $* " != *" --release "* ]] || fail "for an optimized server, set JINDOU_TEST_BINARY"
+if [[ ${1:-} = --list ]]; then
+  tests/setup.sh >&2
+  nextest list -T oneline -E "$filter" "${@:2}"
+  exit
+fi
+case $what in
+  slow | full | setup) step tools tests/setup.sh full ;;
+  *) step tools tests/setup.sh ;;
+esac
+[[ $filter = 'default()' || $what = release ]] || check_prerequisites
+[[ $what != setup ]] || exit 0
+
+if [[ ${selection[0]} = --workspace ]]; then
+  # Unlike `cargo test`, this also builds the server.
+  step build cargo build --locked "${selection[@]}"
+  export JINDOU_TEST_BINARY=${JINDOU_TEST_BINARY:-$target/debug/jindou}
+else
+  step build cargo test --locked --no-run "${selection[@]}"
+fi
+if [[ ($what = slow || $what = full) && $# = 0 ]]; then
   step "documentation examples" cargo test --locked --quiet --workspace --doc
 fi
-runnable='all()'
-skips=$(mktemp)
-trap 'rm "$skips"' EXIT
-find_skips >"$skips"
+runnable="($filter)"
+for tests in "${unmet[@]}"; do runnable+=" - ($tests)"; done
 
 # Most tests wait more than they compute.
 export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((2 * $(nproc)))}
 status=0
-cargo nextest run --locked --cargo-quiet "${selection[@]}" -E "$runnable" "$@" || status=$?
-cat "$skips"
-((status == 0)) || echo "replay a failed test with: ./test.sh $area NAME --no-capture" >&2
+nextest run -E "$runnable" "$@" || status=$?
+for need in "${!unmet[@]}"; do
+  nextest list -T oneline -E "($filter) and (${unmet[$need]})" | sed "s|.*|SKIP &: needs $need|"
+done
+((status == 0)) || echo "replay a failed test with: ./test.sh all NAME --no-capture" >&2
 exit "$status"

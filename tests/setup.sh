@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Installs the tools that the tests need, as far as this user can. Starts no service.
+# Installs the test runner into target/tools. With `full`, also installs the tools of the slow tests,
+# as far as this user can. Starts no service.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=$(realpath -m "${CARGO_TARGET_DIR:-target}/tools")
@@ -15,7 +16,7 @@ install_packages() {
   local packages apt=(env DEBIAN_FRONTEND=noninteractive SYSTEMD_OFFLINE=1 apt-get -q -o DPkg::Lock::Timeout=600)
   mapfile -t packages < <(
     missing cargo:rustup cc:gcc git:git node:nodejs npm:npm chromium:chromium valgrind:valgrind kill:procps
-    ((EUID != 0)) || missing ip:iproute2 mmdebstrap:mmdebstrap gpg:gpg mkfs.ext4:e2fsprogs mount:mount
+    ((EUID != 0)) || missing ip:iproute2 mkfs.ext4:e2fsprogs mount:mount
     [ -e /usr/include/stdio.h ] || echo libc6-dev
     /usr/bin/python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
   )
@@ -60,11 +61,11 @@ install_nextest() {
     mkdir -p "$tools/bin"
     ln -sf ../conda/bin/cargo-nextest "$tools/bin/"
   else
-    cargo install --debug --force --locked --root "$tools" "cargo-nextest@$version"
+    CARGO_PROFILE_DEV_DEBUG=false cargo install --debug --force --locked --root "$tools" "cargo-nextest@$version"
   fi
 }
 
-if type -P apt-get >/dev/null; then
+if [[ ${1:-} = full ]] && type -P apt-get >/dev/null; then
   install_packages || echo "warning: the packages were not installed" >&2
   unpack_servers || echo "warning: the packages were not unpacked" >&2
 fi

@@ -1,12 +1,12 @@
 //! Physical purge: removed content leaves every file of every node.
 
-use std::{collections::BTreeSet, os::unix::fs::symlink, path::Path, thread};
+use std::{collections::BTreeSet, os::unix::fs::symlink, thread};
 
-use jindou_storage::Volume;
 use jindou_testkit::{
     REBALANCE_TIMEOUT, api::Api, client::Channel, cluster::TestCluster, eventually,
     eventually_within, file_search::search, http, node::Node,
 };
+use nix::sys::statvfs::statvfs;
 use serde_json::{Value, json};
 
 /// Each is a channel, its only sender and the name of its markers.
@@ -84,7 +84,8 @@ fn await_purge(node: &Node) {
 
 /// Puts a node's data on tmpfs if there is room: a purge mostly waits for the disk.
 fn use_memory(node: &Node) -> Option<tempfile::TempDir> {
-    let has_room = Volume::of(Path::new("/dev/shm")).is_ok_and(|volume| volume.free > 4 << 30);
+    let has_room =
+        statvfs("/dev/shm").is_ok_and(|fs| fs.blocks_available() * fs.fragment_size() > 4 << 30);
     let dir = has_room.then(|| tempfile::tempdir_in("/dev/shm").unwrap())?;
     symlink(dir.path(), node.data()).unwrap();
     Some(dir)

@@ -15,7 +15,9 @@ mod api;
 mod durability;
 mod integrations;
 mod operations;
-mod packaging;
+// Depending on its crate would rebuild these tests after every edit of the server.
+#[path = "../../api/plugins/src/protocol/mod.rs"]
+pub mod plugin_protocol;
 mod protocol;
 mod security;
 mod shim;

@@ -16,12 +16,19 @@ use jindou_sim::{
     workload::{OUTSIDER, WorkloadFeature},
 };
 
-const COUNT: u64 = 200;
+#[test]
+fn g1_to_g16_hold_for_a_few_seeds() {
+    check_seeds(0..25);
+}
 
 #[test]
 fn g1_to_g16_hold_under_random_faults() {
+    check_seeds(25..200);
+}
+
+fn check_seeds(seeds: std::ops::Range<u64>) {
     let broken = Mutex::new(Vec::new());
-    sweep(0..COUNT, |seed| {
+    sweep(seeds, |seed| {
         for violation in run_case(&Case::from_seed(seed), TraceLevel::None).violations {
             broken.lock().unwrap().push(format!("seed {seed}: {violation}"));
         }

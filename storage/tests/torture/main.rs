@@ -53,9 +53,18 @@ const RUN_COUNT_MAX: u32 = 100;
 type Reports = BTreeMap<String, u64>;
 
 #[test]
+fn acknowledged_writes_survive_a_few_crashes() {
+    crash_repeatedly(5, None);
+}
+
+#[test]
 fn acknowledged_writes_survive_any_crash() {
     let long = std::env::var("JINDOU_TORTURE_SECONDS").ok().map(|text| text.parse().unwrap());
-    let seconds = long.unwrap_or(30);
+    crash_repeatedly(30, long);
+}
+
+fn crash_repeatedly(default_seconds: u64, long: Option<u64>) {
+    let seconds = long.unwrap_or(default_seconds);
     // The default test uses a fixed seed; a long one uses a random seed.
     let seed = std::env::var(SEED).ok().map(|text| text.parse().unwrap());
     let mut rng = Rng::new(seed.or(long.is_none().then_some(0x9e37_79b9_7f4a_7c15)));

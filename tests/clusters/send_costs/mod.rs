@@ -18,7 +18,7 @@ use jindou_testkit::{
     http,
 };
 
-const LIMITS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clusters/send_costs/limits.txt");
+const LIMITS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clusters/send_costs/limits.txt");
 const GROUP_COUNT: u16 = 3;
 const WARM_UP_TIME: Duration = Duration::from_millis(300);
 const ROUND_TIME: Duration = Duration::from_secs(1);

@@ -24,6 +24,7 @@ pub mod node;
 pub mod ports;
 mod purge_load;
 pub mod room;
+pub mod server;
 pub mod shim;
 pub mod socket;
 pub mod volume;
@@ -36,6 +37,7 @@ use std::{
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
+pub use server::server_binary;
 
 /// How long a test waits for an expected event. Long enough for a node on a loaded two-core
 /// machine.
@@ -115,12 +117,6 @@ impl Drop for SeededRng {
 /// A number from the environment.
 pub fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
-}
-
-/// The server under test: the one that cargo built, or `JINDOU_TEST_BINARY`.
-pub fn server_binary() -> PathBuf {
-    std::env::var_os("JINDOU_TEST_BINARY")
-        .map_or_else(|| profile_dir().join("jindou"), PathBuf::from)
 }
 
 /// The directory of the running test's build profile, such as `target/debug`.

@@ -1,5 +1,5 @@
 //! Data written by a released build remains fully readable. Commit 6365441 wrote
-//! the archive with `JINDOU_MAKE_RELEASED=1 JINDOU_TEST_BINARY=<its jindou> cargo test
+//! the archive with `JINDOU_MAKE_RELEASED=1 JINDOU_TEST_BINARY=<its jindou> cargo test --workspace
 //! --test node released`. Never regenerate it.
 
 use std::{
@@ -22,7 +22,7 @@ const MESSAGE_COUNT: u32 = 40;
 const STREAM: &str = "answer";
 const DELTAS: [&str; 3] = ["a ", "streamed ", "answer"];
 
-const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/node-6365441.tar.gz");
+const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/node-6365441.tar.gz");
 
 fn unpack(to: &Path) {
     fs::create_dir_all(to).unwrap();

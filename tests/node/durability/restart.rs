@@ -1,7 +1,7 @@
 //! A killed node restarts quickly with all its data.
 //!
 //! `JINDOU_MESSAGES` sets the number of stored messages (20,000 by default). Measure the target of
-//! 3 s for 1,000,000 with `JINDOU_MESSAGES=1000000 cargo test --release --test node
+//! 3 s for 1,000,000 with `JINDOU_MESSAGES=1000000 cargo test --workspace --release --test node
 //! durability::restart`.
 
 use std::{thread, time::Instant};

@@ -10,7 +10,6 @@ use std::{
     thread,
 };
 
-use jindou_net::{DriverChoice, DriverKind, allowed_cpus, probe};
 use jindou_testkit::{
     client::{Channel, Client, Transport},
     node::Node,
@@ -92,8 +91,7 @@ fn exec_node_with_ring_limit() {
 /// As on Linux 5.7 to 5.11 without CAP_IPC_LOCK.
 #[test]
 fn falls_back_when_ring_memory_is_low() {
-    let driver = probe(DriverChoice::Auto, 1).unwrap().kind;
-    assert_eq!(driver, DriverKind::IoUring, "this test needs io_uring");
+    io_uring::IoUring::new(1).expect("this test needs io_uring");
     for (entry_count, expected) in
         [("1000", "using small io_uring rings"), ("100", "cannot allocate io_uring rings")]
     {
@@ -104,7 +102,7 @@ fn falls_back_when_ring_memory_is_low() {
             "operations::os_restrictions::exec_node_with_ring_limit",
             "--nocapture",
         ]);
-        test.env(ENTRIES, entry_count);
+        test.env(ENTRIES, entry_count).env("JINDOU_TEST_BINARY", server_binary());
         node.launch_via(test);
         node.wait_ready();
         let mut ann = Client::connect(&node, "ann", Transport::Tcp);
@@ -116,7 +114,7 @@ fn falls_back_when_ring_memory_is_low() {
 /// The systemd unit must let the node enumerate local addresses for `/route`.
 #[test]
 fn systemd_unit_allows_required_sockets() {
-    let unit = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/jindou.service"));
+    let unit = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/jindou.service"));
     let unit = unit.unwrap();
     let families = unit.lines().find_map(|line| line.strip_prefix("RestrictAddressFamilies="));
     let number = |name: &str| match name {
@@ -139,7 +137,7 @@ fn systemd_unit_allows_required_sockets() {
 /// Several small nodes on one machine must not all be pinned to its first CPU.
 #[test]
 fn small_node_is_unpinned_by_default() {
-    assert!(allowed_cpus().unwrap().len() >= 2, "this test needs two CPUs");
+    assert!(thread::available_parallelism().unwrap().get() >= 2, "this test needs two CPUs");
     let cpus_of = |pinning| {
         let node = Node::start_with(&[("WK_SHARDS", "1"), ("WK_PINNING", pinning)]);
         let cpus = |task: &str| {

@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use jindou_plugins::protocol::{frame::Frame, messages::PluginInfo};
 use jindou_testkit::{
     SeededRng,
     chat_pairs::{PACE, Pair, StopGuard, chat},
@@ -25,6 +24,7 @@ use super::{
     ALL, BUSY, install, is_running, kill_plugin, metric, niceness_of_plugin, recorded_messages,
     request_plugin, sandbox, start_with, start_with_plugin, wait_for, wait_for_verdicts,
 };
+use crate::plugin_protocol::{frame::Frame, messages::PluginInfo};
 
 #[test]
 fn moderation_survives_plugin_failure() {

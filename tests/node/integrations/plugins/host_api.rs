@@ -4,11 +4,6 @@ use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use bytes::Bytes;
-use jindou_plugins::protocol::messages::{
-    BelongNodeReq, BelongNodeResp, BelongNodes, Channel as ChannelRef, ChannelMessages,
-    ClusterConfig, ConversationsReq, ConversationsResp, ForwardReq, HttpRequest, HttpResponse,
-    MessagesReq, MessagesResp, SendReq, SendResp, StreamClose, StreamOpened, StreamWrite,
-};
 use jindou_testkit::{
     TEST_TIMEOUT,
     api::Api,
@@ -23,6 +18,11 @@ use serde_json::{Value, json};
 use super::{
     ALL, NO, install, is_running, kill_plugin, recorded_messages, start_with_plugin, wait_for,
     wait_for_verdicts,
+};
+use crate::plugin_protocol::messages::{
+    BelongNodeReq, BelongNodeResp, BelongNodes, Channel as ChannelRef, ChannelMessages,
+    ClusterConfig, ConversationsReq, ConversationsResp, ForwardReq, HttpRequest, HttpResponse,
+    MessagesReq, MessagesResp, SendReq, SendResp, StreamClose, StreamOpened, StreamWrite,
 };
 
 /// Binds a user to the plugin, which requires a permission.

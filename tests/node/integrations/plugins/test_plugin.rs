@@ -12,17 +12,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use jindou_plugins::protocol::{
+use prost::Message;
+use serde_json::{Value, json};
+
+use super::NO;
+use crate::plugin_protocol::{
     frame::{Frame, Status},
     messages::{
         ConfigTemplate, Field, HttpRequest, HttpResponse, MessageBatch, PluginInfo, RecvPacket,
         SendPacket, SendReq, StartResponse,
     },
 };
-use prost::Message;
-use serde_json::{Value, json};
-
-use super::NO;
 
 /// The frame kind of a message to a bound user.
 const RECEIVE: u32 = 3;
