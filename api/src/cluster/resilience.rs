@@ -72,8 +72,8 @@ pub struct Healing {
 }
 
 impl Healing {
-    /// The values of [`Self::reason`].
-    pub const REASONS: [&str; 3] = ["no_spare_node", "disk_reserve", "no_quorum"];
+    /// The values of [`Self::reason`]. `upgrade` no longer occurs, but its series is released.
+    pub const REASONS: [&str; 4] = ["no_spare_node", "disk_reserve", "no_quorum", "upgrade"];
 }
 
 impl Resilience {
