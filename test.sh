@@ -17,7 +17,7 @@ set -euo pipefail
 cd "$(dirname "$0")"
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export PATH="$target/tools/bin:$PATH:$HOME/.cargo/bin:/usr/sbin:$target/tools/usr/bin:$target/tools/usr/sbin"
-export RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/tests/rustc.sh}
+export CARGO_TARGET_DIR=$target RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/tests/rustc.sh}
 source tests/step.sh
 
 # Prints cargo's arguments for the packages under a directory, and for their tests.
@@ -59,11 +59,12 @@ check_prerequisites() {
   needs "Python with venv" 'test(::pypi_)' /usr/bin/python3 -c 'import ensurepip, venv'
   needs "nginx with its stream module" 'test(reverse_proxy::)' has_nginx
   needs Prometheus 'test(/monitoring::(promtool|dashboard_and_alerts)_/)' has prometheus promtool
+  needs "git and setpriv" 'test(release_check::)' has git setpriv
   needs valgrind 'test(instruction_counts)' has valgrind
   needs "a CPU with AVX2 and AES" 'test(instruction_counts)' has_baseline_cpu
   needs io_uring 'test(falls_back_when_ring_memory_is_low)' has_io_uring
   needs "two CPUs" 'test(small_node_is_unpinned)' test "$(nproc)" -ge 2
-  needs "16,384 open files (ulimit -Hn)" 'test(/abusive_clients::|hostile_input::/)' test "$(ulimit -Hn)" -ge 16384
+  needs "16,384 open files (ulimit -Hn)" 'test(/abusive_clients::|hostile_input::|^idle_connections::/)' test "$(ulimit -Hn)" -ge 16384
   [[ ! ${CI:-} || ${#unmet[@]} = 0 ]] || fail "CI skips no test"
 }
 
@@ -97,8 +98,8 @@ case $what in
     ;;
 esac
 
-python3 -c 'import sys; sys.exit(sys.version_info < (3, 9))' || fail "the tests need Python 3.9 or later"
-[[ " $* " != *" --release "* ]] || fail "for an optimized server, set JINDOU_TEST_BINARY"
+[[ ! " $* " =~ \ (-r|--release|--cargo-profile|--target)[\ =] && ! ${CARGO_BUILD_TARGET:-} ]] ||
+  fail "to test another build of the server, set JINDOU_TEST_BINARY"
 if [[ ${1:-} = --list ]]; then
   tests/setup.sh >&2
   nextest list -T oneline -E "$filter" "${@:2}"
@@ -108,6 +109,7 @@ case $what in
   slow | full | setup) step tools tests/setup.sh full ;;
   *) step tools tests/setup.sh ;;
 esac
+python3 -c 'import sys; sys.exit(sys.version_info < (3, 9))' || fail "the tests need Python 3.9 or later"
 [[ $filter = 'default()' || $what = release ]] || check_prerequisites
 [[ $what != setup ]] || exit 0
 

@@ -1,4 +1,6 @@
 """Resource usage of a process and its threads, from /proc."""
+from __future__ import annotations
+
 import collections
 import contextlib
 import os

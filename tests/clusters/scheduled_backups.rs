@@ -165,3 +165,29 @@ fn bucket_restores_after_it_was_corrupted_emptied_and_throttled() {
     restored.restart();
     written.check(&restored);
 }
+
+#[test]
+fn unmounted_directory_is_not_restorable_despite_a_backup_elsewhere() {
+    const RESTORABLE: &str = "jindou_backup_restorable_timestamp_seconds";
+    let dir = tempfile::tempdir().unwrap();
+    let [destination, unmounted, elsewhere] = ["a", "b", "c"].map(|name| dir.path().join(name));
+    let mut node = Node::prepare(&[("WK_BACKUP_ARCHIVEON", "false")]);
+    schedule(&mut node, &destination);
+    node.restart();
+    let before = await_status(&node, "a verification", |status| status["verified_ms"] != 0);
+    assert_eq!(node.metric(RESTORABLE), time(&before, "restorable_ms") / 1000);
+
+    fs::rename(&destination, &unmounted).unwrap();
+    fs::create_dir(&destination).unwrap();
+    let output = node.command().args(["backup", "create", "--to"]).arg(elsewhere).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let status = await_status(&node, "the loss", |status| status["loss"] != "");
+    assert!(time(&status, "last_success_ms") > time(&before, "last_success_ms"));
+    assert_eq!((node.metric(RESTORABLE), node.metric("jindou_backup_failing")), (0, 1));
+
+    // This fails unless the mount point is still empty.
+    fs::rename(&unmounted, &destination).unwrap();
+    let after = await_status(&node, "the recovery", |status| status["error"] == "");
+    assert_eq!(after["restorable_ms"], before["restorable_ms"]);
+    assert_eq!(after["loss"], status["loss"]);
+}
