@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     model::{
-        change::{ChangeEvent, ChangeResult, Operation, Patch, Query},
+        change::{ChangeEvent, ChangeResult, Patch, Query},
         channel_info::kind,
         id::ChannelId,
         message::SharedMessage,
@@ -30,11 +30,7 @@ use crate::{
 
 requests! {
     Change(change) => {
-        format: if matches!(change.operation, Operation::Import(_) | Operation::RewrittenEdit(_)) {
-            format::RELEASE_0_4
-        } else {
-            format::CHANGES
-        },
+        format: format::RELEASE_0_4,
         size: changes::size_of(change),
         adds_data: change.operation.adds_data(),
         serve: |shard, (caller, _)| {
@@ -45,7 +41,7 @@ requests! {
         },
     }
     Query(query) => {
-        format: if matches!(**query, Query::Claims { .. } | Query::Channels(_) | Query::Search(_)) { format::RELEASE_0_4 } else { format::CHANGES },
+        format: format::RELEASE_0_4,
         size: if let Query::Traces { uids, .. } | Query::Claims { uids, .. } = &**query {
             uids_size(uids)
         } else if let Query::Search(search) = &**query {
