@@ -50,6 +50,30 @@ pub struct PeerStats {
     pub lag: Option<u64>,
 }
 
+impl PeerStats {
+    /// A peer that has never been connected.
+    pub fn new(node: NodeId, address: &str) -> Self {
+        Self {
+            node,
+            address: address.to_owned(),
+            is_up: false,
+            was_up: false,
+            down_ms: None,
+            error: None,
+            rejection: None,
+            rtt_us: None,
+            bytes_in: 0,
+            bytes_out: 0,
+            frames_in: 0,
+            frames_out: 0,
+            queue_size: 0,
+            requests: 0,
+            resets: 0,
+            lag: None,
+        }
+    }
+}
+
 /// Statistics of a node's Raft groups, including the metadata group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupStats {

@@ -5,22 +5,11 @@ use crate::{node::health::HealthError, testing::Fixture};
 
 fn peer(node: u64, is_up: bool) -> PeerStats {
     PeerStats {
-        node: NodeId(node),
-        address: format!("h{node}:11110"),
         is_up,
         was_up: true,
         down_ms: (!is_up).then_some(12_345),
         error: (!is_up).then(|| "no answer for 700 ms".to_owned()),
-        rejection: None,
-        rtt_us: None,
-        bytes_in: 0,
-        bytes_out: 0,
-        frames_in: 0,
-        frames_out: 0,
-        queue_size: 0,
-        requests: 0,
-        resets: 0,
-        lag: None,
+        ..PeerStats::new(NodeId(node), &format!("h{node}:11110"))
     }
 }
 

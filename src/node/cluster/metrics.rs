@@ -145,13 +145,12 @@ fn sum(shards: &[ShardClusterMetrics]) -> ClusterStats {
         for link in &shard.links {
             let (up_count, peer) = peers
                 .entry(link.node)
-                .or_insert_with(|| (0, empty_peer_metrics(link.node, &link.address)));
+                .or_insert_with(|| (0, PeerStats::new(link.node, &link.address)));
             *up_count += usize::from(link.is_up);
             add(peer, link);
         }
         for (node, lag) in &shard.lags {
-            let (_, peer) =
-                peers.entry(*node).or_insert_with(|| (0, empty_peer_metrics(*node, "")));
+            let (_, peer) = peers.entry(*node).or_insert_with(|| (0, PeerStats::new(*node, "")));
             peer.lag = peer.lag.max(Some(*lag));
         }
         let groups = &shard.groups;
@@ -179,27 +178,6 @@ fn sum(shards: &[ShardClusterMetrics]) -> ClusterStats {
     let peers = peers.into_values();
     let peers = peers.map(|(up_count, peer)| PeerStats { is_up: is_up(up_count), ..peer });
     ClusterStats { peers: peers.collect(), groups: all, clock_skew_ms: 0 }
-}
-
-fn empty_peer_metrics(node: NodeId, address: &str) -> PeerStats {
-    PeerStats {
-        node,
-        address: address.to_owned(),
-        is_up: false,
-        was_up: false,
-        down_ms: None,
-        error: None,
-        rejection: None,
-        rtt_us: None,
-        bytes_in: 0,
-        bytes_out: 0,
-        frames_in: 0,
-        frames_out: 0,
-        queue_size: 0,
-        requests: 0,
-        resets: 0,
-        lag: None,
-    }
 }
 
 /// Adds one shard's link to a peer's totals.

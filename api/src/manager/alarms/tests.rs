@@ -63,22 +63,11 @@ fn cluster(node: &mut MockNode) -> &mut ClusterStats {
 
 fn lagging_peer(was_up: bool, down_ms: Option<u64>) -> PeerStats {
     PeerStats {
-        node: NodeId(1002),
-        address: String::new(),
         is_up: down_ms.is_none(),
         was_up,
         down_ms,
-        error: None,
-        rejection: None,
-        rtt_us: None,
-        bytes_in: 0,
-        bytes_out: 0,
-        frames_in: 0,
-        frames_out: 0,
-        queue_size: 0,
-        requests: 0,
-        resets: 0,
         lag: Some(5_000),
+        ..PeerStats::new(NodeId(1002), "")
     }
 }
 
