@@ -478,18 +478,9 @@ pub(crate) fn message(seq: u64, channel: &str, kind: u8) -> Message {
     Message {
         id: 1_000_000 + i64::try_from(seq).unwrap(),
         seq,
-        channel: ChannelId::new(channel, kind),
-        from: "a".into(),
-        client_msg_no: format!("n{seq}").into(),
-        flags: 0,
-        setting: 0,
-        expire: 0,
         timestamp: 1_735_689_600,
-        topic: "".into(),
-        stream_no: "".into(),
-        display_channel_id: None,
-        revision: None,
         payload: format!("m{seq}").into(),
+        ..Message::new(ChannelId::new(channel, kind), "a", format!("n{seq}"))
     }
 }
 

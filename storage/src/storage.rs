@@ -64,6 +64,28 @@ pub struct StorageOptions {
     pub on_idle: OnIdle,
 }
 
+#[cfg(feature = "memory")]
+impl StorageOptions {
+    /// Options for node 1 with 64 groups and one WAL. A database failure panics.
+    #[expect(clippy::panic, reason = "fails the test")]
+    pub fn for_tests(path: impl Into<PathBuf>) -> Self {
+        Self {
+            path: path.into(),
+            node: NodeId(1),
+            layout: SlotLayout::one_to_one(64),
+            partitioning: Partitioning::AtLeast(1),
+            state_cache_size: 32 << 20,
+            buffer_size_max: u64::MAX,
+            open_count_max: OPEN_COUNT_MAX,
+            wal_count: 1,
+            state_sync_interval: Duration::from_secs(5),
+            on_fatal: Arc::new(|error| panic!("{error}")),
+            on_idle: OnIdle::default(),
+            on_synced: Arc::new(|_| {}),
+        }
+    }
+}
+
 /// The open storage of a node. Holds the directory's lock.
 pub struct Storage {
     // Dropped before the databases.

@@ -88,18 +88,9 @@ fn message(seq: u64) -> Arc<Message> {
     Arc::new(Message {
         id: i64::try_from(seq).unwrap(),
         seq,
-        channel: channel(),
-        from: "ann".into(),
-        client_msg_no: "no".into(),
-        flags: 0,
-        setting: 0,
-        expire: 0,
         timestamp: 1,
-        topic: "".into(),
-        stream_no: "".into(),
-        display_channel_id: None,
-        revision: None,
         payload: Bytes::from(vec![u8::try_from(seq).unwrap(); size]),
+        ..Message::new(channel(), "ann", "no")
     })
 }
 

@@ -266,20 +266,7 @@ fn strip_padding(path: &Path) {
 }
 
 fn options(path: &Path) -> StorageOptions {
-    StorageOptions {
-        path: path.to_owned(),
-        node: NODE,
-        layout: SlotLayout::one_to_one(64),
-        partitioning: Partitioning::AtLeast(1),
-        state_cache_size: 32 << 20,
-        buffer_size_max: u64::MAX,
-        open_count_max: jindou_storage::OPEN_COUNT_MAX,
-        wal_count: 0,
-        state_sync_interval: Duration::from_secs(5),
-        on_fatal: Arc::new(|e| panic!("{e}")),
-        on_idle: jindou_storage::OnIdle::default(),
-        on_synced: Arc::new(|_| {}),
-    }
+    StorageOptions { node: NODE, wal_count: 0, ..StorageOptions::for_tests(path) }
 }
 
 fn open(path: &Path) -> Storage {

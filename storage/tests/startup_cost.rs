@@ -11,13 +11,13 @@ use std::{
     path::Path,
     process::{Command, Stdio},
     sync::{Arc, Mutex},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use bytes::Bytes;
 use jindou_core::model::{
     channel_info::{ChannelInfo, List},
-    id::{ChannelId, LogId, NodeId, RaftGroupId, ShardId, SlotLayout},
+    id::{ChannelId, LogId, RaftGroupId, ShardId, SlotLayout},
     message::Message,
     row::{Persist, Row, Timestamps},
 };
@@ -41,18 +41,10 @@ fn channel_count() -> u64 {
 /// Opens a directory as a node does. `synced` collects purgeable positions.
 fn open(path: &Path, synced: Arc<Mutex<Vec<(RaftGroupId, LogId)>>>) -> Storage {
     Storage::open(&StorageOptions {
-        path: path.to_owned(),
-        node: NodeId(1),
         layout: SlotLayout::one_to_one(RAFT_GROUP_COUNT),
-        partitioning: jindou_storage::Partitioning::AtLeast(1),
-        state_cache_size: 32 << 20,
-        buffer_size_max: u64::MAX,
-        open_count_max: jindou_storage::OPEN_COUNT_MAX,
         wal_count: 0,
-        state_sync_interval: Duration::from_secs(5),
-        on_fatal: Arc::new(|e| panic!("{e}")),
-        on_idle: jindou_storage::OnIdle::default(),
         on_synced: Arc::new(move |advanced| synced.lock().unwrap().extend_from_slice(advanced)),
+        ..StorageOptions::for_tests(path)
     })
     .unwrap()
 }
@@ -69,18 +61,10 @@ fn persist(number: u64, payload: &Bytes) -> Persist {
     let message = Message {
         id: i64::try_from(number).unwrap(),
         seq: 1,
-        channel: channel.clone(),
-        from: "ann".into(),
-        client_msg_no: format!("no-{number}").into(),
         flags: 2,
-        setting: 0,
-        expire: 0,
         timestamp: 1_700_000_000,
-        topic: "".into(),
-        stream_no: "".into(),
-        display_channel_id: None,
-        revision: None,
         payload: payload.clone(),
+        ..Message::new(channel.clone(), "ann", format!("no-{number}"))
     };
     let (raft_group, index) = locate(number);
     let info = Row::Info {

@@ -6,13 +6,11 @@ use std::{
     cell::RefCell,
     collections::BTreeMap,
     fs::File,
-    path::Path,
     rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicU16, Ordering},
     },
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -20,7 +18,7 @@ use futures::{TryStreamExt as _, stream};
 use jindou_core::{
     effect::{Committed, Event},
     model::{
-        id::{LogId, NodeId, RaftGroupId, ShardId, SlotLayout},
+        id::{LogId, RaftGroupId, ShardId},
         row::{Persist, Row},
     },
 };
@@ -66,24 +64,6 @@ thread_local! {
 
 fn memory() -> NodeStorage {
     (Arc::new(MemoryLog::new()), Arc::new(MemoryState::new()))
-}
-
-fn disk(path: &Path) -> Storage {
-    Storage::open(&StorageOptions {
-        path: path.to_owned(),
-        node: NodeId(1),
-        layout: SlotLayout::one_to_one(64),
-        partitioning: jindou_storage::Partitioning::AtLeast(1),
-        state_cache_size: 32 << 20,
-        buffer_size_max: u64::MAX,
-        open_count_max: jindou_storage::OPEN_COUNT_MAX,
-        wal_count: 1,
-        state_sync_interval: Duration::from_secs(5),
-        on_fatal: Arc::new(|error| panic!("{error}")),
-        on_idle: jindou_storage::OnIdle::default(),
-        on_synced: Arc::new(|_| {}),
-    })
-    .unwrap()
 }
 
 /// A mock shard that stores each applied entry as a row.
@@ -194,7 +174,8 @@ fn suite_passes_without_tail_cache() {
 #[test]
 fn suite_passes_on_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let nodes = ["one", "two"].map(|name| disk(&dir.path().join(name)));
+    let nodes = ["one", "two"]
+        .map(|name| Storage::open(&StorageOptions::for_tests(dir.path().join(name))).unwrap());
     let wals = nodes.each_ref().map(Storage::take_wal);
     assert!(wals.iter().all(Option::is_some));
     check(nodes.each_ref().map(|node| (node.log(), node.state())), wals, 1_000);

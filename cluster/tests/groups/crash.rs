@@ -3,15 +3,15 @@
 use std::{
     collections::BTreeMap,
     io::{BufRead, BufReader},
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{Command, Stdio},
-    sync::{Arc, mpsc},
+    sync::mpsc,
     time::Duration,
 };
 
 use crate::support::{Disk, StateDigest, TestNode, entry, in_real_time, pass_through, until};
 use jindou_cluster::{NoPeers, Options};
-use jindou_core::model::id::{NodeId, RaftGroupId, SlotLayout};
+use jindou_core::model::id::RaftGroupId;
 use jindou_storage::{Outcome, Storage, StorageOptions, wait};
 
 const RAFT_GROUPS: [RaftGroupId; 4] =
@@ -20,24 +20,6 @@ const DIR: &str = "JINDOU_CRASH_TEST_DIR";
 const SIZE: usize = 300;
 /// Progress lines to read before the kill. By then each group has committed 30 entries.
 const PROGRESS_LINES_MIN: usize = 7 * RAFT_GROUPS.len();
-
-fn open(path: &Path) -> Storage {
-    Storage::open(&StorageOptions {
-        path: path.to_owned(),
-        node: NodeId(1),
-        layout: SlotLayout::one_to_one(64),
-        partitioning: jindou_storage::Partitioning::AtLeast(1),
-        state_cache_size: 32 << 20,
-        buffer_size_max: u64::MAX,
-        open_count_max: jindou_storage::OPEN_COUNT_MAX,
-        wal_count: 1,
-        state_sync_interval: Duration::from_secs(5),
-        on_fatal: Arc::new(|error| panic!("{error}")),
-        on_idle: jindou_storage::OnIdle::default(),
-        on_synced: Arc::new(|_| {}),
-    })
-    .unwrap()
-}
 
 async fn boot(storage: &Storage) -> TestNode {
     let node = TestNode::start(1, Disk::of(storage), NoPeers, Options::default(), pass_through());
@@ -54,7 +36,7 @@ fn victim() {
         return;
     };
     in_real_time(async move || {
-        let storage = open(&path);
+        let storage = Storage::open(&StorageOptions::for_tests(&path)).unwrap();
         let node = boot(&storage).await;
         // The first line may start with the test's name.
         println!();
@@ -118,7 +100,7 @@ fn committed_entries_survive_sigkill() {
         confirmed.extend(reader.join().unwrap());
         let (path, confirmed) = (path.clone(), confirmed.clone());
         in_real_time(async move || {
-            let storage = open(&path);
+            let storage = Storage::open(&StorageOptions::for_tests(&path)).unwrap();
             let node = boot(&storage).await;
             for raft_group in RAFT_GROUPS {
                 let digest = node.digest(raft_group);

@@ -85,25 +85,30 @@ pub struct Message {
 }
 
 impl Message {
-    /// Stands in for a stored message where only its position and order matter. It has no content.
-    pub fn outline(channel: &ChannelId, seq: u64, id: i64, timestamp: i64) -> SharedMessage {
-        let empty = Name::from("");
-        Arc::new(Self {
-            id,
-            seq,
-            channel: channel.clone(),
-            from: empty.clone(),
-            client_msg_no: empty,
+    /// An empty message that has no ID, seq or timestamp yet.
+    pub fn new(channel: ChannelId, from: impl Into<Name>, client_msg_no: impl Into<Name>) -> Self {
+        Self {
+            id: 0,
+            seq: 0,
+            channel,
+            from: from.into(),
+            client_msg_no: client_msg_no.into(),
             flags: 0,
             setting: 0,
             expire: 0,
-            timestamp,
+            timestamp: 0,
             topic: OptionalName::default(),
             stream_no: OptionalName::default(),
             display_channel_id: None,
             revision: None,
             payload: Bytes::new(),
-        })
+        }
+    }
+
+    /// Stands in for a stored message where only its position and order matter. It has no content.
+    pub fn outline(channel: &ChannelId, seq: u64, id: i64, timestamp: i64) -> SharedMessage {
+        let empty = Name::from("");
+        Arc::new(Self { id, seq, timestamp, ..Self::new(channel.clone(), empty.clone(), empty) })
     }
 
     /// Whether the message is stored in the channel's history.
@@ -228,22 +233,7 @@ impl Message {
 impl Message {
     /// A test message from "a" to the group channel "g".
     pub(crate) fn example() -> Self {
-        Self {
-            id: 1,
-            seq: 1,
-            channel: ChannelId::new("g", 2),
-            from: "a".into(),
-            client_msg_no: "".into(),
-            flags: 0,
-            setting: 0,
-            expire: 0,
-            timestamp: 0,
-            topic: "".into(),
-            stream_no: "".into(),
-            display_channel_id: None,
-            revision: None,
-            payload: Bytes::new(),
-        }
+        Self { id: 1, seq: 1, ..Self::new(ChannelId::new("g", 2), "a", "") }
     }
 }
 

@@ -269,18 +269,9 @@ mod tests {
         Row::Message(Arc::new(Message {
             id: i64::try_from(seq).unwrap(),
             seq,
-            channel: ChannelId::new("g", 2),
-            from: "ann".into(),
-            client_msg_no: format!("no-{seq}").into(),
-            flags: 0,
-            setting: 0,
-            expire: 0,
             timestamp: 1,
-            topic: "".into(),
-            stream_no: "".into(),
-            display_channel_id: None,
-            revision: None,
             payload: "hello".into(),
+            ..Message::new(ChannelId::new("g", 2), "ann", format!("no-{seq}"))
         }))
     }
 

@@ -104,18 +104,9 @@ fn message(id: &str, seq: u64, message_id: i64, from: &str, payload: &[u8]) -> S
     Arc::new(Message {
         id: message_id,
         seq,
-        channel: ChannelId::new(id, 2),
-        from: from.into(),
-        client_msg_no: format!("{id}-{seq}").into(),
-        flags: 0,
-        setting: 0,
-        expire: 0,
         timestamp: 1_700_000_000,
-        topic: "".into(),
-        stream_no: "".into(),
-        display_channel_id: None,
-        revision: None,
         payload: Bytes::copy_from_slice(payload),
+        ..Message::new(ChannelId::new(id, 2), from, format!("{id}-{seq}"))
     })
 }
 

@@ -21,18 +21,10 @@ fn message(seq: u64, index: u64) -> SharedMessage {
     SharedMessage::new(Message {
         id: -seq.cast_signed(),
         seq,
-        channel: channel(),
-        from: "ann".into(),
-        client_msg_no: "".into(),
-        flags: 0,
-        setting: 0,
-        expire: 0,
         timestamp: 1,
-        topic: "".into(),
-        stream_no: "".into(),
-        display_channel_id: None,
         revision: is_edited.then(|| Box::new(Revision { version: 1, ..Revision::default() })),
         payload: format!("{seq} {is_edited}").repeat(40).into(),
+        ..Message::new(channel(), "ann", "")
     })
 }
 

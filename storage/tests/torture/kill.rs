@@ -19,9 +19,11 @@ use jindou_core::model::{
     row::{Persist, Read, Row, Rows},
 };
 use jindou_storage::{
-    Completion, CompletionSender, DiskLog, DiskState, LogOptions, LogState, LogStorage, Outcome,
+    Completion, CompletionSender, DiskLog, DiskState, LogOptions, LogStorage, Outcome,
     StateOptions, StateStorage, completions, wait,
 };
+
+use crate::workload::load;
 
 const CHILD: &str = "JINDOU_KILL_CHILD";
 const GROUP_COUNT: u16 = 8;
@@ -96,13 +98,6 @@ fn open_log(dir: &Path) -> DiskLog {
         ..LogOptions::new(dir.join("log"))
     };
     DiskLog::open(&options, fatal()).unwrap()
-}
-
-fn load(log: &dyn LogStorage, group: u16) -> LogState {
-    match wait(|done| log.load(group, usize::MAX, done)).unwrap() {
-        Outcome::Log(state) => *state,
-        other => panic!("{other:?}"),
-    }
 }
 
 /// The expected contents of an entry.
@@ -247,18 +242,9 @@ pub(crate) fn persist(raft_group: RaftGroupId, index: u64) -> Persist {
             Row::Message(Arc::new(Message {
                 id: i64::try_from(seq).unwrap(),
                 seq,
-                channel: channel(),
-                from: "ann".into(),
-                client_msg_no: "no".into(),
-                flags: 0,
-                setting: 0,
-                expire: 0,
                 timestamp: 1,
-                topic: "".into(),
-                stream_no: "".into(),
-                display_channel_id: None,
-                revision: None,
                 payload: Bytes::from(vec![7; usize::try_from(seq % 900).unwrap()]),
+                ..Message::new(channel(), "ann", "no")
             }))
         })
         .collect();

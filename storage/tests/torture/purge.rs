@@ -14,15 +14,12 @@ use std::{
 use bytes::Bytes;
 use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions};
 use jindou_core::model::{
-    id::{ChannelId, LogId, NodeId, RaftGroupId, ShardId, SlotLayout},
+    id::{ChannelId, LogId, RaftGroupId, ShardId, SlotLayout},
     row::{MessageSelector, Persist, Read, Rows},
 };
-use jindou_storage::{
-    OPEN_COUNT_MAX, OnIdle, Outcome, Partitioning, PurgeOptions, Storage, StorageOptions, Volume,
-    completions, wait,
-};
+use jindou_storage::{Outcome, PurgeOptions, Storage, StorageOptions, Volume, completions, wait};
 
-use crate::{disk::Disk, history, kill::fatal, rng::Rng};
+use crate::{disk::Disk, history, rng::Rng};
 
 const DIR: &str = "JINDOU_PURGE_DIR";
 const ACKED: &str = "JINDOU_PURGE_ACKED";
@@ -42,18 +39,9 @@ const OLD_ROWS_PER_TABLE: u16 = 100;
 
 fn open(path: &Path) -> Storage {
     Storage::open(&StorageOptions {
-        path: path.to_owned(),
-        node: NodeId(1),
         layout: SlotLayout::one_to_one(1),
-        partitioning: Partitioning::AtLeast(1),
-        state_cache_size: 32 << 20,
-        buffer_size_max: u64::MAX,
-        open_count_max: OPEN_COUNT_MAX,
-        wal_count: 1,
         state_sync_interval: Duration::from_secs(1),
-        on_fatal: fatal(),
-        on_synced: Arc::new(|_| {}),
-        on_idle: OnIdle::default(),
+        ..StorageOptions::for_tests(path)
     })
     .unwrap()
 }

@@ -124,18 +124,9 @@ fn persist(raft_group: RaftGroupId, index: u64) -> Persist {
         rows.push(Row::Message(Arc::new(Message {
             id: i64::try_from(index).unwrap(),
             seq: index / MESSAGE_EVERY,
-            channel: ChannelId::new("g", 2),
-            from: "ann".into(),
-            client_msg_no: "no".into(),
-            flags: 0,
-            setting: 0,
-            expire: 0,
             timestamp: 1,
-            topic: "".into(),
-            stream_no: "".into(),
-            display_channel_id: None,
-            revision: None,
             payload: entry(raft_group.0, index).slice(..20),
+            ..Message::new(ChannelId::new("g", 2), "ann", "no")
         })));
     }
     Persist { raft_group, applied: applied(index), time_ms: 0, rows }
@@ -165,7 +156,7 @@ fn check_rows(raft_group: u16, rows: &RaftGroupRows) -> u64 {
     last
 }
 
-fn load(log: &DiskLog, group: u16) -> LogState {
+pub(crate) fn load(log: &DiskLog, group: u16) -> LogState {
     match wait(|done| log.load(group, usize::MAX, done)).unwrap() {
         Outcome::Log(state) => *state,
         other => panic!("{other:?}"),

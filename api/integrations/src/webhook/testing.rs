@@ -38,18 +38,8 @@ pub(super) fn message_of(seq: u64, size: usize) -> Message {
     Message {
         id: 1,
         seq,
-        channel: ChannelId::new("g", 2),
-        from: "a".into(),
-        client_msg_no: "".into(),
-        flags: 0,
-        setting: 0,
-        expire: 0,
-        timestamp: 0,
-        topic: "".into(),
-        stream_no: "".into(),
-        display_channel_id: None,
-        revision: None,
         payload: vec![0; size].into(),
+        ..Message::new(ChannelId::new("g", 2), "a", "")
     }
 }
 

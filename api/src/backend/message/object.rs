@@ -284,18 +284,10 @@ mod tests {
         let message = Message {
             id: 1_895_423_981_234_176_000,
             seq: 12,
-            channel: ChannelId::new("u2@u1", 1),
-            from: "u1".into(),
-            client_msg_no: "4d1c8c4bd9c1417f9ed5ddf6f2a7be0b0".into(),
             flags: flag::RED_DOT,
-            setting: 0,
-            expire: 0,
             timestamp: 1_735_689_600,
-            topic: "".into(),
-            stream_no: "".into(),
-            display_channel_id: None,
-            revision: None,
             payload: (&br#"{"type":1,"content":"hello"}"#[..]).into(),
+            ..Message::new(ChannelId::new("u2@u1", 1), "u1", "4d1c8c4bd9c1417f9ed5ddf6f2a7be0b0")
         };
         assert_eq!(
             to_json(&MessageJson::new(&message)),

@@ -14,7 +14,7 @@ use jindou_cluster::{
     AsyncRuntime, GroupId, Groups, METADATA_GROUP, Node, Options, Runtime, Transport,
     TransportError,
 };
-use jindou_core::model::id::{NodeId, RaftGroupId, SlotLayout};
+use jindou_core::model::id::{NodeId, RaftGroupId};
 use jindou_storage::{LogStorage, MemoryLog, MemoryState, Outcome, Storage, StorageOptions, wait};
 use openraft::Instant as _;
 use tempfile::TempDir;
@@ -201,18 +201,8 @@ impl NodeStorage {
             Self::Memory(log, state) => Disk::in_memory(log.clone(), state.clone()),
             Self::Disk(dir, open) => {
                 let options = StorageOptions {
-                    path: dir.path().join("data"),
                     node: NodeId(id),
-                    layout: SlotLayout::one_to_one(64),
-                    partitioning: jindou_storage::Partitioning::AtLeast(1),
-                    state_cache_size: 32 << 20,
-                    buffer_size_max: u64::MAX,
-                    open_count_max: jindou_storage::OPEN_COUNT_MAX,
-                    wal_count: 1,
-                    state_sync_interval: Duration::from_secs(5),
-                    on_fatal: Arc::new(|error| panic!("{error}")),
-                    on_idle: jindou_storage::OnIdle::default(),
-                    on_synced: Arc::new(|_| {}),
+                    ..StorageOptions::for_tests(dir.path().join("data"))
                 };
                 Disk::of(open.insert(Arc::new(Storage::open(&options).unwrap())))
             }

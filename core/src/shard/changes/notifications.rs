@@ -136,18 +136,10 @@ fn message_of(
     let mut message = Message {
         id,
         seq: if let Notification::Erase { floor } = notification { floor } else { 0 },
-        channel: channel.clone(),
-        from,
-        client_msg_no: id.to_string().into(),
         flags: flag::NO_PERSIST | flag::SYNC_ONCE | flag::NOTIFICATION,
-        setting: 0,
-        expire: 0,
         timestamp: ctx.now.unix_ms.div_euclid(1000),
-        topic: "".into(),
-        stream_no: "".into(),
         display_channel_id: peer,
-        revision: None,
-        payload: bytes::Bytes::new(),
+        ..Message::new(channel.clone(), from, id.to_string())
     };
     message.payload = notification.encode(message.sender_channel_id(), channel.kind).into();
     if let Notification::Updated { .. } = notification {

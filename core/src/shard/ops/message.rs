@@ -198,22 +198,7 @@ pub(super) fn try_send(ctx: &mut Context, token: RequestToken, channel: ChannelI
 }
 
 pub(super) fn dry_run_message(id: i64, channel: ChannelId, from: Name) -> Message {
-    Message {
-        id,
-        seq: 0,
-        channel,
-        from,
-        client_msg_no: "".into(),
-        flags: flag::NO_PERSIST,
-        setting: 0,
-        expire: 0,
-        timestamp: 0,
-        topic: "".into(),
-        stream_no: "".into(),
-        display_channel_id: None,
-        revision: None,
-        payload: Bytes::new(),
-    }
+    Message { id, flags: flag::NO_PERSIST, ..Message::new(channel, from, "") }
 }
 
 fn message_size(message: &NewMessage) -> usize {

@@ -137,19 +137,10 @@ pub(super) fn notification(
     let id = ctx.ids.next(ctx.now.unix_ms);
     let message = Message {
         id,
-        seq: 0,
-        channel: channel.clone(),
-        from: SYSTEM_UID.into(),
-        client_msg_no: id.to_string().into(),
         flags: flag::NO_PERSIST | flag::SYNC_ONCE,
-        setting: 0,
-        expire: 0,
         timestamp: ctx.now.unix_ms.div_euclid(1000),
-        topic: "".into(),
-        stream_no: "".into(),
-        display_channel_id: None,
-        revision: None,
         payload: what.encode(&channel.id).into(),
+        ..Message::new(channel.clone(), SYSTEM_UID, id.to_string())
     };
     Broadcast::new(message.into())
 }

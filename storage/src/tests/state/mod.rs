@@ -71,18 +71,10 @@ fn message(seq: u64, size: usize) -> SharedMessage {
     Arc::new(Message {
         id: i64::try_from(seq).unwrap() * 1000,
         seq,
-        channel: group(),
-        from: "ann".into(),
-        client_msg_no: format!("no-{seq}").into(),
         flags: 2,
-        setting: 0,
-        expire: 0,
         timestamp: 1_700_000_000,
-        topic: "".into(),
-        stream_no: "".into(),
-        display_channel_id: None,
-        revision: None,
         payload: Bytes::from(vec![u8::try_from(seq % 251).unwrap(); size]),
+        ..Message::new(group(), "ann", format!("no-{seq}"))
     })
 }
 

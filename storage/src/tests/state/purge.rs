@@ -4,14 +4,13 @@ use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use jindou_core::model::{
     change::HistoryState,
-    id::{NodeId, RaftGroupId, SlotLayout},
+    id::{RaftGroupId, SlotLayout},
     row::Row,
 };
 
 use super::{RAFT_GROUP, group, install, message, messages, options, persist, snapshots::hash};
 use crate::{
-    DiskState, OPEN_COUNT_MAX, OnIdle, Partitioning, PurgeOptions, StateOptions, StateStorage,
-    Storage, StorageOptions, empty_snapshot,
+    DiskState, PurgeOptions, StateOptions, StateStorage, Storage, StorageOptions, empty_snapshot,
     keyspace::index::lookup::{self, IndexEntry},
     purge::Pacer,
     state::purge::{Extent, StatePurge},
@@ -28,18 +27,9 @@ fn trim(through: u64) -> Vec<Row> {
 
 fn open(path: &Path) -> Storage {
     Storage::open(&StorageOptions {
-        path: path.to_owned(),
-        node: NodeId(1),
         layout: SlotLayout { slot_count: 8, group_count: 8 },
-        partitioning: Partitioning::AtLeast(1),
-        state_cache_size: 32 << 20,
-        buffer_size_max: u64::MAX,
-        open_count_max: OPEN_COUNT_MAX,
         wal_count: 0,
-        state_sync_interval: Duration::from_secs(5),
-        on_fatal: no_failure(),
-        on_synced: Arc::new(|_| {}),
-        on_idle: OnIdle::default(),
+        ..StorageOptions::for_tests(path)
     })
     .unwrap()
 }

@@ -82,19 +82,8 @@ impl Fixture {
     fn send(&self, channel_type: u8) {
         let message = Arc::new(Message {
             id: 1,
-            seq: 0,
-            channel: ChannelId::new("c", channel_type),
-            from: "a".into(),
-            client_msg_no: "".into(),
-            flags: 0,
-            setting: Default::default(),
-            expire: 0,
-            timestamp: 0,
-            topic: "".into(),
-            stream_no: "".into(),
-            display_channel_id: None,
-            revision: None,
             payload: "text".into(),
+            ..Message::new(ChannelId::new("c", channel_type), "a", "")
         });
         let conn = ConnId::new(ShardId(0), 1, 1);
         let session =
