@@ -14,10 +14,10 @@ use jindou_core::{
         crypto::ClientKey,
         frame::{self, Frame, Sub},
     },
-    request::{ApiSend, Request},
+    request::Request,
     settings::Settings,
 };
-use jindou_model::harness::world::World;
+use jindou_model::harness::world::{World, api_message};
 
 use crate::{connect, encoded};
 
@@ -108,17 +108,9 @@ pub(crate) fn run(count: usize) {
     (bench.world.step_time, bench.world.step_count) = (Duration::ZERO, 0);
     for number in 0..MESSAGE_COUNT {
         bench.world.tick(MESSAGE_INTERVAL_MS);
-        bench.request(Request::Send(Box::new(ApiSend {
-            channel: channel.clone(),
-            display_channel_id: None,
-            from: "host".into(),
-            client_msg_no: format!("{number:032x}").into(),
-            flags: 0,
-            setting: 0,
-            expire: 0,
-            recipients: None,
-            payload: vec![b'x'; 100].into(),
-        })));
+        let message =
+            api_message(channel.clone(), "host", format!("{number:032x}"), vec![b'x'; 100]);
+        bench.request(Request::Send(Box::new(message)));
     }
     bench.world.tick(200);
     bench.run();

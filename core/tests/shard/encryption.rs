@@ -1,6 +1,6 @@
 //! Batched verification and encryption must use each connection's own key.
 
-use crate::world::{Client, World};
+use crate::world::{Client, World, api_message};
 use jindou_core::{
     effect::Port,
     model::id::ChannelId,
@@ -11,7 +11,7 @@ use jindou_core::{
         reason_code::Code,
         websocket::{Opcode, client_request, message_end_masked, message_start},
     },
-    request::{ApiSend, Request},
+    request::Request,
 };
 use proptest::prelude::*;
 
@@ -163,17 +163,7 @@ fn group_message_is_encrypted_per_member() {
     // Covers both WebSocket header sizes.
     let texts = [1, 100, 1_000].map(|size| "x".repeat(size));
     for text in &texts {
-        let send = ApiSend {
-            channel: ChannelId::new("g", 2),
-            display_channel_id: None,
-            from: "k".into(),
-            client_msg_no: text.len().to_string().into(),
-            flags: 0,
-            setting: 0,
-            expire: 0,
-            recipients: None,
-            payload: text.clone().into(),
-        };
+        let send = api_message(ChannelId::new("g", 2), "k", text.len().to_string(), text.clone());
         world.request_wait("g", Request::Send(Box::new(send)));
     }
     for member in &mut members {

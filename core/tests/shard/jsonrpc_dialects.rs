@@ -1,6 +1,6 @@
 //! The JSON-RPC variants that the Easy SDKs write and expect.
 
-use crate::world::{Client, World};
+use crate::world::{Client, World, api_message};
 use jindou_core::{
     effect::Port,
     model::id::ChannelId,
@@ -139,15 +139,8 @@ fn recvack_without_header_advances_command_cursor_in_v3() {
             .request_wait("bob", Request::SetToken { uid, device_flag: 0, device_level: 1, token });
         let (bob, _) = world.try_connect("bob", "phone", 0, "t");
         let send = ApiSend {
-            channel: ChannelId::new("bob@ann____cmd", 1),
-            display_channel_id: None,
-            from: "ann".into(),
-            client_msg_no: "1".into(),
             flags: Flags { sync_once: true, ..Flags::default() }.to_bits(),
-            setting: 0,
-            expire: 0,
-            recipients: None,
-            payload: "{}".into(),
+            ..api_message(ChannelId::new("bob@ann____cmd", 1), "ann", "1", "{}")
         };
         world.request_wait("bob@ann____cmd", Request::Send(Box::new(send)));
         let ack = json!({"messageId": world.take_output(bob)[0]["params"]["messageId"]});

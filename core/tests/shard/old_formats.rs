@@ -34,7 +34,12 @@ fn replay(world: &mut World, id: &str, command: Command) {
 }
 
 /// A message from Ann that is deduplicated by its number alone.
-fn message(channel: &ChannelId, id: i64, number: &str, payload: &'static str) -> Command {
+pub(crate) fn message(
+    channel: &ChannelId,
+    id: i64,
+    number: &str,
+    payload: &'static str,
+) -> Command {
     Command::Message(NewMessage {
         id,
         channel: channel.clone(),

@@ -1,9 +1,9 @@
 //! Regression tests for leadership loss and entries from other proposers, found by the `shard` fuzz
 //! target.
 
-use crate::world::World;
+use crate::{old_formats, world::World};
 use jindou_core::{
-    entry::{Command, DedupeWindow, Entry, EntryHeader, NewMessage},
+    entry::{Command, DedupeWindow, Entry, EntryHeader},
     model::{
         channel_info::{ChannelInfo, List, ListChange},
         id::{ChannelId, LogId, Name, RaftGroupId, ShardId, person_channel},
@@ -276,26 +276,13 @@ fn g8_recipients_are_members_at_apply_time() {
     world.create_group("g", &["ann", "bob"]);
     let bob = world.connect("bob");
     let channel = ChannelId::new("g", 2);
-    let message = NewMessage {
-        id: 1,
-        channel: channel.clone(),
-        from: "ann".into(),
-        client_msg_no: "1".into(),
-        flags: 0,
-        setting: 0,
-        expire: 0,
-        topic: "".into(),
-        stream_no: "".into(),
-        display_channel_id: None,
-        opens_conversations: false,
-        payload: "hello".into(),
-    };
+    let message = old_formats::message(&channel, 1, "1", "hello");
     let (list, change) = (List::Members, ListChange::Remove);
     let removal = Command::ChangeList { channel, list, change, uids: vec!["bob".into()] };
     let head =
         EntryHeader { proposer: 1, proposal: 1, time_ms: 1, window: DedupeWindow::default() };
     world.hold_reads = true;
-    for command in [Command::Message(message), removal] {
+    for command in [message, removal] {
         let entry = Entry { head, commands: vec![command] };
         world.commit_foreign(RaftGroupId::of("g", 1), entry.encode().unwrap());
     }

@@ -17,7 +17,7 @@ use jindou_testkit::{api::Api, eventually, node::Node};
 use serde_json::Value;
 
 /// A `jindou` command with a node's settings.
-fn cli(node: &Node, args: &[&str]) -> Command {
+pub fn cli(node: &Node, args: &[&str]) -> Command {
     let mut command = node.command();
     command.args(args).stdout(Stdio::piped()).stderr(Stdio::piped());
     command

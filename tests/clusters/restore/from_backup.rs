@@ -4,7 +4,7 @@ use std::{
     fs,
     io::{BufRead as _, BufReader},
     net::TcpListener,
-    process::{Command, Output, Stdio},
+    process::Output,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -21,21 +21,17 @@ use jindou_testkit::{
 };
 use serde_json::{Value, json};
 
+use crate::backup::cli;
+
 const SETTINGS: [(&str, &str); 3] = [
     ("WK_CLUSTER_GROUPCOUNT", "2"),
     ("WK_RETENTION_INTERVAL", "300ms"),
     ("WK_TOKENAUTHON", "true"),
 ];
 
-fn command(node: &Node, args: &[&str]) -> Command {
-    let mut command = node.command();
-    command.args(args).stdout(Stdio::piped()).stderr(Stdio::piped());
-    command
-}
-
 #[track_caller]
 fn run(node: &Node, args: &[&str]) -> String {
-    let output = command(node, args).output().unwrap();
+    let output = cli(node, args).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -153,7 +149,7 @@ fn later_erasures_are_repeated_before_anything_is_served() {
     let reply = eventually("the API", || node.api().try_post("/channel/messagesync", &body).ok());
     assert!(reply.status == 503 && reply.text().contains("restored erasures"), "{}", reply.text());
     eventually("a failing status", || {
-        let output = command(node, &["cluster", "status"]).output().unwrap();
+        let output = cli(node, &["cluster", "status"]).output().unwrap();
         String::from_utf8_lossy(&output.stderr).contains(" restored erasures").then_some(())
     });
     node.kill();
@@ -172,8 +168,8 @@ fn later_erasures_are_repeated_before_anything_is_served() {
 
     fs::remove_dir_all(format!("{from}/data/{second}")).unwrap();
     let mut cluster = TestCluster::prepare(2, &SETTINGS);
-    assert_fails(&command(&cluster[0], &args).output().unwrap(), 3, "--allow-missing-erasures");
-    assert_fails(&command(&cluster[0], &[]).output().unwrap(), 1, "unfinished restore");
+    assert_fails(&cli(&cluster[0], &args).output().unwrap(), 3, "--allow-missing-erasures");
+    assert_fails(&cli(&cluster[0], &[]).output().unwrap(), 1, "unfinished restore");
     let report = run(&cluster[0], &[&args[..], &["--allow-missing-erasures"]].concat());
     assert!(report.contains(&format!("WARNING: erasures in data/{second}")), "{report}");
     run(&cluster[1], &[&args[..], &["--keep-erased-users"]].concat());
@@ -230,7 +226,7 @@ fn drill_with_production_settings_calls_nothing_until_enabled() {
         assert!(status.contains("PAUSED: this is a drill"), "{status}");
     }
     assert!(services.accept().is_err() && !destination.exists());
-    let prune = command(&cluster[0], &["backup", "prune", "--keep", "1"]).output().unwrap();
+    let prune = cli(&cluster[0], &["backup", "prune", "--keep", "1"]).output().unwrap();
     assert_fails(&prune, 1, "this node is a drill");
 
     run(&cluster[1], &["cluster", "unpause", "integrations", "--token", token]);
@@ -245,7 +241,7 @@ fn drill_with_production_settings_calls_nothing_until_enabled() {
 fn restore_waits_out_an_outage_and_can_be_repeated_after_a_kill() {
     let ((old, _), s3) = (production(), MockS3::start(Provider::MinIo, 1));
     let from = format!("s3://{BUCKET}/p");
-    let created = command(&old, &["backup", "create", "--to", &from]).envs(s3.settings()).output();
+    let created = cli(&old, &["backup", "create", "--to", &from]).envs(s3.settings()).output();
     assert!(created.as_ref().unwrap().status.success(), "{created:?}");
     let is_down = Arc::new(AtomicBool::new(true));
     let flag = is_down.clone();
@@ -254,7 +250,7 @@ fn restore_waits_out_an_outage_and_can_be_repeated_after_a_kill() {
     });
     let mut cluster = TestCluster::prepare(1, &SETTINGS);
     let start_waiting = || {
-        let mut command = command(&cluster[0], &["restore", "--from", &from]);
+        let mut command = cli(&cluster[0], &["restore", "--from", &from]);
         let mut child = command.envs(s3.settings()).spawn().unwrap();
         let mut lines = BufReader::new(child.stderr.as_mut().unwrap()).lines().map(Result::unwrap);
         assert!(lines.any(|line| line.starts_with("waiting for the destination")));
@@ -263,7 +259,7 @@ fn restore_waits_out_an_outage_and_can_be_repeated_after_a_kill() {
     let mut killed = start_waiting();
     killed.kill().unwrap();
     killed.wait().unwrap();
-    assert_fails(&command(&cluster[0], &[]).output().unwrap(), 1, "unfinished restore");
+    assert_fails(&cli(&cluster[0], &[]).output().unwrap(), 1, "unfinished restore");
     let patient = start_waiting();
     is_down.store(false, Ordering::Relaxed);
     let output = patient.wait_with_output().unwrap();

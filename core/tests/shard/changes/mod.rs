@@ -15,7 +15,10 @@ use jindou_core::{
     settings::Settings,
 };
 
-use crate::{nodes::Nodes, world::World};
+use crate::{
+    nodes::Nodes,
+    world::{World, api_message},
+};
 
 /// The node without replicas in [`cluster`].
 const EDGE: usize = 3;
@@ -44,17 +47,7 @@ fn cluster(configure: impl Fn(&mut Settings)) -> Nodes {
 }
 
 fn message(number: &str) -> ApiSend {
-    ApiSend {
-        channel: group(),
-        display_channel_id: None,
-        from: "ann".into(),
-        client_msg_no: number.into(),
-        flags: 0,
-        setting: 0,
-        expire: 0,
-        recipients: None,
-        payload: "secret".into(),
-    }
+    api_message(group(), "ann", number, "secret")
 }
 
 fn send(message: ApiSend) -> Request {

@@ -6,10 +6,10 @@ use jindou_core::{
         id::person_channel,
     },
     protocol::reason_code::Code,
-    request::ApiSend,
 };
 
 use super::*;
+use crate::world::api_message;
 
 const TOO_LATE: Reply = Reply::Denied(Denial::WindowExpired);
 
@@ -213,17 +213,7 @@ fn edits_and_reactions_follow_the_send_rule_but_recalls_do_not() {
 }
 
 fn message(channel: ChannelId) -> Request {
-    Request::Send(Box::new(ApiSend {
-        channel,
-        display_channel_id: None,
-        from: "ann".into(),
-        client_msg_no: "1".into(),
-        flags: 0,
-        setting: 0,
-        expire: 0,
-        recipients: None,
-        payload: "hi".into(),
-    }))
+    Request::Send(Box::new(api_message(channel, "ann", "1", "hi")))
 }
 
 #[test]

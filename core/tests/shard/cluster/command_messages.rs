@@ -1,7 +1,7 @@
 //! Command messages in a cluster: every recipient has a cursor by the time a message is
 //! acknowledged, and a fetch on one node can be acknowledged on another.
 
-use crate::nodes::Nodes;
+use crate::{nodes::Nodes, world::api_message};
 use jindou_core::{
     model::{
         channel_info::{List, ListChange},
@@ -20,15 +20,8 @@ fn four_nodes() -> Nodes {
 /// A backend's command message to a stored channel ID.
 fn send(channel: &ChannelId, from: &str, number: &str) -> Request {
     Request::Send(Box::new(ApiSend {
-        channel: channel.clone(),
-        display_channel_id: None,
-        from: from.into(),
-        client_msg_no: number.into(),
         flags: flag::SYNC_ONCE,
-        setting: 0,
-        expire: 0,
-        recipients: None,
-        payload: "x".into(),
+        ..api_message(channel.clone(), from, number, "x")
     }))
 }
 

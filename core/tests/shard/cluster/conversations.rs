@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::nodes::Nodes;
+use crate::{nodes::Nodes, world::api_message};
 use jindou_core::{
     model::{
         channel_info::{List, ListChange},
@@ -11,7 +11,7 @@ use jindou_core::{
         row::{Conversation, Summary, SummaryQuery},
     },
     protocol::reason_code::Code,
-    request::{ApiSend, Reply, Request, Target},
+    request::{Reply, Request, Target},
 };
 use jindou_model::conversations::Model;
 use proptest::prelude::*;
@@ -75,17 +75,8 @@ fn number(index: usize, prefix: &str) -> Name {
 }
 
 fn write(nodes: &mut Nodes, node: usize, from: usize, channel: &ChannelId, index: usize) -> u64 {
-    let request = Request::Send(Box::new(ApiSend {
-        channel: channel.clone(),
-        display_channel_id: None,
-        from: USERS[from].into(),
-        client_msg_no: number(index, "n"),
-        flags: 0,
-        setting: 0,
-        expire: 0,
-        recipients: None,
-        payload: "x".into(),
-    }));
+    let request =
+        Request::Send(Box::new(api_message(channel.clone(), USERS[from], number(index, "n"), "x")));
     match nodes.request_wait(node, &channel.id, request) {
         Reply::Sent { seq, code: Code::Success, .. } => seq,
         other => panic!("{other:?}"),

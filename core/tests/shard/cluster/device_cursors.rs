@@ -1,6 +1,6 @@
 //! Per-device command message cursors in a cluster: each device gets every message exactly once.
 
-use crate::nodes::Nodes;
+use crate::{nodes::Nodes, world::api_message};
 use jindou_core::{
     entry::{DeviceAction, DeviceChange},
     model::{
@@ -28,15 +28,8 @@ fn command(nodes: &mut Nodes, group: &str, from: &str) -> u64 {
 
 fn command_to(nodes: &mut Nodes, channel: &ChannelId, from: &str) -> u64 {
     let send = ApiSend {
-        channel: channel.clone(),
-        display_channel_id: None,
-        from: from.into(),
-        client_msg_no: format!("{}", nodes.stored(channel).len()).into(),
         flags: flag::SYNC_ONCE,
-        setting: 0,
-        expire: 0,
-        recipients: None,
-        payload: "x".into(),
+        ..api_message(channel.clone(), from, format!("{}", nodes.stored(channel).len()), "x")
     };
     match nodes.request_wait(0, &channel.id, Request::Send(Box::new(send))) {
         Reply::Sent { seq, code: Code::Success, .. } => seq,

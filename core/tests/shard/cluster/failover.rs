@@ -1,9 +1,9 @@
 //! Sends and pushes across nodes during link failures and leader changes.
 
-use crate::nodes::Nodes;
+use crate::{nodes::Nodes, world::api_message};
 use jindou_core::{
     model::id::{ChannelId, RaftGroupId, person_channel},
-    request::{ApiSend, Reply, Request, Target},
+    request::{Reply, Request, Target},
 };
 
 /// Three replicas with different shard counts, and a node without replicas.
@@ -152,17 +152,8 @@ fn presence_owners_do_not_deadlock() {
     }
     nodes.advance(1_000);
     let send = |nodes: &mut Nodes, n: usize, number: &str| {
-        let send = Request::Send(Box::new(ApiSend {
-            channel: ChannelId::new(&*groups[n], 2),
-            display_channel_id: None,
-            from: "api".into(),
-            client_msg_no: number.into(),
-            flags: 0,
-            setting: 0,
-            expire: 0,
-            recipients: None,
-            payload: b"hi".as_slice().into(),
-        }));
+        let message = api_message(ChannelId::new(&*groups[n], 2), "api", number, "hi");
+        let send = Request::Send(Box::new(message));
         nodes.request(n, Target::Id(groups[n].as_str().into()), send)
     };
     for number in 0..20 {

@@ -1,6 +1,9 @@
 //! Partitions and node failures must not lose, duplicate or block messages.
 
-use crate::nodes::{Client, Nodes};
+use crate::{
+    nodes::{Client, Nodes},
+    world::api_message,
+};
 use jindou_core::{
     effect::Event,
     entry::DedupeWindow,
@@ -8,7 +11,7 @@ use jindou_core::{
         channel_info::ChannelInfo,
         id::{ChannelId, RaftGroupId, person_channel},
     },
-    request::{ApiSend, Failure, Reply, Request, Target},
+    request::{Failure, Reply, Request, Target},
 };
 
 fn seqs(recvs: &[(String, u64)]) -> Vec<u64> {
@@ -295,17 +298,7 @@ fn cut_off_half_closes_logins_until_it_serves_again() {
 /// A send to the group channel "g", and a write to it.
 fn backend_requests() -> [Request; 2] {
     let channel = ChannelId::new("g", 2);
-    let send = ApiSend {
-        channel: channel.clone(),
-        display_channel_id: None,
-        from: "ann".into(),
-        client_msg_no: "".into(),
-        flags: 0,
-        setting: 0,
-        expire: 0,
-        recipients: None,
-        payload: vec![0].into(),
-    };
+    let send = api_message(channel.clone(), "ann", "", vec![0]);
     let info = Some(ChannelInfo::default());
     let write = Request::WriteChannel { channel, info, reset: false, members: Vec::new() };
     [Request::Send(Box::new(send)), write]
@@ -506,17 +499,7 @@ fn replicas_with_different_dedupe_windows_stay_equal() {
 fn oversized_request_is_rejected() {
     let mut nodes = Nodes::new(&[2, 1, 3, 2], 3, 8);
     let send = |size: usize| {
-        Request::Send(Box::new(ApiSend {
-            channel: ChannelId::new("g", 2),
-            display_channel_id: None,
-            from: "ann".into(),
-            client_msg_no: "".into(),
-            flags: 0,
-            setting: 0,
-            expire: 0,
-            recipients: None,
-            payload: vec![0; size].into(),
-        }))
+        Request::Send(Box::new(api_message(ChannelId::new("g", 2), "ann", "", vec![0; size])))
     };
     nodes.create_group("g", &["ann"]);
     let reply = nodes.request_wait(3, "g", send(17 << 20));

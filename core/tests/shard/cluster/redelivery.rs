@@ -1,7 +1,10 @@
 //! A new leader delivers the messages that its predecessor may not have delivered (G8).
 
 use super::failover::{four_nodes, seqs};
-use crate::nodes::{Client, Nodes};
+use crate::{
+    nodes::{Client, Nodes},
+    world::api_message,
+};
 use jindou_core::{
     model::{
         channel_info::{List, ListChange},
@@ -109,15 +112,8 @@ fn explicit_recipients_survive_failover() {
     nodes.run();
     let send = |number: &str| {
         Request::Send(Box::new(ApiSend {
-            channel: channel.clone(),
-            display_channel_id: None,
-            from: "ann".into(),
-            client_msg_no: number.into(),
-            flags: 0,
-            setting: 0,
-            expire: 0,
             recipients: Some(vec!["kim".into()]),
-            payload: b"hi".as_slice().into(),
+            ..api_message(channel.clone(), "ann", number, "hi")
         }))
     };
     assert!(matches!(nodes.request_wait(3, "temp", send("0")), Reply::Sent { seq: 1, .. }));

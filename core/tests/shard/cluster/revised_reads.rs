@@ -10,11 +10,14 @@ use jindou_core::{
         message::{SharedMessage, TOMBSTONE_PAYLOAD},
         row::{MessageSelector, SummaryQuery, UnreadRange},
     },
-    request::{ApiSend, ReadAs, Reply, Request, Selection},
+    request::{ReadAs, Reply, Request, Selection},
 };
 use proptest::prelude::*;
 
-use crate::{nodes::Nodes, world::World};
+use crate::{
+    nodes::Nodes,
+    world::{World, api_message},
+};
 
 const USERS: [&str; 2] = ["ann", "bob"];
 const NEWEST: Selection =
@@ -25,17 +28,7 @@ fn group() -> ChannelId {
 }
 
 fn send() -> Request {
-    Request::Send(Box::new(ApiSend {
-        channel: group(),
-        display_channel_id: None,
-        from: "ann".into(),
-        client_msg_no: "".into(),
-        flags: 0,
-        setting: 0,
-        expire: 0,
-        recipients: None,
-        payload: "v0".into(),
-    }))
+    Request::Send(Box::new(api_message(group(), "ann", "", "v0")))
 }
 
 fn sent_id(reply: &Reply) -> i64 {

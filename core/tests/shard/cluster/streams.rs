@@ -1,7 +1,10 @@
 //! Stream guarantees for readers and online clients through failovers and restarts
 //! (docs/develop/streams.md).
 
-use crate::nodes::{Client, Nodes};
+use crate::{
+    nodes::{Client, Nodes},
+    world::api_message,
+};
 use jindou_core::{
     entry::StreamClaim,
     model::{
@@ -64,17 +67,8 @@ fn close() -> EventAction {
 
 /// Sends the message to which events are appended.
 fn anchor(nodes: &mut Nodes, channel: &ChannelId) {
-    let send = ApiSend {
-        channel: channel.clone(),
-        display_channel_id: None,
-        from: "bot".into(),
-        client_msg_no: "c".into(),
-        flags: 0,
-        setting: setting::STREAM,
-        expire: 0,
-        recipients: None,
-        payload: "{}".into(),
-    };
+    let send =
+        ApiSend { setting: setting::STREAM, ..api_message(channel.clone(), "bot", "c", "{}") };
     let reply = nodes.request_wait(3, &channel.id, Request::Send(Box::new(send)));
     assert!(matches!(reply, Reply::Sent { seq: 1, .. }), "{reply:?}");
 }

@@ -220,19 +220,8 @@ fn client_commands_apply_to_the_rewritten_payload() {
 fn moderate_edit(world: &mut World, verdict: Option<Verdict>) -> Reply {
     let message = Message {
         id: 7,
-        seq: 0,
-        channel: ChannelId::new("g", 2),
-        from: "ann".into(),
-        client_msg_no: "1".into(),
-        flags: 0,
-        setting: 0,
-        expire: 0,
-        timestamp: 0,
-        topic: "".into(),
-        stream_no: "".into(),
-        display_channel_id: None,
-        revision: None,
         payload: "new".into(),
+        ..Message::new(ChannelId::new("g", 2), "ann", "1")
     };
     let token = world.request("g", Request::Moderate(Box::new(message)));
     world.run();

@@ -18,7 +18,10 @@ use jindou_core::{
 };
 use serde_json::{Value, json};
 
-use crate::nodes::{Client, Nodes};
+use crate::{
+    nodes::{Client, Nodes},
+    world::api_message,
+};
 
 const ROOM: &str = "show";
 /// The node that takes the backend's requests.
@@ -48,17 +51,7 @@ fn kick(uid: &str, seconds: u32) -> Request {
 }
 
 fn post(number: &str) -> ApiSend {
-    ApiSend {
-        channel: room(),
-        display_channel_id: None,
-        from: "host".into(),
-        client_msg_no: number.into(),
-        flags: 0,
-        setting: 0,
-        expire: 0,
-        recipients: None,
-        payload: r#"{"type":1}"#.into(),
-    }
+    api_message(room(), "host", number, r#"{"type":1}"#)
 }
 
 /// The reason code of a result or an error.

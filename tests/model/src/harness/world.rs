@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
 use jindou_core::{
     disk_space::DiskStatus,
     effect::{Committed, Event, Port},
@@ -193,7 +194,7 @@ impl World {
     }
 
     /// Commits an entry that none of these shards has proposed.
-    pub fn commit_foreign(&mut self, raft_group: RaftGroupId, entry: bytes::Bytes) {
+    pub fn commit_foreign(&mut self, raft_group: RaftGroupId, entry: Bytes) {
         self.append(raft_group, Committed::Entry(entry));
         self.run();
     }
@@ -288,17 +289,27 @@ impl World {
 
     pub fn api_send(&mut self, from: &str, channel: ChannelId, number: &str) -> Reply {
         let id = channel.id.clone();
-        let request = Request::Send(Box::new(ApiSend {
-            channel,
-            display_channel_id: None,
-            from: from.into(),
-            client_msg_no: number.into(),
-            flags: 0,
-            setting: 0,
-            expire: 0,
-            recipients: None,
-            payload: b"hi".as_slice().into(),
-        }));
+        let request = Request::Send(Box::new(api_message(channel, from, number, "hi")));
         self.request_wait(&id, request)
+    }
+}
+
+/// A backend's message to the whole channel, without flags or settings.
+pub fn api_message(
+    channel: ChannelId,
+    from: &str,
+    number: impl Into<Name>,
+    payload: impl Into<Bytes>,
+) -> ApiSend {
+    ApiSend {
+        channel,
+        display_channel_id: None,
+        from: from.into(),
+        client_msg_no: number.into(),
+        flags: 0,
+        setting: 0,
+        expire: 0,
+        recipients: None,
+        payload: payload.into(),
     }
 }

@@ -44,7 +44,8 @@ fn check_against_model(test: &str, node_count: usize, case_count: u64) {
             },
         );
         if let Err(e) = result {
-            let replay = format!("JINDOU_SEED={seed} JINDOU_CASES=1 cargo test --workspace --test node");
+            let replay =
+                format!("JINDOU_SEED={seed} JINDOU_CASES=1 cargo test --workspace --test node");
             panic!("{e}\nreplay: {replay} api::conversations::{test} -- --exact");
         }
     }
