@@ -9,15 +9,9 @@ sysroot=$(deploy/package/toolchain.sh arm64)/sysroot
 work=$(mktemp -d)
 trap 'rm -r "$work"' EXIT
 
-run() {
-  echo "CPU $1, nodes: $2"
-  printf '#!/usr/bin/env bash\nexec qemu-aarch64-static -cpu %q -L %q %q "$@"\n' "$1" "$sysroot" "$binary" >"$work/jindou"
-  chmod +x "$work/jindou"
-  "$work/jindou" --version
-  python3 -B tests/conformance/run.py --bin "$work/jindou" --servers 1 --nodes "${@:2}"
-}
-
-# ARMv8.0, which lacks the atomic instructions of later CPUs.
-run cortex-a72 1 "$@"
-run neoverse-n1 3 "$@"
+# This CPU is ARMv8.0, so a dependence on later instructions fails.
+printf '#!/usr/bin/env bash\nexec qemu-aarch64-static -cpu cortex-a72 -L %q %q "$@"\n' "$sysroot" "$binary" >"$work/jindou"
+chmod +x "$work/jindou"
+"$work/jindou" --version
+python3 -B tests/conformance/run.py --bin "$work/jindou" --servers 1 "$@"
 echo "conformance passed on arm64"

@@ -56,7 +56,9 @@ def chat(root: pathlib.Path, receiver: str, target: str) -> None:
            "WK_WEBHOOK_HTTPADDR": f"http://{receiver}:8080/", "WK_WEBHOOK_FOCUSEVENTS": "msg.notify"}
     node = subprocess.Popen(jindou, env=env)
     load = ["--connections", "10", "--messages", "200", "--warmup", "0s", "--verify", "1", "--strict"]
-    subprocess.run([*jindou, "bench", "send", "--target", target, "--http", "http://localhost:5001", "--wait", "120s", *load], check=True)
+    report = run(*jindou, "bench", "send", "--target", target, "--http", "http://localhost:5001", "--wait", "120s", *load)
+    # It also succeeds if it cannot read the history.
+    assert "messages checked, 0 missing" in report, report
     assert "/libc-2.17.so" in pathlib.Path(f"/proc/{node.pid}/maps").read_text()
     eventually(f"a webhook reaches {receiver}", lambda: f"{receiver}:8080" in notified, 60)
     node.terminate()
