@@ -62,6 +62,7 @@ pub(super) struct Job<'a> {
     pub(super) payload: Option<&'a [u8]>,
 }
 
+#[cfg(target_arch = "x86_64")]
 impl Job<'_> {
     /// The size of the payload's wire form.
     pub(super) fn sealed_size(&self) -> usize {
