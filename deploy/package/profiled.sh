@@ -14,9 +14,19 @@ require() {
 
 compile_with_profile() {
   require "$work/profile" "$0 train"
-  # One unit, optimized as a whole, takes as long as four.
-  CARGO_PROFILE_DIST_LTO=fat CARGO_PROFILE_DIST_CODEGEN_UNITS=1 RUSTFLAGS="-Cprofile-use=$work/profile -Clink-arg=-Wl,--emit-relocs" \
-    deploy/package/compile.sh amd64 "$@"
+  RUSTFLAGS="-Cprofile-use=$work/profile -Clink-arg=-Wl,--emit-relocs" deploy/package/compile.sh amd64 "$@"
+}
+
+own_symbols() { grep -oE '_ZN[0-9]+jindou[^ ]*17h[0-9a-f]{16}E' | sort -u; }
+
+# Cargo hashes the settings of `dist` into every symbol, and LLVM silently ignores a profile with other names.
+check_profile_applies() {
+  local total known
+  nm "$1" | grep -i ' t ' | own_symbols >"$work/symbols"
+  total=$(wc -l <"$work/symbols")
+  known=$("$llvm/llvm-profdata" show --all-functions "$work/profile" | own_symbols | comm -12 - "$work/symbols" | wc -l)
+  echo "the profile names $known of $total functions"
+  ((2 * known > total)) || { echo "error: both builds must have the same Cargo settings" && exit 1; }
 }
 
 run_stage() {
@@ -24,7 +34,7 @@ run_stage() {
   case $1 in
     instrument)
       rm -rf "$work"
-      binary=$(CARGO_PROFILE_DIST_LTO=off RUSTFLAGS="-Cprofile-generate=$work/samples" deploy/package/compile.sh amd64)
+      binary=$(RUSTFLAGS="-Cprofile-generate=$work/samples" deploy/package/compile.sh amd64)
       install -D "$binary" "$work/instrumented/jindou"
       ;;
     train)
@@ -37,6 +47,7 @@ run_stage() {
     link)
       rm -rf "$work"/{linked,jindou}
       binary=$(compile_with_profile)
+      check_profile_applies "$binary"
       install -D "$binary" "$work/linked/jindou"
       ;;
     bolt)
