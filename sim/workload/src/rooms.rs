@@ -137,7 +137,7 @@ impl Room {
         let (mut backend, mut number) = (Backend::new(&self.workload), 0);
         while self.is_running() {
             for _ in 0..3 {
-                self.read_status(backend.route.random_node(), false).await;
+                self.read_status(backend.route.random_node(), |_| false).await;
                 self.wait(&mut backend.route, 200, 1_500).await;
             }
             number += 1;
@@ -145,18 +145,18 @@ impl Room {
         }
     }
 
-    /// Returns the number of viewers.
-    async fn read_status(&self, node: u16, is_final: bool) -> Option<usize> {
+    /// Returns whether the status is final, which the caller decides from the number of viewers.
+    async fn read_status(&self, node: u16, is_final: impl FnOnce(usize) -> bool) -> Option<bool> {
         let start = self.workload.now();
         let status = self.workload.get(node, &format!("/room?channel_id={ROOM}")).await?;
         let number = |name: &str| status[name].as_u64().expect("a number");
         let settings = RoomSettings { rate: number("rate"), is_muted: number("muted") == 1 };
         let backlog = u32::try_from(number("backlog")).expect("few");
         let viewers = usize::try_from(number("viewers")).expect("few");
-        let end = self.workload.now();
+        let (end, is_final) = (self.workload.now(), is_final(viewers));
         let status = RoomStatus { node, start, end, settings, backlog, viewers, is_final };
         self.log(|log| log.statuses.push(status));
-        Some(viewers)
+        Some(is_final)
     }
 
     async fn kick(&self, backend: &mut Backend, uid: &str) {
@@ -311,10 +311,15 @@ impl Room {
         let (count, end) = (self.log(|log| log.viewers.len()), workload.now() + nanos(timeout));
         let last_kicked = self.log(|log| log.kicks.last().expect("a kick").uid.clone());
         for node in workload.env.nodes() {
-            while self.read_status(node, false).await != Some(count) && workload.now() < end {
+            // Two counts in a row must be right. Leaders still move, and each new one recounts.
+            let mut streak = 0;
+            let mut is_final = |viewers| {
+                streak = if viewers == count { streak + 1 } else { 0 };
+                streak == 2 || workload.now() >= end
+            };
+            while !workload.until(async || self.read_status(node, &mut is_final).await).await {
                 workload.sleep(RETRY_DELAY).await;
             }
-            workload.until(async || self.read_status(node, true).await).await;
         }
         for index in 0..workload.env.nodes().len() {
             route.index = index;
