@@ -1,5 +1,7 @@
 """Starts servers on empty directories and free loopback ports."""
+import atexit
 import contextlib
+import functools
 import json
 import os
 import pathlib
@@ -117,6 +119,17 @@ def free_ports(count: int) -> list[int]:
     sys.exit("no port is free")
 
 
+@functools.cache
+def tls_files() -> tuple[str, str]:
+    """A self-signed certificate for loopback and its key, which are deleted on exit."""
+    folder = tempfile.mkdtemp()
+    atexit.register(shutil.rmtree, folder)
+    options = "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=bench -keyout key.pem -out cert.pem"
+    options += " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+    subprocess.run([found("openssl"), *options.split()], cwd=folder, check=True, capture_output=True)
+    return f"{folder}/cert.pem", f"{folder}/key.pem"
+
+
 def prepare(
     server: Server,
     node_count: int = 1,
@@ -126,7 +139,7 @@ def prepare(
     first_port: int = 0,
 ) -> Start:
     """With a round trip, nodes advertise the relay's ports to each other. Clients connect directly."""
-    names = [*LISTENERS, "relay"]
+    names = [*LISTENERS, "relay", *(["wss"] if transport == "wss" else [])]
     count = len(names) * node_count
     free = iter(range(first_port, first_port + count) if first_port else free_ports(count))
     ports = [{name: next(free) for name in names} for _ in range(node_count)]
@@ -145,6 +158,11 @@ def prepare(
         make_node = wukongim3_node if server.kind == "wukongim3" else im_node
         nodes = [make_node(number, own, peers) for number, own in enumerate(addresses, 1)]
         words += ["--http", f"http://{first['http']}"]
+    if transport == "wss":
+        certificate, key = tls_files()
+        words += ["--ca", certificate]
+        for node, own in zip(nodes, addresses, strict=True):
+            node.settings.update(WK_WSSADDR=f"wss://{own['wss']}", WK_WSSCONFIG_CERTFILE=certificate, WK_WSSCONFIG_KEYFILE=key)
     for node in nodes:
         node.settings.update(settings or {})
     return Start(server.command, nodes, words, round_trip_ms, {own["relay"]: own["cluster"] for own in ports})

@@ -78,6 +78,10 @@ LOADS = {
         "`/message/send`, first message of a chat", "requests first -n 64 --warmup 2s --duration 5s"
     ),
     "ws": Load("100 × 10 over WebSocket", SEND, door="ws"),
+    "wss": Load("100 × 10 over WebSocket with TLS", SEND, door="wss"),
+    "wss-group": Load(
+        "Group of 1,000 over WebSocket with TLS, 32 in flight", "fanout -g 1000 -k 32 --warmup 2s --duration 4s", door="wss"
+    ),
     "plain": Load("100 × 10 unencrypted", SEND, settings={"WK_DISABLEENCRYPTION": "true"}),
     "rpc": Load("100 × 10 as JSON-RPC", SEND + " --rpc"),
     "ws-rpc": Load("100 × 10 as JSON-RPC over WebSocket", SEND + " --rpc", door="ws"),

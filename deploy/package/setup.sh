@@ -5,4 +5,4 @@ cd "$(dirname "$0")/../.."
 llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
 apt-get -q update
 DEBIAN_FRONTEND=noninteractive apt-get -qy -o DPkg::Lock::Timeout=600 install --no-install-recommends \
-  binutils "bolt-$llvm" "llvm-$llvm" buildah gpg iproute2 mmdebstrap python3 qemu-user-static
+  binutils "bolt-$llvm" "llvm-$llvm" buildah gpg iproute2 mmdebstrap openssl python3 qemu-user-static

@@ -79,6 +79,7 @@ fn server(parameters: &Parameters) -> Vec<Step> {
         return vec![build("server", &script)];
     }
     let llvm = ("bolt-22 and llvm-22", "ls /usr/lib/llvm-22/bin/{merge-fdata,llvm-profdata}");
+    let openssl = ("openssl", "type openssl");
     let (mut steps, mut inputs) = (Vec::new(), Vec::new());
     // The stages work in the first one's directory, where no other build can replace their files.
     let command = "CARGO_TARGET_DIR=${SERVER_INSTRUMENT:-$OUT} deploy/package/profiled.sh";
@@ -89,7 +90,7 @@ fn server(parameters: &Parameters) -> Vec<Step> {
             }),
             None => build(name, &format!("binary=$({command} bolt)")),
         };
-        steps.push(step.needs(&inputs, &[MICROMAMBA, BINUTILS, PYTHON, llvm]));
+        steps.push(step.needs(&inputs, &[MICROMAMBA, BINUTILS, PYTHON, llvm, openssl]));
         inputs.push(name);
     }
     steps
