@@ -12,7 +12,7 @@ triple=$cpu-unknown-linux-gnu profile=${JINDOU_PROFILE:-dist}
 tools=$(deploy/package/toolchain.sh "$1")/bin/$cpu-conda-linux-gnu
 export "CC_${triple//-/_}=$tools-gcc" "AR_${triple//-/_}=$tools-ar"
 
-flags="-Clinker=$tools-gcc -Clink-arg=$PWD/deploy/package/statx.c ${RUSTFLAGS:-}"
+flags="-Clinker=$tools-gcc -Clink-arg=$PWD/deploy/package/syscalls.c ${RUSTFLAGS:-}"
 if [ ! -d "$(rustc --print target-libdir --target "$triple")" ]; then
   flags+=" --sysroot=$(deploy/package/rust-std.sh "$triple" "$tools-gcc")"
 fi
