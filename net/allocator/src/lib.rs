@@ -80,6 +80,13 @@ impl Stack {
         let top = self.top.get()?;
         // SAFETY: `push` wrote the pointer, and the stack has owned the block since.
         self.top.set(unsafe { top.cast().read() });
+        // Otherwise a burst of allocations waits for one cache miss after another.
+        #[cfg(target_arch = "x86_64")]
+        // SAFETY: a prefetch accepts any address, and every x86-64 CPU has SSE.
+        unsafe {
+            use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+            _mm_prefetch::<_MM_HINT_T0>(self.top.get().unwrap_or(top).as_ptr().cast());
+        }
         self.remaining.set(self.remaining.get() + 1);
         Some(top)
     }
