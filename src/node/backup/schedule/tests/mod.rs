@@ -65,6 +65,15 @@ fn corrupt_or_emptied_bucket_gets_a_new_backup() {
 }
 
 #[test]
+fn loss_that_the_destination_cannot_record_gets_a_new_backup() {
+    let mut world = World::new(DAILY);
+    world.handle(Event::RoleLost);
+    world.status.integrity.restorable_ms_max = Some(0);
+    world.run(30);
+    assert!(world.status.restorable_ms > 30_000, "{:?}", world.status);
+}
+
+#[test]
 fn destination_that_loses_every_backup_gets_one_per_check_interval() {
     let mut world = World::new(DAILY);
     for _ in 0..100 {
