@@ -25,7 +25,7 @@ use jindou_storage::{
 const RAFT_GROUP: RaftGroupId = RaftGroupId(3);
 const COUNT: u64 = 120;
 
-fn counter() -> (OnFatal, Arc<AtomicUsize>) {
+pub(crate) fn counter() -> (OnFatal, Arc<AtomicUsize>) {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = count.clone();
     let on_fatal: OnFatal = Arc::new(move |_| {

@@ -4,10 +4,7 @@ use std::{
     fs::File,
     path::Path,
     process::Command,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
 };
 
 use bytes::Bytes;
@@ -16,9 +13,11 @@ use jindou_core::model::{
     row::{Persist, Row},
 };
 use jindou_storage::{
-    DiskLog, DiskState, LogOptions, LogStorage, OnFatal, Outcome, StateOptions, StateStorage,
-    StorageError, completions, wait,
+    DiskLog, DiskState, LogOptions, LogStorage, Outcome, StateOptions, StateStorage, StorageError,
+    completions, wait,
 };
+
+use crate::corruption::counter;
 
 const CHILD: &str = "JINDOU_POISON_CHILD";
 const ENTRY_SIZE: usize = 1 << 20;
@@ -45,15 +44,6 @@ fn run_limited(limit: &str, test: &str, dir: &Path) -> String {
 fn number_after(text: &str, label: &str) -> u64 {
     let (_, rest) = text.split_once(label).unwrap();
     rest.split_whitespace().next().unwrap().parse().unwrap()
-}
-
-fn counter() -> (OnFatal, Arc<AtomicUsize>) {
-    let count = Arc::new(AtomicUsize::new(0));
-    let counted = count.clone();
-    let on_fatal: OnFatal = Arc::new(move |_| {
-        counted.fetch_add(1, Ordering::SeqCst);
-    });
-    (on_fatal, count)
 }
 
 fn log_options(dir: &Path) -> LogOptions {

@@ -27,7 +27,7 @@ fn decode_exact<'a>(bytes: &'a [u8], version: u8, name: &str) -> Frame<'a> {
     frame
 }
 
-fn encoded(frame: &Frame<'_>, version: u8) -> Vec<u8> {
+pub(crate) fn encoded(frame: &Frame<'_>, version: u8) -> Vec<u8> {
     let mut out = Vec::new();
     encode(frame, version, &mut out).unwrap();
     out

@@ -16,6 +16,8 @@ use tungstenite::protocol::frame::{
     coding::{Data, OpCode},
 };
 
+use crate::packets::encoded;
+
 const UPGRADE: &str = "GET /x?y=1 HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: chat\r\nSec-WebSocket-Extensions: permessage-deflate\r\n\r\n";
 const ACCEPT: &str = "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n";
 
@@ -55,14 +57,8 @@ fn name(incoming: &Incoming<'_>) -> String {
     }
 }
 
-fn packet(frame: &Frame<'_>, version: u8) -> Vec<u8> {
-    let mut out = Vec::new();
-    encode(frame, version, &mut out).unwrap();
-    out
-}
-
 fn connect(uid: &str) -> Vec<u8> {
-    packet(&Frame::Connect(Connect { version: 5, uid, ..Connect::default() }), 5)
+    encoded(&Frame::Connect(Connect { version: 5, uid, ..Connect::default() }), 5)
 }
 
 /// One masked frame of a client.
@@ -256,7 +252,7 @@ fn input_after_connect_waits_for_negotiated_version() {
         channel_id: "g",
         ..Send::default()
     });
-    let packets = [connect("a"), packet(&send, 2), packet(&send, 2), vec![0x70]].concat();
+    let packets = [connect("a"), encoded(&send, 2), encoded(&send, 2), vec![0x70]].concat();
     let (front, back) = packets.split_at(packets.len() - 3);
     for framed in [false, true] {
         let (mut inbound, wrap) = if framed {
