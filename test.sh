@@ -5,7 +5,8 @@
 #   ./test.sh slow      the other tests, after installing their tools
 #   ./test.sh full      both
 #   ./test.sh release   the tests that only the release check runs
-#   ./test.sh AREA      the first tier of core, net, storage, cluster, api, bench, src, sim or xtask
+#   ./test.sh AREA      the first tier of core, net, storage, cluster, api, bench, src, sim or xtask;
+#                       with further arguments, both tiers
 #   ./test.sh SUITE     a whole black-box suite: node, clusters or faults
 #   ./test.sh all NAME  the tests with this name, from any tier
 #   ./test.sh setup     only install the tools of `full`, and report what is still missing
