@@ -62,7 +62,7 @@ run_stage() {
       "$llvm/llvm-bolt" "$work/linked/jindou" -o "$binary" -data="$work/bolt/profile" -icf=all \
         -reorder-blocks=ext-tsp -reorder-functions=cdsort -split-functions -split-all-cold -split-eh
       deploy/package/portable.sh "$binary"
-      bench/turns.py --rounds 1 --load 1x1 Jindou="$binary"
+      bench/turns.py --rounds 1 --load 1x1 --load wss Jindou="$binary"
       mv "$binary" "$work/jindou"
       ;;
     *) echo "error: unknown stage $1" && exit 2 ;;
