@@ -7,6 +7,7 @@
 Each run has a fresh server on the first CPU, and `jindou bench` on the second. Three nodes share both CPUs with it. `nats:` and
 `centrifugo:` run only fan-out, and `jetstream:` only the three-node loads. Prints medians, with the range in parentheses.
 The packaged build is trained on these loads. The published results come from page.py.
+The exit status is 1 if the first server fails in any run. The TLS workloads need `openssl`.
 """
 import argparse
 import contextlib
@@ -149,7 +150,10 @@ def measure(bench: str, server: Server, load: Load, is_peer: bool, settle: float
     try:
         with launch.serving(load.prepare(server), launch.CPUS[: load.cpu_count], settle=settle, graceful=not is_peer) as running:
             preload(bench, running, load)
-            return put_on(bench, running, load.words)
+            figures = put_on(bench, running, load.words)
+        if not is_peer:
+            figures["failures"] += [f"a node exited with status {node.returncode}" for node in running.processes if node.returncode]
+        return figures
     except launch.NotServing as error:
         if not is_peer:
             raise
@@ -205,6 +209,7 @@ def main() -> None:
     servers = {name: read_server(shlex.split(words)) for name, words in named}
     bench = found(options.bench) if options.bench else next(iter(servers.values())).command[0]
     print(*display.head(["workload", "server", *COLUMNS.values(), "failures"]), sep="\n")
+    failed: list[str] = []
     for name in options.load or LOADS:
         load = LOADS[name].lasting(options.seconds)
         runs: dict[str, list[dict[str, Any]]] = {}
@@ -214,10 +219,14 @@ def main() -> None:
                     run = {"load": name, "round": number, "server": who, **measure(bench, server, load, place > 0, options.settle)}
                     print(json.dumps(run, ensure_ascii=False), file=sys.stderr, flush=True)
                     runs.setdefault(who, []).append(run)
+                    if place == 0 and run["failures"]:
+                        failed.append(name)
         for who, own in runs.items():
             columns = ([run[key] for run in own if key in run] for key in COLUMNS)
             failures = "; ".join(failure for run in own for failure in run["failures"])
             print(display.row([load.what, who, *(display.spread(values) if values else "–" for values in columns), failures]), flush=True)
+    if failed:
+        sys.exit(f"{next(iter(servers))} failed in: {', '.join(dict.fromkeys(failed))}")
 
 
 if __name__ == "__main__":
