@@ -69,6 +69,8 @@ check_prerequisites() {
   [[ ! ${CI:-} || ${#unmet[@]} = 0 ]] || fail "CI skips no test"
 }
 
+usage() { sed -n '2,/^$/s/^# \?//p' test.sh; }
+
 fail() {
   echo "error: $1" >&2
   exit 1
@@ -93,10 +95,8 @@ case $what in
   src) selection=(--lib --bins -p jindou -p jindou-features) ;;
   node | clusters | faults) selection=(--workspace --bin jindou --test "$what") filter+=" and binary($what)" ;;
   all) filter='all()' ;;
-  *)
-    sed -n '2,/^$/s/^# \?//p' test.sh >&2
-    exit 2
-    ;;
+  help | -h | --help) usage && exit ;;
+  *) usage >&2 && exit 2 ;;
 esac
 
 [[ ! " $* " =~ \ (-r|--release|--cargo-profile|--target)[\ =] && ! ${CARGO_BUILD_TARGET:-} ]] ||
