@@ -5,7 +5,7 @@ FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
 # The build context has no .git: pass --build-arg JINDOU_COMMIT=$(git rev-parse --short HEAD).
-ARG JINDOU_COMMIT
+ARG JINDOU_COMMIT=""
 RUN cargo build --profile dist --locked
 RUN apt-get update && deploy/package/licences.sh >/licences.txt && deploy/package/root.sh target/dist/jindou /licences.txt /image
 
