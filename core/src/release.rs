@@ -31,7 +31,7 @@ pub const PREVIOUS: Release = {
 };
 
 /// This build.
-pub const CURRENT: Release = Release { name: "unreleased", ..PREVIOUS };
+pub const CURRENT: Release = Release { name: "unreleased", entry_format: 10, ..PREVIOUS };
 
 /// Entry formats: one per feature up to 0.3.0, then one per release. A command, request or envelope
 /// declares the first format whose nodes all understand it.
@@ -53,6 +53,8 @@ pub mod format {
     pub const ROOMS: u8 = 8;
     /// Everything that 0.4.0 added, such as seq gaps and imports of message changes.
     pub const RELEASE_0_4: u8 = 9;
+    /// Everything that 0.5.0 adds, such as the stored delivered index.
+    pub const RELEASE_0_5: u8 = 10;
     /// Not a format: marks what never leaves its node.
     pub const NODE_LOCAL: u8 = u8::MAX;
 }
