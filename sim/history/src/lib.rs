@@ -22,7 +22,7 @@ mod tests;
 
 use crate::checks::{
     access, availability, changes, channel_log, conversation_list, delivery, erasure,
-    forced_recovery, health, offline, presence, room, sightings, stream, unread, webhook,
+    forced_recovery, health, offline, presence, room, sessions, sightings, stream, unread, webhook,
 };
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -162,6 +162,7 @@ pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     webhook::check(history, limits, &mut findings);
     offline::check(&facts, &mut findings);
     availability::check(&facts, limits, &mut findings);
+    sessions::check(history, &mut findings);
     health::check(history, limits, &mut findings);
     findings.0
 }
