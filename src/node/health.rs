@@ -13,7 +13,7 @@ use std::{
 use jindou_api::{CertificateStats, Check, Health, HealthError, Pause, Pauses};
 use jindou_cluster::control::health::{Availability, Readiness};
 use jindou_core::{
-    model::id::{NodeId, RaftGroupId, ShardId},
+    model::id::{NodeId, RaftGroupId},
     release::PREVIOUS,
     shard::METADATA_GROUP,
 };
@@ -34,8 +34,6 @@ pub(super) struct NodeHealth {
     availability: Mutex<(Availability, Instant)>,
     /// Whether the node has ever been ready.
     has_served: AtomicBool,
-    /// By shard: the age of the oldest replica that was moved away and is not deleted yet.
-    removed_replica_ages: Mutex<BTreeMap<ShardId, Duration>>,
     /// The last known leader of each Raft group.
     last_leaders: Mutex<BTreeMap<RaftGroupId, NodeId>>,
     /// The number of observed leader changes.
@@ -78,7 +76,6 @@ impl NodeHealth {
             raft_group_count: usize::from(raft_group_count) + 1,
             availability: Mutex::new((Availability::at_startup(raft_group_count), Instant::now())),
             has_served: AtomicBool::new(false),
-            removed_replica_ages: Mutex::default(),
             last_leaders: Mutex::default(),
             leader_changes: AtomicU64::new(0),
             disk_stalled: AtomicBool::new(false),
@@ -170,18 +167,6 @@ impl NodeHealth {
         !availability.unavailable.contains(&raft_group)
             && probed_at.elapsed() < PROBE_AGE_MAX
             && !self.is_stopping()
-    }
-
-    pub(super) fn set_removed_replica_age(&self, shard: ShardId, age: Option<Duration>) {
-        let mut ages = lock(&self.removed_replica_ages);
-        match age {
-            Some(age) => ages.insert(shard, age),
-            None => ages.remove(&shard),
-        };
-    }
-
-    pub(super) fn removed_replica_age(&self) -> Option<Duration> {
-        lock(&self.removed_replica_ages).values().copied().max()
     }
 
     fn is_stopping(&self) -> bool {

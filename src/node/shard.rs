@@ -232,7 +232,7 @@ async fn try_run(
     parts.jwt_verifier.iter().for_each(|jwts| jwts.attach(&handle, id));
     let driver = Driver::new(context, core, executor)?;
     let _keeping = jindou_allocator::enable_thread_cache();
-    spawn_ticker((&handle, id), &groups, &parts, host.clone(), fail.clone());
+    spawn_ticker(&handle, &groups, &parts, host.clone(), fail.clone());
     let opening = async {
         serve(&handle, id, &parts, (&control, &host), &is_congested, fail)?;
         control.bootstrap(&parts.raft_groups_of(id)).await.map_err(anyhow::Error::msg)?;
@@ -300,7 +300,7 @@ fn sink(handle: &Handle, parts: &ShardDeps) -> Sink {
 /// Ticks the Raft groups. A failed group stops the node: otherwise peers would see it as alive and
 /// wait for that group forever.
 fn spawn_ticker(
-    (handle, id): (&Handle, ShardId),
+    handle: &Handle,
     groups: &Groups,
     parts: &ShardDeps,
     host: Rc<NodeHost>,
@@ -309,7 +309,7 @@ fn spawn_ticker(
     let (handle, groups) = (handle.clone(), groups.clone());
     let (storage, removed_replica_time) = (parts.storage.clone(), parts.removed_replica_time);
     let health = parts.health.clone();
-    let (mut released_ms, mut reported_age) = (0, None);
+    let mut released_ms = 0;
     drop(Runtime::spawn(async move {
         loop {
             let now_ms = handle.now().mono_ms;
@@ -323,10 +323,6 @@ fn spawn_ticker(
             host.withdraw_if_stalled();
             let next_ms = groups.tick(now_ms);
             groups.delete_removed_replicas(&storage, removed_replica_time, |it| health.serves(it));
-            let age = groups.removed_replica_age().filter(|_| storage.is_purge_enabled());
-            if std::mem::replace(&mut reported_age, age) != age {
-                health.set_removed_replica_age(id, age);
-            }
             let delay_ms = next_ms.saturating_sub(now_ms).clamp(TICK_MIN_MS, TICK_MAX_MS);
             // Align regular ticks. For a deadline, this costs only one extra early check.
             let delay_ms = aligned_delay_ms(delay_ms, handle.now().unix_ms);

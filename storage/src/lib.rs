@@ -84,7 +84,7 @@ pub use error::{OpenError, StorageError};
 pub use idle::OnIdle;
 #[cfg(feature = "memory")]
 pub use memory::{MemoryLog, MemoryState};
-pub use purge::{PurgeOptions, Removals};
+pub use purge::{PurgeOptions, Removals, RemovedReplicas};
 pub use raft_log::{
     DiskLog, LogFull, LogOptions, LogState, LogStorage, OnFatal, WAL_APPEND_SIZE_MAX, Wal,
     WalWrite, entries_size,

@@ -21,7 +21,7 @@ use crate::{
     error::{OpenError, io_error_at},
     idle::OnIdle,
     mutex::lock,
-    purge::{PurgeOptions, PurgeThread, Removals},
+    purge::{PurgeOptions, PurgeThread, Removals, RemovedReplicas},
     raft_log::{DiskLog, LogOptions, LogStorage, OnFatal, Wal},
     state::{IndexBackfill, OnSynced, PartitionedState, Partitioning, StateOptions, StateStorage},
 };
@@ -91,6 +91,7 @@ pub struct Storage {
     // Dropped before the databases.
     purge: Mutex<Option<PurgeThread>>,
     removals: Arc<Removals>,
+    removed: RemovedReplicas,
     backfill: Arc<IndexBackfill>,
     scrubber: Scrubber,
     backup: Arc<BackupReader>,
@@ -153,7 +154,19 @@ impl Storage {
         let (log, state) = (Arc::new(log), Arc::new(state));
         let backup = Arc::new(BackupReader::new(state.clone(), state_options.feed));
         let (purge, backfill) = (Mutex::default(), state_options.backfill);
-        Ok(Self { purge, removals, backfill, scrubber, backup, log, state, dir, written_ms })
+        let removed = RemovedReplicas::open(log.clone()).map_err(io_error_at(&log.path))?;
+        Ok(Self {
+            purge,
+            removals,
+            removed,
+            backfill,
+            scrubber,
+            backup,
+            log,
+            state,
+            dir,
+            written_ms,
+        })
     }
 
     /// Starts clearing removed content out of all files; call it once. A purge completes only if
@@ -167,7 +180,12 @@ impl Storage {
 
     /// The age of the oldest removal that may still be in a file. Never waits for the disk.
     pub fn purge_lag(&self) -> Option<Duration> {
-        self.removals.age()
+        self.removals.lag().max(self.removed.age())
+    }
+
+    /// The replicas that await deletion, which count towards [`Self::purge_lag`].
+    pub fn removed_replicas(&self) -> &RemovedReplicas {
+        &self.removed
     }
 
     /// Whether this node has ever removed content, or [`Self::enable_purge`] was called.

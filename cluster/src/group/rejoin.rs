@@ -17,6 +17,11 @@ use crate::{
 const SKIP_FACTOR_MAX: u64 = 1 << 16;
 
 impl Group {
+    /// Whether this replica leads, or a leader has replicated to it since it was opened.
+    pub(crate) fn has_met_leader(&self) -> bool {
+        self.is_leading() || self.promise.is_confirmed(no_vote().leader_id)
+    }
+
     /// Handles contact from an established leader whose log ends at `log_end`. This counts as a
     /// ping, since its pings may be queued behind its frames.
     pub(crate) async fn on_leader_contact(

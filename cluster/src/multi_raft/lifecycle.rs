@@ -356,7 +356,7 @@ impl Groups {
             group.shared.wait_all_applied().await;
             group.compact_closed(&self.0.setup.options).await;
             self.0.registry.untrack_applied(id);
-            self.0.registry.note_closed(id, self.0.liveness.now_ms());
+            self.0.registry.note_closed(id);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     rc::Rc,
 };
 
@@ -22,8 +22,8 @@ pub(crate) struct Registry {
     /// Groups that are not open, but whose entries the shard applies: those that openraft replays
     /// on startup, and those dispatched before closing.
     applying: RefCell<BTreeMap<GroupId, Rc<GroupShared>>>,
-    /// When each closed group that may have data was closed.
-    closed_ms: RefCell<BTreeMap<GroupId, u64>>,
+    /// Closed groups that may have data.
+    closed: RefCell<BTreeSet<GroupId>>,
     /// Groups that peers may not open, and whether each was open before.
     suspended: RefCell<BTreeMap<GroupId, bool>>,
     is_shut_down: Cell<bool>,
@@ -78,28 +78,17 @@ impl Registry {
         Some((group, self.mark_busy(id)))
     }
 
-    pub(super) fn note_closed(&self, id: GroupId, now_ms: u64) {
-        self.closed_ms.borrow_mut().insert(id, now_ms);
+    pub(super) fn note_closed(&self, id: GroupId) {
+        self.closed.borrow_mut().insert(id);
     }
 
     pub(super) fn forget_closed(&self, id: GroupId) {
-        self.closed_ms.borrow_mut().remove(&id);
+        self.closed.borrow_mut().remove(&id);
     }
 
-    /// A closed group that matches, and the time at which it was closed.
-    pub(super) fn find_closed(
-        &self,
-        matches: impl Fn(GroupId, u64) -> bool,
-    ) -> Option<(GroupId, u64)> {
-        let closed = self.closed_ms.borrow();
-        closed
-            .iter()
-            .map(|(id, ms)| (*id, *ms))
-            .find(|(id, ms)| matches(*id, *ms) && !self.is_busy(*id))
-    }
-
-    pub(super) fn first_closed_ms(&self) -> Option<u64> {
-        self.closed_ms.borrow().values().copied().min()
+    /// The closed groups that may have data and are not busy.
+    pub(super) fn closed(&self) -> Vec<GroupId> {
+        self.closed.borrow().iter().copied().filter(|id| !self.is_busy(*id)).collect()
     }
 
     pub(super) fn suspend(&self, id: GroupId) {

@@ -14,7 +14,7 @@ use crate::{
     METADATA_GROUP, Runtime,
     adapter::{log_store::LogCore, storage_client::unexpected},
     group::{run_now, voting::VotingState},
-    multi_raft::{Groups, liveness::millis},
+    multi_raft::Groups,
     types::{GroupId, RaftLogId, no_vote, to_raft},
 };
 
@@ -23,7 +23,7 @@ const PURGE_DIVISOR: u32 = 32;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl Groups {
-    /// Starts deleting a replica that has been closed for `delay`, if its group and the metadata
+    /// Starts deleting a replica that was removed `delay` ago, if its group and the metadata
     /// group are available; otherwise a forced recovery may need the data. Call it periodically. Does
     /// nothing in a cluster that has never removed content.
     pub fn delete_removed_replicas(
@@ -32,39 +32,34 @@ impl Groups {
         delay: Duration,
         is_available: impl Fn(RaftGroupId) -> bool,
     ) {
+        let removed = storage.removed_replicas();
+        // Being open is not enough: a restart opens every stored replica.
+        removed.remove_if(|id| self.group(id).is_some_and(|group| group.has_met_leader()));
         if !storage.is_purge_enabled() {
             return;
         }
-        let is_due = |id: GroupId, closed_ms| {
+        let mut due = self.0.registry.closed();
+        due.retain(|id| {
             let is_awaited = self.0.storage.log.purge_target(id.0).is_some();
             let delay = if is_awaited { delay / PURGE_DIVISOR } else { delay };
-            self.0.liveness.now_ms().saturating_sub(closed_ms) >= millis(delay)
+            id.raft_group() != METADATA_GROUP
+                && removed.insert(id.raft_group()) >= delay
                 && is_available(id.raft_group())
                 && is_available(METADATA_GROUP)
-        };
-        let Some((id, closed_ms)) = self.0.registry.find_closed(is_due) else { return };
+        });
+        let Some(&id) = due.first() else { return };
         let (groups, storage) = (self.clone(), storage.clone());
         run_now(async move {
             let Some(_busy) = groups.0.registry.begin_open(id) else { return };
-            if id.raft_group() == METADATA_GROUP {
-                return;
-            }
-            // It counts towards the purge lag until its data is gone.
-            groups.0.registry.note_closed(id, closed_ms);
             match groups.delete_replica(id, &storage).await {
-                Ok(()) => groups.0.registry.forget_closed(id),
+                Ok(()) => storage.removed_replicas().remove_if(|it| it == id.raft_group()),
                 Err(error) => {
                     tracing::warn!(group = %id, %error, "failed to delete removed replica; retrying");
+                    groups.0.registry.note_closed(id);
                     Runtime::sleep(RETRY_DELAY).await;
                 }
             }
         });
-    }
-
-    /// How long the oldest replica that awaits deletion has missed its group's removals.
-    pub fn removed_replica_age(&self) -> Option<Duration> {
-        let closed_ms = self.0.registry.first_closed_ms()?;
-        Some(Duration::from_millis(self.0.liveness.now_ms().saturating_sub(closed_ms)))
     }
 
     /// A closed replica's log, and its last entry in the log or the state.

@@ -522,6 +522,32 @@ fn address_change_reaches_all_members() {
     });
 }
 
+/// How long ago the replica on node 3 was removed. Deletes nothing.
+fn removed_age(cluster: &Cluster) -> Option<Duration> {
+    let NodeStorage::Disk(_, Some(storage)) = &cluster.stores[&3] else { panic!() };
+    storage.enable_purge();
+    cluster.nodes[&3].groups.delete_removed_replicas(storage, Duration::ZERO, |_| false);
+    storage.removed_replicas().age()
+}
+
+#[test]
+fn removed_replica_keeps_its_age_until_it_is_added_again() {
+    in_real_time(async || {
+        let (mut cluster, age) = (Cluster::start_on(true).await, Duration::from_millis(400));
+        cluster.write(20).await;
+        cluster.set_voters(&[1, 2]).await;
+        until("the closed replica has aged", || removed_age(&cluster) > Some(age)).await;
+        cluster.kill(3).await;
+        cluster.boot(3).await;
+        assert!(removed_age(&cluster) > Some(age / 2));
+        cluster.set_voters(&[1, 2, 3]).await;
+        until("the replica is a member", || removed_age(&cluster).is_none()).await;
+        cluster.kill(3).await;
+        cluster.boot(3).await;
+        assert_eq!(removed_age(&cluster), None);
+    });
+}
+
 #[test]
 fn removed_replica_is_deleted_and_can_be_added_again() {
     in_real_time(async || {
@@ -529,7 +555,7 @@ fn removed_replica_is_deleted_and_can_be_added_again() {
         cluster.write(20).await;
         cluster.set_voters(&[1, 2]).await;
         let removed = cluster.nodes[&3].groups.clone();
-        until("the replica is closed", || removed.removed_replica_age().is_some()).await;
+        until("the replica is closed", || removed_age(&cluster).is_some()).await;
         for unavailable in [RAFT_GROUP, METADATA_GROUP] {
             let NodeStorage::Disk(_, Some(storage)) = &cluster.stores[&3] else { panic!() };
             storage.enable_purge();
@@ -551,7 +577,7 @@ fn removed_replica_is_deleted_and_can_be_added_again() {
         })
         .await;
         assert_eq!(removed.log_position(RAFT_GROUP).await.unwrap().0, None);
-        assert_eq!(removed.removed_replica_age(), None);
+        assert_eq!(removed_age(&cluster), None);
         drop(removed);
         cluster.kill(3).await;
         cluster.boot(3).await;

@@ -75,14 +75,12 @@ pub(super) struct NodeShared {
 impl NodeShared {
     pub(super) fn process(&self) -> ProcessStats {
         let scrub = self.storage.scrub_stats();
-        // A replica that was moved away misses its group's later removals.
-        let purge_lag = self.storage.purge_lag().max(self.health.removed_replica_age());
         ProcessStats {
             fsyncs: self.storage.log().fsyncs(),
             scrubbed_size: scrub.bytes,
             corrupt_files: scrub.corrupt_files,
             scrubbed_at: scrub.last_pass_unix_s,
-            purge_lag_s: purge_lag.map_or(0, |lag| lag.as_secs() + 1),
+            purge_lag_s: self.storage.purge_lag().map_or(0, |lag| lag.as_secs() + 1),
             unindexed_groups: self.storage.index_backfill().raft_group_count(),
             ..process_metrics::read(&self.health)
         }

@@ -84,6 +84,17 @@ pub(crate) fn wait_for_flushes(database: &Database) -> fjall::Result<()> {
     Ok(())
 }
 
+/// Deletes a keyspace that is no longer read and has no blob files. fjall alone would leave its
+/// tables open in the descriptor cache, and so on disk, including those that `clear` has dropped.
+pub(crate) fn delete_keyspace(database: &Database, keyspace: Keyspace) -> fjall::Result<()> {
+    let tree = &keyspace.tree;
+    if let Some(cache) = &tree.tree_config().descriptor_table {
+        (0..tree.get_next_table_id())
+            .for_each(|id| cache.remove_for_table(&(tree.id(), id).into()));
+    }
+    database.delete_keyspace(keyspace)
+}
+
 /// All keyspaces of an open database.
 pub(crate) fn keyspaces(database: &Database) -> fjall::Result<Vec<Keyspace>> {
     let names = database.list_keyspace_names();

@@ -68,6 +68,7 @@ impl Sealer {
 /// A database's flush scheduling thread. Stops when dropped.
 pub(crate) struct FlushScheduler {
     pub(crate) sealer: Sealer,
+    pub(crate) reclaimer: JournalReclaimer,
     wakeups: Option<flume::Sender<u64>>,
     /// Bytes not yet reported to the thread.
     unreported: AtomicU64,
@@ -103,7 +104,7 @@ impl FlushScheduler {
             reclaimer,
             failed: false,
         };
-        let sealer = memtables.sealer.clone();
+        let (sealer, reclaimer) = (memtables.sealer.clone(), memtables.reclaimer.clone());
         let thread = Builder::new().name(format!("{name}-janitor")).spawn(move || {
             // There is nothing to flush right after startup.
             let mut timeout = None;
@@ -136,6 +137,7 @@ impl FlushScheduler {
         })?;
         Ok(Self {
             sealer,
+            reclaimer,
             wakeups: Some(wakeups),
             unreported: AtomicU64::new(0),
             wake_size: WAKE_SIZE,

@@ -20,6 +20,7 @@
 //!     and dead blob files are released, what starts a compaction, and which blocks the cache rejects.
 //! 13. `journal::retire`: the size at which journals rotate.
 //! 14. `detached`: an iterator owns its version, whose files are deleted only when it is dropped.
+//! 15. `database::delete_keyspace`, `rewrite::swap`: which files enter and leave the descriptor cache.
 //!
 //! Also check whether these defects of fjall 3.1.13 and lsm-tree 3.1.10 remain. They have not been
 //! reported upstream.

@@ -2,29 +2,34 @@
 //! (docs/internals/storage.md#purge). It also upgrades the tables of earlier releases, and then
 //! sleeps until something is removed.
 
+mod open_files;
 mod pacer;
 mod removals;
+mod removed_replicas;
 mod retry;
 mod upgrade;
 
 use std::{
+    collections::BTreeMap,
     io,
     path::Path,
     sync::Arc,
     thread::{self, Builder, JoinHandle},
-    time::{Duration, Instant},
+    time::{Duration, Instant, UNIX_EPOCH},
 };
 
-pub use self::removals::Removals;
+use jindou_core::model::id::RaftGroupId;
+
 pub(crate) use self::{
     pacer::Pacer,
     removals::{Removal, removed_by},
 };
+pub use self::{removals::Removals, removed_replicas::RemovedReplicas};
 use self::{removals::Totals, retry::Retry, upgrade::TableUpgrade};
 use crate::{
     DiskLog, PartitionedState, StorageError, Volume,
     fjall_internals::journal::retire::Padding,
-    state::purge::{Extent, StatePurge, lower_priority},
+    state::purge::{Extent, Held, StatePurge, lower_priority},
 };
 
 /// How often the triggers are checked while a removal is unpurged.
@@ -98,6 +103,7 @@ impl PurgeThread {
                 removals,
                 log: &log,
                 partitions,
+                held: BTreeMap::new(),
                 reclaimed,
                 base_size,
                 reclaim_retry,
@@ -125,6 +131,8 @@ struct Purger<'a> {
     removals: Arc<Removals>,
     log: &'a DiskLog,
     partitions: &'a [StatePurge<'a>],
+    /// What the last purge could not cover.
+    held: BTreeMap<RaftGroupId, Held>,
     /// The removals that the last rewrite covered.
     reclaimed: Totals,
     /// The size of the state at the first removal after them.
@@ -159,12 +167,20 @@ impl Purger<'_> {
         let (begin, log) = (Instant::now(), self.log);
         self.removals.begin_purge();
         let (mut positions, mut journals, mut exports) = (Vec::new(), Vec::new(), Vec::new());
+        let mut groups = Vec::new();
         for partition in self.partitions {
-            positions.extend(partition.sync_positions()?);
+            let synced = partition.sync_positions()?;
+            positions.extend_from_slice(&synced);
             journals.push(partition.active_journal()?);
             exports.push(partition.watch_exports()?);
+            groups.extend(synced.into_iter().map(|(raft_group, _)| (partition, raft_group)));
         }
         log.mark_generations_stale()?;
+        let mut previous = std::mem::take(&mut self.held);
+        for (partition, raft_group) in groups {
+            let held = partition.find_held(raft_group, previous.remove(&raft_group), pacer)?;
+            self.held.extend(held.map(|held| (raft_group, held)));
+        }
         // One file that is corrupt or does not fit must not keep content in all the logs.
         let rewritten = self.rewrite(Extent::Everything, pacer);
         while begin.elapsed()
@@ -191,7 +207,12 @@ impl Purger<'_> {
         self.partitions.iter().try_for_each(|partition| partition.await_installs(pacer))?;
         rewritten?;
         pacer.wait_for("exports", || Ok(exports.iter().all(|have_ended| have_ended())))?;
-        self.removals.finish_purge()?;
+        let databases = self.partitions.iter().map(|partition| partition.path).chain([&*log.path]);
+        open_files::await_closed(databases, pacer, || {
+            self.partitions.iter().try_for_each(|partition| partition.reclaim_journals(pacer))
+        })?;
+        let held_ms = self.held.values().map(|held| held.since_ms.max(0).cast_unsigned()).min();
+        self.removals.finish_purge(held_ms.map(|ms| UNIX_EPOCH + Duration::from_millis(ms)))?;
         tracing::info!(elapsed_s = begin.elapsed().as_secs(), "purge completed");
         Ok(())
     }

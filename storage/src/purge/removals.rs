@@ -37,6 +37,8 @@ struct State {
     oldest: Option<Instant>,
     /// The oldest one that the running purge does not cover.
     uncovered: Option<Instant>,
+    /// The oldest trim whose messages the last purge had to leave. It does not hasten the next.
+    held: Option<Instant>,
     totals: Totals,
 }
 
@@ -70,6 +72,7 @@ pub(crate) fn removed_by(rows: &[Row]) -> Option<Removal> {
                 return None;
             }
             Row::DeleteMessages { after, through, .. } => through - after,
+            Row::HistoryState { state, .. } if state.swept < state.floor => return Some(0),
             other if other.is_removal() => 0,
             _ => return None,
         };
@@ -77,6 +80,12 @@ pub(crate) fn removed_by(rows: &[Row]) -> Option<Removal> {
         RowKind::of(row).is_none_or(starts).then_some(count)
     });
     counts.reduce(u64::saturating_add).map(Removal::Content).or(retry)
+}
+
+/// A time in the future counts as now.
+pub(super) fn instant_of(time: SystemTime) -> Instant {
+    let now = Instant::now();
+    now.checked_sub(time.elapsed().unwrap_or_default()).unwrap_or(now)
 }
 
 fn create_marker(root: Option<&Path>, name: &str) -> io::Result<()> {
@@ -90,8 +99,7 @@ impl Removals {
         let mut state = State::default();
         match fs::metadata(root.join(MARKER_FILE)) {
             Ok(marker) => {
-                let (now, age) = (Instant::now(), marker.modified()?.elapsed().unwrap_or_default());
-                state.oldest = Some(now.checked_sub(age).unwrap_or(now));
+                state.oldest = Some(instant_of(marker.modified()?));
                 state.totals = Totals { removals: 1, deleted_messages: 1 };
                 // The previous process may have crashed before it did this.
                 sync_dir(root)?;
@@ -134,7 +142,7 @@ impl Removals {
         if is_first {
             create_marker(root.as_deref(), MARKER_FILE)?;
         }
-        let State { oldest, uncovered, totals } = &mut *lock(&self.state);
+        let State { oldest, uncovered, totals, .. } = &mut *lock(&self.state);
         oldest.get_or_insert_with(Instant::now);
         uncovered.get_or_insert_with(Instant::now);
         totals.removals += 1;
@@ -143,8 +151,14 @@ impl Removals {
         Ok(())
     }
 
+    /// Like [`Self::age`], but includes trimmed messages that webhook events hold.
+    pub(crate) fn lag(&self) -> Option<Duration> {
+        let State { oldest, held, .. } = *lock(&self.state);
+        held.or(oldest).filter(|_| self.is_enabled()).map(|at| at.elapsed())
+    }
+
     /// The age of the oldest unpurged removal.
-    pub(crate) fn age(&self) -> Option<Duration> {
+    pub(super) fn age(&self) -> Option<Duration> {
         lock(&self.state).oldest.filter(|_| self.is_enabled()).map(|at| at.elapsed())
     }
 
@@ -165,18 +179,22 @@ impl Removals {
         lock(&self.state).uncovered = None;
     }
 
-    /// A crash may undo the change of the marker, which only repeats the purge.
-    pub(super) fn finish_purge(&self) -> io::Result<()> {
+    /// A crash may undo the change of the marker, which only repeats the purge. Messages that were
+    /// trimmed after `held_since` may remain, and need another.
+    pub(super) fn finish_purge(&self, held_since: Option<SystemTime>) -> io::Result<()> {
         let root = lock(&self.root);
-        let uncovered = lock(&self.state).uncovered;
+        let State { oldest, uncovered, held, .. } = *lock(&self.state);
+        let next = uncovered.or_else(|| held_since.map(|_| Instant::now()));
+        let held = held_since.and_then(|at| held.or(oldest).max(Some(instant_of(at))).min(next));
         if let Some(marker) = root.as_ref().map(|root| root.join(MARKER_FILE)) {
             let file = File::create(&marker)?;
-            match uncovered {
+            match held.or(next) {
                 Some(at) => file.set_modified(SystemTime::now() - at.elapsed())?,
                 None => fs::remove_file(marker)?,
             }
         }
-        lock(&self.state).oldest = uncovered;
+        let mut state = lock(&self.state);
+        (state.oldest, state.held) = (next, held);
         Ok(())
     }
 }
@@ -198,10 +216,10 @@ mod tests {
         removals.record(Removal::Content(0)).unwrap();
         removals.begin_purge();
         removals.record(Removal::Content(0)).unwrap();
-        removals.finish_purge().unwrap();
+        removals.finish_purge(None).unwrap();
         removals.begin_purge();
         assert_eq!(pending(), [true; 2]);
-        removals.finish_purge().unwrap();
+        removals.finish_purge(None).unwrap();
         assert_eq!(pending(), [false; 2]);
     }
 

@@ -9,7 +9,7 @@ use fjall::{
 
 use crate::{
     data_dir::sync_dir,
-    fjall_internals::database::{start_flush, wait_for_flushes},
+    fjall_internals::database::{delete_keyspace, start_flush, wait_for_flushes},
     keyspace::raft_log::log_generation,
 };
 
@@ -51,7 +51,7 @@ impl Maintenance {
                     Job::Clear(keyspace) => clear(&keyspace).map(|()| Some(keyspace)),
                     Job::AwaitFlushes => wait_for_flushes(&database).map(|()| None),
                     Job::Flush(keyspace) => start_flush(&keyspace).map(|()| None),
-                    Job::Delete(keyspace) => database.delete_keyspace(keyspace).map(|()| None),
+                    Job::Delete(keyspace) => delete_keyspace(&database, keyspace).map(|()| None),
                     Job::Notify(sender) => {
                         drop(sender);
                         Ok(None)

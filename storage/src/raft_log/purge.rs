@@ -28,6 +28,15 @@ impl DiskLog {
         Ok(result.recv().or(Err(StorageError::Closed))?)
     }
 
+    /// Runs a task on the log thread without waiting.
+    pub(crate) fn spawn(&self, task: impl FnOnce() + Send + 'static) {
+        let task = |_: &mut LogStore| {
+            task();
+            Ok(())
+        };
+        self.sender.send(Request::Task(Box::new(task), None));
+    }
+
     /// Deletes a group's log, except for its vote.
     pub(crate) fn reset(&self, group: u16, done: Done) {
         lock(&self.sender.shared.committed).remove(&group);

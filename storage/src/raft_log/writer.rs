@@ -39,7 +39,7 @@ const RELEASE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The on-disk [`LogStorage`]: a handle to the log thread.
 pub struct DiskLog {
-    pub(super) path: PathBuf,
+    pub(crate) path: PathBuf,
     pub(super) purge_targets: Mutex<BTreeMap<u16, u64>>,
     size_limit: Arc<SizeLimit>,
     pub(super) sender: RequestSender,

@@ -23,7 +23,7 @@ use crate::{
         database::{self, STATE_WORKER_COUNT},
         engine_log,
         flush_scheduler::{FlushScheduler, Sealer, WatchedKeyspace},
-        journal::Unsynced,
+        journal::{JournalReclaimer, Unsynced},
         l0_compaction::L0Compactor,
     },
     keyspace::{
@@ -307,6 +307,10 @@ impl StateStore {
 
     pub(super) fn sealer(&self) -> Sealer {
         self.flush_scheduler.sealer.clone()
+    }
+
+    pub(super) fn reclaimer(&self) -> JournalReclaimer {
+        self.flush_scheduler.reclaimer.clone()
     }
 
     pub(super) fn database(&self) -> &Database {

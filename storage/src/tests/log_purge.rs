@@ -6,7 +6,7 @@ use bytes::Bytes;
 use jindou_core::model::id::{LogId, RaftGroupId};
 
 use super::{
-    Client, files_with,
+    Client, deleted_open_files, files_with,
     log::{append, entries, load},
     purge_dir, small_dir,
     wal::{file_of, open, write},
@@ -51,6 +51,7 @@ fn purged_entries_leave_shared_generations_journals_and_wals() {
         }
     });
     assert_eq!(files_with(dir.path(), REMOVED), [""; 0]);
+    assert_eq!(deleted_open_files(dir.path()), [""; 0]);
     let write_count = log.write_count();
     drop(log);
 

@@ -112,6 +112,14 @@ fn files_with(path: &Path, text: &[u8]) -> Vec<String> {
     is_found.then(|| path.display().to_string()).into_iter().collect()
 }
 
+/// The deleted files below a directory that this process has open.
+pub(crate) fn deleted_open_files(path: &Path) -> Vec<String> {
+    let (root, links) = (path.canonicalize().unwrap(), fs::read_dir("/proc/self/fd").unwrap());
+    let files = links.flatten().flat_map(|link| fs::read_link(link.path()));
+    let deleted = files.filter(|file| file.starts_with(&root) && !file.exists());
+    deleted.map(|file| file.display().to_string()).collect()
+}
+
 pub(crate) fn no_failure() -> OnFatal {
     Arc::new(|e| panic!("{e}"))
 }

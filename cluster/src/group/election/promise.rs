@@ -36,7 +36,7 @@ impl Promise {
     }
 
     /// Whether this leader or a later one has contacted the replica since it was opened.
-    pub(super) fn is_confirmed(&self, leader: LeaderId) -> bool {
+    pub(crate) fn is_confirmed(&self, leader: LeaderId) -> bool {
         self.leader.get() >= Some(leader)
     }
 

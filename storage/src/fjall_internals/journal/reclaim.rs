@@ -9,50 +9,55 @@ use std::{
     fs::File,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
+    sync::{Arc, Mutex},
 };
 
+use crate::mutex::lock;
+
 /// Errors affect only latency: closing a deleted file frees it at once.
+#[derive(Clone)]
 pub(crate) struct JournalReclaimer {
     database: PathBuf,
-    open_files: BTreeMap<PathBuf, File>,
+    open_files: Arc<Mutex<BTreeMap<PathBuf, File>>>,
 }
 
 impl JournalReclaimer {
     pub(crate) fn new(database: &Path) -> Self {
-        Self { database: database.to_owned(), open_files: BTreeMap::new() }
+        Self { database: database.to_owned(), open_files: Arc::default() }
     }
 
     /// Opens the current journals, and closes those that now exist only under another name.
-    pub(crate) fn track_journals(&mut self) {
+    pub(crate) fn track_journals(&self) {
         let journals = super::journals_in(&self.database).unwrap_or_default();
-        self.open_files
+        let mut open_files = lock(&self.open_files);
+        open_files
             .retain(|path, file| journals.contains(path) || size_if_deleted(path, file).is_some());
         for path in journals {
-            if !self.open_files.contains_key(&path)
+            if !open_files.contains_key(&path)
                 && let Ok(file) = File::options().write(true).open(&path)
             {
-                self.open_files.insert(path, file);
+                open_files.insert(path, file);
             }
         }
     }
 
     /// Shrinks a deleted journal by `size` bytes, or closes it if no more remain. Returns `false`
     /// if there is none.
-    pub(crate) fn reclaim(&mut self, size: u64) -> bool {
-        let deleted = self
-            .open_files
+    pub(crate) fn reclaim(&self, size: u64) -> bool {
+        let mut open_files = lock(&self.open_files);
+        let deleted = open_files
             .iter()
-            .find_map(|(path, file)| Some((path, file, size_if_deleted(path, file)?)));
+            .find_map(|(path, file)| Some((path.clone(), file, size_if_deleted(path, file)?)));
         let Some((path, file, file_size)) = deleted else { return false };
         if file_size <= size || file.set_len(file_size - size).is_err() {
-            self.open_files.remove(&path.clone());
+            open_files.remove(&path);
         }
         true
     }
 
     /// Closes all files before an idle period.
-    pub(crate) fn close_all(&mut self) {
-        self.open_files.clear();
+    pub(crate) fn close_all(&self) {
+        lock(&self.open_files).clear();
     }
 }
 
@@ -76,8 +81,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("1.jnl");
         fs::write(&path, [7; 100]).unwrap();
-        let mut reclaimer = JournalReclaimer::new(dir.path());
-        reclaimer.open_files.insert(path, tempfile::tempfile().unwrap());
+        let reclaimer = JournalReclaimer::new(dir.path());
+        lock(&reclaimer.open_files).insert(path, tempfile::tempfile().unwrap());
         assert!(!reclaimer.reclaim(40));
     }
 
@@ -89,7 +94,7 @@ mod tests {
         for path in [&deleted, &linked, &current] {
             fs::write(path, [7; 100]).unwrap();
         }
-        let mut reclaimer = JournalReclaimer::new(dir.path());
+        let reclaimer = JournalReclaimer::new(dir.path());
         reclaimer.track_journals();
         assert!(!reclaimer.reclaim(40));
 
@@ -97,10 +102,10 @@ mod tests {
         fs::hard_link(&linked, &backup).unwrap();
         [&deleted, &linked].into_iter().for_each(|path| fs::remove_file(path).unwrap());
         reclaimer.track_journals();
-        assert_eq!(reclaimer.open_files.keys().collect::<Vec<_>>(), [&deleted, &current]);
+        assert_eq!(lock(&reclaimer.open_files).keys().collect::<Vec<_>>(), [&deleted, &current]);
         let cuts = [(); 4].map(|()| (reclaimer.reclaim(40), seen.metadata().unwrap().len()));
         assert_eq!(cuts, [(true, 60), (true, 20), (true, 20), (false, 20)]);
-        assert_eq!(reclaimer.open_files.keys().collect::<Vec<_>>(), [&current]);
+        assert_eq!(lock(&reclaimer.open_files).keys().collect::<Vec<_>>(), [&current]);
         assert_eq!([backup, current].map(|path| fs::read(path).unwrap()), [[7; 100]; 2]);
     }
 }

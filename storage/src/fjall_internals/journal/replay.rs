@@ -25,7 +25,9 @@ use super::{
     batch::{self, Change},
     journals_in, number_of, reader,
 };
-use crate::{data_dir::sync_dir, fjall_internals::database};
+use crate::{
+    data_dir::sync_dir, fjall_internals::database, fjall_internals::database::delete_keyspace,
+};
 
 /// Directories for journals during and after the replay.
 pub(super) const STAGING_DIR: &str = "aside";
@@ -94,7 +96,7 @@ pub(crate) fn apply(path: &Path, database: &Database) -> fjall::Result<()> {
     let mut last = None;
     for unflushed in replay.keyspaces.into_values() {
         if unflushed.is_partly_cleared {
-            database.delete_keyspace(unflushed.keyspace)?;
+            delete_keyspace(database, unflushed.keyspace)?;
         } else if unflushed.size >= TABLE_SIZE_MIN {
             unflushed.ingest()?;
         } else if !unflushed.rows.is_empty() {

@@ -51,7 +51,7 @@ impl Rewriter<'_> {
     }
 
     pub(super) fn write(&self, input: &Input, goal: Goal<'_>) -> Result<Output> {
-        let mut output = Output::default();
+        let mut output = Output::new(self.keyspace);
         let pointers = match goal {
             Goal::Relocate(_) => self.write_blobs(input, goal, &mut output)?,
             Goal::Shadowed | Goal::Tombstones | Goal::Shrink(_) | Goal::Copy => Vec::new(),

@@ -23,13 +23,20 @@ use crate::purge::Result;
 const SCRATCH_DIR: &str = "scratch";
 
 /// The files that replace a table. They are deleted on drop, unless installed.
-#[derive(Default)]
 pub(super) struct Output {
+    tree: AnyTree,
     /// Has no key that the old table lacks. `None` if no row is left.
     pub(super) table: Option<Table>,
     pub(super) blob_files: Vec<BlobFile>,
     /// The blobs to which only the old table points.
     pub(super) garbage: FragmentationMap,
+}
+
+impl Output {
+    pub(super) fn new(keyspace: &Keyspace) -> Self {
+        let (table, blob_files, garbage) = Default::default();
+        Self { tree: keyspace.tree.clone(), table, blob_files, garbage }
+    }
 }
 
 impl Drop for Output {
@@ -38,6 +45,9 @@ impl Drop for Output {
         for file in &self.blob_files {
             // The next startup deletes it otherwise.
             let _ = fs::remove_file(file.path());
+            if let Some(cache) = &self.tree.tree_config().descriptor_table {
+                cache.remove_for_blob_file(&(self.tree.id(), file.id()).into());
+            }
         }
     }
 }

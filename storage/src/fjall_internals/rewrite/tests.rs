@@ -10,7 +10,10 @@ use proptest::{collection::vec, prelude::*};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::*;
-use crate::{fjall_internals::data_files, tests::small_dir};
+use crate::{
+    fjall_internals::data_files,
+    tests::{deleted_open_files, small_dir},
+};
 
 struct Fixture {
     keyspace: Keyspace,
@@ -72,6 +75,7 @@ impl Fixture {
         let large = self.rows.values().filter(|value| value.len() >= 100);
         assert_eq!((row_count, blob_count), (self.rows.len() as u64, large.count() as u64));
         let path = self.keyspace.path();
+        assert_eq!(deleted_open_files(path), [""; 0]);
         let files = data_files::list(path).unwrap().unwrap();
         let count = |name| fs::read_dir(path.join(name)).unwrap().count();
         assert_eq!(count("tables") + count("blobs"), files.len());
@@ -219,6 +223,17 @@ fn output_is_discarded_if_a_compaction_wins() {
     };
     fixture.purge(&compact).unwrap();
     fixture.check_purged();
+}
+
+#[test]
+fn discarded_blob_files_are_closed() {
+    let (fixture, files) = (half_deleted(), BTreeSet::from([0]));
+    let Fixture { database, keyspace, dir, .. } = &fixture;
+    let output = rewrite(database, dir.path(), keyspace, &|| u64::MAX, |it| {
+        it.write(&it.input(0, false).unwrap(), Goal::Relocate(&files))
+    });
+    assert_eq!(output.map(|output| output.blob_files.len()).unwrap(), 1);
+    assert_eq!(deleted_open_files(dir.path()), [""; 0]);
 }
 
 #[test]

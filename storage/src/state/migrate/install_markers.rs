@@ -4,6 +4,7 @@ use jindou_core::model::id::RaftGroupId;
 
 use crate::{
     error::{StorageError, read_error},
+    fjall_internals::database::delete_keyspace,
     keyspace::legacy_install,
     state::{keyspace_options::base_options, store::StateStore},
 };
@@ -23,5 +24,5 @@ pub(in crate::state) fn convert(
         legacy_install::decode(&value)?;
         commit(legacy_install::parse_key(&key)?)?;
     }
-    database.delete_keyspace(markers).map_err(read_error)
+    delete_keyspace(database, markers).map_err(read_error)
 }

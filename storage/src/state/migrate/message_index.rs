@@ -5,6 +5,7 @@ use jindou_core::model::row::Row;
 
 use crate::{
     error::{StorageError, read_error},
+    fjall_internals::database::delete_keyspace,
     keyspace::{
         self, Stored, Table, commit,
         index::lookup::{self, IndexEntry},
@@ -24,7 +25,7 @@ pub(in crate::state) fn open(database: &Database) -> fjall::Result<MessageIndex>
     let is_complete = database.keyspace_exists(lookup::NEW_NAME)
         && database.keyspace(lookup::NEW_NAME, base_options)?.contains_key(lookup::COMPLETE)?;
     for name in names.into_iter().filter(|name| !is_complete && database.keyspace_exists(name)) {
-        database.delete_keyspace(database.keyspace(name, base_options)?)?;
+        delete_keyspace(database, database.keyspace(name, base_options)?)?;
     }
     Ok(MessageIndex {
         new: database.keyspace(lookup::NEW_NAME, base_options)?,
@@ -63,7 +64,7 @@ pub(super) fn build(store: &mut StateStore) -> Result<(), StorageError> {
     for name in lookup::LEGACY_NAMES {
         if store.database().keyspace_exists(name) {
             let old = store.database().keyspace(name, base_options).map_err(read_error)?;
-            store.database().delete_keyspace(old).map_err(read_error)?;
+            delete_keyspace(store.database(), old).map_err(read_error)?;
         }
     }
     let mut batch = store.batch();

@@ -1,6 +1,7 @@
 //! The purge of one state partition. It runs beside the state thread, which only does short tasks
 //! for it.
 
+mod held;
 mod index;
 
 use std::{fs, path::Path};
@@ -8,6 +9,7 @@ use std::{fs, path::Path};
 use fjall::{Database, Keyspace, Readable as _};
 use jindou_core::model::id::{LogId, RaftGroupId};
 
+pub(crate) use self::held::Held;
 pub(crate) use super::writer::lower_priority;
 use super::{
     DiskState,
@@ -30,13 +32,14 @@ use crate::{
 
 /// The approximate size of a message's index entries.
 const INDEX_SIZE_PER_MESSAGE: u64 = 32;
+const RECLAIM_STEP_SIZE: u64 = 1 << 20;
 
 pub(crate) struct StatePurge<'a> {
     state: &'a DiskState,
     tables: Tables,
     sealer: Sealer,
     alarm: FatalAlarm,
-    path: &'a Path,
+    pub(crate) path: &'a Path,
     database: Database,
 }
 
@@ -185,6 +188,15 @@ impl<'a> StatePurge<'a> {
             })?)
         };
         retire::delete_through(self.path, last, padding, pacer, commit, || self.flush(pacer))
+    }
+
+    /// Frees deleted journals, which otherwise shrink only as fast as new rows are written.
+    pub(crate) fn reclaim_journals(&self, pacer: &Pacer) -> Result<()> {
+        let reclaimer = self.state.with_store(|store| Ok(store.reclaimer()))?;
+        while reclaimer.reclaim(RECLAIM_STEP_SIZE) {
+            pacer.pause()?;
+        }
+        Ok(())
     }
 
     /// Returns a check of whether the exports that are open now have ended. One may hold removed

@@ -31,7 +31,7 @@ use crate::{
 
 type Bounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
-pub(super) struct HistoryStore<'a> {
+pub(in crate::state) struct HistoryStore<'a> {
     pub(super) reader: &'a Reader,
     pub(super) raft_group: RaftGroupId,
     /// Nearly every step of a read needs its channel's state.
@@ -40,7 +40,7 @@ pub(super) struct HistoryStore<'a> {
 
 impl<'a> HistoryStore<'a> {
     /// A store for one read.
-    pub(super) fn new(reader: &'a Reader, raft_group: RaftGroupId) -> Self {
+    pub(in crate::state) fn new(reader: &'a Reader, raft_group: RaftGroupId) -> Self {
         Self { reader, raft_group, states: RefCell::default() }
     }
 

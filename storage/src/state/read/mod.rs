@@ -3,7 +3,7 @@
 mod candidates;
 mod group_rows;
 mod head;
-mod history_store;
+pub(super) mod history_store;
 mod id_lookup;
 mod pages;
 

@@ -1,20 +1,27 @@
 //! The purge of the state, and its triggers.
 
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use std::{
+    fs,
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use jindou_core::model::{
     change::HistoryState,
     id::{RaftGroupId, SlotLayout},
     row::Row,
+    webhook_event::WebhookRow,
 };
 
 use super::{RAFT_GROUP, group, install, message, messages, options, persist, snapshots::hash};
 use crate::{
     DiskState, PurgeOptions, StateOptions, StateStorage, Storage, StorageOptions, empty_snapshot,
+    fjall_internals::journal::retire,
     keyspace::index::lookup::{self, IndexEntry},
     purge::Pacer,
     state::purge::{Extent, StatePurge},
-    tests::{Client, files_with, no_failure, purge_dir, small_dir},
+    tests::{Client, deleted_open_files, files_with, no_failure, purge_dir, small_dir},
 };
 
 fn trim(through: u64) -> Vec<Row> {
@@ -57,8 +64,7 @@ fn removal_is_purged_after_a_restart() {
     drop(with_removal(dir.path(), &client));
     let storage = open(dir.path());
     let before = hash(&*storage.state(), &client, RAFT_GROUP);
-    let deadline = Duration::from_millis(80);
-    storage.start_purge(PurgeOptions { deadline, is_disk_low: Box::new(|| false) }).unwrap();
+    start_purge(&storage);
     pacer.wait_for("the purge", || Ok(storage.purge_lag().is_none())).unwrap();
     assert_eq!(files_with(dir.path(), b"removed-text"), [""; 0]);
     assert_eq!(files_with(dir.path(), b"surviving").len(), 1);
@@ -67,6 +73,63 @@ fn removal_is_purged_after_a_restart() {
     assert_eq!((storage.purge_lag(), hash(&*storage.state(), &client, RAFT_GROUP)), (None, before));
     install(&*storage.state(), &client, RAFT_GROUP, &[empty_snapshot(RAFT_GROUP)]).unwrap();
     assert!(storage.purge_lag().is_some(), "an installed snapshot removes the old rows");
+}
+
+/// Starts purging with a short deadline.
+fn start_purge(storage: &Storage) {
+    let deadline = Duration::from_millis(80);
+    storage.start_purge(PurgeOptions { deadline, is_disk_low: Box::new(|| false) }).unwrap();
+}
+
+#[test]
+fn purge_is_incomplete_while_a_deleted_file_is_open() {
+    let (dir, client, (_stop, pacer)) = (purge_dir(), Client::new(), Pacer::new());
+    let storage = with_removal(dir.path(), &client);
+    let blobs = fs::File::open(&files_with(dir.path(), b"removed-text")[0]).unwrap();
+    let log = storage.dir().log();
+    let journal = log.join(format!("{}.jnl", retire::active(&log).unwrap()));
+    start_purge(&storage);
+    pacer.wait_for("the last deletion", || Ok(!journal.exists())).unwrap();
+    // Exceeds the purge's longest polling interval.
+    pacer.sleep(Duration::from_secs(1)).unwrap();
+    assert!(storage.purge_lag().is_some());
+    drop(blobs);
+    pacer.wait_for("the purge", || Ok(storage.purge_lag().is_none())).unwrap();
+    assert_eq!(deleted_open_files(dir.path()), [""; 0]);
+}
+
+#[test]
+fn lag_includes_messages_that_a_webhook_event_holds() {
+    let (dir, client, (_stop, pacer)) = (purge_dir(), Client::new(), Pacer::new());
+    let commit = |storage: &Storage, index, rows| {
+        storage.state().persist(persist(RAFT_GROUP, index, rows), &client.sender);
+        storage.state().sync(client.done());
+        client.wait_all();
+    };
+    let (now, hour, storage) = (SystemTime::now(), Duration::from_hours(1), open(dir.path()));
+    let time = (now - 2 * hour).duration_since(SystemTime::UNIX_EPOCH).unwrap();
+    let time_ms = time.as_millis().try_into().unwrap();
+    let event = WebhookRow { total: 1, time_ms, record: "event".into() };
+    let state = HistoryState { floor: 1, ..HistoryState::default() };
+    let rows = vec![Row::Message(message(1, 9)), Row::Webhook { number: 1, row: Some(event) }];
+    commit(&storage, 1, rows);
+    commit(&storage, 2, vec![Row::HistoryState { channel: group(), state }]);
+    assert!(storage.purge_lag().is_some(), "the lag starts with the trim");
+    drop(storage);
+
+    // An older removal is purged, and the trim remains.
+    let marker = fs::File::create(dir.path().join("purge.pending")).unwrap();
+    marker.set_modified(now - 4 * hour).unwrap();
+    let storage = open(dir.path());
+    start_purge(&storage);
+    pacer.wait_for("the purge", || Ok(storage.purge_lag() < Some(3 * hour))).unwrap();
+    assert!(storage.purge_lag() > Some(hour));
+    drop(storage);
+    let storage = open(dir.path());
+    assert!(storage.purge_lag() > Some(hour));
+    commit(&storage, 3, trim(1));
+    start_purge(&storage);
+    pacer.wait_for("the purge", || Ok(storage.purge_lag().is_none())).unwrap();
 }
 
 #[test]
@@ -91,8 +154,7 @@ fn corrupt_file_does_not_keep_content_in_the_log() {
     let is_logged = || !files_with(dir.path(), b"logged-text").is_empty();
     assert!(is_logged());
     fs::write(&files_with(dir.path(), b"surviving")[0], []).unwrap();
-    let deadline = Duration::from_millis(80);
-    storage.start_purge(PurgeOptions { deadline, is_disk_low: Box::new(|| false) }).unwrap();
+    start_purge(&storage);
     pacer.wait_for("the purge of the log", || Ok(!is_logged())).unwrap();
     assert!(storage.purge_lag().is_some());
 }
