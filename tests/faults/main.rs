@@ -18,5 +18,6 @@ mod replay;
 mod runner;
 mod scenarios;
 mod short;
+mod soak;
 mod volumes;
 mod workload;

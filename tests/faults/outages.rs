@@ -44,14 +44,7 @@ pub fn lose_zone(run: &mut Run<'_, '_>) {
 pub fn lose_node(run: &mut Run<'_, '_>) {
     let order = run.shuffled_nodes();
     let (victim, second) = (order[0], order[1]);
-    let replica_count = eventually("a settled placement", || voters(run, second))[0].len();
-    let fault = run.fault(Kind::Kill, &[victim], true);
-    run.cluster[victim].kill();
-    eventually_within(REBALANCE_TIMEOUT, "the dead node's replicas to be replaced", || {
-        let is_whole =
-            |voters: &Vec<usize>| voters.len() >= replica_count && !voters.contains(&victim);
-        voters(run, second)?.iter().all(is_whole).then_some(())
-    });
+    let fault = kill_and_heal(run, victim, second);
     kill(run, &[second], true);
     if run.rng.between(0, 2) == 0 {
         run.cluster[victim].restart();
@@ -60,6 +53,34 @@ pub fn lose_node(run: &mut Run<'_, '_>) {
         run.cluster.forget(victim);
         run.world.healed(fault);
     }
+}
+
+/// Of the last two nodes, one restarts, and the other returns only after its replicas were replaced.
+pub fn restart_and_heal(run: &mut Run<'_, '_>) {
+    let mut victims = run.shuffled_nodes();
+    victims.retain(|index| index + 2 >= run.cluster.len());
+    let fault = run.fault(Kind::Stop, &[victims[0]], true);
+    run.cluster.stop(victims[0]);
+    run.cluster[victims[0]].restart();
+    heal_by_rebalancing(run, fault);
+    run.wait_between_faults();
+    let fault = kill_and_heal(run, victims[1], 0);
+    run.cluster[victims[1]].restart();
+    heal_by_rebalancing(run, fault);
+}
+
+/// Kills a node, and waits until its replicas are replaced. Returns the fault.
+fn kill_and_heal(run: &mut Run<'_, '_>, victim: usize, observer: usize) -> usize {
+    let before = eventually("a settled placement", || voters(run, observer));
+    assert!(before.concat().contains(&victim), "the node has no replica to heal");
+    let fault = run.fault(Kind::Kill, &[victim], true);
+    run.cluster[victim].kill();
+    eventually_within(REBALANCE_TIMEOUT, "the dead node's replicas to be replaced", || {
+        let is_whole =
+            |voters: &Vec<usize>| voters.len() >= before[0].len() && !voters.contains(&victim);
+        voters(run, observer)?.iter().all(is_whole).then_some(())
+    });
+    fault
 }
 
 /// Kills the fewest nodes, in random order, that cost a slot its quorum. Returns them and the fault.

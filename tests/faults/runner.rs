@@ -16,11 +16,11 @@ use crate::{
     scenarios::Scenario,
     workload::{JOB_ENVIRONMENT, World, default_rate, features, limits, plan},
 };
-use jindou_history::{Attempt, Kind, Outcome, RoomLog, check_within, gaps, save, summary};
+use jindou_history::{Attempt, History, Kind, Outcome, RoomLog, check_within, gaps, save, summary};
 use jindou_testkit::{SeededRng, cluster::SHARED_MACHINE, eventually, shim};
 
 /// Dead connections are noticed sooner than by default; clients ping often enough.
-const ENVIRONMENT: &[(&str, &str)] = &[("WK_CONNIDLETIME", "15s")];
+pub const ENVIRONMENT: &[(&str, &str)] = &[("WK_CONNIDLETIME", "15s")];
 
 /// Acknowledged messages before the first fault.
 const WARMUP_ACKS: usize = 100;
@@ -160,7 +160,6 @@ pub fn run_scenario(scenario: &Scenario, seed: u64, time: Duration) -> Result<()
 
 fn run_on(network: &Network, scenario: &Scenario, seed: u64, time: Duration) -> Result<(), String> {
     println!("{}, seed {seed}", scenario.name);
-    let mut rng = SeededRng::seeded(seed);
     let (mut environment, is_brief) =
         ([ENVIRONMENT, scenario.environment].concat(), time.is_zero());
     if is_brief {
@@ -180,16 +179,30 @@ fn run_on(network: &Network, scenario: &Scenario, seed: u64, time: Duration) -> 
     }
     let Scenario { nodes, volume_size, zone_size, .. } = *scenario;
     let mut cluster = Cluster::start(network, nodes, &environment, volume_size, zone_size);
+    run_workload(&mut cluster, scenario, seed, time, "").map(drop)
+}
+
+/// Like [`run_scenario`], on a running cluster. Each run on one cluster needs its own `suffix`.
+pub fn run_workload(
+    cluster: &mut Cluster<'_>,
+    scenario: &Scenario,
+    seed: u64,
+    time: Duration,
+    suffix: &str,
+) -> Result<History, String> {
+    let (mut rng, is_brief) = (SeededRng::seeded(seed), time.is_zero());
     let mut features = features(!is_brief, !scenario.network_faults);
     features.retain(|feature| !scenario.loses_writes || feature.allows_lost_writes());
-    let world =
-        World::start(cluster.shared_endpoints(), plan(default_rate(), features, seed), seed);
+    let world = World::start(
+        cluster.shared_endpoints(),
+        plan(default_rate(), features, seed, suffix),
+        seed,
+    );
     let artifacts = RunArtifacts::new(&world, scenario.name, seed);
     eventually("the first acknowledgements", || (world.acked() >= WARMUP_ACKS).then_some(()));
     let start = Instant::now();
     loop {
-        let mut run =
-            Run { cluster: &mut cluster, world: Arc::clone(&world), rng: &mut rng, is_brief };
+        let mut run = Run { cluster, world: Arc::clone(&world), rng: &mut rng, is_brief };
         (scenario.round)(&mut run);
         run.wait_after_round();
         if !scenario.repeats || start.elapsed() >= time {
@@ -215,7 +228,7 @@ fn run_on(network: &Network, scenario: &Scenario, seed: u64, time: Duration) -> 
             let (history, logs) = (artifacts.save(), cluster.keep().join(" "));
             println!("  nodes: {logs}\n  history: {history}");
         }
-        return Ok(());
+        return Ok(history);
     }
     let (summary, logs) = (summary(&violations), cluster.keep().join(" "));
     Err(format!("{}: {summary}\n  nodes: {logs}\n  history: {}", scenario.name, artifacts.save()))

@@ -125,6 +125,7 @@ const SEQUENCES: &[Scenario] = &[
         .on_volumes()
         .once(),
     Scenario::new("restart_and_join", 3, |run| sequence(run, &[rolling_restart, join])).once(),
+    Scenario::new("restart_and_heal", 4, outages::restart_and_heal).with(PROMPT_HEALING).once(),
 ];
 
 fn sequence(run: &mut Run<'_, '_>, rounds: &[fn(&mut Run<'_, '_>)]) {

@@ -17,7 +17,7 @@ pub(crate) async fn run(workload: Rc<Workload>) {
     let mut sender = Sender { route: NodeSelector::new(&workload, 0), session: None, count: 0 };
     let mut backend = NodeSelector::new(&workload, 1);
     while workload.phase() == Phase::Running {
-        let recipient = Channel::person(&format!("blocker{}", sender.count));
+        let recipient = Channel::person(&workload.plan.name(&format!("blocker{}", sender.count)));
         // Without this message, the first lookup races with the block.
         if backend.rng.chance(70) {
             sender.send(&recipient).await;

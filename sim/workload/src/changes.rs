@@ -31,7 +31,7 @@ pub(crate) async fn run(workload: Rc<Workload>) {
     let (max_age, max_count) = *first.route.rng.pick(&[(0, 0), (0, 5), (6, 0), (6, 8)]);
     workload.record(|h| (h.changes.max_age, h.changes.max_count) = (max_age, max_count));
     first
-        .post("/channel", json!({"subscribers": [UID, WATCHER, "absent"]}))
+        .post("/channel", json!({"subscribers": [first.uid, WATCHER, "absent"]}))
         .await
         .expect("a channel");
     // This also waits for a rolling upgrade.
@@ -89,6 +89,8 @@ async fn watch(workload: &Rc<Workload>) {
 struct Editor {
     workload: Rc<Workload>,
     route: NodeSelector,
+    uid: String,
+    channel: Channel,
     /// The text and `expire` of its messages.
     sent: Vec<(String, u64)>,
     /// Its last read.
@@ -96,13 +98,6 @@ struct Editor {
     cursor: Value,
     /// The versions that the updates feed has reported, by seq.
     feed: BTreeMap<u64, u64>,
-}
-
-fn in_channel(mut body: Value) -> Value {
-    body["channel_id"] = CHANGES_CHANNEL.into();
-    body["channel_type"] = Channel::group(CHANGES_CHANNEL).kind.into();
-    body["login_uid"] = UID.into();
-    body
 }
 
 /// A decimal string, or 0 if it is absent.
@@ -115,11 +110,20 @@ impl Editor {
         Self {
             workload: workload.clone(),
             route: NodeSelector::new(workload, first_node),
+            uid: workload.plan.name(UID),
+            channel: Channel::group(&workload.plan.name(CHANGES_CHANNEL)),
             sent: Vec::new(),
             messages: Vec::new(),
             cursor: Value::Null,
             feed: BTreeMap::new(),
         }
+    }
+
+    fn in_channel(&self, mut body: Value) -> Value {
+        body["channel_id"] = self.channel.id.as_str().into();
+        body["channel_type"] = self.channel.kind.into();
+        body["login_uid"] = self.uid.as_str().into();
+        body
     }
 
     async fn work(&mut self) {
@@ -137,7 +141,7 @@ impl Editor {
 
     /// Retries until the request succeeds, or finds its message changed or gone.
     async fn post(&mut self, path: &str, body: Value) -> Option<Value> {
-        let body = in_channel(body);
+        let body = self.in_channel(body);
         loop {
             if let Some((status, response)) =
                 self.workload.request(self.route.node(), path, &body).await
@@ -162,8 +166,7 @@ impl Editor {
 
     async fn send(&mut self, (text, expire): (String, u64)) {
         let sent = self.workload.now();
-        let mut body =
-            Workload::message(UID, &Channel::group(CHANGES_CHANNEL), &text, text.as_bytes());
+        let mut body = Workload::message(&self.uid, &self.channel, &text, text.as_bytes());
         body["expire"] = expire.into();
         let response = self.post("/message/send", body).await.expect("sends do not conflict");
         let id = response["data"]["message_id"].as_i64().expect("a message ID");
@@ -231,19 +234,19 @@ impl Editor {
             0 => (
                 Source::Lookup,
                 "/messages",
-                in_channel(json!({"message_seqs": seqs})),
+                self.in_channel(json!({"message_seqs": seqs})),
                 "/messages",
             ),
             1 => (
                 Source::PinsFeed,
                 "/message/pinned/sync",
-                in_channel(json!({"version": 0})),
+                self.in_channel(json!({"version": 0})),
                 "/messages",
             ),
             _ => (
                 Source::Conversation,
                 "/conversation/sync",
-                json!({"uid": UID, "msg_count": 5}),
+                json!({"uid": self.uid, "msg_count": 5}),
                 "/0/recents",
             ),
         };
@@ -255,7 +258,7 @@ impl Editor {
 
     async fn sync_feed(&mut self, node: u16) -> Option<()> {
         loop {
-            let body = in_channel(json!({"update_cursor": self.cursor, "limit": 2}));
+            let body = self.in_channel(json!({"update_cursor": self.cursor, "limit": 2}));
             let start = self.workload.now();
             let mut page = self.workload.post(node, "/channel/messageupdates", &body).await?;
             self.record_sightings(Source::UpdatesFeed, start, &page["updates"]);
@@ -273,7 +276,7 @@ impl Editor {
     async fn read(&mut self, node: u16) -> Option<()> {
         let start = self.workload.now();
         self.sync_feed(node).await?;
-        let body = in_channel(json!({"start_message_seq": 1, "limit": 1_000, "pull_mode": 1}));
+        let body = self.in_channel(json!({"start_message_seq": 1, "limit": 1_000, "pull_mode": 1}));
         let page = self.workload.post(node, "/channel/messagesync", &body).await?;
         let messages = page["messages"].as_array().expect("a list").iter().map(|message| {
             let Stored { seq, id, payload, .. } = Stored::read(message);

@@ -42,6 +42,7 @@ pub(crate) async fn run(workload: Rc<Workload>) {
     let (mut erased, mut number) = (Vec::new(), 0);
     while workload.phase() == Phase::Running {
         number += 1;
+        let number = workload.plan.name(&number.to_string());
         let subject = Subject {
             workload: workload.clone(),
             uid: format!("erased{number}"),

@@ -157,6 +157,8 @@ pub struct WorkloadPlan {
     pub send_interval: Duration,
     pub features: Vec<WorkloadFeature>,
     pub tuning: Tuning,
+    /// Appended to the names that features choose, so that workloads can follow each other on one cluster.
+    pub suffix: String,
 }
 
 impl WorkloadPlan {
@@ -242,6 +244,11 @@ impl WorkloadPlan {
             (Vec::from_iter(first..self.writers.len()), Vec::from_iter(0..self.readers.len()));
         let offline = self.never_online.clone();
         self.add_group(BURST_GROUP, &writers, &readers).extend(offline);
+    }
+
+    /// The name of a feature's user or channel.
+    pub(crate) fn name(&self, base: &str) -> String {
+        format!("{base}{}", self.suffix)
     }
 
     /// Whether members leave and rejoin this channel.

@@ -36,7 +36,8 @@ struct Room {
 
 /// Runs until the room has recovered from the last fault.
 pub(crate) async fn run(workload: Rc<Workload>) {
-    let room = Room { workload, channel: Channel::room(ROOM), is_finished: Cell::new(false) };
+    let channel = Channel::room(&workload.plan.name(ROOM));
+    let room = Room { workload, channel, is_finished: Cell::new(false) };
     let mut backend = Backend::new(&room.workload);
     let viewer_count = room.workload.plan.readers.len().clamp(3, 6);
     let uids: Vec<_> = (0..viewer_count).map(|index| format!("viewer{index}")).collect();
@@ -120,7 +121,7 @@ impl Room {
     async fn update(&self, backend: &mut Backend, mut body: Value, number: u64) {
         let is_muted = backend.route.rng.chance(30);
         let settings = RoomSettings { rate: 100 + number % 900, is_muted };
-        body["channel_id"] = ROOM.into();
+        body["channel_id"] = self.channel.id.as_str().into();
         body["rate"] = settings.rate.into();
         body["muted"] = u8::from(is_muted).into();
         let attempts = backend.post_with_retry("/room", &body, Phase::Draining).await;
@@ -148,7 +149,8 @@ impl Room {
     /// Returns whether the status is final, which the caller decides from the number of viewers.
     async fn read_status(&self, node: u16, is_final: impl FnOnce(usize) -> bool) -> Option<bool> {
         let start = self.workload.now();
-        let status = self.workload.get(node, &format!("/room?channel_id={ROOM}")).await?;
+        let status =
+            self.workload.get(node, &format!("/room?channel_id={}", self.channel.id)).await?;
         let number = |name: &str| status[name].as_u64().expect("a number");
         let settings = RoomSettings { rate: number("rate"), is_muted: number("muted") == 1 };
         let backlog = u32::try_from(number("backlog")).expect("few");
@@ -161,7 +163,7 @@ impl Room {
 
     async fn kick(&self, backend: &mut Backend, uid: &str) {
         let sent = self.workload.now();
-        let body = json!({"channel_id": ROOM, "uids": [uid], "seconds": BAR_SECONDS});
+        let body = json!({"channel_id": self.channel.id, "uids": [uid], "seconds": BAR_SECONDS});
         let (acked, ..) = backend.post_until_acked("/room/kick", &body).await;
         self.workload.trace(|| format!("{uid} is kicked"));
         self.log(|log| log.kicks.push(Kick { uid: uid.to_owned(), sent, acked }));

@@ -50,7 +50,7 @@ pub(crate) async fn run(workload: Rc<Workload>) {
         workload.pause(Phase::Running, wait).await;
         count += 1;
         let (group, _) = backend.route.rng.pick(&workload.plan.groups).clone();
-        let client_msg_no = format!("stream-{count}");
+        let client_msg_no = workload.plan.name(&format!("stream-{count}"));
         let mut bot = Bot { workload: workload.clone(), backend, group, client_msg_no };
         if bot.send().await {
             bot.stream().await;

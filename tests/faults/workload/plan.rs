@@ -70,25 +70,31 @@ fn tuning() -> Tuning {
     }
 }
 
-/// 50 channels and a large group, at `rate` sends per second in total.
-pub fn plan(rate: u32, features: Vec<WorkloadFeature>, seed: u64) -> WorkloadPlan {
+/// 50 channels and a large group, at `rate` sends per second in total. Their names end in `suffix`.
+pub fn plan(rate: u32, features: Vec<WorkloadFeature>, seed: u64, suffix: &str) -> WorkloadPlan {
     let mut rng = SimRng::new(seed, "plan");
-    let writer =
-        |n| WriterPlan { uid: format!("w{n}"), by_http: matches!(n, 7 | 9), channels: Vec::new() };
-    let reader = |n| ReaderPlan { uid: format!("r{n}"), devices: vec![0], channels: Vec::new() };
+    let writer = |n| WriterPlan {
+        uid: format!("w{n}{suffix}"),
+        by_http: matches!(n, 7 | 9),
+        channels: Vec::new(),
+    };
+    let reader =
+        |n| ReaderPlan { uid: format!("r{n}{suffix}"), devices: vec![0], channels: Vec::new() };
     let mut plan = WorkloadPlan {
         writers: (0..WRITER_COUNT).map(writer).collect(),
         readers: (0..READER_COUNT).map(reader).collect(),
-        visitors: vec!["v0".to_owned(), "v1".to_owned()],
+        visitors: vec![format!("v0{suffix}"), format!("v1{suffix}")],
         send_interval: Duration::from_secs(WRITER_COUNT as u64) / rate,
         features,
         tuning: tuning(),
+        suffix: suffix.to_owned(),
         ..WorkloadPlan::default()
     };
     let mut readers = Vec::from_iter(0..READER_COUNT);
     for n in 0..GROUP_COUNT {
         // Writers are assigned evenly, regardless of the seed.
-        let (id, writers) = (format!("g{n}"), [0, 1, 2].map(|step| (3 * n + step) % WRITER_COUNT));
+        let (id, writers) =
+            (format!("g{n}{suffix}"), [0, 1, 2].map(|step| (3 * n + step) % WRITER_COUNT));
         shuffle(&mut readers, &mut rng);
         plan.add_group(&id, &writers, &readers[..4]);
         if n < CHURN_GROUP_COUNT {
@@ -96,9 +102,10 @@ pub fn plan(rate: u32, features: Vec<WorkloadFeature>, seed: u64) -> WorkloadPla
         }
     }
     // The large group has every client, and gets half of all joins and leaves.
+    let large = format!("large{suffix}");
     let offline = (0..LARGE_GROUP_OFFLINE).map(|n| format!("offline{n}"));
-    plan.add_group("large", &Vec::from_iter(0..WRITER_COUNT), &readers).extend(offline);
-    readers[..2 * CHURN_GROUP_COUNT].iter().for_each(|reader| plan.add_churn("large", *reader));
+    plan.add_group(&large, &Vec::from_iter(0..WRITER_COUNT), &readers).extend(offline);
+    readers[..2 * CHURN_GROUP_COUNT].iter().for_each(|reader| plan.add_churn(&large, *reader));
     for n in 0..CHAT_COUNT {
         plan.add_chat(n % WRITER_COUNT, (n / WRITER_COUNT * 5 + n) % READER_COUNT);
     }

@@ -43,6 +43,11 @@ impl RequestLog {
         self.more.notify_all();
     }
 
+    /// Removes and returns the requests so far.
+    pub fn take(&self) -> Vec<RecordedRequest> {
+        std::mem::take(&mut self.list.lock().unwrap())
+    }
+
     /// Passes every past and future request to `inspect` until it returns a value. Returns `None`
     /// on timeout.
     pub fn follow<T>(
