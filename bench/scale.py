@@ -13,6 +13,7 @@ import json
 import os
 import pathlib
 import shlex
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -190,6 +191,15 @@ def summarize(report: dict[str, Any]) -> Iterator[str]:
            f"peak {nodes['peak_resident'] / 1e6:.0f} MB (+{nodes['added_resident'] / 1e6:.0f})")
 
 
+def check_goodput(name: str, percents: list[float], minimum: float) -> bool:
+    """Prints the median of a row's rounds, and returns whether it reaches the minimum."""
+    median = statistics.median(percents)
+    print(f"{name}: median goodput {median:.1f}% of the peak ({min(percents):.0f}-{max(percents):.0f}%) in {len(percents)} rounds")
+    if median < minimum:
+        print(f"  FAILED     below {minimum:g}%")
+    return median >= minimum
+
+
 def part(text: str) -> slice:
     number, count = map(int, text.split("/"))
     if not 1 <= number <= count:
@@ -207,6 +217,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, help="length of the load (default: depends on the row)")
     parser.add_argument("--part", type=part, default="1/1", metavar="I/N", help="run every Nth of the rows, from the Ith")
     parser.add_argument("--rounds", type=int, default=1)
+    parser.add_argument("--goodput-min", type=float, default=0, metavar="PERCENT", help="fail if an overload row's median is lower")
     parser.add_argument("--extra", default="", help="generator arguments that override the row's")
     parser.add_argument("--output", type=pathlib.Path, help="keep logs and JSON reports in this directory")
     options = parser.parse_args()
@@ -215,14 +226,19 @@ def main() -> None:
     has_failed = False
     for name in names:
         row = ROWS[name]._replace(seconds=options.seconds or ROWS[name].seconds)
+        goodputs: list[float] = []
         for number in range(1, options.rounds + 1):
             try:
                 report = run(row, f"{name}.{number}", options)
                 lines, failures = list(summarize(report)), report["failures"]
+                if "goodput_percent" in report:
+                    goodputs.append(report["goodput_percent"])
             except (RuntimeError, launch.NotServing) as error:
                 lines, failures = [], [str(error)]
             has_failed |= bool(failures)
             print(f"{name}, round {number}", *lines, *(f"FAILED     {text}" for text in failures), sep="\n  ", flush=True)
+        if goodputs:
+            has_failed |= not check_goodput(name, goodputs, options.goodput_min)
     sys.exit(int(has_failed))
 
 

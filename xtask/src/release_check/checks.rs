@@ -1,10 +1,12 @@
 //! The steps of the release check: what each needs, what it runs, and the output that proves that
 //! it ran. Split a step that takes more than half an hour on two cores.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result};
 
 use super::{
-    options::Parameters,
+    options::{Parameters, SOAK_MINUTES},
     runner::{Requirement, Step},
 };
 
@@ -12,6 +14,10 @@ use super::{
 const PREVIOUS_RELEASE: &str = "1be96bbe";
 const SEED_COUNT: u64 = 10_000;
 const SEED_PARTS: u64 = 10;
+const LARGE_SEED_COUNT: u64 = 3_000;
+/// G18, in percent of the peak. Single runs vary by several points, so their median must reach it.
+const GOODPUT_MIN: u32 = 90;
+const GOODPUT_ROUNDS: u32 = 15;
 /// The parts of the fault campaign, and of the overload workloads.
 const PARTS: u64 = 4;
 
@@ -29,11 +35,12 @@ pub(super) fn all(commit: &str, parameters: &Parameters) -> Result<Vec<Step>> {
     // Commits with different prefixes share no seed.
     let first_seed = u64::from_str_radix(prefix, 16)? * SEED_COUNT;
     let list = |parameters| {
-        let others = [server, upgrade, faults, overload, sdk, platforms, packages];
+        let others = [server, upgrade, faults, soak, overload, goodput, sdk, platforms, packages];
         let others = others.into_iter().flat_map(move |steps| steps(parameters));
         [deny()].into_iter().chain(seeds(parameters, first_seed)).chain(others)
     };
-    let (full, mut steps) = (Parameters::default(), Vec::<Step>::new());
+    let full = Parameters { soak_minutes: parameters.soak_minutes, ..Parameters::default() };
+    let mut steps = Vec::<Step>::new();
     for mut step in list(parameters) {
         step.is_reduced = !list(&full).any(|full| full.script == step.script)
             || steps.iter().any(|input| input.is_reduced && step.inputs.contains(&&*input.name));
@@ -50,8 +57,11 @@ fn deny() -> Step {
 }
 
 fn seeds(parameters: &Parameters, first: u64) -> Vec<Step> {
-    let (parts, count) =
-        if parameters.is_short { (1, 100) } else { (SEED_PARTS, SEED_COUNT / SEED_PARTS) };
+    let (parts, count, large_count) = if parameters.is_short {
+        (1, 100, 10)
+    } else {
+        (SEED_PARTS, SEED_COUNT / SEED_PARTS, LARGE_SEED_COUNT / SEED_PARTS)
+    };
     let (selection, directory) = if parameters.is_dev {
         // Selecting a test shares dependencies with `cargo test`.
         ("--workspace --bin jindou-sim --test features", "debug")
@@ -59,11 +69,14 @@ fn seeds(parameters: &Parameters, first: u64) -> Vec<Step> {
         ("--profile sim --package jindou-sim", "sim")
     };
     let script = format!("cargo build --locked {selection}\nbinary=$TARGET/{directory}/jindou-sim");
-    let runs = (1..=parts).map(|part| {
-        let from = first + (part - 1) * count;
-        let script = format!("\"$SIM/jindou\" --from {from} --seeds {count}");
-        Step::new(&format!("seeds-{part}"), &script, |log| line_with(log, " seeds from "))
-            .needs(&["sim"], &[])
+    let kinds = [("seeds", count, ""), ("large", large_count, " --large")];
+    let runs = kinds.into_iter().flat_map(|(name, count, flag)| {
+        (1..=parts).map(move |part| {
+            let from = first + (part - 1) * count;
+            let script = format!("\"$SIM/jindou\" --from {from} --seeds {count}{flag}");
+            Step::new(&format!("{name}-{part}"), &script, |log| line_with(log, " seeds from "))
+                .needs(&["sim"], &[])
+        })
     });
     [build("sim", &script)].into_iter().chain(runs).collect()
 }
@@ -132,14 +145,20 @@ fn faults(parameters: &Parameters) -> Vec<Step> {
     (1..=PARTS).map(|part| step(part, &format!("{settings}={part}/{PARTS}"))).collect()
 }
 
+fn soak(parameters: &Parameters) -> Vec<Step> {
+    let minutes =
+        parameters.soak_minutes.unwrap_or(if parameters.is_short { 0 } else { SOAK_MINUTES });
+    let settings = format!("JINDOU_SOAK_MINUTES={minutes} JINDOU_SEED=$RANDOM");
+    let script = cargo_test(parameters, &settings, "faults soak::run");
+    let mut step = Step::new("soak", &script, |log| line_with(log, "soaked for "));
+    step.timeout += Duration::from_mins(minutes.saturating_sub(SOAK_MINUTES).into());
+    vec![step.needs(&["server"], &[])]
+}
+
 fn overload(parameters: &Parameters) -> Vec<Step> {
     let figure = |log: &str| {
         let count = log.matches(", round 1").count();
-        let Some((_, report)) = log.split_once("overload-2, round 1") else {
-            return (count > 0).then(|| format!("workloads: {count}"));
-        };
-        let (percent, _) = report.split_once("goodput_percent ")?.1.split_once(',')?;
-        Some(format!("workloads: {count}; {percent}% of the peak throughput at twice the load"))
+        (count > 0).then(|| format!("workloads: {count}"))
     };
     let step = |part, arguments: &str, tools: &[Requirement]| {
         let script = format!("bench/scale.py \"$SERVER/jindou\" {arguments}");
@@ -150,6 +169,14 @@ fn overload(parameters: &Parameters) -> Vec<Step> {
     }
     let tools = [PYTHON, ROOT, NAMESPACES, IPROUTE];
     (1..=PARTS).map(|part| step(part, &format!("all --part {part}/{PARTS}"), &tools)).collect()
+}
+
+fn goodput(parameters: &Parameters) -> Vec<Step> {
+    let script = format!(
+        "bench/scale.py \"$SERVER/jindou\" overload-2 --rounds {GOODPUT_ROUNDS} --goodput-min {GOODPUT_MIN}"
+    );
+    let step = Step::new("goodput", &script, |log| line_with(log, "median goodput "));
+    Vec::from_iter((!parameters.is_short).then(|| step.needs(&["server"], &[PYTHON])))
 }
 
 fn sdk(_: &Parameters) -> Vec<Step> {

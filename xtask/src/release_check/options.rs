@@ -6,7 +6,9 @@ use std::{
     path::PathBuf,
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+
+pub(super) const SOAK_MINUTES: u32 = 45;
 
 pub(super) const USAGE: &str = "\
 usage: cargo xtask release-check [OPTION]... [STEP]...
@@ -16,10 +18,12 @@ and so on. A step that has passed with the same inputs is not repeated. docs/int
 lists the steps.
 
 --again          repeat the selected steps
+--soak MINUTES   soak for longer than 45 minutes
 
 These options make checks cheaper. The table marks the affected results as reduced.
 
---short          run 100 seeds, one fault scenario and one overload workload, and skip profile optimization
+--short          run 100 seeds, 10 large ones, one fault scenario, one soak round and one overload
+                 workload, and skip the goodput and profile optimization
 --dev            build with the dev profile
 --binary FILE    test this server instead of building one
 --previous FILE  upgrade from this server instead of building the previous release";
@@ -39,6 +43,7 @@ pub(super) struct Parameters {
     pub(super) is_dev: bool,
     pub(super) binary: Option<Binary>,
     pub(super) previous: Option<Binary>,
+    pub(super) soak_minutes: Option<u32>,
 }
 
 /// A prebuilt server.
@@ -58,6 +63,14 @@ impl Options {
                 "--dev" => options.parameters.is_dev = true,
                 "--binary" => options.parameters.binary = binary()?,
                 "--previous" => options.parameters.previous = binary()?,
+                "--soak" => {
+                    let minutes = args.next().and_then(|text| text.parse().ok());
+                    ensure!(
+                        minutes >= Some(SOAK_MINUTES),
+                        "--soak needs {SOAK_MINUTES} minutes or more"
+                    );
+                    options.parameters.soak_minutes = minutes;
+                }
                 name if !name.starts_with('-') => options.names.push(arg),
                 _ => bail!("unknown option: {arg}"),
             }

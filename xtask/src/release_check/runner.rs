@@ -23,7 +23,7 @@ use super::{
 
 /// The exit status with which a script reports that this machine cannot run it.
 const UNAVAILABLE_STATUS: i32 = 77;
-/// With the minute between SIGTERM and SIGKILL, no step exceeds an hour.
+/// With the minute between SIGTERM and SIGKILL, no step but a longer soak exceeds an hour.
 const TIMEOUT: Duration = Duration::from_secs(59 * 60);
 /// Git pathspecs for everything but documentation.
 const CODE: &[&str] = &[":!docs", ":!*.md"];

@@ -243,7 +243,8 @@ long  passed earlier  1m01s     20 cases    x.log
 
 #[test]
 fn invalid_arguments_are_rejected() {
-    for args in [&["--fast"][..], &["--binary"], &["--previous", "no/such/file"]] {
+    for args in [&["--fast"][..], &["--binary"], &["--soak", "44"], &["--previous", "no/such/file"]]
+    {
         assert!(release_checks(COMMIT, args).is_err(), "{args:?}");
     }
 }
@@ -262,10 +263,10 @@ fn options_mark_the_checks_that_they_reduce() -> Result<()> {
         names.dedup();
         Ok(names.join(" "))
     };
-    let server = "server upgrade faults overload sdk pack packages guide";
-    assert_eq!(reduced(&["--again"])?, "");
-    assert_eq!(reduced(&["--short"])?, format!("seeds {server}"));
-    assert_eq!(reduced(&["--dev"])?, format!("sim seeds {server}"));
+    let server = "server upgrade faults soak overload goodput sdk pack packages guide";
+    assert_eq!(reduced(&["--again", "--soak", "600"])?, "");
+    assert_eq!(reduced(&["--short"])?, format!("seeds large {server}").replace(" goodput", ""));
+    assert_eq!(reduced(&["--dev"])?, format!("sim seeds large {server}"));
     assert_eq!(reduced(&["--binary", "/bin/sh"])?, server);
     assert_eq!(reduced(&["--previous", "/bin/sh"])?, "previous upgrade");
     Ok(())
@@ -292,7 +293,8 @@ fn each_commit_has_its_own_seeds() -> Result<()> {
         let steps = release_checks(commit, &[])?;
         let ranges = steps.iter().filter_map(|step| Some(step.script.split_once("--from ")?.1));
         let expected = (0..10).map(|part| format!("{} --seeds 1000", first + part * 1000));
-        assert_eq!(Vec::from_iter(ranges), Vec::from_iter(expected));
+        let large = (0..10).map(|part| format!("{} --seeds 300 --large", first + part * 300));
+        assert_eq!(Vec::from_iter(ranges), Vec::from_iter(expected.chain(large)));
     }
     Ok(())
 }
@@ -308,18 +310,13 @@ Summary [0.0s] 0 tests run: 0 passed, 9 skipped";
 }
 
 #[test]
-fn overload_reports_the_goodput_at_twice_the_peak() -> Result<()> {
-    let log = "\
-burst, round 1
-  sends      accepted 200, rejected 0
-overload-2, round 1
-  load       goodput_percent 62, peak_per_s 10,786
-overload-5, round 1
-  load       goodput_percent 40, peak_per_s 10,786";
-    let checks = release_checks(COMMIT, &[])?;
-    let overload = checks.iter().find(|check| check.name == "overload-1").context("no check")?;
-    let expected = "workloads: 3; 62% of the peak throughput at twice the load";
-    assert_eq!((overload.figure)(log).as_deref(), Some(expected));
+fn a_longer_soak_gets_a_longer_timeout() -> Result<()> {
+    for (args, minutes) in [(&[][..], 45), (&["--soak", "600"], 600)] {
+        let steps = release_checks(COMMIT, args)?;
+        let soak = steps.iter().find(|step| step.name == "soak").context("no soak")?;
+        assert!(soak.script.contains(&format!("JINDOU_SOAK_MINUTES={minutes} ")));
+        assert_eq!(soak.timeout.as_secs() / 60, minutes + 14);
+    }
     Ok(())
 }
 
