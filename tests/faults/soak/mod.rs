@@ -139,8 +139,8 @@ fn repeat<'scope>(
 
 /// Fills blob files, and keeps the nodes from becoming idle, when they would release resources.
 fn send_large(api: &Api, rng: &mut SeededRng) {
-    let channel = Channel::group(&format!("files{}", rng.between(0, 32)));
-    let message = Api::message("", &channel, "", &rng.bytes(10_000));
+    let channel = Channel::person(&format!("downloader{}", rng.between(0, 32)));
+    let message = Api::message("uploader", &channel, "", &rng.bytes(10_000));
     eventually("a large send", || api.try_post_json("/message/send", &message).ok());
 }
 

@@ -53,13 +53,18 @@ pub fn default_rate() -> u32 {
     rate.unwrap_or(if cfg!(debug_assertions) { 40 } else { 100 })
 }
 
+/// Lengthens the interval of reads and probes at a rate below both defaults, where they would dominate.
+pub(super) fn paced(interval: Duration) -> Duration {
+    interval.max(interval * 40 / default_rate())
+}
+
 fn tuning() -> Tuning {
     Tuning {
         limits: limits(),
         heartbeat_timeout: KEEPALIVE_TIMEOUT,
         request_timeout: Duration::from_secs(if cfg!(debug_assertions) { 17 } else { 8 }),
         sync_timeout: Duration::from_secs(3),
-        read_interval: Duration::from_millis(30),
+        read_interval: paced(Duration::from_millis(30)),
         visit_max_s: 22,
         absence_max_s: 30,
         send_window: 32,

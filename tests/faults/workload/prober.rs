@@ -5,7 +5,7 @@ use std::{thread, time::Duration};
 use jindou_history::{Probe, Served};
 use jindou_testkit::{api::Api, client::Channel, node::Endpoint};
 
-use super::World;
+use super::{World, plan::paced};
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,7 +27,7 @@ pub(super) fn run(world: &World, endpoint: &Endpoint) {
             Served::Nothing
         };
         world.history.lock().probes.push(Probe { node: endpoint.node, at, is_healthy, served });
-        thread::sleep(INTERVAL);
+        thread::sleep(paced(INTERVAL));
     }
 }
 
