@@ -22,7 +22,8 @@ mod tests;
 
 use crate::checks::{
     access, availability, changes, channel_log, conversation_list, delivery, erasure,
-    forced_recovery, health, offline, presence, room, sessions, sightings, stream, unread, webhook,
+    forced_recovery, health, offline, presence, room, send_order, sessions, sightings, stream,
+    unread, webhook,
 };
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -102,13 +103,15 @@ pub struct Limits {
     pub heal: Duration,
     /// Time to detect a dead client connection (G11).
     pub idle: Duration,
-    /// Maximum gap between a channel's acknowledgements when one of several nodes is killed (G13).
+    /// Maximum gap between a channel's acknowledgements when one of several nodes fails (G13).
     pub failover: Duration,
     /// Maximum time to any response, including an error.
     pub response: Duration,
     /// Faults may occur back to back, as in the simulator. G13 then applies only to faults that
     /// start well after the previous one, and only until the next.
     pub has_back_to_back_faults: bool,
+    /// The workload exceeds the limits of flow control, so sends may be rate limited at any time.
+    pub has_overload: bool,
 }
 
 impl Default for Limits {
@@ -119,6 +122,7 @@ impl Default for Limits {
             failover: Duration::from_secs(3),
             response: Duration::from_millis(6500),
             has_back_to_back_faults: false,
+            has_overload: false,
         }
     }
 }
@@ -149,6 +153,7 @@ pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     let history = remaining.as_ref().unwrap_or(history);
     let facts = Facts::build(history, &mut findings);
     channel_log::check(&facts, &mut findings);
+    send_order::check(&facts, &mut findings);
     delivery::check(&facts, &mut findings);
     unread::check(&facts, &mut findings);
     presence::check(history, limits, &mut findings);

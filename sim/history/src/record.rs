@@ -42,6 +42,9 @@ pub struct Attempt {
     pub client_msg_no: String,
     #[serde(with = "base64")]
     pub payload: Vec<u8>,
+    /// The node that it was sent to. Only the checks of faults use it.
+    #[serde(default)]
+    pub node: u16,
     /// The connection ID. Each HTTP request has its own.
     pub connection: u64,
     /// The position among the connection's writes.

@@ -394,6 +394,10 @@ impl FaultInjector {
             let fault = self.world.fault(Kind::Join, &[node], true);
             cluster.launch(node);
             cluster.await_fully_replicated().await;
+            // Otherwise the next fault interrupts the rebalancing, and excuses failed sends.
+            if self.rng.chance(50) {
+                self.wait(8_000, 12_000).await;
+            }
             self.world.healed(fault);
         }
     }

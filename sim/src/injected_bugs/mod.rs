@@ -19,7 +19,8 @@ use jindou_core::{
         stream::EventAction,
         webhook_event::Dispatch,
     },
-    peer::envelope::{BatchContent, Envelope, ShardResponse},
+    peer::envelope::{BatchContent, Envelope, SendOutcome, ShardResponse},
+    protocol::reason_code::Code,
     request::{Reply, Request},
     settings::Settings,
 };
@@ -27,6 +28,10 @@ use jindou_storage::OpenedRaftGroup;
 use serde_json::Value;
 
 pub use self::scenarios::Scenario;
+use crate::runtime::Executor;
+
+/// When [`InjectedBug::RecountDelayed`] ends, so that the final count is right.
+const RENEWALS_RESUME_NS: u64 = 18_000_000_000;
 
 macro_rules! injected_bugs {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -65,6 +70,14 @@ injected_bugs! {
     StaleReads,
     /// Followers elect another leader while the old one has its lease.
     PromiseBroken,
+    /// Followers wait 4 s for a silent leader.
+    SilenceNoticedLate,
+    /// A send fails instead of following a leader that has moved.
+    SendNotRedirected,
+    /// The packets that a shard reads in one turn are processed in reverse.
+    PacketsReversed,
+    /// Early in a run, shards do not report their viewers to a room's leader.
+    RecountDelayed,
     /// Shards do not announce sessions to a new presence owner, which does not close them either.
     PresenceNotAnnounced,
     /// A replica applies an entry after the one that follows it.
@@ -256,10 +269,18 @@ impl InjectedBug {
             options.promise_ms = 1;
             options.lease_ms = 5_000;
         }
+        if self == Self::SilenceNoticedLate {
+            options.promise_ms = 4_000;
+        }
     }
 
     /// Alters the events of one step.
     pub(crate) fn mutate_events(self, events: &mut [Event]) {
+        if self == Self::PacketsReversed {
+            let are_packets =
+                |a: &Event, b: &Event| matches!((a, b), (Event::Bytes { .. }, Event::Bytes { .. }));
+            events.chunk_by_mut(are_packets).for_each(<[Event]>::reverse);
+        }
         for place in 0..events.len() {
             if self == Self::StaleReads
                 && let Event::Leases(leases) = &mut events[place]
@@ -293,6 +314,16 @@ impl InjectedBug {
         let (Effect::Send { envelope, .. } | Effect::Forward { envelope, .. }) = effect else {
             return true;
         };
+        if self == Self::SendNotRedirected
+            && let Envelope::Sent { outcome: outcome @ SendOutcome::Retry, .. } = envelope
+        {
+            *outcome = SendOutcome::Done { message_id: 0, seq: 0, code: Code::SystemError };
+        }
+        if self == Self::RecountDelayed
+            && let Envelope::RoomWatch(watch) = envelope
+        {
+            return watch.joins.is_some() || Executor::current().now_ns() > RENEWALS_RESUME_NS;
+        }
         if self == Self::DedupeIgnoresPayload
             && let Envelope::Send { task, .. } = envelope
         {

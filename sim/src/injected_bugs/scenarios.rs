@@ -3,18 +3,19 @@
 use std::{rc::Rc, time::Duration};
 
 use futures::FutureExt as _;
-use jindou_core::model::id::NodeId;
+use jindou_core::model::id::{NodeId, RaftGroupId};
 
 use super::InjectedBug;
 use crate::{
     Case, Outcome, TraceLevel,
     faults::FaultScenario,
-    history::Violation,
+    history::{Kind, Violation},
     run_script,
     runner::{
         case::Topology,
         script::{Controller, RAFT_GROUP, Script, ScriptResult},
     },
+    runtime::Executor,
     workload::WorkloadFeature,
 };
 
@@ -61,8 +62,8 @@ impl Scenario {
 impl InjectedBug {
     pub fn scenario(self, seed: u64) -> Scenario {
         use WorkloadFeature::{
-            Bursts, Changes, ClientApi, Erasure, Hook, Large, ReadMarks, ReusedMsgNo, Streams,
-            Webhooks,
+            Bursts, Changes, ClientApi, Erasure, Hook, Large, ReadMarks, ReusedMsgNo, Rooms,
+            Streams, Webhooks,
         };
         let nodes = |count| Case { injected_bug: Some(self), ..Case::minimal(seed, count) };
         let with = |count, feature| Case { features: vec![feature], ..nodes(count) };
@@ -115,6 +116,19 @@ impl InjectedBug {
             Self::SnapshotLosesRow => Scenario::new(nodes(3), "G16", catch_up_by_snapshot),
             Self::EntriesSwapped => Scenario::new(nodes(3), "G16", catch_up_by_log),
             Self::StaleReads | Self::PromiseBroken => Scenario::new(nodes(3), "G7", isolate_leader),
+            Self::SilenceNoticedLate => {
+                Scenario::new(nodes(3), "G13", silence_leader).with_text("p99")
+            }
+            Self::SendNotRedirected => {
+                let case = Case { raft_group_count: 8, client_count_max: 4, ..nodes(3) };
+                Scenario::new(case, "G14", join_and_rebalance).with_text("sends failed")
+            }
+            Self::PacketsReversed => {
+                Scenario::new(nodes(1), "G6", lose_pipelined_sends).with_text("retried")
+            }
+            Self::RecountDelayed => {
+                Scenario::without_faults(with(3, Rooms), "G11", 18).with_text("wrong since")
+            }
             Self::PresenceNotAnnounced => Scenario::new(nodes(3), "G8", lead_without_clients),
             Self::LinkReorders => Scenario::new(nodes(3), "G8", slow_network),
             Self::WipedNodeVotes => {
@@ -182,6 +196,52 @@ async fn crash_during_fsync(c: Controller) -> ScriptResult {
     c.wait(400).await;
     c.crash_unsynced(node);
     c.heal(outage).await
+}
+
+/// The writers then retry a full window at once.
+async fn lose_pipelined_sends(c: Controller) -> ScriptResult {
+    let [node] = c.roles().await?;
+    c.wait(TRAFFIC_MS).await;
+    let outage = c.begin_outage();
+    c.slow_disk(node, 2_000);
+    c.wait(1_500).await;
+    c.crash_unsynced(node);
+    c.heal(outage).await
+}
+
+/// The leader's host freezes or vanishes.
+async fn silence_leader(c: Controller) -> ScriptResult {
+    c.wait(TRAFFIC_MS).await;
+    let [leader, _, _] = c.roles().await?;
+    let kind = *c.rng("silence").pick(&[Kind::Pause, Kind::Vanish]);
+    let fault = c.begin_fault(kind, leader);
+    if kind == Kind::Pause {
+        let process = c.cluster.process(leader).expect("node is running").process;
+        Executor::current().pause(process);
+        c.wait(2 * FAILOVER_MS).await;
+        Executor::current().resume(process);
+    } else {
+        c.cluster.kill(leader, false);
+        c.wait(2 * FAILOVER_MS).await;
+    }
+    c.heal(fault).await
+}
+
+/// Slow disks prolong each leader transfer, so that sends meet it.
+async fn join_and_rebalance(c: Controller) -> ScriptResult {
+    c.wait(TRAFFIC_MS).await;
+    let new = c.cluster.add_node(NodeId(1));
+    let fault = c.begin_fault(Kind::Join, new);
+    c.cluster.nodes().into_iter().for_each(|node| c.slow_disk(node, 40));
+    c.cluster.launch(new);
+    let is_balanced = || {
+        let groups = (0..c.cluster.raft_group_count()).map(RaftGroupId);
+        let held = Vec::from_iter(groups.filter_map(|group| c.status(new, group)));
+        held.iter().filter(|status| status.voters.contains(&new)).count() >= 6
+            && held.iter().filter(|status| status.leading).count() >= 2
+    };
+    c.until("the new node has a quarter of the replicas and leaders", is_balanced).await?;
+    c.heal(fault).await
 }
 
 async fn crash_after_failed_fsync(c: Controller) -> ScriptResult {

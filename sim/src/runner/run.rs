@@ -169,7 +169,11 @@ async fn exercise(
     }
     cluster.trace.record(|| "faults and new sends have stopped".to_owned());
     let (history, undrained) = world.settle(clients).await;
-    let limits = history::Limits { has_back_to_back_faults: true, ..history::Limits::default() };
+    let limits = history::Limits {
+        has_back_to_back_faults: true,
+        has_overload: has_bursts || case.has_tiny_limits,
+        ..history::Limits::default()
+    };
     let mut violations = history::check_within(&history, &limits);
     if history.acked() == 0 {
         // The other checks hold trivially for such a history.

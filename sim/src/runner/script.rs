@@ -44,7 +44,7 @@ pub struct Controller {
     pub(super) seed: u64,
 }
 
-/// A period without availability guarantees, which [`Controller::heal`] ends.
+/// A recorded fault, which [`Controller::heal`] ends.
 #[must_use]
 pub struct Outage(usize);
 
@@ -121,6 +121,11 @@ impl Controller {
     /// Records the start of a fault that may cost the quorum.
     pub fn begin_outage(&self) -> Outage {
         Outage(self.world.fault(Kind::Kill, &self.cluster.nodes(), false))
+    }
+
+    /// Records the start of a fault that leaves a quorum, so that G13 and G14 apply.
+    pub fn begin_fault(&self, kind: Kind, node: NodeId) -> Outage {
+        Outage(self.world.fault(kind, &[node], true))
     }
 
     /// Repairs the network and the disks, starts all nodes and waits until every replica may vote.

@@ -398,6 +398,7 @@ fn g13_allows_for_hook_stalls() {
         sender: "ann".to_owned(),
         client_msg_no: "1".to_owned(),
         payload: Vec::new(),
+        node: 2,
         connection: 1,
         place: 1,
         wanted: SECOND,

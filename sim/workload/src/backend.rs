@@ -27,6 +27,7 @@ pub(crate) struct Backend {
 
 /// One API request attempt.
 pub(crate) struct ApiCall {
+    pub(crate) node: u16,
     pub(crate) sent: u64,
     /// The response time and body.
     pub(crate) response: Option<(u64, Value)>,
@@ -59,11 +60,11 @@ impl Backend {
     ) -> Vec<ApiCall> {
         let mut requests = Vec::new();
         while self.workload.phase() <= phase {
-            let sent = self.workload.now();
-            let response = self.workload.post(self.route.node(), path, body).await;
+            let (node, sent) = (self.route.node(), self.workload.now());
+            let response = self.workload.post(node, path, body).await;
             let response = response.map(|response| (self.workload.now(), response));
             let is_done = response.is_some();
-            requests.push(ApiCall { sent, response });
+            requests.push(ApiCall { node, sent, response });
             if is_done {
                 break;
             }
@@ -89,12 +90,12 @@ impl Backend {
         let merged;
         let requests = match requests {
             [first, .., last] if !self.workload.plan.tuning.has_late_requests => {
-                merged = [ApiCall { sent: first.sent, response: last.response.clone() }];
+                merged = [ApiCall { response: last.response.clone(), ..*first }];
                 &merged
             }
             all => all,
         };
-        for ApiCall { sent, response } in requests {
+        for ApiCall { sent, response, .. } in requests {
             let (channel, uid) = (channel.to_owned(), uid.to_owned());
             let (sent, answered) = (*sent, response.as_ref().map(|(at, _)| *at));
             let change = Membership { channel, uid, added, sent, answered };

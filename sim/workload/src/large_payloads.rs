@@ -12,12 +12,13 @@ pub(crate) const LARGE: &str = "large";
 /// Exceeds the frame limit.
 const TOO_LARGE: usize = (1 << 20) + 1;
 
-fn attempt(workload: &Workload, client_msg_no: &str, size: usize) -> Attempt {
+fn attempt(workload: &Workload, node: u16, client_msg_no: &str, size: usize) -> Attempt {
     Attempt {
         channel: workload.plan.groups[0].0.id.clone(),
         sender: LARGE.to_owned(),
         client_msg_no: client_msg_no.to_owned(),
         payload: vec![b'x'; size],
+        node,
         connection: workload.connection(),
         place: 1,
         wanted: workload.now(),
@@ -30,7 +31,7 @@ fn attempt(workload: &Workload, client_msg_no: &str, size: usize) -> Attempt {
 pub(crate) async fn by_session(workload: Rc<Workload>) {
     let mut route = NodeSelector::new(&workload, 0);
     while let Some(mut session) = route.session(LARGE, 0, Phase::Draining).await {
-        let mut attempt = attempt(&workload, "by session", TOO_LARGE);
+        let mut attempt = attempt(&workload, session.node, "by session", TOO_LARGE);
         let (group, _) = &workload.plan.groups[0];
         session.client.send(group, &attempt.client_msg_no, &attempt.payload);
         if let Some(reason) = session.await_sendack().await {
@@ -64,7 +65,7 @@ pub(crate) async fn by_http(workload: Rc<Workload>) {
     let end = workload.now() + nanos(Duration::from_secs(60));
     let (group, _) = &workload.plan.groups[0];
     while workload.now() < end {
-        let mut attempt = attempt(&workload, "by http", size);
+        let mut attempt = attempt(&workload, route.node(), "by http", size);
         let body = Workload::message(LARGE, group, &attempt.client_msg_no, &attempt.payload);
         let response = workload.request(route.node(), "/message/send", &body).await;
         attempt.outcome = match response {

@@ -126,7 +126,7 @@ impl Room {
         body["muted"] = u8::from(is_muted).into();
         let attempts = backend.post_with_retry("/room", &body, Phase::Draining).await;
         self.workload.trace(|| format!("the room has {settings:?}"));
-        let update = |ApiCall { sent, response }| RoomUpdate {
+        let update = |ApiCall { sent, response, .. }| RoomUpdate {
             settings,
             sent,
             acked: response.map(|(at, _)| at),
@@ -231,18 +231,30 @@ impl Room {
     /// Returns the index of the recorded stay and the reason code, unless there is no response.
     async fn join(&self, session: &mut Session, uid: &str) -> Option<(usize, u8)> {
         let (workload, node, asked) = (&self.workload, session.node, self.workload.now());
+        // A join may count although its response is lost.
+        let stay = self.log(|log| {
+            let (uid, reason) = (uid.to_owned(), TRY_AGAIN);
+            log.stays.push(Stay {
+                uid,
+                node,
+                asked,
+                reason,
+                joined: asked,
+                alive: asked,
+                ..Stay::default()
+            });
+            log.stays.len() - 1
+        });
         session.client.join(&self.channel);
         while workload.now() < asked + nanos(workload.plan.tuning.request_timeout) {
             match session.next(RETRY_DELAY).await {
                 Some(Event::Joined { reason, at }) => {
                     workload.trace(|| format!("{uid} joins on node {node}: reason {reason}"));
-                    let uid = uid.to_owned();
-                    let stay =
-                        Stay { uid, node, asked, reason, joined: at, alive: at, ..Stay::default() };
-                    return self.log(|log| {
-                        log.stays.push(stay);
-                        Some((log.stays.len() - 1, reason))
+                    self.log(|log| {
+                        let stay = &mut log.stays[stay];
+                        (stay.reason, stay.joined, stay.alive) = (reason, at, at);
                     });
+                    return Some((stay, reason));
                 }
                 Some(Event::Closed) => return None,
                 Some(Event::Other) | None => {}
@@ -313,7 +325,8 @@ impl Room {
         let (count, end) = (self.log(|log| log.viewers.len()), workload.now() + nanos(timeout));
         let last_kicked = self.log(|log| log.kicks.last().expect("a kick").uid.clone());
         for node in workload.env.nodes() {
-            // Two counts in a row must be right. Leaders still move, and each new one recounts.
+            // Two counts in a row must be right. Leaders still move, and each new one recounts;
+            // the checker limits how long that takes.
             let mut streak = 0;
             let mut is_final = |viewers| {
                 streak = if viewers == count { streak + 1 } else { 0 };

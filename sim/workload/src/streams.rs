@@ -68,7 +68,7 @@ impl Bot {
         let requests = self.backend.post_with_retry("/message/send", &body, Phase::Draining).await;
         let is_there = requests.last().is_some_and(|requests| requests.response.is_some());
         let wanted = requests.first().map_or(0, |requests| requests.sent);
-        for ApiCall { sent, response } in requests {
+        for ApiCall { node, sent, response } in requests {
             let id = |response: &Value| response["data"]["message_id"].as_i64().expect("an id");
             let acked = |(at, response)| Outcome::Acked { at, id: id(&response), seq: None };
             let attempt = Attempt {
@@ -76,6 +76,7 @@ impl Bot {
                 sender: BOT.to_owned(),
                 client_msg_no: number.clone(),
                 payload: number.as_bytes().to_vec(),
+                node,
                 connection: self.workload.connection(),
                 place: 0,
                 wanted,

@@ -68,12 +68,13 @@ pub(crate) async fn run(workload: Rc<Workload>, at: usize) {
 }
 
 impl PendingMessage {
-    fn attempt(&self, workload: &Workload, connection: u64, place: u64) -> Attempt {
+    fn attempt(&self, workload: &Workload, node: u16, connection: u64, place: u64) -> Attempt {
         Attempt {
             channel: self.channel.name(&self.sender),
             sender: self.sender.clone(),
             client_msg_no: self.client_msg_no.clone(),
             payload: self.payload.clone(),
+            node,
             connection,
             place,
             wanted: self.scheduled,
@@ -157,7 +158,7 @@ impl Writer {
                 };
             if let Some(wish) = wish {
                 place += 1;
-                let attempt = wish.attempt(&workload, connection, place);
+                let attempt = wish.attempt(&workload, session.node, connection, place);
                 workload.trace(|| {
                     let (number, to, node) = (&wish.client_msg_no, &attempt.channel, session.node);
                     format!("{number} to {to} by node {node}")
@@ -258,7 +259,7 @@ async fn post_with_retry(route: &mut NodeSelector, message: &PendingMessage) {
     let body = Workload::message(sender, channel, client_msg_no, payload);
     let mut draining = None;
     loop {
-        let mut attempt = message.attempt(&workload, workload.connection(), 0);
+        let mut attempt = message.attempt(&workload, route.node(), workload.connection(), 0);
         let response = workload.request(route.node(), "/message/send", &body).await;
         if let Some((429, _)) = response {
             attempt.outcome = Outcome::Refused { reason: RATE_LIMITED };

@@ -69,6 +69,7 @@ impl Load {
             sender: from.to_owned(),
             client_msg_no: name.to_owned(),
             payload: payload.to_vec(),
+            node: 0,
             connection: id.cast_unsigned(),
             place: 0,
             wanted: sent,

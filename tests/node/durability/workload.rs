@@ -303,6 +303,7 @@ impl<'a> Writer<'a> {
             sender: self.uid.to_owned(),
             client_msg_no: message.client_msg_no.clone(),
             payload: message.payload.clone(),
+            node: 0,
             connection,
             place,
             wanted: sent,

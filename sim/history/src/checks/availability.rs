@@ -1,6 +1,6 @@
 //! G12 to G14: a cluster with a quorum accepts writes soon after any fault.
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{borrow::Cow, collections::BTreeMap, fmt, time::Duration};
 
 use super::delivery::Members;
 use crate::{
@@ -16,16 +16,22 @@ pub(crate) fn check(facts: &Facts<'_>, limits: &Limits, findings: &mut Findings)
         return;
     }
     let heal = limits.heal.as_nanos() as u64;
-    let waits = waits(facts);
+    let waits = waits(facts, None);
     check_writes(facts.history, &waits, heal, findings);
     check_timeouts(facts.history, limits, findings);
     check_rejections(facts, findings);
     for fault in &facts.history.faults {
         match fault.kind {
-            Kind::Kill | Kind::Wipe if fault.quorum && fault.nodes.len() == 1 => {
+            Kind::Kill | Kind::Wipe | Kind::Vanish | Kind::Pause
+                if fault.quorum && fault.nodes.len() == 1 =>
+            {
+                let waits = failover_waits(facts, &waits, fault);
                 check_failover(facts.history, &waits, fault, limits, findings);
             }
-            Kind::Stop | Kind::Join if fault.quorum => check_graceful(facts, fault, findings),
+            Kind::Stop | Kind::Join if fault.quorum => {
+                check_one_retry(facts, fault, findings);
+                check_no_failure(facts, fault, limits, findings);
+            }
             _ => {}
         }
         if fault.kind == Kind::Join {
@@ -37,7 +43,21 @@ pub(crate) fn check(facts: &Facts<'_>, limits: &Limits, findings: &mut Findings)
 /// Per channel, the intervals with pending sends and no acknowledgement.
 type Waits<'a> = BTreeMap<&'a str, Vec<(u64, u64)>>;
 
-fn waits<'a>(facts: &Facts<'a>) -> Waits<'a> {
+/// The waits that G13 limits. A node that vanishes or freezes closes no connection, so its own clients
+/// wait for their timeouts, whatever the cluster does.
+fn failover_waits<'a, 'w>(
+    facts: &Facts<'a>,
+    all: &'w Waits<'a>,
+    fault: &Fault,
+) -> Cow<'w, Waits<'a>> {
+    match fault.kind {
+        Kind::Vanish | Kind::Pause => Cow::Owned(waits(facts, Some(fault))),
+        _ => Cow::Borrowed(all),
+    }
+}
+
+/// With a `silent` fault, a message is pending only while another node has its latest attempt.
+fn waits<'a>(facts: &Facts<'a>, silent: Option<&Fault>) -> Waits<'a> {
     let mut channels: BTreeMap<&str, Vec<(u64, u64)>> = BTreeMap::new();
     let end = facts.history.attempts.iter().map(|attempt| attempt.sent).max().unwrap_or(0);
     let end = end.max(facts.history.settled);
@@ -47,7 +67,20 @@ fn waits<'a>(facts: &Facts<'a>) -> Waits<'a> {
             None if message.attempts.iter().any(|attempt| attempt.is_rejected()) => continue,
             None => end,
         };
-        channels.entry(key.0).or_default().push((acked, message.scheduled));
+        let pending = channels.entry(key.0).or_default();
+        let Some(fault) = silent else {
+            pending.push((acked, message.scheduled));
+            continue;
+        };
+        let mut since = None;
+        for attempt in &message.attempts {
+            if fault.nodes.contains(&attempt.node) && attempt.sent <= fault.end {
+                pending.extend(since.take().map(|since| (attempt.sent, since)));
+            } else {
+                since.get_or_insert(attempt.sent);
+            }
+        }
+        pending.push((acked, since.unwrap_or(acked)));
     }
     let mut out = Waits::new();
     for (channel, mut all) in channels {
@@ -111,9 +144,8 @@ fn check_timeouts(history: &History, limits: &Limits, findings: &mut Findings) {
         let touched = |fault: &Fault| {
             let during = fault.start <= silence.to && fault.end >= silence.from;
             let harmed = match fault.kind {
-                Kind::Slow => true,
                 Kind::Cut | Kind::Flap | Kind::Join | Kind::DiskFull => false,
-                Kind::Kill | Kind::Pause | Kind::Vanish | Kind::Wipe | Kind::Stop => {
+                Kind::Kill | Kind::Pause | Kind::Vanish | Kind::Wipe | Kind::Stop | Kind::Slow => {
                     fault.nodes.contains(&silence.node)
                 }
             };
@@ -191,9 +223,12 @@ fn longest(
 /// Gaps of every fault, in the order of the faults.
 pub fn gaps(history: &History) -> Vec<Gaps> {
     let facts = Facts::build(history, &mut Findings::default());
-    let waits = waits(&facts);
-    let periods = history.faults.iter().map(|fault| (fault.start, until(history, fault)));
-    periods.map(|period| longest(&waits, period, |_, (start, end)| end - start)).collect()
+    let waits = waits(&facts, None);
+    let of = |fault: &Fault| {
+        let period = (fault.start, until(history, fault));
+        longest(&failover_waits(&facts, &waits, fault), period, |_, (start, end)| end - start)
+    };
+    history.faults.iter().map(of).collect()
 }
 
 /// The end of the period attributed to a fault.
@@ -243,9 +278,55 @@ fn stalled_time(history: &History, channel: &str, (mut from, to): (u64, u64)) ->
     total
 }
 
-/// G13, G14: one retry is enough during a graceful stop or a join.
-fn check_graceful(facts: &Facts<'_>, fault: &Fault, findings: &mut Findings) {
-    let rule = if fault.kind == Kind::Stop { "G13" } else { "G14" };
+fn planned_rule(fault: &Fault) -> &'static str {
+    if fault.kind == Kind::Stop { "G13" } else { "G14" }
+}
+
+/// G13, G14: a join fails no send, and a graceful stop fails none on another node. Leaders and replicas
+/// keep moving afterwards, so this applies until the next fault.
+fn check_no_failure(facts: &Facts<'_>, fault: &Fault, limits: &Limits, findings: &mut Findings) {
+    let faults = &facts.history.faults;
+    let starts = faults.iter().map(|other| other.start);
+    let next = starts.filter(|start| *start > fault.start).min().unwrap_or(u64::MAX);
+    let explains = |other: &Fault, attempt: &Attempt, failed_by: u64| {
+        let recovered = other.end.saturating_add(limits.failover.as_nanos() as u64);
+        other.start <= failed_by
+            && match other.kind {
+                Kind::Join if other.quorum => false,
+                Kind::Stop if other.quorum => {
+                    other.nodes.contains(&attempt.node) && attempt.sent <= other.end
+                }
+                _ => attempt.sent <= recovered,
+            }
+    };
+    let mut failed = Vec::new();
+    for Message { attempts, .. } in facts.messages.values() {
+        for (index, attempt) in attempts.iter().enumerate() {
+            let failed_by = attempts.get(index + 1).map_or(u64::MAX, |retry| retry.sent);
+            let is_shed = limits.has_overload && attempt.is_rate_limited();
+            if attempt.acked().is_none()
+                && !is_shed
+                && !is_too_large(attempt)
+                && attempt.sent < next
+                && failed_by >= fault.start
+                && !faults.iter().any(|other| explains(other, attempt, failed_by))
+            {
+                failed.push(attempt);
+            }
+        }
+    }
+    if let Some(first) = failed.iter().min_by_key(|attempt| attempt.sent) {
+        let Attempt { client_msg_no, node, sent, outcome, .. } = first;
+        let (count, kind, nodes) = (failed.len(), fault.kind, &fault.nodes);
+        let text = format!(
+            "{kind:?} of {nodes:?}: {count} sends failed, first {client_msg_no} on node {node} at {sent}: {outcome:?}"
+        );
+        findings.add(planned_rule(fault), text);
+    }
+}
+
+/// G13, G14: one retry is enough, also for the clients of a stopping node and just after another fault.
+fn check_one_retry(facts: &Facts<'_>, fault: &Fault, findings: &mut Findings) {
     let during = |message: &Message<'_>| {
         let mut sent = message.attempts.iter().map(|attempt| attempt.sent);
         sent.all(|sent| sent >= fault.start && sent <= fault.end)
@@ -262,7 +343,7 @@ fn check_graceful(facts: &Facts<'_>, fault: &Fault, findings: &mut Findings) {
         let text = format!(
             "{kind:?} of {nodes:?}: {count} messages failed more than once, as {key:?}: {outcomes:?}"
         );
-        findings.add(rule, text);
+        findings.add(planned_rule(fault), text);
     }
 }
 

@@ -12,7 +12,6 @@ pub(crate) fn check(facts: &Facts<'_>, findings: &mut Findings) {
     check_known(history, messages, findings);
     check_durable(messages, settled, findings);
     check_real_time(messages, findings);
-    check_written_order(messages, findings);
     check_push_order(history, findings);
     check_fresh(facts, findings);
     check_monotonic_reads(history, findings);
@@ -182,28 +181,6 @@ fn check_real_time(messages: &BTreeMap<Key<'_>, Message<'_>>, findings: &mut Fin
             }
             if message.sent > latest.1 {
                 latest = (seq, message.sent);
-            }
-        }
-    }
-}
-
-/// G6: a connection's sends to a channel keep their order. Only messages with a single non-rejected
-/// attempt count, because it is unknown which of several succeeded.
-fn check_written_order(messages: &BTreeMap<Key<'_>, Message<'_>>, findings: &mut Findings) {
-    let mut written: BTreeMap<(u64, &str), Vec<(u64, u32)>> = BTreeMap::new();
-    for (key, message) in messages {
-        let mut attempts = message.attempts.iter().filter(|attempt| !attempt.is_rate_limited());
-        if let (Some(only), None, Some(seq)) = (attempts.next(), attempts.next(), message.seq) {
-            written.entry((only.connection, key.0)).or_default().push((only.place, seq));
-        }
-    }
-    for ((connection, channel), mut places) in written {
-        places.sort_unstable();
-        for pair in places.windows(2) {
-            if pair[0].1 > pair[1].1 {
-                let text =
-                    format!("{channel}: connection {connection} wrote {pair:?} (place, seq)");
-                findings.add("G6", text);
             }
         }
     }

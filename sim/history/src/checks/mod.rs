@@ -12,6 +12,7 @@ pub(crate) mod health;
 pub(crate) mod offline;
 pub(crate) mod presence;
 pub(crate) mod room;
+pub(crate) mod send_order;
 pub(crate) mod sessions;
 pub(crate) mod sightings;
 pub(crate) mod stream;

@@ -1,6 +1,6 @@
 //! Checks a room (docs/develop/rooms.md). Viewers are outside G8, so a room has records of its own.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,8 @@ use crate::{
 
 /// Viewers may take this much longer to resume than senders.
 const RESUME_MARGIN: Duration = Duration::from_secs(2);
+/// How long a count may lag behind a join or a kick (docs/reference/http-api.md).
+const COUNT_LAG: u64 = 2_000_000_000;
 /// The missed messages that a viewer receives after a failover.
 const CATCH_UP_MAX: u32 = 50;
 
@@ -90,7 +92,7 @@ pub struct Stay {
     pub node: u16,
     /// When the join was sent.
     pub asked: u64,
-    /// The reason code and time of the response.
+    /// The reason code and time of the response; without one, `TRY_AGAIN` and `asked`.
     pub reason: u8,
     pub joined: u64,
     /// When the connection last received anything.
@@ -148,6 +150,7 @@ pub(crate) fn check(history: &History, limits: &Limits, findings: &mut Findings)
         findings.add("G13", format!("{uid} received nothing in the room after the faults"));
     }
     check_statuses(log, findings);
+    check_count_recovers(history, limits, findings);
     check_viewer_sends(log, &history.faults, findings);
 }
 
@@ -303,13 +306,77 @@ impl Room<'_> {
     /// fail, stop or join.
     fn deadline(&self, stay: &Stay, acked: u64) -> Option<u64> {
         let due = acked + (self.limits.failover + RESUME_MARGIN).as_nanos() as u64;
-        let is_tolerated = |fault: &Fault| {
-            let kinds = [Kind::Kill, Kind::Vanish, Kind::Wipe, Kind::Stop, Kind::Join];
-            fault.quorum && kinds.contains(&fault.kind) && !fault.nodes.contains(&stay.node)
-        };
+        let is_tolerated = |fault: &Fault| is_failover(fault) && !fault.nodes.contains(&stay.node);
         let mut faults =
             self.history.faults.iter().filter(|fault| fault.overlaps(acked, due, self.limits));
         (due < stay.alive && faults.all(is_tolerated)).then_some(due)
+    }
+}
+
+/// Whether nodes only fail, stop or join, and a quorum remains.
+fn is_failover(fault: &Fault) -> bool {
+    let kinds = [Kind::Kill, Kind::Vanish, Kind::Pause, Kind::Wipe, Kind::Stop, Kind::Join];
+    fault.quorum && kinds.contains(&fault.kind)
+}
+
+/// The viewer counts that are correct for a read. `None` near a fault other than a failover.
+fn possible_counts(
+    history: &History,
+    limits: &Limits,
+    status: &RoomStatus,
+) -> Option<RangeInclusive<usize>> {
+    let (log, &RoomStatus { start, end, .. }) = (&history.room, status);
+    let recent = || history.faults.iter().filter(|fault| fault.overlaps(start, end, limits));
+    let is_certain = |stay: &&Stay| {
+        stay.reason == SUCCESS
+            && stay.joined + COUNT_LAG <= start
+            && stay.alive >= end
+            && !log.kicks.iter().any(|kick| kick.uid == stay.uid && kick.sent <= end)
+            && !recent().any(|fault| fault.nodes.contains(&stay.node))
+    };
+    // An abandoned connection counts until its node notices.
+    let timeout = (limits.idle + limits.heal).as_nanos() as u64;
+    let is_possible = |stay: &&Stay| {
+        let ends_it = |fault: &Fault| {
+            matches!(fault.kind, Kind::Kill | Kind::Vanish | Kind::Wipe | Kind::Stop)
+                && fault.nodes.contains(&stay.node)
+                && (stay.asked..start).contains(&fault.start)
+                && stay.alive < start.min(fault.end)
+        };
+        matches!(stay.reason, SUCCESS | TRY_AGAIN)
+            && stay.asked <= end
+            && stay.alive + timeout >= start
+            && stay.removed.is_none_or(|at| at + COUNT_LAG >= start)
+            && !history.faults.iter().any(ends_it)
+    };
+    let stays = || log.stays.iter();
+    recent()
+        .all(is_failover)
+        .then(|| stays().filter(is_certain).count()..=stays().filter(is_possible).count())
+}
+
+/// G11: a count is wrong only briefly. Only a leader responds, so the time starts at the first wrong
+/// response, and starts again with each fault.
+fn check_count_recovers(history: &History, limits: &Limits, findings: &mut Findings) {
+    let limit = (limits.failover + RESUME_MARGIN).as_nanos() as u64;
+    let mut wrong = None;
+    for status in &history.room.statuses {
+        let counts = possible_counts(history, limits, status);
+        let Some(counts) = counts.filter(|counts| !counts.contains(&status.viewers)) else {
+            wrong = None;
+            continue;
+        };
+        wrong.take_if(|since| {
+            let mut changes = history.faults.iter().flat_map(|fault| [fault.start, fault.end]);
+            changes.any(|at| (*since..=status.end).contains(&at))
+        });
+        let since = *wrong.get_or_insert(status.end);
+        if status.start > since + limit {
+            let text = format!(
+                "the count has been wrong since {since}, and must be in {counts:?}: {status:?}"
+            );
+            return findings.add("G11", text);
+        }
     }
 }
 

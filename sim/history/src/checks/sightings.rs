@@ -59,11 +59,12 @@ impl Sighting {
     /// late. That response can be delayed, and only an offline event is sent without one.
     pub fn is_excused(&self, faults: &[Fault], limits: &Limits) -> bool {
         let excuses = |fault: &Fault| match fault.kind {
-            Kind::Kill | Kind::Stop | Kind::Wipe | Kind::Join => {
+            Kind::Join => false,
+            Kind::Kill | Kind::Vanish | Kind::Stop | Kind::Wipe => {
                 let end = fault.end.saturating_add(limits.failover.as_nanos() as u64);
                 self.source == Source::OfflineEvent && (fault.start..=end).contains(&self.at)
             }
-            Kind::Pause | Kind::Vanish | Kind::Cut | Kind::Flap | Kind::DiskFull | Kind::Slow => {
+            Kind::Pause | Kind::Cut | Kind::Flap | Kind::DiskFull | Kind::Slow => {
                 fault.overlaps(self.at, self.at, limits)
             }
         };

@@ -1,6 +1,6 @@
 //! G10: unread counts are exact. G9: removed members and outsiders have no conversation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::delivery::Members;
 use crate::{Conversation, Facts, Findings, Position};
@@ -18,12 +18,19 @@ pub(crate) fn check(facts: &Facts<'_>, findings: &mut Findings) {
                 .add("G9", format!("{channel}: {uid} is not a member, and sees a conversation"));
         }
     }
-    for seen in facts.history.conversations.iter().filter(|seen| seen.settled) {
-        check_exact(facts, &members, &channels, seen, findings);
+    // What was seen before a forced recovery may include lost messages.
+    let recovered = facts.history.recoveries.last().map_or(0, |recovery| recovery.end);
+    for seen in facts.history.conversations.iter().filter(|seen| seen.start >= recovered) {
+        // A new chat or a membership change reaches the user's conversations asynchronously.
+        let is_stable =
+            seen.state.is_some() && members.changes(&seen.channel, &seen.uid).len() == 1;
+        if seen.settled || is_stable {
+            check_exact(facts, &members, &channels, seen, findings);
+        }
     }
 }
 
-/// A read position never moves back, unless the membership changed and with it the conversation.
+/// A read position never moves back, unless the user left the channel.
 fn check_backwards(facts: &Facts<'_>, findings: &mut Findings) {
     let history = facts.history;
     let members = Members::new(&history.memberships);
@@ -32,7 +39,7 @@ fn check_backwards(facts: &Facts<'_>, findings: &mut Findings) {
         all.entry((&seen.channel, &seen.uid)).or_default().push(seen);
     }
     for ((channel, uid), mut all) in all {
-        if members.changes(channel, uid).len() > 1 {
+        if members.changes(channel, uid).iter().any(|change| !change.added) {
             continue;
         }
         all.sort_by_key(|seen| seen.end);
@@ -56,35 +63,53 @@ fn check_backwards(facts: &Facts<'_>, findings: &mut Findings) {
     }
 }
 
-/// When a message was sent and acknowledged, and its seq.
-type Placed = (u64, Option<u64>, u32);
+/// Times in ascending order, each with the highest seq until then.
+type Timeline = Vec<(u64, u32)>;
 
-/// Bounds of the last seq of each channel at a moment.
-struct Channels<'a>(BTreeMap<&'a str, Vec<Placed>>);
+/// The messages and read positions, indexed by channel and user.
+#[derive(Default)]
+struct Channels<'a> {
+    sent: BTreeMap<&'a str, Timeline>,
+    acked: BTreeMap<&'a str, Timeline>,
+    own: BTreeMap<(&'a str, &'a str), BTreeSet<u32>>,
+    positions: BTreeMap<(&'a str, &'a str), Vec<&'a Position>>,
+}
 
 impl<'a> Channels<'a> {
     fn new(facts: &Facts<'a>) -> Self {
-        let mut all: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        let mut all = Self::default();
         for (key, message) in &facts.messages {
             if let Some(seq) = message.seq {
-                all.entry(key.0).or_default().push((message.sent, message.acked, seq));
+                all.sent.entry(key.0).or_default().push((message.sent, seq));
+                all.acked.entry(key.0).or_default().extend(message.acked.map(|at| (at, seq)));
+                all.own.entry((key.0, key.1)).or_default().insert(seq);
             }
         }
-        Self(all)
+        for timeline in all.sent.values_mut().chain(all.acked.values_mut()) {
+            timeline.sort_unstable();
+            for index in 1..timeline.len() {
+                timeline[index].1 = timeline[index].1.max(timeline[index - 1].1);
+            }
+        }
+        for position in &facts.history.positions {
+            all.positions.entry((&position.channel, &position.uid)).or_default().push(position);
+        }
+        all
     }
 
     /// A lower bound of the last seq at time `at`.
     fn low(&self, channel: &str, at: u64) -> u32 {
-        let all = self.0.get(channel).into_iter().flatten();
-        let there = all.filter(|(_, acked, _)| acked.is_some_and(|acked| acked < at));
-        there.map(|(_, _, seq)| *seq).max().unwrap_or(0)
+        self.acked.get(channel).map_or(0, |timeline| highest_before(timeline, at))
     }
 
     /// An upper bound of the last seq at time `at`.
     fn high(&self, channel: &str, at: u64) -> u32 {
-        let all = self.0.get(channel).into_iter().flatten();
-        all.filter(|(sent, _, _)| *sent <= at).map(|(_, _, seq)| *seq).max().unwrap_or(0)
+        self.sent.get(channel).map_or(0, |timeline| highest_before(timeline, at.saturating_add(1)))
     }
+}
+
+fn highest_before(timeline: &Timeline, time: u64) -> u32 {
+    timeline[..timeline.partition_point(|(at, _)| *at < time)].last().map_or(0, |(_, seq)| *seq)
 }
 
 /// Lower and upper bounds of a seq.
@@ -121,12 +146,16 @@ fn check_exact(
     let Some(read) = facts.settled.get(seen.channel.as_str()) else {
         return;
     };
-    let (channel, uid, last) = (&seen.channel, &seen.uid, read.last());
+    let (channel, uid) = (seen.channel.as_str(), seen.uid.as_str());
+    // While sends continue, any last seq from the time of the request is correct.
+    let last = seen.state.filter(|_| !seen.settled).map_or(read.last(), |counts| {
+        counts.last_seq.min(channels.high(channel, seen.end)).max(channels.low(channel, seen.start))
+    });
     if last == 0 || !members.is_definite_member(channel, uid, seen.start, seen.end) {
         return;
     }
-    let own = read.messages.iter().filter(|stored| stored.from == *uid);
-    let own = own.map(|stored| stored.seq).max().unwrap_or(0);
+    let own = channels.own.get(&(channel, uid)).and_then(|own| own.range(..=last).next_back());
+    let own = own.copied().unwrap_or(0);
     // Rejoining starts at the end of the channel, whichever attempt was applied.
     let changes = members.changes(channel, uid);
     let first = changes.iter().rev().take_while(|change| change.added).last();
@@ -137,11 +166,14 @@ fn check_exact(
         reads.high = answered.map_or(last, |at| channels.high(channel, at));
         since = answered.unwrap_or(u64::MAX);
     }
-    for position in &facts.history.positions {
-        if position.channel != *channel || position.uid != *uid || position.sent < since {
+    for position in channels.positions.get(&(channel, uid)).into_iter().flatten() {
+        if !(since..=seen.end).contains(&position.sent) {
             continue;
         }
-        let reach = SeqBounds::of(channels, position, last);
+        let mut reach = SeqBounds::of(channels, position, last);
+        if position.answered.is_some_and(|at| at > seen.start) {
+            reach.low = 0;
+        }
         reads.extend(reach);
         if position.deletes {
             deletes.extend(reach);

@@ -158,6 +158,8 @@ fn crash_excuses_only_offline_events_and_partition_only_pushes() {
     for (kind, ms, expected) in [
         (Kind::Kill, 7_000, [false, false, true]),
         (Kind::Kill, 9_000, [false; 3]),
+        (Kind::Vanish, 7_000, [false, false, true]),
+        (Kind::Join, 7_000, [false; 3]),
         (Kind::Cut, 9_000, [false, true, true]),
         (Kind::Cut, 16_000, [false; 3]),
     ] {

@@ -2,11 +2,14 @@
 
 mod access;
 mod apps;
+mod availability;
 mod changes;
 mod erasure;
 mod forced_recovery;
 mod overload;
 mod room;
+mod send_order;
+mod unread;
 
 use super::*;
 
@@ -31,6 +34,7 @@ fn good() -> History {
             sender: message.from,
             client_msg_no: message.client_msg_no,
             payload: message.payload,
+            node: 1,
             connection: 1,
             place: seq.into(),
             wanted: u64::from(seq) * 10,
@@ -588,7 +592,7 @@ fn fails(kind: Kind, times: u64) -> Vec<&'static str> {
         h.presences.clear();
         for n in 0..times {
             let mut failed = h.attempts[3].clone();
-            (failed.sent, failed.connection) = (40 + n, 9 + n);
+            (failed.sent, failed.node, failed.connection) = (40 + n, 2, 9 + n);
             failed.outcome = Outcome::Unknown;
             h.attempts.push(failed);
         }
@@ -611,7 +615,7 @@ fn g13_exempts_oversized_messages() {
                 let mut failed = h.attempts[3].clone();
                 (failed.sender, failed.client_msg_no) = ("eve".to_owned(), "no-5".to_owned());
                 (failed.payload, failed.outcome) = (vec![0; size], outcome);
-                (failed.sent, failed.connection) = (40 + n, 9 + n);
+                (failed.sent, failed.node, failed.connection) = (40 + n, 2, 9 + n);
                 h.attempts.push(failed);
             }
         })
@@ -622,7 +626,7 @@ fn g13_exempts_oversized_messages() {
 
 #[test]
 fn g14_detects_failed_sends_or_imbalance_after_join() {
-    assert_eq!(fails(Kind::Join, 2), ["G14"]);
+    assert_eq!(fails(Kind::Join, 1), ["G14"]);
     let spread = |counts: [(u32, u32); 3]| {
         rules(clustered(), move |h| {
             h.faults = vec![fault(Kind::Join, 39, 30 * S)];

@@ -232,3 +232,25 @@ fn only_a_muted_room_or_full_disks_reject_viewers() {
     history.faults.push(Fault { kind: Kind::DiskFull, nodes: vec![1], start, end, quorum: false });
     assert_holds(&history);
 }
+
+#[test]
+fn count_recovers_within_five_seconds() {
+    // A third viewer's node fails in second 30. Then the count is read once per second.
+    let violations = |kind, counts: &[usize]| {
+        let (mut history, start, end) = (good(), 30 * SECOND, 50 * SECOND);
+        history.faults.push(Fault { kind, nodes: vec![2], start, end, quorum: true });
+        history.room.stays.push(Stay { node: 2, alive: start, ..stay("cat", 0, 1..30) });
+        let last = history.room.statuses[0].clone();
+        let reads = counts.iter().zip(31..).map(|(&viewers, second)| {
+            let (start, end) = (second * SECOND, second * SECOND);
+            RoomStatus { start, end, viewers, is_final: false, ..last }
+        });
+        history.room.statuses.splice(..0, reads);
+        check(&history).iter().map(|violation| violation.rule).collect::<Vec<_>>()
+    };
+    assert_eq!(violations(Kind::Kill, &[1; 7]), ["G11"]);
+    assert_eq!(violations(Kind::Pause, &[1; 7]), ["G11"]);
+    assert_eq!(violations(Kind::Vanish, &[3; 7]), ["G11"]);
+    assert_eq!(violations(Kind::Kill, &[0, 0, 1, 1, 1, 1, 2, 0, 1, 2]), [""; 0]);
+    assert_eq!(violations(Kind::Cut, &[1; 7]), [""; 0]);
+}

@@ -199,6 +199,10 @@ impl ShardLoop {
                 let _ = timeout(Duration::from_millis(rest), self.mailbox.notify.wait()).await;
                 continue;
             }
+            if self.common.injected_bug == Some(InjectedBug::PacketsReversed) {
+                // Otherwise each packet has its own turn.
+                sleep(Duration::from_millis(1)).await;
+            }
             std::mem::swap(&mut inbox, &mut *self.mailbox.inbox.borrow_mut());
             if let Some(bug) = self.common.injected_bug {
                 bug.mutate_events(&mut inbox.events);

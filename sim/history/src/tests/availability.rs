@@ -1,0 +1,80 @@
+//! Nodes that fail silently, stop or join.
+
+use super::*;
+
+/// The rules that message 4 violates. Its attempts are (node, second); the last is acknowledged in
+/// second `acked`, and the others end with `failure`.
+fn sent(
+    faults: &[Fault],
+    attempts: &[(u16, u64)],
+    failure: Outcome,
+    acked: u64,
+) -> Vec<&'static str> {
+    rules(clustered(), |h| {
+        h.faults = faults.to_vec();
+        late(h, 3, attempts[0].1 * S, acked * S);
+        h.pushes[2].at = acked * S;
+        let last = h.attempts.pop().unwrap();
+        for (connection, &(node, second)) in (9..).zip(attempts) {
+            h.attempts.push(Attempt {
+                node,
+                connection,
+                sent: second * S,
+                outcome: failure,
+                ..last.clone()
+            });
+        }
+        h.attempts.last_mut().unwrap().outcome = last.outcome;
+    })
+}
+
+#[test]
+fn g13_limits_silent_failures_for_the_clients_of_other_nodes() {
+    for kind in [Kind::Vanish, Kind::Pause] {
+        let sent =
+            |attempts, acked| sent(&[fault(kind, S, 20 * S)], attempts, Outcome::Unknown, acked);
+        assert!(sent(&[(1, 2)], 5).is_empty());
+        assert_eq!(sent(&[(1, 2)], 6), ["G13"]);
+        assert_eq!(sent(&[(1, 2), (3, 4)], 6), ["G13"]);
+        assert!(sent(&[(2, 2), (1, 7)], 8).is_empty());
+        assert_eq!(sent(&[(2, 2), (1, 7)], 11), ["G13"]);
+        assert_eq!(sent(&[(1, 2), (2, 6), (1, 9)], 10), ["G13"]);
+        assert_eq!(sent(&[(2, 21)], 25), ["G13"]);
+    }
+}
+
+#[test]
+fn g13_allows_failures_only_on_the_stopping_node() {
+    let fails_on =
+        |node| sent(&[fault(Kind::Stop, S, 9 * S)], &[(node, 2), (3, 3)], Outcome::Unknown, 4);
+    assert!(fails_on(2).is_empty());
+    assert_eq!(fails_on(1), ["G13"]);
+}
+
+#[test]
+fn g14_allows_no_failure_until_the_next_fault() {
+    let faults = [fault(Kind::Join, 5 * S, 9 * S), fault(Kind::Cut, 20 * S, 22 * S)];
+    let [error, shed] = [TRY_AGAIN, RATE_LIMITED].map(|reason| Outcome::Refused { reason });
+    for failure in [Outcome::Unknown, error, shed] {
+        let fails_at = |at| sent(&faults, &[(1, at), (1, at + 2)], failure, at + 3);
+        assert_eq!([4, 6, 17].map(fails_at), [["G14"]; 3]);
+        assert!(fails_at(19).is_empty());
+    }
+}
+
+#[test]
+fn g12_requires_responses_while_another_node_is_slow() {
+    let silence = |node| {
+        rules(clustered(), move |h| {
+            h.faults[0].kind = Kind::Slow;
+            h.silences.push(RequestTimeout {
+                what: "SEND".to_owned(),
+                node,
+                from: 2 * S,
+                to: 9 * S,
+            });
+        })
+    };
+    assert_eq!(silence(1), ["G12"]);
+    assert!(silence(2).is_empty());
+}
