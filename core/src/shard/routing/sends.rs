@@ -254,7 +254,11 @@ impl Context {
         let Some(state) = self.routing.sends.queues.get_mut(&raft_group) else {
             return;
         };
+        let is_current = epoch.incarnation == self.incarnation && epoch.count == state.epoch;
         match outcome {
+            // The send has been retransmitted, and may be permitted and stored this time (G5).
+            SendOutcome::Done { code, .. }
+                if !is_current && !matches!(code, Code::Success | Code::RateLimit) => {}
             SendOutcome::Done { message_id, seq, code } => {
                 let Some(pending) = state.queue.take(number) else {
                     return;
@@ -275,8 +279,7 @@ impl Context {
             // Retry even if this send has timed out, because the leader accepts nothing more from
             // this epoch.
             SendOutcome::Retry => {
-                let current = epoch.incarnation == self.incarnation && epoch.count == state.epoch;
-                if !current || state.due_ms.is_some() {
+                if !is_current || state.due_ms.is_some() {
                     return;
                 }
                 let due_ms = self.now.mono_ms + state.backoff.delay_ms();

@@ -69,6 +69,21 @@ fn pending_sends_go_to_new_leader_in_order() {
     assert_eq!(ctx.routing.send_count(), 3);
 }
 
+/// G5: the sender may gain permission between two transmissions.
+#[test]
+fn only_the_latest_transmission_can_be_denied() {
+    let (mut ctx, raft_group) = follower();
+    queue(&mut ctx, 1);
+    ctx.retry_sends(raft_group);
+    let pending_counts = Vec::from_iter(sent(&mut ctx).into_iter().map(|(_, task, count)| {
+        let epoch = Epoch { incarnation: ctx.incarnation, count };
+        let denied = SendOutcome::Done { message_id: 1, seq: 0, code: Code::NotAllowSend };
+        ctx.on_sent(raft_group, task.number, epoch, denied);
+        ctx.routing.send_count()
+    }));
+    assert_eq!(pending_counts, [1, 0]);
+}
+
 /// Uses maximum-length names in messages with no payload.
 #[test]
 fn queue_limits_count_name_sizes() {
