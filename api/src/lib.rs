@@ -63,7 +63,7 @@ pub use self::{
         ClusterChange, ClusterView, LogEntryView, LogPage, LogQuery, NodeStatus, NodeView,
         RaftGroupView, Recovery, RecoveryOptions, ReplicaRole, ReplicaView, Verification,
         next_leader,
-        resilience::{Healing, NodeResilience, Resilience, Tolerance},
+        resilience::{Healing, NodeResilience, Resilience, Tolerance, UpgradeHold},
         stats::{ClusterStats, GroupStats, PeerStats},
     },
     manager::{

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::{
-    entry::{Command, Entry, FORMAT},
+    entry::{Command, Entry},
     model::{
         content_epoch::{CONTENT_EPOCH_KEY, merge},
         id::{LogId, NodeId, RaftGroupId},
@@ -45,14 +45,14 @@ pub fn content_epoch(record: Option<&[u8]>, metadata: &BTreeMap<String, Bytes>) 
 }
 
 /// The node record with a new content epoch, or a placeholder if the record is lost.
-pub fn with_content_epoch(record: Option<&[u8]>, epoch: u64) -> Bytes {
+pub fn with_content_epoch(record: Option<&[u8]>, epoch: u64, entry_format: u8) -> Bytes {
     let record = record.and_then(|record| serde_json::from_slice(record).ok());
     let mut record: serde_json::Map<String, serde_json::Value> = record.unwrap_or_default();
     record.insert("content_epoch".into(), epoch.into());
     // Otherwise the new log directory would count as a copy, and raise the epoch again.
     record.remove("directory_id");
-    // Skipping seqs needs this release's format, which a sole node can use at once.
-    record.insert("format".into(), FORMAT.into());
+    // Skipping seqs needs a recent format, which a sole node can use at once.
+    record.insert("format".into(), entry_format.into());
     serde_json::Value::Object(record).to_string().into()
 }
 

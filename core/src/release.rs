@@ -13,15 +13,24 @@ pub struct Release {
     pub link_version: u8,
     /// The data directory (docs/internals/storage-formats.md).
     pub data_format: u32,
+    /// The rows in backups; 0 if the release has no backups.
+    pub record_version: u32,
+}
+
+impl Release {
+    /// The versions of a data directory or backup that may contain this entry format.
+    pub const fn storing(entry_format: u8) -> Self {
+        if entry_format > PREVIOUS.entry_format { CURRENT } else { PREVIOUS }
+    }
 }
 
 /// Oldest first. Releasing appends the values of [`CURRENT`]; rows never change.
 #[rustfmt::skip]
 pub const RELEASED: [Release; 4] = [
-    Release { name: "6365441", entry_format: 2, link_version: 1, data_format: 2 },
-    Release { name: "6dab5f0", entry_format: 4, link_version: 1, data_format: 8 },
-    Release { name: "0.3.0", entry_format: 8, link_version: 3, data_format: 10 },
-    Release { name: "0.4.0", entry_format: 9, link_version: 3, data_format: 11 },
+    Release { name: "6365441", entry_format: 2, link_version: 1, data_format: 2, record_version: 0 },
+    Release { name: "6dab5f0", entry_format: 4, link_version: 1, data_format: 8, record_version: 0 },
+    Release { name: "0.3.0", entry_format: 8, link_version: 3, data_format: 10, record_version: 1 },
+    Release { name: "0.4.0", entry_format: 9, link_version: 3, data_format: 11, record_version: 1 },
 ];
 
 /// The oldest release that a peer may run.
@@ -31,7 +40,13 @@ pub const PREVIOUS: Release = {
 };
 
 /// This build.
-pub const CURRENT: Release = Release { name: "unreleased", entry_format: 10, ..PREVIOUS };
+pub const CURRENT: Release = Release {
+    name: "unreleased",
+    entry_format: 10,
+    data_format: 12,
+    record_version: 2,
+    ..PREVIOUS
+};
 
 /// Entry formats: one per feature up to 0.3.0, then one per release. A command, request or envelope
 /// declares the first format whose nodes all understand it.
@@ -66,9 +81,17 @@ mod tests {
     /// Earlier releases raised a version for each feature.
     const FIRST_CHECKED: &str = "0.3.0";
 
-    fn versions(release: &Release) -> [u32; 3] {
-        let Release { name: _, entry_format, link_version, data_format } = *release;
-        [entry_format.into(), link_version.into(), data_format]
+    fn versions(release: &Release) -> [u32; 4] {
+        let Release { name: _, entry_format, link_version, data_format, record_version } = *release;
+        [entry_format.into(), link_version.into(), data_format, record_version]
+    }
+
+    /// Otherwise a node could not tell from a directory or a backup which entry format it contains.
+    #[test]
+    fn stored_versions_rise_with_the_entry_format() {
+        let is_new = CURRENT.entry_format > PREVIOUS.entry_format;
+        assert_eq!(CURRENT.data_format > PREVIOUS.data_format, is_new);
+        assert_eq!(CURRENT.record_version > PREVIOUS.record_version, is_new);
     }
 
     #[test]

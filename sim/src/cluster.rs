@@ -16,6 +16,7 @@ use jindou_core::{
         id::{NodeId, RaftGroupId, ShardAddr},
         webhook_event::webhook_flag,
     },
+    release::PREVIOUS,
     request::{Reply, Request, ShardMetrics, Target},
     settings::Settings,
 };
@@ -44,6 +45,7 @@ struct Machine {
     shard_count: u16,
     /// The newest entry format supported by the installed release.
     format: u8,
+    has_upgrade_hold: bool,
     process: Option<Rc<Process>>,
     /// The advertised address.
     address: String,
@@ -72,6 +74,8 @@ pub struct Cluster {
     /// A change applies to a node from its next start.
     pub topology: Cell<Topology>,
     probes_health: bool,
+    /// Whether any node has `cluster.upgradeHold`. No data directory may be raised meanwhile.
+    is_held: Rc<Cell<bool>>,
     network: Network,
     raft_group_count: u16,
     machines: RefCell<BTreeMap<NodeId, Machine>>,
@@ -107,6 +111,7 @@ impl Cluster {
             receiver: Rc::default(),
             topology: Cell::new(case.topology),
             probes_health: case.probes_health,
+            is_held: Rc::new(case.starts_held().into()),
             network,
             raft_group_count,
             machines: RefCell::default(),
@@ -223,6 +228,7 @@ impl Cluster {
             disk: Rc::new(disk),
             clock,
             shard_count,
+            has_upgrade_hold: self.is_held.get(),
             format,
             process: None,
             address: format!("node{}", node.0),
@@ -381,6 +387,8 @@ impl Cluster {
             stale_metadata,
             rng,
             format: machine.format,
+            has_upgrade_hold: machine.has_upgrade_hold,
+            is_held: self.is_held.clone(),
             receiver: self.receiver.clone(),
             injected_bug: self.injected_bug,
             fatal: groups_fatal,
@@ -528,6 +536,20 @@ impl Cluster {
     /// Upgrades a node to the newest release from its next start.
     pub fn upgrade(&self, node: NodeId) {
         self.machines.borrow_mut().get_mut(&node).expect("node exists").format = NEWEST_FORMAT;
+    }
+
+    /// Returns a node to the previous release from its next start.
+    pub fn roll_back(&self, node: NodeId) {
+        self.machines.borrow_mut().get_mut(&node).expect("node exists").format =
+            PREVIOUS.entry_format;
+    }
+
+    /// Upgrades a stopped node, and removes its `cluster.upgradeHold`.
+    pub fn lift_hold(&self, node: NodeId) {
+        self.upgrade(node);
+        let mut machines = self.machines.borrow_mut();
+        machines.get_mut(&node).expect("node exists").has_upgrade_hold = false;
+        self.is_held.set(machines.values().any(|one| one.has_upgrade_hold && !one.is_gone));
     }
 
     /// Stops a node gracefully: transfers leadership, drains clients and exits.

@@ -18,12 +18,14 @@ use jindou_cluster::control::{
     from_backup::{is_restored_key, raft_state},
     metadata::MANAGER_TOKEN,
 };
-use jindou_core::model::{
-    content_epoch::{self, SEQ_MARGIN},
-    id::{NodeId, SlotLayout},
+use jindou_core::{
+    model::{
+        content_epoch::{self, SEQ_MARGIN},
+        id::{NodeId, SlotLayout},
+    },
+    release::{CURRENT, PREVIOUS},
 };
 use jindou_storage::{
-    backup::record,
     data_dir::DataDir,
     restore::{Regrouped, Restore, RestoreOptions},
 };
@@ -142,14 +144,23 @@ fn is_other_machine(addr: &str) -> bool {
 }
 
 fn options(config: &Config, plan: &Plan, keeps_webhooks: bool) -> anyhow::Result<RestoreOptions> {
-    let old = &plan.backup.cluster;
+    let (old, newest) = (&plan.backup.cluster, plan.newest_format());
     ensure!(
-        old.record_version <= record::VERSION,
+        newest.record_version <= CURRENT.record_version,
         "the backup has record format {}, and this build reads up to {}; restore it with {} or later",
-        old.record_version,
-        record::VERSION,
-        old.server_version
+        newest.record_version,
+        CURRENT.record_version,
+        newest.server_version
     );
+    // The new cluster raises an older format itself, unless it is held.
+    let release = if newest.record_version > PREVIOUS.record_version { CURRENT } else { PREVIOUS };
+    if config.cluster.has_upgrade_hold && release != PREVIOUS {
+        let previous = PREVIOUS.name;
+        let _ = writeln!(
+            std::io::stderr(),
+            "warning: cluster.upgradeHold was set too late: {previous} cannot read this backup"
+        );
+    }
     // The directory keeps the ID, and the node would refuse it only after the whole restore.
     let (node_id, old_ids) = (config.cluster.node_id, &old.node_ids);
     ensure!(
@@ -170,6 +181,7 @@ fn options(config: &Config, plan: &Plan, keeps_webhooks: bool) -> anyhow::Result
         layout,
         partitioning: node::partitioning(config, layout.group_count),
         old_group_count,
+        entry_format: release.entry_format,
         time_ms: plan.time_ms.try_into().context("the backup has an invalid time")?,
         dedupe_count_max: dedupe_per_slot.saturating_mul(layout.slots_per_group().into()),
         keeps_webhooks,

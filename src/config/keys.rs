@@ -215,6 +215,7 @@ keys! {
         SLOT_REPLICAS = int("cluster.slotReplicaCount", "0", 0, 7, "replicas of each slot; 0: derived from the node count (1, 2, 3, 3, then 5)");
         CHANNEL_REPLICAS = int("cluster.channelReplicaCount", "0", 0, 7, "replicas of each channel; channels are stored in slots, so the larger of this and slotReplicaCount applies");
         HEAL_AFTER = time("cluster.healAfter", "30m", s(1), s(30 * DAY), "time after which the replicas of an offline node are rebuilt on spare nodes, unless it is drained; off: never. The metadata leader's value applies");
+        UPGRADE_HOLD = flag("cluster.upgradeHold", false, "keep data and backups readable by the previous release, so that an upgrade can be rolled back; set it before the first start of a new release. Features that need a new format are off while any node has it").security();
         _ = int("cluster.pongMaxTick", "0", 0, 3000, "a node is considered down after 1.5 s of silence, regardless of this setting").unimplemented();
         REQ_TIMEOUT = time("cluster.reqTimeout", "10s", ms(100), s(3600), "how long a send or request waits for its slot's leader, at most 5 s; longer values, including v2.2.5's default, are accepted and mean 5 s");
         _ = int("cluster.channelDestoryAfterIdleTick", "3600", 1, ANY, "idle time before a channel is evicted from memory, in units of 100 ms").unimplemented();

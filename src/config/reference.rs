@@ -19,7 +19,7 @@ Set each key in the configuration file or through its environment variable.
 [wk.yaml](../../deploy/wk.yaml) is an example file. A `_FILE` variable names a
 [secret file](../operate/secrets.md#secret-files).
 
-\"Closed\" gives the default with `profile: closed`. A dagger (†) marks a setting that concerns security or deletes
+\"Closed\" gives the default with `profile: closed`. A dagger (†) marks a setting that concerns security or rollback, or deletes
 data, for which an invalid value prevents startup. Reason codes are listed in the [client protocol](client-protocol.md).
 ";
 

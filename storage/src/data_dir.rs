@@ -27,17 +27,20 @@ use std::{
     io::{self, Read as _, Write as _},
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
+    sync::atomic::{AtomicU32, Ordering},
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use jindou_core::model::id::{NodeId, SlotLayout};
+use jindou_core::{
+    model::id::{NodeId, SlotLayout},
+    release::{CURRENT, PREVIOUS, Release},
+};
 
 use crate::salvage::swap;
 
-/// The format that this build writes, and the newest it reads. Opening an older directory raises
-/// its version before any other change, so older builds reject it from then on. Data migrations are
-/// in `state/migrate/`; docs/internals/storage-formats.md lists the formats.
-pub const FORMAT_VERSION: u32 = jindou_core::release::CURRENT.data_format;
+/// The newest format that this build reads. Data migrations are in `state/migrate/`;
+/// docs/internals/storage-formats.md lists the formats.
+pub const FORMAT_VERSION: u32 = CURRENT.data_format;
 
 const FORMAT_MAGIC: &str = "jindou";
 pub(crate) const FORMAT_FILE: &str = "FORMAT";
@@ -132,59 +135,72 @@ pub enum DirError {
 #[derive(Debug)]
 pub struct DataDir {
     root: PathBuf,
+    version: AtomicU32,
     created_ms: u64,
     _lock: Lock,
 }
 
 impl DataDir {
-    /// Opens the directory, initializing it if it is missing or empty.
+    /// Opens the directory, initializing it if it is missing or empty. A new or older directory gets
+    /// the previous release's format before any other change, so that release can still open it.
     pub fn open(root: &Path, node: NodeId, layout: SlotLayout) -> Result<Self, DirError> {
         let format = match Format::read(root)? {
             Some(format) => format,
             None => {
                 fs::create_dir_all(root).map_err(io_error_at(root))?;
-                Format { version: FORMAT_VERSION, node: node.0, layout, created_ms: unix_ms() }
+                Format {
+                    version: PREVIOUS.data_format,
+                    node: node.0,
+                    layout,
+                    created_ms: unix_ms(),
+                }
             }
         };
         format.check(root, node, layout)?;
         let lock = lock(root)?;
         restrict_permissions(root);
         // Another process may have initialized it before the lock was taken.
-        match Format::read(root)? {
-            Some(found) => {
-                found.check(root, node, layout)?;
-                if found.version < FORMAT_VERSION {
-                    let path = root.display();
-                    tracing::info!(%path, from = found.version, to = FORMAT_VERSION, "upgrading data directory format");
-                    Format { version: FORMAT_VERSION, ..found }.write(root)?;
-                }
-            }
-            None => format.write(root)?,
-        }
+        let format = match Format::read(root)? {
+            Some(found) => found.check(root, node, layout).map(|()| found)?,
+            None => format.write(root).map(|()| format)?,
+        };
+        let dir = Self::new(root, &format, lock);
+        dir.raise_format(PREVIOUS.entry_format)?;
         swap::recover(root).map_err(io_error_at(root))?;
-        Ok(Self { root: root.to_owned(), created_ms: format.created_ms, _lock: lock })
+        Ok(dir)
+    }
+
+    fn new(root: &Path, format: &Format, lock: Lock) -> Self {
+        let (version, created_ms) = (format.version.into(), format.created_ms);
+        Self { root: root.to_owned(), version, created_ms, _lock: lock }
     }
 
     /// Locks an existing directory without upgrading it. Returns its node ID and slot layout.
     pub(crate) fn open_existing(root: &Path) -> Result<(Self, NodeId, SlotLayout), DirError> {
-        let missing =
-            || io_error_at(root)(io::Error::new(io::ErrorKind::NotFound, "not a data directory"));
-        let format = Format::read(root)?.ok_or_else(missing)?;
+        let format = Format::read_existing(root)?;
         let (node, layout) = (NodeId(format.node), format.layout);
         format.check(root, node, layout)?;
         let lock = lock(root)?;
         swap::recover(root).map_err(io_error_at(root))?;
-        Ok((
-            Self { root: root.to_owned(), created_ms: format.created_ms, _lock: lock },
-            node,
-            layout,
-        ))
+        Ok((Self::new(root, &format, lock), node, layout))
     }
 
-    /// Marks the directory as being in this build's format.
-    pub(crate) fn upgrade_format(&self) -> Result<(), DirError> {
-        let older = Format::read(&self.root)?.filter(|format| format.version < FORMAT_VERSION);
-        older.map_or(Ok(()), |older| Format { version: FORMAT_VERSION, ..older }.write(&self.root))
+    /// The newest entry format that the directory may contain. Never waits for the disk.
+    pub fn entry_format(&self) -> u8 {
+        let is_raised = self.version.load(Ordering::Acquire) > PREVIOUS.data_format;
+        if is_raised { CURRENT.entry_format } else { PREVIOUS.entry_format }
+    }
+
+    /// Durably locks out the releases that cannot read this entry format. Calls must not overlap.
+    pub fn raise_format(&self, entry_format: u8) -> Result<(), DirError> {
+        let from = self.version.load(Ordering::Acquire);
+        let to = Release::storing(entry_format).data_format;
+        if from < to {
+            tracing::info!(path = %self.root.display(), from, to, "upgrading data directory format");
+            Format { version: to, ..Format::read_existing(&self.root)? }.write(&self.root)?;
+            self.version.store(to, Ordering::Release);
+        }
+        Ok(())
     }
 
     /// Reads the stored slot layout without writing anything; `None` if the directory is empty.
@@ -264,6 +280,11 @@ impl Format {
         Self::parse(&text)
             .map(Some)
             .map_err(|reason| DirError::Corrupt { path: root.to_owned(), reason })
+    }
+
+    fn read_existing(root: &Path) -> Result<Self, DirError> {
+        let missing = || io::Error::new(io::ErrorKind::NotFound, "not a data directory");
+        Self::read(root)?.ok_or_else(|| io_error_at(root)(missing()))
     }
 
     fn parse(text: &str) -> Result<Self, String> {

@@ -7,6 +7,7 @@ use std::{
 };
 
 use jindou_core::model::id::{NodeId, SlotLayout};
+use jindou_core::release::{CURRENT, PREVIOUS};
 use jindou_storage::data_dir::{DataDir, DirError, FORMAT_VERSION};
 use nix::unistd::{Uid, setfsuid};
 
@@ -99,7 +100,7 @@ fn newer_format_is_rejected() {
 }
 
 #[test]
-fn older_format_is_upgraded() {
+fn opening_upgrades_only_to_the_previous_release() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("FORMAT");
     let text = |version| {
@@ -107,7 +108,13 @@ fn older_format_is_upgraded() {
     };
     fs::write(&path, text(1)).unwrap();
     assert_eq!(open(dir.path()).unwrap().created_ms(), 1_700_000_000_000);
-    assert_eq!(fs::read_to_string(&path).unwrap(), text(FORMAT_VERSION));
+    assert_eq!(fs::read_to_string(&path).unwrap(), text(PREVIOUS.data_format));
+    for (requested, expected) in [(PREVIOUS, PREVIOUS), (CURRENT, CURRENT), (PREVIOUS, CURRENT)] {
+        let dir = open(dir.path()).unwrap();
+        dir.raise_format(requested.entry_format).unwrap();
+        assert_eq!(dir.entry_format(), expected.entry_format);
+        assert_eq!(fs::read_to_string(&path).unwrap(), text(expected.data_format));
+    }
 }
 
 #[test]

@@ -22,6 +22,7 @@ use jindou_core::{
         scan::{MessageFilter, Scan, ScanQuery, ScanRows},
         seq_gaps::SeqGaps,
     },
+    release::{CURRENT, PREVIOUS},
 };
 use jindou_storage::{
     DiskLog, DiskState, LogOptions, LogState, LogStorage, Outcome, Partitioning, StateOptions,
@@ -45,6 +46,7 @@ const HASHES: [u128; FORMAT_VERSION as usize] = [
     110_852_929_240_539_051_818_157_204_591_685_581_190,
     110_852_929_240_539_051_818_157_204_591_685_581_190,
     30_597_821_853_594_783_765_088_999_915_619_042_882,
+    337_313_529_786_983_957_960_265_393_126_614_811_441,
     337_313_529_786_983_957_960_265_393_126_614_811_441,
 ];
 
@@ -182,6 +184,7 @@ fn entry(index: u64) -> (u64, Bytes) {
 /// Writes the fixture: rows in tables and in the journal, a log of several generations, and its end in a write-ahead log.
 fn write_fixture(path: &Path) {
     let dir = DataDir::open(path, NODE, SlotLayout::one_to_one(64)).unwrap();
+    dir.raise_format(CURRENT.entry_format).unwrap();
     let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
     for part in [1..=LAST / 2, LAST / 2 + 1..=LAST] {
         let options = StateOptions {
@@ -307,6 +310,12 @@ fn restore_omitted(dir: &Path) {
     }
 }
 
+/// Neither opening, repartitioning nor a rebuild locks out the previous release.
+fn assert_opened_format(path: &Path, version: u32) {
+    let text = fs::read_to_string(path.join("FORMAT")).unwrap();
+    assert!(text.contains(&format!("\nformat: {}\n", version.max(PREVIOUS.data_format))), "{text}");
+}
+
 /// Older builds ignore staged journals, and would mistake the directory for a new one.
 #[test]
 fn failed_upgrade_locks_out_older_builds() {
@@ -317,12 +326,9 @@ fn failed_upgrade_locks_out_older_builds() {
     lock.lock().unwrap();
     assert!(Storage::open(&options(dir.path())).is_err());
     assert!(dir.path().join("log/aside/0.jnl").exists());
-    let newest = format!("\nformat: {FORMAT_VERSION}\n");
-    let format = || fs::read_to_string(dir.path().join("FORMAT")).unwrap();
-    assert!(format().contains(&newest), "{}", format());
+    assert_opened_format(dir.path(), 2);
     lock.unlock().unwrap();
     check(dir.path(), 2);
-    assert!(format().contains(&newest), "{}", format());
 }
 
 #[test]
@@ -357,7 +363,7 @@ fn every_format_verifies_and_a_rebuild_keeps_everything() {
         let findings = [&salvage.log_findings, salvage.state_findings()].concat();
         assert!(findings.is_empty(), "format {version}: {findings:?}");
         assert_eq!(salvage.inventory.lost_messages, [], "format {version}");
-        if ![1, FORMAT_VERSION].contains(&version) {
+        if ![1, PREVIOUS.data_format, FORMAT_VERSION].contains(&version) {
             continue;
         }
         let state = salvage.inventory.raft_groups.get(&RAFT_GROUP).unwrap().clone();
@@ -458,4 +464,5 @@ fn check(path: &Path, version: u32) {
         panic!("no hash");
     };
     assert_eq!(Some(&hash), HASHES.get(version as usize - 1), "format {version}");
+    assert_opened_format(path, version);
 }

@@ -31,6 +31,7 @@ mod search;
 mod send_costs;
 mod shards;
 mod upgrade;
+mod upgrade_hold;
 mod verify;
 
 /// For tests that copy or elect whole replicas, which costs per Raft group. Each shard still has two.

@@ -1,5 +1,5 @@
-//! A rolling upgrade of three nodes to the current build, under writes to small group channels and
-//! a large one.
+//! A rolling upgrade of three nodes to the current build, its rollback, and the final upgrade, under
+//! writes to small group channels and a large one, and with continuous backups.
 //!
 //! The nodes start on the current build by default. `JINDOU_FROM` selects the previous release, as a
 //! commit or an absolute path: `JINDOU_FROM=1be96bbe`, `JINDOU_FROM=/usr/bin/jindou`.
@@ -11,19 +11,25 @@ use std::{
     thread,
 };
 
+use jindou_core::release::PREVIOUS;
 use jindou_testkit::{
     api::Api,
     chat_pairs::StopGuard,
     client::{Channel, Client, SUCCESS, Transport},
     cluster::TestCluster,
-    eventually,
+    copy_dir, eventually,
     external_clients::repository,
-    node::Node,
+    node::{Endpoint, Node},
     server_binary,
 };
 use serde_json::{Value, json};
 
-use crate::{acked::AckedMessages, large_group::LargeGroup};
+use crate::{
+    acked::AckedMessages,
+    backup::cli,
+    large_group::LargeGroup,
+    upgrade_hold::{HOLD, await_archived, await_raised, await_status, data_format, restored},
+};
 
 /// The channel prefix of each writer. Each uses a different node.
 const WRITERS: [&str; 2] = ["a", "b"];
@@ -80,6 +86,108 @@ fn check_client_api(nodes: &[Node]) {
     }
 }
 
+struct Load {
+    written: [AckedMessages; 2],
+    large: LargeGroup,
+}
+
+impl Load {
+    /// Writes through these nodes during an action.
+    fn run<'a>(
+        &mut self,
+        endpoints: &[Endpoint],
+        nodes: impl Iterator<Item = &'a Node>,
+        action: impl FnOnce(),
+    ) {
+        let (Self { written, large }, is_done) = (self, &AtomicBool::new(false));
+        thread::scope(|scope| {
+            let _stop = StopGuard(is_done);
+            for (writer, node) in written.iter_mut().zip(nodes) {
+                scope.spawn(move || {
+                    while !is_done.load(Ordering::Relaxed) {
+                        writer.write_with_retries(node, 1);
+                    }
+                });
+            }
+            scope.spawn(|| {
+                while !is_done.load(Ordering::Relaxed) {
+                    large.round(endpoints);
+                }
+            });
+            action();
+        });
+    }
+
+    /// Stops, changes and starts one node while the others take writes.
+    fn restart(&mut self, cluster: &mut TestCluster, index: usize, change: impl FnOnce(&mut Node)) {
+        let mut endpoints = cluster.endpoints();
+        cluster.await_replicas(index, 3);
+        self.large.cycle(&endpoints);
+        endpoints.remove(index);
+        let (before, rest) = cluster.split_at_mut(index);
+        let (node, after) = rest.split_first_mut().unwrap();
+        self.run(&endpoints, before.iter().chain(after.iter()), || {
+            let (status, _) = node.terminate();
+            assert!(status.success(), "{status}");
+            change(node);
+            node.restart();
+        });
+        check_client_api(cluster);
+    }
+
+    fn roll(&mut self, cluster: &mut TestCluster, binary: &Path, is_held: bool) {
+        println!("restarting on {}, held: {is_held}", binary.display());
+        for index in 0..3 {
+            self.restart(cluster, index, |node| {
+                node.set_binary(binary);
+                node.set(HOLD, &is_held.to_string());
+            });
+        }
+    }
+
+    fn check(&self, node: &Node) {
+        self.written.iter().for_each(|writer| writer.check(node));
+        self.large.check(node);
+    }
+
+    fn check_restore(&self, backups: &Path, binary: &Path) {
+        await_archived(backups);
+        let (mut node, output) = restored(backups, binary);
+        assert!(output.status.success(), "{output:?}");
+        node.restart();
+        self.written.iter().for_each(|writer| writer.check(&node));
+    }
+}
+
+fn back_up(node: &Node) {
+    let output = cli(node, &["backup", "create"]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+fn verify(cluster: &TestCluster) {
+    let output = cluster.run_cli(0, &["cluster", "verify"]);
+    assert!(output.status.success(), "{output:?}");
+}
+
+fn assert_not_restored(backups: &Path, binary: &Path, reason: &str) {
+    let (_, output) = restored(backups, binary);
+    let is_explained = String::from_utf8_lossy(&output.stderr).contains(reason);
+    assert!(!output.status.success() && is_explained, "{output:?}");
+}
+
+/// The previous release can use neither the raised directory nor a copy from before. Leaves the
+/// node stopped, with the current build and that copy.
+fn assert_locked_out(node: &mut Node, earlier: &Path, copy: &Path) {
+    node.set_binary(earlier);
+    node.launch();
+    assert!(!node.wait_exit().success() && node.log().contains("run the newer build"));
+    node.roll_back_to(copy);
+    node.launch();
+    eventually("a rejection", || node.log().contains("too late for a rollback").then_some(()));
+    node.kill();
+    node.set_binary(&server_binary());
+}
+
 #[test]
 fn rolling_upgrade_loses_nothing() {
     let earlier = match std::env::var("JINDOU_FROM") {
@@ -87,7 +195,10 @@ fn rolling_upgrade_loses_nothing() {
         Ok(commit) => build(&commit),
         Err(_) => server_binary(),
     };
-    let mut cluster = TestCluster::prepare(3, &[]);
+    let backups = tempfile::tempdir().unwrap();
+    let backups = backups.path();
+    let settings = [(HOLD, "true"), ("WK_BACKUP_DESTINATION", backups.to_str().unwrap())];
+    let mut cluster = TestCluster::prepare(3, &settings);
     for node in cluster.iter_mut() {
         node.set_binary(&earlier);
         node.enable_client_api("0");
@@ -98,50 +209,49 @@ fn rolling_upgrade_loses_nothing() {
         writer.write_without_retries(&cluster[0], 24);
     }
     let addresses = cluster.endpoints();
-    let mut large = LargeGroup::create(&cluster[0]);
+    let large = LargeGroup::create(&cluster[0]);
     for uid in large.uids().chain(["ann", "viewer0", "viewer1", "viewer2"]) {
         cluster[0].api().post_with_retries("/user/token", &json!({"uid": uid, "token": "any"}));
     }
     let recalls = prepare_recalls(&cluster[0]);
-    for index in 0..3 {
-        cluster.await_replicas(index, 3);
-        large.cycle(&addresses);
-        let mut running = addresses.clone();
-        running.remove(index);
-        let is_done = AtomicBool::new(false);
-        let (before, rest) = cluster.split_at_mut(index);
-        let (upgraded, after) = rest.split_first_mut().unwrap();
-        let others = before.iter().chain(after.iter());
-        thread::scope(|scope| {
-            let _stop = StopGuard(&is_done);
-            for (writer, node) in written.iter_mut().zip(others) {
-                let is_done = &is_done;
-                scope.spawn(move || {
-                    while !is_done.load(Ordering::Relaxed) {
-                        writer.write_with_retries(node, 1);
-                    }
-                });
-            }
-            scope.spawn(|| {
-                while !is_done.load(Ordering::Relaxed) {
-                    large.round(&running);
-                }
-            });
-            let (status, _) = upgraded.terminate();
-            assert!(status.success(), "{status}");
-            upgraded.set_binary(&server_binary());
-            upgraded.restart();
-        });
-        check_client_api(&cluster);
+    let mut load = Load { written, large };
+    await_archived(backups);
+
+    load.roll(&mut cluster, &server_binary(), true);
+    await_status(&cluster[0], "are off; nodes with cluster.upgradeHold: 1, 2, 3");
+    // The previous release also has to open a directory and a backup that this build has created.
+    load.restart(&mut cluster, 2, Node::wipe);
+    cluster.await_replicas(0, 3);
+    back_up(&cluster[0]);
+    load.check_restore(backups, &earlier);
+    assert!(cluster.iter().all(|node| data_format(node) == PREVIOUS.data_format));
+
+    load.roll(&mut cluster, &earlier, true);
+    cluster.await_replicas(0, 3);
+    cluster.iter().for_each(|node| load.check(node));
+    verify(&cluster);
+    back_up(&cluster[0]);
+    load.check_restore(backups, &earlier);
+
+    let copy = cluster[2].dir().join("copy");
+    load.restart(&mut cluster, 2, |node| copy_dir(&node.data(), &copy));
+    load.roll(&mut cluster, &server_binary(), false);
+    load.run(&addresses, cluster.iter(), || await_raised(&cluster));
+    load.check_restore(backups, &server_binary());
+    if earlier != server_binary() {
+        assert_not_restored(backups, &earlier, "the latest restorable time is");
+        back_up(&cluster[0]);
+        assert_not_restored(backups, &earlier, "the backup has record format");
+        load.restart(&mut cluster, 2, |node| assert_locked_out(node, &earlier, &copy));
     }
+    let Load { written, large } = &mut load;
     cluster.await_replicas(0, 3);
     large.cycle(&addresses);
     println!("large group: {} messages, {} disconnects", large.count(), large.disconnects);
     let count: usize = written.iter().map(AckedMessages::count).sum();
     println!("{count} messages were acknowledged");
     for node in cluster.iter() {
-        written.iter().for_each(|writer| writer.check(node));
-        large.check(node);
+        load.check(node);
         assert_eq!(node.api().content_epoch(), 0);
     }
     for (body, node) in recalls.iter().zip(cluster.iter().cycle()) {
@@ -154,4 +264,5 @@ fn rolling_upgrade_loses_nothing() {
         assert_eq!(payload(), br#"{"type":1006,"content":""}"#);
     }
     assert_room_works(&cluster);
+    verify(&cluster);
 }

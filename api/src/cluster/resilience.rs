@@ -37,6 +37,9 @@ pub struct Tolerance {
 pub struct NodeResilience {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
+    /// Present if it is online and has `cluster.upgradeHold`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold: Option<UpgradeHold>,
     /// Which of `data` and `backups` it keeps in memory or on a container's writable layer.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volatile: Vec<String>,
@@ -45,6 +48,14 @@ pub struct NodeResilience {
     pub unserved: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub healing: Option<Healing>,
+}
+
+/// Whether the previous release can still read the cluster's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum UpgradeHold {
+    Active,
+    TooLate,
 }
 
 /// What the cluster does about a node that is, or has just been, offline. The names are strings so
@@ -112,7 +123,7 @@ mod tests {
     fn fixture(tolerates: Option<Tolerance>) -> Fixture {
         let blocked = |dead, reason| json!({"dead": dead, "replicas": 4, "reason": reason});
         let nodes = [
-            json!({"zone": "a", "volatile": ["backups"]}),
+            json!({"zone": "a", "volatile": ["backups"], "hold": "active"}),
             json!({"zone": "b", "healing": blocked(false, "no_quorum")}),
             json!({"zone": "b", "healing": blocked(true, "disk_reserve")}),
         ];
@@ -132,6 +143,7 @@ mod tests {
             let response: Value = serde_json::from_str(&fixture.get_manager(path).1).unwrap();
             assert_eq!(response["tolerates"], json!({"nodes": 1, "zones": 0}), "{path}");
             let node = &response["nodes"][0];
+            assert_eq!(node["hold"], "active");
             assert_eq!((&node["zone"], &node["volatile"]), (&json!("a"), &json!(["backups"])));
         }
     }
@@ -142,6 +154,8 @@ mod tests {
         for line in [
             r#"jindou_cluster_info{cluster_id="00000000000000ab",cluster_zone="a"} 1"#,
             "jindou_zones 2",
+            r#"jindou_upgrade_holds{state="active"} 1"#,
+            r#"jindou_upgrade_holds{state="too_late"} 0"#,
             "jindou_tolerated_node_failures 0",
             "jindou_tolerated_zone_failures 0",
             "jindou_nodes_dead 1",

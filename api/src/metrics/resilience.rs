@@ -1,10 +1,10 @@
-//! Tolerated failures, healing and volatile storage.
+//! Tolerated failures, healing, upgrade holds and volatile storage.
 
 use jindou_core::model::id::NodeId;
 use prometheus::Opts;
 
 use super::scrape::{Kind::Gauge, Scrape};
-use crate::cluster::resilience::{Healing, Resilience};
+use crate::cluster::resilience::{Healing, Resilience, UpgradeHold};
 
 pub(super) fn put(page: &Scrape, cluster: &Resilience, own: NodeId) -> prometheus::Result<()> {
     let put = |opts, count: usize| page.put(opts, Gauge, u64::try_from(count).unwrap_or(u64::MAX));
@@ -35,6 +35,12 @@ pub(super) fn put(page: &Scrape, cluster: &Resilience, own: NodeId) -> prometheu
         let help = "Dead nodes whose replicas cannot be rebuilt.";
         let count = cluster.dead().filter(|healing| healing.reason == reason).count();
         put(Opts::new("jindou_healing_blocked", help).const_label("reason", reason), count)?;
+    }
+    for (state, hold) in [("active", UpgradeHold::Active), ("too_late", UpgradeHold::TooLate)] {
+        let help =
+            "Online nodes with cluster.upgradeHold; too_late: the formats have already risen.";
+        let count = cluster.nodes.values().filter(|node| node.hold == Some(hold)).count();
+        put(Opts::new("jindou_upgrade_holds", help).const_label("state", state), count)?;
     }
     let volatile = cluster.node(own).volatile;
     for what in ["data", "backups"] {

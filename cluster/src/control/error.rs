@@ -16,6 +16,8 @@ pub enum HostError {
     Listen(io::Error),
     #[error("failed to store the cluster's pauses: {0}")]
     Pauses(io::Error),
+    #[error("failed to raise the data directory format: {0}")]
+    Format(io::Error),
     #[error("restarting, because a drill changes which settings apply")]
     DrillRestart,
     /// A request to another node got no response.

@@ -148,7 +148,7 @@ impl Handler {
                     shard_count: self.client.settings().shard_count,
                     uptime_s: now.mono_ms / 1_000,
                     version: self.client.settings().version.clone(),
-                    format: self.client.settings().format,
+                    format: self.client.host().positions().formats.prepared(),
                     zone: self.client.settings().zone.clone().unwrap_or_default(),
                     unix_ms: now.unix_ms,
                     vitals: self.vitals(),
@@ -216,7 +216,7 @@ impl Handler {
                 ControlResponse::reject(SETTINGS_MISMATCH)
             }
             ControlRequest::Join { format, .. }
-                if format < self.client.metadata().read(|m| m.format) =>
+                if format < self.client.metadata().read(|m| m.committed_format()) =>
             {
                 ControlResponse::reject(
                     "the cluster uses an entry format that this release cannot read: upgrade to the cluster's release or a later one",
@@ -247,7 +247,15 @@ impl Handler {
             let linked = linked.map(|(node, _)| node.0).collect();
             let settings = self.client.settings();
             let (volatile, replica_count) = (settings.volatile.clone(), settings.replica_count);
-            Vitals { linked, disk: host.disk(), volatile, replica_count }
+            Vitals {
+                linked,
+                disk: host.disk(),
+                readable_format: settings.format,
+                directory_format: host.directory_format(),
+                held_format: settings.held_format(),
+                volatile,
+                replica_count,
+            }
         })
     }
 

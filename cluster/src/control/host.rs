@@ -10,6 +10,7 @@ use jindou_core::{
         cluster_time::ClusterTime,
         id::{NodeId, RaftGroupId, ShardId},
     },
+    release::PREVIOUS,
     request::{Reply, Request, Target},
 };
 
@@ -45,6 +46,8 @@ pub struct Settings {
     pub heal_after: Option<Duration>,
     /// The newest entry format that this release can read.
     pub format: u8,
+    /// Keeps the cluster in the previous release's format.
+    pub has_upgrade_hold: bool,
     /// This release's version.
     pub version: String,
     /// The time of the last disk write before this start, in Unix ms by the clock at that time.
@@ -61,6 +64,11 @@ impl Settings {
     pub fn replicas(&self, node_count: usize) -> usize {
         let rule = replica_count(node_count);
         self.replica_count.unwrap_or(rule).clamp(1, node_count.max(1))
+    }
+
+    /// The entry format in which this node holds the cluster.
+    pub(super) fn held_format(&self) -> Option<u8> {
+        self.has_upgrade_hold.then_some(PREVIOUS.entry_format)
     }
 
     /// A node's configured address.
@@ -100,6 +108,10 @@ pub trait Host: 'static {
     fn set_identity(&self, cluster_id: u64, secret: Option<&Bytes>);
     /// Sets the entry format that all nodes can read.
     fn set_format(&self, format: u8);
+    /// The newest entry format that the data directory may contain.
+    fn directory_format(&self) -> u8;
+    /// Durably raises it, which locks out the previous release.
+    fn raise_directory_format(&self, format: u8) -> LocalBoxFuture<'_, Result<(), HostError>>;
     /// Sets the content epoch, whose seqs a group skips before it accepts a write.
     fn set_content_epoch(&self, epoch: u64);
     /// Sets the time for retention and expiry.

@@ -80,7 +80,7 @@ impl<'a> JoinHandler<'a> {
         if is_recovering || !is_bootstrapped && !is_initial_node {
             return ControlResponse::retryable("the cluster is bootstrapping");
         }
-        // After a history loss, a sole node writes its own format before the metadata group has it,
+        // After a history loss, a node may write a format before the metadata group has it,
         // and a node of an older release must not join in between.
         let format = self.record.read(|record| record.format);
         if is_bootstrapped && self.client.metadata().read(|metadata| metadata.format < format) {

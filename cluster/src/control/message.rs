@@ -205,7 +205,7 @@ pub enum ControlResponse {
         /// The node's version.
         #[serde(default)]
         version: String,
-        /// The newest entry format that it can read.
+        /// The newest entry format for which it has prepared its data directory.
         #[serde(default = "first_format")]
         format: u8,
         /// Its zone, or an empty string.
@@ -250,6 +250,13 @@ pub struct Vitals {
     /// The peers to which its links are up.
     pub linked: Vec<u64>,
     pub disk: DiskReport,
+    /// The newest entry format that it can read; 0 from release 0.4.0.
+    pub readable_format: u8,
+    /// See [`super::Host::directory_format`]; 0 from release 0.4.0.
+    pub directory_format: u8,
+    /// If it has `cluster.upgradeHold`: the entry format of the release before its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_format: Option<u8>,
     /// See [`super::Settings::volatile`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volatile: Vec<String>,

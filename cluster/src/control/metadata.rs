@@ -31,6 +31,8 @@ pub const LOGIN_KEY: &str = "jwt_secret";
 pub const MANAGER_TOKEN: &str = "manager_token";
 /// Exists once any node has removed content.
 pub(crate) const PURGE_KEY: &str = "cluster/purge";
+/// The key of [`Metadata::next_format`].
+pub(super) const NEXT_FORMAT_KEY: &str = "cluster/next_format";
 /// Key prefix for members, followed by the node ID.
 const NODE_PREFIX: &str = "node/";
 /// Key prefix for nodes that an operator has removed.
@@ -106,6 +108,8 @@ pub struct Metadata {
     pub logouts: BTreeMap<String, Bytes>,
     /// The entry format that all nodes can read; 0 means the first.
     pub format: u8,
+    /// The entry format for which all nodes must prepare their data directories, or 0.
+    pub next_format: u8,
     /// May lag [`SharedMetadata::content_epoch`].
     pub stored_content_epoch: u64,
     /// The members.
@@ -153,6 +157,7 @@ impl Metadata {
             }
             SECRET_KEY => self.secret = Some(value.clone()).filter(|secret| !secret.is_empty()),
             FORMAT_KEY => self.format = value.first().copied().unwrap_or_default(),
+            NEXT_FORMAT_KEY => self.next_format = value.first().copied().unwrap_or_default(),
             CONTENT_EPOCH_KEY => {
                 self.stored_content_epoch =
                     value.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
@@ -210,6 +215,11 @@ impl Metadata {
                 }
             }
         }
+    }
+
+    /// The newest entry format that the cluster has committed, whether or not it is enabled yet.
+    pub fn committed_format(&self) -> u8 {
+        self.format.max(self.next_format)
     }
 
     /// Whether a member has been declared dead. It stays so for a short time after its return.

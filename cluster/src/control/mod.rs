@@ -36,6 +36,7 @@ mod bootstrap;
 mod client;
 mod clock_sampler;
 mod error;
+mod format_gate;
 #[cfg(test)]
 mod golden_tests;
 mod handlers;

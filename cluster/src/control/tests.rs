@@ -19,6 +19,7 @@ pub(super) fn settings(node: u64) -> Settings {
         replica_count: None,
         heal_after: None,
         format: 1,
+        has_upgrade_hold: false,
         version: "0.0.0".into(),
         written_ms: None,
         directory_id: None,

@@ -54,7 +54,7 @@ pub enum Failure {
     #[error("conflicting concurrent update")]
     Conflict,
     /// The cluster has not enabled the entry format of this request yet.
-    #[error("not supported until all nodes are upgraded")]
+    #[error("not supported until all nodes are upgraded and none has cluster.upgradeHold")]
     Unsupported,
     /// The request adds data, and the cluster is out of disk space.
     #[error("insufficient disk space")]

@@ -1,6 +1,7 @@
 //! Randomized fault injection. Each scenario returns when the cluster has recovered.
 
 mod outages;
+mod upgrade_hold;
 
 use std::{rc::Rc, time::Duration};
 
@@ -55,6 +56,11 @@ pub enum FaultScenario {
     /// A rolling upgrade from a release with an older entry format. Not in [`FaultScenario::ALL`],
     /// because it is added to other faults.
     Upgrade,
+    /// Some or all nodes return to the previous release. The cluster has an upgrade hold from its
+    /// start.
+    Rollback,
+    /// A rolling restart removes that hold, and another fault strikes while the format rises.
+    LiftHold,
     /// A node is partitioned and crashes soon after reconnecting.
     PartitionThenKill,
     /// Some nodes lag, another loses its disk and the rest are down. The running nodes form a
@@ -242,6 +248,8 @@ impl FaultInjector {
                     self.wait(500, 2_000).await;
                 }
             }
+            FaultScenario::Rollback => self.roll_back().await,
+            FaultScenario::LiftHold => self.lift_hold().await?,
             FaultScenario::ClockJump => {
                 let Some(process) = cluster.process(victim) else { return Ok(()) };
                 let jump_ms = i64::try_from(self.rng.between(0, 7_200_000)).expect("hours");

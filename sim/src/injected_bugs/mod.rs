@@ -90,6 +90,10 @@ injected_bugs! {
     WipedNodeVotes,
     /// A new entry format is used before all nodes support it.
     FormatTooEarly,
+    /// `cluster.upgradeHold` has no effect.
+    HoldIgnored,
+    /// A node uses a new entry format in a directory that the previous release would open.
+    DirectoryNotRaised,
     /// Empty nodes bootstrap a cluster without contacting all listed members.
     BootstrapWithoutPeers,
     /// Links to another cluster are accepted.

@@ -144,6 +144,15 @@ impl InjectedBug {
                 let case = Case { faults: vec![FaultScenario::Upgrade], ..nodes(3) };
                 Scenario::without_faults(case, "panic", 0).with_text("a release that reads format")
             }
+            Self::HoldIgnored => {
+                let faults = vec![FaultScenario::Upgrade, FaultScenario::LiftHold];
+                Scenario::without_faults(Case { faults, ..nodes(3) }, "panic", 0)
+                    .with_text("during an upgrade hold")
+            }
+            Self::DirectoryNotRaised => {
+                let case = Case { faults: vec![FaultScenario::LiftHold], ..nodes(1) };
+                Scenario::without_faults(case, "panic", 0).with_text("a release that reads format")
+            }
             Self::StatusLost => Scenario::new(with(1, Webhooks), "webhook", crash_with_visitor),
             Self::OwnClockTrusted => {
                 Scenario::new(with(3, Changes), "retention", jump_leader_clock)

@@ -3,7 +3,8 @@
 use std::{
     cell::{Cell, RefCell},
     rc::{Rc, Weak},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -28,7 +29,7 @@ use crate::{
     injected_bugs::InjectedBug,
     link::{Links, Network},
     node::shard::{Mailbox, NodeShared},
-    runtime::SimRng,
+    runtime::{SimRng, sleep},
 };
 
 /// A node's cluster listener, which opens after the disk is loaded.
@@ -111,6 +112,24 @@ impl Host for SimHost {
 
     fn set_format(&self, format: u8) {
         self.mailbox.push(Event::Format(format));
+    }
+
+    fn directory_format(&self) -> u8 {
+        self.common.stores.format.load(Ordering::Relaxed)
+    }
+
+    fn raise_directory_format(&self, format: u8) -> LocalBoxFuture<'_, Result<(), HostError>> {
+        Box::pin(async move {
+            assert!(!self.common.is_held.get(), "a directory was raised during an upgrade hold");
+            // Widens the window for crashes and for entries that arrive early.
+            if !self.groups.raft_groups().is_empty() {
+                sleep(Duration::from_millis(self.common.incarnation % 500)).await;
+            }
+            if self.common.injected_bug != Some(InjectedBug::DirectoryNotRaised) {
+                self.common.stores.format.store(format, Ordering::Relaxed);
+            }
+            Ok(())
+        })
     }
 
     fn set_content_epoch(&self, epoch: u64) {

@@ -8,18 +8,19 @@ use std::{
     ops::Range,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU8, Ordering},
     },
 };
 
 use bytes::Bytes;
 use jindou_cluster::repair::NODE_RECORD_GROUP;
 use jindou_core::{
-    entry::{Command, Entry},
+    entry::{Command, Entry, FORMAT},
     model::{
         id::{ChannelId, LogId, RaftGroupId, ShardId},
         row::{Persist, Read, Row, Rows},
     },
+    release::PREVIOUS,
 };
 use jindou_storage::{
     CompletionSender, Done, LogFull, LogStorage, MemoryLog, MemoryState, OpenedRaftGroup, Outcome,
@@ -55,6 +56,7 @@ impl DiskProfile {
 pub struct Disk {
     log: Arc<MemoryLog>,
     state: Arc<MemoryState>,
+    format: Arc<AtomicU8>,
     knobs: Arc<Knobs>,
 }
 
@@ -99,7 +101,7 @@ impl Disk {
             positions: Mutex::default(),
         };
         let (log, state) = (Arc::new(MemoryLog::with_manual_fsync()), Arc::default());
-        Self { log, state, knobs: Arc::new(knobs) }
+        Self { log, state, format: Arc::new(PREVIOUS.entry_format.into()), knobs: Arc::new(knobs) }
     }
 
     pub fn set_profile(&self, profile: DiskProfile) {
@@ -123,6 +125,7 @@ impl Disk {
             knobs: self.knobs.clone(),
             process,
             is_draining: Arc::default(),
+            format: self.format.clone(),
             on_fatal,
         };
         let state = SimState {
@@ -131,7 +134,7 @@ impl Disk {
             process,
             free_ns: Mutex::new(0),
         };
-        Stores { log: Arc::new(log), state: Arc::new(state) }
+        Stores { log: Arc::new(log), state: Arc::new(state), format: self.format.clone() }
     }
 
     /// Simulates a crash or power loss, keeping a random prefix of the unsynced writes.
@@ -180,6 +183,7 @@ impl Disk {
         let copy = Self::new(rng, self.knobs.injected_bug);
         copy.log.restore(&self.log);
         copy.state.restore(&self.state);
+        copy.format.store(self.format.load(Ordering::Relaxed), Ordering::Relaxed);
         copy
     }
 
@@ -227,9 +231,12 @@ pub struct Stores {
     pub log: Arc<dyn LogStorage>,
     /// The applied state.
     pub state: Arc<dyn StateStorage>,
+    /// The newest entry format that the FORMAT file allows.
+    pub format: Arc<AtomicU8>,
 }
 
 struct SimLog {
+    format: Arc<AtomicU8>,
     memory: Arc<MemoryLog>,
     knobs: Arc<Knobs>,
     process: ProcessId,
@@ -291,6 +298,17 @@ impl LogStorage for SimLog {
         vote: Option<Bytes>,
         done: Done,
     ) -> Result<(), LogFull> {
+        let format = self.format.load(Ordering::Relaxed);
+        for (_, record) in &entries {
+            if format < FORMAT && record.starts_with(&COMMAND_RECORD) {
+                let entry = Entry::decode(&record[RECORD_HEADER_SIZE..]).expect("a valid entry");
+                let later = entry.commands.iter().find(|command| command.format() > format);
+                assert!(
+                    later.is_none(),
+                    "a release that reads format {format} would find {later:?}"
+                );
+            }
+        }
         self.memory.append_with(group, entries, vote, self.completion(done))?;
         self.drain();
         Ok(())

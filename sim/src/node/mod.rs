@@ -81,6 +81,10 @@ pub struct ProcessConfig {
     pub rng: SimRng,
     /// The newest entry format that the release supports.
     pub format: u8,
+    /// `cluster.upgradeHold`.
+    pub has_upgrade_hold: bool,
+    /// Whether any node has it.
+    pub is_held: Rc<Cell<bool>>,
     /// The webhook receiver.
     pub receiver: Rc<WebhookReceiver>,
     pub injected_bug: Option<InjectedBug>,
@@ -162,6 +166,10 @@ impl Process {
             } else {
                 format
             },
+            // The previous release ignores the setting.
+            has_upgrade_hold: start.has_upgrade_hold
+                && format == NEWEST_FORMAT
+                && injected_bug != Some(InjectedBug::HoldIgnored),
             version: format!("reads {format}"),
             written_ms: None,
             directory_id: None,
@@ -179,6 +187,7 @@ impl Process {
             router: router.clone(),
             trace: trace.clone(),
             mailboxes: mailboxes.clone(),
+            is_held: start.is_held,
             format,
             receiver,
             injected_bug,

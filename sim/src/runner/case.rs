@@ -82,7 +82,24 @@ impl Case {
         ];
         let enabled = rare.into_iter().filter(|(_, stream)| SimRng::new(seed, stream).chance(10));
         case.features.extend(enabled.map(|(feature, _)| feature));
-        case
+        case.with_occasional_hold()
+    }
+
+    /// Holds half of the upgrades and some new clusters, and then rolls back, lifts the hold or both.
+    fn with_occasional_hold(mut self) -> Self {
+        use FaultScenario::{LiftHold, Rollback, Upgrade};
+        let mut rng = SimRng::new(self.seed, "upgrade hold");
+        let upgrade = self.faults.iter().position(|fault| *fault == Upgrade);
+        if rng.chance(if upgrade.is_some() { 50 } else { 8 }) {
+            let mut at =
+                upgrade.map_or(usize::from(self.startup == Startup::SingleNode), |at| at + 1);
+            for fault in *rng.pick(&[&[Rollback][..], &[LiftHold], &[Rollback, LiftHold]]) {
+                at += rng.below(self.faults.len() - at + 1);
+                self.faults.insert(at, *fault);
+                at += 1;
+            }
+        }
+        self
     }
 
     /// Like [`Self::from_seed`], with default limits, unlimited links, and only common features.
@@ -147,7 +164,7 @@ impl Case {
         if case.faults.contains(&FaultScenario::ForcedRecovery) {
             case.features.retain(|feature| feature.allows_lost_writes());
         }
-        Self { probes_health: true, ..case }
+        Self { probes_health: true, ..case }.with_occasional_hold()
     }
 
     /// A small case for a script: one Raft group, few clients, and no faults or features.
@@ -185,6 +202,11 @@ impl Case {
         } else {
             NEWEST_FORMAT
         }
+    }
+
+    /// Whether the nodes have `cluster.upgradeHold` from the start.
+    pub fn starts_held(&self) -> bool {
+        [FaultScenario::Rollback, FaultScenario::LiftHold].iter().any(|it| self.faults.contains(it))
     }
 
     /// Shrink candidates, largest reductions first.

@@ -12,4 +12,5 @@ mod probe;
 mod regressions;
 mod replay;
 mod seeds;
+mod upgrade_hold;
 mod upgrades;

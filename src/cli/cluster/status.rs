@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context as _, ensure};
-use jindou_api::{NodeResilience, Pause, Tolerance};
+use jindou_api::{NodeResilience, Pause, Tolerance, UpgradeHold};
 use serde::Deserialize;
 
 /// Maximum number of slots to list.
@@ -408,6 +408,22 @@ impl ClusterInfo {
 
     /// Risks that do not affect service now.
     fn show_warnings(&self, out: &mut dyn Write) -> io::Result<()> {
+        for (hold, text) in [
+            (
+                UpgradeHold::Active,
+                "upgrade held: rollback is possible, and features that need a new format are off",
+            ),
+            (
+                UpgradeHold::TooLate,
+                "WARNING: the upgrade hold was set too late: the previous release cannot read the data",
+            ),
+        ] {
+            let nodes = self.nodes.iter().filter(|node| node.resilience.hold == Some(hold));
+            let nodes: Vec<u64> = nodes.map(|node| node.id).collect();
+            if !nodes.is_empty() {
+                writeln!(out, "{text}; nodes with cluster.upgradeHold: {}", list(&nodes))?;
+            }
+        }
         for Node { id, resilience, .. } in &self.nodes {
             for what in &resilience.volatile {
                 writeln!(

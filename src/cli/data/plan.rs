@@ -92,7 +92,7 @@ pub(super) fn single_node(salvage: &Salvage) -> io::Result<(RebuildPlan, LostEnt
     // A bootstrap writes the cluster ID last.
     let record = record.filter(|_| metadata.contains_key(CLUSTER_ID_KEY));
     let mut record = record.cloned().unwrap_or_default();
-    record.vote = Some(with_content_epoch(record.vote.as_deref(), epoch));
+    record.vote = Some(with_content_epoch(record.vote.as_deref(), epoch, salvage.entry_format()));
     plan.logs.insert(NODE_RECORD_GROUP, record);
     Ok((plan, lost))
 }

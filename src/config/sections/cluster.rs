@@ -57,6 +57,8 @@ pub struct Cluster {
     pub replica_count: Option<usize>,
     /// The time offline after which a member's replicas are rebuilt elsewhere; `None`: never.
     pub heal_after: Option<Duration>,
+    /// Keeps the cluster in the previous release's formats.
+    pub has_upgrade_hold: bool,
     /// How long a send or request waits for its Raft group's leader.
     pub request_timeout: Duration,
 }
@@ -119,6 +121,7 @@ impl Cluster {
             group_count: u16::try_from(reader.number(&keys::GROUP_COUNT)).ok().filter(|n| *n > 0),
             replica_count,
             heal_after: heal_after(reader),
+            has_upgrade_hold: reader.flag(&keys::UPGRADE_HOLD),
             request_timeout: request_timeout(reader),
         };
         cluster.warn_about_conflicts(&mut reader.warnings);

@@ -11,14 +11,15 @@ use bytes::Bytes;
 use jindou_backup::{Clock, ClusterInfo, Time, now_ms};
 use jindou_cluster::{
     AsyncRuntime as _, GroupId, Runtime,
-    control::{Control, ControlShared, Host as _, message::GroupReport},
+    control::{Control, ControlShared, DiskPositions, Host as _, message::GroupReport},
 };
 use jindou_core::{
     effect::{Now, RemoteTarget},
     model::id::{NodeId, RaftGroupId, SlotLayout},
+    release::Release,
 };
 use jindou_net::link::HelloInfo;
-use jindou_storage::backup::{BackupReader, ExportError, record};
+use jindou_storage::backup::{BackupReader, ExportError};
 
 use crate::{
     backup::protocol::{self, Description, LINK_PREFIX, Leader, Member, Operation, Read, Request},
@@ -45,6 +46,7 @@ pub(in crate::node) struct BackupServer {
     pub(super) clock_origin: OnceLock<Instant>,
     clock: Mutex<Clock>,
     layout: SlotLayout,
+    disk: Arc<DiskPositions>,
     reads: RequestPool<(Read, usize), Bytes>,
 }
 
@@ -67,6 +69,7 @@ impl BackupServer {
             clock_origin: OnceLock::new(),
             clock: Mutex::default(),
             layout: cluster.layout(),
+            disk: cluster.positions.clone(),
             reads,
         }))
     }
@@ -136,7 +139,7 @@ impl BackupServer {
             content_epoch: self.cluster.metadata.content_epoch(),
             raft_groups: self.layout.group_count + 1,
             slots: self.layout.slot_count.into(),
-            record_version: record::VERSION,
+            record_version: Release::storing(self.disk.formats.prepared()).record_version,
             server_version: self.cluster.settings.version.clone(),
             node_ids: self.cluster.metadata.read(|all| all.nodes.keys().map(|id| id.0).collect()),
         };

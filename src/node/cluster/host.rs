@@ -2,9 +2,11 @@
 
 use std::{
     cell::{Cell, OnceCell},
+    io,
     net::TcpListener,
     rc::{Rc, Weak},
     sync::{Arc, atomic::Ordering},
+    thread,
 };
 
 use bytes::Bytes;
@@ -29,6 +31,7 @@ use jindou_net::{
     Handle,
     link::{Identity, Links},
 };
+use jindou_storage::Storage;
 
 use super::mailbox::Mailboxes;
 use super::peer_secret::PeerSecret;
@@ -44,6 +47,7 @@ pub(in crate::node) struct NodeHost {
     pub(super) listeners: Cell<Vec<TcpListener>>,
     pub(super) groups: Groups,
     pub(super) router: Router,
+    pub(super) storage: Arc<Storage>,
     pub(super) positions: Arc<DiskPositions>,
     pub(super) mailboxes: Mailboxes,
     pub(super) health: Arc<NodeHealth>,
@@ -113,6 +117,22 @@ impl Host for NodeHost {
     fn set_format(&self, format: u8) {
         self.health.set_format(format);
         self.handle.push(Event::Format(format));
+    }
+
+    fn directory_format(&self) -> u8 {
+        self.storage.dir().entry_format()
+    }
+
+    /// Uses a thread, because the fsyncs would stall the first shard of every node at once.
+    fn raise_directory_format(&self, format: u8) -> LocalBoxFuture<'_, Result<(), HostError>> {
+        let (storage, (done, result)) = (self.storage.clone(), flume::bounded(1));
+        let raise = move || drop(done.send(storage.dir().raise_format(format)));
+        async move {
+            thread::Builder::new().name("raise-format".into()).spawn(raise)?;
+            result.recv_async().await.map_err(io::Error::other)?.map_err(io::Error::other)
+        }
+        .map_err(HostError::Format)
+        .boxed_local()
     }
 
     fn set_content_epoch(&self, epoch: u64) {

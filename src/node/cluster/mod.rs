@@ -146,6 +146,7 @@ impl ClusterParts {
             listeners: Cell::new(listeners),
             groups: groups.clone(),
             router: parts.router.clone(),
+            storage: parts.storage.clone(),
             positions: self.positions.clone(),
             mailboxes: self.mailboxes.clone(),
             health: parts.health.clone(),

@@ -1,6 +1,6 @@
 //! Assesses the cluster's fault tolerance and healing for the API.
 
-use jindou_api::{Healing, NodeResilience, Resilience, Tolerance};
+use jindou_api::{Healing, NodeResilience, Resilience, Tolerance, UpgradeHold};
 use jindou_cluster::{
     METADATA_GROUP,
     control::{self, ClusterView, HealingState, metadata::Metadata},
@@ -27,6 +27,7 @@ impl ClusterAdmin {
             let replicas = || replica_count(observed, group_count, id);
             NodeResilience {
                 zone: metadata.zones.get(&id).cloned(),
+                hold: vitals.and_then(|it| Some(hold_view(it.held_format?, metadata, observed))),
                 volatile: vitals.map(|vitals| vitals.volatile.clone()).unwrap_or_default(),
                 unserved: (u64::from(group_count) + 1).saturating_sub(served),
                 healing: healing.get(&id).map(|state| healing_view(state, is_dead, replicas())),
@@ -48,6 +49,12 @@ fn replica_count(observed: &ClusterView, group_count: u16, node: NodeId) -> u64 
     let raft_groups = (0..group_count).map(RaftGroupId).chain([METADATA_GROUP]);
     let reports = raft_groups.filter_map(|raft_group| observed.report(raft_group));
     reports.map(|report| u64::from(report.voters.contains(&node.0))).sum()
+}
+
+fn hold_view(held_format: u8, metadata: &Metadata, observed: &ClusterView) -> UpgradeHold {
+    let formats = observed.nodes.values().map(|report| report.vitals.directory_format);
+    let newest = formats.fold(metadata.committed_format(), u8::max);
+    if newest > held_format { UpgradeHold::TooLate } else { UpgradeHold::Active }
 }
 
 fn healing_view(healing: &control::Healing, was_declared_dead: bool, replicas: u64) -> Healing {

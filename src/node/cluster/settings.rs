@@ -54,6 +54,7 @@ impl ClusterSettings {
             replica_count: cluster.replica_count,
             heal_after: cluster.heal_after,
             format: FORMAT,
+            has_upgrade_hold: cluster.has_upgrade_hold,
             version: env!("JINDOU_VERSION").to_owned(),
             // Set once storage is open.
             written_ms: None,

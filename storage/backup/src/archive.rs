@@ -83,7 +83,7 @@ impl Archiver<'_> {
             let result = self.write_runs(&mut position, &mut committer);
             committer.close(self.repository);
             next = match result {
-                Ok(()) => self.resume_point()?,
+                Ok(()) | Err(Error::Interrupted(Follower::FORMAT_RAISED)) => self.resume_point()?,
                 Err(Error::Source(SourceError::Gap)) if !self.is_new_window => {
                     tracing::warn!("archive has a gap; starting a new backup");
                     None

@@ -43,6 +43,9 @@ pub(crate) struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
+    /// A backup or run must not contain records that are newer than the version that it declares.
+    pub(crate) const FORMAT_RAISED: &'static str = "the cluster's format was raised";
+
     pub(crate) fn new(
         client: Client<'a>,
         cluster: &'a ClusterInfo,
@@ -113,7 +116,11 @@ impl<'a> Follower<'a> {
             }
             cut = dependencies.round_up(cut);
         }
-        if !client.retry(|| client.source.cluster())?.has_history_of(self.cluster) {
+        let cluster = client.retry(|| client.source.cluster())?;
+        if cluster.record_version > self.cluster.record_version {
+            return Err(Error::Interrupted(Self::FORMAT_RAISED));
+        }
+        if !cluster.has_history_of(self.cluster) {
             return Err(Error::Interrupted("the cluster's ID or content epoch changed"));
         }
         if !self.position()?.contains(&cut) {

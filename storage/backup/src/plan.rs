@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, ops::ControlFlow};
 
 use crate::{
-    BackupInfo, Error, Window,
+    BackupInfo, ClusterInfo, Error, Window,
     catalog::{Catalog, Timeline},
     cut::{Checkpoint, Cut, Dependencies},
     exact,
@@ -35,6 +35,15 @@ pub struct Plan {
     pub(crate) manifest: Manifest,
     pub(crate) runs: Vec<Run>,
     pub(crate) cut: Cut,
+}
+
+impl Plan {
+    /// The cluster as of the backup or archive run with the highest record version.
+    pub fn newest_format(&self) -> &ClusterInfo {
+        self.runs.iter().fold(&self.backup.cluster, |newest, run| {
+            std::cmp::max_by_key(newest, &run.cluster, |cluster| cluster.record_version)
+        })
+    }
 }
 
 impl From<Timeline<'_>> for Plan {

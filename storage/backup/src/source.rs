@@ -15,7 +15,7 @@ pub struct ClusterInfo {
     /// The number of groups, including the metadata group.
     pub raft_groups: u16,
     pub slots: u32,
-    /// The encoding of keys and values.
+    /// The encoding of keys and values. Each version includes the earlier ones.
     pub record_version: u32,
     pub server_version: String,
     /// The members. Release 0.3.0 did not record them.
@@ -34,7 +34,7 @@ impl ClusterInfo {
     pub(crate) fn has_history_of(&self, other: &Self) -> bool {
         self.cluster_id == other.cluster_id
             && self.content_epoch == other.content_epoch
-            && self.has_layout_of(other)
+            && (self.raft_groups, self.slots) == (other.raft_groups, other.slots)
     }
 }
 

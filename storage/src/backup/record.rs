@@ -12,7 +12,8 @@
 //!
 //! Version 1 uses the table numbers and row encodings of data format 11, and is frozen by
 //! `tests/fixtures/backup-records-1.tsv`. A keyspace that changes its encoding must be translated
-//! here. New kinds of rows or values need a new [`VERSION`].
+//! here. Later versions only add kinds of rows or values, which their release's entry format
+//! introduces ([`jindou_core::release`]).
 
 use bytes::Bytes;
 use jindou_backup::Record;
@@ -35,9 +36,6 @@ type Result<T> = std::result::Result<T, StorageError>;
 
 /// A key and its value.
 pub type OwnedRecord = (Vec<u8>, Option<Vec<u8>>);
-
-/// The version that this build writes, and the newest that it reads.
-pub const VERSION: u32 = 1;
 
 const NAME: &str = "backup record";
 const REPLACE_MESSAGE: u8 = 128;

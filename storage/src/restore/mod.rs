@@ -93,6 +93,8 @@ pub struct RestoreOptions {
     pub partitioning: Partitioning,
     /// The backup's Raft groups, without the metadata group.
     pub old_group_count: u16,
+    /// The newest entry format whose rows the backup may contain.
+    pub entry_format: u8,
     /// The restored point in time, in Unix ms.
     pub time_ms: i64,
     /// Deduplication records per new group.
@@ -145,6 +147,7 @@ impl Restore {
     /// Locks the data directory and creates empty databases in it.
     pub fn begin(options: RestoreOptions) -> Result<Self> {
         let staging = Staging::create(&options.path, options.node, options.layout)?;
+        staging.dir().raise_format(options.entry_format)?;
         Ok(Self {
             regrouped: Regrouped::default(),
             cursors: Cursors::default(),

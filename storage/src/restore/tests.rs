@@ -37,6 +37,7 @@ fn begin(path: &Path) -> Result<Restore> {
         layout: NEW,
         partitioning: Partitioning::AtLeast(1),
         old_group_count: OLD.group_count,
+        entry_format: jindou_core::entry::FORMAT,
         time_ms: MESSAGE_EPOCH_MS,
         dedupe_count_max: 3,
         keeps_webhooks: true,

@@ -151,6 +151,11 @@ impl Salvage {
         self.state.values_mut().filter(|database| database.is_journal_corrupt)
     }
 
+    /// See [`DataDir::entry_format`]. A repair does not change it.
+    pub fn entry_format(&self) -> u8 {
+        self.dir.entry_format()
+    }
+
     /// Replaces the databases with rebuilt ones, or with none if there is no plan. Returns where the originals are.
     pub fn replace(mut self, plan: Option<&RebuildPlan>) -> Result<PathBuf> {
         self.inventory
@@ -169,7 +174,7 @@ impl Salvage {
             swap::recover(root)?;
             return Err(error);
         }
-        self.dir.upgrade_format()?;
+        self.dir.raise_format(self.entry_format())?;
         Ok(swap::commit(root)?)
     }
 }

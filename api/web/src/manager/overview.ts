@@ -38,6 +38,7 @@ export type Healing = { state: string; since: number; replicas: number; seconds?
 export type Tolerance = { nodes: number; zones?: number };
 
 export type NodeRow = Partial<Own> & {
+  hold?: 'active' | 'too_late';
   zone?: string;
   volatile?: string[];
   healing?: Healing;

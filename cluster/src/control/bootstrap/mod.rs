@@ -509,7 +509,8 @@ fn initial_nodes(settings: &Settings) -> Vec<(NodeId, String)> {
 pub(super) async fn introduction(client: &Client, record: &RecordStore) -> Introduction {
     let cluster_id = client.metadata().read(|metadata| metadata.cluster_id);
     let members = initial_nodes(client.settings()).iter().map(|(node, _)| node.0).collect();
-    let (format, fingerprint) = (client.settings().format, client.settings().fingerprint);
+    let Settings { format, fingerprint, .. } = *client.settings();
+    let format = client.settings().held_format().unwrap_or(format);
     if cluster_id != 0 {
         let entries = client.entry_count().await;
         return Introduction {

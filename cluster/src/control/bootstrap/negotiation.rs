@@ -31,7 +31,7 @@ pub struct Introduction {
     pub entries: u64,
     /// It started on a copy of its data directory, which may lack acknowledged writes.
     pub is_copy: bool,
-    /// The newest entry format that it can read; 0 means the first.
+    /// The newest entry format that it can read and does not hold back; 0 means the first.
     pub format: u8,
     /// A hash of the settings that all nodes must share; 0 if not reported.
     pub fingerprint: u64,

@@ -101,6 +101,14 @@ impl Host for IsolatedHost {
 
     fn set_format(&self, _: u8) {}
 
+    fn directory_format(&self) -> u8 {
+        jindou_core::entry::FORMAT
+    }
+
+    fn raise_directory_format(&self, _: u8) -> LocalBoxFuture<'_, Result<(), HostError>> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn set_content_epoch(&self, _: u64) {}
 
     fn set_cluster_time(&self, _: ClusterTime) {}

@@ -50,6 +50,8 @@ pub(super) struct NodeRecord {
     /// The last known cluster-wide entry format. It never decreases, and the first entries after a
     /// restart are written before the metadata group provides it.
     pub(super) format: u8,
+    /// The entry format for which this node has prepared its data directory, if above `format`.
+    pub(super) next_format: u8,
     /// How many times the record has been written.
     pub(super) notes: u64,
     /// The last known disk positions of other nodes.
@@ -142,7 +144,13 @@ impl RecordStore {
 
     /// Sets the record at startup, without saving it.
     pub(super) fn restore(&self, record: NodeRecord) {
+        self.publish_formats(&record);
         self.state.restore(record);
+    }
+
+    fn publish_formats(&self, record: &NodeRecord) {
+        let readable = self.shared.settings.format;
+        self.host.positions().formats.set(readable, record.next_format, record.format);
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&NodeRecord) -> T) -> T {
@@ -164,17 +172,23 @@ impl RecordStore {
         Ok(())
     }
 
-    /// Updates the node record, on disk first.
+    /// Updates the node record, on disk first. A new format is preceded by the data directory's.
     pub(super) async fn persist(
         &self,
         change: impl FnOnce(&mut NodeRecord),
     ) -> Result<(), ControlError> {
         let save = async |record: &mut NodeRecord| {
             change(record);
+            let format = record.format.max(record.next_format);
+            if format > self.host.directory_format() {
+                self.host.raise_directory_format(format).await?;
+            }
             record.directory_id = record.directory_id.or(self.shared.settings.directory_id);
             record.content_epoch = self.shared.metadata.content_epoch();
             record.notes = self.host.positions().count_record_write();
-            self.host.groups().save_node_record(record).await
+            self.host.groups().save_node_record(record).await?;
+            self.publish_formats(record);
+            Ok(())
         };
         self.state.update(save).await
     }

@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
-use jindou_core::model::id::{NodeId, RaftGroupId};
+use jindou_core::{
+    model::id::{NodeId, RaftGroupId},
+    release::PREVIOUS,
+};
 
 use super::RecordStore;
 use crate::{
@@ -42,7 +45,10 @@ impl<'a> NodeMonitor<'a> {
     /// The node must exit and must not restart on this data directory.
     pub(in crate::control) async fn run(self) -> Result<(), ControlError> {
         let mut was_missing = false;
+        let mut was_late = None;
         loop {
+            self.prepare_format().await;
+            self.log_upgrade_hold(&mut was_late);
             self.maintain_record().await?;
             let own = self.client.observe_node(self.client.settings().node).await;
             let is_led = |group: &GroupReport| group.leader.is_some() && !group.non_voting;
@@ -56,6 +62,32 @@ impl<'a> NodeMonitor<'a> {
             let lasts = std::mem::replace(&mut was_missing, missing.is_some());
             self.client.host().set_quorum_loss(missing.filter(|_| lasts));
             self.client.sleep_aligned(INTERVAL).await;
+        }
+    }
+
+    /// Prepares the data directory for a format that the cluster has committed.
+    async fn prepare_format(&self) {
+        let formats = &self.client.host().positions().formats;
+        let committed = self.client.metadata().read(|metadata| metadata.committed_format());
+        let format = committed.max(formats.required()).min(self.client.settings().format);
+        if format > formats.prepared() {
+            self.record.persist_or_warn(|record| record.next_format = format).await;
+        }
+    }
+
+    fn log_upgrade_hold(&self, was_late: &mut Option<bool>) {
+        let is_late = self.client.host().directory_format() > PREVIOUS.entry_format;
+        if !self.client.settings().has_upgrade_hold || was_late.replace(is_late) == Some(is_late) {
+            return;
+        }
+        let previous = PREVIOUS.name;
+        if is_late {
+            tracing::warn!(
+                previous,
+                "cluster.upgradeHold was set too late; the previous release cannot read the data"
+            );
+        } else {
+            tracing::info!(previous, "upgrade is held; keeping the previous release's formats");
         }
     }
 

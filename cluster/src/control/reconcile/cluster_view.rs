@@ -16,7 +16,7 @@ pub struct NodeReport {
     pub uptime_s: u64,
     /// Its version.
     pub version: String,
-    /// The newest entry format that it can read.
+    /// The newest entry format for which it has prepared its data directory.
     pub format: u8,
     /// Its zone, or an empty string.
     pub zone: String,

@@ -239,9 +239,8 @@ impl<'a> Reconciler<'a> {
             &mut self.warnings.shard_count,
         );
         warn_writes_suspended(&metadata, &observed, &mut self.warnings.unconfirmed);
-        if let Some(format) = format_upgrade(&metadata, &observed) {
-            tracing::info!(format, "all nodes support a newer entry format; enabling it");
-            let entries = vec![(FORMAT_KEY.to_owned(), vec![format])];
+        if let Some((key, format)) = format_upgrade(&metadata, &observed) {
+            let entries = vec![(key.to_owned(), vec![format])];
             if let Err(reason) = self.client.write(entries, false).await {
                 tracing::debug!(%reason, "failed to write the entry format; retrying");
             }

@@ -20,6 +20,7 @@ use jindou_core::model::id::NodeId;
 use jindou_storage::LogStorage;
 
 use super::fork_guard::ForkGuard;
+use crate::control::format_gate::FormatGate;
 
 /// Bits of a position that count fsynced writes.
 const WRITTEN_BITS: u32 = 40;
@@ -52,6 +53,7 @@ pub struct DiskPositions {
     /// The highest position that a peer has seen and this disk has lost; 0 if none.
     lost_position: AtomicU64,
     pub(in crate::control) guard: ForkGuard,
+    pub formats: FormatGate,
 }
 
 impl fmt::Debug for DiskPositions {
@@ -72,6 +74,7 @@ impl DiskPositions {
             rollback_witness: AtomicU64::new(0),
             lost_position: AtomicU64::new(0),
             guard: ForkGuard::default(),
+            formats: FormatGate::default(),
         }
     }
 

@@ -99,16 +99,17 @@ impl DiskPositions {
         spans.iter().for_each(|span| state.history.insert(*span));
     }
 
-    /// This node's history, for a handshake.
+    /// This node's history and formats, for a handshake.
     pub fn history(&self) -> Vec<u8> {
-        history::encode(&self.spans())
+        [history::encode(&self.spans()), self.formats.encode().into()].concat()
     }
 
     /// Merges the history of an authenticated member. Call it before [`crate::control::admission::admit`]: a node that has
     /// served since its rollback must not give up its votes, or its side of the fork would lose its quorum.
     ///
     /// # Errors
-    /// The histories have forked, or the peer's shows that this node's disk was rolled back.
+    /// The histories have forked, or the peer's shows that this node's disk was rolled back. Or either node is not ready
+    /// for the other's format.
     pub fn merge_history(&self, peer: NodeId, encoded: &[u8]) -> Result<(), AdmissionError> {
         let spans = history::decode(encoded);
         let mut state = self.fork_state();
@@ -132,7 +133,7 @@ impl DiskPositions {
         }
         spans.into_iter().for_each(|span| state.history.insert(span));
         state.diverged.remove(&peer);
-        Ok(())
+        self.formats.admit(peer, history::trailer(encoded).last_chunk().copied())
     }
 
     /// Records that a peer is on the other side of a fork, and logs it once.

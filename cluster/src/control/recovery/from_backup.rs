@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, io};
 
 use bytes::Bytes;
 use jindou_core::{
-    entry::{Command, ConversationChange, DedupeWindow, Entry, EntryHeader, FORMAT},
+    entry::{Command, ConversationChange, DedupeWindow, Entry, EntryHeader},
     model::{
         id::{LogId, RaftGroupId},
         row::{OnRestore, RowKind},
@@ -83,7 +83,7 @@ pub fn raft_state(
         restored: Some(Restored::default()),
         ids_until_ms: regrouped.id_time_ms.max(options.time_ms),
         content_epoch,
-        format: FORMAT,
+        format: options.entry_format,
         ..NodeRecord::default()
     };
     let vote = Some(serde_json::to_vec(&record)?.into());
@@ -119,7 +119,8 @@ pub(in crate::control) async fn bootstrap_if_restored(
         return Ok(());
     }
     let (own, disk) = (client.settings(), client.host().random_bytes()?);
-    let birth = ClusterIdentity::derive(&[(own.node, disk)].into(), own.format);
+    let format = client.host().positions().formats.prepared();
+    let birth = ClusterIdentity::derive(&[(own.node, disk)].into(), format);
     tracing::info!(cluster_id = %format!("{:016x}", birth.cluster_id), "starting a new cluster from a restored backup");
     let nodes = vec![(own.node.0, own.addr.clone().unwrap_or_default())];
     let listed = own.members.iter().chain(&own.seed);

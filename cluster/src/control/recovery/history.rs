@@ -108,6 +108,11 @@ pub(in crate::control) fn decode(bytes: &[u8]) -> Vec<Span> {
     bytes.chunks(SPAN_SIZE).take(ENCODED_SPANS_MAX).filter_map(span).collect()
 }
 
+/// What follows the complete spans.
+pub(in crate::control) fn trailer(bytes: &[u8]) -> &[u8] {
+    bytes.as_chunks::<SPAN_SIZE>().1
+}
+
 /// Any input round-trips, and leaves a history that does not contradict itself.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn fuzz(bytes: &[u8]) {

@@ -50,7 +50,7 @@ impl<'a> CopyCheck<'a> {
     /// Reports which members a copy waits for. Once it is confirmed, records it as the original.
     /// A copy that `was_stale` has peers with newer data, so no write is lost.
     pub(in crate::control) async fn track_confirmation(&self, was_stale: bool) {
-        let Settings { node: NodeId(own), directory_id, format, .. } = *self.client.settings();
+        let Settings { node: NodeId(own), directory_id, .. } = *self.client.settings();
         if self.record.read(|record| record.directory_id == directory_id) {
             return;
         }
@@ -64,9 +64,9 @@ impl<'a> CopyCheck<'a> {
             }
             let accept = |record: &mut NodeRecord| {
                 record.directory_id = directory_id;
-                // Skipping seqs needs this release's format, which a sole node can use at once.
+                // Skipping seqs needs a recent format, which a sole node can use at once.
                 if may_lack_writes && record.alone_in.is_some() {
-                    record.format = format;
+                    record.format = self.client.host().positions().formats.prepared();
                 }
             };
             self.record.persist_or_warn(accept).await;

@@ -5,9 +5,9 @@ mod inbound;
 mod mailbox;
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     rc::Rc,
-    sync::{Arc, PoisonError},
+    sync::{Arc, PoisonError, atomic::Ordering},
     time::Duration,
 };
 
@@ -58,6 +58,8 @@ pub struct NodeShared {
     pub mailboxes: Vec<Rc<Mailbox>>,
     /// The newest entry format that the release supports.
     pub format: u8,
+    /// Whether any node of the cluster has `cluster.upgradeHold`.
+    pub is_held: Rc<Cell<bool>>,
     /// The webhook receiver.
     pub receiver: Rc<WebhookReceiver>,
     pub injected_bug: Option<InjectedBug>,
@@ -209,7 +211,9 @@ impl ShardLoop {
             }
             for event in &inbox.events {
                 self.observe(Io::Event(event));
-                assert_supported(event, self.common.format);
+                // Until the directory is raised, the previous release may take it over.
+                let stored = self.common.stores.format.load(Ordering::Relaxed);
+                assert_supported(event, self.common.format.min(stored));
             }
             inbox.is_output_congested =
                 self.common.has_congestion && is_output_congested(now.mono_ms);

@@ -48,6 +48,22 @@ fn any_time_restores_across_failovers_and_overlapping_coordinators() {
 }
 
 #[test]
+fn new_record_version_starts_a_run_in_the_same_window() {
+    let fixture = Fixture::new(1);
+    let times = fixture.archive(6, |count| {
+        if count == 2 {
+            fixture.model.state().cluster.record_version = 2;
+        }
+    });
+    let listing = fixture.list();
+    assert_eq!((listing.backups.len(), listing.windows.len()), (1, 1));
+    let version = |to| plan(&fixture.repository, &to).unwrap().newest_format().record_version;
+    assert_eq!([Target::Time(times[1]), Target::Latest].map(version), [1, 2]);
+    assert_archived(&fixture, &times);
+    check_window(&fixture, listing.windows[0]);
+}
+
+#[test]
 fn gap_starts_a_new_window() {
     let fixture = Fixture::new(1);
     let times = fixture.archive(4, |count| {

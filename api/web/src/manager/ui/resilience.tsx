@@ -1,4 +1,4 @@
-// Tolerated failures, healing and volatile storage.
+// Tolerated failures, healing, upgrade holds and volatile storage.
 
 import { count, span } from '../format';
 import type { Healing, Overview, Tolerance } from '../overview';
@@ -28,7 +28,10 @@ export function Risks({ overview: { nodes, relabelling } }: { overview: Overview
   const ids = (has: (node: Overview['nodes'][number]) => unknown) => nodes.filter(has).map(({ id }) => id).join(', ');
   const [data, backups] = ['data', 'backups'].map((what) => ids(({ volatile }) => volatile?.includes(what)));
   const unlabelled = nodes.some(({ zone }) => zone) && ids(({ zone }) => !zone);
+  const [held, late] = ['active', 'too_late'].map((state) => ids(({ hold }) => hold === state));
   const risks = [
+    held && t('The upgrade is held: rollback is possible, and features that need a new format are off. Nodes with cluster.upgradeHold: {0}', held),
+    late && t('The upgrade hold was set too late: the previous release cannot read the data. Nodes with cluster.upgradeHold: {0}', late),
     data && t('Data is outside every volume or in memory, and is lost when the container is recreated. Nodes: {0}', data),
     backups && t('Backups are outside every volume or in memory, and are lost when the container is recreated. Nodes: {0}', backups),
     unlabelled && t('Rebalancing is paused until these nodes have cluster.zone: {0}', unlabelled),

@@ -62,7 +62,7 @@ pub struct RecoveryState {
     /// duplicates.
     index: u64,
     content_epoch: u64,
-    /// The newest entry format that all survivors can read.
+    /// The newest entry format that all survivors have prepared.
     format: u8,
     /// This node has restarted its groups.
     pub(in crate::control) is_done: bool,
@@ -178,7 +178,7 @@ impl<'a> ForcedRecovery<'a> {
             outages: self.client.metadata().read(|all| all.outages.keys().map(|id| id.0).collect()),
             linked: peers.filter(|(_, is_up)| *is_up).map(|(node, _)| node.0).collect(),
             content_epoch: self.client.metadata().content_epoch(),
-            format: self.client.settings().format,
+            format: self.client.host().positions().formats.prepared(),
             replicas,
         })
     }

@@ -17,7 +17,7 @@ pub struct Survey {
     /// The nodes to which it has links.
     pub linked: Vec<u64>,
     pub content_epoch: u64,
-    /// The newest entry format that it can read.
+    /// The newest entry format for which it has prepared its data directory.
     pub format: u8,
     pub replicas: Vec<ReplicaSurvey>,
 }
