@@ -506,6 +506,11 @@ cluster:
   # (1s to 30d)
   #healAfter: 30m
 
+  # keep data and backups readable by the previous release, so that an upgrade can be rolled back;
+  # set it before the first start of a new release. Features that need a new format are off while
+  # any node has it
+  #upgradeHold: false
+
   # a node is considered down after 1.5 s of silence, regardless of this setting
   # (not implemented in this version)
   # (0 to 3000)

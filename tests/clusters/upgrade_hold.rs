@@ -105,8 +105,10 @@ fn hold_survives_a_forced_recovery_a_copy_and_a_repair() {
     cluster.iter().for_each(assert_held);
     cluster[1].kill();
     let node = &mut cluster[0];
-    let write_and_stop = |node: &mut Node, prefix| {
-        AckedMessages::with_prefix(prefix).write(node, 8);
+    let mut written = AckedMessages::default();
+    let mut write_and_stop = |node: &mut Node| {
+        written.write(node, 24);
+        written.check(node);
         assert_held(node);
         node.terminate();
     };
@@ -114,13 +116,14 @@ fn hold_survives_a_forced_recovery_a_copy_and_a_repair() {
     eventually("the recovery", || {
         cli(node, &recover).output().unwrap().status.success().then_some(())
     });
-    write_and_stop(node, "recovered");
+    write_and_stop(node);
 
+    node.set("WK_CLUSTER_INITNODES", "");
     let copy = node.dir().join("copy");
     copy_dir(&node.data(), &copy);
     copy_dir(&copy, &node.data());
     node.restart();
-    write_and_stop(node, "copied");
+    write_and_stop(node);
 
     fs::remove_dir_all(node.data().join("data/log")).unwrap();
     let output = cli(node, &["data", "repair", "--yes"]).output().unwrap();
@@ -129,5 +132,5 @@ fn hold_survives_a_forced_recovery_a_copy_and_a_repair() {
         "{output:?}"
     );
     node.restart();
-    write_and_stop(node, "repaired");
+    write_and_stop(node);
 }
