@@ -64,7 +64,8 @@ def measure(shards: int, load: turns.Load, cpus: tuple[list[int], list[int]], op
     generator = options.generator or options.program
     start = launch.prepare(launch.Server([options.program]), settings={"WK_SHARDS": str(shards)})
     with ThreadPoolExecutor(1) as pool, launch.serving(start, server_cpus, settle=0) as running:
-        turns.preload(generator, running, load, generator_cpus)
+        if failures := turns.preload(generator, running, load, generator_cpus):
+            sys.exit(f"{shards} shards: {'; '.join(failures)}")
         pending = pool.submit(turns.put_on, generator, running, load.words, generator_cpus)
         time.sleep(WARMUP_TIME)
         used = threads.profile(running.pids[0], options.seconds)

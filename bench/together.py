@@ -22,8 +22,9 @@ def measure(programs: list[str], load: turns.Load) -> list[float]:
     starts = (load.prepare(launch.Server([program])) for program in programs)
     with contextlib.ExitStack() as servers, ThreadPoolExecutor(len(programs)) as threads:
         serving = [servers.enter_context(launch.serving(start)) for start in starts]
-        for running in serving:
-            turns.preload(programs[0], running, load)
+        for program, running in zip(programs, serving, strict=True):
+            if failures := turns.preload(programs[0], running, load):
+                sys.exit(f"{program}, {load.words}: {failures}")
         runs = [threads.submit(turns.put_on, programs[0], running, load.words) for running in serving]
         figures = [run.result() for run in runs]
     for program, each in zip(programs, figures, strict=True):

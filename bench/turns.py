@@ -149,8 +149,8 @@ def measure(bench: str, server: Server, load: Load, is_peer: bool, settle: float
     """A peer that does not come up loses its round, and the table says so."""
     try:
         with launch.serving(load.prepare(server), launch.CPUS[: load.cpu_count], settle=settle, graceful=not is_peer) as running:
-            preload(bench, running, load)
-            figures = put_on(bench, running, load.words)
+            failures = preload(bench, running, load)
+            figures = {"failures": failures} if failures else put_on(bench, running, load.words)
         if not is_peer:
             figures["failures"] += [f"a node exited with status {node.returncode}" for node in running.processes if node.returncode]
         return figures
@@ -161,9 +161,12 @@ def measure(bench: str, server: Server, load: Load, is_peer: bool, settle: float
         return {"failures": ["in a round it did not come up"]}
 
 
-def preload(bench: str, running: Running, load: Load, cpus: Sequence[int] = ()) -> None:
-    if load.preload:
-        put_on(bench, running, f"{load.words} --warmup 0s --duration 2m --messages {load.preload} --unordered --prove 0", cpus)
+def preload(bench: str, running: Running, load: Load, cpus: Sequence[int] = ()) -> list[str]:
+    """Returns the failures, after which a measurement would include creating the chats."""
+    if not load.preload:
+        return []
+    figures = put_on(bench, running, f"{load.words} --warmup 0s --duration 2m --messages {load.preload} --unordered --prove 0", cpus)
+    return [f"preload: {failure}" for failure in figures["failures"]]
 
 
 def put_on(

@@ -89,8 +89,17 @@ impl HistoryCheck {
                 *checked += more;
                 missing.extend(also);
             }
-            (HistoryCheck::Done { .. }, other) => *self = other,
-            (HistoryCheck::Skipped(_) | HistoryCheck::Failed(_), _) => {}
+            (own, other) if other.severity() > own.severity() => *own = other,
+            _ => {}
+        }
+    }
+
+    fn severity(&self) -> u8 {
+        match self {
+            HistoryCheck::Done { missing, .. } if missing.is_empty() => 0,
+            HistoryCheck::Skipped(_) => 1,
+            HistoryCheck::Failed(_) => 2,
+            HistoryCheck::Done { .. } => 3,
         }
     }
 
@@ -160,6 +169,8 @@ pub(crate) fn check_history(
         });
         let response = match api.request("POST", "/channel/messagesync", &request.to_string()) {
             Ok((200, response)) => response,
+            // A failed request must not hide the losses that were found before it.
+            _ if !missing.is_empty() => break,
             Ok((status, response)) => {
                 return HistoryCheck::Failed(format!(
                     "/channel/messagesync returned {status}: {}",
@@ -230,6 +241,23 @@ mod tests {
             assert_eq!(samples.pick(limit).count(), picked);
         }
         assert_eq!(Samples::default().pick(9).count(), 0);
+    }
+
+    #[test]
+    fn merge_keeps_the_worse_result() {
+        let done = |missing| HistoryCheck::Done { checked: 1, missing };
+        let (clean, lossy) = (done(Vec::new()), done(vec!["lost".to_owned()]));
+        let failed = HistoryCheck::Failed(String::new());
+        let skipped = HistoryCheck::Skipped(String::new());
+        for (better, worse) in
+            [(&failed, &lossy), (&skipped, &lossy), (&skipped, &failed), (&clean, &failed)]
+        {
+            for (first, second) in [(better, worse), (worse, better)] {
+                let mut merged = first.clone();
+                merged.merge(second.clone());
+                assert_eq!(&merged, worse);
+            }
+        }
     }
 
     #[test]

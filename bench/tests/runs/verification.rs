@@ -12,6 +12,7 @@ fn violations_fail_run() {
         (Fault::WrongKey, "", "wrong key"),
         (Fault::Duplicate, "", "12 RECVs or SENDACKs were duplicated"),
         (Fault::StoreTwice, "", "12 messages were stored more than once"),
+        (Fault::ForgetThenFail, "", "1 of 1 acknowledged messages are not in the history"),
         (Fault::ForgetSome, "--prove 1000", "acknowledged messages are not in the history"),
     ] {
         let server = MockServer::start(fault);
@@ -50,4 +51,18 @@ fn unreadable_history_fails_only_with_prove() {
     assert!(json["history"]["why"].as_str().unwrap().contains("refused"), "{json:#}");
     let (verdict, _) = bench_raw(&server, &format!("{line} --prove 5"));
     assert!(verdict.unwrap_err().contains("failed to read history"));
+}
+
+#[test]
+fn failed_preload_fails_its_turn() {
+    let script = "
+import turns
+from unittest import mock
+turns.launch.prepare = turns.launch.serving = mock.MagicMock()
+turns.put_on = mock.Mock(side_effect=[{'failures': ['lost']}, {'failures': []}])
+print(turns.measure('bench', None, turns.LOADS['partners'], False, 0))";
+    let mut python = std::process::Command::new("python3");
+    python.current_dir(env!("CARGO_MANIFEST_DIR")).args(["-B", "-c", script]);
+    let output = python.output().unwrap();
+    assert_eq!(output.stdout, b"{'failures': ['preload: lost']}\n", "{output:?}");
 }

@@ -44,6 +44,8 @@ pub enum Fault {
     RejectAll,
     /// Acknowledges and delivers every message but does not store every 50th.
     ForgetSome,
+    /// Returns no message to the first history request, and fails the others.
+    ForgetThenFail,
     /// Stores and delivers every 50th message twice.
     StoreTwice,
     /// Delays each SENDACK by [`SLOW_DELAY`].
@@ -405,7 +407,13 @@ fn http(mut socket: TcpStream, shared: &Shared, fault: Fault) {
         if body.len() < length {
             continue;
         }
-        let response = handle_request(head, body, shared, fault);
+        let mut response = handle_request(head, body, shared, fault);
+        if fault == Fault::ForgetThenFail && head.contains("/channel/messagesync") {
+            if std::mem::take(&mut shared.lock().unwrap().stored).is_empty() {
+                return;
+            }
+            response = json!({ "messages": [] }).to_string();
+        }
         let head_size = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", response.len());
         // The client may have disconnected.
         let _ = socket.write_all((head_size + &response).as_bytes());
