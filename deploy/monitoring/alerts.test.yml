@@ -572,6 +572,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'jindou_plugin_unavailable{instance="bad"}', values: '1 1 1 0 1 1 1 0 1' }
+      - { series: 'jindou_plugin_unavailable{instance="ok"}', values: '1 0 0 0 0 0 0 0 1' }
+    alert_rule_test:
+      - alertname: PluginUnavailable
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: A plugin is not connected or not responding.
+              runbook_url: docs/operate/troubleshooting.md#pluginunavailable
+
+  - interval: 1m
+    input_series:
       - { series: 'jindou_webhook_failures_total{instance="bad"}', values: '0+1x15' }
       - { series: 'jindou_webhook_failures_total{instance="ok"}', values: '0x9 1x5' }
     alert_rule_test:

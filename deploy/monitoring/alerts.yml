@@ -291,6 +291,14 @@ groups:
           summary: A moderation hook or plugin returns no verdicts.
           runbook_url: docs/operate/troubleshooting.md#hookfails
 
+      - alert: PluginUnavailable
+        expr: avg_over_time(jindou_plugin_unavailable[5m]) > 0.5
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A plugin is not connected or not responding.
+          runbook_url: docs/operate/troubleshooting.md#pluginunavailable
+
       - alert: WebhookFails
         expr: increase(jindou_webhook_failures_total[5m]) > 0
         for: 10m

@@ -292,6 +292,9 @@ impl NodeHealth {
             },
             self.disk_space.check(),
         ];
+        // A bad plugin is usually on every node, so it must not make them unready.
+        let detail = self.plugins.problems().join("; ");
+        checks.extend((!detail.is_empty()).then_some(Check { name: "plugins", ok: false, detail }));
         let waiting = self.waiting.read().unwrap_or_else(PoisonError::into_inner).clone();
         let waiting = waiting.or(obstacle).or_else(|| self.missing());
         if let Some(text) = &waiting {

@@ -60,6 +60,7 @@ fn plugin_metrics(metrics: &jindou_plugins::PluginCounters) -> PluginStats {
         delivered: metrics.delivered.load(Ordering::Relaxed),
         missed: metrics.dropped.load(Ordering::Relaxed),
         waiting_size: metrics.backlog_size.load(Ordering::Relaxed),
+        unavailable: metrics.problems().len() as u64,
         calls: metrics.requests.load(Ordering::Relaxed),
         calls_rejected: metrics.requests_rejected.load(Ordering::Relaxed),
     }

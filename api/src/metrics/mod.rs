@@ -177,6 +177,8 @@ fn render(
         Gauge,
         plugins.waiting_size,
     )?;
+    let help = "Installed or required plugins that are not connected or not responding.";
+    page.put(Opts::new("jindou_plugin_unavailable", help), Gauge, plugins.unavailable)?;
     for (name, value, help) in [
         (
             "jindou_plugin_messages_total",

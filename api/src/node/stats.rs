@@ -85,6 +85,8 @@ pub struct PluginStats {
     pub missed: u64,
     /// Gauge: bytes queued for plugins.
     pub waiting_size: u64,
+    /// Gauge: plugins that are not connected or not responding.
+    pub unavailable: u64,
     /// Requests from plugins.
     pub calls: u64,
     /// Requests rejected because too many were in flight.

@@ -11,7 +11,7 @@ use std::{
     net::Shutdown,
     os::{fd::AsFd as _, unix::net::UnixStream},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -25,7 +25,10 @@ use nix::{
 };
 use rustix::process::{Pid, getpriority_process, setpriority_process};
 
-use super::readiness::Readiness;
+use super::{
+    liveness::{Liveness, Method},
+    readiness::Readiness,
+};
 use crate::protocol::frame::{Frame, FrameError, Status};
 
 /// Maximum queued outgoing frames; more than the number of possible responses.
@@ -78,6 +81,7 @@ impl RpcError {
 pub(crate) type ResponseCallback = Box<dyn FnOnce(Result<Bytes, RpcError>) + Send>;
 
 struct PendingRequest {
+    method: Method,
     deadline: Instant,
     callback: ResponseCallback,
 }
@@ -119,7 +123,9 @@ impl FrameReader {
             }
         }
         self.0.get_mut().deadline = Instant::now() + FRAME_TIMEOUT;
-        Frame::read(&mut self.0).map(Some)
+        let frame = Frame::read(&mut self.0)?;
+        self.0.get_ref().link.liveness().on_frame(matches!(frame, Frame::Heartbeat));
+        Ok(Some(frame))
     }
 }
 
@@ -143,6 +149,7 @@ pub(super) struct Connection {
     /// When the connection was accepted.
     pub(super) since: Instant,
     pub(super) readiness: Readiness,
+    liveness: Mutex<Liveness>,
     /// `None` once closed.
     pending: Mutex<Option<HashMap<u64, PendingRequest>>>,
 }
@@ -164,9 +171,14 @@ impl Connection {
             is_stopping: AtomicBool::new(false),
             since: Instant::now(),
             readiness,
+            liveness: Mutex::default(),
             pending: Mutex::new(Some(HashMap::new())),
         };
         Ok((link, queue))
+    }
+
+    pub(super) fn liveness(&self) -> MutexGuard<'_, Liveness> {
+        self.liveness.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Polls the socket briefly and returns whether it is readable.
@@ -220,6 +232,7 @@ impl Connection {
                 let _ = self.socket.shutdown(Shutdown::Both);
                 return;
             }
+            self.liveness().on_frame(false);
             self.queued_size.fetch_sub(frames.len(), Ordering::Relaxed);
             if is_last {
                 return;
@@ -237,7 +250,7 @@ impl Connection {
         timeout: Duration,
         callback: ResponseCallback,
     ) {
-        if let Some(id) = self.add_pending(timeout, callback) {
+        if let Some(id) = self.add_pending(Method::of(path), timeout, callback) {
             self.send_pending(id, path, body);
         }
     }
@@ -249,14 +262,19 @@ impl Connection {
         body: Bytes,
         (timeout, callback): (Duration, ResponseCallback),
     ) {
-        if let Some(id) = self.add_pending(timeout, callback) {
+        if let Some(id) = self.add_pending(Method::of(path), timeout, callback) {
             let link = self.clone();
             self.readiness.on_ready(Box::new(move || link.send_pending(id, path, body)));
         }
     }
 
     /// Registers a pending request. Returns `None` if the callback has already received an error.
-    fn add_pending(&self, timeout: Duration, callback: ResponseCallback) -> Option<u64> {
+    fn add_pending(
+        &self,
+        method: Method,
+        timeout: Duration,
+        callback: ResponseCallback,
+    ) -> Option<u64> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let rejected = {
             let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
@@ -266,7 +284,7 @@ impl Connection {
                 Some(pending) => {
                     pending.insert(
                         id,
-                        PendingRequest { deadline: Instant::now() + timeout, callback },
+                        PendingRequest { method, deadline: Instant::now() + timeout, callback },
                     );
                     Ok(())
                 }
@@ -331,12 +349,16 @@ impl Connection {
         }
     }
 
-    /// Completes a pending request; late responses are ignored.
+    /// Completes a pending request; a late response only shows that the plugin is alive.
     pub(super) fn on_response(&self, id: u64, result: Result<Bytes, RpcError>) {
         let pending = {
             let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
             pending.as_mut().and_then(|pending| pending.remove(&id))
         };
+        // `Busy` is the host's own error.
+        if result != Err(RpcError::Busy) {
+            self.liveness().on_response(pending.as_ref().map(|pending| pending.method));
+        }
         if let Some(PendingRequest { callback, .. }) = pending {
             callback(result);
         }
@@ -354,7 +376,10 @@ impl Connection {
                 .map(|(_, pending)| pending)
                 .collect()
         };
-        for PendingRequest { callback, .. } in late {
+        for PendingRequest { method, callback, .. } in late {
+            if self.readiness.is_ready() {
+                self.liveness().on_timeout(method, now);
+            }
             callback(Err(RpcError::Timeout));
         }
     }

@@ -31,7 +31,7 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(60);
 /// redelivered.
 const LINGER: Duration = Duration::from_secs(10);
 /// Older messages for bound users are dropped, since the sender no longer expects a reply.
-const RECEIVED_AGE_MAX_MS: i64 = 60_000;
+const RECEIVED_AGE_MAX: Duration = Duration::from_secs(60);
 /// A message is skipped after crashing its plugin this many times.
 const CRASHES_MAX: u32 = 5;
 /// Delay before retrying a busy plugin or a failed disk write.
@@ -84,6 +84,14 @@ pub struct PluginCounters {
     /// Requests from plugins, and those rejected by the in-flight limit.
     pub requests: AtomicU64,
     pub requests_rejected: AtomicU64,
+    problems: Mutex<Vec<String>>,
+}
+
+impl PluginCounters {
+    /// Describes each plugin that is unavailable now, without any of its output.
+    pub fn problems(&self) -> MutexGuard<'_, Vec<String>> {
+        self.problems.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// All plugin queues of a node. Cheap to clone.
@@ -284,7 +292,7 @@ impl DeliveryWorker {
         let count = u64::try_from(records.len()).unwrap_or(0);
         let (reported, linger) = match self.kind {
             QueueKind::Stored => (self.deliver_stored(records), LINGER),
-            QueueKind::Received => (self.deliver_received(records), Duration::ZERO),
+            QueueKind::Received => (self.deliver_received(records, end), Duration::ZERO),
         };
         let metrics = self.plugins.metrics();
         match reported {
@@ -337,9 +345,9 @@ impl DeliveryWorker {
     }
 
     /// Sends a one-way message, since v2 plugins do not respond. Returns `false` if it has expired.
-    fn deliver_received(&self, records: Vec<Record>) -> Result<bool, RpcError> {
-        let oldest = now_ms() - RECEIVED_AGE_MAX_MS;
-        let Some(record) = records.into_iter().find(|record| record.unix_ms >= oldest) else {
+    fn deliver_received(&self, records: Vec<Record>, end: u64) -> Result<bool, RpcError> {
+        let is_recent = |record: &Record| self.queue.age(record, end) <= RECEIVED_AGE_MAX;
+        let Some(record) = records.into_iter().find(is_recent) else {
             return Ok(false);
         };
         let link = self

@@ -21,6 +21,7 @@ use nix::unistd::{Pid, getpgid};
 use super::{
     Plugins, Settings, durable, listener,
     supervisor::{LaunchSpec, ProcessState, Supervisor},
+    watchdog::Watchdog,
 };
 
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
@@ -88,6 +89,10 @@ impl PluginDirectory {
         self.supervisors().get(file).inspect(|(_, process)| process.stop()).is_some()
     }
 
+    pub(super) fn kill_hung(&self, file: &str) {
+        self.supervisors().get(file).inspect(|(_, process)| process.kill_hung());
+    }
+
     /// Stops a plugin and removes its file. A missing file is not an error.
     pub(super) fn remove(&self, dir: &Path, file: &str) -> io::Result<()> {
         // The name may come from the plugin, so prevent path traversal.
@@ -145,6 +150,7 @@ pub(super) fn watch(plugins: &Plugins) {
     let mut socket = settings.socket.as_ref().and_then(|path| open(plugins, path));
     let mut next_try = Instant::now();
     let (mut before, mut last_error) = (BTreeMap::new(), String::new());
+    let mut watchdog = Watchdog::default();
     while !own.is_closed.load(Ordering::Relaxed) {
         match scan(&settings.dir) {
             Ok(files) => {
@@ -163,6 +169,7 @@ pub(super) fn watch(plugins: &Plugins) {
             }
             Err(_) => {}
         }
+        watchdog.on_scan(plugins);
         plugins.0.handler.scanned();
         thread::sleep(SCAN_INTERVAL);
     }

@@ -28,6 +28,8 @@ const IDLE_SIZE_MAX: u64 = 1 << 20;
 /// Maximum redeliveries of the same records after plugin crashes: about half an hour with restart
 /// backoff.
 const REWINDS_MAX: u32 = 60;
+/// The times of appends are remembered to the second, for this many of them.
+const APPEND_TIMES_MAX: usize = 120;
 /// The file that stores the committed offset.
 const CURSOR_FILE: &str = "taken";
 
@@ -37,6 +39,8 @@ pub(super) struct DiskQueue {
     dir: PathBuf,
     size_max: u64,
     cursor_file: File,
+    /// The time, Unix ms and end offset when the queue was opened.
+    opened: (Instant, i64, u64),
     state: Mutex<State>,
     changed: Condvar,
     /// Undelivered bytes across all queues.
@@ -50,6 +54,8 @@ struct State {
     /// The active segment.
     file: Arc<File>,
     end: u64,
+    /// The times and start offsets of recent appends, newest first.
+    appends: VecDeque<(Instant, u64)>,
     /// The offset of the next record to deliver.
     read_offset: u64,
     /// Expiry times and end offsets of acknowledged records, retained in case the plugin crashes
@@ -172,6 +178,7 @@ impl DiskQueue {
             segments,
             file: Arc::new(file),
             end,
+            appends: VecDeque::new(),
             read_offset: committed,
             lingering: VecDeque::new(),
             committed,
@@ -180,7 +187,8 @@ impl DiskQueue {
             is_closed: false,
         };
         let (state, changed) = (Mutex::new(state), Condvar::new());
-        Ok(Self { dir, size_max, cursor_file, state, changed, backlog_size })
+        let opened = (Instant::now(), super::now_ms(), end);
+        Ok(Self { dir, size_max, cursor_file, opened, state, changed, backlog_size })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -198,6 +206,11 @@ impl DiskQueue {
         }
         let base = state.segments.back().copied().unwrap_or_default();
         state.file.write_all_at(&bytes, state.end - base)?;
+        if state.appends.front().is_none_or(|(time, _)| time.elapsed().as_secs() > 0) {
+            let start = state.end;
+            state.appends.push_front((Instant::now(), start));
+            state.appends.truncate(APPEND_TIMES_MAX);
+        }
         state.end += size_of(&bytes);
         self.backlog_size.fetch_add(size_of(&bytes), Ordering::Relaxed);
         state.version += 1;
@@ -210,6 +223,18 @@ impl DiskQueue {
             tracing::error!(path = %dir, %error, "plugin queue fsync failed; a machine crash may lose messages");
         }
         Ok(missed)
+    }
+
+    /// The age of the record that ends at `end`. The wall clock can jump, so it measures only the
+    /// time before the queue was opened.
+    pub(super) fn age(&self, record: &Record, end: u64) -> Duration {
+        let (opened, opened_ms, opened_end) = self.opened;
+        if end <= opened_end {
+            let earlier_ms = opened_ms.saturating_sub(record.unix_ms).try_into().unwrap_or(0);
+            return Duration::from_millis(earlier_ms) + opened.elapsed();
+        }
+        let append = self.state().appends.iter().find(|(_, start)| *start < end).copied();
+        append.map_or(Duration::MAX, |(time, _)| time.elapsed())
     }
 
     fn roll_segment(&self, state: &mut State) -> io::Result<()> {
@@ -439,6 +464,17 @@ mod tests {
         assert!(records.iter().all(|record| record.unix_ms == 7));
         let text = |record: Record| String::from_utf8(record.body.to_vec()).unwrap();
         (records.into_iter().map(text).collect(), end)
+    }
+
+    #[test]
+    fn wall_clock_ages_only_the_records_of_an_earlier_process() {
+        let dir = tempfile::tempdir().unwrap();
+        let is_old = |queue: DiskQueue| {
+            add(&queue, &["dated 1970"]);
+            let RecordBatch { records, end } = queue.read(1, 64);
+            queue.age(records.first().unwrap(), end) > Duration::from_hours(1)
+        };
+        assert_eq!([is_old(open(dir.path())), is_old(open(dir.path()))], [false, true]);
     }
 
     #[test]

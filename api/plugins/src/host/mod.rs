@@ -18,12 +18,14 @@ mod disk_queue;
 mod durable;
 mod environment;
 mod listener;
+mod liveness;
 mod moderators;
 mod output;
 mod readiness;
 mod registry;
 mod supervisor;
 pub(crate) mod upload;
+mod watchdog;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

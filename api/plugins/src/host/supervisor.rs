@@ -8,7 +8,7 @@ use std::{
     fs, io,
     os::unix::{ffi::OsStrExt as _, process::CommandExt as _},
     path::{Component, Path, PathBuf},
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Child, Command, Stdio},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicI64, AtomicU64, Ordering},
@@ -56,6 +56,7 @@ pub(super) struct LaunchSpec {
 #[derive(Debug, PartialEq, Eq)]
 enum SupervisorEvent {
     Stop,
+    Hung,
     Exited,
 }
 
@@ -175,6 +176,12 @@ impl Supervisor {
         let _ = self.events.send(SupervisorEvent::Stop);
     }
 
+    /// Kills the process, which is then restarted as after a crash.
+    pub(super) fn kill_hung(&self) {
+        // The supervisor may have exited.
+        let _ = self.events.send(SupervisorEvent::Hung);
+    }
+
     /// Whether the plugin has exited and will not be restarted.
     pub(super) fn is_finished(&self) -> bool {
         self.thread.as_ref().is_none_or(thread::JoinHandle::is_finished)
@@ -217,10 +224,7 @@ impl SupervisorThread {
                     *lock(&self.shared.leader) = 0;
                     let (error, output) = match exit {
                         Ok(None) => return,
-                        Ok(Some(status)) => (
-                            format!("process exited: {status}"),
-                            self.shared.output.last_error(written_before),
-                        ),
+                        Ok(Some(reason)) => (reason, self.shared.output.last_error(written_before)),
                         Err(error) => (format!("failed to monitor process: {error}"), None),
                     };
                     self.shared.fail(&(self.name)(), error, output.as_deref());
@@ -251,7 +255,7 @@ impl SupervisorThread {
         loop {
             match self.event_rx.recv_deadline(end) {
                 Ok(SupervisorEvent::Exited) => return true,
-                Ok(SupervisorEvent::Stop) => {}
+                Ok(SupervisorEvent::Stop | SupervisorEvent::Hung) => {}
                 Err(_) => return false,
             }
         }
@@ -259,26 +263,31 @@ impl SupervisorThread {
 
     /// Sleeps; returns `false` if a stop was requested.
     fn sleep(&self, backoff: Duration) -> bool {
-        self.event_rx.recv_timeout(backoff) == Err(RecvTimeoutError::Timeout)
+        let event = self.event_rx.recv_timeout(backoff);
+        matches!(event, Err(RecvTimeoutError::Timeout) | Ok(SupervisorEvent::Hung))
     }
 
-    /// Waits for the process to exit; `None` if a stop was requested.
-    fn watch(&self, mut child: Child) -> io::Result<Option<ExitStatus>> {
+    /// Waits for the process to exit, and returns the reason; `None` if a stop was requested.
+    fn watch(&self, mut child: Child) -> io::Result<Option<String>> {
         let pid = Pid::from_raw(pid_of(&child));
         let followed = self.monitor(&mut child, pid);
         // Kill its descendants, and the process itself if monitoring failed.
         let _ = killpg(pid, Signal::SIGKILL);
         let status = child.wait()?;
-        let (is_stop_requested, read) = followed?;
+        let (cause, read) = followed?;
         // Collect the remaining output first, with a timeout: a process that left the group may
         // still hold a pipe.
         let _ = read.recv_timeout(OUTPUT_DRAIN_TIMEOUT);
-        Ok((!is_stop_requested).then_some(status))
+        Ok(match cause {
+            SupervisorEvent::Stop => None,
+            SupervisorEvent::Hung => Some("process hung and was killed".to_owned()),
+            SupervisorEvent::Exited => Some(format!("process exited: {status}")),
+        })
     }
 
-    /// Returns when the process has exited or must be killed. Yields whether a stop was requested,
+    /// Returns when the process has exited or must be killed. Yields the event that caused that,
     /// and a channel that disconnects once all output is read.
-    fn monitor(&self, child: &mut Child, pid: Pid) -> io::Result<(bool, Receiver<()>)> {
+    fn monitor(&self, child: &mut Child, pid: Pid) -> io::Result<(SupervisorEvent, Receiver<()>)> {
         // Disconnects when both streams reach EOF.
         let (reading, read) = flume::bounded::<()>(0);
         for (stream, from) in [
@@ -300,8 +309,14 @@ impl SupervisorThread {
             let _ = waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT);
             let _ = events.send(SupervisorEvent::Exited);
         })?;
-        let is_stop_requested = matches!(self.event_rx.recv(), Ok(SupervisorEvent::Stop) | Err(_));
-        if is_stop_requested {
+        let mut cause = self.event_rx.recv().unwrap_or(SupervisorEvent::Stop);
+        if cause == SupervisorEvent::Hung {
+            // The process may have just exited.
+            let _ = killpg(pid, Signal::SIGKILL);
+            let mut until_exit =
+                self.event_rx.iter().take_while(|it| *it != SupervisorEvent::Exited);
+            cause = until_exit.find(|it| *it == SupervisorEvent::Stop).unwrap_or(cause);
+        } else if cause == SupervisorEvent::Stop {
             (self.request_stop)();
             let mut has_exited = self.exits_within(STOP_TIMEOUT);
             if !has_exited {
@@ -313,7 +328,7 @@ impl SupervisorThread {
                 tracing::warn!(plugin = (self.name)(), "plugin did not stop; killing it");
             }
         }
-        Ok((is_stop_requested, read))
+        Ok((cause, read))
     }
 }
 

@@ -121,6 +121,7 @@ impl PluginService {
         };
         let plugins = start().map_err(|error| {
             tracing::error!(%error, "plugin host failed to start; plugins are disabled");
+            settings.metrics.problems().push("the plugin host failed to start".to_owned());
             hooks.set_plugins(Box::new(DisabledHost(moderators_without_host(&settings))));
             Arc::new(error)
         });

@@ -222,3 +222,32 @@ fn messaging_continues_while_plugin_fails() {
     println!("p50 and p99 with a plugin that {results:?}");
     assert!(wait_for(&node, "the plugin", is_running)["restarts"].as_u64().unwrap() > 0);
 }
+
+#[test]
+fn hung_plugin_is_reported_and_restarted() {
+    let node = start_with_plugin("Send");
+    wait_for_verdicts(&node);
+    // The node stays ready, or this request would fail.
+    let check = || {
+        let ready = node.api().get("/readyz");
+        ready["checks"].as_array()?.iter().find(|check| check["name"] == "plugins").cloned()
+    };
+    eventually("a healthy plugin", || check().is_none().then_some(()));
+    let group = node.api().group("g", &["ann"]);
+    let mut ann = Client::connect(&node, "ann", Transport::Tcp);
+    for number in ["1", "2", "3"] {
+        let client_seq = ann.send(&group, number, b"silence").unwrap();
+        assert_eq!(ann.ack(client_seq).reason, BUSY);
+    }
+    assert_eq!(eventually("a failed check", check)["detail"], "wk.test is not responding");
+    assert_eq!(metric(&node, "jindou_plugin_unavailable"), 1);
+
+    // It has 30 s to respond.
+    thread::sleep(Duration::from_secs(20));
+    assert_eq!(wait_for(&node, "the plugin", is_running)["restarts"], 0);
+    let plugin =
+        wait_for(&node, "a restart", |plugin| is_running(plugin) && plugin["restarts"] == 1);
+    assert!(plugin["last_error"].as_str().unwrap().contains("hung"), "{plugin}");
+    wait_for_verdicts(&node);
+    eventually("a healthy plugin", || check().is_none().then_some(()));
+}

@@ -1,6 +1,6 @@
 //! Requests from plugins to the server, on one node and on three.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, os::unix::fs::FileExt as _};
 
 use base64::Engine as _;
 use bytes::Bytes;
@@ -11,13 +11,14 @@ use jindou_testkit::{
     cluster::Nodes,
     eventually, http,
     node::Node,
+    shim,
 };
 use prost::Message;
 use serde_json::{Value, json};
 
 use super::{
-    ALL, NO, install, is_running, kill_plugin, recorded_messages, start_with_plugin, wait_for,
-    wait_for_verdicts,
+    ALL, NO, install, install_with, is_running, kill_plugin, metric, recorded_messages, start_with,
+    start_with_plugin, wait_for, wait_for_verdicts,
 };
 use crate::plugin_protocol::messages::{
     BelongNodeReq, BelongNodeResp, BelongNodes, Channel as ChannelRef, ChannelMessages,
@@ -271,4 +272,30 @@ fn cluster_plugins_receive_all_messages_and_forward_requests() {
             .then_some(())
     });
     wait_for_all(round + 1);
+}
+
+#[test]
+fn clock_jump_drops_no_queued_message() {
+    let (clock, library) = (tempfile::NamedTempFile::new().unwrap(), shim::library("clock"));
+    let set_clock = |seconds: i64| clock.as_file().write_all_at(&seconds.to_ne_bytes(), 0).unwrap();
+    set_clock(0);
+    let node = start_with(&[
+        ("WK_AUTH_USERS", "op:secret:*"),
+        ("LD_PRELOAD", library.to_str().unwrap()),
+        ("JINDOU_SHIM_CLOCK", clock.path().to_str().unwrap()),
+    ]);
+    let path = install_with(&node, "Receive");
+    wait_for(&node, "the plugin", is_running);
+    bind(&node, "robot");
+    std::fs::write(path, "#!/bin/sh\n").unwrap();
+    wait_for(&node, "the plugin to stop", |plugin| !is_running(plugin));
+
+    let ann = Client::connect(&node, "ann", Transport::Tcp);
+    ann.send(&Channel::person("robot"), "1", b"hello").unwrap();
+    eventually("the queue", || (metric(&node, "jindou_plugin_waiting_bytes") > 0).then_some(()));
+    set_clock(120);
+    install_with(&node, "Receive");
+    let counts =
+        || ["messages", "missed"].map(|it| metric(&node, &format!("jindou_plugin_{it}_total")));
+    assert_eq!(eventually("the delivery", || Some(counts()).filter(|all| *all != [0, 0])), [1, 0]);
 }
