@@ -19,12 +19,16 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("jindou-net", &["jindou-core", "jindou-model"]),
     // The last two are for the `memory` feature, which its own tests enable.
     ("jindou-storage", &["jindou-core", "jindou-backup", "jindou-model", "jindou-storage"]),
-    ("jindou-backup", &["jindou-mock-s3"]),
+    ("jindou-backup", &["jindou-http-pool", "jindou-mock-s3"]),
+    ("jindou-http-pool", &[]),
     ("jindou-cluster", &["jindou-core", "jindou-storage"]),
     ("jindou-api", &["jindou-core", "jindou-model"]),
     ("jindou-allocator", &[]),
     ("sc", &[]),
-    ("jindou-integrations", &["jindou-core", "jindou-net", "jindou-cluster", "jindou-api"]),
+    (
+        "jindou-integrations",
+        &["jindou-core", "jindou-net", "jindou-cluster", "jindou-api", "jindou-http-pool"],
+    ),
     (
         "jindou-plugins",
         &["jindou-core", "jindou-net", "jindou-cluster", "jindou-api", "jindou-integrations"],

@@ -11,6 +11,7 @@ mod verifier;
 
 use std::time::Duration;
 
+use jindou_http_pool::IdleReaper;
 use ureq::{
     Agent, Body,
     config::ConfigBuilder,
@@ -46,7 +47,7 @@ pub fn agent_without_redirects(tls: TlsConfig, timeout: Duration) -> Agent {
 
 pub(crate) fn single_hop_agent(config: ConfigBuilder<AgentScope>) -> Agent {
     let config = config.max_redirects(0).build();
-    let connector = TcpConnector::default().chain(TlsConnector::default());
+    let connector = TcpConnector::default().chain(TlsConnector::default()).chain(IdleReaper);
     Agent::with_parts(config, connector, CachingResolver::default())
 }
 
@@ -75,5 +76,34 @@ pub fn redact_error(error: &ureq::Error) -> String {
         error.to_string()
     } else {
         error.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use std::{
+        io::{BufRead as _, BufReader, Write as _},
+        net::{Shutdown, TcpListener},
+        thread,
+    };
+
+    use super::testing::{TIMEOUT, default_agent};
+
+    #[test]
+    fn idle_connection_is_closed_after_the_server_closes_it() {
+        let (listener, agent) = (TcpListener::bind("127.0.0.1:0").unwrap(), default_agent());
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let server = thread::spawn(move || {
+            let (mut socket, _) = listener.accept().unwrap();
+            BufReader::new(&socket).lines().map(Result::unwrap).find(String::is_empty);
+            socket.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nx").unwrap();
+            socket
+        });
+        super::drain(agent.get(url).call().unwrap());
+        let socket = server.join().unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        socket.shutdown(Shutdown::Write).unwrap();
+        assert_eq!(socket.peek(&mut [0]).ok(), Some(0), "the socket stays in CLOSE_WAIT");
     }
 }

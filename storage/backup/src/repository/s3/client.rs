@@ -13,9 +13,17 @@ use std::{
 
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp, fmt::rfc2822::DateTimeParser};
+use jindou_http_pool::IdleReaper;
 use rusty_s3::{Bucket, Credentials, Method, signing::sign};
-use ureq::{Agent, http};
+#[cfg(not(test))]
+use ureq::unversioned::resolver::DefaultResolver as Resolver;
+use ureq::{
+    Agent, http,
+    unversioned::transport::{Connector as _, DefaultConnector},
+};
 
+#[cfg(test)]
+use super::tests::Loopback as Resolver;
 use super::{
     credentials::Source,
     failure::{Class, Failure},
@@ -76,11 +84,9 @@ impl Client {
         if endpoint.bucket.base_url().scheme() == "https" {
             agent = agent.tls_config(settings::tls(config, &settings::environment)?);
         }
+        let connector = DefaultConnector::default().chain(IdleReaper);
         Ok(Self {
-            #[cfg(not(test))]
-            agent: agent.build().into(),
-            #[cfg(test)]
-            agent: super::tests::loopback_agent(agent.build()),
+            agent: Agent::with_parts(agent.build(), connector, Resolver::default()),
             endpoint,
             credentials,
             date: Mutex::default(),

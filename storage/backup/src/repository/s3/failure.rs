@@ -42,7 +42,11 @@ impl Failure {
             let text = text.take_while(|c| !matches!(c, '<' | '?') && !c.is_control());
             text.take(MAX_MESSAGE_CHARS).collect()
         };
-        let (code, message) = (element("<Code>"), element("<Message>"));
+        let (code, mut message) = (element("<Code>"), element("<Message>"));
+        if code == "PublicEndpointForbidden" {
+            message =
+                "use the internal endpoint, or a custom domain as bucket+https://DOMAIN".into();
+        }
         let reason = format!("HTTP {status} {code}: {message}");
         let class = classify(status, &code, &message);
         Self { status, code, ..Self::new(class, reason.trim_end_matches([':', ' '])) }

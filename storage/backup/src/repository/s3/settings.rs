@@ -9,6 +9,8 @@ use crate::repository::{Error, S3Config, is_valid_segment};
 
 const DEFAULT_REGION: &str = "us-east-1";
 const VIRTUAL_HOST: &str = "://{bucket}.";
+/// Precedes a URL that leads directly to the bucket, such as a custom domain of OSS.
+const BUCKET_URL: &str = "bucket+";
 const AMAZON: [&str; 2] = [".amazonaws.com", ".amazonaws.com.cn"];
 const ALIBABA: [&str; 2] = [".aliyuncs.com", ".aliyuncs-internal.com"];
 const TENCENT: [&str; 2] = [".myqcloud.com", ".tencentcos.cn"];
@@ -45,6 +47,13 @@ pub(in crate::repository) fn endpoint(
     }
     let url = setting(&config.endpoint, &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"], env);
     let url = url.unwrap_or_else(|| amazon_url(name, region.as_deref().unwrap_or(DEFAULT_REGION)));
+    // rusty-s3 always adds the bucket's name, so the host's first label stands in for it.
+    let (name, url) = match url.strip_prefix(BUCKET_URL).zip(host(&url).split_once('.')) {
+        Some((rest, (label, _))) => {
+            (label, rest.replacen(&format!("://{label}."), VIRTUAL_HOST, 1))
+        }
+        None => (name, url.clone()),
+    };
     let mut is_virtual = url.contains(VIRTUAL_HOST);
     let mut url = url.replacen(VIRTUAL_HOST, "://", 1);
     if is_in(host(&url), &ALIBABA) || is_in(host(&url), &TENCENT) {

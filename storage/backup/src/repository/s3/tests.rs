@@ -3,7 +3,8 @@
 
 use std::{
     fs,
-    net::{Ipv4Addr, TcpListener},
+    io::{BufRead as _, BufReader, Write as _},
+    net::{Ipv4Addr, Shutdown, TcpListener},
     thread,
     time::{Duration, Instant},
 };
@@ -11,11 +12,10 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use jindou_mock_s3::{self as mock, ACCESS_KEY_ID, Fault, Faults, MockS3, Provider};
 use ureq::{
-    Agent,
     http::Uri,
     unversioned::{
         resolver::{ResolvedSocketAddrs, Resolver},
-        transport::{DefaultConnector, NextTimeout},
+        transport::NextTimeout,
     },
 };
 
@@ -36,24 +36,20 @@ const FAST: Retry = Retry {
 const HEDGING: Retry = Retry { hedge_after: Duration::from_millis(10), ..FAST };
 
 /// Resolves every host to loopback, so that tests can use the providers' host names.
-pub(super) fn loopback_agent(config: ureq::config::Config) -> Agent {
-    #[derive(Debug)]
-    struct Loopback;
+#[derive(Debug, Default)]
+pub(super) struct Loopback(());
 
-    impl Resolver for Loopback {
-        fn resolve(
-            &self,
-            uri: &Uri,
-            _: &ureq::config::Config,
-            _: NextTimeout,
-        ) -> Result<ResolvedSocketAddrs, ureq::Error> {
-            let mut addresses = self.empty();
-            addresses.push((Ipv4Addr::LOCALHOST, uri.port_u16().unwrap()).into());
-            Ok(addresses)
-        }
+impl Resolver for Loopback {
+    fn resolve(
+        &self,
+        uri: &Uri,
+        _: &ureq::config::Config,
+        _: NextTimeout,
+    ) -> Result<ResolvedSocketAddrs, ureq::Error> {
+        let mut addresses = self.empty();
+        addresses.push((Ipv4Addr::LOCALHOST, uri.port_u16().unwrap()).into());
+        Ok(addresses)
     }
-
-    Agent::with_parts(config, DefaultConnector::default(), Loopback)
 }
 
 fn open(config: &Config) -> Repository {
@@ -142,6 +138,44 @@ fn every_provider_works_at_its_own_endpoint_and_behind_another_name() {
         s3.remove("p/repository.json");
         assert!(matches!(repository.confirm(), Err(Error::NotARepository(_))));
     }
+}
+
+#[test]
+fn custom_domain_is_used_without_the_bucket_name() {
+    let (s3, repository) = start(Provider::Alibaba);
+    repository.put("d/a", b"abc").unwrap();
+    script(&s3, [Fault::Error(400, "PublicEndpointForbidden")]);
+    let error = repository.get("d/a").unwrap_err().to_string();
+    assert!(error.contains("bucket+https://"), "{error}");
+
+    let mut config = Config { destination: "s3://other/p".into(), ..mock_config(&s3) };
+    config.s3.endpoint = format!("bucket+http://{}.test:{}", mock::BUCKET, s3.port());
+    assert_eq!(open(&config).get("d/a").unwrap(), b"abc");
+}
+
+#[test]
+fn idle_connection_is_closed_after_the_server_closes_it() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let config = S3Config { endpoint, ..mock_config(&MockS3::start(Provider::MinIo, 1)).s3 };
+    let store = S3::new("b", String::new(), &config).unwrap();
+    let server = thread::spawn(move || {
+        let (socket, _) = listener.accept().unwrap();
+        socket.set_read_timeout(Some(MINUTE / 2)).unwrap();
+        // Both requests use this connection.
+        for _ in
+            BufReader::new(&socket).lines().map(Result::unwrap).filter(String::is_empty).take(2)
+        {
+            (&socket).write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nx").unwrap();
+        }
+        socket
+    });
+    for _ in 0..2 {
+        assert_eq!(store.client.send(&store.request(Method::Get, "a")).unwrap().body, b"x");
+    }
+    let socket = server.join().unwrap();
+    socket.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(socket.peek(&mut [0]).ok(), Some(0), "the socket stays in CLOSE_WAIT");
 }
 
 #[test]
@@ -426,6 +460,7 @@ fn endpoint_selects_the_addressing_style_and_region() {
     ] {
         assert_eq!(resolve("b", &format!("https://{host}"), &[]), format!("https://{expected}"));
     }
+    assert_eq!(resolve("b", "bucket+https://f.s.test:9", &[]), "https://f.s.test:9/ us-east-1");
     let (china, custom) = ([("AWS_REGION", "cn-north-1")], [("AWS_ENDPOINT_URL", "http://e.test")]);
     assert_eq!(resolve("b", "", &[]), "https://b.s3.us-east-1.amazonaws.com/ us-east-1");
     assert_eq!(
