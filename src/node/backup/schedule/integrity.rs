@@ -4,7 +4,7 @@
 //! period in which it follows the feed without interruption. Its checkpoints count as restorable
 //! only once a check has reached one of them from an intact backup.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use jindou_api::{BackupStatus, BackupSummary};
 use jindou_backup::{BackupInfo, Error, Listing, Problem, VerifyReport, repository};
@@ -36,6 +36,9 @@ pub(super) struct State {
     /// How many checks in a row have found that, since the last backup.
     failed_checks: u32,
     pub(super) wants_check: bool,
+    /// From the last intact time before an unrecorded loss to the backup after it. Checks and the
+    /// archiver take these times for restorable.
+    corrupt_ms: Range<u64>,
 }
 
 impl State {
@@ -78,10 +81,15 @@ impl State {
 
     pub(super) fn on_backup(&mut self, finished_ms: u64) {
         (self.status.last_success_ms, self.wants_check) = (finished_ms, true);
-        (self.status.integrity.restorable_ms_max, self.failed_checks) = (None, 0);
+        self.failed_checks = 0;
+        if let Some(intact_ms) = self.status.integrity.restorable_ms_max.take() {
+            self.corrupt_ms = intact_ms..finished_ms;
+        }
     }
 
     fn set_restorable(&mut self, time_ms: u64) {
+        let time_ms =
+            if self.corrupt_ms.contains(&time_ms) { self.corrupt_ms.start } else { time_ms };
         let limit_ms = self.status.integrity.restorable_ms_max;
         self.status.restorable_ms = time_ms.min(limit_ms.unwrap_or(u64::MAX));
     }
@@ -167,6 +175,8 @@ pub(super) fn on_verified(
         report_loss(status, &describe(problem, &report.problems), now_ms);
         status.integrity.restorable_ms_max = Some(latest_ms);
         status.restorable_ms = status.restorable_ms.min(latest_ms);
+        // A restore reads a run from its start, so the next backup needs a new one.
+        (state.restarts_archive, state.is_timeline_intact) = (state.is_archiving, false);
     }
     (status.integrity.verified_ms, status.integrity.cursor) = (now_ms, String::new());
     state.wants_check |= !report.problems.is_empty();
@@ -321,6 +331,15 @@ mod tests {
         checked(&mut state, 20, &[]);
         state.on_archived(30, true);
         assert_eq!(times(&state), (7, 99));
+
+        // This checkpoint and this check predate the new backup.
+        state.on_backup(40);
+        state.on_archived(35, true);
+        checked(&mut state, 35, &[]);
+        assert_eq!(times(&state), (7, 99));
+        assert!(state.restarts_archive, "the run may have a corrupt segment");
+        checked(&mut state, 40, &[]);
+        assert_eq!(times(&state), (40, 99));
     }
 
     #[test]

@@ -59,6 +59,8 @@ struct BackupJob {
     /// The last listing is valid until this time, or until one of the `inputs` changes.
     listed_until: Duration,
     inputs: [u64; 4],
+    /// It has just arrived. It is used once however long it took, unless a backup has completed.
+    is_fresh: bool,
     /// The time of the newest listed backup, unless it is damaged.
     newest_ms: Option<u64>,
     has_backups: bool,
@@ -183,7 +185,8 @@ impl Term {
         // A listing fails if the destination is on the low disk, which reports that early.
         let BackupStatus { last_success_ms, checked_ms, .. } = state.status;
         let inputs = [last_success_ms, checked_ms, self.manual_ms, self.is_disk_low.into()];
-        if inputs != backup.inputs || now.mono >= backup.listed_until {
+        let is_fresh = mem::take(&mut backup.is_fresh) && last_success_ms == backup.inputs[0];
+        if !is_fresh && (inputs != backup.inputs || now.mono >= backup.listed_until) {
             (backup.inputs, backup.listed_until) = (inputs, now.mono + check_interval(settings));
             return Some(Task::List);
         }
@@ -290,7 +293,7 @@ impl Term {
                 let newest = listing.backups.last();
                 let intact = newest.filter(|newest| !listing.unrestorable.contains(&newest.id));
                 backup.newest_ms = intact.map(|intact| intact.finished_ms);
-                backup.has_backups = newest.is_some();
+                (backup.has_backups, backup.is_fresh) = (newest.is_some(), true);
             }
             Outcome::Created => {
                 state.status.backup_error.clear();

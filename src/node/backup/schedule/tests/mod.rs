@@ -112,6 +112,18 @@ fn unmounted_directory_is_not_restorable_despite_a_backup_elsewhere() {
 }
 
 #[test]
+fn listing_that_outlasts_the_check_interval_does_not_prevent_backups() {
+    let mut world = World::new(EVERY_MINUTE);
+    for _ in 0..10 {
+        world.model.stalled.insert(Job::Backup);
+        world.run(70);
+        world.model.stalled.clear();
+        world.run(1);
+    }
+    assert!(world.gaps(&Task::Create).len() >= 3, "{:?}", world.gaps(&Task::Create));
+}
+
+#[test]
 fn check_of_an_earlier_term_is_ignored() {
     let mut world = World::new(DAILY);
     (world.model.stalled, world.model.manual_ms) = ([Job::Check].into(), 1);
