@@ -267,10 +267,17 @@ impl Catalog {
     }
 
     /// The latest timeline, if nothing that was written after it is lost.
-    pub(crate) fn complete_latest(&self) -> Result<Timeline<'_>, Error> {
+    pub(crate) fn complete_latest(
+        &mut self,
+        repository: &Repository,
+    ) -> Result<Timeline<'_>, Error> {
         // An unreadable document may be the newest.
         if let Some(error) = self.corrupt.last().and_then(Error::repository) {
             return Err(error.clone().into());
+        }
+        self.roll_forward(repository)?;
+        if let Some(error) = self.missing_end(repository)? {
+            return Err(error);
         }
         let Some(id) = self.lost_end() else { return self.latest().ok_or(Error::NoBackup) };
         let loss = self.losses.iter().find(|(loss, _)| loss.of == id);
@@ -328,6 +335,7 @@ impl Catalog {
         }
         let lost = self.backups.iter().filter(|backup| !self.is_intact(backup));
         let mut problems = self.problems();
+        problems.extend(self.missing_end(repository)?.as_ref().and_then(Error::problem));
         let recorded = match owner(repository) {
             Err(error) => {
                 problems.push(error.problem().ok_or(error)?);

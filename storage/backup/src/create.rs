@@ -18,6 +18,7 @@ use crate::{
     layer::LayerWriter,
     loss::alert_archiver,
     manifest::{CHAIN_MAX, Document, Manifest, StoredSnapshot},
+    newest::write_receipt,
     observer::Meter,
     owner::claim,
     pending::{Attempt, Heartbeat},
@@ -116,6 +117,8 @@ pub fn create(
         }
     };
     backup.attempt.commit(&manifest)?;
+    let end = (manifest.generation, manifest.checkpoint.time_ms);
+    write_receipt(repository, Manifest::object(manifest.id()), end, manifest.sequence);
     if is_new_generation {
         alert_archiver(repository, manifest.sequence);
     }

@@ -112,7 +112,21 @@ impl Journal {
 
 /// The name that an entry announces. A corrupt entry announces nothing.
 pub(crate) fn read(repository: &Repository, number: u64) -> Result<Option<String>, Error> {
-    match repository.get(&numbered(DIRECTORY, number)) {
+    read_entry(repository, &numbered(DIRECTORY, number))
+}
+
+/// The newest entry that `parse` accepts.
+pub(crate) fn find_last<T>(
+    repository: &Repository,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<Option<T>, Error> {
+    newest(repository, DIRECTORY, |name| {
+        Ok(read_entry(repository, name)?.as_deref().and_then(&parse))
+    })
+}
+
+fn read_entry(repository: &Repository, object: &str) -> Result<Option<String>, Error> {
+    match repository.get(object) {
         Err(repository::Error::Missing(_)) => Ok(None),
         Err(repository::Error::Corrupt { .. }) => Ok(Some(String::new())),
         name => Ok(Some(String::from_utf8_lossy(&name?).into_owned())),

@@ -23,6 +23,7 @@ mod later;
 mod layer;
 mod loss;
 mod manifest;
+mod newest;
 mod observer;
 mod owner;
 mod parse_time;

@@ -1,6 +1,8 @@
 //! What a check or verification found to be lost. It is recorded in the destination, so that every
 //! reader excludes it (docs/internals/backup-format.md#losses).
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -42,11 +44,13 @@ impl Loss {
         run: Option<&Run>,
         problems: Vec<Problem>,
     ) -> Result<Self, Error> {
+        let number = |found: &Problem| found.object.rsplit_once('.')?.1.parse::<u32>().ok();
+        let first_lost = problems.iter().map(|found| number(found).unwrap_or(0)).min().unwrap_or(0);
         Ok(Self {
             id: new_id(now_ms()),
             of: of.into(),
             is_readable: first_unreadable(repository, &problems)?.is_none(),
-            intact: run.map_or(Ok(None), |run| last_checkpoint(repository, run, &problems))?,
+            intact: run.map_or(Ok(None), |run| last_checkpoint(repository, run, 0..first_lost))?,
             problems,
         })
     }
@@ -97,14 +101,13 @@ fn first_unreadable(repository: &Repository, problems: &[Problem]) -> Result<Opt
     Ok(None)
 }
 
-fn last_checkpoint(
+/// The last checkpoint in these segments, and the number of segments that it needs.
+pub(crate) fn last_checkpoint(
     repository: &Repository,
     run: &Run,
-    problems: &[Problem],
+    segments: Range<u32>,
 ) -> Result<Option<(Checkpoint, u32)>, Error> {
-    let number = |found: &Problem| found.object.rsplit_once('.')?.1.parse::<u32>().ok();
-    let first_lost = problems.iter().map(|found| number(found).unwrap_or(0)).min().unwrap_or(0);
-    for number in (0..first_lost).rev() {
+    for number in segments.rev() {
         let segment = match repository.get(&run.feed.object(number)).map_err(Error::from) {
             Err(error) if error.problem().is_some() => continue,
             segment => segment?,

@@ -61,7 +61,7 @@ impl From<Timeline<'_>> for Plan {
 /// Resolves a target. It fails instead of choosing another point than was requested.
 pub fn plan(repository: &Repository, target: &Target) -> Result<Plan, Error> {
     match target {
-        Target::Latest => Ok(Catalog::load(repository)?.complete_latest()?.into()),
+        Target::Latest => Ok(Catalog::load(repository)?.complete_latest(repository)?.into()),
         Target::Time(time_ms) => plan_time(repository, *time_ms),
         Target::Backup(id) => {
             let backup = Manifest::load(repository, id)?;

@@ -10,6 +10,7 @@ use crate::{
     Error, exact, journal,
     loss::Loss,
     manifest::{Document, Run, encode},
+    newest::write_receipt,
     repository::Repository,
     series::{Series, Transfers},
 };
@@ -165,6 +166,8 @@ impl Log {
         } else {
             run.sequence = journal::append(repository, &Run::object(&run.id), self.journal_read)?;
             run.store(repository)?;
+            let end = (run.generation, run.end.time_ms);
+            write_receipt(repository, Run::object(&run.id), end, run.sequence);
         }
         let is_in_doubt = self.checkpoints.is_multiple_of(WATCH_INTERVAL)
             && self.is_in_doubt(repository, &run)?;

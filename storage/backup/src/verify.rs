@@ -112,7 +112,12 @@ pub fn verify(
     if options.backup.is_none() && catalog.lost_end().is_some() {
         alert_archiver(repository, catalog.sequence());
     }
-    let listing = catalog.listing(repository)?;
+    let mut listing = catalog.listing(repository)?;
+    if options.backup.is_some() {
+        // The loss of a later document does not concern this backup.
+        let others = [Manifest::DIRECTORY, Run::DIRECTORY];
+        listing.problems.retain(|found| !others.iter().any(|name| found.object.starts_with(name)));
+    }
     unrestorable.extend(listing.unrestorable);
     Ok(VerifyReport {
         backups: backup_count,

@@ -149,3 +149,43 @@ fn verification_is_rate_limited_and_resumes_after_cancellation() {
     assert_eq!(first_bytes + rest.bytes, fixture.verify().bytes);
     assert_eq!(rest.windows, fixture.list().windows);
 }
+
+#[test]
+fn lost_newest_manifest_or_run_fails_a_restore_to_the_latest_point() {
+    for is_run in [false, true] {
+        let fixture = Fixture::new(1);
+        let first = fixture.backup(&FULL);
+        fixture.advance(1000);
+        let lost = if is_run {
+            fixture.archive(2, |_| ());
+            ["archive/", "checkpoints/", "sealed/"].map(|name| fixture.objects(name)).concat()
+        } else {
+            vec![format!("backups/{}", fixture.backup(&INCREMENTAL).id)]
+        };
+        lost.iter().for_each(|name| fixture.lose(name));
+        let problem = fixture.restore(&Target::Latest).unwrap_err().problem().unwrap();
+        assert_eq!(problem.object, lost[0]);
+        assert_eq!(fixture.check().problems, [problem]);
+        fixture.restore_backup(&first);
+        let one = VerifyOptions { backup: Some(first.id), ..VerifyOptions::default() };
+        assert_eq!(verify(&fixture.repository, &one, &()).unwrap().problems, []);
+
+        fixture.backup(&INCREMENTAL);
+        fixture.restore(&Target::Latest).unwrap();
+        fixture.assert_intact();
+    }
+}
+
+#[test]
+fn lost_newest_checkpoints_are_recovered_from_the_segments() {
+    let fixture = Fixture::new(1);
+    fixture.model.state().is_idle = true;
+    fixture.archive(4, |_| fixture.model.state().run(1));
+    assert_eq!(fixture.objects("checkpoints/").len(), 3, "one run");
+    let complete = fixture.restore(&Target::Latest).unwrap();
+    for name in ["checkpoints/", "sealed/"].map(|name| fixture.objects(name)).concat().iter().rev()
+    {
+        fixture.lose(name);
+        assert_eq!(fixture.restore(&Target::Latest).unwrap(), complete, "{name}");
+    }
+}
