@@ -149,10 +149,17 @@ impl Room {
         self.bars.len() - self.by_end.iter().take_while(|(end_ms, _)| *end_ms <= now_ms).count()
     }
 
-    /// Whether barring these users stays within [`BAR_COUNT_MAX`].
-    pub(crate) fn can_bar(&self, uids: &[Name], now_ms: i64) -> bool {
-        let new: Set<&Name> = uids.iter().filter(|uid| !self.is_barred(uid, now_ms)).collect();
-        new.is_empty() || self.bar_count(now_ms) + new.len() <= BAR_COUNT_MAX
+    /// Whether barring these users after the `pending` ones stays within [`BAR_COUNT_MAX`].
+    pub(crate) fn can_bar<'a>(
+        &self,
+        uids: &'a [Name],
+        pending: impl Iterator<Item = &'a Name> + Clone,
+        now_ms: i64,
+    ) -> bool {
+        let (all, room) =
+            (pending.chain(uids), BAR_COUNT_MAX.saturating_sub(self.bar_count(now_ms)));
+        all.clone().count() <= room
+            || all.filter(|uid| !self.is_barred(uid, now_ms)).collect::<Set<_>>().len() <= room
     }
 
     /// The users of the kicks that followed the given one.
@@ -270,9 +277,12 @@ mod tests {
         let (channel, mut room) = (ChannelId::new("r", 9), Room::default());
         let uids: Vec<Name> = (0..BAR_COUNT_MAX).map(|n| n.to_string().into()).collect();
         room.kick(&channel, (&uids, 10), 0, &mut Vec::new());
-        assert!(room.can_bar(&["7".into()], 1) && !room.can_bar(&["new".into()], 1));
+        assert!(
+            room.can_bar(&["7".into()], [].iter(), 1)
+                && !room.can_bar(&["new".into()], [].iter(), 1)
+        );
         room.kick(&channel, (&["7".into()], 0), 1, &mut Vec::new());
-        assert!(room.can_bar(&["new".into(), "new".into()], 1));
+        assert!(room.can_bar(&["new".into(), "new".into()], [].iter(), 1));
         assert_eq!((room.bar_count(9_999), room.bar_count(10_000)), (BAR_COUNT_MAX - 1, 0));
     }
 

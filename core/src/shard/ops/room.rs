@@ -15,7 +15,7 @@ use crate::{
     request::{Failure, Reply},
     shard::{
         Shard,
-        replica::{ApplyContext, RowKey},
+        replica::{ApplyContext, Replica, RowKey},
         task::Eviction,
     },
 };
@@ -58,9 +58,20 @@ fn reply(reply: RoomReply) -> Reply {
     Reply::Room(Box::new(reply))
 }
 
+/// The users whom a command bars from this room.
+fn barred_by<'a>(command: &'a Command, room: &ChannelId) -> &'a [Name] {
+    if let Command::Room(command) = command
+        && let RoomChange::Kick { uids, seconds: 1.. } = &command.change
+        && command.channel == *room
+    {
+        return uids;
+    }
+    &[]
+}
+
 impl Shard {
     /// A kick is checked before it is proposed, because a retransmitted command always succeeds.
-    /// Concurrent kicks can therefore exceed the limit by their own size.
+    /// The kicks in flight therefore count against the limit.
     fn change_room(&mut self, (caller, request): Incoming<'_>, command: RoomCommand) {
         let (ctx, id) = (&mut self.ctx, command.channel.id.clone());
         if let RoomChange::Kick { uids, .. } = &command.change
@@ -78,13 +89,16 @@ impl Shard {
                 return;
             };
             let now_ms = ctx.timestamp_ms();
+            let replica = self.replicas.get(ctx.raft_group_of(&id)).into_iter();
+            let in_flight = replica.flat_map(Replica::commands_in_flight);
+            let pending = in_flight.flat_map(|other| barred_by(other, &command.channel));
             match (&channel.room, &command.change) {
                 (None, _) => return ctx.reply(caller, reply(RoomReply::NotFound)),
                 (Some(room), RoomChange::Prune) if !room.has_ended_bar(now_ms) => {
                     return ctx.reply(caller, reply(RoomReply::NotFound));
                 }
                 (Some(room), RoomChange::Kick { uids, seconds: 1.. })
-                    if !room.can_bar(uids, now_ms) =>
+                    if !room.can_bar(uids, pending.clone(), now_ms) =>
                 {
                     return ctx.reply(caller, reply(RoomReply::TooManyBars));
                 }

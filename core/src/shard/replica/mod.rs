@@ -224,12 +224,17 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    /// Whether a message has been accepted but not yet applied. Scans all such commands.
-    pub(crate) fn is_in_flight(&self, message_id: i64) -> bool {
+    /// The commands that have been accepted but not yet applied.
+    pub(crate) fn commands_in_flight(&self) -> impl Iterator<Item = &Command> + Clone {
         let proposed = self.proposals.iter().map(|proposal| &proposal.batch);
         let applying = self.applying.iter().map(|applying| &applying.batch);
         let batches = proposed.chain(applying).chain([&self.accumulator]);
-        batches.flat_map(|batch| &batch.commands).any(|command| {
+        batches.flat_map(|batch| &batch.commands)
+    }
+
+    /// Whether a message has been accepted but not yet applied. Scans all such commands.
+    pub(crate) fn is_in_flight(&self, message_id: i64) -> bool {
+        self.commands_in_flight().any(|command| {
             matches!(command, Command::Message(message) if message.id == message_id)
                 || matches!(command, Command::MessageTo { message, .. } if message.id == message_id)
         })

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use jindou_core::model::id::ShardId;
+use jindou_core::model::{id::ShardId, room::BAR_COUNT_MAX};
 use proptest::{collection::vec, prelude::*};
 
 use super::*;
@@ -181,4 +181,27 @@ proptest! {
         prop_assert_eq!(nodes.room_status().viewers as usize, joined.len());
         prop_assert!(nodes.replicas_agree());
     }
+}
+
+#[test]
+fn concurrent_kicks_stay_within_the_limit_on_bars() {
+    let mut nodes = cluster(RoomUpdate::default());
+    let uids: Vec<Name> = (2..BAR_COUNT_MAX).map(|number| number.to_string().into()).collect();
+    for uids in uids.chunks(10_000) {
+        let kick = RoomChange::Kick { uids: uids.to_vec(), seconds: 600 };
+        assert_eq!(nodes.call_room(change(room(), kick)), Reply::Done);
+    }
+    nodes.hold_commits = true;
+    let tokens = ["ann", "bob", "ann", "7", "cid"].map(|uid| {
+        let token = nodes.request(EDGE, Target::Id(ROOM.into()), kick(uid, 600));
+        nodes.run();
+        token
+    });
+    nodes.hold_commits = false;
+    nodes.release_commits();
+    nodes.advance(1_000);
+    let [accepted @ .., last] = tokens.map(|token| nodes.take_reply(token).unwrap());
+    assert_eq!(accepted, [const { Reply::Done }; 4]);
+    assert_eq!(last, Reply::Room(Box::new(RoomReply::TooManyBars)));
+    assert_eq!(nodes.room_status().bars as usize, BAR_COUNT_MAX);
 }
