@@ -195,7 +195,8 @@ fn erasure_survives_a_kill_and_a_fast_clock_removes_nothing() {
     assert!(lists(&api, ("/cluster/channels/eve/1/denylist", "ann")));
     rooms.iter().for_each(|room| assert_eq!(texts(&api, room), [TOMBSTONE, "bob", "cat"]));
     assert_eq!(texts(&api, &chat), [TOMBSTONE]);
-    assert_eq!(streams.map(|stream| has_stream(&api, &stream)), [true, false, true]);
+    // `keep_messages` keeps no stream that the next owner of the uid could take over.
+    assert_eq!(streams.map(|stream| has_stream(&api, &stream)), [true, false, false]);
     let erasures = get_manager(node, "/manager/erasures");
     assert_eq!(erasures["done_count"], 2);
     assert_eq!(erasures["data"][0]["groups_done"], erasures["group_count"]);

@@ -208,8 +208,24 @@ fn erasure_that_keeps_messages_keeps_streams_but_no_claims() {
     node.post("/user/erase", &[&json!({"uid": UID, "keep_messages": 1})]);
     node.run_jobs();
     assert_eq!(node.kinds_with("without-message"), [].into());
-    assert_eq!(content_count(), before);
+    assert_eq!(content_count(), before - 2, "stream d has no anchor, and two rows");
     assert_eq!(&node.kinds_with(UID) & &[RowKind::StreamClaim, RowKind::RoomBar].into(), [].into());
+}
+
+#[test]
+fn member_cannot_remove_or_hide_a_stream_by_repeating_its_number() {
+    for from in ["", "bot"] {
+        let (node, group, number) = (Node::new(), channel("g", 2), json!({"client_msg_no": "n"}));
+        node.post("/channel", &[&group, &json!({"subscribers": ["ann", "bob"]})]);
+        let event = json!({"from_uid": from, "event_id": "1", "event_type": "note"});
+        node.post("/message/event", &[&group, &number, &event]);
+        node.wait(2);
+        let id = node.send(&group, "bob", &number);
+        node.post("/message/revoke", &[&group, &json!({"login_uid": "bob", "message_ids": [id]})]);
+        let page =
+            node.post("/message/eventsync", &[&group, &number, &json!({"login_uid": "ann"})]);
+        assert_eq!(page["data"]["events"][0]["event_id"], "1", "{from:?}: {page}");
+    }
 }
 
 #[test]

@@ -10,12 +10,13 @@ use super::{
     Abort, StoreResult,
     draft::Draft,
     keys::{Index, Part},
+    limits::COPIES_SIZE_MAX,
     values::{Meta, PastEdit},
 };
 use crate::{
     model::{
         change::{Change, ChangeError, ChangeKind, Changed, Revision, RewrittenEdit},
-        message::{Message, flag, setting},
+        message::{Message, SharedMessage, flag, setting},
     },
     request::Denial,
 };
@@ -47,15 +48,20 @@ fn latest_edit(message: &Message, retry_window_ms: u64) -> Option<PastEdit> {
     Some(PastEdit { version, updated_ms, payload_digest, forget_at: forget_ms / 1000 + 1 })
 }
 
+fn is_editable(message: &Message) -> bool {
+    message.setting & setting::STREAM == 0 && message.flags & flag::SYNC_ONCE == 0
+}
+
 impl Draft<'_> {
+    /// The `copies` have the message's ID. Those of the same sender get its new payload.
     pub(super) fn edit(
         &mut self,
         change: &Change,
-        message: &Message,
+        (message, copies): (&Message, &[&SharedMessage]),
         (edit, is_late): (&Edit<'_>, bool),
         retry_window_ms: u64,
     ) -> Result<Changed, Abort> {
-        if message.setting & setting::STREAM != 0 || message.flags & flag::SYNC_ONCE != 0 {
+        if !is_editable(message) {
             return Err(ChangeError::NotUpdatable.into());
         }
         let (seq, version) = (message.seq, self.next_version(edit.expected_version));
@@ -82,6 +88,12 @@ impl Draft<'_> {
         if edit.expected_version != message.version() {
             return Err(ChangeError::VersionConflict.into());
         }
+        let copies = copies.iter().filter(|copy| copy.from == message.from && is_editable(copy));
+        let sizes =
+            copies.clone().map(|copy| copy.size() - copy.payload.len() + edit.payload.len());
+        if sizes.sum::<usize>() > COPIES_SIZE_MAX {
+            return Err(ChangeError::Exhausted.into());
+        }
 
         if let Some(latest) = latest.filter(|latest| !self.view.has_reached(latest.forget_at))
             && self.past_edit(seq, meta.request)?.is_none()
@@ -89,8 +101,11 @@ impl Draft<'_> {
             self.remember_edit(seq, meta.request, &latest);
         }
         let updated_ms = self.view.now_ms();
-        let revision = Some(Box::new(Revision { version, updated_ms, ..Revision::default() }));
-        let edited = Message { revision, payload: edit.payload.clone(), ..message.clone() };
+        let revise = |message: &Message, version| {
+            let revision = Some(Box::new(Revision { version, updated_ms, ..Revision::default() }));
+            Message { revision, payload: edit.payload.clone(), ..message.clone() }
+        };
+        let edited = revise(message, version);
         if edit.submitted != edit.payload
             && let Some(stored) = latest_edit(&edited, retry_window_ms)
         {
@@ -99,6 +114,11 @@ impl Draft<'_> {
         }
         self.publish_version(edited, Meta { request, ..meta });
         self.report(change, ChangeKind::Edit, message);
+        for copy in copies {
+            let meta = Meta { request: 0, ..self.view.meta(copy)? };
+            self.publish_version(revise(copy, self.next_version(copy.version())), meta);
+            self.report(change, ChangeKind::Edit, copy);
+        }
         Ok(Changed::Edited { seq, version, updated_ms })
     }
 

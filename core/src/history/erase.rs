@@ -123,9 +123,6 @@ impl Draft<'_> {
         if self.view.get::<Skipped>(&keys::skipped_receipts(uid))?.is_some() {
             self.delete(keys::skipped_receipts(uid));
         }
-        if keep_messages && !self.view.channel.names(uid) {
-            return Ok(None);
-        }
         self.erase_streams(uid, keep_messages, None)
     }
 

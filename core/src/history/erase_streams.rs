@@ -76,9 +76,10 @@ impl View<'_> {
 }
 
 impl Draft<'_> {
-    /// Deletes the user's streams that were not closed with a message, unless messages are kept. If
-    /// the channel's ID names the user, it always deletes all streams without a stored message: no
-    /// floor hides those from the uid's next owner, and no peer's history has them.
+    /// Deletes the user's streams that were not closed with a message. If messages are kept, so are
+    /// streams with an anchor; the uid's next owner could take over the others. If the channel's ID
+    /// names the user, it always deletes all streams without a stored message: no floor hides those
+    /// from the next owner, and no peer's history has them.
     pub(super) fn erase_streams(
         &mut self,
         uid: &str,
@@ -90,7 +91,7 @@ impl Draft<'_> {
         while let Some((client_msg_no, head)) = self.view.next_stream(after.take().as_ref())? {
             let stream = (client_msg_no.clone(), head.message_id);
             if !head.is_removed() && !self.closed_streams.contains(&stream) {
-                if &*head.from == uid && !keep_messages {
+                if &*head.from == uid && (!keep_messages || head.message_id == 0) {
                     self.deleted_streams.insert(stream);
                 } else if is_named {
                     others.push(stream);

@@ -29,6 +29,10 @@ pub const ACTOR_SIZE_MAX: usize = 1 << 10;
 pub(super) const RECEIPT_SCAN_MAX: usize = 10_000;
 /// Message IDs that one batch looks up.
 pub(super) const BATCH_IDS_MAX: usize = 256;
+/// Messages per change, including the copies of an ID that was imported more than once.
+pub(super) const MESSAGES_MAX: usize = 2 * IDS_MAX;
+/// Bytes that one edit writes to such copies.
+pub(super) const COPIES_SIZE_MAX: usize = 2 << 20;
 /// A patch with this many rows takes no further change, and a step ends.
 pub(super) const PATCH_ROWS_FULL: usize = 2_048;
 /// The same, in bytes.

@@ -161,20 +161,29 @@ fn resolve(
     // A deletion for oneself must succeed when it is retried.
     let skips_hidden =
         user.hidden_count > 0 && !matches!(operation, Operation::Delete { for_all: false, .. });
+    // Reactions and receipts are too frequent to search the whole index.
+    let reaches_copies = !matches!(operation, Operation::React { .. } | Operation::MarkRead { .. });
     let mut messages = Vec::with_capacity(operation.ids().len());
     for id in operation.ids() {
-        let visible = match found.get(id).filter(|message| message.seq > floor) {
-            Some(message) if skips_hidden && view.is_hidden(actor, message.seq)? => None,
-            other => other,
+        let (count, room) = (messages.len(), limits::MESSAGES_MAX - messages.len());
+        let copies = match found.get(id) {
+            Some(_) if reaches_copies => view.store.copies(view.channel, *id, room + 1)?,
+            message => Vec::from_iter(message.cloned()),
         };
-        match visible {
-            Some(_) if view.channel.command_base().is_some() => {
-                return Err(ChangeError::NotUpdatable.into());
+        if copies.len() > room {
+            return Err(ChangeError::Exhausted.into());
+        }
+        for message in copies {
+            if message.seq > floor && !(skips_hidden && view.is_hidden(actor, message.seq)?) {
+                messages.push(view.current(message));
             }
-            Some(message) => messages.push(view.current(message.clone())),
-            // A client confirms what it displays, which may include trimmed messages.
-            None if matches!(operation, Operation::MarkRead { .. }) => {}
-            None => return Err(ChangeError::NotFound.into()),
+        }
+        if messages.len() > count && view.channel.command_base().is_some() {
+            return Err(ChangeError::NotUpdatable.into());
+        }
+        // A client confirms what it displays, which may include trimmed messages.
+        if messages.len() == count && !matches!(operation, Operation::MarkRead { .. }) {
+            return Err(ChangeError::NotFound.into());
         }
     }
     messages.sort_unstable_by_key(|message| message.seq);
@@ -220,7 +229,9 @@ fn evaluate(
         Some(window_ms) => check_author(&draft.view, change, &messages, window_ms)?,
         None => false,
     };
-    let live = messages.last().filter(|m| !draft.view.is_removed(m)).ok_or(ChangeError::NotFound);
+    let live = Vec::from_iter(messages.iter().filter(|m| !draft.view.is_removed(m)));
+    let live =
+        live.split_first().ok_or(ChangeError::NotFound).map(|(first, copies)| (&***first, copies));
     match &change.operation {
         Operation::Edit { payload, request_id, expected_version, .. } => {
             let (submitted, expected_version) = (payload, *expected_version);
@@ -233,8 +244,12 @@ fn evaluate(
         Operation::Revoke { .. } => draft.remove_all(change, &messages, Some(&change.actor))?,
         Operation::Delete { for_all: true, .. } => draft.remove_all(change, &messages, None)?,
         Operation::Delete { for_all: false, .. } => draft.hide(change, &messages)?,
-        Operation::React { emoji, .. } => draft.react(change, live?, emoji)?,
-        Operation::Pin { is_pinned, .. } => draft.pin(change, live?, *is_pinned)?,
+        Operation::React { emoji, .. } => draft.react(change, live?.0, emoji)?,
+        Operation::Pin { is_pinned, .. } => {
+            let (first, copies) = live?;
+            draft.pin(change, first, *is_pinned)?;
+            copies.iter().try_for_each(|copy| draft.pin(change, copy, false))?;
+        }
         Operation::MarkRead { .. } => draft.mark_read(change, &messages)?,
         Operation::Clear { through } => draft.clear(change, *through)?,
         Operation::Trim { through, dry_run } => return Ok(draft.trim(change, *through, *dry_run)?),

@@ -19,17 +19,13 @@ impl View<'_> {
     }
 
     /// The message's stream and its anchor. The setting does not tell: a tombstone has lost it,
-    /// and another message may have the same `client_msg_no`. A stream without an anchor belongs to
-    /// its sender's messages, or to anyone's if no event named a sender.
+    /// and another message may have the same `client_msg_no`.
     pub(super) fn stream_of(&self, message: &Message) -> StoreResult<Option<(Name, i64)>> {
         if !is_stream(&self.channel.id, setting::STREAM, &message.client_msg_no) {
             return Ok(None);
         }
         let head = self.store.stream_head(self.channel, &message.client_msg_no)?;
-        let head = head.filter(|head| match head.message_id {
-            0 => head.from.is_empty() || head.from == message.from,
-            anchor => anchor == message.id,
-        });
+        let head = head.filter(|head| head.extends(message));
         Ok(head.map(|head| (message.client_msg_no.clone(), head.message_id)))
     }
 }

@@ -33,6 +33,14 @@ pub trait Store {
     ) -> StoreIter<'_, SharedMessage>;
     /// Messages by ID, in request order.
     fn find(&self, channel: &ChannelId, ids: &[i64]) -> StoreResult<Vec<Option<SharedMessage>>>;
+    /// Up to `count_max` messages with this ID, in seq order. An import can store several. This
+    /// costs as much as [`Self::find`] does for an unknown ID.
+    fn copies(
+        &self,
+        channel: &ChannelId,
+        id: i64,
+        count_max: usize,
+    ) -> StoreResult<Vec<SharedMessage>>;
     /// An extra row. Keys are not empty, and storage interprets neither keys nor values.
     fn extra(&self, channel: &ChannelId, key: &[u8]) -> StoreResult<Option<Bytes>>;
     /// The extra rows with `from <= key < to`.

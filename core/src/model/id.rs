@@ -11,6 +11,11 @@ use crate::{entry::AsStr, model::channel_info::kind};
 /// The origin of message ID timestamps, in Unix ms.
 pub const MESSAGE_EPOCH_MS: i64 = 1_288_834_974_657;
 
+/// The timestamp in a message ID, in Unix ms. The lower 22 bits are the node and a counter.
+pub(crate) fn message_time_ms(id: i64) -> i64 {
+    (id >> 22) + MESSAGE_EPOCH_MS
+}
+
 /// A uid, channel ID or `client_msg_no`. Cheap to clone and to send to another shard.
 pub type Name = Arc<str>;
 

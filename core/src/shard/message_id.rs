@@ -1,7 +1,7 @@
 //! Message IDs: 63-bit snowflakes (docs/reference/client-protocol.md#message-ids), unique in the cluster without
 //! coordination.
 
-use crate::model::id::{MESSAGE_EPOCH_MS, NodeId, ShardId};
+use crate::model::id::{MESSAGE_EPOCH_MS, NodeId, ShardId, message_time_ms};
 
 const NODE_BITS: u32 = 10;
 const COUNTER_BITS: u32 = 12;
@@ -14,7 +14,7 @@ const SKEW_MS_MAX: i64 = 100;
 /// The time since an ID was generated, in milliseconds. `None` if the ID is ahead of the clock, as
 /// it is for a minute after its node restarts.
 pub(crate) fn age_ms(id: i64, unix_ms: i64) -> Option<u64> {
-    let age_ms = unix_ms.saturating_sub((id >> (NODE_BITS + COUNTER_BITS)) + MESSAGE_EPOCH_MS);
+    let age_ms = unix_ms.saturating_sub(message_time_ms(id));
     (age_ms >= -SKEW_MS_MAX).then(|| u64::try_from(age_ms).unwrap_or(0))
 }
 

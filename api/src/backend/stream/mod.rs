@@ -399,7 +399,7 @@ async fn is_hidden(
     };
     let find_as = |reader| find(api, (reader, &key.channel), vec![selector.clone()]);
     Ok(match find_as(reader).await?.first() {
-        Some(message) => message.is_tombstone(),
+        Some(message) => message.is_tombstone() && head.extends(message),
         None => !find_as("").await?.is_empty(),
     })
 }

@@ -77,6 +77,30 @@ fn stream_without_an_anchor_is_removed_only_with_a_message_of_its_sender() {
     }
 }
 
+/// Every member learns the number from the first event.
+#[test]
+fn stream_without_a_sender_is_not_removed_with_a_later_message_of_a_user() {
+    let first_event_ms = START_MS + 500;
+    for (from, delay_ms, id_lead_ms, is_removed) in [
+        ("a", 2_000, 0, false),
+        ("a", 5, 0, false),
+        ("a", -5, 0, true),
+        ("a", -5, 9_000, true),
+        (SYSTEM_UID, 2_000, 0, true),
+    ] {
+        let sent_ms = first_event_ms + delay_ms;
+        let mut store = Fixture::with(1, |message| {
+            (message.from, message.client_msg_no) = (from.into(), "same".into());
+            message.id = (sent_ms + id_lead_ms - crate::model::id::MESSAGE_EPOCH_MS) << 22;
+            message.timestamp = sent_ms / 1000;
+        });
+        store.streams.insert("same".into(), (0, false));
+        store.stream_origins.insert("same".into(), ("".into(), first_event_ms));
+        assert_eq!(store.run(from, revoke([store.messages[&1].id])), DONE);
+        assert_eq!(store.streams["same"], (0, is_removed), "{from} after {delay_ms} ms");
+    }
+}
+
 #[test]
 fn tombstone_loses_topic_and_only_its_own_stream() {
     let mut store = Fixture::with(2, |message| {

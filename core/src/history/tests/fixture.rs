@@ -1,4 +1,4 @@
-//! A store with one channel, in which a message's ID equals its seq.
+//! A store with one channel, in which a message's ID defaults to its seq.
 
 use std::{
     cell::Cell,
@@ -61,7 +61,13 @@ impl Store for Fixture {
     }
 
     fn find(&self, _: &ChannelId, ids: &[i64]) -> StoreResult<Vec<Option<SharedMessage>>> {
-        Ok(ids.iter().map(|id| self.messages.get(&id.cast_unsigned()).cloned()).collect())
+        let search = |id: &i64| self.messages.values().find(|message| message.id == *id);
+        let find = |id: &i64| self.messages.get(&id.cast_unsigned()).or_else(|| search(id));
+        Ok(ids.iter().map(|id| find(id).cloned()).collect())
+    }
+
+    fn copies(&self, _: &ChannelId, id: i64, count_max: usize) -> StoreResult<Vec<SharedMessage>> {
+        Ok(self.messages.values().filter(|m| m.id == id).take(count_max).cloned().collect())
     }
 
     fn extra(&self, _: &ChannelId, key: &[u8]) -> StoreResult<Option<Bytes>> {

@@ -40,3 +40,35 @@ fn floor_may_pass_the_last_seq() {
         }
     }
 }
+
+#[test]
+fn edits_and_removals_reach_every_copy_of_an_id() {
+    // The third message only shares the ID.
+    let mut store = Fixture::with(3, |message| {
+        (message.id, message.from) = (1, if message.seq < 3 { "a" } else { "b" }.into());
+    });
+    let versions = |store: &Fixture| Vec::from_iter(store.messages.values().map(|m| m.version()));
+    for _retry in 0..2 {
+        let edited = store.run("a", edit(1, "new", "r", 0));
+        assert!(matches!(edited, Ok(Changed::Edited { seq: 1, version: 1, .. })), "{edited:?}");
+        assert_eq!((versions(&store), &*store.messages[&2].payload), (vec![1, 1, 0], &b"new"[..]));
+    }
+    assert_eq!(store.run("c", hide([1])), DONE);
+    assert_eq!(hidden_seqs(&store, &store.id(), "c", 1..=3).unwrap(), [1, 2, 3]);
+
+    // An earlier release has removed only one of them.
+    let deleted = Revision { version: 2, is_deleted: true, ..Revision::default() };
+    assert_eq!(store.run("", version(1, "", &deleted)), DONE);
+    assert_eq!(store.run("a", revoke([1])), DONE);
+    assert!(store.messages.values().all(|message| message.is_tombstone()));
+    store.assert_sweeps_clean();
+}
+
+#[test]
+fn change_to_too_many_copies_is_rejected() {
+    let store = |count| Fixture::with(count, |message| message.id = 1);
+    assert_eq!(store(200).run("a", revoke([1])), DONE);
+    assert_eq!(store(201).run("a", revoke([1])), Err(ChangeError::Exhausted));
+    let large = edit(1, &"x".repeat(700 << 10), "r", 0);
+    assert_eq!(store(5).run("a", large), Err(ChangeError::Exhausted));
+}

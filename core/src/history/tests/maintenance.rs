@@ -201,7 +201,7 @@ fn erasure_deletes_streams_without_a_message() {
         add_stream(&mut store, number, from);
     }
     store.erase("a", true);
-    assert_eq!(store.streams.len(), 3);
+    assert_eq!(anchors(&store), [1, 2], "the uid's next owner could take over the first");
     assert!(is_traced(&store, "a"));
     store.erase("a", false);
     assert!(!is_traced(&store, "a") && is_traced(&store, "b"));

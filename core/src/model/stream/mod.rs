@@ -22,7 +22,10 @@ pub use self::{
 };
 use crate::{
     entry::AsStr,
-    model::id::{ChannelId, Name, RaftGroupId},
+    model::{
+        id::{ChannelId, Name, RaftGroupId, SYSTEM_UID, message_time_ms},
+        message::Message,
+    },
 };
 
 /// The default substream.
@@ -128,6 +131,23 @@ impl StreamHead {
     /// Whether its message was removed, so that it has no content and accepts no events.
     pub fn is_removed(&self) -> bool {
         self.size == Self::REMOVED
+    }
+
+    /// Whether the stream extends this message, which has its `client_msg_no`. Every recipient
+    /// learns that number from the first event, so a later message must be from the same sender.
+    pub fn extends(&self, message: &Message) -> bool {
+        match (self.message_id, &*self.from) {
+            (0, "") => &*message.from == SYSTEM_UID || !self.began_before(message),
+            (0, from) => from == &*message.from,
+            (anchor, _) => anchor == message.id,
+        }
+    }
+
+    /// Within a second, the ID decides, unless it is ahead of the clock, as it is after a restart.
+    fn began_before(&self, message: &Message) -> bool {
+        let second = self.claimed_ms / 1000;
+        let delay_ms = message_time_ms(message.id).saturating_sub(self.claimed_ms);
+        message.timestamp > second || (message.timestamp == second && (1..1000).contains(&delay_ms))
     }
 }
 

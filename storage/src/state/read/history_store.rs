@@ -120,6 +120,26 @@ impl Store for HistoryStore<'_> {
         self.checked(|| ids.iter().map(find).collect())
     }
 
+    fn copies(
+        &self,
+        channel: &ChannelId,
+        id: i64,
+        count_max: usize,
+    ) -> StoreResult<Vec<SharedMessage>> {
+        let (Reader { snapshot, tables, .. }, swept) = (self.reader, self.state(channel)?.swept);
+        let digest = lookup::id_digest(self.raft_group, id);
+        self.checked(|| {
+            // During a merge, the index lists a seq twice.
+            let mut copies = std::collections::BTreeMap::new();
+            tables.id_lookup.find(&tables.message_index, snapshot, digest, |seq| {
+                let message = self.reader.message_above(self.raft_group, channel, seq, swept)?;
+                copies.extend(message.filter(|message| message.id == id).map(|copy| (seq, copy)));
+                Ok((copies.len() >= count_max).then_some(()))
+            })?;
+            Ok(copies.into_values().collect())
+        })
+    }
+
     fn extra(&self, channel: &ChannelId, key: &[u8]) -> StoreResult<Option<Bytes>> {
         self.checked(|| {
             let key = history::key(self.raft_group, channel, key)?;

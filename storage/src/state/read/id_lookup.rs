@@ -40,7 +40,7 @@ impl IdLookup {
         index: &MessageIndex,
         view: &Snapshot,
         digest: u64,
-        verify: impl Fn(u64) -> Result<Option<T>>,
+        mut verify: impl FnMut(u64) -> Result<Option<T>>,
     ) -> Result<Option<T>> {
         let unmerged = lock(&self.0).seqs(index, view, digest)?;
         if let Some(found) = unmerged.into_iter().find_map(|seq| verify(seq).transpose()) {

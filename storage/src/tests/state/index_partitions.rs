@@ -3,12 +3,14 @@
 use std::{collections::BTreeSet, ops::RangeInclusive, path::Path, sync::Arc};
 
 use jindou_core::model::{
+    change::{Change, ChangeBatch, ChangeTime, Operation},
     id::RaftGroupId,
-    row::{MessageSelector, Row},
+    message::Message,
+    row::{MessageSelector, Read, Row, Rows},
 };
 
 use super::{
-    RAFT_GROUP, find, group, message, options, persist,
+    RAFT_GROUP, find, group, message, options, persist, rows,
     snapshots::{chunks, install},
 };
 use crate::{
@@ -123,4 +125,28 @@ fn snapshot_replaces_entries_in_all_partitions() {
     drop(disk);
     assert_eq!(merged_entries(dir.path(), RAFT_GROUP), ([4].into(), twice(1..=3)));
     assert_eq!(merged_entries(dir.path(), NEIGHBOUR), ((0..=4).collect(), twice(4..=35)));
+}
+
+#[test]
+fn removal_finds_the_copies_of_an_id_in_every_partition() {
+    let (dir, client) = (tempfile::tempdir().unwrap(), Client::new());
+    let disk = open_state(dir.path());
+    for seq in [20, 40, 60] {
+        store(&disk, &client, RAFT_GROUP, seq - 19..=seq - 1);
+        let copy = Row::Message(Message { seq, ..Message::clone(&message(1, 5)) }.into());
+        disk.persist(persist(RAFT_GROUP, seq, vec![copy]), &client.sender);
+    }
+    let operation = Operation::Revoke { ids: vec![1000] };
+    let batch = ChangeBatch {
+        channel: group(),
+        changes: vec![Change { channel: group(), actor: "ann".into(), notify: false, operation }],
+        client_rules: Vec::new(),
+        time: ChangeTime { now_ms: 1, quorum_ms: 1 },
+        retry_window_ms: 1,
+        counter_base: 0,
+    };
+    disk.read(RAFT_GROUP, Read::Plan(batch.into()), client.done());
+    let Rows::Plan(plan) = rows(&client) else { panic!("no plan") };
+    let seqs = Vec::from_iter(plan.patch.unwrap().events.iter().map(|event| event.seq));
+    assert_eq!(seqs, [1, 20, 40, 60]);
 }

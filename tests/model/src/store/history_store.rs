@@ -40,6 +40,16 @@ impl Store for MemoryRows {
         Ok(ids.iter().map(find).collect())
     }
 
+    fn copies(
+        &self,
+        channel: &ChannelId,
+        id: i64,
+        count_max: usize,
+    ) -> StoreResult<Vec<SharedMessage>> {
+        let messages = self.messages.get(channel).into_iter().flat_map(|all| all.values());
+        Ok(messages.filter(|m| m.id == id).take(count_max).cloned().collect())
+    }
+
     fn extra(&self, channel: &ChannelId, key: &[u8]) -> StoreResult<Option<Bytes>> {
         Ok(self.extras.get(&(channel.clone(), Bytes::copy_from_slice(key))).cloned())
     }
