@@ -137,6 +137,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'jindou_nodes_differing{instance="bad"}', values: '1x35' }
+      - { series: 'jindou_nodes_differing{instance="ok"}', values: '0x15 1x20' }
+    alert_rule_test:
+      - alertname: SettingsDiffer
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: Nodes disagree on a cluster-wide setting, which jindou cluster status names.
+              runbook_url: docs/operate/troubleshooting.md#settingsdiffer
+
+  - interval: 1m
+    input_series:
       - { series: 'jindou_groups_short{instance="bad"}', values: '3x15' }
       - { series: 'jindou_groups_short{instance="ok"}', values: '0x5 3x9' }
     alert_rule_test:

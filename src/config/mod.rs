@@ -16,6 +16,7 @@
 //! # Ok::<(), jindou::config::ConfigError>(())
 //! ```
 
+mod cluster_wide;
 mod drill;
 mod keys;
 mod machine;
@@ -37,6 +38,7 @@ use crate::config::{
 };
 use std::{collections::BTreeMap, io, path::PathBuf};
 
+pub use cluster_wide::ClusterWide;
 pub use machine::Machine;
 pub(crate) use machine::{ENTRY_POINT, current_user, is_image};
 pub use parsing::raw_config::RawConfig;
@@ -271,6 +273,7 @@ pub struct Config {
     pub plugins: Plugins,
     /// Log level, format and directory.
     pub logging: Logging,
+    pub cluster_wide: ClusterWide,
     /// Warnings to log at startup.
     pub warnings: Vec<ConfigWarning>,
     effective: BTreeMap<&'static str, EffectiveValue>,
@@ -407,6 +410,7 @@ impl Config {
             logging,
             root_dir,
             data_dir,
+            cluster_wide: ClusterWide::default(),
             warnings: Vec::new(),
             effective: BTreeMap::new(),
         };
@@ -418,7 +422,13 @@ impl Config {
             return Err(error);
         }
         config.validate_closed_profile()?;
-        Ok(Config { warnings: reader.warnings, effective: reader.effective, ..config })
+        let cluster_wide = cluster_wide::read(r);
+        Ok(Config {
+            cluster_wide,
+            warnings: reader.warnings,
+            effective: reader.effective,
+            ..config
+        })
     }
 
     /// A hash of the settings that must match on all nodes, compared when a node joins.

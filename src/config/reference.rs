@@ -21,6 +21,7 @@ Set each key in the configuration file or through its environment variable.
 
 \"Closed\" gives the default with `profile: closed`. A dagger (†) marks a setting that concerns security or rollback, or deletes
 data, for which an invalid value prevents startup. Reason codes are listed in the [client protocol](client-protocol.md).
+A double dagger (‡) marks a [cluster-wide setting](../operate/configuration.md#cluster-wide-settings).
 ";
 
 /// Fails if a committed file is stale, or rewrites it with `JINDOU_GENERATE=1`.
@@ -57,10 +58,13 @@ fn row(key: &Key) -> String {
         Kind::List => "list".to_owned(),
         Kind::Choice(_) | Kind::Int(..) | Kind::Bytes(..) | Kind::Time(..) => key.bounds().unwrap(),
     };
+    let is_shared = super::cluster_wide::is_compared(key)
+        || key.is_one_of(&[&keys::SLOT_REPLICAS, &keys::CHANNEL_REPLICAS]);
     format!(
-        "| `{}`{}<br>`{}`{} | {}{} | {values} | {} |\n",
+        "| `{}`{}{}<br>`{}`{} | {}{} | {values} | {} |\n",
         key.name,
         if key.is_security { " †" } else { "" },
+        if is_shared { " ‡" } else { "" },
         key.env_var(),
         key.file_var().map(|name| format!("<br>`{name}`")).unwrap_or_default(),
         code(&key.default),

@@ -55,6 +55,31 @@ fn bootstrap_completes_once_node_lists_match() {
 }
 
 #[test]
+fn node_with_other_cluster_wide_settings_serves_and_is_named() {
+    const NAMES: &str = "cluster.slotReplicaCount, jwt.secret, retention.expireOn";
+    const SECRET: &str = "a secret that only node 3 has been given";
+    let mut cluster = TestCluster::start(3, FEW_GROUPS);
+    assert_eq!(cluster[0].metric("jindou_nodes_differing"), 0);
+    cluster[2].terminate();
+    cluster[2].set("WK_CLUSTER_SLOTREPLICACOUNT", "2");
+    cluster[2].set("WK_JWT_SECRET", SECRET);
+    cluster[2].set("WK_RETENTION_EXPIREON", "true");
+    cluster[2].restart();
+    let warning = format!("WARNING: node 3 differs from other nodes in {NAMES}\n");
+    for index in [0, 2] {
+        eventually(&warning, || {
+            let output = cluster.run_cli(index, &["cluster", "status"]);
+            let is_named = String::from_utf8_lossy(&output.stdout).contains(&warning);
+            let is_counted = cluster[index].metric("jindou_nodes_differing") == 1;
+            (output.status.success() && is_named && is_counted).then_some(())
+        });
+        assert!(!cluster.info(index).to_string().contains(SECRET));
+    }
+    eventually("the log line", || cluster.iter().find(|node| node.log().contains(NAMES)));
+    assert!(cluster.iter().all(|node| !node.log().contains(SECRET)));
+}
+
+#[test]
 fn two_wiped_nodes_wait_for_the_survivor() {
     let mut cluster = TestCluster::start(3, FEW_GROUPS);
     let mut written = AckedMessages::default();

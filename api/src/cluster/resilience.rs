@@ -43,6 +43,9 @@ pub struct NodeResilience {
     /// Which of `data` and `backups` it keeps in memory or on a container's writable layer.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volatile: Vec<String>,
+    /// The cluster-wide settings in which it differs from most nodes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub differing: Vec<String>,
     /// The number of Raft groups that failed its last health probe.
     #[serde(skip_serializing_if = "is_zero")]
     pub unserved: u64,

@@ -31,7 +31,7 @@ const SECTIONS: &[(&str, &str)] = &[
     ("Hooks", "hook"),
     ("Plugins", "plugin"),
     ("Raft", "apply elections follower groups leader proposals slots voters"),
-    ("Fault tolerance", "healing nodes_dead tolerated zones"),
+    ("Fault tolerance", "healing nodes_ tolerated zones"),
     ("Peers", "link peer"),
     ("Disk", "disk log_fsyncs purge scrub storage"),
     ("Backups", "backup"),

@@ -42,6 +42,9 @@ pub(super) fn put(page: &Scrape, cluster: &Resilience, own: NodeId) -> prometheu
         let count = cluster.nodes.values().filter(|node| node.hold == Some(hold)).count();
         put(Opts::new("jindou_upgrade_holds", help).const_label("state", state), count)?;
     }
+    let help = "Nodes that differ from the others in a cluster-wide setting.";
+    let differing = cluster.nodes.values().filter(|node| !node.differing.is_empty());
+    put(Opts::new("jindou_nodes_differing", help), differing.count())?;
     let volatile = cluster.node(own).volatile;
     for what in ["data", "backups"] {
         let help =

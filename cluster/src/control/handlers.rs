@@ -27,6 +27,7 @@ use super::{
     node_record::RecordStore,
     quorum_status::{quorum_loss, quorum_loss_after_stop},
     recovery::forced::ForcedRecovery,
+    setting_drift::digests,
     verify::Verifier,
 };
 use crate::{METADATA_GROUP, Node, Runtime};
@@ -250,6 +251,7 @@ impl Handler {
             Vitals {
                 linked,
                 disk: host.disk(),
+                settings: self.client.metadata().read(|all| digests(settings, all)),
                 readable_format: settings.format,
                 directory_format: host.directory_format(),
                 held_format: settings.held_format(),

@@ -38,6 +38,8 @@ pub struct Settings {
     pub seed: Option<(NodeId, String)>,
     /// A hash of the settings that all nodes must share.
     pub fingerprint: u64,
+    /// The name and a hash of each cluster-wide setting that differs from its default.
+    pub cluster_wide: Vec<(&'static str, u64)>,
     /// This node's failure domain, if configured.
     pub zone: Option<String>,
     /// Replicas per Raft group, if configured.

@@ -4,6 +4,8 @@
 //! Unknown fields are ignored so that different releases interoperate. An unknown request gets
 //! [`ControlResponse::Failed`].
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 pub use super::recovery::forced::{
@@ -257,6 +259,9 @@ pub struct Vitals {
     /// If it has `cluster.upgradeHold`: the entry format of the release before its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_format: Option<u8>,
+    /// Digests of [`super::Settings::cluster_wide`]. 0.4.0 reports none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settings: Option<BTreeMap<String, u32>>,
     /// See [`super::Settings::volatile`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volatile: Vec<String>,

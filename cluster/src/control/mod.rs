@@ -53,6 +53,7 @@ mod purge_switch;
 mod quorum_status;
 mod reconcile;
 pub(crate) mod recovery;
+mod setting_drift;
 #[cfg(test)]
 mod tests;
 mod tolerance;

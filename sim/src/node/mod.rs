@@ -155,6 +155,7 @@ impl Process {
             api_url: format!("http://node{}", node.0),
             members,
             seed,
+            cluster_wide: Vec::new(),
             fingerprint: 1,
             heal_after: start
                 .topology

@@ -425,6 +425,10 @@ impl ClusterInfo {
             }
         }
         for Node { id, resilience, .. } in &self.nodes {
+            if !resilience.differing.is_empty() {
+                let names = resilience.differing.join(", ").escape_debug().to_string();
+                writeln!(out, "WARNING: node {id} differs from other nodes in {names}")?;
+            }
             for what in &resilience.volatile {
                 writeln!(
                     out,

@@ -19,6 +19,8 @@ impl ClusterAdmin {
     pub(super) fn assess(&self, observed: &ClusterView) -> Resilience {
         let group_count = self.control.settings().group_count;
         let healing = self.control.healing(observed);
+        let settings = self.control.settings();
+        let drift = self.control.metadata().read(|all| observed.setting_drift(settings, all));
         let describe = |metadata: &Metadata, id: NodeId| {
             let report = observed.nodes.get(&id);
             let vitals = report.map(|report| &report.vitals);
@@ -29,6 +31,7 @@ impl ClusterAdmin {
                 zone: metadata.zones.get(&id).cloned(),
                 hold: vitals.and_then(|it| Some(hold_view(it.held_format?, metadata, observed))),
                 volatile: vitals.map(|vitals| vitals.volatile.clone()).unwrap_or_default(),
+                differing: drift.get(&id).cloned().unwrap_or_default(),
                 unserved: (u64::from(group_count) + 1).saturating_sub(served),
                 healing: healing.get(&id).map(|state| healing_view(state, is_dead, replicas())),
             }

@@ -50,6 +50,7 @@ impl ClusterSettings {
             members: if seed.is_some() { Vec::new() } else { members },
             seed,
             fingerprint: config.fingerprint(),
+            cluster_wide: config.cluster_wide.0.clone(),
             zone: cluster.zone.clone(),
             replica_count: cluster.replica_count,
             heal_after: cluster.heal_after,

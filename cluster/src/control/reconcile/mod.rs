@@ -47,6 +47,7 @@ use super::{
         plan::{plan, plan_shards},
     },
     recovery::{content_epoch, forced::others_in_metadata},
+    setting_drift::{Drift, warn_drift},
 };
 use crate::{METADATA_GROUP, Node, Runtime, placement::Step};
 
@@ -72,6 +73,7 @@ struct Warnings {
     /// This node's settings contain an address that an operator has replaced.
     is_address_outdated: bool,
     healing: BTreeMap<NodeId, Healing>,
+    drift: Drift,
     /// The largest total of shards that exceeded the group count.
     shard_count: usize,
 }
@@ -232,6 +234,8 @@ impl<'a> Reconciler<'a> {
         self.reconcile_own_entry().await;
         let observed = self.client.observe_cluster().await;
         super::zone_labels::store(self.client, &mut metadata, &observed).await;
+        let drift = observed.setting_drift(self.client.settings(), &metadata);
+        warn_drift(drift, &mut self.warnings.drift);
         warn_clock_skew(&observed, &mut self.warnings.skewed);
         warn_group_limit(
             &observed,

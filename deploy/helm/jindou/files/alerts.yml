@@ -69,6 +69,15 @@ groups:
           summary: Raft groups are under-replicated.
           runbook_url: docs/operate/troubleshooting.md#toofewreplicas
 
+      - alert: SettingsDiffer
+        # A rolling restart may be changing them.
+        expr: jindou_nodes_differing > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: Nodes disagree on a cluster-wide setting, which jindou cluster status names.
+          runbook_url: docs/operate/troubleshooting.md#settingsdiffer
+
       - alert: FaultToleranceReduced
         # The metadata group has at most five voters.
         expr: jindou_tolerated_node_failures < clamp_max(floor((jindou_voters_wanted - 1) / 2), 2)
