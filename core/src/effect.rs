@@ -78,6 +78,17 @@ pub enum Committed {
     Membership(Bytes),
 }
 
+/// What the health probes know of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProbeResult {
+    /// The Raft groups that have failed for longer than an election takes.
+    pub unavailable: Vec<RaftGroupId>,
+    /// The other members, except for the healed ones.
+    pub members: Vec<NodeId>,
+    /// Dead members whose replicas have been rebuilt elsewhere.
+    pub healed: Vec<NodeId>,
+}
+
 /// Another node, as seen by one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerState {
@@ -165,9 +176,8 @@ pub enum Event {
         /// The new state.
         state: PeerState,
     },
-    /// The Raft groups that have failed this node's health probes for longer than an election takes.
-    /// Replaces the previous list.
-    UnavailableGroups(Vec<RaftGroupId>),
+    /// The result of this node's health probes has changed.
+    Probed(Box<ProbeResult>),
     /// From a shard of another node, in send order.
     Remote(Envelope),
     /// An entry was committed. Entries arrive in index order, possibly before the previous one's

@@ -4,7 +4,7 @@ use std::fs;
 
 use jindou_testkit::{
     api::Api, cached_client::CachedClient, client::Channel, cluster::TestCluster, copy_dir,
-    eventually, node::Node,
+    eventually, http, node::Node,
 };
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -31,6 +31,39 @@ fn quorum_loss_names_the_missing_nodes() {
     cluster[1].wait_ready();
     let output = cluster.run_cli(0, &["cluster", "recover", "1"]);
     assert!(!output.status.success(), "the cluster has a quorum: {output:?}");
+}
+
+#[test]
+fn healed_node_counts_against_no_majority() {
+    let mut cluster =
+        TestCluster::start(4, &[FEW_GROUPS, &[("WK_CLUSTER_HEALAFTER", "3s")]].concat());
+    cluster[3].kill();
+    eventually("node 4 to leave the series that NoMajority counts", || {
+        let page = http::request(&cluster[0].manager(), "GET", "/metrics", b"").ok()?.text();
+        let peers = page.lines().filter_map(|line| line.strip_prefix("jindou_peer_up"));
+        peers.eq([r#"{node="2"} 1"#, r#"{node="3"} 1"#]).then_some(())
+    });
+    // Five members would have five replicas.
+    cluster.push(Node::prepare(&[("WK_CLUSTER_HEALAFTER", "3s")]));
+    cluster.set_seed(4, 0);
+    cluster[4].launch();
+    cluster[4].wait_ready();
+    let output = cluster.run_cli(0, &["cluster", "wait", "--stable", "1", "--timeout", "60"]);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(cluster[0].metric("jindou_voters_wanted"), 3);
+}
+
+#[test]
+fn node_that_starts_without_its_peers_is_cut_off() {
+    let mut cluster = TestCluster::start(3, FEW_GROUPS);
+    cluster[0].terminate();
+    cluster.kill_all();
+    let start = cluster[0].log().len();
+    cluster[0].launch();
+    eventually("the cut-off", || cluster[0].log()[start..].contains("node cut off").then_some(()));
+    cluster[1].launch();
+    cluster[0].wait_ready();
+    AckedMessages::default().write(&cluster[0], 8);
 }
 
 #[test]

@@ -23,6 +23,8 @@ pub struct PeerStats {
     pub is_up: bool,
     /// Whether any shard has connected to the peer since this node started.
     pub was_up: bool,
+    /// Whether it is down, and its replicas have been rebuilt elsewhere.
+    pub is_healed: bool,
     /// The longest current downtime of its links.
     pub down_ms: Option<u64>,
     /// The reason that links are down.
@@ -58,6 +60,7 @@ impl PeerStats {
             address: address.to_owned(),
             is_up: false,
             was_up: false,
+            is_healed: false,
             down_ms: None,
             error: None,
             rejection: None,

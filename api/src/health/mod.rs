@@ -99,7 +99,7 @@ pub(crate) async fn ready(api: &ApiState) -> ApiResult {
     Ok(HttpResponse::json(status, to_json(&body)))
 }
 
-/// Checks that every shard reaches every peer, and lists unreachable peers with the reason.
+/// Checks that every shard reaches every peer that is not healed, and lists unreachable peers with the reason.
 fn peers(peers: &[PeerStats]) -> Check {
     let unreachable: Vec<String> =
         peers.iter().filter(|peer| !peer.is_up).map(describe_unreachable).collect();
@@ -111,7 +111,7 @@ fn peers(peers: &[PeerStats]) -> Check {
             format!("{reached} of {all} peers are reachable; {}", unreachable.join("; "))
         }
     };
-    Check { name: "peers", ok: unreachable.is_empty(), detail }
+    Check { name: "peers", ok: peers.iter().all(|peer| peer.is_up || peer.is_healed), detail }
 }
 
 fn describe_unreachable(peer: &PeerStats) -> String {

@@ -12,7 +12,12 @@ type PeerGetter = fn(&PeerStats) -> u64;
 
 /// One series per peer.
 const PEERS: &[(&str, Kind, PeerGetter, &str)] = &[
-    ("jindou_peer_up", Gauge, |p| p.is_up.into(), "1 while all connections to the peer are up."),
+    (
+        "jindou_peer_up",
+        Gauge,
+        |p| p.is_up.into(),
+        "1 while all connections to the peer are up. A healed peer has no series.",
+    ),
     (
         "jindou_peer_refused",
         Gauge,
@@ -91,7 +96,7 @@ const GROUPS: &[(&str, Kind, GroupGetter, &str)] = &[
 ];
 
 pub(super) fn put(page: &Scrape, stats: &ClusterStats) -> prometheus::Result<()> {
-    for peer in &stats.peers {
+    for peer in stats.peers.iter().filter(|peer| !peer.is_healed) {
         let of_node = |name: &str, help: &str| {
             Opts::new(name, help).const_label("node", peer.node.0.to_string())
         };

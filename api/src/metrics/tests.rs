@@ -16,6 +16,7 @@ pub(super) fn peer(node: u64, is_up: bool) -> PeerStats {
         address: "h:1".to_owned(),
         is_up,
         was_up: true,
+        is_healed: false,
         down_ms: None,
         error: None,
         rejection: (!is_up).then(|| "no member".to_owned()),

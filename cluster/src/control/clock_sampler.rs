@@ -63,8 +63,8 @@ impl SharedClocks {
     }
 }
 
-/// Runs for the lifetime of the node. An unreachable member's last sample stays valid, because
-/// it is relative to the monotonic clock.
+/// Runs for the lifetime of the node. An unreachable member's last sample stays valid until it
+/// is healed, because it is relative to the monotonic clock.
 pub(super) async fn run(client: &Client) {
     let mut offsets: BTreeMap<NodeId, Offset> = BTreeMap::new();
     loop {
@@ -73,8 +73,11 @@ pub(super) async fn run(client: &Client) {
         let nodes = peers.filter_map(|(node, is_up)| is_up.then_some(node)).chain([own]);
         let samples = join_all(nodes.map(|node| sample_clock(client, node))).await;
         offsets.extend(samples.into_iter().flatten());
-        let members: Vec<NodeId> =
-            client.metadata().read(|metadata| metadata.nodes.keys().copied().collect());
+        let linked = client.host().peers();
+        let members: Vec<NodeId> = client.metadata().read(|all| {
+            let is_up = |node: NodeId| node == own || linked.contains(&(node, true));
+            all.nodes.keys().copied().filter(|id| is_up(*id) || !all.is_vacated(*id)).collect()
+        });
         offsets.retain(|node, _| *node == own || members.contains(node));
         let medians = medians(&offsets);
         if medians.is_none() && members != [own] {

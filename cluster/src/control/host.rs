@@ -5,10 +5,10 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use jindou_core::{
-    effect::{Now, RemoteTarget},
+    effect::{Now, ProbeResult, RemoteTarget},
     model::{
         cluster_time::ClusterTime,
-        id::{NodeId, RaftGroupId, ShardId},
+        id::{NodeId, ShardId},
     },
     release::PREVIOUS,
     request::{Reply, Request, Target},
@@ -17,6 +17,7 @@ use jindou_core::{
 use super::{
     HostError,
     message::{ControlRequest, ControlResponse, DiskReport},
+    metadata::Metadata,
     recovery::disk_rollback::DiskPositions,
 };
 use crate::{Router, multi_raft::Groups, placement::replica_count};
@@ -73,6 +74,17 @@ impl Settings {
         self.has_upgrade_hold.then_some(PREVIOUS.entry_format)
     }
 
+    /// Replicas per Raft group among the nodes that stay. A healed node does not raise the default.
+    pub fn target_replicas(&self, metadata: &Metadata) -> usize {
+        self.wanted_replicas(metadata).min(metadata.data_nodes().len().max(1))
+    }
+
+    /// The same, if there were enough nodes.
+    pub fn wanted_replicas(&self, metadata: &Metadata) -> usize {
+        let living = metadata.data_nodes().into_iter().filter(|node| !metadata.is_vacated(*node));
+        self.replica_count.unwrap_or_else(|| replica_count(living.count().max(3)))
+    }
+
     /// A node's configured address.
     pub(super) fn configured_addr(&self, node: NodeId) -> Option<&String> {
         let listed = self.members.iter().chain(&self.seed);
@@ -118,8 +130,8 @@ pub trait Host: 'static {
     fn set_content_epoch(&self, epoch: u64);
     /// Sets the time for retention and expiry.
     fn set_cluster_time(&self, time: ClusterTime);
-    /// Sends [`jindou_core::effect::Event::UnavailableGroups`] to every shard of this node.
-    fn set_unavailable_groups(&self, raft_groups: Vec<RaftGroupId>);
+    /// Sends [`jindou_core::effect::Event::Probed`] to every shard of this node.
+    fn set_probe_result(&self, result: &ProbeResult);
     /// Sets the timestamp range for message IDs: [`jindou_core::effect::Event::IdRangeReserved`].
     fn set_id_times(&self, after_ms: i64, until_ms: i64);
 

@@ -362,10 +362,13 @@ impl<'a> Plan<'a> {
             return None;
         }
         let free = self.target(raft_group, voters, misplaced, &self.reachable);
-        // A leaving voter stays until the unreachable node can replace it.
+        // A leaving voter stays until the unreachable node can replace it. The metadata group
+        // waits for no lost node while three voters remain.
+        let can_shrink = raft_group == METADATA_GROUP && voters.len() > 3;
+        let is_awaited = |id: NodeId| !(can_shrink && self.is(id, NodeStatus::Lost));
         let is_needed = free.is_none()
             && voters.len() <= wanted
-            && self.usable.iter().any(|id| !voters.contains(id));
+            && self.usable.iter().any(|id| !voters.contains(id) && is_awaited(*id));
         match (misplaced, free) {
             (Some(old), Some(new)) if voters.len() <= wanted => {
                 (!self.awaits_better_zone(voters, old, new)).then(|| replace(voters, old, new))

@@ -309,7 +309,7 @@ impl Shard {
                 }
             }
             Event::Peer { node, state } => self.on_peer(node, state),
-            Event::UnavailableGroups(raft_groups) => ctx.set_unavailable_groups(raft_groups),
+            Event::Probed(result) => ctx.on_probed(*result),
             Event::Committed { raft_group, log_id, body } => {
                 self.replicas.on_committed(ctx, &mut self.cache, raft_group, (log_id, body));
             }

@@ -17,10 +17,10 @@ use jindou_cluster::{
     },
 };
 use jindou_core::{
-    effect::{Event, Now, RemoteTarget},
+    effect::{Event, Now, ProbeResult, RemoteTarget},
     model::{
         cluster_time::ClusterTime,
-        id::{NodeId, RaftGroupId, ShardId},
+        id::{NodeId, ShardId},
     },
     request::{Reply, Request, Target},
 };
@@ -143,9 +143,9 @@ impl Host for SimHost {
         self.mailbox.push(Event::ClusterTime(time));
     }
 
-    fn set_unavailable_groups(&self, raft_groups: Vec<RaftGroupId>) {
+    fn set_probe_result(&self, result: &ProbeResult) {
         for mailbox in &self.common.mailboxes {
-            mailbox.push(Event::UnavailableGroups(raft_groups.clone()));
+            mailbox.push(Event::Probed(Box::new(result.clone())));
         }
     }
 

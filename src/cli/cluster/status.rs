@@ -132,7 +132,9 @@ impl ClusterInfo {
 
     /// Whether the members that are not known to have diverged are a majority.
     pub(super) fn could_have_quorum(&self) -> bool {
-        2 * self.diverged.len() < self.nodes.len()
+        let nodes = || self.nodes.iter().filter(|node| !node.is_rebuilt());
+        let has_diverged = |node: &&Node| self.diverged.iter().any(|id| u64::from(*id) == node.id);
+        2 * nodes().filter(has_diverged).count() < nodes().count()
     }
 
     pub(super) fn node(&self, id: u64) -> Option<&Node> {

@@ -138,7 +138,9 @@ impl ClusterAdmin {
         if let Some(leader) = leader {
             settings.replica_count = leader.vitals.replica_count;
         }
-        let replica_count = settings.replicas(metadata.nodes.len().max(DEFAULT_REPLICA_COUNT));
+        let replica_count = settings
+            .wanted_replicas(&metadata)
+            .min(metadata.nodes.len().max(DEFAULT_REPLICA_COUNT));
         Ok(ClusterView {
             node: self.control.settings().node,
             version: metadata_group.map_or(0, |group| group.applied),

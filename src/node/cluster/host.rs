@@ -20,10 +20,10 @@ use jindou_cluster::{
     },
 };
 use jindou_core::{
-    effect::{Event, Now, RemoteTarget},
+    effect::{Event, Now, ProbeResult, RemoteTarget},
     model::{
         cluster_time::ClusterTime,
-        id::{NodeId, RaftGroupId, ShardId, SlotLayout},
+        id::{NodeId, ShardId, SlotLayout},
     },
     request::{Reply, Request, Target},
 };
@@ -143,8 +143,8 @@ impl Host for NodeHost {
         self.handle.push(Event::ClusterTime(time));
     }
 
-    fn set_unavailable_groups(&self, raft_groups: Vec<RaftGroupId>) {
-        self.mailboxes.broadcast_unavailable_groups(&raft_groups);
+    fn set_probe_result(&self, result: &ProbeResult) {
+        self.mailboxes.broadcast_probe_result(result);
     }
 
     fn set_id_times(&self, after_ms: i64, until_ms: i64) {

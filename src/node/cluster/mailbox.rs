@@ -13,8 +13,8 @@ use jindou_cluster::{
     },
 };
 use jindou_core::{
-    effect::Event,
-    model::id::{RaftGroupId, ShardId},
+    effect::{Event, ProbeResult},
+    model::id::ShardId,
 };
 use jindou_net::ShardWaker;
 
@@ -29,8 +29,8 @@ pub(super) enum Message {
     ControlRequest(ControlRequest, flume::Sender<ControlResponse>),
     /// A request for the shard's link and Raft group metrics.
     Metrics(flume::Sender<ShardClusterMetrics>),
-    /// Becomes [`Event::UnavailableGroups`].
-    UnavailableGroups(Vec<RaftGroupId>),
+    /// Becomes [`Event::Probed`].
+    Probed(Box<ProbeResult>),
 }
 
 /// Handles the messages queued for this shard.
@@ -39,8 +39,8 @@ pub(super) fn process_messages(control: &Control, host: &NodeHost) {
         // The requester may have timed out.
         match message {
             Message::Metrics(reply) => drop(reply.send(shard_metrics(control, host))),
-            Message::UnavailableGroups(raft_groups) => {
-                host.handle.push(Event::UnavailableGroups(raft_groups));
+            Message::Probed(result) => {
+                host.handle.push(Event::Probed(result));
             }
             Message::ControlRequest(request, reply) => {
                 let control = control.clone();
@@ -105,9 +105,9 @@ impl Mailboxes {
         response_rx
     }
 
-    pub(super) fn broadcast_unavailable_groups(&self, raft_groups: &[RaftGroupId]) {
+    pub(super) fn broadcast_probe_result(&self, result: &ProbeResult) {
         for shard in (0..u16::try_from(self.boxes.len()).unwrap_or(u16::MAX)).map(ShardId) {
-            self.send(shard, Message::UnavailableGroups(raft_groups.to_vec()));
+            self.send(shard, Message::Probed(Box::new(result.clone())));
         }
     }
 

@@ -42,6 +42,9 @@ impl ClusterAdmin {
         });
         let shards = join_all(pending).await.into_iter().collect::<Result<Vec<_>, _>>()?;
         let mut metrics = sum(&shards);
+        for peer in metrics.peers.iter_mut().filter(|peer| !peer.is_up) {
+            peer.is_healed = self.control.metadata().read(|all| all.is_vacated(peer.node));
+        }
         for slots in [
             &mut metrics.groups.slots_held,
             &mut metrics.groups.slots_leading,
@@ -59,15 +62,16 @@ impl ClusterAdmin {
 /// Computes the metrics of the current shard.
 pub(super) fn shard_metrics(control: &Control, host: &NodeHost) -> ShardClusterMetrics {
     let settings = control.settings();
-    let nodes = match control.metadata().read(|metadata| metadata.data_nodes().len()) {
+    let target_voters = count(control.metadata().read(|metadata| match metadata.nodes.len() {
         // During bootstrap, use the configured members.
-        0 => settings.members.len(),
-        holders => holders,
-    };
-    let target_voters = count(settings.replicas(nodes));
+        0 => settings.replicas(settings.members.len()),
+        _ => settings.target_replicas(metadata),
+    }));
     let groups = &host.groups;
     let statuses = groups.raft_groups().into_iter().filter_map(|raft_group| {
-        let status = groups.status(raft_group)?;
+        let mut status = groups.status(raft_group)?;
+        // A healed node stays in the metadata group, and falls ever further behind.
+        control.metadata().read(|all| status.matched.retain(|node, _| !all.is_vacated(*node)));
         Some((raft_group, status))
     });
     let mut metrics = summarize_groups(settings.node, target_voters, host.links.status(), statuses);

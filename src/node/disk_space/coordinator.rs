@@ -134,7 +134,9 @@ impl Coordinator {
         if members.is_empty() {
             members.push(own);
         }
-        let rejects_writes = policy::rejects_writes(&members, settings.replicas(members.len()));
+        let wanted = self.control.metadata().read(|metadata| settings.wanted_replicas(metadata));
+        let replica_count = settings.replicas(members.len()).min(wanted);
+        let rejects_writes = policy::rejects_writes(&members, replica_count);
         let is_needed =
             rejects_writes && policy::is_needed(&members, self.has_backlog, self.started.elapsed());
         let is_replication_paused =

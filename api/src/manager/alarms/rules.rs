@@ -184,7 +184,7 @@ pub(super) fn faults(api: &ApiState, reading: Option<&Reading>, before: Counters
             (Local(holds), Some(input)) if holds(input) => faults.push(fault(own)),
             (Cluster(holds), Some(input)) if holds(input) => faults.push(fault(None)),
             (Peer(holds), Some(input)) => {
-                let peers = input.reading.cluster.peers.iter().filter(|peer| holds(peer));
+                let peers = input.reading.cluster.peers.iter().filter(|p| !p.is_healed && holds(p));
                 faults.extend(peers.map(|peer| fault(Some(peer.node))));
             }
             _ => {}

@@ -85,6 +85,15 @@ fn startup_and_elections_raise_nothing() {
     assert_eq!(timeline.alarms(), [""; 0]);
 }
 
+#[test]
+fn healed_node_raises_nothing() {
+    let timeline = Timeline::default();
+    timeline.sample(5, |node| {
+        cluster(node).peers.push(PeerStats { is_healed: true, ..lagging_peer(true, Some(9_000)) });
+    });
+    assert_eq!(timeline.alarms(), [""; 0]);
+}
+
 /// Injects a fault from second 5 to second 100.
 fn check(expected: &str, shard: fn(&mut ShardMetrics, u64), node: fn(&mut MockNode)) {
     let timeline = Timeline::default();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::{FutureExt as _, future::LocalBoxFuture};
 use jindou_core::{
     effect::{Now, RemoteTarget},
-    model::id::{RaftGroupId, ShardId},
+    model::id::ShardId,
     request::{Reply, Request, Target},
 };
 use jindou_storage::{Completion, MemoryLog, MemoryState, completions};
@@ -113,7 +113,7 @@ impl Host for IsolatedHost {
 
     fn set_cluster_time(&self, _: ClusterTime) {}
 
-    fn set_unavailable_groups(&self, _: Vec<RaftGroupId>) {}
+    fn set_probe_result(&self, _: &jindou_core::effect::ProbeResult) {}
 
     fn set_id_times(&self, _: i64, _: i64) {}
 

@@ -11,6 +11,7 @@ use std::{
 
 use futures::future::{join, join_all};
 use jindou_core::{
+    effect::ProbeResult,
     model::id::{Name, NodeId, RaftGroupId, ShardAddr, ShardId},
     request::{Failure, Reply, Request, Target},
 };
@@ -200,7 +201,7 @@ pub(super) async fn run(
     let (own, group_count) = (client.settings().node, client.settings().group_count);
     let (uids, mut tracker) = (probe_uids(group_count), Tracker::new(group_count));
     let first_ms = client.host().now().mono_ms;
-    let mut known_to_shards: BTreeSet<RaftGroupId> = BTreeSet::new();
+    let mut known_to_shards = ProbeResult::default();
     loop {
         let start_ms = client.host().now().mono_ms;
         let (replies, observed) = join(probe_all(client, &uids), client.observe_cluster()).await;
@@ -213,9 +214,14 @@ pub(super) async fn run(
         let peers = peers.filter_map(|(node, report)| Some((*node, report.served?))).collect();
         let round = Round { start_ms, end_ms: client.host().now().mono_ms, failed, peers };
         let availability = tracker.record(&round);
-        if availability.unavailable != known_to_shards {
-            known_to_shards.clone_from(&availability.unavailable);
-            client.host().set_unavailable_groups(known_to_shards.iter().copied().collect());
+        let (healed, members) = client.metadata().read(|all| {
+            all.nodes.keys().filter(|node| **node != own).partition(|node| all.is_vacated(**node))
+        });
+        let unavailable = availability.unavailable.iter().copied().collect();
+        let result = ProbeResult { unavailable, members, healed };
+        if result != known_to_shards {
+            client.host().set_probe_result(&result);
+            known_to_shards = result;
         }
         report(&availability);
         let is_offered = matches!(tracker.phase, Phase::Serving { .. }) && !is_withdrawn();

@@ -127,7 +127,9 @@ impl Model {
 
     /// The planned voter sets, with the index of their group.
     fn changes(&self) -> Vec<(usize, Vec<u64>)> {
-        let steps = self.metadata.read(|metadata| plan(metadata, &self.view(), |_| 3));
+        let steps = self
+            .metadata
+            .read(|metadata| plan(metadata, &self.view(), self.settings.target_replicas(metadata)));
         let change = |step| match step {
             Step::SetVoters { raft_group, voters } => Some((
                 self.groups.iter().position(|group| group.slot == raft_group.0)?,
@@ -184,6 +186,21 @@ fn replicas_are_rebuilt_after_the_delay_and_return_with_their_node() {
     model.run(1);
     model.converge();
     assert_eq!((model.groups_of_failing(), model.state()), (7, None));
+}
+
+#[test]
+fn healed_node_neither_raises_the_replica_count_nor_blocks_a_removal() {
+    let mut model = Model::dead();
+    model.converge();
+    model.run(1);
+    model.online.insert(5);
+    for (status, voter_count) in [(MemberStatus::Joined, 4), (MemberStatus::Leaving, 3)] {
+        let (addr, api_url) = Default::default();
+        model.write(node_entry(NodeId(5), &Member { addr, api_url, status, created_at: 0 }));
+        model.converge();
+        assert!(model.groups[..8].iter().all(|group| group.voters.len() == 3));
+        assert_eq!(model.groups[8].voters.len(), voter_count);
+    }
 }
 
 #[test]

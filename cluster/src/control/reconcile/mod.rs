@@ -251,7 +251,7 @@ impl<'a> Reconciler<'a> {
             return true;
         }
         self.track_outages(&metadata, &observed).await;
-        let steps = plan(&metadata, &observed, |n| self.client.settings().replicas(n));
+        let steps = plan(&metadata, &observed, self.client.settings().target_replicas(&metadata));
         // A node that returns must not wait for the rebalancing, which can take hours.
         self.close_removed_replicas(&observed).await;
         if steps.iter().all(|step| step.raft_group() != METADATA_GROUP) {

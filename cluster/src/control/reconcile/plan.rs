@@ -21,7 +21,7 @@ use crate::{
 pub(in crate::control) fn plan(
     metadata: &Metadata,
     observed: &ClusterView,
-    replicas: impl Fn(usize) -> usize,
+    replica_count: usize,
 ) -> Vec<Step> {
     let status = |(id, member): (&NodeId, &Member)| {
         let is_dead = metadata.is_dead(*id);
@@ -37,8 +37,7 @@ pub(in crate::control) fn plan(
         (*id, status)
     };
     let nodes: BTreeMap<NodeId, NodeStatus> = metadata.nodes.iter().map(status).collect();
-    let (mut input, replica_count) =
-        (placement_input(metadata, observed), replicas(metadata.data_nodes().len()));
+    let mut input = placement_input(metadata, observed);
     if nodes.values().any(|status| *status == NodeStatus::Lost) {
         input.constraints.copy_count_max = Some(COPY_COUNT_MAX);
     } else if is_repairing(&nodes, &input, replica_count) {
@@ -186,12 +185,12 @@ mod tests {
     #[test]
     fn wiped_replica_is_removed_first() {
         let three = metadata(&JOINED);
-        assert_eq!(plan(&three, &observed(&[1, 2, 3], &[]), |n| n.min(3)), []);
-        let steps = plan(&three, &observed(&[1, 2, 3], &[3]), |n| n.min(3));
+        assert_eq!(plan(&three, &observed(&[1, 2, 3], &[]), three.data_nodes().len()), []);
+        let steps = plan(&three, &observed(&[1, 2, 3], &[3]), three.data_nodes().len());
         let voters = vec![NodeId(1), NodeId(2)];
         assert_eq!(steps, [Step::SetVoters { raft_group: RaftGroupId(0), voters }]);
         // The two remaining voters would both be required, and one is unreachable.
-        assert_eq!(plan(&three, &observed(&[1, 3], &[3]), |n| n.min(3)), []);
+        assert_eq!(plan(&three, &observed(&[1, 3], &[3]), three.data_nodes().len()), []);
     }
 
     /// Otherwise a dead node that was removed while joining would stay a learner forever.
@@ -202,7 +201,7 @@ mod tests {
         let mut nodes = JOINED.to_vec();
         nodes.push((4, MemberStatus::Leaving));
         let voters = vec![NodeId(1), NodeId(2), NodeId(3)];
-        let steps = plan(&metadata(&nodes), &observed, |n| n.min(3));
+        let steps = plan(&metadata(&nodes), &observed, 3);
         assert_eq!(steps, [Step::SetVoters { raft_group: RaftGroupId(0), voters }]);
     }
 
@@ -227,7 +226,7 @@ mod tests {
         observed.add(NodeId(1), report(false));
         observed.add(NodeId(3), report(true));
         let moved = |observed: &ClusterView| {
-            let steps = plan(&three, observed, |n| n.min(3));
+            let steps = plan(&three, observed, three.data_nodes().len());
             let to = |step| match step {
                 Step::Transfer { to, .. } => Some(to.0),
                 Step::SetVoters { .. } => None,
@@ -249,9 +248,9 @@ mod tests {
             observed.add(NodeId(id.into()), NodeReport { groups, ..NodeReport::default() });
         }
         let mut three = metadata(&JOINED);
-        assert_eq!(plan(&three, &observed, |n| n.min(3)), []);
+        assert_eq!(plan(&three, &observed, three.data_nodes().len()), []);
         three.drained.insert(NodeId(1));
-        assert_eq!(plan(&three, &observed, |n| n.min(3)).len(), 2);
+        assert_eq!(plan(&three, &observed, three.data_nodes().len()).len(), 2);
     }
 
     #[test]
@@ -284,18 +283,18 @@ mod tests {
     fn drained_node_transfers_leadership() {
         let mut three = metadata(&JOINED);
         three.drained.insert(NodeId(1));
-        let steps = plan(&three, &observed(&[1, 2, 3], &[]), |n| n.min(3));
+        let steps = plan(&three, &observed(&[1, 2, 3], &[]), three.data_nodes().len());
         let goes = |to: &NodeId| *to != NodeId(1);
         assert!(matches!(&*steps, [Step::Transfer { raft_group: RaftGroupId(0), to }] if goes(to)));
         // No other node is reachable.
-        assert_eq!(plan(&three, &observed(&[1], &[]), |n| n.min(3)), []);
+        assert_eq!(plan(&three, &observed(&[1], &[]), three.data_nodes().len()), []);
         // Node 3 has just joined and is also drained.
         let mut three = metadata(&[JOINED[0], JOINED[1], (3, MemberStatus::Joining)]);
         three.drained.extend([NodeId(1), NodeId(3)]);
-        let steps = plan(&three, &observed(&[1, 2, 3], &[]), |n| n.min(3));
+        let steps = plan(&three, &observed(&[1, 2, 3], &[]), three.data_nodes().len());
         assert_eq!(steps, [Step::Transfer { raft_group: RaftGroupId(0), to: NodeId(2) }]);
         three.drained.insert(NodeId(2));
-        assert_eq!(plan(&three, &observed(&[1, 2, 3], &[]), |n| n.min(3)), []);
+        assert_eq!(plan(&three, &observed(&[1, 2, 3], &[]), three.data_nodes().len()), []);
     }
 
     /// It could replace the leaving node if it were reachable.
@@ -304,12 +303,12 @@ mod tests {
         let leaves = (1, MemberStatus::Leaving);
         let mut four = metadata(&[leaves, JOINED[1], JOINED[2], (4, MemberStatus::Joined)]);
         four.drained.insert(NodeId(4));
-        let steps = plan(&four, &observed(&[1, 2, 3], &[]), |_| 3);
+        let steps = plan(&four, &observed(&[1, 2, 3], &[]), 3);
         assert!(
             matches!(&*steps, [Step::Transfer { raft_group: RaftGroupId(0), .. }]),
             "{steps:?}"
         );
-        let steps = plan(&four, &observed(&[1, 2, 3, 4], &[]), |_| 3);
+        let steps = plan(&four, &observed(&[1, 2, 3, 4], &[]), 3);
         let voters = vec![NodeId(4), NodeId(2), NodeId(3)];
         assert_eq!(steps, [Step::SetVoters { raft_group: RaftGroupId(0), voters }]);
     }
@@ -325,10 +324,10 @@ mod tests {
             (3, MemberStatus::Leaving),
             (4, MemberStatus::Joining),
         ]);
-        assert_eq!(plan(&leaving, &observed(&[1, 2, 3], &[]), |_| 3), []);
-        let steps = plan(&leaving, &observed(&[1, 2, 3, 4], &[]), |_| 3);
+        assert_eq!(plan(&leaving, &observed(&[1, 2, 3], &[]), 3), []);
+        let steps = plan(&leaving, &observed(&[1, 2, 3, 4], &[]), 3);
         let takes = |step: &Step| matches!(step, Step::SetVoters { voters, .. } if voters.contains(&NodeId(4)));
         assert!(steps.iter().any(takes), "{steps:?}");
-        assert!(plan(&four, &observed(&[1, 2, 3], &[]), |_| 3).is_empty());
+        assert!(plan(&four, &observed(&[1, 2, 3], &[]), 3).is_empty());
     }
 }

@@ -2,7 +2,11 @@
 //! to another node (G11, G12).
 
 use super::{Context, Routing};
-use crate::{model::id::RaftGroupId, util::map::Set};
+use crate::{
+    effect::ProbeResult,
+    model::id::{NodeId, RaftGroupId},
+    util::map::Set,
+};
 
 /// How long links may take to reconnect. With their timeout of at most 750 ms, clients wait less
 /// than 1.5 s.
@@ -22,14 +26,16 @@ pub(super) struct Connectivity {
     unavailable: Set<RaftGroupId>,
     /// Whether that includes every group with slots.
     serves_nothing: bool,
+    /// See [`ProbeResult`].
+    members: Vec<NodeId>,
+    healed: Vec<NodeId>,
 }
 
 impl Routing {
     /// Call this after a peer's state has changed. A node that reaches exactly half of the cluster
     /// is cut off only if it serves nothing, because either half may have the quorums.
     pub(crate) fn update_connectivity(&mut self, now_ms: u64) {
-        let up = self.up_count();
-        let down = self.peers.len() - up;
+        let (up, down) = (self.up_count(), self.down_count());
         let is_serving_half = up > 0 && down == up + 1 && !self.connectivity.serves_nothing;
         if down <= up || is_serving_half {
             (self.connectivity.until_ms, self.connectivity.cut_off_with) = (None, None);
@@ -68,6 +74,19 @@ impl Routing {
             && (self.connectivity.unavailable.contains(&raft_group) || is_leader_lost())
     }
 
+    /// Whether this node cannot reach a majority of the cluster.
+    pub(super) fn is_in_minority(&self) -> bool {
+        self.down_count() > self.up_count()
+    }
+
+    /// A member that was never reached may be joining, so it counts only while a group is unavailable.
+    fn down_count(&self) -> usize {
+        let Connectivity { unavailable, members, healed, .. } = &self.connectivity;
+        let lost = self.peers().filter(|(node, peer)| !peer.up && !healed.contains(node));
+        let unreached = members.iter().filter(|node| self.peer(**node).is_none());
+        lost.count() + if unavailable.is_empty() { 0 } else { unreached.count() }
+    }
+
     fn up_count(&self) -> usize {
         self.peers.values().filter(|peer| peer.up).count()
     }
@@ -84,9 +103,10 @@ impl Routing {
 }
 
 impl Context {
-    pub(crate) fn set_unavailable_groups(&mut self, raft_groups: Vec<RaftGroupId>) {
+    pub(crate) fn on_probed(&mut self, result: ProbeResult) {
         let connectivity = &mut self.routing.connectivity;
-        connectivity.unavailable = raft_groups.into_iter().collect();
+        connectivity.unavailable = result.unavailable.into_iter().collect();
+        (connectivity.members, connectivity.healed) = (result.members, result.healed);
         connectivity.serves_nothing = (0..self.settings.raft_group_count)
             .all(|id| connectivity.unavailable.contains(&RaftGroupId(id)));
         self.routing.update_connectivity(self.now.mono_ms);

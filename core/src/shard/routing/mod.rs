@@ -199,12 +199,6 @@ impl Routing {
             && self.leader_of(raft_group).is_some_and(|node| self.is_up(node))
     }
 
-    /// Whether this node cannot reach a majority of the cluster.
-    fn is_in_minority(&self) -> bool {
-        let up = self.peers.values().filter(|peer| peer.up).count() + 1;
-        self.has_peers() && 2 * up <= self.peers.len() + 1
-    }
-
     /// All shards that may have sessions: those of this node and of every peer not declared dead.
     pub(crate) fn shards_alive(&self) -> Vec<ShardAddr> {
         self.shards_of_nodes(|peer| !peer.dead)

@@ -1,11 +1,11 @@
 //! Partitions and node failures must not lose, duplicate or block messages.
 
 use crate::{
-    nodes::{Client, Nodes},
+    nodes::{Client, Nodes, node_id},
     world::api_message,
 };
 use jindou_core::{
-    effect::Event,
+    effect::{Event, ProbeResult},
     entry::DedupeWindow,
     model::{
         channel_info::ChannelInfo,
@@ -257,8 +257,52 @@ fn only_a_minority_disconnects_its_clients() {
 /// Reports that the node's health probes fail for the groups that `is_unavailable` selects.
 fn fail_probes(nodes: &mut Nodes, node: usize, is_unavailable: impl Fn(&RaftGroupId) -> bool) {
     let all = (0..nodes.raft_group_count).map(RaftGroupId);
-    let failed: Vec<RaftGroupId> = all.filter(is_unavailable).collect();
-    nodes.broadcast(node, || Event::UnavailableGroups(failed.clone()));
+    let unavailable = all.filter(is_unavailable).collect();
+    report_probes(nodes, node, &ProbeResult { unavailable, ..ProbeResult::default() });
+}
+
+fn report_probes(nodes: &mut Nodes, node: usize, result: &ProbeResult) {
+    nodes.broadcast(node, || Event::Probed(Box::new(result.clone())));
+}
+
+#[test]
+fn healed_nodes_cut_no_node_off() {
+    for (first_cut, is_closed) in [(2, false), (1, true)] {
+        let mut nodes = Nodes::new(&[1; 5], 3, 8);
+        let ann = nodes.connect(0, "ann");
+        let [members, healed] = [[1, 2], [3, 4]].map(|ids| ids.map(node_id).into());
+        report_probes(&mut nodes, 0, &ProbeResult { unavailable: Vec::new(), members, healed });
+        (first_cut..5).for_each(|other| nodes.cut(0, other));
+        nodes.advance(3_000);
+        assert_eq!(nodes.is_closed(ann), is_closed, "nodes from {first_cut} are unreachable");
+    }
+}
+
+#[test]
+fn joining_nodes_cut_no_node_off() {
+    let mut nodes = Nodes::new(&[1], 1, 8);
+    let ann = nodes.connect(0, "ann");
+    let members = [1, 2].map(node_id).into();
+    report_probes(&mut nodes, 0, &ProbeResult { members, ..ProbeResult::default() });
+    nodes.advance(3_000);
+    assert!(!nodes.is_closed(ann));
+}
+
+#[test]
+fn node_that_starts_inside_a_partition_fails_requests() {
+    for request in backend_requests() {
+        let mut nodes = Nodes::new(&[1; 3], 3, 8);
+        nodes.transfer_leadership_from(0);
+        (0..3).for_each(|node| nodes.kill(node));
+        nodes.start(0);
+        let (unavailable, members) =
+            ((0..8).map(RaftGroupId).collect(), [1, 2].map(node_id).into());
+        report_probes(&mut nodes, 0, &ProbeResult { unavailable, members, healed: Vec::new() });
+        nodes.advance(800);
+        let pending = nodes.request(0, Target::Id("g".into()), request.clone());
+        nodes.advance(600);
+        assert!(matches!(nodes.take_reply(pending), Some(Reply::Failed(_))), "{request:?}");
+    }
 }
 
 #[test]
