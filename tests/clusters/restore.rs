@@ -2,6 +2,8 @@
 
 mod from_backup;
 
+use std::time::Duration;
+
 use jindou_testkit::{
     api::Api, cached_client::CachedClient, client::Channel, cluster::TestCluster, copy_dir,
     eventually, node::Node,
@@ -148,6 +150,30 @@ fn copies_of_all_nodes_skip_seqs_but_a_moved_member_does_not() {
     cluster.iter().for_each(restore_files);
     cluster.launch_all();
     client.write_and_sync(&cluster[1].api());
+}
+
+/// Two of four nodes serve some slots, but cannot publish an epoch in the metadata group.
+#[test]
+fn leader_skips_seqs_for_a_copy_that_elected_it() {
+    let mut cluster = TestCluster::start(4, FEW_GROUPS);
+    cluster[0].terminate();
+    // Node 2 has the longer logs, so only it can lead.
+    AckedMessages::default().write(&cluster[1], 48);
+    cluster[1].terminate();
+    cluster.kill_all();
+    back_up(&cluster[0]);
+    restore_files(&cluster[0]);
+    cluster[..2].iter_mut().for_each(Node::launch);
+    cluster.await_readyz(0, "waiting for node 3, 4 to confirm");
+    run(&cluster, 0, &["confirm", "1"]);
+    let (api, mut number) = (cluster[1].api().with_timeout(Duration::from_millis(500)), 0);
+    let seq = eventually("a message in an available slot", || {
+        number += 1;
+        let channel = Channel::group(&format!("new{number}"));
+        api.try_post_json("/message/send", &Api::message("", &channel, "first", b"text")).ok()?;
+        Some(api.try_history("ann", &channel, 1).ok()?.first()?.seq)
+    });
+    assert!(seq > 1_000_000, "seq {seq} may have been used before");
 }
 
 #[test]

@@ -56,7 +56,8 @@ impl Gate {
                 matches!(bug, Some(InjectedBug::RollbackUndetected | InjectedBug::WipedNodeVotes));
             let seen = if is_blind { 0 } else { guest.positions.peer_position(node) };
             if is_peer && is_authenticated && own_id == other_id && !is_blind {
-                let merged = host.positions.merge_history(guest_node, &guest.positions.history());
+                let history = guest.common.history(&guest.positions);
+                let merged = host.common.merge_history(&host.positions, guest_node, &history);
                 merged.map_err(|rejection| format!("{rejection:?}"))?;
             }
             let caller =

@@ -45,11 +45,15 @@ impl Gatekeeper for PeerAdmission {
     }
 
     fn history(&self) -> Vec<u8> {
-        self.positions.history()
+        self.common.history(&self.positions)
     }
 
     fn merge_history(&self, node: NodeId, history: &[u8]) -> Result<(), LinkRejection> {
-        self.positions.merge_history(node, history).map_err(to_link_rejection)
+        self.common.merge_history(&self.positions, node, history).map_err(to_link_rejection)
+    }
+
+    fn content_epoch(&self) -> u64 {
+        self.common.metadata.content_epoch()
     }
 
     fn run(&self) -> [u64; 2] {

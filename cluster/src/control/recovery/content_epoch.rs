@@ -4,12 +4,17 @@
 //! A node uses the highest epoch that it has seen, keeps it in its record, and writes it to the
 //! metadata group while that has a lower one. So raising it needs no quorum and survives a crash.
 //! Shards must receive it before they can lead, together with an entry format that can carry it.
+//! Handshakes therefore carry it too: a leader knows the epoch of every node that has voted for it.
 
-use jindou_core::model::content_epoch::{
-    CONTENT_EPOCH_KEY, SEQ_MARGIN, is_exhausted, next_epoch_with_gap, seq_offset,
+use jindou_core::model::{
+    content_epoch::{CONTENT_EPOCH_KEY, SEQ_MARGIN, is_exhausted, next_epoch_with_gap, seq_offset},
+    id::NodeId,
 };
 
-use crate::control::{Client, ControlError};
+use super::history;
+use crate::control::{
+    Client, ControlError, ControlShared, DiskPositions, admission::AdmissionError,
+};
 
 /// Seqs to skip if the history continued on other nodes, which may have skipped some themselves.
 pub(in crate::control) const FORK_SEQ_GAP: u64 = 3 * SEQ_MARGIN;
@@ -45,6 +50,33 @@ pub(in crate::control) async fn publish(client: &Client) {
 pub(in crate::control) async fn store(client: &Client) -> Result<(), ControlError> {
     let epoch = client.metadata().content_epoch();
     client.write(vec![(CONTENT_EPOCH_KEY.to_owned(), epoch.to_le_bytes().to_vec())], false).await
+}
+
+impl ControlShared {
+    /// [`DiskPositions::history`] and the content epoch, for a handshake.
+    pub fn history(&self, positions: &DiskPositions) -> Vec<u8> {
+        history::with_epoch(&positions.history(), self.metadata.content_epoch())
+    }
+
+    /// Merges a peer's [`Self::history`].
+    ///
+    /// # Errors
+    /// See [`DiskPositions::merge_history`].
+    pub fn merge_history(
+        &self,
+        positions: &DiskPositions,
+        peer: NodeId,
+        encoded: &[u8],
+    ) -> Result<(), AdmissionError> {
+        positions.merge_history(peer, encoded)?;
+        // An unconfirmed copy is about to raise its own epoch, and one loss needs only one margin.
+        if positions.unconfirmed().is_empty()
+            && !self.metadata.read(|all| all.removed.contains(&peer))
+        {
+            self.metadata.observe_content_epoch(history::epoch(encoded).unwrap_or(0));
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

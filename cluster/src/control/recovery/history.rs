@@ -97,6 +97,16 @@ pub(in crate::control) fn encode(spans: &[Span]) -> Vec<u8> {
     out
 }
 
+/// Inserts a content epoch after the spans. 0.4.0 ignores it as an incomplete span.
+pub(in crate::control) fn with_epoch(encoded: &[u8], epoch: u64) -> Vec<u8> {
+    let (spans, rest) = encoded.as_chunks::<SPAN_SIZE>();
+    [spans.as_flattened(), &epoch.to_le_bytes(), rest].concat()
+}
+
+pub(in crate::control) fn epoch(encoded: &[u8]) -> Option<u64> {
+    encoded.as_chunks::<SPAN_SIZE>().1.first_chunk().copied().map(u64::from_le_bytes)
+}
+
 /// Decodes the complete spans.
 pub(in crate::control) fn decode(bytes: &[u8]) -> Vec<Span> {
     let span = |bytes: &[u8]| {

@@ -72,6 +72,7 @@ pub(crate) async fn accept_handshake(
         proof: common.map(|_| [0; 32]),
         disks: inner.disk_positions(Some(side.node)),
     };
+    let epoch = inner.identity.gatekeeper().content_epoch();
     let history = inner.identity.history(hello.purpose);
     let mut sent = with_trailers(challenge.encode(), &[&history]);
     if let Some(key) = common {
@@ -106,6 +107,10 @@ pub(crate) async fn accept_handshake(
         address,
     };
     inner.identity.admit(&info, peer_history)?;
+    if info.purpose == Purpose::Bundle && inner.identity.gatekeeper().content_epoch() != epoch {
+        let message = "the content epoch rose during the handshake";
+        return Err(LinkRejection::new(RejectionCode::Later, message).into());
+    }
     if info.purpose == Purpose::Bundle
         && let Some(shard) = inner.stalled_target()
     {

@@ -79,6 +79,11 @@ pub trait Gatekeeper: Send + Sync {
         Vec::new()
     }
 
+    /// The part of [`Self::history`] that must still be current when a link is accepted.
+    fn content_epoch(&self) -> u64 {
+        0
+    }
+
     /// Whether an authenticated member shares this node's history. Called before [`Self::admit`].
     fn merge_history(&self, _node: NodeId, _history: &[u8]) -> Result<(), LinkRejection> {
         Ok(())
