@@ -56,6 +56,7 @@ pub(super) struct NodeHealth {
     /// Total and free bytes of its file system.
     pub(super) volume_size: AtomicU64,
     pub(super) volume_free: AtomicU64,
+    group_sizes: Mutex<BTreeMap<u16, u64>>,
     pub(super) disk_space: DiskSpace,
     pub(super) pauses: Arc<Pauses>,
     /// The last count of open files, for kernels that do not report it.
@@ -89,6 +90,7 @@ impl NodeHealth {
             disk_size: AtomicU64::new(0),
             volume_size: AtomicU64::new(0),
             volume_free: AtomicU64::new(0),
+            group_sizes: Mutex::default(),
             disk_space: DiskSpace::new(),
             pauses: Arc::default(),
             open_files: AtomicU64::new(0),
@@ -149,6 +151,11 @@ impl NodeHealth {
         if let (Readiness::Ready, Readiness::Outranked { by }) = (old.readiness, new.readiness) {
             tracing::warn!(peer = by.0, "node not ready: a peer can use more Raft groups");
         }
+    }
+
+    /// The bytes on disk by Raft group, as last measured.
+    pub(super) fn group_sizes(&self) -> MutexGuard<'_, BTreeMap<u16, u64>> {
+        lock(&self.group_sizes)
     }
 
     /// The groups that this node cannot use.

@@ -104,7 +104,11 @@ pub(super) fn start(
     fd_budget.log_capacity(config.limits.connection_max);
     let cluster = ClusterParts::new(cluster, &storage, &health, fd_budget.nodes())?;
     disk_watchdog::start(&config.data_dir, health.clone())?;
-    disk_space::start_usage_monitor(config.data_dir.clone(), health.clone())?;
+    disk_space::start_usage_monitor(
+        config.data_dir.clone(),
+        Arc::downgrade(&storage),
+        health.clone(),
+    )?;
     space_monitor.start(&storage)?;
     let node = NodeId(config.cluster.node_id.into());
     let restart = RestartHandle::new(running.clone(), watchdog.clone());

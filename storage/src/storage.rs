@@ -1,6 +1,7 @@
 //! Opens a node's data directory with its log and state.
 
 use std::{
+    collections::BTreeMap,
     fs::File,
     path::PathBuf,
     sync::{Arc, Mutex},
@@ -19,6 +20,7 @@ use crate::{
         sync_marker,
     },
     error::{OpenError, io_error_at},
+    fjall_internals::group_sizes::GroupSizes,
     idle::OnIdle,
     mutex::lock,
     purge::{PurgeOptions, PurgeThread, Removals, RemovedReplicas},
@@ -90,6 +92,7 @@ impl StorageOptions {
 pub struct Storage {
     // Dropped before the databases.
     purge: Mutex<Option<PurgeThread>>,
+    sizes: Mutex<GroupSizes>,
     removals: Arc<Removals>,
     removed: RemovedReplicas,
     backfill: Arc<IndexBackfill>,
@@ -154,9 +157,11 @@ impl Storage {
         let (log, state) = (Arc::new(log), Arc::new(state));
         let backup = Arc::new(BackupReader::new(state.clone(), state_options.feed));
         let (purge, backfill) = (Mutex::default(), state_options.backfill);
+        let sizes = Mutex::new(GroupSizes::new(state.keyspaces()));
         let removed = RemovedReplicas::open(log.clone()).map_err(io_error_at(&log.path))?;
         Ok(Self {
             purge,
+            sizes,
             removals,
             removed,
             backfill,
@@ -223,6 +228,12 @@ impl Storage {
         self.backup.clone()
     }
 
+    /// The bytes that each Raft group has in tables and blob files. Reads the disk for about `time`,
+    /// and returns `None` if it needs more calls.
+    pub fn group_sizes(&self, time: Duration) -> Option<BTreeMap<u16, u64>> {
+        lock(&self.sizes).measure(time)
+    }
+
     /// The number of state partitions.
     pub fn partition_count(&self) -> u16 {
         self.state.count()
@@ -252,6 +263,7 @@ impl Storage {
     /// with [`StorageError::Closed`](crate::StorageError::Closed).
     pub fn close(&self) {
         *lock(&self.purge) = None;
+        *lock(&self.sizes) = GroupSizes::default();
         self.scrubber.stop();
         self.backup.close();
         self.state.stop();

@@ -90,8 +90,9 @@ impl Client {
     /// Status reports for this shard's replicas.
     pub(super) fn reports(&self) -> Vec<GroupReport> {
         let (groups, now_ms) = (self.groups(), self.host().now().mono_ms);
-        let report = |raft_group| {
-            groups.status(raft_group).map(|status| report(raft_group, &status, now_ms))
+        let report = |raft_group: RaftGroupId| {
+            let size = self.host().group_size(raft_group.0);
+            groups.status(raft_group).map(|status| report(raft_group, &status, size, now_ms))
         };
         groups.raft_groups().into_iter().filter_map(report).collect()
     }
@@ -266,7 +267,12 @@ impl Client {
 }
 
 /// Converts a group's status to the form sent to other nodes.
-fn report(raft_group: RaftGroupId, status: &GroupStatus, now_ms: u64) -> GroupReport {
+fn report(
+    raft_group: RaftGroupId,
+    status: &GroupStatus,
+    size: Option<u64>,
+    now_ms: u64,
+) -> GroupReport {
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     GroupReport {
         slot: raft_group.0,
@@ -284,5 +290,6 @@ fn report(raft_group: RaftGroupId, status: &GroupStatus, now_ms: u64) -> GroupRe
         retiring: status.retiring,
         stalled: status.stalled,
         lagging: ids(&status.lagging),
+        size,
     }
 }

@@ -112,6 +112,11 @@ pub trait Host: 'static {
         DiskReport { data_size: 0, room: u64::MAX }
     }
 
+    /// The bytes that a replica has on disk, once they have been measured.
+    fn group_size(&self, _raft_group: u16) -> Option<u64> {
+        None
+    }
+
     /// Starts accepting peer connections.
     fn listen(&self) -> Result<(), HostError>;
     /// Maintains links to a node at any of these addresses. An empty list closes them.

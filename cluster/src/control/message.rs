@@ -318,6 +318,9 @@ pub struct GroupReport {
     pub stalled: bool,
     /// Members that are seconds behind this leader.
     pub lagging: Vec<u64>,
+    /// See [`super::Host::group_size`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size: Option<u64>,
 }
 
 impl ControlResponse {

@@ -49,8 +49,8 @@ pub struct Constraints {
     pub zones: Zones,
     /// A zone has just changed and more may follow, so replicas move only for repairs.
     pub is_relabelling: bool,
-    /// Nodes without the disk space for another replica, except one of the metadata group.
-    pub full: BTreeSet<NodeId>,
+    /// The copies for which a node lacks the disk space. The metadata group is exempt.
+    pub too_large: BTreeSet<(RaftGroupId, NodeId)>,
     /// The targets of the copies in flight, which are preferred to other targets.
     pub learners: BTreeMap<RaftGroupId, Vec<NodeId>>,
     /// No group starts a copy while this many have one in flight. The metadata group is exempt.
@@ -193,8 +193,8 @@ impl<'a> Plan<'a> {
         self.nodes.get(&node) == Some(&status)
     }
 
-    fn is_full(&self, node: NodeId) -> bool {
-        self.constraints.full.contains(&node)
+    fn fits(&self, raft_group: RaftGroupId, node: NodeId) -> bool {
+        raft_group == METADATA_GROUP || !self.constraints.too_large.contains(&(raft_group, node))
     }
 
     fn load_of(&self, node: NodeId) -> usize {
@@ -309,8 +309,7 @@ impl<'a> Plan<'a> {
         candidates: &BTreeSet<NodeId>,
     ) -> Option<NodeId> {
         let others = without(voters, replaced);
-        let has_space = |id: &NodeId| raft_group == METADATA_GROUP || !self.is_full(*id);
-        let is_free = |id: &NodeId| !voters.contains(id) && has_space(id);
+        let is_free = |id: &NodeId| !voters.contains(id) && self.fits(raft_group, *id);
         candidates.iter().copied().filter(is_free).min_by_key(|id| {
             let is_new = !self.is_learner(raft_group, *id);
             (self.zone_peers(&others, *id), !self.eligible.contains(id), is_new, self.load_of(*id))
@@ -444,7 +443,6 @@ impl<'a> Plan<'a> {
     fn evens_load(&self, from: NodeId, to: NodeId) -> bool {
         self.usable.contains(&from)
             && self.eligible.contains(&to)
-            && !self.is_full(to)
             && self.load_of(from) >= self.load_of(to) + 2
     }
 
@@ -464,6 +462,7 @@ impl<'a> Plan<'a> {
         raft_group != METADATA_GROUP
             && voters.contains(&from)
             && !voters.contains(&to)
+            && self.fits(raft_group, to)
             && !self.has_step(raft_group)
             && (!self.has_zones || keeps_spread())
     }

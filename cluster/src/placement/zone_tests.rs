@@ -25,6 +25,12 @@ fn zones(labels: &str) -> Zones {
 }
 
 impl Cluster {
+    /// Leaves a node no space for any replica.
+    fn fill(&mut self, node: u64) {
+        let copies = self.observed.groups.keys().map(|id| (*id, NodeId(node)));
+        self.observed.constraints.too_large.extend(copies);
+    }
+
     fn new(labels: &str, replica_count: Option<usize>, group_count: u16) -> Self {
         let ids: Vec<_> = (1..).map(NodeId).take(labels.len()).collect();
         let nodes = ids.iter().map(|id| (*id, NodeStatus::Joined)).collect();
@@ -231,14 +237,14 @@ proptest! {
                 0 | 1 => cluster.set(id, NodeStatus::Lost),
                 2 => cluster.set(id, NodeStatus::Unreachable),
                 3 => cluster.set(id, NodeStatus::Drained),
-                4 => drop(cluster.observed.constraints.full.insert(NodeId(id))),
+                4 => cluster.fill(id),
                 _ => {}
             }
         }
         cluster.settle();
         prop_assert_eq!(cluster.count(|at| at.voters.len() != cluster.replicas()), 0);
         ids.for_each(|id| cluster.set(id, NodeStatus::Joined));
-        cluster.observed.constraints.full.clear();
+        cluster.observed.constraints.too_large.clear();
         cluster.settle();
         cluster.assert_spread();
         cluster.assert_balanced_within_zones();
@@ -339,7 +345,7 @@ fn lost_node_is_replaced_only_by_a_spare() {
     assert_eq!(cluster.settle(), 0);
     cluster.set(4, NodeStatus::Lost);
     cluster.set(1, NodeStatus::Drained);
-    cluster.observed.constraints.full.insert(NodeId(2));
+    cluster.fill(2);
     cluster.observed.is_partial = true;
     assert_eq!(cluster.settle(), 4);
     assert_eq!([1, 2, 3, 4].map(|id| cluster.load(id)), [12, 12, 16, 8]);

@@ -96,6 +96,10 @@ impl Host for NodeHost {
         DiskReport { data_size, room: self.health.disk_space.room() }
     }
 
+    fn group_size(&self, raft_group: u16) -> Option<u64> {
+        self.health.group_sizes().get(&raft_group).copied()
+    }
+
     fn listen(&self) -> Result<(), HostError> {
         let listening = self.listeners.take().into_iter().try_for_each(|at| self.links.listen(at));
         listening.map_err(HostError::Listen)

@@ -3,18 +3,20 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, Weak, atomic::Ordering},
     thread,
     time::Duration,
 };
 
-use jindou_storage::{Volume, disk_usage};
+use jindou_storage::{Storage, Volume, disk_usage};
 
 use super::BALLAST_FILE;
 use crate::node::{health::NodeHealth, process_metrics};
 
 /// Interval between measurements of the data directory.
 const DISK_INTERVAL: Duration = Duration::from_secs(15);
+/// The time that each may spend on the sizes of Raft groups.
+const GROUP_SCAN_TIME: Duration = Duration::from_millis(100);
 
 /// The usage at which the disk is reported as nearly full.
 const FULL_PERCENT: u64 = 90;
@@ -23,6 +25,7 @@ const FULL_PERCENT: u64 = 90;
 /// thread so that a hung disk cannot block a shard.
 pub(in crate::node) fn start_usage_monitor(
     path: PathBuf,
+    storage: Weak<Storage>,
     health: Arc<NodeHealth>,
 ) -> io::Result<()> {
     thread::Builder::new().name("disk-size".into()).spawn(move || {
@@ -33,6 +36,10 @@ pub(in crate::node) fn start_usage_monitor(
                 has_warned = warn_if_nearly_full(volume, &path, has_warned);
             }
             health.disk_size.store(disk_size(&path), Ordering::Relaxed);
+            if let Some(sizes) = storage.upgrade().and_then(|all| all.group_sizes(GROUP_SCAN_TIME))
+            {
+                *health.group_sizes() = sizes;
+            }
             thread::sleep(DISK_INTERVAL);
         }
     })?;

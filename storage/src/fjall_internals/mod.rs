@@ -10,7 +10,7 @@
 //! 3. `journal::replay`: `supervisor.seqno`, persisted seqnos and table ingestion.
 //! 4. `manifest`, `catalog`: `version`, `current`, and the names and options in keyspace 0.
 //! 5. `data_files`: the manifest's sections and whole-file checksums.
-//! 6. `table`, `blob`: block headers, data blocks first, blob pointers, LZ4.
+//! 6. `table`, `blob`, `group_sizes`: block headers, data blocks first, key ranges, blob pointers, LZ4.
 //! 7. `offline_reader`: the version marker, value types and merge order.
 //! 8. `engine_log`: log targets, the worker thread's name, errors logged under the mutex.
 //! 9. `l0_compaction`: `PullDown`, `Leveled`'s four-table trigger and the flush lock.
@@ -43,6 +43,7 @@ pub(crate) mod database;
 pub(crate) mod detached;
 pub(crate) mod engine_log;
 pub(crate) mod flush_scheduler;
+pub(crate) mod group_sizes;
 pub(crate) mod journal;
 pub(crate) mod l0_compaction;
 pub(crate) mod manifest;

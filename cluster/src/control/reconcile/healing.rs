@@ -144,15 +144,17 @@ fn progress(
         observed.nodes.contains_key(node)
             && !metadata.drained.contains(node)
             && !metadata.is_dead(*node)
-            // In joint consensus the new replica is already among the voters.
-            && left.iter().any(|led| led.changing || !led.voters.contains(&node.0))
     });
+    let copies = spares.iter().flat_map(|node| left.iter().map(move |led| (led, *node)));
+    // In joint consensus the new replica is already among the voters.
+    let copies: Vec<_> =
+        copies.filter(|(led, node)| led.changing || !led.voters.contains(&node.0)).collect();
     let budget = CopyBudget::new(observed);
     HealingState::Blocked(if left.is_empty() {
         HealingBlocker::NoQuorum
-    } else if spares.is_empty() {
+    } else if copies.is_empty() {
         HealingBlocker::NoSpareNode
-    } else if spares.iter().all(|node| budget.is_full(*node)) {
+    } else if !copies.iter().any(|(led, node)| budget.fits(RaftGroupId(led.slot), *node)) {
         HealingBlocker::DiskReserve
     } else {
         return HealingState::Rebuilding { groups_left: left.len() };

@@ -292,6 +292,22 @@ fn no_copy_starts_that_would_reach_the_reserve() {
     assert_eq!(model.copies(), copies);
 }
 
+#[test]
+fn large_groups_wait_for_space_without_blocking_the_others() {
+    let mut model = Model::dead();
+    for (index, _) in model.copies() {
+        model.groups[index].size = Some(3 * REPLICA_SIZE);
+    }
+    model.room = 4 * 3 * REPLICA_SIZE - 1;
+    assert_eq!(model.copies().len(), 2);
+    model.converge();
+    assert!(model.groups.iter().all(|of| of.voters.contains(&FAILING.0) == of.size.is_some()));
+    assert_eq!(model.state(), Some(HealingState::Blocked(HealingBlocker::DiskReserve)));
+    model.room += 1;
+    model.converge();
+    assert_eq!(model.state(), Some(HealingState::Rebuilt));
+}
+
 /// Its disk still holds the replicas that it has lost.
 #[test]
 fn returned_node_without_space_receives_only_missing_replicas() {

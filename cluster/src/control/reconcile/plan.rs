@@ -44,8 +44,8 @@ pub(in crate::control) fn plan(
         return input.next_steps(&nodes, replica_count);
     }
     let mut budget = CopyBudget::new(observed);
-    input.constraints.full =
-        observed.nodes.keys().copied().filter(|node| budget.is_full(*node)).collect();
+    let copies = observed.nodes.keys().flat_map(|node| input.groups.keys().map(|id| (*id, *node)));
+    input.constraints.too_large = copies.filter(|(id, node)| !budget.fits(*id, *node)).collect();
     let mut steps = input.next_steps(&nodes, replica_count);
     steps.retain(|step| budget.admit(step));
     if steps.iter().all(|step| step.raft_group() != METADATA_GROUP) {

@@ -22,6 +22,7 @@ use crate::{
     completion::{CompletionSender, Done},
     disk::free_space::Volume,
     error::OpenError,
+    keyspace::Table,
     raft_log::OnFatal,
 };
 
@@ -76,6 +77,14 @@ impl PartitionedState {
 
     pub(crate) fn partitions(&self) -> &[DiskState] {
         &self.partitions
+    }
+
+    /// The replicated keyspaces of all partitions that have not failed.
+    pub(crate) fn keyspaces(&self) -> Vec<fjall::Keyspace> {
+        let of = |state: &DiskState| {
+            state.with_store(|store| Ok(Table::ALL.map(|table| store.tables().get(table).clone())))
+        };
+        self.partitions.iter().flat_map(of).flatten().collect()
     }
 
     /// Stops all partitions concurrently ([`DiskState::stop`]).
