@@ -113,9 +113,12 @@ impl LogCore {
         self.committed
     }
 
-    /// Makes openraft apply the whole log when it starts.
-    pub(crate) fn commit_all(&mut self) {
-        self.committed = self.last;
+    /// Commits the whole log, unless this replica wrote its end as leader and committed only up to
+    /// `own_commit`. A successor may have given the seqs of those entries to other messages.
+    pub(crate) fn force_commit(&mut self, own_commit: Option<RaftLogId>) {
+        let author = self.last.map(|last| last.leader_id);
+        let end = own_commit.filter(|own| Some(own.leader_id) == author).or(self.last);
+        self.committed = self.committed.max(end).min(self.last);
     }
 
     pub(crate) fn voting(&self) -> VotingState {

@@ -5,13 +5,18 @@ use std::cell::Cell;
 use jindou_core::{effect::Event, model::id::NodeId};
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 
-use crate::group::{Group, rejoin::is_fencing_vote};
+use crate::{
+    group::{Group, rejoin::is_fencing_vote},
+    types::{RaftLogId, to_raft},
+};
 
 /// Leadership as the shard knows it.
 #[derive(Default)]
 pub(super) struct Leadership {
     /// The term in which this replica serves.
     serving: Cell<Option<u64>>,
+    /// The last such term since it was opened.
+    served: Cell<Option<u64>>,
     /// Set until openraft steps down, even if the task that started the transfer is cancelled.
     is_transferring: Cell<bool>,
     /// The term of this node's last applied blank entry, as of the last update.
@@ -52,6 +57,7 @@ impl Leadership {
         self.applied_term.set(applied_term);
         let serves = is_running && !self.is_transferring() && applied_term == leader_term;
         let serving = leader_term.filter(|_| serves);
+        self.served.set(serving.or(self.served.get()));
         (self.serving.replace(serving), serving)
     }
 
@@ -81,6 +87,14 @@ impl Leadership {
 impl Group {
     pub(crate) fn is_leading(&self) -> bool {
         self.leadership.is_serving()
+    }
+
+    /// The commit position, if this replica set it as leader. It has acknowledged nothing beyond it.
+    /// The position that a follower knows, or that is stored, may be behind the acknowledgements.
+    pub(crate) fn own_commit(&self) -> Option<RaftLogId> {
+        let own = (self.leadership.served.get()?, self.shared.node);
+        let committed = self.log.borrow().committed().max(self.shared.applied().map(to_raft));
+        committed.filter(|at| (at.leader_id.term, at.leader_id.node_id) == own)
     }
 
     /// Whether this node is the serving leader or knows a remote leader.

@@ -48,7 +48,11 @@ impl Groups {
         let id = GroupId::of(raft_group);
         self.wait_while_busy(id).await;
         self.0.registry.suspend(id);
+        let group = self.0.registry.get(id);
         self.close(raft_group).await;
+        if let Some(committed) = group.and_then(|group| group.own_commit()) {
+            self.0.registry.own_commits.borrow_mut().insert(id, committed);
+        }
         self.0.storage.flush_wal().await;
     }
 
@@ -58,8 +62,8 @@ impl Groups {
         if was_open { self.open(&[raft_group]).await } else { Ok(()) }
     }
 
-    /// Makes this node a group's only voter, with the other `members` as learners. Its whole log
-    /// counts as committed, and a node without a replica starts an empty one.
+    /// Makes this node a group's only voter, with the other `members` as learners. Every entry that
+    /// its leader may have acknowledged counts as committed. A node without a replica starts an empty one.
     ///
     /// The group continues after `start`, as if it had installed a snapshot there. That term must
     /// exceed all earlier ones. A repeated call completes an interrupted one, and otherwise does

@@ -48,7 +48,7 @@ pub(super) enum Opener {
     Owner,
     /// A peer's frame.
     Peer,
-    /// A forced recovery, for which the whole log counts as committed.
+    /// A forced recovery, which commits the log without a quorum.
     Recovery,
 }
 
@@ -192,7 +192,7 @@ impl Groups {
             core.set_voting(VotingState::BLANK);
         }
         if opener == Opener::Recovery {
-            core.commit_all();
+            core.force_commit(inner.registry.own_commits.borrow().get(&id).copied());
         }
         // Purged entries survive only in the state store.
         let (purged, applied) = (core.purged_index(), opened.rows.applied.map(|last| last.index));

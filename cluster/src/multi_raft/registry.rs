@@ -10,7 +10,7 @@ use jindou_core::model::id::LogId;
 
 use crate::{
     group::{Group, shared::GroupShared},
-    types::GroupId,
+    types::{GroupId, RaftLogId},
 };
 
 #[derive(Default)]
@@ -26,6 +26,8 @@ pub(crate) struct Registry {
     closed: RefCell<BTreeSet<GroupId>>,
     /// Groups that peers may not open, and whether each was open before.
     suspended: RefCell<BTreeMap<GroupId, bool>>,
+    /// [`Group::own_commit`] of the groups that have been suspended. It outlasts an aborted recovery.
+    pub(super) own_commits: RefCell<BTreeMap<GroupId, RaftLogId>>,
     is_shut_down: Cell<bool>,
 }
 

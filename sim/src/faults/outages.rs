@@ -163,13 +163,19 @@ impl FaultInjector {
         let fault = world.fault(Kind::Wipe, &cluster.nodes(), false);
         let mut laggards = cluster.nodes();
         laggards.retain(|node| !victims.contains(node) && self.rng.chance(50));
-        // They stop gracefully. Recovery cannot tell that a deposed leader's last entries were replaced.
+        // None crashes: G2 excludes a deposed leader that has restarted.
+        if self.rng.chance(50) {
+            laggards.drain(..).for_each(|node| self.split_off(&[node]));
+            // The others elect new leaders.
+            self.wait(1_000, 2_000).await;
+        }
         for node in &laggards {
             cluster.stop(*node).await;
         }
         self.wait(0, 2_000).await;
         victims.iter().for_each(|node| cluster.lose(*node, self.rng.chance(50)));
         let lost = world.now();
+        cluster.fabric.heal();
         laggards.iter().for_each(|node| cluster.launch(*node));
         self.wait(2_000, 16_000).await;
         let held = world.held_messages();

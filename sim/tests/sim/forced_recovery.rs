@@ -3,7 +3,7 @@
 
 use std::{cell::Cell, rc::Rc, sync::Arc, time::Duration};
 
-use futures::future::join;
+use futures::future::{join, join_all};
 use jindou_cluster::{
     control::message::{RecoveryPlan, RecoveryRequest},
     repair::NODE_RECORD_GROUP,
@@ -129,6 +129,30 @@ fn survivors_keep_everything_and_reject_the_lost_nodes_until_they_are_wiped() {
             cluster.launch(node);
         }
         assert_nothing_is_lost(cluster).await;
+    });
+}
+
+/// The survivors cannot tell whether the lost nodes had elected a successor.
+#[test]
+fn surviving_leader_drops_the_entries_that_it_never_committed() {
+    after_losing_two(4, async |cluster| {
+        let process = cluster.process(NodeId(1)).unwrap();
+        let ids: Vec<String> = (0..CHANNEL_COUNT).map(|number| format!("tail{number}")).collect();
+        let writes = ids.iter().map(|id| {
+            let (mailbox, to) = (process.mailboxes[0].clone(), Target::Id(id.as_str().into()));
+            let channel = ChannelId::new(id.as_str(), 2);
+            let ban = Request::SetFlag { channel, flag: Flag::Ban, value: true };
+            cluster.run_at(&process, async move { mailbox.request(to, ban).await })
+        });
+        assert!(join_all(writes).await.iter().all(|reply| matches!(reply, Some(Reply::Failed(_)))));
+        let mut reports = process.threads.iter().flat_map(|thread| thread.control.reports());
+        assert!(reports.any(|group| group.slot < 4 && group.last > group.committed));
+        recover(cluster, NodeId(1), RecoveryRequest::default()).await.unwrap();
+        assert_nothing_is_lost(cluster).await;
+        for id in &ids {
+            let read = Request::ReadInfo { channel: ChannelId::new(id.as_str(), 2) };
+            assert_eq!(request(cluster, NodeId(1), id, read).await, Reply::Info(None), "{id}");
+        }
     });
 }
 
