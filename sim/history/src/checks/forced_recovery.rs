@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Attempt, Findings, History, Outcome, Read};
+use crate::{Attempt, Findings, History, Membership, Outcome, Read};
 
 /// A permanent loss of nodes, followed by `jindou cluster recover`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -209,13 +209,29 @@ impl Losses<'_> {
         attempts.retain(|attempt| !forgotten.contains(&identity(attempt)));
     }
 
-    /// Membership changes, read positions and conversations may have been lost too.
+    /// Whether the survivors of each later loss held a message that follows the change in its log.
+    fn is_held(&self, change: &Membership) -> bool {
+        let channel = change.channel.as_str();
+        let mut later = self.history.recoveries.iter().filter(|one| change.sent <= one.end);
+        later.all(|recovery| {
+            // An earlier attempt may have stored the message.
+            let attempts = || self.history.attempts.iter().filter(|one| one.channel == channel);
+            let early = attempts().filter(|one| change.answered.is_none_or(|at| one.sent <= at));
+            let sent: BTreeSet<_> = early.map(|one| &one.payload).collect();
+            attempts().filter(|one| !sent.contains(&one.payload)).any(
+                |one| matches!(one.outcome, Outcome::Acked { id, .. } if recovery.held.contains(&id)),
+            )
+        })
+    }
+
+    /// Membership changes that no survivor held may have been lost too, as may read positions and
+    /// conversations (docs/concepts/guarantees.md#forced-recovery).
     fn doubt_other_writes(&self, history: &mut History) {
         let end = history.recoveries.iter().map(|recovery| recovery.end).max().unwrap_or(0);
         let mut initial = BTreeSet::new();
         for change in history.memberships.iter_mut().filter(|change| change.sent <= end) {
             if !initial.insert((change.channel.clone(), change.uid.clone())) {
-                change.answered = None;
+                change.answered = change.answered.filter(|_| self.is_held(change));
             } else if history.recoveries.iter().any(|one| self.is_emptied(one, &change.channel)) {
                 // It stores messages without members until it is created again.
                 change.answered = change.answered.map(|_| end);

@@ -92,6 +92,18 @@ fn other_rules_hold_across_the_gap() {
 }
 
 #[test]
+fn g9_detects_undone_removal_that_a_survivor_held() {
+    let removed_at = |sent| {
+        broken(|h| {
+            h.memberships = vec![member("bob", true, 0), member("bob", false, sent)];
+            h.pushes.drain(1..4);
+        })
+    };
+    assert_eq!(removed_at(17), ["G9"]);
+    assert!(removed_at(27).is_empty());
+}
+
+#[test]
 fn saved_history_keeps_its_recoveries() {
     let file = tempfile::NamedTempFile::new().unwrap();
     save(&recovered(OFFSET + 3), file.path()).unwrap();
