@@ -47,8 +47,6 @@ pub(super) struct NodeHealth {
     missing: RwLock<Option<String>>,
     /// The cluster's entry format; 0 until it is known.
     format: AtomicU8,
-    /// Rejections from peers of another cluster or an incompatible release, which may explain a missing node.
-    foreign_peers: Mutex<BTreeMap<NodeId, String>>,
     /// The first fatal storage or shard error; never cleared.
     fatal_error: OnceLock<String>,
     /// Bytes of the data directory, as last counted.
@@ -85,7 +83,6 @@ impl NodeHealth {
             waiting: RwLock::default(),
             missing: RwLock::default(),
             format: AtomicU8::new(0),
-            foreign_peers: Mutex::default(),
             fatal_error: OnceLock::new(),
             disk_size: AtomicU64::new(0),
             volume_size: AtomicU64::new(0),
@@ -114,16 +111,6 @@ impl NodeHealth {
     /// The number of observed leader changes.
     pub(super) fn leader_changes(&self) -> u64 {
         self.leader_changes.load(Ordering::Relaxed)
-    }
-
-    /// Records that a peer belongs to another cluster or runs an incompatible release.
-    pub(super) fn record_foreign_peer(&self, node: NodeId, text: String) {
-        lock(&self.foreign_peers).insert(node, text);
-    }
-
-    /// Records that a peer has accepted this node.
-    pub(super) fn forget_foreign_peer(&self, node: NodeId) {
-        lock(&self.foreign_peers).remove(&node);
     }
 
     /// Records a round of probes. Once the node has been ready, logs what has changed.
@@ -252,12 +239,7 @@ impl NodeHealth {
 
     /// The nodes needed for a quorum, with the rejections that may explain their absence.
     fn missing(&self) -> Option<String> {
-        let text = self.missing.read().unwrap_or_else(PoisonError::into_inner).clone()?;
-        let foreign_peers = lock(&self.foreign_peers);
-        let reasons = foreign_peers
-            .iter()
-            .map(|(node, reason)| format!(". Node {} reports: {reason}", node.0));
-        Some(text + &reasons.collect::<String>())
+        self.missing.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(super) fn report(&self) -> Health {
@@ -334,13 +316,9 @@ mod tests {
     fn partial_outage_is_reported_without_failing() {
         let health = probed(Readiness::Ready, &[RaftGroupId(1)]);
         health.set_missing(Some("until node 2 is back".into()));
-        health.record_foreign_peer(NodeId(2), "another cluster".into());
         let report = health.report();
         assert_eq!((report.error, report.unavailable), (None, vec![RaftGroupId(1)]));
-        assert_eq!(
-            report.waiting.as_deref(),
-            Some("until node 2 is back. Node 2 reports: another cluster")
-        );
+        assert_eq!(report.waiting.as_deref(), Some("until node 2 is back"));
         assert!(
             health.has_served() && health.serves(RaftGroupId(0)) && !health.serves(RaftGroupId(1))
         );

@@ -172,7 +172,7 @@ async fn try_run(
     };
     let waker = handle.waker();
     let (completions, completed) = completions(id, Arc::new(move || waker.wake()));
-    let inbound = Rc::new(Inbound::new(&handle, &parts.health, parts.backups.server.clone()));
+    let inbound = Rc::new(Inbound::new(&handle, parts.backups.server.clone()));
     let links = parts.cluster.links(&handle, inbound.clone());
     let groups = Groups::new(Setup {
         node: parts.settings.node,

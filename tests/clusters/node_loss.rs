@@ -66,6 +66,48 @@ fn node_that_starts_without_its_peers_is_cut_off() {
     AckedMessages::default().write(&cluster[0], 8);
 }
 
+/// Runs a cluster command until it fails with this text.
+fn await_refusal(cluster: &TestCluster, index: usize, args: &[&str], text: &str) -> String {
+    eventually(text, || {
+        let output = cluster.run_cli(index, &[&["cluster"], args].concat());
+        assert!(!output.status.success(), "{output:?}");
+        let all = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        all.contains(text).then_some(all)
+    })
+}
+
+#[test]
+fn removed_node_says_so_and_refuses_a_recovery() {
+    const REMOVED: &str = "node 3 was removed from the cluster";
+    let mut cluster = TestCluster::start(3, FEW_GROUPS);
+    cluster[2].kill();
+    eventually("the removal", || {
+        cluster.run_cli(0, &["cluster", "remove", "3"]).status.success().then_some(())
+    });
+    cluster[2].launch();
+    cluster.await_readyz(2, &format!("reports: {REMOVED}"));
+    await_refusal(&cluster, 2, &["recover", "3"], REMOVED);
+    let status = await_refusal(&cluster, 2, &["status"], REMOVED);
+    assert!(!status.contains("is back") && !status.contains("ONLINE"), "{status}");
+    cluster[..2].iter_mut().for_each(Node::kill);
+    await_refusal(&cluster, 2, &["recover", "3"], REMOVED);
+}
+
+#[test]
+fn node_that_a_recovery_gave_up_refuses_a_recovery_of_its_own() {
+    let mut cluster = TestCluster::start(2, FEW_GROUPS);
+    // A restart ensures that the membership is on disk.
+    cluster[1].terminate();
+    cluster[1].restart();
+    cluster[1].kill();
+    let output = cluster.run_cli(0, &["cluster", "recover", "1"]);
+    assert!(output.status.success(), "{output:?}");
+    cluster[1].launch();
+    cluster.await_readyz(1, "Node 1 reports: ");
+    await_refusal(&cluster, 1, &["recover", "2"], "node 1 is running, but rejects this node");
+    await_refusal(&cluster, 1, &["status"], "Node 1 reports: ");
+}
+
 #[test]
 fn emptied_groups_skip_seqs_and_reach_other_groups() {
     let environment = [FEW_GROUPS, &[("WK_CLUSTER_SLOTREPLICACOUNT", "1")]].concat();

@@ -29,6 +29,11 @@ pub enum AdmissionError {
     Forked(String),
 }
 
+/// A removed node recognizes this text, also from earlier releases, so it must not change.
+pub(super) fn removal_message(NodeId(id): NodeId) -> String {
+    format!("node {id} was removed from the cluster: to join again, start it on an empty directory")
+}
+
 /// Accepts or rejects a link. The link layer has already made the checks that need no membership:
 /// cluster ID, slot layout, wrong secret and duplicate node ID.
 ///
@@ -77,9 +82,7 @@ pub fn admit(
         return Ok(());
     }
     if metadata.removed.contains(&caller.node) && !is_member {
-        return denied(format!(
-            "node {id} was removed from the cluster: to join again, start it on an empty directory"
-        ));
+        return denied(removal_message(caller.node));
     }
     if metadata.secret.is_some() && !caller.is_authenticated {
         return denied(format!("node {id} does not know the cluster's secret"));

@@ -160,14 +160,22 @@ impl Client {
         request: &ControlRequest,
     ) -> Vec<(u64, ControlResponse)> {
         let requests = nodes.iter().map(|node| async move {
-            let id = NodeId(*node);
-            let addr = self.metadata().read(|all| {
-                all.announced.get(&id).or(all.nodes.get(&id).map(|member| &member.addr)).cloned()
-            })?;
-            let response = self.request_address(addr, request, STATUS_TIMEOUT).await;
-            response.ok().filter(|(from, _)| *from == id).map(|(_, response)| (*node, response))
+            Some((*node, self.request_unlinked(NodeId(*node), request).await?.ok()?))
         });
         join_all(requests).await.into_iter().flatten().collect()
+    }
+
+    /// Sends a request to a member's address. `None`: it has none, or another node responded.
+    pub(super) async fn request_unlinked(
+        &self,
+        node: NodeId,
+        request: &ControlRequest,
+    ) -> Option<Result<ControlResponse, ControlError>> {
+        let addr = self.metadata().read(|all| {
+            all.announced.get(&node).or(all.nodes.get(&node).map(|member| &member.addr)).cloned()
+        })?;
+        let response = self.request_address(addr, request, STATUS_TIMEOUT).await;
+        response.map(|(from, response)| (from == node).then_some(response)).transpose()
     }
 
     pub(super) fn shard_of(&self, raft_group: RaftGroupId) -> ShardId {

@@ -2,7 +2,7 @@
 
 use std::{error::Error, io};
 
-use jindou_core::request::Failure;
+use jindou_core::{model::id::NodeId, request::Failure};
 use jindou_storage::StorageError;
 
 use crate::GroupsError;
@@ -23,6 +23,9 @@ pub enum HostError {
     /// A request to another node got no response.
     #[error(transparent)]
     Link(Box<dyn Error + Send + Sync>),
+    /// Another node is running at the address, but the handshake was rejected.
+    #[error("rejected: {0}")]
+    Rejected(String),
     #[error("the node is starting or stopping")]
     ApiUnavailable,
     /// The API rejected a query, with this message.
@@ -63,6 +66,8 @@ pub enum ControlError {
     OldMember { node: u64 },
     #[error("the data directory of this node needs no confirmation")]
     NothingToConfirm,
+    #[error("node {} reports: {}", .by.0, super::admission::removal_message(*.own))]
+    Removed { own: NodeId, by: NodeId },
     #[error("this node belongs to no cluster yet")]
     NoCluster,
     #[error("waiting for node {0} to commit or abort the recovery")]

@@ -123,6 +123,11 @@ pub trait Host: 'static {
     fn set_peer(&self, node: NodeId, addresses: Vec<String>);
     /// The current peers, and whether their links are up.
     fn peers(&self) -> Vec<(NodeId, bool)>;
+    /// The peers whose links have been rejected since they were last up, unless only temporarily,
+    /// with the reasons.
+    fn rejections(&self) -> Vec<(NodeId, String)> {
+        Vec::new()
+    }
     /// Sets the cluster ID and secret used in handshakes.
     fn set_identity(&self, cluster_id: u64, secret: Option<&Bytes>);
     /// Sets the entry format that all nodes can read.

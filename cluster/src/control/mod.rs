@@ -235,6 +235,14 @@ impl Control {
         quorum_status::describe(&self.client, observed, true)
     }
 
+    /// Checks that this node's view of the cluster is that of a member.
+    ///
+    /// # Errors
+    /// The node was removed.
+    pub fn check_membership(&self, observed: &ClusterView) -> Result<(), ControlError> {
+        quorum_status::check_membership(&self.client, observed)
+    }
+
     /// Plans a forced recovery from permanent quorum loss and, unless it is a dry run, executes it.
     ///
     /// # Errors
@@ -285,11 +293,6 @@ impl Control {
     pub fn diverged_members(&self) -> Vec<NodeId> {
         let diverged = self.client.host().positions().diverged().into_iter();
         self.metadata().read(|all| diverged.filter(|node| all.nodes.contains_key(node)).collect())
-    }
-
-    /// Whether this node belongs to a cluster.
-    pub fn is_member(&self) -> bool {
-        self.metadata().read(|metadata| metadata.cluster_id != 0)
     }
 
     /// Sleeps on this shard's runtime.

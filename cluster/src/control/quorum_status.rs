@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jindou_core::model::id::{NodeId, RaftGroupId};
 
-use super::{Client, ClusterView};
+use super::{Client, ClusterView, ControlError, admission::removal_message};
 use crate::METADATA_GROUP;
 
 /// Describes the quorum loss among all groups, based on the nodes that this one can reach; `None`
@@ -18,8 +18,26 @@ pub(super) async fn quorum_loss_after_stop(client: &Client) -> Option<String> {
     describe(client, &client.observe_cluster().await, false)
 }
 
+/// Fails if a peer has rejected this node as removed. While this node reaches a metadata leader, that
+/// peer has only missed its return.
+pub(super) fn check_membership(
+    client: &Client,
+    observed: &ClusterView,
+) -> Result<(), ControlError> {
+    let own = client.settings().node;
+    match client.host().rejections().into_iter().find(|(_, text)| *text == removal_message(own)) {
+        Some((by, _)) if !observed.leader_reports.contains_key(&METADATA_GROUP) => {
+            Err(ControlError::Removed { own, by })
+        }
+        _ => Ok(()),
+    }
+}
+
 /// `stays`: this node counts as alive.
 pub(super) fn describe(client: &Client, observed: &ClusterView, stays: bool) -> Option<String> {
+    if let Err(removed) = check_membership(client, observed) {
+        return Some(removed.to_string());
+    }
     let own = client.settings().node;
     observed.nodes.get(&own)?;
     let alive: BTreeSet<NodeId> =
@@ -39,7 +57,9 @@ pub(super) fn describe(client: &Client, observed: &ClusterView, stays: bool) -> 
     let offline: Vec<NodeId> = client
         .metadata()
         .read(|all| all.nodes.keys().copied().filter(|node| !alive.contains(node)).collect());
-    describe_quorum_loss(&groups.collect::<Vec<_>>(), &alive, &offline)
+    let loss = describe_quorum_loss(&groups.collect::<Vec<_>>(), &alive, &offline)?;
+    let rejections = client.host().rejections().into_iter();
+    Some(rejections.fold(loss, |text, (by, why)| format!("{text}. Node {} reports: {why}", by.0)))
 }
 
 /// The voters of a group.

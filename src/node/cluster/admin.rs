@@ -77,6 +77,7 @@ impl ClusterAdmin {
             self.control.sleep(LEADER_POLL_INTERVAL).await;
             observed = self.control.observe_cluster().await;
         }
+        self.control.check_membership(&observed)?;
         let metadata_group = observed.leader_reports.get(&METADATA_GROUP);
         let raft_group_view = |raft_group: u16| {
             let id = RaftGroupId(raft_group);

@@ -29,7 +29,7 @@ use jindou_core::{
 };
 use jindou_net::{
     Handle,
-    link::{Identity, Links},
+    link::{Identity, LinkError, Links, RejectionCode},
 };
 use jindou_storage::Storage;
 
@@ -113,6 +113,13 @@ impl Host for NodeHost {
         self.links.status().into_iter().map(|peer| (peer.node, peer.is_up)).collect()
     }
 
+    fn rejections(&self) -> Vec<(NodeId, String)> {
+        let peers = self.links.status().into_iter();
+        let all = peers.filter_map(|peer| Some((peer.node, peer.rejection?)));
+        let lasting = all.filter(|(_, rejection)| rejection.code != RejectionCode::Later);
+        lasting.map(|(node, rejection)| (node, rejection.to_string())).collect()
+    }
+
     fn set_identity(&self, cluster_id: u64, secret: Option<&Bytes>) {
         self.identity.set_cluster_id(cluster_id);
         self.identity.set_secret(self.secret.for_links(secret.map(Bytes::as_ref)));
@@ -171,8 +178,13 @@ impl Host for NodeHost {
         addr: String,
         request: Bytes,
     ) -> LocalBoxFuture<'static, Result<(NodeId, Bytes), HostError>> {
-        let pending = self.links.control_at(addr, request);
-        pending.map_err(|error| HostError::Link(error.into())).boxed_local()
+        let convert = |error| match error {
+            LinkError::Rejected(rejection) if rejection.code != RejectionCode::Itself => {
+                HostError::Rejected(rejection.to_string())
+            }
+            error => HostError::Link(error.into()),
+        };
+        self.links.control_at(addr, request).map_err(convert).boxed_local()
     }
 
     fn request_shard(

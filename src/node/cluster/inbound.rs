@@ -22,10 +22,7 @@ use jindou_net::{
     link::{HelloInfo, LinkError, LinkInbound, LinkRejection, Links, RejectionCode, Responder},
 };
 
-use crate::{
-    backup::protocol::LINK_PREFIX,
-    node::{backup::BackupServer, health::NodeHealth},
-};
+use crate::{backup::protocol::LINK_PREFIX, node::backup::BackupServer};
 
 /// The capacity that [`Inbound::decoded`] keeps after a burst.
 const DECODED_KEEP_COUNT: usize = 256;
@@ -33,7 +30,6 @@ const DECODED_KEEP_COUNT: usize = 256;
 /// The handler for a shard's incoming link traffic.
 pub(in crate::node) struct Inbound {
     handle: Handle,
-    health: Arc<NodeHealth>,
     backups: Arc<BackupServer>,
     /// The last known incarnation of each peer.
     incarnations: RefCell<BTreeMap<NodeId, u64>>,
@@ -44,14 +40,9 @@ pub(in crate::node) struct Inbound {
 }
 
 impl Inbound {
-    pub(in crate::node) fn new(
-        handle: &Handle,
-        health: &Arc<NodeHealth>,
-        backups: Arc<BackupServer>,
-    ) -> Self {
-        let (handle, health) = (handle.clone(), health.clone());
+    pub(in crate::node) fn new(handle: &Handle, backups: Arc<BackupServer>) -> Self {
         let (incarnations, decoded) = Default::default();
-        Self { handle, health, backups, incarnations, decoded, inner: OnceCell::new() }
+        Self { handle: handle.clone(), backups, incarnations, decoded, inner: OnceCell::new() }
     }
 
     /// Attaches the Raft groups and the control plane.
@@ -96,9 +87,6 @@ impl LinkInbound for Inbound {
     }
 
     fn peer(&self, node: NodeId, state: PeerState) {
-        if matches!(state, PeerState::Up { .. }) {
-            self.health.forget_foreign_peer(node);
-        }
         // Every shard has its own links; log only once.
         if self.handle.shard() == ShardId(0) {
             match state {
@@ -144,14 +132,6 @@ impl LinkInbound for Inbound {
             return tracing::info!(node = node.0, reason = %rejection, "peer link not ready yet");
         }
         tracing::error!(node = node.0, reason = %rejection, "peer rejected this node");
-        if matches!(rejection.code, RejectionCode::Cluster | RejectionCode::Version) {
-            self.health.record_foreign_peer(node, rejection.to_string());
-        }
-        let is_member = self.inner.get().is_some_and(|(_, control)| control.is_member());
-        if is_member && rejection.code == RejectionCode::NotMember {
-            // Without links this node can serve nothing, so /health fails; this adds the reason.
-            self.health.set_waiting(Some(format!("node {} reports: {rejection}", node.0)));
-        }
     }
 }
 

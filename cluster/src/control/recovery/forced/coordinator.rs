@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use jindou_core::{
     effect::TERMS_SKIPPED,
     model::{
@@ -19,8 +20,9 @@ use super::{
 use crate::{
     Runtime,
     control::{
-        ControlError, Introduction,
+        ControlError, HostError, Introduction,
         message::{ControlRequest, ControlResponse},
+        quorum_status::check_membership,
         recovery::content_epoch::{FORK_SEQ_GAP, UNKNOWN_SEQ_GAP},
     },
 };
@@ -72,6 +74,8 @@ pub(in crate::control) enum RecoveryError {
         "node {0} is running, but this node cannot get its status: restore their link, or run the command on another node. Stopping node {0} gives up its replicas"
     )]
     Unlinked(u64),
+    #[error("node {0} is running, but rejects this node: {1}")]
+    Excluded(u64, String),
     #[error("node {0} failed to prepare, and nothing was done: {1}")]
     NotPrepared(u64, String),
     #[error(
@@ -90,6 +94,7 @@ impl ForcedRecovery<'_> {
         if former_id == 0 {
             return Err(ControlError::NoCluster.into());
         }
+        check_membership(self.client, &self.client.observe_cluster().await)?;
         let (plan, surveys) = self.stable_plan(former_id, request.plan.clone()).await?;
         if request.dry_run {
             return Ok(plan);
@@ -156,10 +161,17 @@ impl ForcedRecovery<'_> {
         // A copied data directory that awaits confirmation has no links, nor has a diverged node.
         others.retain(|node| !surveys.contains_key(node));
         let request = ControlRequest::Introduce { own: Introduction::default() };
-        for (node, response) in self.client.request_addresses(&others, &request).await {
-            if matches!(response, ControlResponse::Introduced { own } if own.cluster_id == cluster_id)
-            {
-                return Err(RecoveryError::Unlinked(node));
+        let probes =
+            others.iter().map(|node| self.client.request_unlinked(NodeId(*node), &request));
+        for (node, response) in others.iter().zip(join_all(probes).await) {
+            match response {
+                Some(Ok(ControlResponse::Introduced { own })) if own.cluster_id == cluster_id => {
+                    return Err(RecoveryError::Unlinked(*node));
+                }
+                Some(Err(ControlError::Host(HostError::Rejected(reason)))) => {
+                    return Err(RecoveryError::Excluded(*node, reason));
+                }
+                _ => {}
             }
         }
         Ok(surveys)
