@@ -89,6 +89,7 @@ fn removed_node_says_so_and_refuses_a_recovery() {
     await_refusal(&cluster, 2, &["recover", "3"], REMOVED);
     let status = await_refusal(&cluster, 2, &["status"], REMOVED);
     assert!(!status.contains("is back") && !status.contains("ONLINE"), "{status}");
+    assert_eq!(status.matches(REMOVED).count(), 1, "{status}");
     cluster[..2].iter_mut().for_each(Node::kill);
     await_refusal(&cluster, 2, &["recover", "3"], REMOVED);
 }

@@ -161,7 +161,13 @@ impl AdminClient {
         let fetch = || {
             let fetched = self.request("GET", "/cluster/info", "");
             fetched.and_then(|text| Ok((ClusterInfo::parse(&text)?, text))).map_err(|error| {
-                match self.health_problem() {
+                // On a removed node, both end with the same reason.
+                let is_new = |text: &String| {
+                    !error.to_string().ends_with(
+                        text.split_once(": ").map_or(text.as_str(), |(_, reason)| reason),
+                    )
+                };
+                match self.health_problem().filter(is_new) {
                     Some(complaint) => anyhow!("{error:#}: {complaint}"),
                     None => error,
                 }
