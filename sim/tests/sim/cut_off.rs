@@ -140,3 +140,32 @@ fn slow_links_disconnect_no_client() {
         c.heal(outage).await
     });
 }
+
+/// Only `current` can win, and it needs the vote of a replica that still follows the old leader.
+#[test]
+fn majority_elects_although_a_follower_was_cut_off_with_the_old_leader() {
+    let script = |c: Controller| {
+        async move {
+            let [old, follower, mut others @ ..] = c.roles::<5>().await?;
+            let outage = c.begin_outage();
+            [old, follower].into_iter().for_each(|node| c.isolate(node));
+            let successor = c.leader_among(&others).await?;
+            others.sort_by_key(|node| *node == successor);
+            let [current, failing @ ..] = others;
+            c.wait(1_000).await;
+            failing.into_iter().for_each(|node| c.cluster.kill(node, true));
+            c.cluster.fabric.heal();
+            c.cut(follower, current);
+            c.cut(current, follower);
+            c.wait(5_000).await;
+            c.cluster.fabric.heal();
+            c.leader_among(&[current]).await?;
+            c.heal(outage).await
+        }
+        .boxed_local()
+    };
+    let case = Case::minimal(0, 5);
+    let outcome = run_script(&case, &script, TraceLevel::Events);
+    let (violations, trace) = (outcome.violations, outcome.lines.join("\n"));
+    assert!(violations.is_empty(), "{trace}\n{case:?}: {violations:?}");
+}

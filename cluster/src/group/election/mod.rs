@@ -73,7 +73,7 @@ impl Group {
     fn tick_election(self: &Rc<Self>, leader: Option<u64>, vote: Vote) -> Option<Instant> {
         let now = Instant::now();
         let election = &self.election;
-        let known_leader = leader.filter(|_| !self.promise.has_restarted(vote.leader_id));
+        let known_leader = leader.filter(|_| !self.promise.is_deposed(vote.leader_id));
         // A leader known only from disk may no longer lead, even if its node is alive.
         let has_contact = self.promise.is_confirmed(vote.leader_id);
         let followed = known_leader.filter(|_| has_contact);

@@ -8,13 +8,13 @@ pub(crate) struct Promise {
     startup_hold_until: Option<Instant>,
     /// The highest established leader whose vote was submitted to openraft. It never decreases.
     leader: Cell<Option<LeaderId>>,
-    /// A leader whose node has since restarted, and so no longer leads.
-    restarted: Cell<Option<LeaderId>>,
+    /// A leader that no longer leads: its node has restarted, or voted in a later term.
+    deposed: Cell<Option<LeaderId>>,
 }
 
 impl Promise {
     pub(crate) fn new(startup_hold_until: Option<Instant>) -> Self {
-        Self { startup_hold_until, leader: Cell::new(None), restarted: Cell::new(None) }
+        Self { startup_hold_until, leader: Cell::new(None), deposed: Cell::new(None) }
     }
 
     /// Until then, a promise made before this node restarted may still be in force.
@@ -31,7 +31,18 @@ impl Promise {
     pub(super) fn on_peer_restart(&self, node: u64, voted: LeaderId) {
         let latest = self.leader.get().map_or(voted, |leader| leader.max(voted));
         if latest.node_id == node {
-            self.restarted.set(Some(latest));
+            self.deposed.set(Some(latest));
+        }
+    }
+
+    /// Releases the promise if its leader has voted in a later term. A pre-vote is for the term after
+    /// the candidate's own. Its node still pings, and its successor may never contact this replica.
+    pub(crate) fn on_pre_vote(&self, candidate: LeaderId) {
+        if let Some(leader) = self.leader.get()
+            && leader.node_id == candidate.node_id
+            && leader.term < candidate.term.saturating_sub(1)
+        {
+            self.deposed.set(self.deposed.get().max(Some(leader)));
         }
     }
 
@@ -40,14 +51,14 @@ impl Promise {
         self.leader.get() >= Some(leader)
     }
 
-    pub(super) fn has_restarted(&self, leader: LeaderId) -> bool {
-        self.restarted.get() == Some(leader)
+    pub(super) fn is_deposed(&self, leader: LeaderId) -> bool {
+        self.deposed.get() == Some(leader)
     }
 
     /// The node whose pings block a vote for `candidate`. A promise to a superseded leader is void.
     pub(super) fn blocking_node(&self, candidate: u64, voted: LeaderId) -> Option<u64> {
         let leader = self.leader.get()?;
-        (leader >= voted && leader.node_id != candidate && !self.has_restarted(leader))
+        (leader >= voted && leader.node_id != candidate && !self.is_deposed(leader))
             .then_some(leader.node_id)
     }
 }
