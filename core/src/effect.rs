@@ -290,6 +290,9 @@ pub enum Effect {
     Persist(Persist),
     /// The committed entry has been applied and its [`Effect::Persist`] emitted.
     Applied { raft_group: RaftGroupId, log_id: LogId },
+    /// Whether this replica has every undelivered message. If not, it would close sessions on
+    /// becoming leader.
+    CanRedeliver { raft_group: RaftGroupId, can_redeliver: bool },
     /// Reads from the state store.
     Read {
         /// Echoed in [`Event::Read`].

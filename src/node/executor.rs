@@ -63,6 +63,9 @@ impl Executor for NodeExecutor {
                 self.proposals.push((raft_group, proposal, entry));
             }
             Effect::Applied { raft_group, log_id } => self.groups.applied(raft_group, log_id),
+            Effect::CanRedeliver { raft_group, can_redeliver } => {
+                self.groups.set_can_redeliver(raft_group, can_redeliver);
+            }
             Effect::Persist(persist) => self.state.persist(persist, &self.completions),
             Effect::Read { id, raft_group, read } => {
                 self.state.read(raft_group, read, self.completions.done(id.0));

@@ -107,6 +107,8 @@ pub(crate) enum RaftResponse {
     Installed(WireVote),
     /// A retryable failure.
     Failed(String),
+    /// To a transfer probe, from entry format 10: the replica could lead, but would close sessions.
+    CannotRedeliver,
 }
 
 impl RaftRequest {

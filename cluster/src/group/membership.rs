@@ -67,6 +67,9 @@ pub enum MembershipError {
     /// The target rejected the transfer; this node remains leader.
     #[error("cannot transfer leadership to {0:?}: {1}")]
     TransferRejected(NodeId, String),
+    /// The target would close sessions; this node remains leader.
+    #[error("cannot transfer leadership to {0:?} yet: it lacks messages that are being delivered")]
+    CannotRedeliver(NodeId),
     /// The target did not become leader in time.
     #[error("leadership transfer to {0:?} timed out")]
     TransferTimedOut(NodeId),

@@ -31,6 +31,9 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1_000);
 const TRANSFER_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a graceful shutdown searches for a successor: all nodes may be stopping.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long it then waits for one that can continue the deliveries. An idle leader reports the
+/// delivered index within a second.
+const REDELIVERY_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Overall timeout for the leadership transfers of a graceful shutdown.
 const TRANSFER_ALL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -171,7 +174,7 @@ impl Groups {
     /// would leave the group leaderless until the next election.
     ///
     /// A voter that needs purged entries is ineligible. Its snapshot may include messages that this
-    /// leader stores in the meantime, and it would not know that they are undelivered (G8).
+    /// leader stores in the meantime, and it could not deliver them (G8).
     async fn probe_transfer_target(
         &self,
         group: &Rc<Group>,
@@ -199,6 +202,7 @@ impl Groups {
             .map_err(|error| declined(error.to_string()))?;
         match RaftResponse::decode(&response) {
             Ok(RaftResponse::Accepted) => Ok(()),
+            Ok(RaftResponse::CannotRedeliver) => Err(MembershipError::CannotRedeliver(to)),
             Ok(RaftResponse::Failed(reason)) => Err(declined(reason)),
             Ok(other) => Err(declined(format!("unexpected response: {other:?}"))),
             Err(error) => Err(declined(error.to_string())),
@@ -248,12 +252,13 @@ impl Groups {
         load: &RefCell<BTreeMap<NodeId, usize>>,
     ) {
         let (mut declined, begin) = (BTreeSet::new(), Instant::now());
+        let mut timeout = SUCCESSOR_TIMEOUT;
         while group.is_leader() && group.is_running() {
             let cost = |id| load.borrow().get(&id).copied().unwrap_or(0);
             let successor = group.successor(|id| !declined.contains(&id), cost);
             // Wait for a transfer that is already in progress.
             let Some(successor) = successor.filter(|_| !group.leadership.is_transferring()) else {
-                if !group.leadership.is_transferring() && begin.elapsed() > SUCCESSOR_TIMEOUT {
+                if !group.leadership.is_transferring() && begin.elapsed() > timeout {
                     return;
                 }
                 declined.clear();
@@ -261,7 +266,15 @@ impl Groups {
                 continue;
             };
             *load.borrow_mut().entry(successor).or_default() += 1;
-            let Err(error) = self.transfer_group(group, successor).await else {
+            let mut result = self.transfer_group(group, successor).await;
+            if let Err(MembershipError::CannotRedeliver(_)) = result {
+                timeout = TRANSFER_ALL_TIMEOUT;
+                // The election after this node has stopped would close the same sessions, but later.
+                if begin.elapsed() > REDELIVERY_TIMEOUT {
+                    result = group.transfer(successor).await;
+                }
+            }
+            let Err(error) = result else {
                 return;
             };
             tracing::debug!(group = %group.shared.group, %error, "leadership transfer failed");

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeSet,
 };
 
-use jindou_core::model::id::NodeId;
+use jindou_core::model::id::{NodeId, RaftGroupId};
 
 /// Shared by the groups of a shard.
 #[derive(Default)]
@@ -14,6 +14,8 @@ pub(crate) struct Eligibility {
     is_replication_paused: Cell<bool>,
     avoided_until_ms: Cell<u64>,
     drained: RefCell<BTreeSet<NodeId>>,
+    /// The replicas that lack undelivered messages, and would close sessions if they led (G8).
+    delivery_gaps: RefCell<BTreeSet<RaftGroupId>>,
 }
 
 impl Eligibility {
@@ -41,6 +43,19 @@ impl Eligibility {
     /// Whether the rebalancer should not move leadership to this node.
     pub(crate) fn is_avoided(&self, now_ms: u64) -> bool {
         self.is_shutting_down() || now_ms < self.avoided_until_ms.get()
+    }
+
+    pub(super) fn set_can_redeliver(&self, raft_group: RaftGroupId, can_redeliver: bool) {
+        let mut gaps = self.delivery_gaps.borrow_mut();
+        if can_redeliver {
+            gaps.remove(&raft_group);
+        } else {
+            gaps.insert(raft_group);
+        }
+    }
+
+    pub(crate) fn can_redeliver(&self, raft_group: RaftGroupId) -> bool {
+        !self.delivery_gaps.borrow().contains(&raft_group)
     }
 
     pub(crate) fn set_drained(&self, nodes: BTreeSet<NodeId>) {

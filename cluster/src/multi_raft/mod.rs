@@ -234,6 +234,11 @@ impl Groups {
         self.0.registry.on_applied(GroupId::of(raft_group), log_id);
     }
 
+    /// [`Effect::CanRedeliver`](jindou_core::effect::Effect::CanRedeliver).
+    pub fn set_can_redeliver(&self, raft_group: RaftGroupId, can_redeliver: bool) {
+        self.0.eligibility.set_can_redeliver(raft_group, can_redeliver);
+    }
+
     /// Whether a completion token belongs to [`Groups::on_completion`]. Other users of the
     /// completion queue choose tokens below 2^63.
     pub fn owns(token: u64) -> bool {

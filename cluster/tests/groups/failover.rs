@@ -259,6 +259,49 @@ fn transfer_to_dead_node_keeps_the_leader() {
 }
 
 #[test]
+fn transfer_waits_for_a_replica_that_can_redeliver() {
+    in_virtual_time(async || {
+        let cluster = Cluster::start().await;
+        let leader = cluster.leader().await;
+        let to = leader % 3 + 1;
+        let transfer = || cluster.nodes[&leader].groups.transfer(RAFT_GROUP, NodeId(to));
+        cluster.nodes[&to].groups.set_can_redeliver(RAFT_GROUP, false);
+        assert!(matches!(transfer().await, Err(MembershipError::CannotRedeliver(_))));
+        assert!(cluster.nodes[&leader].is_leading(RAFT_GROUP));
+        cluster.nodes[&to].groups.set_can_redeliver(RAFT_GROUP, true);
+        transfer().await.unwrap();
+    });
+}
+
+#[test]
+fn successor_is_the_replica_that_can_redeliver() {
+    for (offset, crashes) in [(0, false), (1, false), (0, true), (1, true)] {
+        in_virtual_time(async move || {
+            let mut cluster = Cluster::start().await;
+            let leader = cluster.leader().await;
+            let avoided = (leader + offset) % 3 + 1;
+            cluster.nodes[&avoided].groups.set_can_redeliver(RAFT_GROUP, false);
+            if !crashes {
+                cluster.nodes[&leader].groups.transfer_all_leadership().await;
+            }
+            cluster.kill(leader).await;
+            assert_ne!(cluster.leader().await, avoided, "crashes: {crashes}");
+        });
+    }
+}
+
+#[test]
+fn shutdown_transfers_even_if_no_replica_can_redeliver() {
+    in_virtual_time(async || {
+        let cluster = Cluster::start().await;
+        let leader = cluster.leader().await;
+        cluster.nodes.values().for_each(|node| node.groups.set_can_redeliver(RAFT_GROUP, false));
+        cluster.nodes[&leader].groups.transfer_all_leadership().await;
+        assert_ne!(cluster.leader().await, leader);
+    });
+}
+
+#[test]
 fn leadership_is_not_transferred_over_a_backlogged_link() {
     in_virtual_time(async || {
         let cluster = Cluster::start().await;

@@ -190,8 +190,8 @@ pub enum Command {
         #[rkyv(with = AsStrList)]
         recipients: Vec<Name>,
     },
-    /// Messages up to this index have reached their online recipients. Changes no state, but lets
-    /// followers drop the messages that they retain for redelivery.
+    /// Messages up to this index have reached their online recipients. Followers then
+    /// drop the messages that they retain for redelivery.
     Delivered {
         index: u64,
     },
@@ -335,6 +335,8 @@ pub enum Command {
     /// Precedes a client's stream message. If its number names the stream of another sender or
     /// message, it is stored as a plain message: otherwise its sender could read or recall that.
     FromClient,
+    /// From here on, the Raft group's state records whether messages are undelivered (G8).
+    TrackDelivery,
 }
 
 /// A channel's claim on a `client_msg_no`.

@@ -29,6 +29,10 @@ pub mod flag {
     pub const DUP: u8 = 8;
     /// In entries only: deduplication compares the payload as well as `client_msg_no`.
     pub(crate) const BY_CONTENT: u8 = 0x10;
+    /// In pushes only: the message committed before the session's login.
+    pub(crate) const BEFORE_LOGIN: u8 = 0x10;
+    /// The exact flags of [`Message::resync`](super::Message::resync).
+    pub(super) const RESYNC: u8 = NO_PERSIST | DUP | NOTIFICATION;
     /// `expire` is enforced. The leader sets this bit; it is stored, but never sent to or accepted
     /// from clients and backends.
     pub const EXPIRES: u8 = 0x20;
@@ -109,6 +113,24 @@ impl Message {
     pub fn outline(channel: &ChannelId, seq: u64, id: i64, timestamp: i64) -> SharedMessage {
         let empty = Name::from("");
         Arc::new(Self { id, seq, timestamp, ..Self::new(channel.clone(), empty.clone(), empty) })
+    }
+
+    /// Stands in for messages that a new leader cannot deliver. It goes to every user of a Raft group,
+    /// ahead of later messages of any channel, and closes the sessions that it reaches.
+    pub(crate) fn resync() -> SharedMessage {
+        Arc::new(Self {
+            flags: flag::RESYNC,
+            ..Self::new(ChannelId::new("", kind::PERSON), "", "")
+        })
+    }
+
+    pub fn is_resync(&self) -> bool {
+        self.flags == flag::RESYNC
+    }
+
+    /// Whether it is the copy for sessions that started after its commit.
+    pub(crate) fn is_before_login(&self) -> bool {
+        self.flags & flag::BEFORE_LOGIN != 0
     }
 
     /// Whether the message is stored in the channel's history.

@@ -125,6 +125,9 @@ fn reply_format(reply: &Reply) -> u8 {
 }
 
 fn content_format(content: &BatchContent) -> u8 {
+    if content.message().is_some_and(|message| message.is_resync() || message.is_before_login()) {
+        return format::RELEASE_0_5;
+    }
     match content {
         BatchContent::Deliver { .. }
         | BatchContent::FanOut { .. }

@@ -52,12 +52,14 @@ impl Shard {
                 self.delivery.completions.release(ctx, completion);
             }
             Task::Deliver { message, recipients, except, raft_group, index } => {
-                // Without peers, there are no followers to report delivery to.
-                let has_peers = ctx.routing.has_peers();
-                let completion =
-                    if has_peers { Completion::Entry(raft_group, index) } else { Completion::None };
+                let completion = self.completion_of(raft_group, index);
                 let subject = (message, recipients);
-                self.delivery.deliver(ctx, &mut self.cache, subject, (except, completion));
+                self.delivery.deliver(
+                    &mut self.ctx,
+                    &mut self.cache,
+                    subject,
+                    (except, completion),
+                );
             }
             Task::DeliverUnstored { raft_group, message, recipients, except } => {
                 if ctx.event_mask_of(message.channel.kind) & webhook_flag::OFFLINE != 0 {

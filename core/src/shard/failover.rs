@@ -27,13 +27,22 @@
 //!   after 500 ms at most. The shards exit together once all are idle.
 
 use super::{
-    METADATA_GROUP, Shard, context::Context, replica::RetainedMessage, routing::shards_of,
-    session::Sessions, sources, system_accounts, task::Completion, webhook::Sources,
+    METADATA_GROUP, Shard,
+    context::Context,
+    replica::{DeliveryGap, RetainedMessage},
+    routing::shards_of,
+    session::Sessions,
+    sources, system_accounts,
+    task::Completion,
+    webhook::Sources,
 };
 use crate::{
     effect::{Effect, PeerState},
-    model::id::{NodeId, RaftGroupId},
-    peer::envelope::{AnnouncedSession, Envelope, Except, ShardResponse},
+    model::{
+        id::{NodeId, RaftGroupId},
+        message::Message,
+    },
+    peer::envelope::{AnnouncedSession, Envelope, Except, Part, ShardResponse},
     request::{Failure, Reply},
     util::{
         map::{Map, Set},
@@ -43,6 +52,9 @@ use crate::{
 
 /// The maximum number of sessions in one announcement chunk.
 const ANNOUNCED_MAX: usize = 1_024;
+
+const GAP_WARNING: &str =
+    "redelivery buffer overflowed or was lost; closing sessions so that clients resync";
 
 impl Shard {
     /// Takes over as leader of a Raft group.
@@ -56,7 +68,11 @@ impl Shard {
         ctx.out.effects.push(Effect::LeaderKnown { raft_group, leader });
         self.presence.begin(ctx, raft_group);
         self.delivery.send_unrouted(ctx, raft_group);
-        if self.replicas.settle_restart_gap(raft_group) {
+        if self.replicas.tracks_delivery(raft_group) {
+            if let Some(gap) = self.replicas.delivery_gap(raft_group) {
+                self.resync(raft_group, gap);
+            }
+        } else if self.replicas.settle_restart_gap(raft_group) {
             self.resync_all(raft_group);
         } else {
             self.resync_if_dropped(raft_group);
@@ -75,19 +91,33 @@ impl Shard {
         self.replicas.mark_dirty(raft_group);
     }
 
+    /// Closes the sessions that may have missed a message of the gap. Its recipients are unknown, so
+    /// those are all that started before it. The order travels in place of the messages: later ones
+    /// cannot overtake it, and the next leader repeats it unless it has completed.
+    fn resync(&mut self, raft_group: RaftGroupId, gap: DeliveryGap) {
+        self.ctx.warn(Warning::new(GAP_WARNING).raft_group(raft_group));
+        let part = |group| Part { raft_group: RaftGroupId(group), uids: Vec::new().into() };
+        let retained = RetainedMessage {
+            index: gap.first,
+            applied_ms: gap.committed_ms,
+            message: Message::resync(),
+            recipients: Some((0..self.ctx.settings.raft_group_count).map(part).collect()),
+        };
+        self.redeliver(raft_group, retained);
+    }
+
     /// Closes all sessions if this shard leads with an incomplete redelivery buffer.
     pub(super) fn resync_if_dropped(&mut self, raft_group: RaftGroupId) {
-        if self.ctx.leads(raft_group) && self.replicas.has_dropped_undelivered(raft_group) {
+        if self.ctx.leads(raft_group) && self.replicas.delivery_gap(raft_group).is_some() {
             self.resync_all(raft_group);
         }
     }
 
-    /// A leader that cannot redeliver everything closes all sessions: it does not know which ones would have a gap (G8).
+    /// Replaces [`Self::resync`] in a held or mixed cluster, but can be overtaken or lost. Delete
+    /// after 0.5.0.
     fn resync_all(&mut self, raft_group: RaftGroupId) {
         let ctx = &mut self.ctx;
-        let text =
-            "redelivery buffer overflowed or was lost; closing sessions so that clients resync";
-        ctx.warn(Warning::new(text).raft_group(raft_group));
+        ctx.warn(Warning::new(GAP_WARNING).raft_group(raft_group));
         let raft_groups: Vec<RaftGroupId> =
             (0..ctx.settings.raft_group_count).map(RaftGroupId).collect();
         for shard in ctx.routing.shards_known() {
@@ -95,16 +125,23 @@ impl Shard {
         }
     }
 
+    /// What waits for the deliveries of an entry. A single node has no followers to report them to.
+    #[inline]
+    pub(super) fn completion_of(&self, raft_group: RaftGroupId, index: u64) -> Completion {
+        if self.ctx.routing.has_peers() || self.replicas.tracks_delivery(raft_group) {
+            Completion::Entry(raft_group, index)
+        } else {
+            Completion::None
+        }
+    }
+
     /// Delivers a message that the previous leader may not have delivered.
     fn redeliver(&mut self, raft_group: RaftGroupId, retained: RetainedMessage) {
-        let ctx = &mut self.ctx;
         let RetainedMessage { index, applied_ms, message, recipients } = retained;
-        let has_peers = ctx.routing.has_peers();
-        let completion =
-            if has_peers { Completion::Entry(raft_group, index) } else { Completion::None };
+        let completion = self.completion_of(raft_group, index);
         let except = Except::Since { ms: applied_ms, sender: None };
         let what = (message, recipients);
-        self.delivery.deliver(ctx, &mut self.cache, what, (except, completion));
+        self.delivery.deliver(&mut self.ctx, &mut self.cache, what, (except, completion));
     }
 
     /// Handles a message that another replica retained from before this node restarted.

@@ -158,8 +158,8 @@ impl Shard {
         ctx.flow.forget_idle(now_ms);
         send_gate.room_limits.expire(ctx);
         delivery.housekeeping(ctx);
-        replicas.maintain_outboxes(ctx, |raft_group, applied| {
-            delivery.completions.report_delivered_if_needed(raft_group, applied)
+        replicas.maintain_outboxes(ctx, |raft_group, applied, is_pending| {
+            delivery.completions.report_delivered_if_needed(raft_group, applied, is_pending)
         });
         webhook.housekeeping(ctx, &mut Sources { cache, replicas, presence });
         replicas.expire_replies(now_ms);

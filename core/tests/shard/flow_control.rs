@@ -16,6 +16,7 @@ use jindou_core::{
 
 /// Node 3 has no replicas. The readers of the group "g", which node 0 leads, are connected to it.
 const EDGE: usize = 3;
+const SHARDS: [u16; 4] = [1, 2, 1, 1];
 const READERS: usize = 12;
 
 struct Group {
@@ -31,7 +32,10 @@ fn member(number: usize) -> String {
 
 impl Group {
     fn new(member_count: usize, change: impl Fn(&mut Settings)) -> Self {
-        let mut nodes = Nodes::with(&[1, 2, 1, 1], 3, 8, change);
+        Self::on(Nodes::with(&SHARDS, 3, 8, change), member_count)
+    }
+
+    fn on(mut nodes: Nodes, member_count: usize) -> Self {
         nodes.lead(nodes.raft_group_of("g"), 0);
         nodes.run();
         let members: Vec<String> = (0..member_count).map(member).collect();
@@ -258,13 +262,15 @@ fn g8_sessions_are_closed_if_a_new_leader_cannot_redeliver_everything() {
     assert!(group.nodes.closed.is_empty());
     group.nodes.kill(0);
     group.nodes.lead(group.nodes.raft_group_of("g"), 2);
-    group.nodes.advance(500);
-    assert!(group.nodes.closed.contains(&group.readers[0]));
+    // Like a push, the close needs the readers' presence owners.
+    group.nodes.transfer_leadership_from(0);
+    group.nodes.advance(1_500);
+    assert!(group.readers.iter().all(|reader| group.nodes.is_closed(*reader)));
 }
 
 #[test]
 fn g8_sessions_are_closed_if_a_restarted_leader_was_not_sent_everything() {
-    let mut group = Group::new(1_000, |_| {});
+    let mut group = Group::on(crate::cluster::resync::held(Nodes::new(&SHARDS, 3, 8), 4), 1_000);
     group.nodes.transfer_leadership_from(1);
     group.nodes.advance(2_000);
     group.nodes.cut(0, 2);

@@ -265,6 +265,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
                 | Effect::Propose { .. }
                 | Effect::Persist(_)
                 | Effect::Applied { .. }
+                | Effect::CanRedeliver { .. }
                 | Effect::Read { .. }
                 | Effect::Warn(_)
                 | Effect::Dispatch(_)

@@ -112,6 +112,8 @@ pub struct Limits {
     pub has_back_to_back_faults: bool,
     /// The workload exceeds the limits of flow control, so sends may be rate limited at any time.
     pub has_overload: bool,
+    /// The cluster was held or mixed at some time, which weakens G8 and G13.
+    pub has_previous_format: bool,
 }
 
 impl Default for Limits {
@@ -123,6 +125,7 @@ impl Default for Limits {
             response: Duration::from_millis(6500),
             has_back_to_back_faults: false,
             has_overload: false,
+            has_previous_format: false,
         }
     }
 }
@@ -154,7 +157,7 @@ pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     let facts = Facts::build(history, &mut findings);
     channel_log::check(&facts, &mut findings);
     send_order::check(&facts, &mut findings);
-    delivery::check(&facts, &mut findings);
+    delivery::check(&facts, limits, &mut findings);
     unread::check(&facts, &mut findings);
     presence::check(history, limits, &mut findings);
     conversation_list::check(&facts, &mut findings);
@@ -167,7 +170,7 @@ pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     webhook::check(history, limits, &mut findings);
     offline::check(&facts, &mut findings);
     availability::check(&facts, limits, &mut findings);
-    sessions::check(history, &mut findings);
+    sessions::check(history, limits, &mut findings);
     health::check(history, limits, &mut findings);
     findings.0
 }

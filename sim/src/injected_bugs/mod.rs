@@ -19,7 +19,7 @@ use jindou_core::{
         stream::EventAction,
         webhook_event::Dispatch,
     },
-    peer::envelope::{BatchContent, Envelope, SendOutcome, ShardResponse},
+    peer::envelope::{BatchContent, Envelope, SendOutcome, ShardResponse, Uids},
     protocol::reason_code::Code,
     request::{Reply, Request},
     settings::Settings,
@@ -118,6 +118,12 @@ injected_bugs! {
     CloseDeduplicated,
     /// Stream snapshots are ignored.
     SnapshotIgnored,
+    /// A replica that opens assumes that everything is delivered.
+    DeliveryFlagLost,
+    /// Leadership is transferred to a replica that cannot continue the deliveries.
+    TransferIgnoresGap,
+    /// The sender's other devices get no push.
+    OtherDevicesSkipped,
     /// Reported online statuses are lost on restart.
     StatusLost,
     /// A logout of all devices covers only three device flags, as in v2.
@@ -167,6 +173,10 @@ impl InjectedBug {
         match self {
             Self::DedupeLost => opened.rows.dedupe.clear(),
             Self::OutboxLost => opened.rows.outbox.clear(),
+            Self::DeliveryFlagLost => {
+                let flag = opened.rows.cluster.iter_mut().filter(|(key, _)| key == "undelivered");
+                flag.for_each(|(_, value)| *value = vec![0].into());
+            }
             Self::StatusLost => {
                 opened.rows.cluster.retain(|(key, _)| !key.starts_with("online/"));
             }
@@ -315,6 +325,9 @@ impl InjectedBug {
         if let Effect::Dispatch(Dispatch { incarnation: 0, .. }) = effect {
             return self != Self::UnackedNotReported;
         }
+        if let Effect::CanRedeliver { .. } = effect {
+            return self != Self::TransferIgnoresGap;
+        }
         let (Effect::Send { envelope, .. } | Effect::Forward { envelope, .. }) = effect else {
             return true;
         };
@@ -341,6 +354,16 @@ impl InjectedBug {
         {
             found.iter_mut().flatten().for_each(|message| Arc::make_mut(message).revision = None);
             *reply = Reply::Found(found);
+        }
+        if self == Self::OtherDevicesSkipped
+            && let Envelope::DeliveryBatch { content, .. } = envelope
+            && let BatchContent::Deliver { message, parts, .. } = content
+        {
+            for part in parts {
+                if let Uids::List(uids) = &mut part.uids {
+                    *uids = uids.iter().filter(|uid| **uid != message.from).cloned().collect();
+                }
+            }
         }
         if self == Self::DedupeAfterRewrite {
             if let Envelope::SendRewritten { task, rewrite } = envelope {

@@ -130,6 +130,13 @@ impl InjectedBug {
                 Scenario::without_faults(with(3, Rooms), "G11", 18).with_text("wrong since")
             }
             Self::PresenceNotAnnounced => Scenario::new(nodes(3), "G8", lead_without_clients),
+            Self::DeliveryFlagLost => Scenario::new(nodes(3), "G8", crash_with_undelivered),
+            Self::TransferIgnoresGap => Scenario::new(nodes(3), "G13", transfer_to_restarted)
+                .with_text("lost its connection"),
+            Self::OtherDevicesSkipped => {
+                Scenario::without_faults(Case { raft_group_count: 3, ..nodes(3) }, "G8", 2)
+                    .with_text("pushed to w")
+            }
             Self::LinkReorders => Scenario::new(nodes(3), "G8", slow_network),
             Self::WipedNodeVotes => {
                 Scenario::new(nodes(3), "G1", |c| lose_disk_beside_laggard(c, false))
@@ -312,6 +319,38 @@ async fn restart_all(c: Controller) -> ScriptResult {
     let outage = c.begin_outage();
     c.cluster.nodes().into_iter().for_each(|node| c.crash_synced(node));
     c.heal(outage).await
+}
+
+/// Both replicas that have the undelivered messages crash, and one of them leads next.
+async fn crash_with_undelivered(c: Controller) -> ScriptResult {
+    let [leader, a, b] = c.roles().await?;
+    c.wait(3 * TRAFFIC_MS).await;
+    let outage = c.begin_outage();
+    c.cut(leader, a);
+    c.wait(400).await;
+    c.crash_synced(b);
+    c.crash_synced(leader);
+    c.heal(outage).await
+}
+
+/// Late receipts keep messages undelivered while a follower restarts and is asked to lead.
+async fn transfer_to_restarted(c: Controller) -> ScriptResult {
+    let [leader, a, b] = c.roles().await?;
+    // In steps, because a long silence would break the link.
+    for ms in [300, 600, 900] {
+        c.delay(a, leader, ms);
+        c.wait(TRAFFIC_MS).await;
+    }
+    let restart = c.begin_fault(Kind::Stop, b);
+    c.crash_synced(b);
+    c.cluster.launch(b);
+    let transfer = async {
+        while c.transfer(leader, b).await.is_err() {
+            c.wait(20).await;
+        }
+    };
+    c.within("the transfer succeeds", transfer).await?;
+    c.heal(restart).await
 }
 
 /// All sessions are on other nodes than the new leader.

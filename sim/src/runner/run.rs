@@ -172,6 +172,7 @@ async fn exercise(
     let limits = history::Limits {
         has_back_to_back_faults: true,
         has_overload: has_bursts || case.has_tiny_limits,
+        has_previous_format: case.first_format() < crate::node::NEWEST_FORMAT || case.starts_held(),
         ..history::Limits::default()
     };
     let mut violations = history::check_within(&history, &limits);

@@ -102,7 +102,8 @@ fn clock_jump_loses_no_push_on_failover() {
 /// a joining node has the messages that it replays pushed again.
 #[test]
 fn undelivered_messages_go_only_to_a_restarted_peer() {
-    assert_reaches(nodes(3), async |c| {
+    // Only a held cluster shares buffers.
+    assert_reaches(Case { faults: vec![FaultScenario::LiftHold], ..nodes(3) }, async |c| {
         let [leader, a, b] = c.roles().await?;
         let shared = c.mark(move |node, io| {
             matches!(forwarded(io), Some((to, Envelope::Undelivered { .. })) if (node, to) == (a, b))

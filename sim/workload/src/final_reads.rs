@@ -94,13 +94,13 @@ impl Backend {
 
     /// Whether all devices are receiving. A push is recorded only when the device consumes it.
     fn all_listen(&self) -> bool {
-        let devices = self.workload.plan.readers.iter().map(|reader| reader.devices.len());
+        let devices = self.workload.listeners.iter().map(|reader| reader.devices.len());
         self.workload.listening.get() == devices.sum::<usize>()
     }
 
     fn all_pushed(&self, lasts: &[(String, u32)]) -> bool {
         let (pushed, plan) = (self.workload.pushed.borrow(), &self.workload.plan);
-        plan.readers.iter().all(|reader| {
+        self.workload.listeners.iter().all(|reader| {
             // A member removed at the time may have missed the last messages.
             let stays = |of: &&Channel| !plan.is_churned(of, &reader.uid);
             let mine = reader.channels.iter().filter(stays);

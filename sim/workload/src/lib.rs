@@ -90,6 +90,8 @@ pub struct Workload {
     env: Rc<dyn Environment>,
     plan: WorkloadPlan,
     history: SharedHistory,
+    /// The readers, and further devices of some writers.
+    listeners: Vec<ReaderPlan>,
     pub bursts: Bursts,
     phase: Cell<Phase>,
     connections: Cell<u64>,
@@ -118,6 +120,7 @@ impl Workload {
     ) -> Rc<Self> {
         let workload = Rc::new(Self {
             env,
+            listeners: reader::listeners(&plan),
             plan,
             history,
             bursts: Bursts::default(),
@@ -141,7 +144,7 @@ impl Workload {
         for at in 0..self.plan.writers.len() {
             changing.push(self.start(writer::run(self.clone(), at)));
         }
-        for (at, reader) in self.plan.readers.iter().enumerate() {
+        for (at, reader) in self.listeners.iter().enumerate() {
             for device in &reader.devices {
                 others.push(self.start(reader::run(self.clone(), at, *device)));
             }

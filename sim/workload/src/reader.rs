@@ -8,7 +8,10 @@ use std::{
 
 use jindou_history::{Read, Session, Stored, Unacked};
 
-use crate::{Channel, Event, NodeSelector, Phase, RETRY_DELAY, Workload, WorkloadFeature, session};
+use crate::{
+    Channel, Event, NodeSelector, Phase, RETRY_DELAY, ReaderPlan, Workload, WorkloadFeature,
+    WorkloadPlan, session,
+};
 
 /// The seqs a reader has seen: all up to `contiguous`, and those in `above`.
 #[derive(Default)]
@@ -38,9 +41,21 @@ struct Reader {
 /// The delay before a device reconnects after losing connectivity.
 const RECONNECT_DELAY: Duration = Duration::from_secs(3);
 
+/// The plan's readers, and a second device for the first writer of each protocol.
+pub(crate) fn listeners(plan: &WorkloadPlan) -> Vec<ReaderPlan> {
+    let readers = plan.readers.iter().map(|it| (&it.uid, it.devices.clone(), &it.channels));
+    let writers = [false, true].map(|http| plan.writers.iter().find(|it| it.by_http == http));
+    // The checks of status webhooks expect writers to end offline.
+    let has_webhooks = plan.features.contains(&WorkloadFeature::Webhooks);
+    let writers = writers.into_iter().flatten().filter(|_| !has_webhooks);
+    let all = readers.chain(writers.map(|it| (&it.uid, vec![1], &it.channels)));
+    all.map(|(uid, devices, of)| ReaderPlan { uid: uid.clone(), devices, channels: of.clone() })
+        .collect()
+}
+
 /// Runs one device until the workload finishes.
 pub(crate) async fn run(workload: Rc<Workload>, at: usize, flag: u8) {
-    let uid = workload.plan.readers[at].uid.clone();
+    let uid = workload.listeners[at].uid.clone();
     let route = NodeSelector::new(&workload, at + usize::from(flag));
     let mut reader = Reader { at, flag, route, known: BTreeMap::new() };
     while let Some(mut conn) = reader.route.session(&uid, flag, Phase::Settling).await {
@@ -138,7 +153,7 @@ impl Reader {
     /// Syncs every channel from its first gap, through any responsive node.
     async fn catch_up(&mut self) {
         let workload = self.route.workload.clone();
-        for channel in &workload.plan.readers[self.at].channels {
+        for channel in &workload.listeners[self.at].channels {
             while workload.phase() < Phase::Finished && !self.read(channel).await {
                 workload.pause(Phase::Settling, RETRY_DELAY).await;
             }
@@ -147,7 +162,7 @@ impl Reader {
 
     async fn read(&mut self, of: &Channel) -> bool {
         let workload = self.route.workload.clone();
-        let uid = &workload.plan.readers[self.at].uid;
+        let uid = &workload.listeners[self.at].uid;
         let channel = of.name(uid);
         let from = self.known.entry(channel.clone()).or_default().contiguous + 1;
         let node = self.route.random_node();

@@ -114,7 +114,13 @@ impl Group {
         let before = order.iter().map(|voter| voter.0).take_while(|voter| *voter != node);
         let before =
             before.filter(|voter| Some(*voter) != failed_leader && self.liveness.is_live(*voter));
-        u32::try_from(before.count()).ok()
+        let last = if self.can_redeliver() { 0 } else { voters.len() };
+        u32::try_from(before.count() + last).ok()
+    }
+
+    /// Whether this replica can lead without closing sessions. If not, it campaigns after the others.
+    pub(crate) fn can_redeliver(&self) -> bool {
+        self.eligibility.can_redeliver(self.shared.raft_group)
     }
 
     /// Starts a pre-vote, followed by an election if it succeeds.

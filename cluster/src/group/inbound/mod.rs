@@ -97,7 +97,13 @@ impl Group {
                 }
                 Box::pin(self.begin_snapshot(vote, transfer.into(), meta)).await
             }
-            RaftRequest::ProbeTransfer => self.ensure_can_lead().map(|()| RaftResponse::Accepted),
+            RaftRequest::ProbeTransfer => self.ensure_can_lead().map(|()| {
+                if self.can_redeliver() {
+                    RaftResponse::Accepted
+                } else {
+                    RaftResponse::CannotRedeliver
+                }
+            }),
             RaftRequest::Replicated { index } => {
                 self.on_replicated(index);
                 Ok(RaftResponse::Accepted)

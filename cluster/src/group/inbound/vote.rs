@@ -57,7 +57,7 @@ impl Group {
         }
         let own = self.log.borrow().vote().unwrap_or_else(no_vote);
         let own_last = self.log.borrow().last();
-        if last < own_last {
+        if last < own_last && self.can_redeliver() {
             // Usual under load, because the candidate may have been outside the quorum.
             self.election.expedite(Instant::now());
             self.tick();

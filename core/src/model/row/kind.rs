@@ -192,8 +192,8 @@ row_kinds! {
     /// Restored only with the webhook events.
     OnlineDevice, Keys(&["online/"])
                                     => Transient, Transient, Follows, Copies, Translates, Copies;
-    /// The switch for send permits, and the seq offset. A Raft group sets them again.
-    GroupSetting, Keys(&["permits", "seq_offset"])
+    /// The switch for send permits, the seq offset and the delivery flag. A Raft group sets them again.
+    GroupSetting, Keys(&["permits", "seq_offset", "undelivered"])
                                     => Anonymous, Keeps,     Follows, Copies, Discards,   Copies;
     RunningErasure, Keys(&["erasure/running/"])
                                     => Transient, Transient, Follows, Copies, Translates, Copies;

@@ -119,7 +119,7 @@ impl BatchContent {
         if let Self::Room(batch) = self {
             return Some(&batch.channel);
         }
-        self.message().map(|message| &message.channel)
+        self.message().filter(|message| !message.is_resync()).map(|message| &message.channel)
     }
 
     pub(crate) fn has_member_sets(&self) -> bool {
@@ -223,14 +223,10 @@ impl Except {
         }
     }
 
-    /// Whether to exclude a session that started no earlier than `since_ms`. Uncertain cases are
-    /// delivered, because sessions drop duplicates.
-    pub(crate) fn excludes(self, session: SessionAddr, since_ms: i64) -> bool {
-        match self {
-            Self::None => false,
-            Self::Sender(sender) => sender == session,
-            Self::Since { ms, sender } => since_ms > ms || sender == Some(session),
-        }
+    /// The login cutoff. Sessions that may have started by then get the message, because they drop
+    /// duplicates.
+    pub(crate) fn cutoff_ms(self) -> i64 {
+        if let Self::Since { ms, .. } = self { ms } else { i64::MAX }
     }
 }
 

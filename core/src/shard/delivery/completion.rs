@@ -336,9 +336,12 @@ impl Completions {
         self.owed_count
     }
 
-    /// Drops the counts of a Raft group whose state has been replaced.
+    /// Forgets the callers and reports of a Raft group that was reopened. Its deliveries continue,
+    /// and hold the delivered index back if this replica leads again.
     pub(crate) fn forget_raft_group(&mut self, raft_group: RaftGroupId) {
-        self.entries.swap_remove(&raft_group);
+        if let Some(undelivered) = self.entries.get_mut(&raft_group) {
+            (undelivered.last, undelivered.reported) = (0, 0);
+        }
         self.callers.retain(|(recipients, _), _| *recipients != raft_group);
     }
 
@@ -359,16 +362,20 @@ impl Completions {
         self.entries.entry(raft_group).or_default().report(applied)
     }
 
-    /// Like [`Self::report_delivered`], but only if followers would otherwise redeliver a message.
+    /// Like [`Self::report_delivered`], but only if followers would otherwise redeliver a message,
+    /// or the group's state still says that one is pending.
     pub(crate) fn report_delivered_if_needed(
         &mut self,
         raft_group: RaftGroupId,
         applied: u64,
+        is_pending: bool,
     ) -> Option<u64> {
-        let undelivered = self.entries.get_mut(&raft_group)?;
-        let is_unreported =
-            undelivered.entries.is_empty() && undelivered.reported < undelivered.last;
-        is_unreported.then(|| undelivered.report(applied)).flatten()
+        let undelivered = self.entries.entry(raft_group).or_default();
+        let is_unreported = is_pending || undelivered.reported < undelivered.last.min(applied);
+        (is_unreported && undelivered.entries.is_empty()).then(|| {
+            undelivered.reported = applied;
+            applied
+        })
     }
 
     /// The messages that occupy a channel's window.
@@ -376,7 +383,7 @@ impl Completions {
         self.messages.values().map(|windowed| &*windowed.message)
     }
 
-    /// Compares the reference counts with the holds in `audit`. Those of entries, callers and
+    /// Compares the reference counts with the holds in `audit`. Those of callers and
     /// batches may be lower, because a snapshot or a new epoch discards them.
     pub(super) fn check_invariants(&self, audit: &mut Audit) {
         audit.holds.extend(self.pending_closes.holds());
@@ -486,11 +493,11 @@ mod tests {
     #[test]
     fn single_node_reports_delivered_index_to_first_follower() {
         let mut completions = Completions::default();
-        assert_eq!(completions.report_delivered_if_needed(RAFT_GROUP, 40), None);
+        assert_eq!(completions.report_delivered_if_needed(RAFT_GROUP, 40, false), None);
         completions.on_new_follower(RAFT_GROUP, 40);
-        assert_eq!(completions.report_delivered_if_needed(RAFT_GROUP, 40), Some(40));
+        assert_eq!(completions.report_delivered_if_needed(RAFT_GROUP, 40, false), Some(40));
         completions.on_new_follower(RAFT_GROUP, 40);
-        assert_eq!(completions.report_delivered_if_needed(RAFT_GROUP, 40), None);
+        assert_eq!(completions.report_delivered_if_needed(RAFT_GROUP, 40, false), None);
     }
 
     #[test]
@@ -505,7 +512,7 @@ mod tests {
         completions.release(&mut ctx, entry(3));
         assert_eq!(completions.report_delivered(RAFT_GROUP, 6), None);
         completions.release(&mut ctx, entry(3));
-        assert_eq!(completions.report_delivered_if_needed(RAFT_GROUP, 6), Some(6));
+        assert_eq!(completions.report_delivered_if_needed(RAFT_GROUP, 6, false), Some(6));
         assert_eq!(completions.report_delivered(RAFT_GROUP, 6), None);
     }
 

@@ -11,13 +11,14 @@ use super::{
 };
 use crate::{
     model::{
-        id::{ChannelId, ConnId, Name, RaftGroupId, ShardAddr},
-        message::SharedMessage,
+        id::{ChannelId, ConnId, Name, RaftGroupId, SessionAddr, ShardAddr},
+        message::{Message, SharedMessage, flag},
     },
     peer::envelope::{BatchContent, Part, Parts, ShardResponse, Uids},
+    release::format,
     shard::{
         context::Context,
-        presence::{Presence, PresenceTable},
+        presence::{Presence, PresenceTable, UserSession},
         session::Sessions,
         task::Completion,
     },
@@ -64,7 +65,8 @@ impl Delivery {
     ) {
         let mut local = std::mem::take(&mut self.targets);
         let mut remote = std::mem::take(&mut self.remote_targets);
-        find_listed(job, part, users, |shard, conn| match shard == ctx.me() {
+        let mut newer = Vec::new();
+        find_listed((job, part), users, &mut newer, |shard, conn| match shard == ctx.me() {
             true => local.push(conn),
             false => remote.entry(shard).or_default().push(conn),
         });
@@ -77,6 +79,40 @@ impl Delivery {
             self.send_push(ctx, shard, content, (job, std::slice::from_ref(part)));
         }
         (self.targets, self.remote_targets) = (local, remote);
+        if !newer.is_empty() {
+            self.push_to_newer(ctx, (job, std::slice::from_ref(part)), &newer, true);
+        }
+    }
+
+    /// Offers a message to the sessions that started after its login cutoff. An earlier message may
+    /// have had a later cutoff, and only a session knows whether it needs this one to avoid a gap.
+    #[cold]
+    fn push_to_newer(
+        &mut self,
+        ctx: &mut Context,
+        (job, parts): (&Job, &[Part]),
+        newer: &[SessionAddr],
+        is_direct: bool,
+    ) {
+        let Job { message, .. } = job;
+        if message.seq == 0 || message.is_notification() || !sessions_fill_gaps(ctx) {
+            return;
+        }
+        let flags = message.flags | flag::BEFORE_LOGIN;
+        let message = Arc::new(Message { flags, ..Message::clone(message) });
+        let mut targets: Map<ShardAddr, Vec<ConnId>> = Map::default();
+        for session in newer {
+            targets.entry(session.shard()).or_default().push(session.conn);
+        }
+        for (shard, conns) in targets {
+            let (message, conns) = (message.clone(), conns.into());
+            if shard == ctx.me() && is_direct {
+                // Like the direct pushes before and after it, this one takes no detour through a batch.
+                self.queue_push(message, conns, Completion::None);
+            } else {
+                self.send_push(ctx, shard, BatchContent::BulkPush { message, conns }, (job, parts));
+            }
+        }
     }
 
     /// Resolves the next bulk messages, serving channels round-robin.
@@ -100,7 +136,7 @@ impl Delivery {
         let mut targets: Map<ShardAddr, Vec<ConnId>> = Map::default();
         // The login cutoffs of the Raft groups that are served from the index.
         let mut cutoffs: Vec<Option<i64>> = vec![None; ctx.settings.raft_group_count.into()];
-        let (mut served, mut cost) = (Parts::new(), 0);
+        let (mut served, mut newer, mut cost) = (Parts::new(), Vec::new(), 0);
         while cost < LOOKUPS_PER_STEP
             && let Some(part) = job.parts.get(job.part)
         {
@@ -113,11 +149,17 @@ impl Delivery {
                 let index = self.online_indexes.of(channel);
                 cost += index.refresh(part.raft_group, members, users);
                 if let Some(cutoff) = cutoffs.get_mut(usize::from(part.raft_group.0)) {
-                    *cutoff = Some(index.cutoff_ms(part.raft_group, &job.message, job.except));
+                    *cutoff = Some(if sessions_fill_gaps(ctx) {
+                        job.except.cutoff_ms()
+                    } else {
+                        index.cutoff_ms(part.raft_group, &job.message, job.except)
+                    });
                 }
             } else {
                 cost += part.uids.len();
-                find_listed(job, part, users, |to, conn| targets.entry(to).or_default().push(conn));
+                find_listed((job, part), users, &mut newer, |to, conn| {
+                    targets.entry(to).or_default().push(conn)
+                });
             }
             served.push(part.clone());
         }
@@ -128,7 +170,13 @@ impl Delivery {
             for run in listeners.chunk_by(|a, b| a.session.shard() == b.session.shard()) {
                 let mut wanted = run.iter().filter(|one| {
                     let cutoff = cutoffs.get(usize::from(one.raft_group.0)).copied().flatten();
-                    cutoff.is_some_and(|ms| one.earliest_ms <= ms) && sender != Some(one.session)
+                    let Some(cutoff) = cutoff.filter(|_| sender != Some(one.session)) else {
+                        return false;
+                    };
+                    if one.earliest_ms > cutoff {
+                        newer.push(one.session);
+                    }
+                    one.earliest_ms <= cutoff
                 });
                 if let Some(first) = wanted.next() {
                     let conns = targets.entry(first.session.shard()).or_default();
@@ -143,6 +191,9 @@ impl Delivery {
             let content =
                 BatchContent::BulkPush { message: job.message.clone(), conns: conns.into() };
             self.send_push(ctx, shard, content, (job, &served));
+        }
+        if !newer.is_empty() {
+            self.push_to_newer(ctx, (job, &served), &newer, false);
         }
         cost
     }
@@ -217,21 +268,33 @@ impl Delivery {
     }
 }
 
-/// Looks up each uid of a list.
+/// Whether every session has a push history, and understands [`flag::BEFORE_LOGIN`].
+fn sessions_fill_gaps(ctx: &Context) -> bool {
+    ctx.routing.has_peers() && ctx.format >= format::RELEASE_0_5
+}
+
+/// Looks up each uid of a list. Sessions that started after the login cutoff go to `newer` instead.
 fn find_listed(
-    job: &Job,
-    part: &Part,
+    (job, part): (&Job, &Part),
     users: &PresenceTable,
+    newer: &mut Vec<SessionAddr>,
     mut found: impl FnMut(ShardAddr, ConnId),
 ) {
     let Uids::List(uids) = &part.uids else {
         return;
     };
-    for uid in &**uids {
-        for known in users.sessions_of(uid) {
-            if !job.except.excludes(known.session, known.earliest_ms()) {
-                found(known.session.shard(), known.session.conn);
-            }
+    let (sender, cutoff_ms) = (job.except.sender(), job.except.cutoff_ms());
+    let mut visit = |known: &UserSession| {
+        if known.earliest_ms() > cutoff_ms {
+            newer.push(known.session);
+        } else if sender != Some(known.session) {
+            found(known.session.shard(), known.session.conn);
         }
+    };
+    if job.message.is_resync() {
+        users.sessions().for_each(|(_, known)| visit(known));
+    }
+    for uid in &**uids {
+        users.sessions_of(uid).iter().for_each(&mut visit);
     }
 }

@@ -106,7 +106,9 @@ impl Delivery {
     pub(crate) fn unwritten(&self, conn: ConnId) -> impl Iterator<Item = &SharedMessage> {
         let pushes = self.pushes.iter();
         let pushes = pushes.filter(move |push| push.remaining().binary_search(&conn).is_ok());
-        pushes.map(|push| &push.message).filter(|message| message.is_stored())
+        pushes
+            .map(|push| &push.message)
+            .filter(|message| message.is_stored() && !message.is_before_login())
     }
 }
 

@@ -104,7 +104,16 @@ commands! {
         format: format::INITIAL,
         size: 96,
         reads: |_| (),
-        apply: |state| state.replica.redelivery.mark_delivered(index),
+        apply: |state| {
+            let rows = &mut state.output.rows;
+            state.replica.redelivery.mark_delivered(index, state.position.index, rows);
+        },
+    }
+    TrackDelivery {} => {
+        format: format::RELEASE_0_5,
+        size: 96,
+        reads: |_| (),
+        apply: |state| state.replica.redelivery.start_tracking(&mut state.output.rows),
     }
 }
 
@@ -294,6 +303,7 @@ fn apply_message(
         anchor_stream(cache, &message, output);
     }
     let outcome = Outcome::Sent { message_id: message.id, seq };
+    replica.redelivery.on_message(index, &mut output.rows);
     if leads {
         let sender = if let Waiter::Send(send, _) = waiter { send.origin.session() } else { None };
         if ctx.settings.traces {
@@ -304,7 +314,7 @@ fn apply_message(
             ctx.publish_to_viewers(&message, sender);
         }
         output.deliveries.push(PendingDelivery { message, recipients, except: sender.into() });
-    } else if ctx.routing.has_peers() {
+    } else if ctx.routing.has_peers() || replica.redelivery.is_tracked() {
         replica.redelivery.push((index, ctx.now.clock_ms()), message, recipients);
     }
     outcome

@@ -186,7 +186,9 @@ fn apply_event(
     mark_changed(&event.stream, output);
     ctx.metrics.stream_events += 1;
     let leads = ctx.leads(raft_group);
-    if applied.push != PushMode::None && (leads || ctx.routing.has_peers()) {
+    let is_retained = ctx.routing.has_peers() || replica.redelivery.is_tracked();
+    if applied.push != PushMode::None && (leads || is_retained) {
+        replica.redelivery.on_message(index, &mut output.rows);
         let message = event_message(ctx, event, &applied);
         if leads {
             let channel = cache.loaded_channel(&event.stream.channel);

@@ -195,7 +195,7 @@ table! {
         // import.rs
         Import, ImportUpdate,
         // message.rs
-        Message, MessageTo, Rewritten, FromClient, Delivered,
+        Message, MessageTo, Rewritten, FromClient, Delivered, TrackDelivery,
         // metadata.rs
         SetClusterKey, WriteClusterKey, SwapClusterKeys, AppendClusterKey, ChangeSystemAccounts,
         // outbox.rs

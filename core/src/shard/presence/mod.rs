@@ -49,6 +49,8 @@ pub(crate) struct PresenceTable {
     /// The deadline for announcements; `None` until this shard leads.
     open_ms: Option<u64>,
     is_open: bool,
+    /// When it first served deliveries (`Now::clock_ms`).
+    served_ms: Option<i64>,
 }
 
 /// A session of a user.
@@ -295,6 +297,7 @@ impl Presence {
         let absent: Vec<ShardAddr> =
             ctx.routing.shards_known().into_iter().filter(is_absent).collect();
         users.is_open = true;
+        users.served_ms.get_or_insert(ctx.now.clock_ms());
         // From now on, unknown sessions miss pushes.
         for shard in absent {
             ctx.tasks.push_back(Task::Miss {
@@ -360,6 +363,18 @@ impl Presence {
             }
         }
         let clock_ms = ctx.now.clock_ms();
+        // A node that this one had not reached yet was not counted as absent, but its sessions
+        // have missed pushes all the same.
+        if let Some(peer) = ctx.routing.peer(from.node)
+            && !users.announced.contains_key(&from)
+            && users.served_ms.is_some_and(|served_ms| served_ms < peer.since_ms)
+        {
+            let older = sessions.iter().filter(|one| one.age_ms > clock_ms - peer.since_ms);
+            let conns: Vec<ConnId> = older.map(|one| one.conn).collect();
+            if !conns.is_empty() {
+                ctx.tasks.push_back(Task::Miss { at: from, conns, raft_groups: Vec::new() });
+            }
+        }
         for AnnouncedSession { uid, conn, device_flag, level, device_id, age_ms } in sessions {
             let session = SessionAddr { node: from.node, conn };
             let since_ms = clock_ms.saturating_sub(age_ms);

@@ -2,6 +2,7 @@
 //! outbox to other Raft groups. Channel and user state is in the `cache` module.
 
 mod apply;
+mod buffer_sharing;
 mod cluster_keys;
 mod dedupe;
 mod outbox;
@@ -40,11 +41,9 @@ pub(crate) use self::{
     },
     cluster_keys::{DEVICE_PREFIX, parse_device_key, system_account_key},
     dedupe::{digest, digest_of_request},
-    redelivery::RetainedMessage,
+    redelivery::{DeliveryGap, RetainedMessage},
 };
-use super::{
-    METADATA_GROUP, context::Context, memory::Memory, routing::Caller, schedule::Status, task::Task,
-};
+use super::{METADATA_GROUP, context::Context, routing::Caller, schedule::Status, task::Task};
 use crate::{
     effect::{Committed, Effect},
     entry::{Command, ConversationChange, EntryHeader},
@@ -240,12 +239,13 @@ impl Replica {
         })
     }
 
-    fn new(rows: RaftGroupRows, memory: &Memory) -> Self {
+    fn new(rows: RaftGroupRows, ctx: &Context) -> Self {
+        let redelivery = RedeliveryBuffer::new(ctx, &rows);
         let outbox =
             rows.outbox.into_iter().map(|(target, index, row)| ((target, index), row)).collect();
         Self {
             applied: rows.applied.map_or(0, |id| id.index),
-            redelivery: RedeliveryBuffer::new(memory),
+            redelivery,
             dedupe: Dedupe::new(rows.dedupe),
             received: rows.received.into_iter().collect(),
             revocations: last_revocations(&outbox),
@@ -349,7 +349,7 @@ impl Replicas {
             };
             ctx.out.effects.extend(keys.map(to_effect));
         }
-        let mut opened = Replica::new(rows, &ctx.memory);
+        let mut opened = Replica::new(rows, ctx);
         if let Some(old) = self.by_id.get_mut(&raft_group) {
             // Earlier proposals may still commit, so their numbers must not be reused.
             opened.next_proposal = old.next_proposal;
@@ -359,6 +359,7 @@ impl Replicas {
                 std::mem::swap(&mut opened.redelivery, &mut old.redelivery);
             }
         }
+        opened.redelivery.report(ctx, raft_group);
         self.by_id.insert(raft_group, opened);
     }
 
@@ -393,11 +394,12 @@ impl Replicas {
         status.has_work |= !dirty.is_empty() || deferred_rows.any() || deferred_entries.any();
         status.wake_at(self.deltas_due_ms());
         status.needs_housekeeping_if(|| {
-            by_id.values().any(|state| {
+            by_id.iter().any(|(raft_group, state)| {
                 !state.proposals.is_empty()
                     || !state.sending.is_empty()
                     || !state.to_delete.is_empty()
                     || housekeeping_ms < state.quiet_ms
+                    || (state.redelivery.is_pending() && ctx.leads(*raft_group))
             })
         });
         status.delays_shutdown_if(|| {

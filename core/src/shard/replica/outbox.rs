@@ -272,7 +272,7 @@ impl Replicas {
     pub(crate) fn maintain_outboxes(
         &mut self,
         ctx: &mut Context,
-        mut delivered: impl FnMut(RaftGroupId, u64) -> Option<u64>,
+        mut delivered: impl FnMut(RaftGroupId, u64, bool) -> Option<u64>,
     ) {
         let now = ctx.now.mono_ms;
         let has_peers = ctx.routing.has_peers();
@@ -303,9 +303,10 @@ impl Replicas {
             let is_quiet = state.proposals.is_empty()
                 && state.accumulator.commands.is_empty()
                 && state.quiet_ms <= now;
-            if has_peers
+            let is_pending = state.redelivery.is_pending();
+            if (has_peers || is_pending)
                 && is_quiet
-                && let Some(index) = delivered(raft_group, state.applied)
+                && let Some(index) = delivered(raft_group, state.applied, is_pending)
             {
                 forget.push((Command::Delivered { index }, Waiter::Detached));
             }

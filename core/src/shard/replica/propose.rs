@@ -194,8 +194,15 @@ impl Replicas {
         if state.seq_offset < ctx.seq_offset && raft_group != METADATA_GROUP {
             batch.raise_seq_offset(ctx.seq_offset);
         }
-        if ctx.routing.has_peers() {
+        let is_tracked = state.redelivery.is_tracked();
+        if is_tracked || ctx.routing.has_peers() {
             state.quiet_ms = ctx.now.mono_ms + QUIET_MS;
+            if !is_tracked
+                && raft_group != METADATA_GROUP
+                && ctx.format >= release::format::RELEASE_0_5
+            {
+                batch.push(Command::TrackDelivery);
+            }
             if let Some(index) = delivered(raft_group, state.applied) {
                 batch.push(Command::Delivered { index });
             }

@@ -1,13 +1,20 @@
 //! The redelivery buffer: followers retain the messages that the leader may not have delivered, so
 //! that the next leader can deliver them (G8).
+//!
+//! The buffer is in memory, but the Raft group's state records whether any message is undelivered. A
+//! replica that restarts or installs a snapshot therefore knows if its buffer has a gap.
+
+use bytes::Bytes;
 
 use super::Replicas;
 use crate::{
+    effect::Effect,
     model::{
-        id::{ChannelId, Name, NodeId, RaftGroupId, ShardAddr, ShardId},
+        id::{ChannelId, Name, RaftGroupId},
         message::{Message, SharedMessage},
+        row::{RaftGroupRows, Row},
     },
-    peer::envelope::{DeliveryPlan, Envelope, Part},
+    peer::envelope::DeliveryPlan,
     shard::{
         context::Context,
         memory::{BudgetQueue, Budgeted, Memory},
@@ -19,8 +26,8 @@ use crate::{
 /// Followers retain messages for as long as the leader does.
 const RECENT_MS: i64 = RETENTION_MS.cast_signed();
 
-/// The maximum bytes that a shard sends to a restarted node. A link buffers several times as much.
-const SHARED_SIZE_MAX: usize = 8 << 20;
+/// The cluster key of [`RedeliveryBuffer::is_pending`], as one byte.
+const PENDING_KEY: &str = "undelivered";
 
 /// A message that may need redelivery.
 #[derive(Clone, Debug)]
@@ -37,10 +44,30 @@ pub(crate) struct RetainedMessage {
 /// A Raft group's recent messages that the leader has not reported as delivered.
 #[derive(Debug)]
 pub(crate) struct RedeliveryBuffer {
-    queue: BudgetQueue<RetainedMessage>,
-    delivered: u64,
-    /// The index of the last message that was dropped for lack of memory.
-    dropped: u64,
+    pub(super) queue: BudgetQueue<RetainedMessage>,
+    pub(super) delivered: u64,
+    /// Messages up to this index may be missing from the queue.
+    pub(super) dropped: u64,
+    /// A time by which those had committed (`Now::clock_ms`).
+    dropped_ms: i64,
+    /// The applied index when the buffer was created.
+    opened: u64,
+    /// The index of the last message applied since then.
+    last: u64,
+    /// Whether any message may be undelivered; `None` until the group tracks that. Replicated. It
+    /// changes only when a group becomes busy or idle, so a message under load writes no row.
+    is_pending: Option<bool>,
+    /// What [`Effect::CanRedeliver`] last said.
+    reported: Option<bool>,
+}
+
+/// Undelivered messages that a replica does not have.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DeliveryGap {
+    /// None is in an earlier entry.
+    pub(crate) first: u64,
+    /// A time by which they had committed (`Now::clock_ms`).
+    pub(crate) committed_ms: i64,
 }
 
 impl Budgeted for RetainedMessage {
@@ -64,105 +91,113 @@ impl Replicas {
             && ctx.memory.redelivery.used() > limit
             && let Some(buffer) = self.by_id.get_mut(&raft_group).map(|state| &mut state.redelivery)
         {
-            buffer.dropped =
-                buffer.dropped.max(buffer.queue.front().map_or(0, |first| first.index));
-            buffer.queue.pop_front();
+            buffer.drop_first();
         }
     }
 
-    /// Records that another replica could not send the messages of these entries. Those not yet
-    /// applied here will come from the log. Returns whether the gap is new.
-    pub(crate) fn record_omitted(
-        &mut self,
-        raft_group: RaftGroupId,
-        first: u64,
-        last: u64,
-    ) -> bool {
-        let Some(state) = self.by_id.get_mut(&raft_group) else {
-            return false;
-        };
-        let last = last.min(state.applied);
-        let is_new = first <= last && last > state.redelivery.dropped;
-        if is_new {
-            state.redelivery.dropped = last;
-        }
-        is_new
+    /// What [`Self::undelivered`] lacks, so that sessions may miss it.
+    pub(crate) fn delivery_gap(&self, raft_group: RaftGroupId) -> Option<DeliveryGap> {
+        self.get(raft_group)?.redelivery.gap()
     }
 
-    /// Whether [`Self::undelivered`] is incomplete, so that sessions may miss messages.
-    pub(crate) fn has_dropped_undelivered(&self, raft_group: RaftGroupId) -> bool {
-        self.by_id
-            .get(&raft_group)
-            .is_some_and(|state| state.redelivery.dropped > state.redelivery.delivered)
+    /// Whether a Raft group's state records if messages are undelivered.
+    pub(crate) fn tracks_delivery(&self, raft_group: RaftGroupId) -> bool {
+        self.get(raft_group).is_some_and(|state| state.redelivery.is_tracked())
     }
 
     /// The messages that a new leader must redeliver; `None` if this shard has no such replica.
     pub(crate) fn undelivered(
-        &self,
+        &mut self,
         raft_group: RaftGroupId,
         clock_ms: i64,
     ) -> Option<Vec<RetainedMessage>> {
-        let retained = self.by_id.get(&raft_group)?.redelivery.queue.iter();
-        Some(
-            retained
-                .filter(|retained| retained.applied_ms >= clock_ms - RECENT_MS)
-                .cloned()
-                .collect(),
-        )
-    }
-
-    /// Sends the buffer to a restarted node, which has lost its own and may soon lead. Messages
-    /// applied here after that restart are excluded: the node has seen them, and they may be very
-    /// old if this replica was catching up.
-    pub(crate) fn share_undelivered(&self, ctx: &mut Context, with: NodeId) {
-        let Some(peer) = ctx.routing.peer(with) else {
-            return;
-        };
-        let mut left = SHARED_SIZE_MAX;
-        for (raft_group, state) in self.all() {
-            let to = ShardAddr { node: with, shard: ShardId::of(raft_group, peer.shard_count) };
-            let retained = state
-                .redelivery
-                .queue
-                .iter()
-                .filter(|retained| retained.applied_ms < peer.since_ms);
-            for RetainedMessage { index, applied_ms, message, recipients } in retained.clone() {
-                let parts = recipients.iter().flat_map(|plan| plan.iter());
-                let size = message.size() + parts.map(|part| part.uids.size()).sum::<usize>();
-                let Some(rest) = left.checked_sub(size) else {
-                    let last = retained.map(|retained| retained.index).max().unwrap_or(*index);
-                    ctx.send_to(
-                        to,
-                        Envelope::UndeliveredOmitted { raft_group, first: *index, last },
-                    );
-                    break;
-                };
-                left = rest;
-                let age_ms = ctx.now.clock_ms().saturating_sub(*applied_ms);
-                let (index, message) = (*index, message.clone());
-                let recipients = recipients.as_deref().map(<[Part]>::to_vec);
-                let envelope =
-                    Envelope::Undelivered { raft_group, index, age_ms, message, recipients };
-                ctx.send_to(to, envelope);
-            }
-        }
-    }
-
-    /// Restores a message, applied here before a restart, from another replica's buffer. Returns
-    /// whether it was missing.
-    pub(crate) fn restore_undelivered(
-        &mut self,
-        raft_group: RaftGroupId,
-        retained: RetainedMessage,
-    ) -> bool {
-        let state = self.by_id.get_mut(&raft_group).filter(|state| retained.index <= state.applied);
-        state.is_some_and(|state| state.redelivery.restore(retained))
+        let buffer = &mut self.by_id.get_mut(&raft_group)?.redelivery;
+        buffer.expire(clock_ms);
+        Some(buffer.queue.iter().cloned().collect())
     }
 }
 
 impl RedeliveryBuffer {
-    pub(super) fn new(memory: &Memory) -> Self {
-        Self { queue: BudgetQueue::new(&memory.redelivery), delivered: 0, dropped: 0 }
+    pub(super) fn new(ctx: &Context, rows: &RaftGroupRows) -> Self {
+        let opened = rows.applied.map_or(0, |id| id.index);
+        let stored = rows.cluster.iter().find(|(key, _)| key == PENDING_KEY);
+        let is_pending = stored.map(|(_, value)| **value != [0]);
+        Self {
+            queue: BudgetQueue::new(&ctx.memory.redelivery),
+            delivered: 0,
+            dropped: if is_pending == Some(true) { opened } else { 0 },
+            dropped_ms: ctx.now.clock_ms(),
+            opened,
+            last: 0,
+            is_pending,
+            reported: None,
+        }
+    }
+
+    pub(crate) fn is_tracked(&self) -> bool {
+        self.is_pending.is_some()
+    }
+
+    /// Whether the leader has yet to report that everything is delivered.
+    pub(super) fn is_pending(&self) -> bool {
+        self.is_pending == Some(true)
+    }
+
+    fn gap(&self) -> Option<DeliveryGap> {
+        (self.dropped > self.delivered)
+            .then(|| DeliveryGap { first: self.delivered + 1, committed_ms: self.dropped_ms })
+    }
+
+    /// Tells Raft when this replica becomes a good or a bad choice of leader.
+    #[inline]
+    pub(super) fn report(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
+        let can_redeliver = !self.is_tracked() || self.gap().is_none();
+        if self.reported.replace(can_redeliver) != Some(can_redeliver) {
+            ctx.out.effects.push(Effect::CanRedeliver { raft_group, can_redeliver });
+        }
+    }
+
+    /// During apply, starts tracking. Nothing is known about the entries before this buffer.
+    pub(crate) fn start_tracking(&mut self, rows: &mut Vec<Row>) {
+        if !self.is_tracked() {
+            self.dropped = self.dropped.max(self.opened);
+            self.set_pending(true, rows);
+        }
+    }
+
+    #[cold]
+    fn set_pending(&mut self, is_pending: bool, rows: &mut Vec<Row>) {
+        self.is_pending = Some(is_pending);
+        let value = Bytes::from_static(if is_pending { &[1] } else { &[0] });
+        rows.push(Row::ClusterKey { key: PENDING_KEY.into(), value });
+    }
+
+    /// During apply on any replica, records that an entry has a message to deliver.
+    #[inline]
+    pub(crate) fn on_message(&mut self, index: u64, rows: &mut Vec<Row>) {
+        self.last = index;
+        if self.is_pending == Some(false) {
+            self.set_pending(true, rows);
+        }
+    }
+
+    fn drop_first(&mut self) {
+        if let Some(first) = self.queue.pop_front() {
+            self.dropped = self.dropped.max(first.index);
+            self.dropped_ms = self.dropped_ms.max(first.applied_ms);
+        }
+    }
+
+    /// Drops the messages that sessions would no longer recognize as repeats.
+    fn expire(&mut self, clock_ms: i64) {
+        while self.queue.front().is_some_and(|first| first.applied_ms < clock_ms - RECENT_MS) {
+            if self.is_tracked() {
+                self.drop_first();
+            } else {
+                // A leader of 0.4.0 does not repeat a lost report, so this is probably delivered.
+                self.queue.pop_front();
+            }
+        }
     }
 
     /// Retains a message applied as a follower.
@@ -174,29 +209,7 @@ impl RedeliveryBuffer {
     ) {
         let retained = RetainedMessage { index, applied_ms, message, recipients };
         self.queue.push_back(retained);
-        while self.queue.front().is_some_and(|first| first.applied_ms < applied_ms - RECENT_MS) {
-            self.queue.pop_front();
-        }
-    }
-
-    /// The index of the first message that was applied at or after a time.
-    pub(super) fn first_since(&self, since_ms: i64) -> Option<u64> {
-        let first = self.queue.iter().find(|retained| retained.applied_ms >= since_ms);
-        first.map(|retained| retained.index)
-    }
-
-    /// Inserts an older message in log order, unless it is present or already delivered.
-    fn restore(&mut self, retained: RetainedMessage) -> bool {
-        let key = |retained: &RetainedMessage| (retained.message.id, retained.message.seq);
-        let position = self.queue.partition_point(|other| other.index <= retained.index);
-        let of_entry = self.queue.iter().take(position).rev();
-        let mut of_entry = of_entry.take_while(|other| other.index == retained.index);
-        let is_new =
-            retained.index > self.delivered && of_entry.all(|other| key(other) != key(&retained));
-        if is_new {
-            self.queue.insert(position, retained);
-        }
-        is_new
+        self.expire(applied_ms);
     }
 
     /// Fixes the recipients of a channel's retained messages to its current members, before they
@@ -246,8 +259,12 @@ impl RedeliveryBuffer {
         });
     }
 
-    /// Drops the messages up to the delivered index reported by the leader.
-    pub(crate) fn mark_delivered(&mut self, index: u64) {
+    /// Drops the messages up to the delivered index that the leader has reported in `entry`.
+    pub(crate) fn mark_delivered(&mut self, index: u64, entry: u64, rows: &mut Vec<Row>) {
+        // Replicas differ in which earlier entries they have seen, so only this one may count.
+        if self.is_pending() && index >= entry.saturating_sub(1) && self.last < entry {
+            self.set_pending(false, rows);
+        }
         self.delivered = self.delivered.max(index);
         while self.queue.front().is_some_and(|first| first.index <= self.delivered) {
             self.queue.pop_front();

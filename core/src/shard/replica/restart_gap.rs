@@ -3,6 +3,8 @@
 //!
 //! The gap matters only if this node is the next leader. Any other applies those entries first, and
 //! redelivers their messages.
+//!
+//! Only held and mixed clusters need this. Delete after 0.5.0, with `buffer_sharing`.
 
 use super::Replicas;
 use crate::{
@@ -24,7 +26,7 @@ impl Replicas {
     /// Tells a node that may have restarted where [`Self::share_undelivered`] ends.
     pub(crate) fn report_applied(&self, ctx: &mut Context, node: NodeId) {
         let Some(peer) = ctx.routing.peer(node) else { return };
-        for (raft_group, state) in self.all().filter(|(id, _)| *id != METADATA_GROUP) {
+        for (raft_group, state) in self.untracked().filter(|(id, _)| *id != METADATA_GROUP) {
             let to = ShardAddr { node, shard: ShardId::of(raft_group, peer.shard_count) };
             let first = state.redelivery.first_since(peer.since_ms).unwrap_or(state.applied + 1);
             ctx.send_to(to, Envelope::UndeliveredOmitted { raft_group, first, last: 0 });

@@ -298,6 +298,9 @@ impl FanOut {
         let sweeping = self.sweep.iter_mut().flat_map(|sweep| sweep.messages.iter_mut());
         write_to(out, (conn, viewer), sweeping.chain(self.queue.iter_mut()), None);
         (viewer.is_member, viewer.next_position) = (is_member, self.next_position);
+        if !is_member {
+            out.sessions.mark_former_member(conn, out.ctx.now.mono_ms);
+        }
     }
 
     // ---- events ----

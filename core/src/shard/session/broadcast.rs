@@ -148,6 +148,13 @@ impl Sessions {
         Some(&self.find(conn)?.session.live()?.uid)
     }
 
+    /// Orders a viewer's messages with the pushes that may still be on their way to it as a member.
+    pub(crate) fn mark_former_member(&mut self, conn: ConnId, now_ms: u64) {
+        if let Some(live) = self.live_mut(conn) {
+            live.history_mut().mark_former_member(now_ms);
+        }
+    }
+
     /// Writes messages to one connection as a single write.
     pub(crate) fn broadcast<'a>(
         &mut self,
@@ -157,14 +164,15 @@ impl Sessions {
     ) {
         let Some(Some(entry)) = self.conns.get_mut(conn.index()) else { return };
         let link = &mut entry.link;
-        let Some(live) = link.session.live().filter(|_| link.conn == conn) else { return };
+        let Some(live) = link.session.live_mut().filter(|_| link.conn == conn) else { return };
         let format = live.wire_format();
         let cipher = live.cipher.as_ref().filter(|_| format.is_encrypted);
         let start = ctx.out.bytes.len();
         for broadcast in messages {
-            // After a failover, the new leader does not know which session sent a message.
-            let history = live.history.as_ref().filter(|_| !broadcast.is_replay);
-            if history.is_some_and(|history| history.has_sent(broadcast.message.id)) {
+            let history = live.history.as_mut().filter(|_| !broadcast.is_replay);
+            if history
+                .is_some_and(|it| !it.broadcast(&live.uid, &broadcast.message, ctx.now.mono_ms))
+            {
                 continue;
             }
             let is_event = broadcast.message.is_event();

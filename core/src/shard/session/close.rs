@@ -58,7 +58,7 @@ impl Sessions {
             conns.extend(affected);
         }
         for conn in conns {
-            ctx.metrics.sessions_out_of_sync += 1;
+            ctx.metrics.sessions_out_of_sync += u64::from(self.find(conn).is_some());
             self.kick(ctx, conn, None);
         }
     }

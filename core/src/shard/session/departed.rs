@@ -82,6 +82,7 @@ impl Departed {
     pub(super) fn on_push(&self, ctx: &mut Context, conn: ConnId, message: &SharedMessage) {
         if let Some(departure) = self.index_of(conn).and_then(|index| self.queue.get(index))
             && message.is_stored()
+            && !message.is_before_login()
             && !departure.reported.contains(&message.id)
         {
             let (uid, messages) = (departure.uid.clone(), vec![message.clone()]);

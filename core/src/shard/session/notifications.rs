@@ -25,6 +25,9 @@ impl Sessions {
         message: &Message,
         conns: &[ConnId],
     ) {
+        if message.is_resync() {
+            return self.close_for_resync(ctx, conns.to_vec(), &[]);
+        }
         let wants = |conn: &ConnId| {
             let live = self.find(*conn).and_then(|link| link.session.live());
             live.is_some_and(|live| live.wants(message))

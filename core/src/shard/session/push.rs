@@ -21,6 +21,7 @@ use crate::{
         jsonrpc::{self, Dialect},
         outbound::Framing,
     },
+    release::format,
     shard::{context::Context, message_id, task::Task},
 };
 
@@ -77,7 +78,9 @@ impl Sessions {
         let charge = UnackedPush::charge_of(message, sharers);
         let is_over_budget = ctx.memory.unacked.is_full();
         let mut last = LastPacket::default();
-        let order = ctx.routing.has_peers().then(|| ordering_key(message));
+        // A room's messages have two paths even on a single node.
+        let is_ordered = ctx.routing.has_peers() || message.channel.kind == kind::LIVE;
+        let order = is_ordered.then(|| ordering_key(message));
         let mut late = Vec::new();
         let mut recv_count = 0;
         for conn in conns {
@@ -97,8 +100,10 @@ impl Sessions {
                 let history = live.history.get_or_insert_default();
                 match history.push(&live.uid, message, order, ctx.now.mono_ms) {
                     Order::Next => {}
-                    Order::Duplicate => continue,
-                    Order::Late => {
+                    Order::Skip => continue,
+                    // In a held or mixed cluster, it may instead have been overtaken.
+                    Order::BeforeFirst if ctx.format >= format::RELEASE_0_5 => continue,
+                    Order::BeforeFirst | Order::Late => {
                         late.push(*conn);
                         continue;
                     }

@@ -1,10 +1,14 @@
-//! A session's history of recent messages, kept only in a cluster. After a leader or presence owner
-//! change, a message may be pushed twice or after a newer one (G6, G8).
+//! A session's history of recent messages, kept in a cluster and for live channels. After a leader
+//! or presence owner change, a message may be pushed twice or after a newer one (G6, G8).
+//!
+//! A session's first push of a channel sets its starting point. It then gets every later message,
+//! even one that committed before its login, and no earlier one.
 
 use std::{borrow::Cow, collections::VecDeque};
 
 use crate::{
     model::{
+        channel_info::kind,
         id::{ChannelId, Name},
         message::Message,
     },
@@ -25,8 +29,11 @@ const SENT_MIN: usize = 2_048;
 pub(super) enum Order {
     /// No newer message of its channel has been pushed.
     Next,
-    /// The message was already pushed to, or sent by, this session.
-    Duplicate,
+    /// The message was already pushed to, or sent by, this session, or predates it.
+    Skip,
+    /// It precedes the first push of its channel. Every path repeats undelivered messages before it
+    /// carries later ones, so this is a repeat for other sessions.
+    BeforeFirst,
     /// A newer message of its channel has been pushed, and there is no record of this one.
     Late,
 }
@@ -39,6 +46,7 @@ const OLDER_MAX: usize = 13;
 /// A sliding bitmap of the seqs pushed for one channel.
 #[derive(Debug)]
 struct Pushed {
+    first: u64,
     highest: u64,
     /// The block containing `highest`. Bit `seq % BLOCK` is set if that seq was pushed.
     last: u128,
@@ -48,7 +56,7 @@ struct Pushed {
 
 impl Pushed {
     fn new(seq: u64) -> Self {
-        Self { highest: seq, last: 1 << (seq % BLOCK), older: VecDeque::new() }
+        Self { first: seq, highest: seq, last: 1 << (seq % BLOCK), older: VecDeque::new() }
     }
 
     /// Whether `seq`, which must not exceed `highest`, was pushed.
@@ -92,6 +100,8 @@ pub(super) struct PushHistory {
     sent: VecDeque<i64>,
     /// The time of the last update (`Now::mono_ms`).
     last_ms: u64,
+    /// Whether the session is or was a member of a live channel, which it may also watch.
+    is_live_member: bool,
 }
 
 impl PushHistory {
@@ -107,7 +117,7 @@ impl PushHistory {
         self.last_ms = now_ms;
         let own = message.from == *uid && self.has_sent(message.id);
         if own || self.known.contains(&message.id) {
-            return Order::Duplicate;
+            return Order::Skip;
         }
         let seq = message.seq;
         if seq == 0 {
@@ -115,6 +125,10 @@ impl PushHistory {
             return Order::Next;
         }
         let Some(pushed) = self.channels.get_mut(order) else {
+            if message.is_before_login() {
+                return Order::Skip;
+            }
+            self.is_live_member |= order.kind == kind::LIVE;
             if self.channels.len() >= CHANNELS_MAX {
                 self.channels.drain(..CHANNELS_MAX / 2);
             }
@@ -122,10 +136,37 @@ impl PushHistory {
             return Order::Next;
         };
         if seq <= pushed.highest {
-            return if pushed.has(seq) { Order::Duplicate } else { Order::Late };
+            return if pushed.has(seq) || message.is_before_login() {
+                Order::Skip
+            } else if seq < pushed.first {
+                Order::BeforeFirst
+            } else {
+                Order::Late
+            };
         }
         pushed.add(seq);
         Order::Next
+    }
+
+    /// Records that the session has changed from a room's member to its viewer.
+    pub(super) fn mark_former_member(&mut self, now_ms: u64) {
+        (self.is_live_member, self.last_ms) = (true, now_ms);
+    }
+
+    /// Whether a message for a room's viewers is in order with those for its members. Records it if so.
+    #[inline]
+    pub(super) fn broadcast(&mut self, uid: &Name, message: &Message, now_ms: u64) -> bool {
+        if !self.is_live_member || message.seq == 0 || message.is_notification() {
+            // After a failover, the new leader does not know which session sent a message.
+            return !self.has_sent(message.id);
+        }
+        let order = ordering_key(message);
+        let is_next = self.push(uid, message, &order, now_ms) == Order::Next;
+        // It may have overtaken a push that the session is owed.
+        if let Some(pushed) = self.channels.get_mut(&*order) {
+            pushed.first = 0;
+        }
+        is_next
     }
 
     /// The highest seq of a channel that was recently pushed, or 0.
@@ -198,8 +239,8 @@ mod tests {
         let mut history = PushHistory::default();
         assert_eq!(push(&mut history, "g", 9), Order::Next);
         assert_eq!(push(&mut history, "h", 3), Order::Next);
-        assert_eq!(push(&mut history, "g", 8), Order::Late);
-        assert_eq!(push(&mut history, "h", 3), Order::Duplicate);
+        assert_eq!(push(&mut history, "g", 8), Order::BeforeFirst);
+        assert_eq!(push(&mut history, "h", 3), Order::Skip);
     }
 
     #[test]
@@ -210,11 +251,11 @@ mod tests {
             let message = message("g", seq, id);
             history.push(&"a".into(), &message, &ordering_key(&message), 0)
         };
-        assert_eq!(own(&mut history, 4, 7), Order::Duplicate);
+        assert_eq!(own(&mut history, 4, 7), Order::Skip);
         assert_eq!(own(&mut history, 0, 8), Order::Next);
-        assert_eq!(own(&mut history, 0, 8), Order::Duplicate);
+        assert_eq!(own(&mut history, 0, 8), Order::Skip);
         history.mark_seen(9, 0);
-        assert_eq!(own(&mut history, 5, 9), Order::Duplicate);
+        assert_eq!(own(&mut history, 5, 9), Order::Skip);
     }
 
     #[test]
@@ -233,7 +274,7 @@ mod tests {
             assert_eq!(push(&mut history, &format!("g{n}"), 5), Order::Next);
             assert!(history.channels.len() <= CHANNELS_MAX);
         }
-        assert_eq!(push(&mut history, "g9999", 5), Order::Duplicate);
+        assert_eq!(push(&mut history, "g9999", 5), Order::Skip);
     }
 
     proptest! {
@@ -247,7 +288,11 @@ mod tests {
                 let highest = out.last().copied().unwrap_or(0);
                 match push(&mut history, "g", seq) {
                     Order::Next => prop_assert!(seq > highest),
-                    Order::Duplicate => prop_assert!(out.contains(&seq)),
+                    Order::Skip => prop_assert!(out.contains(&seq)),
+                    Order::BeforeFirst => {
+                        prop_assert!(out.first().is_some_and(|first| seq < *first));
+                        continue;
+                    }
                     Order::Late => {
                         prop_assert!(seq < highest);
                         prop_assert!(!out.contains(&seq) || highest - seq >= 13 * BLOCK);

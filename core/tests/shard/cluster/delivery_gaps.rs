@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::resync::held;
 use crate::nodes::{Client, Nodes};
 use jindou_core::model::id::{ChannelId, RaftGroupId};
 use proptest::prelude::*;
@@ -50,12 +51,15 @@ struct Scenario {
 impl Scenario {
     /// `is_bulk`: the small group is delivered like a large one, over links with a window of one
     /// delivery batch.
-    fn new(is_bulk: bool) -> Self {
+    fn new(is_bulk: bool, is_held: bool) -> Self {
         let mut nodes = Nodes::with(&[2, 1, 2, 1], REPLICAS, RAFT_GROUPS, |all| {
             if is_bulk {
                 (all.inline_members_max, all.link_window) = (0, 1);
             }
         });
+        if is_held {
+            nodes = held(nodes, NODES);
+        }
         let names = |kind: &str| (0..NODES).map(|n| format!("{kind}{n}")).collect::<Vec<_>>();
         let (writers, readers) = (names("writer"), names("reader"));
         let all: Vec<&str> = writers.iter().chain(&readers).map(String::as_str).collect();
@@ -144,12 +148,13 @@ impl Scenario {
 }
 
 fn run(ops: impl IntoIterator<Item = Op> + Clone) {
-    run_with(ops.clone(), false);
-    run_with(ops, true);
+    for (is_bulk, is_held) in [(false, false), (true, false), (false, true)] {
+        run_with(ops.clone(), is_bulk, is_held);
+    }
 }
 
-fn run_with(ops: impl IntoIterator<Item = Op>, is_bulk: bool) {
-    let mut scenario = Scenario::new(is_bulk);
+fn run_with(ops: impl IntoIterator<Item = Op>, is_bulk: bool, is_held: bool) {
+    let mut scenario = Scenario::new(is_bulk, is_held);
     for op in ops {
         scenario.apply(op);
     }
@@ -179,7 +184,7 @@ proptest! {
 /// The next leader redelivers everything since the first message that another client missed.
 #[test]
 fn caught_up_client_survives_failover() {
-    let mut scenario = Scenario::new(false);
+    let mut scenario = Scenario::new(false, false);
     scenario.apply(Op::Cut { a: 2, b: 1 });
     for _ in 0..400 {
         scenario.apply(Op::Send { from: 0 });
@@ -239,10 +244,18 @@ fn restarted_leader_pushes_older_messages_first() {
 
 /// A member logs in while message 2 is in transit and message 3 waits for credit. `fault` happens
 /// once it has message 2.
-fn assert_no_gap_after_login(fault: impl FnOnce(&mut Nodes)) {
-    let mut nodes = Nodes::with(&[1; 3], REPLICAS, 8, |all| {
-        (all.inline_members_max, all.link_window) = (0, 1);
-    });
+fn assert_no_gap_after_login(fault: fn(&mut Nodes)) {
+    let cluster = |inline_members_max| {
+        Nodes::with(&[1; 3], REPLICAS, 8, |all| {
+            (all.inline_members_max, all.link_window) = (inline_members_max, 1);
+        })
+    };
+    for nodes in [cluster(0), cluster(128), held(cluster(0), 3)] {
+        assert_no_gap_in(nodes, fault);
+    }
+}
+
+fn assert_no_gap_in(mut nodes: Nodes, fault: fn(&mut Nodes)) {
     let (group, owner) = (nodes.raft_group_of("g"), nodes.raft_group_of("kim"));
     assert_ne!(group, owner);
     nodes.lead(group, 0);
@@ -293,4 +306,26 @@ fn new_session_has_no_gap_after_redelivery() {
         nodes.cut(0, 1);
         nodes.lead(nodes.raft_group_of("g"), 2);
     });
+}
+
+/// The new presence owner cannot tell that message 1 committed just before the login.
+#[test]
+fn g13_repeat_from_before_the_login_does_not_close_the_session() {
+    let mut nodes = Nodes::new(&[1; 3], REPLICAS, 8);
+    let groups = [nodes.raft_group_of("kim"), nodes.raft_group_of("g")];
+    groups.iter().for_each(|group| nodes.lead(*group, 0));
+    nodes.create_group("g", &["ann", "bob", "kim"]);
+    let (ann, _bob) = (nodes.connect(0, "ann"), nodes.connect(2, "bob"));
+    nodes.stall(0, 2);
+    nodes.stall(1, 2);
+    nodes.send_wait(ann, "g", 2, "1");
+    let kim = nodes.connect(0, "kim");
+    nodes.send_wait(ann, "g", 2, "2");
+    groups.iter().for_each(|group| nodes.lead(*group, 1));
+    nodes.resume(0, 2);
+    nodes.resume(1, 2);
+    nodes.send_wait(ann, "g", 2, "3");
+    nodes.advance(2_000);
+    assert_eq!(super::failover::seqs(&nodes.receive(kim).1), [2, 3]);
+    assert!(!nodes.is_closed(kim));
 }

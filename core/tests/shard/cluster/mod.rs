@@ -13,6 +13,7 @@ mod permits;
 mod properties;
 mod redelivery;
 mod requests;
+pub(crate) mod resync;
 mod revised_reads;
 mod seq_gaps;
 mod sessions;

@@ -1,5 +1,6 @@
 //! Partitions and node failures must not lose, duplicate or block messages.
 
+use super::resync::held;
 use crate::{
     nodes::{Client, Nodes, node_id},
     world::api_message,
@@ -20,7 +21,10 @@ fn seqs(recvs: &[(String, u64)]) -> Vec<u64> {
 
 /// Ann and Kim in a group channel whose leader cannot reach Kim's presence owner.
 fn partitioned() -> (Nodes, Client, Client, String) {
-    let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
+    partition(Nodes::new(&[1; 4], 3, 8))
+}
+
+fn partition(mut nodes: Nodes) -> (Nodes, Client, Client, String) {
     let (ann, kim) = (nodes.connect(2, "ann"), nodes.connect(3, "kim"));
     let group = (0..).map(|n| format!("g{n}"));
     let group =
@@ -72,7 +76,8 @@ fn reconnected_client_gets_no_older_messages() {
 /// delivered out of order. The client then reconnects and syncs (G6, G8).
 #[test]
 fn late_push_closes_session() {
-    let (mut nodes, ann, kim, group) = partitioned();
+    // Otherwise the next leader would close the session first.
+    let (mut nodes, ann, kim, group) = partition(held(Nodes::new(&[1; 4], 3, 8), 4));
     // The next leader loses the first message in a restart, and the other follower does not have it.
     nodes.send_wait(ann, &group, 2, "1");
     nodes.restart_with(2, |_| {});

@@ -1,6 +1,9 @@
 //! A new leader delivers the messages that its predecessor may not have delivered (G8).
 
-use super::failover::{four_nodes, seqs};
+use super::{
+    failover::{four_nodes, seqs},
+    resync::held,
+};
 use crate::{
     nodes::{Client, Nodes},
     world::api_message,
@@ -189,7 +192,7 @@ fn delivery_progress_is_piggybacked() {
     assert_eq!(nodes.log_len(raft_group) - before, 11);
 }
 
-/// A snapshot does not record the delivered index, and an idle group does not report it again.
+/// The snapshot of an idle group records that everything is delivered.
 #[test]
 fn g13_idle_leader_closes_no_session_after_a_snapshot() {
     let mut nodes = four_nodes();
@@ -240,8 +243,8 @@ fn restart_leader_ahead_of_followers(nodes: &mut Nodes) -> (Client, Client) {
 /// No follower could return message 2 to the restarted node, so message 3 would follow a gap.
 #[test]
 fn g8_restarted_leader_ahead_of_followers_closes_sessions() {
-    for first_links_fail in [false, true] {
-        let mut nodes = four_nodes();
+    for (is_held, first_links_fail) in [(false, false), (true, false), (true, true)] {
+        let mut nodes = if is_held { held(four_nodes(), 4) } else { four_nodes() };
         let (ann, kim) = restart_leader_ahead_of_followers(&mut nodes);
         if first_links_fail {
             for other in [0, 2, 3] {
@@ -274,10 +277,10 @@ fn g13_restarted_leader_closes_no_session_after_a_successor() {
     assert_eq!(nodes.closed.len(), 0);
 }
 
-/// One follower that has applied everything is enough, however far another lags.
+/// In a held cluster, one follower that has applied everything is enough, however far another lags.
 #[test]
 fn g13_restarted_leader_closes_no_session_if_a_follower_is_current() {
-    let mut nodes = four_nodes();
+    let mut nodes = held(four_nodes(), 4);
     let (ann, kim) = (nodes.connect(3, "ann"), nodes.connect(3, "kim"));
     nodes.create_group("g", &["ann", "kim"]);
     let raft_group = nodes.raft_group_of("g");

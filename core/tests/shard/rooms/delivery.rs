@@ -70,6 +70,36 @@ fn member_that_joins_receives_each_message_once() {
     assert_eq!(nodes.room_status().viewers, 2);
 }
 
+/// Ann watches on node 1 and changes roles between two messages, while her link to `slow` stalls.
+/// Node 0 serves her as a viewer, and node 2 as a member.
+fn change_role(change: ListChange, slow: usize) -> (Vec<String>, bool) {
+    let mut nodes = cluster(RoomUpdate::default());
+    nodes.lead(nodes.raft_group_of("ann"), 2);
+    if change == ListChange::Remove {
+        nodes.change_room_list(List::Members, ListChange::Add, "ann");
+    }
+    let ann = nodes.viewer(1, "ann");
+    nodes.stall(slow, 1);
+    nodes.post(post("a"));
+    nodes.change_room_list(List::Members, change, "ann");
+    nodes.post(post("b"));
+    nodes.resume(slow, 1);
+    nodes.advance(500);
+    (nodes.seen(ann), nodes.is_closed(ann))
+}
+
+#[test]
+fn g6_new_member_skips_a_late_message_for_viewers() {
+    assert_eq!(change_role(ListChange::Add, 0), (vec!["2".into()], false));
+    assert_eq!(change_role(ListChange::Add, 2), (vec!["1".into(), "2".into()], false));
+}
+
+#[test]
+fn g6_former_member_is_closed_by_a_late_push() {
+    assert_eq!(change_role(ListChange::Remove, 2), (vec!["2".into()], true));
+    assert_eq!(change_role(ListChange::Remove, 0), (vec!["1".into(), "2".into()], false));
+}
+
 #[test]
 fn commands_and_notifications_reach_viewers_under_their_rules() {
     let mut nodes = cluster(RoomUpdate::default());

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{Facts, Findings, Membership, Message, Session, key};
+use crate::{Facts, Findings, Limits, Membership, Message, Session, key};
 
-pub(crate) fn check(facts: &Facts<'_>, findings: &mut Findings) {
+pub(crate) fn check(facts: &Facts<'_>, limits: &Limits, findings: &mut Findings) {
     let members = Members::new(&facts.history.memberships);
     check_removed_members(facts, &members, findings);
     if facts.history.settled > 0 {
-        check_sessions(facts, &members, findings);
+        check_sessions(facts, limits, &members, findings);
         check_readers(facts, &members, findings);
     }
 }
@@ -100,24 +100,30 @@ fn check_removed_members(facts: &Facts<'_>, members: &Members<'_>, findings: &mu
 }
 
 /// Messages of a channel in seq order.
-type Placed<'a> = Vec<(u32, &'a str, &'a Message<'a>)>;
+type Placed<'a> = Vec<(u32, &'a Message<'a>)>;
 
 fn placed<'a>(facts: &'a Facts<'_>) -> BTreeMap<&'a str, Placed<'a>> {
     let mut channels: BTreeMap<&str, Placed<'_>> = BTreeMap::new();
     for (key, message) in &facts.messages {
         if let Some(seq) = message.seq {
-            channels.entry(key.0).or_default().push((seq, key.1, message));
+            channels.entry(key.0).or_default().push((seq, message));
         }
     }
     for all in channels.values_mut() {
-        all.sort_unstable_by_key(|(seq, _, _)| *seq);
+        all.sort_unstable_by_key(|(seq, _)| *seq);
     }
     channels
 }
 
-/// G8: a connection receives every message sent after it opened. If it closed before the cluster
-/// settled, there is no gap before the last message it received.
-fn check_sessions(facts: &Facts<'_>, members: &Members<'_>, findings: &mut Findings) {
+/// G8: a connection receives every message that committed after it opened, or follows one that it
+/// received. If it closed before the cluster settled,
+/// there is no gap before the last message it received.
+fn check_sessions(
+    facts: &Facts<'_>,
+    limits: &Limits,
+    members: &Members<'_>,
+    findings: &mut Findings,
+) {
     let channels = placed(facts);
     let mut pushed: BTreeMap<u64, BTreeMap<&str, BTreeSet<u32>>> = BTreeMap::new();
     for push in &facts.history.pushes {
@@ -132,7 +138,7 @@ fn check_sessions(facts: &Facts<'_>, members: &Members<'_>, findings: &mut Findi
             }
             let empty = BTreeSet::new();
             let got = got.get(channel).unwrap_or(&empty);
-            let missing = missing(session, facts.history.settled, messages, got)
+            let missing = missing(session, (facts.history.settled, limits), messages, got)
                 .filter(|(_, message)| {
                     let end = message.acked.unwrap_or(facts.history.settled);
                     members.is_definite_member(channel, &session.uid, message.sent, end)
@@ -157,19 +163,23 @@ fn check_sessions(facts: &Facts<'_>, members: &Members<'_>, findings: &mut Findi
 /// Messages that a session should have received but did not.
 fn missing<'a>(
     session: &'a Session,
-    settled: u64,
+    (settled, limits): (u64, &Limits),
     messages: &'a Placed<'a>,
     got: &'a BTreeSet<u32>,
 ) -> impl Iterator<Item = (u32, &'a Message<'a>)> {
     let to_the_end = session.closed.is_none_or(|closed| closed >= settled);
     let last = got.last().copied().unwrap_or(0);
+    // Seqs are in commit order, so a message may be due although it was sent before the login.
+    let first_sent = messages.iter().find(|(_, message)| message.sent > session.open);
+    let first_pushed = got.first().filter(|_| !limits.has_previous_format);
+    let first = first_sent.map(|(seq, _)| seq).into_iter().chain(first_pushed).min();
     (messages.iter())
-        .filter(move |(seq, sender, message)| {
-            let due = to_the_end || *seq < last;
-            // A user's own messages go only to their other connections.
-            due && *sender != session.uid && message.sent > session.open && !got.contains(seq)
+        .filter(move |(seq, message)| {
+            let due = first.is_some_and(|first| seq >= first) && (to_the_end || *seq < last);
+            let is_own = || message.attempts.iter().any(|it| it.connection == session.connection);
+            due && !got.contains(seq) && !is_own()
         })
-        .map(|(seq, _, message)| (*seq, *message))
+        .map(|(seq, message)| (*seq, *message))
 }
 
 /// G8: a user's pushes and post-reconnect syncs together leave no gap.
@@ -190,13 +200,12 @@ fn check_readers(facts: &Facts<'_>, members: &Members<'_>, findings: &mut Findin
         for uid in members.of(channel).filter(|uid| users.contains(uid)) {
             let known = known.get(&(channel, uid));
             let missing: Vec<u32> = (messages.iter())
-                .filter(|(_, sender, _)| *sender != uid)
-                .filter(|(seq, _, _)| !known.is_some_and(|known| known.contains(seq)))
-                .filter(|(_, _, message)| {
+                .filter(|(seq, _)| !known.is_some_and(|known| known.contains(seq)))
+                .filter(|(_, message)| {
                     let end = message.acked.unwrap_or(facts.history.settled);
                     members.is_definite_member(channel, uid, message.sent, end)
                 })
-                .map(|(seq, _, _)| *seq)
+                .map(|(seq, _)| *seq)
                 .collect();
             if let Some(first) = missing.first() {
                 let count = missing.len();

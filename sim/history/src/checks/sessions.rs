@@ -1,47 +1,50 @@
-//! G13: sessions on other nodes survive the loss of one node.
+//! G13: a join, a restart or the loss of one node closes no session on another node.
 
 use std::collections::BTreeSet;
 
-use crate::{Fault, Findings, History, Kind};
+use crate::{Fault, Findings, History, Kind, Limits, Session};
 
 /// A session's recorded end is its last receive time, which may precede its node's failure by this
 /// much.
 const CLOSE_TOLERANCE: u64 = 3_000_000_000;
-/// A session younger than this when a node fails may be out of sync with the next leader.
+/// In the previous release's format, a leader change can close a session younger than this.
 const SESSION_AGE_MIN: u64 = 2_000_000_000;
-/// A crashed node that serves again this soon may be its own successor, and must then close sessions
-/// (docs/internals/delivery.md#restart_gap).
+/// A crashed node that serves again this soon may be its own successor, and must then close sessions.
 const QUICK_RESTART_MAX: u64 = 1_500_000_000;
 
-/// G13: readers on other nodes stay connected when one node fails or stops. Checked only until
-/// another kind of fault, after which a session may have missed a push and must close.
-pub(crate) fn check(history: &History, findings: &mut Findings) {
-    let is_single = |fault: &&Fault| {
-        let kinds = [Kind::Kill, Kind::Vanish, Kind::Wipe, Kind::Stop];
-        fault.quorum && fault.nodes.len() == 1 && kinds.contains(&fault.kind)
-    };
-    let others = history.faults.iter().filter(|fault| !is_single(fault));
-    let until = others.map(|fault| fault.start).min().unwrap_or(u64::MAX);
+/// Checks the sessions of readers, which never close them unless they lose connectivity.
+pub(crate) fn check(history: &History, limits: &Limits, findings: &mut Findings) {
     let readers: BTreeSet<&str> = history.reads.iter().map(|read| &*read.reader).collect();
+    let lost: BTreeSet<u64> = history.unacked.iter().map(|unacked| unacked.connection).collect();
     for session in &history.sessions {
-        let (uid, node) = (&*session.uid, session.node);
-        let Some(closed) = session.closed.filter(|at| *at < until) else { continue };
-        let is_excused = |fault: &Fault| {
-            let is_quick_restart = matches!(fault.kind, Kind::Kill | Kind::Vanish)
-                && fault.end.saturating_sub(fault.start) <= QUICK_RESTART_MAX;
-            // A node can be ready before all of its links are up, so its close may arrive later.
-            let end = if is_quick_restart { fault.start + QUICK_RESTART_MAX } else { fault.end };
-            let during = closed + CLOSE_TOLERANCE >= fault.start && closed <= end;
-            during && (fault.nodes.contains(&node) || is_quick_restart)
-        };
-        let was_there =
-            |fault: &Fault| fault.start > session.open + SESSION_AGE_MIN && fault.start <= closed;
-        let mut gone = history.unacked.iter().map(|unacked| unacked.connection);
-        let is_concerned = readers.contains(uid)
-            && history.faults.iter().any(was_there)
-            && !gone.any(|connection| connection == session.connection);
-        if is_concerned && !history.faults.iter().any(is_excused) {
+        let Session { uid, node, connection, .. } = session;
+        let Some(closed) = session.closed else { continue };
+        let age_min = if limits.has_previous_format { SESSION_AGE_MIN } else { 0 };
+        let is_concerned = readers.contains(&**uid)
+            && !lost.contains(connection)
+            && closed >= session.open + age_min
+            && history.faults.iter().any(|fault| fault.start <= closed);
+        if is_concerned && !history.faults.iter().any(|it| may_close(it, *node, closed, limits)) {
             findings.add("G13", format!("{uid} lost its connection to {node} at {closed}"));
         }
+    }
+}
+
+/// Whether a fault explains that a session on `node` closed at this time.
+fn may_close(fault: &Fault, node: u16, closed: u64, limits: &Limits) -> bool {
+    let is_single = fault.quorum && fault.nodes.len() == 1;
+    let is_until = |end: u64| closed + CLOSE_TOLERANCE >= fault.start && closed <= end;
+    let is_quick = fault.end.saturating_sub(fault.start) <= QUICK_RESTART_MAX;
+    match fault.kind {
+        Kind::Join => false,
+        Kind::Kill | Kind::Vanish if is_single && is_quick => {
+            // A node can be ready before all of its links are up, so its close may arrive later.
+            is_until(fault.start + QUICK_RESTART_MAX)
+        }
+        Kind::Kill | Kind::Vanish | Kind::Wipe | Kind::Stop if is_single => {
+            fault.nodes.contains(&node) && is_until(fault.end)
+        }
+        // The session may have missed a push.
+        _ => fault.overlaps(closed, closed + CLOSE_TOLERANCE, limits),
     }
 }

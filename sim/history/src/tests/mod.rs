@@ -4,6 +4,7 @@ mod access;
 mod apps;
 mod availability;
 mod changes;
+mod delivery;
 mod erasure;
 mod forced_recovery;
 mod overload;

@@ -329,6 +329,9 @@ impl ShardLoop {
                 }
                 Effect::Persist(persist) => self.common.stores.state.persist(persist, &self.sender),
                 Effect::Applied { raft_group, log_id } => self.groups.applied(raft_group, log_id),
+                Effect::CanRedeliver { raft_group, can_redeliver } => {
+                    self.groups.set_can_redeliver(raft_group, can_redeliver);
+                }
                 Effect::Read { id, raft_group, read } => {
                     self.common.stores.state.read(raft_group, read, self.sender.done(id.0));
                 }

@@ -21,7 +21,7 @@ use crate::fuzz::{
 };
 
 /// The number of variants that [`command`] generates.
-const KINDS: u8 = 38;
+const KINDS: u8 = 39;
 
 pub(crate) fn command(input: &mut Input<'_>) -> Command {
     match input.byte() % KINDS {
@@ -123,6 +123,7 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
             StreamKey::new(input.channel(), input.name())
         })),
         37 => Command::FromClient,
+        38 => Command::TrackDelivery,
         _ => Command::Once {
             key: std::array::from_fn(|_| input.byte()),
             count: u32::from(input.byte()),

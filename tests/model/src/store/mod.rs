@@ -45,7 +45,7 @@ impl Store {
     }
 
     /// Replaces all rows of a Raft group.
-    pub(crate) fn replace(&mut self, raft_group: RaftGroupId, rows: MemoryRows) {
+    pub fn replace(&mut self, raft_group: RaftGroupId, rows: MemoryRows) {
         self.0.insert(raft_group, rows);
     }
 

@@ -331,6 +331,7 @@ impl Replicas {
         let targets: Vec<RaftGroupId> = output.changes.keys().copied().collect();
         let mut events = Vec::new();
         if let Some(state) = self.by_id.get_mut(&raft_group) {
+            state.redelivery.report(ctx, raft_group);
             let rows = &mut output.rows;
             ctx.metrics.dedupe_evicted +=
                 state.dedupe.close_entry(log_id.index, time_ms, window, rows);

@@ -78,6 +78,13 @@ impl Nodes {
             Effect::ClusterKey { key, value } => {
                 self.keys.insert((node, key), value);
             }
+            Effect::CanRedeliver { raft_group, can_redeliver } => {
+                if can_redeliver {
+                    self.delivery_gaps.remove(&(node, raft_group));
+                } else {
+                    self.delivery_gaps.insert((node, raft_group));
+                }
+            }
             Effect::Applied { .. } | Effect::LeaderKnown { .. } => {}
             Effect::Warn(warning) => {
                 let text = warning.to_string();

@@ -96,6 +96,8 @@ pub struct Nodes {
     stale: BTreeSet<(usize, RaftGroupId)>,
     /// The entry format of nodes that start.
     pub format: u8,
+    /// The replicas that have reported that they cannot redeliver.
+    pub delivery_gaps: BTreeSet<(usize, RaftGroupId)>,
     pub hold_commits: bool,
     /// Uncommitted proposals, with their nodes and numbers.
     held: VecDeque<(usize, RaftGroupId, u64, Bytes)>,
@@ -212,6 +214,7 @@ impl Nodes {
             replicas,
             raft_group_count,
             format: entry::FORMAT,
+            delivery_gaps: BTreeSet::new(),
             now: Now { unix_ms: 1_700_000_000_000, mono_ms: 1_000, ..Now::default() },
             ..Self::default()
         }
@@ -281,6 +284,11 @@ impl Nodes {
 
     /// Starts a node from its store, advancing time by 1 ms.
     pub fn start(&mut self, node: usize) {
+        self.start_without(node, &[]);
+    }
+
+    /// Starts a node whose links to some others are cut.
+    pub fn start_without(&mut self, node: usize, unreachable: &[usize]) {
         self.tick(1);
         let of = &mut self.nodes[node];
         let count = of.settings.shard_count;
@@ -315,7 +323,9 @@ impl Nodes {
             }
         }
         for other in 0..self.nodes.len() {
-            if other != node && self.nodes[other].alive {
+            if unreachable.contains(&other) {
+                self.cut(node, other);
+            } else if other != node && self.nodes[other].alive {
                 self.notify_link_up(node, other);
             }
         }
