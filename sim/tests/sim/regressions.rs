@@ -21,6 +21,7 @@ use jindou_core::{
 };
 use jindou_sim::{
     Case, TraceLevel,
+    faults::FaultScenario,
     history::{self, Attempt, Fault, History, HookStall, Kind, Outcome},
     run_script,
     runner::{
@@ -103,7 +104,8 @@ fn clock_jump_loses_no_push_on_failover() {
 #[test]
 fn undelivered_messages_go_only_to_a_restarted_peer() {
     // Only a held cluster shares buffers.
-    assert_reaches(Case { faults: vec![FaultScenario::LiftHold], ..nodes(3) }, async |c| {
+    let held = |seed| Case { faults: vec![FaultScenario::LiftHold], ..Case::minimal(seed, 3) };
+    assert_reaches(held, async |c| {
         let [leader, a, b] = c.roles().await?;
         let shared = c.mark(move |node, io| {
             matches!(forwarded(io), Some((to, Envelope::Undelivered { .. })) if (node, to) == (a, b))
