@@ -430,11 +430,20 @@ async fn force(groups: &jindou_cluster::Groups, node: u64) {
 
 #[test]
 fn forced_recovery_commits_the_tail_once_and_continues_at_a_later_index() {
-    in_virtual_time(async || {
+    // A restarted leader no longer knows that it did not acknowledge the last entry.
+    assert_forced_recovery_keeps(true, 11);
+}
+
+#[test]
+fn forced_recovery_drops_the_tail_that_its_leader_did_not_commit() {
+    assert_forced_recovery_keeps(false, 10);
+}
+
+fn assert_forced_recovery_keeps(restarts: bool, count: u64) {
+    in_virtual_time(async move || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
         let leader = cluster.leader().await;
-        let groups = cluster.nodes[&leader].groups.clone();
         let others = [1, 2, 3].into_iter().filter(|id| *id != leader);
         for id in others.clone() {
             cluster.nodes[&id].groups.suspend(RAFT_GROUP).await;
@@ -442,9 +451,15 @@ fn forced_recovery_commits_the_tail_once_and_continues_at_a_later_index() {
         cluster.propose(leader);
         Runtime::sleep(Duration::from_secs(2)).await;
         assert_eq!(cluster.nodes[&leader].count(RAFT_GROUP), 10, "a suspended replica took it");
+        if restarts {
+            cluster.kill(leader).await;
+            cluster.boot(leader).await;
+        }
+        let groups = cluster.nodes[&leader].groups.clone();
         force(&groups, leader).await;
         until("it leads", || cluster.leaders() == [leader]).await;
-        assert_eq!(cluster.nodes[&leader].count(RAFT_GROUP), 11);
+        assert_eq!(cluster.nodes[&leader].count(RAFT_GROUP), count);
+        cluster.next = count;
         let start = groups.log_position(RAFT_GROUP).await.unwrap().0.unwrap();
         assert!(start.index > 1 << 40);
         for id in others {
