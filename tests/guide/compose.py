@@ -161,6 +161,8 @@ def follow_manual(project: Project) -> None:
     for line in "".join(re.findall(r"^```sh\n(.*?)^```", page, re.MULTILINE | re.DOTALL)).splitlines():
         match shlex.split(line):
             case ["docker", "compose", "up", "-d", "--wait", "wukongim"]:
+                if project.container:  # Compose recreates it from the new image.
+                    project.stop()
                 project.up()
                 if not has_message:
                     post("/channel", GROUP | {"subscribers": ["ann", "bob"]})
