@@ -369,6 +369,8 @@ impl Cluster {
         }
         let stale_metadata =
             machine.lost.take().filter(|_| self.injected_bug == Some(InjectedBug::WipedNodeVotes));
+        // That bug skips the join, which would raise the directory's format.
+        let format = stale_metadata.as_ref().map_or(0, |metadata| metadata.format);
         let (disk, fatal) = (machine.disk.clone(), Arc::new(Notify::default()));
         let (on_fatal, groups_fatal) = (fatal.clone(), fatal.clone());
         let start = ProcessConfig {
@@ -379,7 +381,9 @@ impl Cluster {
             topology: self.topology.get(),
             clock: machine.clock,
             open_stores: Box::new(move |process| {
-                disk.open(process, Arc::new(move || on_fatal.notify()))
+                let stores = disk.open(process, Arc::new(move || on_fatal.notify()));
+                stores.format.fetch_max(format, std::sync::atomic::Ordering::Relaxed);
+                stores
             }),
             address: machine.address.clone(),
             members,
