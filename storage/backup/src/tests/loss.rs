@@ -157,7 +157,9 @@ fn lost_newest_manifest_or_run_fails_a_restore_to_the_latest_point() {
         let first = fixture.backup(&FULL);
         fixture.advance(1000);
         let lost = if is_run {
-            fixture.archive(2, |_| ());
+            // A busy log can fill the run, and IDs do not order the runs of one second.
+            fixture.model.state().is_idle = true;
+            fixture.archive(2, |_| fixture.model.state().run(1));
             ["archive/", "checkpoints/", "sealed/"].map(|name| fixture.objects(name)).concat()
         } else {
             vec![format!("backups/{}", fixture.backup(&INCREMENTAL).id)]
