@@ -6,6 +6,8 @@ use std::{
     thread::JoinHandle,
 };
 
+use serde_json::json;
+
 use super::*;
 use crate::config::tests::config;
 
@@ -349,6 +351,26 @@ fn wait_returns_only_with_full_redundancy() {
     assert!(error(60, vec![(401, String::new()); 2]).contains("token"));
     let two = info(None, r#"{"leader":1001,"replicas":[1001,1003]}"#);
     assert!(error(60, vec![two]).ends_with("a restart interrupts service"));
+}
+
+#[test]
+fn wait_expects_at_most_five_metadata_voters() {
+    let blocker = |slot_voters: u64, metadata_voters: u64| {
+        let node = |id: u64| json!({"id": id, "online": true, "allowVote": true, "status": 3});
+        let group = |count: u64| json!({"leader": 1, "replicas": Vec::from_iter(1..=count)});
+        let mut metadata = group(metadata_voters);
+        metadata["id"] = u16::MAX.into();
+        let info = json!({
+            "slotReplicaCount": 7,
+            "nodes": Vec::from_iter((1..=7).map(node)),
+            "slots": [group(slot_voters)],
+            "metadata": metadata,
+        });
+        ClusterInfo::parse(&info.to_string()).unwrap().restart_blocker()
+    };
+    assert_eq!(blocker(7, 5), None);
+    assert_eq!(blocker(7, 4).unwrap(), "the metadata group is under-replicated");
+    assert_eq!(blocker(6, 5).unwrap(), "1 slots are under-replicated");
 }
 
 #[test]

@@ -307,6 +307,15 @@ mod tests {
     }
 
     #[test]
+    fn metadata_group_needs_at_most_five_voters() {
+        let five = || GroupStatus { voters: (1..=5).map(NodeId).collect(), ..group(true, &[]) };
+        let links = (2..=7).map(|node| link(node, true)).collect();
+        let statuses = [(RaftGroupId(0), five()), (METADATA_GROUP, five())];
+        let metrics = summarize_groups(NodeId(1), 7, links, statuses.into_iter());
+        assert_eq!(metrics.groups.under_replicated, [RaftGroupId(0)]);
+    }
+
+    #[test]
     fn offline_or_removed_voter_means_under_replicated() {
         let rejection = LinkRejection::new(RejectionCode::NotMember, "gone");
         let rejected = LinkStatus { rejection: Some(rejection.clone()), ..link(3, false) };
