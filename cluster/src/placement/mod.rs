@@ -18,7 +18,7 @@ pub(crate) use zones::initial_voters;
 pub use zones::{Zones, metadata_voter_count};
 
 /// The maximum number of voters in the metadata group. All other nodes are learners.
-const METADATA_VOTER_COUNT_MAX: usize = 5;
+pub const METADATA_VOTER_COUNT_MAX: usize = 5;
 
 /// The default replica count for a cluster size: the best fault tolerance without a redundant
 /// replica, up to five.

@@ -7,6 +7,7 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use jindou_api::{NodeResilience, Pause, Tolerance, UpgradeHold};
+use jindou_cluster::placement::METADATA_VOTER_COUNT_MAX;
 use serde::Deserialize;
 
 /// Maximum number of slots to list.
@@ -255,7 +256,9 @@ impl ClusterInfo {
             .or_else(|| self.partial_service())
             .or_else(|| {
                 self.describe("under-replicated", |slot| {
-                    self.live_replicas(slot).count() < self.target_replicas()
+                    let count = self.live_replicas(slot).count();
+                    let is_full = slot.id == u16::MAX && count >= METADATA_VOTER_COUNT_MAX;
+                    !is_full && count < self.target_replicas()
                 })
             })
             // The metadata group has permanent learners.

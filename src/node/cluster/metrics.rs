@@ -8,7 +8,9 @@ use std::{
 
 use futures::future::{Either, join_all, select};
 use jindou_api::{ClusterStats, GroupStats, PeerStats};
-use jindou_cluster::{GroupStatus, METADATA_GROUP, control::Control};
+use jindou_cluster::{
+    GroupStatus, METADATA_GROUP, control::Control, placement::METADATA_VOTER_COUNT_MAX,
+};
 use jindou_core::model::id::{NodeId, RaftGroupId, ShardId};
 use jindou_net::link::LinkStatus;
 
@@ -119,7 +121,8 @@ fn summarize_groups(
             .copied()
             .filter(|voter| live.contains(voter) && !status.lagging.contains(voter))
             .collect();
-        if count(voters.len()) < target_voters {
+        let is_full = raft_group == METADATA_GROUP && voters.len() >= METADATA_VOTER_COUNT_MAX;
+        if !is_full && count(voters.len()) < target_voters {
             groups.under_replicated.push(raft_group);
         }
         let majority = status.voters.len() / 2 + 1;
