@@ -69,12 +69,12 @@ pub(super) struct ReadJob {
 
 impl ReadJob {
     /// Whether an API caller waits for it, with a timeout.
-    fn has_caller(&self) -> bool {
-        matches!(self.read, Some(Read::Viewed { .. } | Read::Scan(_) | Read::Query(..)))
+    fn has_caller(read: Option<&Read>) -> bool {
+        matches!(read, Some(Read::Viewed { .. } | Read::Scan(_) | Read::Query(..)))
     }
 
-    fn priority(&self) -> Priority {
-        let is_background = match &self.read {
+    fn priority(read: Option<&Read>) -> Priority {
+        let is_background = match read {
             Some(Read::Plan(batch)) => batch.changes.iter().all(|change| {
                 matches!(change.operation, Operation::Maintain { .. } | Operation::Erase { .. })
             }),
@@ -92,7 +92,7 @@ impl ReadJob {
         };
         if is_background {
             Priority::Background
-        } else if self.has_caller() {
+        } else if Self::has_caller(read) {
             Priority::Api
         } else {
             Priority::Load
@@ -101,7 +101,9 @@ impl ReadJob {
 
     fn execute(&self, waited: Duration) -> Result<Outcome, StorageError> {
         match &self.read {
-            Some(_) if self.has_caller() && waited >= WAIT_MAX => Ok(Outcome::Rows(Rows::Expired)),
+            Some(read) if Self::has_caller(Some(read)) && waited >= WAIT_MAX => {
+                Ok(Outcome::Rows(Rows::Expired))
+            }
             Some(read) => Ok(Outcome::Rows(self.view.execute(self.raft_group, read))),
             None => {
                 let opened = self.view.open_raft_group(self.raft_group);
@@ -164,7 +166,7 @@ impl ReaderPool {
 
     /// Queues a read that has been waiting since `since`.
     pub(super) fn read(&self, since: Instant, job: ReadJob) {
-        let priority = job.priority();
+        let priority = ReadJob::priority(job.read.as_ref());
         let may_start = self.shared.lock().queue.push(priority, since, job);
         if may_start {
             self.shared.has_work.notify_one();
@@ -204,5 +206,33 @@ fn serve(shared: &Shared) {
             next = if begin.elapsed() < BATCH_TIME { state.queue.start() } else { None };
         }
         responses.publish();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jindou_core::model::{
+        change::{Change, ChangeBatch, ChangeTime},
+        id::ChannelId,
+    };
+
+    use super::*;
+
+    #[test]
+    fn search_of_the_whole_index_leaves_a_reader_for_loads() {
+        let priority = |operation| {
+            let channel = ChannelId::new("g", 2);
+            let batch = ChangeBatch {
+                channel: channel.clone(),
+                changes: vec![Change { channel, actor: "ann".into(), notify: false, operation }],
+                client_rules: Vec::new(),
+                time: ChangeTime { now_ms: 1, quorum_ms: 1 },
+                retry_window_ms: 1,
+                counter_base: 0,
+            };
+            ReadJob::priority(Some(&Read::Plan(batch.into())))
+        };
+        assert_eq!(priority(Operation::Revoke { ids: vec![1] }), Priority::Api);
+        assert_eq!(priority(Operation::MarkRead { ids: vec![1] }), Priority::Load);
     }
 }
