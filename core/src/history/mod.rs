@@ -161,13 +161,13 @@ fn resolve(
     // A deletion for oneself must succeed when it is retried.
     let skips_hidden =
         user.hidden_count > 0 && !matches!(operation, Operation::Delete { for_all: false, .. });
-    // Reactions and receipts are too frequent to search the whole index.
-    let reaches_copies = !matches!(operation, Operation::React { .. } | Operation::MarkRead { .. });
     let mut messages = Vec::with_capacity(operation.ids().len());
     for id in operation.ids() {
         let (count, room) = (messages.len(), limits::MESSAGES_MAX - messages.len());
         let copies = match found.get(id) {
-            Some(_) if reaches_copies => view.store.copies(view.channel, *id, room + 1)?,
+            Some(_) if operation.reaches_copies() => {
+                view.store.copies(view.channel, *id, room + 1)?
+            }
             message => Vec::from_iter(message.cloned()),
         };
         if copies.len() > room {

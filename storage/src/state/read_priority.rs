@@ -12,7 +12,7 @@ pub(super) const READER_COUNT: usize = 3;
 pub(super) enum Priority {
     /// Rows that apply, a login, a send or a change may be waiting for.
     Load,
-    /// Syncs, history pages, feeds and the manager's scans.
+    /// Syncs, history pages, feeds, the manager's scans, and changes that read the whole message index.
     Api,
     /// Retention, erasure and users' searches.
     Background,

@@ -90,9 +90,11 @@ impl ReadJob {
             }
             _ => false,
         };
+        let reads_whole_index = matches!(read, Some(Read::Plan(batch))
+            if batch.changes.iter().any(|change| change.operation.reaches_copies()));
         if is_background {
             Priority::Background
-        } else if Self::has_caller(read) {
+        } else if reads_whole_index || Self::has_caller(read) {
             Priority::Api
         } else {
             Priority::Load

@@ -136,6 +136,11 @@ impl Operation {
                 ImportedChange::Version { revision, .. } if !revision.is_removal()))
     }
 
+    /// Whether it searches the whole index for copies of its IDs. Reactions and receipts are too frequent.
+    pub fn reaches_copies(&self) -> bool {
+        !self.ids().is_empty() && !matches!(self, Self::React { .. } | Self::MarkRead { .. })
+    }
+
     /// The IDs of the messages that it names.
     pub fn ids(&self) -> &[i64] {
         match self {
