@@ -27,11 +27,36 @@ fn g8_exempts_only_the_sending_connection() {
 
 #[test]
 fn g8_covers_a_message_sent_before_the_login_but_committed_after_it() {
-    let slow = rules(clustered(), |h| {
+    let pushed = |seqs: &[u32]| {
+        let mut h = clustered();
         (h.attempts[3].sent, h.attempts[3].connection) = (24, 8);
-        add_device(h, "eve", (9, 25), &[3]);
-    });
-    assert_eq!(slow, ["G8"]);
+        add_device(&mut h, "eve", (9, 25), seqs);
+        // Otherwise the first push alone would make message 4 due.
+        rules_within(&h, &Limits { has_previous_format: true, ..Limits::default() })
+    };
+    assert_eq!(pushed(&[3]), ["G8"]);
+    assert!(pushed(&[3, 4]).is_empty());
+}
+
+#[test]
+fn g8_allows_no_gap_after_the_first_push() {
+    // All messages committed before the login.
+    let pushed = |seqs: &[u32], has_previous_format| {
+        let mut h = clustered();
+        add_device(&mut h, "eve", (9, 46), seqs);
+        rules_within(&h, &Limits { has_previous_format, ..Limits::default() })
+    };
+    assert_eq!([pushed(&[2, 4], false), pushed(&[2, 3], false)], [["G8"]; 2]);
+    assert!(pushed(&[2, 3, 4], false).is_empty() && pushed(&[], false).is_empty());
+    assert!(pushed(&[2, 4], true).is_empty());
+}
+
+#[test]
+fn g8_requires_a_device_to_sync_the_messages_of_its_own_user() {
+    let mut history = clustered();
+    add_device(&mut history, "ann", (9, 46), &[]);
+    assert_holds(&history);
+    assert_eq!(rules(history, |h| h.reads.retain(|read| read.reader != "ann")), ["G8"]);
 }
 
 #[test]
@@ -41,8 +66,7 @@ fn g13_covers_joins_and_new_sessions() {
         h.faults = vec![fault(kind, S / 2, 9 * S)];
         h.presences.clear();
         h.sessions[0].closed = Some(S);
-        let found = check_within(&h, &Limits { has_previous_format, ..Limits::default() });
-        Vec::from_iter(found.into_iter().map(|violation| violation.rule))
+        rules_within(&h, &Limits { has_previous_format, ..Limits::default() })
     };
     assert_eq!(closes(Kind::Join, false), ["G13"]);
     assert_eq!(closes(Kind::Stop, false), ["G13"]);

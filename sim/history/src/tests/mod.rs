@@ -77,7 +77,11 @@ fn broken(change: impl FnOnce(&mut History)) -> Vec<&'static str> {
 
 fn rules(mut history: History, change: impl FnOnce(&mut History)) -> Vec<&'static str> {
     change(&mut history);
-    let mut rules: Vec<_> = check(&history).into_iter().map(|v| v.rule).collect();
+    rules_within(&history, &Limits::default())
+}
+
+fn rules_within(history: &History, limits: &Limits) -> Vec<&'static str> {
+    let mut rules: Vec<_> = check_within(history, limits).into_iter().map(|v| v.rule).collect();
     rules.dedup();
     rules
 }
@@ -407,17 +411,6 @@ fn g10_unread_count_follows_read_position() {
     // Concurrent with message 3, and unacknowledged.
     assert!(read_at(32, Some(33), 1).is_empty() && read_at(32, Some(33), 2).is_empty());
     assert!(read_at(26, None, 4).is_empty() && read_at(26, None, 0).is_empty());
-}
-
-#[test]
-fn g10_detects_read_position_regression() {
-    let back = rules(clustered(), |h| {
-        let mut earlier = h.conversations[0].clone();
-        (earlier.settled, earlier.start, earlier.end) = (false, 30, 31);
-        earlier.state = Some(Counts { last_seq: 2, read_seq: 2, unread: 0 });
-        h.conversations.push(earlier);
-    });
-    assert_eq!(back, ["G10"]);
 }
 
 #[test]

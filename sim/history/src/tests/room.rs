@@ -156,9 +156,11 @@ fn viewers_resume_when_another_node_fails() {
         delay(&mut history.room, 30, second);
         check(&history).iter().map(|violation| violation.rule).collect::<Vec<_>>()
     };
-    assert_eq!(violations(Kind::Kill, 2, 36), ["G13"]);
-    assert_eq!(violations(Kind::Kill, 2, 34), [""; 0]);
-    assert_eq!(violations(Kind::Kill, 1, 36), [""; 0]);
+    for kind in [Kind::Kill, Kind::Vanish, Kind::Pause] {
+        assert_eq!(violations(kind, 2, 36), ["G13"]);
+        assert_eq!(violations(kind, 2, 34), [""; 0]);
+        assert_eq!(violations(kind, 1, 36), [""; 0]);
+    }
     assert_eq!(violations(Kind::Cut, 2, 36), [""; 0]);
     assert_rejects("G13: ann received nothing", |log| {
         log.stays[ANN].received.truncate(60);
