@@ -60,4 +60,5 @@ fn g10_read_position_moves_back_only_after_a_removal() {
     assert!(is_reported(&[], 1) && !is_reported(&[], 2));
     assert!(is_reported(&[(true, 28)], 1) && !is_reported(&[(true, 28)], 2));
     assert!(!is_reported(&[(false, 28), (true, 31)], 1));
+    assert!(is_reported(&[(false, 50)], 1));
 }
