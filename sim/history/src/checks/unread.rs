@@ -18,9 +18,7 @@ pub(crate) fn check(facts: &Facts<'_>, findings: &mut Findings) {
                 .add("G9", format!("{channel}: {uid} is not a member, and sees a conversation"));
         }
     }
-    // What was seen before a forced recovery may include lost messages.
-    let recovered = facts.history.recoveries.last().map_or(0, |recovery| recovery.end);
-    for seen in facts.history.conversations.iter().filter(|seen| seen.start >= recovered) {
+    for seen in &facts.history.conversations {
         // A new chat or a membership change reaches the user's conversations asynchronously.
         let is_stable =
             seen.state.is_some() && members.changes(&seen.channel, &seen.uid).len() == 1;
@@ -30,7 +28,7 @@ pub(crate) fn check(facts: &Facts<'_>, findings: &mut Findings) {
     }
 }
 
-/// A read position never moves back, unless the user left the channel.
+/// A read position never moves back before the user first leaves the channel.
 fn check_backwards(facts: &Facts<'_>, findings: &mut Findings) {
     let history = facts.history;
     let members = Members::new(&history.memberships);
@@ -39,9 +37,8 @@ fn check_backwards(facts: &Facts<'_>, findings: &mut Findings) {
         all.entry((&seen.channel, &seen.uid)).or_default().push(seen);
     }
     for ((channel, uid), mut all) in all {
-        if members.changes(channel, uid).iter().any(|change| !change.added) {
-            continue;
-        }
+        let removal = members.changes(channel, uid).iter().find(|change| !change.added);
+        all.retain(|seen| removal.is_none_or(|removal| seen.end < removal.sent));
         all.sort_by_key(|seen| seen.end);
         let mut highest = (0, 0);
         let mut later: Vec<_> = all.iter().map(|seen| (seen.start, seen.state)).collect();
