@@ -165,6 +165,7 @@ impl Shard {
         self.rooms.audiences.forget_raft_group(ctx, raft_group);
         self.replicas.resign(ctx, raft_group);
         self.presence.end(raft_group);
+        self.delivery.resigned_ms.insert(raft_group, ctx.now.clock_ms());
         self.delivery.leave_raft_group(ctx, raft_group);
     }
 
@@ -217,6 +218,7 @@ impl Shard {
         ctx.routing.set_dead(node);
         self.rooms.audiences.forget_node(node);
         self.presence.miss_sessions_of(ctx, node);
+        self.delivery.return_unleased(ctx, node);
         for (shard, content) in self.delivery.drop_session_batches(ctx, node) {
             self.delivery.miss_content(ctx, shard, content);
         }

@@ -78,7 +78,7 @@ pub(super) fn is_bulk(ctx: &Context, content: &BatchContent) -> bool {
 
 /// Whether a batch follows the leader of a Raft group. Other batches are for one shard, and are
 /// dropped with its node.
-fn follows_leader(content: &BatchContent) -> bool {
+pub(super) fn follows_leader(content: &BatchContent) -> bool {
     matches!(content, BatchContent::Deliver { .. } | BatchContent::FanOut { .. })
 }
 

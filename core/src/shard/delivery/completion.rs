@@ -269,6 +269,18 @@ impl Completions {
         true
     }
 
+    /// The oldest incomplete batch of each sender.
+    pub(super) fn oldest_incomplete(&self) -> Vec<Receipt> {
+        let busy = self.batches.iter().filter(|(_, incoming)| !incoming.counts.is_empty());
+        busy.map(|(&from, &IncomingStream { epoch, first, .. })| Receipt {
+            from,
+            epoch,
+            begin: first,
+            number: first,
+        })
+        .collect()
+    }
+
     /// The member sets that a shard has sent in the current epoch.
     pub(super) fn members_from(&mut self, from: ShardAddr) -> Option<&mut MemberCache> {
         self.batches.get_mut(&from).map(|incoming| &mut incoming.members)

@@ -86,6 +86,7 @@ impl Delivery {
 
     /// Offers a message to the sessions that started after its login cutoff. An earlier message may
     /// have had a later cutoff, and only a session knows whether it needs this one to avoid a gap.
+    /// Returns the number of batches.
     #[cold]
     fn push_to_newer(
         &mut self,
@@ -93,10 +94,10 @@ impl Delivery {
         (job, parts): (&Job, &[Part]),
         newer: &[SessionAddr],
         is_direct: bool,
-    ) {
+    ) -> usize {
         let Job { message, .. } = job;
         if message.seq == 0 || message.is_notification() || !sessions_fill_gaps(ctx) {
-            return;
+            return 0;
         }
         let flags = message.flags | flag::BEFORE_LOGIN;
         let message = Arc::new(Message { flags, ..Message::clone(message) });
@@ -104,6 +105,7 @@ impl Delivery {
         for session in newer {
             targets.entry(session.shard()).or_default().push(session.conn);
         }
+        let count = targets.len();
         for (shard, conns) in targets {
             let (message, conns) = (message.clone(), conns.into());
             if shard == ctx.me() && is_direct {
@@ -113,6 +115,7 @@ impl Delivery {
                 self.send_push(ctx, shard, BatchContent::BulkPush { message, conns }, (job, parts));
             }
         }
+        count
     }
 
     /// Resolves the next bulk messages, serving channels round-robin.
@@ -193,7 +196,7 @@ impl Delivery {
             self.send_push(ctx, shard, content, (job, &served));
         }
         if !newer.is_empty() {
-            self.push_to_newer(ctx, (job, &served), &newer, false);
+            cost += self.push_to_newer(ctx, (job, &served), &newer, false) * LOOKUPS_PER_BATCH;
         }
         cost
     }

@@ -86,6 +86,8 @@ pub(crate) struct Delivery {
     unrouted: Map<RaftGroupId, UnroutedQueue>,
     /// By Raft group and sender: the epoch up to which batches are returned.
     returned: Map<(RaftGroupId, ShardAddr), Epoch>,
+    /// When this shard last stepped down in each Raft group (`Now::clock_ms`).
+    pub(crate) resigned_ms: Map<RaftGroupId, i64>,
     /// Sessions on unreachable shards that have missed pushes.
     missed: Map<ShardIncarnation, Missed>,
     /// The number of batches in `outgoing`.
@@ -130,6 +132,7 @@ impl Delivery {
             outgoing: _,
             unrouted,
             returned: _,
+            resigned_ms: _,
             missed: _,
             retained_count,
         } = self;

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use super::{
     Delivery,
-    batches::{RetainedBatch, exclude_newer_sessions},
+    batches::{RetainedBatch, exclude_newer_sessions, follows_leader},
 };
 use crate::{
     model::{
-        id::{ChannelId, RaftGroupId, ShardAddr},
-        message::SharedMessage,
+        id::{ChannelId, NodeId, RaftGroupId, ShardAddr},
+        message::{Message, SharedMessage},
     },
     peer::envelope::{BatchContent, Envelope, Epoch, Except, Part, Receipt, Uids},
+    release::format,
     shard::{
         context::Context,
         invariants::Audit,
@@ -98,9 +99,14 @@ impl UnroutedQueue {
     /// budget.
     fn should_drop(&self, now_ms: u64) -> bool {
         let timeout_ms = if self.is_full() { FAILOVER_MS } else { RETENTION_MS };
+        // What replaced an earlier queue holds nothing back, and never expires.
+        let mut expiring = self
+            .0
+            .iter()
+            .filter(|one| !one.message.is_resync() || one.completion != Completion::None);
         self.0.size().saturating_sub(SIZE_MAX) > self.0.account().limit()
             || self.0.len() > FAILOVER_COUNT_MAX
-            || self.0.front().is_some_and(|first| first.since_ms + timeout_ms <= now_ms)
+            || expiring.next().is_some_and(|first| first.since_ms + timeout_ms <= now_ms)
     }
 
     /// Records its holds, and returns its bytes.
@@ -146,6 +152,25 @@ impl Delivery {
         }
         let by = ctx.me();
         ctx.send_to(from, Envelope::NotOwner { by, epoch, number, raft_groups });
+    }
+
+    /// Called before the pushes for a dead node are dropped. Where this shard has lost its lease
+    /// since, another presence owner may reach those sessions, and must get their messages first.
+    pub(crate) fn return_unleased(&mut self, ctx: &mut Context, dead: NodeId) {
+        let streams = self.outgoing.iter().filter(|(to, _)| to.node == dead);
+        let batches = streams.flat_map(|(_, outgoing)| outgoing.retained());
+        let dropped = batches.filter(|retained| !follows_leader(&retained.content));
+        let Some(oldest_ms) = dropped.map(|retained| retained.queued_ms).min() else { return };
+        for raft_group in (0..ctx.settings.raft_group_count).map(RaftGroupId) {
+            let has_led = ctx.leads(raft_group)
+                || self.resigned_ms.get(&raft_group).is_some_and(|ms| *ms >= oldest_ms);
+            if has_led && !(ctx.is_presence_owner(raft_group) && ctx.has_lease(raft_group)) {
+                self.leave_raft_group(ctx, raft_group);
+                for receipt in self.completions.oldest_incomplete() {
+                    self.return_to_sender(ctx, receipt, vec![raft_group]);
+                }
+            }
+        }
     }
 
     /// Handles a returned batch: reroutes it and all later deliveries to these Raft groups.
@@ -336,6 +361,18 @@ impl Delivery {
         }
         for shard in ctx.routing.shards_known() {
             self.mark_missed(ctx, shard, Vec::new(), vec![raft_group]);
+        }
+        // Later messages can overtake those requests, but not this one.
+        if ctx.format >= format::RELEASE_0_5 {
+            let everyone = DeliveryTarget::Uids(Vec::new().into());
+            self.queue_unrouted(
+                ctx,
+                raft_group,
+                Message::resync(),
+                everyone,
+                Except::None,
+                Completion::None,
+            );
         }
     }
 

@@ -10,7 +10,7 @@ use jindou_core::{
     entry::DedupeWindow,
     model::{
         channel_info::ChannelInfo,
-        id::{ChannelId, RaftGroupId, person_channel},
+        id::{ChannelId, RaftGroupId, ShardId, person_channel},
     },
     request::{Failure, Reply, Request, Target},
 };
@@ -221,6 +221,47 @@ fn missed_pushes_are_relayed_by_third_node() {
     nodes.heal_all();
     nodes.advance(2_000);
     assert!(!nodes.closed.contains(&kim) && !nodes.closed.contains(&lou));
+}
+
+/// The order to close a session can take another path than later messages, and arrive after them.
+#[test]
+fn messages_after_a_partition_do_not_overtake_a_dropped_one() {
+    // It is dropped by node 0, the former presence owner, or when no owner is reached for a minute.
+    for (leader, has_resigned, duration_ms) in
+        [(0, false, 0), (1, false, 0), (0, true, 0), (1, true, 0), (0, false, 61_000)]
+    {
+        let mut nodes = Nodes::new(&[1, 1, 2, 1], 3, 8);
+        let mut names = (0..).map(|n| format!("n{n}"));
+        let uid = names.find(|uid| ShardId::of(nodes.raft_group_of(uid), 2).0 == 1).unwrap();
+        let owner = nodes.raft_group_of(&uid);
+        let group = names.find(|id| nodes.raft_group_of(id) != owner).unwrap();
+        let member = nodes.connect(3, &uid);
+        let send = |nodes: &mut Nodes, number: &str| {
+            let message = api_message(ChannelId::new(&*group, 2), "ann", number, "hi");
+            nodes.request_wait(leader, &group, Request::Send(message.into()));
+        };
+        nodes.create_group(&group, &["ann", &uid]);
+        nodes.lead(nodes.raft_group_of(&group), leader);
+        nodes.lead(owner, if duration_ms == 0 { 0 } else { 2 });
+        nodes.advance(1_000);
+        for (a, b) in [(0, 2), (0, 3), (1, 2), (1, 3)] {
+            nodes.cut(a, b);
+        }
+        send(&mut nodes, "1");
+        nodes.lead(owner, 2);
+        if has_resigned {
+            nodes.event(0, 0, Event::Leading { raft_group: owner, leading: false });
+        }
+        nodes.advance(3_000 + duration_ms);
+        send(&mut nodes, "2");
+        // This shard relays the order.
+        nodes.frozen_shard = Some((2, ShardId(0)));
+        nodes.heal(leader, 2);
+        nodes.advance(500);
+        let outcome = (seqs(&nodes.receive(member).1), nodes.closed.contains(&member));
+        let expected = if duration_ms == 0 { (vec![1, 2], false) } else { (vec![], true) };
+        assert_eq!(outcome, expected, "{leader}, {has_resigned}, {duration_ms}");
+    }
 }
 
 /// A new presence owner serves before all sessions are announced. Until those sessions are closed,
