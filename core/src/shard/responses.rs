@@ -129,9 +129,9 @@ impl Shard {
                 };
                 self.send_gate.on_verdict(ctx, authorizer!(self), (id, &channel), verdict);
             }
-            Requester::Rejections { channel, from, epoch } => {
+            Requester::Rejections(rejections) => {
                 let has_arrived = matches!(response, ShardResponse::Uids(_));
-                self.send_gate.on_confirmation(ctx, (&channel, from, epoch), has_arrived);
+                self.send_gate.on_confirmation(ctx, rejections, has_arrived);
             }
             Requester::Unacked { uid, messages } => {
                 webhook::on_offline_checked(ctx, &uid, &messages, &response);

@@ -5,15 +5,12 @@
 
 use std::sync::Arc;
 
-use super::{Authorizer, SendGate};
+use super::{Authorizer, Rejections, SendGate};
 use crate::{
-    model::id::{ChannelId, RaftGroupId, ShardAddr},
-    peer::envelope::{Epoch, SendOutcome, SendTask, ShardRequest},
+    model::id::{RaftGroupId, ShardAddr},
+    peer::envelope::{Epoch, SendOutcome, SendTask},
     protocol::reason_code::Code,
-    shard::{
-        context::Context,
-        routing::{Destination, Requester},
-    },
+    shard::context::Context,
     util::map::Set,
 };
 
@@ -74,33 +71,12 @@ impl SendGate {
             let outcome = SendOutcome::Done { message_id: task.message.id, seq: 0, code };
             self.respond(ctx, raft_group, (&task, epoch), outcome);
             ctx.metrics.flow.rejected_by_channel += 1;
-            notified.insert((channel.clone(), from, epoch));
+            notified.insert(Rejections { channel: channel.clone(), from, epoch, conn: None });
         }
-        for (channel, from, epoch) in notified {
-            ctx.flow.await_confirmation(&channel);
-            // An empty lookup, which any shard answers immediately.
-            let probe = ShardRequest::Offline { uids: Arc::default() };
-            ctx.request(
-                probe,
-                Destination::Shard(from),
-                Requester::Rejections { channel, from, epoch },
-            );
+        for rejections in notified {
+            ctx.flow.await_confirmation(&rejections.channel);
+            rejections.probe(ctx);
         }
-    }
-
-    /// The round trip after rejections is over. If it failed, the sender must retransmit everything in order.
-    pub(crate) fn on_confirmation(
-        &mut self,
-        ctx: &mut Context,
-        (channel, from, epoch): (&ChannelId, ShardAddr, Epoch),
-        has_arrived: bool,
-    ) {
-        let inflow =
-            self.inflows.get_mut(&(channel.raft_group(ctx.settings.raft_group_count), from));
-        if let Some(inflow) = inflow.filter(|inflow| !has_arrived && inflow.epoch == epoch) {
-            inflow.rejected = Some(epoch);
-        }
-        ctx.flow.on_confirmed(channel);
     }
 
     /// Returns the waiting sends of a Raft group after leadership is lost, so that they go to the

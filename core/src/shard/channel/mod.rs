@@ -4,15 +4,18 @@
 mod admission;
 mod command_cursors;
 mod permissions;
+mod rejections;
 mod room_limits;
 mod room_rate;
 mod visitors;
 
 use std::sync::Arc;
 
+pub(crate) use self::rejections::Rejections;
 use self::{
     command_cursors::Cursors,
     permissions::{bypasses_lists, check_lists, check_member, check_open, check_person},
+    rejections::Unconfirmed,
     room_limits::RoomLimits,
 };
 use crate::{
@@ -53,6 +56,7 @@ pub(crate) struct SendGate {
     inflows: Map<(RaftGroupId, ShardAddr), Inflow>,
     /// The latest remote lookup of this turn, and its request ID.
     last_lookup: Option<(RemoteLookup, u64)>,
+    unconfirmed: Map<Rejections, Unconfirmed>,
     pub(crate) cursors: Cursors,
     pub(crate) room_limits: RoomLimits,
 }
@@ -243,6 +247,7 @@ impl SendGate {
         if code == Code::SystemError || rejected {
             return self.request_retry(ctx, raft_group, task, epoch);
         }
+        let lacks_permission = code != Code::Success;
         let code = match code == Code::Success && authorizer.is_forbidden_command(ctx, task) {
             true => Code::NotAllowSend,
             false => code,
@@ -276,6 +281,15 @@ impl SendGate {
             }
             false => code,
         };
+        let code = match self.unconfirmed_code(task, epoch).filter(|_| code == Code::Success) {
+            None => code,
+            // A retry would let a flooding client delay the other sends of its shard.
+            Some(Code::RateLimit) => {
+                ctx.metrics.sends_limited.channel += 1;
+                Code::RateLimit
+            }
+            Some(_) => return self.request_retry(ctx, raft_group, task, epoch),
+        };
         if code != Code::Success || !message.is_stored() {
             // Without a lease, another leader may have permitted or stored this message (G5, G7).
             if !matches!(code, Code::Success | Code::RateLimit) && !ctx.has_lease(raft_group) {
@@ -291,6 +305,9 @@ impl SendGate {
                 .flatten()
                 .unwrap_or(SendOutcome::Done { message_id: message.id, seq: 0, code });
             self.respond(ctx, raft_group, (task, epoch), done);
+            if lacks_permission || code == Code::RateLimit {
+                self.confirm_rejection(ctx, task, epoch, code);
+            }
             // A dry run has an empty recipient list.
             let has_recipients = task.recipients.as_ref().is_none_or(|plan| !plan.is_empty());
             if code == Code::Success && has_recipients {

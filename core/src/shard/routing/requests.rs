@@ -10,10 +10,11 @@ use crate::{
         jwt::TokenError,
         message::SharedMessage,
     },
-    peer::envelope::{BatchContent, Envelope, Epoch, ShardRequest, ShardResponse},
+    peer::envelope::{BatchContent, Envelope, ShardRequest, ShardResponse},
     protocol::reason_code::Code,
     request::{Failure, Reply, RequestToken},
     shard::{
+        channel::Rejections,
         memory::{Account, Charge, Memory},
         schedule::Status,
         task::Task,
@@ -68,12 +69,7 @@ pub(crate) enum Requester {
     Session(ConnId),
     /// The gate of a channel.
     Gate(ChannelId),
-    /// A channel that has rejected sends of this shard and epoch.
-    Rejections {
-        channel: ChannelId,
-        from: ShardAddr,
-        epoch: Epoch,
-    },
+    Rejections(Rejections),
     Detached,
     /// A session whose device has acknowledged a command message.
     Device {
@@ -360,7 +356,7 @@ impl Context {
                 Requester::Session(_)
                 | Requester::SendRule { .. }
                 | Requester::Gate(_)
-                | Requester::Rejections { .. }
+                | Requester::Rejections(_)
                 | Requester::Detached
                 | Requester::Device { .. }
                 | Requester::Unacked { .. }

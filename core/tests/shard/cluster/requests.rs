@@ -178,6 +178,42 @@ fn g5_g7_rejections_require_a_lease() {
     assert_eq!(nodes.receive(bob).0, [("1".to_owned(), 3, 0)]);
 }
 
+#[test]
+fn g6_send_whose_rejection_was_lost_is_not_stored_after_a_later_one() {
+    let mut stored = Vec::new();
+    for is_member in [false, true] {
+        let mut nodes = four_nodes();
+        nodes.restart_with(0, |settings| settings.sends_per_channel_max = 2);
+        nodes.lead(nodes.raft_group_of("g"), 0);
+        nodes.create_group("g", if is_member { &["bob"] } else { &["ann"] });
+        let bob = nodes.connect(3, "bob");
+        nodes.advance(1_000);
+        for number in ["1", "2"] {
+            nodes.send_wait(bob, "g", 2, number);
+        }
+        nodes.advance(200);
+        for number in ["3", "4", "5"] {
+            nodes.send(bob, "g", 2, number);
+        }
+        // The leader rejects 3 and 4. By the time that it gets 5, it would accept them.
+        nodes.turn(2);
+        nodes.stall(0, 3);
+        nodes.run();
+        nodes.create_group("g", &["bob"]);
+        nodes.resume(0, 3);
+        nodes.tick(1_000);
+        // Only the first rejection arrives.
+        nodes.turn(1);
+        nodes.turn(0);
+        nodes.cut(0, 3);
+        nodes.advance(1_000);
+        nodes.heal_all();
+        nodes.advance(1_000);
+        stored.push(nodes.stored(&ChannelId::new("g", 2)).concat());
+    }
+    assert_eq!(stored, ["45", "1245"]);
+}
+
 /// A person channel's first message is acknowledged once both conversations exist. Here one of them
 /// is in a Raft group whose leader is elected but not yet serving.
 #[test]
