@@ -112,8 +112,8 @@ pub struct Limits {
     pub has_back_to_back_faults: bool,
     /// The workload exceeds the limits of flow control, so sends may be rate limited at any time.
     pub has_overload: bool,
-    /// The cluster was held or mixed at some time, which weakens G8 and G13.
-    pub has_previous_format: bool,
+    /// Until then the cluster was held or mixed, which weakens G8 and G13 for older sessions.
+    pub upgraded: u64,
 }
 
 impl Default for Limits {
@@ -125,7 +125,7 @@ impl Default for Limits {
             response: Duration::from_millis(6500),
             has_back_to_back_faults: false,
             has_overload: false,
-            has_previous_format: false,
+            upgraded: 0,
         }
     }
 }

@@ -164,8 +164,10 @@ impl FaultInjector {
         let mut laggards = cluster.nodes();
         laggards.retain(|node| !victims.contains(node) && self.rng.chance(50));
         // None crashes: G2 excludes a deposed leader that has restarted.
+        let mut deposed = Vec::new();
         if self.rng.chance(50) {
-            laggards.drain(..).for_each(|node| self.split_off(&[node]));
+            deposed.append(&mut laggards);
+            deposed.iter().for_each(|node| self.split_off(&[*node]));
             // The others elect new leaders.
             self.wait(1_000, 2_000).await;
         }
@@ -185,7 +187,7 @@ impl FaultInjector {
         let survivors = cluster.nodes();
         let crash =
             (*self.rng.pick(&survivors), Duration::from_micros(self.rng.between(0, 15_000)));
-        let crash = self.rng.chance(30).then_some(crash);
+        let crash = (self.rng.chance(30) && !deposed.contains(&crash.0)).then_some(crash);
         let recovery = recover(&cluster, *self.rng.pick(&survivors), crash);
         let has_lost_data = self.within(("liveness", "recovery succeeds"), recovery).await?;
         self.within(("liveness", "the survivors serve"), self.placement(|_| true)).await?;

@@ -29,7 +29,7 @@ pub(crate) fn check(facts: &Facts<'_>, limits: &Limits, findings: &mut Findings)
                 check_failover(facts.history, &waits, fault, limits, findings);
             }
             Kind::Stop | Kind::Join if fault.quorum => {
-                check_one_retry(facts, fault, findings);
+                check_one_retry(facts, fault, limits, findings);
                 check_no_failure(facts, fault, limits, findings);
             }
             _ => {}
@@ -326,16 +326,18 @@ fn check_no_failure(facts: &Facts<'_>, fault: &Fault, limits: &Limits, findings:
 }
 
 /// G13, G14: one retry is enough, also for the clients of a stopping node and just after another fault.
-fn check_one_retry(facts: &Facts<'_>, fault: &Fault, findings: &mut Findings) {
-    let during = |message: &Message<'_>| {
-        let mut sent = message.attempts.iter().map(|attempt| attempt.sent);
-        sent.all(|sent| sent >= fault.start && sent <= fault.end)
-    };
+fn check_one_retry(facts: &Facts<'_>, fault: &Fault, limits: &Limits, findings: &mut Findings) {
+    // An attempt that was already in flight counts too, unless an earlier fault explains its failure.
+    let earlier = facts.history.faults.iter().filter(|other| other.start < fault.start);
+    let recovered =
+        earlier.map(|other| other.end.saturating_add(limits.failover.as_nanos() as u64));
+    let span = recovered.max().unwrap_or(0).min(fault.start)..=fault.end;
     let mut failed = facts.messages.iter().filter(|(_, message)| {
-        let attempts = message.attempts.iter().filter(|attempt| !is_too_large(attempt));
-        let attempts = attempts.filter(|attempt| !attempt.is_rate_limited());
-        let tries = attempts.filter(|attempt| attempt.acked().is_none()).count();
-        during(message) && tries > 1
+        let failures = message.attempts.iter().filter(|attempt| {
+            let is_excused = is_too_large(attempt) || attempt.is_rate_limited();
+            attempt.acked().is_none() && !is_excused && span.contains(&attempt.sent)
+        });
+        failures.skip(1).any(|attempt| attempt.sent >= fault.start)
     });
     if let Some((key, message)) = failed.next() {
         let (count, kind, nodes) = (1 + failed.count(), fault.kind, &fault.nodes);

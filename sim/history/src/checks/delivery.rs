@@ -171,7 +171,7 @@ fn missing<'a>(
     let last = got.last().copied().unwrap_or(0);
     // Seqs are in commit order, so a message may be due although it was sent before the login.
     let first_sent = messages.iter().find(|(_, message)| message.sent > session.open);
-    let first_pushed = got.first().filter(|_| !limits.has_previous_format);
+    let first_pushed = got.first().filter(|_| session.open >= limits.upgraded);
     let first = first_sent.map(|(seq, _)| seq).into_iter().chain(first_pushed).min();
     (messages.iter())
         .filter(move |(seq, message)| {

@@ -19,7 +19,7 @@ pub(crate) fn check(history: &History, limits: &Limits, findings: &mut Findings)
     for session in &history.sessions {
         let Session { uid, node, connection, .. } = session;
         let Some(closed) = session.closed else { continue };
-        let age_min = if limits.has_previous_format { SESSION_AGE_MIN } else { 0 };
+        let age_min = if session.open < limits.upgraded { SESSION_AGE_MIN } else { 0 };
         let is_concerned = readers.contains(&**uid)
             && !lost.contains(connection)
             && closed >= session.open + age_min

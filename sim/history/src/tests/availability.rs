@@ -52,6 +52,13 @@ fn g13_allows_failures_only_on_the_stopping_node() {
 }
 
 #[test]
+fn g13_allows_one_retry_of_a_send_that_was_in_flight() {
+    let fails = |attempts| sent(&[fault(Kind::Stop, 2 * S, 3 * S)], attempts, Outcome::Unknown, 5);
+    assert!(fails(&[(2, 1), (3, 4)]).is_empty());
+    assert_eq!(fails(&[(2, 1), (2, 3), (3, 4)]), ["G13"]);
+}
+
+#[test]
 fn g14_allows_no_failure_until_the_next_fault() {
     let faults = [fault(Kind::Join, 5 * S, 9 * S), fault(Kind::Cut, 20 * S, 22 * S)];
     let [error, shed] = [TRY_AGAIN, RATE_LIMITED].map(|reason| Outcome::Refused { reason });

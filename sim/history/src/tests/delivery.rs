@@ -32,7 +32,7 @@ fn g8_covers_a_message_sent_before_the_login_but_committed_after_it() {
         (h.attempts[3].sent, h.attempts[3].connection) = (24, 8);
         add_device(&mut h, "eve", (9, 25), seqs);
         // Otherwise the first push alone would make message 4 due.
-        rules_within(&h, &Limits { has_previous_format: true, ..Limits::default() })
+        rules_within(&h, &Limits { upgraded: u64::MAX, ..Limits::default() })
     };
     assert_eq!(pushed(&[3]), ["G8"]);
     assert!(pushed(&[3, 4]).is_empty());
@@ -41,14 +41,14 @@ fn g8_covers_a_message_sent_before_the_login_but_committed_after_it() {
 #[test]
 fn g8_allows_no_gap_after_the_first_push() {
     // All messages committed before the login.
-    let pushed = |seqs: &[u32], has_previous_format| {
+    let pushed = |seqs: &[u32], upgraded| {
         let mut h = clustered();
         add_device(&mut h, "eve", (9, 46), seqs);
-        rules_within(&h, &Limits { has_previous_format, ..Limits::default() })
+        rules_within(&h, &Limits { upgraded, ..Limits::default() })
     };
-    assert_eq!([pushed(&[2, 4], false), pushed(&[2, 3], false)], [["G8"]; 2]);
-    assert!(pushed(&[2, 3, 4], false).is_empty() && pushed(&[], false).is_empty());
-    assert!(pushed(&[2, 4], true).is_empty());
+    assert_eq!([pushed(&[2, 4], 46), pushed(&[2, 3], 46)], [["G8"]; 2]);
+    assert!(pushed(&[2, 3, 4], 46).is_empty() && pushed(&[], 46).is_empty());
+    assert!(pushed(&[2, 4], 47).is_empty());
 }
 
 #[test]
@@ -61,16 +61,16 @@ fn g8_requires_a_device_to_sync_the_messages_of_its_own_user() {
 
 #[test]
 fn g13_covers_joins_and_new_sessions() {
-    let closes = |kind, has_previous_format| {
+    let closes = |kind, upgraded| {
         let mut h = clustered();
         h.faults = vec![fault(kind, S / 2, 9 * S)];
         h.presences.clear();
         h.sessions[0].closed = Some(S);
-        rules_within(&h, &Limits { has_previous_format, ..Limits::default() })
+        rules_within(&h, &Limits { upgraded, ..Limits::default() })
     };
-    assert_eq!(closes(Kind::Join, false), ["G13"]);
-    assert_eq!(closes(Kind::Stop, false), ["G13"]);
-    assert!(closes(Kind::Stop, true).is_empty());
+    assert_eq!(closes(Kind::Join, 0), ["G13"]);
+    assert_eq!(closes(Kind::Stop, 0), ["G13"]);
+    assert!(closes(Kind::Stop, S).is_empty());
 }
 
 #[test]
