@@ -253,6 +253,8 @@ fn invalid_init_nodes_are_skipped_with_warning() {
     );
     let c = config("", &[("WK_CLUSTER_INITNODES", "1@a"), ("WK_CLUSTER_SERVERADDR", "z:1")]);
     assert!(warnings_of(&c)[0].contains("does not list this node"));
+    let c = config("", &[("WK_CLUSTER_INITNODES", "1@a"), ("WK_CLUSTER_SEED", "1@a:1")]);
+    assert!(!warnings_of(&c).concat().contains("does not list this node"));
     let c = config("", &[("WK_CLUSTER_INITNODES", "1001@a"), ("WK_CLUSTER_SERVERADDR", "z:1")]);
     assert!(warnings_of(&c)[0].contains("differs"));
 }

@@ -152,6 +152,7 @@ impl Cluster {
             return;
         }
         match self.init_nodes.iter().find(|member| member.id == self.node_id) {
+            None if self.seed.is_some() => {}
             None => warnings.push(ConfigWarning::Conflict(format!(
                 "cluster.initNodes does not list this node ({}), which is required for bootstrap",
                 self.node_id
