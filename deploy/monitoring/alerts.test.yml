@@ -138,10 +138,10 @@ tests:
   - interval: 1m
     input_series:
       - { series: 'jindou_nodes_differing{instance="bad"}', values: '1x35' }
-      - { series: 'jindou_nodes_differing{instance="ok"}', values: '0x15 1x20' }
+      - { series: 'jindou_nodes_differing{instance="ok"}', values: '0x5 1x9' }
     alert_rule_test:
       - alertname: SettingsDiffer
-        eval_time: 31m
+        eval_time: 11m
         exp_alerts:
           - exp_labels: { instance: bad, severity: warning }
             exp_annotations:

@@ -11,6 +11,7 @@
 //!        purge.pending   removed content may still be in a file (`purge/removals.rs`)
 //!        purge.enabled   this node has removed content
 //!        paused          what a restore has paused (`src/node/pauses.rs` of the server)
+//!        removed         the cluster has removed this node (`src/node/cluster/host.rs`)
 //!        restore.tmp/    an unfinished restore (`staging.rs`)
 //!        scrub.progress, before-repair-*/     see `disk/scrub.rs`, `salvage/swap.rs`
 //! ```

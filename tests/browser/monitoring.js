@@ -52,12 +52,20 @@ async function errorsAreTranslated(english, chinese) {
 /** Changes some responses, as a loss of quorum or a hung node would. */
 async function partialResults(page) {
   const unknown = 'Unknown: the data is not fully available.';
+  let removed = false;
   await page.route('**/manager/overview', async (route) => {
-    await route.fulfill({ json: { ...await (await route.fetch()).json(), changes: null } });
+    const overview = await (await route.fetch()).json();
+    overview.nodes[0].differing = ['cluster.slotReplicaCount'];
+    await route.fulfill({ json: { ...overview, changes: null, removed } });
   });
   await page.goto(`${manager}/web/`);
   await page.getByText(/^Further node failures tolerated: \d/).waitFor();
   await page.locator('section.block', { hasText: 'Recent admin actions' }).getByText(unknown).waitFor();
+  await page.getByText(/^Node \d+ differs from other nodes in cluster\.slotReplicaCount/).waitFor();
+  removed = true;
+  await page.reload();
+  await page.getByRole('heading', { name: 'This node was removed' }).waitFor();
+  assert.equal(await page.getByText('Safe to stop?').count(), 0);
   await page.route('**/cluster/audit*', (route) => route.fulfill({ status: 400, json: { msg: 'timed out' } }));
   await open(page, 'Audit log');
   await page.getByRole('region', { name: 'Audit log' }).getByText(unknown).waitFor();

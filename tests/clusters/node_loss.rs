@@ -9,7 +9,7 @@ use jindou_testkit::{
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::{FEW_GROUPS, acked::AckedMessages};
+use crate::{FEW_GROUPS, acked::AckedMessages, retention::get_manager};
 
 #[test]
 fn quorum_loss_names_the_missing_nodes() {
@@ -80,18 +80,37 @@ fn await_refusal(cluster: &TestCluster, index: usize, args: &[&str], text: &str)
 fn removed_node_says_so_and_refuses_a_recovery() {
     const REMOVED: &str = "node 3 was removed from the cluster";
     let mut cluster = TestCluster::start(3, FEW_GROUPS);
+    // A member deletes the marker, which a peer that missed its return can cause.
+    let marker = cluster[2].data().join("data/removed");
+    cluster[2].terminate();
+    fs::write(&marker, "").unwrap();
+    cluster[2].restart();
+    eventually("the marker's deletion", || (!marker.exists()).then_some(()));
+
     cluster[2].kill();
     eventually("the removal", || {
         cluster.run_cli(0, &["cluster", "remove", "3"]).status.success().then_some(())
     });
     cluster[2].launch();
-    cluster.await_readyz(2, &format!("reports: {REMOVED}"));
+    cluster.await_readyz(2, REMOVED);
     await_refusal(&cluster, 2, &["recover", "3"], REMOVED);
     let status = await_refusal(&cluster, 2, &["status"], REMOVED);
     assert!(!status.contains("is back") && !status.contains("ONLINE"), "{status}");
     assert_eq!(status.matches(REMOVED).count(), 1, "{status}");
-    cluster[..2].iter_mut().for_each(Node::kill);
+    assert_eq!(get_manager(&cluster[2], "/manager/overview")["removed"], true);
+
+    cluster.kill_all();
+    cluster[2].launch();
+    cluster.await_readyz(2, REMOVED);
+    await_refusal(&cluster, 2, &["status"], REMOVED);
     await_refusal(&cluster, 2, &["recover", "3"], REMOVED);
+
+    cluster[2].kill();
+    fs::remove_file(marker).unwrap();
+    cluster[2].launch();
+    eventually("the recovery", || {
+        cluster.run_cli(2, &["cluster", "recover", "3"]).status.success().then_some(())
+    });
 }
 
 #[test]

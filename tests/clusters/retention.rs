@@ -39,7 +39,7 @@ fn get(api: &Api, path: &str) -> Value {
     eventually(path, || api.try_get_json(path).ok())
 }
 
-fn get_manager(node: &Node, path: &str) -> Value {
+pub fn get_manager(node: &Node, path: &str) -> Value {
     let guest = json!({"username": "guest", "password": "guest"});
     eventually(path, || {
         let login = Api::new(node.manager()).try_post_json("/manager/login", &guest).ok()?;

@@ -98,6 +98,20 @@ fn one_hold_covers_joiners_and_backups_until_it_is_lifted() {
 }
 
 #[test]
+fn status_names_the_offline_node_that_the_upgrade_waits_for() {
+    let mut cluster = TestCluster::prepare(3, FEW_GROUPS);
+    cluster[2].set(HOLD, "true");
+    cluster.bootstrap();
+    cluster[2].terminate();
+    await_status(&cluster[0], "the upgrade waits for offline node 3");
+    cluster[2].set(HOLD, "false");
+    cluster[2].restart();
+    await_raised(&cluster[..]);
+    cluster[2].terminate();
+    assert!(cluster.info(0)["nodes"][2]["awaited"].is_null());
+}
+
+#[test]
 fn hold_survives_a_forced_recovery_a_copy_and_a_repair() {
     let mut cluster = TestCluster::prepare(2, FEW_GROUPS);
     cluster[0].set(HOLD, "true");

@@ -17,6 +17,8 @@ pub struct Resilience {
     pub tolerates: Option<Tolerance>,
     /// Whether rebalancing is paused because a node's zone has just changed.
     pub is_relabelling: bool,
+    /// Whether this node was removed from the cluster, so that the other fields are outdated.
+    pub is_removed: bool,
     /// All members.
     pub nodes: BTreeMap<NodeId, NodeResilience>,
 }
@@ -40,6 +42,9 @@ pub struct NodeResilience {
     /// Present if it is online and has `cluster.upgradeHold`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold: Option<UpgradeHold>,
+    /// Whether it is offline, and the format upgrade waits for it.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub awaited: bool,
     /// Which of `data` and `backups` it keeps in memory or on a container's writable layer.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volatile: Vec<String>,
@@ -132,7 +137,7 @@ mod tests {
         ];
         let nodes = nodes.into_iter().map(|node| serde_json::from_value(node).unwrap());
         let nodes = (1001..).map(NodeId).zip(nodes).collect();
-        let resilience = Resilience { cluster_id: 0xab, tolerates, is_relabelling: false, nodes };
+        let resilience = Resilience { cluster_id: 0xab, tolerates, nodes, ..Resilience::default() };
         Fixture::configured(
             |_, _| Reply::Metrics(Box::default()),
             |node, _| node.cluster = Ok(ClusterView { resilience, ..three_nodes() }),

@@ -66,8 +66,8 @@ pub enum ControlError {
     OldMember { node: u64 },
     #[error("the data directory of this node needs no confirmation")]
     NothingToConfirm,
-    #[error("node {} reports: {}", .by.0, super::admission::removal_message(*.own))]
-    Removed { own: NodeId, by: NodeId },
+    #[error("{}", super::admission::removal_message(*.0))]
+    Removed(NodeId),
     #[error("this node belongs to no cluster yet")]
     NoCluster,
     #[error("waiting for node {0} to commit or abort the recovery")]

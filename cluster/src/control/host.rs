@@ -128,6 +128,12 @@ pub trait Host: 'static {
     fn rejections(&self) -> Vec<(NodeId, String)> {
         Vec::new()
     }
+    /// Whether the data directory records that this node was removed from the cluster.
+    fn has_removal_marker(&self) -> bool {
+        false
+    }
+    /// Durably creates or deletes that marker. A failure is only logged.
+    fn set_removal_marker(&self, _is_removed: bool) {}
     /// Sets the cluster ID and secret used in handshakes.
     fn set_identity(&self, cluster_id: u64, secret: Option<&Bytes>);
     /// Sets the entry format that all nodes can read.

@@ -18,19 +18,17 @@ pub(super) async fn quorum_loss_after_stop(client: &Client) -> Option<String> {
     describe(client, &client.observe_cluster().await, false)
 }
 
-/// Fails if a peer has rejected this node as removed. While this node reaches a metadata leader, that
-/// peer has only missed its return.
+/// Fails if a peer has rejected this node as removed, even before a restart. While this node reaches
+/// a metadata leader, that peer has only missed its return.
 pub(super) fn check_membership(
     client: &Client,
     observed: &ClusterView,
 ) -> Result<(), ControlError> {
-    let own = client.settings().node;
-    match client.host().rejections().into_iter().find(|(_, text)| *text == removal_message(own)) {
-        Some((by, _)) if !observed.leader_reports.contains_key(&METADATA_GROUP) => {
-            Err(ControlError::Removed { own, by })
-        }
-        _ => Ok(()),
-    }
+    let (own, host) = (client.settings().node, client.host());
+    let is_rejected = host.rejections().iter().any(|(_, text)| *text == removal_message(own));
+    let is_removed = !observed.leader_reports.contains_key(&METADATA_GROUP)
+        && (is_rejected || host.has_removal_marker());
+    if is_removed { Err(ControlError::Removed(own)) } else { Ok(()) }
 }
 
 /// `stays`: this node counts as alive.

@@ -430,6 +430,9 @@ impl ClusterInfo {
             }
         }
         for Node { id, resilience, .. } in &self.nodes {
+            if resilience.awaited {
+                writeln!(out, "the upgrade waits for offline node {id}: start or remove it")?;
+            }
             if !resilience.differing.is_empty() {
                 let names = resilience.differing.join(", ").escape_debug().to_string();
                 writeln!(out, "WARNING: node {id} differs from other nodes in {names}")?;

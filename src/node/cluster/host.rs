@@ -2,6 +2,7 @@
 
 use std::{
     cell::{Cell, OnceCell},
+    fs::{self, File},
     io,
     net::TcpListener,
     rc::{Rc, Weak},
@@ -36,6 +37,8 @@ use jindou_storage::Storage;
 use super::mailbox::Mailboxes;
 use super::peer_secret::PeerSecret;
 use crate::node::{health::NodeHealth, pauses::PauseStore, random, restart::RestartHandle};
+
+const REMOVAL_MARKER: &str = "removed";
 
 pub(in crate::node) struct NodeHost {
     pub(super) handle: Handle,
@@ -118,6 +121,20 @@ impl Host for NodeHost {
         let all = peers.filter_map(|peer| Some((peer.node, peer.rejection?)));
         let lasting = all.filter(|(_, rejection)| rejection.code != RejectionCode::Later);
         lasting.map(|(node, rejection)| (node, rejection.to_string())).collect()
+    }
+
+    fn has_removal_marker(&self) -> bool {
+        self.storage.dir().root().join(REMOVAL_MARKER).exists()
+    }
+
+    /// Blocks the shard, which is acceptable once per removal.
+    fn set_removal_marker(&self, is_removed: bool) {
+        let dir = self.storage.dir().root();
+        let path = dir.join(REMOVAL_MARKER);
+        let changed = if is_removed { fs::write(path, "") } else { fs::remove_file(path) };
+        if let Err(error) = changed.and_then(|()| File::open(dir)?.sync_all()) {
+            tracing::warn!(%error, "failed to update the removal marker");
+        }
     }
 
     fn set_identity(&self, cluster_id: u64, secret: Option<&Bytes>) {

@@ -21,6 +21,8 @@ impl ClusterAdmin {
         let healing = self.control.healing(observed);
         let settings = self.control.settings();
         let drift = self.control.metadata().read(|all| observed.setting_drift(settings, all));
+        let may_upgrade = observed.leader_reports.contains_key(&METADATA_GROUP)
+            && observed.nodes.values().all(|report| report.vitals.held_format.is_none());
         let describe = |metadata: &Metadata, id: NodeId| {
             let report = observed.nodes.get(&id);
             let vitals = report.map(|report| &report.vitals);
@@ -30,18 +32,21 @@ impl ClusterAdmin {
             NodeResilience {
                 zone: metadata.zones.get(&id).cloned(),
                 hold: vitals.and_then(|it| Some(hold_view(it.held_format?, metadata, observed))),
+                awaited: may_upgrade && report.is_none() && metadata.format < settings.format,
                 volatile: vitals.map(|vitals| vitals.volatile.clone()).unwrap_or_default(),
                 differing: drift.get(&id).cloned().unwrap_or_default(),
                 unserved: (u64::from(group_count) + 1).saturating_sub(served),
                 healing: healing.get(&id).map(|state| healing_view(state, is_dead, replicas())),
             }
         };
+        let is_removed = self.control.check_membership(observed).is_err();
         self.control.metadata().read(|metadata| Resilience {
             cluster_id: metadata.cluster_id,
             tolerates: observed
                 .tolerance(&metadata.zones, group_count)
                 .map(|tolerance| Tolerance { nodes: tolerance.nodes, zones: tolerance.zones }),
             is_relabelling: metadata.relabelled_at.is_some(),
+            is_removed,
             nodes: metadata.nodes.keys().map(|id| (*id, describe(metadata, *id))).collect(),
         })
     }

@@ -52,6 +52,8 @@ pub(crate) struct OverviewJson<'a> {
     tolerates: Option<Tolerance>,
     #[serde(skip_serializing_if = "is_zero")]
     relabelling: bool,
+    #[serde(skip_serializing_if = "is_zero")]
+    removed: bool,
     nodes: Vec<NodeJson>,
     alarms: Vec<AlarmJson>,
     advice: Vec<AdviceJson>,
@@ -162,6 +164,7 @@ pub(crate) async fn overview(api: &ApiState) -> ApiResult {
         slots,
         tolerates: resilience.tolerates,
         relabelling: resilience.is_relabelling,
+        removed: resilience.is_removed,
         nodes,
         alarms: merged_alarms(api, &all),
         advice: advice(&all, api.node.layout().group_count),

@@ -40,6 +40,8 @@ export const chinese = {
   'It counts as dead; replicas left to rebuild on other nodes: {0}.': '该节点已判定为失效，还有 {0} 个副本待在其他节点上重建。',
   'Its replicas cannot be rebuilt: {0}.': '无法重建其副本：{0}。',
   'Its replicas have been rebuilt on other nodes. Remove it if it will not return.': '其副本已在其他节点上重建。如果它不再恢复，请将其移除。',
+  'Node {0} differs from other nodes in {1}.': '节点 {0} 的以下配置与其他节点不一致：{1}。',
+  'This node was removed from the cluster. Stop it, or start it on an empty directory to join again.': '本节点已被移出集群。请将其停止，或使用空目录启动以重新加入。',
   'The upgrade is held: rollback is possible, and features that need a new format are off. Nodes with cluster.upgradeHold: {0}': '升级已暂缓：仍可回滚，需要新格式的功能尚未启用。设置了 cluster.upgradeHold 的节点：{0}',
   'The upgrade hold was set too late: the previous release cannot read the data. Nodes with cluster.upgradeHold: {0}': '暂缓升级设置得太晚：上一版本已无法读取数据。设置了 cluster.upgradeHold 的节点：{0}',
   'Rebalancing is paused for 10 minutes after a zone has changed.': '可用区变更后，再平衡暂停 10 分钟。',

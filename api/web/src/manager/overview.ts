@@ -41,6 +41,7 @@ export type NodeRow = Partial<Own> & {
   hold?: 'active' | 'too_late';
   zone?: string;
   volatile?: string[];
+  differing?: string[];
   healing?: Healing;
   id: string;
   addr: string;
@@ -70,6 +71,7 @@ export type Overview = {
   /** Absent without a quorum. */
   tolerates?: Tolerance;
   relabelling?: boolean;
+  removed?: boolean;
   /** Null while the audit log is unavailable. */
   changes: AuditRow[] | null;
   errors: unknown[];

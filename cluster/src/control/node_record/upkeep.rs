@@ -15,7 +15,7 @@ use crate::{
         Client, ControlError,
         id_reservation::IdReservation,
         message::{GroupReport, RecoveryState},
-        quorum_status::quorum_loss,
+        quorum_status::{check_membership, describe},
         recovery::{Rollback, restore::CopyCheck},
     },
     placement,
@@ -46,6 +46,7 @@ impl<'a> NodeMonitor<'a> {
     pub(in crate::control) async fn run(self) -> Result<(), ControlError> {
         let mut was_missing = false;
         let mut was_late = None;
+        let mut is_marked = self.client.host().has_removal_marker();
         loop {
             self.prepare_format().await;
             self.log_upgrade_hold(&mut was_late);
@@ -55,8 +56,16 @@ impl<'a> NodeMonitor<'a> {
             let is_healthy = self.client.host().peers().iter().all(|(_, is_up)| *is_up)
                 && own.is_some_and(|(_, report)| report.groups.iter().all(is_led));
             let is_recovering = self.record.read(|record| record.recovering.is_some());
-            let missing =
-                if is_healthy || is_recovering { None } else { quorum_loss(self.client).await };
+            let mut missing = None;
+            if is_marked || !(is_healthy || is_recovering) {
+                let observed = self.client.observe_cluster().await;
+                let is_removed = check_membership(self.client, &observed).is_err();
+                if is_removed != is_marked {
+                    self.client.host().set_removal_marker(is_removed);
+                    is_marked = self.client.host().has_removal_marker();
+                }
+                missing = describe(self.client, &observed, true);
+            }
             // Report only after two consecutive checks: nodes are slow to respond just after a
             // start.
             let lasts = std::mem::replace(&mut was_missing, missing.is_some());

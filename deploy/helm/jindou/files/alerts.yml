@@ -70,9 +70,9 @@ groups:
           runbook_url: docs/operate/troubleshooting.md#toofewreplicas
 
       - alert: SettingsDiffer
-        # A rolling restart may be changing them.
+        # A rolling restart may be changing them. Not later than TooFewReplicas, which it can explain.
         expr: jindou_nodes_differing > 0
-        for: 30m
+        for: 10m
         labels: { severity: warning }
         annotations:
           summary: Nodes disagree on a cluster-wide setting, which jindou cluster status names.

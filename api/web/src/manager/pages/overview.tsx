@@ -206,7 +206,8 @@ export function OverviewPage() {
       <div class="flow overview">
         <Trouble problem={problem} />
         {!data && !problem && <Empty isBusy />}
-        {data && (
+        {data?.removed && <section class="verdict bad" role="alert"><h1>{t('This node was removed from the cluster. Stop it, or start it on an empty directory to join again.')}</h1></section>}
+        {data && !data.removed && (
           <>
             <Verdict overview={data} />
             <Risks overview={data} />

@@ -1,4 +1,4 @@
-// Tolerated failures, healing, upgrade holds and volatile storage.
+// Tolerated failures, healing, differing settings, upgrade holds and volatile storage.
 
 import { count, span } from '../format';
 import type { Healing, Overview, Tolerance } from '../overview';
@@ -30,6 +30,7 @@ export function Risks({ overview: { nodes, relabelling } }: { overview: Overview
   const unlabelled = nodes.some(({ zone }) => zone) && ids(({ zone }) => !zone);
   const [held, late] = ['active', 'too_late'].map((state) => ids(({ hold }) => hold === state));
   const risks = [
+    ...nodes.map(({ id, differing }) => differing && t('Node {0} differs from other nodes in {1}.', id, differing.join(', '))),
     held && t('The upgrade is held: rollback is possible, and features that need a new format are off. Nodes with cluster.upgradeHold: {0}', held),
     late && t('The upgrade hold was set too late: the previous release cannot read the data. Nodes with cluster.upgradeHold: {0}', late),
     data && t('Data is outside every volume or in memory, and is lost when the container is recreated. Nodes: {0}', data),
