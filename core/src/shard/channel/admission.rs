@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use super::{Authorizer, Rejections, SendGate};
+use super::{Authorizer, SendGate};
 use crate::{
     model::id::{RaftGroupId, ShardAddr},
     peer::envelope::{Epoch, SendOutcome, SendTask},
     protocol::reason_code::Code,
-    shard::context::Context,
+    shard::{context::Context, routing::Rejections},
     util::map::Set,
 };
 

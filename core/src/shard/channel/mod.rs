@@ -11,7 +11,6 @@ mod visitors;
 
 use std::sync::Arc;
 
-pub(crate) use self::rejections::Rejections;
 use self::{
     command_cursors::Cursors,
     permissions::{bypasses_lists, check_lists, check_member, check_open, check_person},
@@ -38,7 +37,7 @@ use crate::{
         context::Context,
         rate_limit,
         replica::{Replicas, Waiter, digest_of, other_digest_of},
-        routing::{Caller, Destination, Requester},
+        routing::{Caller, Destination, Rejections, Requester},
         system_accounts::SystemAccounts,
         task::Task,
     },

@@ -8,24 +8,13 @@ use std::sync::Arc;
 
 use super::SendGate;
 use crate::{
-    model::id::{ChannelId, ConnId, ShardAddr},
     peer::envelope::{Epoch, SendTask, ShardRequest},
     protocol::reason_code::Code,
     shard::{
         context::Context,
-        routing::{Destination, Requester},
+        routing::{Destination, Rejections, Requester},
     },
 };
-
-/// The sends of one shard and epoch that a channel has rejected.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Rejections {
-    pub(super) channel: ChannelId,
-    pub(super) from: ShardAddr,
-    pub(super) epoch: Epoch,
-    /// `None` if the channel's window rejected them, in which case the whole channel waits.
-    pub(super) conn: Option<ConnId>,
-}
 
 /// A connection's latest rejection.
 #[derive(Debug)]

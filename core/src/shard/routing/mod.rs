@@ -10,7 +10,7 @@ mod cut_off;
 mod requests;
 mod sends;
 
-pub(crate) use self::requests::{Caller, Destination, FinishedRequest, Requester};
+pub(crate) use self::requests::{Caller, Destination, FinishedRequest, Rejections, Requester};
 use self::{cut_off::Connectivity, requests::PendingRequests, sends::Sends};
 use super::{context::Context, invariants::Audit, memory::Memory, schedule::Status};
 use crate::{

@@ -10,11 +10,10 @@ use crate::{
         jwt::TokenError,
         message::SharedMessage,
     },
-    peer::envelope::{BatchContent, Envelope, ShardRequest, ShardResponse},
+    peer::envelope::{BatchContent, Envelope, Epoch, ShardRequest, ShardResponse},
     protocol::reason_code::Code,
     request::{Failure, Reply, RequestToken},
     shard::{
-        channel::Rejections,
         memory::{Account, Charge, Memory},
         schedule::Status,
         task::Task,
@@ -24,6 +23,16 @@ use crate::{
 
 /// The maximum number of pending requests per shard. Further ones are rejected.
 const COUNT_MAX: usize = 65_536;
+
+/// The sends of one shard and epoch that a channel has rejected.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Rejections {
+    pub(crate) channel: ChannelId,
+    pub(crate) from: ShardAddr,
+    pub(crate) epoch: Epoch,
+    /// `None` if the channel's window rejected them, in which case the whole channel waits.
+    pub(crate) conn: Option<ConnId>,
+}
 
 /// The destination of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
