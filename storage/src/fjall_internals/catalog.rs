@@ -1,11 +1,11 @@
-//! The catalog of a closed database: keyspace 0, with the names and options of all others.
+//! The catalog of a database: keyspace 0, with the names and options of all others.
 //!
 //! ```text
 //! 'n' | keyspace ID u64           the name                                          big-endian
 //! 'c' | keyspace ID u64 | option  a policy: level count u8 | one value per level; the last repeats
 //! ```
 
-use std::{collections::BTreeSet, path::Path};
+use std::{collections::BTreeSet, fs::File, io, os::unix::fs::MetadataExt as _, path::Path};
 
 use fjall::{AbstractTree as _, AnyTree, SeqNo};
 use lsm_tree::{Config, Guard as _, SequenceNumberCounter};
@@ -16,6 +16,10 @@ const PARTITIONING_OPTIONS: [&str; 2] =
     ["filter_block_partitioning_policy", "index_block_partitioning_policy"];
 const AT_ALL_LEVELS: [u8; 2] = [1, 1];
 
+/// After a failed compaction, fjall may still use tables that the manifest lacks.
+const RECENT_TABLE_COUNT: usize = 6;
+
+/// The database must be closed.
 fn open(database: &Path) -> fjall::Result<AnyTree> {
     let path = data_files::keyspaces_dir(database).join(CATALOG.to_string());
     let seqno = SequenceNumberCounter::default();
@@ -59,6 +63,23 @@ pub(crate) fn partition_all_levels(database: &Path) -> fjall::Result<()> {
     let mut table = catalog.ingestion()?;
     outdated.into_iter().try_for_each(|key| table.write(key, AT_ALL_LEVELS.as_slice()))?;
     Ok(table.finish()?)
+}
+
+/// Frees the space of an open catalog's former tables, while no keyspace is created or deleted.
+/// fjall keeps them open, and each is a copy of all rows, so their size would grow quadratically.
+pub(crate) fn truncate_former_tables(database: &Path) -> io::Result<()> {
+    let catalog = data_files::keyspaces_dir(database).join(CATALOG.to_string());
+    let Some(live) = data_files::list(&catalog)? else { return Ok(()) };
+    let tables = data_files::numbered(&catalog.join("tables"), "")?;
+    for (_, path) in tables.iter().rev().skip(RECENT_TABLE_COUNT) {
+        let metadata = path.metadata()?;
+        // A copy of the directory may share the file.
+        if metadata.len() > 0 && metadata.nlink() == 1 && live.iter().all(|file| file.path != *path)
+        {
+            File::options().write(true).open(path)?.set_len(0)?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::{fs::File, path::Path, sync::PoisonError, thread, time::Duration};
 
-use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, PersistMode, SeqNo};
 
 use crate::{
     disk::sync_marker::{self, CommitTracker},
@@ -84,8 +84,18 @@ pub(crate) fn wait_for_flushes(database: &Database) -> fjall::Result<()> {
     Ok(())
 }
 
+/// Empties a keyspace that is no longer read or written, and deletes its tables. `clear` alone would
+/// leave them on disk, and a running compaction could bring rows back.
+pub(crate) fn clear_keyspace(keyspace: &Keyspace) -> fjall::Result<()> {
+    let tree = &keyspace.tree;
+    let _no_flush = tree.get_flush_lock();
+    tree.drop_range::<&[u8], _>(..)?;
+    keyspace.clear()?;
+    Ok(tree.get_version_history_lock().maintenance(keyspace.path(), SeqNo::MAX)?)
+}
+
 /// Deletes a keyspace that is no longer read and has no blob files. fjall alone would leave its
-/// tables open in the descriptor cache, and so on disk, including those that `clear` has dropped.
+/// tables open in the descriptor cache, and so on disk.
 pub(crate) fn delete_keyspace(database: &Database, keyspace: Keyspace) -> fjall::Result<()> {
     let tree = &keyspace.tree;
     if let Some(cache) = &tree.tree_config().descriptor_table {

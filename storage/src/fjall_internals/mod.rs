@@ -21,6 +21,8 @@
 //! 13. `journal::retire`: the size at which journals rotate.
 //! 14. `detached`: an iterator owns its version, whose files are deleted only when it is dropped.
 //! 15. `database::delete_keyspace`, `rewrite::swap`: which files enter and leave the descriptor cache.
+//! 16. `database::clear_keyspace`: `drop_range` waits for compactions, and deletes files.
+//! 17. `catalog`: fjall never releases its rows or tables, but reads only the latest version.
 //!
 //! Also check whether these defects of fjall 3.1.13 and lsm-tree 3.1.10 remain. They have not been
 //! reported upstream.

@@ -1,6 +1,9 @@
 //! Creates, flushes and deletes log keyspaces in the background.
 
-use std::thread::{Builder, JoinHandle};
+use std::{
+    path::PathBuf,
+    thread::{Builder, JoinHandle},
+};
 
 use fjall::{
     Database, Keyspace, KeyspaceCreateOptions,
@@ -9,7 +12,10 @@ use fjall::{
 
 use crate::{
     data_dir::sync_dir,
-    fjall_internals::database::{delete_keyspace, start_flush, wait_for_flushes},
+    fjall_internals::{
+        catalog, data_files,
+        database::{clear_keyspace, delete_keyspace, start_flush, wait_for_flushes},
+    },
     keyspace::raft_log::log_generation,
 };
 
@@ -17,7 +23,7 @@ use crate::{
 pub(super) enum Job {
     /// Creates a keyspace for the next generation.
     Create,
-    /// Empties an obsolete, never-flushed keyspace for reuse.
+    /// Empties an obsolete keyspace for reuse.
     Clear(Keyspace),
     /// Flushes a keyspace that has been in memory too long.
     Flush(Keyspace),
@@ -38,11 +44,18 @@ pub(super) struct Maintenance {
 
 impl Maintenance {
     /// `number` is the next keyspace number.
-    pub(super) fn start(database: Database, mut number: u64) -> std::io::Result<Self> {
+    pub(super) fn start(
+        database: Database,
+        path: PathBuf,
+        mut number: u64,
+    ) -> std::io::Result<Self> {
+        // A crash may have interrupted the creation of a spare.
+        sync_dir(&data_files::keyspaces_dir(&path))?;
         let (jobs, inbox) = flume::unbounded();
         let (outbox, ready) = flume::unbounded();
         let thread = Builder::new().name("log-keeper".into()).spawn(move || {
             for job in inbox {
+                let changes_catalog = matches!(job, Job::Create | Job::Delete(_));
                 let result = match job {
                     Job::Create => {
                         number += 1;
@@ -59,6 +72,9 @@ impl Maintenance {
                 };
                 if let Some(result) = result.transpose() {
                     let _ = outbox.send(result);
+                }
+                if changes_catalog && let Err(error) = catalog::truncate_former_tables(&path) {
+                    tracing::warn!(%error, "failed to free the log's former catalog tables");
                 }
             }
         })?;
@@ -113,9 +129,9 @@ fn create(database: &Database, number: u64) -> fjall::Result<Keyspace> {
 }
 
 /// A crash during the clear may resurrect rows, but not the header row. The next startup then
-/// deletes the keyspace.
+/// does not read the keyspace.
 fn clear(keyspace: &Keyspace) -> fjall::Result<()> {
-    keyspace.clear()?;
+    clear_keyspace(keyspace)?;
     init_spare(keyspace)
 }
 

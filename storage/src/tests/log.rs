@@ -11,7 +11,10 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::{Client, large_dir, log_state, no_failure, small_dir};
-use crate::{DiskLog, LogOptions, LogState, LogStorage, MemoryLog, Outcome};
+use crate::{
+    DiskLog, LogOptions, LogState, LogStorage, MemoryLog, Outcome,
+    fjall_internals::data_files::numbered,
+};
 
 /// Small limits, so that generations are filled, deleted, flushed and relocated.
 fn small_log(path: &Path) -> DiskLog {
@@ -221,6 +224,25 @@ fn slow_group_does_not_pin_generations() {
     let log = DiskLog::open(&options, no_failure()).unwrap();
     assert_eq!(load(&log, &client, 2).tail, entries(0..1_500, 50));
     assert_eq!(load(&log, &client, 1).tail, entries(7_496..7_500, 20_000));
+}
+
+/// fjall's catalog keeps rows for every keyspace that ever existed, and all of its former tables.
+#[test]
+fn flushed_generations_leave_nothing_behind() {
+    let (dir, client) = (small_dir(), Client::new());
+    let log = small_log(dir.path());
+    for index in 0..200u64 {
+        append(&log, &client, 1, index..index + 1, 10_000);
+        log.purge_to(1, index.saturating_sub(10), Bytes::new(), client.done());
+        client.wait_all();
+    }
+    assert_eq!(load(&log, &client, 1).tail, entries(190..200, 10_000));
+    let keyspaces = numbered(&dir.path().join("keyspaces"), "").unwrap();
+    let created = keyspaces.last().unwrap().0;
+    let size = disk_size(&dir.path().join("keyspaces/0/tables"));
+    assert!(created < 40 && size < 160 << 10, "{created} keyspaces, a catalog of {size} bytes");
+    let tables = keyspaces.iter().skip(1).flat_map(|(_, path)| numbered(&path.join("tables"), ""));
+    assert!(tables.flatten().count() < 80);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! ```text
 //! log-4              log-5         log-6         log-7             log-8
 //! [oldest, flushed]  [in memory]   [in memory]   [newest: active]  [spare]
-//!     └─► deleted once purged          └─► cleared and reused once purged
+//!     └─────────────────┴─────────────┴─► cleared and reused once purged
 //! ```
 //!
 //! Entries normally live for seconds. In a single keyspace each would be flushed and compacted, and fjall
@@ -13,9 +13,8 @@
 //! generations are flushed only when purging lags, to bound memory and journals, and the few
 //! entries that pin one are relocated to the newest.
 //!
-//! Creating or deleting a keyspace blocks all writers for about twenty fsyncs, so an unflushed one
-//! is cleared and reused. Clearing leaves old tables on disk, so a keyspace is deleted after a
-//! flush or a limited number of uses.
+//! Creating or deleting a keyspace blocks all writers for about twenty fsyncs, and enlarges fjall's
+//! catalog for good, so keyspaces are cleared and reused.
 
 mod purge;
 mod size_limit;
@@ -55,10 +54,8 @@ use crate::{
 const JOURNAL_SIZE_MAX: u64 = 1 << 30;
 /// Maximum unflushed bytes in an idle log.
 const IDLE_SIZE_MAX: u64 = 1 << 20;
-/// Maximum number of spare keyspaces.
-const SPARE_COUNT_MAX: usize = 8;
-/// Uses of a keyspace before it is deleted.
-const USE_COUNT_MAX: u32 = 100;
+/// Maximum number of spare keyspaces. Only the log of an outage should leave more.
+const SPARE_COUNT_MAX: usize = 64;
 /// Above this many generations, sparse ones are relocated.
 const RELOCATION_THRESHOLD: usize = 3;
 /// Bytes of generations that are released at once. Spares are prepared behind their deletion, so
@@ -73,8 +70,6 @@ pub(super) struct LogStore {
     spares: Vec<Keyspace>,
     /// Spares being created or cleared.
     pending_spares: usize,
-    /// Use count by keyspace ID.
-    uses: BTreeMap<u64, u32>,
     groups: BTreeMap<u16, GroupIndex>,
     /// Metadata rows, copied into each new generation.
     meta: BTreeMap<(u16, MetaKind), Vec<u8>>,
@@ -98,8 +93,6 @@ struct Generation {
     usage: BTreeMap<u16, (u64, u64)>,
     /// The value of `size_written` at the first unflushed write.
     unflushed_since: Option<u64>,
-    /// Whether entries may be in tables.
-    is_flushed: bool,
     /// Whether it may hold removed content, so that the running purge must release it.
     is_stale: bool,
 }
@@ -112,7 +105,6 @@ impl Generation {
             entry_count: 0,
             usage: BTreeMap::new(),
             unflushed_since: (in_memory > 0).then_some(0),
-            is_flushed: true,
             is_stale: false,
             keyspace,
         }
@@ -142,16 +134,14 @@ impl LogStore {
         })?;
         let found = |e| OpenError::from_read(&options.path, e);
         let keyspaces = ExistingKeyspaces::scan(&database).map_err(found)?;
-        let maintenance = Maintenance::start(database.clone(), keyspaces.next_number)
-            .map_err(|source| OpenError::Thread { source })?;
-        maintenance.submit(Job::Create);
-        keyspaces.unused.into_iter().map(Job::Delete).for_each(|job| maintenance.submit(job));
+        let maintenance =
+            Maintenance::start(database.clone(), options.path.clone(), keyspaces.next_number)
+                .map_err(|source| OpenError::Thread { source })?;
         let mut store = Self {
             maintenance,
             generations: keyspaces.generations,
             spares: Vec::new(),
-            pending_spares: 1,
-            uses: BTreeMap::new(),
+            pending_spares: 0,
             groups: BTreeMap::new(),
             meta: BTreeMap::new(),
             commits,
@@ -162,6 +152,8 @@ impl LogStore {
             has_release_backlog: false,
             database,
         };
+        keyspaces.unused.into_iter().for_each(|keyspace| store.recycle(keyspace));
+        store.ensure_spare();
         store.recover().map_err(found)?;
         store.update_excess();
         Ok(store)
@@ -227,21 +219,32 @@ impl LogStore {
                 keyspace
             }
         };
-        *self.uses.entry(head.id()).or_default() += 1;
-        if self.spares.is_empty() && self.pending_spares == 0 {
-            self.pending_spares += 1;
-            self.maintenance.submit(Job::Create);
-        }
+        self.ensure_spare();
         let mut batch = Batch::new(self.database.batch(), head.clone(), order);
         let value = log_generation::encode(order);
         batch.rows.insert(&head, log_generation::HEAD_KEY, value);
         batch.meta = self.meta.clone();
         let is_stale = relocate(self, &mut batch)?;
         self.flush_beyond(self.memory_size_max.saturating_sub(self.generation_size_max));
-        self.generations
-            .insert(order, Generation { is_flushed: false, is_stale, ..Generation::new(head) });
+        self.generations.insert(order, Generation { is_stale, ..Generation::new(head) });
         self.update_excess();
         Ok(batch)
+    }
+
+    fn ensure_spare(&mut self) {
+        if self.spares.is_empty() && self.pending_spares == 0 {
+            self.pending_spares += 1;
+            self.maintenance.submit(Job::Create);
+        }
+    }
+
+    fn recycle(&mut self, keyspace: Keyspace) {
+        if self.spares.len() + self.pending_spares < SPARE_COUNT_MAX {
+            self.pending_spares += 1;
+            self.maintenance.submit(Job::Clear(keyspace));
+        } else {
+            self.maintenance.submit(Job::Delete(keyspace));
+        }
     }
 
     /// Continues a release that was too large for one step. Returns whether more remains.
@@ -266,23 +269,12 @@ impl LogStore {
             .map(|segment| segment.generation)
             .chain(newest)
             .collect();
-        let dead = self.generations.extract_if(.., |order, _| !needed.contains(order));
         let mut released_size = 0;
-        for (_, generation) in dead {
-            let Generation { keyspace, is_flushed, size, .. } = generation;
-            let uses = self.uses.get(&keyspace.id()).copied().unwrap_or(USE_COUNT_MAX);
-            let is_wanted = self.spares.len() + self.pending_spares < SPARE_COUNT_MAX;
-            if is_flushed || uses >= USE_COUNT_MAX || !is_wanted {
-                self.uses.remove(&keyspace.id());
-                self.maintenance.submit(Job::Delete(keyspace));
-            } else {
-                self.pending_spares += 1;
-                self.maintenance.submit(Job::Clear(keyspace));
-            }
+        while released_size < RELEASE_SIZE_MAX {
+            let dead = self.generations.extract_if(.., |order, _| !needed.contains(order)).next();
+            let Some((_, Generation { keyspace, size, .. })) = dead else { break };
+            self.recycle(keyspace);
             released_size += size;
-            if released_size >= RELEASE_SIZE_MAX {
-                break;
-            }
         }
         self.has_release_backlog = released_size >= RELEASE_SIZE_MAX;
     }
@@ -344,7 +336,6 @@ impl LogStore {
             if generation.unflushed_since.is_some_and(|since| self.size_written - since > size_max)
             {
                 generation.unflushed_since = None;
-                generation.is_flushed = true;
                 self.maintenance.submit(Job::Flush(generation.keyspace.clone()));
             }
         }
