@@ -173,12 +173,25 @@ impl BatchContent {
 
     /// Applies [`Except::flip_time`] to the content.
     #[must_use]
-    pub fn flip_time(mut self, clock_ms: i64) -> Self {
+    pub fn flip_time(self, clock_ms: i64) -> Self {
+        self.map_except(|except| except.flip_time(clock_ms))
+    }
+
+    /// Shortens a received age, because the clock that measured it may run faster than this node's.
+    /// A cutoff before the commit would exclude sessions whose sync lacks the message (G8).
+    pub(crate) fn allow_for_drift(self) -> Self {
+        self.map_except(|except| match except {
+            Except::Since { ms, sender } => Except::Since { ms: ms - ms / 128, sender },
+            Except::None | Except::Sender(_) => except,
+        })
+    }
+
+    fn map_except(mut self, change: impl FnOnce(Except) -> Except) -> Self {
         if let Self::Deliver { except, .. }
         | Self::FanOut { except, .. }
         | Self::DeliverCached { except, .. } = &mut self
         {
-            *except = except.flip_time(clock_ms);
+            *except = change(*except);
         }
         self
     }

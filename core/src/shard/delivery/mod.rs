@@ -352,7 +352,7 @@ impl Delivery {
         receipt: Option<Receipt>,
         content: BatchContent,
     ) -> Option<(BatchContent, Completion)> {
-        let content = content.flip_time(ctx.now.clock_ms());
+        let content = content.allow_for_drift().flip_time(ctx.now.clock_ms());
         match receipt {
             None => Some((content, Completion::None)),
             Some(receipt) if self.completions.accept(ctx, &receipt, &content) => {
@@ -479,4 +479,33 @@ fn warn_no_recipients(ctx: &mut Context, message: &SharedMessage) {
         };
         Warning::new("message has no recipients").channel(channel).reason(reason)
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::{
+        model::{id::ShardId, message::Message},
+        settings::Settings,
+    };
+
+    /// The message committed at 0, and has waited a minute on a node whose clock is 0.5% fast.
+    #[test]
+    fn cutoff_is_not_before_the_commit_despite_drift() {
+        let mut ctx = Context::new(ShardId(0), Arc::new(Settings::default()), [0; 32]);
+        ctx.now.mono_ms = 60_000;
+        let (message, parts) = (Arc::new(Message::example()), Parts::new());
+        let except = Except::Since { ms: 60_300, sender: None };
+        let accepted = Delivery::default().accept_batch(
+            &mut ctx,
+            None,
+            BatchContent::Deliver { message, parts, except },
+        );
+        assert!(matches!(
+            accepted,
+            Some((BatchContent::Deliver { except: Except::Since { ms: 0..500, .. }, .. }, _))
+        ));
+    }
 }

@@ -24,7 +24,7 @@ use crate::{
 
 /// How long deliveries wait at a new leader for shards that have not announced their sessions.
 const ANNOUNCE_TIMEOUT_MS: u64 = 1_000;
-/// The clock drift tolerated between two nodes during a delivery.
+/// The clock error tolerated between two nodes, beyond the drift that grows with a delivery's age.
 const DRIFT_MS: u16 = 10;
 /// The longest assumed transit time of an announcement.
 const TRANSIT_MS: u16 = 1_000;
