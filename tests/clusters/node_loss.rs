@@ -91,6 +91,8 @@ fn removed_node_says_so_and_refuses_a_recovery() {
     eventually("the removal", || {
         cluster.run_cli(0, &["cluster", "remove", "3"]).status.success().then_some(())
     });
+    // Without a secret of its own, a manager login needs the cluster.
+    cluster[2].set("WK_JWT_SECRET", "a secret that only node 3 has been given");
     cluster[2].launch();
     cluster.await_readyz(2, REMOVED);
     await_refusal(&cluster, 2, &["recover", "3"], REMOVED);
