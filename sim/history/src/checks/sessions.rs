@@ -24,10 +24,26 @@ pub(crate) fn check(history: &History, limits: &Limits, findings: &mut Findings)
             && !lost.contains(connection)
             && closed >= session.open + age_min
             && history.faults.iter().any(|fault| fault.start <= closed);
-        if is_concerned && !history.faults.iter().any(|it| may_close(it, *node, closed, limits)) {
+        let explains = |fault| {
+            may_close(fault, *node, closed, limits)
+                || is_second_crash(history, fault, closed, limits)
+        };
+        if is_concerned && !history.faults.iter().any(explains) {
             findings.add("G13", format!("{uid} lost its connection to {node} at {closed}"));
         }
     }
+}
+
+/// Whether a session closed during the failover of a crash that closely followed another fault. A
+/// replica that has just returned may then be elected before it can redeliver.
+fn is_second_crash(history: &History, fault: &Fault, closed: u64, limits: &Limits) -> bool {
+    let failover = limits.failover.as_nanos() as u64;
+    let is_recent = |other: &Fault| {
+        other.start < fault.start && fault.start < other.end.saturating_add(failover)
+    };
+    matches!(fault.kind, Kind::Kill | Kind::Vanish | Kind::Wipe)
+        && (fault.start..=fault.start + failover).contains(&closed)
+        && history.faults.iter().any(is_recent)
 }
 
 /// Whether a fault explains that a session on `node` closed at this time.

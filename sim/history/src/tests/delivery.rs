@@ -60,6 +60,22 @@ fn g8_requires_a_device_to_sync_the_messages_of_its_own_user() {
 }
 
 #[test]
+fn g13_allows_closes_in_a_crash_just_after_another_fault() {
+    let closes = |kind, start, closed| {
+        rules(clustered(), move |h| {
+            h.faults = vec![fault(Kind::Stop, S / 2, S), fault(kind, start * S, 9 * S)];
+            h.presences.clear();
+            h.sessions[0].closed = Some(closed * S);
+        })
+    };
+    assert!(closes(Kind::Kill, 3, 5).is_empty());
+    assert_eq!(
+        [closes(Kind::Kill, 4, 5), closes(Kind::Kill, 3, 7), closes(Kind::Stop, 3, 5)],
+        [["G13"]; 3]
+    );
+}
+
+#[test]
 fn g13_covers_joins_and_new_sessions() {
     let closes = |kind, upgraded| {
         let mut h = clustered();
