@@ -3,6 +3,7 @@
 use std::{borrow::Cow, collections::BTreeMap, fmt, time::Duration};
 
 use super::delivery::Members;
+use super::sessions::SESSION_AGE_MIN;
 use crate::{
     Attempt, Facts, Fault, Findings, History, Kind, Limits, Message,
     record::{DISK_FULL, Outcome},
@@ -310,6 +311,7 @@ fn check_no_failure(facts: &Facts<'_>, fault: &Fault, limits: &Limits, findings:
                 && attempt.sent < next
                 && failed_by >= fault.start
                 && !faults.iter().any(|other| explains(other, attempt, failed_by))
+                && !is_lost_with_new_session(facts.history, attempt, limits)
             {
                 failed.push(attempt);
             }
@@ -323,6 +325,15 @@ fn check_no_failure(facts: &Facts<'_>, fault: &Fault, limits: &Limits, findings:
         );
         findings.add(planned_rule(fault), text);
     }
+}
+
+/// In a held or mixed cluster, a leader change can close a new connection, with its sends in flight.
+fn is_lost_with_new_session(history: &History, attempt: &Attempt, limits: &Limits) -> bool {
+    let mut same = history.attempts.iter().filter(|other| other.connection == attempt.connection);
+    attempt.sent < limits.upgraded
+        && attempt.place > 0
+        && attempt.outcome == Outcome::Unknown
+        && same.all(|other| other.sent.abs_diff(attempt.sent) < SESSION_AGE_MIN)
 }
 
 /// G13, G14: one retry is enough, also for the clients of a stopping node and just after another fault.

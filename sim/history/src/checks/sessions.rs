@@ -8,7 +8,7 @@ use crate::{Fault, Findings, History, Kind, Limits, Session};
 /// much.
 const CLOSE_TOLERANCE: u64 = 3_000_000_000;
 /// In the previous release's format, a leader change can close a session younger than this.
-const SESSION_AGE_MIN: u64 = 2_000_000_000;
+pub(super) const SESSION_AGE_MIN: u64 = 2_000_000_000;
 /// A crashed node that serves again this soon may be its own successor, and must then close sessions.
 const QUICK_RESTART_MAX: u64 = 1_500_000_000;
 

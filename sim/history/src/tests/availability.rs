@@ -52,6 +52,23 @@ fn g13_allows_failures_only_on_the_stopping_node() {
 }
 
 #[test]
+fn g13_allows_a_held_cluster_to_fail_the_sends_of_a_new_connection() {
+    let fails = |upgraded, is_new| {
+        let mut h = clustered();
+        h.faults = vec![fault(Kind::Stop, S, 9 * S)];
+        late(&mut h, 3, 3 * S, 4 * S);
+        h.pushes[2].at = 4 * S;
+        let connection = if is_new { 9 } else { h.attempts[0].connection };
+        let (sent, outcome) = (3 * S - 1, Outcome::Unknown);
+        h.attempts
+            .insert(3, Attempt { connection, place: 9, sent, outcome, ..h.attempts[3].clone() });
+        rules_within(&h, &Limits { upgraded, ..Limits::default() })
+    };
+    assert!(fails(u64::MAX, true).is_empty());
+    assert_eq!([fails(u64::MAX, false), fails(0, true)], [["G13"]; 2]);
+}
+
+#[test]
 fn g13_allows_one_retry_of_a_send_that_was_in_flight() {
     let fails = |attempts| sent(&[fault(Kind::Stop, 2 * S, 3 * S)], attempts, Outcome::Unknown, 5);
     assert!(fails(&[(2, 1), (3, 4)]).is_empty());
