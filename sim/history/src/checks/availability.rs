@@ -255,7 +255,8 @@ fn check_failover(
     }
     let to = until(history, fault);
     // A gap that extends into the next fault is attributed to that fault.
-    let last = if limits.has_back_to_back_faults { to } else { u64::MAX };
+    let is_next_apart = to > fault.start + just && history.faults.iter().any(|it| it.start == to);
+    let last = if limits.has_back_to_back_faults || is_next_apart { to } else { u64::MAX };
     let gaps = longest(waits, (fault.start, to), |channel, (start, end)| {
         let end = end.min(last);
         end - start - stalled_time(history, channel, (start, end))

@@ -69,6 +69,14 @@ fn g13_allows_a_held_cluster_to_fail_the_sends_of_a_new_connection() {
 }
 
 #[test]
+fn g13_attributes_a_send_in_flight_to_the_fault_that_delays_it() {
+    let first = Fault { nodes: vec![3], ..fault(Kind::Vanish, S, 5 * S) };
+    let faults = [first, fault(Kind::Vanish, 10 * S, 20 * S)];
+    assert!(sent(&faults, &[(2, 9), (1, 13)], Outcome::Unknown, 14).is_empty());
+    assert_eq!(sent(&faults, &[(2, 6), (1, 13)], Outcome::Unknown, 14), ["G13"]);
+}
+
+#[test]
 fn g13_allows_one_retry_of_a_send_that_was_in_flight() {
     let fails = |attempts| sent(&[fault(Kind::Stop, 2 * S, 3 * S)], attempts, Outcome::Unknown, 5);
     assert!(fails(&[(2, 1), (3, 4)]).is_empty());
