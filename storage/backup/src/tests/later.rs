@@ -76,6 +76,8 @@ fn backup_is_searched_instead_of_the_archive_unless_it_is_unreadable() {
     let fixture = Fixture::new(1);
     let target = Target::Backup(fixture.backup(&FULL).id);
     let segments = archive_mark(&fixture, 1);
+    // Otherwise each poll adds entries, so a slow backup has a larger feed.
+    fixture.model.state().is_idle = true;
     for key in 100..3_000 {
         fixture.model.state().write(1, 4 * key + 100_000 * (key % 9 + 4), Some(10));
     }
