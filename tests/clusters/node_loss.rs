@@ -96,6 +96,7 @@ fn removed_node_says_so_and_refuses_a_recovery() {
     cluster[2].launch();
     cluster.await_readyz(2, REMOVED);
     await_refusal(&cluster, 2, &["recover", "3"], REMOVED);
+    assert!(marker.exists(), "a crash would forget the removal that was just reported");
     let status = await_refusal(&cluster, 2, &["status"], REMOVED);
     assert!(!status.contains("is back") && !status.contains("ONLINE"), "{status}");
     assert_eq!(status.matches(REMOVED).count(), 1, "{status}");

@@ -19,15 +19,19 @@ pub(super) async fn quorum_loss_after_stop(client: &Client) -> Option<String> {
 }
 
 /// Fails if a peer has rejected this node as removed, even before a restart. While this node reaches
-/// a metadata leader, that peer has only missed its return.
+/// a metadata leader, that peer has only missed its return. A removal is recorded before it is reported.
 pub(super) fn check_membership(
     client: &Client,
     observed: &ClusterView,
 ) -> Result<(), ControlError> {
     let (own, host) = (client.settings().node, client.host());
     let is_rejected = host.rejections().iter().any(|(_, text)| *text == removal_message(own));
-    let is_removed = !observed.leader_reports.contains_key(&METADATA_GROUP)
-        && (is_rejected || host.has_removal_marker());
+    let is_marked = host.has_removal_marker();
+    let is_removed =
+        !observed.leader_reports.contains_key(&METADATA_GROUP) && (is_rejected || is_marked);
+    if is_removed != is_marked {
+        host.set_removal_marker(is_removed);
+    }
     if is_removed { Err(ControlError::Removed(own)) } else { Ok(()) }
 }
 

@@ -15,7 +15,7 @@ use crate::{
         Client, ControlError,
         id_reservation::IdReservation,
         message::{GroupReport, RecoveryState},
-        quorum_status::{check_membership, describe},
+        quorum_status::quorum_loss,
         recovery::{Rollback, restore::CopyCheck},
     },
     placement,
@@ -46,7 +46,6 @@ impl<'a> NodeMonitor<'a> {
     pub(in crate::control) async fn run(self) -> Result<(), ControlError> {
         let mut was_missing = false;
         let mut was_late = None;
-        let mut is_marked = self.client.host().has_removal_marker();
         loop {
             self.prepare_format().await;
             self.log_upgrade_hold(&mut was_late);
@@ -57,14 +56,8 @@ impl<'a> NodeMonitor<'a> {
                 && own.is_some_and(|(_, report)| report.groups.iter().all(is_led));
             let is_recovering = self.record.read(|record| record.recovering.is_some());
             let mut missing = None;
-            if is_marked || !(is_healthy || is_recovering) {
-                let observed = self.client.observe_cluster().await;
-                let is_removed = check_membership(self.client, &observed).is_err();
-                if is_removed != is_marked {
-                    self.client.host().set_removal_marker(is_removed);
-                    is_marked = self.client.host().has_removal_marker();
-                }
-                missing = describe(self.client, &observed, true);
+            if self.client.host().has_removal_marker() || !(is_healthy || is_recovering) {
+                missing = quorum_loss(self.client).await;
             }
             // Report only after two consecutive checks: nodes are slow to respond just after a
             // start.
