@@ -57,6 +57,7 @@ struct Archiver<'a> {
 
 /// Where the next run starts.
 struct Position {
+    backup_id: String,
     cluster: ClusterInfo,
     generation: u32,
     checkpoint: Checkpoint,
@@ -79,7 +80,8 @@ impl Archiver<'_> {
                 Some(position) => position,
                 None => self.start_window(options)?,
             };
-            let mut committer = Committer::new(self.repository, position.sequence);
+            let mut committer =
+                Committer::new(self.repository, &position.backup_id, position.sequence);
             let result = self.write_runs(&mut position, &mut committer);
             committer.close(self.repository);
             next = match result {
@@ -110,6 +112,7 @@ impl Archiver<'_> {
             && latest.backup.generation == catalog.generation()
             && !catalog.is_ahead_of(agreed_time(source, self.repository));
         Ok(is_continuous.then(|| Position {
+            backup_id: latest.backup.info.id.clone(),
             cluster,
             generation: latest.backup.generation,
             checkpoint: latest.end.clone(),
@@ -122,7 +125,7 @@ impl Archiver<'_> {
         let backup = Manifest::load(self.repository, &id)?.ok_or(Error::UnknownBackup(id))?;
         self.is_new_window = true;
         let Manifest { info, generation, checkpoint, sequence, .. } = backup;
-        Ok(Position { cluster: info.cluster, generation, checkpoint, sequence })
+        Ok(Position { backup_id: info.id, cluster: info.cluster, generation, checkpoint, sequence })
     }
 
     /// Returns when the position is in doubt.

@@ -9,7 +9,7 @@ use std::{
 use crate::{
     Error, exact, journal,
     loss::Loss,
-    manifest::{Document, Run, encode},
+    manifest::{Document, Manifest, Run, encode},
     newest::write_receipt,
     repository::Repository,
     series::{Series, Transfers},
@@ -86,9 +86,11 @@ pub(crate) struct Committer {
 }
 
 impl Committer {
-    /// The journal has been read through `sequence`.
-    pub(crate) fn new(repository: &Repository, sequence: u64) -> Self {
-        let log = Log { last: None, checkpoints: 0, uploaded_bytes: 0, journal_read: sequence };
+    /// The first run builds on this backup. The journal has been read through `sequence`.
+    pub(crate) fn new(repository: &Repository, backup_id: &str, sequence: u64) -> Self {
+        let watched = Manifest::object(backup_id);
+        let log =
+            Log { last: None, checkpoints: 0, uploaded_bytes: 0, journal_read: sequence, watched };
         Self { log: Some(log), thread: Transfers::new(repository), ended: None }
     }
 
@@ -141,6 +143,8 @@ struct Log {
     /// The size of the segments that were handed over in flight.
     uploaded_bytes: u64,
     journal_read: u64,
+    /// A document that existed at the last inspection.
+    watched: String,
 }
 
 impl Log {
@@ -187,6 +191,7 @@ impl Log {
                 Some(_) | None => self.journal_read += 1,
             }
         }
-        Ok(repository.size(&Run::object(&run.id))?.is_none())
+        let watched = std::mem::replace(&mut self.watched, Run::object(&run.id));
+        Ok(repository.size(&watched)?.is_none())
     }
 }

@@ -61,6 +61,19 @@ fn running_archiver_starts_a_sound_window_after_any_loss() {
 }
 
 #[test]
+fn archiver_notices_a_destination_that_is_emptied_between_runs() {
+    let fixture = Fixture::new(1);
+    let times = fixture.archive(4, |count| match count {
+        // The next checkpoint fills the run.
+        1 => fixture.model.state().run(200),
+        2 => fixture.objects("").iter().for_each(|name| fixture.lose(name)),
+        _ => {}
+    });
+    assert_eq!(fixture.list().latest_ms, Some(times[3]));
+    fixture.restore(&Target::Latest).unwrap();
+}
+
+#[test]
 fn nothing_is_written_without_the_descriptor() {
     let fixture = Fixture::new(1);
     let (times, archived) = fixture.try_archive(3, |_| fixture.lose("repository.json"));

@@ -83,6 +83,8 @@ fn long_backup_survives_the_expiry_of_its_parent() {
 #[test]
 fn backup_that_prune_gave_up_on_does_not_complete() {
     let fixture = Fixture::new(1);
+    // An upload of the feed would be a sign of life.
+    fixture.model.state().is_idle = true;
     let observer = midway(|| {
         fixture.advance(2 * HOUR_MS);
         assert!(fixture.prune(&KEEP_ONE).objects > 0);
