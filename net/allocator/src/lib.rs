@@ -11,6 +11,7 @@ use std::{
     cell::Cell,
     marker::PhantomData,
     ptr::{self, NonNull},
+    time::{Duration, Instant},
 };
 
 use mimalloc::MiMalloc;
@@ -21,11 +22,16 @@ const ALIGN: usize = 16;
 const SIZE_MAX: usize = 512;
 /// Maximum cached bytes per size class and thread.
 const STACK_SIZE_MAX: usize = 256 << 10;
+/// mimalloc takes larger blocks from pages of 512 KiB or 4 MiB.
+const SMALL_PAGE_BLOCK_SIZE_MAX: usize = 10 << 10;
+const COLLECTION_INTERVAL: Duration = Duration::from_millis(100);
 
 thread_local! {
     /// Has no destructor, so it stays usable for as long as the thread allocates.
     static STACKS: [Stack; SizeClass::COUNT] = const { [const { Stack::new() }; SizeClass::COUNT] };
     static ALLOCATION_COUNT: Cell<u64> = const { Cell::new(0) };
+    static HAS_CACHE: Cell<bool> = const { Cell::new(false) };
+    static LAST_COLLECTION: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 /// The blocks that this thread has allocated or resized beyond their size class.
@@ -36,6 +42,20 @@ pub fn allocation_count() -> u64 {
 #[inline]
 fn count_allocation() {
     ALLOCATION_COUNT.set(ALLOCATION_COUNT.get().wrapping_add(1));
+}
+
+/// A thread keeps an empty page of each block size for four collections. mimalloc starts those by
+/// allocation count, so a quiet thread would keep tens of megabytes for hours.
+#[inline(never)]
+fn collect_if_due(size: usize) {
+    if size > SMALL_PAGE_BLOCK_SIZE_MAX
+        && !HAS_CACHE.get()
+        && LAST_COLLECTION.get().is_none_or(|last| last.elapsed() >= COLLECTION_INTERVAL)
+    {
+        LAST_COLLECTION.set(Some(Instant::now()));
+        // SAFETY: takes no pointers, and may be called by any thread at any time.
+        unsafe { libmimalloc_sys::mi_collect(false) };
+    }
 }
 
 /// A size class: 16 bytes, 32 bytes and so on.
@@ -115,6 +135,7 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count_allocation();
         let Some(class) = SizeClass::of(layout) else {
+            collect_if_due(layout.size());
             // SAFETY: the caller upholds the same contract.
             return unsafe { MiMalloc.alloc(layout) };
         };
@@ -147,6 +168,7 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         count_allocation();
+        collect_if_due(layout.size());
         match SizeClass::of(layout) {
             // SAFETY: as in `alloc`.
             Some(class) => unsafe { libmimalloc_sys::mi_zalloc(class.size()).cast() },
@@ -164,6 +186,7 @@ unsafe impl GlobalAlloc for Allocator {
             match SizeClass::of(new_layout) {
                 None => {
                     count_allocation();
+                    collect_if_due(size);
                     MiMalloc.realloc(block, layout, size)
                 }
                 class if class == SizeClass::of(layout) => block,
@@ -190,6 +213,7 @@ pub struct ThreadCacheGuard(PhantomData<*const ()>);
 pub fn enable_thread_cache() -> ThreadCacheGuard {
     empty_stacks();
     for_each_stack(|class, stack| stack.remaining.set(STACK_SIZE_MAX / class.size()));
+    HAS_CACHE.set(true);
     ThreadCacheGuard(PhantomData)
 }
 
@@ -197,6 +221,7 @@ impl Drop for ThreadCacheGuard {
     fn drop(&mut self) {
         empty_stacks();
         for_each_stack(|_, stack| stack.remaining.set(0));
+        HAS_CACHE.set(false);
     }
 }
 

@@ -1,6 +1,6 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use std::thread;
+use std::{fs::File, os::unix::fs::FileExt as _, process::Command, thread};
 
 use proptest::{collection::vec, prelude::*, sample::Index};
 
@@ -104,6 +104,28 @@ fn cache_is_bounded_and_opt_in() {
     drop(cache);
     free(3);
     assert_eq!(drain_cached(256), 0);
+}
+
+#[test]
+fn quiet_thread_gives_up_its_empty_pages() {
+    let page_size = Command::new("getconf").arg("PAGESIZE").output().unwrap().stdout;
+    let page_size: usize = str::from_utf8(&page_size).unwrap().trim().parse().unwrap();
+    let _in_use = Block::of_size(20_000);
+    let freed_page = (Block::of_size(400_000).ptr.addr() + 200_000) / page_size;
+    let is_resident = || {
+        // As a shard does periodically.
+        let _shard = thread::spawn(|| (Block::of_size(1), release_unused())).join().unwrap();
+        let (pages, mut entry) = (File::open("/proc/self/pagemap").unwrap(), [0; 8]);
+        pages.read_exact_at(&mut entry, 8 * freed_page as u64).unwrap();
+        // The flags for a present and a swapped page.
+        u64::from_ne_bytes(entry) >> 62 != 0
+    };
+    assert!(is_resident(), "mimalloc no longer keeps empty pages");
+    for _ in 0..4 {
+        LAST_COLLECTION.set(Instant::now().checked_sub(COLLECTION_INTERVAL));
+        drop(Block::of_size(20_000));
+    }
+    assert!(!is_resident());
 }
 
 #[test]
