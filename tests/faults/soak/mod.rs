@@ -16,7 +16,7 @@ use jindou_history::{ErasureState, History, Kind};
 use jindou_mock_s3::{BUCKET, MockS3, Provider};
 use jindou_testkit::{
     SeededRng, api::Api, client::Channel, cluster::SHARED_MACHINE, env_number, eventually,
-    eventually_within, http_receiver::Receiver, node::Node, seed,
+    eventually_within, http_receiver::Receiver, node::Node, seed, shim,
 };
 use serde_json::json;
 
@@ -29,8 +29,10 @@ use crate::{
     workload::{JOB_ENVIRONMENT, default_rate},
 };
 
-/// Caches and windows are small enough to fill during the warm-up.
+/// Caches, windows and memtables are small enough to fill during the warm-up.
 const SETTINGS: &[(&str, &str)] = &[
+    // Only the machine's memory limits memtables. Each round's snapshots put more rows into them.
+    ("JINDOU_SHIM_MEMINFO", "MemTotal: 65536 kB"),
     ("WK_CLUSTER_GROUPCOUNT", "8"),
     ("WK_RETENTION_PURGETIME", "2m"),
     ("WK_BACKUP_INTERVAL", "20s"),
@@ -76,8 +78,11 @@ fn run_rounds() {
     let mut environment =
         [ENVIRONMENT, &SHARED_MACHINE, &JOB_ENVIRONMENT, scenario.environment, SETTINGS].concat();
     environment.extend(addresses.iter().map(|(name, value)| (*name, value.as_str())));
+    let shim = shim::library("memory");
+    environment.push(("LD_PRELOAD", shim.to_str().unwrap()));
     let network = Network::Loopback;
     let mut cluster = Cluster::start(&network, scenario.nodes, &environment, None, None);
+    assert!(cluster[0].log().contains("this node has 64MiB of memory"), "the shim has no effect");
     let mut monitors = Vec::from_iter(cluster[..STEADY_COUNT].iter().map(Monitor::new));
     let (api, mut rng) = (cluster[0].api(), SeededRng::seeded(seed));
 

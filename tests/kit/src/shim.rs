@@ -1,4 +1,4 @@
-//! `LD_PRELOAD` shims that inject disk and clock faults into a node. Their documented sources are
+//! `LD_PRELOAD` shims that fake a node's disk, clock or memory. Their documented sources are
 //! in `tests/kit/shims`, and are compiled on first use.
 
 use std::{
