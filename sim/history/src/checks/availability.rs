@@ -337,13 +337,17 @@ fn is_lost_with_new_session(history: &History, attempt: &Attempt, limits: &Limit
         && same.all(|other| other.sent.abs_diff(attempt.sent) < SESSION_AGE_MIN)
 }
 
-/// G13, G14: one retry is enough, also for the clients of a stopping node and just after another fault.
+/// G13, G14: one retry is enough, also for the clients of a stopping node and just after another
+/// shutdown or join.
 fn check_one_retry(facts: &Facts<'_>, fault: &Fault, limits: &Limits, findings: &mut Findings) {
     // An attempt that was already in flight counts too, unless an earlier fault explains its failure.
     let earlier = facts.history.faults.iter().filter(|other| other.start < fault.start);
-    let recovered =
-        earlier.map(|other| other.end.saturating_add(limits.failover.as_nanos() as u64));
-    let span = recovered.max().unwrap_or(0).min(fault.start)..=fault.end;
+    let recovered = earlier.map(|other| {
+        let recovered = other.end.saturating_add(limits.failover.as_nanos() as u64);
+        let is_planned = other.quorum && matches!(other.kind, Kind::Stop | Kind::Join);
+        if is_planned { recovered.min(fault.start) } else { recovered }
+    });
+    let span = recovered.max().unwrap_or(0)..=fault.end;
     let mut failed = facts.messages.iter().filter(|(_, message)| {
         let failures = message.attempts.iter().filter(|attempt| {
             let is_excused = is_too_large(attempt) || attempt.is_rate_limited();

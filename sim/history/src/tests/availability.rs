@@ -84,6 +84,16 @@ fn g13_allows_one_retry_of_a_send_that_was_in_flight() {
 }
 
 #[test]
+fn g13_counts_retries_once_a_partition_is_three_seconds_past() {
+    let after = |kind, end| {
+        let faults = [fault(kind, S, end * S), fault(Kind::Stop, 6 * S, 8 * S)];
+        sent(&faults, &[(2, 6), (2, 7), (3, 8)], Outcome::Unknown, 9)
+    };
+    assert!(after(Kind::Cut, 5).is_empty());
+    assert_eq!([after(Kind::Cut, 2), after(Kind::Stop, 5)], [["G13"]; 2]);
+}
+
+#[test]
 fn g14_allows_no_failure_until_the_next_fault() {
     let faults = [fault(Kind::Join, 5 * S, 9 * S), fault(Kind::Cut, 20 * S, 22 * S)];
     let [error, shed] = [TRY_AGAIN, RATE_LIMITED].map(|reason| Outcome::Refused { reason });
