@@ -290,17 +290,6 @@ fn check_no_failure(facts: &Facts<'_>, fault: &Fault, limits: &Limits, findings:
     let faults = &facts.history.faults;
     let starts = faults.iter().map(|other| other.start);
     let next = starts.filter(|start| *start > fault.start).min().unwrap_or(u64::MAX);
-    let explains = |other: &Fault, attempt: &Attempt, failed_by: u64| {
-        let recovered = other.end.saturating_add(limits.failover.as_nanos() as u64);
-        other.start <= failed_by
-            && match other.kind {
-                Kind::Join if other.quorum => false,
-                Kind::Stop if other.quorum => {
-                    other.nodes.contains(&attempt.node) && attempt.sent <= other.end
-                }
-                _ => attempt.sent <= recovered,
-            }
-    };
     let mut failed = Vec::new();
     for Message { attempts, .. } in facts.messages.values() {
         for (index, attempt) in attempts.iter().enumerate() {
@@ -311,7 +300,7 @@ fn check_no_failure(facts: &Facts<'_>, fault: &Fault, limits: &Limits, findings:
                 && !is_too_large(attempt)
                 && attempt.sent < next
                 && failed_by >= fault.start
-                && !faults.iter().any(|other| explains(other, attempt, failed_by))
+                && !faults.iter().any(|other| explains(other, attempt, failed_by, limits))
                 && !is_lost_with_new_session(facts.history, attempt, limits)
             {
                 failed.push(attempt);
@@ -328,6 +317,19 @@ fn check_no_failure(facts: &Facts<'_>, fault: &Fault, limits: &Limits, findings:
     }
 }
 
+/// Whether a fault may fail an attempt that was retried at `failed_by`.
+fn explains(fault: &Fault, attempt: &Attempt, failed_by: u64, limits: &Limits) -> bool {
+    let recovered = fault.end.saturating_add(limits.failover.as_nanos() as u64);
+    fault.start <= failed_by
+        && match fault.kind {
+            Kind::Join if fault.quorum => false,
+            Kind::Stop if fault.quorum => {
+                fault.nodes.contains(&attempt.node) && attempt.sent <= fault.end
+            }
+            _ => attempt.sent <= recovered,
+        }
+}
+
 /// In a held or mixed cluster, a leader change can close a new connection, with its sends in flight.
 fn is_lost_with_new_session(history: &History, attempt: &Attempt, limits: &Limits) -> bool {
     let mut same = history.attempts.iter().filter(|other| other.connection == attempt.connection);
@@ -337,23 +339,19 @@ fn is_lost_with_new_session(history: &History, attempt: &Attempt, limits: &Limit
         && same.all(|other| other.sent.abs_diff(attempt.sent) < SESSION_AGE_MIN)
 }
 
-/// G13, G14: one retry is enough, also for the clients of a stopping node and just after another
-/// shutdown or join.
+/// G13, G14: each shutdown or join costs a message at most one retry, also on the stopping node.
 fn check_one_retry(facts: &Facts<'_>, fault: &Fault, limits: &Limits, findings: &mut Findings) {
-    // An attempt that was already in flight counts too, unless an earlier fault explains its failure.
-    let earlier = facts.history.faults.iter().filter(|other| other.start < fault.start);
-    let recovered = earlier.map(|other| {
-        let recovered = other.end.saturating_add(limits.failover.as_nanos() as u64);
-        let is_planned = other.quorum && matches!(other.kind, Kind::Stop | Kind::Join);
-        if is_planned { recovered.min(fault.start) } else { recovered }
-    });
-    let span = recovered.max().unwrap_or(0)..=fault.end;
-    let mut failed = facts.messages.iter().filter(|(_, message)| {
-        let failures = message.attempts.iter().filter(|attempt| {
-            let is_excused = is_too_large(attempt) || attempt.is_rate_limited();
-            attempt.acked().is_none() && !is_excused && span.contains(&attempt.sent)
+    let others = || facts.history.faults.iter().filter(|other| !std::ptr::eq(*other, fault));
+    let mut failed = facts.messages.iter().filter(|(_, Message { attempts, .. })| {
+        let retries = attempts.iter().skip(1).map(|retry| retry.sent).chain([u64::MAX]);
+        let failures = attempts.iter().zip(retries).filter(|&(attempt, failed_by)| {
+            attempt.acked().is_none()
+                && !(is_too_large(attempt) || attempt.is_rate_limited())
+                && attempt.sent <= fault.end
+                && failed_by >= fault.start
+                && !others().any(|other| explains(other, attempt, failed_by, limits))
         });
-        failures.skip(1).any(|attempt| attempt.sent >= fault.start)
+        failures.count() > 1
     });
     if let Some((key, message)) = failed.next() {
         let (count, kind, nodes) = (1 + failed.count(), fault.kind, &fault.nodes);

@@ -94,6 +94,15 @@ fn g13_counts_retries_once_a_partition_is_three_seconds_past() {
 }
 
 #[test]
+fn g13_allows_a_retry_for_each_shutdown() {
+    let next = Fault { nodes: vec![3], ..fault(Kind::Stop, 5 * S, 7 * S) };
+    let faults = [fault(Kind::Stop, 2 * S, 4 * S), next];
+    let retried_at = |at| sent(&faults, &[(2, 2), (3, 3), (1, at)], Outcome::Unknown, 7);
+    assert!(retried_at(6).is_empty());
+    assert_eq!(retried_at(4), ["G13"]);
+}
+
+#[test]
 fn g14_allows_no_failure_until_the_next_fault() {
     let faults = [fault(Kind::Join, 5 * S, 9 * S), fault(Kind::Cut, 20 * S, 22 * S)];
     let [error, shed] = [TRY_AGAIN, RATE_LIMITED].map(|reason| Outcome::Refused { reason });
