@@ -25,6 +25,13 @@ fn main() -> ExitCode {
     // A transparent huge page counts as resident once touched, which costs a fresh node 150 MB.
     // Kernels that do not support this call are left as they are.
     let _ = nix::sys::prctl::set_thp_disable(true);
+    // zstd uses glibc's allocator, which would keep a freed context in each of its eight arenas per CPU.
+    #[cfg(target_env = "gnu")]
+    #[expect(unsafe_code, reason = "mallopt has no safe wrapper")]
+    // SAFETY: takes no pointers, and no other thread has been started.
+    unsafe {
+        nix::libc::mallopt(nix::libc::M_ARENA_MAX, 1);
+    }
     let exit = start();
     logging::flush();
     match exit {

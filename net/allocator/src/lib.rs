@@ -48,11 +48,13 @@ fn count_allocation() {
 /// allocation count, so a quiet thread would keep tens of megabytes for hours.
 #[inline(never)]
 fn collect_if_due(size: usize) {
-    if size > SMALL_PAGE_BLOCK_SIZE_MAX
-        && !HAS_CACHE.get()
-        && LAST_COLLECTION.get().is_none_or(|last| last.elapsed() >= COLLECTION_INTERVAL)
-    {
-        LAST_COLLECTION.set(Some(Instant::now()));
+    if size <= SMALL_PAGE_BLOCK_SIZE_MAX || HAS_CACHE.get() {
+        return;
+    }
+    let now = Instant::now();
+    let elapsed = LAST_COLLECTION.get().map_or(COLLECTION_INTERVAL, |last| now - last);
+    for _ in (1..=4).take_while(|count| COLLECTION_INTERVAL * *count <= elapsed) {
+        LAST_COLLECTION.set(Some(now));
         // SAFETY: takes no pointers, and may be called by any thread at any time.
         unsafe { libmimalloc_sys::mi_collect(false) };
     }

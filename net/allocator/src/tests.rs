@@ -121,10 +121,8 @@ fn quiet_thread_gives_up_its_empty_pages() {
         u64::from_ne_bytes(entry) >> 62 != 0
     };
     assert!(is_resident(), "mimalloc no longer keeps empty pages");
-    for _ in 0..4 {
-        LAST_COLLECTION.set(Instant::now().checked_sub(COLLECTION_INTERVAL));
-        drop(Block::of_size(20_000));
-    }
+    LAST_COLLECTION.set(Instant::now().checked_sub(4 * COLLECTION_INTERVAL));
+    drop(Block::of_size(20_000));
     assert!(!is_resident());
 }
 
