@@ -111,6 +111,8 @@ struct Round {
     end_ms: u64,
     failed: BTreeSet<RaftGroupId>,
     peers: BTreeMap<NodeId, u32>,
+    /// Whether all links to peers were down at its start or its end.
+    is_isolated: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -131,12 +133,15 @@ struct Tracker {
     /// The groups that failed in the last round, and from when each counts as unavailable.
     failing: BTreeMap<RaftGroupId, u64>,
     phase: Phase,
+    /// The end of the last round that failed in isolation, and whether no other has followed.
+    isolated: Option<(u64, bool)>,
+    is_flapping: bool,
 }
 
 impl Tracker {
     fn new(group_count: u16) -> Self {
         let failing = all_groups(group_count).map(|raft_group| (raft_group, 0)).collect();
-        Self { group_count, failing, phase: Phase::STARTING }
+        Self { group_count, failing, phase: Phase::STARTING, isolated: None, is_flapping: false }
     }
 
     fn record(&mut self, round: &Round) -> Availability {
@@ -146,13 +151,33 @@ impl Tracker {
         }
         let overdue = self.failing.iter().filter(|(_, due_ms)| **due_ms <= round.end_ms);
         let unavailable = overdue.map(|(raft_group, _)| *raft_group).collect();
+        let defers = self.detect_flapping(round)
+            && offer(self.group_count, &round.failed)
+                .is_none_or(|own| round.peers.values().any(|other| *other >= own));
         let readiness = if offer(self.group_count, &unavailable).is_none() {
             self.phase = Phase::STARTING;
             Readiness::ServesNothing
+        } else if defers {
+            self.phase = Phase::STARTING;
+            Readiness::Starting
         } else {
             self.settle(round)
         };
         Availability { readiness, unavailable }
+    }
+
+    /// Whether this node keeps losing all its links. Each outage may be too short to count by itself.
+    fn detect_flapping(&mut self, round: &Round) -> bool {
+        let recent = self.isolated.filter(|(at_ms, _)| round.start_ms < at_ms + SETTLE_MS);
+        self.is_flapping &= recent.is_some();
+        self.isolated = recent.map(|(at_ms, _)| (at_ms, false));
+        // A start is not an outage.
+        let has_served = self.is_flapping || matches!(self.phase, Phase::Serving { .. });
+        if round.is_isolated && !round.failed.is_empty() && has_served {
+            self.is_flapping |= recent.is_some_and(|(_, is_same)| !is_same);
+            self.isolated = Some((round.end_ms, true));
+        }
+        self.is_flapping
     }
 
     fn settle(&mut self, round: &Round) -> Readiness {
@@ -202,8 +227,9 @@ pub(super) async fn run(
     let (uids, mut tracker) = (probe_uids(group_count), Tracker::new(group_count));
     let first_ms = client.host().now().mono_ms;
     let mut known_to_shards = ProbeResult::default();
+    let is_isolated = || client.host().peers().iter().map(|(_, is_up)| *is_up).max() == Some(false);
     loop {
-        let start_ms = client.host().now().mono_ms;
+        let (start_ms, was_isolated) = (client.host().now().mono_ms, is_isolated());
         let (replies, observed) = join(probe_all(client, &uids), client.observe_cluster()).await;
         let failed = all_groups(group_count)
             .zip(replies)
@@ -212,7 +238,8 @@ pub(super) async fn run(
             .collect();
         let peers = observed.nodes.iter().filter(|(node, _)| **node != own);
         let peers = peers.filter_map(|(node, report)| Some((*node, report.served?))).collect();
-        let round = Round { start_ms, end_ms: client.host().now().mono_ms, failed, peers };
+        let (end_ms, is_isolated) = (client.host().now().mono_ms, was_isolated || is_isolated());
+        let round = Round { start_ms, end_ms, failed, peers, is_isolated };
         let availability = tracker.record(&round);
         let (healed, members) = client.metadata().read(|all| {
             all.nodes.keys().filter(|node| **node != own).partition(|node| all.is_vacated(**node))

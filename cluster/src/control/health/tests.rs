@@ -16,7 +16,8 @@ fn groups(ids: &[u16]) -> BTreeSet<RaftGroupId> {
 fn record(tracker: &mut Tracker, second: u64, failed: &[u16], peer: Option<u32>) -> Availability {
     let peers = peer.map(|served| (PEER, served)).into_iter().collect();
     let (start_ms, end_ms) = (second * 1_000, second * 1_000);
-    tracker.record(&Round { start_ms, end_ms, failed: groups(failed), peers })
+    let is_isolated = peer.is_none() && failed.len() > GROUP_COUNT.into();
+    tracker.record(&Round { start_ms, end_ms, failed: groups(failed), peers, is_isolated })
 }
 
 #[track_caller]
@@ -132,4 +133,19 @@ fn every_group_has_a_probe_uid() {
         let uids = probe_uids(count);
         assert!(uids.iter().map(|uid| RaftGroupId::of(uid, count).0).eq(0..count));
     }
+}
+
+#[test]
+fn node_whose_links_flap_defers_to_its_peers() {
+    const ALL: &[u16] = &[0, 1, 2, METADATA];
+    let flaps: &[(_, &[u16], _, _)] = &[
+        (0, &[], Some(4), Ready),
+        (2, ALL, None, Ready),
+        (3, ALL, None, Ready),
+        (4, &[], Some(4), Ready),
+        (6, ALL, None, Starting),
+    ];
+    assert_rounds(&[flaps, &[(10, &[], Some(4), Starting), (11, &[], Some(4), Ready)]].concat());
+    // The peer's links flap too.
+    assert_rounds(&[flaps, &[(7, &[], None, Ready)]].concat());
 }
