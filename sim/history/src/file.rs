@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AccessLog, Attempt, ChangeLog, Conversation, Erasure, Fault, ForcedRecovery, History,
-    HookStall, Listing, Logout, Membership, Offline, Placement, Position, Presence, Probe, Push,
-    Read, RequestTimeout, RoomLog, Session, Status, Stream, Unacked,
+    HookStall, LeaderChange, Listing, Logout, Membership, Offline, Placement, Position, Presence,
+    Probe, Push, Read, RequestTimeout, RoomLog, Session, Status, Stream, Unacked,
 };
 
 /// Bytes as base64 text.
@@ -43,6 +43,7 @@ enum Line {
     Fault(Fault),
     Recovery(ForcedRecovery),
     HookStall(HookStall),
+    LeaderChange(LeaderChange),
     Silence(RequestTimeout),
     Probe(Probe),
     Spread(Placement),
@@ -74,6 +75,7 @@ pub fn save(history: &History, path: &Path) -> io::Result<()> {
         .chain(history.faults.into_iter().map(Line::Fault))
         .chain(history.recoveries.into_iter().map(Line::Recovery))
         .chain(history.hook_stalls.into_iter().map(Line::HookStall))
+        .chain(history.leader_changes.into_iter().map(Line::LeaderChange))
         .chain(history.silences.into_iter().map(Line::Silence))
         .chain(history.probes.into_iter().map(Line::Probe))
         .chain(history.spreads.into_iter().map(Line::Spread))
@@ -115,6 +117,7 @@ pub fn load(path: &Path) -> io::Result<History> {
             Line::Fault(one) => history.faults.push(one),
             Line::Recovery(one) => history.recoveries.push(one),
             Line::HookStall(one) => history.hook_stalls.push(one),
+            Line::LeaderChange(one) => history.leader_changes.push(one),
             Line::Silence(one) => history.silences.push(one),
             Line::Probe(one) => history.probes.push(one),
             Line::Spread(one) => history.spreads.push(one),

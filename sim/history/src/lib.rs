@@ -44,9 +44,9 @@ pub use checks::{
 };
 pub use file::{base64, load, save};
 pub use record::{
-    Attempt, BARRED, Conversation, Counts, Fault, HookStall, Kind, Membership, NOT_ALLOWED,
-    Outcome, Placement, Position, Presence, Push, RATE_LIMITED, Read, RequestTimeout, SUCCESS,
-    Session, Stored, TRY_AGAIN,
+    Attempt, BARRED, Conversation, Counts, Fault, HookStall, Kind, LeaderChange, Membership,
+    NOT_ALLOWED, Outcome, Placement, Position, Presence, Push, RATE_LIMITED, Read, RequestTimeout,
+    SUCCESS, Session, Stored, TRY_AGAIN,
 };
 
 /// All recorded operations, observations and faults.
@@ -65,6 +65,7 @@ pub struct History {
     pub recoveries: Vec<ForcedRecovery>,
     /// Ordered by start.
     pub hook_stalls: Vec<HookStall>,
+    pub leader_changes: Vec<LeaderChange>,
     pub silences: Vec<RequestTimeout>,
     pub probes: Vec<Probe>,
     pub spreads: Vec<Placement>,

@@ -223,6 +223,14 @@ pub struct HookStall {
     pub end: u64,
 }
 
+/// A replica became leader. Only the simulator records this.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct LeaderChange {
+    pub at: u64,
+    /// When that replica last installed a snapshot.
+    pub snapshot: Option<u64>,
+}
+
 /// An injected fault.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Fault {

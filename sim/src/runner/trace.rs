@@ -9,7 +9,7 @@ use std::{
 use tracing::Level;
 use tracing_subscriber::fmt::MakeWriter;
 
-use crate::{runner::marks::Marks, runtime::Executor};
+use crate::{history::LeaderChange, runner::marks::Marks, runtime::Executor};
 
 /// Trace verbosity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,6 +33,7 @@ pub struct Trace {
     detail: TraceLevel,
     lines: RefCell<Vec<String>>,
     pub marks: Marks,
+    pub leader_changes: RefCell<Vec<LeaderChange>>,
 }
 
 impl Trace {

@@ -121,6 +121,7 @@ impl World {
         self.workload.settle(&mut clients).await;
         let undrained = self.check_drained().await.err();
         self.cluster.receiver.drain_into(&mut self.history.lock());
+        self.history.lock().leader_changes = self.cluster.trace.leader_changes.take();
         self.workload.finish(clients).await;
         (std::mem::take(&mut self.history.lock()), undrained)
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{Facts, Findings, Limits, Membership, Message, Session, key};
+use crate::{Facts, Findings, History, Limits, Membership, Message, Session, key};
 
 pub(crate) fn check(facts: &Facts<'_>, limits: &Limits, findings: &mut Findings) {
     let members = Members::new(&facts.history.memberships);
@@ -125,10 +125,10 @@ fn check_sessions(
     findings: &mut Findings,
 ) {
     let channels = placed(facts);
-    let mut pushed: BTreeMap<u64, BTreeMap<&str, BTreeSet<u32>>> = BTreeMap::new();
+    let mut pushed: BTreeMap<u64, BTreeMap<&str, PushTimes>> = BTreeMap::new();
     for push in &facts.history.pushes {
         let of = pushed.entry(push.connection).or_default();
-        of.entry(&push.channel).or_default().insert(push.message.seq);
+        of.entry(&push.channel).or_default().entry(push.message.seq).or_insert(push.at);
     }
     for session in &facts.history.sessions {
         let got = pushed.remove(&session.connection).unwrap_or_default();
@@ -136,9 +136,12 @@ fn check_sessions(
             if members.changes(channel, &session.uid).is_empty() {
                 continue;
             }
-            let empty = BTreeSet::new();
+            let empty = PushTimes::new();
             let got = got.get(channel).unwrap_or(&empty);
-            let missing = missing(session, (facts.history.settled, limits), messages, got)
+            let missing = missing(session, (facts.history, limits), messages, got)
+                .filter(|(_, message)| {
+                    !is_lost_in_snapshot(facts.history, session, message, limits)
+                })
                 .filter(|(_, message)| {
                     let end = message.acked.unwrap_or(facts.history.settled);
                     members.is_definite_member(channel, &session.uid, message.sent, end)
@@ -160,24 +163,49 @@ fn check_sessions(
     }
 }
 
+/// When a session first received each seq of a channel.
+type PushTimes = BTreeMap<u32, u64>;
+
+/// In a held or mixed cluster, a leader does not redeliver what it has just received in a snapshot.
+fn is_lost_in_snapshot(
+    history: &History,
+    session: &Session,
+    message: &Message<'_>,
+    limits: &Limits,
+) -> bool {
+    let failover = limits.failover.as_nanos() as u64;
+    history.leader_changes.iter().any(|change| {
+        change.at < limits.upgraded
+            && change.snapshot.is_some_and(|at| message.sent <= at && change.at < at + failover)
+            && session.closed.is_none_or(|closed| change.at <= closed)
+    })
+}
+
 /// Messages that a session should have received but did not.
 fn missing<'a>(
     session: &'a Session,
-    (settled, limits): (u64, &Limits),
+    (history, limits): (&History, &Limits),
     messages: &'a Placed<'a>,
-    got: &'a BTreeSet<u32>,
+    got: &'a PushTimes,
 ) -> impl Iterator<Item = (u32, &'a Message<'a>)> {
-    let to_the_end = session.closed.is_none_or(|closed| closed >= settled);
-    let last = got.last().copied().unwrap_or(0);
+    let to_the_end = session.closed.is_none_or(|closed| closed >= history.settled);
+    let last = got.keys().next_back().copied().unwrap_or(0);
     // Seqs are in commit order, so a message may be due although it was sent before the login.
     let first_sent = messages.iter().find(|(_, message)| message.sent > session.open);
-    let first_pushed = got.first().filter(|_| session.open >= limits.upgraded);
+    // A copy that has outlived a leader may be the only one of its time that is repeated.
+    let is_stale = |seq: &u32, pushed: &u64| {
+        let sent = messages.iter().find(|(other, _)| other == seq).map(|(_, it)| it.sent);
+        let span = sent.unwrap_or(*pushed)..=*pushed;
+        history.leader_changes.iter().any(|change| span.contains(&change.at))
+    };
+    let first_pushed = got.iter().find(|(seq, at)| !is_stale(seq, at)).map(|(seq, _)| seq);
+    let first_pushed = first_pushed.filter(|_| session.open >= limits.upgraded);
     let first = first_sent.map(|(seq, _)| seq).into_iter().chain(first_pushed).min();
     (messages.iter())
         .filter(move |(seq, message)| {
             let due = first.is_some_and(|first| seq >= first) && (to_the_end || *seq < last);
             let is_own = || message.attempts.iter().any(|it| it.connection == session.connection);
-            due && !got.contains(seq) && !is_own()
+            due && !got.contains_key(seq) && !is_own()
         })
         .map(|(seq, message)| (*seq, *message))
 }

@@ -19,10 +19,15 @@ pub(crate) fn check(history: &History, limits: &Limits, findings: &mut Findings)
     for session in &history.sessions {
         let Session { uid, node, connection, .. } = session;
         let Some(closed) = session.closed else { continue };
-        let age_min = if session.open < limits.upgraded { SESSION_AGE_MIN } else { 0 };
+        // A fault keeps the messages from before a login undelivered, so they can be repeated later.
+        let at_login =
+            history.faults.iter().filter(|it| (it.start..it.end).contains(&session.open));
+        let age_min = at_login.map(|fault| fault.end - session.open).max().unwrap_or(0);
+        let age_min = age_min.clamp(SESSION_AGE_MIN, SESSION_AGE_MIN * 5);
+        let is_new = session.open < limits.upgraded && closed < session.open + age_min;
         let is_concerned = readers.contains(&**uid)
             && !lost.contains(connection)
-            && closed >= session.open + age_min
+            && !is_new
             && history.faults.iter().any(|fault| fault.start <= closed);
         let explains = |fault| {
             may_close(fault, *node, closed, limits)

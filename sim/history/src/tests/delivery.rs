@@ -98,3 +98,27 @@ fn g13_applies_again_after_a_partition() {
     });
     assert_eq!(closes, ["G13"]);
 }
+
+#[test]
+fn g8_allows_a_gap_before_the_login_after_a_copy_that_outlived_a_leader() {
+    let changed_at = |at| {
+        rules(clustered(), |h| {
+            add_device(h, "eve", (9, 46), &[2, 4]);
+            h.leader_changes.push(LeaderChange { at, snapshot: None });
+        })
+    };
+    assert!(changed_at(45).is_empty());
+    assert_eq!([0, 48].map(changed_at), [["G8"]; 2]);
+}
+
+#[test]
+fn g8_allows_a_held_cluster_to_miss_what_a_new_leader_has_from_a_snapshot() {
+    let missed = |snapshot, upgraded| {
+        let mut h = clustered();
+        add_device(&mut h, "eve", (9, 5), &[1, 2, 4]);
+        h.leader_changes.push(LeaderChange { at: 46, snapshot });
+        rules_within(&h, &Limits { upgraded, ..Limits::default() })
+    };
+    assert!(missed(Some(45), S).is_empty());
+    assert_eq!([missed(Some(45), 0), missed(Some(1), S), missed(None, S)], [["G8"]; 3]);
+}

@@ -6,6 +6,7 @@ mod mailbox;
 
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeMap,
     rc::Rc,
     sync::{Arc, PoisonError, atomic::Ordering},
     time::Duration,
@@ -17,7 +18,7 @@ use jindou_core::{
     entry::Entry,
     model::{
         hook::{ModerationRequest, Verdict},
-        id::ShardId,
+        id::{RaftGroupId, ShardId},
         row::Rows,
         webhook_event::Dispatch,
     },
@@ -31,12 +32,12 @@ use jindou_storage::{Completion, Outcome, StorageError, completions};
 use self::inbound::InboundHandler;
 pub use self::mailbox::Mailbox;
 use crate::{
-    history::CHANGED,
+    history::{CHANGED, LeaderChange},
     injected_bugs::InjectedBug,
     link::{Gate, Handling, Links, Network},
     node::{control_host::SimHost, disk::Stores, limits::is_output_congested},
     runner::{marks::Io, trace::Trace},
-    runtime::{Notify, SimRng, sleep, spawn, timeout, yield_now},
+    runtime::{Executor, Notify, SimRng, sleep, spawn, timeout, yield_now},
     webhook::WebhookReceiver,
 };
 
@@ -153,6 +154,7 @@ impl ShardThread {
             control: control.clone(),
             followed: None,
             hook: SimRng::new(common.incarnation, "hook"),
+            snapshots: BTreeMap::new(),
             sender,
             completed,
         };
@@ -184,6 +186,8 @@ struct ShardLoop {
     followed: Option<u64>,
     /// Generates the mock hook's verdicts.
     hook: SimRng,
+    /// When each open replica last installed a snapshot.
+    snapshots: BTreeMap<RaftGroupId, Option<u64>>,
     sender: jindou_storage::CompletionSender,
     completed: flume::Receiver<Completion>,
 }
@@ -211,6 +215,7 @@ impl ShardLoop {
             }
             for event in &inbox.events {
                 self.observe(Io::Event(event));
+                self.record_leader_change(event);
                 // Until the directory is raised, the previous release may take it over.
                 let stored = self.common.stores.format.load(Ordering::Relaxed);
                 assert_supported(event, self.common.format.min(stored));
@@ -249,6 +254,16 @@ impl ShardLoop {
         };
         if !synced.is_empty() {
             self.groups.synced(&synced);
+        }
+    }
+
+    fn record_leader_change(&mut self, event: &Event) {
+        let at = Executor::current().now_ns();
+        if let Event::RaftGroupOpened { raft_group, .. } = event {
+            self.snapshots.entry(*raft_group).and_modify(|time| *time = Some(at)).or_default();
+        } else if let Event::Leading { raft_group, leading: true } = event {
+            let snapshot = self.snapshots.get(raft_group).copied().flatten();
+            self.common.trace.leader_changes.borrow_mut().push(LeaderChange { at, snapshot });
         }
     }
 
