@@ -46,11 +46,15 @@ fn count_allocation() {
 
 /// A thread keeps an empty page of each block size for four collections. mimalloc starts those by
 /// allocation count, so a quiet thread would keep tens of megabytes for hours.
-#[inline(never)]
+#[inline]
 fn collect_if_due(size: usize) {
-    if size <= SMALL_PAGE_BLOCK_SIZE_MAX || HAS_CACHE.get() {
-        return;
+    if size > SMALL_PAGE_BLOCK_SIZE_MAX && !HAS_CACHE.get() {
+        collect_by_time();
     }
+}
+
+#[inline(never)]
+fn collect_by_time() {
     let now = Instant::now();
     let elapsed = LAST_COLLECTION.get().map_or(COLLECTION_INTERVAL, |last| now - last);
     for _ in (1..=4).take_while(|count| COLLECTION_INTERVAL * *count <= elapsed) {
