@@ -90,6 +90,20 @@ fn g13_covers_joins_and_new_sessions() {
 }
 
 #[test]
+fn g13_allows_a_held_cluster_10_s_to_close_a_session_that_opened_during_a_fault() {
+    let closes = |(start, end, closed, upgraded)| {
+        let mut h = clustered();
+        h.faults = vec![fault(Kind::Stop, start * S, end * S)];
+        h.presences.clear();
+        h.sessions[0].closed = Some(closed * S);
+        rules_within(&h, &Limits { upgraded, ..Limits::default() })
+    };
+    assert!(closes((0, 20, 9, S)).is_empty());
+    let others = [(0, 20, 9, 0), (0, 20, 11, S), (0, 8, 9, S), (1, 20, 9, S)];
+    assert_eq!(others.map(closes), [["G13"]; 4]);
+}
+
+#[test]
 fn g13_applies_again_after_a_partition() {
     let closes = rules(clustered(), |h| {
         h.faults = vec![fault(Kind::Cut, S, 2 * S), fault(Kind::Stop, 20 * S, 22 * S)];
