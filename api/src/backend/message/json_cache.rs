@@ -24,6 +24,8 @@ pub(crate) struct MessageJsonCache(RefCell<Inner>);
 struct Inner {
     entries: Map<(i64, bool), Entry>,
     size: usize,
+    /// The next index to evict. It must advance, because an eviction moves the newest entry there.
+    hand: usize,
 }
 
 #[derive(Debug)]
@@ -66,7 +68,9 @@ impl Inner {
             self.size -= old.size();
         }
         while self.size > SIZE_MAX {
-            let Some((_, old)) = self.entries.swap_remove_index(0) else { break };
+            let index = if self.hand + 1 < self.entries.len() { self.hand } else { 0 };
+            let Some((_, old)) = self.entries.swap_remove_index(index) else { break };
+            self.hand = index + 1;
             self.size -= old.size();
         }
     }
@@ -114,6 +118,19 @@ mod tests {
                 assert_eq!(text.contains("is_deleted"), message.is_deleted());
             }
         }
+    }
+
+    #[test]
+    fn full_cache_keeps_the_latest_messages() {
+        let cache = MessageJsonCache::default();
+        let mut large = message(1, "g", 2);
+        large.payload = vec![7; PAYLOAD_SIZE_MAX].into();
+        for id in 0..2_000 {
+            large.id = id;
+            cache.get_or_insert(&large.clone().into(), "").unwrap();
+        }
+        let oldest = cache.0.borrow().entries.keys().map(|(id, _)| *id).min().unwrap();
+        assert!(oldest > 1_000, "message {oldest} is still cached");
     }
 
     #[test]
