@@ -20,8 +20,8 @@ impl Replicas {
         self.by_id.get_mut(&raft_group).filter(|state| !state.redelivery.is_tracked())
     }
 
-    /// Records that another replica could not send the messages of these entries. Those not yet
-    /// applied here will come from the log. Returns whether the gap is new.
+    /// Records that another replica could not send the messages of these entries. Those after the
+    /// restart come from the log. Returns whether the gap is new.
     pub(crate) fn record_omitted(
         &mut self,
         raft_group: RaftGroupId,
@@ -31,7 +31,7 @@ impl Replicas {
         let Some(state) = self.untracked_mut(raft_group) else {
             return false;
         };
-        let last = last.min(state.applied);
+        let last = last.min(state.redelivery.opened);
         let is_new = first <= last && last > state.redelivery.dropped;
         if is_new {
             state.redelivery.dropped = last;
@@ -83,8 +83,7 @@ impl Replicas {
         raft_group: RaftGroupId,
         retained: RetainedMessage,
     ) -> bool {
-        let state = self.untracked_mut(raft_group).filter(|state| retained.index <= state.applied);
-        state.is_some_and(|state| state.redelivery.restore(retained))
+        self.untracked_mut(raft_group).is_some_and(|state| state.redelivery.restore(retained))
     }
 }
 
@@ -95,14 +94,15 @@ impl RedeliveryBuffer {
         first.map(|retained| retained.index)
     }
 
-    /// Inserts an older message in log order, unless it is present or already delivered.
+    /// Inserts a message from before this buffer in log order, unless it is present or already delivered.
     fn restore(&mut self, retained: RetainedMessage) -> bool {
         let key = |retained: &RetainedMessage| (retained.message.id, retained.message.seq);
         let position = self.queue.partition_point(|other| other.index <= retained.index);
         let of_entry = self.queue.iter().take(position).rev();
         let mut of_entry = of_entry.take_while(|other| other.index == retained.index);
-        let is_new =
-            retained.index > self.delivered && of_entry.all(|other| key(other) != key(&retained));
+        let is_new = retained.index > self.delivered
+            && retained.index <= self.opened
+            && of_entry.all(|other| key(other) != key(&retained));
         if is_new {
             self.queue.insert(position, retained);
         }

@@ -51,7 +51,7 @@ pub(crate) struct RedeliveryBuffer {
     /// A time by which those had committed (`Now::clock_ms`).
     dropped_ms: i64,
     /// The applied index when the buffer was created.
-    opened: u64,
+    pub(super) opened: u64,
     /// The index of the last message applied since then.
     last: u64,
     /// Whether any message may be undelivered; `None` until the group tracks that. Replicated. It

@@ -4,7 +4,12 @@
 use super::failover::{four_nodes, seqs};
 use crate::nodes::{Client, Nodes};
 use jindou_core::{
-    model::id::{ChannelId, RaftGroupId},
+    effect::Event,
+    model::{
+        id::{ChannelId, RaftGroupId},
+        message::Message,
+    },
+    peer::envelope::Envelope,
     release::PREVIOUS,
     request::Request,
 };
@@ -192,4 +197,24 @@ fn session_on_a_node_that_the_owner_had_not_reached_is_closed() {
     chat.send();
     chat.nodes.advance(1_000);
     assert_eq!(chat.outcome(), (vec![], true));
+}
+
+/// A restarted follower shares what it has replayed, although the leader has not lost its buffer.
+#[test]
+fn held_leader_ignores_shared_entries_that_it_has_applied_since_its_start() {
+    for is_omitted in [false, true] {
+        let mut chat = Chat::with_undelivered(held(four_nodes(), 4));
+        let (raft_group, index) = (chat.group, chat.nodes.log_len(chat.group) as u64 - 1);
+        // Sessions would drop a true copy, unless the members had changed since.
+        let message = Message { seq: 3, ..Message::new(ChannelId::new("g", 2), "ann", "3") }.into();
+        let envelope = if is_omitted {
+            Envelope::UndeliveredOmitted { raft_group, first: index, last: index }
+        } else {
+            Envelope::Undelivered { raft_group, index, age_ms: 0, message, recipients: None }
+        };
+        chat.nodes.raft_group_event(1, raft_group, Event::Remote(envelope));
+        chat.nodes.resume(1, 2);
+        chat.nodes.advance(2_000);
+        assert_eq!(chat.outcome(), (vec![2], false), "omitted: {is_omitted}");
+    }
 }

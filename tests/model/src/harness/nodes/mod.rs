@@ -269,7 +269,7 @@ impl Nodes {
         }
     }
 
-    pub(crate) fn raft_group_event(&mut self, node: usize, raft_group: RaftGroupId, event: Event) {
+    pub fn raft_group_event(&mut self, node: usize, raft_group: RaftGroupId, event: Event) {
         let shard = ShardId::of(raft_group, self.nodes[node].settings.shard_count);
         self.event(node, shard.0, event);
     }
