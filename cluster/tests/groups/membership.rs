@@ -68,6 +68,32 @@ fn each_voter_can_be_replaced() {
     });
 }
 
+/// Only node 6 can win. The old leader does not know it, and so never contacts it.
+#[test]
+fn new_voter_is_elected_by_replicas_that_missed_its_addition() {
+    in_virtual_time(async || {
+        let mut cluster = Cluster::start_with(5, 5, &[RAFT_GROUP], false).await;
+        cluster.write(1).await;
+        let old = cluster.leader().await;
+        let follower = old % 5 + 1;
+        cluster.world.borrow_mut().isolated.extend(nodes(&[old, follower]));
+        until("a successor", || cluster.leaders().len() == 2).await;
+        let successor = cluster.leaders().into_iter().find(|id| *id != old).unwrap();
+        let others = Vec::from_iter((1..=5).filter(|id| ![old, follower, successor].contains(id)));
+        cluster.boot(6).await;
+        let voters = [old, follower, successor, others[0], 6].map(member);
+        cluster.nodes[&successor].groups.change_voters(RAFT_GROUP, &voters).await.unwrap();
+        for id in [successor, others[0], others[1]] {
+            cluster.kill(id).await;
+        }
+        cluster.world.borrow_mut().isolated = [NodeId(6)].into();
+        Runtime::sleep(Duration::from_secs(1)).await;
+        cluster.world.borrow_mut().isolated.clear();
+        until("node 6 leads", || cluster.leaders() == [6]).await;
+        cluster.check_no_overlap();
+    });
+}
+
 #[test]
 fn single_replica_grows_to_three_and_uses_leases() {
     in_virtual_time(async || {

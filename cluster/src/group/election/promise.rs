@@ -8,7 +8,7 @@ pub(crate) struct Promise {
     startup_hold_until: Option<Instant>,
     /// The highest established leader whose vote was submitted to openraft. It never decreases.
     leader: Cell<Option<LeaderId>>,
-    /// A leader that no longer leads: its node has restarted, or voted in a later term.
+    /// A leader that no longer leads: it has restarted, voted in a later term, or been replaced.
     deposed: Cell<Option<LeaderId>>,
 }
 
@@ -35,13 +35,14 @@ impl Promise {
         }
     }
 
-    /// Releases the promise if its leader has voted in a later term. A pre-vote is for the term after
-    /// the candidate's own. Its node still pings, and its successor may never contact this replica.
-    pub(crate) fn on_pre_vote(&self, candidate: LeaderId) {
-        if let Some(leader) = self.leader.get()
-            && leader.node_id == candidate.node_id
-            && leader.term < candidate.term.saturating_sub(1)
-        {
+    /// Releases the promise if its leader has voted in a later term, or a later leader is the `author`
+    /// of the candidate's last entry. Its node still pings, and its successor may never contact this replica.
+    pub(crate) fn on_pre_vote(&self, candidate: LeaderId, author: Option<LeaderId>) {
+        let Some(leader) = self.leader.get() else { return };
+        // A pre-vote is for the term after the candidate's own.
+        let has_voted =
+            leader.node_id == candidate.node_id && leader.term < candidate.term.saturating_sub(1);
+        if has_voted || author > Some(leader) {
             self.deposed.set(self.deposed.get().max(Some(leader)));
         }
     }

@@ -39,7 +39,7 @@ impl Group {
         last: Option<RaftLogId>,
     ) -> Result<RaftResponse, FrameError> {
         let candidate = vote.leader_id.node_id;
-        self.promise.on_pre_vote(vote.leader_id);
+        self.promise.on_pre_vote(vote.leader_id, last.map(|last| last.leader_id));
         let own = self.log.borrow().vote().unwrap_or_else(no_vote);
         if self.is_leader() && has_higher_term(&vote, &own) {
             let _ = self.raft().trigger().heartbeat().await;
