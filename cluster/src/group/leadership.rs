@@ -7,7 +7,7 @@ use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 
 use crate::{
     group::{Group, rejoin::is_fencing_vote},
-    types::{RaftLogId, to_raft},
+    types::{LeaderId, RaftLogId, to_raft},
 };
 
 /// Leadership as the shard knows it.
@@ -49,13 +49,13 @@ impl Leadership {
         &self,
         leader_term: Option<u64>,
         applied_term: Option<u64>,
-        is_running: bool,
+        may_serve: bool,
     ) -> (Option<u64>, Option<u64>) {
         if leader_term.is_none() {
             self.is_transferring.set(false);
         }
         self.applied_term.set(applied_term);
-        let serves = is_running && !self.is_transferring() && applied_term == leader_term;
+        let serves = may_serve && !self.is_transferring() && applied_term == leader_term;
         let serving = leader_term.filter(|_| serves);
         self.served.set(serving.or(self.served.get()));
         (self.serving.replace(serving), serving)
@@ -121,8 +121,13 @@ impl Group {
         let runs = self.is_running();
         let raft_group = self.shared.raft_group;
         assert!(self.is_leading() || self.lease.expires_ms() == 0, "lease without leadership");
-        let (was, led) =
-            self.leadership.update(leads.then_some(term), self.shared.led_term(), runs);
+        // openraft can apply a successor's entries before its metrics show that it has stepped down.
+        let is_replaced = self.promise.is_confirmed(LeaderId { term, node_id: self.shared.node });
+        let (was, led) = self.leadership.update(
+            leads.then_some(term),
+            self.shared.led_term(),
+            runs && !is_replaced,
+        );
         if was != led {
             self.lease.revoke();
             if was.is_some() {

@@ -32,6 +32,9 @@ impl Group {
         self.ensure_remote_vote(leader)?;
         self.promise.on_leader_contact(leader.leader_id);
         self.liveness.on_ping(leader.leader_id.node_id);
+        if self.is_leading() {
+            self.update_leadership();
+        }
         let (voting, own, is_fresh) = {
             let log = self.log.borrow();
             (log.voting(), log.vote().unwrap_or_else(no_vote), log.is_fresh())

@@ -218,7 +218,7 @@ impl TestNode {
     ) -> impl Future<Output = ()> + use<> {
         let (groups, seen) = (self.groups.clone(), self.seen.clone());
         let (state, paused) = (self.state.clone(), self.paused.clone());
-        let padding_rows = self.padding_rows.clone();
+        let (padding_rows, id) = (self.padding_rows.clone(), self.id);
         async move {
             while let Some(event) = events.next().await {
                 while paused.get() {
@@ -233,6 +233,8 @@ impl TestNode {
                         seen.digests.insert(raft_group, digest);
                     }
                     Event::Committed { raft_group, log_id, body } => {
+                        let leads = seen.leading.get(&raft_group) == Some(&true);
+                        assert!(!leads || log_id.node == id.0, "a leader got {log_id:?}");
                         let digest = seen.digests.get_mut(&raft_group).unwrap();
                         let expected = digest.applied.map_or(0, |applied| applied.index + 1);
                         assert_eq!(

@@ -6,7 +6,7 @@ mod mailbox;
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     rc::Rc,
     sync::{Arc, PoisonError, atomic::Ordering},
     time::Duration,
@@ -155,6 +155,7 @@ impl ShardThread {
             followed: None,
             hook: SimRng::new(common.incarnation, "hook"),
             snapshots: BTreeMap::new(),
+            led: BTreeSet::new(),
             sender,
             completed,
         };
@@ -188,6 +189,7 @@ struct ShardLoop {
     hook: SimRng,
     /// When each open replica last installed a snapshot.
     snapshots: BTreeMap<RaftGroupId, Option<u64>>,
+    led: BTreeSet<RaftGroupId>,
     sender: jindou_storage::CompletionSender,
     completed: flume::Receiver<Completion>,
 }
@@ -215,7 +217,7 @@ impl ShardLoop {
             }
             for event in &inbox.events {
                 self.observe(Io::Event(event));
-                self.record_leader_change(event);
+                self.track_leadership(event);
                 // Until the directory is raised, the previous release may take it over.
                 let stored = self.common.stores.format.load(Ordering::Relaxed);
                 assert_supported(event, self.common.format.min(stored));
@@ -257,13 +259,19 @@ impl ShardLoop {
         }
     }
 
-    fn record_leader_change(&mut self, event: &Event) {
+    fn track_leadership(&mut self, event: &Event) {
         let at = Executor::current().now_ns();
         if let Event::RaftGroupOpened { raft_group, .. } = event {
             self.snapshots.entry(*raft_group).and_modify(|time| *time = Some(at)).or_default();
         } else if let Event::Leading { raft_group, leading: true } = event {
             let snapshot = self.snapshots.get(raft_group).copied().flatten();
             self.common.trace.leader_changes.borrow_mut().push(LeaderChange { at, snapshot });
+            self.led.insert(*raft_group);
+        } else if let Event::Leading { raft_group, leading: false } = event {
+            self.led.remove(raft_group);
+        } else if let Event::Committed { raft_group, log_id, .. } = event {
+            let is_own = log_id.node == self.common.settings.node.0;
+            assert!(is_own || !self.led.contains(raft_group), "a leader got its successor's entry");
         }
     }
 
