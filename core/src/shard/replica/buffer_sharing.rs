@@ -21,7 +21,7 @@ impl Replicas {
     }
 
     /// Records that another replica could not send the messages of these entries. Those after the
-    /// restart come from the log. Returns whether the gap is new.
+    /// buffer's start come from the log. Returns whether the gap is new.
     pub(crate) fn record_omitted(
         &mut self,
         raft_group: RaftGroupId,

@@ -50,7 +50,7 @@ pub(crate) struct RedeliveryBuffer {
     pub(super) dropped: u64,
     /// A time by which those had committed (`Now::clock_ms`).
     dropped_ms: i64,
-    /// The applied index when the buffer was created.
+    /// The applied index when the buffer began to retain messages.
     pub(super) opened: u64,
     /// The index of the last message applied since then.
     last: u64,
@@ -178,6 +178,13 @@ impl RedeliveryBuffer {
         self.last = index;
         if self.is_pending == Some(false) {
             self.set_pending(true, rows);
+        }
+    }
+
+    /// Records that a follower has applied an entry. Without peers it may not have retained it.
+    pub(super) fn on_followed(&mut self, ctx: &Context, index: u64) {
+        if !ctx.routing.has_peers() {
+            self.opened = index;
         }
     }
 

@@ -218,3 +218,20 @@ fn held_leader_ignores_shared_entries_that_it_has_applied_since_its_start() {
         assert_eq!(chat.outcome(), (vec![2], false), "omitted: {is_omitted}");
     }
 }
+
+/// A node without peers retains nothing.
+#[test]
+fn held_replica_restores_what_it_replayed_before_its_first_link() {
+    let mut chat = Chat::new(held(four_nodes(), 4));
+    chat.nodes.kill(0);
+    chat.nodes.stall(1, 2);
+    chat.send();
+    chat.nodes.start_without(0, &[1, 2, 3]);
+    chat.nodes.apply_to(0, chat.group);
+    chat.nodes.run();
+    (1..4).for_each(|other| chat.nodes.heal(0, other));
+    chat.nodes.advance(100);
+    chat.fail_over(0);
+    chat.nodes.advance(2_000);
+    assert_eq!(chat.outcome(), (vec![2], false));
+}

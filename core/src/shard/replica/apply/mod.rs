@@ -343,6 +343,7 @@ impl Replicas {
                 }
             }
             if !ctx.leads(raft_group) {
+                state.redelivery.on_followed(ctx, log_id.index);
                 for (waiter, outcome) in std::mem::take(&mut output.held) {
                     let outcome = state.outcome_on_follower(&waiter, outcome);
                     output.results.push((waiter, outcome));

@@ -137,7 +137,7 @@ impl Nodes {
     }
 
     /// Sends a replica the entries that it lacks.
-    pub(crate) fn apply_to(&mut self, node: usize, raft_group: RaftGroupId) {
+    pub fn apply_to(&mut self, node: usize, raft_group: RaftGroupId) {
         let from = self.nodes[node].next.get(&raft_group).copied().unwrap_or(0);
         for index in from..self.log_len(raft_group) {
             let log_id = LogId { term: 1, node: 1, index: u64::try_from(index).unwrap() };
