@@ -223,7 +223,7 @@ pub struct HookStall {
     pub end: u64,
 }
 
-/// A replica became leader. Only the simulator records this.
+/// A replica of a group with slots became leader. Only the simulator records this.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct LeaderChange {
     pub at: u64,

@@ -37,7 +37,7 @@ const PROBE_PREFIX: &str = "health-probe-";
 /// Whether a node should receive traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readiness {
-    /// It has only just begun to serve some groups, and may gain the others.
+    /// It has only just begun to serve some groups and may gain the others, or its links flap.
     Starting,
     /// It can use no group that has slots.
     ServesNothing,
@@ -133,7 +133,7 @@ struct Tracker {
     /// The groups that failed in the last round, and from when each counts as unavailable.
     failing: BTreeMap<RaftGroupId, u64>,
     phase: Phase,
-    /// The end of the last round that failed in isolation, and whether no other has followed.
+    /// The end of the last round that failed in isolation, and whether it was the previous round.
     isolated: Option<(u64, bool)>,
     is_flapping: bool,
 }

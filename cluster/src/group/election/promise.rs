@@ -6,7 +6,7 @@ use crate::{adapter::runtime::Instant, types::LeaderId};
 
 pub(crate) struct Promise {
     startup_hold_until: Option<Instant>,
-    /// The highest established leader whose vote was submitted to openraft. It never decreases.
+    /// The highest established leader that has made contact. It never decreases.
     leader: Cell<Option<LeaderId>>,
     /// A leader that no longer leads: it has restarted, voted in a later term, or been replaced.
     deposed: Cell<Option<LeaderId>>,

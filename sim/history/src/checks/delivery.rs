@@ -139,8 +139,9 @@ fn check_sessions(
             let empty = PushTimes::new();
             let got = got.get(channel).unwrap_or(&empty);
             let missing = missing(session, (facts.history, limits), messages, got)
-                .filter(|(_, message)| {
-                    !is_lost_in_snapshot(facts.history, session, message, limits)
+                .filter(|(seq, message)| {
+                    let noticed = got.range(seq..).next().map(|(_, at)| *at).or(session.closed);
+                    !is_lost_in_snapshot(facts.history, message, noticed, limits)
                 })
                 .filter(|(_, message)| {
                     let end = message.acked.unwrap_or(facts.history.settled);
@@ -167,17 +168,18 @@ fn check_sessions(
 type PushTimes = BTreeMap<u32, u64>;
 
 /// In a held or mixed cluster, a leader does not redeliver what it has just received in a snapshot.
+/// `noticed`: when the session got a later message, or ended.
 fn is_lost_in_snapshot(
     history: &History,
-    session: &Session,
     message: &Message<'_>,
+    noticed: Option<u64>,
     limits: &Limits,
 ) -> bool {
     let failover = limits.failover.as_nanos() as u64;
     history.leader_changes.iter().any(|change| {
         change.at < limits.upgraded
             && change.snapshot.is_some_and(|at| message.sent <= at && change.at < at + failover)
-            && session.closed.is_none_or(|closed| change.at <= closed)
+            && noticed.is_none_or(|noticed| change.at <= noticed)
     })
 }
 
@@ -192,7 +194,7 @@ fn missing<'a>(
     let last = got.keys().next_back().copied().unwrap_or(0);
     // Seqs are in commit order, so a message may be due although it was sent before the login.
     let first_sent = messages.iter().find(|(_, message)| message.sent > session.open);
-    // A copy that has outlived a leader may be the only one of its time that is repeated.
+    // After a leader change, a message may be repeated without its successors.
     let is_stale = |seq: &u32, pushed: &u64| {
         let sent = messages.iter().find(|(other, _)| other == seq).map(|(_, it)| it.sent);
         let span = sent.unwrap_or(*pushed)..=*pushed;

@@ -135,4 +135,10 @@ fn g8_allows_a_held_cluster_to_miss_what_a_new_leader_has_from_a_snapshot() {
     };
     assert!(missed(Some(45), S).is_empty());
     assert_eq!([missed(Some(45), 0), missed(Some(1), S), missed(None, S)], [["G8"]; 3]);
+
+    let mut h = clustered();
+    add_device(&mut h, "eve", (9, 5), &[1, 2, 4]);
+    h.leader_changes.push(LeaderChange { at: S / 2, snapshot: Some(45) });
+    let limits = Limits { upgraded: S, ..Limits::default() };
+    assert_eq!(rules_within(&h, &limits), ["G8"], "the gap came before the leader change");
 }

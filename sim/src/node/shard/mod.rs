@@ -187,7 +187,7 @@ struct ShardLoop {
     followed: Option<u64>,
     /// Generates the mock hook's verdicts.
     hook: SimRng,
-    /// When each open replica last installed a snapshot.
+    /// When each open replica last lost its buffer to a snapshot or by reopening.
     snapshots: BTreeMap<RaftGroupId, Option<u64>>,
     led: BTreeSet<RaftGroupId>,
     sender: jindou_storage::CompletionSender,
@@ -265,7 +265,9 @@ impl ShardLoop {
             self.snapshots.entry(*raft_group).and_modify(|time| *time = Some(at)).or_default();
         } else if let Event::Leading { raft_group, leading: true } = event {
             let snapshot = self.snapshots.get(raft_group).copied().flatten();
-            self.common.trace.leader_changes.borrow_mut().push(LeaderChange { at, snapshot });
+            if *raft_group != METADATA_GROUP {
+                self.common.trace.leader_changes.borrow_mut().push(LeaderChange { at, snapshot });
+            }
             self.led.insert(*raft_group);
         } else if let Event::Leading { raft_group, leading: false } = event {
             self.led.remove(raft_group);
