@@ -15,6 +15,10 @@ use ureq::{
     },
 };
 
+/// The size of a connection's input and output buffers. It exceeds ureq's limit for response headers.
+/// With ureq's 128 KiB, each idle connection could pin one of mimalloc's 4 MiB pages.
+pub const BUFFER_SIZE: usize = 80 << 10;
+
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Holds a connection between two requests.

@@ -11,7 +11,7 @@ mod verifier;
 
 use std::time::Duration;
 
-use jindou_http_pool::IdleReaper;
+use jindou_http_pool::{BUFFER_SIZE, IdleReaper};
 use ureq::{
     Agent, Body,
     config::ConfigBuilder,
@@ -58,6 +58,8 @@ pub fn config(tls: TlsConfig) -> ConfigBuilder<AgentScope> {
         .http_status_as_error(false)
         .user_agent("jindou")
         .proxy(None)
+        .input_buffer_size(BUFFER_SIZE)
+        .output_buffer_size(BUFFER_SIZE)
         .tls_config(tls)
         .middleware(credentials::middleware)
 }

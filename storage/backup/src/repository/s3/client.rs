@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp, fmt::rfc2822::DateTimeParser};
-use jindou_http_pool::IdleReaper;
+use jindou_http_pool::{BUFFER_SIZE, IdleReaper};
 use rusty_s3::{Bucket, Credentials, Method, signing::sign};
 #[cfg(not(test))]
 use ureq::unversioned::resolver::DefaultResolver as Resolver;
@@ -74,6 +74,8 @@ impl Client {
             .http_status_as_error(false)
             .user_agent("jindou")
             .proxy(None)
+            .input_buffer_size(BUFFER_SIZE)
+            .output_buffer_size(BUFFER_SIZE)
             .max_redirects(0)
             .max_idle_connections_per_host(DELETE_THREADS)
             .timeout_resolve(Some(STALL_TIMEOUT))
