@@ -66,6 +66,8 @@ pub struct History {
     /// Ordered by start.
     pub hook_stalls: Vec<HookStall>,
     pub leader_changes: Vec<LeaderChange>,
+    /// When a presence owner got a login for the second time. Only the simulator records this.
+    pub repeated_logins: Vec<u64>,
     pub silences: Vec<RequestTimeout>,
     pub probes: Vec<Probe>,
     pub spreads: Vec<Placement>,

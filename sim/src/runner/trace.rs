@@ -2,14 +2,19 @@
 
 use std::{
     cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
     io::{self, Write},
     rc::Rc,
 };
 
+use jindou_core::model::id::RaftGroupId;
 use tracing::Level;
 use tracing_subscriber::fmt::MakeWriter;
 
 use crate::{history::LeaderChange, runner::marks::Marks, runtime::Executor};
+
+/// The index of the first applied entry of each leader, by its term and node.
+type TermStarts = BTreeMap<(u64, u64), u64>;
 
 /// Trace verbosity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +39,9 @@ pub struct Trace {
     lines: RefCell<Vec<String>>,
     pub marks: Marks,
     pub leader_changes: RefCell<Vec<LeaderChange>>,
+    pub repeated_logins: RefCell<Vec<u64>>,
+    pub revived: RefCell<BTreeSet<i64>>,
+    pub term_starts: RefCell<BTreeMap<RaftGroupId, TermStarts>>,
 }
 
 impl Trace {

@@ -102,7 +102,13 @@ impl World {
 
     /// Records a forced recovery that has just ended.
     pub fn record_recovery(&self, lost: u64, held: BTreeSet<i64>) {
-        self.history.lock().recoveries.push(ForcedRecovery { lost, end: self.now(), held });
+        let revived = self.cluster.trace.revived.take();
+        self.history.lock().recoveries.push(ForcedRecovery {
+            lost,
+            end: self.now(),
+            held,
+            revived,
+        });
     }
 
     /// Records that a node's wall clock is wrong from now on.
@@ -122,6 +128,7 @@ impl World {
         let undrained = self.check_drained().await.err();
         self.cluster.receiver.drain_into(&mut self.history.lock());
         self.history.lock().leader_changes = self.cluster.trace.leader_changes.take();
+        self.history.lock().repeated_logins = self.cluster.trace.repeated_logins.take();
         self.workload.finish(clients).await;
         (std::mem::take(&mut self.history.lock()), undrained)
     }

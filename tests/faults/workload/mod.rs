@@ -124,7 +124,12 @@ impl World {
 
     /// Records a forced recovery that has just ended.
     pub fn record_recovery(&self, lost: u64, held: BTreeSet<i64>) {
-        self.history.lock().recoveries.push(ForcedRecovery { lost, end: self.now(), held });
+        self.history.lock().recoveries.push(ForcedRecovery {
+            lost,
+            end: self.now(),
+            held,
+            revived: [].into(),
+        });
     }
 
     /// Whether a fault in progress may have cost a Raft group its quorum.

@@ -194,11 +194,12 @@ fn missing<'a>(
     let last = got.keys().next_back().copied().unwrap_or(0);
     // Seqs are in commit order, so a message may be due although it was sent before the login.
     let first_sent = messages.iter().find(|(_, message)| message.sent > session.open);
-    // After a leader change, a message may be repeated without its successors.
+    // After a leader change or a repeated login, a message may be pushed without its successors.
     let is_stale = |seq: &u32, pushed: &u64| {
         let sent = messages.iter().find(|(other, _)| other == seq).map(|(_, it)| it.sent);
         let span = sent.unwrap_or(*pushed)..=*pushed;
         history.leader_changes.iter().any(|change| span.contains(&change.at))
+            || history.repeated_logins.iter().any(|at| span.contains(at) && *at <= session.open)
     };
     let first_pushed = got.iter().find(|(seq, at)| !is_stale(seq, at)).map(|(seq, _)| seq);
     let first_pushed = first_pushed.filter(|_| session.open >= limits.upgraded);
@@ -227,10 +228,15 @@ fn check_readers(facts: &Facts<'_>, members: &Members<'_>, findings: &mut Findin
         known.entry((&read.channel, &read.reader)).or_default().extend(seqs);
     }
     for (channel, messages) in placed(facts) {
+        // A client that had a lost message with the same seq does not sync these.
+        let stored = facts.settled.get(channel).into_iter().flat_map(|read| &read.messages);
+        let revived = stored.filter(|one| facts.history.is_revived(one.id));
+        let revived: BTreeSet<u32> = revived.map(|one| one.seq).collect();
         for uid in members.of(channel).filter(|uid| users.contains(uid)) {
             let known = known.get(&(channel, uid));
             let missing: Vec<u32> = (messages.iter())
                 .filter(|(seq, _)| !known.is_some_and(|known| known.contains(seq)))
+                .filter(|(seq, _)| !revived.contains(seq))
                 .filter(|(_, message)| {
                     let end = message.acked.unwrap_or(facts.history.settled);
                     members.is_definite_member(channel, uid, message.sent, end)

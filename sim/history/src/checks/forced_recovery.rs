@@ -20,6 +20,16 @@ pub struct ForcedRecovery {
     /// The IDs of messages that a surviving node is known to have held. This must not come from the
     /// recovery's own plan or report.
     pub held: BTreeSet<i64>,
+    /// The IDs of messages whose entries a lost leader had replaced, kept by a follower or a restarted
+    /// replica that missed its election. Only the simulator records them.
+    #[serde(default)]
+    pub revived: BTreeSet<i64>,
+}
+
+impl History {
+    pub(crate) fn is_revived(&self, id: i64) -> bool {
+        self.recoveries.iter().any(|recovery| recovery.revived.contains(&id))
+    }
 }
 
 /// The seq and ID of each message in a channel's settled history.
@@ -143,7 +153,9 @@ impl Losses<'_> {
             let reuses = |(seq, id): &&(u32, i64)| {
                 *seq == lost_seq || *seq < lost_seq && self.observed[&(channel, *id)].sent > lost_at
             };
-            if let Some((seq, id)) = self.kept[channel].iter().find(reuses) {
+            let mut kept =
+                self.kept[channel].iter().filter(|(_, id)| !self.history.is_revived(*id));
+            if let Some((seq, id)) = kept.find(reuses) {
                 let text = format!(
                     "{channel}: message {id} reuses seq {seq}, after the lost message {lost_id} had {lost_seq}"
                 );
@@ -237,11 +249,15 @@ impl Losses<'_> {
                 change.answered = change.answered.map(|_| end);
             }
         }
+        history.conversations.retain(|seen| seen.start > end && seen.state.is_some());
         for position in &mut history.positions {
             position.seen = position.seen.map(|seq| self.position(&position.channel, seq));
-            position.answered.take_if(|_| position.sent <= end);
+            // Deleting a missing conversation has no effect.
+            let mut earlier = history.conversations.iter().filter(|seen| seen.end < position.sent);
+            let has_effect = !position.deletes
+                || earlier.any(|seen| seen.channel == position.channel && seen.uid == position.uid);
+            position.answered.take_if(|_| position.sent <= end || !has_effect);
         }
-        history.conversations.retain(|seen| seen.start > end && seen.state.is_some());
         for seen in &mut history.conversations {
             if let Some(counts) = &mut seen.state {
                 counts.last_seq = self.position(&seen.channel, counts.last_seq);

@@ -126,6 +126,18 @@ fn g8_allows_a_gap_before_the_login_after_a_copy_that_outlived_a_leader() {
 }
 
 #[test]
+fn g8_allows_a_gap_before_a_repeated_login() {
+    let repeated_at = |at| {
+        rules(clustered(), |h| {
+            add_device(h, "eve", (9, 46), &[2, 4]);
+            h.repeated_logins.push(at);
+        })
+    };
+    assert!(repeated_at(45).is_empty());
+    assert_eq!([0, 47].map(repeated_at), [["G8"]; 2]);
+}
+
+#[test]
 fn g8_allows_a_held_cluster_to_miss_what_a_new_leader_has_from_a_snapshot() {
     let missed = |snapshot, upgraded| {
         let mut h = clustered();

@@ -7,7 +7,8 @@ const OFFSET: u32 = 30_000_000;
 /// Of messages 1 to 4, the survivors held two. Message 5 follows the recovery, with this seq.
 fn recovered(seq: u32) -> History {
     let (mut history, message) = (good(), Stored { seq, ..stored(5) });
-    history.recoveries = vec![ForcedRecovery { lost: 50, end: 60, held: [101, 102].into() }];
+    history.recoveries =
+        vec![ForcedRecovery { lost: 50, end: 60, held: [101, 102].into(), revived: [].into() }];
     history.attempts.push(Attempt {
         client_msg_no: message.client_msg_no.clone(),
         payload: message.payload.clone(),
@@ -47,7 +48,8 @@ fn g1_detects_loss_of_a_message_that_survivors_acknowledged() {
 fn emptied_channel_may_reject_sends_until_the_recovery_ends() {
     let emptied = |end| {
         broken(|h| {
-            h.recoveries = vec![ForcedRecovery { lost: 35, end, held: [].into() }];
+            h.recoveries =
+                vec![ForcedRecovery { lost: 35, end, held: [].into(), revived: [].into() }];
             h.reads[1].messages.drain(..2);
         })
     };
@@ -65,6 +67,31 @@ fn g2_detects_reused_seq() {
         h.pushes.remove(2);
     });
     assert_eq!(below, ["G2"]);
+}
+
+#[test]
+fn only_a_revived_message_may_reuse_a_seq() {
+    let revived = |id| rules(recovered(3), |h| h.recoveries[0].revived.extend([id]));
+    assert!(revived(stored(5).id).is_empty());
+    assert_eq!(revived(stored(2).id), ["G2"]);
+}
+
+#[test]
+fn g10_requires_a_deletion_to_work_once_the_conversation_has_been_seen() {
+    let deleted_at = |sent| {
+        broken(|h| {
+            h.memberships = vec![member("bob", true, 0)];
+            let state = Some(Counts { last_seq: OFFSET + 3, read_seq: 0, unread: 3 });
+            let last = Conversation { state, ..clustered().conversations.remove(0) };
+            let (channel, uid, answered) = (last.channel.clone(), last.uid.clone(), Some(sent + 1));
+            h.positions =
+                vec![Position { channel, uid, seen: None, deletes: true, sent, answered }];
+            h.conversations =
+                vec![Conversation { start: 80, end: 81, settled: false, ..last.clone() }, last];
+        })
+    };
+    assert!(deleted_at(77).is_empty());
+    assert_eq!(deleted_at(82), ["G10"]);
 }
 
 #[test]

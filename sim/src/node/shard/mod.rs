@@ -3,10 +3,10 @@
 
 mod inbound;
 mod mailbox;
+mod observer;
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet},
     rc::Rc,
     sync::{Arc, PoisonError, atomic::Ordering},
     time::Duration,
@@ -18,7 +18,7 @@ use jindou_core::{
     entry::Entry,
     model::{
         hook::{ModerationRequest, Verdict},
-        id::{RaftGroupId, ShardId},
+        id::ShardId,
         row::Rows,
         webhook_event::Dispatch,
     },
@@ -29,15 +29,15 @@ use jindou_core::{
 };
 use jindou_storage::{Completion, Outcome, StorageError, completions};
 
-use self::inbound::InboundHandler;
 pub use self::mailbox::Mailbox;
+use self::{inbound::InboundHandler, observer::Observer};
 use crate::{
-    history::{CHANGED, LeaderChange},
+    history::CHANGED,
     injected_bugs::InjectedBug,
     link::{Gate, Handling, Links, Network},
     node::{control_host::SimHost, disk::Stores, limits::is_output_congested},
     runner::{marks::Io, trace::Trace},
-    runtime::{Executor, Notify, SimRng, sleep, spawn, timeout, yield_now},
+    runtime::{Notify, SimRng, sleep, spawn, timeout, yield_now},
     webhook::WebhookReceiver,
 };
 
@@ -154,8 +154,7 @@ impl ShardThread {
             control: control.clone(),
             followed: None,
             hook: SimRng::new(common.incarnation, "hook"),
-            snapshots: BTreeMap::new(),
-            led: BTreeSet::new(),
+            observer: RefCell::default(),
             sender,
             completed,
         };
@@ -187,9 +186,7 @@ struct ShardLoop {
     followed: Option<u64>,
     /// Generates the mock hook's verdicts.
     hook: SimRng,
-    /// When each open replica last lost its buffer to a snapshot or by reopening.
-    snapshots: BTreeMap<RaftGroupId, Option<u64>>,
-    led: BTreeSet<RaftGroupId>,
+    observer: RefCell<Observer>,
     sender: jindou_storage::CompletionSender,
     completed: flume::Receiver<Completion>,
 }
@@ -217,7 +214,6 @@ impl ShardLoop {
             }
             for event in &inbox.events {
                 self.observe(Io::Event(event));
-                self.track_leadership(event);
                 // Until the directory is raised, the previous release may take it over.
                 let stored = self.common.stores.format.load(Ordering::Relaxed);
                 assert_supported(event, self.common.format.min(stored));
@@ -259,27 +255,10 @@ impl ShardLoop {
         }
     }
 
-    fn track_leadership(&mut self, event: &Event) {
-        let at = Executor::current().now_ns();
-        if let Event::RaftGroupOpened { raft_group, .. } = event {
-            self.snapshots.entry(*raft_group).and_modify(|time| *time = Some(at)).or_default();
-        } else if let Event::Leading { raft_group, leading: true } = event {
-            let snapshot = self.snapshots.get(raft_group).copied().flatten();
-            if *raft_group != METADATA_GROUP {
-                self.common.trace.leader_changes.borrow_mut().push(LeaderChange { at, snapshot });
-            }
-            self.led.insert(*raft_group);
-        } else if let Event::Leading { raft_group, leading: false } = event {
-            self.led.remove(raft_group);
-        } else if let Event::Committed { raft_group, log_id, .. } = event {
-            let is_own = log_id.node == self.common.settings.node.0;
-            assert!(is_own || !self.led.contains(raft_group), "a leader got its successor's entry");
-        }
-    }
-
     fn observe(&self, io: Io<'_>) {
         let (node, shard) = (self.common.settings.node, self.mailbox.id.0);
         self.common.trace.marks.observe(node, io);
+        self.observer.borrow_mut().observe(node, io, &self.common.trace);
         self.common.trace.detail(|| match io {
             Io::Event(event) => format!("    {}.{shard} <- {event:?}", node.0),
             Io::Effect(effect) => format!("    {}.{shard} -> {effect:?}", node.0),
