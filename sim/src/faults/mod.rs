@@ -321,13 +321,18 @@ impl FaultInjector {
         let (late, others) = nodes.split_at((nodes.len() - 1) / 2);
         let (lost, away) = others.split_first().expect("a majority");
         let fault = self.world.fault(Kind::Wipe, &nodes, false);
-        let copy = has_copy
+        let mut copy = has_copy
             .then(|| Rc::new(cluster.disk(*lost).copy(SimRng::new(self.rng.next(), "copy"))));
-        if let Some(copy) = &copy {
-            // A rollback is detectable only if peers have seen a later disk position.
-            while cluster.disk(*lost).written() <= copy.written() {
+        if has_copy {
+            // A rollback is detectable only if peers have seen a later disk position. A node whose
+            // Raft groups are all idle has none, and is wiped instead.
+            let position =
+                || cluster.process(*lost).map(|process| process.common.gate.positions.own());
+            let (copied, deadline) = (position(), self.world.now() + 5_000_000_000);
+            while position() <= copied && self.world.now() < deadline {
                 self.wait(10, 20).await;
             }
+            copy.take_if(|_| position() <= copied);
             // Peers persist the positions they have seen once per second.
             self.wait(2_500, 4_000).await;
         }

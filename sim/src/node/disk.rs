@@ -187,11 +187,6 @@ impl Disk {
         copy
     }
 
-    /// How much was fsynced to it.
-    pub fn written(&self) -> u64 {
-        self.log.write_count()
-    }
-
     /// The IDs of a channel's messages in the applied state and in the log, whether or not the
     /// node still has a role in the Raft group.
     pub fn message_ids(&self, raft_group: RaftGroupId, channel: &ChannelId) -> BTreeSet<i64> {
