@@ -168,8 +168,13 @@ impl Connection for Client {
         self.last_received
     }
 
-    /// After a timeout or a node failure, this is the last receive time.
+    /// A session that its node never closed ended with that node. The last receive time would be
+    /// too early for a sleeping device, which sends no heartbeats.
     fn end_time(&self, is_timed_out: bool) -> u64 {
+        let killed = Executor::current().killed_ns(self.server.1);
+        if let Some(killed) = killed.filter(|_| !self.is_closed) {
+            return killed.max(self.last_received);
+        }
         let is_over = is_timed_out || self.is_closed || !self.is_node_alive();
         if is_over { self.last_received } else { Executor::current().now_ns() }
     }

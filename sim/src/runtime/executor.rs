@@ -84,7 +84,7 @@ enum Parked {
 enum State {
     Running,
     Paused,
-    Dead,
+    Dead { since_ns: u64 },
 }
 
 struct Process {
@@ -211,7 +211,7 @@ impl Executor {
         );
         let parked = {
             let dead = &mut self.0.processes.borrow_mut()[process.index()];
-            dead.state = State::Dead;
+            dead.state = State::Dead { since_ns: self.now_ns() };
             mem::take(&mut dead.parked)
         };
         let is_of = |task: &Option<Task>| task.as_ref().is_some_and(|task| task.owner == process);
@@ -260,10 +260,18 @@ impl Executor {
 
     // ---- tasks and timers ----
 
+    /// When a process was killed, if it was.
+    pub fn killed_ns(&self, process: ProcessId) -> Option<u64> {
+        match self.0.processes.borrow()[process.index()].state {
+            State::Dead { since_ns } => Some(since_ns),
+            State::Running | State::Paused => None,
+        }
+    }
+
     /// Spawns a task in the current process.
     pub fn spawn(&self, work: impl Future<Output = ()> + 'static) {
         let owner = self.process();
-        if self.0.processes.borrow()[owner.index()].state == State::Dead {
+        if self.killed_ns(owner).is_some() {
             return;
         }
         let generation = self.0.next_generation.get();
@@ -421,7 +429,7 @@ impl Executor {
                         let mut processes = self.0.processes.borrow_mut();
                         processes[process.index()].parked.push(Parked::Run(run));
                     }
-                    State::Dead => drop(run),
+                    State::Dead { .. } => drop(run),
                 }
             }
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{Facts, Findings, History, Limits, Membership, Message, Session, key};
+use crate::{Facts, Findings, History, Kind, Limits, Membership, Message, Session, key};
 
 pub(crate) fn check(facts: &Facts<'_>, limits: &Limits, findings: &mut Findings) {
     let members = Members::new(&facts.history.memberships);
@@ -142,6 +142,7 @@ fn check_sessions(
                 .filter(|(seq, message)| {
                     let noticed = got.range(seq..).next().map(|(_, at)| *at).or(session.closed);
                     !is_lost_in_snapshot(facts.history, message, noticed, limits)
+                        && !is_lost_in_crashes(facts.history, message, limits)
                 })
                 .filter(|(_, message)| {
                     let end = message.acked.unwrap_or(facts.history.settled);
@@ -180,6 +181,19 @@ fn is_lost_in_snapshot(
         change.at < limits.upgraded
             && change.snapshot.is_some_and(|at| message.sent <= at && change.at < at + failover)
             && noticed.is_none_or(|noticed| change.at <= noticed)
+    })
+}
+
+/// In a held or mixed cluster, no replica may retain a message that was in flight when several
+/// nodes crashed.
+fn is_lost_in_crashes(history: &History, message: &Message<'_>, limits: &Limits) -> bool {
+    let failover = limits.failover.as_nanos() as u64;
+    history.faults.iter().any(|fault| {
+        matches!(fault.kind, Kind::Kill | Kind::Vanish | Kind::Wipe)
+            && fault.nodes.len() > 1
+            && fault.start < limits.upgraded
+            && message.sent <= fault.end
+            && message.acked.is_none_or(|acked| fault.start <= acked + failover)
     })
 }
 

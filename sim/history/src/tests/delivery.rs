@@ -154,3 +154,17 @@ fn g8_allows_a_held_cluster_to_miss_what_a_new_leader_has_from_a_snapshot() {
     let limits = Limits { upgraded: S, ..Limits::default() };
     assert_eq!(rules_within(&h, &limits), ["G8"], "the gap came before the leader change");
 }
+
+#[test]
+fn g8_allows_a_held_cluster_to_miss_what_was_in_flight_when_several_nodes_crashed() {
+    let missed = |(nodes, start, upgraded): (&[u16], u64, u64)| {
+        let mut h = clustered();
+        add_device(&mut h, "eve", (9, 5), &[1, 2, 4]);
+        h.faults = vec![Fault { nodes: nodes.to_vec(), ..fault(Kind::Kill, start, start + 1) }];
+        h.presences.clear();
+        rules_within(&h, &Limits { upgraded, ..Limits::default() })
+    };
+    assert!(missed((&[2, 3], 46, S)).is_empty());
+    let others = [(&[2][..], 46, S), (&[2, 3], 46, 0), (&[2, 3], 0, S), (&[2, 3], 4 * S, 5 * S)];
+    assert_eq!(others.map(missed), [["G8"]; 4]);
+}
