@@ -265,7 +265,12 @@ impl Delivery {
     pub(crate) fn retransmit_to_shard(&mut self, ctx: &mut Context, to: ShardAddr) {
         match self.outgoing.get_mut(&to) {
             Some(outgoing) if ctx.routing.is_up(to.node) => outgoing.restart(ctx),
-            Some(outgoing) => outgoing.due_ms = Some(ON_ROUTE_CHANGE),
+            Some(outgoing) => {
+                // The other direction may be up already, and a receipt could cover batches whose
+                // `NotOwner` was lost.
+                outgoing.end_epoch();
+                outgoing.due_ms = Some(ON_ROUTE_CHANGE);
+            }
             None => {}
         }
     }

@@ -174,6 +174,13 @@ impl Outgoing {
 
     /// Starts the next epoch: everything that is not completed is sent again, under new numbers.
     pub(super) fn restart(&mut self, ctx: &mut Context) {
+        self.end_epoch();
+        (self.due_ms, self.progress_ms) = (None, ctx.now.mono_ms);
+        self.pump(ctx);
+    }
+
+    /// Takes the incomplete batches back, so that no receipt completes them until they are sent again.
+    pub(super) fn end_epoch(&mut self) {
         self.begin = self.sent.next_number();
         self.epoch += 1;
         for retained in self.sent.take_all().rev() {
@@ -182,8 +189,6 @@ impl Outgoing {
         self.in_flight.clear();
         self.in_flight_size = 0;
         self.members = MemberCache::default();
-        (self.due_ms, self.progress_ms) = (None, ctx.now.mono_ms);
-        self.pump(ctx);
     }
 
     /// Restarts a stream on which the receiver has reported nothing for too long. Rings lose nothing.

@@ -67,6 +67,7 @@ mod tests {
         },
         peer::envelope::{BatchContent, Envelope, Epoch, Receipt},
         settings::Settings,
+        shard::task::Completion,
     };
 
     const SENDER: ShardAddr = ShardAddr { node: NodeId(77), shard: ShardId(1) };
@@ -120,6 +121,27 @@ mod tests {
             assert_eq!(sends_receipt(&mut ctx, &mut delivery), is_sent);
         }
         assert_eq!(delivery.receipts_due_ms(), None);
+    }
+
+    /// The receiver has returned the batch on a link that failed, and reconnects first.
+    #[test]
+    fn g8_receipt_after_resumed_completes_nothing() {
+        let (mut ctx, mut delivery) = after(push());
+        ctx.routing.set_up(SENDER.node, (1, 2), 0);
+        delivery.send_batch(&mut ctx, SENDER, push(), Completion::None);
+        let take_number = |ctx: &mut Context| {
+            let Effect::Forward { envelope, .. } = ctx.out.effects.pop()? else { return None };
+            let Envelope::DeliveryBatch { receipt, .. } = envelope else { return None };
+            Some(receipt?.number)
+        };
+        let number = take_number(&mut ctx).unwrap_or_default();
+        ctx.set_down(SENDER.node);
+        delivery.pause_batches(&mut ctx, SENDER.node);
+        delivery.retransmit_to_shard(&mut ctx, SENDER);
+        delivery.on_delivered(&mut ctx, SENDER, number, &[]);
+        ctx.routing.set_up(SENDER.node, (1, 2), 0);
+        delivery.retransmit_to_node(&mut ctx, SENDER.node);
+        assert_eq!(take_number(&mut ctx), Some(number.wrapping_add(1)));
     }
 
     #[test]
