@@ -74,7 +74,8 @@ pub struct Settings {
     pub accumulator_size_max: usize,
     /// Larger channels have versioned member sets; smaller ones send their member list with each message.
     pub inline_members_max: usize,
-    /// A message for more recipients on one shard is queued and written in slices.
+    /// A message for more recipients on one shard is queued and written in slices. One for more
+    /// recipients in all may be multicast.
     pub direct_recipients_max: usize,
     /// Bytes of delivery batches in flight to a remote shard, divided by this node's shard count
     /// (by eight at most).

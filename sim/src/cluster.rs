@@ -223,7 +223,7 @@ impl Cluster {
         let disk = Disk::new(SimRng::new(rng.next(), "disk"), self.injected_bug);
         let drift_ppm = i32::try_from(rng.below(2_001)).expect("small") - 1_000;
         let clock = Clock { offset_ns: rng.between(1, 1_000_000_000_000), drift_ppm };
-        let shard_count = u16::try_from(1 + rng.below(2)).expect("few");
+        let shard_count = *rng.pick(self.limits.borrow().shard_counts());
         let machine = Machine {
             disk: Rc::new(disk),
             clock,

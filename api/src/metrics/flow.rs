@@ -36,6 +36,18 @@ const BY_SHARD: &[(&str, Kind, ShardGetter, &str)] = &[
         |v| v.flow.credit_waits,
         "Delivery batches that waited for link credit.",
     ),
+    (
+        "jindou_flow_multicasts_total",
+        Counter,
+        |v| v.flow.multicasts,
+        "Messages of large groups that were multicast, once per receiving node.",
+    ),
+    (
+        "jindou_flow_detours_total",
+        Counter,
+        |v| v.flow.detours,
+        "Messages of large groups that took the slower path, once per node that was down or had just connected.",
+    ),
 ];
 
 pub(super) fn put(

@@ -6,7 +6,8 @@
 use crate::{
     model::stream::StreamError,
     peer::envelope::{
-        BatchContent, Envelope, RemoteLookup, RoomEvent, SendOutcome, ShardRequest, ShardResponse,
+        BatchContent, Envelope, Except, RemoteLookup, RoomEvent, SendOutcome, ShardRequest,
+        ShardResponse,
     },
     release::format,
     request::{Failure, Reply},
@@ -31,6 +32,7 @@ pub fn required_format(envelope: &Envelope) -> u8 {
         | Envelope::Stalled { .. }
         | Envelope::UndeliveredOmitted { .. } => format::ATOMIC_UPDATES,
         Envelope::RoomWatch(_) => format::ROOMS,
+        Envelope::NodeOmitted { .. } => format::RELEASE_0_5,
         Envelope::RateUsage(_) => format::NODE_LOCAL,
         Envelope::Sent { outcome, .. } => match outcome {
             SendOutcome::Done { .. } | SendOutcome::Retry => format::INITIAL,
@@ -129,6 +131,9 @@ fn content_format(content: &BatchContent) -> u8 {
         return format::RELEASE_0_5;
     }
     match content {
+        BatchContent::Multicast { .. }
+        | BatchContent::Deliver { except: Except::Outside { .. }, .. }
+        | BatchContent::DeliverCached { except: Except::Outside { .. }, .. } => format::RELEASE_0_5,
         BatchContent::Deliver { .. }
         | BatchContent::FanOut { .. }
         | BatchContent::Push { .. }

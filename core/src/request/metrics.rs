@@ -123,6 +123,9 @@ pub struct FlowMetrics {
     pub read_pauses: u64,
     /// Delivery batches that had to wait for link credit.
     pub credit_waits: u64,
+    /// Messages of large groups, once per node that they reached by each path.
+    pub multicasts: u64,
+    pub detours: u64,
 }
 
 /// Room metrics of one shard.

@@ -205,6 +205,9 @@ impl Shard {
             BatchContent::BulkPush { message, conns } => {
                 self.delivery.queue_push(message, conns, completion);
             }
+            BatchContent::Multicast { multicast, except } => {
+                self.delivery.on_multicast(ctx, multicast, (except, completion));
+            }
             BatchContent::FindOnline { id, channel, part } => {
                 if let Completion::Batch(receipt) = completion {
                     let response =

@@ -219,10 +219,11 @@ impl Shard {
         self.rooms.audiences.forget_node(node);
         self.presence.miss_sessions_of(ctx, node);
         self.delivery.return_unleased(ctx, node);
+        self.delivery.reroute_batches(ctx, node);
+        self.delivery.update_routes(ctx, node, false);
         for (shard, content) in self.delivery.drop_session_batches(ctx, node) {
             self.delivery.miss_content(ctx, shard, content);
         }
-        self.delivery.reroute_batches(ctx, node);
         self.presence.open_complete(ctx);
     }
 
@@ -245,8 +246,11 @@ impl Shard {
         if is_new {
             self.presence.forget_sessions_of(ctx, node);
             self.rooms.audiences.forget_node(node);
-            self.delivery.drop_session_batches(ctx, node);
             self.delivery.reroute_batches(ctx, node);
+            self.delivery.update_routes(ctx, node, true);
+            self.delivery.drop_session_batches(ctx, node);
+        } else {
+            self.delivery.update_routes(ctx, node, false);
         }
         self.delivery.close_missed(ctx, node, incarnation);
         ctx.sync_leaders(node);

@@ -202,6 +202,9 @@ impl Shard {
         if self.delivery.has_jobs() {
             self.delivery.deliver_bulk(&mut self.ctx, &self.presence);
         }
+        if self.delivery.has_multicasts() {
+            self.delivery.deliver_multicasts(&mut self.ctx, &mut self.sessions);
+        }
         self.run_tasks();
         let is_congested = inbox.is_output_congested;
         if !is_congested && self.delivery.has_pushes() {
@@ -379,6 +382,10 @@ impl Shard {
             }
             Envelope::Credit { by, number } => self.delivery.on_credit(ctx, by, number),
             Envelope::Stalled { by, number } => self.delivery.on_stalled(ctx, by, number),
+            Envelope::NodeOmitted { origin, node } if origin == ctx.me() => {
+                self.delivery.on_node_omitted(ctx, node);
+            }
+            Envelope::NodeOmitted { origin, .. } => ctx.send_to(origin, envelope),
             Envelope::NotOwner { by, epoch, raft_groups, .. } => {
                 self.delivery.on_not_owner(ctx, by, epoch, &raft_groups);
             }

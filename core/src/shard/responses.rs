@@ -136,6 +136,7 @@ impl Shard {
             Requester::Unacked { uid, messages } => {
                 webhook::on_offline_checked(ctx, &uid, &messages, &response);
             }
+            Requester::Departure(conn) => self.sessions.departed.set_end(conn, Some(ctx.now)),
             Requester::Revalidation(raft_group) => self.on_revalidated(raft_group, response),
             Requester::Webhook { raft_group, incarnation, number } => {
                 let event = (raft_group, incarnation, number);

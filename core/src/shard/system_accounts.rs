@@ -103,6 +103,7 @@ fn send_to_shards(
         Completion::None
         | Completion::Entry(..)
         | Completion::Message(_)
+        | Completion::Routed { .. }
         | Completion::Batch(_)
         | Completion::SessionsClosed(_) => state.applied(),
     }) else {

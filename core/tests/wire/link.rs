@@ -22,9 +22,9 @@ use jindou_core::{
     peer::{
         envelope::{
             AnnouncedSession, BatchContent, Envelope, Epoch, EventPosition, Except, JoinBatch,
-            JoinVerdict, Joiner, JwtLogin, Login, MemberDelta, Origin, Part, Receipt, RemoteLookup,
-            RoomBatch, RoomEvent, RoomWatch, SendOutcome, SendTask, SetVersion, ShardRequest,
-            ShardResponse,
+            JoinVerdict, Joiner, JwtLogin, Login, MemberDelta, Multicast, Origin, Part, Receipt,
+            RemoteLookup, RoomBatch, RoomEvent, RoomWatch, SendOutcome, SendTask, SetVersion,
+            ShardRequest, ShardResponse,
         },
         link,
     },
@@ -80,9 +80,10 @@ impl Sample {
     }
 
     fn except(&self) -> Except {
-        match self.small % 3 {
+        match self.small % 4 {
             0 => Except::None,
             1 => Except::Sender(self.session()),
+            2 => Except::Outside { ms: self.time(), node: NodeId(self.number) },
             _ => Except::Since { ms: self.time(), sender: None },
         }
     }
@@ -139,7 +140,15 @@ impl Sample {
         let (raft_group, channel, id) = (self.raft_group(), self.channel(), self.number);
         let set = SetVersion { raft_group, version: self.number };
         let (added, removed) = (self.names.clone(), vec![self.name.clone()]);
+        let multicast = Arc::new(Multicast {
+            message: message.clone(),
+            parts: self.parts().into(),
+            sets: vec![set],
+            origin: ShardAddr { node: NodeId(id), shard: ShardId(3) },
+            nodes: vec![NodeId(id); 3],
+        });
         vec![
+            BatchContent::Multicast { multicast, except },
             BatchContent::BulkPush { message: message.clone(), conns: [conn; 3].into() },
             BatchContent::Members(Box::new(MemberDelta {
                 channel: channel.clone(),
@@ -527,6 +536,7 @@ impl Sample {
             Envelope::OutboxAck { source, target, index },
             Envelope::Leader { raft_group, leader: self.some(NodeId(number)), term: number },
             Envelope::Resumed { from },
+            Envelope::NodeOmitted { origin: from, node: NodeId(number) },
             Envelope::Stalled { by: from, number },
             Envelope::UndeliveredOmitted { raft_group, first: 1, last: number },
             Envelope::Credit { by: from, number },

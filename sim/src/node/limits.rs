@@ -14,6 +14,7 @@ const CONGESTION_MS: u64 = 20;
 pub struct Limits {
     /// See [`Case::has_tiny_limits`](crate::Case::has_tiny_limits).
     pub are_tiny: bool,
+    has_many_shards: bool,
     has_bounded_links: bool,
     /// The same in all processes, as on real nodes. A receiver returns credit in steps that fit its own window, so a
     /// sender with a much smaller one would wait for a delayed receipt after each batch.
@@ -25,10 +26,16 @@ impl Limits {
     pub fn new(case: &Case) -> Self {
         Self {
             are_tiny: case.has_tiny_limits,
+            has_many_shards: case.has_many_shards,
             has_bounded_links: case.link_capacity().is_some(),
             tiny_link_window: *SimRng::new(case.seed, "link window").pick(&TINY_LINK_WINDOWS),
             rng: SimRng::new(case.seed, "limits"),
         }
+    }
+
+    /// The shard counts that a new node may have.
+    pub fn shard_counts(&self) -> &'static [u16] {
+        if self.has_many_shards { &[2, 3, 4, 4, 7, 16] } else { &[1, 2] }
     }
 
     pub fn apply(&mut self, settings: &mut Settings) {
@@ -46,6 +53,10 @@ impl Limits {
             settings.connection_window_max = *rng.pick(&[1, 2, 4, 64, 64]);
         } else if self.has_bounded_links {
             settings.link_window = LINK_WINDOW;
+        }
+        if self.has_many_shards {
+            // Groups are always multicast, or only while churn has made them larger.
+            settings.direct_recipients_max = *self.rng.pick(&[2, 2, 5, 6, 7]);
         }
     }
 }

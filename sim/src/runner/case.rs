@@ -62,6 +62,8 @@ pub struct Case {
     pub scheduler_window: usize,
     /// Flow control limits are so small that ordinary workloads reach them.
     pub has_tiny_limits: bool,
+    /// Nodes have up to 16 shards instead of two, and multicast to ordinary groups.
+    pub has_many_shards: bool,
     /// Nodes monitor their health, and clients compare it with what they serve (G20).
     pub probes_health: bool,
     pub injected_bug: Option<InjectedBug>,
@@ -82,7 +84,16 @@ impl Case {
         ];
         let enabled = rare.into_iter().filter(|(_, stream)| SimRng::new(seed, stream).chance(10));
         case.features.extend(enabled.map(|(feature, _)| feature));
-        case.with_occasional_hold()
+        case.with_occasional_hold().with_occasional_shards()
+    }
+
+    fn with_occasional_shards(mut self) -> Self {
+        let mut rng = SimRng::new(self.seed, "many shards");
+        self.has_many_shards = rng.chance(20);
+        if self.has_many_shards {
+            self.raft_group_count += *rng.pick(&[0, 2, 6]);
+        }
+        self
     }
 
     /// Holds half of the upgrades and some new clusters, and then rolls back, lifts the hold or both.
@@ -140,6 +151,7 @@ impl Case {
             client_count_max: usize::MAX,
             scheduler_window,
             has_tiny_limits: false,
+            has_many_shards: false,
             probes_health: false,
             injected_bug: None,
         }
@@ -164,7 +176,7 @@ impl Case {
         if case.faults.contains(&FaultScenario::ForcedRecovery) {
             case.features.retain(|feature| feature.allows_lost_writes());
         }
-        Self { probes_health: true, ..case }.with_occasional_hold()
+        Self { probes_health: true, ..case }.with_occasional_hold().with_occasional_shards()
     }
 
     /// A small case for a script: one Raft group, few clients, and no faults or features.
@@ -228,6 +240,9 @@ impl Case {
         }
         if self.has_tiny_limits {
             all.push(Self { has_tiny_limits: false, ..self.clone() });
+        }
+        if self.has_many_shards {
+            all.push(Self { has_many_shards: false, ..self.clone() });
         }
         if self.client_count_max > 1 {
             let client_count_max = self.client_count_max.min(4) - 1;

@@ -9,7 +9,7 @@ use super::{Epoch, MemberDelta, Part, Parts, RoomBatch, SetVersion};
 use crate::{
     entry::{AsStr, AsStrList, Shared},
     model::{
-        id::{ChannelId, ConnId, Name, RaftGroupId, SessionAddr, ShardAddr, names_size},
+        id::{ChannelId, ConnId, Name, NodeId, RaftGroupId, SessionAddr, ShardAddr, names_size},
         message::SharedMessage,
     },
 };
@@ -108,6 +108,25 @@ pub enum BatchContent {
     },
     /// From a room's leader to the shards of its viewers.
     Room(Box<RoomBatch>),
+    /// To one shard of each node, and from there to all of its shards.
+    Multicast {
+        #[rkyv(with = Shared)]
+        multicast: Arc<Multicast>,
+        except: Except,
+    },
+}
+
+/// A message for the sessions of its recipients, wherever those are.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Multicast {
+    #[rkyv(with = Shared)]
+    pub message: SharedMessage,
+    pub parts: Arc<[Part]>,
+    /// On a link, these cached member sets replace `parts`.
+    pub sets: Vec<SetVersion>,
+    /// The shard that sent it, and the nodes that this shard knows of.
+    pub origin: ShardAddr,
+    pub nodes: Vec<NodeId>,
 }
 
 impl BatchContent {
@@ -123,7 +142,8 @@ impl BatchContent {
     }
 
     pub(crate) fn has_member_sets(&self) -> bool {
-        matches!(self, Self::Deliver { parts, .. } if parts.iter().all(|part| part.uids.as_set().is_some()))
+        matches!(self, Self::Deliver { parts, .. } if Part::are_sets(parts))
+            || matches!(self, Self::Multicast { multicast, .. } if Part::are_sets(&multicast.parts))
     }
 
     pub(crate) fn message(&self) -> Option<&SharedMessage> {
@@ -134,6 +154,7 @@ impl BatchContent {
             | Self::BulkPush { message, .. }
             | Self::DeliverCached { message, .. } => Some(message),
             Self::Room(batch) => batch.event.message(),
+            Self::Multicast { multicast, .. } => Some(&multicast.message),
             Self::FindOnline { .. }
             | Self::FindOnlineCached { .. }
             | Self::Kick { .. }
@@ -157,6 +178,11 @@ impl BatchContent {
             Self::Push { message, conns } => message.size() + size_of_val(&**conns),
             Self::BulkPush { message, conns } => message.size() + size_of_val(&**conns),
             Self::DeliverCached { message, sets, .. } => message.size() + size_of_val(&**sets),
+            Self::Multicast { multicast, .. } => {
+                let Multicast { message, parts, sets, .. } = &**multicast;
+                let uids: usize = parts.iter().map(|part| part.uids.size()).sum();
+                message.size() + uids + size_of_val(&**sets)
+            }
             Self::CloseSessions { conns, .. } => RECORD + size_of_val(&**conns),
             Self::SystemAccounts { uids, .. } => RECORD + names_size(uids),
             Self::Members(delta) => RECORD + names_size(&delta.added) + names_size(&delta.removed),
@@ -180,15 +206,13 @@ impl BatchContent {
     /// Shortens a received age, because the clock that measured it may run faster than this node's.
     /// A cutoff before the commit would exclude sessions whose sync lacks the message (G8).
     pub(crate) fn allow_for_drift(self) -> Self {
-        self.map_except(|except| match except {
-            Except::Since { ms, sender } => Except::Since { ms: ms - ms / 128, sender },
-            Except::None | Except::Sender(_) => except,
-        })
+        self.map_except(|except| except.map_time(|ms| ms - ms / 128))
     }
 
     fn map_except(mut self, change: impl FnOnce(Except) -> Except) -> Self {
         if let Self::Deliver { except, .. }
         | Self::FanOut { except, .. }
+        | Self::Multicast { except, .. }
         | Self::DeliverCached { except, .. } = &mut self
         {
             *except = change(*except);
@@ -216,21 +240,32 @@ pub enum Except {
         #[rkyv(with = with::Skip)]
         sender: Option<SessionAddr>,
     },
+    /// As [`Self::Since`], and all sessions outside of this node, because they get a multicast.
+    Outside { ms: i64, node: NodeId },
 }
 
 impl Except {
     /// Converts a timestamp to an age relative to `clock_ms`, or back.
     #[must_use]
     pub fn flip_time(self, clock_ms: i64) -> Self {
-        match self {
-            Self::None | Self::Sender(_) => self,
-            Self::Since { ms, sender } => Self::Since { ms: clock_ms.saturating_sub(ms), sender },
+        self.map_time(|ms| clock_ms.saturating_sub(ms))
+    }
+
+    fn map_time(mut self, change: impl FnOnce(i64) -> i64) -> Self {
+        if let Self::Since { ms, .. } | Self::Outside { ms, .. } = &mut self {
+            *ms = change(*ms);
         }
+        self
+    }
+
+    /// The only node whose sessions are included.
+    pub(crate) fn node(self) -> Option<NodeId> {
+        if let Self::Outside { node, .. } = self { Some(node) } else { None }
     }
 
     pub(crate) fn sender(self) -> Option<SessionAddr> {
         match self {
-            Self::None => None,
+            Self::None | Self::Outside { .. } => None,
             Self::Sender(sender) => Some(sender),
             Self::Since { sender, .. } => sender,
         }
@@ -239,7 +274,7 @@ impl Except {
     /// The login cutoff. Sessions that may have started by then get the message, because they drop
     /// duplicates.
     pub(crate) fn cutoff_ms(self) -> i64 {
-        if let Self::Since { ms, .. } = self { ms } else { i64::MAX }
+        if let Self::Since { ms, .. } | Self::Outside { ms, .. } = self { ms } else { i64::MAX }
     }
 }
 

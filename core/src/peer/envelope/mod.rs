@@ -30,7 +30,7 @@ use crate::{
 
 pub(crate) use self::recipients::DeliveryPlan;
 pub use self::{
-    delivery::{BatchContent, Conns, Except, Receipt},
+    delivery::{BatchContent, Conns, Except, Multicast, Receipt},
     recipients::{MemberDelta, Part, Parts, SetVersion, Uids},
     request::{JwtLogin, Login, RemoteLookup, ShardRequest, ShardResponse},
     room::{EventPosition, JoinBatch, JoinVerdict, Joiner, RoomBatch, RoomEvent, RoomWatch},
@@ -204,4 +204,6 @@ pub enum Envelope {
     Stalled { by: ShardAddr, number: u64 },
     /// To a room's leader, from a shard with viewers.
     RoomWatch(Box<RoomWatch>),
+    /// To the origin of a multicast, by way of its relay: this node may have sessions too.
+    NodeOmitted { origin: ShardAddr, node: NodeId },
 }

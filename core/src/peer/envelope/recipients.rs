@@ -89,6 +89,10 @@ impl Part {
         parts.iter().map(|part| part.uids.len()).sum()
     }
 
+    pub(crate) fn are_sets(parts: &[Self]) -> bool {
+        parts.iter().all(|part| part.uids.as_set().is_some())
+    }
+
     /// Whether delivery to these recipients is queued per channel and sliced.
     pub(crate) fn is_bulk(parts: &[Self], direct_max: usize) -> bool {
         parts.first().is_some_and(|part| part.uids.as_set().is_some())
@@ -117,6 +121,11 @@ impl Uids {
             Self::List(_) => None,
             Self::Set(set) => Some(set),
         }
+    }
+
+    /// Empty for a set.
+    pub(crate) fn as_list(&self) -> &[Name] {
+        if let Self::List(list) = self { list } else { &[] }
     }
 
     pub(crate) fn to_list(&self) -> Arc<[Name]> {

@@ -4,6 +4,7 @@ use super::{
     Delivery,
     jobs::{Job, Recipients},
     outgoing::Outgoing,
+    routes::is_routed,
     unrouted::DeliveryTarget,
 };
 use crate::{
@@ -46,7 +47,7 @@ pub(crate) fn exclude_newer_sessions(except: Except, queued_ms: i64) -> Except {
     match except {
         Except::None => Except::Since { ms: queued_ms, sender: None },
         Except::Sender(session) => Except::Since { ms: queued_ms, sender: Some(session) },
-        Except::Since { .. } => except,
+        Except::Since { .. } | Except::Outside { .. } => except,
     }
 }
 
@@ -62,6 +63,7 @@ pub(super) fn is_bulk(ctx: &Context, content: &BatchContent) -> bool {
         }
         BatchContent::BulkPush { .. }
         | BatchContent::Room(_)
+        | BatchContent::Multicast { .. }
         | BatchContent::DeliverCached { .. }
         | BatchContent::Members(_)
         | BatchContent::EvictMembers { .. }
@@ -201,9 +203,12 @@ impl Delivery {
         let own = to.node == ctx.settings.node;
         let is_bulk = is_bulk(ctx, &content);
         // Rings are lossless, but after its reply a caller could reach that shard before the batch
-        // is processed.
-        let is_awaited =
-            is_bulk || (matches!(completion, Completion::Callers(..)) && to != ctx.me());
+        // is processed. So could a multicast.
+        let may_be_overtaken = || {
+            matches!(completion, Completion::Callers(..))
+                || content.message().is_some_and(|message| is_routed(message))
+        };
+        let is_awaited = is_bulk || (to != ctx.me() && may_be_overtaken());
         let would_overtake = || self.outgoing.get(&to).is_some_and(Outgoing::has_unsent);
         if !is_awaited && (!ctx.routing.has_peers() || (own && is_for_session)) && !would_overtake()
         {
@@ -356,6 +361,8 @@ impl Delivery {
         let excess = used.saturating_sub(ctx.settings.budget.limit(Queue::Membership));
         let share = |size: usize| used.checked_div(excess).map_or(0, |ratio| size / ratio);
         self.online_indexes.evict(share(self.online_indexes.size()), ctx.now.mono_ms);
+        self.local_members.evict(share(self.local_members.size()), ctx.now.mono_ms);
+        self.completions.routes.expire(ctx.now.mono_ms);
         for outgoing in self.outgoing.values_mut() {
             outgoing.check_timeout(ctx);
             outgoing.evict_members(ctx, share(outgoing.members_size()));
@@ -365,6 +372,7 @@ impl Delivery {
     /// Bytes of online indexes, and of the member sets that other shards cache for this one.
     pub(crate) fn membership_size(&self) -> usize {
         self.online_indexes.size()
+            + self.local_members.size()
             + self.outgoing.values().map(Outgoing::members_size).sum::<usize>()
     }
 }

@@ -9,6 +9,7 @@ use super::{
     member_cache::MemberCache,
     outgoing::window_of,
     pending_close::{MissedMessage, PendingCloses},
+    routes::Routes,
 };
 use crate::{
     model::{
@@ -43,6 +44,7 @@ pub(crate) struct Completions {
     is_urgent: bool,
     /// Deliveries waiting for other shards to close sessions.
     pub(super) pending_closes: PendingCloses,
+    pub(super) routes: Routes,
 }
 
 /// The completed batches of one shard that it has not been notified of.
@@ -119,6 +121,9 @@ impl Completions {
 
     /// The completion with which a message entered its window; any other is its own parent.
     pub(super) fn parent_of(&self, completion: Completion) -> Completion {
+        if let Completion::Routed { number, .. } = completion {
+            return Completion::Routed { number, is_in_window: false };
+        }
         let Completion::Message(number) = completion else {
             return completion;
         };
@@ -139,6 +144,10 @@ impl Completions {
                 if let Some(windowed) = self.messages.get_mut(&number) {
                     windowed.count += 1;
                 }
+            }
+            Completion::Routed { number, .. } => {
+                self.routes.hold(number);
+                self.hold(self.routes.resolve(completion));
             }
             Completion::Batch(receipt) => {
                 if let Some((count, _)) = self.count_of(&receipt) {
@@ -179,6 +188,10 @@ impl Completions {
                     ctx.flow.end_delivery(&done.message, ctx.now.mono_ms);
                     self.release(ctx, done.parent);
                 }
+            }
+            Completion::Routed { number, .. } => {
+                self.release(ctx, self.routes.resolve(completion));
+                self.routes.release(number);
             }
             Completion::Batch(receipt) => self.release_batch(&receipt, ctx.now.mono_ms),
             Completion::SessionsClosed(number) => {
@@ -400,6 +413,7 @@ impl Completions {
     pub(super) fn check_invariants(&self, audit: &mut Audit) {
         audit.holds.extend(self.pending_closes.holds());
         audit.holds.extend(self.messages.values().map(|windowed| windowed.parent));
+        self.routes.check_invariants(&mut audit.holds);
         let mut holds: Map<Completion, u32> = Map::default();
         for mut completion in audit.holds.drain(..) {
             if let Completion::Batch(receipt) = &mut completion {

@@ -11,6 +11,7 @@ impl Delivery {
     pub(crate) fn check_invariants(&self, memory: &Memory, audit: &mut Audit) {
         let jobs = self.jobs.iter().chain(self.held.values().flatten());
         audit.holds.extend(jobs.map(|job| job.completion));
+        audit.holds.extend(self.arrivals.iter().map(|arrival| arrival.completion));
 
         self.pushes.check_invariants();
         let untracked = self.pushes.iter().filter(|push| push.source().is_none()).count();

@@ -6,7 +6,7 @@ use std::{collections::VecDeque, ops::Deref};
 
 use crate::{
     model::{
-        id::{ChannelId, RaftGroupId},
+        id::{ChannelId, RaftGroupId, SessionAddr},
         message::SharedMessage,
     },
     peer::envelope::{DeliveryPlan, Except, Part, Parts, Uids},
@@ -57,6 +57,10 @@ impl Job {
     /// Whether any remaining recipient is in this Raft group.
     pub(super) fn has_part(&self, raft_group: RaftGroupId) -> bool {
         self.remaining().iter().any(|part| part.raft_group == raft_group)
+    }
+
+    pub(super) fn skips_node_of(&self, session: SessionAddr) -> bool {
+        self.except.node().is_some_and(|node| node != session.node)
     }
 
     pub(super) fn is_done(&self) -> bool {

@@ -28,10 +28,10 @@ use crate::{
 /// The maximum number of direct-message recipients served per turn.
 pub(super) const RECIPIENTS_PER_STEP_MAX: usize = 8_192;
 /// The approximate number of presence lookups for bulk messages per turn.
-const LOOKUPS_PER_STEP: usize = 4_096;
+pub(super) const LOOKUPS_PER_STEP: usize = 4_096;
 /// Relative costs of scanning an online index and of sending a batch, compared with one lookup.
-const INDEX_ENTRIES_PER_LOOKUP: usize = 8;
-const LOOKUPS_PER_BATCH: usize = 16;
+pub(super) const INDEX_ENTRIES_PER_LOOKUP: usize = 8;
+pub(super) const LOOKUPS_PER_BATCH: usize = 16;
 
 impl Delivery {
     /// Delivers the messages that have few recipients, in order.
@@ -95,12 +95,7 @@ impl Delivery {
         newer: &[SessionAddr],
         is_direct: bool,
     ) -> usize {
-        let Job { message, .. } = job;
-        if message.seq == 0 || message.is_notification() || !sessions_fill_gaps(ctx) {
-            return 0;
-        }
-        let flags = message.flags | flag::BEFORE_LOGIN;
-        let message = Arc::new(Message { flags, ..Message::clone(message) });
+        let Some(message) = copy_for_newer(ctx, &job.message) else { return 0 };
         let mut targets: Map<ShardAddr, Vec<ConnId>> = Map::default();
         for session in newer {
             targets.entry(session.shard()).or_default().push(session.conn);
@@ -171,6 +166,9 @@ impl Delivery {
             let listeners = self.online_indexes.sessions(channel, now_ms);
             cost += listeners.len() / INDEX_ENTRIES_PER_LOOKUP;
             for run in listeners.chunk_by(|a, b| a.session.shard() == b.session.shard()) {
+                if run.first().is_some_and(|one| job.skips_node_of(one.session)) {
+                    continue;
+                }
                 let mut wanted = run.iter().filter(|one| {
                     let cutoff = cutoffs.get(usize::from(one.raft_group.0)).copied().flatten();
                     let Some(cutoff) = cutoff.filter(|_| sender != Some(one.session)) else {
@@ -271,6 +269,13 @@ impl Delivery {
     }
 }
 
+/// The copy of a message for sessions that started after its login cutoff, if they may need one.
+pub(super) fn copy_for_newer(ctx: &Context, message: &Message) -> Option<SharedMessage> {
+    let flags = message.flags | flag::BEFORE_LOGIN;
+    (message.seq != 0 && !message.is_notification() && sessions_fill_gaps(ctx))
+        .then(|| Arc::new(Message { flags, ..message.clone() }))
+}
+
 /// Whether every session has a push history, and understands [`flag::BEFORE_LOGIN`].
 fn sessions_fill_gaps(ctx: &Context) -> bool {
     ctx.routing.has_peers() && ctx.format >= format::RELEASE_0_5
@@ -288,6 +293,9 @@ fn find_listed(
     };
     let (sender, cutoff_ms) = (job.except.sender(), job.except.cutoff_ms());
     let mut visit = |known: &UserSession| {
+        if job.skips_node_of(known.session) {
+            return;
+        }
         if known.earliest_ms() > cutoff_ms {
             newer.push(known.session);
         } else if sender != Some(known.session) {

@@ -44,6 +44,8 @@ impl Delivery {
             BatchContent::SystemAccounts { .. } => {}
             // The shard catches up when it subscribes again.
             BatchContent::Room(_) => {}
+            // It was repeated through the presence owners.
+            BatchContent::Multicast { .. } => {}
             // At worst, the device receives acknowledged command messages again.
             BatchContent::DeviceRegistered { .. } => {}
             BatchContent::Deliver { .. }
@@ -85,6 +87,7 @@ impl Delivery {
         conns: Vec<ConnId>,
         raft_groups: Vec<RaftGroupId>,
     ) {
+        self.completions.routes.unsettle(at.node, ctx.now.mono_ms);
         let completion = if at.node == ctx.settings.node || raft_groups.is_empty() {
             Completion::None
         } else {

@@ -10,7 +10,9 @@
 //! change. Each batch is acknowledged independently of earlier ones; otherwise two shards
 //! exchanging deliveries and pushes would deadlock.
 //!
-//! On a node without peers only bulk batches are numbered, because channel windows wait for them.
+//! A large group's messages bypass the presence owners (`multicast`, `routes`).
+//!
+//! On a node without peers, batches with small direct messages are not numbered.
 //!
 //! docs/internals/delivery.md explains why no session misses a message (G8).
 
@@ -18,24 +20,29 @@ mod batches;
 mod completion;
 mod invariants;
 mod jobs;
+mod local_members;
 mod lookup;
 mod member_cache;
 mod missed;
+mod multicast;
 mod online_index;
 mod outgoing;
 mod pending_close;
 mod pushes;
 mod receipts;
+mod routes;
 mod stalled;
 mod unrouted;
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
 pub(crate) use self::completion::Completions;
 use self::{
     batches::exclude_newer_sessions,
     jobs::{Job, Jobs, Recipients},
+    local_members::LocalMembers,
     missed::{Missed, ShardIncarnation},
+    multicast::Arrival,
     online_index::OnlineIndexes,
     outgoing::Outgoing,
     pushes::Push,
@@ -54,7 +61,9 @@ use crate::{
         id::{ChannelId, ConnId, RaftGroupId, ShardAddr, pair_of},
         message::SharedMessage,
     },
-    peer::envelope::{BatchContent, Conns, DeliveryPlan, Epoch, Except, Part, Parts, Receipt},
+    peer::envelope::{
+        BatchContent, Conns, DeliveryPlan, Epoch, Except, Multicast, Part, Parts, Receipt,
+    },
     util::{map::Map, warning::Warning},
 };
 
@@ -67,6 +76,9 @@ pub(crate) struct Delivery {
     /// Messages for users that this shard leads.
     jobs: Jobs,
     online_indexes: OnlineIndexes,
+    /// Multicasts for the sessions of this shard.
+    arrivals: FairQueue<ChannelId, Arrival>,
+    local_members: LocalMembers,
     /// Messages for many connections of this shard.
     pushes: FairQueue<ChannelId, Push>,
     /// The number of queued pushes that no window waits for.
@@ -105,6 +117,11 @@ impl Delivery {
         self.jobs.len() > 0
     }
 
+    #[inline]
+    pub(crate) fn has_multicasts(&self) -> bool {
+        !self.arrivals.is_empty()
+    }
+
     /// Whether messages wait to be written in slices.
     #[inline]
     pub(crate) fn has_pushes(&self) -> bool {
@@ -121,6 +138,8 @@ impl Delivery {
         let Self {
             jobs,
             online_indexes: _,
+            arrivals,
+            local_members: _,
             pushes,
             untracked_pushes: _,
             recipients_left: _,
@@ -136,13 +155,14 @@ impl Delivery {
             missed: _,
             retained_count,
         } = self;
-        status.has_work |= jobs.len() > 0 || completions.has_urgent_receipts();
+        status.has_work |= jobs.len() + arrivals.len() > 0 || completions.has_urgent_receipts();
         status.has_output |= !pushes.is_empty();
         status.wake_at(self.receipts_due_ms());
         status.needs_housekeeping_if(|| *retained_count > 0 || !unrouted.is_empty());
         // Unrouted deliveries do not count, so that a leaderless Raft group does not affect the others.
         status.delays_shutdown_if(|| {
-            jobs.len() + pushes.len() > 0 || (*retained_count > 0 && !ctx.is_draining_in_minority())
+            jobs.len() + arrivals.len() + pushes.len() > 0
+                || (*retained_count > 0 && !ctx.is_draining_in_minority())
         });
     }
 
@@ -154,7 +174,7 @@ impl Delivery {
     /// The numbers of queued local deliveries, and of retained batches and unrouted deliveries.
     pub(crate) fn counts(&self) -> (usize, usize) {
         let unrouted: usize = self.unrouted.values().map(UnroutedQueue::len).sum();
-        (self.jobs.len() + self.pushes.len(), self.retained_count + unrouted)
+        (self.jobs.len() + self.arrivals.len() + self.pushes.len(), self.retained_count + unrouted)
     }
 
     /// Whether deliveries to this Raft group are waiting for a leader. Later ones must not overtake
@@ -260,9 +280,8 @@ impl Delivery {
         }
     }
 
-    /// Delivers to all recipients in a plan, with a fast path if this shard owns them all, as is
-    /// common on a single node.
-    fn deliver_plan(
+    /// Delivers through the presence owners, with a fast path if this shard is the only one.
+    fn deliver_to_owners(
         &mut self,
         ctx: &mut Context,
         message: &SharedMessage,
@@ -394,6 +413,16 @@ impl Delivery {
                     ),
                 }
             }
+            BatchContent::Multicast { mut multicast, except } if !multicast.sets.is_empty() => {
+                let cache = self.completions.members_from(receipt.from)?;
+                let Multicast { message, parts, sets, .. } = Arc::make_mut(&mut multicast);
+                let cached = sets.drain(..).map(|set| cache.get(&message.channel, set)).collect();
+                if let Some(cached) = cached {
+                    *parts = cached;
+                    return Some(BatchContent::Multicast { multicast, except });
+                }
+                self.return_to_sender(ctx, receipt, Vec::new());
+            }
             BatchContent::FindOnlineCached { id, channel, set } => {
                 match self.completions.members_from(receipt.from)?.get(&channel, set) {
                     Some(part) => return Some(BatchContent::FindOnline { id, channel, part }),
@@ -410,6 +439,7 @@ impl Delivery {
             | BatchContent::SendBan { .. }
             | BatchContent::SystemAccounts { .. }
             | BatchContent::Room(_)
+            | BatchContent::Multicast { .. }
             | BatchContent::DeviceRegistered { .. } => return Some(content),
         }
         None
@@ -451,6 +481,7 @@ impl Delivery {
             Completion::None
             | Completion::Entry(..)
             | Completion::Message(_)
+            | Completion::Routed { .. }
             | Completion::Callers(..)
             | Completion::Batch(_)
             | Completion::SessionsClosed(_) => self.fan_out(ctx, cache, fan_out),
@@ -483,8 +514,6 @@ fn warn_no_recipients(ctx: &mut Context, message: &SharedMessage) {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::{
         model::{id::ShardId, message::Message},

@@ -5,7 +5,7 @@
 //! While the window is full, session control has priority and channels are served round-robin.
 //! Retransmissions pass through the same queue and window.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
 use super::{
     batches::{RetainedBatch, exclude_newer_sessions},
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     model::id::{ChannelId, ShardAddr},
-    peer::envelope::{BatchContent, Envelope, Epoch, Part, Receipt, SetVersion},
+    peer::envelope::{BatchContent, Envelope, Epoch, Multicast, Part, Receipt, SetVersion},
     settings::Settings,
     shard::{
         context::Context,
@@ -134,6 +134,14 @@ impl Outgoing {
             let sets = parts.iter().map(|part| self.sync(ctx, &message.channel, part));
             let sets = sets.collect::<Option<_>>()?;
             Some(BatchContent::DeliverCached { message: message.clone(), sets, except: *except })
+        } else if let BatchContent::Multicast { multicast, except } = &content
+            && content.has_member_sets()
+        {
+            let Multicast { message, parts, .. } = &**multicast;
+            let sets = parts.iter().map(|part| self.sync(ctx, &message.channel, part));
+            let (parts, sets) = (Arc::default(), sets.collect::<Option<_>>()?);
+            let multicast = Arc::new(Multicast { parts, sets, ..Multicast::clone(multicast) });
+            Some(BatchContent::Multicast { multicast, except: *except })
         } else if let BatchContent::FindOnline { id, channel, part } = content {
             let set = self.sync(ctx, &channel, &part)?;
             Some(BatchContent::FindOnlineCached { id, channel, set })
@@ -284,8 +292,9 @@ impl Outgoing {
 
 /// Makes a delayed batch skip the sessions that have started in the meantime.
 fn delayed(mut retained: RetainedBatch) -> RetainedBatch {
-    if let BatchContent::Deliver { except, .. } | BatchContent::FanOut { except, .. } =
-        &mut retained.content
+    if let BatchContent::Deliver { except, .. }
+    | BatchContent::FanOut { except, .. }
+    | BatchContent::Multicast { except, .. } = &mut retained.content
     {
         *except = exclude_newer_sessions(*except, retained.queued_ms);
     }

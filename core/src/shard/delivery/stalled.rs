@@ -17,7 +17,7 @@ impl Completions {
         message: &Message,
         completion: Completion,
     ) -> Completion {
-        if let Completion::Batch(receipt) = completion
+        if let Completion::Batch(receipt) = self.routes.resolve(completion)
             && (!is_pair(message.channel.kind) || has_large_payload(message))
         {
             let (by, number) = (ctx.me(), receipt.number);

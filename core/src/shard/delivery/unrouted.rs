@@ -132,6 +132,7 @@ impl Delivery {
             Completion::None
             | Completion::Entry(..)
             | Completion::Message(_)
+            | Completion::Routed { .. }
             | Completion::Callers(..)
             | Completion::SessionsClosed(_) => {
                 self.queue_unrouted(ctx, raft_group, message, to, except, completion);
@@ -258,6 +259,7 @@ impl Delivery {
                 | BatchContent::SystemAccounts { .. }
                 | BatchContent::BulkPush { .. }
                 | BatchContent::Room(_)
+                | BatchContent::Multicast { .. }
                 | BatchContent::DeliverCached { .. }
                 | BatchContent::Members(_)
                 | BatchContent::EvictMembers { .. }
@@ -303,7 +305,7 @@ impl Delivery {
         // One message may have been pushed to several shards. Restore seq order within each
         // channel.
         taken.sort_by_key(|(message, ..)| (message.seq, message.id));
-        taken.dedup_by(|a, b| Arc::ptr_eq(&a.0, &b.0) && a.1 == b.1);
+        taken.dedup_by(|a, b| Arc::ptr_eq(&a.0, &b.0) && a.1 == b.1 && a.2.node() == b.2.node());
         for (message, uids, except, completion) in taken {
             self.queue_unrouted(
                 ctx,

@@ -13,7 +13,7 @@ pub(crate) struct ChangeLog {
 }
 
 impl ChangeLog {
-    pub(super) fn push(&mut self, uid: Name) {
+    pub(crate) fn push(&mut self, uid: Name) {
         if self.uids.len() == COUNT_MAX {
             self.uids.pop_front();
         }

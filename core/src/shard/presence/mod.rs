@@ -11,7 +11,7 @@ pub(super) mod login;
 
 use smallvec::SmallVec;
 
-use self::change_log::ChangeLog;
+pub(super) use self::change_log::ChangeLog;
 use super::{context::Context, routing::ON_ROUTE_CHANGE, task::Task};
 use crate::{
     model::{
@@ -25,7 +25,7 @@ use crate::{
 /// How long deliveries wait at a new leader for shards that have not announced their sessions.
 const ANNOUNCE_TIMEOUT_MS: u64 = 1_000;
 /// The clock error tolerated between two nodes, beyond the drift that grows with a delivery's age.
-const DRIFT_MS: u16 = 10;
+pub(super) const DRIFT_MS: u16 = 10;
 /// The longest assumed transit time of an announcement.
 const TRANSIT_MS: u16 = 1_000;
 

@@ -74,6 +74,8 @@ pub(crate) enum Requester {
         caller: Caller,
         request: Arc<ShardRequest>,
     },
+    /// A closed session, until its presence owner has removed it.
+    Departure(ConnId),
     /// A connection that is logging in.
     Session(ConnId),
     /// The gate of a channel.
@@ -369,6 +371,7 @@ impl Context {
                 | Requester::Detached
                 | Requester::Device { .. }
                 | Requester::Unacked { .. }
+                | Requester::Departure(_)
                 | Requester::Revalidation(_)
                 | Requester::Webhook { .. }
                 | Requester::Cursors { .. } => ShardResponse::Code(Code::SystemError),

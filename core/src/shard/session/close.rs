@@ -7,7 +7,7 @@ use crate::{
         id::{ConnId, RaftGroupId},
         message::SharedMessage,
     },
-    peer::envelope::Envelope,
+    peer::envelope::{Envelope, ShardRequest},
     protocol::{
         frame::{Disconnect, Frame},
         jsonrpc,
@@ -16,6 +16,7 @@ use crate::{
     },
     shard::{
         context::Context,
+        routing::{Destination, Requester},
         task::{RoomTask, Task},
     },
 };
@@ -121,6 +122,9 @@ impl Sessions {
             }
             Session::Live(live) => {
                 self.session_count -= 1;
+                if let Some(users) = &mut self.users {
+                    users.remove(&live.uid, conn);
+                }
                 self.window.on_session_end(live);
                 // SENDs that arrived with the close still come from a viewer.
                 self.submit_sends(ctx);
@@ -132,7 +136,18 @@ impl Sessions {
         ctx.send_to_leader(raft_group, Envelope::SessionClosed { session, uid: uid.clone() });
         // Queued after `SessionClosed`, so that the offline check does not see this session.
         if let Some(messages) = unacked {
-            self.departed.insert(conn, uid.clone(), ctx.now.mono_ms);
+            self.departed.insert(conn, uid.clone(), ctx.now);
+            if let Some(users) = &mut self.users {
+                users.add_departed(&uid, conn);
+                users.expire(&self.departed);
+                // A multicast does not say whether the presence owner still had the session.
+                if !ctx.routing.is_request_queue_full() {
+                    self.departed.set_end(conn, None);
+                    let request = ShardRequest::Offline { uids: [uid.clone()].into() };
+                    let owner = Destination::RaftGroup(raft_group);
+                    ctx.request(request, owner, Requester::Departure(conn));
+                }
+            }
             ctx.tasks.push_back(Task::Unacknowledged { uid, messages, lost: Some(conn) });
         }
     }

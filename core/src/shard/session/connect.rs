@@ -5,7 +5,8 @@ use std::sync::Arc;
 use rand_core::RngCore as _;
 
 use super::{
-    ConnState, Jwt, Keys, Live, PendingLogin, ReadAction, Session, Sessions, unacked::UnackedQueue,
+    ConnState, Jwt, Keys, Live, LocalSession, PendingLogin, ReadAction, Session, Sessions,
+    unacked::UnackedQueue,
 };
 use crate::{
     effect::Effect,
@@ -214,6 +215,9 @@ impl Sessions {
         let PendingLogin { uid, device_id, device_flag, keys, jwt, .. } = *pending;
         entry.inbound.set_version(version);
         let framing = Framing::of(entry.link.transport, json.is_some());
+        if let Some(users) = &mut self.users {
+            users.add(&uid, LocalSession { conn, since_ms: ctx.now.clock_ms(), is_open: true });
+        }
         entry.link.session = Session::Live(Box::new(Live {
             uid,
             device_flag,

@@ -2,9 +2,10 @@
 //! of that, so messages already on their way must raise `msg.offline` here.
 
 use crate::{
+    effect::Now,
     model::{
-        id::{ConnId, Name},
-        message::SharedMessage,
+        id::{ConnId, Name, message_time_ms},
+        message::{Message, SharedMessage},
     },
     shard::{
         context::Context,
@@ -33,6 +34,8 @@ struct Departure {
     /// The IDs of the messages already reported.
     reported: Set<i64>,
     due_ms: u64,
+    /// When its presence owner stopped counting it as online, once that is known.
+    end: Option<Now>,
 }
 
 impl Budgeted for Departure {
@@ -55,11 +58,34 @@ impl Departed {
         self.queue.is_empty()
     }
 
-    pub(super) fn insert(&mut self, conn: ConnId, uid: Name, now_ms: u64) {
+    pub(super) fn insert(&mut self, conn: ConnId, uid: Name, now: Now) {
         self.positions.insert(conn, self.expired_count + self.queue.len());
-        let due_ms = now_ms + RETENTION_MS;
-        self.queue.push_back(Departure { conn, uid, reported: Set::default(), due_ms });
-        self.expire(now_ms);
+        let (due_ms, end) = (now.mono_ms + RETENTION_MS, Some(now));
+        self.queue.push_back(Departure { conn, uid, reported: Set::default(), due_ms, end });
+        self.expire(now.mono_ms);
+    }
+
+    pub(crate) fn set_end(&mut self, conn: ConnId, end: Option<Now>) {
+        if let Some(index) = self.index_of(conn) {
+            self.queue.update(index, |departure| departure.end = end);
+        }
+    }
+
+    /// Whether a message's own offline event may have omitted this session's user. The login cutoff
+    /// excludes the time on a link, so the wall clocks decide too.
+    pub(crate) fn was_online(&self, conn: ConnId, message: &Message, cutoff_ms: i64) -> bool {
+        let is_before =
+            |end: Now| cutoff_ms <= end.clock_ms() || message_time_ms(message.id) <= end.unix_ms;
+        let departure = self.index_of(conn).and_then(|index| self.queue.get(index));
+        departure.is_some_and(|departure| departure.end.is_none_or(is_before))
+    }
+
+    pub(super) fn contains(&self, conn: ConnId) -> bool {
+        self.positions.contains_key(&conn)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Name, ConnId)> {
+        self.queue.iter().map(|departure| (&departure.uid, departure.conn))
     }
 
     pub(super) fn expire(&mut self, now_ms: u64) {
@@ -109,10 +135,7 @@ impl Departed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        memory_budget::Budget,
-        model::{id::ShardId, message::Message},
-    };
+    use crate::{memory_budget::Budget, model::id::ShardId};
 
     #[test]
     fn reported_ids_count_towards_the_limit() {
@@ -126,7 +149,7 @@ mod tests {
             messages.len()
         };
         for index in 0..100 {
-            departed.insert(conn(index), "ann".into(), 0);
+            departed.insert(conn(index), "ann".into(), Now::default());
             assert_eq!(report(&mut departed, index), 100);
         }
         departed.expire(0);

@@ -29,6 +29,9 @@ impl Sessions {
         }
         assert_eq!(self.connection_count, connections, "connections");
         assert_eq!(self.session_count, sessions, "sessions");
+        if let Some(users) = &self.users {
+            assert_eq!(users.open_count() as u64, sessions, "sessions in the user index");
+        }
         assert!(self.idle_timers.len() as u64 >= connections, "a connection has no idle timer");
         assert_eq!(self.window.senders, senders, "connections that share the send window");
         assert_eq!(memory.unacked.used(), unacked, "bytes of unacknowledged RECVs");

@@ -27,11 +27,15 @@ mod retransmit;
 mod submit;
 mod subscribe;
 mod unacked;
+mod user_index;
 mod window;
 
 use std::{cmp::Reverse, collections::BinaryHeap, net::SocketAddr, ops::Range, sync::Arc};
 
-pub(crate) use self::broadcast::Broadcast;
+pub(crate) use self::{
+    broadcast::Broadcast,
+    user_index::{LocalSession, UserIndex},
+};
 use self::{
     departed::Departed,
     drain::Drain,
@@ -72,6 +76,7 @@ pub(crate) struct Sessions {
     /// Set while a draining node is disconnecting its clients.
     drain: Option<Drain>,
     pub(super) departed: Departed,
+    users: Option<UserIndex>,
     next_retry_scan_ms: u64,
     /// The next index in `conns` for the retransmission scan in progress.
     retry_cursor: Option<usize>,
@@ -259,6 +264,7 @@ impl Sessions {
             server_key: None,
             drain: None,
             departed: Departed::new(memory),
+            users: None,
             next_retry_scan_ms: 0,
             retry_cursor: None,
             window: SendWindow::default(),
@@ -335,6 +341,9 @@ impl Sessions {
             self.next_retry_scan_ms = ctx.now.mono_ms + ctx.settings.retry_scan_ms;
             self.retry_cursor.get_or_insert(0);
             self.departed.expire(ctx.now.mono_ms);
+            if let Some(users) = &mut self.users {
+                users.expire(&self.departed);
+            }
         }
     }
 
@@ -348,6 +357,7 @@ impl Sessions {
             server_key: _,
             drain,
             departed,
+            users: _,
             next_retry_scan_ms,
             retry_cursor,
             window,

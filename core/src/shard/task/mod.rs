@@ -211,11 +211,13 @@ pub(crate) enum Completion {
     SessionsClosed(u64),
     /// A channel's window, and after it the completion with which the message's delivery began.
     Message(u64),
+    /// A group's route, which retains the message, and the completion with which it was routed.
+    Routed { number: u64, is_in_window: bool },
 }
 
 impl Completion {
     /// Whether the delivery started on this shard, so that no other retains it for a new presence owner.
     pub(crate) fn is_own_message(self) -> bool {
-        matches!(self, Self::Entry(..) | Self::Message(_))
+        matches!(self, Self::Entry(..) | Self::Message(_) | Self::Routed { .. })
     }
 }

@@ -3,9 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use super::resync::held;
+use super::{multicast::change_members, resync::held};
 use crate::nodes::{Client, Nodes};
-use jindou_core::model::id::{ChannelId, RaftGroupId};
+use jindou_core::model::{
+    channel_info::ListChange,
+    id::{ChannelId, RaftGroupId},
+};
 use proptest::prelude::*;
 
 /// The first `REPLICAS` nodes replicate every Raft group.
@@ -15,14 +18,34 @@ const RAFT_GROUPS: u16 = 4;
 
 #[derive(Clone, Copy, Debug)]
 enum Op {
-    Send { from: usize },
-    Stall { a: usize, b: usize },
-    Cut { a: usize, b: usize },
-    Heal { a: usize, b: usize },
-    Lead { raft_group: u16, node: usize },
-    Kill { node: usize },
+    Send {
+        from: usize,
+    },
+    Stall {
+        a: usize,
+        b: usize,
+    },
+    Cut {
+        a: usize,
+        b: usize,
+    },
+    Heal {
+        a: usize,
+        b: usize,
+    },
+    Lead {
+        raft_group: u16,
+        node: usize,
+    },
+    Kill {
+        node: usize,
+    },
     Start,
-    Time { ms: u64 },
+    /// Adds or removes the members who make the group large.
+    Resize,
+    Time {
+        ms: u64,
+    },
 }
 
 fn op() -> impl Strategy<Value = Op> {
@@ -35,11 +58,24 @@ fn op() -> impl Strategy<Value = Op> {
         3 => (0..RAFT_GROUPS, 0..REPLICAS).prop_map(|(raft_group, node)| Op::Lead { raft_group, node }),
         1 => (0..REPLICAS).prop_map(|node| Op::Kill { node }),
         1 => Just(Op::Start),
+        2 => Just(Op::Resize),
+        1 => Just(Op::Time { ms: 5_000 }),
         4 => (1..40u64).prop_map(|count| Op::Time { ms: count * 50 }),
     ]
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    Plain,
+    /// The group has member sets, and links have a window of one delivery batch.
+    Bulk,
+    Held,
+    /// Every replica has several shards, and the group starts large enough.
+    Multicast,
+}
+
 struct Scenario {
+    is_large: bool,
     nodes: Nodes,
     writers: Vec<Client>,
     readers: Vec<Client>,
@@ -49,15 +85,14 @@ struct Scenario {
 }
 
 impl Scenario {
-    /// `is_bulk`: the small group is delivered like a large one, over links with a window of one
-    /// delivery batch.
-    fn new(is_bulk: bool, is_held: bool) -> Self {
-        let mut nodes = Nodes::with(&[2, 1, 2, 1], REPLICAS, RAFT_GROUPS, |all| {
-            if is_bulk {
+    fn new(mode: Mode) -> Self {
+        let shards = if mode == Mode::Multicast { [2, 3, 2, 2] } else { [2, 1, 2, 1] };
+        let mut nodes = Nodes::with(&shards, REPLICAS, RAFT_GROUPS, |all| {
+            if mode == Mode::Bulk {
                 (all.inline_members_max, all.link_window) = (0, 1);
             }
         });
-        if is_held {
+        if mode == Mode::Held {
             nodes = held(nodes, NODES);
         }
         let names = |kind: &str| (0..NODES).map(|n| format!("{kind}{n}")).collect::<Vec<_>>();
@@ -68,7 +103,14 @@ impl Scenario {
             names.iter().enumerate().map(|(n, name)| nodes.connect(n, name)).collect()
         };
         let (writers, readers) = (connect(&writers), connect(&readers));
-        Self { nodes, writers, readers, seen: vec![BTreeSet::new(); NODES], killed: None, count: 0 }
+        let seen = vec![BTreeSet::new(); NODES];
+        let mut this =
+            Self { is_large: false, nodes, writers, readers, seen, killed: None, count: 0 };
+        if mode == Mode::Multicast {
+            this.apply(Op::Resize);
+            this.apply(Op::Time { ms: 5_000 });
+        }
+        this
     }
 
     /// Whether a node reaches a majority of replicas and can hold a lease.
@@ -123,6 +165,11 @@ impl Scenario {
                     self.killed = None;
                 }
             }
+            Op::Resize => {
+                self.is_large = !self.is_large;
+                let change = if self.is_large { ListChange::Add } else { ListChange::Remove };
+                change_members(&mut self.nodes, change, 0..40);
+            }
             Op::Start => self.start(),
             Op::Time { ms } => self.nodes.advance(ms),
             Op::Lead { .. } | Op::Kill { .. } => {}
@@ -148,13 +195,13 @@ impl Scenario {
 }
 
 fn run(ops: impl IntoIterator<Item = Op> + Clone) {
-    for (is_bulk, is_held) in [(false, false), (true, false), (false, true)] {
-        run_with(ops.clone(), is_bulk, is_held);
+    for mode in [Mode::Plain, Mode::Bulk, Mode::Held, Mode::Multicast] {
+        run_with(ops.clone(), mode);
     }
 }
 
-fn run_with(ops: impl IntoIterator<Item = Op>, is_bulk: bool, is_held: bool) {
-    let mut scenario = Scenario::new(is_bulk, is_held);
+fn run_with(ops: impl IntoIterator<Item = Op>, mode: Mode) {
+    let mut scenario = Scenario::new(mode);
     for op in ops {
         scenario.apply(op);
     }
@@ -184,7 +231,7 @@ proptest! {
 /// The next leader redelivers everything since the first message that another client missed.
 #[test]
 fn caught_up_client_survives_failover() {
-    let mut scenario = Scenario::new(false, false);
+    let mut scenario = Scenario::new(Mode::Plain);
     scenario.apply(Op::Cut { a: 2, b: 1 });
     for _ in 0..400 {
         scenario.apply(Op::Send { from: 0 });

@@ -7,6 +7,7 @@ mod delivery_gaps;
 mod device_cursors;
 mod erasure;
 mod failover;
+mod multicast;
 mod outsiders;
 mod partitions;
 mod permits;

@@ -16,6 +16,8 @@ impl Nodes {
             assert_eq!(conn.shard().0, shard, "another shard's connection");
             Client { node, conn }
         };
+        self.envelope_count +=
+            usize::from(matches!(effect, Effect::Send { .. } | Effect::Forward { .. }));
         match effect {
             Effect::Write { conn, range } => {
                 assert!(self.clients.contains(&client(conn)), "a write to a closed connection");

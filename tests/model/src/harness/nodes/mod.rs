@@ -123,6 +123,8 @@ pub struct Nodes {
     pub link_bytes: usize,
     pub delivery_bytes: usize,
     pub client_bytes: usize,
+    /// Envelopes within and between nodes.
+    pub envelope_count: usize,
 
     /// The connections that their shards may write to.
     clients: BTreeSet<Client>,

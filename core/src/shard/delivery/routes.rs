@@ -1,0 +1,273 @@
+//! Chooses how a group's messages reach each node: by multicast, or through the presence owners.
+//!
+//! The choice depends on the group's size and on the state of the peers, so it can change while
+//! messages are in flight. Those are then repeated on the new path ahead of later ones (G6, G8).
+
+use std::collections::VecDeque;
+
+use super::{Delivery, batches::exclude_newer_sessions};
+use crate::{
+    model::{
+        channel_info::kind::is_pair,
+        id::{ChannelId, NodeId},
+        message::{Message, SharedMessage},
+    },
+    peer::envelope::{DeliveryPlan, Except, Part},
+    release::format,
+    shard::{context::Context, routing::RETENTION_MS, task::Completion},
+    util::map::Map,
+};
+
+/// A multicast wakes every shard, so a cluster with more than this needs proportionally larger groups.
+const SHARD_COUNT_BASE: usize = 128;
+/// A node that may have missed pushes gets no new multicast for this long, so that none overtakes
+/// the requests to close its sessions.
+const SETTLE_MS: u64 = 5_000;
+
+/// The incomplete group messages that started on this shard, and the paths that they have taken.
+#[derive(Debug, Default)]
+pub(super) struct Routes {
+    channels: Map<ChannelId, Route>,
+    messages: Map<u64, RoutedMessage>,
+    last: u64,
+    /// The orders to close sessions among `messages`. Nothing may overtake them.
+    resync_count: usize,
+    /// When each node has settled (`Now::mono_ms`).
+    settled_ms: Map<NodeId, u64>,
+    /// The nodes that only other shards have reached, and when to forget them.
+    unreached: Map<NodeId, u64>,
+}
+
+#[derive(Debug, Default)]
+struct Route {
+    /// `None`: everything passes through the presence owners.
+    paths: Option<Paths>,
+    /// Keys of `Routes::messages`, in order. The first is incomplete.
+    numbers: VecDeque<u64>,
+}
+
+/// Every known node, by the path to its sessions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Paths {
+    pub(super) multicast: Vec<NodeId>,
+    /// Served by the presence owners, which may reach them, and otherwise record what they miss.
+    pub(super) detour: Vec<NodeId>,
+}
+
+#[derive(Debug)]
+struct RoutedMessage {
+    message: SharedMessage,
+    plan: DeliveryPlan,
+    /// For repeats.
+    except: Except,
+    /// What its work holds inside and outside of the channel's window.
+    inside: Completion,
+    outside: Completion,
+    count: u32,
+}
+
+/// Whether a multicast may follow this message. Every hop must then acknowledge it.
+pub(super) fn is_routed(message: &Message) -> bool {
+    !is_pair(message.channel.kind) || message.is_resync()
+}
+
+impl Routes {
+    /// The completion for which a [`Completion::Routed`] stands. Any other stands for itself.
+    pub(super) fn resolve(&self, completion: Completion) -> Completion {
+        let Completion::Routed { number, is_in_window } = completion else { return completion };
+        let Some(routed) = self.messages.get(&number) else { return Completion::None };
+        if is_in_window { routed.inside } else { routed.outside }
+    }
+
+    pub(super) fn hold(&mut self, number: u64) {
+        if let Some(routed) = self.messages.get_mut(&number) {
+            routed.count += 1;
+        }
+    }
+
+    pub(super) fn release(&mut self, number: u64) {
+        let Some(routed) = self.messages.get_mut(&number) else { return };
+        routed.count -= 1;
+        if routed.count == 0
+            && let Some(RoutedMessage { message, .. }) = self.messages.swap_remove(&number)
+            && let Some((index, _, route)) = self.channels.get_full_mut(&message.channel)
+        {
+            self.resync_count -= usize::from(message.is_resync());
+            while route.numbers.pop_front_if(|it| !self.messages.contains_key(it)).is_some() {}
+            if route.numbers.is_empty() {
+                self.channels.swap_remove_index(index);
+            }
+        }
+    }
+
+    /// Records that a node may have sessions that must be closed.
+    pub(super) fn unsettle(&mut self, node: NodeId, now_ms: u64) {
+        self.settled_ms.insert(node, now_ms + SETTLE_MS);
+    }
+
+    pub(super) fn expire(&mut self, now_ms: u64) {
+        self.settled_ms.retain(|_, until_ms| *until_ms > now_ms);
+        self.unreached.retain(|_, until_ms| *until_ms > now_ms);
+    }
+
+    /// The paths for a large group. A multicast in progress continues unless its node is dead or
+    /// has `restarted`.
+    fn choose(
+        &self,
+        ctx: &Context,
+        current: Option<&Paths>,
+        restarted: Option<NodeId>,
+    ) -> Option<Paths> {
+        let takes_multicast = |node: NodeId| {
+            let is_settled = self.settled_ms.get(&node).is_none_or(|ms| *ms <= ctx.now.mono_ms);
+            let continues = current.is_some_and(|paths| paths.multicast.contains(&node));
+            (is_settled && ctx.routing.is_up(node)) || (continues && restarted != Some(node))
+        };
+        let own = ctx.settings.node;
+        if ctx.format < format::RELEASE_0_5 || self.resync_count > 0 || !takes_multicast(own) {
+            return None;
+        }
+        let mut paths = Paths::default();
+        for (node, peer) in ctx.routing.peers() {
+            let is_direct = !peer.dead && takes_multicast(node);
+            if is_direct { &mut paths.multicast } else { &mut paths.detour }.push(node);
+        }
+        paths.multicast.push(own);
+        paths.detour.extend(self.unreached.keys().filter(|it| ctx.routing.peer(**it).is_none()));
+        Some(paths)
+    }
+
+    /// Checks the reference counts, and resolves `holds`.
+    pub(super) fn check_invariants(&self, holds: &mut [Completion]) {
+        let mut counts: Map<u64, u32> = Map::default();
+        for hold in holds {
+            if let Completion::Routed { number, .. } = *hold {
+                *counts.entry(number).or_default() += 1;
+                *hold = self.resolve(*hold);
+            }
+        }
+        let expected: Map<u64, u32> = self.messages.iter().map(|(n, it)| (*n, it.count)).collect();
+        assert_eq!(counts, expected, "holds of routed messages");
+        assert!(self.channels.len() <= self.messages.len(), "a route has no message");
+    }
+}
+
+fn is_large(ctx: &Context, plan: &[Part]) -> bool {
+    let peers = ctx.routing.peers().map(|(_, peer)| peer.shard_count);
+    let shards = peers.chain([ctx.settings.shard_count]).map(usize::from);
+    let shard_count = SHARD_COUNT_BASE.max(shards.sum());
+    Part::count(plan) > ctx.settings.direct_recipients_max * shard_count / SHARD_COUNT_BASE
+}
+
+impl Delivery {
+    /// Delivers a message to all recipients in a plan.
+    pub(super) fn deliver_plan(
+        &mut self,
+        ctx: &mut Context,
+        message: &SharedMessage,
+        plan: &DeliveryPlan,
+        (except, inside): (Except, Completion),
+    ) {
+        if ctx.settings.shard_count == 1 || !is_routed(message) {
+            return self.deliver_to_owners(ctx, message, plan, (except, inside));
+        }
+        let routes = &self.completions.routes;
+        let route = routes.channels.get(&message.channel);
+        let current = route.and_then(|route| route.paths.as_ref());
+        // Without peers, sessions have no push history that would drop a repeat.
+        let paths = if route.is_some() && !ctx.routing.has_peers() {
+            current.cloned()
+        } else if current.is_some() || is_large(ctx, plan) {
+            routes.choose(ctx, current, None)
+        } else {
+            None
+        };
+        if paths.as_ref() != current {
+            self.switch_paths(ctx, &message.channel, paths.as_ref());
+        }
+        let routed = RoutedMessage {
+            message: message.clone(),
+            plan: plan.clone(),
+            except: exclude_newer_sessions(except, ctx.now.clock_ms()),
+            inside,
+            outside: self.completions.parent_of(inside),
+            count: 0,
+        };
+        let routes = &mut self.completions.routes;
+        routes.last += 1;
+        routes.messages.insert(routes.last, routed);
+        routes.resync_count += usize::from(message.is_resync());
+        let route = routes.channels.entry(message.channel.clone());
+        let route = route.or_insert_with(|| Route { paths: paths.clone(), ..Route::default() });
+        route.numbers.push_back(routes.last);
+        let completion = Completion::Routed { number: routes.last, is_in_window: true };
+        let paths = paths.as_ref().map(|paths| (paths, paths));
+        self.send_routed(ctx, (message, plan), paths, (except, completion));
+    }
+
+    /// `paths`: those to take, and all of the route's.
+    fn send_routed(
+        &mut self,
+        ctx: &mut Context,
+        (message, plan): (&SharedMessage, &DeliveryPlan),
+        paths: Option<(&Paths, &Paths)>,
+        (except, completion): (Except, Completion),
+    ) {
+        self.completions.hold(completion);
+        if let Some((paths, all)) = paths {
+            self.multicast(ctx, (message, plan), (&paths.multicast, all), (except, completion));
+            for &node in &paths.detour {
+                ctx.metrics.flow.detours += 1;
+                let ms = except.cutoff_ms().min(ctx.now.clock_ms());
+                self.deliver_to_owners(
+                    ctx,
+                    message,
+                    plan,
+                    (Except::Outside { ms, node }, completion),
+                );
+            }
+        } else {
+            self.deliver_to_owners(ctx, message, plan, (except, completion));
+        }
+        self.completions.release(ctx, completion);
+    }
+
+    /// Repeats a channel's incomplete messages on the paths that they have not taken.
+    fn switch_paths(&mut self, ctx: &mut Context, channel: &ChannelId, paths: Option<&Paths>) {
+        let Some(route) = self.completions.routes.channels.get_mut(channel) else { return };
+        let old = std::mem::replace(&mut route.paths, paths.cloned());
+        let mut added = paths.cloned().unwrap_or_default();
+        added.multicast.retain(|node| old.as_ref().is_none_or(|it| !it.multicast.contains(node)));
+        added.detour.retain(|node| old.as_ref().is_some_and(|it| !it.detour.contains(node)));
+        let paths = paths.map(|all| (&added, all));
+        for number in route.numbers.clone() {
+            if let Some(routed) = self.completions.routes.messages.get(&number) {
+                let (message, plan) = (routed.message.clone(), routed.plan.clone());
+                let completion = Completion::Routed { number, is_in_window: false };
+                self.send_routed(ctx, (&message, &plan), paths, (routed.except, completion));
+            }
+        }
+    }
+
+    /// Handles a node that has connected, died or restarted. Its multicasts may be dropped afterwards.
+    pub(crate) fn update_routes(&mut self, ctx: &mut Context, node: NodeId, has_restarted: bool) {
+        self.completions.routes.unsettle(node, ctx.now.mono_ms);
+        let routes = &self.completions.routes;
+        let changed = routes.channels.iter().filter_map(|(channel, route)| {
+            let paths =
+                routes.choose(ctx, Some(route.paths.as_ref()?), has_restarted.then_some(node));
+            (paths != route.paths).then(|| (channel.clone(), paths))
+        });
+        for (channel, paths) in changed.collect::<Vec<_>>() {
+            self.switch_paths(ctx, &channel, paths.as_ref());
+        }
+    }
+
+    /// Handles a report that this shard's multicast has omitted a node.
+    pub(crate) fn on_node_omitted(&mut self, ctx: &mut Context, node: NodeId) {
+        let until_ms = ctx.now.mono_ms + RETENTION_MS;
+        if self.completions.routes.unreached.insert(node, until_ms).is_none() {
+            self.update_routes(ctx, node, false);
+        }
+    }
+}
