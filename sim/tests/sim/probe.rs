@@ -26,6 +26,11 @@ impl Probe {
         Self { client: client.unwrap(), uid }
     }
 
+    /// When the history would say that the session ended.
+    pub(crate) fn end_time(&self) -> u64 {
+        self.client.end_time(false)
+    }
+
     /// Sends a direct message and waits until it is acknowledged.
     pub(crate) async fn send(&mut self, to: &Self, client_msg_no: &str) {
         self.client.send(&Channel::person(&to.uid), client_msg_no, b"text");

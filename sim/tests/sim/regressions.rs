@@ -445,3 +445,18 @@ fn grown_node_adopts_the_cluster_time() {
         Ok(true)
     });
 }
+
+/// G13: a sleeping device has received nothing for a while, but its session lasts as long as its node.
+#[test]
+fn silent_session_ends_with_its_node() {
+    assert_reaches(nodes(3), async |c| {
+        let [_, node, _] = c.roles().await?;
+        let kim = Probe::login(c, node, "kim").await;
+        c.wait(4_000).await;
+        let (outage, killed_ns) = (c.begin_outage(), now_ns());
+        c.cluster.kill(node, false);
+        c.heal(outage).await?;
+        assert_eq!(kim.end_time(), killed_ns);
+        Ok(true)
+    });
+}
