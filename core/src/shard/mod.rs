@@ -249,7 +249,7 @@ impl Shard {
             });
         self.presence.on_left(ctx, session, uid);
         if was_master {
-            webhook::on_unacked(ctx, uid, self.delivery.unresolved(raft_group, uid), true);
+            webhook::on_unacked(ctx, uid, self.delivery.unresolved(raft_group, uid, session), true);
         }
     }
 

@@ -146,6 +146,7 @@ impl Sample {
             sets: vec![set],
             origin: ShardAddr { node: NodeId(id), shard: ShardId(3) },
             nodes: vec![NodeId(id); 3],
+            unix_ms: self.time(),
         });
         vec![
             BatchContent::Multicast { multicast, except },

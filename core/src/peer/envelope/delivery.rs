@@ -127,6 +127,8 @@ pub struct Multicast {
     /// The shard that sent it, and the nodes that this shard knows of.
     pub origin: ShardAddr,
     pub nodes: Vec<NodeId>,
+    /// When the delivery started, by the origin's wall clock.
+    pub unix_ms: i64,
 }
 
 impl BatchContent {

@@ -17,7 +17,7 @@ use crate::{
     peer::envelope::{BatchContent, Envelope, Except, Part, Parts},
     shard::{
         context::Context,
-        flow::has_large_payload,
+        flow::{has_large_payload, is_windowed},
         memory::Charge,
         routing::ON_ROUTE_CHANGE,
         task::{Completion, FanOut, Task},
@@ -35,7 +35,7 @@ pub(super) struct RetainedBatch {
     pub(super) recipients: Option<(Parts, Except)>,
     /// The time of the first delivery attempt (`Now::clock_ms`).
     pub(super) queued_ms: i64,
-    /// `None` for a bulk batch.
+    /// `None` for a bulk batch that a channel's window limits.
     pub(super) direct: Option<Charge>,
     /// Set once it has left its channel's window.
     pub(super) stalled: Option<Charge>,
@@ -220,7 +220,13 @@ impl Delivery {
             return self.miss_content(ctx, to, content);
         }
         self.completions.hold(completion);
-        let direct = (!is_bulk).then(|| ctx.memory.direct.charge(content.size()));
+        let has_window = if let BatchContent::Multicast { multicast, .. } = &content {
+            multicast.parts.len() > 2
+                || is_windowed(&multicast.message, Part::count(&multicast.parts))
+        } else {
+            is_bulk
+        };
+        let direct = (!has_window).then(|| ctx.memory.direct.charge(content.size()));
         self.retained_count += 1;
         let begin = ctx.next_number();
         let outgoing = self.outgoing.entry(to).or_insert_with(|| Outgoing::new(to, begin));

@@ -57,7 +57,8 @@ impl LocalMembers {
     }
 
     pub(super) fn evict(&mut self, excess: usize, now_ms: u64) {
-        evict(&mut self.0, excess, now_ms);
+        // Every shard has an entry for every large channel of the cluster.
+        evict(&mut self.0, (excess, usize::MAX), now_ms);
     }
 
     pub(super) fn size(&self) -> usize {
@@ -68,7 +69,11 @@ impl LocalMembers {
 impl Members {
     /// Returns the number of lookups.
     fn refresh(&mut self, ctx: &Context, users: &UserIndex, plan: &DeliveryPlan) -> usize {
-        let old = std::mem::replace(&mut self.plan, plan.clone());
+        // Each message from another node has its own copy, so all shards keep the first.
+        let old = self.plan.clone();
+        if !is_same_version(&old, plan) {
+            self.plan = plan.clone();
+        }
         let since = std::mem::replace(&mut self.version, users.changes().version());
         let empty = MemberSet::default();
         let sets = by_raft_group(ctx, plan, &empty);

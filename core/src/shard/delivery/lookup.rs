@@ -234,7 +234,12 @@ impl Delivery {
     }
 
     /// The stored messages for a user whose sessions have not been looked up yet.
-    pub(crate) fn unresolved(&self, raft_group: RaftGroupId, uid: &Name) -> Vec<SharedMessage> {
+    pub(crate) fn unresolved(
+        &self,
+        raft_group: RaftGroupId,
+        uid: &Name,
+        session: SessionAddr,
+    ) -> Vec<SharedMessage> {
         let has_user = |part: &Part| {
             part.raft_group == raft_group
                 && match &part.uids {
@@ -245,7 +250,7 @@ impl Delivery {
         let jobs = self.jobs.iter().chain(self.held.get(&raft_group).into_iter().flatten());
         let jobs =
             jobs.filter(|job| job.message.is_stored() && job.remaining().iter().any(has_user));
-        jobs.map(|job| job.message.clone()).collect()
+        jobs.filter(|job| !job.skips_node_of(session)).map(|job| job.message.clone()).collect()
     }
 
     /// Finds the members of a large channel, within one Raft group, that have a master session.

@@ -18,7 +18,7 @@ const IDLE_MS: u64 = 10 * 60_000;
 /// An entry used more recently stays even above the budget: queued messages hold its memory anyway.
 const IN_USE_MS: u64 = 2_000;
 /// Entries evicted at a time.
-const EVICTED_MAX: usize = 256;
+pub(super) const EVICTED_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct Cached<T> {
@@ -30,7 +30,7 @@ pub(super) struct Cached<T> {
 /// Evicts idle entries, and the least recently used ones until `excess` bytes are freed.
 pub(super) fn evict<T>(
     cache: &mut Map<ChannelId, Cached<T>>,
-    mut excess: usize,
+    (mut excess, count_max): (usize, usize),
     now_ms: u64,
 ) -> Vec<ChannelId> {
     let is_due = |used_ms: u64, excess: usize| {
@@ -40,7 +40,7 @@ pub(super) fn evict<T>(
         cache.iter().filter(|(_, cached)| is_due(cached.used_ms, excess)).collect();
     candidates.sort_by_key(|(_, cached)| cached.used_ms);
     let mut evicted = Vec::new();
-    for (channel, cached) in candidates.into_iter().take(EVICTED_MAX) {
+    for (channel, cached) in candidates.into_iter().take(count_max) {
         if is_due(cached.used_ms, excess) {
             excess = excess.saturating_sub(cached.size);
             evicted.push(channel.clone());
@@ -88,7 +88,7 @@ impl MemberCache {
 
     /// Sender: returns the channels that the receiver must forget too.
     pub(super) fn evict(&mut self, excess: usize, now_ms: u64) -> Vec<ChannelId> {
-        evict(&mut self.0, excess, now_ms)
+        evict(&mut self.0, (excess, EVICTED_MAX), now_ms)
     }
 
     /// Receiver: applies the next delta.

@@ -38,12 +38,14 @@ impl Delivery {
         (nodes, paths): (&[NodeId], &Paths),
         (except, completion): (Except, Completion),
     ) {
+        let age_ms = ctx.now.clock_ms().saturating_sub(except.cutoff_ms()).max(0);
         let multicast = Arc::new(Multicast {
             message: message.clone(),
             parts: plan.clone(),
             sets: Vec::new(),
             origin: ctx.me(),
             nodes: [&*paths.multicast, &*paths.detour].concat(),
+            unix_ms: ctx.now.unix_ms.saturating_sub(age_ms),
         });
         let content = BatchContent::Multicast { multicast, except };
         for &node in nodes {
@@ -93,14 +95,14 @@ impl Delivery {
         while cost < LOOKUPS_PER_STEP
             && let Some(Arrival { multicast, except, completion }) = self.arrivals.pop()
         {
-            let Multicast { message, parts, .. } = &*multicast;
+            let Multicast { message, parts, unix_ms, .. } = &*multicast;
             let (sender, cutoff_ms) = (except.sender(), except.cutoff_ms());
             let (mut conns, mut newer) = (Vec::new(), Vec::new());
             cost += self.local_members.find(ctx, users, (&message.channel, parts), |session| {
                 if session.since_ms - i64::from(DRIFT_MS) > cutoff_ms {
                     newer.push(session.conn);
                 } else if sender != Some(ctx.session(session.conn))
-                    && (session.is_open || departed.was_online(session.conn, message, cutoff_ms))
+                    && (session.is_open || departed.was_online(session.conn, cutoff_ms, *unix_ms))
                 {
                     conns.push(session.conn);
                 }

@@ -1,7 +1,7 @@
 //! The online index: for each large channel, the sessions of those members whose presence this shard owns. It is
 //! updated from membership differences and the presence change log, so a message costs nothing per offline member.
 
-use super::member_cache::{Cached, evict};
+use super::member_cache::{Cached, EVICTED_MAX, evict};
 use crate::{
     model::{
         id::{ChannelId, Name, RaftGroupId, SessionAddr},
@@ -164,7 +164,7 @@ impl OnlineIndexes {
     }
 
     pub(super) fn evict(&mut self, excess: usize, now_ms: u64) {
-        evict(&mut self.0, excess, now_ms);
+        evict(&mut self.0, (excess, EVICTED_MAX), now_ms);
     }
 
     pub(super) fn size(&self) -> usize {

@@ -9,7 +9,7 @@ use super::{Delivery, batches::exclude_newer_sessions};
 use crate::{
     model::{
         channel_info::kind::is_pair,
-        id::{ChannelId, NodeId},
+        id::{ChannelId, NodeId, ONLINE_COMMAND_CHANNEL},
         message::{Message, SharedMessage},
     },
     peer::envelope::{DeliveryPlan, Except, Part},
@@ -23,6 +23,10 @@ const SHARD_COUNT_BASE: usize = 128;
 /// A node that may have missed pushes gets no new multicast for this long, so that none overtakes
 /// the requests to close its sessions.
 const SETTLE_MS: u64 = 5_000;
+/// A multicast starts only if push histories would recognize all repeats: this many messages, of
+/// which this many have no seq.
+const REPEATS_MAX: usize = 1_536;
+const UNNUMBERED_REPEATS_MAX: usize = 128;
 
 /// The incomplete group messages that started on this shard, and the paths that they have taken.
 #[derive(Debug, Default)]
@@ -44,6 +48,8 @@ struct Route {
     paths: Option<Paths>,
     /// Keys of `Routes::messages`, in order. The first is incomplete.
     numbers: VecDeque<u64>,
+    /// The sum of `RoutedMessage::unnumbered`.
+    unnumbered: usize,
 }
 
 /// Every known node, by the path to its sessions.
@@ -64,6 +70,8 @@ struct RoutedMessage {
     inside: Completion,
     outside: Completion,
     count: u32,
+    /// What it counts against [`UNNUMBERED_REPEATS_MAX`].
+    unnumbered: usize,
 }
 
 /// Whether a multicast may follow this message. Every hop must then acknowledge it.
@@ -89,10 +97,12 @@ impl Routes {
         let Some(routed) = self.messages.get_mut(&number) else { return };
         routed.count -= 1;
         if routed.count == 0
-            && let Some(RoutedMessage { message, .. }) = self.messages.swap_remove(&number)
+            && let Some(RoutedMessage { message, unnumbered, .. }) =
+                self.messages.swap_remove(&number)
             && let Some((index, _, route)) = self.channels.get_full_mut(&message.channel)
         {
             self.resync_count -= usize::from(message.is_resync());
+            route.unnumbered -= unnumbered;
             while route.numbers.pop_front_if(|it| !self.messages.contains_key(it)).is_some() {}
             if route.numbers.is_empty() {
                 self.channels.swap_remove_index(index);
@@ -115,13 +125,18 @@ impl Routes {
     fn choose(
         &self,
         ctx: &Context,
-        current: Option<&Paths>,
+        route: Option<&Route>,
         restarted: Option<NodeId>,
     ) -> Option<Paths> {
+        let current = route.and_then(|route| route.paths.as_ref());
+        let may_start = route.is_none_or(|route| {
+            route.numbers.len() <= REPEATS_MAX && route.unnumbered < UNNUMBERED_REPEATS_MAX
+        });
         let takes_multicast = |node: NodeId| {
             let is_settled = self.settled_ms.get(&node).is_none_or(|ms| *ms <= ctx.now.mono_ms);
             let continues = current.is_some_and(|paths| paths.multicast.contains(&node));
-            (is_settled && ctx.routing.is_up(node)) || (continues && restarted != Some(node))
+            (may_start && is_settled && ctx.routing.is_up(node))
+                || (continues && restarted != Some(node))
         };
         let own = ctx.settings.node;
         if ctx.format < format::RELEASE_0_5 || self.resync_count > 0 || !takes_multicast(own) {
@@ -134,7 +149,8 @@ impl Routes {
         }
         paths.multicast.push(own);
         paths.detour.extend(self.unreached.keys().filter(|it| ctx.routing.peer(**it).is_none()));
-        Some(paths)
+        // Each detour passes through all presence owners.
+        (current.is_some() || paths.detour.len() <= paths.multicast.len()).then_some(paths)
     }
 
     /// Checks the reference counts, and resolves `holds`.
@@ -152,11 +168,16 @@ impl Routes {
     }
 }
 
-fn is_large(ctx: &Context, plan: &[Part]) -> bool {
+fn is_large(ctx: &Context, channel: &ChannelId, plan: &[Part]) -> bool {
     let peers = ctx.routing.peers().map(|(_, peer)| peer.shard_count);
     let shards = peers.chain([ctx.settings.shard_count]).map(usize::from);
     let shard_count = SHARD_COUNT_BASE.max(shards.sum());
-    Part::count(plan) > ctx.settings.direct_recipients_max * shard_count / SHARD_COUNT_BASE
+    let count = Part::count(plan);
+    count > ctx.settings.direct_recipients_max * shard_count / SHARD_COUNT_BASE
+        // Every shard would look up every user of a list.
+        && (count <= ctx.settings.inline_members_max || Part::are_sets(plan))
+        // Unrelated commands share this channel, and would all follow one multicast.
+        && &*channel.id != ONLINE_COMMAND_CHANNEL
 }
 
 impl Delivery {
@@ -174,17 +195,17 @@ impl Delivery {
         let routes = &self.completions.routes;
         let route = routes.channels.get(&message.channel);
         let current = route.and_then(|route| route.paths.as_ref());
-        // Without peers, sessions have no push history that would drop a repeat.
-        let paths = if route.is_some() && !ctx.routing.has_peers() {
-            current.cloned()
-        } else if current.is_some() || is_large(ctx, plan) {
-            routes.choose(ctx, current, None)
-        } else {
-            None
-        };
+        let is_multicast = current.is_some() || is_large(ctx, &message.channel, plan);
+        let paths = if is_multicast { routes.choose(ctx, route, None) } else { None };
         if paths.as_ref() != current {
             self.switch_paths(ctx, &message.channel, paths.as_ref());
         }
+        // Without peers, sessions have no push history.
+        let unnumbered = if ctx.routing.has_peers() {
+            usize::from(message.seq == 0 || message.is_notification())
+        } else {
+            UNNUMBERED_REPEATS_MAX
+        };
         let routed = RoutedMessage {
             message: message.clone(),
             plan: plan.clone(),
@@ -192,6 +213,7 @@ impl Delivery {
             inside,
             outside: self.completions.parent_of(inside),
             count: 0,
+            unnumbered,
         };
         let routes = &mut self.completions.routes;
         routes.last += 1;
@@ -200,6 +222,7 @@ impl Delivery {
         let route = routes.channels.entry(message.channel.clone());
         let route = route.or_insert_with(|| Route { paths: paths.clone(), ..Route::default() });
         route.numbers.push_back(routes.last);
+        route.unnumbered += unnumbered;
         let completion = Completion::Routed { number: routes.last, is_in_window: true };
         let paths = paths.as_ref().map(|paths| (paths, paths));
         self.send_routed(ctx, (message, plan), paths, (except, completion));
@@ -253,11 +276,12 @@ impl Delivery {
     pub(crate) fn update_routes(&mut self, ctx: &mut Context, node: NodeId, has_restarted: bool) {
         self.completions.routes.unsettle(node, ctx.now.mono_ms);
         let routes = &self.completions.routes;
-        let changed = routes.channels.iter().filter_map(|(channel, route)| {
-            let paths =
-                routes.choose(ctx, Some(route.paths.as_ref()?), has_restarted.then_some(node));
-            (paths != route.paths).then(|| (channel.clone(), paths))
-        });
+        let changed = routes.channels.iter().filter(|(_, route)| route.paths.is_some()).filter_map(
+            |(channel, route)| {
+                let paths = routes.choose(ctx, Some(route), has_restarted.then_some(node));
+                (paths != route.paths).then(|| (channel.clone(), paths))
+            },
+        );
         for (channel, paths) in changed.collect::<Vec<_>>() {
             self.switch_paths(ctx, &channel, paths.as_ref());
         }

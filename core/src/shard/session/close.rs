@@ -138,7 +138,11 @@ impl Sessions {
         if let Some(messages) = unacked {
             self.departed.insert(conn, uid.clone(), ctx.now);
             if let Some(users) = &mut self.users {
-                users.add_departed(&uid, conn);
+                users.add_departed(
+                    &uid,
+                    conn,
+                    entry.link.session.live().map_or(0, |it| it.since_ms),
+                );
                 users.expire(&self.departed);
                 // A multicast does not say whether the presence owner still had the session.
                 if !ctx.routing.is_request_queue_full() {

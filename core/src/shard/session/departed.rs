@@ -4,8 +4,8 @@
 use crate::{
     effect::Now,
     model::{
-        id::{ConnId, Name, message_time_ms},
-        message::{Message, SharedMessage},
+        id::{ConnId, Name},
+        message::SharedMessage,
     },
     shard::{
         context::Context,
@@ -73,9 +73,8 @@ impl Departed {
 
     /// Whether a message's own offline event may have omitted this session's user. The login cutoff
     /// excludes the time on a link, so the wall clocks decide too.
-    pub(crate) fn was_online(&self, conn: ConnId, message: &Message, cutoff_ms: i64) -> bool {
-        let is_before =
-            |end: Now| cutoff_ms <= end.clock_ms() || message_time_ms(message.id) <= end.unix_ms;
+    pub(crate) fn was_online(&self, conn: ConnId, cutoff_ms: i64, unix_ms: i64) -> bool {
+        let is_before = |end: Now| cutoff_ms <= end.clock_ms() || unix_ms <= end.unix_ms;
         let departure = self.index_of(conn).and_then(|index| self.queue.get(index));
         departure.is_some_and(|departure| departure.end.is_none_or(is_before))
     }
@@ -135,7 +134,10 @@ impl Departed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{memory_budget::Budget, model::id::ShardId};
+    use crate::{
+        memory_budget::Budget,
+        model::{id::ShardId, message::Message},
+    };
 
     #[test]
     fn reported_ids_count_towards_the_limit() {

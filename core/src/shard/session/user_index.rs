@@ -47,8 +47,8 @@ impl UserIndex {
         self.changes.push(uid.clone());
     }
 
-    pub(super) fn add_departed(&mut self, uid: &Name, conn: ConnId) {
-        self.add(uid, LocalSession { conn, since_ms: 0, is_open: false });
+    pub(super) fn add_departed(&mut self, uid: &Name, conn: ConnId, since_ms: i64) {
+        self.add(uid, LocalSession { conn, since_ms, is_open: false });
         self.departed.push_back((uid.clone(), conn));
     }
 
@@ -84,7 +84,7 @@ impl Sessions {
                     users.add(&live.uid, LocalSession { conn, since_ms, is_open: true });
                 }
             }
-            self.departed.iter().for_each(|(uid, conn)| users.add_departed(uid, conn));
+            self.departed.iter().for_each(|(uid, conn)| users.add_departed(uid, conn, 0));
             users
         });
         (users, &self.departed)

@@ -177,6 +177,21 @@ fn g6_single_node_keeps_its_path_while_a_message_is_in_flight() {
 }
 
 #[test]
+fn multicast_waits_while_sessions_would_not_recognize_its_repeats() {
+    let (mut group, kim) = Group::with_kim(four_nodes(), 1);
+    let (ann, _slow) = (group.nodes.connect(0, "ann"), group.nodes.connect(2, &member(0)));
+    (0..2).for_each(|node| group.nodes.stall(node, 2));
+    (0..300).for_each(|number| group.nodes.send_unstored(ann, "g", &number.to_string()));
+    group.nodes.run();
+    change_members(&mut group.nodes, ListChange::Add, 0..40);
+    group.send();
+    (0..2).for_each(|node| group.nodes.resume(node, 2));
+    group.nodes.advance(500);
+    group.send();
+    assert_eq!((group.seqs(kim).len(), group.paths()), (302, (4, 0)));
+}
+
+#[test]
 fn g6_shrinking_group_does_not_overtake_its_multicast() {
     let (mut group, kim) = Group::with_kim(four_nodes(), 300);
     group.nodes.stall(0, EDGE);
