@@ -110,7 +110,7 @@ pub enum BatchContent {
     Room(Box<RoomBatch>),
     /// To one shard of each node, and from there to all of its shards.
     Multicast {
-        #[rkyv(with = Shared)]
+        /// Archived as a pointer, because the size of this enum is fixed.
         multicast: Arc<Multicast>,
         except: Except,
     },
