@@ -32,12 +32,12 @@ pub(super) struct Connectivity {
 }
 
 impl Routing {
-    /// Call this after a peer's state has changed. A node that reaches exactly half of the cluster
-    /// is cut off only if it serves nothing, because either half may have the quorums.
+    /// Call this after a peer's state has changed. A node that reaches at least half of the cluster
+    /// is cut off only if it serves nothing, because any two other nodes may have the quorums.
     pub(crate) fn update_connectivity(&mut self, now_ms: u64) {
         let (up, down) = (self.up_count(), self.down_count());
-        let is_serving_half = up > 0 && down == up + 1 && !self.connectivity.serves_nothing;
-        if down <= up || is_serving_half {
+        let reaches_half = down == 0 || (up > 0 && down <= up + 1);
+        if reaches_half && (down < 2 || !self.connectivity.serves_nothing) {
             (self.connectivity.until_ms, self.connectivity.cut_off_with) = (None, None);
         } else if self.connectivity.cut_off_with.is_some_and(|before| up >= before) {
             self.set_cut_off();

@@ -351,18 +351,20 @@ fn node_that_starts_inside_a_partition_fails_requests() {
     }
 }
 
+/// A majority serves nothing if it is one large zone.
 #[test]
-fn half_disconnects_its_clients_only_if_it_serves_nothing() {
-    for (cut, served_count, is_closed) in
-        [(2, 0, true), (2, 1, false), (1, 0, false), (0, 0, false)]
+fn half_or_majority_disconnects_its_clients_only_if_it_serves_nothing() {
+    let cases = [(2, 0, true), (2, 1, false), (1, 0, false), (0, 0, false)];
+    for (count, (cut, served_count, is_closed)) in
+        cases.into_iter().flat_map(|it| [(4, it), (5, it)])
     {
-        let mut nodes = Nodes::new(&[2, 1, 1, 1], 3, 8);
+        let mut nodes = Nodes::new(&[2, 1, 1, 1, 1][..count], 3, 8);
         let ann = nodes.connect(0, "ann");
         (1..=cut).for_each(|other| nodes.cut(0, other));
         nodes.advance(3_000);
         fail_probes(&mut nodes, 0, |raft_group| raft_group.0 >= served_count);
         nodes.advance(800);
-        assert_eq!(nodes.is_closed(ann), is_closed, "{cut} unreachable, {served_count} served");
+        assert_eq!(nodes.is_closed(ann), is_closed, "{cut} of {count} cut, {served_count} served");
     }
 }
 
