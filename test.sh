@@ -39,6 +39,7 @@ print(*sorted(words))' "$1"
 has() { type -P "$@" >/dev/null; }
 has_root() { [[ $EUID = 0 && -e /dev/net/tun && -e /dev/loop-control ]] && unshare --net --mount true; }
 has_io_uring() { python3 -c 'import ctypes as c; exit(c.CDLL(None).syscall(425, 1, c.create_string_buffer(120)) < 0)'; }
+has_io_controller() { [[ -w /sys/fs/cgroup/blkio ]] || { [[ -w /sys/fs/cgroup ]] && grep -qw io /sys/fs/cgroup/cgroup.subtree_control; }; }
 has_nginx() { nginx -v && [[ -e $(dirname "$(type -P nginx)")/../lib/nginx/modules/ngx_stream_module.so ]]; }
 has_baseline_cpu() { grep -w avx2 /proc/cpuinfo | grep -qw aes; }
 
@@ -63,7 +64,8 @@ check_prerequisites() {
   needs "git and setpriv" 'test(release_check::)' has git setpriv
   needs valgrind 'test(instruction_counts)' has valgrind
   needs "a CPU with AVX2 and AES" 'test(instruction_counts)' has_baseline_cpu
-  needs io_uring 'test(falls_back_when_ring_memory_is_low)' has_io_uring
+  needs io_uring 'test(/falls_back_when_ring_memory_is_low|::shared_commits_/)' has_io_uring
+  needs "the cgroup I/O controller" 'test(::shared_commits_)' has_io_controller
   needs "two CPUs" 'test(small_node_is_unpinned)' test "$(nproc)" -ge 2
   needs "16,384 open files (ulimit -Hn)" 'test(/abusive_clients::|hostile_input::|^idle_connections::/)' test "$(ulimit -Hn)" -ge 16384
   [[ ! ${CI:-} || ${#unmet[@]} = 0 ]] || fail "CI skips no test"

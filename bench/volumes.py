@@ -1,4 +1,4 @@
-"""A private file system for a node, whose writes can be stalled. Needs root."""
+"""A private file system for a node, whose writes can be stalled or throttled. Needs root."""
 import concurrent.futures
 import contextlib
 import fcntl
@@ -55,3 +55,30 @@ def stalling(path: pathlib.Path) -> Iterator[None]:
             concurrent.futures.wait([stalls])
             os.close(descriptor)
         stalls.result()
+
+
+@contextlib.contextmanager
+def throttled(path: pathlib.Path, pid: int, iops: int) -> Iterator[None]:
+    """Limits the writes of a process and of the volume's journal thread, in a cgroup of their own."""
+    number = path.stat().st_dev
+    device = f"{os.major(number)}:{os.minor(number)}"
+    name = pathlib.Path("/sys/dev/block", device).resolve().name
+    if not path.is_mount() or not name.startswith("loop"):
+        raise ValueError(f"{path} is not a volume")
+    journal = pathlib.Path("/sys/fs/ext4", name, "journal_task").read_text()
+    if not int(journal):
+        raise OSError("the journal thread is outside this PID namespace")
+    root, file, key = pathlib.Path("/sys/fs/cgroup/blkio"), "blkio.throttle.write_iops_device", ""
+    if not root.exists():
+        root, file, key = root.parent, "io.max", "wiops="
+    group = root / f"jindou-bench-{pid}"
+    group.mkdir()
+    try:
+        (group / file).write_text(f"{device} {key}{iops}")
+        for member in (str(pid), journal):
+            (group / "cgroup.procs").write_text(member)
+        yield
+    finally:
+        for member in (group / "cgroup.procs").read_text().split():
+            (root / "cgroup.procs").write_text(member)
+        group.rmdir()

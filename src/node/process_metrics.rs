@@ -45,6 +45,7 @@ pub(super) fn read(health: &NodeHealth) -> ProcessStats {
         purge_lag_s: 0,
         unindexed_groups: 0,
         fsyncs: LatencyHistogram::default(),
+        shared_appends: 0,
         webhooks: health.webhooks.read(),
         plugins: plugin_metrics(&health.plugins),
         hook_failures: health.hook_failures.load(Ordering::Relaxed),

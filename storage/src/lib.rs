@@ -86,7 +86,7 @@ pub use idle::OnIdle;
 pub use memory::{MemoryLog, MemoryState};
 pub use purge::{PurgeOptions, Removals, RemovedReplicas};
 pub use raft_log::{
-    DiskLog, LogFull, LogOptions, LogState, LogStorage, OnFatal, WAL_APPEND_SIZE_MAX, Wal,
+    DiskLog, LogFull, LogOptions, LogState, LogStorage, OnFatal, Sharing, WAL_APPEND_SIZE_MAX, Wal,
     WalWrite, entries_size,
 };
 pub use state::{

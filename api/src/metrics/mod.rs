@@ -135,6 +135,11 @@ fn render(
             "Bytes written to disk, including log files.",
         ),
         ("jindou_log_fsyncs_total", process.fsyncs.total(), "Raft log commits, one fsync each."),
+        (
+            "jindou_log_shared_appends_total",
+            process.shared_appends,
+            "Raft log appends in commits that all shards share. With io_uring, a steady rate means that the disk queues.",
+        ),
     ] {
         page.put(Opts::new(name, help), Counter, value)?;
     }

@@ -33,7 +33,7 @@ const SECTIONS: &[(&str, &str)] = &[
     ("Raft", "apply elections follower groups leader proposals slots voters"),
     ("Fault tolerance", "healing nodes_ tolerated zones"),
     ("Peers", "link peer"),
-    ("Disk", "disk log_fsyncs purge scrub storage"),
+    ("Disk", "disk log_fsyncs log_shared purge scrub storage"),
     ("Backups", "backup"),
     ("Webhooks and datasource", "datasource notice webhook"),
     ("HTTP", "client_api http manager"),

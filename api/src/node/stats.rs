@@ -52,6 +52,8 @@ pub struct ProcessStats {
     pub unindexed_groups: u64,
     /// Raft log commit latencies, including fsync.
     pub fsyncs: LatencyHistogram,
+    /// Raft log appends that bypassed the write-ahead logs.
+    pub shared_appends: u64,
     /// Whether sockets are served by io_uring (else epoll).
     pub io_uring: bool,
     /// Log lines that were dropped, because a disk or a pipe was too slow or failed.

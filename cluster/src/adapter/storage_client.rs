@@ -1,7 +1,7 @@
 //! Asynchronous requests to the storage threads. A token matches each completion to its waiter.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::BTreeMap,
     future::Future,
     io,
@@ -9,7 +9,7 @@ use std::{
     rc::Rc,
     sync::Arc,
     task::{Context, Poll},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -50,8 +50,8 @@ pub(crate) enum Waiter {
     SingleNode(Rc<dyn OnDurable>, u64),
     /// A task.
     Task(oneshot::Sender<Result<Outcome, StorageError>>),
-    /// The group's next append waits for this request.
-    Append(GroupId),
+    /// The group's next append to the write-ahead log waits for this request.
+    Barrier(GroupId, Box<Self>),
     /// No waiter: only a failure matters, and the next append reports it.
     Detached,
 }
@@ -69,7 +69,8 @@ impl Waiter {
             Self::Task(sender) => {
                 let _ = sender.send(result);
             }
-            Self::Append(_) | Self::Detached => {
+            Self::Barrier(_, waiter) => waiter.complete(result),
+            Self::Detached => {
                 if let Err(error) = result {
                     tracing::warn!(%error, "storage request failed");
                 }
@@ -106,10 +107,12 @@ pub(crate) struct StorageClient {
     pub(crate) state: Arc<dyn StateStorage>,
     completions: CompletionSender,
     table: RefCell<WaiterTable>,
-    /// The shard's write-ahead log, if it has one: appends go there.
+    /// The shard's write-ahead log, if it has one: appends go there unless the disk queues.
     pub(crate) wal: Option<Rc<WalWriter>>,
     /// Per group, the number of requests that must complete before the next append.
     append_barriers: RefCell<BTreeMap<GroupId, usize>>,
+    /// The token and start of the shared append that is being timed.
+    timed_append: Cell<Option<(u64, Instant)>>,
     /// Tasks waiting for the next completion.
     completion_waiters: RefCell<Vec<oneshot::Sender<()>>>,
     /// Serializes incoming snapshots.
@@ -134,6 +137,7 @@ impl StorageClient {
             table: RefCell::new(WaiterTable { next: 0, waiting: BTreeMap::new() }),
             wal,
             append_barriers: RefCell::default(),
+            timed_append: Cell::new(None),
             completion_waiters: RefCell::default(),
             snapshot_gate: SnapshotGate::default(),
             pacer: Pacer::new(node),
@@ -179,7 +183,7 @@ impl StorageClient {
     /// Submits a log request that must be durable before any later append to the group.
     pub(crate) fn submit_before_appends(&self, group: GroupId, request: impl FnOnce(&Self, Done)) {
         *self.append_barriers.borrow_mut().entry(group).or_default() += 1;
-        let token = self.add(Waiter::Append(group));
+        let token = self.add(Waiter::Barrier(group, Box::new(Waiter::Detached)));
         request(self, self.completions.done(token));
     }
 
@@ -206,6 +210,13 @@ impl StorageClient {
         waiter: Waiter,
     ) {
         match &self.wal {
+            Some(wal) if vote.is_none() && wal.sharing().is_active() => {
+                self.flush_wal().await;
+                let token = self.add(Waiter::Barrier(group, Box::new(waiter)));
+                self.append_via_log_thread(group, entries, None, token).await;
+                *self.append_barriers.borrow_mut().entry(group).or_default() += 1;
+                self.timed_append.update(|timed| timed.or_else(|| Some((token, Instant::now()))));
+            }
             Some(wal) if vote.is_none() && entries_size(&entries) <= WAL_APPEND_SIZE_MAX => {
                 while self.append_barriers.borrow().contains_key(&group) {
                     let _ = self.next_completion().await;
@@ -218,11 +229,12 @@ impl StorageClient {
                     self.flush_wal().await;
                 }
                 let (sender, appended) = oneshot::channel();
-                self.append_via_log_thread(group, entries, vote, Waiter::Task(sender)).await;
+                let token = self.add(Waiter::Task(sender));
+                self.append_via_log_thread(group, entries, vote, token).await;
                 // Later appends must not overtake this one either.
                 waiter.complete(appended.await.unwrap_or(Err(StorageError::Closed)));
             }
-            None => self.append_via_log_thread(group, entries, vote, waiter).await,
+            None => self.append_via_log_thread(group, entries, vote, self.add(waiter)).await,
         }
     }
 
@@ -238,9 +250,8 @@ impl StorageClient {
         group: GroupId,
         mut entries: Vec<(u64, Bytes)>,
         vote: Option<Bytes>,
-        waiter: Waiter,
+        token: u64,
     ) {
-        let token = self.add(waiter);
         loop {
             let done = self.completions.done(token);
             match self.log.append_with(group.0, entries, vote.clone(), done) {
@@ -264,7 +275,13 @@ impl StorageClient {
     /// Dispatches a completion to its waiter.
     pub(crate) fn on_completion(&self, token: u64, result: Result<Outcome, StorageError>) {
         let waiter = self.table.borrow_mut().take(token);
-        if let Some(Waiter::Append(group)) = &waiter {
+        if let Some((_, start)) = self.timed_append.get().filter(|(timed, _)| *timed == token)
+            && let Some(wal) = &self.wal
+        {
+            self.timed_append.set(None);
+            wal.sharing().on_shared_append(start.elapsed(), Instant::now());
+        }
+        if let Some(Waiter::Barrier(group, _)) = &waiter {
             let first = &mut *self.append_barriers.borrow_mut();
             if let Some(count) = first.get_mut(group) {
                 *count -= 1;

@@ -1,7 +1,7 @@
 //! Writes the shard's write-ahead log through its own `io_uring`, one write at a time.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, Ref, RefCell},
     collections::VecDeque,
     io, mem,
     rc::Rc,
@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use jindou_storage::{Outcome, StorageError, Wal, WalWrite, disk::stall::InFlight};
+use jindou_storage::{Outcome, Sharing, StorageError, Wal, WalWrite, disk::stall::InFlight};
 use monoio::{buf::IoBufMut as _, fs::File};
 use openraft::{alias::WatchSenderOf, type_config::TypeConfigExt as _};
 use openraft_rt::{AsyncRuntime as _, WatchReceiver as _, WatchSender as _};
@@ -73,6 +73,10 @@ impl WalWriter {
         self.last.set(self.wal.borrow_mut().append(group.0, entries));
         self.waiting.borrow_mut().push_back((self.last.get(), waiter));
         self.start_writing();
+    }
+
+    pub(crate) fn sharing(&self) -> Ref<'_, Sharing> {
+        Ref::map(self.wal.borrow(), Wal::sharing)
     }
 
     /// Starts overwriting the old records if a purge has requested it.
@@ -156,13 +160,16 @@ impl WalWriter {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use std::{fs::OpenOptions, sync::Arc};
+    use std::{fs::OpenOptions, pin::pin, sync::Arc, time::Instant};
 
     use futures::FutureExt as _;
-    use jindou_core::model::id::RaftGroupId;
-    use jindou_storage::{DiskLog, LogOptions, LogStorage as _, OnFatal};
+    use jindou_core::model::id::{RaftGroupId, ShardId};
+    use jindou_storage::{
+        Completion, DiskLog, LogOptions, LogStorage as _, MemoryState, OnFatal, completions,
+    };
 
     use super::*;
+    use crate::adapter::storage_client::StorageClient;
 
     type PendingAppend = oneshot::Receiver<Result<Outcome, StorageError>>;
 
@@ -232,5 +239,47 @@ mod tests {
         });
         let failures: Vec<_> = failures.try_iter().collect();
         assert!(matches!(&*failures, [failure] if failure.contains("No space left")));
+    }
+
+    /// Otherwise a crash could leave a gap in the group's log.
+    #[test]
+    fn no_append_overtakes_another_across_a_switch() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = LogOptions { wal_count: 5, ..LogOptions::new(dir.path().join("log")) };
+        let log = Arc::new(DiskLog::open(&options, Arc::new(|error| panic!("{error}"))).unwrap());
+        Runtime::new(1).block_on(async {
+            let writer = WalWriter::new(log.take_wal().unwrap()).unwrap();
+            let (sender, queue) = completions(ShardId(0), Arc::new(|| {}));
+            let state = Arc::new(MemoryState::new());
+            let client = StorageClient::new(1, log.clone(), state, sender, Some(writer.clone()));
+            #[expect(clippy::async_yields_async, reason = "an append is queued, and later durable")]
+            let append = async |group, index| {
+                let (sender, response) = oneshot::channel();
+                let entries = vec![(index, Bytes::from_static(b"entry"))];
+                client.append(GroupId(group), entries, None, Waiter::Task(sender)).await;
+                response
+            };
+            let is_durable =
+                |append: PendingAppend| matches!(append.now_or_never(), Some(Ok(Ok(_))));
+
+            let own = append(1, 1).await;
+            // The sharing expires with its first timed append.
+            writer.sharing().on_queueing(Duration::ZERO, Instant::now());
+            let shared = [append(1, 2).await, append(1, 3).await];
+            assert!(is_durable(own));
+
+            let mut later = pin!(append(1, 4));
+            for (response, is_last) in shared.into_iter().zip([false, true]) {
+                let Completion::Response { token, result } = queue.recv().unwrap() else {
+                    panic!()
+                };
+                client.on_completion(token, result);
+                assert!(is_durable(response) && !writer.sharing().is_active());
+                assert_eq!(later.as_mut().now_or_never().is_some(), is_last);
+                // Other groups do not wait.
+                append(2, is_last.into()).await.await.unwrap().unwrap();
+            }
+            assert_eq!(log.shared_append_count(), 2);
+        });
     }
 }

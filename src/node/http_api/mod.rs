@@ -77,6 +77,7 @@ impl NodeShared {
         let scrub = self.storage.scrub_stats();
         ProcessStats {
             fsyncs: self.storage.log().fsyncs(),
+            shared_appends: self.storage.log().shared_append_count(),
             scrubbed_size: scrub.bytes,
             corrupt_files: scrub.corrupt_files,
             scrubbed_at: scrub.last_pass_unix_s,

@@ -21,7 +21,7 @@ use jindou_core::util::histogram::LatencyHistogram;
 pub use self::{
     options::LogOptions,
     request::entries_size,
-    wal::{WAL_APPEND_SIZE_MAX, Wal, WalWrite},
+    wal::{Sharing, WAL_APPEND_SIZE_MAX, Wal, WalWrite},
     writer::DiskLog,
 };
 use crate::{completion::Done, error::StorageError};
@@ -130,6 +130,11 @@ pub trait LogStorage: Send + Sync {
     /// The number of durable writes since the directory was created. It increases across restarts,
     /// and decreases only if the disk is rolled back.
     fn write_count(&self) -> u64;
+
+    /// The appends since startup that bypassed the write-ahead logs.
+    fn shared_append_count(&self) -> u64 {
+        0
+    }
 
     /// Commit latencies since startup, including the fsync.
     fn fsyncs(&self) -> LatencyHistogram {

@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use jindou_core::util::histogram::AtomicHistogram;
 
-use super::store::LogStore;
+use super::{Sharing, store::LogStore};
 use crate::{completion::Done, error::StorageError};
 
 /// Queued bytes at which WAL-backed entries wake the log thread.
@@ -85,6 +85,8 @@ pub(super) struct Shared {
     pub(super) fsyncs: AtomicHistogram,
     /// A caller is waiting for a queued request.
     pub(super) is_urgent: AtomicBool,
+    pub(super) shared_append_count: AtomicU64,
+    pub(super) sharing: Sharing,
 }
 
 /// The sending end of the request queue.

@@ -20,7 +20,7 @@ use super::{
     batch::Batch,
     request::{Request, RequestSender, Shared, Task, entries_size},
     store::{LogStore, SizeLimit},
-    wal::{self, Wal, WalShared},
+    wal::{self, Sharing, Wal, WalShared},
     wal_backlog::{Selection, WalBacklog},
 };
 use crate::{
@@ -74,7 +74,8 @@ impl DiskLog {
         let (wals, records) = wal::initialize(&mut store, &options.path, options.wal_count)?;
         let wal_states: Vec<_> = wals.iter().map(|(_, wal_state)| wal_state.clone()).collect();
         let (queue, requests) = flume::unbounded();
-        let shared = Arc::new(Shared::default());
+        let sharing = Sharing::new(options.wal_count);
+        let shared = Arc::new(Shared { sharing, ..Shared::default() });
         shared.write_count.store(store.last_commit() + records, Ordering::Release);
         let alarm = FatalAlarm::new("log", &options.path, on_fatal);
         let size_limit = store.size_limit();
@@ -201,6 +202,10 @@ impl LogStorage for DiskLog {
 
     fn write_count(&self) -> u64 {
         self.sender.shared.write_count.load(Ordering::Acquire)
+    }
+
+    fn shared_append_count(&self) -> u64 {
+        self.sender.shared.shared_append_count.load(Ordering::Relaxed)
     }
 
     fn fsyncs(&self) -> LatencyHistogram {
@@ -402,6 +407,7 @@ impl LogWriter {
             Request::Task(..) => {}
             Request::Append { group, entries, vote, size: bytes, done: to } => {
                 size = bytes;
+                self.shared.shared_append_count.fetch_add(1, Ordering::Relaxed);
                 if let Some(vote) = vote {
                     batch.vote(group, &vote);
                 }

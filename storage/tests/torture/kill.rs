@@ -120,7 +120,7 @@ fn child_writes_the_log() {
         return;
     };
     let log = open_log(Path::new(&dir));
-    let wal_writer = crate::wal_writer::start(&log).unwrap();
+    let wal_writer = crate::wal_writer::start(&log, None).unwrap();
     let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
     let mut next: Vec<u64> =
         (0..GROUP_COUNT).map(|group| load(&log, group).last.map_or(1, |last| last + 1)).collect();

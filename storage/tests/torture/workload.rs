@@ -217,7 +217,7 @@ pub(crate) fn run(dir: &Path, reported: &Reports, mut rng: Rng) {
         ..StateOptions::new(dir.join("state"), dir.join("install"))
     };
     let state = Arc::new(opened(DiskState::open(&options, fatal(), on_synced)));
-    let wal_writer = wal_writer::start(&log);
+    let wal_writer = wal_writer::start(&log, Some(log.clone()));
     let (next, applied) = (Vec::new(), Vec::new());
     let mut work = Workload { log: &log, wal_writer, state: &state, sender, next, applied };
     let needed: u64 = (0..GROUP_COUNT).map(|group| work.recover(group, reported)).sum();

@@ -1,8 +1,9 @@
-//! A small ext4 file system on a loop device, for tests that fill or freeze a disk.
+//! A small ext4 file system on a loop device, for tests that fill, freeze or throttle a disk.
 
 use std::{
     fs::{self, File},
     io,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -10,7 +11,10 @@ use std::{
 use nix::{
     errno::Errno,
     fcntl::{FallocateFlags, fallocate},
-    sys::statvfs::statvfs,
+    sys::{
+        stat::{major, minor},
+        statvfs::statvfs,
+    },
 };
 
 use crate::external_clients::tool;
@@ -77,6 +81,23 @@ impl Volume {
         self.fill(u64::MAX);
     }
 
+    /// Limits the writes per second of one process to this volume. Needs the cgroup I/O controller.
+    pub fn throttle(&self, pid: u32, iops: u32) -> Throttle {
+        let device = fs::metadata(&self.path).unwrap().dev();
+        let (root, file, key) = if Path::new("/sys/fs/cgroup/blkio").exists() {
+            ("/sys/fs/cgroup/blkio", "blkio.throttle.write_iops_device", "")
+        } else {
+            ("/sys/fs/cgroup", "io.max", "wiops=")
+        };
+        let group = Path::new(root).join(format!("jindou-test-{pid}"));
+        fs::create_dir(&group).unwrap();
+        let throttle = Throttle(group);
+        let rule = format!("{}:{} {key}{iops}", major(device), minor(device));
+        fs::write(throttle.0.join(file), rule).unwrap();
+        fs::write(throttle.0.join("cgroup.procs"), pid.to_string()).unwrap();
+        throttle
+    }
+
     fn filler(&self) -> PathBuf {
         self.path.join(".filler")
     }
@@ -87,6 +108,21 @@ impl Drop for Volume {
         // Lazily, because a node may still have files open.
         if let Err(error) = run(Command::new("umount").arg("--lazy").arg(&self.path)) {
             eprintln!("cannot unmount {}: {error}", self.path.display());
+        }
+    }
+}
+
+/// A cgroup with an I/O limit. Dropping it lifts the limit.
+#[derive(Debug)]
+pub struct Throttle(PathBuf);
+
+impl Drop for Throttle {
+    fn drop(&mut self) {
+        for pid in fs::read_to_string(self.0.join("cgroup.procs")).unwrap_or_default().lines() {
+            let _ = fs::write(self.0.with_file_name("cgroup.procs"), pid);
+        }
+        if let Err(error) = fs::remove_dir(&self.0) {
+            eprintln!("cannot remove {}: {error}", self.0.display());
         }
     }
 }

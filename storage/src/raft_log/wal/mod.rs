@@ -15,7 +15,8 @@
 //! Three invariants protect acknowledged entries:
 //!
 //! - Records are written one at a time, so only the last, unacknowledged one can be torn.
-//! - A group's appends go to one file in order, and the database holds a prefix of them.
+//! - A group's appends go to one file in order, and the database holds a prefix of them. One that
+//!   bypasses the file ([`Sharing`]) is committed with all earlier ones, and before a later one is written.
 //! - All earlier appends are checkpointed before a truncation, so replay cannot undo it.
 //!
 //! This crate has no async runtime, so the owner of a [`Wal`] performs the writes, one at a time.
@@ -23,6 +24,7 @@
 pub(crate) mod file;
 mod record;
 mod ring;
+mod sharing;
 mod startup;
 mod wipe;
 mod zeroed_tail;
@@ -34,7 +36,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -43,11 +45,13 @@ use nix::errno::Errno;
 
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::record::records;
+pub use self::sharing::Sharing;
 pub(super) use self::startup::{initialize, recover};
 use self::{
     file::FILE_SIZE,
     record::{BLOCK_SIZE, RecordHeader},
     ring::Ring,
+    sharing::QueueDetector,
     wipe::Wipe,
     zeroed_tail::ZeroBlocks,
 };
@@ -162,6 +166,9 @@ pub struct Wal {
     first: u64,
     /// Reused between writes.
     buffer: Vec<u8>,
+    detector: QueueDetector,
+    /// The node's write count and the thread's CPU time when the last record began.
+    at_start: (u64, Duration),
 }
 
 impl Wal {
@@ -179,7 +186,14 @@ impl Wal {
             pending: Vec::new(),
             first: 1,
             buffer: Vec::new(),
+            detector: QueueDetector::default(),
+            at_start: Default::default(),
         }
+    }
+
+    /// The node's choice between its WALs and the log thread.
+    pub fn sharing(&self) -> &Sharing {
+        &self.sender.shared.sharing
     }
 
     /// Whether appends should pause because this buffer or the log thread's queue is full.
@@ -242,6 +256,8 @@ impl Wal {
         self.pending.clear();
         self.pending.shrink_to(RETAINED_CAPACITY_MAX);
         self.first = self.last + 1;
+        self.at_start =
+            (self.sender.shared.write_count.load(Ordering::Relaxed), self.detector.cpu_time());
         Ok(Some(WalWrite {
             buffer,
             range,
@@ -274,8 +290,13 @@ impl Wal {
         }
         self.finish_wipe_if_done();
         if is_record {
-            self.shared.writes.record(started_at.elapsed());
-            self.sender.shared.write_count.fetch_add(1, Ordering::AcqRel);
+            let latency = started_at.elapsed();
+            self.shared.writes.record(latency);
+            let count = self.sender.shared.write_count.fetch_add(1, Ordering::AcqRel);
+            let busy = self.detector.cpu_time().saturating_sub(self.at_start.1);
+            if let Some(mean) = self.detector.record(latency, busy, count - self.at_start.0) {
+                self.sharing().on_queueing(mean, Instant::now());
+            }
         }
         self.alarm.raised().map_or(Ok(last), |failure| Err(failure.clone()))
     }
