@@ -1,6 +1,9 @@
 //! `jindou bench` against real nodes, at a tiny scale. Only counts are checked.
 
-use std::process::{Command, Output};
+use std::{
+    io::{BufRead as _, BufReader},
+    process::{Child, Command, Output, Stdio},
+};
 
 use jindou_testkit::{client::Channel, cluster::TestCluster, node::Node, server_binary};
 use serde_json::{Value, json};
@@ -28,6 +31,50 @@ fn succeed(nodes: &[Node], arguments: &str) -> Value {
 
 fn bench(nodes: &[Node], arguments: &str) -> Value {
     succeed(nodes, &format!("{arguments} {SHORT}"))
+}
+
+/// Two agents, which are killed on drop.
+struct Agents {
+    children: Vec<Child>,
+    options: String,
+}
+
+impl Agents {
+    fn start(node: &Node) -> Agents {
+        let secret = node.dir().join("bench.secret");
+        std::fs::write(&secret, "a secret of the tests").unwrap();
+        let mut command = Command::new(server_binary());
+        command.args(["bench", "agent", "--listen", "127.0.0.1:0", "--secret"]).arg(&secret);
+        let children = (0..2).map(|_| command.stdout(Stdio::piped()).spawn().unwrap()).collect();
+        let mut agents = Agents { children, options: String::new() };
+        let addresses = agents.children.iter_mut().map(|child| {
+            let line = BufReader::new(child.stdout.as_mut().unwrap()).lines().next().unwrap();
+            line.unwrap().rsplit(' ').next().unwrap().to_owned()
+        });
+        let addresses = addresses.collect::<Vec<_>>().join(",");
+        agents.options = format!("--agents {addresses} --secret {}", secret.display());
+        agents
+    }
+}
+
+impl Drop for Agents {
+    fn drop(&mut self) {
+        self.children.iter_mut().for_each(|child| _ = (child.kill(), child.wait()));
+    }
+}
+
+#[test]
+fn agents_share_groups_and_rooms() {
+    let cluster = TestCluster::start(1, &[]);
+    let agents = Agents::start(&cluster[0]);
+    let parts = format!("--threads 2 {}", agents.options);
+    for load in ["group --members 20 --online 7", "room --viewers 7 --hosts"] {
+        let report = bench(&cluster, &format!("{load} --rate 4 {parts}"));
+        assert_eq!(report["delivered"], 28, "{report:#}");
+    }
+    let report =
+        succeed(&cluster, &format!("day --users 48 --speed 40 --warmup 0s --duration 2s {parts}"));
+    assert!(report["shards"]["imbalance"].as_f64() >= Some(1.0), "{report:#}");
 }
 
 #[test]
@@ -77,7 +124,8 @@ fn population_is_written_and_read() {
     let mut cluster = [Node::prepare(&[])];
     cluster[0].enable_client_api("0");
     cluster[0].restart();
-    let size = "--users 30 --prefix= --token t";
+    let agents = Agents::start(&cluster[0]);
+    let size = format!("--users 30 --prefix= --token t {}", agents.options);
     let report = succeed(&cluster, &format!("populate {size} -n 32"));
     let created = json!({"users": 32, "direct_chats": 1_285, "groups": 2, "messages": 2_021});
     assert_eq!(report["created"], created, "{report:#}");

@@ -1,10 +1,18 @@
 //! Options of every workload.
 
-use std::{net::IpAddr, path::PathBuf, time::Duration};
+use std::{
+    net::{IpAddr, UdpSocket},
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use clap::Args;
 
-use super::values::{Addresses, Cpus, Target, duration, positive};
+use super::values::{Addresses, Cpus, Target, duration, positive, rate};
 use crate::engine::socket::CaBundle;
 
 /// Default client endpoint.
@@ -40,7 +48,7 @@ pub(crate) struct CommonArgs {
     pub(crate) protocol: u8,
 
     /// HTTP API URL, used to create groups and users and to read history. Given several nodes
-    /// (http://HOST:PORT,HOST:PORT), `requests`, `populate` and `reads` use all and other workloads
+    /// (http://HOST:PORT,HOST:PORT), `day`, `requests`, `populate` and `reads` use all and other workloads
     /// the first [default: http://127.0.0.1:5001]
     #[arg(long, value_name = "URL")]
     http: Option<String>,
@@ -69,16 +77,20 @@ pub(crate) struct CommonArgs {
     #[arg(long, default_value = "bench", value_name = "NAME")]
     pub(crate) prefix: String,
 
-    /// Maximum concurrent connection attempts
+    /// Maximum concurrent connection attempts per machine; lowered when attempts fail
     #[arg(long, default_value_t = 64, value_parser = positive, value_name = "N")]
     pub(crate) dials: usize,
+
+    /// Connection attempts per second while users log in, all generators together [default: unlimited]
+    #[arg(long, value_parser = rate, value_name = "N")]
+    pub(crate) connect_rate: Option<f64>,
 
     /// Attempts per connection, or per request of `populate`, before the run fails
     #[arg(long, default_value_t = 5, value_name = "N")]
     pub(crate) tries: u32,
 
     /// Source addresses, used round-robin: ADDRESS or FIRST-LAST (needed above about 28,000
-    /// connections per node)
+    /// connections per node). Each agent uses those that belong to its machine
     #[arg(long, value_name = "IP")]
     source: Vec<Addresses>,
 
@@ -99,8 +111,8 @@ pub(crate) struct CommonArgs {
     #[arg(long, default_value_t = 1, value_parser = positive, value_name = "N")]
     pub(crate) rounds: usize,
 
-    /// Agents (`jindou bench agent`) that generate the load, as HOST:PORT,HOST:PORT. Connections,
-    /// rate and messages are divided among them; with `fanout`, each uses its own group
+    /// Agents (`jindou bench agent`) that generate the load, as HOST:PORT,HOST:PORT. Users and
+    /// rates are divided among them. They must run the same version
     #[arg(long, value_delimiter = ',', value_name = "AGENTS")]
     pub(crate) agents: Vec<String>,
 
@@ -112,7 +124,12 @@ pub(crate) struct CommonArgs {
     #[arg(skip)]
     pub(crate) argv: Vec<String>,
 
-    /// Generator threads; connections are divided among them
+    /// Set when the load must end early
+    #[arg(skip)]
+    pub(crate) stop: Arc<AtomicBool>,
+
+    /// Generator threads per machine; users and rates are divided among them. With `fanout`, each has
+    /// its own group
     #[arg(long, default_value_t = 1, value_parser = positive, value_name = "N")]
     pub(crate) threads: usize,
 
@@ -129,7 +146,7 @@ pub(crate) struct CommonArgs {
     #[arg(long, value_name = "PID")]
     pub(crate) pid: Vec<u32>,
 
-    /// Server metrics URL, used for fsync counts and, without --pid, bytes written. For `send`, `fanout`,
+    /// Server metrics URL, used for fsync counts, shard load and, without --pid, bytes written. For `day`, `send`, `fanout`,
     /// `group`, `room`, `overload` and `reads`, one URL per node, separated by commas [default: http://127.0.0.1:5300/metrics
     /// with --pid and the default --target]
     #[arg(long, value_name = "URL")]
@@ -149,6 +166,20 @@ pub(crate) struct CommonArgs {
 }
 
 impl CommonArgs {
+    /// The number of machines that generate load.
+    pub(crate) fn machines(&self) -> usize {
+        self.agents.len().max(1)
+    }
+
+    /// The number of generator threads on all machines.
+    pub(crate) fn parts(&self) -> usize {
+        self.threads.saturating_mul(self.machines())
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stop.load(Relaxed)
+    }
+
     /// The API URL of the first node.
     pub(crate) fn http(&self) -> &str {
         let all = self.http.as_deref().unwrap_or(HTTP);
@@ -162,17 +193,8 @@ impl CommonArgs {
 
     /// Source addresses. If empty, the kernel chooses.
     pub(crate) fn sources(&self) -> Vec<IpAddr> {
-        self.source.iter().flat_map(|addresses| addresses.0.iter().copied()).collect()
-    }
-
-    /// Clears `--pid` and `--metrics`, for generators that do not monitor the server.
-    pub(crate) fn disable_monitoring(&mut self) {
-        (self.pid, self.metrics) = (Vec::new(), None);
-    }
-
-    /// The first metrics URL, if it is known to belong to the server under load.
-    pub(crate) fn metrics(&self) -> Option<String> {
-        self.all_metrics().next().map(str::to_owned)
+        let all = self.source.iter().flat_map(|addresses| addresses.0.iter().copied());
+        all.filter(|ip| self.agents.is_empty() || UdpSocket::bind((*ip, 0)).is_ok()).collect()
     }
 
     /// The metrics URL of each node.

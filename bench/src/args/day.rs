@@ -4,16 +4,20 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::{Arrivals, CommonArgs, Guarantees, Load, Sizes, duration, rate};
+use super::{Arrivals, CommonArgs, Guarantees, Load, Sizes, duration, positive, rate};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DayArgs {
     #[command(flatten)]
     pub(crate) common: CommonArgs,
 
-    /// Workload mix: support, office, live, or the path of a TOML file
-    #[arg(value_name = "MIX")]
+    /// Workload mix: messenger, support, office, live, or the path of a TOML file
+    #[arg(default_value = "messenger", value_name = "MIX")]
     pub(crate) mix: String,
+
+    /// Online users; the number of groups scales with them [default: those of the mix]
+    #[arg(long, value_parser = positive, value_name = "N")]
+    pub(crate) users: Option<usize>,
 
     /// Multiplier for the mix's activity rate
     #[arg(long, default_value_t = 1.0, value_parser = rate, value_name = "N")]

@@ -93,7 +93,7 @@ pub(crate) enum Workload {
     Storm(StormArgs),
     /// Benchmark streamed messages and the delivery of their deltas
     Streams(StreamsArgs),
-    /// Run a configurable mix of direct messages, group messages and reads
+    /// Test a cluster before going live: direct chats, groups, reads, reconnects and membership changes
     Day(DayArgs),
     /// Benchmark the HTTP API with one request in flight per connection
     Requests(RequestsArgs),

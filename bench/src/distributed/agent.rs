@@ -2,21 +2,18 @@
 
 use std::{
     net::{TcpListener, TcpStream},
-    sync::{Mutex, PoisonError},
+    sync::mpsc::channel,
+    time::{Duration, Instant},
 };
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 
 use super::{
-    ControlMessage, Generator,
+    CLOCK_SAMPLES, ControlMessage, VERSION,
     link::{Link, Side, read_secret},
+    part::Threads,
 };
-use crate::{
-    args::{AgentArgs, Command, Workload, try_parse},
-    report::{Measurement, generator_bottleneck},
-    stats::counts::Counts,
-    workload::messages::{Plan, RunHooks, run_layouts},
-};
+use crate::args::AgentArgs;
 
 /// Listens until the process exits.
 pub(crate) fn agent(args: &AgentArgs) -> anyhow::Result<()> {
@@ -43,61 +40,75 @@ pub fn serve(listener: &TcpListener, secret: &[u8]) -> anyhow::Result<()> {
 
 fn handle_coordinator(socket: TcpStream, secret: &[u8]) -> anyhow::Result<()> {
     let mut link = Link::new(socket, Side::Agent, secret)?;
-    let ControlMessage::Begin(argv) = link.recv()? else {
-        bail!("expected a Begin message from the coordinator");
-    };
-    let link = Mutex::new(link);
-    let done = run(&argv, &link);
-    let mut link = link.into_inner().unwrap_or_else(PoisonError::into_inner);
-    match done {
-        Ok(measured) => link.send(&ControlMessage::Done(Box::new(measured))),
-        Err(error) => {
-            // The failure may be a lost coordinator.
-            let _ = link.send(&ControlMessage::Failed(format!("{error:#}")));
-            Err(error)
-        }
+    if !matches!(link.recv()?, ControlMessage::Version(version) if version == [VERSION]) {
+        let reason = format!("version mismatch: the agent runs {VERSION}");
+        link.send(&ControlMessage::Failed(reason.clone()))?;
+        bail!(reason);
     }
+    let clock = adopt_clock(&mut link)?;
+    let ControlMessage::Start(job) = link.recv()? else { bail!("expected a Start message") };
+    let (mut writer, (output, events)) = (link.writer()?, channel());
+    let threads = Threads::start(&job, clock, None, output).or_else(|error| {
+        writer.send(&ControlMessage::Failed(format!("{error:#}"))).and(Err(error))
+    })?;
+    let relay = move || {
+        events
+            .iter()
+            .try_for_each(|event| writer.send(&ControlMessage::FromPart(event)))
+            .inspect_err(|_| writer.close())
+    };
+    std::thread::Builder::new().spawn(relay)?;
+    while let Ok(ControlMessage::ToParts(message)) = link.recv() {
+        threads.broadcast(&message);
+    }
+    Ok(())
 }
 
-/// Runs the workload. Output files and PIDs in the arguments refer to the coordinator's machine and
-/// are ignored.
-fn run(argv: &[String], link: &Mutex<Link>) -> anyhow::Result<Measurement> {
-    let command = try_parse(argv.iter().map(Into::into)).map_err(anyhow::Error::msg)?;
-    let Command::Run(mut workload) = command else {
-        bail!("an agent can only run workloads");
-    };
-    let (Workload::Send(_) | Workload::Fanout(_)) = workload else {
-        bail!("agents support only send and fanout");
-    };
-    workload.common_mut().disable_monitoring();
-    let common = workload.common();
-    let load = workload.load().context("no load")?;
-    let connected = || {
-        let mut link = link.lock().unwrap_or_else(PoisonError::into_inner);
-        link.send(&ControlMessage::Connected)?;
-        ensure!(
-            matches!(link.recv()?, ControlMessage::Go),
-            "expected a Go message from the coordinator"
+/// The origin of the coordinator's clock, to within half a round trip.
+fn adopt_clock(link: &mut Link) -> anyhow::Result<Instant> {
+    let mut best = (Duration::MAX, None);
+    for _ in 0..CLOCK_SAMPLES {
+        let start = Instant::now();
+        link.send(&ControlMessage::GetTime)?;
+        let ControlMessage::Time(time) = link.recv()? else { bail!("expected a Time message") };
+        let round_trip = start.elapsed();
+        best = best.min((round_trip, (start + round_trip / 2).checked_sub(time)));
+    }
+    best.1.context("invalid time")
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    const SECRET: &[u8] = b"0123456789abcdef";
+
+    #[test]
+    fn either_side_reports_a_version_mismatch() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        std::thread::spawn(move || {
+            handle_coordinator(listener.accept().unwrap().0, SECRET).unwrap_err();
+            // An agent of 0.4.0 takes the version for a command line.
+            let mut link = Link::new(listener.accept().unwrap().0, Side::Agent, SECRET).unwrap();
+            link.recv().unwrap();
+            link.send(&ControlMessage::Failed("unrecognized subcommand".to_owned())).unwrap();
+        });
+        let mut link =
+            Link::new(TcpStream::connect(address).unwrap(), Side::Coordinator, SECRET).unwrap();
+        link.send(&serde_json::from_str(r#"{"Begin":["send"]}"#).unwrap()).unwrap();
+        let response = serde_json::to_string(&link.recv().unwrap()).unwrap();
+        assert!(response.starts_with(r#"{"Failed":"version mismatch"#), "{response}");
+
+        let secret = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&secret, SECRET).unwrap();
+        let line = format!(
+            "idle --target tcp://{address} --agents {address} --secret {}",
+            secret.path().display()
         );
-        Ok(())
-    };
-    // Stop early if the coordinator disconnects.
-    let should_continue = || !link.lock().unwrap_or_else(PoisonError::into_inner).is_closed();
-    let monitor = |_: &Counts, _| should_continue();
-    let plan = Plan::for_workload(&workload)?;
-    let cues = RunHooks {
-        should_continue: &should_continue,
-        on_connected: &connected,
-        monitor: Some(&monitor),
-        ..RunHooks::NONE
-    };
-    let mut measured = run_layouts(common, load, plan.layouts, plan.in_flight, plan.until, &cues)?;
-    let cores = measured.generator_cores();
-    measured.generators = vec![Generator {
-        name: String::new(),
-        cores,
-        limit: generator_bottleneck(cores, common.threads, &measured.counts),
-    }];
-    measured.counts.series.rebase();
-    Ok(measured)
+        let error = crate::run(line.split(' ').map(Into::into)).unwrap_err();
+        assert!(format!("{error:#}").contains("version mismatch"), "{error:#}");
+    }
 }

@@ -4,18 +4,13 @@
 use std::{
     fs::File,
     io::{BufRead as _, BufReader, Read as _, Write as _},
-    net::TcpStream,
-    os::fd::AsRawFd as _,
+    net::{Shutdown, TcpStream},
     path::Path,
     time::Duration,
 };
 
 use anyhow::{Context, bail, ensure};
 use hmac::{Hmac, Mac};
-use nix::{
-    errno::Errno,
-    sys::socket::{MsgFlags, recv},
-};
 use sha2::Sha256;
 
 use super::ControlMessage;
@@ -92,13 +87,16 @@ impl Link {
         self.reader.get_mut().write_all(&line).context("peer disconnected")
     }
 
-    /// Whether the peer has disconnected. Valid only while no message is expected.
-    pub(super) fn is_closed(&self) -> bool {
-        let flags = MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT;
-        match recv(self.reader.get_ref().as_raw_fd(), &mut [0], flags) {
-            Ok(size) => size == 0,
-            Err(error) => error != Errno::EAGAIN && error != Errno::EINTR,
-        }
+    /// A handle that takes over sending, so that another thread can receive on this one.
+    pub(super) fn writer(&self) -> anyhow::Result<Link> {
+        let reader = BufReader::new(self.reader.get_ref().try_clone()?);
+        Ok(Link { reader, key: self.key.clone(), ..*self })
+    }
+
+    /// Ends the peer's input.
+    pub(super) fn close(&self) {
+        // Fails only if the peer has disconnected.
+        let _ = self.reader.get_ref().shutdown(Shutdown::Write);
     }
 
     pub(super) fn recv(&mut self) -> anyhow::Result<ControlMessage> {
@@ -111,6 +109,7 @@ impl Link {
         let read = (&mut self.reader).take(limit).read_until(b'\n', &mut line);
         read.context("read from peer")?;
         let Some(line) = line.strip_suffix(b"\n") else {
+            ensure!(self.received == 0, "peer disconnected");
             bail!("peer disconnected; check that the secrets match");
         };
         let (signature, body) =
@@ -167,22 +166,20 @@ mod tests {
     #[test]
     fn wrong_secret_and_replay_are_rejected() {
         let (mut coordinator, mut agent) = pair(b"0123456789abcdef", b"0123456789abcdef");
-        coordinator.send(&ControlMessage::Begin(vec!["idle".to_owned()])).unwrap();
-        assert!(matches!(agent.recv().unwrap(), ControlMessage::Begin(argv) if argv == ["idle"]));
-        agent.send(&ControlMessage::Connected).unwrap();
-        assert!(matches!(coordinator.recv().unwrap(), ControlMessage::Connected));
+        coordinator.send(&ControlMessage::Version(vec!["idle".to_owned()])).unwrap();
+        assert!(matches!(agent.recv().unwrap(), ControlMessage::Version(argv) if argv == ["idle"]));
+        agent.send(&ControlMessage::GetTime).unwrap();
+        assert!(matches!(coordinator.recv().unwrap(), ControlMessage::GetTime));
         // A replayed line has the wrong sequence number.
         coordinator.sent = 0;
-        coordinator.send(&ControlMessage::Begin(vec!["idle".to_owned()])).unwrap();
+        coordinator.send(&ControlMessage::Version(vec!["idle".to_owned()])).unwrap();
         assert!(agent.recv().is_err());
 
         let (mut coordinator, mut agent) = pair(b"0123456789abcdef", b"0123456789abcdeg");
-        coordinator.send(&ControlMessage::Go).unwrap();
+        coordinator.send(&ControlMessage::GetTime).unwrap();
         let error = agent.recv().err().unwrap().to_string();
         assert_eq!(error, "authentication failed: secret mismatch");
-        assert!(!coordinator.is_closed());
         drop(agent);
-        assert!(coordinator.is_closed());
         let error = coordinator.recv().err().unwrap().to_string();
         assert!(error.contains("check that the secrets match"), "{error}");
     }

@@ -28,6 +28,9 @@ pub(crate) trait Connections {
     /// Bytes of a connection that are not yet written to its socket.
     fn backlog(&self, conn_id: usize) -> usize;
 
+    /// Closes a connection and logs in again on `node`, modulo the node count.
+    fn reopen(&mut self, conn_id: usize, uid: &str, node: usize) -> anyhow::Result<()>;
+
     /// Writes queued output.
     fn flush(&mut self);
 

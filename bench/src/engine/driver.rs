@@ -11,7 +11,7 @@ use crate::{
 
 /// Observers of a running workload.
 pub(crate) struct Observers<'a> {
-    /// Samples server and generator resource usage. `None` if another thread does.
+    /// Samples server and generator resource usage.
     pub(crate) usage: Option<&'a dyn Fn() -> Usage>,
     pub(crate) progress: ProgressHandle<'a>,
     pub(crate) monitor: Monitor<'a>,
@@ -68,6 +68,7 @@ pub(crate) fn drive(
                 break;
             }
         }
+        traffic.reconnect(connections, now);
         let owes = now < end || traffic.next_due().is_some();
         if owes {
             traffic.pump(connections, now);
@@ -101,7 +102,8 @@ pub(crate) fn step(connections: &mut impl Connections, left: Duration) -> anyhow
     Ok(())
 }
 
-struct NullSink;
+/// Ignores all events.
+pub(crate) struct NullSink;
 
 impl Sink for NullSink {
     fn on_connected(&mut self, _: usize) {}

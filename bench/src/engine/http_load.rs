@@ -33,6 +33,8 @@ pub(crate) struct HttpLoad {
     pub(crate) end: u64,
     /// Each connection has one request in flight.
     pub(crate) connection_count: usize,
+    /// Whether the connections are spread over the nodes of `--http`, or use the first.
+    pub(crate) uses_all_nodes: bool,
     /// Substring that occurs once per item in a response. If empty, items are not counted.
     pub(crate) item: &'static str,
 }
@@ -70,10 +72,10 @@ impl HttpLoad {
         common: &CommonArgs,
         write: &(dyn Fn(u64) -> ApiRequest<'a> + Sync),
     ) -> anyhow::Result<RequestStats> {
-        let HttpLoad { clock, schedule, end, connection_count, item } = self;
+        let HttpLoad { clock, schedule, end, connection_count, uses_all_nodes, item } = self;
         let turns = Mutex::new(SharedSchedule { schedule, number: 0 });
-        let parts = run_parallel(&vec![(); connection_count], |_, ()| {
-            let mut caller = ApiClient::new(common)?;
+        let parts = run_parallel(&vec![(); connection_count], |index, ()| {
+            let mut caller = ApiClient::on_node(common, if uses_all_nodes { index } else { 0 })?;
             let mut stats = RequestStats::new()?;
             while let Some((due, number)) = SharedSchedule::take(&turns) {
                 stats.planned += 1;
@@ -82,7 +84,7 @@ impl HttpLoad {
                 if now >= end {
                     continue; // too late
                 }
-                std::thread::sleep(Duration::from_nanos(due.saturating_sub(now)));
+                sleep_until(common, clock, due)?;
                 match caller.request(&call, item) {
                     Ok(response) => {
                         let came = nanos(response.received_at.saturating_duration_since(clock));
@@ -103,6 +105,17 @@ impl HttpLoad {
             stats.merge(part)?;
         }
         Ok(stats)
+    }
+}
+
+/// Sleeps until `due`, in ns. Fails if the run is stopped.
+pub(crate) fn sleep_until(common: &CommonArgs, clock: Instant, due: u64) -> anyhow::Result<()> {
+    loop {
+        ensure!(!common.is_stopped(), "the run was stopped");
+        let Some(left) = Duration::from_nanos(due).checked_sub(clock.elapsed()) else {
+            return Ok(());
+        };
+        std::thread::sleep(left.min(Duration::from_millis(200)));
     }
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod driver;
 pub(crate) mod http_load;
 pub(crate) mod layout;
 mod pinger;
+pub(crate) mod reconnects;
 pub(crate) mod schedule;
 #[cfg(test)]
 mod simulated;
@@ -16,6 +17,7 @@ pub(crate) mod socket;
 pub(crate) mod traffic;
 
 use std::{
+    collections::BTreeMap,
     io::ErrorKind,
     net::IpAddr,
     time::{Duration, Instant},
@@ -32,6 +34,7 @@ use std::os::fd::{AsFd, AsRawFd};
 
 use self::pinger::Pinger;
 use crate::{
+    args::CommonArgs,
     client::{ClientStats, CloseReason, Profile, SendResult, Sink, any::AnyClient},
     engine::{
         connections::{Connections, OutgoingMessage},
@@ -39,11 +42,17 @@ use crate::{
     },
     report::progress::{Progress, ProgressHandle},
     stats::latency::Latency,
+    workload::setup::resolve,
 };
 
 const TIMER: Token = Token(usize::MAX);
 /// Reads of one socket in a turn, so that a busy one does not starve the others.
 const READS_PER_TURN_MAX: usize = 4;
+/// New connections per turn. Servers close a connection that does not log in within seconds, so
+/// handshakes in progress must not wait for thousands of new ones.
+const DIALS_PER_TURN_MAX: usize = 32;
+/// The longest wait for input while connecting.
+const DIAL_POLL: Duration = Duration::from_millis(100);
 /// A connection attempt is retried after this timeout.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -97,13 +106,11 @@ pub(crate) struct DialStats {
 
 impl<'a> Engine<'a> {
     pub(crate) fn new(
+        common: &CommonArgs,
         profile: &'a Profile,
-        peers: Vec<Endpoint>,
-        sources: Vec<IpAddr>,
         clock: Instant,
-        ping: Duration,
-        spin: Duration,
-    ) -> anyhow::Result<Engine<'a>> {
+    ) -> anyhow::Result<Self> {
+        let peers = resolve(common)?;
         anyhow::ensure!(!peers.is_empty(), "no server");
         let poll = Poll::new().context("epoll")?;
         let timer =
@@ -113,7 +120,7 @@ impl<'a> Engine<'a> {
         Ok(Engine {
             profile,
             peers,
-            sources,
+            sources: common.sources(),
             poll,
             events: Some(Events::with_capacity(1024)),
             timer,
@@ -124,8 +131,8 @@ impl<'a> Engine<'a> {
             still_readable: Vec::new(),
             closed: Vec::new(),
             closed_stats: ClientStats::default(),
-            ping: Pinger::new(ping, Instant::now()),
-            spin,
+            ping: Pinger::new(common.ping, Instant::now()),
+            spin: common.spin,
         })
     }
 
@@ -161,28 +168,33 @@ impl<'a> Engine<'a> {
         self.conns.iter().flatten().filter(|conn| conn.client.state().is_connected).count()
     }
 
-    /// Connects every uid, `concurrency` at a time. `on_progress` is called with the index of each
-    /// new connection, and once per turn with `None`, when returning false aborts.
+    /// Connects every uid, within this thread's share of `--dials` and `--connect-rate`.
     pub(crate) fn dial(
         &mut self,
+        common: &CommonArgs,
         uids: &[String],
-        concurrency: usize,
-        tries_max: u32,
         live: ProgressHandle<'_>,
-        on_progress: &mut dyn FnMut(Option<usize>) -> bool,
+        on_connected: &mut dyn FnMut(usize),
     ) -> anyhow::Result<DialStats> {
+        let mut concurrency = common.dials.div_ceil(common.threads);
+        let gap = common.connect_rate.map_or(0.0, |rate| common.parts() as f64 / rate);
+        let gap = Duration::try_from_secs_f64(gap).context("--connect-rate")?;
+        let mut next_dial = Duration::ZERO;
         let began = Instant::now();
         let mut dialled = DialStats { took: Duration::ZERO, latency: Latency::new()?, again: 0 };
-        // (index, start time, attempt)
-        let mut in_flight: Vec<(usize, Instant, u32)> = Vec::with_capacity(concurrency);
+        // Start time and attempt, by index.
+        let mut in_flight: BTreeMap<usize, (Instant, u32)> = BTreeMap::new();
         let mut again: Vec<(usize, u32)> = Vec::new();
         let mut waiting = 0..uids.len();
         let mut up = ConnectSink(Vec::new());
         let mut done = 0;
         let mut swept = began;
         while done < uids.len() {
-            anyhow::ensure!(on_progress(None), "the run was stopped while connecting");
-            while in_flight.len() < concurrency {
+            anyhow::ensure!(!common.is_stopped(), "the run was stopped while connecting");
+            // After a stall, do not catch up in one burst.
+            next_dial = next_dial.max(began.elapsed().saturating_sub(DIAL_POLL));
+            let limit = concurrency.min(in_flight.len() + DIALS_PER_TURN_MAX);
+            while in_flight.len() < limit && began.elapsed() >= next_dial {
                 let retry = again.pop();
                 let Some((conn_id, tries)) =
                     retry.or_else(|| waiting.next().map(|conn_id| (conn_id, 1)))
@@ -191,16 +203,18 @@ impl<'a> Engine<'a> {
                 };
                 let uid = uids.get(conn_id).map_or("", String::as_str);
                 self.open(conn_id, uid, conn_id)?;
-                in_flight.push((conn_id, Instant::now(), tries));
+                in_flight.insert(conn_id, (Instant::now(), tries));
+                next_dial = next_dial.saturating_add(gap);
             }
-            self.turn(Duration::from_millis(100), &mut up)?;
+            let can_dial = in_flight.len() < concurrency.min(uids.len() - done);
+            let wait = if can_dial { next_dial.saturating_sub(began.elapsed()) } else { DIAL_POLL };
+            self.turn(wait.min(DIAL_POLL), &mut up)?;
             self.flush();
             for conn_id in up.0.drain(..) {
-                if let Some(place) = in_flight.iter().position(|dial| dial.0 == conn_id) {
-                    let (_, start, _) = in_flight.swap_remove(place);
+                if let Some((start, _)) = in_flight.remove(&conn_id) {
                     dialled.latency.record(nanos(start.elapsed()));
                     done += 1;
-                    on_progress(Some(conn_id));
+                    on_connected(conn_id);
                 }
             }
             if let Some((live, thread)) = live {
@@ -213,22 +227,23 @@ impl<'a> Engine<'a> {
             }
             if swept.elapsed() > Duration::from_millis(200) {
                 swept = Instant::now();
-                for dial in in_flight.iter().filter(|dial| dial.1.elapsed() > DIAL_TIMEOUT) {
-                    self.closed.push((dial.0, CloseReason::Timeout));
+                for dial in in_flight.iter().filter(|dial| dial.1.0.elapsed() > DIAL_TIMEOUT) {
+                    self.closed.push((*dial.0, CloseReason::Timeout));
                 }
             }
             for (conn_id, reason) in std::mem::take(&mut self.closed) {
                 if !self.has(conn_id) {
                     continue; // a refused connection reports both a write and a read error
                 }
-                let Some(place) = in_flight.iter().position(|dial| dial.0 == conn_id) else {
+                let Some((_, tries)) = in_flight.remove(&conn_id) else {
                     anyhow::bail!(
                         "connection {conn_id} was lost during the connection phase: {reason}"
                     );
                 };
-                let (_, _, tries) = in_flight.swap_remove(place);
+                // Retries at the same concurrency would miss the login deadline again.
+                concurrency = concurrency.min(in_flight.len().max(DIALS_PER_TURN_MAX));
                 self.close(conn_id);
-                if tries >= tries_max
+                if tries >= common.tries
                     || matches!(reason, CloseReason::Rejected(_) | CloseReason::Protocol(_))
                 {
                     let peer = self.peer(conn_id)?.address;
@@ -404,6 +419,12 @@ impl Connections for Engine<'_> {
             Some(Some(conn)) => conn.client.state().out.len() - conn.written,
             Some(None) | None => 0,
         }
+    }
+
+    fn reopen(&mut self, conn_id: usize, uid: &str, node: usize) -> anyhow::Result<()> {
+        self.flush();
+        self.close(conn_id);
+        self.open(conn_id, uid, node)
     }
 
     /// One write per client.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
+use serde::{Deserialize, Serialize};
 
 use crate::args::Arrivals;
 
@@ -12,7 +13,7 @@ use crate::args::Arrivals;
 const BATCH_INTERVAL: u64 = 20_000_000;
 
 /// A phase sends from `start` and measures from `begin`, both until `end`. Times are in ns.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Window {
     pub(crate) start: u64,
     pub(crate) begin: u64,
@@ -53,6 +54,7 @@ impl Schedule {
     pub(crate) fn new(start: u64, end: u64, rate: f64, arrivals: Arrivals, seed: u64) -> Schedule {
         let rng =
             (arrivals == Arrivals::Poisson).then(|| Box::new(ChaCha8Rng::seed_from_u64(seed)));
+        let end = if rate > 0.0 { end } else { start };
         let step = if arrivals == Arrivals::Batched { BATCH_INTERVAL } else { 1 };
         let mut schedule =
             Schedule { start, end, step, gap: 1e9 / rate, offset: 0.0, index: 0, rng };

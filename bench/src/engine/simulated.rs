@@ -57,6 +57,7 @@ pub(crate) struct Simulated {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
+    Connected { at: usize },
     Ack { at: usize, client_seq: u32, message_seq: u32, reason: u8 },
     Recv { at: usize, client_msg_no: String, message_seq: u32 },
 }
@@ -79,6 +80,14 @@ impl Simulated {
     fn schedule(&mut self, time: u64, event: Event) {
         self.event_count += 1;
         self.events.push(Reverse((time, self.event_count, event)));
+    }
+
+    fn drop_events(&mut self, conn_id: usize) {
+        self.events.retain(|Reverse((_, _, event))| match event {
+            Event::Connected { at } | Event::Ack { at, .. } | Event::Recv { at, .. } => {
+                *at != conn_id
+            }
+        });
     }
 
     fn receivers(&self, sender: usize, post: &OutgoingMessage<'_>) -> Vec<usize> {
@@ -143,6 +152,13 @@ impl Connections for Simulated {
         if conn_id == 0 && (from..to).contains(&self.clock) { usize::MAX } else { 0 }
     }
 
+    /// Drops everything in flight to the connection.
+    fn reopen(&mut self, conn_id: usize, _: &str, _: usize) -> anyhow::Result<()> {
+        self.drop_events(conn_id);
+        self.schedule(self.clock + 7 * MS, Event::Connected { at: conn_id });
+        Ok(())
+    }
+
     fn flush(&mut self) {}
 
     fn turn(&mut self, wait: Duration, sink: &mut impl Sink) -> anyhow::Result<()> {
@@ -155,6 +171,7 @@ impl Connections for Simulated {
             && let Some(Reverse((_, _, event))) = self.events.pop()
         {
             match event {
+                Event::Connected { at } => sink.on_connected(at),
                 Event::Ack { at: conn_id, client_seq, message_seq, reason } => {
                     sink.on_sendack(conn_id, SendResult { client_seq, reason, message_seq });
                 }
@@ -174,9 +191,7 @@ impl Connections for Simulated {
         self.ways.closes_last = 0;
         self.user_count -= 1;
         let last = self.user_count;
-        self.events.retain(|Reverse((_, _, event))| match event {
-            Event::Ack { at: conn_id, .. } | Event::Recv { at: conn_id, .. } => *conn_id != last,
-        });
+        self.drop_events(last);
         vec![(last, CloseReason::Eof)]
     }
 }
@@ -187,6 +202,7 @@ mod tests {
     use super::*;
     use crate::{
         args::{Arrivals, Sizes, Until},
+        content::msg_no::MsgNo,
         engine::{
             driver::{Observers, drive},
             layout::{Channel, Layout, Members, Routes},
@@ -195,7 +211,10 @@ mod tests {
         },
         knee::{Step, search},
         stats::{counts::Counts, process::Usage},
-        verify::ledger::Unresolved,
+        verify::{
+            ledger::Unresolved,
+            shared::{Sent, SharedGroups},
+        },
     };
 
     const WINDOW: Window = Window { start: 0, begin: S, end: 11 * S };
@@ -224,6 +243,77 @@ mod tests {
     /// Histograms keep three digits.
     fn is_about(found: u64, expected: u64) -> bool {
         found.abs_diff(expected) <= expected / 1000 + 1
+    }
+
+    /// Eight users, of whom the first `members` are in one group.
+    fn group_traffic(members: u32) -> Traffic {
+        let senders = members as usize;
+        let group = Channel {
+            id: "g".to_owned(),
+            members: Members::Some((0..senders).collect()),
+            receivers: members - 1,
+        };
+        let uids = (0..8).map(|n| format!("p{n}")).collect();
+        let layout = Layout {
+            uids,
+            senders,
+            channels: vec![group],
+            routes: Routes::First,
+            sizes: Sizes::one(1),
+        };
+        Traffic::new(layout, open(100.0), 7, WINDOW, u64::MAX).unwrap()
+    }
+
+    #[test]
+    fn reconnects_neither_cause_nor_hide_losses() {
+        for (lose_each, undelivered, reconnects) in [(0, 0, 54..56), (500, 2, 20..30)] {
+            let behaviour = Behaviour {
+                ack_delay: 80 * MS,
+                recv_delay: 150 * MS,
+                lose_each,
+                ..Behaviour::default()
+            };
+            let mut traffic = group_traffic(8);
+            traffic.reconnects.schedule =
+                Some(Schedule::new(0, WINDOW.end, 5.0, Arrivals::Uniform, 1));
+            let watch = Observers { usage: None, progress: None, monitor: None };
+            drive(&mut Simulated::new(8, behaviour), &mut traffic, WINDOW, S, &watch).unwrap();
+            let counts = traffic.finish();
+            assert_eq!(counts.rest, Unresolved { undelivered, ..Unresolved::default() });
+            assert_eq!((counts.acked, counts.duplicates, counts.lost), (1_100, 0, 0));
+            let logins = counts.reconnects.summary();
+            assert!(
+                reconnects.contains(&logins.count) && is_about(logins.max, 7 * MS),
+                "{logins:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn messages_of_other_parts_must_reach_exactly_the_members() {
+        for (receivers, is_stored, expected) in [
+            (&[0, 1][..], Some(true), (0, 0)),
+            (&[0, 0], Some(true), (1, 0)),
+            (&[0, 1, 2], Some(true), (0, 1)),
+            (&[0], Some(false), (0, 0)),
+            (&[0], None, (0, 1)),
+        ] {
+            let mut traffic = group_traffic(2);
+            traffic.shared = SharedGroups::new(["g".to_owned()].into(), [7, 8].into(), 0);
+            for conn_id in receivers {
+                traffic.on_recv(*conn_id, MsgNo::of_send(8, 0, 1).as_str(), Some(1));
+            }
+            let sent = is_stored.map(|is_stored| Sent {
+                id: (8, 0, 1),
+                channel: "g".to_owned(),
+                time: 0,
+                is_stored,
+            });
+            let mut server = Simulated::new(8, Behaviour::default());
+            traffic.verify_shared(&mut server, Vec::from_iter(sent), S).unwrap();
+            let counts = traffic.finish();
+            assert_eq!((counts.rest.undelivered, counts.misdelivered), expected, "{receivers:?}");
+        }
     }
 
     #[test]

@@ -1,23 +1,28 @@
 //! Generates direct or group messages on one thread. Tracks the acknowledgement and delivery of
 //! each message, so that a run verifies correctness as well as measuring throughput.
 
-use std::collections::{HashMap, VecDeque};
+use std::{
+    collections::{HashMap, VecDeque},
+    time::Duration,
+};
 
 use crate::{
     args::Until,
     client::{CloseReason, SendResult, Sink},
-    content::msg_no::MsgNo,
+    content::{mix, msg_no::MsgNo},
     engine::{
         backpressure::{BACKLOG_MAX, Deferred, WAIT_MAX},
         connections::{Connections, OutgoingMessage},
-        layout::{Layout, Routes},
+        layout::{Layout, Members, Routes},
+        reconnects::Reconnects,
         schedule::{Schedule, Window},
     },
     stats::counts::Counts,
     verify::{
         history::Sample,
-        ledger::{Ack, Ledger, Outcome},
+        ledger::{Ack, BitSet, Ledger, Outcome},
         order::{ConnectionTiming, DuplicateKind, SeqTracker},
+        shared::{Sent, SharedGroups},
     },
 };
 
@@ -25,6 +30,10 @@ use crate::{
 const BATCH_MAX: u64 = 8_192;
 /// The open loop's timer interval while a connection is blocked, ns.
 const BLOCKED_INTERVAL: u64 = 2_000_000;
+/// Turns that a message may pass on because their senders are reconnecting.
+const SKIPS_MAX: usize = 16;
+/// Allowance for the drift between agents' clocks, ns.
+const CLOCK_MARGIN: u64 = 1_000_000_000;
 
 /// Closed-loop or open-loop pacing.
 pub(crate) enum Pace {
@@ -75,6 +84,8 @@ pub(crate) struct Traffic {
     /// Time of the last SENDACK or RECV, in ns.
     pub(crate) progress: u64,
     pub(crate) counts: Counts,
+    pub(crate) reconnects: Reconnects,
+    pub(crate) shared: SharedGroups,
 }
 
 impl Traffic {
@@ -105,6 +116,8 @@ impl Traffic {
             now: 0,
             progress: 0,
             counts: Counts::for_window(window)?,
+            reconnects: Reconnects::default(),
+            shared: SharedGroups::default(),
             layout,
             pace,
         })
@@ -136,6 +149,9 @@ impl Traffic {
         let batch_end = self.counts.sent + BATCH_MAX;
         while self.left > 0 && self.counts.sent < batch_end {
             let Some(intended) = self.take_due(now) else { return };
+            let is_away =
+                |turn: &usize| self.reconnects.away.contains_key(&self.layout.sender(*turn));
+            self.turn += (self.turn..self.turn + SKIPS_MAX).take_while(is_away).count();
             let sender = self.layout.sender(self.turn);
             self.turn += 1;
             if connections.backlog(sender) > BACKLOG_MAX {
@@ -172,7 +188,7 @@ impl Traffic {
 
     /// Sends in the open loop. A backlog above the limit afterwards means that the socket is full.
     fn offer(&mut self, connections: &mut impl Connections, sender: usize, intended: u64) {
-        if !self.send(connections, sender, intended) {
+        if self.reconnects.away.contains_key(&sender) || !self.send(connections, sender, intended) {
             self.counts.not_offered += 1;
         }
         if connections.backlog(sender) > BACKLOG_MAX {
@@ -198,7 +214,7 @@ impl Traffic {
         let Some((_, channel)) = self.layout.channel(sender, client_seq) else {
             return false;
         };
-        let receivers = self.receivers(sender, client_seq);
+        let mut receivers = channel.receivers;
         let message_no = MsgNo::of_send(self.run, sender, client_seq);
         let post = OutgoingMessage {
             channel_id: &channel.id,
@@ -209,6 +225,13 @@ impl Traffic {
         };
         if !connections.queue_send(sender, &post) {
             return false;
+        }
+        self.shared.on_send((self.run, sender, client_seq), &channel.id, self.now);
+        for &conn_id in self.reconnects.away.keys() {
+            if self.layout.is_receiver(conn_id, sender, client_seq) {
+                self.reconnects.optional.insert((conn_id, sender, client_seq));
+                receivers = receivers.saturating_sub(1);
+            }
         }
         if let Some(ledger) = self.ledgers.get_mut(sender) {
             ledger.open(intended, receivers);
@@ -246,6 +269,77 @@ impl Traffic {
         }
     }
 
+    /// Reconnects the clients that are due, each to a random node.
+    pub(crate) fn reconnect(&mut self, connections: &mut impl Connections, now: u64) {
+        let is_settled = |time| self.ledgers.iter().all(|ledger| ledger.is_settled_until(time));
+        // Selecting from no clients lets only the current batch finish.
+        let count = if now < self.window.end && self.left > 0 { self.layout.uids.len() } else { 0 };
+        for conn_id in self.reconnects.advance(now, count, is_settled) {
+            let uid = self.layout.uids.get(conn_id).map_or("", String::as_str);
+            if let Err(error) =
+                connections.reopen(conn_id, uid, conn_id + (mix(now) >> 32) as usize)
+            {
+                self.on_closed(&[(conn_id, CloseReason::Io(format!("{error:#}")))]);
+            }
+        }
+    }
+
+    /// Checks that the other parts' messages reached exactly this part's members, waiting up to
+    /// `drain` ns for each further delivery.
+    pub(crate) fn verify_shared(
+        &mut self,
+        connections: &mut impl Connections,
+        mut sent: Vec<Sent>,
+        drain: u64,
+    ) -> anyhow::Result<()> {
+        sent.retain(|message| message.id.0 != self.run);
+        let start = connections.now();
+        loop {
+            self.on_closed(&connections.take_closed());
+            let (undelivered, misdelivered) = self.audit_shared(&sent);
+            let now = connections.now();
+            if undelivered == 0 || now >= self.progress.clamp(start, start + 5 * drain) + drain {
+                self.counts.rest.undelivered += undelivered;
+                self.counts.misdelivered += misdelivered;
+                return Ok(());
+            }
+            while connections.now() < now + drain / 10 {
+                connections.turn(Duration::from_millis(10), self)?;
+                connections.flush();
+            }
+        }
+    }
+
+    /// Counts the messages that a member lacks, and the deliveries that `sent` does not explain.
+    fn audit_shared(&self, sent: &[Sent]) -> (u64, u64) {
+        let groups: HashMap<_, _> =
+            self.layout.channels.iter().map(|one| (&one.id, &one.members)).collect();
+        let mut unexplained: u64 = self.shared.received.values().map(BitSet::count).sum();
+        let mut undelivered = 0;
+        for Sent { id, channel, time, is_stored } in sent {
+            let Some(Members::Some(members)) = groups.get(channel) else { continue };
+            let (received, mut is_missing) = (self.shared.received.get(id), false);
+            for member in members {
+                if received.zip(u32::try_from(*member).ok()).is_some_and(|(bits, n)| bits.has(n)) {
+                    unexplained = unexplained.saturating_sub(1);
+                } else {
+                    let login = self.reconnects.online_since.get(member);
+                    is_missing |= login
+                        .map_or(self.shared.since, |at| at.saturating_add(CLOCK_MARGIN))
+                        <= *time;
+                }
+            }
+            undelivered += u64::from(is_missing && *is_stored);
+        }
+        (undelivered, unexplained)
+    }
+
+    fn count_delivery(&mut self) {
+        self.counts.delivered += 1;
+        self.counts.window_delivered += u64::from(self.measuring);
+        self.counts.series.delivered(self.now);
+    }
+
     /// Stops sending.
     pub(crate) fn stop(&mut self, now: u64) {
         while self.left > 0 && self.take_due(now).is_some() {
@@ -255,15 +349,17 @@ impl Traffic {
         self.ended.get_or_insert(now);
     }
 
-    /// Whether any message awaits acknowledgement or delivery. Counting all of them would take CPU
+    /// Whether a reconnect, acknowledgement or delivery is outstanding. Counting all of them would take CPU
     /// time from a server that is draining a backlog.
     pub(crate) fn has_pending(&self) -> bool {
-        self.ledgers.iter().any(|ledger| ledger.pending() > 0)
+        !self.reconnects.away.is_empty() || self.ledgers.iter().any(|ledger| ledger.pending() > 0)
     }
 
     /// Counts closed connections and stops expecting deliveries to them.
     pub(crate) fn on_closed(&mut self, closed: &[(usize, CloseReason)]) {
-        for (_, reason) in closed {
+        for (conn_id, reason) in closed {
+            self.reconnects.away.remove(conn_id);
+            self.reconnects.online_since.insert(*conn_id, u64::MAX);
             self.counts.lost += 1;
             self.counts.series.failed(self.now);
             self.counts.lost_why.get_or_insert_with(|| reason.to_string());
@@ -277,8 +373,10 @@ impl Traffic {
             }
             let mut landed = 0;
             for (conn_id, _) in closed {
-                let (missed, complete) =
-                    ledger.remove_receiver(|seq| self.layout.receiver(*conn_id, sender, seq));
+                let (missed, complete) = ledger.remove_receiver(|seq| {
+                    let is_owed = !self.reconnects.optional.contains(&(*conn_id, sender, seq));
+                    self.layout.receiver(*conn_id, sender, seq).filter(|_| is_owed)
+                });
                 self.counts.owed = self.counts.owed.saturating_sub(missed);
                 landed += complete;
             }
@@ -291,6 +389,10 @@ impl Traffic {
     /// Returns the final counts, including outstanding messages. An unacknowledged send is recorded
     /// as completing now; omitting it would make a stalled server look fast.
     pub(crate) fn finish(mut self) -> Counts {
+        let dialling = self.reconnects.away.iter().filter(|(_, dialled)| dialled.is_some());
+        self.on_closed(&Vec::from_iter(
+            dialling.map(|(conn_id, _)| (*conn_id, CloseReason::Timeout)),
+        ));
         self.counts.not_offered += self.deferred.expire(u64::MAX);
         for ledger in &self.ledgers {
             for intended in ledger.unanswered() {
@@ -352,7 +454,9 @@ impl Traffic {
         let (place, channel) = self.layout.channel(sender, seq)?;
         // Both directions of a direct conversation share one channel.
         let channel = if channel.kind() == 1 { (1, sender) } else { (2, place) };
-        Some(self.seen_in.entry((conn_id, channel)).or_default())
+        let seen = self.seen_in.entry((conn_id, channel)).or_default();
+        seen.set_login(self.reconnects.online_since.get(&conn_id).copied().unwrap_or(0));
+        Some(seen)
     }
 }
 
@@ -361,7 +465,12 @@ impl Sink for Traffic {
         self.now = now;
     }
 
-    fn on_connected(&mut self, _: usize) {}
+    fn on_connected(&mut self, conn_id: usize) {
+        if let Some(Some(dialled)) = self.reconnects.away.remove(&conn_id) {
+            self.reconnects.online_since.insert(conn_id, self.now);
+            self.counts.reconnects.record(self.now.saturating_sub(dialled));
+        }
+    }
 
     fn on_confirmed(&mut self, conn_id: usize, time: u64) {
         if let Some(taken) = self.confirmed_until.get_mut(conn_id) {
@@ -381,6 +490,7 @@ impl Sink for Traffic {
             self.counts.doubled += 1;
             return;
         };
+        self.shared.on_ack((self.run, conn_id, response.client_seq), ack);
         if ack == Ack::Stored {
             self.counts.acked += 1;
             self.counts.window_acked += u64::from(self.measuring);
@@ -416,11 +526,17 @@ impl Sink for Traffic {
 
     fn on_recv(&mut self, conn_id: usize, client_msg_no: &str, message_seq: Option<u32>) {
         self.progress = self.now;
-        let own = MsgNo::parse_send(client_msg_no).filter(|(run, ..)| *run == self.run);
-        let Some((_, sender, seq)) = own else {
-            self.counts.foreign += 1;
-            return;
+        let id = MsgNo::parse_send(client_msg_no);
+        let Some((_, sender, seq)) = id.filter(|(run, ..)| *run == self.run) else {
+            return match id.and_then(|id| self.shared.on_recv(id, conn_id)) {
+                Some(true) => self.count_delivery(),
+                Some(false) => self.counts.duplicates += 1,
+                None => self.counts.foreign += 1,
+            };
         };
+        if self.reconnects.optional.contains(&(conn_id, sender, seq)) {
+            return self.count_delivery();
+        }
         let Some(receiver) = self.layout.receiver(conn_id, sender, seq) else {
             self.counts.misdelivered += 1;
             return;
@@ -430,9 +546,7 @@ impl Sink for Traffic {
         };
         match ledger.deliver(seq, receiver) {
             Outcome::First { intended, complete, is_last } => {
-                self.counts.delivered += 1;
-                self.counts.window_delivered += u64::from(self.measuring);
-                self.counts.series.delivered(self.now);
+                self.count_delivery();
                 if self.window.contains(intended) {
                     let latency = self.now.saturating_sub(intended);
                     self.counts.recv_latency.record(latency);

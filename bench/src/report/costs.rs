@@ -75,7 +75,7 @@ fn process(
 /// The server's written bytes and fsyncs, where available.
 fn disk(unit: &Unit, elapsed: Duration, before: &Usage, after: &Usage) -> (Option<String>, Value) {
     let [first, last] =
-        [before, after].map(|usage| usage.scrape.nodes().first().copied().unwrap_or_default());
+        [before, after].map(|usage| usage.scrape.nodes().first().cloned().unwrap_or_default());
     let since = |first: Option<u64>, last: Option<u64>| Some(last?.saturating_sub(first?));
     // Prefer the kernel's count: it covers all writes and needs no server metrics.
     let written = since(before.written(), after.written()).or(since(first.written, last.written));

@@ -5,6 +5,7 @@ mod costs;
 mod day;
 pub(crate) mod environment;
 pub(crate) mod html;
+mod limit;
 mod manager;
 pub(crate) mod metrics;
 mod neighbours;
@@ -37,6 +38,9 @@ pub(crate) use day::day;
 pub(crate) use manager::{LoadLevel, RequestTimes, Visit, manager};
 pub(crate) use neighbours::{ClientMeasurement, Neighbour, Phase, RequestStats, neighbours};
 pub(crate) use timed::{Timed, timed};
+
+/// A generator thread is saturated above this fraction of a core.
+const BUSY_MAX: f64 = 0.9;
 
 /// The result of a run.
 #[derive(Debug)]
@@ -81,6 +85,10 @@ pub(crate) struct Measurement {
     pub(crate) proof: HistoryCheck,
     /// One entry per agent in a distributed run.
     pub(crate) generators: Vec<Generator>,
+    /// The reason a generator thread may be the bottleneck.
+    pub(crate) limit: Option<String>,
+    /// The fraction of the time that the busiest thread ran or waited for a CPU.
+    pub(crate) busy: f64,
 }
 
 impl Measurement {
@@ -90,15 +98,15 @@ impl Measurement {
         own.as_secs_f64() / self.elapsed.as_secs_f64().max(1e-9)
     }
 
-    /// Merges the concurrent measurement of another generator.
+    /// Merges the concurrent measurement of another part, except for resource usage.
     pub(crate) fn merge(&mut self, other: Measurement) -> anyhow::Result<()> {
         self.counts.merge(&other.counts)?;
         self.tally = add(self.tally, other.tally);
         self.elapsed = self.elapsed.max(other.elapsed);
-        self.before.own += other.before.own;
-        self.after.own += other.after.own;
+        self.dialled = merge_dial_stats(&[self.dialled.clone(), other.dialled])?;
         self.proof.merge(other.proof);
-        self.generators.extend(other.generators);
+        self.limit = self.limit.take().or(other.limit);
+        self.busy = self.busy.max(other.busy);
         Ok(())
     }
 }
@@ -118,7 +126,7 @@ pub(crate) fn messaging(
     unit: &Unit,
     measured: &Measurement,
 ) -> Report {
-    let Measurement { counts, tally, dialled, elapsed, before, after, proof, generators } =
+    let Measurement { counts, tally, dialled, elapsed, before, after, proof, generators, .. } =
         measured;
     let mut lines = vec![title, connected(dialled)];
     let per_second = |n: u64| n as f64 / elapsed.as_secs_f64().max(1e-9);
@@ -145,7 +153,7 @@ pub(crate) fn messaging(
     let (work_line, work) = work(unit, before, after);
     lines.extend(server.into_iter().chain(work_line));
     lines.push(generator);
-    let mut limit = generator_bottleneck(measured.generator_cores(), common.threads, counts);
+    let mut limit = measured.limit.clone();
     if !generators.is_empty() {
         // Each agent has determined whether it was saturated.
         let limits = generators.iter().filter(|own| own.limit.is_some());
@@ -207,9 +215,9 @@ fn shortfall_warning(rate: Option<f64>, elapsed: Duration, acked: u64) -> Option
     })
 }
 
-/// The reason the generator, rather than the server, may be the bottleneck.
-pub(crate) fn generator_bottleneck(cores: f64, threads: usize, counts: &Counts) -> Option<String> {
-    if cores > 0.9 * threads as f64 {
+/// The reason a generator thread, rather than the server, may be the bottleneck.
+pub(crate) fn generator_bottleneck(cores: f64, counts: &Counts) -> Option<String> {
+    if cores > BUSY_MAX {
         return Some("the generator was CPU-bound and may limit this result".to_owned());
     }
     let (late, taken) = (counts.lateness.summary().p99, counts.ack_latency.summary().p99);

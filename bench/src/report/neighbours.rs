@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
@@ -45,6 +46,7 @@ pub(crate) enum Neighbour {
 }
 
 /// Statistics of scheduled HTTP API requests.
+#[derive(Serialize, Deserialize)]
 pub(crate) struct RequestStats {
     /// From the scheduled time, for successful requests.
     pub(crate) latency: Latency,

@@ -19,10 +19,8 @@ pub(crate) struct Counts {
     /// Successful SENDACKs.
     pub(crate) acked: u64,
     /// SENDACKs with reason 15: the message may be stored.
-    #[serde(default)]
     pub(crate) unknown: u64,
     /// Open-loop sends that were due and never written.
-    #[serde(default)]
     pub(crate) not_offered: u64,
     /// Definite rejections, by reason.
     pub(crate) refused: BTreeMap<u8, u64>,
@@ -60,11 +58,13 @@ pub(crate) struct Counts {
     pub(crate) last_latency: Latency,
     /// Scheduled time to the actual SEND.
     pub(crate) lateness: Latency,
+    /// Dial to CONNACK, for planned reconnects.
+    pub(crate) reconnects: Latency,
     /// Whether server backpressure delayed open-loop sends.
     pub(crate) held_back: bool,
     /// Time series of the measurement window.
     pub(crate) series: Series,
-    /// Acknowledged messages sampled for the history check.
+    /// Acknowledged messages sampled for this thread's history check.
     #[serde(skip)]
     pub(crate) samples: Samples,
     /// Messages unresolved at the end of the run.
@@ -102,6 +102,7 @@ impl Counts {
             recv_latency: Latency::new()?,
             last_latency: Latency::new()?,
             lateness: Latency::new()?,
+            reconnects: Latency::new()?,
             held_back: false,
             series: Series::new(window.begin, window.end),
             samples: Samples::default(),
@@ -148,9 +149,9 @@ impl Counts {
         self.recv_latency.merge(&other.recv_latency)?;
         self.last_latency.merge(&other.last_latency)?;
         self.lateness.merge(&other.lateness)?;
+        self.reconnects.merge(&other.reconnects)?;
         self.held_back |= other.held_back;
         self.series.merge(&other.series)?;
-        self.samples.merge(&other.samples);
         self.rest.undelivered += other.rest.undelivered;
         self.rest.unanswered += other.rest.unanswered;
         self.rest.phantoms += other.rest.phantoms;

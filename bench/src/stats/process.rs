@@ -2,7 +2,10 @@
 
 use std::{fs, time::Duration};
 
-use nix::{time::clock_getcpuclockid, unistd::Pid};
+use nix::{
+    time::{ClockId, clock_getcpuclockid},
+    unistd::Pid,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{args::CommonArgs, stats::scrape::Scrape};
@@ -47,6 +50,9 @@ pub(crate) struct Usage {
     pub(crate) scrape: Scrape,
     /// The generator's CPU time.
     pub(crate) own: Duration,
+    /// The sampling thread's CPU time, and the time that it has waited for a CPU.
+    pub(crate) thread: Duration,
+    pub(crate) waited: Duration,
 }
 
 impl Usage {
@@ -57,7 +63,18 @@ impl Usage {
             resident: pids.iter().map(|pid| resident(*pid)).collect(),
             written: pids.iter().map(|pid| written(*pid)).collect(),
             scrape: Scrape::new(common),
+            ..Usage::of_generator()
+        }
+    }
+
+    pub(crate) fn of_generator() -> Usage {
+        let stats = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+        let waited = stats.split(' ').nth(1).and_then(|ns| ns.parse().ok());
+        Usage {
             own: cpu(std::process::id()).unwrap_or_default(),
+            thread: ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Into::into).unwrap_or_default(),
+            waited: Duration::from_nanos(waited.unwrap_or(0)),
+            ..Usage::default()
         }
     }
 

@@ -9,13 +9,15 @@ use std::{
 use crate::{args::CommonArgs, http::Api};
 
 /// One node's counters since it started; `None` if not exported.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Counters {
     pub(crate) written: Option<u64>,
     pub(crate) fsyncs: Option<u64>,
     pub(crate) link_frames: Option<u64>,
     pub(crate) turns: Option<u64>,
     pub(crate) allocations: Option<u64>,
+    /// Seconds that each shard has spent in event loop turns.
+    pub(crate) shard_seconds: Vec<f64>,
 }
 
 /// A pending or completed scrape. The default yields no counters.
@@ -73,12 +75,14 @@ fn read(page: &str) -> Counters {
         });
         of_it.reduce(|all, one| all + one)
     };
+    let shards = page.lines().filter(|line| line.starts_with("jindou_shard_turn_seconds_sum{"));
     Counters {
         written: sum("jindou_disk_written_bytes_total"),
         fsyncs: sum("jindou_log_fsyncs_total"),
         link_frames: sum("jindou_link_frames_out_total"),
         turns: sum("jindou_turns_total"),
         allocations: sum("jindou_allocations_total"),
+        shard_seconds: shards.filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect(),
     }
 }
 

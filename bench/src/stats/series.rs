@@ -47,12 +47,6 @@ impl Series {
         Series { begin, end, width, intervals: vec![Interval::default(); count] }
     }
 
-    /// Shifts the series to start at zero, so that series from different clocks can be merged.
-    pub(crate) fn rebase(&mut self) {
-        self.end = self.end.saturating_sub(self.begin);
-        self.begin = 0;
-    }
-
     /// Ends the series when sending stopped.
     pub(crate) fn truncate(&mut self, end: u64) {
         self.end = self.end.min(end);
@@ -234,14 +228,10 @@ mod tests {
     }
 
     #[test]
-    fn rebased_series_merge() {
-        let mut parts = [Series::new(5 * S, 6 * S), Series::new(70 * S, 71 * S)];
-        for (series, begin) in parts.iter_mut().zip([5, 70]) {
-            series.acked(begin * S + S / 100, begin * S);
-            series.rebase();
-        }
-        let [mut all, other] = parts;
-        let text = serde_json::to_string(&other).unwrap();
+    fn serialized_series_merge() {
+        let mut all = Series::new(5 * S, 6 * S);
+        all.acked(5 * S + S / 100, 5 * S);
+        let text = serde_json::to_string(&all).unwrap();
         all.merge(&serde_json::from_str(&text).unwrap()).unwrap();
         let json = all.json();
         assert_eq!(json.pointer("/acked_per_s/0").unwrap(), 20.0);

@@ -13,11 +13,18 @@ use serde::Serialize;
 
 use super::task::Task;
 use crate::{
-    args::{Arrivals, CommonArgs, Guarantees, Load, Sizes, TesterArgs, Until},
+    args::{Arrivals, CommonArgs, TesterArgs},
+    engine::{
+        connections::Connections as _,
+        driver::{Observers, drive},
+        nanos,
+        schedule::{Schedule, Window},
+        traffic::{Pace, Traffic},
+    },
     stats::{counts::Counts, latency::Latency},
     workload::{
-        messages::{RunHooks, run_layouts},
-        setup::{api, create_group, new_run_id},
+        messages::dial,
+        setup::{api, create_group, new_run_id, prepare, profile, register},
     },
 };
 
@@ -34,7 +41,7 @@ pub(super) struct TestRun {
     /// Payload bytes of each message.
     size: u64,
     started_at: Instant,
-    is_stopped: AtomicBool,
+    is_stopped: Arc<AtomicBool>,
     state: Mutex<State>,
 }
 
@@ -86,13 +93,11 @@ impl TestRun {
             task,
             size: u64::try_from(args.size)?,
             started_at: Instant::now(),
-            is_stopped: AtomicBool::new(false),
+            is_stopped: Arc::default(),
             state: Mutex::new(State { stats, ..State::default() }),
         });
-        // A tester neither verifies history nor monitors server processes.
         let mut common = args.common.clone();
-        common.disable_monitoring();
-        common.prove = Some(0);
+        (common.stop, common.threads) = (running.is_stopped.clone(), 1);
         let (load, size) = (running.clone(), args.size);
         let run = move || {
             let result = load.run(&common, size);
@@ -119,35 +124,29 @@ impl TestRun {
             }
             create_group(&api, group.id, &group.uids)?;
         }
-        let rate = self.task.rate();
-        let load = Load {
-            size: Sizes::one(size),
-            rate: Some(if rate > 0.0 { rate } else { 1.0 }),
-            knee: None,
-            arrivals: Arrivals::Poisson,
-            warmup: Duration::ZERO,
-            duration: DURATION_MAX,
-            messages: (rate <= 0.0).then_some(0),
-            drain: DRAIN,
-            until: None,
-            guarantees: Guarantees::default(),
+        prepare(common)?;
+        register(common, layout.uids.iter())?;
+        let profile = profile(common, &layout.sizes, true)?;
+        let mut engine = match dial(common, &profile, Instant::now(), &layout.uids, None) {
+            Err(_) if self.is_stopped() => return Ok(()),
+            dialled => dialled?.0,
         };
+        let window = Window::new(engine.now(), Duration::ZERO, DURATION_MAX);
+        let schedule = Schedule::new(
+            window.start,
+            window.end,
+            self.task.rate(),
+            Arrivals::Poisson,
+            common.seed,
+        );
+        let mut traffic = Traffic::new(layout, Pace::Open(schedule), run, window, u64::MAX)?;
         let monitor = |counts: &Counts, now: u64| {
             self.update_stats(counts, now);
             !self.is_stopped()
         };
-        let should_continue = || !self.is_stopped();
-        let hooks = RunHooks {
-            should_continue: &should_continue,
-            monitor: Some(&monitor),
-            ..RunHooks::NONE
-        };
-        match run_layouts(common, &load, vec![layout], vec![Vec::new()], Until::Ack, &hooks) {
-            Ok(measured) => self.update_stats(&measured.counts, u64::MAX),
-            // Stopped while connecting.
-            Err(_) if self.is_stopped() => {}
-            Err(error) => return Err(error),
-        }
+        let observers = Observers { usage: None, progress: None, monitor: Some(&monitor) };
+        drive(&mut engine, &mut traffic, window, nanos(DRAIN), &observers)?;
+        self.update_stats(&traffic.finish(), u64::MAX);
         Ok(())
     }
 
@@ -259,7 +258,7 @@ impl Times {
         let mean = Duration::try_from_secs_f64(mean / 1e9).unwrap_or_default();
         Times {
             min: ms(shortest),
-            mean: ms(crate::engine::nanos(mean)),
+            mean: ms(nanos(mean)),
             max: ms(summary.max),
             // Round to two decimals for display.
             p99: (summary.p99 as f64 / 1e4).round() / 100.0,

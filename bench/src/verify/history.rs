@@ -66,13 +66,7 @@ impl Samples {
         }
     }
 
-    /// Merges the samples of another thread.
-    pub(crate) fn merge(&mut self, other: &Samples) {
-        self.seen += other.seen;
-        self.reservoir.extend_from_slice(&other.reservoir);
-    }
-
-    /// Up to `limit` samples, spread evenly over the threads.
+    /// Up to `limit` samples, spread evenly over the reservoir.
     fn pick(&self, limit: usize) -> impl Iterator<Item = &Sample> {
         self.reservoir.iter().step_by(self.reservoir.len().div_ceil(limit.max(1)).max(1))
     }
@@ -157,7 +151,7 @@ pub(crate) fn check_history(
     }
     let api = api(common);
     let (mut checked, mut missing) = (0, Vec::new());
-    for sample in samples.pick(common.prove.unwrap_or(64)) {
+    for sample in samples.pick(common.prove.unwrap_or(64).div_ceil(common.threads)) {
         let request = json!({
             "login_uid": sample.from_uid,
             "channel_id": sample.channel_id,
@@ -235,9 +229,7 @@ mod tests {
         assert_eq!(samples.reservoir.len(), SAMPLES_MAX);
         let late = samples.reservoir.iter().filter(|sample| sample.message_seq >= 50_000).count();
         assert!(late.abs_diff(SAMPLES_MAX / 2) < 50, "{late}");
-        let other = samples.clone();
-        samples.merge(&other);
-        for (limit, picked) in [(64, 64), (1, 1), (1_000, 512), (300, 256)] {
+        for (limit, picked) in [(64, 64), (1, 1), (1_000, 256), (150, 128)] {
             assert_eq!(samples.pick(limit).count(), picked);
         }
         assert_eq!(Samples::default().pick(9).count(), 0);

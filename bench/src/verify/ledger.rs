@@ -166,6 +166,11 @@ impl Ledger {
         self.entries.iter().filter(settled).count()
     }
 
+    /// Whether all messages that were due up to `time` are settled.
+    pub(crate) fn is_settled_until(&self, time: u64) -> bool {
+        self.entries.front().is_none_or(|entry| entry.intended > time)
+    }
+
     /// Scheduled times of the messages without a SENDACK.
     pub(crate) fn unanswered(&self) -> impl Iterator<Item = u64> {
         self.entries.iter().filter(|e| e.ack == Ack::None).map(|e| e.intended)
@@ -230,6 +235,10 @@ pub(crate) struct BitSet {
 }
 
 impl BitSet {
+    pub(crate) fn count(&self) -> u64 {
+        self.high.iter().chain([&self.low]).map(|word| u64::from(word.count_ones())).sum()
+    }
+
     pub(crate) fn has(&self, n: u32) -> bool {
         let word = match (n as usize / 64).checked_sub(1) {
             None => self.low,

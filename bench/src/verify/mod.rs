@@ -3,3 +3,4 @@
 pub(crate) mod history;
 pub(crate) mod ledger;
 pub(crate) mod order;
+pub(crate) mod shared;

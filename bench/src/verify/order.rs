@@ -15,6 +15,8 @@ pub(crate) struct SeqTracker {
     /// Highest seq before `since`.
     before: u32,
     since: u64,
+    /// The user's last reconnect, and the highest seq before it.
+    login: (u64, u32),
 }
 
 /// Read and acknowledgement progress of a connection.
@@ -38,6 +40,13 @@ pub(crate) enum DuplicateKind {
 }
 
 impl SeqTracker {
+    /// Notes the time of the user's last reconnect. A new connection may repeat earlier messages.
+    pub(crate) fn set_login(&mut self, time: u64) {
+        if self.login.0 != time {
+            self.login = (time, self.top);
+        }
+    }
+
     /// Records a first delivery. Returns false if it is out of order.
     pub(crate) fn record_first(&mut self, seq: u32, now: u64) -> bool {
         if now >= self.since + RESOLUTION {
@@ -63,7 +72,8 @@ impl SeqTracker {
         let was_stalled = now.saturating_sub(timing.unread_since) >= RESOLUTION;
         let is_soon = seq > self.before && now < self.since + RETRANSMIT_DELAY_MIN && !was_stalled;
         let was_acked = seq <= self.before && self.since <= timing.acked_until;
-        if is_soon || was_acked { DuplicateKind::Spurious } else { DuplicateKind::Retransmitted }
+        let is_spurious = (is_soon || was_acked) && seq > self.login.1;
+        if is_spurious { DuplicateKind::Spurious } else { DuplicateKind::Retransmitted }
     }
 }
 
@@ -112,6 +122,16 @@ mod tests {
             seen.record_duplicate(11, 111 * S, timing(111 * S, 60 * S)),
             DuplicateKind::Retransmitted
         );
+    }
+
+    #[test]
+    fn new_connection_may_repeat_only_earlier_messages() {
+        let mut seen = seen();
+        seen.set_login(S);
+        assert!(seen.record_first(11, S));
+        seen.set_login(S);
+        let kinds = [10, 11].map(|seq| seen.record_duplicate(seq, S, timing(S, 0)));
+        assert_eq!(kinds, [DuplicateKind::Retransmitted, DuplicateKind::Spurious]);
     }
 
     #[test]

@@ -10,16 +10,19 @@ use serde_json::{Value, json};
 
 use crate::{
     args::{Arrivals, ManagerArgs, Pairs},
+    distributed::Fleet,
     engine::{
-        Engine,
-        connections::Connections as _,
         nanos,
         schedule::{Schedule, Window},
     },
     http::{Api, authority_of},
     report::{self, LoadLevel, Report, RequestTimes, Visit},
     stats::latency::Latency,
-    workload::{pairs::UserPairs, requests::Connection, setup::describe_target},
+    workload::{
+        pairs::{self, UserPairs},
+        requests::Connection,
+        setup::describe_target,
+    },
 };
 
 /// Names and paths of requests that are sent in sequence.
@@ -48,37 +51,34 @@ pub(crate) fn manager(args: &ManagerArgs) -> anyhow::Result<Report> {
     let ManagerArgs { common, rate, .. } = args;
     let users = UserPairs::new(common, &args.pairs)?;
     let visitor = Visitor::log_in(args, users.clock)?;
-    let (mut engine, dialled) = users.dial()?;
-    let mut phase =
-        |number, rate, requests| visit(&users, &visitor, &mut engine, number, rate, requests);
+    let (mut fleet, dialled) = users.dial()?;
+    let mut phase = |rate, requests| visit(&visitor, &mut fleet, rate, requests);
     let idle = LoadLevel {
         name: "idle",
-        baseline: phase(0, 0.0, &[])?.sends,
-        visits: vec![("page", phase(1, 0.0, PAGE)?), ("/metrics", phase(2, 0.0, METRICS)?)],
+        baseline: phase(0.0, &[])?.sends,
+        visits: vec![("page", phase(0.0, PAGE)?), ("/metrics", phase(0.0, METRICS)?)],
     };
     let busy = LoadLevel {
         name: "busy",
-        baseline: phase(3, *rate, &[])?.sends,
-        visits: vec![("page", phase(4, *rate, PAGE)?)],
+        baseline: phase(*rate, &[])?.sends,
+        visits: vec![("page", phase(*rate, PAGE)?)],
     };
-    let tally = engine.client_stats();
+    let tally = pairs::finish(fleet)?;
     report::manager(titles(args), settings(args), args, &dialled, &tally, &[idle, busy])
 }
 
 /// Runs one phase with concurrent sends and manager requests.
 fn visit(
-    users: &UserPairs<'_>,
     visitor: &Visitor<'_>,
-    engine: &mut Engine<'_>,
-    number: u64,
+    fleet: &mut Fleet<'_>,
     rate: f64,
     requests: Requests,
 ) -> anyhow::Result<Visit> {
     let Pairs { warmup, duration, .. } = visitor.args.pairs;
-    let window = Window::new(engine.now(), warmup, duration);
+    let window = fleet.window(warmup, duration);
     let (sends, times) = std::thread::scope(|scope| {
         let times = scope.spawn(|| visitor.run_requests(requests, window));
-        (users.phase(engine, number, rate, window), times.join())
+        (pairs::phase(fleet, rate, window), times.join())
     });
     let times = times.map_err(|_| anyhow::anyhow!("a thread panicked"))??;
     Ok(Visit { sends: sends?, times })

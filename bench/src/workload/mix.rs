@@ -1,27 +1,31 @@
 //! Mix files of the `day` workload: user count, think time and the weight of each action.
 
-use std::time::Duration;
+use std::{collections::HashSet, time::Duration};
 
 use anyhow::{Context, ensure};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     args::{Sizes, duration},
+    distributed::share,
     engine::layout::{Channel, Layout, Members, Routes},
 };
 
-const BUILT_IN: [(&str, &str); 3] = [
+const BUILT_IN: [(&str, &str); 4] = [
+    ("messenger", include_str!("../../mixes/messenger.toml")),
     ("support", include_str!("../../mixes/support.toml")),
     ("office", include_str!("../../mixes/office.toml")),
     ("live", include_str!("../../mixes/live.toml")),
 ];
 /// Minimum number of messages before the sequence of senders and channels repeats.
 const CYCLE_MIN: usize = 20_000;
+/// Limit of users, and of groups of one kind.
+const COUNT_MAX: usize = 100_000_000;
 
 /// A parsed mix file.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Mix {
     /// Online users.
@@ -37,12 +41,15 @@ pub(crate) struct Mix {
     #[serde(default)]
     groups: Vec<Groups>,
     /// History page reads.
-    history: Option<Reads>,
+    history: Option<Action>,
     /// Conversation list reads.
-    conversations: Option<Reads>,
+    conversations: Option<Action>,
+    reconnects: Option<Action>,
+    /// Additions and removals of offline group members.
+    membership: Option<Action>,
 }
 
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct DirectMessages {
     share: u32,
@@ -50,19 +57,21 @@ struct DirectMessages {
     contacts: usize,
 }
 
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Groups {
     share: u32,
     count: usize,
     members: usize,
+    /// Skews the sizes by Zipf's law: the nth group has `largest / n` members, or else `members`.
+    largest: Option<usize>,
     /// Number of members that send. Defaults to all.
     writers: Option<usize>,
 }
 
-#[derive(Clone, Copy, Debug, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Reads {
+struct Action {
     share: u32,
 }
 
@@ -72,6 +81,19 @@ pub(crate) struct Rates {
     pub(crate) messages: f64,
     pub(crate) history: f64,
     pub(crate) conversations: f64,
+    pub(crate) reconnects: f64,
+    pub(crate) membership: f64,
+}
+
+/// One part's users and groups.
+pub(crate) struct Community {
+    pub(crate) layout: Layout,
+    /// Its fraction of all messages.
+    pub(crate) weight: f64,
+    /// The groups that it creates, with the uids of all members.
+    pub(crate) groups: Vec<(String, Vec<String>)>,
+    /// The groups that are too large for one part, and so have members in all of them.
+    pub(crate) shared: HashSet<String>,
 }
 
 fn usual_size() -> String {
@@ -84,8 +106,9 @@ impl Mix {
         let included = BUILT_IN.iter().find(|(known, _)| *known == name);
         let text = match included {
             Some((_, text)) => (*text).to_owned(),
-            None => std::fs::read_to_string(name)
-                .with_context(|| format!("{name} is neither support, office, live nor a file"))?,
+            None => std::fs::read_to_string(name).with_context(|| {
+                format!("{name} is neither messenger, support, office, live nor a file")
+            })?,
         };
         let mix: Mix = toml::from_str(&text)
             .map_err(|error| anyhow::anyhow!("{name}: {}", error.message().replace('\n', " ")))?;
@@ -93,8 +116,28 @@ impl Mix {
         Ok(mix)
     }
 
+    /// Changes the number of users, and the number of groups in proportion.
+    pub(crate) fn resize(&mut self, users: usize) -> anyhow::Result<()> {
+        for group in &mut self.groups {
+            group.count = group.count.saturating_mul(users).div_ceil(self.users);
+            let sizes = [&mut group.members]
+                .into_iter()
+                .chain(&mut group.largest)
+                .chain(&mut group.writers);
+            sizes.for_each(|size| *size = users.min(*size));
+        }
+        self.users = users;
+        self.check().context("--users")
+    }
+
+    /// The fewest users that a part needs.
+    pub(crate) fn users_min(&self) -> usize {
+        self.persons.as_ref().map_or(1, |persons| persons.contacts) + 1
+    }
+
     fn check(&self) -> anyhow::Result<()> {
-        ensure!(self.users >= 2, "users must be at least 2");
+        ensure!((2..=COUNT_MAX).contains(&self.users), "users must be between 2 and {COUNT_MAX}");
+        ensure!(self.membership.is_none() || !self.groups.is_empty(), "membership needs groups");
         ensure!(self.think()? > Duration::ZERO, "think must be greater than zero");
         self.sizes()?;
         if let Some(persons) = &self.persons {
@@ -104,6 +147,10 @@ impl Mix {
         for group in &self.groups {
             let fits = (2..=self.users).contains(&group.members) && group.count > 0;
             ensure!(fits, "members must be between 2 and users, and count at least 1");
+            ensure!(group.count <= COUNT_MAX, "count must be at most {COUNT_MAX}");
+            let fits =
+                group.largest.is_none_or(|size| (group.members..=self.users).contains(&size));
+            ensure!(fits, "largest must be between members and users");
             let writers = group.writers.unwrap_or(group.members);
             ensure!(
                 (1..=group.members).contains(&writers),
@@ -132,83 +179,97 @@ impl Mix {
 
     /// The mix's rates, multiplied by `speed`.
     pub(crate) fn rates(&self, speed: f64) -> anyhow::Result<Rates> {
-        let share = |reads: Option<Reads>| reads.map_or(0, |reads| u64::from(reads.share));
-        let (history, conversations) = (share(self.history), share(self.conversations));
-        let messages = self.message_share();
+        let others = [self.history, self.conversations, self.reconnects, self.membership];
+        let others = others.map(|action| action.map_or(0.0, |action| f64::from(action.share)));
+        let messages = self.message_share() as f64;
         let all = self.users as f64 * speed / self.think()?.as_secs_f64();
-        let part = |share: u64| all * share as f64 / (messages + history + conversations) as f64;
-        Ok(Rates {
-            messages: part(messages),
-            history: part(history),
-            conversations: part(conversations),
-        })
+        let rate = |share| all * share / (messages + others.iter().sum::<f64>());
+        let [history, conversations, reconnects, membership] = others.map(rate);
+        Ok(Rates { messages: rate(messages), history, conversations, reconnects, membership })
     }
 
-    /// Generates users, channels and weighted routes. `name` is the prefix of uids and channel IDs.
-    pub(crate) fn layout(&self, name: &str, seed: u64) -> anyhow::Result<Layout> {
-        let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let mut random_below = |count: usize| {
-            let count = u64::try_from(count.max(1)).unwrap_or(1);
-            usize::try_from(rng.next_u64() % count).unwrap_or(0)
-        };
-        let uids: Vec<String> = (0..self.users).map(|i| format!("{name}-d{i}")).collect();
-        let mut channels: Vec<Channel> =
+    /// The ID of a group, by its number modulo the number of groups.
+    pub(crate) fn group_id(&self, name: &str, number: usize) -> String {
+        let count: usize = self.groups.iter().map(|group| group.count).sum();
+        format!("{name}-g{}", number % count.max(1))
+    }
+
+    /// Generates the users, channels and weighted routes of one of `parts` parts. `name` is the prefix
+    /// of uids and channel IDs.
+    pub(crate) fn community(
+        &self,
+        name: &str,
+        seed: u64,
+        part: usize,
+        parts: usize,
+    ) -> anyhow::Result<Community> {
+        let uid = |user| format!("{name}-d{user}");
+        let uids: Vec<String> = share(self.users, part, parts).map(uid).collect();
+        let users = uids.len();
+        let mut channels: Vec<_> =
             uids.iter().map(|uid| Channel::person(uid.clone(), true)).collect();
-        // Each kind of group with the index of its first channel.
-        let mut kinds = Vec::new();
-        for (kind, group) in self.groups.iter().enumerate() {
-            kinds.push((group, channels.len()));
-            for index in 0..group.count {
-                // Members are consecutive users, starting at a different offset in each group.
-                let first = index * self.users / group.count;
-                let mut members: Vec<usize> =
-                    (first..first + group.members).map(|member| member % self.users).collect();
-                members.sort_unstable();
-                let receivers = u32::try_from(group.members - 1)?;
-                let id = format!("{name}-d-{kind}-{index}");
-                channels.push(Channel { id, members: Members::Some(members), receivers });
+        let (direct, contacts) =
+            self.persons.as_ref().map_or((0, 1), |one| (one.share, one.contacts));
+        let mut weight = f64::from(direct) * users as f64 / self.users as f64;
+        // The sum of the weights before each group, and its writers in this part.
+        let mut choices = Vec::new();
+        let (mut groups, mut shared) = (Vec::new(), HashSet::new());
+        let all = self.groups.iter().flat_map(|kind| (0..kind.count).map(move |rank| (kind, rank)));
+        for (number, (kind, rank)) in all.enumerate() {
+            let size = kind.members.max(kind.largest.unwrap_or(0) / (rank + 1));
+            let (is_shared, owner) = (size > self.users / parts, number % parts);
+            if !is_shared && owner != part {
+                continue;
             }
+            let portion = |count, part| match is_shared {
+                true => share(count, part, parts).len(),
+                false => count * usize::from(part == owner),
+            };
+            // Members are consecutive users, starting at a different offset in each group.
+            let members_in = |part| {
+                let users = share(self.users, part, parts);
+                let first = rank * users.len() / kind.count;
+                (first..first + portion(size, part)).map(move |n| users.start + n % users.len())
+            };
+            let id = self.group_id(name, number);
+            if owner == part {
+                groups.push((id.clone(), (0..parts).flat_map(members_in).map(uid).collect()));
+            }
+            shared.extend(is_shared.then(|| id.clone()));
+            let first = share(self.users, part, parts).start;
+            let mut members: Vec<usize> = members_in(part).map(|user| user - first).collect();
+            members.sort_unstable();
+            let writers = kind.writers.unwrap_or(size);
+            choices.push((weight, portion(writers, part)));
+            weight += f64::from(kind.share) * portion(writers, part) as f64
+                / (kind.count * writers) as f64;
+            let receivers = u32::try_from(members.len().saturating_sub(1))?;
+            channels.push(Channel { id, members: Members::Some(members), receivers });
         }
-        let mut order = Vec::new();
-        let mut routes = vec![Vec::new(); self.users];
-        let total = usize::try_from(self.message_share())?;
-        for _ in 0..CYCLE_MIN.max(8 * self.users) {
-            let mut left = u64::try_from(random_below(total))?;
-            let of_persons = self.persons.as_ref().map_or(0, |persons| u64::from(persons.share));
-            let (sender, channel) = if let Some(persons) =
-                self.persons.as_ref().filter(|_| left < of_persons)
+        let mut rng = ChaCha8Rng::seed_from_u64(seed.wrapping_add(part as u64));
+        let (mut order, mut routes) = (Vec::new(), vec![Vec::new(); users]);
+        for _ in 0..CYCLE_MIN.max(8 * users) {
+            let point = weight * f64::from(rng.next_u32()) / 2f64.powi(32);
+            let mut random_below = |count: usize| rng.next_u32() as usize % count.max(1);
+            let group = choices.partition_point(|(before, _)| *before <= point).checked_sub(1);
+            let (sender, channel) = if let Some(group) = group
+                && let Some((_, writers)) = choices.get(group)
+                && let Some(Channel { members: Members::Some(members), .. }) =
+                    channels.get(users + group)
             {
-                let sender = random_below(self.users);
-                (
-                    sender,
-                    contact(sender, random_below(persons.contacts), persons.contacts, self.users),
-                )
+                (members.get(random_below(*writers)).copied().unwrap_or(0), users + group)
             } else {
-                left -= of_persons;
-                let mut found = None;
-                for (group, first) in &kinds {
-                    match left.checked_sub(u64::from(group.share)) {
-                        Some(rest) => left = rest,
-                        None => {
-                            found = Some((group, *first));
-                            break;
-                        }
-                    }
-                }
-                let (group, first) = found.context("shares do not add up")?;
-                let channel = first + random_below(group.count);
-                let writer = random_below(group.writers.unwrap_or(group.members));
-                let members = channels.get(channel).map(|channel| &channel.members);
-                let Some(Members::Some(members)) = members else { continue };
-                (members.get(writer).copied().unwrap_or(0), channel)
+                let sender = random_below(users);
+                (sender, contact(sender, random_below(contacts), contacts, users))
             };
             order.push(sender);
             if let Some(route) = routes.get_mut(sender) {
                 route.push(channel);
             }
         }
-        let (senders, sizes) = (self.users, self.sizes()?);
-        Ok(Layout { uids, senders, channels, routes: Routes::Cycle { order, routes }, sizes })
+        let (routes, sizes) = (Routes::Cycle { order, routes }, self.sizes()?);
+        let layout = Layout { uids, senders: users, channels, routes, sizes };
+        Ok(Community { layout, weight: weight / self.message_share() as f64, groups, shared })
     }
 }
 
@@ -235,7 +296,7 @@ mod tests {
     fn built_in_mixes_match_their_weights() {
         for (name, _) in BUILT_IN {
             let mix = Mix::read(name).unwrap();
-            let layout = mix.layout("t", 1).unwrap();
+            let layout = mix.community("t", 1, 0, 1).unwrap().layout;
             let Routes::Cycle { order, .. } = &layout.routes else { panic!("{name}") };
             let mut sent = vec![0u32; mix.users];
             let mut kinds = BTreeMap::new();
@@ -262,6 +323,27 @@ mod tests {
     }
 
     #[test]
+    fn load_does_not_depend_on_the_number_of_parts() {
+        let sizes = |mix: &Mix, parts| {
+            let all: Vec<_> =
+                (0..parts).map(|part| mix.community("t", 1, part, parts).unwrap()).collect();
+            assert!((all.iter().map(|one| one.weight).sum::<f64>() - 1.0).abs() < 1e-9);
+            let groups = all.iter().flat_map(|one| &one.groups);
+            let mut sizes: Vec<_> =
+                groups.map(|(_, uids)| uids.iter().collect::<HashSet<_>>().len()).collect();
+            sizes.sort_unstable();
+            sizes
+        };
+        for (name, _) in BUILT_IN {
+            let mix = Mix::read(name).unwrap();
+            assert_eq!(sizes(&mix, 1), sizes(&mix, 13), "{name}");
+        }
+        let mut mix = Mix::read("messenger").unwrap();
+        mix.resize(60).unwrap();
+        assert_eq!(sizes(&mix, 3), [10, 12, 15, 20, 30, 60]);
+    }
+
+    #[test]
     fn rates_follow_weights_and_speed() {
         let mix: Mix = toml::from_str(
             "users = 100\nthink = '10s'\n[persons]\nshare = 6\ncontacts = 2\n[history]\nshare = 3\n\
@@ -270,7 +352,16 @@ mod tests {
         .unwrap();
         mix.check().unwrap();
         let rates = mix.rates(2.0).unwrap();
-        assert_eq!(rates, Rates { messages: 12.0, history: 6.0, conversations: 2.0 });
+        assert_eq!(
+            rates,
+            Rates {
+                messages: 12.0,
+                history: 6.0,
+                conversations: 2.0,
+                reconnects: 0.0,
+                membership: 0.0
+            }
+        );
     }
 
     #[test]

@@ -17,13 +17,13 @@ use serde_json::{Value, json};
 
 use crate::{
     args::PopulationArgs,
+    distributed::{Fleet, Part},
     engine::http_load::ApiClient,
     report::{self, Report, Timed, Unit, thousands, thousands_f},
-    stats::process::Usage,
     workload::{
         population::{Population, Request, Step},
         requests::StatusError,
-        setup::{prepare, run_parallel},
+        setup::run_parallel,
     },
 };
 
@@ -59,7 +59,6 @@ pub(crate) fn populate(args: &PopulationArgs) -> anyhow::Result<Report> {
     let PopulationArgs { common, users, connections, .. } = args;
     ensure!(common.rounds == 1, "populate does not support --rounds");
     ensure!(!common.token.is_empty(), "populate needs --token, which it registers for every user");
-    prepare(common)?;
     let population = Population { prefix: &common.prefix, users: *users };
     let steps = population.steps(&common.token);
     let planned: u64 = steps.iter().map(|step| (step.requests * step.messages) as u64).sum();
@@ -71,15 +70,12 @@ pub(crate) fn populate(args: &PopulationArgs) -> anyhow::Result<Report> {
         thousands(planned),
     );
     eprintln!("writing {contents} to {}; this data is permanent", common.http());
-    let run = Run::new(args);
-    let (start, before) = (Instant::now(), Usage::read(common));
-    run.run_steps(&steps, planned)?;
-    let (elapsed, after) = (start.elapsed(), Usage::read(common));
-
-    let [requests, messages, overload_retries, error_retries] =
-        [run.requests, run.messages, run.overload_retries, run.error_retries]
-            .map(AtomicU64::into_inner);
-    let failures = Vec::from_iter(run.failure.into_inner());
+    let mut fleet = Fleet::start(common, Instant::now(), 1, *connections, "acked")?;
+    let (before, start) = (fleet.usage()?, Instant::now());
+    let (totals, failures) = run_steps(&mut fleet, &steps, planned)?;
+    fleet.broadcast(&None::<usize>)?;
+    let (elapsed, after) = (start.elapsed(), fleet.usage()?);
+    let [requests, messages, overload_retries, error_retries] = totals;
     let (seconds, is_complete) = (elapsed.as_secs_f64(), failures.is_empty());
     let rate = messages as f64 / seconds;
     let lines = vec![
@@ -127,6 +123,62 @@ pub(crate) fn populate(args: &PopulationArgs) -> anyhow::Result<Report> {
     ))
 }
 
+/// Runs the steps until one fails, and prints progress. `planned` counts their messages. Returns the
+/// sums of the parts' counters, and their failures.
+fn run_steps(
+    fleet: &mut Fleet<'_>,
+    steps: &[Step<'_>],
+    planned: u64,
+) -> anyhow::Result<([u64; 4], Vec<String>)> {
+    let total: usize = steps.iter().map(|step| step.requests).sum();
+    let (mut index, mut sums, mut failures) = (0, [0; 4], Vec::new());
+    while let Some(step) = steps.get(index).filter(|_| failures.is_empty()) {
+        let parts: Vec<([u64; 4], Option<String>, bool)> = fleet.call(&Some(index))?;
+        sums = std::array::from_fn(|at| parts.iter().filter_map(|part| part.0.get(at)).sum());
+        failures.extend(parts.iter().filter_map(|part| part.1.clone()));
+        if parts.iter().all(|(.., is_done)| *is_done) {
+            index += 1;
+            continue;
+        }
+        let [requests, messages, overload_retries, error_retries] = sums;
+        eprintln!(
+            "{:>3}% of requests, {} of {} messages, {} retries; now: {}",
+            100 * requests / total as u64,
+            thousands(messages),
+            thousands(planned),
+            overload_retries + error_retries,
+            step.name
+        );
+    }
+    Ok((sums, failures))
+}
+
+/// Works on the requested step, and responds when it is done or after [`PROGRESS_INTERVAL`].
+pub(crate) fn generate(args: &PopulationArgs, part: &Part) -> anyhow::Result<()> {
+    let population = Population { prefix: &args.common.prefix, users: args.users };
+    let (steps, run) = (population.steps(&args.common.token), &Run::new(args));
+    let counters = [&run.requests, &run.messages, &run.overload_retries, &run.error_retries];
+    part.mark();
+    scope(|scope| {
+        let (mut current, mut done) = (None, channel().1);
+        while let Some(index) = part.recv::<Option<usize>>()?
+            && let Some(step) = steps.get(index)
+        {
+            if current.replace(index) != Some(index) {
+                let (result, receiver) = channel();
+                done = receiver;
+                scope.spawn(move || result.send(run.run_step(step, part)));
+            }
+            let result = done.recv_timeout(PROGRESS_INTERVAL);
+            let is_done = !matches!(result, Err(RecvTimeoutError::Timeout));
+            result.ok().transpose()?;
+            part.send(&(counters, run.failure.get(), is_done));
+        }
+        part.mark();
+        Ok(())
+    })
+}
+
 impl<'a> Run<'a> {
     fn new(args: &'a PopulationArgs) -> Self {
         Run {
@@ -139,39 +191,14 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Runs the steps until one fails, and prints progress. `planned` counts their messages.
-    fn run_steps(&self, steps: &[Step<'_>], planned: u64) -> anyhow::Result<()> {
-        let current = &AtomicUsize::new(0);
-        scope(|scope| {
-            // The thread stops when the sender is dropped.
-            let (_running, stopped) = channel::<()>();
-            scope.spawn(move || {
-                let total: usize = steps.iter().map(|step| step.requests).sum();
-                while stopped.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                    eprintln!(
-                        "{:>3}% of requests, {} of {} messages, {} retries; now: {}",
-                        100 * self.requests.load(Relaxed) / total as u64,
-                        thousands(self.messages.load(Relaxed)),
-                        thousands(planned),
-                        self.overload_retries.load(Relaxed) + self.error_retries.load(Relaxed),
-                        steps.get(current.load(Relaxed)).map_or("", |step| step.name),
-                    );
-                }
-            });
-            for step in steps.iter().take_while(|_| self.failure.get().is_none()) {
-                self.run_step(step)?;
-                current.fetch_add(1, Relaxed);
-            }
-            Ok(())
-        })
-    }
-
-    fn run_step(&self, step: &Step<'_>) -> anyhow::Result<()> {
-        let next = AtomicUsize::new(0);
-        run_parallel(&vec![(); self.args.connections.min(step.requests)], |index, ()| {
+    fn run_step(&self, step: &Step<'_>, part: &Part) -> anyhow::Result<()> {
+        let next = AtomicUsize::new(part.index);
+        let connections = part.share(self.args.connections).take(step.requests);
+        run_parallel(&Vec::from_iter(connections), |_, &index| {
             let mut client = ApiClient::on_node(&self.args.common, index)?;
             while self.failure.get().is_none()
-                && let number = next.fetch_add(1, Relaxed)
+                && !self.args.common.is_stopped()
+                && let number = next.fetch_add(part.count, Relaxed)
                 && number < step.requests
             {
                 if let Err(error) = self.send(&mut client, (step.build)(number)) {
@@ -212,7 +239,7 @@ impl<'a> Run<'a> {
                 true => start.elapsed() >= OVERLOAD_TIMEOUT,
                 false => errors >= self.args.common.tries,
             };
-            if is_exhausted || self.failure.get().is_some() {
+            if is_exhausted || self.args.common.is_stopped() || self.failure.get().is_some() {
                 return Err(error);
             }
             if is_overload {

@@ -4,7 +4,7 @@ use std::{
     io::Write,
     net::TcpStream,
     sync::{Barrier, OnceLock},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context, ensure};
@@ -14,17 +14,15 @@ use serde_json::{Value, json};
 use crate::{
     args::{CommonArgs, RequestsArgs, Route},
     content::payload,
+    distributed::{Fleet, Part},
     engine::{nanos, schedule::Window},
     http::{Api, READ_TIMEOUT, authority_of},
     report::{
         self, Report, RequestsMeasurement,
         progress::{Progress, ProgressLine},
     },
-    stats::{
-        latency::{Latency, Summary},
-        process::Usage,
-    },
-    workload::setup::{api, create_group, new_run_id, prepare, run_parallel},
+    stats::latency::{Latency, Summary},
+    workload::setup::{api, create_group, run_parallel},
 };
 
 /// Maximum response size in bytes.
@@ -74,17 +72,51 @@ struct RequestTemplate {
 /// Runs the workload.
 pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<Report> {
     let RequestsArgs { common, route, connections, channels, size, warmup, duration } = args;
-    prepare(common)?;
-    let run = new_run_id(common.seed);
+    let mut fleet = Fleet::start(common, Instant::now(), 1, *connections, "answered")?;
+    fleet.collect::<()>()?;
+    fleet.broadcast(&())?;
+    let (before, after) = (fleet.usage()?, fleet.usage()?);
+    let (mut latency, mut bytes, mut elapsed) = (Latency::new()?, 0, Duration::ZERO);
+    for (parts, time) in fleet.collect::<(Vec<(Latency, u64)>, Duration)>()? {
+        parts.iter().try_for_each(|part| latency.merge(&part.0))?;
+        bytes += parts.iter().map(|part| part.1).sum::<u64>();
+        elapsed = elapsed.max(time);
+    }
+    let title = format!(
+        "requests   {} on {}, {connections} connections, one request in flight each",
+        route.path(),
+        common.http()
+    );
+    let settings = json!({
+        "workload": "requests",
+        "route": route.path(),
+        "target": common.http(),
+        "connections": connections,
+        "channels": channels,
+        "size": size,
+        "warmup_s": warmup.as_secs_f64(),
+        "duration_s": duration.as_secs_f64(),
+    });
+    let requested =
+        RequestsMeasurement { latency: latency.summary(), bytes, elapsed, before, after };
+    Ok(report::requests(title, settings, common, &requested))
+}
+
+pub(crate) fn generate(args: &RequestsArgs, part: &Part) -> anyhow::Result<()> {
+    let RequestsArgs { common, route, channels, size, warmup, duration, .. } = args;
+    let connections = part.share(args.connections).len();
+    let run = part.run.wrapping_add(part.index as u64);
     let templates = match route {
-        Route::Sync => conversations(common, *connections, *channels, *size, run)?,
-        Route::History => histories(common, *connections, *size, run)?,
-        Route::Send => sends(common, *connections, run),
-        Route::First => first_messages(common, *connections),
-        Route::Commands => commands(common, *connections, *size, run)?,
+        Route::Sync => conversations(common, connections, *channels, *size, run)?,
+        Route::History => histories(common, connections, *size, run)?,
+        Route::Send => sends(common, connections, run),
+        Route::First => first_messages(common, connections),
+        Route::Commands => commands(common, connections, *size, run)?,
     };
     let authorities: Vec<String> = common.all_http().map(authority_of).collect::<Result<_, _>>()?;
     let token = common.manager_token.as_deref();
+    part.send(&());
+    part.recv::<()>()?;
     let start = OnceLock::new();
     let before = OnceLock::new();
     let after = OnceLock::new();
@@ -106,11 +138,11 @@ pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<Report> {
         }
         for number in 0u64.. {
             let sent_at = Instant::now();
-            if sent_at >= end {
+            if sent_at >= end || common.is_stopped() {
                 break;
             }
             if sent_at >= begin {
-                before.get_or_init(|| (sent_at, Usage::read(common)));
+                before.get_or_init(|| (sent_at, part.mark()));
             }
             let mut body = template.body.join(&format!("{run:x}-{index}-{number}"));
             if matches!(route, Route::Send | Route::First) {
@@ -135,37 +167,14 @@ pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<Report> {
                 bytes += u64::try_from(response.len()).unwrap_or(0);
             }
         }
-        after.get_or_init(|| (Instant::now(), Usage::read(common)));
+        after.get_or_init(|| (Instant::now(), part.mark()));
         Ok((latency, bytes))
     })?;
     drop(live);
-    let (began, before) = before.get().cloned().context("nothing was measured")?;
-    let (ended, after) = after.get().cloned().context("nothing was measured")?;
-    let mut latency = Latency::new()?;
-    let mut bytes = 0;
-    for part in parts {
-        latency.merge(&part.0)?;
-        bytes += part.1;
-    }
-    let title = format!(
-        "requests   {} on {}, {connections} connections, one request in flight each",
-        route.path(),
-        common.http()
-    );
-    let settings = json!({
-        "workload": "requests",
-        "route": route.path(),
-        "target": common.http(),
-        "connections": connections,
-        "channels": channels,
-        "size": size,
-        "warmup_s": warmup.as_secs_f64(),
-        "duration_s": duration.as_secs_f64(),
-    });
-    let elapsed = ended.saturating_duration_since(began);
-    let requested =
-        RequestsMeasurement { latency: latency.summary(), bytes, elapsed, before, after };
-    Ok(report::requests(title, settings, common, &requested))
+    let (began, _) = before.get().cloned().context("nothing was measured")?;
+    let (ended, _) = after.get().cloned().context("nothing was measured")?;
+    part.send(&(parts, ended.saturating_duration_since(began)));
+    Ok(())
 }
 
 /// Creates users with `channels` conversations of one message each.

@@ -26,14 +26,22 @@ const KEYS: usize = 16;
 /// Uids per request when creating a group.
 const MEMBER_BATCH_SIZE: usize = 5_000;
 
-/// Pins the process, raises its file limit, waits for the server.
-pub(crate) fn prepare(common: &CommonArgs) -> anyhow::Result<()> {
+/// Pins this thread and those that it starts.
+pub(crate) fn pin(common: &CommonArgs) -> anyhow::Result<()> {
     if let Some(cpus) = &common.pin {
         let mut set = CpuSet::new();
         for cpu in &cpus.0 {
             set.set(*cpu).with_context(|| format!("CPU {cpu}"))?;
         }
         sched_setaffinity(Pid::from_raw(0), &set).context("--pin")?;
+    }
+    Ok(())
+}
+
+/// Pins a local generator, raises the file limit, waits for the server.
+pub(crate) fn prepare(common: &CommonArgs) -> anyhow::Result<()> {
+    if common.agents.is_empty() {
+        pin(common)?;
     }
     let (_, limit) = getrlimit(Resource::RLIMIT_NOFILE).context("file limit")?;
     setrlimit(Resource::RLIMIT_NOFILE, limit, limit).context("file limit")?;
@@ -84,7 +92,7 @@ pub(crate) fn register<'a>(
         return Ok(());
     }
     let api = api(common);
-    for uid in uids {
+    for uid in uids.take_while(|_| !common.is_stopped()) {
         let body = json!({
             "uid": uid, "token": common.token, "device_flag": 0, "device_level": 0,
         });
@@ -146,29 +154,6 @@ pub(crate) fn new_run_id(seed: u64) -> u64 {
     ChaCha8Rng::seed_from_u64(seed ^ (clock << 20) ^ process).next_u64()
 }
 
-/// An even division of connections among threads, in multiples of `unit`.
-pub(crate) struct Shares(Vec<(usize, usize)>);
-
-impl Shares {
-    pub(crate) fn new(connections: usize, unit: usize, threads: usize) -> anyhow::Result<Shares> {
-        let units = connections / unit;
-        anyhow::ensure!(units >= threads, "fewer connections than --threads");
-        let mut first = 0;
-        let parts = (0..threads).map(|i| {
-            let count = (units / threads + usize::from(i < units % threads)) * unit;
-            let part = (first, count);
-            first += count;
-            part
-        });
-        Ok(Shares(parts.collect()))
-    }
-
-    /// First connection and number of connections of each thread.
-    pub(crate) fn parts(&self) -> impl Iterator<Item = (usize, usize)> + '_ {
-        self.0.iter().copied()
-    }
-}
-
 /// Runs `work` on one thread per item. A single item runs on the calling thread.
 pub(crate) fn run_parallel<T: Sync, R: Send>(
     items: &[T],
@@ -222,6 +207,7 @@ pub(crate) fn settings(common: &CommonArgs, load: &Load, own: Value) -> Value {
         "warmup_s": load.warmup.as_secs_f64(),
         "duration_s": load.duration.as_secs_f64(),
         "threads": common.threads,
+        "connect_rate": common.connect_rate,
         "seed": common.seed,
         "payloads": "unique",
     });
@@ -236,16 +222,6 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-
-    #[test]
-    fn shares_keep_pairs_together() {
-        let parts = |n, unit, threads| -> Vec<(usize, usize)> {
-            Shares::new(n, unit, threads).unwrap().parts().collect()
-        };
-        assert_eq!(parts(10, 2, 3), [(0, 4), (4, 4), (8, 2)]);
-        assert_eq!(parts(1, 1, 1), [(0, 1)]);
-        assert!(Shares::new(2, 2, 2).is_err());
-    }
 
     #[test]
     fn parallel_work_returns_results_and_errors() {

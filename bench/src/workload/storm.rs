@@ -9,87 +9,49 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use serde_json::json;
 
 use crate::{
     args::{Sizes, StormArgs},
+    distributed::{Fleet, Part},
     engine::{
-        Engine,
+        DialStats, Engine,
         driver::step,
         http_load::{ApiClient, ApiRequest},
         nanos,
     },
-    report::{self, Report, Timed, Unit, format_number, progress::ProgressLine, thousands},
-    stats::{latency::Latency, process::Usage},
+    report::{self, Report, RequestStats, Timed, Unit, format_number, thousands},
     workload::{
         messages::dial,
         requests::with_content,
-        setup::{describe_target, new_run_id, prepare, profile, register, resolve, run_parallel},
+        setup::{describe_target, profile, register, run_parallel},
     },
 };
 
 /// Delay before retrying an incomplete sync.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The sync results of reconnected users.
-struct SyncStats {
-    /// From the beginning of the storm.
-    latency: Latency,
-    /// Users whose sync failed or lacked messages.
-    incomplete: u64,
-    first_error: Option<String>,
-}
-
 /// Runs the workload.
 pub(crate) fn storm(args: &StormArgs) -> anyhow::Result<Report> {
     let StormArgs { common, connections, missed, size, callers, .. } = args;
-    ensure!(common.threads == 1, "storm runs on one thread");
-    prepare(common)?;
-    let run = new_run_id(common.seed);
-    let uids: Vec<String> =
-        (0..*connections).map(|i| format!("{}-r{run:x}-{i}", common.prefix)).collect();
-    register(common, uids.iter())?;
-    let profile = profile(common, &Sizes::one(0), false)?;
-    let clock = Instant::now();
-    let live = ProgressLine::if_terminal(1, *connections, "connected");
-    let progress = live.as_ref().map(|live| (live, 0));
-    let (engine, calm) = dial(common, &profile, clock, &uids, progress)?;
-    drop(engine); // closes all connections
-    send_missed(args, &uids)?;
-
-    let mut engine =
-        Engine::new(&profile, resolve(common)?, common.sources(), clock, common.ping, common.spin)?;
-    let before = Usage::read(common);
-    let began = Instant::now();
-    let (back, reconnected) = channel();
-    let reconnected = Mutex::new(reconnected);
-    let (dialled, synced) = std::thread::scope(|scope| {
-        let synced = scope.spawn(|| sync(args, &uids, began, &reconnected));
-        let mut notify = |reconnected: Option<usize>| {
-            // Fails only if the sync thread failed, which is reported below.
-            reconnected.is_none_or(|at| back.send(at).is_ok())
-        };
-        let dialled = engine.dial(&uids, common.dials, common.tries, progress, &mut notify);
-        drop(back);
-        while dialled.is_ok() && !synced.is_finished() {
-            step(&mut engine, Duration::from_millis(10))?;
-        }
-        let synced = synced.join().map_err(|_| anyhow::anyhow!("a thread panicked"))?;
-        Ok::<_, anyhow::Error>((dialled?, synced?))
-    })?;
-    let elapsed = began.elapsed();
-    let after = Usage::read(common);
-    drop(live);
-    let lost = connections - engine.connected_count();
+    let mut fleet =
+        Fleet::start(common, Instant::now(), common.threads, *connections, "connected")?;
+    let calm = report::merge_dial_stats(&fleet.collect()?)?;
+    let (before, began) = (fleet.usage()?, Instant::now());
+    let dialled = report::merge_dial_stats(&fleet.call::<DialStats>(&())?)?;
+    let (after, elapsed) = (fleet.usage()?, began.elapsed());
+    let (mut synced, mut lost) = (RequestStats::new()?, 0);
+    for (stats, closed) in fleet.collect::<(RequestStats, usize)>()? {
+        synced.merge(stats)?;
+        lost += closed;
+    }
     let rate = *connections as f64 / dialled.took.as_secs_f64().max(1e-9);
     let mut failures = Vec::new();
-    if synced.incomplete > 0 {
+    if synced.failed > 0 {
         let reason = synced.first_error.as_deref().unwrap_or("?");
-        failures.push(format!(
-            "{} users did not receive all missed messages: {reason}",
-            synced.incomplete
-        ));
+        failures
+            .push(format!("{} users did not receive all missed messages: {reason}", synced.failed));
     }
     if lost > 0 {
         failures.push(format!("{lost} connections were lost"));
@@ -121,7 +83,7 @@ pub(crate) fn storm(args: &StormArgs) -> anyhow::Result<Report> {
         "connect": { "per_s": rate, "seconds": dialled.took.as_secs_f64(), "dialled_again": dialled.again },
         "calm_connack": calm.latency.summary().json(),
         "all_back_ms": elapsed.as_secs_f64() * 1e3,
-        "check": { "people": connections, "short": synced.incomplete, "connections_lost": lost },
+        "check": { "people": connections, "short": synced.failed, "connections_lost": lost },
     });
     let timed = Timed {
         lines,
@@ -139,13 +101,45 @@ pub(crate) fn storm(args: &StormArgs) -> anyhow::Result<Report> {
     Ok(report::timed(common, timed))
 }
 
+pub(crate) fn generate(args: &StormArgs, part: &Part) -> anyhow::Result<()> {
+    let args = &StormArgs { callers: args.callers.div_ceil(part.count), ..args.clone() };
+    let (common, Part { run, clock, .. }) = (&args.common, part);
+    let uid = |i| format!("{}-r{run:x}-{i}", common.prefix);
+    let uids: Vec<String> = part.share(args.connections).map(uid).collect();
+    register(common, uids.iter())?;
+    let profile = profile(common, &Sizes::one(0), false)?;
+    // Dropping this engine closes all connections.
+    part.send(&dial(common, &profile, *clock, &uids, part.progress())?.1);
+    send_missed(args, &uids)?;
+
+    let mut engine = Engine::new(common, &profile, *clock)?;
+    part.mark();
+    part.recv::<()>()?;
+    let began = Instant::now();
+    let (back, reconnected) = channel();
+    let reconnected = Mutex::new(reconnected);
+    let synced = std::thread::scope(|scope| {
+        let synced = scope.spawn(|| sync(args, &uids, began, &reconnected));
+        // Sending cannot fail, because the receiver outlives this scope.
+        part.send(&engine.dial(common, &uids, part.progress(), &mut |at| _ = back.send(at))?);
+        drop(back);
+        while !synced.is_finished() {
+            step(&mut engine, Duration::from_millis(10))?;
+        }
+        synced.join().map_err(|_| anyhow::anyhow!("a thread panicked"))?
+    })?;
+    part.mark();
+    let lost = uids.len() - engine.connected_count();
+    part.finish(&mut engine, &(synced, lost))
+}
+
 /// Sends the messages that the offline users miss.
 fn send_missed(args: &StormArgs, uids: &[String]) -> anyhow::Result<()> {
     let StormArgs { common, missed, size, callers, .. } = args;
     let indexes: Vec<usize> = (0..*callers).collect();
     run_parallel(&indexes, |_, first| {
         let mut caller = ApiClient::new(common)?;
-        for uid in uids.iter().skip(*first).step_by(*callers) {
+        for uid in uids.iter().skip(*first).step_by(*callers).take_while(|_| !common.is_stopped()) {
             let body = json!({
                 "header": { "red_dot": 1 },
                 "from_uid": format!("{uid}-friend"),
@@ -164,20 +158,22 @@ fn send_missed(args: &StormArgs, uids: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Syncs the conversations of each reconnected user until the channel closes.
+/// Syncs the conversations of each reconnected user until the channel closes. Latency counts from
+/// `began`, and a sync that lacks messages counts as failed.
 fn sync(
     args: &StormArgs,
     uids: &[String],
     began: Instant,
     reconnected: &Mutex<Receiver<usize>>,
-) -> anyhow::Result<SyncStats> {
+) -> anyhow::Result<RequestStats> {
     let StormArgs { common, missed, callers, patience, .. } = args;
     let parts = run_parallel(&vec![(); *callers], |_, ()| {
         let mut caller = ApiClient::new(common)?;
-        let mut synced = SyncStats { latency: Latency::new()?, incomplete: 0, first_error: None };
+        let mut synced = RequestStats::new()?;
         loop {
             let next = reconnected.lock().unwrap_or_else(PoisonError::into_inner).recv();
-            let Some(uid) = next.ok().and_then(|at| uids.get(at)) else {
+            let Some(uid) = next.ok().and_then(|at| uids.get(at)).filter(|_| !common.is_stopped())
+            else {
                 return Ok(synced);
             };
             let body =
@@ -200,15 +196,11 @@ fn sync(
                 }
                 std::thread::sleep(RETRY_DELAY);
             };
-            synced.incomplete += u64::from(reason.is_some());
+            synced.failed += u64::from(reason.is_some());
             synced.first_error = synced.first_error.take().or(reason);
         }
     })?;
-    let mut all = SyncStats { latency: Latency::new()?, incomplete: 0, first_error: None };
-    for part in parts {
-        all.latency.merge(&part.latency)?;
-        all.incomplete += part.incomplete;
-        all.first_error = all.first_error.or(part.first_error);
-    }
+    let mut all = RequestStats::new()?;
+    parts.into_iter().try_for_each(|part| all.merge(part))?;
     Ok(all)
 }

@@ -8,31 +8,31 @@ use std::{
 
 use anyhow::ensure;
 use base64_simd::STANDARD;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{
     args::{Sizes, StreamsArgs},
     client::{SendResult, Sink},
     content::{msg_no::MsgNo, payload},
+    distributed::{Fleet, Part},
     engine::{
         connections::Connections as _,
-        http_load::{ApiClient, ApiRequest},
+        driver::NullSink,
+        http_load::{ApiClient, ApiRequest, sleep_until},
         nanos,
         schedule::Window,
     },
-    report::{
-        self, Report, Timed, Unit, format_number,
-        progress::{Progress, ProgressLine},
-        thousands,
-    },
-    stats::{latency::Latency, process::Usage},
+    report::{self, Report, Timed, Unit, format_number, progress::Progress, thousands},
+    stats::latency::Latency,
     workload::{
         messages::dial,
-        setup::{api, describe_target, new_run_id, prepare, profile, register, run_parallel},
+        setup::{api, describe_target, profile, register, run_parallel},
     },
 };
 
 /// The results of one writer.
+#[derive(Serialize, Deserialize)]
 struct WriterStats {
     /// From an event's scheduled time to its HTTP response.
     latency: Latency,
@@ -44,9 +44,22 @@ struct WriterStats {
     last: Option<u64>,
 }
 
+/// The results of one part.
+#[derive(Serialize, Deserialize)]
+struct Findings {
+    written: Vec<WriterStats>,
+    delay: Latency,
+    out_of_order: u64,
+    duplicates: u64,
+    /// Streams that are missing or altered in the history.
+    wrong: u64,
+}
+
 /// Tracks received events. An event's ID encodes its stream and its position in that stream.
 struct Readers<'a> {
     args: &'a StreamsArgs,
+    /// The author whose streams connection 0 reads.
+    first: usize,
     window: Window,
     now: u64,
     latency: Latency,
@@ -61,99 +74,39 @@ struct Readers<'a> {
 
 /// Runs the workload.
 pub(crate) fn streams(args: &StreamsArgs) -> anyhow::Result<Report> {
-    let StreamsArgs { common, authors, deltas, every, duration, drain, .. } = args;
-    ensure!(common.threads == 1, "streams runs on one thread");
+    let StreamsArgs { common, authors, deltas, every, duration, .. } = args;
     ensure!(common.protocol == 5 || common.rpc, "streams require protocol 5 or --rpc");
     ensure!(*every >= Duration::from_millis(1), "--every must be at least 1ms");
-    prepare(common)?;
-    let run = new_run_id(common.seed);
-    let uids: Vec<String> = (0..*authors).map(|i| reader(args, run, i)).collect();
-    register(common, uids.iter())?;
-    let profile = profile(common, &Sizes::one(0), true)?;
     let clock = Instant::now();
-    let live = ProgressLine::if_terminal(1, *authors, "events");
-    let progress = live.as_ref().map(|live| (live, 0));
-    let (mut engine, dialled) = dial(common, &profile, clock, &uids, progress)?;
-    let window = Window::new(engine.now() + nanos(*every), Duration::ZERO, *duration);
-    if let Some(live) = &live {
-        live.begin(window);
-    }
-    let mut readers = Readers {
-        args,
-        window,
-        now: 0,
-        latency: Latency::new()?,
-        seen: 0,
-        last: vec![0; *authors],
-        overtaken: HashSet::new(),
-        out_of_order: 0,
-        duplicates: 0,
-    };
-    let before = Usage::read(common);
-    let indexes: Vec<usize> = (0..*authors).collect();
-    let (written, elapsed, after) = std::thread::scope(|scope| {
-        let authors =
-            scope.spawn(|| run_parallel(&indexes, |_, i| write(args, run, *i, clock, window)));
-        let mut until = None;
-        let mut ended = None;
-        let mut expected = u64::MAX;
-        let mut written = None;
-        let mut authors = Some(authors);
-        loop {
-            let now = engine.now();
-            if let Some((live, _)) = progress {
-                live.update(0, now, || Progress {
-                    done: readers.seen,
-                    errors: 0,
-                    p50: readers.latency.summary().p50 / 1000,
-                    p99: readers.latency.summary().p99 / 1000,
-                });
-            }
-            if let Some(done) = authors.take_if(|authors| authors.is_finished()) {
-                let all = done.join().map_err(|_| anyhow::anyhow!("a thread panicked"))??;
-                expected = all.iter().map(|written| written.events).sum();
-                written = Some(all);
-                ended = Some((Duration::from_nanos(now - window.begin), Usage::read(common)));
-                until = Some(now + nanos(*drain));
-            }
-            if readers.seen >= expected || until.is_some_and(|until| now >= until) {
-                break;
-            }
-            engine.turn(Duration::from_millis(10), &mut readers)?;
-            engine.flush();
-            let gone = engine.take_closed();
-            ensure!(
-                gone.is_empty(),
-                "a reader disconnected: {}",
-                gone.first().map_or(String::new(), |(_, reason)| reason.to_string())
-            );
-        }
-        let (elapsed, after) = ended.unwrap_or_default();
-        Ok::<_, anyhow::Error>((written.unwrap_or_default(), elapsed, after))
-    })?;
-    drop(live);
-    let mut latency = Latency::new()?;
-    let (mut events, mut failed, mut reason, mut checked, mut wrong) = (0, 0, None, 0, 0);
-    for (index, own) in written.iter().enumerate() {
-        latency.merge(&own.latency)?;
-        events += own.events;
-        failed += own.failed;
-        reason = reason.or(own.first_error.as_ref());
-        if let Some(last) = own.last {
-            checked += 1;
-            wrong += u64::from(!is_stored(args, run, index, last)?);
+    let mut fleet = Fleet::start(common, clock, common.threads, *authors, "events")?;
+    let (before, window) = (fleet.usage()?, fleet.window(*every, *duration));
+    fleet.broadcast(&window)?;
+    let after = fleet.usage()?;
+    let elapsed = clock.elapsed().saturating_sub(Duration::from_nanos(window.begin));
+    let (mut latency, mut delay, mut reason) = (Latency::new()?, Latency::new()?, None);
+    let [mut events, mut failed, mut checked, mut wrong, mut out_of_order, mut duplicates] = [0; 6];
+    let mut missing = 0;
+    for part in fleet.collect::<Findings>()? {
+        let acked: u64 = part.written.iter().map(|own| own.events).sum();
+        events += acked;
+        missing += acked.saturating_sub(part.delay.summary().count);
+        delay.merge(&part.delay)?;
+        wrong += part.wrong;
+        out_of_order += part.out_of_order;
+        duplicates += part.duplicates;
+        for own in part.written {
+            latency.merge(&own.latency)?;
+            failed += own.failed;
+            checked += u64::from(own.last.is_some());
+            reason = reason.or(own.first_error);
         }
     }
-    let missing = events.saturating_sub(readers.seen);
     let rate = events as f64 / elapsed.as_secs_f64().max(1e-9);
     let failures = [
-        (
-            failed,
-            format!("event requests failed; first error: {}", reason.map_or("?", String::as_str)),
-        ),
+        (failed, format!("event requests failed; first error: {}", reason.unwrap_or_default())),
         (missing, "events were acknowledged and never delivered".to_owned()),
-        (readers.out_of_order, "events were out of order".to_owned()),
-        (readers.duplicates, "events were duplicated".to_owned()),
+        (out_of_order, "events were out of order".to_owned()),
+        (duplicates, "events were duplicated".to_owned()),
         (wrong, "streams are missing or altered in the history".to_owned()),
         (u64::from(events == 0), "run without any event".to_owned()),
     ];
@@ -166,11 +119,11 @@ pub(crate) fn streams(args: &StreamsArgs) -> anyhow::Result<Report> {
             every.as_millis(),
             describe_target(common)
         ),
-        format!("connected  {} readers", dialled.latency.summary().count),
+        format!("connected  {authors} readers"),
         format!("events     {} = {}/s", thousands(events), format_number(rate)),
         format!(
             "check      {missing} missing, {} out of order, {} duplicates; {checked} streams checked, {wrong} missing or altered",
-            readers.out_of_order, readers.duplicates
+            out_of_order, duplicates
         ),
     ];
     let json = json!({
@@ -188,18 +141,87 @@ pub(crate) fn streams(args: &StreamsArgs) -> anyhow::Result<Report> {
         "check": {
             "failed": failed,
             "missing": missing,
-            "out_of_order": readers.out_of_order,
-            "again": readers.duplicates,
+            "out_of_order": out_of_order,
+            "again": duplicates,
             "looked_up": checked,
             "wrong": wrong,
         },
     });
-    let latencies = vec![("HTTP", latency.summary()), ("EVENT", readers.latency.summary())];
+    let latencies = vec![("HTTP", latency.summary()), ("EVENT", delay.summary())];
     let unit = Unit { name: "event", count: events };
     Ok(report::timed(
         common,
         Timed { lines, latencies, unit, elapsed, before, after, json, failures },
     ))
+}
+
+pub(crate) fn generate(args: &StreamsArgs, part: &Part) -> anyhow::Result<()> {
+    let (common, &Part { run, clock, .. }) = (&args.common, part);
+    let (share, progress) = (part.share(args.authors), part.progress());
+    let uids: Vec<String> = share.clone().map(|i| reader(args, run, i)).collect();
+    register(common, uids.iter())?;
+    let profile = profile(common, &Sizes::one(0), true)?;
+    let (mut engine, _) = dial(common, &profile, clock, &uids, progress)?;
+    part.mark();
+    let window = part.hold(&mut engine, &mut NullSink)?;
+    progress.inspect(|(line, _)| line.begin(window));
+    let mut readers = Readers {
+        args,
+        first: share.start,
+        window,
+        now: 0,
+        latency: Latency::new()?,
+        seen: 0,
+        last: vec![0; uids.len()],
+        overtaken: HashSet::new(),
+        out_of_order: 0,
+        duplicates: 0,
+    };
+    let indexes: Vec<usize> = share.clone().collect();
+    let written = std::thread::scope(|scope| {
+        let authors =
+            scope.spawn(|| run_parallel(&indexes, |_, i| write(args, run, *i, clock, window)));
+        let mut until = None;
+        let mut expected = u64::MAX;
+        let mut written = None;
+        let mut authors = Some(authors);
+        loop {
+            let now = engine.now();
+            if let Some((live, thread)) = progress {
+                live.update(thread, now, || Progress {
+                    done: readers.seen,
+                    errors: 0,
+                    p50: readers.latency.summary().p50 / 1000,
+                    p99: readers.latency.summary().p99 / 1000,
+                });
+            }
+            if let Some(done) = authors.take_if(|authors| authors.is_finished()) {
+                let all = done.join().map_err(|_| anyhow::anyhow!("a thread panicked"))??;
+                expected = all.iter().map(|written| written.events).sum();
+                written = Some(all);
+                part.mark();
+                until = Some(now + nanos(args.drain));
+            }
+            if readers.seen >= expected || until.is_some_and(|until| now >= until) {
+                break;
+            }
+            engine.turn(Duration::from_millis(10), &mut readers)?;
+            engine.flush();
+            let gone = engine.take_closed();
+            ensure!(
+                gone.is_empty(),
+                "a reader disconnected: {}",
+                gone.first().map_or(String::new(), |(_, reason)| reason.to_string())
+            );
+        }
+        Ok::<_, anyhow::Error>(written.unwrap_or_default())
+    })?;
+    let mut wrong = 0;
+    for (index, last) in share.zip(&written).filter_map(|(index, own)| Some((index, own.last?))) {
+        wrong += u64::from(!is_stored(args, run, index, last)?);
+    }
+    let Readers { latency: delay, out_of_order, duplicates, .. } = readers;
+    part.finish(&mut engine, &Findings { written, delay, out_of_order, duplicates, wrong })
 }
 
 fn reader(args: &StreamsArgs, run: u64, index: usize) -> String {
@@ -237,7 +259,7 @@ fn write(
         if step == 0 && due + nanos(args.every) * steps > window.end {
             break;
         }
-        std::thread::sleep(Duration::from_nanos(due.saturating_sub(nanos(clock.elapsed()))));
+        sleep_until(&args.common, clock, due)?;
         let mut body = json!({
             "channel_id": reader,
             "channel_type": 1,
@@ -354,7 +376,12 @@ impl Sink for Readers<'_> {
             return;
         }
         self.seen += 1;
-        self.latency.record(self.now.saturating_sub(due_time(self.args, self.window, at, number)));
+        self.latency.record(self.now.saturating_sub(due_time(
+            self.args,
+            self.window,
+            self.first + at,
+            number,
+        )));
     }
 }
 
@@ -376,6 +403,7 @@ mod tests {
         let window = Window::new(1_000, Duration::ZERO, Duration::from_secs(1));
         let mut readers = Readers {
             args: &args,
+            first: 0,
             window,
             now: 0,
             latency: Latency::new().unwrap(),

@@ -11,20 +11,88 @@ use serde_json::{Value, json};
 
 use crate::{
     ClosedPort, bench, eventually,
-    mock::{Fault, MockServer},
+    mock::{Fault, MockServer, tls::TlsProxy},
 };
+
+fn start(secret: &'static [u8]) -> SocketAddr {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || jindou_bench::serve(&listener, secret));
+    address
+}
+
+/// Starts two agents. Returns their secret, and the options for two threads on each.
+fn four_parts() -> (tempfile::NamedTempFile, String) {
+    const SECRET: &[u8] = b"a secret of the tests";
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    file.write_all(SECRET).unwrap();
+    let agents = format!("{},{}", start(SECRET), start(SECRET));
+    let options = format!("--threads 2 --agents {agents} --secret {}", file.path().display());
+    (file, options)
+}
+
+#[test]
+fn totals_cover_all_agents_and_threads() {
+    let (server, (_secret, parts)) = (MockServer::start(Fault::None), four_parts());
+    let pairs = "-n 10 --warmup 0s --duration 1s";
+    let manager = format!(
+        "manager --manager http://127.0.0.1:{} {pairs} --duration 200ms --rate 100",
+        server.http
+    );
+    for (line, pointer, expected) in [
+        ("idle -n 9 --hold 0s", "/ponged", 9),
+        ("storm -n 9", "/synced/count", 9),
+        ("fanout -g 5 --warmup 0s --duration 60s --messages 8", "/check/delivered", 40),
+        ("streams -n 5 --deltas 4 --every 20ms --duration 200ms", "/event/count", 30),
+        (&format!("neighbours group -g 3 {pairs} --calm-rate 2"), "/check/delivered", 40),
+        (&manager, "/check/delivered", 40),
+    ] {
+        let (verdict, json) = bench(&server, &format!("{line} --target TCP {parts}"));
+        assert_eq!((verdict, json.pointer(pointer)), (Ok(()), Some(&expected.into())), "{line}");
+    }
+    let server = MockServer::start(Fault::None);
+    let (verdict, json) =
+        bench(&server, &format!("requests send -n 3 --warmup 0s --duration 1s {parts}"));
+    assert_eq!(verdict, Ok(()));
+    assert_eq!(json["answered"], server.counts().iter().sum::<usize>());
+}
+
+#[test]
+fn day_verifies_deliveries_on_agents_over_wss() {
+    let (_secret, parts) = four_parts();
+    for fault in [Fault::None, Fault::LoseSome] {
+        let server = MockServer::start(fault);
+        let (proxy, page) = (TlsProxy::start(server.ws), tempfile::NamedTempFile::new().unwrap());
+        let target = format!(
+            "--target wss://127.0.0.1:{} --ca {}",
+            proxy.port,
+            proxy.certificate.path().display()
+        );
+        let drain = if fault == Fault::None { 30 } else { 1 };
+        let load = format!("--users 48 --speed 100 --warmup 0s --duration 2s --drain {drain}s");
+        let (verdict, json) = bench(
+            &server,
+            &format!("day {load} {target} {parts} --html {}", page.path().display()),
+        );
+        if fault == Fault::LoseSome {
+            assert!(verdict.unwrap_err().contains("never delivered"), "{json:#}");
+            assert_ne!(json["limit"]["side"], "neither");
+            continue;
+        }
+        assert_eq!((verdict, &json["check"]["foreign"]), (Ok(()), &0.into()), "{json:#}");
+        for count in [&json["reconnects"]["count"], &json["calls"]["membership"]["planned"]] {
+            assert!(count.as_u64() > Some(0), "{json:#}");
+        }
+        let page = std::fs::read_to_string(page).unwrap();
+        assert!(page.contains("<th>limit<td>") && page.contains("<th>shards<td>unknown"), "{page}");
+    }
+}
 
 #[test]
 fn agents_share_one_workload() {
     let server = MockServer::start(Fault::None);
     let mut secret = tempfile::NamedTempFile::new().unwrap();
     secret.write_all(b"a secret of the tests").unwrap();
-    let start = |secret: &'static [u8]| {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let address = listener.local_addr().unwrap();
-        std::thread::spawn(move || jindou_bench::serve(&listener, secret));
-        address
-    };
     let (one, other) = (start(b"a secret of the tests"), start(b"a secret of the tests"));
     let load = "--warmup 0s --duration 60s --messages 600 --strict --verify 1";
     let line = |agents: &str| {
@@ -44,15 +112,16 @@ fn agents_share_one_workload() {
     for (agents, body) in [
         (wrong_secret.to_string(), "check that the secrets match"),
         (closed_port.authority(), "refused"),
-        (one.to_string(), "fewer pairs of connections than agents"),
+        (format!("{one},{other}"), "fewer pairs of connections than generator threads"),
     ] {
-        let connections = if body.starts_with("fewer") { 1 } else { 2 };
-        let (verdict, _) = bench(&server, &format!("send {} -n {connections}", line(&agents)));
+        let (verdict, _) = bench(&server, &format!("send {} -n 2", line(&agents)));
         let error = verdict.unwrap_err();
         assert!(error.contains(body) && !error.contains('\n'), "{error}");
     }
-    let (verdict, _) = bench(&server, &format!("idle --target TCP --agents {one}"));
-    assert_eq!(verdict.unwrap_err(), "agents support only send and fanout");
+    // A failed part names its agent, and leaves the agent free for the next run.
+    let (verdict, _) = bench(&server, &format!("send {both} --target {}", closed_port.tcp()));
+    assert!(verdict.unwrap_err().starts_with("agent 127.0.0.1:"));
+    assert_eq!(bench(&server, &format!("send {both} -n 4")).0, Ok(()));
 }
 
 /// Starts a tester for the server on these ports. Returns its address and a request function.

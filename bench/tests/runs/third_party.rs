@@ -25,7 +25,7 @@ fn jetstream_messages_are_replicated_delivered_and_acknowledged() {
     assert_eq!((state.streams.len(), state.deleted), (2, 2));
     assert!(state.streams.iter().all(|own| own["num_replicas"] == 3 && own["storage"] == "file"));
     let (verdict, _) = bench_raw(&server, &format!("fanout {target}"));
-    assert_eq!(verdict.unwrap_err(), "JetStream targets support only send, without agents");
+    assert_eq!(verdict.unwrap_err(), "JetStream targets support only send");
 }
 
 /// Each fault affects one in 50 messages, for all 30 members.
@@ -55,8 +55,5 @@ fn third_party_fanout_is_measured_and_verified() {
     }
     let line = format!("send --target nats://127.0.0.1:{} -n 2", nats::start(HubFault::None));
     let (verdict, _) = bench_raw(&server, &line);
-    assert_eq!(
-        verdict.unwrap_err(),
-        "NATS and Centrifugo targets support only fanout and room, without agents"
-    );
+    assert_eq!(verdict.unwrap_err(), "NATS and Centrifugo targets support only fanout and room");
 }

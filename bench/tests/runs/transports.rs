@@ -95,6 +95,22 @@ fn failed_connects_are_retried() {
 }
 
 #[test]
+fn login_timeouts_lower_the_concurrency() {
+    let server = MockServer::start(Fault::LoginTimeout);
+    let (verdict, json) =
+        bench(&server, "idle --target TCP -n 400 --dials 400 --tries 4 --hold 0s");
+    assert_eq!((verdict, &json["alive"]), (Ok(()), &400.into()));
+}
+
+#[test]
+fn connect_rate_covers_all_threads() {
+    let server = MockServer::start(Fault::None);
+    let (verdict, json) =
+        bench(&server, "idle --target TCP -n 22 --threads 2 --connect-rate 40 --hold 0s");
+    assert!(verdict.is_ok() && json["connect"]["seconds"].as_f64() >= Some(0.5), "{json:#}");
+}
+
+#[test]
 fn connection_errors_fit_one_line() {
     let server = MockServer::start(Fault::RejectAll);
     let (verdict, _) = bench(&server, "send --target TCP -n 2");

@@ -104,7 +104,7 @@ fn day_mixes_messages_groups_and_reads() {
     }
     assert!(count("/check/delivered") > 2 * count("/check/acked"), "groups have four receivers");
     let (verdict, _) = bench(&server, "day party --target TCP");
-    assert!(verdict.unwrap_err().contains("neither support, office, live nor a file"));
+    assert!(verdict.unwrap_err().contains("neither messenger, support, office, live nor a file"));
 }
 
 #[test]

@@ -61,6 +61,13 @@ pub(super) fn section(title: &str, named: &[NamedReport<'_>], rows: fn(&Value) -
     table + "</table>"
 }
 
+pub(super) fn capacity(report: &Value) -> Rows {
+    let rows =
+        [("limit", "/limit/side"), ("reason", "/limit/reason"), ("shards", "/shards/summary")];
+    let row = |(label, path): (&str, _)| Some((label.to_owned(), plain(report.pointer(path)?)?));
+    rows.into_iter().filter_map(row).collect()
+}
+
 pub(super) fn environment(report: &Value) -> Rows {
     let field = |name: &str| report.get("environment")?.get(name);
     let has_agents = report.pointer("/generators/0").is_some();

@@ -36,6 +36,9 @@ pub(crate) fn render_page(named: &[NamedReport<'_>]) -> String {
     for one in named {
         page.push_str(&verdict(one, named.len() > 1));
     }
+    if named.iter().any(|one| one.report.get("limit").is_some()) {
+        page.push_str(&details::section("Capacity", named, details::capacity));
+    }
     page.push_str(&details::section("Environment", named, details::environment));
     page.push_str(&metrics_table(named));
     // For a single report, plot each round as a line.

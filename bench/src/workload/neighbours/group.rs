@@ -58,10 +58,8 @@ pub(super) fn disturb(
     };
     let schedule =
         Schedule::new(begin, end, args.disturbance_rate(), Arrivals::Uniform, common.seed);
-    // The measured clients' two phases use `run` and `run + 1`.
-    let run = run.wrapping_add(2);
     let window = Window { start: begin, begin, end };
-    let mut chat = Traffic::new(layout, Pace::Open(schedule), run, window, u64::MAX)?;
+    let mut chat = Traffic::new(layout, Pace::Open(schedule), *run, window, u64::MAX)?;
     let watch = Observers { usage: None, progress: None, monitor: None };
     drive(&mut engine, &mut chat, window, nanos(args.pairs.drain), &watch)?;
     let tally = engine.client_stats();

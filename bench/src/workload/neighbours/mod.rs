@@ -17,13 +17,13 @@ use requests::RequestTemplate;
 
 use crate::{
     args::{Disturbance, NeighboursArgs, Pairs},
-    engine::{connections::Connections as _, nanos, schedule::Window},
     report::{self, ClientMeasurement, Neighbour, Report},
-    workload::{pairs::UserPairs, setup::describe_target},
+    workload::{
+        pairs::{self, UserPairs},
+        setup::describe_target,
+    },
 };
 
-/// Delay between the phases, so that the disturbance thread is notified in time.
-const LEAD_TIME: Duration = Duration::from_millis(50);
 /// Niceness of the disturbance thread. On a shared CPU, the measured latency must reflect the
 /// server, not the generator.
 const NICENESS: i32 = 19;
@@ -89,15 +89,15 @@ fn run_clients(
 ) -> anyhow::Result<ClientMeasurement> {
     let RunContext { args, persons } = context;
     is_ready.recv().context("the disturbance could not be set up")?;
-    let (mut engine, dialled) = persons.dial()?;
+    let (mut fleet, dialled) = persons.dial()?;
     let rate = args.calm_rate * persons.uids.len() as f64;
-    let window = Window::new(engine.now(), args.pairs.warmup, args.pairs.duration);
-    let quiet = persons.phase(&mut engine, 0, rate, window)?;
-    let window = Window::new(engine.now() + nanos(LEAD_TIME), Duration::ZERO, args.pairs.duration);
+    let window = fleet.window(args.pairs.warmup, args.pairs.duration);
+    let quiet = pairs::phase(&mut fleet, rate, window)?;
+    let window = fleet.window(Duration::ZERO, args.pairs.duration);
     // Fails only if the other thread failed, which is reported when it is joined.
     let _ = window_tx.send((window.begin, window.end));
-    let disturbed = persons.phase(&mut engine, 1, rate, window)?;
-    Ok(ClientMeasurement { dialled, tally: engine.client_stats(), quiet, disturbed })
+    let disturbed = pairs::phase(&mut fleet, rate, window)?;
+    Ok(ClientMeasurement { dialled, tally: pairs::finish(fleet)?, quiet, disturbed })
 }
 
 /// The report's title lines.

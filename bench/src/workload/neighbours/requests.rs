@@ -60,6 +60,7 @@ pub(super) fn disturb(
         schedule,
         end,
         connection_count: HTTP_CONNECTIONS,
+        uses_all_nodes: false,
         item: request.item,
     };
     Ok(Some(Neighbour::Requests(calls.run(&args.common, &write)?)))

@@ -1,16 +1,15 @@
 //! Finds the peak rate of `send` in a closed loop, then offers a multiple of it in an open loop.
 
-use std::{sync::OnceLock, time::Instant};
+use std::time::Instant;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use serde_json::{Value, json};
 
 use super::{Applied, observe};
 use crate::{
-    args::{Load, OverloadArgs, SendArgs, Workload},
-    engine::{nanos, schedule::Window},
+    args::{Load, OverloadArgs, SendArgs},
     report::{Report, thousands_f},
-    workload::messages::{RunHooks, run_messages},
+    workload::messages,
 };
 
 const FACTOR_MAX: f64 = 100.0;
@@ -25,7 +24,7 @@ pub(crate) fn run(args: &OverloadArgs) -> anyhow::Result<Report> {
         send.load.rate.is_none() && send.load.knee.is_none() && send.load.messages.is_none(),
         "overload sets its own rate: --rate, --knee and --messages do not apply"
     );
-    let closed = run_messages(&Workload::Send(send.clone()), &RunHooks::NONE)?;
+    let (closed, _) = messages::send(send, Instant::now(), false)?;
     let peak = goodput(&closed);
     ensure!(peak > 0.0, "no send was acknowledged while measuring the peak");
     let clock = Instant::now();
@@ -54,16 +53,8 @@ fn goodput(report: &Report) -> f64 {
 
 fn offer(send: &SendArgs, rate: f64, clock: Instant) -> anyhow::Result<Applied> {
     let load = Load { rate: Some(rate.ceil()), ..send.load.clone() };
-    let started: OnceLock<(Instant, Window)> = OnceLock::new();
-    let hooks = RunHooks {
-        on_start: &|since, window| _ = started.set((since, window)),
-        // A generator that is behind must stop on time too, because recovery counts from then.
-        monitor: Some(&|_, now| started.get().is_none_or(|(_, window)| now < window.end)),
-        ..RunHooks::NONE
-    };
-    let report = run_messages(&Workload::Send(SendArgs { load, ..send.clone() }), &hooks)?;
-    let (since, window) = started.get().context("the load did not start")?;
-    let offset = nanos(since.duration_since(clock));
+    // A generator that is behind must stop on time too, because recovery counts from then.
+    let (report, window) = messages::send(&SendArgs { load, ..send.clone() }, clock, true)?;
     let accepted = report.json.pointer("/check/acked").and_then(Value::as_u64).unwrap_or(0);
-    Ok(Applied { report, span: offset + window.start..offset + window.end, accepted })
+    Ok(Applied { report, span: window.start..window.end, accepted })
 }

@@ -13,14 +13,15 @@ use std::{
 
 use anyhow::{Context, ensure};
 use memchr::memmem;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{Applied, observe_users};
 use crate::{
     args::{Observation, PopulationArgs, ReadKind, ReadsArgs},
+    distributed::{Fleet, Part},
     engine::{http_load::ApiClient, nanos},
     report::{self, Report, RequestStats, RequestsMeasurement, thousands},
-    stats::process::Usage,
     workload::{
         population::{MESSAGE, Population, Request, SYNC_MESSAGES},
         requests::StatusError,
@@ -29,6 +30,7 @@ use crate::{
 };
 
 /// Shared by all connections, because a histogram for each of thousands would be large.
+#[derive(Serialize, Deserialize)]
 struct Tally {
     stats: RequestStats,
     /// Overload responses by status.
@@ -95,68 +97,16 @@ fn apply(
     clock: Instant,
 ) -> anyhow::Result<Applied> {
     let PopulationArgs { common, users, connections, backoff } = &args.population;
-    let (count, objects) = match args.kind {
-        ReadKind::Sync | ReadKind::Unchanged => (population.busy_count(), "lists"),
-        ReadKind::History => (population.history_count(), "chats"),
-        ReadKind::Hall => (population.hall_member_count(), "members"),
-        ReadKind::Search => (*connections, "users"),
-    };
-    let build = |number, connection| match args.kind {
-        ReadKind::Sync => population.sync(number),
-        ReadKind::Unchanged => population.unchanged_sync(number),
-        ReadKind::History => population.history(number),
-        ReadKind::Hall => population.hall_history(number),
-        // A user may run only two searches at a time.
-        ReadKind::Search => population.search(connection),
-    };
-    let rejected = BTreeMap::from([(429, 0), (503, 0)]);
-    let tally = Mutex::new(Tally { stats: RequestStats::new()?, rejected });
-    let next = AtomicUsize::new(0);
-    let (before, start) = (Usage::read(common), Instant::now());
-    run_parallel(&vec![(); *connections], |index, ()| {
-        let mut client = match &args.client_api {
-            Some(urls) => ApiClient::for_users(urls, index)?,
-            None => ApiClient::on_node(common, index)?,
-        };
-        let mut retry = None;
-        while start.elapsed() < args.duration {
-            let number = retry.take().unwrap_or_else(|| next.fetch_add(1, Relaxed));
-            if args.once && number >= count {
-                break;
-            }
-            let request = build((offset + number) % count, index);
-            if args.client_api.is_some() {
-                client.set_user(request.reader(), &common.token);
-            }
-            let sent_at = Instant::now();
-            let result = read(&mut client, &request);
-            let latency = nanos(sent_at.elapsed());
-            let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
-            let error = match result {
-                Ok((bytes, messages)) => {
-                    tally.stats.latency.record(latency);
-                    tally.stats.bytes += bytes as u64;
-                    tally.stats.items += messages as u64;
-                    continue;
-                }
-                Err(error) => error,
-            };
-            if let Some(error) = error.downcast_ref::<StatusError>().filter(|e| e.is_overload()) {
-                *tally.rejected.entry(error.status).or_default() += 1;
-                retry = Some(number);
-            } else {
-                tally.stats.failed += 1;
-                tally.stats.first_error.get_or_insert_with(|| format!("{error:#}"));
-                client.use_next_node();
-            }
-            drop(tally);
-            sleep(args.duration.saturating_sub(start.elapsed()).min(*backoff));
-        }
-        Ok(())
-    })?;
-    let (elapsed, after) = (start.elapsed(), Usage::read(common));
-
-    let Tally { stats, rejected } = tally.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let (count, objects) = objects(args, population);
+    let mut fleet = Fleet::start(common, clock, 1, *connections, "answered")?;
+    let (before, start) = (fleet.usage()?, Instant::now());
+    fleet.broadcast(&offset)?;
+    let (after, elapsed) = (fleet.usage()?, start.elapsed());
+    let (mut stats, mut rejected) = (RequestStats::new()?, BTreeMap::from([(429, 0), (503, 0)]));
+    for part in fleet.collect::<Tally>()? {
+        stats.merge(part.stats)?;
+        part.rejected.into_iter().for_each(|(status, n)| *rejected.entry(status).or_default() += n);
+    }
     let RequestStats { latency, failed, first_error, bytes, items, .. } = stats;
     let (kind, latency) = (args.kind.name(), latency.summary());
     let target = args.client_api.as_deref().unwrap_or(common.http());
@@ -194,6 +144,78 @@ fn apply(
         .extend(first_error.map(|error| format!("{failed} reads failed; first: {error}")));
     let begin = nanos(start.duration_since(clock));
     Ok(Applied { report, span: begin..begin + nanos(elapsed), accepted: latency.count })
+}
+
+/// The number and name of the objects that are read in turn.
+fn objects(args: &ReadsArgs, population: Population<'_>) -> (usize, &'static str) {
+    match args.kind {
+        ReadKind::Sync | ReadKind::Unchanged => (population.busy_count(), "lists"),
+        ReadKind::History => (population.history_count(), "chats"),
+        ReadKind::Hall => (population.hall_member_count(), "members"),
+        ReadKind::Search => (args.population.connections, "users"),
+    }
+}
+
+pub(crate) fn generate(args: &ReadsArgs, part: &Part) -> anyhow::Result<()> {
+    let PopulationArgs { common, users, connections, backoff } = &args.population;
+    let population = Population { prefix: &common.prefix, users: *users };
+    let (count, _) = objects(args, population);
+    let build = |number, connection| match args.kind {
+        ReadKind::Sync => population.sync(number),
+        ReadKind::Unchanged => population.unchanged_sync(number),
+        ReadKind::History => population.history(number),
+        ReadKind::Hall => population.hall_history(number),
+        // A user may run only two searches at a time.
+        ReadKind::Search => population.search(connection),
+    };
+    let tally = Mutex::new(Tally { stats: RequestStats::new()?, rejected: BTreeMap::new() });
+    let next = AtomicUsize::new(part.index);
+    part.mark();
+    let (offset, start) = (part.recv::<usize>()?, Instant::now());
+    run_parallel(&Vec::from_iter(part.share(*connections)), |_, &index| {
+        let mut client = match &args.client_api {
+            Some(urls) => ApiClient::for_users(urls, index)?,
+            None => ApiClient::on_node(common, index)?,
+        };
+        let mut retry = None;
+        while start.elapsed() < args.duration && !common.is_stopped() {
+            let number = retry.take().unwrap_or_else(|| next.fetch_add(part.count, Relaxed));
+            if args.once && number >= count {
+                break;
+            }
+            let request = build((offset + number) % count, index);
+            if args.client_api.is_some() {
+                client.set_user(request.reader(), &common.token);
+            }
+            let sent_at = Instant::now();
+            let result = read(&mut client, &request);
+            let latency = nanos(sent_at.elapsed());
+            let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
+            let error = match result {
+                Ok((bytes, messages)) => {
+                    tally.stats.latency.record(latency);
+                    tally.stats.bytes += bytes as u64;
+                    tally.stats.items += messages as u64;
+                    continue;
+                }
+                Err(error) => error,
+            };
+            if let Some(error) = error.downcast_ref::<StatusError>().filter(|e| e.is_overload()) {
+                *tally.rejected.entry(error.status).or_default() += 1;
+                retry = Some(number);
+            } else {
+                tally.stats.failed += 1;
+                tally.stats.first_error.get_or_insert_with(|| format!("{error:#}"));
+                client.use_next_node();
+            }
+            drop(tally);
+            sleep(args.duration.saturating_sub(start.elapsed()).min(*backoff));
+        }
+        Ok(())
+    })?;
+    part.mark();
+    part.send(&tally);
+    Ok(())
 }
 
 /// Explains why the responses were not the work that `kind` is meant to measure.

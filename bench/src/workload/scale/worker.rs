@@ -5,23 +5,25 @@
 
 use std::{
     ffi::OsString,
-    io::{BufRead, BufReader, Write, stdin, stdout},
+    io::{BufRead, BufReader, Write, read_to_string, stdin, stdout},
     ops::Range,
-    process::{Child, ChildStdout, Stdio},
+    process::Stdio,
     sync::mpsc::{Receiver, channel},
     thread::scope,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use nix::time::ClockId;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::value::RawValue;
 
-use super::{group, join, reconnect::Pool, room};
+use super::{group, reconnect::Pool, room};
 use crate::{
     args::{Command, CommonArgs, Workload, try_parse},
     client::Sink,
-    workload::setup::Shares,
+    distributed::{Fleet, Part},
+    engine::nanos,
 };
 
 pub(super) const POLL_TIMEOUT: Duration = Duration::from_millis(20);
@@ -38,77 +40,66 @@ struct Assignment {
     arguments: Vec<String>,
     run: u32,
     users: Range<usize>,
-    /// The origin of the run's clock, on the system's monotonic clock.
-    epoch: Duration,
+    /// Workers on this machine.
+    threads: usize,
+    /// The origin of the run's clock, in ns on the system's monotonic clock.
+    epoch: i128,
 }
 
-/// The parent's handle. Dropping it ends the process.
-pub(super) struct Worker {
-    child: Child,
-    output: BufReader<ChildStdout>,
+/// Divides the users among at least `--threads` workers per machine, and waits until all are online.
+pub(super) fn start_all(
+    common: &CommonArgs,
+    run: u32,
+    (users, per_worker): (usize, usize),
+    clock: Instant,
+) -> anyhow::Result<Fleet<'_>> {
+    let threads = users.div_ceil(common.machines()).div_ceil(per_worker).max(common.threads);
+    let mut fleet = Fleet::start(common, clock, threads, users, "delivered")?;
+    fleet.call::<()>(&(run, users))?;
+    Ok(fleet)
 }
 
-impl Worker {
-    /// Divides the users among workers and waits until all are online.
-    pub(super) fn start_all(
-        common: &CommonArgs,
-        run: u32,
-        (user_count, per_worker): (usize, usize),
-        clock: Instant,
-    ) -> anyhow::Result<Vec<Self>> {
-        let epoch = monotonic()?.saturating_sub(clock.elapsed());
-        let shares = Shares::new(user_count, 1, user_count.div_ceil(per_worker))?;
-        let workers = shares.parts().map(|(first, count)| {
-            let arguments = common.argv.clone();
-            Self::start(&Assignment { arguments, run, users: first..first + count, epoch })
+/// Starts a part's worker, and relays its messages until the run ends.
+pub(crate) fn relay(common: &CommonArgs, part: &Part) -> anyhow::Result<()> {
+    let (run, users) = part.recv()?;
+    let epoch = i128::from(nanos(monotonic()?)) - i128::from(nanos(part.clock.elapsed()));
+    let (arguments, threads) = (common.argv.clone(), common.threads);
+    let assignment = Assignment { arguments, run, users: part.share(users), threads, epoch };
+    let mut command = std::process::Command::new(std::env::current_exe()?);
+    command.args(["bench", "worker"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut child = command.stderr(Stdio::piped()).spawn().context("start a worker process")?;
+    let pipes = child.stdin.take().zip(child.stdout.take()).zip(child.stderr.take());
+    let ((mut input, output), errors) = pipes.context("worker has no pipes")?;
+    scope(|scope| {
+        scope.spawn(|| {
+            BufReader::new(output)
+                .lines()
+                .map_while(Result::ok)
+                .for_each(|line| part.send_json(Ok(line)));
+            let reason = read_to_string(errors).unwrap_or_default();
+            part.send_json(Err(anyhow!("worker process failed: {}", reason.trim())));
         });
-        workers.collect()
-    }
-
-    fn start(assignment: &Assignment) -> anyhow::Result<Self> {
-        let mut command = std::process::Command::new(std::env::current_exe()?);
-        command.args(["bench", "worker"]).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().context("start a worker process")?;
-        let output = BufReader::new(child.stdout.take().context("worker has no output")?);
-        let mut worker = Worker { child, output };
-        worker.call::<()>(assignment)?;
-        Ok(worker)
-    }
-
-    /// Sends a request to all workers at once and returns their responses.
-    pub(super) fn call_all<T: DeserializeOwned + Send>(
-        workers: &mut [Self],
-        request: &(impl Serialize + Sync),
-    ) -> anyhow::Result<Vec<T>> {
-        scope(|scope| {
-            let calls: Vec<_> =
-                workers.iter_mut().map(|worker| scope.spawn(|| worker.call(request))).collect();
-            calls.into_iter().map(|call| join(call)?).collect()
-        })
-    }
-
-    fn call<T: DeserializeOwned>(&mut self, request: &impl Serialize) -> anyhow::Result<T> {
-        let input = self.child.stdin.as_mut().context("worker has no input")?;
-        write(input, request).and_then(|()| read(&mut self.output)).context("worker process failed")
-    }
-}
-
-impl Drop for Worker {
-    fn drop(&mut self) {
+        let mut result = write(&mut input, &assignment);
+        while result.is_ok() {
+            result = part.recv::<Box<RawValue>>().and_then(|request| write(&mut input, &request));
+        }
         // Both fail only if the process is already gone.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+        let _ = (child.kill(), child.wait());
+        result
+    })
 }
 
 /// The main function of a worker process. It inherits its CPU affinity and file limit.
 pub(crate) fn serve() -> anyhow::Result<()> {
-    let Assignment { arguments, run, users, epoch } = read(&mut stdin().lock())?;
+    let Assignment { arguments, run, users, threads, epoch } = read(&mut stdin().lock())?;
+    let elapsed = u64::try_from(i128::from(nanos(monotonic()?)) - epoch)?;
     let clock =
-        Instant::now().checked_sub(monotonic()?.saturating_sub(epoch)).context("invalid epoch")?;
-    let Ok(Command::Run(workload)) = try_parse(arguments.into_iter().map(OsString::from)) else {
+        Instant::now().checked_sub(Duration::from_nanos(elapsed)).context("invalid epoch")?;
+    let Ok(Command::Run(mut workload)) = try_parse(arguments.into_iter().map(OsString::from))
+    else {
         bail!("invalid worker arguments");
     };
+    workload.common_mut().threads = threads;
     if let Workload::Group(args) = &workload {
         group::members::serve(args, run, users, clock)
     } else if let Workload::Room(args) = &workload {

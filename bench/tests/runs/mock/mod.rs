@@ -40,6 +40,8 @@ pub enum Fault {
     RejectSome,
     /// Closes every second connection before CONNACK.
     HangUp,
+    /// Logins are slow, and time out if more than 64 are in progress.
+    LoginTimeout,
     /// Rejects every CONNECT with reason 2.
     RejectAll,
     /// Acknowledges and delivers every message but does not store every 50th.
@@ -80,6 +82,7 @@ struct State {
     stored: HashMap<String, Vec<Option<Value>>>,
     messages: i64,
     connects: u32,
+    logins: u32,
 }
 
 type Shared = Arc<Mutex<State>>;
@@ -135,6 +138,7 @@ fn client(mut socket: TcpStream, transport: Transport, shared: &Shared, fault: F
             return;
         };
         let mut out = Vec::new();
+        let is_login = session.is_none();
         let mut feed = inbound.feed(&mut buffer[..size]);
         loop {
             let json = feed.is_json() == Some(true);
@@ -259,9 +263,11 @@ fn client(mut socket: TcpStream, transport: Transport, shared: &Shared, fault: F
             }
         }
         drop(feed);
-        if let Some((uid, entry)) = &session {
+        // Locked until CONNACK is written, so that no RECV precedes it.
+        let mut state = is_login.then(|| shared.lock().unwrap());
+        if let (Some((uid, entry)), Some(state)) = (&session, &mut state) {
             inbound.set_version(entry.version);
-            shared.lock().unwrap().sessions.insert(uid.clone(), entry.clone());
+            state.sessions.insert(uid.clone(), entry.clone());
         }
         if writer.lock().unwrap().write_all(&out).is_err() {
             return;
@@ -278,6 +284,14 @@ fn put(framing: Framing, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
 fn hangs_up(shared: &Shared, fault: Fault) -> bool {
     let mut state = shared.lock().unwrap();
     state.connects += 1;
+    if fault == Fault::LoginTimeout {
+        state.logins += 1;
+        let is_late = state.logins > 64;
+        drop(state);
+        thread::sleep(10 * SLOW_DELAY);
+        shared.lock().unwrap().logins -= 1;
+        return is_late;
+    }
     fault == Fault::HangUp && state.connects.is_multiple_of(2)
 }
 

@@ -75,8 +75,14 @@ pub(super) fn churn(
     let GroupArgs { common, groups, members, online, channel_type, churn, .. } = plan.args;
     let Some(rate) = *churn else { return RequestStats::new() };
     let schedule = Schedule::new(span.start, span.end, rate, Arrivals::Uniform, 0);
-    let calls =
-        HttpLoad { clock, schedule, end: span.end, connection_count: CHURN_CONNECTIONS, item: "" };
+    let calls = HttpLoad {
+        clock,
+        schedule,
+        end: span.end,
+        connection_count: CHURN_CONNECTIONS,
+        uses_all_nodes: false,
+        item: "",
+    };
     calls.run(common, &|call| {
         let (path, first) = match call % 2 {
             0 => ("/channel/subscriber_add", members),

@@ -16,10 +16,11 @@ use anyhow::ensure;
 use audit::Findings;
 use plan::Plan;
 
-use super::{Applied, join, observe, reconnect::Pool, senders::Senders, tag::Tag, worker::Worker};
+use super::{Applied, join, observe, reconnect::Pool, senders::Senders, tag::Tag, worker};
 use crate::{
     args::{GroupArgs, Sizes, Via},
     client::Profile,
+    distributed::Fleet,
     engine::nanos,
     report::Report,
     workload::setup::{prepare, profile},
@@ -41,7 +42,7 @@ pub(crate) fn run(args: &GroupArgs) -> anyhow::Result<Report> {
         backend::create_groups(plan)?;
     }
     let online = args.groups * args.online;
-    let mut workers = Worker::start_all(common, plan.run, (online, args.per_worker), clock)?;
+    let mut workers = worker::start_all(common, plan.run, (online, args.per_worker), clock)?;
     let profile = Profile {
         verify: 0,
         sync_once: args.via == Via::Command,
@@ -59,7 +60,6 @@ pub(crate) fn run(args: &GroupArgs) -> anyhow::Result<Report> {
 
 fn validate(plan: Plan<'_>) -> anyhow::Result<()> {
     let GroupArgs { common, groups, members, online, no_ack, senders, via, churn, .. } = plan.args;
-    ensure!(common.threads == 1, "group uses worker processes: set --per-worker, not --threads");
     ensure!(online <= members, "--online exceeds --members");
     ensure!(no_ack <= online, "--no-ack exceeds --online");
     ensure!(
@@ -96,7 +96,7 @@ fn apply(
     plan: Plan<'_>,
     clock: Instant,
     clients: Option<Senders<'_>>,
-    workers: &mut [Worker],
+    workers: &mut Fleet<'_>,
 ) -> anyhow::Result<Applied> {
     let start = nanos(clock.elapsed());
     let span = start..start + nanos(plan.args.duration);
@@ -116,7 +116,7 @@ fn apply(
     sleep(Duration::from_nanos(span.end).saturating_sub(clock.elapsed()));
     let accepted = log.accepted();
     let mut findings = Findings::new()?;
-    Worker::call_all(workers, &accepted)?.into_iter().try_for_each(|part| findings.merge(part))?;
+    workers.call(&accepted)?.into_iter().try_for_each(|part| findings.merge(part))?;
     let report = report::build(plan.args, &log, &findings, &churn)?;
     Ok(Applied { report, span, accepted: accepted.len() as u64 })
 }

@@ -15,10 +15,11 @@ use audit::Findings;
 use report::Phase;
 use viewers::Request;
 
-use super::{Applied, observe, reconnect::Pool, senders::Senders, tag::Tag, worker::Worker};
+use super::{Applied, observe, reconnect::Pool, senders::Senders, tag::Tag, worker};
 use crate::{
     args::{Arrivals, RoomArgs, Sizes},
     client::{Profile, any::ServerKind},
+    distributed::Fleet,
     engine::{nanos, schedule::Schedule},
     report::Report,
     stats::process,
@@ -47,8 +48,8 @@ pub(crate) fn run(args: &RoomArgs) -> anyhow::Result<Report> {
         // Scripts read this line to find the room's leader.
         eprintln!("created room {room}");
     }
-    let mut workers = Worker::start_all(common, run, (args.viewers, args.per_worker), clock)?;
-    let join = || Phase::measure(common, || Worker::call_all::<()>(&mut workers, &Request::Join));
+    let mut workers = worker::start_all(common, run, (args.viewers, args.per_worker), clock)?;
+    let join = || Phase::measure(common, || workers.call::<()>(&Request::Join));
     let joins = is_im.then(join).transpose()?.map(|(_, phase)| phase);
     let profile = Profile {
         channel: room.clone(),
@@ -69,7 +70,6 @@ fn room_id(args: &RoomArgs, run: u32) -> String {
 
 fn validate(args: &RoomArgs, is_im: bool) -> anyhow::Result<()> {
     let RoomArgs { common, viewers, senders, hosts, rate, size, duration, .. } = args;
-    ensure!(common.threads == 1, "room uses worker processes: set --per-worker, not --threads");
     ensure!(
         is_im || *senders == 1 && !hosts,
         "NATS and Centrifugo targets support one sender, without --hosts"
@@ -94,7 +94,7 @@ fn validate(args: &RoomArgs, is_im: bool) -> anyhow::Result<()> {
 fn apply(
     args: &RoomArgs,
     senders: Senders<'_>,
-    workers: &mut [Worker],
+    workers: &mut Fleet<'_>,
     joins: Option<&Phase>,
 ) -> anyhow::Result<Applied> {
     let start = senders.now();
@@ -103,7 +103,7 @@ fn apply(
     let ((log, parts), load) = Phase::measure(&args.common, || {
         let log =
             senders.run(std::iter::from_fn(|| schedule.take(u64::MAX)), args.drain, |_| true)?;
-        let parts = Worker::call_all(workers, &Request::Verify(log.accepted()))?;
+        let parts = workers.call(&Request::Verify(log.accepted()))?;
         Ok((log, parts))
     })?;
     let mut findings = Findings::new()?;
