@@ -82,7 +82,9 @@ pub(crate) fn drive(
             None => 5_000_000,
         };
         connections.turn(Duration::from_nanos(next.min(100_000_000)), traffic)?;
-        let closed = connections.take_closed();
+        let mut closed = connections.take_closed();
+        let retries = closed.extract_if(.., |(conn_id, _)| traffic.reconnects.retry(*conn_id));
+        traffic.counts.redials += (retries.count() + traffic.reconnects.retry_expired(now)) as u64;
         if !closed.is_empty() {
             traffic.on_closed(&closed);
         }

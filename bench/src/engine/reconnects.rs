@@ -4,7 +4,10 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use crate::{content::mix, engine::schedule::Schedule};
+use crate::{
+    content::mix,
+    engine::{DIAL_TIMEOUT, nanos, schedule::Schedule},
+};
 
 /// Time between batches, in ns. Each one scans the ledgers.
 const BATCH_INTERVAL: u64 = 50_000_000;
@@ -15,6 +18,9 @@ const AWAY_MAX: usize = 256;
 #[derive(Default)]
 pub(crate) struct Reconnects {
     pub(crate) schedule: Option<Schedule>,
+    /// Attempts per reconnect, and the failed ones of each reconnecting client.
+    pub(crate) tries: u32,
+    failures: BTreeMap<usize, u32>,
     /// Reconnecting clients, each with the time of its dial once it has disconnected.
     pub(super) away: BTreeMap<usize, Option<u64>>,
     /// The last login of each client that has reconnected; `u64::MAX` if it is away or lost.
@@ -26,6 +32,21 @@ pub(crate) struct Reconnects {
 }
 
 impl Reconnects {
+    /// Moves a failed connection to the next batch, if it was logging in and has attempts left.
+    pub(super) fn retry(&mut self, conn_id: usize) -> bool {
+        let failures = self.failures.entry(conn_id).or_default();
+        *failures = failures.saturating_add(1);
+        *failures < self.tries && self.away.get_mut(&conn_id).and_then(Option::take).is_some()
+    }
+
+    /// Retries the logins that got no response, and returns their number.
+    pub(super) fn retry_expired(&mut self, now: u64) -> usize {
+        let is_expired = |dialled: u64| now > dialled + nanos(DIAL_TIMEOUT);
+        let expired = self.away.iter().filter(|(_, dialled)| dialled.is_some_and(is_expired));
+        let expired: Vec<usize> = expired.map(|(conn_id, _)| *conn_id).collect();
+        expired.into_iter().filter(|conn_id| self.retry(*conn_id)).count()
+    }
+
     /// Returns the clients, out of `count`, to reconnect now, and selects the next batch.
     /// `is_settled` tells whether all messages that were due up to a time are.
     pub(super) fn advance(
@@ -54,8 +75,25 @@ impl Reconnects {
             {
                 self.online_since.insert(conn_id, u64::MAX);
                 self.away.insert(conn_id, None);
+                self.failures.remove(&conn_id);
             }
         }
         leaving
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unanswered_login_is_retried_within_the_limit() {
+        let (mut all, timeout) =
+            (Reconnects { tries: 2, ..Reconnects::default() }, nanos(DIAL_TIMEOUT));
+        let retries = [timeout, timeout + 1, timeout + 1].map(|now| {
+            all.away.insert(3, Some(0));
+            all.retry_expired(now)
+        });
+        assert_eq!(retries, [0, 1, 0]);
     }
 }

@@ -30,8 +30,9 @@ pub(crate) fn day(
     rows.extend((reconnect_rate > 0.0).then_some(("reconnects", reconnects)));
     report.lines.extend(table(&rows));
     if reconnect_rate > 0.0 {
-        report.lines.push(format!("reconnects {}", thousands(reconnects.count)));
+        report.lines.push(format!("reconnects {}, {} retries", reconnects.count, counts.redials));
         report.add("reconnects", reconnects.json());
+        report.add("reconnect_retries", counts.redials.into());
     }
     let mut calls = Map::new();
     for (index, (name, stats)) in reads.iter().enumerate() {
@@ -70,6 +71,7 @@ pub(crate) fn day(
         others_lag: !is_all_taken
             || is_short(Some(reconnect_rate), load.warmup + load.duration, reconnects.count)
             || is_slow(&counts.reconnects)
+            || counts.redials > 0
             || reads.iter().any(|(_, stats)| {
                 is_slow(&stats.latency) || stats.latency.summary().count < stats.planned * 98 / 100
             }),

@@ -58,8 +58,9 @@ pub(crate) struct Counts {
     pub(crate) last_latency: Latency,
     /// Scheduled time to the actual SEND.
     pub(crate) lateness: Latency,
-    /// Dial to CONNACK, for planned reconnects.
+    /// Dial to CONNACK, for planned reconnects, and their retries.
     pub(crate) reconnects: Latency,
+    pub(crate) redials: u64,
     /// Whether server backpressure delayed open-loop sends.
     pub(crate) held_back: bool,
     /// Time series of the measurement window.
@@ -103,6 +104,7 @@ impl Counts {
             last_latency: Latency::new()?,
             lateness: Latency::new()?,
             reconnects: Latency::new()?,
+            redials: 0,
             held_back: false,
             series: Series::new(window.begin, window.end),
             samples: Samples::default(),
@@ -150,6 +152,7 @@ impl Counts {
         self.last_latency.merge(&other.last_latency)?;
         self.lateness.merge(&other.lateness)?;
         self.reconnects.merge(&other.reconnects)?;
+        self.redials += other.redials;
         self.held_back |= other.held_back;
         self.series.merge(&other.series)?;
         self.rest.undelivered += other.rest.undelivered;

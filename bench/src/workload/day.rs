@@ -95,6 +95,7 @@ pub(crate) fn generate(args: &DayArgs, part: &Part) -> anyhow::Result<()> {
     let run = |index| part.run.wrapping_add(index as u64);
     let mut traffic = Traffic::new(layout, pace, run(part.index), window, u64::MAX)?;
     traffic.reconnects.schedule = Some(runner.schedule(rates.reconnects / part.count as f64));
+    traffic.reconnects.tries = common.tries;
     traffic.shared =
         SharedGroups::new(shared, (0..part.count).map(run).collect(), runner.engine.now());
     let group = |number| mix.group_id(&name, number);

@@ -108,6 +108,18 @@ fn day_mixes_messages_groups_and_reads() {
 }
 
 #[test]
+fn failed_reconnects_are_retried() {
+    let (server, mix) = (MockServer::start(Fault::HangUp), tempfile::NamedTempFile::new().unwrap());
+    let text =
+        "users = 2\nthink = '50ms'\npersons = { share = 3, contacts = 1 }\nreconnects.share = 1";
+    std::fs::write(&mix, text).unwrap();
+    let line = format!("day {} --target TCP --warmup 0s --duration 2s", mix.path().display());
+    let (verdict, json) = bench(&server, &line);
+    assert!(verdict.is_ok() && json["reconnect_retries"].as_u64() > Some(0), "{json:#}");
+    assert_eq!(json["reconnect_retries"], json["reconnects"]["count"]);
+}
+
+#[test]
 fn storm_syncs_missed_messages() {
     let server = MockServer::start(Fault::None);
     // The mock stores a message before it responds, so retries never change the result.
