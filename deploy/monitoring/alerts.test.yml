@@ -621,3 +621,17 @@ tests:
             exp_annotations:
               summary: A restore has paused retention. To resume, run jindou cluster unpause retention.
               runbook_url: docs/operate/troubleshooting.md#pausedafterrestore
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_dedupe_window_seconds{instance="bad",shard="0"}', values: '900x10' }
+      - { series: 'jindou_dedupe_window_seconds{instance="bad",shard="1"}', values: '59x10' }
+      - { series: 'jindou_dedupe_window_seconds{instance="ok",shard="0"}', values: '60x6 5x3' }
+    alert_rule_test:
+      - alertname: DeduplicationWindowShort
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: A send that is retried within a minute may be stored twice.
+              runbook_url: docs/operate/troubleshooting.md#deduplicationwindowshort

@@ -176,6 +176,14 @@ groups:
           summary: A connection limit has been reached.
           runbook_url: docs/operate/troubleshooting.md#connectionsrefused
 
+      - alert: DeduplicationWindowShort
+        expr: min without (shard) (jindou_dedupe_window_seconds) < 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A send that is retried within a minute may be stored twice.
+          runbook_url: docs/operate/troubleshooting.md#deduplicationwindowshort
+
   - name: jindou-storage
     rules:
       - alert: DiskStalled

@@ -86,6 +86,12 @@ const SHARD_METRICS: &[(&str, Kind, ShardGetter, &str)] = &[
         "Deduplication records evicted early; a retry of such a send is stored again.",
     ),
     (
+        "jindou_dedupe_window_seconds",
+        Gauge,
+        |v| v.dedupe_window_ms / 1_000,
+        "Age up to which a retried send is deduplicated: the lowest among the Raft groups led here.",
+    ),
+    (
         "jindou_proposals_total",
         Counter,
         |v| v.proposals,

@@ -243,6 +243,9 @@ pub struct ShardMetrics {
     /// Gauge: sends awaiting a result.
     #[rkyv(with = Skip)]
     pub sends_waiting: u64,
+    /// Gauge: the shortest deduplication window of the Raft groups that this shard leads.
+    #[rkyv(with = Skip)]
+    pub dedupe_window_ms: u64,
     /// Change events applied as a leader.
     #[rkyv(with = Skip)]
     pub message_changes: u64,

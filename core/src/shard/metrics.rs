@@ -18,6 +18,9 @@ impl Shard {
             unacked,
             online_users: count(self.presence.user_count()),
             raft_groups_leading: count(led().count()),
+            dedupe_window_ms: led()
+                .filter_map(|(_, raft_group)| raft_group.dedupe.cut_age_ms(self.ctx.now.unix_ms))
+                .fold(self.ctx.settings.dedupe_window.ms, u64::min),
             channels_cached: count(channels),
             users_cached: count(users),
             streams_cached: count(streams),

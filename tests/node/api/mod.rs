@@ -6,6 +6,7 @@ mod change_routes;
 mod client;
 mod command_messages;
 mod conversations;
+mod deduplication;
 mod large_datasets;
 mod metrics_history;
 mod open_api;

@@ -41,6 +41,8 @@ pub(crate) struct Dedupe {
     by_digest: HashTable<RecordRef>,
     /// Checkpoints of when this replica had applied which records (`Now::mono_ms`). Not replicated.
     marks: VecDeque<(u64, u64)>,
+    /// The entry time of the last record evicted before its expiry. Not replicated.
+    last_cut_ms: Option<i64>,
 }
 
 /// A send's digest and result.
@@ -288,6 +290,7 @@ impl Dedupe {
             }
             if !is_expired {
                 cut += oldest.end - self.first;
+                self.last_cut_ms = Some(oldest.time_ms);
             }
             self.remove_until(oldest.end);
             self.entries.pop_front();
@@ -300,6 +303,11 @@ impl Dedupe {
             self.entries.shrink_to(room);
         }
         cut
+    }
+
+    /// The age of the newest send that the count limit has evicted.
+    pub(crate) fn cut_age_ms(&self, unix_ms: i64) -> Option<u64> {
+        Some(u64::try_from(unix_ms.saturating_sub(self.last_cut_ms?)).unwrap_or(0))
     }
 
     /// The number of records before record `number`.
@@ -382,6 +390,20 @@ mod tests {
             dedupe.close_entry(n.into(), 0, window(64), &mut Vec::new());
         }
         assert_eq!((dedupe.records.len(), dedupe.records.capacity()), (64, 72));
+    }
+
+    /// The sizing guide states this figure. One record per entry is the worst case.
+    #[test]
+    fn full_window_takes_100_bytes_per_record() {
+        let (mut dedupe, channel) = (Dedupe::default(), ChannelId::new("g", 2));
+        for id in 0..100_000 {
+            dedupe.insert(digest_of_id(&channel, id), (id, 0));
+            dedupe.close_entry(id.cast_unsigned(), 0, window(1_024), &mut Vec::new());
+        }
+        let size = dedupe.records.capacity() * size_of::<Record>()
+            + dedupe.entries.capacity() * size_of::<EntrySpan>()
+            + dedupe.by_digest.allocation_size();
+        assert!(size <= 100 * 1_024, "{size}");
     }
 
     /// Record numbers grow without limit, but the index stores only their low 32 bits.
