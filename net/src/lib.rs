@@ -47,6 +47,7 @@ pub use crate::{
             allowed_cpus, make_background_thread, shard_count_default, use_short_time_slices,
             uses_all_cpus,
         },
+        cpu_topology::pinning_order,
         driver::{Driver, Machine},
         handle::{Clock, DrainGuard, Handle},
         probe::{DriverChoice, DriverKind, Probe, ProbeError, probe},

@@ -195,6 +195,23 @@ pub(crate) fn set_affinity(cpus: &[usize]) -> io::Result<()> {
     Ok(())
 }
 
+/// This thread's NUMA memory policy, an `MPOL_` constant.
+pub(crate) fn memory_policy() -> io::Result<libc::c_int> {
+    let (mut mode, none): (libc::c_int, usize) = (0, 0);
+    // SAFETY: without a node mask, the kernel writes only `mode`.
+    let result =
+        unsafe { libc::syscall(libc::SYS_get_mempolicy, &raw mut mode, none, none, none, none) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(mode) }
+}
+
+/// Sets this thread's NUMA memory policy. `nodes` is a bit mask.
+pub(crate) fn set_memory_policy(mode: libc::c_int, nodes: u64) -> io::Result<()> {
+    // SAFETY: the kernel reads at most 64 bits of `nodes`.
+    let result =
+        unsafe { libc::syscall(libc::SYS_set_mempolicy, mode, &raw const nodes, 64_usize) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
 /// Increases this thread's nice value.
 pub(crate) fn lower_priority(steps: i32) {
     // SAFETY: takes no pointer. On Linux the priority is that of the calling thread.

@@ -9,18 +9,24 @@ pub fn allowed_cpus() -> io::Result<Vec<usize>> {
     sys::affinity()
 }
 
-/// The default shard count: one per CPU, and at least 1. With four or more CPUs, one is left for
-/// the storage threads.
+/// The default shard count. From four CPUs, one is left for storage threads and interrupts, and
+/// above 16, up to a quarter. The counts are rounded so that Raft groups divide evenly among them.
 pub fn shard_count_default(cpu_count: usize) -> u16 {
-    let count = if cpu_count >= 4 { cpu_count - 1 } else { cpu_count.max(1) };
+    let three_quarters = cpu_count - cpu_count / 4;
+    let count = match cpu_count {
+        0..=3 => cpu_count.max(1),
+        4..=16 => cpu_count - 1,
+        17..=26 => three_quarters.next_multiple_of(4),
+        _ => three_quarters.next_multiple_of(8),
+    };
     u16::try_from(count).unwrap_or(u16::MAX).min(1 << 10)
 }
 
-/// Whether the shard count suggests a dedicated machine: it equals the CPU count or the default.
+/// Whether the shard count suggests a dedicated machine: from the default up to the CPU count.
 /// With fewer shards the CPUs are probably shared, and a pinned shard could wait while other CPUs
 /// are idle.
 pub fn uses_all_cpus(shard_count: u16, cpu_count: usize) -> bool {
-    usize::from(shard_count) == cpu_count || shard_count == shard_count_default(cpu_count)
+    shard_count >= shard_count_default(cpu_count) && usize::from(shard_count) <= cpu_count
 }
 
 /// Assigns CPUs to shards round-robin. Returns an empty list, meaning no pinning, if `cpus` is
@@ -33,9 +39,21 @@ pub(crate) fn assign_cpus(cpus: &[usize], shard_count: u16) -> Vec<usize> {
         .collect()
 }
 
-/// Binds the calling thread to a CPU.
+/// Binds the calling thread to a CPU. Call it before allocating: the kernel's default policy then
+/// takes new pages from that CPU's NUMA node, while it has any.
 pub(crate) fn pin(cpu: usize) -> io::Result<()> {
-    sys::set_affinity(&[cpu])
+    sys::set_affinity(&[cpu])?;
+    // `numactl --interleave` suits only the threads that move. Unlike MPOL_LOCAL, the default lets
+    // NUMA balancing migrate the pages that the allocator reuses from other threads.
+    if memory_is_interleaved() {
+        sys::set_memory_policy(libc::MPOL_DEFAULT, 0)?;
+    }
+    Ok(())
+}
+
+/// Containers may deny the query, and then also deny setting a policy.
+fn memory_is_interleaved() -> bool {
+    sys::memory_policy().is_ok_and(|mode| mode == libc::MPOL_INTERLEAVE)
 }
 
 /// The shortest scheduler time slice that Linux accepts.
@@ -85,6 +103,8 @@ mod tests {
                 && uses_all_cpus(3, 4)
                 && uses_all_cpus(4, 4)
                 && uses_all_cpus(15, 16)
+                && uses_all_cpus(24, 32)
+                && uses_all_cpus(31, 32)
         );
         assert!(
             !uses_all_cpus(1, 2)
@@ -103,6 +123,21 @@ mod tests {
         })
         .join()
         .unwrap();
+    }
+
+    #[test]
+    fn pinning_ends_interleaving_but_keeps_a_binding() {
+        let cpu = allowed_cpus().unwrap().into_iter().next().unwrap();
+        for (inherited, expected) in
+            [(libc::MPOL_INTERLEAVE, libc::MPOL_DEFAULT), (libc::MPOL_BIND, libc::MPOL_BIND)]
+        {
+            let shard = std::thread::spawn(move || {
+                let is_supported = sys::set_memory_policy(inherited, u64::MAX).is_ok();
+                pin(cpu).unwrap();
+                assert_eq!(sys::memory_policy().ok(), is_supported.then_some(expected));
+            });
+            shard.join().unwrap();
+        }
     }
 
     fn niceness() -> i32 {

@@ -1,6 +1,7 @@
 //! Shard threads, the event loop, the monoio runtime and CPU placement.
 
 pub(crate) mod cpu_affinity;
+pub(crate) mod cpu_topology;
 pub(crate) mod driver;
 pub(crate) mod handle;
 pub(crate) mod notify;
