@@ -21,7 +21,7 @@ use jindou_cluster::control::{
 use jindou_core::{
     model::{
         content_epoch::{self, SEQ_MARGIN},
-        id::{NodeId, SlotLayout},
+        id::NodeId,
     },
     release::{CURRENT, PREVIOUS},
 };
@@ -169,11 +169,7 @@ fn options(config: &Config, plan: &Plan, keeps_webhooks: bool) -> anyhow::Result
          {old_ids:?}: set it to the ID that this node will start with (the default is {node_id})"
     );
     let old_group_count = old.raft_groups.saturating_sub(1);
-    let mut layout = node::slot_layout(config, None);
-    if config.cluster.group_count.is_none() {
-        // This machine may be smaller than those of the cluster.
-        layout = SlotLayout::shared(layout.slot_count, layout.group_count.max(old_group_count));
-    }
+    let layout = node::layout::for_restore(config, old.slots, old_group_count);
     let dedupe_per_slot = config.core.dedupe_window.count_max;
     Ok(RestoreOptions {
         path: config.data_dir.clone(),

@@ -19,7 +19,7 @@ const SHARED: &str = "profile tokenAuthOn managerUID managerToken clientJwt. cus
     clientApi.deviceFlags clientApi.editTime clientApi.recallTime disable jsonrpcDialect \
     clientCommands messageIdstrOn peerChannelIdOn whitelistOffOfPerson conversation. auth.users \
     jwt.secret jwt.expire jwt.issuer webhook. channel. agent. datasource. hooks. plugin.required \
-    cluster.slotCount cluster.healAfter limits.connectionPerUserMax limits.sendRatePerChannelMax \
+    cluster.healAfter limits.connectionPerUserMax limits.sendRatePerChannelMax \
     limits.dedupe limits.uidMax limits.channelIdMax retention. backup.destination backup.interval \
     backup.archiveOn backup.retention backup.verifyInterval backup.encryptionKey stressTesters";
 /// Addresses and paths among them. Each node may have its own, but all or none need one.

@@ -73,8 +73,8 @@ keys! {
         ROOT_DIR = text("rootDir", "", "base directory for all files of this node; empty: $HOME/wukongim");
         DATA_DIR = text("dataDir", "", "database directory; empty: {rootDir}/data");
         DRIVER = key("driver", Kind::Choice(&["auto", "io_uring", "epoll"]), "auto", "network I/O driver; auto: io_uring if the kernel allows it; io_uring: fail to start if it does not");
-        SHARDS = int("shards", "0", 0, 1024, "threads that own connections and channels; 0: one per core, less one for storage with 4 or more cores, and at most one per 256MiB of memory (RAM or the cgroup limit)");
-        PINNING = key("pinning", Kind::Choice(&["auto", "always", "never"]), "auto", "pin each shard to a CPU; auto: if the shard count equals the number of available CPUs or the default shard count");
+        SHARDS = int("shards", "0", 0, 1024, "threads that own connections and channels; 0: one per CPU, less one from 4 CPUs and up to a quarter above 16, and at most one per 256MiB of memory (RAM or the cgroup limit)");
+        PINNING = key("pinning", Kind::Choice(&["auto", "always", "never"]), "auto", "pin each shard to a CPU, physical cores first; auto: if the shard count is between its default and the number of available CPUs");
     }
     "Listeners" {
         ADDR = text("addr", "tcp://0.0.0.0:5100", "client TCP listener");
@@ -210,8 +210,8 @@ keys! {
         CLUSTER_SECRET = text("cluster.secret", "", "shared secret for peer authentication; empty: generated at bootstrap and stored by the cluster, and any host that can reach cluster.addr can join").secret().security();
         PREVIOUS_CLUSTER_SECRET = text("cluster.previousSecret", "", "also accepted from peers while cluster.secret is rotated").secret().security();
         ACCEPT_GENERATED_SECRET = flag("cluster.acceptGeneratedSecret", false, "also accept the generated secret from peers while cluster.secret is introduced in a running cluster").security();
-        SLOT_COUNT = int("cluster.slotCount", "64", 1, 4096, "number of slots (hash buckets); identical on all nodes and fixed at the first start");
-        GROUP_COUNT = int("cluster.groupCount", "0", 0, 4096, "Raft groups that share the slots of a new cluster, rounded up to a divisor of slotCount; raise it if the cluster will grow to many more cores; a joining node adopts the cluster's value; 0: three for each shard of this node, at least 16");
+        SLOT_COUNT = int("cluster.slotCount", "0", 0, 4096, "number of slots (hash buckets), fixed at the first start; 0: the stored value, else the cluster's, else 64, or a multiple of 64 for more than 64 Raft groups");
+        GROUP_COUNT = int("cluster.groupCount", "0", 0, 4096, "Raft groups that share the slots of a new cluster, rounded up to a divisor of slotCount; raise it if the cluster will grow to many more cores; a joining node adopts the cluster's value; 0: one per shard of the initial nodes, counting at least three nodes, and at least 16");
         SLOT_REPLICAS = int("cluster.slotReplicaCount", "0", 0, 7, "replicas of each slot; 0: derived from the node count (1, 2, 3, 3, then 5)");
         CHANNEL_REPLICAS = int("cluster.channelReplicaCount", "0", 0, 7, "replicas of each channel; channels are stored in slots, so the larger of this and slotReplicaCount applies");
         HEAL_AFTER = time("cluster.healAfter", "30m", s(1), s(30 * DAY), "time after which the replicas of an offline node are rebuilt on spare nodes, unless it is drained; off: never. The metadata leader's value applies");

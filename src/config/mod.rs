@@ -432,10 +432,10 @@ impl Config {
     }
 
     /// A hash of the settings that must match on all nodes, compared when a node joins.
-    pub fn fingerprint(&self) -> u64 {
+    pub fn fingerprint(&self, slot_count: u16) -> u64 {
         let text = format!(
-            "slots {} uid {} channel {}",
-            self.cluster.slot_count, self.core.uid_size_max, self.core.channel_id_size_max,
+            "slots {slot_count} uid {} channel {}",
+            self.core.uid_size_max, self.core.channel_id_size_max,
         );
         fnv1a_64(text.as_bytes())
     }

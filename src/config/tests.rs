@@ -53,7 +53,7 @@ fn defaults_match_v2() {
     assert_eq!(c.listen.manager.as_ref().unwrap().port, 5300);
     assert_eq!(c.listen.demo.as_ref().unwrap().port, 5172);
     assert_eq!(c.listen.wss, None);
-    assert_eq!((c.cluster.node_id, c.cluster.slot_count), (1001, 64));
+    assert_eq!((c.cluster.node_id, c.cluster.slot_count), (1001, None));
     assert_eq!(c.jwt.secret, None);
     assert_eq!(c.jwt.expire, Duration::from_secs(30 * 86_400));
     assert_eq!(c.manager_users[0].name, "guest");
@@ -510,14 +510,13 @@ fn closed_profile_reports_missing_requirements() {
 
 #[test]
 fn fingerprint_covers_cluster_wide_settings() {
-    let base = config("", &[]).fingerprint();
+    let base = config("", &[]).fingerprint(64);
     assert_eq!(
         base,
-        config("cluster: {nodeId: 7}\nlimits: {httpBodyMax: 64KiB}", &[]).fingerprint()
+        config("cluster: {nodeId: 7}\nlimits: {httpBodyMax: 64KiB}", &[]).fingerprint(64)
     );
-    for file in ["cluster: {slotCount: 128}", "limits: {channelIdMax: 99}"] {
-        assert_ne!(base, config(file, &[]).fingerprint(), "{file}");
-    }
+    assert_ne!(base, config("", &[]).fingerprint(128));
+    assert_ne!(base, config("limits: {channelIdMax: 99}", &[]).fingerprint(64));
 }
 
 #[test]

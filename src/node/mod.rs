@@ -10,6 +10,7 @@ mod fd_budget;
 mod health;
 mod http_api;
 mod integration_settings;
+pub(crate) mod layout;
 mod listeners;
 pub(crate) mod pauses;
 mod process_metrics;
@@ -28,10 +29,9 @@ use std::sync::Arc;
 use jindou_net::{Counters, ShardWaker, Stop};
 
 pub(crate) use self::{
-    cluster::token_from, integration_settings::plugin_dir, settings::slot_layout,
-    startup::partitioning,
+    cluster::token_from, integration_settings::plugin_dir, startup::partitioning,
 };
-pub use self::{pauses::is_drill, restart::Exit, settings::group_count_advice, signals::Signals};
+pub use self::{layout::group_count_advice, pauses::is_drill, restart::Exit, signals::Signals};
 use crate::config::Config;
 
 /// Runs a node until it is stopped or must restart, and returns after a clean drain. Calls

@@ -1,10 +1,12 @@
-//! Restarts a node to enter or leave a drill, or an empty one with the Raft group count of the
+//! Restarts a node to enter or leave a drill, or an empty one with the slot layout of the
 //! cluster that it is joining.
 
 use std::{
     process,
     sync::{Arc, OnceLock},
 };
+
+use jindou_core::model::id::SlotLayout;
 
 use super::{
     RunningShards,
@@ -26,8 +28,8 @@ pub enum Exit {
 /// A handle with which shards request a restart. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct RestartHandle {
-    /// Set by a request, with the new count if it changes.
-    raft_group_count: Arc<OnceLock<Option<u16>>>,
+    /// Set by a request, with the new layout if it changes.
+    layout: Arc<OnceLock<Option<SlotLayout>>>,
     /// Whether a stop request preceded the restart; the first writer wins.
     is_stop_requested: Arc<OnceLock<bool>>,
     running: Arc<OnceLock<RunningShards>>,
@@ -36,20 +38,19 @@ pub(super) struct RestartHandle {
 
 impl RestartHandle {
     pub(super) fn new(running: Arc<OnceLock<RunningShards>>, watchdog: ShutdownWatchdog) -> Self {
-        Self {
-            raft_group_count: Arc::default(),
-            is_stop_requested: Arc::default(),
-            running,
-            watchdog,
-        }
+        Self { layout: Arc::default(), is_stop_requested: Arc::default(), running, watchdog }
     }
 
     /// Shuts the node down for a restart, if it is running. Later calls have no effect.
-    pub(super) fn request(&self, raft_group_count: Option<u16>) {
+    pub(super) fn request(&self, layout: Option<SlotLayout>) {
         let Some(running) = self.running.get() else { return };
-        if self.raft_group_count.set(raft_group_count).is_ok() {
-            if let Some(raft_groups) = raft_group_count {
-                tracing::info!(raft_groups, "restarting to match the cluster's Raft group count");
+        if self.layout.set(layout).is_ok() {
+            if let Some(SlotLayout { slot_count: slots, group_count: raft_groups }) = layout {
+                tracing::info!(
+                    slots,
+                    raft_groups,
+                    "restarting to match the cluster's slots and Raft groups"
+                );
             } else {
                 tracing::info!("restarting to enter or leave a drill");
             }
@@ -68,10 +69,7 @@ impl RestartHandle {
     }
 
     /// After shutdown, the argument of [`Self::request`]; `None`: do not restart.
-    pub(super) fn requested(&self) -> Option<Option<u16>> {
-        self.raft_group_count
-            .get()
-            .copied()
-            .filter(|_| !self.is_stop_requested.get_or_init(|| false))
+    pub(super) fn requested(&self) -> Option<Option<SlotLayout>> {
+        self.layout.get().copied().filter(|_| !self.is_stop_requested.get_or_init(|| false))
     }
 }

@@ -19,7 +19,7 @@ use jindou_core::{
 use jindou_integrations::webhook::Subscriptions;
 use jindou_net::{
     DriverChoice, HttpSettings, MeshSettings, NetSettings, PerAddressLimit, ShardAffinity,
-    uses_all_cpus,
+    pinning_order, uses_all_cpus,
 };
 
 use super::shutdown_watchdog::ShutdownTimeouts;
@@ -39,32 +39,6 @@ fn ms(time: Duration) -> u64 {
 /// The number of shard threads.
 pub(super) fn shard_count(config: &Config) -> u16 {
     u16::try_from(config.runtime.shards).unwrap_or(1).clamp(1, 1024)
-}
-
-/// Minimum default number of Raft groups, which leaves room to add nodes.
-const RAFT_GROUP_COUNT_MIN: u16 = 16;
-/// The assumed size of a new cluster.
-const NODE_COUNT: u16 = 3;
-
-/// The stored slot layout or, for a new cluster of machines like this one, just enough Raft groups
-/// for each shard to lead one ([decision 0002](../../docs/internals/decisions/0002-slots-and-groups.md)).
-pub(crate) fn slot_layout(config: &Config, stored: Option<SlotLayout>) -> SlotLayout {
-    let slot_count = config.cluster.slot_count;
-    match (stored, config.cluster.group_count) {
-        (Some(stored), _) => SlotLayout { slot_count, ..stored },
-        (None, Some(target)) => SlotLayout::shared(slot_count, target),
-        (None, None) => {
-            let target = shard_count(config).saturating_mul(NODE_COUNT);
-            SlotLayout::shared(slot_count, target.max(RAFT_GROUP_COUNT_MIN))
-        }
-    }
-}
-
-/// Advice if a new cluster of the listed nodes, each like this one, would have shards that lead nothing.
-pub fn group_count_advice(config: &Config) -> Option<String> {
-    let shards = usize::from(shard_count(config)) * config.cluster.init_nodes.len().max(1);
-    let groups = slot_layout(config, None).group_count;
-    (shards > groups.into()).then(|| format!("a new cluster of such nodes has {shards} shards but {groups} Raft groups, which limits write throughput; set cluster.slotCount and cluster.groupCount to at least {shards} before the first start"))
 }
 
 pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
@@ -165,13 +139,14 @@ pub(super) fn driver(config: &Config) -> DriverChoice {
 }
 
 /// The CPUs that shards are bound to, of those that the process may use.
-pub(super) fn pinned_cpus(config: &Config, allowed: Vec<usize>) -> Vec<usize> {
+pub(super) fn pinned_cpus(config: &Config, allowed: &[usize]) -> Vec<usize> {
     let is_pinned = match config.runtime.pinning {
         Pinning::Auto => uses_all_cpus(shard_count(config), allowed.len()),
         Pinning::Always => true,
         Pinning::Never => false,
     };
-    if is_pinned { allowed } else { Vec::new() }
+    let read = |path: &str| std::fs::read_to_string(path).ok();
+    if is_pinned { pinning_order(allowed, read) } else { Vec::new() }
 }
 
 pub(super) fn api(config: &Config) -> ApiSettings {
@@ -431,25 +406,5 @@ batch: {sizeMax: 32KiB}
         };
         assert_eq!(["", "msg.notify", "msg.offline"].map(subscriptions), [true, true, false]);
         assert!(!api(&config("", &[])).message_webhook_on);
-    }
-
-    #[test]
-    fn more_groups_are_advised_for_more_shards() {
-        let nodes = [("WK_CLUSTER_NODEID", "1"), ("WK_CLUSTER_INITNODES", "1@a:1 2@b:1")];
-        let of = |text| group_count_advice(&config(text, &nodes));
-        assert_eq!(of("shards: 32"), None);
-        assert!(of("shards: 33").is_some_and(|text| text.contains("66 shards but 64 Raft groups")));
-    }
-
-    #[test]
-    fn raft_group_count_is_derived_unless_stored() {
-        let of = |text: &str, stored| slot_layout(&config(text, &[]), stored).group_count;
-        assert_eq!(of("shards: 2", None), 16);
-        assert_eq!(of("shards: 8", None), 32, "24 does not divide 64");
-        assert_eq!(of("shards: 64", None), 64);
-        assert_eq!(of("{shards: 2, cluster: {slotCount: 100}}", None), 20);
-        assert_eq!(of("{shards: 2, cluster: {slotCount: 4}}", None), 4);
-        assert_eq!(of("cluster: {groupCount: 40}", None), 64);
-        assert_eq!(of("cluster: {groupCount: 4}", Some(SlotLayout::one_to_one(64))), 64);
     }
 }

@@ -70,9 +70,9 @@ impl RunningNode {
         result?;
         tracing::info!(target: FOCUS, "stopped");
         match restart.requested() {
-            Some(raft_group_count) => {
-                if let Some(count) = raft_group_count {
-                    storage.dir().reset_group_count(count)?;
+            Some(layout) => {
+                if let Some(layout) = layout {
+                    storage.dir().reset_layout(layout)?;
                 }
                 Ok(Exit::Restart { ignores_hangup: signals.ignores_hangup() })
             }

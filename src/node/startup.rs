@@ -73,7 +73,7 @@ pub(super) fn start(
     let api_ports = listeners.api_ports();
     let watchdog = ShutdownWatchdog::start(config.limits.drain_time_max)?;
 
-    let layout = settings::slot_layout(config, DataDir::read_layout(&config.data_dir)?);
+    let layout = super::layout::at_startup(config, DataDir::read_layout(&config.data_dir)?);
     let peers = config.cluster.init_nodes.len().saturating_sub(1);
     let fd_budget =
         FdBudget::new(file_max, shard_count, listeners.count(), peers, layout.group_count)
@@ -184,7 +184,7 @@ pub(super) fn start(
     let shards = jindou_net::start(
         &ShardsSettings {
             shard_count,
-            cpus: settings::pinned_cpus(config, cpus),
+            cpus: settings::pinned_cpus(config, &cpus),
             driver: driver.kind,
             net: NetSettings {
                 accept_count: fd_budget.accept_count,
@@ -206,7 +206,7 @@ pub(super) fn start(
         // Storage failed before it could stop the shards.
         stop.drain();
     }
-    tracing::info!(target: FOCUS, version = env!("JINDOU_VERSION"), node = config.cluster.node_id, shards = shard_count, partitions = storage.partition_count(), data_dir = %config.data_dir.display(), "node started");
+    tracing::info!(target: FOCUS, version = env!("JINDOU_VERSION"), node = config.cluster.node_id, shards = shard_count, slots = layout.slot_count, raft_groups = layout.group_count, partitions = storage.partition_count(), data_dir = %config.data_dir.display(), "node started");
     systemd::notify("READY=1", "node started");
     Ok(RunningNode {
         shards,

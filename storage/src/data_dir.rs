@@ -215,10 +215,9 @@ impl DataDir {
         }
     }
 
-    /// Sets the Raft group count for the next open. No data group may have stored anything yet.
-    pub fn reset_group_count(&self, group_count: u16) -> Result<(), DirError> {
+    /// Sets the slot layout for the next open. No data group may have stored anything yet.
+    pub fn reset_layout(&self, layout: SlotLayout) -> Result<(), DirError> {
         let Some(format) = Format::read(&self.root)? else { return Ok(()) };
-        let layout = SlotLayout { group_count, ..format.layout };
         Format { layout, ..format }.write(&self.root)
     }
 

@@ -18,6 +18,7 @@ mod client_api;
 mod drain;
 mod health;
 mod large_group;
+mod layout;
 mod node_loss;
 mod purge;
 mod removal;

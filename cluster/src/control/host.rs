@@ -180,6 +180,9 @@ pub trait Host: 'static {
     /// and never if all nodes have the same count.
     fn restart_with_group_count(&self, _raft_group_count: u16) {}
 
+    /// Restarts this empty node if adopting a slot count gives it this [`Settings::fingerprint`].
+    fn restart_with_fingerprint(&self, _fingerprint: u64) {}
+
     /// The names of what a restore has paused in this cluster.
     fn pauses(&self) -> Vec<String> {
         Vec::new()

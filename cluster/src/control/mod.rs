@@ -76,7 +76,7 @@ use jindou_storage::Storage;
 use openraft::AsyncRuntime;
 
 use self::{
-    bootstrap::{Bootstrap, negotiation::PeerGroupCount, state::BootstrapState},
+    bootstrap::{Bootstrap, state::BootstrapState},
     client::Client,
     handlers::Handler,
     health::{Availability, SharedOffer},
@@ -90,7 +90,7 @@ use self::{
 use crate::Runtime;
 
 pub use self::{
-    bootstrap::negotiation::Introduction,
+    bootstrap::negotiation::{Introduction, PeerGroupCount},
     clock_sampler::SharedClocks,
     error::{ControlError, HostError},
     host::{Host, Settings},
@@ -128,11 +128,9 @@ impl ControlShared {
         self.bootstrap.on_claimed(node, cluster_id);
     }
 
-    /// Records that a dialled node has a different Raft group count. `is_fixed`: it cannot adopt
-    /// ours.
-    pub fn observe_group_count(&self, raft_group_count: u16, is_fixed: bool) {
-        let seen = if is_fixed { PeerGroupCount::Fixed } else { PeerGroupCount::Negotiable };
-        self.bootstrap.on_group_count(seen(raft_group_count));
+    /// Records that a dialled node has a different Raft group count.
+    pub fn observe_group_count(&self, count: PeerGroupCount) {
+        self.bootstrap.on_group_count(count);
     }
 }
 

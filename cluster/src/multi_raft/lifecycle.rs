@@ -34,8 +34,7 @@ use crate::{
         voting::VotingState,
     },
     multi_raft::{Groups, GroupsError, Options},
-    placement,
-    types::{GroupId, METADATA_GROUP, Node, Raft},
+    types::{GroupId, Node, Raft},
 };
 
 /// Each replica waits this long for its predecessor in placement order to initialize a new group.
@@ -236,10 +235,10 @@ impl Groups {
         Ok(())
     }
 
-    /// Bootstraps a cluster. Each group gets the voters chosen by `placement::initial_voters`. Only
+    /// Bootstraps a cluster. Each group gets its voters in `initial`, preferred leader first. Only
     /// groups with a local replica are opened; initialized groups are unchanged.
     ///
-    /// All nodes must pass the same nodes, count and zones. The caller must ensure that none belonged
+    /// All nodes must pass the same nodes and voters. The caller must ensure that none belonged
     /// to a cluster before, because a replica already opened by a peer's frame gains the right to vote.
     /// The preferred leader initializes each group, with the other replicas as fallbacks.
     /// [`Groups::tick`] must be running.
@@ -247,16 +246,11 @@ impl Groups {
         &self,
         raft_groups: &[RaftGroupId],
         nodes: &BTreeMap<NodeId, Node>,
-        replica_count: usize,
-        zones: &placement::Zones,
+        mut initial: BTreeMap<RaftGroupId, Vec<NodeId>>,
     ) -> Result<(), GroupsError> {
         if self.0.is_rolled_back.get() {
             return Ok(());
         }
-        let ids: Vec<NodeId> = nodes.keys().copied().collect();
-        let last = raft_groups.iter().filter(|id| **id != METADATA_GROUP).max();
-        let group_count = last.map_or(0, |id| id.0 + 1);
-        let mut initial = placement::initial_voters(group_count, &ids, zones, replica_count);
         let place = |raft_group: &RaftGroupId| {
             let voters = initial.remove(raft_group)?;
             let rank = voters.iter().position(|voter| *voter == self.0.setup.node)?;

@@ -3,6 +3,7 @@
 mod observed;
 mod rebalance;
 mod shard_balance;
+mod shard_replicas;
 mod tolerance;
 #[cfg(test)]
 mod zone_tests;
@@ -13,9 +14,9 @@ use jindou_core::model::id::{NodeId, RaftGroupId};
 pub use observed::ObservedPlacement;
 pub use rebalance::{Constraints, GroupPlacement, NodeStatus, Step};
 pub(crate) use shard_balance::balance_shards;
+pub(crate) use shard_replicas::spread_over_shards;
 pub use tolerance::{GroupVoters, Tolerance, tolerance};
-pub(crate) use zones::initial_voters;
-pub use zones::{Zones, metadata_voter_count};
+pub use zones::{Zones, initial_voters, metadata_voter_count};
 
 /// The maximum number of voters in the metadata group. All other nodes are learners.
 pub const METADATA_VOTER_COUNT_MAX: usize = 5;

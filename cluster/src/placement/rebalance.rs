@@ -18,7 +18,10 @@ use std::{
 
 use jindou_core::model::id::{NodeId, RaftGroupId};
 
-use super::zones::{Zones, metadata_voter_count, zone_peers, zone_total};
+use super::{
+    shard_replicas::ShardLoads,
+    zones::{Zones, metadata_voter_count, zone_peers, zone_total},
+};
 use crate::types::METADATA_GROUP;
 
 /// A node's eligibility for placement.
@@ -55,6 +58,8 @@ pub struct Constraints {
     pub learners: BTreeMap<RaftGroupId, Vec<NodeId>>,
     /// No group starts a copy while this many have one in flight. The metadata group is exempt.
     pub copy_count_max: Option<usize>,
+    /// Balancing prefers the replicas that move from a node's fullest shards to another's emptiest.
+    pub shard_counts: BTreeMap<NodeId, u16>,
 }
 
 /// A group's current placement.
@@ -432,10 +437,13 @@ impl<'a> Plan<'a> {
         by_load.sort_by_key(|id| self.load_of(*id));
         let pairs =
             by_load.iter().rev().flat_map(|from| by_load.iter().map(move |to| (*from, *to)));
+        let shards = ShardLoads::new(&self.constraints.shard_counts, &self.raft_groups);
         pairs.filter(|(from, to)| self.evens_load(*from, *to)).find_map(|(from, to)| {
             let groups = self.raft_groups.iter();
             let movable = groups.filter(|(id, placed)| self.may_move(**id, placed, from, to));
-            let (raft_group, placed) = movable.min_by_key(|(_, at)| at.leader == Some(from))?;
+            let (raft_group, placed) = movable.min_by_key(|(id, at)| {
+                (shards.of(to, **id) - shards.of(from, **id), at.leader == Some(from))
+            })?;
             Some((*raft_group, replace(&placed.voters, from, to)))
         })
     }

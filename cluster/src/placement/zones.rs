@@ -50,7 +50,7 @@ pub fn metadata_voter_count(nodes: &[NodeId], zones: &Zones, replica_count: usiz
 ///
 /// Every initial node must compute the same result, whatever its release. A group's voters do not
 /// depend on `group_count`.
-pub(crate) fn initial_voters(
+pub fn initial_voters(
     group_count: u16,
     nodes: &[NodeId],
     zones: &Zones,

@@ -7,7 +7,9 @@ use crate::support::{
     cluster::{Cluster, NodeStorage, member},
     entry, in_real_time, in_virtual_time, until,
 };
-use jindou_cluster::{AsyncRuntime, GroupStatus, METADATA_GROUP, MembershipError, Runtime};
+use jindou_cluster::{
+    AsyncRuntime, GroupStatus, METADATA_GROUP, MembershipError, Runtime, placement,
+};
 use jindou_core::model::id::{NodeId, RaftGroupId};
 use jindou_storage::{Outcome, wait};
 
@@ -234,7 +236,9 @@ fn rolled_back_node_regains_no_vote_by_bootstrapping() {
         // Proposals made before the fencing may be lost.
         until("the leader is fenced", || cluster.status(leader).unwrap().term > before).await;
         let members = (1..=3).map(member).collect();
-        groups.bootstrap_placed(&[RAFT_GROUP], &members, 3, &[].into()).await.unwrap();
+        let voters =
+            placement::initial_voters(RAFT_GROUP.0 + 1, &[1, 2, 3].map(NodeId), &[].into(), 3);
+        groups.bootstrap_placed(&[RAFT_GROUP], &members, voters).await.unwrap();
         assert!(!cluster.status(old).unwrap().may_vote);
         cluster.write(10).await;
     });

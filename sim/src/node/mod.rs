@@ -297,10 +297,10 @@ async fn vote_as_before(control: &Control, groups: &Groups, raft_groups: &[RaftG
         metadata.nodes.iter().map(|(id, member)| (*id, node(member))).collect::<BTreeMap<_, _>>()
     });
     let replica_count = placement::replica_count(nodes.len());
-    groups
-        .bootstrap_placed(raft_groups, &nodes, replica_count, &placement::Zones::new())
-        .await
-        .expect("groups can be made");
+    let (group_count, ids) =
+        (control.settings().group_count, Vec::from_iter(nodes.keys().copied()));
+    let voters = placement::initial_voters(group_count, &ids, &[].into(), replica_count);
+    groups.bootstrap_placed(raft_groups, &nodes, voters).await.expect("groups can be made");
 }
 
 /// Keeps `is_healthy` equal to what `/health` would report.

@@ -49,8 +49,8 @@ pub struct Cluster {
     pub tls: Option<TlsFiles>,
     /// Whether this node holds data or only connections.
     pub role: Role,
-    /// Number of slots, 1 to 4096; used only at bootstrap.
-    pub slot_count: u16,
+    /// Number of slots, 1 to 4096; `None`: stored, adopted or derived.
+    pub slot_count: Option<u16>,
     /// Number of Raft groups in a new cluster; `None`: derived from the shard count.
     pub group_count: Option<u16>,
     /// Replication factor; `None`: derived from the node count.
@@ -117,7 +117,7 @@ impl Cluster {
             accepts_generated_secret: reader.flag(&keys::ACCEPT_GENERATED_SECRET),
             tls: tls(reader)?,
             role: role(reader)?,
-            slot_count: u16::try_from(reader.number(&keys::SLOT_COUNT)).unwrap_or(u16::MAX),
+            slot_count: u16::try_from(reader.number(&keys::SLOT_COUNT)).ok().filter(|n| *n > 0),
             group_count: u16::try_from(reader.number(&keys::GROUP_COUNT)).ok().filter(|n| *n > 0),
             replica_count,
             heal_after: heal_after(reader),

@@ -36,7 +36,9 @@ use jindou_storage::Storage;
 
 use super::mailbox::Mailboxes;
 use super::peer_secret::PeerSecret;
-use crate::node::{health::NodeHealth, pauses::PauseStore, random, restart::RestartHandle};
+use crate::node::{
+    health::NodeHealth, layout::Negotiation, pauses::PauseStore, random, restart::RestartHandle,
+};
 
 const REMOVAL_MARKER: &str = "removed";
 
@@ -57,6 +59,7 @@ pub(in crate::node) struct NodeHost {
     pub(super) restart: RestartHandle,
     pub(super) pauses: PauseStore,
     pub(super) layout: SlotLayout,
+    pub(super) negotiation: Arc<Negotiation>,
     pub(super) secret: Arc<PeerSecret>,
     /// Set later, because the API depends on the control plane.
     pub(in crate::node) api: OnceCell<Weak<Api>>,
@@ -228,7 +231,13 @@ impl Host for NodeHost {
     }
 
     fn restart_with_group_count(&self, raft_group_count: u16) {
-        self.restart.request(Some(raft_group_count));
+        self.restart.request(Some(self.negotiation.with_group_count(raft_group_count)));
+    }
+
+    fn restart_with_fingerprint(&self, fingerprint: u64) {
+        if let Some(layout) = self.negotiation.with_fingerprint(fingerprint) {
+            self.restart.request(Some(layout));
+        }
     }
 
     fn pauses(&self) -> Vec<String> {

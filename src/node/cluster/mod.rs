@@ -83,12 +83,11 @@ impl ClusterParts {
         settings.control.directory_id = directory_id(storage);
         let common = Arc::new(ControlShared::new(settings.control.clone()));
         let positions = Arc::new(DiskPositions::new(storage.log()));
-        let layout = settings.layout;
         let gate = PeerAdmission {
             common: common.clone(),
             positions: positions.clone(),
             health: health.clone(),
-            layout,
+            negotiation: settings.negotiation.clone(),
             secret: settings.secret.clone(),
         };
         let random_bytes = || random::seed().context("failed to read random bytes");
@@ -153,6 +152,7 @@ impl ClusterParts {
             restart: parts.restart.clone(),
             pauses: parts.pauses.clone(),
             layout: self.layout(),
+            negotiation: self.settings.negotiation.clone(),
             secret: self.settings.secret.clone(),
             api: OnceCell::new(),
         });

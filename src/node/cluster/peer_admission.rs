@@ -6,18 +6,18 @@ use jindou_cluster::control::{
     ControlShared, DiskPositions,
     admission::{AdmissionError, PeerHello, admit},
 };
-use jindou_core::model::id::{NodeId, SlotLayout};
+use jindou_core::model::id::NodeId;
 use jindou_net::link::{Gatekeeper, HelloInfo, LinkRejection, Purpose, RejectionCode};
 
 use super::peer_secret::PeerSecret;
-use crate::node::health::NodeHealth;
+use crate::node::{health::NodeHealth, layout::Negotiation};
 
 /// Shared by all shards of the node.
 pub(super) struct PeerAdmission {
     pub(super) common: Arc<ControlShared>,
     pub(super) positions: Arc<DiskPositions>,
     pub(super) health: Arc<NodeHealth>,
-    pub(super) layout: SlotLayout,
+    pub(super) negotiation: Arc<Negotiation>,
     pub(super) secret: Arc<PeerSecret>,
 }
 
@@ -65,9 +65,8 @@ impl Gatekeeper for PeerAdmission {
     }
 
     fn on_group_count_mismatch(&self, raft_group_count: u16, is_fixed: bool) {
-        // Otherwise the peer has a different cluster.slotCount and is incompatible.
-        if raft_group_count != 0 && self.layout.slot_count.is_multiple_of(raft_group_count) {
-            self.common.observe_group_count(raft_group_count, is_fixed);
+        if let Some(count) = self.negotiation.classify(raft_group_count, is_fixed) {
+            self.common.observe_group_count(count);
         }
     }
 

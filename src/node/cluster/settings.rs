@@ -10,7 +10,10 @@ use jindou_core::{
 use jindou_net::link::LinkTls;
 
 use super::peer_secret::PeerSecret;
-use crate::{config::Config, node::volatile_storage};
+use crate::{
+    config::Config,
+    node::{layout::Negotiation, volatile_storage},
+};
 
 /// See [`crate::config::Cluster`].
 #[derive(Clone, Debug)]
@@ -18,6 +21,7 @@ pub(in crate::node) struct ClusterSettings {
     /// Control plane settings.
     pub(super) control: Settings,
     pub(super) layout: SlotLayout,
+    pub(super) negotiation: Arc<Negotiation>,
     pub(super) secret: Arc<PeerSecret>,
     /// Mutual TLS for links; `None`: plaintext.
     pub(super) tls: Option<LinkTls>,
@@ -49,7 +53,7 @@ impl ClusterSettings {
             api_url: cluster.api_url.clone().unwrap_or_else(|| config.route.api.clone()),
             members: if seed.is_some() { Vec::new() } else { members },
             seed,
-            fingerprint: config.fingerprint(),
+            fingerprint: config.fingerprint(layout.slot_count),
             cluster_wide: config.cluster_wide.0.clone(),
             zone: cluster.zone.clone(),
             replica_count: cluster.replica_count,
@@ -62,6 +66,7 @@ impl ClusterSettings {
             directory_id: None,
             volatile: volatile_storage::find(config),
         };
-        Ok(Self { control, layout, secret: Arc::new(PeerSecret::new(config)), tls })
+        let negotiation = Arc::new(Negotiation::new(config, layout));
+        Ok(Self { control, layout, negotiation, secret: Arc::new(PeerSecret::new(config)), tls })
     }
 }

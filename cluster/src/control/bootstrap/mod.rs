@@ -24,7 +24,8 @@ use super::{
     Client, ControlError, Settings,
     address_discovery::apply_metadata,
     bootstrap::negotiation::{
-        ClusterIdentity, Decision, Introduction, ProbeResult, decide, group_count_to_adopt,
+        ClusterIdentity, Decision, Introduction, ProbeResult, SETTINGS_MISMATCH, decide,
+        group_count_to_adopt,
     },
     id_reservation::IdReservation,
     join::join_request,
@@ -123,8 +124,8 @@ impl<'a> Bootstrap<'a> {
         if let StartMode::Bootstrap(plan) = wait_for(|| self.state.start_mode()).await {
             let nodes =
                 nodes_of(plan, self.client.settings().node, &self.client.settings().api_url);
-            let (groups, zones) = (self.client.groups(), plan.birth.zones());
-            groups.bootstrap_placed(raft_groups, &nodes, plan.replica_count, &zones).await?;
+            let voters = plan.initial_voters(self.client.settings().group_count);
+            self.client.groups().bootstrap_placed(raft_groups, &nodes, voters).await?;
         }
         if is_first {
             self.client.host().set_waiting(None);
@@ -399,7 +400,12 @@ impl<'a> Bootstrap<'a> {
                 tracing::info!(through = node.0, "joined the cluster");
                 Ok(())
             }
-            ControlResponse::Failed { reason, .. } => Err(failed(ControlError::Rejected(reason))),
+            ControlResponse::Failed { reason, .. } => {
+                if reason == SETTINGS_MISMATCH {
+                    self.adopt_slot_count(addr.clone()).await;
+                }
+                Err(failed(ControlError::Rejected(reason)))
+            }
             _ => Err(failed(ControlError::UnexpectedResponse)),
         }
     }
@@ -437,6 +443,18 @@ impl<'a> Bootstrap<'a> {
                 Runtime::sleep(POLL_INTERVAL).await;
             },
             Err(conflict) => Some(conflict.to_string()),
+        }
+    }
+
+    /// Restarts this node with a member's slot count, if nothing else differs. Handshakes reveal
+    /// only the Raft group count.
+    async fn adopt_slot_count(&self, addr: String) {
+        let request = ControlRequest::Introduce { own: Introduction::default() };
+        let response = self.client.request_address(addr, &request, INTRODUCE_TIMEOUT).await;
+        if let Ok((_, ControlResponse::Introduced { own: member })) = response
+            && self.record.read(|record| record.joined.is_none())
+        {
+            self.client.host().restart_with_fingerprint(member.fingerprint);
         }
     }
 

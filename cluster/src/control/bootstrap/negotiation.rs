@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jindou_core::model::id::NodeId;
+use jindou_core::{model::id::NodeId, release::format::RELEASE_0_5};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -75,9 +75,11 @@ impl ClusterIdentity {
             hash.finalize()
         };
         let number = digest(b"jindou cluster number").first_chunk().copied().unwrap_or_default();
+        // Nodes that would place the replicas differently must not agree on the cluster ID.
+        let placement = u64::from(format >= RELEASE_0_5);
         Self {
             // 0 means "no cluster".
-            cluster_id: u64::from_le_bytes(number).max(1),
+            cluster_id: (u64::from_le_bytes(number) ^ placement).max(1),
             secret: digest(b"jindou cluster secret").to_vec(),
             format,
             zones: Vec::new(),
@@ -101,15 +103,17 @@ impl ClusterIdentity {
     }
 }
 
-/// The error for a settings fingerprint mismatch.
+/// The error for a settings fingerprint mismatch. A joining node recognizes it, so it must not change.
 pub(in crate::control) const SETTINGS_MISMATCH: &str = "cluster.slotCount, limits.uidMax or limits.channelIdMax differ: they must be the \
                                          same on every node";
 
 /// A peer's Raft group count that differs from this node's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::control) enum PeerGroupCount {
+pub enum PeerGroupCount {
     /// The peer is empty too, and can still change its count.
     Negotiable(u16),
+    /// The peer is empty too, and will not raise its count above this one.
+    AtMost(u16),
     /// The peer belongs to a cluster.
     Fixed(u16),
 }
@@ -128,20 +132,20 @@ pub(in crate::control) fn group_count_to_adopt(
     has_matching_cluster: bool,
     others: &BTreeSet<PeerGroupCount>,
 ) -> Result<Option<u16>, GroupCountConflict> {
-    let fixed = others.iter().filter_map(|other| match other {
-        PeerGroupCount::Fixed(count) => Some(*count),
-        PeerGroupCount::Negotiable(_) => None,
-    });
-    let fixed: BTreeSet<u16> = fixed.chain(has_matching_cluster.then_some(own)).collect();
-    let open = others.iter().filter_map(|other| match other {
-        PeerGroupCount::Negotiable(count) => Some(*count),
-        PeerGroupCount::Fixed(_) => None,
-    });
+    let mut fixed = BTreeSet::from_iter(has_matching_cluster.then_some(own));
+    let (mut highest, mut limit) = (own, u16::MAX);
+    for other in others {
+        match *other {
+            PeerGroupCount::Negotiable(count) => highest = highest.max(count),
+            PeerGroupCount::AtMost(count) => limit = limit.min(count),
+            PeerGroupCount::Fixed(count) => fixed.extend([count]),
+        }
+    }
     let mut wanted = fixed.iter().copied();
     match (wanted.next(), wanted.next()) {
         (Some(_), Some(_)) => Err(GroupCountConflict(fixed)),
         (Some(count), None) => Ok(Some(count).filter(|count| *count != own)),
-        (None, _) => Ok(open.max().filter(|count| *count > own)),
+        (None, _) => Ok(Some(highest.min(limit)).filter(|count| *count != own)),
     }
 }
 
@@ -384,7 +388,7 @@ mod tests {
 
     #[test]
     fn empty_node_adopts_cluster_group_count_or_the_highest() {
-        use PeerGroupCount::{Fixed, Negotiable};
+        use PeerGroupCount::{AtMost, Fixed, Negotiable};
         let take = |has_matching_cluster, others: &[PeerGroupCount]| {
             group_count_to_adopt(16, has_matching_cluster, &others.iter().copied().collect())
         };
@@ -393,7 +397,18 @@ mod tests {
         assert_eq!(take(false, &[Negotiable(32), Negotiable(64)]), Ok(Some(64)));
         assert_eq!(take(false, &[Negotiable(32), Fixed(8)]), Ok(Some(8)));
         assert_eq!(take(true, &[Negotiable(32)]), Ok(None), "the count must not oscillate");
+        assert_eq!(take(false, &[AtMost(8), AtMost(4)]), Ok(Some(4)));
+        assert_eq!(take(false, &[AtMost(8), Fixed(32)]), Ok(Some(32)));
+        assert_eq!(take(true, &[AtMost(8)]), Ok(None));
         assert!(take(true, &[Fixed(8)]).is_err() && take(false, &[Fixed(8), Fixed(64)]).is_err());
+    }
+
+    #[test]
+    fn cluster_id_covers_the_placement_rule() {
+        let id =
+            |format| ClusterIdentity::derive(&[(NodeId(1), [1; 32])].into(), format).cluster_id;
+        assert_eq!(id(0), id(RELEASE_0_5 - 1));
+        assert_ne!(id(0), id(RELEASE_0_5));
     }
 
     #[test]

@@ -8,6 +8,10 @@ use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
 use bytes::Bytes;
 use futures::lock::Mutex;
+use jindou_core::{
+    model::id::{NodeId, RaftGroupId},
+    release::format::RELEASE_0_5,
+};
 use jindou_storage::Outcome;
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +22,7 @@ use super::{
     message::RecoveryState,
     recovery::{from_backup::Restored, history::Span},
 };
-use crate::{multi_raft::Groups, repair::NODE_RECORD_GROUP};
+use crate::{multi_raft::Groups, placement, repair::NODE_RECORD_GROUP};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -94,6 +98,20 @@ pub(super) struct BootstrapPlan {
     pub(super) nodes: Vec<(u64, String)>,
     /// Replicas per Raft group.
     pub(super) replica_count: usize,
+}
+
+impl BootstrapPlan {
+    /// The voters of each group, preferred leader first. Every initial node computes the same.
+    pub(super) fn initial_voters(&self, group_count: u16) -> BTreeMap<RaftGroupId, Vec<NodeId>> {
+        let mut ids: Vec<NodeId> = self.nodes.iter().map(|(node, _)| NodeId(*node)).collect();
+        ids.sort_unstable();
+        let mut voters =
+            placement::initial_voters(group_count, &ids, &self.birth.zones(), self.replica_count);
+        if self.birth.format >= RELEASE_0_5 {
+            placement::spread_over_shards(&mut voters);
+        }
+        voters
+    }
 }
 
 impl Groups {

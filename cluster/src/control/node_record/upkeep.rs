@@ -3,10 +3,7 @@
 
 use std::time::Duration;
 
-use jindou_core::{
-    model::id::{NodeId, RaftGroupId},
-    release::PREVIOUS,
-};
+use jindou_core::{model::id::RaftGroupId, release::PREVIOUS};
 
 use super::RecordStore;
 use crate::{
@@ -18,7 +15,6 @@ use crate::{
         quorum_status::quorum_loss,
         recovery::{Rollback, restore::CopyCheck},
     },
-    placement,
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -181,13 +177,7 @@ impl<'a> NodeMonitor<'a> {
     async fn has_all_groups(&self) -> bool {
         let Some(plan) = self.record.read(|record| record.founding.clone()) else { return true };
         let own = self.client.settings();
-        let ids: Vec<NodeId> = plan.nodes.iter().map(|(node, _)| NodeId(*node)).collect();
-        let initial = placement::initial_voters(
-            own.group_count,
-            &ids,
-            &plan.birth.zones(),
-            plan.replica_count,
-        );
+        let initial = plan.initial_voters(own.group_count);
         let cluster = self.client.observe_cluster().await;
         // Rebalancing may already have moved a replica away.
         let is_ours = |raft_group: &RaftGroupId| {

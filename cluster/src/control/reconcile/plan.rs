@@ -136,6 +136,7 @@ fn placement_input(metadata: &Metadata, observed: &ClusterView) -> placement::Ob
     }
     for (node, report) in &observed.nodes {
         input.reachable.insert(*node);
+        input.constraints.shard_counts.insert(*node, report.shard_count);
         for group in &report.groups {
             input.is_partial |= !observed.leader_reports.contains_key(&RaftGroupId(group.slot));
             if group.retiring {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::{FutureExt, channel::oneshot, future::LocalBoxFuture};
 use jindou_cluster::{
     AsyncRuntime, GroupId, Groups, METADATA_GROUP, Node, Options, Runtime, Transport,
-    TransportError,
+    TransportError, placement,
 };
 use jindou_core::model::id::{NodeId, RaftGroupId};
 use jindou_storage::{LogStorage, MemoryLog, MemoryState, Outcome, Storage, StorageOptions, wait};
@@ -288,11 +288,12 @@ impl Cluster {
             cluster.boot(id).await;
         }
         let members = (1..=node_count).map(member).collect();
+        let ids: Vec<_> = (1..=node_count).map(NodeId).collect();
+        let last = raft_groups.iter().filter(|id| **id != METADATA_GROUP).max();
+        let group_count = last.map_or(0, |id| id.0 + 1);
+        let voters = placement::initial_voters(group_count, &ids, &[].into(), replica_count);
         for node in cluster.nodes.values() {
-            node.groups
-                .bootstrap_placed(raft_groups, &members, replica_count, &[].into())
-                .await
-                .unwrap();
+            node.groups.bootstrap_placed(raft_groups, &members, voters.clone()).await.unwrap();
         }
         cluster
     }

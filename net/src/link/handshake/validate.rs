@@ -54,7 +54,7 @@ impl Inner {
         let (own, other) = (self.settings.raft_group_count, side.raft_group_count);
         if own != other {
             let message = format!(
-                "node {} has {other} Raft groups but node {} has {own}: a node without data adopts its peer's count, and an existing cluster keeps its own",
+                "node {} has {other} Raft groups but node {} has {own}: a node without data adopts its peer's count, and an existing cluster keeps its own; if this persists, compare their cluster.slotCount",
                 side.node.0, self.settings.node.0
             );
             return Err(LinkRejection::new(RejectionCode::RaftGroupCount, message));
