@@ -367,7 +367,7 @@ batch: {sizeMax: 32KiB}
     fn pinning_follows_setting_and_cpu_count() {
         let cpus = |pinning: &str, shards: u16| {
             let config = config(&format!("shards: {shards}\npinning: {pinning}"), &[]);
-            pinned_cpus(&config, vec![0, 1, 2, 3]).len()
+            pinned_cpus(&config, &[0, 1, 2, 3]).len()
         };
         assert_eq!([1, 2, 3, 4, 5].map(|shards| cpus("auto", shards)), [0, 0, 4, 4, 0]);
         assert_eq!([cpus("always", 1), cpus("never", 4)], [4, 0]);

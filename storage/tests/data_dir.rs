@@ -149,7 +149,7 @@ fn layout_persists_until_reset() {
     let shared = SlotLayout::shared(64, 16);
     let dir = DataDir::open(temp_dir.path(), NODE, shared).unwrap();
     assert_eq!(DataDir::read_layout(temp_dir.path()).unwrap(), Some(shared));
-    dir.reset_group_count(64).unwrap();
+    dir.reset_layout(SlotLayout::one_to_one(64)).unwrap();
     assert_eq!(DataDir::read_layout(temp_dir.path()).unwrap(), Some(SlotLayout::one_to_one(64)));
 }
 
