@@ -27,13 +27,13 @@
 # (auto, io_uring, epoll)
 #driver: auto
 
-# threads that own connections and channels; 0: one per core, less one for storage with 4 or more
-# cores, and at most one per 256MiB of memory (RAM or the cgroup limit)
+# threads that own connections and channels; 0: one per CPU, less one from 4 CPUs and up to a
+# quarter above 16, and at most one per 256MiB of memory (RAM or the cgroup limit)
 # (0 to 1024)
 #shards: 0
 
-# pin each shard to a CPU; auto: if the shard count equals the number of available CPUs or the
-# default shard count
+# pin each shard to a CPU, physical cores first; auto: if the shard count is between its default and
+# the number of available CPUs
 # (auto, always, never)
 #pinning: auto
 
@@ -482,13 +482,14 @@ cluster:
   # cluster
   #acceptGeneratedSecret: false
 
-  # number of slots (hash buckets); identical on all nodes and fixed at the first start
-  # (1 to 4096)
-  #slotCount: 64
+  # number of slots (hash buckets), fixed at the first start; 0: the stored value, else the
+  # cluster's, else 64, or a multiple of 64 for more than 64 Raft groups
+  # (0 to 4096)
+  #slotCount: 0
 
   # Raft groups that share the slots of a new cluster, rounded up to a divisor of slotCount; raise
   # it if the cluster will grow to many more cores; a joining node adopts the cluster's value; 0:
-  # three for each shard of this node, at least 16
+  # one per shard of the initial nodes, counting at least three nodes, and at least 16
   # (0 to 4096)
   #groupCount: 0
 
