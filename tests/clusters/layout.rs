@@ -96,7 +96,8 @@ fn founders_spread_replicas_over_shards_unless_held() {
     for (hold, expected) in [("false", [1, 1, 2, 2]), ("true", [1, 2, 1, 2])] {
         let mut cluster = TestCluster::prepare(2, &[("WK_CLUSTER_SLOTREPLICACOUNT", "1")]);
         cluster[1].set(HOLD, hold);
-        cluster.bootstrap();
+        cluster.set_init_nodes();
+        cluster.launch_all();
         let holders = eventually("the replicas", || {
             let info = cluster.info(0);
             let holder = |slot: usize| info["slots"][slot]["replicas"][0].as_u64();
