@@ -19,6 +19,7 @@ pub mod row;
 pub mod scan;
 pub mod search;
 pub mod seq_gaps;
+pub(crate) mod session_log;
 mod slot_layout;
 pub mod stream;
 pub mod trace;

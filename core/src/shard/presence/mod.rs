@@ -5,18 +5,17 @@
 //! from the announcements that shards send to a new leader. It holds deliveries until all shards
 //! have announced, for at most [`ANNOUNCE_TIMEOUT_MS`] (G8, G11).
 
-mod change_log;
 mod invariants;
 pub(super) mod login;
 
 use smallvec::SmallVec;
 
-pub(super) use self::change_log::ChangeLog;
 use super::{context::Context, routing::ON_ROUTE_CHANGE, task::Task};
 use crate::{
     model::{
         id::{ConnId, Name, NodeId, RaftGroupId, SessionAddr, ShardAddr},
         row::Device,
+        session_log::ChangeLog,
     },
     peer::envelope::{AnnouncedSession, BatchContent},
     util::map::{Map, RaftGroupMap},

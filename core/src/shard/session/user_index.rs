@@ -6,8 +6,10 @@ use smallvec::SmallVec;
 
 use super::{Sessions, departed::Departed};
 use crate::{
-    model::id::{ConnId, Name},
-    shard::presence::ChangeLog,
+    model::{
+        id::{ConnId, Name},
+        session_log::ChangeLog,
+    },
     util::map::Map,
 };
 

@@ -22,7 +22,7 @@ impl ChangeLog {
     }
 
     /// Any user's sessions may have changed.
-    pub(super) fn invalidate(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.uids.clear();
         self.version += 1;
     }
