@@ -60,7 +60,15 @@ mod tolerance;
 pub mod verify;
 mod zone_labels;
 
-use std::{collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::{
@@ -113,13 +121,15 @@ pub struct ControlShared {
     pub clocks: SharedClocks,
     bootstrap: BootstrapState,
     offer: SharedOffer,
+    /// The epoch that [`Control::discard_fork`] has raised and failed to write, or 0.
+    fork_epoch: AtomicU64,
 }
 
 impl ControlShared {
     /// Creates the state of a starting node.
     pub fn new(settings: Settings) -> Self {
-        let (metadata, clocks, bootstrap, offer) = Default::default();
-        Self { settings, metadata, clocks, bootstrap, offer }
+        let (metadata, clocks, bootstrap, offer, fork_epoch) = Default::default();
+        Self { settings, metadata, clocks, bootstrap, offer, fork_epoch }
     }
 
     /// Records that a cluster member dialled this empty node as a peer, which means that this node
@@ -272,11 +282,15 @@ impl Control {
     pub async fn discard_fork(&self) -> Result<(), ControlError> {
         let reason = "one side of a history fork is discarded";
         // Seqs are finite, so a retry after a failed write only repeats the write.
-        let epoch = self.metadata().content_epoch();
-        if self.metadata().read(|all| all.stored_content_epoch >= epoch) {
+        let unwritten = &self.client.shared().fork_epoch;
+        if self.metadata().read(|all| all.stored_content_epoch) >= unwritten.load(Ordering::Relaxed)
+        {
             content_epoch::raise(&self.client, content_epoch::FORK_SEQ_GAP, reason);
+            unwritten.store(self.metadata().content_epoch(), Ordering::Relaxed);
         }
-        content_epoch::store(&self.client).await
+        content_epoch::store(&self.client).await?;
+        unwritten.store(0, Ordering::Relaxed);
+        Ok(())
     }
 
     /// The operator vouches that this node's copied data directory is current.

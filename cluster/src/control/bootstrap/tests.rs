@@ -6,8 +6,11 @@ use bytes::Bytes;
 use futures::{FutureExt as _, future::LocalBoxFuture};
 use jindou_core::{
     effect::{Now, RemoteTarget},
-    model::id::ShardId,
-    request::{Reply, Request, Target},
+    model::{
+        content_epoch::{SEQ_MARGIN, next_epoch, seq_offset},
+        id::ShardId,
+    },
+    request::{Failure, Reply, Request, Target},
 };
 use jindou_storage::{Completion, MemoryLog, MemoryState, completions};
 
@@ -29,6 +32,7 @@ struct IsolatedHost {
     positions: Arc<DiskPositions>,
     /// The disk position in its last handshake.
     advertised: Rc<Cell<u64>>,
+    is_writable: Cell<bool>,
 }
 
 impl IsolatedHost {
@@ -58,7 +62,7 @@ impl IsolatedHost {
                 }
             }
         });
-        Self { groups, router, positions, advertised: Rc::default() }
+        Self { groups, router, positions, advertised: Rc::default(), is_writable: true.into() }
     }
 }
 
@@ -144,7 +148,9 @@ impl Host for IsolatedHost {
     }
 
     fn request(&self, _: Target, _: Request) -> LocalBoxFuture<'static, Reply> {
-        ready(Reply::Done).boxed_local()
+        let reply =
+            if self.is_writable.get() { Reply::Done } else { Reply::Failed(Failure::NoLeader) };
+        ready(reply).boxed_local()
     }
 
     fn report(&self, _: String) -> LocalBoxFuture<'static, Result<String, HostError>> {
@@ -181,5 +187,19 @@ fn hop_count_from_a_peer_does_not_overflow() {
         let request = ControlRequest::Node { node: 2, change: NodeChange::Drain, hops: u8::MAX };
         let expected = ControlResponse::retryable("the metadata group's leader is changing");
         assert_eq!(control.handle(request).await, expected);
+    });
+}
+
+#[test]
+fn discarded_fork_skips_seqs_once_although_an_earlier_epoch_is_unpublished() {
+    Runtime::new(1).block_on(async {
+        let host = Rc::new(IsolatedHost::new());
+        let control = Control::new(host.clone(), Arc::new(ControlShared::new(settings(1))));
+        control.metadata().observe_content_epoch(next_epoch(0, 0));
+        for (is_writable, margins) in [(false, 4), (false, 4), (true, 4), (true, 7)] {
+            host.is_writable.set(is_writable);
+            assert_eq!(control.discard_fork().await.is_ok(), is_writable);
+            assert_eq!(seq_offset(control.metadata().content_epoch()) / SEQ_MARGIN, margins);
+        }
     });
 }
