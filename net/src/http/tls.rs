@@ -12,7 +12,7 @@ use hyper::rt::{Read, ReadBufCursor, Write};
 use super::socket::Socket;
 use crate::{
     runtime::handle::Handle,
-    tls::session::{TlsSession, TlsSessionError},
+    tls::{client_session::ClientSession, session::TlsSessionError},
 };
 
 /// The most bytes decrypted, and encrypted, at a time.
@@ -25,7 +25,7 @@ pub(super) struct Stream {
 }
 
 pub(super) struct Tls {
-    session: TlsSession,
+    session: ClientSession,
     /// Plaintext that hyper has not read.
     input: Vec<u8>,
     /// Records to send, and how much of them the socket has taken.
@@ -38,7 +38,7 @@ pub(super) struct Tls {
 impl Tls {
     /// Performs the server's side of a handshake. The caller limits its duration.
     pub(super) async fn accept(
-        session: TlsSession,
+        session: ClientSession,
         socket: &mut Socket,
         handle: &Handle,
     ) -> io::Result<Box<Self>> {
@@ -85,7 +85,7 @@ impl Tls {
         socket: &mut Socket,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
-        self.session.take_output(&mut self.output).map_err(io::Error::other)?;
+        self.session.take_output(&mut self.output);
         while let Some(rest @ [_, ..]) = self.output.get(self.sent..) {
             self.sent += ready!(Pin::new(&mut *socket).poll_write(context, rest))?;
         }
@@ -136,7 +136,7 @@ impl Write for Stream {
         let mut size = 0;
         for part in parts {
             let part = part.get(..WRITE_SIZE_MAX - size).unwrap_or(part);
-            tls.session.encrypt(part).map_err(io::Error::other)?;
+            tls.session.encrypt(part, &mut tls.output).map_err(io::Error::other)?;
             size += part.len();
         }
         Poll::Ready(Ok(size))

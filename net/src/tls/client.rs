@@ -17,9 +17,7 @@ use rustls::{
 
 use super::pem_file::{PemFile, TlsError, pair_error};
 use crate::tls::{
-    chain::Chain,
-    server_key,
-    session::{TlsSession, TlsSessionError},
+    chain::Chain, client_session::ClientSession, server_key, session::TlsSessionError,
     validity::Validity,
 };
 
@@ -65,9 +63,9 @@ impl ClientTls {
     }
 
     /// Creates the server side of a new session.
-    pub(crate) fn session(&self) -> Result<TlsSession, TlsSessionError> {
+    pub(crate) fn session(&self) -> Result<ClientSession, TlsSessionError> {
         let config = self.0.read().unwrap_or_else(PoisonError::into_inner).config.clone();
-        TlsSession::server(config)
+        ClientSession::new(config)
     }
 }
 
@@ -90,7 +88,10 @@ fn load(chain: PemFile<'_>, key: PemFile<'_>) -> Result<Loaded, TlsError> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use std::{io::Write as _, sync::LazyLock};
+    use std::{
+        io::{Read as _, Write as _},
+        sync::LazyLock,
+    };
 
     use proptest::{collection::vec, prelude::*, sample::Index};
     use rustls::{
@@ -110,14 +111,18 @@ mod tests {
         (tls, pair.cert.der().clone())
     });
 
-    fn client(version: &'static SupportedProtocolVersion) -> ClientConnection {
+    fn client(
+        version: &'static SupportedProtocolVersion,
+        record_size: Option<usize>,
+    ) -> ClientConnection {
         let mut roots = RootCertStore::empty();
         roots.add(SERVER.1.clone()).unwrap();
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(&[version])
             .unwrap()
             .with_root_certificates(roots)
             .with_no_client_auth();
+        config.max_fragment_size = record_size;
         ClientConnection::new(Arc::new(config), ServerName::try_from("localhost").unwrap()).unwrap()
     }
 
@@ -129,7 +134,7 @@ mod tests {
         pieces: &[usize],
         changed: Option<(Index, u8)>,
     ) -> (Vec<u8>, Option<TlsSessionError>) {
-        let (mut client, mut session) = (client(version), SERVER.0.session().unwrap());
+        let (mut client, mut session) = (client(version, None), SERVER.0.session().unwrap());
         let (mut plain, mut pieces) = (Vec::new(), pieces.iter().cycle());
         let mut is_sent = false;
         loop {
@@ -153,10 +158,11 @@ mod tests {
                 rest = later;
             }
             if is_sent {
+                assert!(changed.is_some() || session.buffer_capacity() == 0, "idle buffers");
                 return (plain, None);
             }
             let mut response = Vec::new();
-            session.take_output(&mut response).unwrap();
+            session.take_output(&mut response);
             let mut response = &response[..];
             while !response.is_empty() {
                 client.read_tls(&mut response).unwrap();
@@ -173,8 +179,79 @@ mod tests {
         prop_oneof![Just(&TLS12), Just(&TLS13)]
     }
 
+    /// Passes the client's records to the server in pieces. Once it can, the server writes a byte
+    /// after each piece. Returns the server's plaintext.
+    fn exchange(
+        client: &mut ClientConnection,
+        session: &mut ClientSession,
+        piece: usize,
+    ) -> Vec<u8> {
+        let (mut bytes, mut plain) = (Vec::new(), Vec::new());
+        while client.wants_write() {
+            client.write_tls(&mut bytes).unwrap();
+        }
+        for piece in bytes.chunks(piece) {
+            let result = session.decrypt(piece, |bytes| plain.extend_from_slice(bytes));
+            assert!(matches!(result, Ok(()) | Err(TlsSessionError::Closed)), "{result:?}");
+            let (text, mut out) = (vec![7; usize::from(!session.is_handshaking())], Vec::new());
+            session.encrypt(&text, &mut out).unwrap();
+            let (mut out, mut received) = (&out[..], vec![0; text.len()]);
+            while !out.is_empty() {
+                client.read_tls(&mut out).unwrap();
+                client.process_new_packets().unwrap();
+            }
+            client.reader().read_exact(&mut received).unwrap();
+            assert_eq!(received, text);
+        }
+        plain
+    }
+
+    #[test]
+    fn incomplete_handshake_message_is_limited() {
+        let mut session = SERVER.0.session().unwrap();
+        let mut feed = |bytes: &[u8]| session.decrypt(bytes, |_| ());
+        feed(b"\x16\x03\x01\x00\x04\x01\x00\xff\xf0").unwrap();
+        assert!((0..11_000).any(|_| feed(b"\x16\x03\x01\x00\x01\x00").is_err()));
+    }
+
+    #[test]
+    fn invalid_record_is_answered_with_an_alert_and_nothing_else() {
+        let (mut client, mut session) = (client(&TLS13, None), SERVER.0.session().unwrap());
+        while session.is_handshaking() {
+            exchange(&mut client, &mut session, 1_000);
+        }
+        let (record, mut out) = ([&b"\x17\x03\x03\x00\x20"[..], &[0; 32]].concat(), Vec::new());
+        for _ in 0..2 {
+            session.decrypt(&record, |_| panic!("invalid plaintext")).unwrap_err();
+            session.finish();
+            session.encrypt(b"late", &mut out).unwrap();
+        }
+        assert_eq!(client.read_tls(&mut &out[..]).unwrap(), 24, "one record");
+        let alert = Error::AlertReceived(rustls::AlertDescription::BadRecordMac);
+        assert_eq!(client.process_new_packets().unwrap_err(), alert);
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
+
+        #[test]
+        fn writes_interleave_with_partial_records_key_updates_and_the_close(
+            version in version(),
+            record_size in 32_usize..400,
+            piece in 1_usize..600,
+        ) {
+            let mut client = client(version, Some(record_size));
+            let mut session = SERVER.0.session().unwrap();
+            (0..2).for_each(|_| drop(exchange(&mut client, &mut session, piece)));
+            for round in 0..3 {
+                prop_assert_eq!(client.refresh_traffic_keys().is_ok(), *version == TLS13);
+                client.writer().write_all(&[round; 500]).unwrap();
+                if round == 2 {
+                    client.send_close_notify();
+                }
+                prop_assert_eq!(exchange(&mut client, &mut session, piece), [round; 500]);
+            }
+        }
 
         #[test]
         fn stream_decrypts_in_any_chunking(
@@ -218,7 +295,7 @@ mod tests {
             prop_assert!(session.is_handshaking());
             // At most an alert, so there is no amplification.
             let mut out = Vec::new();
-            session.take_output(&mut out).unwrap();
+            session.take_output(&mut out);
             prop_assert!(out.len() < 100, "{} bytes", out.len());
         }
     }

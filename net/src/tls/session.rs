@@ -1,16 +1,14 @@
-//! The TLS session of links and clients. It only encrypts and decrypts; callers perform the socket I/O.
+//! The TLS session of a link. It only encrypts and decrypts; callers perform the socket I/O.
 
 use std::{
     fmt,
     io::{self, BufRead, Write},
     net::IpAddr,
-    sync::Arc,
 };
 
 use jindou_core::model::id::NodeId;
 use rustls::{
-    AlertDescription, ClientConnection, Connection, Error, ServerConfig, ServerConnection,
-    pki_types::ServerName,
+    AlertDescription, ClientConnection, Connection, Error, ServerConnection, pki_types::ServerName,
 };
 
 use crate::{
@@ -35,6 +33,15 @@ pub(crate) const SNIFF_SIZE: usize = 3;
 /// exceed the hello size limit.
 pub(crate) fn is_tls(begin: &[u8]) -> bool {
     matches!(begin, [0x16, 0x03, 0x01..=0x04, ..])
+}
+
+/// Rejects a stream that starts with neither a handshake record nor an alert.
+pub(super) fn check_first_bytes(is_begun: &mut bool, bytes: &[u8]) -> Result<(), TlsSessionError> {
+    let are_first = !bytes.is_empty() && !std::mem::replace(is_begun, true);
+    if are_first && !matches!(bytes, [0x15 | 0x16] | [0x15 | 0x16, 0x03, ..]) {
+        return Err(TlsSessionError::Plain);
+    }
+    Ok(())
 }
 
 /// A fatal TLS session error.
@@ -123,11 +130,6 @@ impl TlsSession {
         ))
     }
 
-    /// The server end of a client connection.
-    pub(crate) fn server(config: Arc<ServerConfig>) -> Result<Self, TlsSessionError> {
-        Ok(Self::new(ServerConnection::new(config)?.into(), false))
-    }
-
     fn new(mut connection: Connection, requires_node_id: bool) -> Self {
         // Callers limit queued output before encryption.
         connection.set_buffer_limit(None);
@@ -149,13 +151,7 @@ impl TlsSession {
         mut bytes: &[u8],
         mut push: impl FnMut(&[u8]),
     ) -> Result<(), TlsSessionError> {
-        if !self.is_begun && !bytes.is_empty() {
-            self.is_begun = true;
-            // A handshake record or an alert.
-            if !matches!(bytes, [0x15 | 0x16] | [0x15 | 0x16, 0x03, ..]) {
-                return Err(TlsSessionError::Plain);
-            }
-        }
+        check_first_bytes(&mut self.is_begun, bytes)?;
         while !bytes.is_empty() {
             if self.connection.read_tls(&mut bytes)? == 0 {
                 return Err(TlsSessionError::Closed);
@@ -187,18 +183,9 @@ impl TlsSession {
         Ok(self.connection.writer().write_all(plain)?)
     }
 
-    /// Whether any bytes have been received.
-    pub(crate) fn is_begun(&self) -> bool {
-        self.is_begun
-    }
-
+    #[cfg(test)]
     pub(crate) fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking()
-    }
-
-    /// Queues `close_notify`.
-    pub(crate) fn finish(&mut self) {
-        self.connection.send_close_notify();
     }
 
     /// Whether records are waiting to be sent.

@@ -12,7 +12,7 @@ use jindou_core::{
 use super::{ConnTable, Phase, find, handshakes::Slot};
 use crate::{
     client::proxy_header::ProxyHeader,
-    tls::session::{TlsSession, TlsSessionError},
+    tls::{client_session::ClientSession, session::TlsSessionError},
 };
 
 /// Minimum interval between a shard's warnings about failed handshakes.
@@ -38,7 +38,7 @@ impl PendingOpen {
 
 /// The TLS side of a connection.
 pub(crate) struct ConnTls {
-    session: TlsSession,
+    session: ClientSession,
     /// The `Event::Opened` to emit after the handshake; `None` once emitted.
     pending_open: Option<Box<PendingOpen>>,
     /// `None` once the handshake has completed or the connection is closing.
@@ -61,7 +61,7 @@ pub(crate) enum ReceiveOutcome {
 
 impl ConnTls {
     /// Creates the state for a new handshake.
-    pub(crate) fn new(session: TlsSession, port: Port, peer: SocketAddr) -> Self {
+    pub(crate) fn new(session: ClientSession, port: Port, peer: SocketAddr) -> Self {
         let pending_open =
             Some(Box::new(PendingOpen { port, peer, header: ProxyHeader::default() }));
         Self { session, pending_open, slot: None, is_finished: false }
@@ -180,13 +180,13 @@ impl ConnTable {
         if plain_size == 0 && !tls.session.has_output() {
             return;
         }
-        let sealed = tls.session.encrypt(&conn.output);
-        conn.output.clear();
-        let pulled = sealed.and_then(|()| tls.session.take_output(&mut conn.output));
+        let plain = std::mem::replace(&mut conn.output, self.pool.pop().unwrap_or_default());
+        let result = tls.session.encrypt(&plain, &mut conn.output);
         let size = conn.output.len();
+        self.recycle(plain);
         self.count_output(self.output_size - plain_size + size);
-        if pulled.is_err() {
-            // Only a session that has already failed rejects writes.
+        if result.is_err() {
+            // TLS 1.2 has exhausted its keys.
             self.kill(id);
         }
     }
