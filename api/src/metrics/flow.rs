@@ -46,7 +46,7 @@ const BY_SHARD: &[(&str, Kind, ShardGetter, &str)] = &[
         "jindou_flow_detours_total",
         Counter,
         |v| v.flow.detours,
-        "Messages of large groups that took the slower path, once per node that was down or had just connected.",
+        "Messages of large groups that took the slower path, once per node that was down or had sessions to close.",
     ),
 ];
 

@@ -32,7 +32,9 @@ pub fn required_format(envelope: &Envelope) -> u8 {
         | Envelope::Stalled { .. }
         | Envelope::UndeliveredOmitted { .. } => format::ATOMIC_UPDATES,
         Envelope::RoomWatch(_) => format::ROOMS,
-        Envelope::NodeOmitted { .. } => format::RELEASE_0_5,
+        Envelope::NodeOmitted { .. }
+        | Envelope::WatchClearance { .. }
+        | Envelope::Clearance { .. } => format::RELEASE_0_5,
         Envelope::RateUsage(_) => format::NODE_LOCAL,
         Envelope::Sent { outcome, .. } => match outcome {
             SendOutcome::Done { .. } | SendOutcome::Retry => format::INITIAL,

@@ -67,6 +67,8 @@ impl Shard {
         let leader = Some(ctx.settings.node);
         ctx.out.effects.push(Effect::LeaderKnown { raft_group, leader });
         self.presence.begin(ctx, raft_group);
+        // The receipts for earlier messages went to another shard.
+        self.delivery.clearances.discard(|_| true);
         self.delivery.send_unrouted(ctx, raft_group);
         if self.replicas.tracks_delivery(raft_group) {
             if let Some(gap) = self.replicas.delivery_gap(raft_group) {
@@ -181,6 +183,7 @@ impl Shard {
         }
         self.rooms.audiences.forget_raft_group(ctx, raft_group);
         self.delivery.reclaim_batches(ctx, raft_group);
+        self.delivery.clearances.on_routing_changed();
         // Reroute queued deliveries for a Raft group that another shard now leads.
         if ctx.routing.shard_of(raft_group) != Some(ctx.me()) {
             self.presence.end(raft_group);
@@ -243,6 +246,7 @@ impl Shard {
             // First, because an election overtakes queued envelopes. Every time, because the previous link may have lost it.
             self.replicas.report_applied(ctx, node);
         }
+        self.delivery.clearances.forget_node(node);
         if is_new {
             self.presence.forget_sessions_of(ctx, node);
             self.rooms.audiences.forget_node(node);

@@ -386,6 +386,12 @@ impl Shard {
                 self.delivery.on_node_omitted(ctx, node);
             }
             Envelope::NodeOmitted { origin, .. } => ctx.send_to(origin, envelope),
+            Envelope::WatchClearance { from, id } => {
+                self.delivery.on_watch_clearance(ctx, &self.presence, (from, id));
+            }
+            Envelope::Clearance { by, id, nodes } => {
+                self.delivery.clearances.on_response(by, id, nodes);
+            }
             Envelope::NotOwner { by, epoch, raft_groups, .. } => {
                 self.delivery.on_not_owner(ctx, by, epoch, &raft_groups);
             }
@@ -394,6 +400,7 @@ impl Shard {
             }
             Envelope::Resumed { from } => {
                 ctx.routing.resume(from);
+                self.delivery.clearances.discard(|shard| shard == from);
                 self.delivery.retransmit_to_shard(ctx, from);
             }
             Envelope::Announce { from, raft_group, term, first, last, sessions } => {

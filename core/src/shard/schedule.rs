@@ -157,7 +157,7 @@ impl Shard {
         changes.sync_commands.flush(ctx, cache, delivery);
         ctx.flow.forget_idle(now_ms);
         send_gate.room_limits.expire(ctx);
-        delivery.housekeeping(ctx);
+        delivery.housekeeping(ctx, presence);
         replicas.maintain_outboxes(ctx, |raft_group, applied, is_pending| {
             delivery.completions.report_delivered_if_needed(raft_group, applied, is_pending)
         });

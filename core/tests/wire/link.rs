@@ -538,6 +538,8 @@ impl Sample {
             Envelope::Leader { raft_group, leader: self.some(NodeId(number)), term: number },
             Envelope::Resumed { from },
             Envelope::NodeOmitted { origin: from, node: NodeId(number) },
+            Envelope::WatchClearance { from, id: number },
+            Envelope::Clearance { by: from, id: number, nodes: vec![NodeId(number); 2] },
             Envelope::Stalled { by: from, number },
             Envelope::UndeliveredOmitted { raft_group, first: 1, last: number },
             Envelope::Credit { by: from, number },

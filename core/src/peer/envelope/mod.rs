@@ -206,4 +206,8 @@ pub enum Envelope {
     RoomWatch(Box<RoomWatch>),
     /// To the origin of a multicast, by way of its relay: this node may have sessions too.
     NodeOmitted { origin: ShardAddr, node: NodeId },
+    /// Requests a [`Self::Clearance`] now and after every change, until a link fails.
+    WatchClearance { from: ShardAddr, id: u64 },
+    /// The nodes on which the sender knows of no open session that has missed a push.
+    Clearance { by: ShardAddr, id: u64, nodes: Vec<NodeId> },
 }

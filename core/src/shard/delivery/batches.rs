@@ -19,6 +19,7 @@ use crate::{
         context::Context,
         flow::{has_large_payload, is_windowed},
         memory::Charge,
+        presence::Presence,
         routing::ON_ROUTE_CHANGE,
         task::{Completion, FanOut, Task},
     },
@@ -205,7 +206,7 @@ impl Delivery {
         // Rings are lossless, but after its reply a caller could reach that shard before the batch
         // is processed. So could a multicast.
         let may_be_overtaken = || {
-            matches!(completion, Completion::Callers(..))
+            matches!(completion, Completion::Callers(..) | Completion::SessionsClosed(_))
                 || content.message().is_some_and(|message| is_routed(message))
         };
         let is_awaited = is_bulk || (to != ctx.me() && may_be_overtaken());
@@ -322,6 +323,7 @@ impl Delivery {
     pub(crate) fn forget_node(&mut self, node: NodeId) {
         self.outgoing.retain(|to, _| to.node != node);
         self.completions.forget_node(node);
+        self.clearances.forget_node(node);
         self.missed.retain(|(at, _), _| at.node != node);
     }
 
@@ -360,7 +362,10 @@ impl Delivery {
     }
 
     /// Periodic work: timeouts, keepalives and cache eviction.
-    pub(crate) fn housekeeping(&mut self, ctx: &mut Context) {
+    pub(crate) fn housekeeping(&mut self, ctx: &mut Context, presence: &Presence) {
+        if self.clearances.is_watched() {
+            self.update_clearance(ctx, presence);
+        }
         self.completions.send_keepalives(ctx);
         // Each cache frees the same fraction of itself.
         let used = self.membership_size();

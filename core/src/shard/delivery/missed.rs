@@ -74,7 +74,7 @@ impl Delivery {
             }
             return self.close_sessions(ctx, at, conns, raft_groups);
         }
-        let (conns, raft_groups) = self.record_missed(source, conns, raft_groups);
+        let (conns, raft_groups) = self.record_missed(ctx, source, conns, raft_groups);
         self.report_to_peers(ctx, source, &conns, &raft_groups);
     }
 
@@ -87,11 +87,12 @@ impl Delivery {
         conns: Vec<ConnId>,
         raft_groups: Vec<RaftGroupId>,
     ) {
-        self.completions.routes.unsettle(at.node, ctx.now.mono_ms);
-        let completion = if at.node == ctx.settings.node || raft_groups.is_empty() {
+        self.clearances.revoke(ctx, at.node);
+        let completion = if at == ctx.me() {
             Completion::None
         } else {
-            self.completions.pending_closes.begin(at, raft_groups.clone())
+            let awaited = if at.node == ctx.settings.node { &[][..] } else { &raft_groups };
+            self.completions.pending_closes.begin(at, awaited.to_vec())
         };
         self.send_batch(ctx, at, BatchContent::CloseSessions { conns, raft_groups }, completion);
     }
@@ -99,10 +100,12 @@ impl Delivery {
     /// Records misses and returns those that are new.
     fn record_missed(
         &mut self,
+        ctx: &mut Context,
         source: ShardIncarnation,
         mut conns: Vec<ConnId>,
         mut raft_groups: Vec<RaftGroupId>,
     ) -> (Vec<ConnId>, Vec<RaftGroupId>) {
+        self.clearances.revoke(ctx, source.0.node);
         let missed = self.missed.entry(source).or_default();
         conns.retain(|conn| missed.conns.insert(*conn));
         raft_groups.retain(|raft_group| missed.raft_groups.insert(*raft_group));
@@ -172,7 +175,7 @@ impl Delivery {
                 }
             }
             Some(_) | None => {
-                self.record_missed((at, incarnation), conns, raft_groups);
+                self.record_missed(ctx, (at, incarnation), conns, raft_groups);
             }
         }
     }

@@ -17,6 +17,7 @@
 //! docs/internals/delivery.md explains why no session misses a message (G8).
 
 mod batches;
+mod clearance;
 mod completion;
 mod invariants;
 mod jobs;
@@ -39,6 +40,7 @@ use std::{collections::VecDeque, sync::Arc};
 pub(crate) use self::completion::Completions;
 use self::{
     batches::exclude_newer_sessions,
+    clearance::Clearances,
     jobs::{Job, Jobs, Recipients},
     local_members::LocalMembers,
     missed::{Missed, ShardIncarnation},
@@ -102,6 +104,7 @@ pub(crate) struct Delivery {
     pub(crate) resigned_ms: Map<RaftGroupId, i64>,
     /// Sessions on unreachable shards that have missed pushes.
     missed: Map<ShardIncarnation, Missed>,
+    pub(crate) clearances: Clearances,
     /// The number of batches in `outgoing`.
     retained_count: usize,
 }
@@ -153,6 +156,8 @@ impl Delivery {
             returned: _,
             resigned_ms: _,
             missed: _,
+            // Only events can clear a node, and housekeeping follows them.
+            clearances: _,
             retained_count,
         } = self;
         status.has_work |= jobs.len() + arrivals.len() > 0 || completions.has_urgent_receipts();

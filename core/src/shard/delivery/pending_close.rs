@@ -4,7 +4,7 @@
 
 use crate::{
     model::{
-        id::{RaftGroupId, ShardAddr},
+        id::{NodeId, RaftGroupId, ShardAddr},
         message::SharedMessage,
     },
     peer::envelope::{Except, Part},
@@ -50,6 +50,10 @@ impl PendingCloses {
         self.last += 1;
         self.in_flight.insert(self.last, PendingClose { at, raft_groups, missed: Vec::new() });
         Completion::SessionsClosed(self.last)
+    }
+
+    pub(super) fn has_node(&self, node: NodeId) -> bool {
+        self.in_flight.values().any(|close| close.at.node == node)
     }
 
     /// The wait lists that a message to users in this Raft group must join.

@@ -20,9 +20,6 @@ use crate::{
 
 /// A multicast wakes every shard, so a cluster with more than this needs proportionally larger groups.
 const SHARD_COUNT_BASE: usize = 128;
-/// A node that may have missed pushes gets no new multicast for this long, so that none overtakes
-/// the requests to close its sessions.
-const SETTLE_MS: u64 = 5_000;
 /// A multicast starts only if push histories would recognize all repeats: this many messages, of
 /// which this many have no seq.
 const REPEATS_MAX: usize = 1_536;
@@ -36,8 +33,6 @@ pub(super) struct Routes {
     last: u64,
     /// The orders to close sessions among `messages`. Nothing may overtake them.
     resync_count: usize,
-    /// When each node has settled (`Now::mono_ms`).
-    settled_ms: Map<NodeId, u64>,
     /// The nodes that only other shards have reached, and when to forget them.
     unreached: Map<NodeId, u64>,
 }
@@ -110,22 +105,17 @@ impl Routes {
         }
     }
 
-    /// Records that a node may have sessions that must be closed.
-    pub(super) fn unsettle(&mut self, node: NodeId, now_ms: u64) {
-        self.settled_ms.insert(node, now_ms + SETTLE_MS);
-    }
-
     pub(super) fn expire(&mut self, now_ms: u64) {
-        self.settled_ms.retain(|_, until_ms| *until_ms > now_ms);
         self.unreached.retain(|_, until_ms| *until_ms > now_ms);
     }
 
-    /// The paths for a large group. A multicast in progress continues unless its node is dead or
-    /// has `restarted`.
+    /// The paths for a large group. A multicast starts only to `cleared` nodes, and continues unless
+    /// its node is dead or has `restarted`.
     fn choose(
         &self,
         ctx: &Context,
         route: Option<&Route>,
+        cleared: &[NodeId],
         restarted: Option<NodeId>,
     ) -> Option<Paths> {
         let current = route.and_then(|route| route.paths.as_ref());
@@ -133,13 +123,12 @@ impl Routes {
             route.numbers.len() <= REPEATS_MAX && route.unnumbered < UNNUMBERED_REPEATS_MAX
         });
         let takes_multicast = |node: NodeId| {
-            let is_settled = self.settled_ms.get(&node).is_none_or(|ms| *ms <= ctx.now.mono_ms);
             let continues = current.is_some_and(|paths| paths.multicast.contains(&node));
-            (may_start && is_settled && ctx.routing.is_up(node))
+            (may_start && cleared.contains(&node) && ctx.routing.is_up(node))
                 || (continues && restarted != Some(node))
         };
         let own = ctx.settings.node;
-        if ctx.format < format::RELEASE_0_5 || self.resync_count > 0 || !takes_multicast(own) {
+        if self.resync_count > 0 || !takes_multicast(own) {
             return None;
         }
         let mut paths = Paths::default();
@@ -168,12 +157,13 @@ impl Routes {
     }
 }
 
-fn is_large(ctx: &Context, channel: &ChannelId, plan: &[Part]) -> bool {
+fn suits_multicast(ctx: &Context, channel: &ChannelId, plan: &[Part]) -> bool {
     let peers = ctx.routing.peers().map(|(_, peer)| peer.shard_count);
     let shards = peers.chain([ctx.settings.shard_count]).map(usize::from);
     let shard_count = SHARD_COUNT_BASE.max(shards.sum());
     let count = Part::count(plan);
-    count > ctx.settings.direct_recipients_max * shard_count / SHARD_COUNT_BASE
+    ctx.format >= format::RELEASE_0_5
+        && count > ctx.settings.direct_recipients_max * shard_count / SHARD_COUNT_BASE
         // Every shard would look up every user of a list.
         && (count <= ctx.settings.inline_members_max || Part::are_sets(plan))
         // Unrelated commands share this channel, and would all follow one multicast.
@@ -195,8 +185,9 @@ impl Delivery {
         let routes = &self.completions.routes;
         let route = routes.channels.get(&message.channel);
         let current = route.and_then(|route| route.paths.as_ref());
-        let is_multicast = current.is_some() || is_large(ctx, &message.channel, plan);
-        let paths = if is_multicast { routes.choose(ctx, route, None) } else { None };
+        let is_multicast = current.is_some() || suits_multicast(ctx, &message.channel, plan);
+        let cleared = is_multicast.then(|| self.clearances.cleared_by_all(ctx));
+        let paths = cleared.and_then(|cleared| routes.choose(ctx, route, cleared, None));
         if paths.as_ref() != current {
             self.switch_paths(ctx, &message.channel, paths.as_ref());
         }
@@ -274,11 +265,11 @@ impl Delivery {
 
     /// Handles a node that has connected, died or restarted. Its multicasts may be dropped afterwards.
     pub(crate) fn update_routes(&mut self, ctx: &mut Context, node: NodeId, has_restarted: bool) {
-        self.completions.routes.unsettle(node, ctx.now.mono_ms);
+        self.clearances.on_routing_changed();
         let routes = &self.completions.routes;
         let changed = routes.channels.iter().filter(|(_, route)| route.paths.is_some()).filter_map(
             |(channel, route)| {
-                let paths = routes.choose(ctx, Some(route), has_restarted.then_some(node));
+                let paths = routes.choose(ctx, Some(route), &[], has_restarted.then_some(node));
                 (paths != route.paths).then(|| (channel.clone(), paths))
             },
         );

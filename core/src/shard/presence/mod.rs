@@ -10,7 +10,12 @@ pub(super) mod login;
 
 use smallvec::SmallVec;
 
-use super::{context::Context, routing::ON_ROUTE_CHANGE, task::Task};
+use super::{
+    METADATA_GROUP,
+    context::Context,
+    routing::{ON_ROUTE_CHANGE, shards_of},
+    task::Task,
+};
 use crate::{
     model::{
         id::{ConnId, Name, NodeId, RaftGroupId, SessionAddr, ShardAddr},
@@ -335,6 +340,16 @@ impl Presence {
     }
 
     // ---- announcements ----
+
+    /// Whether deliveries were served before a node was reached, and its sessions are still unknown.
+    pub(crate) fn has_overlooked(&self, ctx: &Context, node: NodeId) -> bool {
+        let Some(peer) = ctx.routing.peer(node) else { return false };
+        self.0.iter().any(|(raft_group, users)| {
+            *raft_group != METADATA_GROUP
+                && users.served_ms.is_some_and(|served_ms| served_ms < peer.since_ms)
+                && shards_of(node, peer.shard_count).any(|it| !users.announced.contains_key(&it))
+        })
+    }
 
     /// Handles one chunk of a shard's session announcement.
     pub(crate) fn on_announce(

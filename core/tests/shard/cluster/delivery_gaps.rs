@@ -108,7 +108,7 @@ impl Scenario {
             Self { is_large: false, nodes, writers, readers, seen, killed: None, count: 0 };
         if mode == Mode::Multicast {
             this.apply(Op::Resize);
-            this.apply(Op::Time { ms: 5_000 });
+            super::multicast::request_clearance(&mut this.nodes);
         }
         this
     }

@@ -32,6 +32,18 @@ pub(super) fn change_members(nodes: &mut Nodes, change: ListChange, members: Ran
     nodes.run();
 }
 
+/// Makes the leader of "g" ready to multicast, with a message to another large group.
+pub(super) fn request_clearance(nodes: &mut Nodes) {
+    let raft_group = nodes.raft_group_of("g");
+    let id = (0..).map(|n| format!("g{n}")).find(|id| nodes.raft_group_of(id) == raft_group);
+    let (id, uids) = (id.unwrap(), (0..64).map(|n| format!("offline{n}")).collect::<Vec<_>>());
+    nodes.create_group(&id, &uids.iter().map(String::as_str).collect::<Vec<_>>());
+    let message = crate::world::api_message(ChannelId::new(&*id, 2), "offline0", "", "text");
+    let reply = nodes.request_wait(nodes.leaders[&raft_group], &id, Request::Send(message.into()));
+    assert!(matches!(reply, Reply::Sent { .. }), "{reply:?}");
+    nodes.advance(600);
+}
+
 /// The group "g", which node 0 leads.
 struct Group {
     nodes: Nodes,
@@ -44,7 +56,9 @@ impl Group {
         nodes.create_group("g", &["ann", "kim"]);
         change_members(&mut nodes, ListChange::Add, 0..member_count);
         nodes.advance(1_100);
-        nodes.tick(5_000);
+        if nodes.link_bytes > 0 {
+            request_clearance(&mut nodes);
+        }
         Self { nodes, sent: 0 }
     }
 
@@ -204,7 +218,7 @@ fn g6_shrinking_group_does_not_overtake_its_multicast() {
 }
 
 #[test]
-fn g8_dead_node_is_served_by_the_presence_owners_until_it_has_settled() {
+fn g8_dead_node_is_served_by_the_presence_owners_until_it_reconnects() {
     let (mut group, kim) = Group::with_kim(four_nodes(), 300);
     group.nodes.stall(0, EDGE);
     group.send();
@@ -213,10 +227,10 @@ fn g8_dead_node_is_served_by_the_presence_owners_until_it_has_settled() {
     assert_eq!((group.seqs(kim), group.paths()), (vec![1], (4, 1)));
     group.nodes.heal(0, EDGE);
     group.send();
-    assert_eq!((group.seqs(kim), group.paths()), (vec![2], (7, 2)));
-    group.nodes.advance(5_000);
+    assert_eq!((group.seqs(kim), group.paths()), (vec![2], (4, 1)));
+    group.nodes.advance(600);
     group.send();
-    assert_eq!((group.seqs(kim), group.paths()), (vec![3], (11, 2)));
+    assert_eq!((group.seqs(kim), group.paths()), (vec![3], (8, 1)));
 }
 
 #[test]
@@ -228,9 +242,69 @@ fn g8_node_that_the_leader_has_never_reached_is_not_omitted() {
     group.nodes.start_without(0, &[EDGE]);
     group.nodes.lead(raft_group, 0);
     group.nodes.advance(6_000);
+    request_clearance(&mut group.nodes);
     group.send();
     group.send();
     assert_eq!((group.seqs(kim), group.paths()), (vec![1, 2], (6, 2)));
+}
+
+/// Kim misses message 1, and nobody can close the session.
+fn after_a_miss() -> (Group, Client) {
+    let (mut group, kim) = Group::with_kim(Nodes::new(&[3; 4], 3, 8), 1);
+    let raft_group = group.nodes.raft_group_of("g");
+    group.nodes.kill(1);
+    group.nodes.start_without(1, &[EDGE]);
+    for other in group.nodes.leaders.clone().into_keys().filter(|other| *other != raft_group) {
+        group.nodes.lead(other, 1);
+    }
+    group.nodes.advance(6_000);
+    group.send();
+    group.nodes.advance(6_000);
+    assert_eq!(group.seqs(kim), []);
+    (group, kim)
+}
+
+#[test]
+fn g8_multicast_waits_until_a_session_that_missed_a_push_is_closed() {
+    let (mut group, kim) = after_a_miss();
+    change_members(&mut group.nodes, ListChange::Add, 0..300);
+    (0..2).for_each(|_| group.send());
+    assert_eq!(group.seqs(kim), []);
+    // The link is up, but the announcement has not arrived.
+    group.nodes.heal(1, EDGE);
+    group.nodes.stall(1, EDGE);
+    group.nodes.advance(600);
+    group.send();
+    assert_eq!(group.seqs(kim), []);
+    group.nodes.resume(1, EDGE);
+    group.nodes.advance(1_100);
+    assert!(group.nodes.is_closed(kim));
+    let (kim, (multicasts, detours)) = (group.nodes.connect(EDGE, "kim"), group.paths());
+    group.send();
+    assert_eq!((group.seqs(kim), group.paths()), (vec![5], (multicasts + 4, detours)));
+}
+
+/// The owner's revocation reaches the leader in time, is late for a new leader, or is lost.
+#[test]
+fn g8_multicast_does_not_start_on_an_outdated_clearance() {
+    for case in ["revoked", "late", "lost"] {
+        let (mut group, _) = Group::with_kim(four_nodes(), 300);
+        if case != "revoked" {
+            group.nodes.stall(0, 1);
+        }
+        group.nodes.cut(1, EDGE);
+        group.nodes.declare_dead(1, EDGE);
+        group.nodes.run();
+        if case == "late" {
+            group.nodes.lead(group.nodes.raft_group_of("g"), 0);
+        } else if case == "lost" {
+            group.nodes.cut(0, 1);
+            group.nodes.heal(0, 1);
+            group.nodes.run();
+        }
+        group.send();
+        assert_eq!(group.paths(), if case == "revoked" { (3, 1) } else { (0, 0) }, "{case}");
+    }
 }
 
 #[test]
@@ -246,6 +320,7 @@ fn g8_multicast_does_not_overtake_an_order_to_close() {
     group.nodes.stall(1, EDGE);
     group.nodes.kill(0);
     group.nodes.lead(raft_group, 2);
+    request_clearance(&mut group.nodes);
     group.send();
     group.nodes.resume(1, EDGE);
     group.nodes.advance(500);
@@ -260,7 +335,7 @@ fn disconnect_during_a_multicast_raises_msg_offline_once() {
         let nodes = Nodes::with(&[3; 4], 3, 8, |all| all.webhook_flags = webhook_flag::OFFLINE);
         let (mut group, _) = Group::with_kim(nodes, 300);
         group.nodes.restart_with(EDGE, |all| (all.jwt_on, all.token_auth) = (true, true));
-        group.nodes.advance(5_000);
+        request_clearance(&mut group.nodes);
         group.send();
         let kim = group.nodes.begin_connect_with_token(EDGE, ("kim", "d"), "eyJh.eyJi.c");
         group.nodes.advance(100);
