@@ -135,7 +135,8 @@ pub enum Event {
     /// The socket was closed by the peer, failed, or exceeded its output limit. This is the
     /// connection's last event.
     Closed { conn: ConnId },
-    /// The output that waits for a connection rose above [`BACKLOGGED_SIZE`], or fell to it.
+    /// The output that waits for a connection rose above [`BACKLOGGED_SIZE`], or fell to it. The threshold is
+    /// lower while the shard has much output.
     Backlogged { conn: ConnId, is_backlogged: bool },
     /// From another shard of this node.
     Envelope(Envelope),

@@ -208,7 +208,7 @@ impl Shard {
         self.run_tasks();
         let is_congested = inbox.is_output_congested;
         if !is_congested && self.delivery.has_pushes() {
-            self.delivery.write_slices(&mut self.ctx, &mut self.sessions);
+            self.delivery.write_slices(&mut self.ctx, &mut self.sessions, &self.rooms.backlogged);
         }
         if !is_congested && self.sessions.is_scanning_unacked() {
             self.sessions.retransmit_unacked(&mut self.ctx);

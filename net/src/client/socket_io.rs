@@ -284,6 +284,7 @@ impl Handle {
             for (send, result) in sends.drain(..).zip(results) {
                 // An error recurs when the remainder is sent, and is handled there.
                 if let Some(rest) = self.remainder(send, result.unwrap_or(0)) {
+                    self.report_backlog(rest.conn);
                     start_task(rest);
                 }
             }

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Unsent bytes that the kernel holds for a client. The rest waits in the shard, where it counts against the budget.
-const UNSENT_SIZE_MAX: usize = 128 << 10;
+const UNSENT_SIZE_MAX: usize = 32 << 10;
 
 fn listen_for_clients(
     handle: &Handle,

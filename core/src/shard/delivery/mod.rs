@@ -47,7 +47,7 @@ use self::{
     multicast::Arrival,
     online_index::OnlineIndexes,
     outgoing::Outgoing,
-    pushes::Push,
+    pushes::{Pacing, Push},
     unrouted::{DeliveryTarget, UnroutedQueue},
 };
 use super::{
@@ -83,6 +83,7 @@ pub(crate) struct Delivery {
     local_members: LocalMembers,
     /// Messages for many connections of this shard.
     pushes: FairQueue<ChannelId, Push>,
+    pacing: Pacing,
     /// The number of queued pushes that no window waits for.
     untracked_pushes: usize,
     /// The remaining budget of direct-message recipients in this turn.
@@ -144,6 +145,7 @@ impl Delivery {
             arrivals,
             local_members: _,
             pushes,
+            pacing,
             untracked_pushes: _,
             recipients_left: _,
             held: _,
@@ -161,7 +163,11 @@ impl Delivery {
             retained_count,
         } = self;
         status.has_work |= jobs.len() + arrivals.len() > 0 || completions.has_urgent_receipts();
-        status.has_output |= !pushes.is_empty();
+        if pacing.resume_ms > ctx.now.mono_ms {
+            status.wake_at(Some(pacing.resume_ms));
+        } else {
+            status.has_output |= !pushes.is_empty();
+        }
         status.wake_at(self.receipts_due_ms());
         status.needs_housekeeping_if(|| *retained_count > 0 || !unrouted.is_empty());
         // Unrouted deliveries do not count, so that a leaderless Raft group does not affect the others.

@@ -1,6 +1,9 @@
 //! The last hop of a large fan-out: messages for many connections of this shard are written in slices, and their
 //! channels take turns. Consecutive messages advance through the connections together, so that each connection gets
 //! them in one write even if their recipients differ.
+//!
+//! A few backlogged recipients are slow consumers. If most are, the channel exceeds the capacity of the network or of
+//! its audience. It is then *paced*, which slows its senders and no other channel.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -11,6 +14,7 @@ use crate::{
         message::SharedMessage,
     },
     shard::{context::Context, flow::WRITE_BATCH, session::Sessions, task::Completion},
+    util::map::Set,
 };
 
 /// The work of one turn: a RECV counts 1 plus 1 per KiB, and a socket write [`WRITE_COST`]. It
@@ -21,6 +25,20 @@ const WRITE_COST: usize = 4;
 const BATCH_COST_MAX: usize = 64;
 /// How far a channel's queue is searched to form a batch.
 const LOOKAHEAD: usize = 1_024;
+/// A channel is paced if at least half of a sample of its recipients are backlogged, and at least this many.
+const BACKLOGGED_COUNT_MIN: usize = 8;
+const SAMPLE_COUNT_MAX: usize = 32;
+/// The longest wait of a batch, so that recipients who never read cannot stop their channel.
+const PACING_MS_MAX: u64 = 500;
+const PACING_CHECK_MS: u64 = 5;
+
+/// Lets the shard sleep while all channels are paced.
+#[derive(Debug, Default)]
+pub(super) struct Pacing {
+    /// How many channels in a row have passed up their turn.
+    count: usize,
+    pub(super) resume_ms: u64,
+}
 
 /// A message for connections of this shard.
 #[derive(Debug)]
@@ -31,6 +49,7 @@ pub(super) struct Push {
     written: usize,
     /// Part of the batch at the front of its queue.
     is_batched: bool,
+    paced_until_ms: Option<u64>,
     pub(super) completion: Completion,
 }
 
@@ -45,6 +64,17 @@ impl Push {
 
     pub(super) fn size(&self) -> usize {
         self.message.size() + size_of_val(&*self.conns)
+    }
+
+    /// Whether the batch that starts with this push waits for its recipients.
+    fn is_paced(&mut self, ctx: &Context, backlogged: &Set<ConnId>) -> bool {
+        if backlogged.is_empty() || self.is_batched || self.source().is_none() || ctx.draining {
+            return false;
+        }
+        let sample = self.conns.iter().step_by(self.conns.len().div_ceil(SAMPLE_COUNT_MAX).max(1));
+        let count_min = BACKLOGGED_COUNT_MIN.max(sample.len().div_ceil(2));
+        sample.filter(|conn| backlogged.contains(*conn)).count() >= count_min
+            && ctx.now.mono_ms < *self.paced_until_ms.get_or_insert(ctx.now.mono_ms + PACING_MS_MAX)
     }
 
     /// The shard that retains it until it is written.
@@ -80,16 +110,37 @@ impl Delivery {
         }
         self.completions.hold(completion);
         self.untracked_pushes += usize::from(!matches!(completion, Completion::Batch(_)));
+        self.pacing = Pacing::default();
         let channel = message.channel.clone();
-        self.pushes
-            .push(channel, Push { message, conns, written: 0, is_batched: false, completion });
+        self.pushes.push(
+            channel,
+            Push {
+                message,
+                conns,
+                written: 0,
+                is_batched: false,
+                paced_until_ms: None,
+                completion,
+            },
+        );
     }
 
     /// Writes the next slices of the channels whose turn it is.
-    pub(crate) fn write_slices(&mut self, ctx: &mut Context, sessions: &mut Sessions) {
+    pub(crate) fn write_slices(
+        &mut self,
+        ctx: &mut Context,
+        sessions: &mut Sessions,
+        backlogged: &Set<ConnId>,
+    ) {
         let mut left = STEP_COST;
         while left >= WRITE_COST + WRITE_BATCH
+            && self.pacing.resume_ms <= ctx.now.mono_ms
             && let Some(cost) = self.pushes.serve(|queue| {
+                if queue.front_mut().is_some_and(|push| push.is_paced(ctx, backlogged)) {
+                    self.pacing.count += 1;
+                    return WRITE_COST;
+                }
+                self.pacing.count = 0;
                 let (cost, finished) = write_slice(ctx, sessions, queue, left);
                 for push in queue.drain(..finished) {
                     self.untracked_pushes -= usize::from(push.source().is_none());
@@ -99,6 +150,9 @@ impl Delivery {
             })
         {
             left = left.saturating_sub(cost);
+            if self.pacing.count >= self.pushes.key_count().max(1) {
+                self.pacing = Pacing { count: 0, resume_ms: ctx.now.mono_ms + PACING_CHECK_MS };
+            }
         }
     }
 

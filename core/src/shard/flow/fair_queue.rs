@@ -23,6 +23,10 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
         self.len
     }
 
+    pub(crate) fn key_count(&self) -> usize {
+        self.turns.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }

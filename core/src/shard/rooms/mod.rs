@@ -52,7 +52,7 @@ pub(crate) struct Rooms {
     /// By room ID.
     feeds: Map<Name, Feed>,
     connections: Connections,
-    backlogged: Set<ConnId>,
+    pub(crate) backlogged: Set<ConnId>,
     /// The feeds with output, by due time and then in turns. An entry is stale unless it matches
     /// [`Feed::scheduled_ms`].
     schedule: BinaryHeap<Reverse<(u64, u64, Name)>>,

@@ -349,6 +349,10 @@ impl ConnTable {
         conn.write = Some(write);
         let is_known = conn.is_announced();
         let was_open = conn.phase == Phase::Open;
+        if conn.output.is_empty() {
+            // An idle connection keeps no buffer from a burst.
+            conn.output = Vec::new();
+        }
         self.count_output(self.output_size - done);
         self.recycle(buffer);
         if ok {
