@@ -30,7 +30,7 @@ const BACKLOGGED_COUNT_MIN: usize = 8;
 const SAMPLE_COUNT_MAX: usize = 32;
 /// The longest wait of a batch, so that recipients who never read cannot stop their channel.
 const PACING_MS_MAX: u64 = 500;
-const PACING_CHECK_MS: u64 = 5;
+const PACING_CHECK_MS: u64 = 10;
 
 /// Lets the shard sleep while all channels are paced.
 #[derive(Debug, Default)]

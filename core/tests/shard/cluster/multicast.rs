@@ -260,7 +260,7 @@ fn after_a_miss() -> (Group, Client) {
     group.nodes.advance(6_000);
     group.send();
     group.nodes.advance(6_000);
-    assert_eq!(group.seqs(kim), []);
+    assert!(group.seqs(kim).is_empty());
     (group, kim)
 }
 
@@ -269,13 +269,13 @@ fn g8_multicast_waits_until_a_session_that_missed_a_push_is_closed() {
     let (mut group, kim) = after_a_miss();
     change_members(&mut group.nodes, ListChange::Add, 0..300);
     (0..2).for_each(|_| group.send());
-    assert_eq!(group.seqs(kim), []);
+    assert!(group.seqs(kim).is_empty());
     // The link is up, but the announcement has not arrived.
     group.nodes.heal(1, EDGE);
     group.nodes.stall(1, EDGE);
     group.nodes.advance(600);
     group.send();
-    assert_eq!(group.seqs(kim), []);
+    assert!(group.seqs(kim).is_empty());
     group.nodes.resume(1, EDGE);
     group.nodes.advance(1_100);
     assert!(group.nodes.is_closed(kim));
