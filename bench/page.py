@@ -3,8 +3,10 @@
 
     bench/page.py target/release/jindou --fresh --wukongim2 PATH --wukongim3 PATH --nats PATH
 
-Takes about 30 minutes with all peers, on an otherwise idle machine. The faults section needs root. Every run is saved, and
+Takes about 45 minutes with all peers, on an otherwise idle machine. The faults section needs root. Every run is saved, and
 without --fresh the command continues where it stopped. The exit status is 1 if a run of Jindou failed or a server did not start.
+
+The sections shards and reads record their own build and machine, so --section with --repeat can update them alone.
 
 This script only starts servers and `jindou bench`. The text and the tables' rows are in bench/benchmarks.md.in.
 """
@@ -12,7 +14,9 @@ import argparse
 import concurrent.futures
 import contextlib
 import datetime
+import functools
 import hashlib
+import http.client
 import itertools
 import json
 import os
@@ -27,8 +31,10 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
+import backpressure
 import launch
 import machine
+import shard_cost
 import turns
 from launch import Running
 
@@ -45,6 +51,17 @@ RETRY_DELAY = 1
 # Seconds from the start of the generator to a signal, so that the warm-up has ended.
 SIGNAL_DELAY = 2
 SIGNALS = {"kill": signal.SIGKILL, "stop": signal.SIGTERM, "pause": signal.SIGSTOP}
+SHARD_COUNTS = (1, 4, 16)
+# The saturated group is last, because it leaves v2.2.5 with a backlog.
+SHARD_LOADS = ("wss-group", "wss-send", "wss-group-saturated")
+# Seconds over which idle CPU time is measured.
+IDLE_TIME = 1
+# Seconds for the preload's connections to close. The first measured message also has to follow the start by 5 s, when multicasts begin.
+IDLE_DELAY = 0.4
+# The fewest messages in a complete response.
+READ_SIZES = {"reads-sync": 200, "reads-sync-again": 200, "reads-history": 2, "reads-hall": 20}
+# By default, v2.2.5 writes only one small batch of new conversations per minute.
+V2_FILL_SETTINGS = {"WK_CONVERSATION_SYNCINTERVAL": "1s", "WK_CONVERSATION_SYNCONCE": "400"}
 # The figures of a run: where a report can have each, and a divisor.
 FIGURES = {
     "rate": (["settings.rate"], 1),
@@ -66,6 +83,8 @@ FIGURES = {
     "goodput_percent": (["goodput_percent"], 1),
     "unrelated_p99_ms": (["unrelated.during.latency.p99_us"], 1e3),
     "skipped": (["check.skipped"], 1),
+    "response_kb": (["bytes_per_answer"], 1e3),
+    "responses": (["answered"], 1),
     "users": (["created.users"], 1),
     "chats": (["created.direct_chats"], 1),
     "messages": (["created.messages"], 1),
@@ -86,16 +105,22 @@ class Server(NamedTuple):
     go_threads: int = 1
     # Between nodes.
     round_trip_ms: float = 0
+    transport: str = "tcp"
+
+    @property
+    def digest(self) -> str:
+        with open(self.command[0], "rb") as file:
+            return hashlib.file_digest(file, "sha256").hexdigest()
 
     @property
     def is_wukongim(self) -> bool:
         return self.role == "peer" and self.kind != "jetstream"
 
-    def prepare(self, node_count: int, transport: str = "tcp") -> launch.Start:
+    def prepare(self, node_count: int) -> launch.Start:
         settings = {"WK_SHARDS": str(self.shards), "WK_PINNING": "never", "WK_DRIVER": self.driver}
         if self.role == "peer":
             settings = {"GOMAXPROCS": str(self.go_threads)}
-        return launch.prepare(launch.Server(self.command, self.kind), node_count, settings, transport, self.round_trip_ms)
+        return launch.prepare(launch.Server(self.command, self.kind), node_count, settings, self.transport, self.round_trip_ms)
 
 
 Fleet = list[tuple[Server, Running]]
@@ -104,7 +129,7 @@ Fleet = list[tuple[Server, Running]]
 def workloads(is_quick: bool, users: int) -> dict[str, str]:
     """The arguments of `jindou bench`."""
 
-    def lasting(seconds: int, warmup: int = 1) -> str:
+    def lasting(seconds: float, warmup: float = 1) -> str:
         return "--warmup 0.2s --duration 0.5s" if is_quick else f"--warmup {warmup}s --duration {seconds}s"
 
     def size(count: int) -> int:
@@ -114,6 +139,14 @@ def workloads(is_quick: bool, users: int) -> dict[str, str]:
     many_chats = f"send -n {size(400)} --partners 10"
     population = f"--users {users} --token bench"
     reads = f"{population} --once --duration 2s --before 0.2s --after 1s --normal 1s"
+    # v2.2.5 slows down with every active chat, until its writes time out.
+    shared = f"--users {size(3000)} --token bench"
+    shared_reads = f"{shared} --duration 1s --unrelated-pairs 1 --unrelated-rate 2 --before 0.1s --after 0.1s --normal 2s"
+    wss = {
+        "wss-group": f"{shard_cost.LOADS['group']} {lasting(2)}",
+        "wss-send": f"send -n 200 -k 1 {lasting(1, 0.5)}",
+        "wss-group-saturated": f"{shard_cost.LOADS['group-saturated']} {lasting(1.5, 0.5)}",
+    }
     return {
         "capacity": f"{many_chats} -k 1 --arrivals poisson {lasting(3)}",
         "steady": f"{steady} {lasting(4)}",
@@ -131,8 +164,7 @@ def workloads(is_quick: bool, users: int) -> dict[str, str]:
         "partners": f"send -n {size(2000)} -k 1 --partners 10 {lasting(4)}",
         # The warm-up outlasts the filling of the socket buffers, and each phase includes a memtable flush.
         "overload": f"overload --factor 2 {lasting(10, 5)} --before 1s --after 6s",
-        "shards-steady": f"{steady} {lasting(3)}",
-        "shards-saturated": f"{saturated} {lasting(3)}",
+        **{f"{load}-{count}": f"{wss[load]} --size 200" for load in SHARD_LOADS for count in SHARD_COUNTS},
         "stall": f"{steady} {lasting(4)}",
         **dict.fromkeys(SIGNALS, f"{steady} --warmup 1s --duration 4s"),
         "distance": f"{steady} {lasting(4)}",
@@ -141,6 +173,11 @@ def workloads(is_quick: bool, users: int) -> dict[str, str]:
         "history": f"reads history -n 16 {reads}",
         "store-steady": f"{many_chats} -k 1 --rate 1000 --arrivals poisson {lasting(3)}",
         "store-saturated": f"{many_chats} -k 1 {lasting(3)}",
+        "reads-populate": f"populate -n 16 {shared}",
+        "reads-sync": f"reads sync -n 4 --once {shared_reads}",
+        "reads-sync-again": f"reads sync -n 4 {shared_reads}",
+        "reads-history": f"reads history -n 16 --once {shared_reads}",
+        "reads-hall": f"reads hall -n 16 {shared_reads}",
         "room": f"room --viewers {size(10_000)} --rate 20 --duration {1 if is_quick else 4}s --before 0.2s --after 1s "
         "--unrelated-pairs 1 --unrelated-rate 2 --normal 2s",
     }
@@ -166,32 +203,73 @@ def read_figures(report: Json) -> Json:
         figures["failed"] = sum(check["refused"].values()) + sum(unsuccessful)
         figures["slower_p99_ms"] = max(figures["p99_ms"], figures["recv_p99_ms"])
         figures["generator_is_limit"] = report["generator"]["is_limit"]
+    if figures.get("responses"):
+        figures["response_messages"] = round(report["messages"] / figures["responses"], 3)
     return figures | {"failures": report["failures"]}
 
 
+def read_net_figures(idle: float, report: Json) -> Json:
+    """Per send, or per delivery in a group, with `idle` cores subtracted."""
+    figures = read_figures(report) | {"idle_percent": round(100 * idle, 1)}
+    if not report["delivered_per_s" if report["unit"] == "delivery" else "acked_per_s"]:
+        return {"failures": [*report["failures"], "nothing completed in the measured time"]}
+    own = turns.read(report)
+    # A latency of zero has no samples: the server was still delivering the messages of the warm-up.
+    figures = {name: value for name, value in figures.items() if value or not name.endswith("_ms")}
+    return figures | {"per_s": own["per_s"], "net_cpu_us": shard_cost.net_cpu_us(own, idle)}
+
+
 class Results:
-    """benchmarks.json. It accepts only runs of the binaries, the machine and the arguments that it was started with."""
+    """benchmarks.json. It accepts only runs of the binaries, the machine and the arguments that it was started with.
+    Each section in STANDALONE has its own record of those."""
 
     def __init__(self, path: pathlib.Path, header: Json, is_fresh: bool) -> None:
-        self.path = path
-        self.data = json.loads(path.read_text()) if path.exists() and not is_fresh else header | {"servers": [], "runs": []}
+        self.path, self.header = path, header
+        standalone = {workload for name in STANDALONE for workload in SECTIONS[name]}
+        self.common = header | {"workloads": {name: words for name, words in header["workloads"].items() if name not in standalone}}
+        empty: Json = self.common | {"sections": {}, "servers": [], "runs": []}
+        self.data: Json = json.loads(path.read_text()) if path.exists() and not is_fresh else empty
+
+    def open_common(self, servers: list[Server]) -> None:
         for key in ("hardware", "rounds", "search", "workloads"):
-            self.require(key, self.data.get(key), header[key])
+            self.require(key, self.data.get(key), self.common[key])
+        for server in servers:
+            self.add_server(server)
+
+    def open_standalone(self, name: str, servers: list[Server]) -> None:
+        record = {
+            "hardware": self.header["hardware"],
+            "sha256": {server.name: server.digest for server in servers},
+            "workloads": {workload: self.header["workloads"][workload] for workload in SECTIONS[name]},
+        }
+        if not any(run["workload"] in SECTIONS[name] for run in self.data["runs"]):
+            versions = " and ".join(f"{server.name} ({machine.version(server.command[0])})" for server in servers)
+            text = "Measured on {date} with {0}. Jindou's Cargo profile: `{profile}`. Machine: {machine}."
+            self.data["about"][name] = text.format(versions, **self.header["about"])
+            self.data["sections"][name] = record
+        elif self.data["sections"][name] != record:
+            sys.exit(f"section {name} was measured with other binaries, hardware or arguments; use --section {name} --repeat to discard it")
+
+    def add_columns(self, servers: list[Server]) -> None:
+        """For a standalone section, whose record identifies the binaries."""
+        self.data["servers"] += [column for server in servers if (column := {"name": server.name, "role": server.role}) not in self.data["servers"]]
 
     def require(self, what: str, stored: object, current: object) -> None:
         if stored != current:
             sys.exit(f"{self.path} was measured with different {what}; use --fresh to discard it")
 
+    def binaries(self) -> list[Json]:
+        return [known for known in self.data["servers"] if "sha256" in known]
+
     def add_server(self, server: Server) -> None:
-        with open(server.command[0], "rb") as file:
-            digest = hashlib.file_digest(file, "sha256").hexdigest()
-        for known in self.data["servers"]:
+        digest = server.digest
+        for known in self.binaries():
             if known["name"] == server.name or known["role"] == server.role == "subject":
                 self.require(f"binaries of {server.name}", known["sha256"], digest)
         if all(known["name"] != server.name for known in self.data["servers"]):
             version = machine.version(server.command[0])
             self.data["servers"].append({"name": server.name, "role": server.role, "version": version, "sha256": digest})
-        programs = {known["sha256"]: f"{known['name']} ({known['version']})" for known in reversed(self.data["servers"])}
+        programs = {known["sha256"]: f"{known['name']} ({known['version']})" for known in reversed(self.binaries())}
         self.data["about"]["versions"] = ", ".join(reversed(programs.values()))
 
     def has(self, workload: str, server: Server, number: int) -> bool:
@@ -268,21 +346,25 @@ def signalled(running: Running, number: signal.Signals, times: Json) -> Iterator
 class Sections:
     """Each method in SECTIONS measures what the results lack."""
 
-    def __init__(self, results: Results, servers: list[Server], bench: str) -> None:
-        self.results, self.servers, self.bench = results, servers, bench
+    def __init__(self, results: Results, servers: list[Server], bench: str, stores: pathlib.Path) -> None:
+        self.results, self.servers, self.bench, self.stores = results, servers, bench, stores
         self.jindou = servers[0]
-        self.rounds: Json = results.data["rounds"]
+        self.v2 = [server for server in servers if server.is_wukongim and server.kind == "im"]
+        self.rounds: Json = results.header["rounds"]
+        self.workloads: dict[str, str] = results.header["workloads"]
 
-    def run(self, workload: str, server: Server, running: Running, extra: str = "", cpus: Sequence[int] = ()) -> Json:
-        words = f"{self.results.data['workloads'][workload]} {extra}"
-        if server.is_wukongim:
+    def run(
+        self, workload: str, server: Server, running: Running, extra: str = "", cpus: Sequence[int] = (), read: Callable[[Json], Json] = read_figures
+    ) -> Json:
+        words = f"{self.workloads[workload]} {extra}"
+        if server.is_wukongim and workload not in SECTIONS["reads"]:
             # Only Jindou is checked for order and history.
             words += " --unordered --prove 0"
-        return turns.put_on(self.bench, running, words, cpus, read_figures)
+        return turns.put_on(self.bench, running, words, cpus, read)
 
     def preload(self, workload: str, server: Server, running: Running) -> None:
         """Creates the chats, which costs more than a send. A new cluster may reject the first attempt."""
-        words = self.results.data["workloads"][workload]
+        words = self.workloads[workload]
         senders, partners = (int(match[1]) if (match := re.search(f" {flag} (\\d+)", words)) else 1 for flag in ("-n", "--partners"))
         words = f"send -n {senders} --partners {partners} -k 1 --messages {senders * partners} --warmup 0s --duration 2m --unordered --prove 0"
         for _ in range(TRIES):
@@ -392,17 +474,18 @@ class Sections:
                 self.results.add("overload", self.jindou, number, self.run("overload", *fleet[0], cpus=CPUS))
 
     def shards(self) -> None:
-        servers = [
-            self.jindou._replace(name=f"{label}, {driver}", shards=shards, driver=driver)
-            for shards, label in ((1, "1 shard"), (4, "4 shards"))
-            for driver in ("io_uring", "epoll")
-        ]
-        for server in servers:
-            self.results.add_server(server)
-        if self.missing("shards-steady", servers) or self.missing("shards-saturated", servers):
-            with self.started(servers, 3, "shards-steady") as fleet:
-                self.interleave("shards-steady", fleet)
-                self.interleave("shards-saturated", fleet)
+        """One cluster at a time, because idle shards use CPU too."""
+        self.results.open_standalone("shards", [self.jindou, *self.v2])
+        servers = [self.jindou._replace(name=f"Jindou, {driver}", driver=driver) for driver in ("io_uring", "epoll")]
+        servers += [server._replace(name="v2.2.5") for server in self.v2]
+        self.results.add_columns(servers)
+        missing = sorted((number, count) for count in SHARD_COUNTS for number in self.missing(f"{SHARD_LOADS[-1]}-{count}", servers))
+        for (number, count), server in itertools.product(missing, servers):
+            with self.started([server._replace(shards=count, go_threads=count, transport="wss")], 3, f"wss-send-{count}") as [(_, running)]:
+                time.sleep(IDLE_DELAY)
+                read = functools.partial(read_net_figures, shard_cost.idle_cores(running, IDLE_TIME))
+                for workload in (f"{load}-{count}" for load in SHARD_LOADS):
+                    self.results.add(workload, server, number, self.run(workload, server, running, cpus=CPUS, read=read))
 
     def faults(self) -> None:
         """The third node has the fault, and the clients use the other two."""
@@ -456,10 +539,54 @@ class Sections:
                 self.interleave("store-steady", fleet)
                 self.interleave("store-saturated", fleet)
 
+    def filled(self, server: Server) -> pathlib.Path:
+        """Fills the server's store for the reads section, unless this binary has already done so."""
+        key = hashlib.sha256((server.digest + self.workloads["reads-populate"]).encode()).hexdigest()[:12]
+        store = self.stores / f"{server.role}-{key}"
+        if store.exists():
+            return store
+        self.stores.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=self.stores) as temporary:
+            folder, start = pathlib.Path(temporary, "node"), server._replace(go_threads=len(CPUS)).prepare(1)
+            start.nodes[0].settings.update(V2_FILL_SETTINGS if server.is_wukongim else {}, WK_ROOTDIR=str(folder))
+            direct = start.nodes[0].settings["WK_HTTPADDR"]
+            proxy = backpressure.proxy(direct) if server.is_wukongim else contextlib.nullcontext(direct)
+            with launch.serving(start, CPUS, graceful=True) as running, proxy as address:
+                start.words[start.words.index("--http") + 1] = f"http://{address}"
+                figures = self.run("reads-populate", server, running, cpus=CPUS)
+                if figures["failures"]:
+                    raise launch.NotServing(f"failed to fill {server.name}: {figures['failures']}")
+                # `populate` leaves only half a page in the group that `reads hall` reads.
+                hall = {"channel_id": "bench-hall-0", "channel_type": 2}
+                with contextlib.closing(http.client.HTTPConnection(address)) as api:
+                    page = backpressure.post(api, "/channel/messagesync", hall | {"login_uid": "bench", "limit": 10})[1]
+                    for message in json.loads(page)["messages"]:
+                        backpressure.post(api, "/message/send", hall | {key: message[key] for key in ("from_uid", "payload")})
+            (folder / "populate.json").write_text(json.dumps({key: figures[key] for key in ("users", "chats", "messages", "failures")}))
+            return folder.rename(store)
+
+    def reads(self) -> None:
+        """The node has one core, and the generator the other."""
+        self.results.open_standalone("reads", [self.jindou, *self.v2])
+        servers = [self.jindou._replace(name="Jindou, 1 shard"), *(server._replace(name="v2.2.5, GOMAXPROCS=1") for server in self.v2)]
+        self.results.add_columns(servers)
+        missing = self.missing("reads-hall", servers)
+        stores = [(server, self.filled(server)) for server in servers if missing]
+        for number, (server, store) in itertools.product(missing, stores):
+            self.results.add("reads-populate", server, 1, json.loads((store / "populate.json").read_text()))
+            start = server.prepare(1)
+            start.nodes[0].settings["WK_ROOTDIR"] = str(store)
+            with launch.serving(start, settle=SETTLE_TIME, graceful=True) as running:
+                for workload, size in READ_SIZES.items():
+                    figures = self.run(workload, server, running)
+                    if figures.get("response_messages", 0) < size:
+                        raise launch.NotServing(f"{server.name} returned incomplete responses in {workload}: {figures}")
+                    self.results.add(workload, server, number, figures)
+
     def connections(self) -> None:
         for workload, transport in (("idle", "tcp"), ("room", "ws")):
             for number in self.missing(workload, [self.jindou]):
-                with launch.serving(self.jindou.prepare(1, transport), settle=0) as running:
+                with launch.serving(self.jindou._replace(transport=transport).prepare(1), settle=0) as running:
                     self.results.add(workload, self.jindou, number, self.run(workload, self.jindou, running))
 
 
@@ -471,12 +598,15 @@ SECTIONS = {
     "quiet": ["quiet"],
     "single": ["group", "partners"],
     "overload": ["overload"],
-    "shards": ["shards-steady", "shards-saturated"],
+    "shards": [f"{load}-{count}" for load in SHARD_LOADS for count in SHARD_COUNTS],
     "faults": ["stall", *SIGNALS],
     "distance": ["distance"],
     "store": ["populate", "sync", "history", "store-steady", "store-saturated"],
+    "reads": ["reads-populate", *READ_SIZES],
     "connections": ["idle", "room"],
 }
+# The sections that may come from another build and machine than the rest of the page.
+STANDALONE = ("shards", "reads")
 
 
 def list_servers(options: argparse.Namespace) -> list[Server]:
@@ -495,8 +625,9 @@ def header(options: argparse.Namespace) -> Json:
     described = machine.describe()
     search = {"workload": "capacity", "limit_ms": 50, "first_rate": 400, "lowest_rate": 100, "precision": 1.15, "rounds": 3, "runs_max": 16}
     date = datetime.datetime.now(datetime.UTC).date().isoformat()
+    about = {"date": date, "profile": options.profile, "machine": machine.summary(described), "note": f" {options.note}".rstrip()}
     return {
-        "about": {"date": date, "machine": machine.summary(described), "note": f" {options.note}".rstrip()},
+        "about": about | {"versions": "see each section"} | dict.fromkeys(STANDALONE, "No build has been measured."),
         "hardware": [described["model"], described["processors"], described["memory_gb"]],
         "rounds": {"default": 1} if options.quick else {"default": 3, "overload": 5, "counts": 1, "quiet": 1, "idle": 1, "room": 1},
         "search": search | ({"rounds": 1, "runs_max": 2, "lowest_rate": 200} if options.quick else {}),
@@ -504,18 +635,21 @@ def header(options: argparse.Namespace) -> Json:
     }
 
 
-def measure(options: argparse.Namespace, path: pathlib.Path) -> list[str]:
+def measure(options: argparse.Namespace, path: pathlib.Path, stores: pathlib.Path) -> list[str]:
     """Returns the incomplete sections and the failures of the measured build."""
+    results, servers = Results(path, header(options), options.fresh or options.quick), list_servers(options)
+    sections, problems = Sections(results, servers, options.bench, stores), []
+    if options.fill:
+        print(*map(sections.filled, [sections.jindou, *sections.v2]), sep="\n")
+        sys.exit()
     names = options.section or list(SECTIONS)
     if "faults" in names and os.geteuid():
         sys.exit("the faults section mounts file systems, which needs root; select the others with --section")
-    results, servers = Results(path, header(options), options.fresh or options.quick), list_servers(options)
-    for server in servers:
-        results.add_server(server)
+    if any(name not in STANDALONE for name in names):
+        results.open_common(servers)
     if options.repeat:
         results.discard(lambda run: any(run["workload"] in SECTIONS[name] for name in names))
     results.save()
-    sections, problems = Sections(results, servers, options.bench), []
     for name in names:
         began = time.monotonic()
         try:
@@ -539,20 +673,26 @@ def main() -> None:
     parser.add_argument("--bench", type=launch.found, metavar="PATH", help="the Jindou that runs `bench` (default: the measured one)")
     parser.add_argument("--section", action="append", choices=SECTIONS, help="measure only this section; may be repeated")
     parser.add_argument("--users", type=int, help="the size of the large store (default: 100,000)")
+    parser.add_argument("--profile", default="release", help="the build's Cargo profile, which the page states (default: release)")
+    parser.add_argument("--stores", type=pathlib.Path, metavar="DIR", help="keep the stores of the reads section here, and reuse them")
     parser.add_argument("--output", type=pathlib.Path, metavar="DIR", help="default: docs, or target/benchmarks with --quick")
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--fresh", action="store_true", help="discard all saved results")
     mode.add_argument("--repeat", action="store_true", help="discard the saved results of the selected sections")
     mode.add_argument("--quick", action="store_true", help="a smoke test whose figures mean nothing")
     mode.add_argument("--render", action="store_true", help="only write the page from the saved results")
+    mode.add_argument("--fill", action="store_true", help="only fill --stores, which needs no idle machine")
     options = parser.parse_args()
+    if options.fill and not options.stores:
+        parser.error("--fill needs --stores")
     options.bench = options.bench or options.program
     output = options.output or HERE.parent / ("target/benchmarks" if options.quick else "docs")
     output.mkdir(parents=True, exist_ok=True)
     data, page, chart = (output / f"benchmarks.{suffix}" for suffix in ("json", "md", "svg"))
     if options.render and not data.exists():
         parser.error(f"--render needs saved results in {data}")
-    problems = [] if options.render else measure(options, data)
+    with tempfile.TemporaryDirectory() as temporary:
+        problems = [] if options.render else measure(options, data, pathlib.Path(options.stores or temporary).resolve())
     subprocess.run([options.bench, "bench", "page", "render", data, HERE / "benchmarks.md.in", page, chart], check=True)
     if problems:
         sys.exit("\n".join(problems))

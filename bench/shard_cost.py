@@ -30,10 +30,15 @@ SETTLE_TIME = 4
 COLUMNS = {"cpu_us": "CPU, µs", "per_s": "per second", "p50_ms": "p50, ms", "p99_ms": "p99, ms"}
 
 
-def idle_cores(running: launch.Running) -> float:
+def idle_cores(running: launch.Running, seconds: float = IDLE_TIME) -> float:
     before, start = sum(map(threads.cpu_seconds, running.pids)), time.monotonic()
-    time.sleep(IDLE_TIME)
+    time.sleep(seconds)
     return (sum(map(threads.cpu_seconds, running.pids)) - before) / (time.monotonic() - start)
+
+
+def net_cpu_us(figures: dict[str, float], idle: float) -> float:
+    """CPU time per operation in the figures of `turns.read`, less `idle` cores."""
+    return round(figures["server_us"] - 1e6 * idle / figures["per_s"], 2)
 
 
 def measure(program: str, shards: int, options: argparse.Namespace) -> dict[str, dict[str, float]]:
@@ -47,7 +52,7 @@ def measure(program: str, shards: int, options: argparse.Namespace) -> dict[str,
             words = f"{LOADS[name]} --size 200 --warmup 2s --duration {options.seconds:g}s"
             figures = turns.put_on(options.programs[0], running, words, launch.CPUS)
             if not figures["failures"]:
-                results[name] = figures | {"cpu_us": figures["server_us"] - 1e6 * idle / figures["per_s"]}
+                results[name] = figures | {"cpu_us": net_cpu_us(figures, idle)}
             elif program == options.programs[0]:
                 sys.exit(f"{name}, {shards} shards: {'; '.join(figures['failures'])}")
     return results
