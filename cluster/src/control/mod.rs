@@ -281,7 +281,7 @@ impl Control {
     /// The metadata group has no quorum.
     pub async fn discard_fork(&self) -> Result<(), ControlError> {
         let reason = "one side of a history fork is discarded";
-        // Seqs are finite, so a retry after a failed write only repeats the write.
+        // Seqs are finite, so a retry only repeats the write while that epoch is unpublished.
         let unwritten = &self.client.shared().fork_epoch;
         if self.metadata().read(|all| all.stored_content_epoch) >= unwritten.load(Ordering::Relaxed)
         {

@@ -67,9 +67,8 @@ impl Shard {
         let leader = Some(ctx.settings.node);
         ctx.out.effects.push(Effect::LeaderKnown { raft_group, leader });
         self.presence.begin(ctx, raft_group);
-        // The receipts for earlier messages went to another shard.
-        self.delivery.clearances.discard(|_| true);
         self.delivery.send_unrouted(ctx, raft_group);
+        self.delivery.reset_routes(ctx, raft_group);
         if self.replicas.tracks_delivery(raft_group) {
             if let Some(gap) = self.replicas.delivery_gap(raft_group) {
                 self.resync(raft_group, gap);

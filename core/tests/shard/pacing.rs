@@ -46,5 +46,5 @@ fn paced_channel_delays_no_other_and_resumes_with_its_readers() {
     assert_eq!([0, 63].map(|at| nodes.receive(clients[at]).1.len()), [0, 1]);
     set_backlogged(&mut nodes, &clients[..20], false);
     nodes.advance(10);
-    assert!(clients.iter().all(|client| nodes.receive(*client).1.len() == 1));
+    assert!(clients[..40].iter().all(|client| nodes.receive(*client).1.len() == 1));
 }

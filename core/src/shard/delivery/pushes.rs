@@ -10,7 +10,7 @@ use std::{collections::VecDeque, sync::Arc};
 use super::Delivery;
 use crate::{
     model::{
-        id::{ConnId, ShardAddr},
+        id::{ConnId, ONLINE_COMMAND_CHANNEL, ShardAddr},
         message::SharedMessage,
     },
     shard::{context::Context, flow::WRITE_BATCH, session::Sessions, task::Completion},
@@ -68,7 +68,13 @@ impl Push {
 
     /// Whether the batch that starts with this push waits for its recipients.
     fn is_paced(&mut self, ctx: &Context, backlogged: &Set<ConnId>) -> bool {
-        if backlogged.is_empty() || self.is_batched || self.source().is_none() || ctx.draining {
+        if 2 * backlogged.len() < self.conns.len()
+            || self.is_batched
+            || self.source().is_none()
+            || ctx.draining
+            // Unrelated commands share this channel.
+            || &*self.message.channel.id == ONLINE_COMMAND_CHANNEL
+        {
             return false;
         }
         let sample = self.conns.iter().step_by(self.conns.len().div_ceil(SAMPLE_COUNT_MAX).max(1));

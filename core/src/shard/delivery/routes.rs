@@ -9,7 +9,7 @@ use super::{Delivery, batches::exclude_newer_sessions};
 use crate::{
     model::{
         channel_info::kind::is_pair,
-        id::{ChannelId, NodeId, ONLINE_COMMAND_CHANNEL},
+        id::{ChannelId, NodeId, ONLINE_COMMAND_CHANNEL, RaftGroupId},
         message::{Message, SharedMessage},
     },
     peer::envelope::{DeliveryPlan, Except, Part},
@@ -260,6 +260,19 @@ impl Delivery {
                 let completion = Completion::Routed { number, is_in_window: false };
                 self.send_routed(ctx, (&message, &plan), paths, (routed.except, completion));
             }
+        }
+    }
+
+    /// Called on becoming leader. The receipts for earlier messages went to another shard, so all
+    /// multicasts need a new clearance, even those of an earlier term that are still in flight.
+    pub(crate) fn reset_routes(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
+        self.clearances.discard(|_| true);
+        let outdated = self.completions.routes.channels.iter().filter(|(channel, route)| {
+            let base = channel.command_base().unwrap_or_else(|| ChannelId::clone(channel));
+            route.paths.is_some() && base.raft_group(ctx.settings.raft_group_count) == raft_group
+        });
+        for channel in outdated.map(|(channel, _)| channel.clone()).collect::<Vec<_>>() {
+            self.switch_paths(ctx, &channel, None);
         }
     }
 

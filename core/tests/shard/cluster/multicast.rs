@@ -226,6 +226,7 @@ fn g8_dead_node_is_served_by_the_presence_owners_until_it_reconnects() {
     group.nodes.advance(4_000);
     assert_eq!((group.seqs(kim), group.paths()), (vec![1], (4, 1)));
     group.nodes.heal(0, EDGE);
+    group.nodes.run();
     group.send();
     assert_eq!((group.seqs(kim), group.paths()), (vec![2], (4, 1)));
     group.nodes.advance(600);
@@ -308,6 +309,17 @@ fn g8_multicast_does_not_start_on_an_outdated_clearance() {
 }
 
 #[test]
+fn g8_multicast_of_an_earlier_term_does_not_continue() {
+    let (mut group, _) = Group::with_kim(four_nodes(), 300);
+    let raft_group = group.nodes.raft_group_of("g");
+    group.nodes.stall(0, EDGE);
+    group.send();
+    [1, 0].into_iter().for_each(|node| group.nodes.lead(raft_group, node));
+    group.send();
+    assert_eq!(group.paths(), (4, 0));
+}
+
+#[test]
 fn g8_multicast_does_not_overtake_an_order_to_close() {
     let (mut group, kim) = Group::with_kim(Nodes::new(&[3; 4], 3, 8), 300);
     let raft_group = group.nodes.raft_group_of("g");
@@ -319,9 +331,9 @@ fn g8_multicast_does_not_overtake_an_order_to_close() {
     group.nodes.run();
     group.nodes.stall(1, EDGE);
     group.nodes.kill(0);
+    group.nodes.declare_dead(2, 0);
     group.nodes.lead(raft_group, 2);
-    request_clearance(&mut group.nodes);
-    group.send();
+    (0..2).for_each(|_| group.send());
     group.nodes.resume(1, EDGE);
     group.nodes.advance(500);
     assert!(group.nodes.is_closed(kim));
