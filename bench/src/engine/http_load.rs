@@ -18,6 +18,9 @@ use crate::{
     workload::{requests::Connection, setup::run_parallel},
 };
 
+/// An idle connection is replaced after this time. Nodes close it after 75 s, and many proxies after 60 s.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+
 /// One API request.
 pub(crate) struct ApiRequest<'a> {
     pub(crate) path: &'static str,
@@ -83,6 +86,9 @@ impl HttpLoad {
                 let now = nanos(clock.elapsed());
                 if now >= end {
                     continue; // too late
+                }
+                if due.saturating_sub(now) > nanos(IDLE_MAX) {
+                    caller.connection = None;
                 }
                 sleep_until(common, clock, due)?;
                 match caller.request(&call, item) {
