@@ -25,6 +25,8 @@ pub(crate) struct Reconnects {
     pub(super) away: BTreeMap<usize, Option<u64>>,
     /// The last login of each client that has reconnected; `u64::MAX` if it is away or lost.
     pub(super) online_since: BTreeMap<usize, u64>,
+    /// Each client's earlier sessions: the login, unless it was the first, and when it began to leave.
+    pub(super) past_sessions: BTreeMap<usize, Vec<(Option<u64>, u64)>>,
     /// The receiver, sender and client seq of each optional delivery.
     pub(super) optional: HashSet<(usize, usize, u32)>,
     batch_start: u64,
@@ -73,7 +75,8 @@ impl Reconnects {
             let mut candidates = (first..first + count).map(|n| n % count);
             if let Some(conn_id) = candidates.find(|n| self.online_since.get(n) != Some(&u64::MAX))
             {
-                self.online_since.insert(conn_id, u64::MAX);
+                let login = self.online_since.insert(conn_id, u64::MAX);
+                self.past_sessions.entry(conn_id).or_default().push((login, now));
                 self.away.insert(conn_id, None);
                 self.failures.remove(&conn_id);
             }

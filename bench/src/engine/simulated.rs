@@ -317,6 +317,21 @@ mod tests {
     }
 
     #[test]
+    fn later_reconnect_does_not_hide_a_loss_of_another_part() {
+        for (time, undelivered) in [(S, 1), (19 * S, 0), (20 * S, 0), (30 * S, 1)] {
+            let mut traffic = group_traffic(2);
+            traffic.shared = SharedGroups::new(["g".to_owned()].into(), [7, 8].into(), 0);
+            traffic.on_recv(0, MsgNo::of_send(8, 0, 1).as_str(), Some(1));
+            traffic.reconnects.past_sessions.insert(1, vec![(None, 20 * S)]);
+            traffic.reconnects.online_since.insert(1, 21 * S);
+            let sent = Sent { id: (8, 0, 1), channel: "g".to_owned(), time, is_stored: true };
+            let mut server = Simulated::new(8, Behaviour::default());
+            traffic.verify_shared(&mut server, vec![sent], S).unwrap();
+            assert_eq!(traffic.finish().rest.undelivered, undelivered, "{time}");
+        }
+    }
+
+    #[test]
     fn reports_exact_delays() {
         let behaviour = Behaviour { ack_delay: 3 * MS, recv_delay: 5 * MS, ..Behaviour::default() };
         let counts = run(behaviour, open(1_000.0));

@@ -296,7 +296,7 @@ impl Traffic {
         let start = connections.now();
         loop {
             self.on_closed(&connections.take_closed());
-            let (undelivered, misdelivered) = self.audit_shared(&sent);
+            let (undelivered, misdelivered) = self.audit_shared(&sent, 6 * drain);
             let now = connections.now();
             if undelivered == 0 || now >= self.progress.clamp(start, start + 5 * drain) + drain {
                 self.counts.rest.undelivered += undelivered;
@@ -311,7 +311,8 @@ impl Traffic {
     }
 
     /// Counts the messages that a member lacks, and the deliveries that `sent` does not explain.
-    fn audit_shared(&self, sent: &[Sent]) -> (u64, u64) {
+    /// A message may still be in flight to a member that leaves within `delay_max` ns.
+    fn audit_shared(&self, sent: &[Sent], delay_max: u64) -> (u64, u64) {
         let groups: HashMap<_, _> =
             self.layout.channels.iter().map(|one| (&one.id, &one.members)).collect();
         let mut unexplained: u64 = self.shared.received.values().map(BitSet::count).sum();
@@ -323,10 +324,13 @@ impl Traffic {
                 if received.zip(u32::try_from(*member).ok()).is_some_and(|(bits, n)| bits.has(n)) {
                     unexplained = unexplained.saturating_sub(1);
                 } else {
-                    let login = self.reconnects.online_since.get(member);
-                    is_missing |= login
-                        .map_or(self.shared.since, |at| at.saturating_add(CLOCK_MARGIN))
-                        <= *time;
+                    let current = (self.reconnects.online_since.get(member).copied(), u64::MAX);
+                    let past = self.reconnects.past_sessions.get(member).into_iter().flatten();
+                    is_missing |= past.copied().chain([current]).any(|(login, left)| {
+                        let since =
+                            login.map_or(self.shared.since, |at| at.saturating_add(CLOCK_MARGIN));
+                        (since..left.saturating_sub(delay_max)).contains(time)
+                    });
                 }
             }
             undelivered += u64::from(is_missing && *is_stored);
