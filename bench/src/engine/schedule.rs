@@ -64,6 +64,14 @@ impl Schedule {
         schedule
     }
 
+    /// Delays uniform schedule number `index` of `count`, so that together they are uniform too.
+    pub(crate) fn interleaved(mut self, index: usize, count: usize) -> Schedule {
+        if self.rng.is_none() && self.step == 1 {
+            self.start = self.start.saturating_add(nanos(self.gap * index as f64 / count as f64));
+        }
+        self
+    }
+
     /// The next send time, or `None` after the last.
     pub(crate) fn next(&self) -> Option<u64> {
         let at = self.start.saturating_add(nanos(self.offset) / self.step * self.step);
@@ -117,6 +125,14 @@ mod tests {
         let rest: Vec<u64> = std::iter::from_fn(|| schedule.take(u64::MAX)).collect();
         assert_eq!(rest, [1_666_667_666]);
         assert_eq!(schedule.next(), None);
+    }
+
+    #[test]
+    fn uniform_schedules_of_several_parts_alternate() {
+        let first = |index| {
+            Schedule::new(0, 1_000_000_000, 0.5, Arrivals::Uniform, 1).interleaved(index, 4).next()
+        };
+        assert_eq!([0, 1, 2, 3].map(first), [Some(0), Some(500_000_000), None, None]);
     }
 
     #[test]

@@ -99,7 +99,8 @@ pub(crate) fn generate(common: &CommonArgs, pairs: &Pairs, part: &Part) -> anyho
     while let Some::<(f64, Window)>((rate, window)) = part.hold(&mut engine, &mut NullSink)? {
         run = run.wrapping_add(part.count as u64);
         let rate = rate / part.count as f64;
-        let schedule = Schedule::new(window.start, window.end, rate, Arrivals::Uniform, 0);
+        let schedule = Schedule::new(window.start, window.end, rate, Arrivals::Uniform, 0)
+            .interleaved(part.index, part.count);
         let mut chat = Traffic::new(layout.clone(), Pace::Open(schedule), run, window, u64::MAX)?;
         progress.inspect(|(line, _)| line.begin(window));
         let usage = drive(&mut engine, &mut chat, window, nanos(pairs.drain), &watch)?;

@@ -73,6 +73,7 @@ impl<'a> Runner<'a> {
     pub(crate) fn schedule(&self, rate: f64) -> Schedule {
         let seed = self.common.seed.wrapping_add(self.part.index as u64);
         Schedule::new(self.window.start, self.window.end, rate, self.load.arrivals, seed)
+            .interleaved(self.part.index, self.part.count)
     }
 
     /// Sends for the length of the window, and verifies deliveries and history.
