@@ -40,7 +40,7 @@ def measure(shards: int, options: argparse.Namespace) -> list[float]:
         # Creates the chats.
         send(f"--rate {CONNECTIONS // 4} --duration 5s")
         load = f"--rate {options.rate // options.scale} --arrivals poisson"
-        with volumes.throttled(running.folders[0], running.pids[0], options.iops // options.scale):
+        with volumes.throttled(running.folders[0], running.pids[0], options.iops // options.scale, not options.process_only):
             send(f"{load} --duration {options.seconds / 2:g}s")
             before = counters(running)
             p99 = send(f"{load} --duration {options.seconds:g}s")
@@ -56,6 +56,7 @@ def main() -> None:
     parser.add_argument("shards", nargs="*", type=int, default=[1, 15, 47], help="shard counts (default: 1 15 47)")
     parser.add_argument("--driver", choices=("io_uring", "epoll"), default="io_uring")
     parser.add_argument("--iops", type=int, default=3000, help="write operations per second (default: 3000)")
+    parser.add_argument("--process-only", action="store_true", help="do not count the writes of ext4's journal, as with a container's I/O limit")
     parser.add_argument("--rate", type=int, default=5000, help="sends per second (default: 5000)")
     parser.add_argument("--scale", type=int, default=100, help="default: 100")
     parser.add_argument("--seconds", type=float, default=30, help="measured time, after a warm-up of half that (default: 30)")

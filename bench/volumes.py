@@ -58,8 +58,8 @@ def stalling(path: pathlib.Path) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def throttled(path: pathlib.Path, pid: int, iops: int) -> Iterator[None]:
-    """Limits the writes of a process and of the volume's journal thread, in a cgroup of their own."""
+def throttled(path: pathlib.Path, pid: int, iops: int, with_journal: bool) -> Iterator[None]:
+    """Limits the writes of a process, and optionally of the volume's journal thread, in a cgroup of their own."""
     number = path.stat().st_dev
     device = f"{os.major(number)}:{os.minor(number)}"
     name = pathlib.Path("/sys/dev/block", device).resolve().name
@@ -75,7 +75,7 @@ def throttled(path: pathlib.Path, pid: int, iops: int) -> Iterator[None]:
     group.mkdir()
     try:
         (group / file).write_text(f"{device} {key}{iops}")
-        for member in (str(pid), journal):
+        for member in [str(pid), journal] if with_journal else [str(pid)]:
             (group / "cgroup.procs").write_text(member)
         yield
     finally:
