@@ -552,9 +552,9 @@ limits:
   # (64KiB to 1GiB)
   #connectionOutputMax: 4MiB
 
-  # maximum unsent bytes of all connections, split evenly among shards; above a quarter of it,
-  # stalled readers are disconnected, largest backlog first; above half, group fan-out waits; above
-  # the limit, a client is disconnected once 64KiB queue behind an unfinished write; 0: a quarter of
+  # maximum unsent bytes of all connections, split evenly among shards; above half of it, group
+  # fan-out waits and stalled readers are disconnected, largest backlog first; above the limit, a
+  # client is disconnected once 64KiB queue behind an unfinished write; 0: a quarter of
   # queueMemoryMax
   # (1MiB to 1024GiB)
   #outputTotalMax: 0
