@@ -14,11 +14,12 @@ POLL_S = 0.05
 
 
 class Importer:
-    def __init__(self, binary: str, source: Server, target: Server, log: Path, *flags: str) -> None:
+    def __init__(self, binary: str, source: Server | list[Path], target: Server, log: Path, *flags: str) -> None:
         self.log = log
-        self.peak_rss_kib = 0
+        self.peak_rss_kib, self.cpu_s = 0, 0.0
+        origin = ["--from", source.url] if isinstance(source, Server) else ["--from-dir", *map(str, source)]
         with log.open("wb") as out:
-            command = [binary, "import", "--from", source.url, "--to", target.url, "--token", MANAGER_TOKEN, *flags]
+            command = [binary, "import", *origin, "--to", target.url, "--token", MANAGER_TOKEN, *flags]
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=out)
 
     @contextlib.contextmanager
@@ -34,6 +35,7 @@ class Importer:
             pid, status, usage = os.wait4(self.process.pid, os.WNOHANG)
             if pid:
                 self.process.returncode, self.peak_rss_kib = os.waitstatus_to_exitcode(status), usage.ru_maxrss
+                self.cpu_s = usage.ru_utime + usage.ru_stime
         return self.process.returncode is not None
 
     def output(self) -> str:

@@ -4,6 +4,7 @@ import argparse
 import asyncio
 import contextlib
 import importlib
+import itertools
 import json
 import struct
 import sys
@@ -13,7 +14,7 @@ from typing import Any, TypeVar
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "conformance"))
 sys.path.append(str(Path(__file__).resolve().parents[2] / "bench"))
-import launch
+import launch as launch  # noqa: PLC0414 (re-exported)
 
 conformance = importlib.import_module("run")
 
@@ -28,13 +29,15 @@ class Failure(Exception):
     """The run cannot continue."""
 
 
-def common_arguments(description: str | None) -> argparse.ArgumentParser:
+def common_arguments(description: str | None, source_nodes: bool = True) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("--wukongim", required=True, help="WuKongIM v2.2.5 binary")
     parser.add_argument("--jindou", required=True, help="jindou binary")
-    parser.add_argument("--source-nodes", type=int, choices=(1, 3), default=1, help="WuKongIM nodes")
+    parser.add_argument("--target-jindou", help="another jindou binary for the target")
+    if source_nodes:
+        parser.add_argument("--source-nodes", type=int, choices=(1, 3), default=1, help="WuKongIM nodes")
     parser.add_argument("--target-nodes", type=int, choices=(1, 3), default=1, help="Jindou nodes")
-    parser.add_argument("--port", type=int, default=11500, help="first of the source's 21 loopback ports")
+    parser.add_argument("--port", type=int, default=11500, help="first of the source's loopback ports, 7 per node")
     return parser
 
 
@@ -71,10 +74,11 @@ class Client:
 class Server:
     """All nodes of the source or the target."""
 
-    def __init__(self, args: argparse.Namespace, is_source: bool, directory: Path, config: dict[str, str]) -> None:
+    def __init__(self, args: argparse.Namespace, is_source: bool, directory: Path, config: dict[str, str], count: int = 0) -> None:
         self.name = "source" if is_source else "target"
         self.is_source, self.directory = is_source, directory.resolve() / self.name
-        binary, count, port = (args.wukongim, args.source_nodes, args.port) if is_source else (args.jindou, args.target_nodes, 0)
+        binary = args.wukongim if is_source else args.target_jindou or args.jindou
+        count, port = (count or args.source_nodes, args.port) if is_source else (args.target_nodes, 0)
         config = {"WK_TOKENAUTHON": "true", "WK_DISABLEENCRYPTION": "true"} | config
         if is_source:
             config |= {"GOMAXPROCS": str(len(launch.CPUS)), "WK_LOGGER_LEVEL": "3"}
@@ -82,7 +86,7 @@ class Server:
             config["WK_MANAGERTOKEN"] = MANAGER_TOKEN
         self.start = launch.prepare(launch.Server([launch.found(binary)]), count, config, first_port=port)
         self.nodes = self.start.nodes
-        for number, (node, shards) in enumerate(zip(self.nodes, "231", strict=False), 1):
+        for number, (node, shards) in enumerate(zip(self.nodes, itertools.cycle("231"), strict=False), 1):
             node.settings.update(WK_ROOTDIR=f"{self.directory}/{number}", WK_CLUSTER_NODEID=str(number), WK_SHARDS=shards)
             node.settings["WK_PLUGIN_SOCKETPATH"] = f"{self.directory}/{number}.sock"
         # The importer uses the last node, and clients the first.
@@ -92,7 +96,8 @@ class Server:
     async def running(self) -> AsyncIterator["Server"]:
         self.directory.mkdir(exist_ok=True)
         settle = launch.SETTLE_TIME if self.is_source else 0
-        with launch.serving(self.start, launch.CPUS, settle, self.directory, graceful=True, timeout=TIMEOUT_S):
+        with launch.serving(self.start, launch.CPUS, settle, self.directory, graceful=True, timeout=TIMEOUT_S) as running:
+            self.pids = running.pids
             yield self
 
     async def call(self, path: str, body: dict[str, Any] | None = None, node: int = 0) -> Any:

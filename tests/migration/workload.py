@@ -33,7 +33,8 @@ def address(channel: tuple[str, int]) -> dict[str, Any]:
 
 
 class Workload:
-    def __init__(self, seed: int, source: Server, trace: TextIO) -> None:
+    def __init__(self, seed: int, source: Server, trace: TextIO, small: bool = False) -> None:
+        self.crowd, self.batch = (SAMPLED, 2) if small else (CROWD, 100)
         self.rng, self.source, self.trace = random.Random(seed), source, trace
         self.ids = (f"n{i}" for i in itertools.count())
         # By uid and device flag, oldest first. Revoked tokens stay listed.
@@ -62,7 +63,7 @@ class Workload:
         client = await self.source.connect(CROWD[0], self.tokens[CROWD[0], 0][-1])
         for _ in range(MANY // 100):
             setting = self.rng.choice((0, 0x08, 0x80, 0xA8))
-            await client.send(*LONG, list(itertools.islice(self.ids, 100)), self.rng.randbytes(8), setting)
+            await client.send(*LONG, list(itertools.islice(self.ids, self.batch)), self.rng.randbytes(8), setting)
         await client.conn.close()
         weights = {
             self.message: 30, self.conversation: 16, self.members: 12, self.access_list: 10, self.event: 10, self.flags: 6,
@@ -82,7 +83,7 @@ class Workload:
             yield "/channel", address(group) | {"subscribers": uids}
         yield "/channel", address(NO_MESSAGES) | {"subscribers": USERS}
         yield "/channel", address(LONG) | {"subscribers": SAMPLED[:2]}
-        yield "/channel", address(CROWDED) | {"subscribers": CROWD}
+        yield "/channel", address(CROWDED) | {"subscribers": self.crowd}
         yield "/channel/blacklist_add", address(CROWDED) | {"uids": CROWD[990:1010]}
         yield "/message/send", address(CROWDED) | {"from_uid": CROWD[0], "payload": self.payload()}
 
@@ -149,6 +150,10 @@ class Workload:
                 events.append(("finish", {}))
         for kind, payload in events:
             yield "/message/event", stream | {"event_id": next(self.ids), "event_type": f"stream.{kind}", "payload": payload}
+
+    def finish_streams(self) -> Iterator[Call]:
+        while self.open_streams:
+            yield from self.event()
 
     def conversation(self) -> Iterator[Call]:
         uid, channel = self.rng.choice(self.chats)
