@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use clap::Parser;
 use jindou::{
     cli::{
-        Cli, Command, backup, banner, cluster, daemon, data, health, import, restore,
+        Cli, Command, backup, banner, cluster, daemon, data, health, restore,
         service::{Service, name_user},
     },
     config, logging, node, time_zone,
@@ -66,7 +66,7 @@ fn run(cli: &Cli, sources: &config::Sources) -> anyhow::Result<()> {
         Some(Command::Backup(args)) => backup::run(args, sources, &mut std::io::stdout().lock()),
         Some(Command::Restore(args)) => restore::run(args, sources, &mut std::io::stdout().lock()),
         Some(Command::Data(args)) => data::run(args, sources, &mut std::io::stdout().lock()),
-        Some(Command::Import(args)) => import::run(args, &mut std::io::stdout().lock()),
+        Some(Command::Import(args)) => jindou_import::run(args, &mut std::io::stdout().lock()),
         Some(Command::Config { example: true }) => {
             print!("{}", config::example());
             Ok(())
@@ -137,6 +137,7 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
     let mut config = config::load(&cli.sources())?;
     // Reject a foreign data directory before writing anything, including log files.
     DataDir::read_layout(&config.data_dir)?;
+    node::check_conversion(&config)?;
     if node::is_drill(&config.data_dir)? {
         config = config::load_for_drill(&cli.sources())?;
     }

@@ -1,12 +1,13 @@
-//! What a restored cluster holds back (docs/operate/backup-and-recovery.md#pauses).
+//! What a cluster holds back after a restore (docs/operate/backup-and-recovery.md#pauses), and
+//! during a migration (docs/migrate/import.md).
 //!
-//! Only a restore starts a pause. A node has its pauses before it serves, from its data directory
-//! or from the member that admits it. A key in the metadata group ends one on all nodes.
+//! A node has a restore's pauses before it serves, from its data directory or from the member that
+//! admits it. A key in the metadata group ends a pause on all nodes, and also starts that of writes.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use jindou_core::{
-    request::{ClusterWrite, Reply, Request, Target},
+    request::{ClusterWrite, Failure, Reply, Request, Target},
     shard::METADATA_GROUP,
 };
 
@@ -19,7 +20,7 @@ use crate::{
     state::ApiState,
 };
 
-/// Followed by the name of a pause that has ended. A restore discards all `cluster/` keys.
+/// Followed by the name of a pause. The value is 1 once it has ended. A restore discards all `cluster/` keys.
 const ENDED_PREFIX: &str = "cluster/unpaused/";
 
 /// Besides health checks and metrics, the routes that are served while clients are paused. None
@@ -37,7 +38,7 @@ const STATUS_ROUTES: [&str; 10] = [
     "/varz",
 ];
 
-/// Something that a restore can pause.
+/// Something that can be paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pause {
     /// Clients and backends, until the restored erasures are done.
@@ -46,10 +47,22 @@ pub enum Pause {
     Retention,
     /// A drill: everything that could reach production.
     Integrations,
+    /// Writes and retention policies, which would spoil `jindou import --follow`.
+    Writes,
+    /// Clients and backends, until this node has converted WuKongIM's directory.
+    Conversion,
 }
 
 impl Pause {
-    pub const ALL: [Self; 3] = [Self::Clients, Self::Retention, Self::Integrations];
+    pub const ALL: [Self; 5] =
+        [Self::Clients, Self::Retention, Self::Integrations, Self::Writes, Self::Conversion];
+    /// Those that reject clients and backends.
+    pub const SUSPENDING: [Self; 2] = [Self::Clients, Self::Conversion];
+
+    /// Whether a restore starts it.
+    pub fn follows_restore(self) -> bool {
+        !matches!(self, Self::Writes | Self::Conversion)
+    }
 
     /// Used in routes, metrics, files and between nodes.
     pub fn name(self) -> &'static str {
@@ -57,6 +70,8 @@ impl Pause {
             Self::Clients => "clients",
             Self::Retention => "retention",
             Self::Integrations => "integrations",
+            Self::Writes => "writes",
+            Self::Conversion => "conversion",
         }
     }
 
@@ -64,9 +79,9 @@ impl Pause {
         Self::ALL.into_iter().find(|pause| pause.name() == name)
     }
 
-    /// The pause that a key of the metadata group ends.
-    pub fn ended_by(key: &str) -> Option<Self> {
-        Self::from_name(key.strip_prefix(ENDED_PREFIX)?)
+    /// The pause that a key of the metadata group names, and whether it is active.
+    pub fn from_key(key: &str, value: &[u8]) -> Option<(Self, bool)> {
+        Some((Self::from_name(key.strip_prefix(ENDED_PREFIX)?)?, value == [0]))
     }
 
     /// The effect, and how to end it.
@@ -84,6 +99,14 @@ impl Pause {
                 "this is a drill with its own manager token, and without webhooks, hooks, the \
                  datasource, plugins and scheduled backups; to apply those settings, run \
                  `jindou cluster unpause integrations`"
+            }
+            Self::Writes => {
+                "writes are rejected until the final pass of `jindou import --follow`; to abandon \
+                 the import, run `jindou cluster unpause writes`"
+            }
+            Self::Conversion => {
+                "clients and backends are rejected until WuKongIM's data is converted and \
+                 verified; the log shows the progress"
             }
         }
     }
@@ -106,25 +129,40 @@ impl Pauses {
         Pause::ALL.into_iter().filter(|pause| self.contains(*pause)).collect()
     }
 
-    pub fn set(&self, pauses: &[Pause]) {
-        self.0.store(pauses.iter().fold(0, |bits, pause| bits | pause.bit()), Ordering::Release);
+    /// Returns whether that is a change.
+    pub fn set(&self, pause: Pause, is_active: bool) -> bool {
+        let old = match is_active {
+            true => self.0.fetch_or(pause.bit(), Ordering::AcqRel),
+            false => self.0.fetch_and(!pause.bit(), Ordering::AcqRel),
+        };
+        (old & pause.bit() != 0) != is_active
     }
 
-    /// Rejects a route that could return content that is about to be erased.
+    /// Why clients and backends are rejected, if they are.
+    pub fn suspension(&self) -> Option<&'static str> {
+        Pause::SUSPENDING.into_iter().find(|pause| self.contains(*pause)).map(Pause::advice)
+    }
+
+    /// For the routes whose requests the importer also sends. Shards reject all other writes.
+    pub(crate) fn admit_write(&self) -> Result<(), ApiError> {
+        if self.contains(Pause::Writes) { Err(unavailable(Failure::WritesPaused)) } else { Ok(()) }
+    }
+
+    /// Rejects a route that could return content that is incomplete or about to be erased.
     pub(crate) fn admit(&self, route: &RouteSpec) -> Result<(), ApiError> {
-        let is_admitted = !self.contains(Pause::Clients)
-            || route.is_health
+        let Some(reason) = self.suspension() else { return Ok(()) };
+        let is_admitted = route.is_health
             || route.path.starts_with("/metrics")
             || STATUS_ROUTES.contains(&route.path)
             || (route.verb, route.path) == (Verb::Get, "/user/erase");
-        if is_admitted { Ok(()) } else { Err(unavailable(Pause::Clients.advice())) }
+        if is_admitted { Ok(()) } else { Err(unavailable(reason)) }
     }
 }
 
-/// Ends a pause on all nodes.
-pub(crate) async fn end(api: &ApiState, pause: Pause) -> Result<(), ApiError> {
+/// Starts or ends a pause on all nodes.
+pub(crate) async fn set(api: &ApiState, pause: Pause, is_active: bool) -> Result<(), ApiError> {
     let key = [ENDED_PREFIX, pause.name()].concat();
-    let entries = vec![ClusterWrite { key, value: vec![1], if_absent: false }];
+    let entries = vec![ClusterWrite { key, value: vec![u8::from(!is_active)], if_absent: false }];
     let request = Request::WriteClusterKeys { entries };
     let reply = api.node.request(Target::RaftGroup(METADATA_GROUP), request).await;
     if reply == Reply::Done { Ok(()) } else { Err(from_reply(&reply)) }
@@ -133,11 +171,13 @@ pub(crate) async fn end(api: &ApiState, pause: Pause) -> Result<(), ApiError> {
 /// POST /cluster/unpause/{name}.
 pub(crate) async fn unpause(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let pause = Pause::from_name(req.params.text("name"));
-    let pause = pause.ok_or_else(|| invalid("expected retention, integrations or clients"))?;
+    let pause = pause.ok_or_else(|| {
+        invalid("expected retention, integrations, clients, writes or conversion")
+    })?;
     if let Some(response) = dry_run_action(req) {
         return response;
     }
-    end(api, pause).await.map(|()| ok())
+    set(api, pause, false).await.map(|()| ok())
 }
 
 pub(crate) fn describe(req: &ApiRequest) -> (String, String) {
@@ -152,7 +192,7 @@ mod tests {
     #[test]
     fn paused_clients_get_status_but_no_content() {
         let fixture = Fixture::with_responder(|_, _| Reply::Done);
-        fixture.api.state.settings.pauses.set(&[Pause::Clients]);
+        fixture.api.state.settings.pauses.set(Pause::Clients, true);
         let is_rejected =
             |(status, body): (u16, String)| status == 503 && body.contains("restored erasures");
         assert!(is_rejected(fixture.post("/channel/messagesync", "{}")));

@@ -176,6 +176,8 @@ pub struct ApiSettings {
     pub searches: Arc<Searches>,
     /// Shared by all shards.
     pub pauses: Arc<Pauses>,
+    /// Whether the files that this node has converted still exist.
+    pub has_wukongim_files: Arc<std::sync::atomic::AtomicBool>,
 }
 
 impl Default for ApiSettings {
@@ -228,6 +230,7 @@ impl Default for ApiSettings {
             backups: Arc::default(),
             searches: Arc::default(),
             pauses: Arc::default(),
+            has_wukongim_files: Arc::default(),
         }
     }
 }

@@ -210,6 +210,8 @@ pub enum Event {
     ClusterTime(ClusterTime),
     /// The disk space state has changed.
     DiskSpace(DiskStatus),
+    /// Whether an import has paused all other writes.
+    WritesPaused(bool),
     /// Message IDs may use timestamps up to `until_ms`; a previous incarnation may have used those
     /// up to `after_ms`. Neither decreases. This event precedes clients and Raft groups, and API
     /// sends wait for it.

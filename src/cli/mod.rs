@@ -7,7 +7,6 @@ pub mod cluster;
 pub mod daemon;
 pub mod data;
 pub mod health;
-pub mod import;
 #[cfg(test)]
 mod reference;
 pub mod restore;
@@ -20,12 +19,10 @@ use clap::{
     Parser, Subcommand,
     builder::{OsStringValueParser, TypedValueParser},
 };
+use jindou_import::ImportArgs;
 
 use crate::{
-    cli::{
-        backup::BackupArgs, cluster::ClusterArgs, data::DataArgs, import::ImportArgs,
-        restore::RestoreArgs,
-    },
+    cli::{backup::BackupArgs, cluster::ClusterArgs, data::DataArgs, restore::RestoreArgs},
     config::Sources,
 };
 
@@ -112,9 +109,9 @@ pub enum Command {
     Backup(BackupArgs),
     /// Restore a backup into an empty data directory, as a new cluster
     Restore(RestoreArgs),
-    /// Verify or repair the data directory of a stopped node
+    /// Verify or repair the data directory of a stopped node, or delete WuKongIM's converted files
     Data(DataArgs),
-    /// Import users, channels, messages and conversations from a running WuKongIM v2.2.5
+    /// Import users, channels, messages and conversations from WuKongIM v2.2, running or stopped
     Import(ImportArgs),
     /// Benchmark a server
     #[command(about = format!("Benchmark a server: {}", jindou_bench::workloads().join(", ")))]

@@ -271,6 +271,7 @@ fn pauses(restored: &Regrouped, is_drill: bool) -> Vec<Pause> {
         Pause::Clients => restored.running_erasure_count > 0,
         Pause::Retention => restored.has_channel_policy || has_cluster_policy(&restored.metadata),
         Pause::Integrations => is_drill,
+        Pause::Writes | Pause::Conversion => false,
     };
     Pause::ALL.into_iter().filter(is_needed).collect()
 }

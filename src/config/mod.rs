@@ -27,7 +27,6 @@ pub(crate) mod reference;
 mod render;
 mod report;
 mod schema;
-mod secret;
 pub mod sections;
 mod security;
 mod warning;
@@ -39,13 +38,14 @@ use crate::config::{
 use std::{collections::BTreeMap, io, path::PathBuf};
 
 pub use cluster_wide::ClusterWide;
+pub use jindou_api::Secret;
+pub use jindou_integrations::redact::redact_url;
 pub use machine::Machine;
 pub(crate) use machine::{ENTRY_POINT, current_user, is_image};
 pub use parsing::raw_config::RawConfig;
 pub use parsing::secret_file::SecretError;
 pub(crate) use parsing::secret_file::{secret_from_file, secret_variable};
 pub use render::example;
-pub use secret::{Secret, redact_url};
 pub use sections::{
     admission::Admission,
     backup::Backup,
@@ -339,6 +339,7 @@ fn load_with(
             *destination = directory.join(&*destination).display().to_string();
         }
     }
+    config.data_dir = jindou_import::conversion::data_dir(&config.data_dir);
     Ok(config)
 }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt::Write};
 use super::{
     keys::{self, Key, Support},
     parsing::reader::{DisplayValue, EffectiveValue},
-    secret::redact_url,
+    redact_url,
     warning::Origin,
 };
 

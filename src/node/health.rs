@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jindou_api::{CertificateStats, Check, Health, HealthError, Pause, Pauses};
+use jindou_api::{CertificateStats, Check, Health, HealthError, Pauses};
 use jindou_cluster::control::health::{Availability, Readiness};
 use jindou_core::{
     model::id::{NodeId, RaftGroupId},
@@ -223,7 +223,7 @@ impl NodeHealth {
         if (1..PREVIOUS.entry_format).contains(&self.format.load(Ordering::Relaxed)) {
             return Some("writes are suspended until every member has been upgraded");
         }
-        self.pauses.contains(Pause::Clients).then(|| Pause::Clients.advice())
+        self.pauses.suspension()
     }
 
     /// Records a fatal error.

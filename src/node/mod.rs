@@ -3,6 +3,7 @@
 mod backup;
 mod certificate;
 mod cluster;
+mod conversion;
 mod disk_space;
 mod disk_watchdog;
 mod executor;
@@ -31,7 +32,10 @@ use jindou_net::{Counters, ShardWaker, Stop};
 pub(crate) use self::{
     cluster::token_from, integration_settings::plugin_dir, startup::partitioning,
 };
-pub use self::{layout::group_count_advice, pauses::is_drill, restart::Exit, signals::Signals};
+pub use self::{
+    conversion::check as check_conversion, layout::group_count_advice, pauses::is_drill,
+    restart::Exit, signals::Signals,
+};
 use crate::config::Config;
 
 /// Runs a node until it is stopped or must restart, and returns after a clean drain. Calls

@@ -1,4 +1,4 @@
-//! Keeps the node's [`Pause`]s in its data directory, where they are known before any component
+//! Keeps a restore's [`Pause`]s in the data directory, where they are known before any component
 //! starts. A drill is enforced by ignoring settings, so entering or leaving one takes a restart.
 
 use std::{
@@ -11,6 +11,8 @@ use std::{
 use anyhow::Context as _;
 use jindou_api::{Pause, Pauses};
 use jindou_cluster::control::HostError;
+use jindou_core::effect::Event;
+use jindou_net::Handle;
 
 use super::restart::RestartHandle;
 use crate::{config::Config, logging::FOCUS};
@@ -54,6 +56,8 @@ pub(super) struct PauseStore {
     pub(super) active: Arc<Pauses>,
     /// Set once the node knows that it is not joining a drill with production's settings.
     pub(super) may_call_out: Arc<OnceLock<()>>,
+    /// Reports each `jindou cluster unpause conversion`.
+    pub(super) acceptances: (flume::Sender<()>, flume::Receiver<()>),
     dir: PathBuf,
     started_as_drill: bool,
     restart: RestartHandle,
@@ -68,17 +72,44 @@ impl PauseStore {
         let may_join = config.cluster.seed.is_some() || !config.cluster.init_nodes.is_empty();
         let may_call_out = Arc::new(if may_join { OnceLock::new() } else { ().into() });
         let (dir, started_as_drill) = (config.data_dir.clone(), config.is_drill);
-        let store = Self { active, may_call_out, dir, started_as_drill, restart };
+        let acceptances = flume::bounded(1);
+        let store = Self { active, may_call_out, acceptances, dir, started_as_drill, restart };
         store.activate(&read(&store.dir)?);
         Ok(store)
     }
 
+    /// Tells a shard whenever writes are paused or resumed.
+    pub(super) fn attach(&self, handle: &Handle) {
+        let (active, mut are_paused) = (self.active.clone(), false);
+        handle.add_source(move |handle| {
+            if active.contains(Pause::Writes) != are_paused {
+                are_paused = !are_paused;
+                handle.push(Event::WritesPaused(are_paused));
+            }
+            false
+        });
+    }
+
     /// A key of the metadata group has a new value.
-    pub(super) fn on_cluster_key(&self, key: &str) {
-        let Some(ended) = Pause::ended_by(key).filter(|pause| self.active.contains(*pause)) else {
-            return;
-        };
-        let mut rest = self.active.list();
+    pub(super) fn on_cluster_key(&self, key: &str, value: &[u8]) {
+        match Pause::from_key(key, value) {
+            Some((Pause::Writes, paused)) if self.active.set(Pause::Writes, paused) => {
+                tracing::info!(target: FOCUS, paused, "an import has paused or resumed writes");
+                self.restart.wake_shards();
+            }
+            Some((Pause::Conversion, _)) => _ = self.acceptances.0.try_send(()),
+            Some((pause, _)) if self.restored().contains(&pause) => self.end(pause),
+            _ => {}
+        }
+    }
+
+    /// The active pauses of a restore.
+    fn restored(&self) -> Vec<Pause> {
+        self.active.list().into_iter().filter(|pause| pause.follows_restore()).collect()
+    }
+
+    fn end(&self, ended: Pause) {
+        let mut rest = self.restored();
         rest.retain(|pause| *pause != ended);
         if let Err(error) = write(&self.dir, &rest) {
             tracing::error!(what = ended.name(), %error, "failed to store the end of a pause");
@@ -88,15 +119,17 @@ impl PauseStore {
             }
         }
         tracing::info!(target: FOCUS, what = ended.name(), "pause ended");
-        self.active.set(&rest);
+        self.active.set(ended, false);
         self.restart_if_needed();
     }
 
     /// See [`jindou_cluster::control::Host::adopt_pauses`].
     pub(super) fn adopt(&self, names: &[String]) -> Result<(), HostError> {
         let mut pauses = Pause::ALL.to_vec();
-        pauses.retain(|pause| names.iter().any(|name| name == pause.name()));
-        if pauses != self.active.list() {
+        pauses.retain(|pause| {
+            pause.follows_restore() && names.iter().any(|name| name == pause.name())
+        });
+        if pauses != self.restored() {
             write(&self.dir, &pauses).map_err(HostError::Pauses)?;
             self.activate(&pauses);
         }
@@ -114,7 +147,9 @@ impl PauseStore {
     }
 
     fn activate(&self, pauses: &[Pause]) {
-        self.active.set(pauses);
+        for pause in Pause::ALL.into_iter().filter(|pause| pause.follows_restore()) {
+            self.active.set(pause, pauses.contains(&pause));
+        }
         for pause in pauses {
             tracing::warn!(what = pause.name(), detail = pause.advice(), "paused by a restore");
         }

@@ -59,6 +59,10 @@ impl RestartHandle {
         }
     }
 
+    pub(super) fn wake_shards(&self) {
+        self.running.get().into_iter().for_each(RunningShards::wake);
+    }
+
     /// Records a stop request, which cancels a restart. Exits at once if the restart has already
     /// begun.
     pub(super) fn request_stop(&self) {

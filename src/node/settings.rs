@@ -209,6 +209,7 @@ pub(super) fn api(config: &Config) -> ApiSettings {
         searches: Arc::default(),
         backups: Arc::new(Backups::new(backup_schedule(config))),
         pauses: Arc::default(),
+        has_wukongim_files: Arc::default(),
         zone: crate::time_zone::offset,
     }
 }

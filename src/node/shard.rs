@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Context as _;
 use futures::future::{Either, select};
-use jindou_api::{Api, ApiSettings, Pause};
+use jindou_api::{Api, ApiSettings};
 use jindou_cluster::{
     AsyncRuntime as _, Groups, Router, Runtime, Setup, Sink, control::Control, install_task_queue,
     run_tasks_woken_by,
@@ -78,6 +78,7 @@ pub(super) struct ShardDeps {
     /// How long a replica that was removed from this node keeps its data.
     pub(super) removed_replica_time: Duration,
     pub(super) router: Router,
+    pub(super) converter: Option<super::conversion::Converter>,
     pub(super) health: Arc<NodeHealth>,
     pub(super) admission: Admission,
     pub(super) http_admission: Admission,
@@ -226,6 +227,7 @@ async fn try_run(
         proposals: Vec::new(),
     };
     disk_space::attach(&handle, &parts, &control, host.clone());
+    parts.pauses.attach(&handle);
     parts.webhooks.attach(&handle, id);
     parts.hooks.attach(&handle, id);
     parts.datasource.attach(&handle, id);
@@ -289,7 +291,7 @@ fn sink(handle: &Handle, parts: &ShardDeps) -> Sink {
                 cluster.metadata.apply(key, value);
                 health.disk_space.on_cluster_key(key, value);
                 backups.on_cluster_key(key, value);
-                pauses.on_cluster_key(key);
+                pauses.on_cluster_key(key, value);
             }
             mailboxes.wake_all();
         }
@@ -412,6 +414,7 @@ fn serve(
         drop(Runtime::spawn(async move { control.sync_purge_switch(&storage).await }));
     }
     spawn_jobs(id, api.clone());
+    parts.converter.iter().for_each(|converter| converter.attach(id, &api));
     parts.webhooks.attach_unread_counter(handle, id, &api);
     parts.plugins.attach(handle, id, &api);
     let listeners = &parts.listeners;
@@ -447,7 +450,7 @@ fn serve(
         if !waiting.is_empty()
             && has_id_times.get()
             && health.has_served()
-            && !health.pauses.contains(Pause::Clients)
+            && health.pauses.suspension().is_none()
         {
             let open = |(socket, port, tls)| match (tls, port, &affinity) {
                 (Some(tls), ..) => handle.listen_tls(socket, port, admission.clone(), tls),

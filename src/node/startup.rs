@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use jindou_api::ApiSettings;
+use jindou_api::{ApiSettings, Pause};
 use jindou_cluster::Router;
 use jindou_core::model::id::{LogId, NodeId, RaftGroupId, ShardId, SlotLayout};
 use jindou_integrations::{
@@ -27,6 +27,7 @@ use super::{
     backup::BackupService,
     certificate::Certificates,
     cluster::{ClusterParts, ClusterSettings},
+    conversion::{self, Converter},
     disk_space, disk_watchdog,
     fd_budget::FdBudget,
     health::NodeHealth,
@@ -73,6 +74,7 @@ pub(super) fn start(
     let api_ports = listeners.api_ports();
     let watchdog = ShutdownWatchdog::start(config.limits.drain_time_max)?;
 
+    let is_converting = conversion::begin(config)?;
     let layout = super::layout::at_startup(config, DataDir::read_layout(&config.data_dir)?);
     let peers = config.cluster.init_nodes.len().saturating_sub(1);
     let fd_budget =
@@ -83,6 +85,7 @@ pub(super) fn start(
         ClusterSettings::from_config(config, shard_count, layout, certificates.cluster())?;
     let io_uring = driver.kind == DriverKind::IoUring;
     let health = Arc::new(NodeHealth::new(core.raft_group_count, io_uring, started_ms));
+    health.pauses.set(Pause::Conversion, is_converting);
     let tls = certificates.client();
     let reload = certificates.watch(health.clone())?;
     let (senders, receivers): (Vec<_>, Vec<_>) =
@@ -139,6 +142,7 @@ pub(super) fn start(
     )?;
     let (api, router) = (settings::api(config), Router::new(node, shard_count, layout.group_count));
     let backups = BackupService::start(config, &storage, &cluster, &router, &health, &api.backups)?;
+    let converter = Converter::start(config, &shard_set, &health, &pauses, &running, &api)?;
     let cpus = allowed_cpus().unwrap_or_default();
     let parts = ShardDeps {
         cpus: cpus.clone().into(),
@@ -148,6 +152,7 @@ pub(super) fn start(
         storage: storage.clone(),
         removed_replica_time: config.retention.purge_time / 8,
         router,
+        converter,
         health: health.clone(),
         admission: Admission::with_fd_limit(
             fd_budget.clients(),

@@ -397,7 +397,7 @@ pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
 /// Migration advice if the directory looks like WuKongIM v2's.
 fn import_advice(found: &str) -> &'static str {
     if found.ends_with(V2_SUFFIX) {
-        "; to migrate its users and messages, run v2 alongside this node and use `jindou import` (docs/migrate/import.md)"
+        "; to migrate its users and messages, set dataDir to v2's, or use `jindou import` (docs/migrate/import.md)"
     } else {
         ""
     }

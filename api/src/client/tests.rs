@@ -349,7 +349,7 @@ fn failures_are_unavailable_at_every_stage() {
         }
     }
     let cluster = Cluster::new();
-    cluster.fixture.api.state.settings.pauses.set(&[Pause::Clients]);
+    cluster.fixture.api.state.settings.pauses.set(Pause::Clients, true);
     assert_eq!(outcome(&cluster.post(HISTORY, &json!({}))), "503 unavailable");
 }
 

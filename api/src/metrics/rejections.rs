@@ -28,6 +28,7 @@ const SENDS: &[Code] = &[
     Code::Disband,
     Code::SendBan,
     Code::DiskFull,
+    Code::WritesPaused,
 ];
 
 pub(super) fn put(

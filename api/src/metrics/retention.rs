@@ -19,7 +19,7 @@ pub(super) fn put(
     pauses: &Pauses,
 ) -> prometheus::Result<()> {
     for pause in Pause::ALL {
-        let help = "1 while a restore has paused clients, retention or integrations.";
+        let help = "1 while a restore has paused clients, retention or integrations, an import has paused writes, or a conversion is unfinished.";
         let opts = Opts::new("jindou_paused", help).const_label("what", pause.name());
         page.put(opts, Gauge, pauses.contains(pause).into())?;
     }

@@ -127,6 +127,7 @@ impl ApiError {
         match failure {
             Failure::NoLeader => Self::FailedAs(NO_LEADER),
             Failure::DiskFull => Self::Rejected(Rejection::DiskFull),
+            Failure::WritesPaused => Self::Coded(ErrorCode::Unavailable, failure.to_string()),
             Failure::Storage if !storage_error.is_empty() => Self::FailedAs(storage_error),
             Failure::Timeout
             | Failure::Busy

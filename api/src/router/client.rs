@@ -21,7 +21,6 @@ use crate::{
     },
     docs::client_document,
     json::to_json,
-    pause::Pause,
     protocol::{
         error_code::ErrorCode,
         query::Query,
@@ -92,7 +91,7 @@ impl Api {
         else {
             return Err(not_found());
         };
-        if self.is_paused(Pause::Clients) {
+        if self.suspension().is_some() {
             return Err(unavailable("the cluster is being restored"));
         }
         let client = client_ip(head, &api.settings.login.trusted_proxies);

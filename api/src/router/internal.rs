@@ -13,27 +13,32 @@ use super::{Api, matcher::RouteMatch};
 use crate::{
     auth::Caller,
     node::plugin::{PluginHttpRequest, PluginHttpResult},
-    pause::Pause,
     protocol::{query::Query, response::ApiError, types::HttpResponse},
     request::ApiRequest,
     route_spec::Endpoint,
 };
 
 impl Api {
-    pub fn is_paused(&self, pause: Pause) -> bool {
-        self.state.settings.pauses.contains(pause)
+    /// Why clients and backends are rejected, if they are.
+    pub fn suspension(&self) -> Option<&'static str> {
+        self.state.settings.pauses.suspension()
     }
 
     /// Handles a POST from a plugin, which has a backend's permissions.
     pub async fn handle_internal(&self, path: &str, body: Bytes) -> HttpResponse {
-        let RouteMatch::Route(route, params) = self.routes.find(&Method::POST, path) else {
+        self.handle_trusted(Method::POST, path, body).await
+    }
+
+    /// Handles a request from this process, whatever is paused.
+    pub async fn handle_trusted(&self, method: Method, path: &str, body: Bytes) -> HttpResponse {
+        let RouteMatch::Route(route, params) = self.routes.find(&method, path) else {
             return HttpResponse::not_found();
         };
         let Endpoint::Handler(handler) = route.endpoint else {
             return HttpResponse::not_found();
         };
         let req = ApiRequest {
-            method: Method::POST,
+            method,
             headers: HeaderMap::new(),
             params,
             query: Query::default(),

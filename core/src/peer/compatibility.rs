@@ -116,7 +116,7 @@ fn reply_format(reply: &Reply) -> u8 {
             | Failure::Storage
             | Failure::TooLarge => format::INITIAL,
             Failure::Conflict => format::ATOMIC_UPDATES,
-            Failure::Unsupported | Failure::DiskFull => format::NODE_LOCAL,
+            Failure::Unsupported | Failure::DiskFull | Failure::WritesPaused => format::NODE_LOCAL,
         },
         Reply::StreamRejected(rejection) => match rejection {
             StreamError::Closed

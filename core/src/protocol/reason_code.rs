@@ -103,6 +103,8 @@ codes! {
     SendBan = 25,
     /// SENDACK: the cluster is out of disk space. Not in WuKongIM; the gap leaves room for its next codes.
     DiskFull = 31,
+    /// SENDACK: an import is in progress. Not in WuKongIM.
+    WritesPaused = 32,
 }
 
 impl From<Code> for u8 {
@@ -136,7 +138,7 @@ mod tests {
 
     #[test]
     fn codes_round_trip() {
-        for value in (0..=25_u8).chain([31]) {
+        for value in (0..=25_u8).chain([31, 32]) {
             let code = Code::try_from(value);
             assert_eq!(code.map(u8::from), Ok(value));
         }

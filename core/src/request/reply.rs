@@ -59,6 +59,9 @@ pub enum Failure {
     /// The request adds data, and the cluster is out of disk space.
     #[error("insufficient disk space")]
     DiskFull,
+    /// The request would change data that is being imported.
+    #[error("writes are paused until `jindou import --follow` has finished")]
+    WritesPaused,
 }
 
 /// The reply to a [`Request`]. Unless it is [`Reply::Failed`], a write is committed and applied in

@@ -54,6 +54,7 @@ pub(crate) struct Context {
     pub(crate) seq_offset: u64,
     pub(crate) draining: bool,
     pub(crate) disk: DiskStatus,
+    pub(crate) are_writes_paused: bool,
     /// Whether the delivery backlog is large enough to apply backpressure to senders.
     pub(crate) is_overloaded: bool,
     /// Callers of this shard's API that wait for a reply.
@@ -157,6 +158,7 @@ impl Context {
             seq_offset: 0,
             draining: false,
             disk: DiskStatus::default(),
+            are_writes_paused: false,
             is_overloaded: false,
             callers: Set::default(),
             rejection_log: RejectionLog::default(),
@@ -192,6 +194,7 @@ impl Context {
             seq_offset: _,
             draining: _,
             disk: _,
+            are_writes_paused: _,
             is_overloaded: _,
             callers,
             rejection_log: _,

@@ -344,6 +344,7 @@ impl Shard {
             }
             Event::ClusterTime(time) => self.replicas.on_cluster_time(ctx, time),
             Event::DiskSpace(status) => ctx.disk = status,
+            Event::WritesPaused(are_paused) => ctx.are_writes_paused = are_paused,
             Event::Subscriptions { webhook_flags } => {
                 ctx.event_mask = webhook_flags & webhook_flag::ALL
             }

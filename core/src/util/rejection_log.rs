@@ -49,6 +49,7 @@ pub const fn cause(code: Code) -> &'static str {
         Code::Disband => "the channel was disbanded",
         Code::SendBan => "user is banned from sending",
         Code::DiskFull => "insufficient disk space",
+        Code::WritesPaused => "an import has paused writes",
         Code::RateLimit => "rate limit exceeded",
         Code::NotAllowSend => {
             "message exceeds the 1 MiB frame limit after encryption and base64 encoding, or a \

@@ -117,10 +117,11 @@ pub enum ClusterCommand {
         #[arg(value_parser = clap::value_parser!(u16).range(1..=1023))]
         node: u16,
     },
-    /// Resume what a restore has paused; `status` lists it
+    /// Resume what a restore or a migration has paused; `status` lists it
     ///
     /// `retention` lets the policies trim at once. `integrations` ends a drill: every node restarts and applies all its
-    /// settings. `clients` serves before the restored erasures are done.
+    /// settings. `clients` serves before the restored erasures are done. `writes` abandons `jindou import --follow`.
+    /// `conversion` serves the result of a conversion that has reported missing data.
     Unpause {
         /// What to resume
         #[arg(value_parser = Pause::ALL.map(Pause::name))]

@@ -206,9 +206,9 @@ impl ClusterInfo {
 
     /// Describes the groups that are leaderless or stalled, or else why clients are rejected.
     pub(super) fn unavailable(&self) -> Option<String> {
-        let is_paused = self.paused.iter().any(|name| name == Pause::Clients.name());
+        let is_active = |pause: &Pause| self.paused.iter().any(|name| name == pause.name());
         self.describe("unavailable", |slot| slot.leader == 0 || slot.stalled)
-            .or_else(|| is_paused.then(|| Pause::Clients.advice().to_owned()))
+            .or_else(|| Some(Pause::SUSPENDING.into_iter().find(is_active)?.advice().to_owned()))
     }
 
     /// Names a node that failed to use some groups, although all of them work.

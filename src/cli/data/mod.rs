@@ -2,6 +2,7 @@
 
 mod plan;
 mod report;
+mod wukongim;
 
 use std::{io::Write, path::PathBuf};
 
@@ -15,7 +16,7 @@ use crate::config::{self, Sources};
 #[derive(Debug, Args)]
 pub struct DataArgs {
     #[command(subcommand)]
-    command: DataCommand,
+    pub(super) command: DataCommand,
 
     /// Data directory [default: dataDir of the settings]
     #[arg(long, value_name = "DIR", global = true)]
@@ -23,12 +24,18 @@ pub struct DataArgs {
 }
 
 #[derive(Debug, Subcommand)]
-enum DataCommand {
+pub(super) enum DataCommand {
     /// Check all files for corruption; exits with 1 if there is any
     Verify,
     /// Show what a repair would lose; with --yes, repair and keep the original files
     Repair {
         /// Accept the loss and repair
+        #[arg(long)]
+        yes: bool,
+    },
+    /// List the WuKongIM files that this node has converted; with --yes, delete them. The node may be running
+    DeleteWukongim {
+        /// Delete them, which rules out a return to WuKongIM
         #[arg(long)]
         yes: bool,
     },
@@ -40,7 +47,10 @@ enum DataCommand {
 /// The directory cannot be read, or is still corrupt afterwards.
 pub fn run(args: &DataArgs, sources: &Sources, out: &mut dyn Write) -> anyhow::Result<()> {
     let config = config::load(sources)?;
-    let root = args.dir.as_ref().unwrap_or(&config.data_dir);
+    let root = &jindou_import::conversion::data_dir(args.dir.as_ref().unwrap_or(&config.data_dir));
+    if let DataCommand::DeleteWukongim { yes } = args.command {
+        return wukongim::delete(root, yes, out);
+    }
     writeln!(out, "Verifying {}", root.display())?;
     let mut salvage = Salvage::open(root).context("verification failed")?;
     let problems = report::problems(&salvage);

@@ -12,6 +12,7 @@ use std::{
 
 use anyhow::Context as _;
 use clap::Parser as _;
+use jindou_import::conversion::Conversion;
 use jindou_storage::data_dir::{DataDir, DirError};
 use nix::unistd::geteuid;
 
@@ -21,7 +22,7 @@ use super::{
     working_directory,
 };
 use crate::{
-    cli::{Cli, Command},
+    cli::{Cli, Command, data::DataCommand},
     config::{self, Config, ENTRY_POINT, Sources},
     node::{self, volatile_storage::volatility},
 };
@@ -79,6 +80,7 @@ pub(super) fn start_node(sources: &Sources, account: &Account) -> anyhow::Result
         {
             return Err(error.into());
         }
+        config.iter().try_for_each(node::check_conversion)?;
         match config.map_or(Ok(()), |config| give_files(&config, sources, account.owner())) {
             Err(error) if !is_link(&error) => eprintln!(
                 "warning: the node runs as root: cannot give its data directory to user {USER}: {error}"
@@ -93,6 +95,9 @@ pub(super) fn start_node(sources: &Sources, account: &Account) -> anyhow::Result
 
 /// Fails only for the data directory. The node reports the others, and runs without them.
 fn give_files(config: &Config, sources: &Sources, owner: Owner) -> io::Result<()> {
+    if Conversion::of(&config.data_dir).is_some_and(|it| !it.is_world_readable()) {
+        return Err(io::Error::other("only their owner may read WuKongIM's directory or files"));
+    }
     let root = &config.root_dir;
     let has_root = owner.give_root(root, root == Path::new(VOLUME)).unwrap_or(false);
     owner.give_data(&config.data_dir)?;
@@ -121,6 +126,15 @@ pub(super) fn prepare_command(cli: &Cli, sources: &Sources, account: &Account) {
     let owner = account.owner();
     let capabilities: &[u32] = match (&cli.command, target) {
         (Some(Command::Backup(_)), Some((dir, false))) if !owner.owns(&dir) => return,
+        // WuKongIM's files belong to root.
+        (Some(Command::Data(args)), _)
+            if matches!(args.command, DataCommand::DeleteWukongim { .. }) =>
+        {
+            return;
+        }
+        (Some(Command::Import(args)), _) if !args.from_dir.is_empty() => {
+            &[CAP_DAC_READ_SEARCH, CAP_DAC_OVERRIDE]
+        }
         (Some(Command::Data(_)), Some((dir, _))) if !owner.owns(&dir) => return,
         (Some(Command::Backup(_)), Some((dir, true))) => match owner.give_backups(&dir) {
             Err(error) if !is_link(&error) => return,

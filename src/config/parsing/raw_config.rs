@@ -12,7 +12,7 @@ use super::{
 use crate::config::{
     ConfigError,
     keys::{self, Key, Kind, Support},
-    secret::redact_url,
+    redact_url,
     warning::{ConfigWarning, Origin},
 };
 

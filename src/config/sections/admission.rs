@@ -8,9 +8,8 @@ use jindou_core::protocol::{
 
 use super::client_jwt::ClientJwt;
 use crate::config::{
-    ConfigError, keys,
+    ConfigError, Secret, keys,
     parsing::{raw_config::items, reader::Reader},
-    secret::Secret,
 };
 
 /// Authentication and client protocol settings.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::config::{
     ConfigError, keys,
     parsing::{file_format::RawValue, reader::Reader},
-    secret::redact_url,
+    redact_url,
 };
 
 /// Validation rules for client JWTs.

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use crate::config::{
-    ConfigError,
+    ConfigError, Secret,
     keys::{self, Key},
     parsing::{
         address::AddressFormat,
@@ -12,7 +12,6 @@ use crate::config::{
         reader::{DisplayValue, Reader},
         value::format_duration,
     },
-    secret::Secret,
     warning::{ConfigWarning, Origin},
 };
 

@@ -5,9 +5,8 @@ use std::{path::PathBuf, time::Duration};
 use jindou_core::model::hook::ChannelTypeSet;
 
 use crate::config::{
-    ConfigError, keys,
+    ConfigError, Secret, keys,
     parsing::{address::AddressFormat, reader::Reader},
-    secret::Secret,
 };
 
 /// Hook settings. Hooks are disabled unless a URL or a word list is set.

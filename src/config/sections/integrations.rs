@@ -4,9 +4,8 @@ use std::{path::PathBuf, time::Duration};
 
 use super::webhook_events;
 use crate::config::{
-    keys,
+    Secret, keys,
     parsing::{address::AddressFormat, reader::Reader},
-    secret::Secret,
 };
 
 /// Settings for external services. Each is disabled unless its address is set.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::listen::Listen;
-use crate::config::{keys, parsing::reader::Reader, secret::Secret};
+use crate::config::{Secret, keys, parsing::reader::Reader};
 
 /// Access control for `/metrics`.
 #[derive(Clone, Debug, PartialEq, Eq)]

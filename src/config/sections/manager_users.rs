@@ -4,9 +4,8 @@ use jindou_api::Permission;
 use jindou_core::model::id::SYSTEM_UID;
 
 use crate::config::{
-    ConfigError, keys,
+    ConfigError, Secret, keys,
     parsing::reader::{DisplayValue, Reader},
-    secret::Secret,
     warning::ConfigWarning,
 };
 

@@ -3,12 +3,12 @@
 use jindou_api::{PreviousSecret, PreviousSecrets};
 
 use crate::config::{
+    Secret,
     keys::{self, Key},
     parsing::{
         reader::Reader,
         secret_file::{Fault, SecretError},
     },
-    secret::Secret,
 };
 
 pub(in crate::config) fn read(reader: &mut Reader<'_>) -> Result<PreviousSecrets, SecretError> {

@@ -137,7 +137,11 @@ impl Coordinator {
         let leads = self.router.leader(METADATA_GROUP) == Some(self.router.node());
         // Otherwise a single node would lose the role when its Raft groups stop.
         let has_no_successor = self.health.is_draining() && server.is_single_node();
-        (leads || has_no_successor) && server.cluster_id() != 0 && !self.is_finished.load(SeqCst)
+        let is_complete = !self.health.pauses.contains(jindou_api::Pause::Conversion);
+        (leads || has_no_successor)
+            && is_complete
+            && server.cluster_id() != 0
+            && !self.is_finished.load(SeqCst)
     }
 
     /// Locks the schedule. Whichever thread notices the loss of the role ends the term.

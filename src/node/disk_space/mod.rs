@@ -26,6 +26,12 @@ pub(super) use self::{coordinator::attach, monitor::Monitor, usage::start_usage_
 /// The metadata group has a key with this prefix and the node ID for each low node.
 const LOW_PREFIX: &str = "disk_low/";
 
+/// The bytes that a node can write below `dir` before it rejects writes.
+pub(super) fn usable(dir: &std::path::Path, reserve: Option<u64>) -> std::io::Result<u64> {
+    let space = Space::default().next(jindou_storage::Volume::of(dir)?, reserve, 0);
+    Ok(space.free.saturating_sub(space.reserve))
+}
+
 /// State shared by the monitor, the coordinator and the shards.
 #[derive(Debug)]
 pub(super) struct DiskSpace {

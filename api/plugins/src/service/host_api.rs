@@ -13,7 +13,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
-use jindou_api::{Api, Pause, PluginHttpError, PluginHttpRequest};
+use jindou_api::{Api, PluginHttpError, PluginHttpRequest};
 use jindou_cluster::{AsyncRuntime as _, Runtime};
 use jindou_core::{
     model::{
@@ -133,8 +133,10 @@ pub(super) async fn serve(
     (streams, topology): (&Streams, &Topology),
     call: &HostRequest,
 ) -> Result<Bytes, RpcError> {
-    if api.is_paused(Pause::Clients) && !call.path.starts_with("/cluster/") {
-        return Err(RpcError::Failed(Pause::Clients.advice().to_owned()));
+    if let Some(reason) = api.suspension()
+        && !call.path.starts_with("/cluster/")
+    {
+        return Err(RpcError::Failed(reason.to_owned()));
     }
     let body = call.body.clone();
     let encoded = match call.path.as_str() {

@@ -86,6 +86,7 @@ pub(crate) async fn info(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: InfoBody = req.parse_body().map_err(ApiError::bad_body)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let channel = ChannelId::new(body.channel_id, body.channel_type);
+    api.settings.pauses.admit_write()?;
     let request = Request::WriteChannel {
         channel: channel.clone(),
         info: Some(ChannelInfo {

@@ -21,6 +21,7 @@ use jindou_core::{
         message::flag,
     },
     request::{Reply, Request, Target},
+    shard::METADATA_GROUP,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -31,7 +32,8 @@ use crate::{
         message::send::HeaderBody,
     },
     json::{MessageId, body},
-    protocol::response::{ApiError, ApiResult, json_response, ok},
+    pause,
+    protocol::response::{ApiError, ApiResult, json_response, ok, write_result},
     request::ApiRequest,
     state::ApiState,
 };
@@ -132,6 +134,16 @@ body! {
 body! {
     /// POST /migrate/channels.
     ImportChannelsBody { channels: Vec<ChannelFlagsBody>, }
+}
+
+body! {
+    /// POST /migrate/system_accounts.
+    ImportSystemAccountsBody { uids: Vec<String>, remove: Vec<String>, }
+}
+
+body! {
+    /// POST /migrate/pause. `writes`: 1 rejects other writes, and 0 accepts them again.
+    ImportPauseBody { writes: u8, }
 }
 
 /// GET /migrate/result: importing from v1 is not supported. v2 also reports `running` when it
@@ -340,6 +352,24 @@ pub(crate) async fn channels(api: &ApiState, req: &ApiRequest) -> ApiResult {
         Ok((id, Request::WriteChannel { channel, info, reset: false, members: Vec::new() }))
     };
     write_all(api, body.channels.into_iter().map(item).collect::<Result<_, ApiError>>()?).await
+}
+
+/// POST /migrate/system_accounts.
+pub(crate) async fn system_accounts(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let ImportSystemAccountsBody { uids, remove } = req.parse_body()?;
+    api.settings.check_uids("uid", &uids)?;
+    api.settings.check_uids("uid", &remove)?;
+    for (add, uids) in [(false, remove), (true, uids)] {
+        let request = Request::ChangeSystemAccounts { add, uids: without_blanks(&uids) };
+        write_result(&api.node.request(Target::RaftGroup(METADATA_GROUP), request).await, "")?;
+    }
+    Ok(ok())
+}
+
+/// POST /migrate/pause.
+pub(crate) async fn pause(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let ImportPauseBody { writes } = req.parse_body()?;
+    pause::set(api, pause::Pause::Writes, writes == 1).await.map(|()| ok())
 }
 
 #[cfg(test)]

@@ -86,6 +86,12 @@ routes! { |api, req|
         .returns::<Status>("writeImportCheckpoint") => checkpoint::write(api, req).await,
     post_both(Write("import"), "/migrate/checkpoint/read", "Read the import's checkpoint")
         .returns::<Verbatim<'_>>("readImportCheckpoint") => checkpoint::read(api).await,
+    post_both(Write("import"), "/migrate/system_accounts", "Write system accounts")
+        .with_body::<import::ImportSystemAccountsBody>(r#"{"uids":["robot"]}"#)
+        .returns::<Status>("importSystemAccounts") => import::system_accounts(api, req).await,
+    post_both(Write("import"), "/migrate/pause", "Pause or resume all other writes")
+        .with_body::<import::ImportPauseBody>(r#"{"writes":0}"#)
+        .returns::<Status>("pauseForImport") => import::pause(api, req).await,
     get(Api, "/migrate/result", "Status of a v1 import (not supported)")
         .returns::<import::ImportResultJson>("getImportResult") => import::result(),
 }

@@ -23,6 +23,7 @@ body! {
 
 /// POST /user/systemuids_add and _remove. Both are idempotent.
 pub(crate) async fn change(api: &ApiState, req: &ApiRequest, add: bool) -> ApiResult {
+    api.settings.pauses.admit_write()?;
     let body: UidsBody = req.parse_body()?;
     api.settings.check_uids("uid", &body.uids)?;
     let uids = without_blanks(&body.uids);

@@ -90,6 +90,9 @@ pub(super) const RULES: &[(Rule, Condition)] = &[
     (warning("clients_paused", 0), Cluster(|i| i.pauses.contains(Pause::Clients))),
     (warning("retention_paused", 0), Cluster(|i| i.pauses.contains(Pause::Retention))),
     (warning("integrations_paused", 0), Cluster(|i| i.pauses.contains(Pause::Integrations))),
+    (warning("writes_paused", 0), Cluster(|i| i.pauses.contains(Pause::Writes))),
+    (warning("conversion_unfinished", 0), Local(|i| i.pauses.contains(Pause::Conversion))),
+    (warning("wukongim_files", 0), Local(|i| i.has_wukongim_files)),
 ];
 
 /// Error counts since startup.
@@ -121,6 +124,7 @@ pub(super) struct Input<'a> {
     full_in_s: Option<i64>,
     backups: BackupView,
     pauses: &'a Pauses,
+    has_wukongim_files: bool,
 }
 
 impl Input<'_> {
@@ -173,6 +177,10 @@ pub(super) fn faults(api: &ApiState, reading: Option<&Reading>, before: Counters
         disk: reading.shards.first().map(|shard| shard.disk).unwrap_or_default(),
         full_in_s: api.settings.samples.full_in_s(now_s),
         backups: api.settings.backups.view(),
+        has_wukongim_files: api
+            .settings
+            .has_wukongim_files
+            .load(std::sync::atomic::Ordering::Relaxed),
         pauses: &api.settings.pauses,
     });
     let (own, health) = (Some(api.settings.node), api.node.health().error);

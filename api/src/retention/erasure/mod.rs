@@ -108,7 +108,7 @@ pub(super) async fn status(api: &ApiState, req: &ApiRequest) -> ApiResult {
 pub(super) async fn admit_clients(job: Job<'_>) {
     while job.shard == ShardId(0) && job.api.settings.pauses.contains(Pause::Clients) {
         if let Ok((0, ..)) = read_all(job.api).await
-            && pause::end(job.api, Pause::Clients).await.is_ok()
+            && pause::set(job.api, Pause::Clients, false).await.is_ok()
         {
             return;
         }

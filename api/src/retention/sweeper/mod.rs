@@ -152,7 +152,8 @@ impl Sweeper {
         }
         self.schedule(job, job.led_groups().await?);
         let trimmed = if self.queue.len() < QUEUE_MAX { job.api.trimmed.take() } else { vec![] };
-        let is_paused = job.api.settings.pauses.contains(Pause::Retention);
+        let pauses = [Pause::Retention, Pause::Writes, Pause::Conversion];
+        let is_paused = pauses.into_iter().any(|pause| job.api.settings.pauses.contains(pause));
         let is_outdated =
             is_paused != (self.policy == Policy::PAUSED) || triggers.has_other_policy(self.policy);
         if self.backlog() == 0 && trimmed.is_empty() && !is_outdated {

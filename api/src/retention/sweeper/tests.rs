@@ -114,9 +114,9 @@ fn relaxed_policy_stops_the_trimming_of_queued_channels() {
 fn pause_replaces_the_policy_and_its_end_starts_a_scan() {
     let mut pass = Pass::new(Vec::new());
     let pauses = pass.fixture.api.state.settings.pauses.clone();
-    pauses.set(&[Pause::Retention]);
+    pauses.set(Pause::Retention, true);
     assert_eq!((pass.scan_count(), pass.sweeper.policy), (1, Policy::PAUSED));
-    pauses.set(&[]);
+    pauses.set(Pause::Retention, false);
     assert_eq!((pass.scan_count(), pass.sweeper.policy.max_count), (2, 1));
 }
 

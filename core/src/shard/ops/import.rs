@@ -9,17 +9,20 @@ use super::{
     table::{commands, requests},
 };
 use crate::{
-    entry::{Command, ConversationAction},
+    entry::{Command, ConversationAction, DeviceAction},
     model::{
+        change::Operation,
         channel_info::{List, ListChange},
+        erasure::ErasureRequest,
         id::{ChannelId, Name},
         import::{Import, ImportUpdate, ImportedMessage, MessagesAfterGap},
         message::{Message, SharedMessage, flag, is_stream},
+        room::RoomRequest,
         row::Row,
         stream::StreamKey,
     },
     release::format,
-    request::Reply,
+    request::{ChannelRequest, Reply, Request},
     shard::replica::{ApplyContext, Outcome, RowKey},
 };
 
@@ -72,6 +75,39 @@ commands! {
             ImportUpdate::Substream { stream, .. } => need_stream(stream, need),
         },
         apply: |state| apply_update(state, *update),
+    }
+}
+
+/// Whether a request changes what an import compares. The importer also sends `WriteChannel` and
+/// `ChangeSystemAccounts`, so the API rejects those by their routes.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the others read, or write no imported data")]
+pub(super) fn is_spoiled_by(request: &Request) -> bool {
+    match request {
+        Request::Send(_)
+        | Request::Disband { .. }
+        | Request::SetFlag { .. }
+        | Request::ChangeList { .. }
+        | Request::SetToken { .. }
+        | Request::QuitDevices { .. }
+        | Request::ReadTo { .. }
+        | Request::DeleteConversation { .. }
+        | Request::AckFetched { .. }
+        | Request::AckCommand { .. }
+        | Request::StreamEvent(_)
+        | Request::ClaimStream(_) => true,
+        Request::ChangeDevice(change) => {
+            !matches!(change.action, DeviceAction::Register | DeviceAction::MarkFetched { .. })
+        }
+        // Retention policies are paused too, so maintenance only deletes what the import has trimmed.
+        Request::Change(change) => {
+            !matches!(change.operation, Operation::Import(_) | Operation::Maintain { .. })
+        }
+        Request::Authorized(authorized) => matches!(authorized.request, ChannelRequest::Change(_)),
+        Request::Erasure(erasure) => {
+            matches!(**erasure, ErasureRequest::Write(..) | ErasureRequest::Change(..))
+        }
+        Request::Room(room) => matches!(**room, RoomRequest::Change(_)),
+        _ => false,
     }
 }
 

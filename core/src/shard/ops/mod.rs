@@ -66,6 +66,9 @@ impl Shard {
         if request.size() > COMMAND_SIZE_MAX {
             return ctx.reply_local(token, Reply::Failed(Failure::TooLarge));
         }
+        if ctx.are_writes_paused && import::is_spoiled_by(&request) {
+            return ctx.reply_local(token, Reply::Failed(Failure::WritesPaused));
+        }
         if ctx.disk.rejects_writes && request.adds_data() {
             ctx.metrics.rejected_by_disk += 1;
             return ctx.reply_local(token, Reply::Failed(Failure::DiskFull));

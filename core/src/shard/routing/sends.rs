@@ -189,6 +189,9 @@ impl Context {
         origin: Origin,
     ) {
         // API sends were already checked as requests.
+        if self.are_writes_paused {
+            return self.reply_to_sender(origin, message.id, 0, Code::WritesPaused);
+        }
         if self.disk.rejects_writes && message.is_stored() {
             self.metrics.rejected_by_disk += 1;
             return self.reply_to_sender(origin, message.id, 0, Code::DiskFull);

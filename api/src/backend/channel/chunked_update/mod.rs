@@ -25,6 +25,9 @@ pub(super) async fn write_channel(
     mut info: Option<ChannelInfo>,
     (reset, members): (bool, Vec<Name>),
 ) -> Reply {
+    if api.settings.pauses.admit_write().is_err() {
+        return Reply::Failed(Failure::WritesPaused);
+    }
     let mut update = Update::new(api, channel, List::Members);
     let mut request = |reset, members| Request::WriteChannel {
         channel: channel.clone(),
@@ -152,8 +155,10 @@ impl<'a> Update<'a> {
         let target = Target::Id(self.channel.id.clone());
         let reply = self.api.node.request_until(self.deadline_ms, target, request).await;
         let Reply::Failed(failure) = reply else { return Ok(reply) };
-        let claims_no_change =
-            matches!(failure, Failure::Busy | Failure::NoLeader | Failure::DiskFull);
+        let claims_no_change = matches!(
+            failure,
+            Failure::Busy | Failure::NoLeader | Failure::DiskFull | Failure::WritesPaused
+        );
         Err(if claims_no_change && self.has_written { Failure::Timeout } else { failure })
     }
 }

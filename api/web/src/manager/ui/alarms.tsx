@@ -36,6 +36,9 @@ export function describeAlarm({ kind, node_id }: Alarm): [title: string, page: s
     backup_overdue: [t('Backup overdue'), '/cluster/backups'],
     archive_lag: [t('Continuous archiving behind'), '/cluster/backups'],
     clients_paused: [t('Clients are rejected until the restored erasures are done'), '/cluster/storage'],
+    writes_paused: [t('Writes are rejected until the import has finished. To abandon it: {0}', 'jindou cluster unpause writes'), '/cluster/storage'],
+    conversion_unfinished: [t('The conversion of WuKongIM data is unfinished. See the log.'), '/cluster/storage'],
+    wukongim_files: [t('The old WuKongIM files still hold messages, which no erasure reaches. To delete them: {0}', 'jindou data delete-wukongim'), '/cluster/storage'],
     retention_paused: [t('Retention is paused after a restore. To resume: {0}', 'jindou cluster unpause retention'), '/cluster/storage'],
     integrations_paused: [t('This is a drill without integrations. To enable them: {0}', 'jindou cluster unpause integrations'), '/monitor/logs'],
   };

@@ -1,0 +1,179 @@
+//! Replays the slots' logs, including the entries that no node has applied.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    commands::{self, Body, Entry},
+    nodes::Nodes,
+    replicas::{Layout, Log, Run, describe_losses},
+    rows::hash,
+    streams::Streams,
+    tables,
+    versions::{self, Key, Versions},
+};
+use crate::{
+    client::{ImportError, Result},
+    diff::Row,
+    model::Channel,
+    parallel::Workers,
+    source::Findings,
+    wukongim::replay::{Replay, commands::Command},
+};
+
+pub(super) const LAYOUT: Layout = Layout {
+    stage: "comparing logs",
+    entries: [1, 1, 0, 0],
+    reached: [2, 2, 0, 0],
+    records_last: false,
+    identity: |row| commands::split(row.bytes(0)?).map(|(id, command, _)| id ^ hash(command)),
+};
+const SLOT_COUNT_MAX: u32 = 1 << 16;
+/// WuKongIM's default slots and replicas, which are assumed if no node has its topology.
+const DEFAULT_COUNTS: (u32, usize) = (64, 3);
+
+/// Everything except messages.
+#[derive(Default)]
+pub(super) struct Metadata {
+    pub(super) replay: Replay,
+    pub(super) versions: Versions,
+    pub(super) streams: Streams,
+    /// The channels that have been placed on nodes.
+    pub(super) replica_counts: BTreeMap<Channel, usize>,
+    /// The nodes that placements name.
+    pub(super) node_ids: BTreeSet<u64>,
+    pub(super) findings: Findings,
+}
+
+pub(super) fn slot_hash(slot: u32) -> u64 {
+    hash(slot.to_string())
+}
+
+impl Metadata {
+    pub(super) fn apply(&mut self, entry_id: u64, command: Command) {
+        if let Command::SetLeader(placement) = &command {
+            self.replica_counts.insert(placement.channel.clone(), placement.args.replicas.len());
+            self.node_ids.extend(&placement.args.replicas);
+        }
+        self.replay.execute(entry_id.cast_signed(), command);
+    }
+
+    /// The number of nodes whose directory is empty or was not given.
+    pub(super) fn absent_count(&self, nodes: &Nodes) -> usize {
+        self.node_ids.len().max(nodes.topology.nodes.len()).saturating_sub(nodes.count)
+    }
+
+    pub(super) fn replay_logs(
+        &mut self,
+        nodes: &Nodes,
+        logs: &BTreeMap<u64, Log>,
+        workers: &Workers,
+    ) -> Result<()> {
+        let stage = workers.progress.stage("reading source log", logs.len() as u64);
+        let mut slots =
+            (0..SLOT_COUNT_MAX).filter_map(|slot| Some((slot, logs.get(&slot_hash(slot))?)));
+        for _ in logs {
+            let excess =
+                || ImportError::Request(format!("the source has over {SLOT_COUNT_MAX} slots"));
+            let (slot, log) = slots.next().ok_or_else(excess)?;
+            self.replay_log(nodes, slot, log)?;
+            stage.add(1);
+        }
+        let absent = self.absent_count(nodes);
+        let mut slots =
+            Vec::from_iter(nodes.topology.slots.iter().map(|it| (it.id, it.replicas.len())));
+        if slots.is_empty() {
+            slots.extend(
+                (0..DEFAULT_COUNTS.0).map(|id| (id, DEFAULT_COUNTS.1.min(nodes.count + absent))),
+            );
+        }
+        for (slot, count) in slots.into_iter().filter(|(id, _)| !logs.contains_key(&slot_hash(*id)))
+        {
+            if absent + LAYOUT.unreadable_count(&nodes.logs, slot_hash(slot)) >= count.max(1) {
+                self.findings.miss(format!("slot {slot}: no replica of its log was found"));
+            }
+        }
+        Ok(())
+    }
+
+    fn replay_log(&mut self, nodes: &Nodes, slot: u32, log: &Log) -> Result<()> {
+        let name = format!("slot {slot}");
+        self.findings.missing.extend(describe_losses(log, &nodes.logs, "log entries", &name));
+        let applied = log.reached.iter().map(|(_, index)| *index).fold(0, u64::max);
+        // A gap may have removed earlier rows. Tables that have applied it know which remain.
+        let is_in_tables = |last: &u64| {
+            let holders = log.reached.iter().filter(|(_, applied)| applied >= last);
+            holders
+                .filter_map(|(n, _)| nodes.logs.get(*n))
+                .any(|it| tables::are_intact(nodes, it.node))
+        };
+        let superseded = log.gaps().last().map(|(_, last)| *last).filter(is_in_tables).unwrap_or(0);
+        for_each_entry(nodes, slot, &log.runs, |index, entry| {
+            let Some(Entry { id, time_ms, body }) = entry else {
+                return self.findings.miss(format!("{name}: log entry {index} cannot be decoded"));
+            };
+            self.replay.positions.insert(slot, (index, id.to_string()));
+            match body {
+                Body::Command(command) if index > superseded || command.is_removal() => {
+                    self.versions.record(&command, time_ms, index <= applied);
+                    self.apply(id, command);
+                }
+                // The lists' tables lack the channels' names.
+                Body::Command(Command::ChangeList(channel, list, edit, _)) => {
+                    self.apply(id, Command::ChangeList(channel, list, edit, Vec::new()));
+                }
+                Body::Command(_) => {}
+                Body::Event(event) => self.streams.add(event),
+                Body::LegacyStream => {
+                    self.replay
+                        .omitted
+                        .insert("the text of streams from v2.2.3 or earlier".to_owned());
+                }
+            }
+        })?;
+        for_each_entry(nodes, slot, &log.left_out, |_, entry| {
+            let Some(Entry { time_ms, body: Body::Command(command), .. }) = entry else { return };
+            if !matches!(command, Command::SetLeader(_)) {
+                // That node's tables must not bring the rows back.
+                self.versions.record(&command, time_ms, false);
+            }
+            let action = if command.is_removal() { "removal" } else { "write" };
+            for row in versions::keys(&command).into_iter().filter_map(|key| row_of(key, &command))
+            {
+                self.findings
+                    .miss(format!("{name}: the conflicting {action} of {row} is left out"));
+            }
+        })
+    }
+}
+
+fn row_of(key: Key<'_>, command: &Command) -> Option<Row> {
+    Some(match (key, command) {
+        (Key::SystemAccount(uid), _) => Row::SystemAccount(uid.into()),
+        (Key::Device(uid, flag), _) => Row::Device(uid.into(), flag),
+        (Key::Flags(channel), _) => Row::Flags(channel.clone()),
+        (Key::Conversation(uid, channel), _) => Row::Conversation(uid.into(), channel.clone()),
+        (Key::Listed(_, list, uid), Command::ChangeList(channel, ..)) => {
+            Row::ListItem(channel.clone(), list, uid.unwrap_or("*").into())
+        }
+        (Key::Listed(..) | Key::Placement(_), _) => return None,
+    })
+}
+
+/// Visits each index with its entry, or with `None` if that cannot be decoded.
+pub(super) fn for_each_entry(
+    nodes: &Nodes,
+    slot: u32,
+    runs: &[Run],
+    mut visit: impl FnMut(u64, Option<Entry>),
+) -> Result<()> {
+    for run in runs {
+        let mut rows = LAYOUT.read(&nodes.logs, slot_hash(slot), *run);
+        for index in run.first..=run.last {
+            let row = rows.as_mut().and_then(|rows| rows.next()).filter(|row| row.ids().1 == index);
+            let lost =
+                || ImportError::Request(format!("log entry {slot}:{index} can no longer be read"));
+            visit(index, row.ok_or_else(lost)?.bytes(0).and_then(commands::decode));
+        }
+    }
+    Ok(())
+}
