@@ -24,6 +24,8 @@ SLOTS = 6
 SETTLE_S = 2
 STREAM_SETTING = 2
 HISTORY_MAX = 10_000
+# Succeeds even without a leader.
+LISTENING = "/migrate/result"
 # One group and one user in each slot, outside the random operations.
 PROBES = sorted({zlib.crc32(b"probe%d" % i) % SLOTS: f"probe{i}" for i in reversed(range(100))}.values())
 
@@ -64,6 +66,12 @@ async def read_all(target: Server, sampled: tuple[str, int] | None = None) -> Re
 async def empty_target(args: argparse.Namespace) -> AsyncIterator[Server]:
     with tempfile.TemporaryDirectory() as directory:
         async with Server(args, False, Path(directory), {}).running() as target:
+            # A new node cannot list its keys until it has stored its cluster ID.
+            for _ in range(TIMEOUT_S * 20):
+                with contextlib.suppress(Failure):
+                    await target.call("/migrate/keys/read", {"part": 0})
+                    break
+                await asyncio.sleep(0.05)
             yield target
 
 
@@ -84,13 +92,13 @@ class Recorder(contextlib.ExitStack):
     def data(self, number: int) -> Path:
         return self.source.directory / str(number) / "data"
 
-    def start(self, **config: str) -> None:
+    def start(self, probe: str = "/health", **config: str) -> None:
         """Starts the nodes that are not running."""
-        self.spawn([number for number in self.numbers if number not in self.processes], "/health", config)
+        self.spawn([number for number in self.numbers if number not in self.processes], probe, config)
         time.sleep(launch.SETTLE_TIME + len(self.numbers))
 
     def start_alone(self, number: int) -> None:
-        self.spawn([number], "/cluster/info", {"WK_CONVERSATION_SYNCINTERVAL": "24h"})
+        self.spawn([number], LISTENING, {"WK_CONVERSATION_SYNCINTERVAL": "24h"})
 
     def spawn(self, numbers: list[int], probe: str, config: dict[str, str]) -> None:
         probed = []
@@ -100,7 +108,7 @@ class Recorder(contextlib.ExitStack):
             self.processes[number] = self.enter_context(process)
             probed.append(node._replace(probe=node.probe.replace("/readyz", probe)))
         if not launch.wait_ready(probed, list(self.processes.values()), 0):
-            tails = "\n".join(log.read_text(errors="replace")[-1500:] for log in self.directory.glob("*.log"))
+            tails = "\n".join((self.directory / f"{number}.log").read_text(errors="replace")[-400:] for number in numbers)
             raise Failure(f"source: not ready:\n{tails}")
 
     def stop(self, *numbers: int, kill: bool = False) -> None:
@@ -135,7 +143,7 @@ class Recorder(contextlib.ExitStack):
         """Restarts a node without this part of its data directory, before the others elect new leaders."""
         self.stop(number, kill=True)
         shutil.rmtree(self.data(number) / path)
-        self.start()
+        self.start(LISTENING)
 
     async def write_conflicts(self, number: int) -> list[str]:
         """Writes to the probes whose slots this node leads, and returns them."""
@@ -151,7 +159,7 @@ class Recorder(contextlib.ExitStack):
         await asyncio.sleep(SETTLE_S)
         self.stop(kill=True)
         await stalled
-        self.start()
+        self.start(LISTENING)
         await asyncio.gather(*map(write, names))
         await asyncio.sleep(SETTLE_S)
         return names

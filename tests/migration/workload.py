@@ -8,8 +8,9 @@ import zlib
 from collections.abc import Iterator
 from typing import Any, TextIO
 
-from servers import GROUP, PERSON, Server
+from servers import GROUP, PERSON, Failure, Server
 
+REPLICAS = 3
 USERS = ["ann", "bob", "cy", "dee", "u/1", "u%2F1", "u?a=1", "u 1", "用户🙂", 'u"\\<']
 GROUPS = [(name, GROUP) for name in ("team", "ann", "g/1", "g%2F1", "g?a=1", "g 1", "群🙂", "..")]
 # Customer service, community and info channels. The visitor is not in USERS, because
@@ -48,7 +49,12 @@ class Workload:
     async def apply(self, calls: Iterator[Call]) -> None:
         for path, body in calls:
             print(path, json.dumps(body, ensure_ascii=False), file=self.trace, flush=True)
-            await self.source.call(path, body, await self.slot_leader(body) if body.get("is_stream") else 0)
+            try:
+                await self.source.call(path, body, await self.slot_leader(body) if body.get("is_stream") else 0)
+            except Failure as failure:
+                # With more nodes than replicas, v2.2.5 fails halfway through some requests that span slots.
+                if len(self.source.nodes) <= REPLICAS or " 400 " not in str(failure) or "deadline" in str(failure):
+                    raise
 
     async def slot_leader(self, message: dict[str, Any]) -> int:
         """The node to send a stream message to. v2.2.5 crashes if another node forwards one."""
