@@ -17,8 +17,8 @@ from typing import Any
 from compare import COMMAND_SUFFIX, differences
 from damage import Disk, read_files
 from importer import Importer
-from oracle import Oracle, channel_of, replicas, target_rows
-from recorder import Reads, empty_target, read_all
+from oracle import Oracle, channel_of, replicas, slot_database, target_rows
+from recorder import SLOTS, Reads, empty_target, read_all
 from recordings import CLUSTERS, TRUNK, record
 from servers import PERSON, TIMEOUT_S, Failure, Server, common_arguments
 
@@ -70,12 +70,26 @@ async def compare_with_live(args: argparse.Namespace, name: str) -> list[str]:
 
 class Scenario:
     def __init__(self, top: Path, seed: int, work: Path) -> None:
-        rng = random.Random(seed)
-        [name] = rng.choices(list(CLUSTERS), (2, 4, 2, 2))
+        self.disks: list[Disk] = []
+        self.paths: list[Path] = []
+        self.steps: list[str] = []
+        # All directories of the newest stage among the disks.
+        self.everything: list[Path] = []
+        (self.lose_removals if seed % 10 == 9 else self.break_nodes)(top, random.Random(seed), work)
+
+    def lose_removals(self, top: Path, rng: random.Random, work: Path) -> None:
+        """Leaves removals in one node's tables only, where no new row reveals that the logs are outdated."""
+        names = ["revoked-1", "healthy-2", "healthy-3"][: rng.randint(1, 3)]
+        self.disks = [Disk(top / "removals" / name, work / name) for name in names]
+        self.paths, self.everything = [disk.path for disk in self.disks], sorted(top.glob("removals/revoked-?"))
+        pattern = slot_database(rng.randrange(SLOTS)) + rng.choice(("", "/*.log", "/*.log"))
+        self.steps = ["removals", f"{names[0]}, {self.disks[0].damage(rng, pattern)}", *names[1:]]
+
+    def break_nodes(self, top: Path, rng: random.Random, work: Path) -> None:
+        [name] = rng.choices(("one", "three", "four", "levels"), (2, 4, 2, 2))
         count, branches, _ = CLUSTERS[name]
         stage, survivor = rng.choice(["healthy", "healthy", *branches]), rng.randint(1, count)
-        self.disks: list[Disk] = []
-        self.paths, self.steps = [], [f"{name} {stage}"]
+        self.steps.append(f"{name} {stage}")
         for node in rng.sample(range(1, count + 1), count):
             weights = (9, 3, 0, 0) if node == survivor else (8, 4, 2, 1)
             [action] = rng.choices(("kept", "rewound", "omitted", "empty"), weights)

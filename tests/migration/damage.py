@@ -52,9 +52,9 @@ class Disk:
         # The damaged range of each file.
         self.damaged: dict[Path, tuple[int, int]] = {}
 
-    def damage(self, rng: random.Random) -> str:
+    def damage(self, rng: random.Random, pattern: str = "") -> str:
         [part] = rng.choices(list(PARTS), list(PARTS.values()))
-        pattern = rng.choice(OTHERS) if rng.random() < 0.25 else f"{rng.choice(DATABASES)}/*/{part}"
+        pattern = pattern or (rng.choice(OTHERS) if rng.random() < 0.25 else f"{rng.choice(DATABASES)}/*/{part}")
         if not (paths := sorted(set(self.path.glob(pattern)) - set(self.damaged))):
             return "unchanged"
         path = rng.choice(paths)

@@ -13,6 +13,11 @@ from servers import MANAGER_TOKEN, Failure, Server
 POLL_S = 0.05
 
 
+def peak_rss_kib(pid: int) -> int:
+    """0 for a process that has exited."""
+    return sum(int(line.split()[1]) for line in Path(f"/proc/{pid}/status").read_text().splitlines() if line.startswith("VmHWM:"))
+
+
 class Importer:
     def __init__(self, binary: str, source: Server | list[Path], target: Server, log: Path, *flags: str) -> None:
         self.log = log
@@ -32,9 +37,11 @@ class Importer:
 
     def has_exited(self) -> bool:
         if self.process.returncode is None:
+            # ru_maxrss would include this script's memory from before the exec.
+            self.peak_rss_kib = peak_rss_kib(self.process.pid) or self.peak_rss_kib
             pid, status, usage = os.wait4(self.process.pid, os.WNOHANG)
             if pid:
-                self.process.returncode, self.peak_rss_kib = os.waitstatus_to_exitcode(status), usage.ru_maxrss
+                self.process.returncode = os.waitstatus_to_exitcode(status)
                 self.cpu_s = usage.ru_utime + usage.ru_stime
         return self.process.returncode is not None
 

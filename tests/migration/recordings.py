@@ -6,12 +6,14 @@ import contextlib
 import itertools
 import json
 import shutil
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 from oracle import channel_of
-from recorder import HISTORY_MAX, PROBES, SLOTS, Reads, Recorder, history_request
-from servers import Failure
+from recorder import HISTORY_MAX, PROBES, SETTLE_S, SLOTS, Reads, Recorder, history_request
+from servers import GROUP, Failure
+from workload import Call, address
 
 # v2.2.5 occasionally stalls.
 ATTEMPTS = 5
@@ -25,6 +27,7 @@ CLUSTERS: dict[str, tuple[int, list[str], dict[str, str]]] = {
     "three": (3, ["crashed", *LOSSES], {}),
     "four": (4, ["crashed", "emptied"], {}),
     "levels": (3, ["crashed"], {"WK_DB_MEMTABLESIZE": str(64 << 10)}),
+    "removals": (3, ["revoked"], {}),
 }
 
 
@@ -32,6 +35,13 @@ async def slot_logs(recorder: Recorder, node: int, only_applied: bool = False) -
     path = f"/cluster/logs?node_id={node}&log_type=2&limit={HISTORY_MAX}&slot="
     pages = [await recorder.source.call(f"{path}{slot}", None, node - 1) for slot in range(SLOTS)]
     return [page["logs"][::-1][: page["applied"] if only_applied else None] for page in pages]
+
+
+def revocations() -> Iterator[Call]:
+    """One change in each slot that adds no row."""
+    paths = ("/channel/subscriber_remove", "/channel/delete", "/user/device_quit", "/conversations/delete")
+    for name, path in zip(PROBES, itertools.cycle(paths)):
+        yield path, address((name, GROUP)) | {"subscribers": [name], "uid": name}
 
 
 async def crash(recorder: Recorder) -> None:
@@ -71,6 +81,9 @@ async def record(args: argparse.Namespace, name: str, out: Path) -> None:
             await recorder.round(stage, 100)
         if stage == "healthy":
             live[:] = await recorder.import_live()
+        if stage == "revoked":
+            await recorder.workload.apply(revocations())
+            await asyncio.sleep(SETTLE_S)
         if stage in LOSSES:
             recorder.lose(count, LOSSES[stage])
             await recorder.write_conflicts(count)

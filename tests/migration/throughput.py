@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 
 from cutover import fill
-from importer import Importer
+from importer import Importer, peak_rss_kib
 from servers import GROUP, Failure, Server, common_arguments
 from workload import address
 
@@ -18,10 +18,6 @@ from workload import address
 def cpu_s(pid: int) -> float:
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
-def peak_rss_kib(pid: int) -> int:
-    return int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0])
 
 
 async def measure(args: argparse.Namespace, target: Server) -> None:
