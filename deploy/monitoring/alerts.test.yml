@@ -613,6 +613,7 @@ tests:
     input_series:
       - { series: 'jindou_paused{instance="bad",what="retention"}', values: '1x10' }
       - { series: 'jindou_paused{instance="ok",what="clients"}', values: '1 1 0x8' }
+      - { series: 'jindou_paused{instance="new",what="writes"}', values: '1x10' }
     alert_rule_test:
       - alertname: PausedAfterRestore
         eval_time: 8m
@@ -621,6 +622,13 @@ tests:
             exp_annotations:
               summary: A restore has paused retention. To resume, run jindou cluster unpause retention.
               runbook_url: docs/operate/troubleshooting.md#pausedafterrestore
+      - alertname: MigrationUnfinished
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: new, what: writes }
+            exp_annotations:
+              summary: Writes are rejected until the migration from WuKongIM has finished.
+              runbook_url: docs/operate/troubleshooting.md#migrationunfinished
 
   - interval: 1m
     input_series:

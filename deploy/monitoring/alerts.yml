@@ -276,12 +276,20 @@ groups:
           runbook_url: docs/operate/troubleshooting.md#backupfails
 
       - alert: PausedAfterRestore
-        expr: jindou_paused == 1
+        expr: jindou_paused{what!~"writes|conversion"} == 1
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: A restore has paused {{ $labels.what }}. To resume, run jindou cluster unpause {{ $labels.what }}.
           runbook_url: docs/operate/troubleshooting.md#pausedafterrestore
+
+      - alert: MigrationUnfinished
+        expr: jindou_paused{what=~"writes|conversion"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Writes are rejected until the migration from WuKongIM has finished.
+          runbook_url: docs/operate/troubleshooting.md#migrationunfinished
 
   - name: jindou-integrations
     rules:

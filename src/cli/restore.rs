@@ -25,6 +25,7 @@ use jindou_core::{
     },
     release::{CURRENT, PREVIOUS},
 };
+use jindou_import::conversion::Conversion;
 use jindou_storage::{
     data_dir::DataDir,
     restore::{Regrouped, Restore, RestoreOptions},
@@ -100,6 +101,12 @@ pub fn run(args: &RestoreArgs, sources: &Sources, out: &mut dyn Write) -> anyhow
         writeln!(out, "{} already has data; nothing was restored.", config.data_dir.display())?;
         return Ok(());
     }
+    ensure!(
+        !Conversion::of(&config.data_dir)
+            .is_some_and(|it| it.is_started() || !it.old_dirs().is_empty()),
+        "{} is inside a WuKongIM directory that still has its files or an unfinished conversion; move that whole directory away first",
+        config.data_dir.display()
+    );
     let cluster = &config.cluster;
     // Without it, the node would advertise its entry in the list, and joining nodes would dial that.
     ensure!(

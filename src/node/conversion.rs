@@ -119,7 +119,7 @@ impl Converter {
         if !is_complete {
             // Nobody can accept a report before it exists.
             acceptances.drain();
-            health.set_waiting(Some(format!("the conversion is incomplete: read {report}; to serve without the data that it names, run `jindou cluster unpause conversion`")));
+            health.set_waiting(Some(format!("the conversion is incomplete: read {report}; if it lists errors or differences, restart to retry; to serve without the data that it names, run `jindou cluster unpause conversion`")));
             acceptances.recv()?;
             health.set_waiting(None);
         }

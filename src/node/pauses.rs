@@ -125,6 +125,10 @@ impl PauseStore {
 
     /// See [`jindou_cluster::control::Host::adopt_pauses`].
     pub(super) fn adopt(&self, names: &[String]) -> Result<(), HostError> {
+        if names.iter().any(|name| name == Pause::Conversion.name()) {
+            let reason = "its node is still converting WuKongIM's data; join when it is ready";
+            return Err(HostError::Pauses(io::Error::other(reason)));
+        }
         let mut pauses = Pause::ALL.to_vec();
         pauses.retain(|pause| {
             pause.follows_restore() && names.iter().any(|name| name == pause.name())

@@ -256,6 +256,41 @@ def check_foreign_data(project: Project) -> None:
     assert project.owners("wukongim_data") == {0}
 
 
+def extract_wukongim(project: Project, fixture: str, target: str, *options: str) -> None:
+    (project.folder / target).mkdir()
+    run("tar", "xzf", REPOSITORY / f"tests/migration/fixtures/{fixture}.tar.gz", "--no-same-owner", "-C", project.folder / target, *options)
+
+
+def probe_count() -> int:
+    return len(post("/channel/messagesync", {"login_uid": "probe1", "channel_id": "probe1", "channel_type": 2, "limit": 10})["messages"])
+
+
+def check_conversion(project: Project) -> None:
+    extract_wukongim(project, "single", "wukongim_data/data", "--strip-components=1", "1")
+    project.up()
+    assert probe_count() == 6
+    assert (project.owners("wukongim_data/data/db"), project.owners("wukongim_data/data/jindou-data")) == ({0}, {USER})
+    project.exec("jindou", "data", "delete-wukongim", "--yes")
+    assert [path.name for path in (project.volume / "data").iterdir()] == ["jindou-data"]
+    project.stop()
+    # The image's user could not reach its directory.
+    (project.volume / "data").chmod(0o700)
+    project.up(user=0)
+    assert probe_count() == 6
+    project.stop()
+
+
+def check_directory_import(project: Project) -> None:
+    """From a read-only mount that only root may read."""
+    extract_wukongim(project, "cluster", "old")
+    run("chmod", "-R", "go=", project.folder / "old")
+    project.volumes.append("./old:/old:ro")
+    project.up()
+    project.exec("jindou", "import", "--from-dir", "/old/1", "/old/2", "/old/3", "--to", f"http://127.0.0.1:{PORT}", "--token", TOKEN)
+    assert probe_count() == 6
+    project.stop()
+
+
 def check_volatile_storage(project: Project) -> None:
     """Also lacks the capabilities to leave root."""
     project.env |= {"WK_ROOTDIR": "/data/wukongim", "WK_BACKUP_DESTINATION": "/memory/backups"}
@@ -301,7 +336,7 @@ def main() -> int:
     project = Project(image, folder / "manual")
     follow_manual(project)
     check_files_of_root(project)
-    for check in (check_shared_volumes, check_own_user, check_foreign_data, check_volatile_storage):
+    for check in (check_shared_volumes, check_own_user, check_foreign_data, check_conversion, check_directory_import, check_volatile_storage):
         check(Project(image, folder / check.__name__))
     return 0
 

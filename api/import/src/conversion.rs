@@ -67,7 +67,15 @@ impl Conversion {
         self.new.join(name).exists()
     }
 
-    /// Data without a marker comes from a restore, and is never replaced.
+    pub fn is_started(&self) -> bool {
+        self.has(STARTED)
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.has(FINISHED) && !self.is_pending()
+    }
+
+    /// Data without a marker was put there by other means, and is never replaced.
     pub fn is_pending(&self) -> bool {
         self.has(STARTED) || !self.has("FORMAT")
     }

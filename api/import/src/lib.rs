@@ -14,6 +14,8 @@ pub mod conversion;
 mod diff;
 mod directory;
 mod follow;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod guard;
 mod history;
 mod jindou;
@@ -83,7 +85,11 @@ fn run_passes(
 fn connect_target(args: &ImportArgs) -> anyhow::Result<Jindou> {
     let token = args.token.as_deref();
     let api = RetryingClient::new("the target", &args.to, token, args.patience);
-    anyhow::ensure!(Jindou::detect(&api)?, "--to is not the HTTP API of this release of Jindou");
+    // Without uids, this route changes nothing.
+    anyhow::ensure!(
+        api.has_route("/migrate/system_accounts")?,
+        "--to is not the HTTP API of this release of Jindou"
+    );
     Ok(Jindou::new(api))
 }
 

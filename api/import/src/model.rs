@@ -10,6 +10,7 @@ use std::{
 use jindou_core::model::{
     change::Revision,
     id::{Name, SYSTEM_UID},
+    message::TOMBSTONE_PAYLOAD,
     seq_gaps::SeqGaps,
 };
 use serde::{Deserialize, Serialize};
@@ -195,21 +196,30 @@ pub(super) struct Keys {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct Header {
+    #[serde(skip_serializing_if = "is_default")]
     pub(super) red_dot: u8,
+    #[serde(skip_serializing_if = "is_default")]
     pub(super) sync_once: u8,
+}
+
+/// Omitted fields cost the target nothing to parse.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// A message in the history format.
 #[derive(Default, Deserialize, Serialize)]
 pub(super) struct Message {
     pub(super) header: Header,
+    #[serde(skip_serializing_if = "is_default")]
     pub(super) setting: u8,
     pub(super) message_id: i64,
     pub(super) client_msg_no: String,
     pub(super) message_seq: u64,
     pub(super) from_uid: String,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(super) topic: String,
+    #[serde(skip_serializing_if = "is_default")]
     pub(super) expire: u32,
     pub(super) timestamp: i64,
     pub(super) payload: Option<String>,
@@ -243,7 +253,16 @@ impl Message {
     /// A deleted message in place of one that the source has lost.
     pub(super) fn lost(message_seq: u64, timestamp: i64) -> Self {
         let (message_id, version) = (message_seq.cast_signed(), Some("1".to_owned()));
-        Self { message_seq, message_id, timestamp, version, is_deleted: Some(1), ..Self::default() }
+        let payload = Some(base64_simd::STANDARD.encode_to_string(TOMBSTONE_PAYLOAD));
+        Self {
+            message_seq,
+            message_id,
+            timestamp,
+            payload,
+            version,
+            is_deleted: Some(1),
+            ..Self::default()
+        }
     }
 
     pub(super) fn revision(&self) -> Revision {

@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, Read as _},
+    string::FromUtf8Error,
     time::Duration,
 };
 
@@ -90,7 +91,11 @@ impl ApiClient {
         match body.reader().read_to_end(&mut text) {
             // Return a truncated body as received; the caller will fail to parse it.
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error.into()),
-            Ok(_) | Err(_) => Ok((status, String::from_utf8_lossy(&text).into_owned())),
+            Ok(_) | Err(_) => {
+                let lossy =
+                    |error: FromUtf8Error| String::from_utf8_lossy(error.as_bytes()).into_owned();
+                Ok((status, String::from_utf8(text).unwrap_or_else(lossy)))
+            }
         }
     }
 }

@@ -142,7 +142,7 @@ mod tests {
             let code = Code::try_from(value);
             assert_eq!(code.map(u8::from), Ok(value));
         }
-        assert_eq!(Code::ALL.len(), 27);
+        assert_eq!(Code::ALL.len(), 28);
         assert_eq!(Code::try_from(26), Err(UnknownCode(26)));
     }
 

@@ -10,9 +10,10 @@ pub(super) fn delete(
     is_confirmed: bool,
     out: &mut dyn Write,
 ) -> anyhow::Result<()> {
-    let conversion = Conversion::of(data_dir).filter(|it| !it.is_pending()).with_context(|| {
-        format!("{} has no finished conversion; nothing was deleted", data_dir.display())
-    })?;
+    let conversion =
+        Conversion::of(data_dir).filter(Conversion::is_finished).with_context(|| {
+            format!("{} has no finished conversion; nothing was deleted", data_dir.display())
+        })?;
     conversion.old_dirs().iter().try_for_each(|dir| writeln!(out, "{}", dir.display()))?;
     if conversion.is_outdated()? {
         writeln!(

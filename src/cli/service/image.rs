@@ -22,7 +22,7 @@ use super::{
     working_directory,
 };
 use crate::{
-    cli::{Cli, Command, data::DataCommand},
+    cli::{Cli, Command},
     config::{self, Config, ENTRY_POINT, Sources},
     node::{self, volatile_storage::volatility},
 };
@@ -126,12 +126,7 @@ pub(super) fn prepare_command(cli: &Cli, sources: &Sources, account: &Account) {
     let owner = account.owner();
     let capabilities: &[u32] = match (&cli.command, target) {
         (Some(Command::Backup(_)), Some((dir, false))) if !owner.owns(&dir) => return,
-        // WuKongIM's files belong to root.
-        (Some(Command::Data(args)), _)
-            if matches!(args.command, DataCommand::DeleteWukongim { .. }) =>
-        {
-            return;
-        }
+        _ if super::deletes_wukongim(cli) => return,
         (Some(Command::Import(args)), _) if !args.from_dir.is_empty() => {
             &[CAP_DAC_READ_SEARCH, CAP_DAC_OVERRIDE]
         }

@@ -164,6 +164,9 @@ impl Service {
     /// Gives a new data or backup directory to the service's user. Returns false if the command
     /// works in another user's directory, where it must remain root.
     fn prepare_directory(&self, cli: &Cli) -> bool {
+        if deletes_wukongim(cli) {
+            return false;
+        }
         let target = working_directory(cli, &self.sources);
         let Some((dir, creates)) = target.filter(|(dir, _)| !self.account.controls(dir)) else {
             return true;
@@ -176,6 +179,12 @@ impl Service {
         }
         is_restore
     }
+}
+
+/// WuKongIM's files usually belong to root.
+fn deletes_wukongim(cli: &Cli) -> bool {
+    let Some(Command::Data(args)) = &cli.command else { return false };
+    matches!(args.command, super::data::DataCommand::DeleteWukongim { .. })
 }
 
 /// Adds the user to an error about a permission, which is rarely the user who started the process.

@@ -20,10 +20,11 @@ pub(super) enum Body {
     LegacyStream,
 }
 
-pub(super) struct Entry {
+pub(crate) struct Entry {
     pub(super) id: u64,
     /// The newest timestamp of the rows that it writes, or else when it was logged.
     pub(super) time_ms: i64,
+    pub(super) has_timestamps: bool,
     pub(super) body: Body,
 }
 
@@ -34,7 +35,7 @@ pub(super) fn split(stored: &[u8]) -> Option<(u64, &[u8], i64)> {
     Some((Reader(entry).be(8)?, entry.get(20..)?, i64::from_be_bytes(*time) / NS_PER_MS))
 }
 
-pub(super) fn decode(stored: &[u8]) -> Option<Entry> {
+pub(crate) fn decode(stored: &[u8]) -> Option<Entry> {
     let (id, command, logged_ms) = split(stored)?;
     let mut decoder = Decoder { r: Reader(command), newest_ms: None };
     let (version, kind) = (decoder.r.be(2)?, decoder.r.be(2)?);
@@ -45,7 +46,9 @@ pub(super) fn decode(stored: &[u8]) -> Option<Entry> {
         25..=27 | 31 | 32 | 42 => Body::LegacyStream,
         _ => Body::Command(decoder.command(version, kind)?),
     };
-    Some(Entry { id, time_ms: decoder.newest_ms.unwrap_or(logged_ms), body })
+    let (time_ms, has_timestamps) =
+        (decoder.newest_ms.unwrap_or(logged_ms), decoder.newest_ms.is_some());
+    Some(Entry { id, time_ms, has_timestamps, body })
 }
 
 struct Decoder<'a> {

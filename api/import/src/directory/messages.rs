@@ -39,7 +39,7 @@ impl Messages {
         metadata: &mut Metadata,
         workers: &Workers,
     ) -> Result<Self> {
-        let (mut found, absent) = (Self::default(), metadata.absent_count(nodes));
+        let mut found = Self::default();
         let Metadata { replay, replica_counts, findings, .. } = metadata;
         for (hash, log) in LAYOUT.survey(&nodes.tables, workers)? {
             let channel =
@@ -78,14 +78,6 @@ impl Messages {
             replay.snapshot.last_seqs.insert(channel.clone(), last_seq);
             found.0.insert(channel, (hash, log));
         }
-        // Reads also place a channel, so one without messages proves no loss.
-        for (channel, count) in replica_counts.iter().filter(|(it, _)| !found.0.contains_key(it)) {
-            if absent + LAYOUT.unreadable_count(&nodes.tables, channel_hash(channel))
-                >= 1.max(*count)
-            {
-                findings.miss(format!("{channel}: it may have messages, but no replica was found"));
-            }
-        }
         for (channel, row) in replay.snapshot.users.values().flat_map(|user| &user.conversations) {
             let last_seq = replay.snapshot.last_seq(channel);
             // Seqs have 32 bits, so a higher position has underflowed.
@@ -93,6 +85,20 @@ impl Messages {
                 findings.miss(format!(
                     "{channel}: users have read messages after {last_seq}, which no replica has"
                 ));
+            }
+        }
+        // Reads also place a channel, so one without messages proves no loss.
+        for (channel, count) in
+            metadata.replica_counts.iter().filter(|(it, _)| !found.0.contains_key(it))
+        {
+            if metadata.may_hide(
+                nodes,
+                *count,
+                LAYOUT.unreadable_count(&nodes.tables, channel_hash(channel)),
+            ) {
+                metadata
+                    .findings
+                    .miss(format!("{channel}: it may have messages, but no replica was found"));
             }
         }
         Ok(found)

@@ -4,9 +4,10 @@
 //! As in a live import, the metadata is replayed from the slots' logs. Messages stay on disk: only
 //! the choice among their replicas is kept.
 
-mod commands;
+pub(crate) mod commands;
 mod messages;
 pub(crate) mod nodes;
+mod removals;
 mod replicas;
 mod rows;
 mod slots;
@@ -127,7 +128,9 @@ impl Cache for SavedCache<'_> {
     fn cached(&self, uid: &Name, candidates: &BTreeSet<&Channel>) -> Result<BTreeSet<Channel>> {
         let saved = self.source.nodes.cached.get(uid);
         let is_cached = |channel: &&Channel| {
-            let is_new = self.versions.get(Key::Conversation(uid, channel)).is_none();
+            let is_new = [Key::Conversation, Key::Hidden]
+                .iter()
+                .all(|key| self.versions.get(key(uid, channel)).is_none());
             saved.is_some_and(|saved| saved.contains(channel))
                 || (self.is_lost && is_new && channel.kind == kind::PERSON)
         };

@@ -88,6 +88,7 @@ impl Nodes {
             "--from-dir names no dataDir of WuKongIM v2.2: none has {}",
             DB_DIRS[0]
         );
+        ensure!(dirs.len() <= u128::BITS as usize, "--from-dir takes at most 128 directories");
         let [tables, logs] = DB_DIRS.map(|name| open_shards(&dirs, name));
         let mut nodes = Self { count: dirs.len(), tables: tables?, logs: logs?, ..Self::default() };
         for dir in &dirs {

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     commands::{self, Body, Entry},
     nodes::Nodes,
-    replicas::{Layout, Log, Run, describe_losses},
+    replicas::{Layout, Log, Reach, Run, describe_losses},
     rows::hash,
     streams::Streams,
     tables,
-    versions::{self, Key, Versions},
+    versions::{self, Key, Position, Versions},
 };
 use crate::{
     client::{ImportError, Result},
@@ -41,6 +41,10 @@ pub(super) struct Metadata {
     pub(super) replica_counts: BTreeMap<Channel, usize>,
     /// The nodes that placements name.
     pub(super) node_ids: BTreeSet<u64>,
+    /// The logs without a conflict, by node and slot.
+    pub(super) reached: BTreeMap<(usize, u32), Reach>,
+    /// The nodes with a log that lags or conflicts.
+    outdated: BTreeSet<usize>,
     pub(super) findings: Findings,
 }
 
@@ -60,6 +64,14 @@ impl Metadata {
     /// The number of nodes whose directory is empty or was not given.
     pub(super) fn absent_count(&self, nodes: &Nodes) -> usize {
         self.node_ids.len().max(nodes.topology.nodes.len()).saturating_sub(nodes.count)
+    }
+
+    /// Whether all of these replicas may be on nodes that cannot show them.
+    pub(super) fn may_hide(&self, nodes: &Nodes, replicas: usize, unreadable: usize) -> bool {
+        let absent = self.absent_count(nodes);
+        // Directories do not name their nodes, so an outdated one may be a second copy of one.
+        let is_ambiguous = absent > 0 && nodes.count + absent > replicas;
+        absent + unreadable + if is_ambiguous { self.outdated.len() } else { 0 } >= replicas.max(1)
     }
 
     pub(super) fn replay_logs(
@@ -88,7 +100,7 @@ impl Metadata {
         }
         for (slot, count) in slots.into_iter().filter(|(id, _)| !logs.contains_key(&slot_hash(*id)))
         {
-            if absent + LAYOUT.unreadable_count(&nodes.logs, slot_hash(slot)) >= count.max(1) {
+            if self.may_hide(nodes, count, LAYOUT.unreadable_count(&nodes.logs, slot_hash(slot))) {
                 self.findings.miss(format!("slot {slot}: no replica of its log was found"));
             }
         }
@@ -98,23 +110,30 @@ impl Metadata {
     fn replay_log(&mut self, nodes: &Nodes, slot: u32, log: &Log) -> Result<()> {
         let name = format!("slot {slot}");
         self.findings.missing.extend(describe_losses(log, &nodes.logs, "log entries", &name));
-        let applied = log.reached.iter().map(|(_, index)| *index).fold(0, u64::max);
+        let node_of = |shard: usize| nodes.logs.get(shard).map_or(0, |shard| shard.node);
+        for &(shard, reach) in &log.reached {
+            self.reached.insert((node_of(shard), slot), reach);
+            self.outdated.extend((reach.last < log.last).then_some(node_of(shard)));
+        }
         // A gap may have removed earlier rows. Tables that have applied it know which remain.
         let is_in_tables = |last: &u64| {
-            let holders = log.reached.iter().filter(|(_, applied)| applied >= last);
-            holders
-                .filter_map(|(n, _)| nodes.logs.get(*n))
-                .any(|it| tables::are_intact(nodes, it.node))
+            log.reached
+                .iter()
+                .any(|(n, it)| it.recorded >= *last && tables::are_intact(nodes, node_of(*n)))
         };
+        let (mut clock_ms, mut chosen) = (0, BTreeSet::new());
         let superseded = log.gaps().last().map(|(_, last)| *last).filter(is_in_tables).unwrap_or(0);
         for_each_entry(nodes, slot, &log.runs, |index, entry| {
-            let Some(Entry { id, time_ms, body }) = entry else {
+            let Some(Entry { id, time_ms, has_timestamps, body }) = entry else {
                 return self.findings.miss(format!("{name}: log entry {index} cannot be decoded"));
             };
             self.replay.positions.insert(slot, (index, id.to_string()));
+            clock_ms = clock_ms.max(if has_timestamps { time_ms } else { 0 });
+            chosen.extend((!log.left_out.is_empty()).then_some(id));
             match body {
                 Body::Command(command) if index > superseded || command.is_removal() => {
-                    self.versions.record(&command, time_ms, index <= applied);
+                    let time_ms = versions::time_of(&command, time_ms);
+                    self.versions.record(&command, time_ms, slot, Position { clock_ms, index });
                     self.apply(id, command);
                 }
                 // The lists' tables lack the channels' names.
@@ -122,7 +141,7 @@ impl Metadata {
                     self.apply(id, Command::ChangeList(channel, list, edit, Vec::new()));
                 }
                 Body::Command(_) => {}
-                Body::Event(event) => self.streams.add(event),
+                Body::Event(event) => self.streams.add(event, time_ms),
                 Body::LegacyStream => {
                     self.replay
                         .omitted
@@ -130,28 +149,38 @@ impl Metadata {
                 }
             }
         })?;
-        for_each_entry(nodes, slot, &log.left_out, |_, entry| {
-            let Some(Entry { time_ms, body: Body::Command(command), .. }) = entry else { return };
-            if !matches!(command, Command::SetLeader(_)) {
-                // That node's tables must not bring the rows back.
-                self.versions.record(&command, time_ms, false);
-            }
-            let action = if command.is_removal() { "removal" } else { "write" };
-            for row in versions::keys(&command).into_iter().filter_map(|key| row_of(key, &command))
-            {
-                self.findings
-                    .miss(format!("{name}: the conflicting {action} of {row} is left out"));
-            }
+        log.left_out.iter().try_for_each(|run| {
+            self.outdated.insert(node_of(run.shard));
+            for_each_entry(nodes, slot, &[*run], |_, entry| {
+                // An emptied leader overwrites the start of a follower's log, and the rest may remain.
+                let entry = entry.filter(|entry| !chosen.contains(&entry.id));
+                let Some(Entry { time_ms, body: Body::Command(command), .. }) = entry else {
+                    return;
+                };
+                let action = if command.is_removal() { "removal" } else { "write" };
+                for key in versions::keys(&command) {
+                    self.versions.leave_out(
+                        node_of(run.shard),
+                        key,
+                        versions::time_of(&command, time_ms),
+                    );
+                    let line =
+                        |row| format!("{name}: the conflicting entries have a {action} of {row}");
+                    self.findings.missing.extend(row_of(key, &command).map(line));
+                }
+            })
         })
     }
 }
 
-fn row_of(key: Key<'_>, command: &Command) -> Option<Row> {
+pub(super) fn row_of(key: Key<'_>, command: &Command) -> Option<Row> {
     Some(match (key, command) {
         (Key::SystemAccount(uid), _) => Row::SystemAccount(uid.into()),
         (Key::Device(uid, flag), _) => Row::Device(uid.into(), flag),
         (Key::Flags(channel), _) => Row::Flags(channel.clone()),
-        (Key::Conversation(uid, channel), _) => Row::Conversation(uid.into(), channel.clone()),
+        (Key::Conversation(uid, channel) | Key::Hidden(uid, channel), _) => {
+            Row::Conversation(uid.into(), channel.clone())
+        }
         (Key::Listed(_, list, uid), Command::ChangeList(channel, ..)) => {
             Row::ListItem(channel.clone(), list, uid.unwrap_or("*").into())
         }

@@ -109,7 +109,10 @@ impl Streams {
     }
 
     /// Takes the logged events in order.
-    pub(super) fn add(&mut self, event: Event) {
+    pub(super) fn add(&mut self, mut event: Event, logged_ms: i64) {
+        if event.occurred_at == 0 {
+            event.occurred_at = logged_ms;
+        }
         let Stream { stored, unapplied } = self.0.entry(event.stream()).or_default();
         match stored.iter().find(|it| it.key == hash(event.key())).map(|it| it.event_id) {
             Some(None) => {}

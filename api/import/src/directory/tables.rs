@@ -7,11 +7,13 @@ use jindou_core::model::{channel_info::kind, id::COMMAND_SUFFIX};
 use super::{
     commands::NS_PER_MS,
     nodes::Nodes,
+    removals,
     rows::{self, Row, channel_hash, table},
     slots::Metadata,
-    versions::{self, Key},
+    versions::{self, Key, Position},
 };
 use crate::{
+    diff::Owner,
     model::{Channel, List},
     pebble::Span,
     wukongim::replay::commands::{
@@ -52,15 +54,26 @@ fn newest(times: [Option<i64>; 2]) -> i64 {
     times.into_iter().flatten().fold(0, i64::max)
 }
 
+fn slot_of(nodes: &Nodes, key: Key<'_>, command: &Command) -> Option<u32> {
+    let row = super::slots::row_of(key, command)?;
+    let hash = match row.owner() {
+        Owner::Cluster => 0,
+        Owner::User(id) | Owner::Channel(Channel { id, .. }) => crc32fast::hash(id.as_bytes()),
+    };
+    hash.checked_rem(nodes.topology.slots.len().try_into().ok()?)
+}
+
 struct Recovery<'a> {
     nodes: &'a Nodes,
     metadata: &'a mut Metadata,
+    /// The node whose row is being read.
+    node: usize,
     count: usize,
 }
 
 /// Returns the names of all known channels, by hash.
 pub(super) fn recover(nodes: &Nodes, metadata: &mut Metadata) -> BTreeMap<u64, Channel> {
-    let mut recovery = Recovery { nodes, metadata, count: 0 };
+    let mut recovery = Recovery { nodes, metadata, node: 0, count: 0 };
     recovery.named_rows();
     let Metadata { replay, replica_counts, .. } = &*recovery.metadata;
     let users = &replay.snapshot.users;
@@ -70,7 +83,9 @@ pub(super) fn recover(nodes: &Nodes, metadata: &mut Metadata) -> BTreeMap<u64, C
     let names = known.chain(personal).map(|it| (channel_hash(&it), it)).collect();
     recovery.lists(&names);
 
-    let (count, Metadata { versions, findings, .. }) = (recovery.count, metadata);
+    let count = recovery.count;
+    let lost_count = removals::apply(nodes, metadata, count > 0);
+    let findings = &mut metadata.findings;
     let is_intact = nodes.tables.iter().all(|shard| shard.db.is_intact(&metadata_span()));
     if count > 0 {
         findings.warn(format!("{count} rows are in no slot log, and were taken from the tables"));
@@ -80,9 +95,9 @@ pub(super) fn recover(nodes: &Nodes, metadata: &mut Metadata) -> BTreeMap<u64, C
             );
         }
     }
-    if let (true, count @ 1..) = (is_intact, versions.lost_count()) {
+    if let (true, count @ 1..) = (is_intact, lost_count) {
         findings.miss(format!(
-            "the tables have lost {count} rows that the logs restore, and possibly messages"
+            "the tables have lost {count} rows that the logs restore, and possibly messages; or the logs have lost their removal"
         ));
     }
     names
@@ -92,6 +107,7 @@ impl Recovery<'_> {
     /// `visit` returns `None` for an incomplete row, which is skipped.
     fn scan(&mut self, number: u8, mut visit: impl FnMut(&mut Self, &Row) -> Option<()>) {
         for shard in &self.nodes.tables {
+            self.node = shard.node;
             rows::for_each(&shard.db, rows::span(table(number), &[], &[]), |row| {
                 _ = visit(self, row)
             });
@@ -100,8 +116,17 @@ impl Recovery<'_> {
 
     /// Applies a row unless a log or another row has a version that is at least as new.
     fn offer(&mut self, command: Command, time_ms: i64) -> Option<()> {
-        if self.metadata.versions.is_newer(versions::keys(&command).pop()?, time_ms) {
-            self.metadata.versions.record(&command, time_ms, false);
+        let (key, time_ms) =
+            (versions::keys(&command).pop()?, versions::time_of(&command, time_ms));
+        let versions = &mut self.metadata.versions;
+        let is_newer = versions.is_newer(self.node, key, time_ms);
+        if is_newer {
+            let slot = slot_of(self.nodes, key, &command);
+            let position = Position { clock_ms: slot.map_or(0, |_| time_ms), index: u64::MAX };
+            versions.record(&command, time_ms, slot.unwrap_or(u32::MAX), position);
+        }
+        versions.observe(self.node, key, time_ms);
+        if is_newer {
             self.metadata.apply(0, command);
             self.count += 1;
         }
@@ -179,7 +204,11 @@ impl Recovery<'_> {
                         time_ms,
                     );
                 }
-                if this.metadata.versions.is_newer(Key::Listed(hash, list, Some(&uid)), time_ms) {
+                if this.metadata.versions.is_newer(
+                    this.node,
+                    Key::Listed(hash, list, Some(&uid)),
+                    time_ms,
+                ) {
                     let orphan =
                         format!("channel {hash:016x}: its name is lost, so its lists are left out");
                     this.metadata.findings.miss(orphan);

@@ -1,7 +1,8 @@
-//! The time of each row's last logged change, which tells whether the logs explain a table's row.
+//! Each row's last change, and the nodes whose tables have the row. Together they tell whether a
+//! log or a table is ahead.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     hash::{BuildHasher as _, RandomState},
 };
 
@@ -20,20 +21,46 @@ pub(super) enum Key<'a> {
     /// By the channel's hash. Without a uid, it stands for the clearing of the list.
     Listed(u64, List, Option<&'a str>),
     Conversation(&'a str, &'a Channel),
+    /// The deletion of a conversation's messages.
+    Hidden(&'a str, &'a Channel),
+}
+
+/// Orders a slot's changes, including those that only a table has.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position {
+    /// The newest row timestamp so far; 0 if unknown.
+    pub(super) clock_ms: i64,
+    /// `u64::MAX` for a row from a table.
+    pub(super) index: u64,
 }
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Version {
     pub(super) time_ms: i64,
     pub(super) was_removed: bool,
-    /// A node has applied the row, and no table has shown it yet.
-    is_expected: bool,
+    /// Whether it is of a kind that WuKongIM does not remove.
+    pub(super) is_permanent: bool,
+    pub(super) slot: u32,
+    /// Of the change that set `time_ms`, and of the last one.
+    stamped: Position,
+    pub(super) last: Position,
+    /// A bit for each node whose tables have the row.
+    pub(super) holders: u128,
 }
 
 #[derive(Default)]
 pub(super) struct Versions {
     hasher: RandomState,
     by_hash: HashMap<u64, Version>,
+    /// The node, key and time of each write that lost a conflict.
+    left_out: HashSet<(usize, u64, i64)>,
+    /// The last change that each node's tables show, by node and slot.
+    pub(super) marks: HashMap<(usize, u32), Position>,
+}
+
+/// Disbanding a channel keeps its timestamps, but must count as newer.
+pub(super) fn time_of(command: &Command, time_ms: i64) -> i64 {
+    time_ms + i64::from(matches!(command, Command::SetFlags(flags) if flags.args.disband))
 }
 
 impl Versions {
@@ -41,30 +68,50 @@ impl Versions {
         self.by_hash.get(&self.hasher.hash_one(key)).copied()
     }
 
-    pub(super) fn record(&mut self, command: &Command, time_ms: i64, is_applied: bool) {
+    pub(super) fn all(&self) -> impl Iterator<Item = &Version> {
+        self.by_hash.values()
+    }
+
+    pub(super) fn record(
+        &mut self,
+        command: &Command,
+        time_ms: i64,
+        slot: u32,
+        position: Position,
+    ) {
         for key in keys(command) {
             let version = self.by_hash.entry(self.hasher.hash_one(key)).or_default();
-            version.time_ms = time_ms.max(version.time_ms);
+            if time_ms > version.time_ms {
+                (version.time_ms, version.stamped) = (time_ms, position);
+            }
+            (version.slot, version.last) = (slot, position);
             version.was_removed |= command.is_removal();
-            version.is_expected |=
-                is_applied && matches!(key, Key::Device(..) | Key::Flags(_) | Key::Placement(_));
+            version.is_permanent = !version.was_removed
+                && matches!(key, Key::Device(..) | Key::Flags(_) | Key::Placement(_));
         }
     }
 
-    /// Notes that a table has a row. Returns whether it is newer than every recorded change.
-    pub(super) fn is_newer(&mut self, key: Key<'_>, time_ms: i64) -> bool {
-        let cleared = if let Key::Listed(hash, list, _) = key {
-            self.get(Key::Listed(hash, list, None))
-        } else {
-            None
-        };
-        self.by_hash.entry(self.hasher.hash_one(key)).and_modify(|it| it.is_expected = false);
-        self.get(key).into_iter().chain(cleared).all(|version| time_ms > version.time_ms)
+    /// Keeps a node's tables from bringing this write back.
+    pub(super) fn leave_out(&mut self, node: usize, key: Key<'_>, time_ms: i64) {
+        self.left_out.insert((node, self.hasher.hash_one(key), time_ms));
     }
 
-    /// The number of applied rows that no table has.
-    pub(super) fn lost_count(&self) -> usize {
-        self.by_hash.values().filter(|it| it.is_expected && !it.was_removed).count()
+    /// Whether a row of a node's tables is newer than every recorded change.
+    pub(super) fn is_newer(&self, node: usize, key: Key<'_>, time_ms: i64) -> bool {
+        let list =
+            if let Key::Listed(hash, list, _) = key { Key::Listed(hash, list, None) } else { key };
+        [key, list].into_iter().filter_map(|key| self.get(key)).all(|it| time_ms > it.time_ms)
+            && !self.left_out.contains(&(node, self.hasher.hash_one(key), time_ms))
+    }
+
+    /// Notes a row of a node's tables.
+    pub(super) fn observe(&mut self, node: usize, key: Key<'_>, time_ms: i64) {
+        let Some(version) = self.by_hash.get_mut(&self.hasher.hash_one(key)) else { return };
+        version.holders |= 1 << node;
+        if time_ms == version.time_ms {
+            let mark = self.marks.entry((node, version.slot)).or_default();
+            *mark = version.stamped.max(*mark);
+        }
     }
 }
 
@@ -90,8 +137,8 @@ pub(super) fn keys(command: &Command) -> Vec<Key<'_>> {
         Command::DeleteConversations(uid, channels) => {
             channels.iter().map(|channel| Key::Conversation(uid, channel)).collect()
         }
-        Command::HideMessages(..)
-        | Command::Acknowledge(..)
+        Command::HideMessages(uid, channel, _) => vec![Key::Hidden(uid, channel)],
+        Command::Acknowledge(..)
         | Command::AppendEvent(..)
         | Command::ChangeBinding
         | Command::Ignored => Vec::new(),

@@ -43,12 +43,10 @@ const SET: u64 = 1;
 const DELETE_RANGE: u64 = 15;
 const SET_WITH_DELETE: u64 = 18;
 
-fn checksum(bytes: &[u8]) -> u64 {
-    // A fuzzer cannot find checksums.
-    if cfg!(fuzzing) {
-        return 0;
-    }
-    crc32c::crc32c(bytes).rotate_right(15).wrapping_add(0xa282_ead8).into()
+fn has_checksum(bytes: &[u8], stored: u64) -> bool {
+    // A fuzzer cannot compute checksums.
+    cfg!(fuzzing)
+        || stored == u64::from(crc32c::crc32c(bytes).rotate_right(15).wrapping_add(0xa282_ead8))
 }
 
 /// An inclusive range of keys.

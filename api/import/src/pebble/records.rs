@@ -1,6 +1,6 @@
 //! The record framing of manifests and write-ahead logs.
 
-use super::checksum;
+use super::has_checksum;
 use crate::reader::Reader;
 
 const BLOCK_SIZE: usize = 32 << 10;
@@ -35,7 +35,8 @@ pub(super) fn read(
             let (part, mut rest) = (kind.wrapping_sub(first_type), Reader(block));
             let chunk = rest.take(header_size as u64 + size);
             let chunk = chunk.filter(|_| part < 4 && log_number.is_none_or(|own| own == number));
-            let valid = chunk.filter(|it| it.get(PREFIX_SIZE..).map(checksum) == Some(sum));
+            let valid =
+                chunk.filter(|it| it.get(PREFIX_SIZE..).is_some_and(|it| has_checksum(it, sum)));
             let Some(payload) = valid.and_then(|chunk| chunk.get(header_size..)) else {
                 mismatches += u32::from(chunk.is_some());
                 (block, has_skipped, record) = (block.get(1..).unwrap_or_default(), true, None);

@@ -2,7 +2,7 @@
 
 use std::{fs::File, os::unix::fs::FileExt as _, path::PathBuf};
 
-use super::{Span, block::Block, checksum, tombstones::Tombstone};
+use super::{Span, block::Block, has_checksum, tombstones::Tombstone};
 use crate::reader::Reader;
 
 /// The format version, 2, and the magic number.
@@ -61,7 +61,7 @@ impl Table {
         let mut stored = vec![0; usize::try_from(size).ok().filter(|n| *n <= BLOCK_SIZE_MAX)? + 5];
         File::open(&self.path).ok()?.read_exact_at(&mut stored, offset).ok()?;
         let (checked, sum) = stored.split_last_chunk()?;
-        (checksum(checked) == u64::from(u32::from_le_bytes(*sum))).then_some(())?;
+        has_checksum(checked, u32::from_le_bytes(*sum).into()).then_some(())?;
         Block::without_restarts(match checked.split_last()? {
             (0, bytes) => bytes.to_vec(),
             (1, bytes) => {

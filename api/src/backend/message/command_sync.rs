@@ -64,7 +64,9 @@ impl Reader {
     fn of(api: &ApiState, uid: &str, device_id: String) -> Result<Self, ApiError> {
         api.settings.check_uid("uid", uid)?;
         api.settings.check_uid("device_id", &device_id)?;
-        let device_id = Some(device_id).filter(|id| !is_blank(id)).map(Name::from);
+        // A device's own positions would not follow the imported ones.
+        let may_register = api.settings.pauses.admit_write().is_ok();
+        let device_id = Some(device_id).filter(|id| may_register && !is_blank(id)).map(Name::from);
         Ok(Self { uid: uid.into(), device_id })
     }
 

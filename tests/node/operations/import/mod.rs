@@ -1,8 +1,11 @@
 //! `jindou import` from the recorded responses of a real v2.2.5, with outages, truncated responses
 //! and a killed import.
 
+mod directories;
+mod paused_writes;
 mod recording;
 mod removals;
+mod replicas;
 mod scenario;
 mod source;
 mod unusual_sources;
@@ -18,7 +21,7 @@ use jindou_testkit::{
     TEST_TIMEOUT,
     client::{Channel, Client, Login, Transport},
     cluster::Nodes,
-    copy_dir,
+    copy_dir, eventually,
     node::Node,
 };
 use nix::{
@@ -48,7 +51,7 @@ fn import(from: &str, to: &Node) -> Command {
 /// Checks the exit status, and returns stdout and stderr.
 #[track_caller]
 fn output_of(command: &mut Command, status: i32) -> String {
-    let done = command.output().unwrap();
+    let done = command.stdout(Stdio::piped()).stderr(Stdio::piped()).output().unwrap();
     let output = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
     assert_eq!(done.status.code(), Some(status), "{output}");
     output
@@ -64,6 +67,10 @@ fn assert_has(output: &str, parts: &[&str]) {
     for part in parts {
         assert!(output.contains(part), "no {part:?} in {output}");
     }
+}
+
+fn wait_until(what: &str, is_true: impl Fn() -> bool) {
+    eventually(what, || is_true().then_some(()));
 }
 
 /// A running `jindou import --follow`, which is killed on drop.

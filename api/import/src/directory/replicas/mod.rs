@@ -42,6 +42,14 @@ pub(super) struct Run {
     pub(super) shard: usize,
 }
 
+#[derive(Clone, Copy, Default)]
+pub(super) struct Reach {
+    /// See [`Layout::reached`].
+    pub(super) recorded: u64,
+    pub(super) last: u64,
+    pub(super) knows_end: bool,
+}
+
 #[derive(Default)]
 pub(super) struct Log {
     /// The chosen entries, ascending.
@@ -50,8 +58,8 @@ pub(super) struct Log {
     pub(super) left_out: Vec<Run>,
     /// The last index that a replica has, or recorded.
     pub(super) last: u64,
-    /// The shards of the replicas without a conflict, and the index that each recorded.
-    pub(super) reached: Vec<(usize, u64)>,
+    /// The shards of the replicas without a conflict, and how far each has got.
+    pub(super) reached: Vec<(usize, Reach)>,
     /// Whether corruption cannot hide later entries.
     pub(super) has_known_end: bool,
 }
@@ -124,8 +132,10 @@ impl Replicas {
             }
             log.runs.sort();
             if end == INDEX_END {
-                log.reached.push((shard, replica.reached));
-                log.has_known_end |= last(&replica) == log.last && knows_end(shard, log.last);
+                let (recorded, last) = (replica.reached, last(&replica));
+                let knows_end = knows_end(shard, last);
+                log.reached.push((shard, Reach { recorded, last, knows_end }));
+                log.has_known_end |= last == log.last && knows_end;
             }
         }
         log
