@@ -4,7 +4,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io::{BufReader, Read as _},
     path::{Path, PathBuf},
-    sync::OnceLock,
 };
 
 use anyhow::{Context as _, ensure};
@@ -30,7 +29,6 @@ pub(super) struct Shard {
     pub(super) node: usize,
     pub(super) number: usize,
     pub(super) db: Db,
-    pub(super) has_intact_metadata: OnceLock<bool>,
 }
 
 #[derive(Default)]
@@ -132,12 +130,7 @@ fn open_shards(dirs: &BTreeSet<PathBuf>, name: &str) -> anyhow::Result<Vec<Shard
     for (node, (dir, paths)) in dirs.iter().zip(found).enumerate() {
         let paths = if paths.is_empty() { vec![dir.join(name); count] } else { paths };
         for (number, path) in paths.iter().enumerate() {
-            shards.push(Shard {
-                node,
-                number,
-                db: Db::open(path)?,
-                has_intact_metadata: OnceLock::new(),
-            });
+            shards.push(Shard { node, number, db: Db::open(path)? });
         }
     }
     Ok(shards)

@@ -14,16 +14,17 @@ use crate::{
 };
 
 impl Metadata {
-    /// Whether a node's tables lack a row although they have got past its last change.
-    fn lacks(&self, node: usize, &Version { slot, last, holders, .. }: &Version) -> bool {
-        if holders >> node & 1 == 1 || last.clock_ms == 0 {
-            return false;
-        }
+    fn lacks(&self, node: usize, version: &Version) -> bool {
+        version.holders >> node & 1 == 0 && self.has_passed(node, version)
+    }
+
+    /// Whether a node's tables have got past a row's last change.
+    pub(super) fn has_passed(&self, node: usize, &Version { slot, last, .. }: &Version) -> bool {
         let own = self.reached.get(&(node, slot)).copied().unwrap_or_default();
         // A crash can interrupt a batch of entries, which are not applied in order.
         let is_pending = own.knows_end && (own.recorded + 1..=own.last).contains(&last.index);
-        (self.versions.marks.get(&(node, slot)) >= Some(&last) && !is_pending)
-            || (own.recorded >= last.index && !own.knows_end)
+        (last.clock_ms > 0 && self.versions.marks.get(&(node, slot)) >= Some(&last) && !is_pending)
+            || ((1..=own.recorded).contains(&last.index) && !own.knows_end)
     }
 
     /// Whether a node has applied a row that no table has.

@@ -8,7 +8,6 @@ use super::{
     replicas::{Layout, Log, Reach, Run, describe_losses},
     rows::hash,
     streams::Streams,
-    tables,
     versions::{self, Key, Position, Versions},
 };
 use crate::{
@@ -112,17 +111,12 @@ impl Metadata {
         self.findings.missing.extend(describe_losses(log, &nodes.logs, "log entries", &name));
         let node_of = |shard: usize| nodes.logs.get(shard).map_or(0, |shard| shard.node);
         for &(shard, reach) in &log.reached {
-            self.reached.insert((node_of(shard), slot), reach);
+            // A gap hides changes just as a lost end does.
+            let knows_end = reach.knows_end && log.gaps().is_empty();
+            self.reached.insert((node_of(shard), slot), Reach { knows_end, ..reach });
             self.outdated.extend((reach.last < log.last).then_some(node_of(shard)));
         }
-        // A gap may have removed earlier rows. Tables that have applied it know which remain.
-        let is_in_tables = |last: &u64| {
-            log.reached
-                .iter()
-                .any(|(n, it)| it.recorded >= *last && tables::are_intact(nodes, node_of(*n)))
-        };
         let (mut clock_ms, mut chosen) = (0, BTreeSet::new());
-        let superseded = log.gaps().last().map(|(_, last)| *last).filter(is_in_tables).unwrap_or(0);
         for_each_entry(nodes, slot, &log.runs, |index, entry| {
             let Some(Entry { id, time_ms, has_timestamps, body }) = entry else {
                 return self.findings.miss(format!("{name}: log entry {index} cannot be decoded"));
@@ -131,16 +125,10 @@ impl Metadata {
             clock_ms = clock_ms.max(if has_timestamps { time_ms } else { 0 });
             chosen.extend((!log.left_out.is_empty()).then_some(id));
             match body {
-                Body::Command(command) if index > superseded || command.is_removal() => {
-                    let time_ms = versions::time_of(&command, time_ms);
+                Body::Command(command) => {
                     self.versions.record(&command, time_ms, slot, Position { clock_ms, index });
                     self.apply(id, command);
                 }
-                // The lists' tables lack the channels' names.
-                Body::Command(Command::ChangeList(channel, list, edit, _)) => {
-                    self.apply(id, Command::ChangeList(channel, list, edit, Vec::new()));
-                }
-                Body::Command(_) => {}
                 Body::Event(event) => self.streams.add(event, time_ms),
                 Body::LegacyStream => {
                     self.replay
@@ -159,11 +147,7 @@ impl Metadata {
                 };
                 let action = if command.is_removal() { "removal" } else { "write" };
                 for key in versions::keys(&command) {
-                    self.versions.leave_out(
-                        node_of(run.shard),
-                        key,
-                        versions::time_of(&command, time_ms),
-                    );
+                    self.versions.leave_out(node_of(run.shard), slot, key, time_ms);
                     let line =
                         |row| format!("{name}: the conflicting entries have a {action} of {row}");
                     self.findings.missing.extend(row_of(key, &command).map(line));
@@ -184,7 +168,7 @@ pub(super) fn row_of(key: Key<'_>, command: &Command) -> Option<Row> {
         (Key::Listed(_, list, uid), Command::ChangeList(channel, ..)) => {
             Row::ListItem(channel.clone(), list, uid.unwrap_or("*").into())
         }
-        (Key::Listed(..) | Key::Placement(_), _) => return None,
+        (Key::Listed(..) | Key::FlagValue(..) | Key::Placement(_), _) => return None,
     })
 }
 

@@ -35,13 +35,16 @@ fn metadata_span() -> Span {
     Span::prefixes(&[DEVICES], &[])
 }
 
-/// Reads all of a node's metadata to find out.
 pub(super) fn are_intact(nodes: &Nodes, node: usize) -> bool {
-    nodes.tables.iter().filter(|shard| shard.node == node).all(|shard| {
-        *shard.has_intact_metadata.get_or_init(|| {
-            rows::for_each(&shard.db, metadata_span(), |_| ());
-            shard.db.is_intact(&metadata_span())
-        })
+    nodes.tables.iter().all(|shard| shard.node != node || shard.db.is_intact(&metadata_span()))
+}
+
+fn flags(row: &Row) -> Option<InChannel<SetFlags>> {
+    let [ban, large, disband, send_ban, allow_stranger] =
+        [4, 5, 6, 12, 13].map(|column| row.number(column) == Some(1_u8));
+    Some(InChannel {
+        channel: row.channel(2)?,
+        args: SetFlags { ban, disband, send_ban, allow_stranger, large },
     })
 }
 
@@ -75,6 +78,9 @@ struct Recovery<'a> {
 pub(super) fn recover(nodes: &Nodes, metadata: &mut Metadata) -> BTreeMap<u64, Channel> {
     let mut recovery = Recovery { nodes, metadata, node: 0, count: 0 };
     recovery.named_rows();
+    if recovery.metadata.versions.admit_continuations() {
+        recovery.named_rows();
+    }
     let Metadata { replay, replica_counts, .. } = &*recovery.metadata;
     let users = &replay.snapshot.users;
     let personal = users.keys().map(|uid| Channel { id: uid.clone(), kind: kind::PERSON });
@@ -82,6 +88,7 @@ pub(super) fn recover(nodes: &Nodes, metadata: &mut Metadata) -> BTreeMap<u64, C
     let known = replay.snapshot.channels.keys().chain(replica_counts.keys()).chain(joined).cloned();
     let names = known.chain(personal).map(|it| (channel_hash(&it), it)).collect();
     recovery.lists(&names);
+    recovery.changed_flags();
 
     let count = recovery.count;
     let lost_count = removals::apply(nodes, metadata, count > 0);
@@ -116,8 +123,7 @@ impl Recovery<'_> {
 
     /// Applies a row unless a log or another row has a version that is at least as new.
     fn offer(&mut self, command: Command, time_ms: i64) -> Option<()> {
-        let (key, time_ms) =
-            (versions::keys(&command).pop()?, versions::time_of(&command, time_ms));
+        let key = versions::keys(&command).pop()?;
         let versions = &mut self.metadata.versions;
         let is_newer = versions.is_newer(self.node, key, time_ms);
         if is_newer {
@@ -141,13 +147,7 @@ impl Recovery<'_> {
             this.offer(Command::SetDevice(device), newest(times(row, 5)))
         });
         self.scan(CHANNELS, |this, row| {
-            let [ban, large, disband, send_ban, allow_stranger] =
-                [4, 5, 6, 12, 13].map(|column| row.number(column) == Some(1_u8));
-            let args = SetFlags { ban, disband, send_ban, allow_stranger, large };
-            this.offer(
-                Command::SetFlags(InChannel { channel: row.channel(2)?, args }),
-                newest(times(row, 10)),
-            )
+            this.offer(Command::SetFlags(flags(row)?), newest(times(row, 10)))
         });
         self.scan(PLACEMENTS, |this, row| {
             let replicas =
@@ -184,6 +184,13 @@ impl Recovery<'_> {
         );
         let version = self.metadata.versions.get(Key::Conversation(&uid, &channel))?;
         let known = self.metadata.replay.snapshot.conversation_mut(&uid, &channel)?;
+        if version.last.index == u64::MAX
+            && time_ms == version.time_ms
+            && let Some(created_ms) = created_ms.filter(|ms| *ms > known.created_ms)
+        {
+            // The log has lost the removal of an earlier row.
+            (known.created_ms, known.deleted_to) = (created_ms, 0);
+        }
         if !version.was_removed || time_ms >= version.time_ms {
             known.deleted_to = known.deleted_to.max(row.number(9).unwrap_or(0));
             if let Some(created_ms) = created_ms.filter(|ms| ms / 1000 < known.created_ms / 1000) {
@@ -192,6 +199,41 @@ impl Recovery<'_> {
             }
         }
         Some(())
+    }
+
+    /// Flags can change without a new timestamp, so they are compared by value. The node whose
+    /// tables have got furthest wins.
+    fn changed_flags(&mut self) {
+        let mut later = Vec::new();
+        self.scan(CHANNELS, |Self { nodes, metadata, node, .. }, row| {
+            let (found, versions) = (flags(row)?, &metadata.versions);
+            let (version, value) =
+                (versions.get(Key::Flags(&found.channel))?, found.args.to_flags());
+            let is_applied = metadata
+                .reached
+                .get(&(*node, version.slot))
+                .is_some_and(|log| log.recorded >= version.last.index);
+            let is_later = if version.last.index == u64::MAX {
+                newest(times(row, 10)) == version.time_ms
+            } else {
+                metadata.replay.snapshot.channels.get(&found.channel)?.flags != Some(value)
+                    && (metadata.has_passed(*node, &version)
+                        || (is_applied
+                            && versions.get(Key::FlagValue(&found.channel, value)).is_none()))
+            };
+            let rank = (versions.marks.get(&(*node, version.slot)).copied(), value.disband);
+            later.extend((is_later && are_intact(nodes, *node)).then_some((
+                rank,
+                found,
+                version.last.index,
+            )));
+            Some(())
+        });
+        later.sort_by_key(|(rank, ..)| *rank);
+        for (_, found, index) in later {
+            self.metadata.apply(0, Command::SetFlags(found));
+            self.count += usize::from(index < u64::MAX);
+        }
     }
 
     fn lists(&mut self, names: &BTreeMap<u64, Channel>) {

@@ -2,13 +2,13 @@
 //! log or a table is ahead.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashMap,
     hash::{BuildHasher as _, RandomState},
 };
 
 use super::rows::channel_hash;
 use crate::{
-    model::{Channel, List},
+    model::{Channel, Flags, List},
     wukongim::replay::commands::{Command, Edit},
 };
 
@@ -17,6 +17,8 @@ pub(super) enum Key<'a> {
     SystemAccount(&'a str),
     Device(&'a str, u8),
     Flags(&'a Channel),
+    /// One value that the flags have had.
+    FlagValue(&'a Channel, Flags),
     Placement(&'a Channel),
     /// By the channel's hash. Without a uid, it stands for the clearing of the list.
     Listed(u64, List, Option<&'a str>),
@@ -52,15 +54,10 @@ pub(super) struct Version {
 pub(super) struct Versions {
     hasher: RandomState,
     by_hash: HashMap<u64, Version>,
-    /// The node, key and time of each write that lost a conflict.
-    left_out: HashSet<(usize, u64, i64)>,
+    /// The slot of each write that lost a conflict, by its node, key and time.
+    left_out: HashMap<(usize, u64, i64), u32>,
     /// The last change that each node's tables show, by node and slot.
     pub(super) marks: HashMap<(usize, u32), Position>,
-}
-
-/// Disbanding a channel keeps its timestamps, but must count as newer.
-pub(super) fn time_of(command: &Command, time_ms: i64) -> i64 {
-    time_ms + i64::from(matches!(command, Command::SetFlags(flags) if flags.args.disband))
 }
 
 impl Versions {
@@ -92,8 +89,21 @@ impl Versions {
     }
 
     /// Keeps a node's tables from bringing this write back.
-    pub(super) fn leave_out(&mut self, node: usize, key: Key<'_>, time_ms: i64) {
-        self.left_out.insert((node, self.hasher.hash_one(key), time_ms));
+    pub(super) fn leave_out(&mut self, node: usize, slot: u32, key: Key<'_>, time_ms: i64) {
+        self.left_out.insert((node, self.hasher.hash_one(key), time_ms), slot);
+    }
+
+    /// Admits those writes of a node whose tables have all of the slot's permanent rows. Its log was
+    /// deleted, so its history is in fact the longer one. Returns whether there are any.
+    pub(super) fn admit_continuations(&mut self) -> bool {
+        let (mut complete, count) = (HashMap::new(), self.left_out.len());
+        for version in self.all().filter(|version| version.is_permanent) {
+            *complete.entry(version.slot).or_insert(u128::MAX) &= version.holders;
+        }
+        self.left_out.retain(|(node, ..), slot| {
+            complete.get(slot).is_none_or(|nodes| nodes >> node & 1 == 0)
+        });
+        self.left_out.len() < count
     }
 
     /// Whether a row of a node's tables is newer than every recorded change.
@@ -101,7 +111,7 @@ impl Versions {
         let list =
             if let Key::Listed(hash, list, _) = key { Key::Listed(hash, list, None) } else { key };
         [key, list].into_iter().filter_map(|key| self.get(key)).all(|it| time_ms > it.time_ms)
-            && !self.left_out.contains(&(node, self.hasher.hash_one(key), time_ms))
+            && !self.left_out.contains_key(&(node, self.hasher.hash_one(key), time_ms))
     }
 
     /// Notes a row of a node's tables.
@@ -119,7 +129,9 @@ impl Versions {
 pub(super) fn keys(command: &Command) -> Vec<Key<'_>> {
     match command {
         Command::SetDevice(device) => vec![Key::Device(&device.uid, device.device_flag)],
-        Command::SetFlags(flags) => vec![Key::Flags(&flags.channel)],
+        Command::SetFlags(flags) => {
+            vec![Key::FlagValue(&flags.channel, flags.args.to_flags()), Key::Flags(&flags.channel)]
+        }
         Command::DeleteChannel(channel) => vec![Key::Flags(channel)],
         Command::SetLeader(placement) => vec![Key::Placement(&placement.channel)],
         Command::ChangeList(channel, list, edit, uids) => {

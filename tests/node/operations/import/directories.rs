@@ -8,6 +8,7 @@ use std::{
 };
 
 use jindou_testkit::{
+    api::Api,
     client::{Channel, Client, Login, Transport},
     copy_dir,
     node::Node,
@@ -43,6 +44,11 @@ fn assert_equals_live_import(node: &Node, fixture: &Path) {
             // Each replica stamps a stream event with its own clock.
             for row in response.as_array_mut().unwrap() {
                 row.get_mut("occurred_at").map(Value::take);
+                // Lists are in the order of the imports that added to them.
+                for name in ["subscribers", "denylist", "allowlist"] {
+                    let list = row.get_mut(name).and_then(Value::as_array_mut);
+                    list.into_iter().for_each(|list| list.sort_by_key(Value::to_string));
+                }
             }
             for page in
                 response.as_array_mut().unwrap().iter_mut().filter(|it| it["channel_type"] == 1)
@@ -128,8 +134,14 @@ fn single_node_converts_itself_and_resumes_after_a_kill() {
     node.restart();
     assert_equals_live_import(&node, &fixture);
     assert_eq!(next_seq(&node, "second"), 7);
+    let manager = Api::new(node.manager());
+    let login = manager.post("/manager/login", &json!({"username": "guest", "password": "guest"}));
+    let token = login["token"].as_str().unwrap();
     wait_until("the old files are reported", || {
-        node.api().get("/manager/overview").to_string().contains("wukongim_files")
+        manager
+            .get(&format!("/manager/overview?Authorization={token}"))
+            .to_string()
+            .contains("wukongim_files")
     });
     assert_has(&node.log(), &["no erasure reaches"]);
     node.kill();

@@ -11,18 +11,23 @@ use super::{
     Follower, Stage, assert_converged, assert_has, import, output_of, replay, target, wait_until,
 };
 
-/// Sends a body that is valid for every route here. Returns the error of a rejected write.
+/// Sends a valid body. Returns the error of a rejected write.
 fn rejection(node: &Node, path: &str) -> Option<String> {
     let message = &super::history(&node.api(), ("g", 2))[0];
     let mut body = json!({
         "channel_id": "g", "channel_type": 2, "uid": "bob", "from_uid": "ann", "login_uid": "ann",
         "uids": ["bob"], "subscribers": ["bob", "eve"], "token": "t", "device_flag": 0, "ban": 1,
-        "payload": "eA==", "unread": 1, "last_message_seq": 1, "through_seq": 1,
-        "message_id": message["message_id"], "message_seq": 3, "client_msg_no": "n",
+        "payload": "eA==", "unread": 1, "last_message_seq": 1,
+        "message_ids": [message["message_id"]], "message_seq": 3, "client_msg_no": "n",
         "event_id": "e", "event_type": "stream.close",
     });
-    if path == "/message/send" {
-        body["subscribers"].take();
+    match path {
+        "/message/send" => _ = body["subscribers"].take(),
+        "/messages/retention" => {
+            body = json!({"channel_id": "g", "channel_type": 2, "through_seq": 1})
+        }
+        "/user/erase" => body = json!({"uid": "bob"}),
+        _ => {}
     }
     let reply = node.api().try_post(path, &body).unwrap();
     (reply.status != 200)
