@@ -200,7 +200,8 @@ class Oracle:
                 return bool(rows.get(("read", uid, channel), UNDERFLOW) >= min(permitted))
             case "read", uid, (name, kind) if value is not None:
                 # The importer infers the conversations that v2.2.5 may not have flushed.
-                is_new_chat = kind in (PERSON, DESK[1]) and self.known[key] <= {None}
+                # If a stored one is lost, it does the same. `violations` still requires any value that survives.
+                is_new_chat = kind in (PERSON, DESK[1]) and self.known[key] <= permitted | {None}
                 is_inferred = value == 0 and (is_new_chat or name.endswith(COMMAND_SUFFIX))
                 is_acknowledged = value in self.known["acknowledged", uid, (name, kind)] and value >= min(seq or 0 for seq in permitted)
                 return UNDERFLOW in permitted or is_acknowledged or (is_inferred and None in permitted)

@@ -203,7 +203,9 @@ impl RetryingClient {
                 },
                 Ok((404, _)) => return Ok(None),
                 Ok((status @ (401 | 403), _)) => {
-                    let reason = format!("{status}, missing or insufficient credentials");
+                    let reason = format!(
+                        "{status}, missing or insufficient credentials; set WK_MANAGERTOKEN for the target, and JINDOU_IMPORT_FROM_TOKEN for the source"
+                    );
                     return Err(Unavailable(describe(reason)));
                 }
                 Ok((status, text)) if is_transient(status, &text) => {

@@ -19,7 +19,7 @@ use crate::{
     client::RetryingClient,
     directory::{
         Directories,
-        nodes::{DB_DIRS, is_data_dir, shard_dirs, topology},
+        nodes::{DB_DIRS, NAMES, is_data_dir, shard_dirs, topology},
     },
     jindou::Jindou,
     parallel::Workers,
@@ -33,8 +33,6 @@ const DIR_NAME: &str = "jindou-data";
 const STARTED: &str = ".converting";
 const FINISHED: &str = ".converted";
 const REPORT: &str = "conversion.log";
-/// All that WuKongIM writes to its `dataDir`.
-const OLD_NAMES: [&str; 4] = ["conversationv2", "diskqueue", "cluster", "db"];
 /// The Raft log holds the messages too, until it is trimmed.
 const SPACE_FACTOR: u64 = 2;
 const WORKER_COUNT: usize = 16;
@@ -82,7 +80,7 @@ impl Conversion {
 
     /// WuKongIM's directories that still exist.
     pub fn old_dirs(&self) -> Vec<PathBuf> {
-        OLD_NAMES.iter().map(|name| self.old.join(name)).filter(|dir| dir.exists()).collect()
+        NAMES.iter().map(|name| self.old.join(name)).filter(|dir| dir.exists()).collect()
     }
 
     /// Checks that the node may start, without writing. `has_peers`: its settings name other nodes.
@@ -91,7 +89,7 @@ impl Conversion {
         if !self.is_pending() {
             ensure!(
                 !self.is_outdated()?,
-                "WuKongIM has run on {old} since its conversion, so {new} is outdated. To convert again and lose what Jindou has stored since, move {new} out of {old}. To lose what WuKongIM has stored instead, run `jindou data delete-wukongim --yes`"
+                "WuKongIM has run on {old} since its conversion, so {new} is outdated. To convert again and lose what Jindou has stored since, move {new} out of {old}. To lose what WuKongIM has stored instead, run `jindou data delete-wukongim --yes`. If you have run that before, {new} is the only copy of the earlier data, so do not convert again"
             );
             return Ok(());
         }

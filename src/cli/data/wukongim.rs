@@ -12,7 +12,7 @@ pub(super) fn delete(
 ) -> anyhow::Result<()> {
     let conversion =
         Conversion::of(data_dir).filter(Conversion::is_finished).with_context(|| {
-            format!("{} has no finished conversion; nothing was deleted", data_dir.display())
+            format!("{} has no finished conversion; nothing was deleted. Does this command have the node's --config?", data_dir.display())
         })?;
     conversion.old_dirs().iter().try_for_each(|dir| writeln!(out, "{}", dir.display()))?;
     if conversion.is_outdated()? {

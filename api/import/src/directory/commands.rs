@@ -51,6 +51,11 @@ pub(crate) fn decode(stored: &[u8]) -> Option<Entry> {
     Some(Entry { id, time_ms, has_timestamps, body })
 }
 
+/// Disbanding a channel keeps its timestamps, which may be unset, but must count as newer.
+pub(super) fn flags_time(time_ms: i64, is_disbanded: bool) -> i64 {
+    time_ms + i64::from(is_disbanded)
+}
+
 struct Decoder<'a> {
     r: Reader<'a>,
     newest_ms: Option<i64>,
@@ -70,6 +75,7 @@ impl<'a> Decoder<'a> {
                 let (ban, large, disband, _) =
                     (self.flag()?, self.flag()?, self.flag()?, self.times()?);
                 let mut args = SetFlags { ban, large, disband, ..SetFlags::default() };
+                self.newest_ms = Some(flags_time(self.newest_ms.unwrap_or(0), disband));
                 if version > 2 {
                     let _webhook = self.bytes()?;
                     (args.allow_stranger, args.send_ban) = (self.flag()?, self.flag()?);

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use jindou_core::model::id::Name;
 use serde::{Deserialize, de::DeserializeOwned};
 
@@ -19,6 +19,8 @@ use crate::{
 
 /// The parents of the databases with the tables and with the slots' logs.
 pub(crate) const DB_DIRS: [&str; 2] = ["db/wukongimdb", "cluster/logdb"];
+/// All that WuKongIM writes to its `dataDir`.
+pub(crate) const NAMES: [&str; 4] = ["conversationv2", "diskqueue", "cluster", "db"];
 const TOPOLOGY_FILE: &str = "cluster/config/remote.json";
 const CACHE_FILE: &str = "conversationv2/conversations.json";
 const JSON_SIZE_MAX: u64 = 1 << 30;
@@ -52,6 +54,13 @@ pub(crate) fn topology(dir: &Path) -> anyhow::Result<Option<Cluster>> {
     read_json(&dir.join(TOPOLOGY_FILE))
 }
 
+fn are_unrelated(a: &Cluster, b: &Cluster) -> bool {
+    let [ids, others] = [a, b].map(|it| BTreeSet::from_iter(it.nodes.iter().map(|node| node.id)));
+    !a.slots.is_empty()
+        && !b.slots.is_empty()
+        && (a.slots.len() != b.slots.len() || ids.is_disjoint(&others))
+}
+
 /// `None` if the file is missing or corrupt.
 fn read_json<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> {
     let file = open_if_present(path)?.map(|file| BufReader::new(file.take(JSON_SIZE_MAX)));
@@ -78,7 +87,21 @@ impl Nodes {
             }
             match [dir.clone(), dir.join("data")].into_iter().find(|dir| is_data_dir(dir)) {
                 Some(dir) => _ = dirs.insert(dir),
-                None => findings.warn(format!("{} has no WuKongIM data", dir.display())),
+                None => {
+                    // A mistaken path must not pass for an emptied node.
+                    let is_leftover = |name: &String| {
+                        name.starts_with('.')
+                            || name == "lost+found"
+                            || NAMES.contains(&name.as_str())
+                    };
+                    ensure!(
+                        file_names(&dir)?.iter().all(is_leftover),
+                        "{} is no dataDir of WuKongIM v2.2: it lacks {}",
+                        dir.display(),
+                        DB_DIRS[0]
+                    );
+                    findings.warn(format!("{} has no WuKongIM data", dir.display()));
+                }
             }
         }
         ensure!(
@@ -91,6 +114,9 @@ impl Nodes {
         let mut nodes = Self { count: dirs.len(), tables: tables?, logs: logs?, ..Self::default() };
         for dir in &dirs {
             match topology(dir)? {
+                Some(it) if are_unrelated(&it, &nodes.topology) => {
+                    bail!("{} belongs to another cluster than the other directories", dir.display())
+                }
                 Some(it) if it.nodes.len() > nodes.topology.nodes.len() => nodes.topology = it,
                 Some(_) => {}
                 None => findings

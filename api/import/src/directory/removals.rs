@@ -19,7 +19,7 @@ impl Metadata {
     }
 
     /// Whether a node's tables have got past a row's last change.
-    pub(super) fn has_passed(&self, node: usize, &Version { slot, last, .. }: &Version) -> bool {
+    fn has_passed(&self, node: usize, &Version { slot, last, .. }: &Version) -> bool {
         let own = self.reached.get(&(node, slot)).copied().unwrap_or_default();
         // A crash can interrupt a batch of entries, which are not applied in order.
         let is_pending = own.knows_end && (own.recorded + 1..=own.last).contains(&last.index);

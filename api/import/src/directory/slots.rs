@@ -168,7 +168,7 @@ pub(super) fn row_of(key: Key<'_>, command: &Command) -> Option<Row> {
         (Key::Listed(_, list, uid), Command::ChangeList(channel, ..)) => {
             Row::ListItem(channel.clone(), list, uid.unwrap_or("*").into())
         }
-        (Key::Listed(..) | Key::FlagValue(..) | Key::Placement(_), _) => return None,
+        (Key::Listed(..) | Key::Placement(_), _) => return None,
     })
 }
 

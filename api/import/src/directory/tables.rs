@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jindou_core::model::{channel_info::kind, id::COMMAND_SUFFIX};
 
 use super::{
-    commands::NS_PER_MS,
+    commands::{NS_PER_MS, flags_time},
     nodes::Nodes,
     removals,
     rows::{self, Row, channel_hash, table},
@@ -88,7 +88,6 @@ pub(super) fn recover(nodes: &Nodes, metadata: &mut Metadata) -> BTreeMap<u64, C
     let known = replay.snapshot.channels.keys().chain(replica_counts.keys()).chain(joined).cloned();
     let names = known.chain(personal).map(|it| (channel_hash(&it), it)).collect();
     recovery.lists(&names);
-    recovery.changed_flags();
 
     let count = recovery.count;
     let lost_count = removals::apply(nodes, metadata, count > 0);
@@ -147,7 +146,9 @@ impl Recovery<'_> {
             this.offer(Command::SetDevice(device), newest(times(row, 5)))
         });
         self.scan(CHANNELS, |this, row| {
-            this.offer(Command::SetFlags(flags(row)?), newest(times(row, 10)))
+            let found = flags(row)?;
+            let time_ms = flags_time(newest(times(row, 10)), found.args.disband);
+            this.offer(Command::SetFlags(found), time_ms)
         });
         self.scan(PLACEMENTS, |this, row| {
             let replicas =
@@ -199,41 +200,6 @@ impl Recovery<'_> {
             }
         }
         Some(())
-    }
-
-    /// Flags can change without a new timestamp, so they are compared by value. The node whose
-    /// tables have got furthest wins.
-    fn changed_flags(&mut self) {
-        let mut later = Vec::new();
-        self.scan(CHANNELS, |Self { nodes, metadata, node, .. }, row| {
-            let (found, versions) = (flags(row)?, &metadata.versions);
-            let (version, value) =
-                (versions.get(Key::Flags(&found.channel))?, found.args.to_flags());
-            let is_applied = metadata
-                .reached
-                .get(&(*node, version.slot))
-                .is_some_and(|log| log.recorded >= version.last.index);
-            let is_later = if version.last.index == u64::MAX {
-                newest(times(row, 10)) == version.time_ms
-            } else {
-                metadata.replay.snapshot.channels.get(&found.channel)?.flags != Some(value)
-                    && (metadata.has_passed(*node, &version)
-                        || (is_applied
-                            && versions.get(Key::FlagValue(&found.channel, value)).is_none()))
-            };
-            let rank = (versions.marks.get(&(*node, version.slot)).copied(), value.disband);
-            later.extend((is_later && are_intact(nodes, *node)).then_some((
-                rank,
-                found,
-                version.last.index,
-            )));
-            Some(())
-        });
-        later.sort_by_key(|(rank, ..)| *rank);
-        for (_, found, index) in later {
-            self.metadata.apply(0, Command::SetFlags(found));
-            self.count += usize::from(index < u64::MAX);
-        }
     }
 
     fn lists(&mut self, names: &BTreeMap<u64, Channel>) {

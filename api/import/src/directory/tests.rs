@@ -197,6 +197,11 @@ fn unusable_directories_are_refused() {
         .unwrap();
     assert!(error("1").contains("shard001 has Pebble format 19"));
 
+    assert!(fixture.open(&["2", "3/db"]).is_err());
+    let other = r#"{"slotCount":1,"nodes":[{"id":1001}],"slots":[{}]}"#;
+    fs::write(fixture.path("3-old/cluster/config/remote.json"), other).unwrap();
+    assert!(fixture.open(&["2", "3-old"]).err().unwrap().to_string().contains("another cluster"));
+
     let lock_as_server = |node| {
         let file =
             fs::File::create(fixture.path(node).join("cluster/logdb/shard003/LOCK")).unwrap();

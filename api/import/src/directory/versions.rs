@@ -8,7 +8,7 @@ use std::{
 
 use super::rows::channel_hash;
 use crate::{
-    model::{Channel, Flags, List},
+    model::{Channel, List},
     wukongim::replay::commands::{Command, Edit},
 };
 
@@ -17,8 +17,6 @@ pub(super) enum Key<'a> {
     SystemAccount(&'a str),
     Device(&'a str, u8),
     Flags(&'a Channel),
-    /// One value that the flags have had.
-    FlagValue(&'a Channel, Flags),
     Placement(&'a Channel),
     /// By the channel's hash. Without a uid, it stands for the clearing of the list.
     Listed(u64, List, Option<&'a str>),
@@ -129,9 +127,7 @@ impl Versions {
 pub(super) fn keys(command: &Command) -> Vec<Key<'_>> {
     match command {
         Command::SetDevice(device) => vec![Key::Device(&device.uid, device.device_flag)],
-        Command::SetFlags(flags) => {
-            vec![Key::FlagValue(&flags.channel, flags.args.to_flags()), Key::Flags(&flags.channel)]
-        }
+        Command::SetFlags(flags) => vec![Key::Flags(&flags.channel)],
         Command::DeleteChannel(channel) => vec![Key::Flags(channel)],
         Command::SetLeader(placement) => vec![Key::Placement(&placement.channel)],
         Command::ChangeList(channel, list, edit, uids) => {

@@ -62,7 +62,7 @@ pub(crate) struct Cluster {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Node {
-    id: u64,
+    pub(crate) id: u64,
     online: bool,
     api_server_addr: String,
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 
 use crate::{
     client::{ImportError, Result, describe_json_error},
-    model::{Channel, Flags, List},
+    model::{Channel, List},
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -167,14 +167,6 @@ pub(crate) struct SetFlags {
     pub(crate) send_ban: bool,
     pub(crate) allow_stranger: bool,
     pub(crate) large: bool,
-}
-
-impl SetFlags {
-    pub(crate) fn to_flags(&self) -> Flags {
-        let [ban, disband, send_ban, allow_stranger, large] =
-            [self.ban, self.disband, self.send_ban, self.allow_stranger, self.large].map(u8::from);
-        Flags { ban, disband, send_ban, allow_stranger, large }
-    }
 }
 
 #[derive(Deserialize)]

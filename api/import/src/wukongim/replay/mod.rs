@@ -14,7 +14,7 @@ use jindou_core::model::{
 use self::commands::{Command, ConversationArgs, Edit, InChannel, SetDevice, SetFlags, SetLeader};
 use crate::{
     client::{Result, excerpt},
-    model::{Channel, Conversation, Device, List, Snapshot},
+    model::{Channel, Conversation, Device, Flags, List, Snapshot},
     source::Positions,
 };
 
@@ -171,7 +171,13 @@ impl Replay {
 
     fn set_flags(&mut self, InChannel { channel, args }: InChannel<SetFlags>) {
         if self.accept_channel(&channel) {
-            self.snapshot.channel_mut(&channel).flags = Some(args.to_flags());
+            self.snapshot.channel_mut(&channel).flags = Some(Flags {
+                ban: args.ban.into(),
+                disband: args.disband.into(),
+                send_ban: args.send_ban.into(),
+                allow_stranger: args.allow_stranger.into(),
+                large: args.large.into(),
+            });
         }
     }
 
