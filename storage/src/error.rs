@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::data_dir::DirError;
+use crate::{data_dir::DirError, fjall_internals::engine_log};
 
 /// Why a request failed. Cheap to clone, because one error may fail many requests.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -80,11 +80,21 @@ fn io_error(e: &fjall::Error) -> Option<&io::Error> {
 impl OpenError {
     /// Classifies fjall's failure to open a database as an environment problem or as corruption.
     pub(crate) fn from_engine(path: &Path, e: fjall::Error) -> Self {
+        if let (fjall::Error::Poisoned, Some(cause)) = (&e, engine_log::worker_error()) {
+            return Self::from_worker(path, cause);
+        }
         let (path, reason) = (path.to_owned(), e.to_string());
         let is_intact = match io_error(&e).map(io::Error::kind) {
             Some(kind) => !matches!(kind, io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof),
             None => matches!(e, fjall::Error::Locked),
         };
+        if is_intact { Self::Database { path, reason } } else { Self::Corrupt { path, reason } }
+    }
+
+    /// Likewise for a flush or compaction that fails meanwhile. Only its log line has the cause.
+    fn from_worker(path: &Path, cause: &str) -> Self {
+        let (path, reason) = (path.to_owned(), cause.to_owned());
+        let is_intact = cause.contains("Os { code: ") && !cause.contains("kind: NotFound");
         if is_intact { Self::Database { path, reason } } else { Self::Corrupt { path, reason } }
     }
 
@@ -171,4 +181,19 @@ pub enum SalvageError {
     Engine(#[from] fjall::Error),
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_disk_in_a_worker_is_not_corruption() {
+        let os = io::Error::from_raw_os_error;
+        let is_corrupt = [os(28), os(2), io::ErrorKind::UnexpectedEof.into()].map(|e| {
+            let line = format!("Worker #0 crashed: {:?}", fjall::Error::Io(e));
+            matches!(OpenError::from_worker("state".as_ref(), &line), OpenError::Corrupt { .. })
+        });
+        assert_eq!(is_corrupt, [false, true, true]);
+    }
 }
