@@ -83,9 +83,11 @@ class Disk:
         best = Fate.SAFE if all(path.suffix in (".sst", ".log") for path in damaged) else Fate.HELD
         tables = [Fate.HELD if self.damaged[path][1] < len(files[path]) else Fate.LOST for path in damaged if path.suffix == ".sst"]
         logged = {fate: bytearray() for fate in Fate}
-        # Older WALs have been flushed, and await recycling.
-        wal = max(path for path in files if path.suffix == ".log")
-        first, last = self.damaged.get(wal, (len(files[wal]), 0))
-        for start, end, content in batches(files[wal], int(wal.stem)):
-            logged[best if end <= first else Fate.HELD if start >= last else Fate.LOST] += content
+        # Other WALs have been flushed, and await recycling.
+        wals = sorted(path for path in files if path.suffix == ".log")
+        last_table = max((path.stem for path in files if path.suffix == ".sst"), default="")
+        for wal in (path for path in wals if path == wals[-1] or path.stem > last_table):
+            first, last = self.damaged.get(wal, (len(files[wal]), 0))
+            for start, end, content in batches(files[wal], int(wal.stem)):
+                logged[best if end <= first else Fate.HELD if start >= last else Fate.LOST] += content
         return [next((fate for fate in Fate if needle in logged[fate]), min([best, *tables])) for needle in needles]

@@ -152,6 +152,12 @@ class Oracle:
             self.peers[replica.subject].append(replica)
             for key in replica.values:
                 self.known[key] |= replica.values_from(key, 0)
+        # Damage can undo the truncation by an emptied leader, and so restore what the node had before.
+        for disk in disks:
+            stage, _, node = disk.original.name.rpartition("-")
+            for replica in replicas(disk.original.with_name(f"healthy-{node}")) if stage == "emptied" else []:
+                for key in replica.values if replica.kind == "history" and not disk.is_intact(replica.database) else []:
+                    self.known[key] |= replica.values_from(key, 0)
 
     def is_complete(self, everything: list[Path]) -> bool:
         """Whether nothing conflicts, and undamaged databases have all logs and histories of these directories."""

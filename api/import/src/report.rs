@@ -169,10 +169,13 @@ fn counts(snapshot: &Snapshot) -> [(&'static str, u64); 9] {
         let trimmed = snapshot.ordinal(channel, snapshot.floor(channel));
         snapshot.ordinal(channel, *seq).saturating_sub(trimmed)
     });
+    // A removed device stays in the target, without its token.
+    let devices =
+        || users().map(|it| it.devices.values().filter(|it| it.token_digest != 0).count());
     [
         ("system accounts", snapshot.system_accounts.len() as u64),
-        ("users", users().filter(|user| !user.devices.is_empty()).count() as u64),
-        ("devices", users().map(|user| user.devices.len() as u64).sum()),
+        ("users", devices().filter(|count| *count > 0).count() as u64),
+        ("devices", devices().sum::<usize>() as u64),
         ("channels", channels().filter(|channel| channel.flags.is_some()).count() as u64),
         ("members", listed(List::Subscribers)),
         ("denied", listed(List::Denylist)),

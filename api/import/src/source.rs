@@ -73,6 +73,16 @@ pub(super) trait Source: Sync {
     fn substreams(&self, channel: &Channel, message: &Message) -> Result<Vec<Substream>>;
 }
 
+/// If the times in a slot log go back further, a leader that had lost entries has overwritten some.
+pub(super) const CLOCK_STEP_MS_MAX: i64 = 2_000;
+
+/// Describes an entry that is older than its predecessor.
+pub(super) fn overwritten(slot: u32, index: u64) -> String {
+    format!(
+        "slot {slot}: the log before entry {index} was overwritten later, so rows may be outdated or missing"
+    )
+}
+
 /// The uid that reads histories.
 pub(super) const READER: &str = "____import";
 

@@ -25,7 +25,6 @@ pub(crate) struct Entry {
     /// The newest timestamp of the rows that it writes, or else when it was logged.
     pub(super) time_ms: i64,
     pub(super) has_timestamps: bool,
-    pub(super) logged_ms: i64,
     pub(super) body: Body,
 }
 
@@ -49,7 +48,7 @@ pub(crate) fn decode(stored: &[u8]) -> Option<Entry> {
     };
     let (time_ms, has_timestamps) =
         (decoder.newest_ms.unwrap_or(logged_ms), decoder.newest_ms.is_some());
-    Some(Entry { id, time_ms, has_timestamps, logged_ms, body })
+    Some(Entry { id, time_ms, has_timestamps, body })
 }
 
 /// Disbanding a channel keeps its timestamps, which may be unset, but must count as newer.

@@ -21,6 +21,7 @@ const LAYOUT: Layout = Layout {
     entries: rows::table(1),
     reached: [1, 1, 4, 0],
     records_last: true,
+    stored_ms: |_| None,
     identity: |row| (1..=12).all(|column| row.bytes(column).is_some()).then(|| row.number(4))?,
 };
 const PAGE_SIZE_MAX: usize = 2 << 20;

@@ -15,7 +15,7 @@ use crate::{
     diff::Row,
     model::Channel,
     parallel::Workers,
-    source::Findings,
+    source::{Findings, overwritten},
     wukongim::replay::{Replay, commands::Command},
 };
 
@@ -25,9 +25,8 @@ pub(super) const LAYOUT: Layout = Layout {
     reached: [2, 2, 0, 0],
     records_last: false,
     identity: |row| commands::split(row.bytes(0)?).map(|(id, command, _)| id ^ hash(command)),
+    stored_ms: |row| commands::split(row.bytes(0)?).map(|(.., time_ms)| time_ms),
 };
-/// If the times in a log go back further, an emptied leader has overwritten its start.
-const CLOCK_STEP_MS_MAX: i64 = 2_000;
 const SLOT_COUNT_MAX: u32 = 1 << 16;
 /// WuKongIM's default slots and replicas, which are assumed if no node has its topology.
 const DEFAULT_COUNTS: (u32, usize) = (64, 3);
@@ -118,18 +117,13 @@ impl Metadata {
             self.reached.insert((node_of(shard), slot), Reach { knows_end, ..reach });
             self.outdated.extend((reach.last < log.last).then_some(node_of(shard)));
         }
-        let (mut clock_ms, mut previous_ms, mut chosen) = (0, 0, BTreeSet::new());
+        self.findings.missing.extend(log.reversals.iter().map(|index| overwritten(slot, *index)));
+        let (mut clock_ms, mut chosen) = (0, BTreeSet::new());
         for_each_entry(nodes, slot, &log.runs, |index, entry| {
-            let Some(Entry { id, time_ms, has_timestamps, logged_ms, body }) = entry else {
+            let Some(Entry { id, time_ms, has_timestamps, body }) = entry else {
                 return self.findings.miss(format!("{name}: log entry {index} cannot be decoded"));
             };
             self.replay.positions.insert(slot, (index, id.to_string()));
-            // Each replica has its own times.
-            if std::mem::replace(&mut previous_ms, logged_ms) > logged_ms + CLOCK_STEP_MS_MAX
-                && log.runs.iter().all(|run| run.first != index)
-            {
-                self.findings.miss(format!("{name}: the log before entry {index} was overwritten later, so newer changes may be undone"));
-            }
             clock_ms = clock_ms.max(if has_timestamps { time_ms } else { 0 });
             chosen.extend((!log.left_out.is_empty()).then_some(id));
             match body {

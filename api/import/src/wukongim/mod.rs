@@ -80,8 +80,12 @@ impl Server {
         self.manager.as_ref().unwrap_or(&self.api)
     }
 
+    fn online_nodes(&self) -> impl Iterator<Item = &Node> {
+        self.cluster.nodes.iter().filter(|node| node.online)
+    }
+
     fn online_node(&self, id: u64) -> Option<&Node> {
-        self.cluster.nodes.iter().find(|node| node.id == id && node.online)
+        self.online_nodes().find(|node| node.id == id)
     }
 
     fn read_topology(&mut self) -> Result<()> {
@@ -175,6 +179,9 @@ impl WuKongIm {
         let mut omitted = &replay.omitted | &*bindings;
         omitted.extend(unflushed::omitted(&snapshot));
         let mut findings = Findings::default();
+        for loss in &replicas.missing {
+            findings.miss(format!("{loss}; {USE_DIRECTORIES}"));
+        }
         for Node { id, .. } in server.cluster.nodes.iter().filter(|node| !node.online) {
             findings.warn(format!(
                 "node {id} is offline, so its replicas were not compared; --from-dir can read them"

@@ -12,7 +12,7 @@ use super::{
     nodes::Shard,
     rows::{self, Prefix, Row, Rows},
 };
-use crate::{client::Result, parallel::Workers, pebble::Db};
+use crate::{client::Result, parallel::Workers, pebble::Db, source::CLOCK_STEP_MS_MAX};
 
 /// The hashes are scanned in this many concurrent parts, each with blocks of every table in memory.
 const PART_COUNT: u64 = 4;
@@ -32,6 +32,8 @@ pub(super) struct Layout {
     pub(super) records_last: bool,
     /// Identifies an entry; `None` if it is incomplete.
     pub(super) identity: fn(&Row) -> Option<u64>,
+    /// When this replica stored an entry.
+    pub(super) stored_ms: fn(&Row) -> Option<i64>,
 }
 
 /// Consecutive entries of one replica.
@@ -62,6 +64,8 @@ pub(super) struct Log {
     pub(super) reached: Vec<(usize, Reach)>,
     /// Whether corruption cannot hide later entries.
     pub(super) has_known_end: bool,
+    /// The entries that a replica without a conflict stored before their predecessor.
+    pub(super) reversals: Vec<u64>,
 }
 
 impl Log {
@@ -85,6 +89,8 @@ struct Replica {
     reached: u64,
     /// The first index at which each other replica has another entry, by shard.
     conflicts: BTreeMap<usize, u64>,
+    stored_ms: i64,
+    reversals: Vec<u64>,
 }
 
 /// The replicas of one log, by shard.
@@ -92,15 +98,19 @@ struct Replica {
 struct Replicas(BTreeMap<usize, Replica>);
 
 impl Replicas {
-    /// Adds the shards and identities of the entries at the next index.
-    fn add(&mut self, index: u64, entries: &[(usize, u64)]) {
-        for &(shard, identity) in entries {
+    /// Adds the shards, identities and times of the entries at the next index.
+    fn add(&mut self, index: u64, entries: &[(usize, u64, i64)]) {
+        for &(shard, identity, stored_ms) in entries {
             let replica = self.0.entry(shard).or_default();
+            if std::mem::replace(&mut replica.stored_ms, stored_ms) > stored_ms + CLOCK_STEP_MS_MAX
+            {
+                replica.reversals.push(index);
+            }
             match replica.runs.last_mut() {
                 Some(run) if run.last + 1 == index => run.last = index,
                 _ => replica.runs.push(Run { first: index, last: index, shard }),
             }
-            for (other, _) in entries.iter().filter(|(_, other)| *other != identity) {
+            for (other, ..) in entries.iter().filter(|(_, other, _)| *other != identity) {
                 replica.conflicts.entry(*other).or_insert(index);
             }
         }
@@ -136,6 +146,7 @@ impl Replicas {
                 let knows_end = knows_end(shard, last);
                 log.reached.push((shard, Reach { recorded, last, knows_end }));
                 log.has_known_end |= last == log.last && knows_end;
+                log.reversals.extend(replica.reversals);
             }
         }
         log
@@ -148,6 +159,7 @@ struct Head<'a> {
     rows: Rows<'a>,
     /// The hash, the index and the identity.
     entry: Option<(u64, u64, u64)>,
+    stored_ms: i64,
 }
 
 impl Head<'_> {
@@ -159,6 +171,7 @@ impl Head<'_> {
             let (hash, index) = row.ids();
             let identity = (layout.identity)(row).filter(|_| (1..INDEX_END).contains(&index));
             self.entry = identity.map(|identity| (hash, index, identity));
+            self.stored_ms = (layout.stored_ms)(row).unwrap_or(0);
         }
     }
 }
@@ -194,7 +207,7 @@ impl Layout {
                 reached.extend(index.filter(|_| hash >= first).map(|index| (hash, shard, index)));
             });
             let rows = Rows::new(db, rows::span(self.entries, &[first], &[last]));
-            heads.push_mut(Head { shard, rows, entry: None }).advance(self);
+            heads.push_mut(Head { shard, rows, entry: None, stored_ms: 0 }).advance(self);
         }
         reached.sort_by_key(|it| Reverse(*it));
         while let Some(hash) = heads
@@ -213,7 +226,9 @@ impl Layout {
             while let Some(index) = holders.iter().filter_map(|head| index_of(head)).min() {
                 entries.clear();
                 for head in holders.iter_mut().filter(|head| index_of(head) == Some(index)) {
-                    entries.extend(head.entry.map(|(.., identity)| (head.shard, identity)));
+                    entries.extend(
+                        head.entry.map(|(.., identity)| (head.shard, identity, head.stored_ms)),
+                    );
                     head.advance(self);
                 }
                 replicas.add(index, &entries);

@@ -9,7 +9,7 @@ fn choose(copies: &[&str]) -> (String, String) {
     let mut replicas = Replicas::default();
     for index in 0..20 {
         let entry = |(shard, copy): (usize, &&str)| {
-            Some((shard, copy.as_bytes().get(index).copied().filter(|it| *it != b'.')?.into()))
+            Some((shard, copy.as_bytes().get(index).copied().filter(|it| *it != b'.')?.into(), 0))
         };
         replicas
             .add(index as u64 + 1, &Vec::from_iter(copies.iter().enumerate().filter_map(entry)));
@@ -32,6 +32,17 @@ fn longest_replica_wins_and_agreeing_ones_fill_its_gaps() {
     ] {
         assert_eq!(choose(copies), (chosen.into(), left_out.into()), "{copies:?}");
     }
+}
+
+#[test]
+fn any_replica_reveals_an_overwritten_start() {
+    // The leader wrote entry 1 after losing its log, and later copied the rest from the follower.
+    let mut replicas = Replicas::default();
+    for (index, leader_ms, follower_ms) in [(1, 9000, 9000), (2, 9500, 100), (3, 9400, 200)] {
+        replicas.add(index, &[(0, index, leader_ms), (1, index, follower_ms)]);
+    }
+    let log = replicas.choose(|_, _| true);
+    assert_eq!((log.runs[0].shard, log.reversals), (0, vec![2]));
 }
 
 proptest! {
