@@ -4,6 +4,7 @@
     bench/reads.py target/release/jindou --data DIR
 
 history: the CPU time of a page on the client API, beside the same page on the API port.
+sync: the CPU time of an unchanged /sync of 200 chats, beside an unchanged /conversation/sync.
 search: the CPU time of a search without matches, with empty caches and then with warm ones.
 isolation: the latency of unrelated sends before and while 16 clients saturate the node with reads.
 
@@ -11,10 +12,14 @@ The node has one core, and the generator another. The exit status is 1 if a read
 """
 import argparse
 import contextlib
+import http.client
+import json
 import os
 import pathlib
+import statistics
 import sys
 import tempfile
+import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -24,6 +29,9 @@ import turns
 
 Json = dict[str, Any]
 HALL_SIZE, LARGE_GROUP_SIZE = 2_000, 100_000
+USERS_PER_BUSY, BUSY_CHATS = 300, 200
+# Their chats fit in the cache.
+SYNC_USERS = 50
 # The reads whose cost is compared between the ports.
 PAGES = {"direct chat": "history", f"group of {LARGE_GROUP_SIZE:,}": "hall"}
 # So few unrelated sends that they add nothing to the CPU time.
@@ -109,6 +117,50 @@ def measure_history(store: Store) -> None:
                 print(display.row([name, port, *figures]), flush=True)
 
 
+def post_all(running: launch.Running, path: str, bodies: list[str]) -> tuple[list[Any], float, float]:
+    """Posts one body after another. Returns the responses, the node's CPU µs per request, and the median latency in ms."""
+
+    def cpu_ns() -> int:
+        return sum(int(task.read_text().split()[0]) for task in pathlib.Path(f"/proc/{running.pids[0]}").glob("task/*/schedstat"))
+
+    address = running.start.nodes[0].settings["WK_HTTPADDR"]
+    responses, latencies, before = [], [], cpu_ns()
+    with contextlib.closing(http.client.HTTPConnection(address)) as connection:
+        for body in bodies:
+            started = time.perf_counter()
+            connection.request("POST", path, body.encode())
+            responses.append(json.load(connection.getresponse()))
+            latencies.append(time.perf_counter() - started)
+    return responses, (cpu_ns() - before) / len(bodies) / 1e3, statistics.median(latencies) * 1e3
+
+
+def measure_sync(store: Store) -> None:
+    print(*display.head(["Unchanged sync", "Route", "CPU ÷ /conversation/sync", "CPU, µs", "p50, ms"]), sep="\n")
+    users = [{"uid": f"busy-{number}", "msg_count": 1} for number in range(min(SYNC_USERS, -(-store.options.users // USERS_PER_BUSY)))]
+    bodies: dict[str, list[str]] = {"/conversation/sync": [], "/sync": []}
+    with store.serving() as running:
+        for user, response in zip(users, post_all(running, "/sync", [json.dumps(user) for user in users])[0], strict=True):
+            if len(response["chats"]) != BUSY_CHATS:
+                sys.exit(f"{user['uid']} has {len(response['chats'])} chats")
+            seqs = "|".join(f"{chat['channel_id']}:{chat['channel_type']}:{chat['last_msg_seq']}" for chat in response["chats"])
+            chats = [{name: chat[name] for name in ("channel_id", "channel_type", "cursor")} for chat in response["chats"]]
+            bodies["/conversation/sync"].append(json.dumps({**user, "version": time.time_ns(), "last_msg_seqs": seqs}))
+            bodies["/sync"].append(json.dumps({**user, "chats": chats}, separators=(",", ":")))
+    cases = {"uncached": 1, "cached": 20}
+    rounds: dict[tuple[str, str], list[list[float]]] = {(name, path): [] for name in cases for path in bodies}
+    for path in list(bodies) * store.options.rounds:
+        store.evict()
+        with store.serving() as running:
+            for name, repeats in cases.items():
+                responses, *figures = post_all(running, path, bodies[path] * repeats)
+                store.failures += [f"{path}: {response}"[:200] for response in responses if response not in ([], {"chats": [], "more": False})][:1]
+                rounds[name, path].append(figures)
+    for (name, path), results in rounds.items():
+        ratios = [own[0] / peer[0] for own, peer in zip(results, rounds[name, "/conversation/sync"], strict=True)]
+        columns = ratios, [cpu for cpu, _ in results], [latency for _, latency in results]
+        print(display.row([name, path, *map(display.spread, columns)]), flush=True)
+
+
 def scanned_count(running: launch.Running) -> float:
     metrics = launch.get(f"http://{running.start.nodes[0].settings['WK_MANAGER_ADDR']}/metrics")
     return sum(float(line.split()[-1]) for line in metrics.splitlines() if line.startswith("jindou_search_scanned_total"))
@@ -145,7 +197,7 @@ def measure_isolation(store: Store) -> None:
 
 
 def main() -> None:
-    benchmarks = {"history": measure_history, "search": measure_search, "isolation": measure_isolation}
+    benchmarks = {"history": measure_history, "sync": measure_sync, "search": measure_search, "isolation": measure_isolation}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", type=launch.found, help="the server")
     parser.add_argument("--only", action="append", choices=benchmarks, help="run only this benchmark; may be repeated")

@@ -49,7 +49,7 @@ pub use self::{
     },
     backend::{
         plugin::install::{PLUGIN_CHUNK_SIZE, PLUGIN_SIZE_MAX, PLUGIN_TOO_LARGE, is_plugin_name},
-        webhook::{OfflineEvent, notify_body, status_body},
+        webhook::{OfflineEvent, changed_body, notify_body, status_body},
     },
     backup::{
         BackupIntegrity, BackupSchedule, BackupStatus, BackupSummary, Backups,

@@ -123,8 +123,6 @@ pub struct ApiSettings {
     pub uid_size_max: usize,
     /// The longest channel ID, in bytes (the same as the core's).
     pub id_size_max: usize,
-    /// `messageIdstrOn`: send responses also include the message ID as a string.
-    pub id_strings_on: bool,
     /// `peerChannelIdOn`: a message of a person channel names the reader's peer as its channel.
     pub peer_channel_id_on: bool,
     /// The time between retention passes.
@@ -202,7 +200,6 @@ impl Default for ApiSettings {
             command_sync_off: false,
             uid_size_max: 4096,
             id_size_max: 8192,
-            id_strings_on: false,
             peer_channel_id_on: false,
             retention_interval_ms: 600_000,
             encryption_off: false,

@@ -4,6 +4,7 @@ import { build } from 'esbuild';
 import fs from 'node:fs';
 import path from 'node:path';
 import { fileURLToPath } from 'node:url';
+import ts from 'typescript';
 
 process.chdir(path.dirname(fileURLToPath(import.meta.url)));
 
@@ -60,7 +61,14 @@ async function files(page) {
   return [...made].map(([name, bytes]) => [path.join(page, name), bytes]);
 }
 
-const made = new Map((await Promise.all(PAGES.map(files))).flat());
+/** The sync client that apps download from the client API: its source, and JavaScript that keeps the comments. */
+function client() {
+  const source = fs.readFileSync('src/client/sync.ts');
+  const script = ts.transpile(source.toString(), { target: ts.ScriptTarget.ES2022, module: ts.ModuleKind.ES2022 });
+  return [['client/sync.ts', source], ['client/sync.js', Buffer.from(script)]];
+}
+
+const made = new Map([...(await Promise.all(PAGES.map(files))).flat(), ...client()]);
 
 if (process.argv.includes('--check')) {
   const there = fs.readdirSync('dist', { recursive: true }).filter((name) => fs.statSync(path.join('dist', name)).isFile());

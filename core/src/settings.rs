@@ -113,6 +113,8 @@ pub struct Settings {
     pub status_webhook_on: bool,
     /// Whether changes raise `msg.changed` events.
     pub change_webhook_on: bool,
+    /// Whether `msg.offline` events carry unread totals.
+    pub unread_webhook_on: bool,
     /// The size limit of each Raft group's webhook queue. The oldest events are dropped first.
     pub webhook_queue_size_max: u64,
     /// How long undelivered webhook events are retained.
@@ -127,6 +129,8 @@ pub struct Settings {
     pub hook_fail_open: ChannelTypeSet,
     /// The commands that clients may send to the channels that this node leads.
     pub client_commands: ClientCommands,
+    /// The channel types that clients may send to, among the channels that this node leads.
+    pub client_channel_types: ChannelTypeSet,
     /// Enables message tracing ([`crate::effect::Effect::Trace`]).
     pub traces: bool,
     /// Messages that this node stores as a leader expire according to their `expire` field.
@@ -209,6 +213,7 @@ impl Default for Settings {
             webhook_flags: 0,
             status_webhook_on: false,
             change_webhook_on: false,
+            unread_webhook_on: false,
             webhook_queue_size_max: 16 << 20,
             webhook_retention_ms: 24 * 3_600_000,
             has_datasource: false,
@@ -216,6 +221,7 @@ impl Default for Settings {
             hook_ms: 6_250,
             hook_fail_open: ChannelTypeSet::default(),
             client_commands: ClientCommands::All,
+            client_channel_types: ChannelTypeSet::ALL,
             traces: false,
             expire_on: false,
         }

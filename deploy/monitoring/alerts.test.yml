@@ -643,3 +643,40 @@ tests:
             exp_annotations:
               summary: A send that is retried within a minute may be stored twice.
               runbook_url: docs/operate/troubleshooting.md#deduplicationwindowshort
+
+  - interval: 1m
+    input_series:
+      - { series: 'jindou_client_api_requests_total{instance="bad",route="/sync",status="200"}', values: '0+64x15' }
+      - { series: 'jindou_client_api_requests_total{instance="bad",route="/sync",status="429"}', values: '0+30x15' }
+      - { series: 'jindou_client_api_requests_total{instance="bad",route="other",status="503"}', values: '0+6x15' }
+      - { series: 'jindou_client_api_requests_total{instance="bad",route="/health",status="200"}', values: '0+100x15' }
+      - { series: 'jindou_client_api_requests_total{instance="ok",route="/sync",status="200"}', values: '0+76x15' }
+      - { series: 'jindou_client_api_requests_total{instance="ok",route="/sync",status="429"}', values: '0+20x15' }
+      - { series: 'jindou_client_api_requests_total{instance="ok",route="other",status="503"}', values: '0+4x15' }
+      - { series: 'jindou_client_api_requests_total{instance="ok",route="/health",status="503"}', values: '0+100x15' }
+      - { series: 'jindou_client_api_request_seconds_bucket{instance="bad",le="1.048576"}', values: '0+94x15' }
+      - { series: 'jindou_client_api_request_seconds_count{instance="bad"}', values: '0+100x15' }
+      - { series: 'jindou_client_api_request_seconds_bucket{instance="ok",le="1.048576"}', values: '0+96x15' }
+      - { series: 'jindou_client_api_request_seconds_count{instance="ok"}', values: '0+100x15' }
+    alert_rule_test:
+      - alertname: ClientApiFails
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: More than 5% of client API requests get 503.
+              runbook_url: docs/operate/troubleshooting.md#clientapifails
+      - alertname: ClientApiRateLimited
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: More than 25% of client API requests get 429.
+              runbook_url: docs/operate/troubleshooting.md#clientapiratelimited
+      - alertname: ClientApiSlow
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations:
+              summary: More than 5% of client API requests take over a second.
+              runbook_url: docs/operate/troubleshooting.md#clientapislow

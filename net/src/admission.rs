@@ -13,11 +13,15 @@ use std::{
 
 use jindou_core::protocol::cidr::{CidrSet, client_prefix};
 
+use crate::idle_list::IdleList;
+
 /// Minimum interval between warnings about the same limit.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// Idle connections that are closed when a new one gets a reserved descriptor.
+const FD_EVICTION_COUNT: usize = 32;
 
 /// Enforces a node's connection limits. Shared by all shards, because SO_REUSEPORT spreads one
-/// address's connections across them. Accessed only on accept and close. Cheap to clone.
+/// address's connections across them. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Admission(Arc<Inner>);
 
@@ -28,6 +32,8 @@ struct Inner {
     descriptors: FdLimit,
     total: AtomicUsize,
     by_address: Mutex<HashMap<IpAddr, usize>>,
+    /// Locked before `by_address`.
+    idle: Mutex<IdleList>,
     /// When each kind of rejection was last logged.
     last_logged: Mutex<HashMap<AdmissionError, Instant>>,
 }
@@ -107,6 +113,7 @@ impl Admission {
             descriptors,
             total: AtomicUsize::new(0),
             by_address: Mutex::default(),
+            idle: Mutex::default(),
             last_logged: Mutex::default(),
         }))
     }
@@ -116,10 +123,14 @@ impl Admission {
         self.0.total.load(Ordering::Relaxed)
     }
 
-    /// Acquires a permit. At a limit, logs a rate-limited warning and returns `None`.
+    pub(crate) fn idle(&self) -> MutexGuard<'_, IdleList> {
+        lock(&self.0.idle)
+    }
+
+    /// Acquires a permit. At a limit, evicts an idle connection, or else logs a rate-limited warning
+    /// and returns `None`.
     pub(crate) fn admit(&self, socket: &impl AsRawFd, address: IpAddr) -> Option<Permit> {
-        let taken = self.try_acquire(socket.as_raw_fd(), address);
-        taken.map_err(|rejection| self.0.log_rejection(rejection, address)).ok()
+        self.0.with_eviction(address, || self.try_acquire(socket.as_raw_fd(), address))
     }
 
     /// Like a connection from `address`, but without a socket: for a request that a proxy forwards.
@@ -160,8 +171,11 @@ impl Permit {
     /// Counts the connection against the client address reported by a proxy. Logs and returns
     /// `false` if that address is at its limit.
     pub(crate) fn count_for(&mut self, client: IpAddr) -> bool {
-        let counted = self.count(client);
-        counted.map_err(|rejection| self.inner.log_rejection(rejection, client)).is_ok()
+        Arc::clone(&self.inner).with_eviction(client, || self.count(client)).is_some()
+    }
+
+    pub(crate) fn address(&self) -> Option<IpAddr> {
+        self.address.as_deref().copied()
     }
 
     fn count(&mut self, address: IpAddr) -> Result<(), AdmissionError> {
@@ -182,6 +196,31 @@ impl Permit {
 }
 
 impl Inner {
+    /// Retries, because another shard may take the room that an eviction made.
+    fn with_eviction<T>(
+        &self,
+        address: IpAddr,
+        mut acquire: impl FnMut() -> Result<T, AdmissionError>,
+    ) -> Option<T> {
+        let evict = |address| lock(&self.idle).evict(address);
+        let rejection = loop {
+            match acquire() {
+                Ok(acquired) => return Some(acquired),
+                Err(AdmissionError::Total(_)) if evict(None) => {}
+                Err(AdmissionError::Address(_)) if evict(Some(client_prefix(address))) => {}
+                Err(rejection) => break rejection,
+            }
+        };
+        // This connection cannot change its descriptor, but the next ones get the freed ones.
+        if matches!(rejection, AdmissionError::Descriptors(_)) {
+            for _ in 0..FD_EVICTION_COUNT {
+                evict(None);
+            }
+        }
+        self.log_rejection(rejection, address);
+        None
+    }
+
     fn log_rejection(&self, rejection: AdmissionError, address: IpAddr) {
         let now = Instant::now();
         let mut last_logged = lock(&self.last_logged);
@@ -217,6 +256,8 @@ impl Drop for Permit {
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use std::{io::Read as _, os::unix::net::UnixStream};
 
     use super::*;
 
@@ -267,6 +308,18 @@ mod tests {
         assert!(admission.try_acquire(3, ip("203.0.113.7")).is_err());
         drop(held);
         assert!(admission.try_acquire(3, ip("203.0.113.7")).is_ok());
+    }
+
+    #[test]
+    fn lack_of_descriptors_closes_idle_connections() {
+        let (idle, mut peer) = UnixStream::pair().unwrap();
+        let descriptors = FdLimit { limit: 1, reserved: 0 };
+        let admission = Admission::with_fd_limit(descriptors, 0, PerAddressLimit::default());
+        let permit = admission.try_acquire(0, ip("10.0.0.1")).unwrap();
+        let key = admission.idle().push(idle.as_raw_fd(), permit);
+        assert!(admission.admit(&peer, ip("10.0.0.2")).is_none());
+        assert!(admission.idle().remove(key).is_none());
+        assert_eq!((peer.read(&mut [0]).unwrap(), admission.count()), (0, 0));
     }
 
     #[test]

@@ -124,6 +124,8 @@ pub struct Counters {
     pub http_accepted: Counter,
     /// Gauge: HTTP connections open.
     pub http_open: Counter,
+    /// Gauge: those on public listeners.
+    pub public_http_open: Counter,
     pub http_requests: Counter,
     /// Time from the headers of a request to its response being ready.
     pub http_durations: AtomicHistogram,

@@ -22,6 +22,7 @@ mod admission;
 mod client;
 mod counters;
 mod http;
+mod idle_list;
 pub mod link;
 mod listener;
 mod mesh;

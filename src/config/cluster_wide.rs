@@ -16,7 +16,7 @@ use super::{
 /// Prefixes of the keys that decide how the cluster behaves, whichever node handles a request.
 /// The control plane compares the replica count itself, because its default depends on the members.
 const SHARED: &str = "profile tokenAuthOn managerUID managerToken clientJwt. customerService. \
-    clientApi.deviceFlags clientApi.editTime clientApi.recallTime disable jsonrpcDialect \
+    clientApi.deviceFlags clientApi.editTime clientApi.recallTime disable jsonrpcDialect clientChannelTypes \
     clientCommands messageIdstrOn peerChannelIdOn whitelistOffOfPerson conversation. auth.users \
     jwt.secret jwt.expire jwt.issuer webhook. channel. agent. datasource. hooks. plugin.required \
     cluster.healAfter limits.connectionPerUserMax limits.sendRatePerChannelMax \

@@ -103,7 +103,7 @@ keys! {
         MANAGER_TOKEN = text("managerToken", "", "required in the token header of every API request except health checks; empty: no API authentication, or a generated token with profile: closed").secret().security();
         PREVIOUS_MANAGER_TOKEN = text("previousManagerToken", "", "also accepted while managerToken is rotated").secret().security();
         CORS_ORIGINS = list("corsOrigins", "*", "browser origins allowed to call the HTTP API, such as https://app.example.com; *: all").closed("").security();
-        TRUSTED_PROXIES = list("trustedProxies", "", "addresses or CIDR blocks of reverse proxies trusted to send a PROXY header, X-Forwarded-For or X-Real-IP; empty: loopback, link-local and private addresses").security();
+        TRUSTED_PROXIES = list("trustedProxies", "", "addresses or CIDR blocks of reverse proxies trusted to send a PROXY header, X-Forwarded-For or X-Real-IP; empty: loopback, link-local and private addresses, and 100.64.0.0/10").security();
         CLIENT_JWT_KEYS = text("clientJwt.keys", "", "PEM file, JWKS file or https JWKS URL for verifying JWTs that clients present instead of a stored token; makes tokenAuthOn default to true").security();
         CLIENT_JWT_ISSUER = text("clientJwt.issuer", "", "required iss claim; empty: any issuer").security();
         CLIENT_JWT_AUDIENCE = list("clientJwt.audience", "", "accepted values of the aud claim, as a list or separated by commas; empty: tokens with an audience are rejected").security();
@@ -125,9 +125,10 @@ keys! {
         DISABLE_ENCRYPTION = flag("disableEncryption", CORE.encryption_off, "disable payload encryption; most SDKs do not support this").security();
         DISABLE_JSON_RPC = flag("disableJSONRPC", CORE.json_off, "reject JSON-RPC on the client ports").security();
         JSON_RPC_DIALECT = key("jsonrpcDialect", Kind::Choice(&["v2", "v3"]), "v2", "JSON-RPC output format, unless the WebSocket URL selects one; Easy Android and Easy iOS need v3");
+        CLIENT_CHANNEL_TYPES = list("clientChannelTypes", "*", "channel types that clients may send to, such as [1, 2], or none; others get reason 23; *: all, including types 3, 6 and 11, to which anyone may send; identical on all nodes").security();
         CLIENT_COMMANDS = list("clientCommands", "*", "cmd names of the commands (payload type 99) that clients may send; none: no command; *: all, so that users can forge the server's notifications; identical on all nodes").security();
         DISABLE_CMD_SYNC = flag("disableCMDMessageSync", API.command_sync_off, "/message/sync and /message/syncack return an empty success response");
-        ID_STRINGS_ON = flag("messageIdstrOn", CORE.id_strings_on, "add message_idstr to /message/send responses and EVENTs, because JavaScript rounds the numeric message_id");
+        ID_STRINGS_ON = flag("messageIdstrOn", CORE.id_strings_on, "add message_idstr to EVENTs, because JavaScript rounds the numeric message_id");
         PEER_CHANNEL_ID_ON = flag("peerChannelIdOn", API.peer_channel_id_on, "in person channels, history, lookups and conversations return the reader's peer as channel_id, which JS SDK 1.4 requires; false: the receiver");
         ALLOW_LIST_OFF = flag("whitelistOffOfPerson", CORE.person_allow_off, "true: person channels ignore allow lists").security();
         _ = time("connIdleTime", core_field!(idle_ms), s(1), s(30 * DAY), "idle timeout: close a session that sends nothing for this long");

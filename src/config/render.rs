@@ -53,7 +53,7 @@ pub fn example() -> String {
          #\n\
          # Environment variables override this file: cluster.nodeId is WK_CLUSTER_NODEID.\n\
          # A secret can be read from a file: WK_MANAGERTOKEN_FILE=/run/secrets/token.\n\
-         # Keys are case-insensitive. An empty string or 0 selects the default.\n\
+         # Keys are case-insensitive. An empty string selects the default, and so does 0 unless it is described.\n\
          # Durations: 500ms, 60s, 2h, 30d. Sizes: bytes, or 64KiB, 4MiB, 1GiB.\n\
          # Lists: YAML lists or space-separated strings.\n",
     );

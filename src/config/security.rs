@@ -1,6 +1,6 @@
 //! Warnings about insecure settings, and the requirements of `profile: closed` (docs/operate/security.md).
 
-use jindou_core::protocol::command::ClientCommands;
+use jindou_core::{model::hook::ChannelTypeSet, protocol::command::ClientCommands};
 
 use super::{Config, ConfigError, ManagerUser, Tls, keys, parsing::reader::DisplayValue};
 
@@ -38,6 +38,7 @@ impl Config {
                 "customerService.visitorsOn is true",
             ),
             (admission.client_commands == ClientCommands::All, "clientCommands is *"),
+            (admission.client_channel_types == ChannelTypeSet::ALL, "clientChannelTypes is *"),
             (admission.origins.iter().any(|origin| origin == "*"), "corsOrigins is *"),
             (manager_on && self.metrics.is_open(listen), "metrics.token is not set"),
             (listen.demo.is_some(), "demo.on is true"),
@@ -70,7 +71,7 @@ impl Config {
         match effective {
             Some(DisplayValue::Many(blocks)) if !blocks.is_empty() => blocks.join(", "),
             _ => {
-                "any loopback, private or link-local address (trustedProxies is not set)".to_owned()
+                "any loopback, private, link-local or 100.64.0.0/10 address (trustedProxies is not set)".to_owned()
             }
         }
     }

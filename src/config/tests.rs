@@ -115,6 +115,41 @@ fn zero_means_unset_except_for_booleans() {
 }
 
 #[test]
+fn every_documented_zero_takes_effect() {
+    let allows_zero = |key: &keys::Key| match key.kind {
+        keys::Kind::Int(0, _) => true,
+        keys::Kind::Int(..) | keys::Kind::Bytes(..) | keys::Kind::Time(..) => {
+            key.description.split([' ', ':', ';', ',']).any(|word| word == "0")
+        }
+        keys::Kind::Text | keys::Kind::Choice(_) | keys::Kind::Bool | keys::Kind::List => false,
+    };
+    for key in keys::ALL.iter().filter(|key| allows_zero(key)) {
+        // A zero that selects another default causes a warning.
+        assert_eq!(warnings_of(&config("", &[(&key.env_var(), "0")])), [""; 0], "{}", key.name);
+        assert_eq!(key.closed_default, None, "{}", key.name);
+    }
+    assert_eq!(config("search: {scanMax: 0}", &[]).messaging.search_scan_max, 0);
+}
+
+#[test]
+fn client_channel_types_are_numbers_or_one_keyword() {
+    let read = |list: &str| {
+        let config = config(&format!("clientChannelTypes: {list}"), &[]);
+        Vec::from_iter(
+            (0..=255).filter(|kind| config.admission.client_channel_types.contains(*kind)),
+        )
+    };
+    assert_eq!(["'*'", "none", "0"].map(|list| read(list).len()), [256, 0, 1]);
+    for list in ["[1, 2]", "2 1", "'1,2'", "'1, 2'"] {
+        assert_eq!(read(list), [1, 2]);
+    }
+    for invalid in ["[]", "256", "group", "[1, '*']", "[1, none]"] {
+        let error = config_error(&format!("clientChannelTypes: {invalid}"), &[]);
+        assert!(error.to_lowercase().contains("clientchanneltypes"), "{invalid}: {error}");
+    }
+}
+
+#[test]
 fn invalid_values_warn_and_fall_back() {
     let c = config(
         "conversation: {systemOn: maybe, on: maybe}\nconnIdleTime: 60\nlogger: {level: 9}\nlimits: {uidMax: 1MiB}\nmode: production\naddr: [a]",
@@ -414,9 +449,7 @@ fn g20_unimplemented_settings_warn_unless_default() {
 
 #[test]
 fn describes_trusted_proxies() {
-    assert!(
-        config("", &[]).describe_trusted_proxies().contains("any loopback, private or link-local")
-    );
+    assert!(config("", &[]).describe_trusted_proxies().contains("link-local or 100.64.0.0/10"));
     let some = config("trustedProxies: [10.0.0.7, 10.1.0.0/16]", &[]);
     assert!(
         some.describe_trusted_proxies().ends_with("10.0.0.7, 10.1.0.0/16"),
@@ -440,7 +473,7 @@ fn insecure_settings_warn() {
         assert!(warnings.iter().any(|d| d.starts_with(words)), "{words}: {warnings:?}");
     }
     let all = "managerToken: t\ntokenAuthOn: true\nauth: {users: ['a:b:*']}\ndemo: {on: false}\nclientTls: gateway\n\
-               corsOrigins: https://a\nmetrics: {token: t}\nclientCommands: none";
+               corsOrigins: https://a\nmetrics: {token: t}\nclientCommands: none\nclientChannelTypes: 1";
     let warnings = config(all, &[]).insecure_settings();
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     assert_eq!(warnings[0], "customerService.visitorsOn is true");
@@ -469,8 +502,9 @@ fn client_commands_are_names_or_one_keyword() {
 #[test]
 fn closed_profile_sets_overridable_defaults() {
     let c = config("profile: closed\nclientTls: gateway", &[]);
-    // Only the application knows which commands its clients need.
-    assert_eq!((warnings_of(&c), c.insecure_settings()), (Vec::new(), vec!["clientCommands is *"]));
+    // Only the application knows which commands and channel types its clients need.
+    let insecure = vec!["clientCommands is *", "clientChannelTypes is *"];
+    assert_eq!((warnings_of(&c), c.insecure_settings()), (Vec::new(), insecure));
     assert!(c.admission.token_auth && c.admission.generates_manager_token);
     assert!(c.admission.visitors_suffix.is_none() && c.admission.origins.is_empty());
     assert!(c.manager_users.is_empty() && c.listen.demo.is_none());
@@ -485,7 +519,7 @@ fn closed_profile_sets_overridable_defaults() {
         (c.manager_users.len(), c.admission.origins.as_slice()),
         (1, &["https://a.b".to_owned()][..])
     );
-    assert_eq!(c.insecure_settings().len(), 4, "{:?}", c.insecure_settings());
+    assert_eq!(c.insecure_settings().len(), 5, "{:?}", c.insecure_settings());
 }
 
 #[test]

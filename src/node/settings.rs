@@ -62,6 +62,7 @@ pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
         encryption_off: !admission.encryption,
         json_off: !admission.json_rpc,
         json_dialect: admission.json_dialect,
+        client_channel_types: admission.client_channel_types,
         client_commands: admission.client_commands.clone(),
         id_strings_on: config.messaging.id_strings,
         person_allow_off: !admission.person_allow_list,
@@ -79,6 +80,7 @@ pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
         webhook_flags: subscriptions,
         status_webhook_on: status,
         change_webhook_on: changes,
+        unread_webhook_on: config.integrations.webhook_unread,
         webhook_queue_size_max: config.integrations.webhook_outbox_max
             / u64::from(layout.group_count),
         has_datasource: config.integrations.datasource.is_some(),
@@ -184,7 +186,6 @@ pub(super) fn api(config: &Config) -> ApiSettings {
         uid_size_max: config.core.uid_size_max,
         id_size_max: config.core.channel_id_size_max,
         encryption_off: !admission.encryption,
-        id_strings_on: config.messaging.id_strings,
         peer_channel_id_on: config.messaging.peer_channel_id,
         retention_interval_ms: ms(config.retention.interval),
         uids_per_request_max: config.limits.members_per_request_max,
@@ -386,7 +387,7 @@ batch: {sizeMax: 32KiB}
         assert_eq!((api.manager_token.as_str(), api.manager_on), ("key", false));
         assert_eq!((api.uid_size_max, api.id_size_max), (100, 200));
         assert_eq!((api.uids_per_request_max, api.conversation_count_max), (10, 77));
-        assert!(api.system_conversations_on && api.encryption_off && api.id_strings_on);
+        assert!(api.system_conversations_on && api.encryption_off);
         assert!(api.command_sync_off && api.peer_channel_id_on);
         assert_eq!(api.retention_interval_ms, 120_000, "capped by purgeTime");
         assert!(api.prometheus_on && api.loki_on && api.trace_on && !api.stress_on);

@@ -1,7 +1,7 @@
 // Two people chat through the demo page, each in a browser context of their own; see README.md here.
 'use strict';
 const assert = require('node:assert/strict');
-const { ask, complainedOnlyOf, holds, payload, Person, post, run, say } = require('./person.js');
+const { ask, complainedOnlyOf, holds, insist, payload, Person, post, run, say } = require('./person.js');
 
 const GROUP = 'club';
 
@@ -107,7 +107,7 @@ async function pictureAndStream(ann, bob, chat) {
 
   const answer = { from_uid: 'ann', channel_id: 'bob', channel_type: 1, client_msg_no: 'answer' };
   const event = (event_id, event_type, payload) => post('/message/event', { ...answer, event_id, event_type, payload });
-  await post('/message/send', { ...answer, is_stream: 1, header: { red_dot: 1 }, payload: payload('') });
+  await post('/message/send', { ...answer, is_stream: 1, setting: 128, header: { red_dot: 1 }, payload: payload('') });
   await event('1', 'stream.delta', { kind: 'text', delta: 'Forty' });
   await bob.reads([...chat, 'Forty']);
   // A page that is opened in the middle goes on with what is there.
@@ -260,7 +260,6 @@ async function killedNode(ann, bob, chat) {
     assert.deepEqual([newest.channel_id, newest.unread], ['ann', 0]);
   });
 
-  // The pages learn of this edit when they reconnect.
   chat[0] = 'edited without a notification';
   await editByApi(1, chat[0]);
   await ask('kill');
@@ -274,6 +273,28 @@ async function killedNode(ann, bob, chat) {
   await ann.send(written[2]);
   await bob.reads([...chat, ...written]);
   say('held: nothing is lost when the node dies');
+}
+
+async function pinsClearingAndRestore(ann, bob) {
+  const [chat, all] = [{ login_uid: 'bob', channel_id: 'ann', channel_type: 1, notify: 1 }, await bob.texts()];
+  const { messages: [last] } = await insist('/channel/messagesync', { ...chat, limit: 1 });
+  await ask('backup');
+  await post('/message/pinned', { ...chat, message_id: last.message_idstr, is_pinned: 1 });
+  for (const person of [ann, bob]) await person.line(all.at(-1)).getByText('pinned').waitFor();
+  await post('/message/offset', { ...chat, message_seq: last.message_seq });
+  await bob.reads([]);
+  await bob.entry('ann').waitFor({ state: 'detached' });
+  await ann.send('lost in the restore');
+  await bob.reads(['lost in the restore']);
+  await ann.reads([...all, 'lost in the restore']);
+  say('held: pins and cleared history');
+
+  await ask('restore');
+  for (const person of [ann, bob]) await person.reads(all);
+  assert.equal(await ann.page.locator('.pinned').count(), 0);
+  await ann.send('after the restore');
+  for (const person of [ann, bob]) await person.reads([...all, 'after the restore']);
+  say('held: a restore replaces the cache');
 }
 
 async function onlyOwnHosts(people) {
@@ -305,6 +326,7 @@ async function main(browser, people) {
   await search(bob, phone);
   complainedOnlyOf(people);
   await killedNode(ann, bob, chat);
+  await pinsClearingAndRestore(ann, bob);
   // A node that has just begun may refuse for a moment.
   complainedOnlyOf(people, /server responded with a status/);
   await onlyOwnHosts(people);

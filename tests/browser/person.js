@@ -153,11 +153,14 @@ class Person {
 }
 
 async function post(path, body) {
-  const reply = await fetch(api + path, { method: 'POST', body: JSON.stringify(body) });
+  const reply = await fetch(api + path, { method: 'POST', headers: { token: process.env.WK_MANAGERTOKEN ?? '' }, body: JSON.stringify(body) });
   const text = await reply.text();
   assert.equal(reply.status, 200, `${path}: ${text}`);
   return JSON.parse(text);
 }
+
+/** Repeats an idempotent request until it succeeds, as during a failover. */
+const insist = (path, body) => holds(path, () => post(path, body));
 
 const payload = (content) => Buffer.from(JSON.stringify({ type: 1, content })).toString('base64');
 
@@ -194,4 +197,4 @@ const run = (main) => inBrowser(main).then(() => process.exit(0), (error) => {
   process.exit(1);
 });
 
-module.exports = { ask, complainedOnlyOf, holds, payload, Person, post, run, say };
+module.exports = { ask, complainedOnlyOf, holds, insist, payload, Person, post, run, say };

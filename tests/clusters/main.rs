@@ -31,6 +31,7 @@ mod scheduled_backups;
 mod search;
 mod send_costs;
 mod shards;
+mod sync;
 mod upgrade;
 mod upgrade_hold;
 mod verify;

@@ -13,6 +13,7 @@ NULL = "v2 answers null for an empty list of system accounts"
 BREAKDOWN = "v2 does not answer for a slot any more, or has lost what it took for a channel: both began anew"
 DELETION = "v2's deletion of conversations: pending rows, cached rows, a bound of one less (docs/concepts/conversations.md#deletion)"
 OUTSIDER = "v2 returns conversations and command messages to outsiders (docs/operate/security.md#who-can-read-a-channel)"
+ID_STRINGS = "v2 has no string IDs in /message/send and /channel/whitelist"
 USELESS = "v2's lists of personal channels make conversations of plain uids"
 
 
@@ -113,4 +114,16 @@ def pushes(only_ours, only_theirs):
     return set()
 
 
-REPAIRS = [null, never_used, useless_rows, outsiders, underflow, deletion, headers]
+def id_strings(call, ours, theirs, world, reasons):
+    path, body = getattr(call, "path", "").split("?")[0], theirs[1] if isinstance(theirs, (tuple, list)) and len(theirs) == 2 else None
+    if path == "/message/send" and isinstance(body, dict) and "data" in body:
+        body["data"]["message_idstr"] = body["data"]["message_id"]
+        reasons.add(ID_STRINGS)
+    if path == "/channel/whitelist" and isinstance(body, list):
+        for row in body:
+            row["id_str"] = row["id"]
+            reasons.add(ID_STRINGS)
+    return theirs
+
+
+REPAIRS = [id_strings, null, never_used, useless_rows, outsiders, underflow, deletion, headers]

@@ -1,7 +1,7 @@
 """What differs between two servers by nature (ids, times) taken out of their answers."""
 import base64, re, time
 
-IDS = {"message_id", "message_idstr", "conn_id", "id"}
+IDS = {"message_id", "message_idstr", "conn_id", "id", "id_str"}
 TIMES = {"timestamp", "version", "created_at", "updated_at", "occurred_at", "created_at_format", "updated_at_format"}
 GENERATED = re.compile(r"[0-9a-f]{32}0")
 

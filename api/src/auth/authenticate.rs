@@ -157,6 +157,18 @@ impl ApiState {
         }
     }
 
+    /// [`client_ip`], with a warning about a proxy whose users all count as one client.
+    pub(crate) fn client_address(&self, request: &HttpRequest) -> IpAddr {
+        let (peer, trusted) = (request.peer.ip(), &self.settings.login.trusted_proxies);
+        if !trusted.contains(peer)
+            && request.headers.contains_key(FORWARDED_FOR)
+            && self.rejection_log.borrow_mut().should_warn(FORWARDED_FOR, self.node.now().mono_ms)
+        {
+            tracing::warn!(%peer, "ignoring X-Forwarded-For; peer is not in trustedProxies");
+        }
+        client_ip(request, trusted)
+    }
+
     /// Whether the request comes from a local process other than a browser or a reverse proxy that
     /// sets forwarding headers. Always false if a manager token is set.
     fn is_local(&self, request: &HttpRequest) -> bool {

@@ -12,6 +12,7 @@ pub(crate) mod message;
 pub(crate) mod plugin;
 pub(crate) mod room;
 pub(crate) mod stream;
+pub(crate) mod sync;
 pub(crate) mod system_routes;
 pub(crate) mod tag;
 pub(crate) mod user;

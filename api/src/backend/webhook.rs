@@ -7,12 +7,14 @@ use flate2::{Compression, write::GzEncoder};
 use jindou_core::model::{
     id::{Name, NodeId},
     message::{Message, SharedMessage},
+    webhook_event::ChangeRecord,
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
     backend::message::object::MessageJson,
-    json::{Base64, is_zero, to_json},
+    json::{Base64, Quoted, is_zero, to_json},
 };
 
 /// msg.notify: messages as history shows them.
@@ -27,8 +29,36 @@ pub fn status_body(items: &[Name]) -> Bytes {
     to_json(&items)
 }
 
-#[derive(Serialize)]
-struct OfflineJson<'a> {
+/// An item of the `msg.changed` webhook.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MessageChange")]
+pub(crate) struct ChangeJson<'a> {
+    change: u64,
+    channel_id: &'a str,
+    channel_type: u8,
+    kind: &'static str,
+    login_uid: &'a str,
+    message_idstr: Quoted,
+    message_seq: u64,
+}
+
+/// msg.changed: the changes, without their content.
+pub fn changed_body(records: &[&ChangeRecord]) -> Bytes {
+    to_json(&Vec::from_iter(records.iter().map(|record| ChangeJson {
+        change: record.event.counter,
+        channel_id: &record.channel.id,
+        channel_type: record.channel.kind,
+        kind: record.kind().unwrap_or_default(),
+        login_uid: &record.event.actor,
+        message_idstr: Quoted(record.event.message_id),
+        message_seq: record.event.seq,
+    })))
+}
+
+/// The body of the `msg.offline` webhook.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "OfflineMessage")]
+pub(crate) struct OfflineJson<'a> {
     #[serde(flatten)]
     message: MessageJson<'a>,
     to_uids: &'a [&'a str],

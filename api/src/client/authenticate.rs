@@ -1,6 +1,6 @@
 //! Authentication of a request by its headers (docs/reference/client-api.md#authentication).
 
-use std::net::IpAddr;
+use std::{hash::BuildHasher as _, net::IpAddr};
 
 use http::{HeaderMap, HeaderName, header::AUTHORIZATION};
 use jindou_core::{
@@ -64,6 +64,9 @@ pub(crate) async fn authenticate(
     let Some(Presented { uid, device_flag, token }) = presented else {
         return Err(deny(Denial::Unauthenticated));
     };
+    // With the token, so that a stranger cannot occupy the user's window.
+    let hash = settings.limits.hasher.hash_one((&uid, token));
+    let _own = api.admission.admit_credentials(now_ms, hash).await.map_err(ApiError::Rejected)?;
     let _reservation = api.admit_client(uid.len() + token.len(), false).await?;
     let uid = Name::from(uid);
     let credentials = Credentials::new(uid.clone(), device_flag, token.into(), flags.is_some());

@@ -138,7 +138,10 @@ impl Grant {
                 streams.iter().all(|key| has_commands(&key.channel))
             }
             (Rule::Edit, Request::Moderate(message)) => is_own(&message.from),
-            // The scan checks each channel itself.
+            // These check each channel themselves.
+            (Rule::Conversations, Request::Query(query)) => {
+                matches!(&**query, Query::Sync(sync) if is_own(&sync.reader))
+            }
             (Rule::Search, Request::Query(query)) => {
                 matches!(&**query, Query::Search(search) if is_own(&search.reader))
             }

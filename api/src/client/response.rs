@@ -9,7 +9,6 @@ use http::{
 };
 use jindou_core::{protocol::reason_code::Code, request::Failure};
 
-use super::BODY_SIZE_MAX;
 use crate::{
     backend::change::error::{invalid, unavailable},
     protocol::{
@@ -22,6 +21,7 @@ use crate::{
 
 /// The route label of unlisted paths, and of requests that were rejected before routing.
 pub(crate) const NO_ROUTE: &str = "other";
+pub(crate) const HEALTH_PATH: &str = "/health";
 
 const COMMON_HEADERS: [(HeaderName, HeaderValue); 3] = [
     (ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*")),
@@ -53,18 +53,19 @@ pub enum ClientRejection {
     Malformed,
 }
 
-impl From<ClientRejection> for ApiError {
-    fn from(rejection: ClientRejection) -> Self {
-        match rejection {
-            ClientRejection::TooLarge => {
-                let text = format!("the body is larger than {BODY_SIZE_MAX} bytes");
-                Self::Coded(ErrorCode::TooLarge, text)
+impl ClientRejection {
+    pub(crate) fn into_error(self, body_size_max: usize) -> ApiError {
+        match self {
+            Self::TooLarge => {
+                let text = format!("the body is larger than {body_size_max} bytes");
+                ApiError::Coded(ErrorCode::TooLarge, text)
             }
-            ClientRejection::Overloaded => Self::Rejected(Rejection::Overload),
-            ClientRejection::SlowReader => {
-                Self::Coded(ErrorCode::RateLimited, "earlier responses are still unread".to_owned())
-            }
-            ClientRejection::Malformed => invalid("the request could not be read"),
+            Self::Overloaded => ApiError::Rejected(Rejection::Overload),
+            Self::SlowReader => ApiError::Coded(
+                ErrorCode::RateLimited,
+                "earlier responses are still unread".to_owned(),
+            ),
+            Self::Malformed => invalid("the request could not be read"),
         }
     }
 }

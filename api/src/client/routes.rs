@@ -1,7 +1,7 @@
 //! The routes of the client API, each with its authorization rule.
 
 use crate::{
-    backend::{change, conversation, message},
+    backend::{change, conversation, message, sync},
     route_spec::{RouteSpec, post, routes},
     search::{self, SearchBody, SearchResponse},
 };
@@ -43,9 +43,17 @@ pub(crate) struct ClientRoute {
     pub(crate) rule: Rule,
 }
 
+impl ClientRoute {
+    /// The largest request body, in bytes.
+    pub(crate) fn body_size_max(&self) -> usize {
+        if self.spec.path == sync::PATH { sync::BODY_SIZE_MAX } else { super::BODY_SIZE_MAX }
+    }
+}
+
 pub(crate) static TABLE: &[ClientRoute] = {
     use Rule::{Commands, Conversations, Edit, Mark, React, Read, Remove, Search};
     &[
+        route(sync::PATH, Conversations),
         route("/conversation/sync", Conversations),
         route("/message/sync", Commands),
         route("/message/syncack", Commands),

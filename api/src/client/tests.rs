@@ -282,7 +282,7 @@ fn every_route_acts_for_the_user_and_sends_no_unauthorized_channel_request() {
                 Request::Authorized(authorized) => &*authorized.principal.uid == "ann",
                 Request::ReadAs(_) | Request::Streams { .. } => text.contains("g1____cmd"),
                 Request::Summaries { .. } => text.contains("____cmd"),
-                Request::Query(query) => matches!(**query, Query::Search(_)),
+                Request::Query(query) => matches!(**query, Query::Search(_) | Query::Sync(_)),
                 Request::Conversations { .. }
                 | Request::CommandConversations { .. }
                 | Request::MarkFetched { .. }
@@ -328,7 +328,7 @@ fn invalid_channels_and_bodies_reach_no_leader() {
         assert_eq!(outcome(&cluster.serve(as_ann(path, "{"))), "400 invalid_request", "{path}");
         let response = cluster.post(path, &json!({"dry_run": true}));
         assert_eq!(outcome(&response), "400 invalid_request", "{path}");
-        let large = " ".repeat(BODY_SIZE_MAX + 1);
+        let large = " ".repeat(if path == "/sync" { 4 << 20 } else { BODY_SIZE_MAX } + 1);
         assert_eq!(outcome(&cluster.serve(as_ann(path, &large))), "413 too_large", "{path}");
     }
     assert!(cluster.sent.borrow().is_empty());
@@ -501,7 +501,7 @@ fn unread_clear_is_sent_only_when_the_position_moves() {
         ("/conversations/clearUnread", json!({"message_seq": 11}), Some(489)),
         ("/conversations/clearUnread", json!({"message_seq": 10}), None),
         ("/conversations/setUnread", json!({"unread": 2}), Some(2)),
-        ("/conversations/delete", json!({}), None),
+        ("/conversations/delete", json!({"message_seq": 12}), Some(488)),
     ] {
         let cluster = Cluster::new();
         assert_eq!(outcome(&cluster.post(path, &fields)), "200");
@@ -532,8 +532,8 @@ fn user_has_a_burst_a_rate_and_a_concurrency_limit() {
     drop(running);
     assert_eq!((0..200).filter(|_| authorize().is_ok()).count(), 100 - 16);
     let limits = cluster.limits();
-    assert!(limits.acquire("bob", 20, 0).is_ok());
-    assert_eq!((0..200).filter(|_| limits.acquire("ann", 20, 1_000).is_ok()).count(), 20);
+    assert!(limits.acquire("bob", 0, 20, 0).is_ok());
+    assert_eq!((0..200).filter(|_| limits.acquire("ann", 0, 20, 1_000).is_ok()).count(), 20);
 }
 
 #[test]
@@ -573,7 +573,7 @@ fn only_preflights_and_the_document_are_public() {
     assert_eq!(outcome(&preflight), "204");
     assert_eq!(preflight.headers["access-control-max-age"], "7200");
     let document = json_of(&public("GET", "/openapi.json"));
-    assert_eq!(document["paths"].as_object().unwrap().len(), TABLE.len());
+    assert_eq!(document["paths"].as_object().unwrap().len(), TABLE.len() + 1);
     assert_eq!(outcome(&public("GET", HISTORY)), "404 not_found");
     for path in ["/message/send", "/message/pinned", "/user/token", "/messages/", "/%", "/MESSAGES"]
     {

@@ -6,12 +6,16 @@ use super::{
     open_api::{OPEN_API_VERSION, error_response, json_body, response_reference, success},
     schemas::Schemas,
 };
-use crate::route_spec::RouteSpec;
+use crate::{
+    client::response::HEALTH_PATH,
+    health::HealthJson,
+    route_spec::{Ports, RouteSpec, get},
+};
 
 /// Fields of the backend's bodies that this port ignores.
 const IGNORED_FIELDS: &[&str] = &["uid", "login_uid", "notify", "moderate"];
 
-/// Builds the document. Every route is a POST.
+/// Builds the document. Each of `routes` is a POST.
 pub(crate) fn client_document<'a>(
     routes: impl Iterator<Item = &'a RouteSpec>,
     version: &str,
@@ -26,14 +30,24 @@ pub(crate) fn client_document<'a>(
         let operation = json!({
             "operationId": route.id,
             "summary": route.summary,
-            "requestBody": json_body(route, IGNORED_FIELDS),
+            "requestBody": json_body(route, IGNORED_FIELDS, &mut schemas),
             "responses": responses,
         });
         paths.insert(route.path.to_owned(), json!({"post": operation}));
     }
+    let health = get(Ports::Api, HEALTH_PATH, "Whether this node should receive requests")
+        .returns::<HealthJson>("checkHealth");
+    let operation = json!({
+        "operationId": health.id,
+        "summary": health.summary,
+        "security": [],
+        "responses": {"200": success(&health, &mut schemas).1, "503": response_reference("Retry")},
+    });
+    paths.insert(health.path.to_owned(), json!({"get": operation}));
     let rejected = error_response("The request was rejected; see `code`", &mut schemas);
     let mut retry = error_response("Try again later. A change may have been applied", &mut schemas);
-    let retry_after = json!({"description": "Seconds", "schema": {"type": "integer"}});
+    let retry_after =
+        json!({"description": "Seconds", "schema": {"type": "integer", "format": "int32"}});
     retry.insert("headers".to_owned(), json!({"Retry-After": retry_after}));
     let mut schemas = schemas.into_components();
     if let Some(Value::Object(error)) = schemas.get_mut("ErrorBody") {

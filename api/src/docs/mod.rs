@@ -2,13 +2,18 @@
 //! in release mode.
 
 mod client;
+mod descriptions;
+#[cfg(test)]
+mod generator_tests;
 mod open_api;
 mod page;
+mod portable;
 mod schemas;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
+mod webhooks;
 
 use http::{HeaderValue, StatusCode};
 use schemars::JsonSchema;

@@ -6,9 +6,14 @@ use schemars::SchemaGenerator;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::schemas::Schemas;
+use super::{
+    descriptions::describe,
+    schemas::{Schemas, name_of},
+    webhooks::webhooks,
+};
 use crate::{
     auth::Access,
+    json::Field,
     protocol::response::ErrorBody,
     route_spec::{Ports, RouteGroup, RouteSpec, Success, Verb},
 };
@@ -66,6 +71,7 @@ pub(super) fn document(groups: &[RouteGroup], version: &str, token_set: bool) ->
         "info": {"title": "Jindou", "version": version},
         "tags": tags,
         "paths": paths,
+        "x-webhooks": webhooks(&mut schemas),
         "components": {
             "securitySchemes": security_schemes(),
             "responses": responses,
@@ -116,7 +122,11 @@ pub(super) fn response_reference(name: &str) -> Value {
 /// The status and description of a successful response.
 pub(super) fn success(row: &RouteSpec, schemas: &mut Schemas) -> (&'static str, Value) {
     let content = match row.success {
-        Success::Json(schema_of) => json!({"application/json": {"schema": schemas.add(schema_of)}}),
+        Success::Json(schema_of) => {
+            let mut schema = schemas.add(schema_of);
+            schemas.name(&name_of(row, "Response"), &mut schema);
+            json!({"application/json": {"schema": schema}})
+        }
         Success::Media(media) => json!({media: {}}),
         Success::Redirect => return ("301", json!({"description": "Redirect"})),
     };
@@ -167,22 +177,22 @@ fn operation(
         },
         servers: if row.ports == Ports::Manager { vec![manager_port] } else { Vec::new() },
         parameters: parameters(row),
-        body: body(row),
+        body: body(row, schemas),
         security: security(row, token_set),
         responses,
     }
 }
 
-fn body(row: &RouteSpec) -> Option<Value> {
+fn body(row: &RouteSpec, schemas: &mut Schemas) -> Option<Value> {
     if row.is_upload {
         let content = json!({"schema": {"type": "string", "format": "binary"}});
         return Some(json!({"required": true, "content": {"application/octet-stream": content}}));
     }
-    json_body(row, &[])
+    json_body(row, &[], schemas)
 }
 
 /// The JSON request body, without the `omitted` fields.
-pub(super) fn json_body(row: &RouteSpec, omitted: &[&str]) -> Option<Value> {
+pub(super) fn json_body(row: &RouteSpec, omitted: &[&str], schemas: &mut Schemas) -> Option<Value> {
     let body = row.body.as_ref()?;
     let mut example: Value = serde_json::from_str(body.example).unwrap_or_default();
     let mut schema = (body.kind.schema)();
@@ -195,21 +205,28 @@ pub(super) fn json_body(row: &RouteSpec, omitted: &[&str]) -> Option<Value> {
     if let Some(schema) = schema.as_object_mut().filter(|_| !required.is_empty()) {
         schema.insert("required".to_owned(), json!(required));
     }
+    schemas.name(&name_of(row, "Request"), &mut schema);
     let content = json!({"schema": schema, "example": example});
     Some(json!({"required": true, "content": {"application/json": content}}))
 }
 
 fn parameters(row: &RouteSpec) -> Vec<Value> {
     let parameter = |(name, example, form): (&str, &str, Option<String>)| {
-        // The type is inferred from the example.
-        let example: Value = example.parse::<u64>().map_or_else(|_| json!(example), Value::from);
-        json!({
+        // The type is inferred from the example. JavaScript would round a message ID.
+        let (schema, example) = match example.parse::<u64>() {
+            Ok(number) if name == "channel_type" => (u8::schema(), json!(number)),
+            Ok(number) if !name.ends_with("message_id") => (u64::schema(), json!(number)),
+            Ok(_) | Err(_) => (String::schema(), json!(example)),
+        };
+        let mut parameter = json!({
             "name": name,
             "in": if form.is_some() { "path" } else { "query" },
             "required": form.is_some(),
-            "schema": {"type": if example.is_number() { "integer" } else { "string" }},
+            "schema": schema,
             "example": example,
-        })
+        });
+        describe(&name_of(row, "Request"), name, &mut parameter);
+        parameter
     };
     row.parameters().map(parameter).collect()
 }

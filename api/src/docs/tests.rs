@@ -16,18 +16,18 @@ const KEYWORDS: &str = "$ref default description enum format maxItems maxLength 
     minLength minimum nullable pattern required type uniqueItems";
 
 /// By file name. They name no release, so that a new version number changes nothing.
-fn documents() -> [(&'static str, Value); 2] {
+pub(super) fn documents() -> [(&'static str, Value); 2] {
     [
         ("openapi.json", document(GROUPS, "latest", false)),
         ("openapi-client.json", client_document(specs(), "latest")),
     ]
 }
 
-fn values(object: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn values(object: &Value) -> impl Iterator<Item = &Value> {
     object.as_object().into_iter().flat_map(|object| object.values())
 }
 
-fn operations(document: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn operations(document: &Value) -> impl Iterator<Item = &Value> {
     values(&document["paths"]).flat_map(values)
 }
 
@@ -121,13 +121,15 @@ fn schemas_are_valid_in_version_3_0() {
 fn client_document_shares_schemas_and_has_no_user_fields() {
     let [(_, backend), (_, client)] = documents();
     for (name, schema) in client["components"]["schemas"].as_object().unwrap() {
-        assert!(name == "ErrorBody" || backend["components"]["schemas"][name] == *schema, "{name}");
+        let differs = name == "ErrorBody" || name.ends_with("Request");
+        assert!(differs || backend["components"]["schemas"][name] == *schema, "{name}");
     }
-    assert_eq!(operations(&client).count(), specs().count());
+    assert_eq!(operations(&client).count(), specs().count() + 1, "the routes and /health");
     let history = &client["paths"]["/channel/messagesync"]["post"]["requestBody"];
     assert!(!history.to_string().contains("login_uid"), "{history}");
-    let required = &history["content"]["application/json"]["schema"]["required"];
-    assert_eq!(*required, json!(["channel_id", "channel_type"]));
+    let schema = &client["components"]["schemas"]["SyncHistoryRequest"];
+    assert!(schema["properties"].get("login_uid").is_none(), "{schema}");
+    assert_eq!(schema["required"], json!(["channel_id", "channel_type"]));
 }
 
 #[test]
@@ -137,14 +139,13 @@ fn validation_finds_undeclared_missing_and_mistyped_fields() {
         let result = check_response(&backend, ("POST", "/user/onlinestatus"), 200, body.as_bytes());
         result.err().unwrap_or_default()
     };
-    assert_eq!(check(r#"{"status":200}"#), "");
     assert_eq!(check(r#"[{"uid":"a","device_flag":0,"online":1}]"#), "");
     for (body, error) in [
-        (r#"{"status":200,"more":1}"#, "$.more is not declared"),
         (r#"[{"uid":"a","device_flag":0,"online":1,"more":1}]"#, "$[0].more is not declared"),
         (r#"[{"uid":"a","online":1}]"#, "$[0].device_flag is missing"),
         (r#"[{"uid":null,"device_flag":0,"online":1}]"#, "$[0].uid is not of type string"),
-        (r#"{"status":0.5}"#, "$.status is not of type integer"),
+        (r#"[{"uid":"a","device_flag":0,"online":0.5}]"#, "$[0].online is not of type integer"),
+        (r#"[{"uid":"a","device_flag":0,"online":2147483648}]"#, "$[0].online does not fit"),
         ("ok", "expected value"),
     ] {
         assert!(check(body).contains(error), "{body}: {}", check(body));

@@ -137,7 +137,8 @@ macro_rules! integer {
             const KIND: &'static str = $kind;
 
             fn schema() -> Schema {
-                json!({"type": "integer"})
+                let format = if <$type>::BITS < 32 { "int32" } else { "int64" };
+                json!({"type": "integer", "format": format})
             }
 
             fn read(&mut self, value: Value<'_>, faults: &mut FieldErrors) {
@@ -284,7 +285,8 @@ impl Field for Decimal {
     const KIND: &'static str = "uint64";
 
     fn schema() -> Schema {
-        json!({"oneOf": [{"type": "string", "pattern": "^[0-9]+$"}, {"type": "integer"}]})
+        let digits = json!({"type": "string", "pattern": "^[0-9]+$"});
+        json!({"title": "IntegerOrString", "oneOf": [digits, u64::schema()]})
     }
 
     fn read(&mut self, value: Value<'_>, errors: &mut FieldErrors) {

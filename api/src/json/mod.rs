@@ -6,6 +6,7 @@
 //! matching [`Field`]. Recursion is limited by the declaration, so no input can overflow the stack.
 
 mod field;
+mod row_id;
 mod schema;
 mod value;
 mod write;
@@ -14,6 +15,7 @@ use jindou_core::protocol::go_json::{Scanner, SyntaxError, first_value};
 
 pub(crate) use self::{
     field::{Decimal, Field, FieldErrors, MessageId, Raw},
+    row_id::RowId,
     schema::Either,
     value::Value,
     write::{Base64, ListWriter, Quoted, Verbatim, to_json, to_json_with_capacity},

@@ -31,19 +31,19 @@ schemas! {
     Verbatim<'_> => {},
 }
 
-/// The schema of a route whose handler serializes either of two types.
+/// The schema of a route whose handler serializes either of two objects.
 pub(crate) struct Either<A, B>(PhantomData<(A, B)>);
 
 impl<A: JsonSchema, B: JsonSchema> JsonSchema for Either<A, B> {
     fn inline_schema() -> bool {
-        true
+        A::inline_schema()
     }
 
     fn schema_name() -> Cow<'static, str> {
-        format!("{}Or{}", A::schema_id(), B::schema_id()).into()
+        format!("{}Or{}", A::schema_name(), B::schema_name()).into()
     }
 
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        json_schema!({"anyOf": [generator.subschema_for::<A>(), generator.subschema_for::<B>()]})
+        json_schema!({"anyOf": [A::json_schema(generator), B::json_schema(generator)]})
     }
 }

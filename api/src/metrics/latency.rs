@@ -6,13 +6,14 @@ use jindou_core::{request::ShardMetrics, util::histogram::LatencyHistogram};
 use prometheus::proto::{self, Bucket, LabelPair, Metric, MetricFamily, MetricType};
 
 use crate::{
+    client::limits::ClientStats,
     node::stats::{Histogram, IoStats, ProcessStats},
     settings::ApiSettings,
 };
 
 /// Bucket bounds are powers of two in microseconds, from 64 µs to 16.8 s.
 const EXPONENTS: RangeInclusive<u32> = 6..=24;
-/// Deliveries and searches are measured in whole milliseconds.
+/// Deliveries, searches and client API requests are measured in whole milliseconds.
 const DELIVERY_EXPONENTS: RangeInclusive<u32> = 10..=24;
 
 pub(super) fn families(
@@ -51,6 +52,11 @@ pub(super) fn families(
             "jindou_search_seconds",
             "Duration of the message searches that this node coordinated.",
             vec![merged([&settings.searches.durations.snapshot()], DELIVERY_EXPONENTS)],
+        ),
+        family(
+            "jindou_client_api_request_seconds",
+            "Time from the body of an authenticated client API request to its response being ready.",
+            vec![merged([&ClientStats::of(settings).durations], DELIVERY_EXPONENTS)],
         ),
     ];
     // Empty until the shards run, and the encoder rejects a family without series.

@@ -25,6 +25,7 @@ const SENDS: &[Code] = &[
     Code::ChannelIDError,
     Code::Ban,
     Code::RateLimit,
+    Code::NotSupportChannelType,
     Code::Disband,
     Code::SendBan,
     Code::DiskFull,

@@ -132,6 +132,8 @@ pub struct IoStats {
     pub http_accepted: u64,
     /// Gauge: HTTP connections open.
     pub http_open: u64,
+    /// Gauge: those of the client API.
+    pub client_api_open: u64,
     pub http_requests: u64,
     pub http_durations: LatencyHistogram,
     /// Bytes from other nodes.

@@ -245,7 +245,6 @@ pub(crate) struct ErrorBody {
 /// The result of a write.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Status {
-    /// 200, or the reason code of a rejection.
     status: u16,
 }
 

@@ -1,14 +1,14 @@
 //! Dispatch on the client port (docs/reference/client-api.md).
 
-use std::sync::OnceLock;
+use std::{sync::OnceLock, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use jindou_core::{model::id::Name, request::Principal};
 
 use super::{Api, AuthorizedRequest, safeguards};
 use crate::{
-    auth::{Caller, client_ip},
+    auth::Caller,
     backend::change::{error::unavailable, input::parse},
     client::{
         BODY_SIZE_MAX,
@@ -16,15 +16,17 @@ use crate::{
         check_channel,
         gate::Grant,
         limits::UserPermit,
-        response::{ClientRejection, NO_ROUTE, finish, preflight},
-        routes::{self, ClientRoute},
+        response::{ClientRejection, HEALTH_PATH, NO_ROUTE, finish, preflight},
+        routes::{self, ClientRoute, Rule},
     },
     docs::client_document,
+    health::alive,
     json::to_json,
     protocol::{
         error_code::ErrorCode,
         query::Query,
         response::{ApiError, ApiResult, CONTENT_EPOCH},
+        static_file::{StaticFile, static_file},
         types::{HttpRequest, HttpResponse},
     },
     request::{ApiRequest, Params},
@@ -32,12 +34,15 @@ use crate::{
 };
 
 const DOCUMENT_PATH: &str = "/openapi.json";
+/// The sync client (docs/develop/reconnection.md), which developers copy into their apps.
+const SYNC_JS: StaticFile = static_file!("client", "sync.js", "text/javascript; charset=utf-8");
+const SYNC_TS: StaticFile = static_file!("client", "sync.ts", "text/plain; charset=utf-8");
 
 /// The client's part of an [`AuthorizedRequest`].
 pub(super) struct ClientCall {
     route: &'static ClientRoute,
     principal: Principal,
-    _permit: UserPermit,
+    permit: UserPermit,
 }
 
 impl AuthorizedRequest {
@@ -52,6 +57,15 @@ fn not_found() -> ApiError {
     ApiError::Coded(ErrorCode::NotFound, "no such route".to_owned())
 }
 
+/// The most bytes that will be buffered of a request's body.
+fn body_size(headers: &HeaderMap, size_max: usize) -> usize {
+    if headers.contains_key(header::TRANSFER_ENCODING) {
+        return size_max;
+    }
+    let parse = |value: &HeaderValue| value.to_str().ok()?.parse().ok();
+    headers.get(header::CONTENT_LENGTH).map_or(Some(0), parse).unwrap_or(size_max).min(size_max)
+}
+
 impl Api {
     pub(super) async fn authorize_client(
         &self,
@@ -61,9 +75,15 @@ impl Api {
         let path = route.map_or(NO_ROUTE, |route| route.spec.path);
         let (path, result) = match (&head.method, route) {
             (&Method::OPTIONS, _) => (path, Ok(preflight())),
-            (&Method::GET | &Method::HEAD, _) if head.path == DOCUMENT_PATH => {
-                (DOCUMENT_PATH, Ok(self.client_document()))
-            }
+            (&Method::GET | &Method::HEAD, _) => match &*head.path {
+                DOCUMENT_PATH => (DOCUMENT_PATH, Ok(self.client_document())),
+                HEALTH_PATH if self.node().health().error.is_none() => (HEALTH_PATH, alive()),
+                // Without the cause, because anyone can request it.
+                HEALTH_PATH => (HEALTH_PATH, Err(unavailable("the node is not ready"))),
+                "/sync.js" => (NO_ROUTE, Ok(SYNC_JS.serve(head))),
+                "/sync.ts" => (NO_ROUTE, Ok(SYNC_TS.serve(head))),
+                _ => (NO_ROUTE, Err(not_found())),
+            },
             (&Method::POST, Some(route)) => match self.admit_client(route, head).await {
                 Ok(authorized) => return Ok(authorized),
                 Err(error) => (path, Err(error)),
@@ -94,13 +114,15 @@ impl Api {
         if self.suspension().is_some() {
             return Err(unavailable("the cluster is being restored"));
         }
-        let client = client_ip(head, &api.settings.login.trusted_proxies);
+        let client = api.client_address(head);
         let principal = authenticate(api, settings, &head.headers, client).await?;
         let now_ms = api.node.now().mono_ms;
-        let permit = settings.limits.acquire(&principal.uid, settings.rate_max, now_ms)?;
+        let body_size_max = route.body_size_max();
+        let size = body_size(&head.headers, body_size_max);
+        let permit = settings.limits.acquire(&principal.uid, size, settings.rate_max, now_ms)?;
         Ok(AuthorizedRequest {
             handler,
-            body_size_max: BODY_SIZE_MAX,
+            body_size_max,
             declared_body: spec.body.as_ref().map(|body| body.kind),
             action: None,
             has_content_epoch: spec.has_content_epoch,
@@ -108,7 +130,7 @@ impl Api {
             origin: None,
             is_upload: false,
             use_gzip: false,
-            client: Some(Box::new(ClientCall { route, principal, _permit: permit })),
+            client: Some(Box::new(ClientCall { route, principal, permit })),
             req: ApiRequest {
                 method: Method::POST,
                 headers: HeaderMap::new(),
@@ -130,7 +152,12 @@ impl Api {
         handler: Handler,
         req: ApiRequest,
     ) -> HttpResponse {
+        let started_ms = self.node().now().mono_ms;
         let result = self.run_client_handler(&call, handler, &req).await;
+        if let Some(settings) = &self.state.settings.client {
+            let elapsed_ms = self.node().now().mono_ms.saturating_sub(started_ms);
+            settings.limits.durations.record(Duration::from_millis(elapsed_ms));
+        }
         finish(&self.state, call.route.spec.path, result)
     }
 
@@ -141,6 +168,9 @@ impl Api {
         req: &ApiRequest,
     ) -> ApiResult {
         let ClientRoute { spec, rule } = *call.route;
+        // Searches have their own limit, and must leave room for the user's syncs.
+        let is_sync = !rule.has_channel() && rule != Rule::Search;
+        let _running = call.permit.start(|| self.node().now().mono_ms, is_sync).await?;
         let _reservation = self.state.admit_client(req.body.len(), !rule.has_channel()).await?;
         self.state.pace_client().await?;
         safeguards::check(spec.path, spec.body.as_ref().map(|body| body.kind), req)?;
@@ -168,8 +198,9 @@ impl Api {
         authorized: Option<AuthorizedRequest>,
         rejection: ClientRejection,
     ) -> HttpResponse {
+        let size_max = authorized.as_ref().map_or(BODY_SIZE_MAX, AuthorizedRequest::body_size_max);
         let call = authorized.and_then(|authorized| authorized.client);
         let path = call.map_or(NO_ROUTE, |call| call.route.spec.path);
-        finish(&self.state, path, Err(rejection.into()))
+        finish(&self.state, path, Err(rejection.into_error(size_max)))
     }
 }

@@ -4,7 +4,7 @@ use jindou_core::{model::id::ChannelId, protocol::go_json::decode_base64};
 
 use super::table::all_routes;
 use crate::{
-    backend::{change::cursor::Cursor, conversation, stream},
+    backend::{change::cursor::Cursor, conversation, stream, sync},
     json::to_json,
     search,
 };
@@ -20,5 +20,6 @@ pub fn fuzz_body(bytes: &[u8]) {
     let _ = decode_base64(bytes);
     let _ = to_json(&String::from_utf8_lossy(bytes));
     let _ = Cursor::decode(&String::from_utf8_lossy(bytes), "u", &ChannelId::new("g", 2));
+    let _ = sync::decode_cursor(&String::from_utf8_lossy(bytes), (0, "u", &ChannelId::new("g", 2)));
     conversation::fuzz_last_seqs(&String::from_utf8_lossy(bytes));
 }

@@ -14,7 +14,7 @@ use self::{
     permissions::Permissions,
 };
 use crate::{
-    auth::{Access, AuthError, Caller, TOKEN, VIEW, client_ip},
+    auth::{Access, AuthError, Caller, TOKEN, VIEW},
     backend::plugin::install,
     client::response::ClientRejection,
     demo,
@@ -172,7 +172,7 @@ impl Api {
             Port::Manager | Port::Metrics => self.routes.find_manager(&head.method, path),
             Port::Client => RouteMatch::NotFound,
         };
-        let client = client_ip(head, &self.state.settings.login.trusted_proxies);
+        let client = self.state.client_address(head);
         if port == Port::Api && !self.passes_token_check(&head.headers, &found) {
             let reason = "token header does not match managerToken";
             self.state.settings.login.attempts.record_invalid_token();

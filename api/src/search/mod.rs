@@ -57,7 +57,8 @@ pub(crate) async fn search(api: &ApiState, req: &ApiRequest, user: Option<&Name>
     }
     let input = Input::new(&api.settings, input::parse(req)?, user)?;
     let searches = &api.settings.searches;
-    let _running = searches.start(&input.uid)?;
+    let running = searches.start(&input.uid)?;
+    let _guard = running.user_lock.lock().await;
     let started_ms = api.node.now().mono_ms;
     let result = run(api, &input).await;
     let elapsed_ms = api.node.now().mono_ms.saturating_sub(started_ms);

@@ -15,7 +15,7 @@ use crate::{
     backend::{
         change::error::{from_reply, unavailable},
         conversation,
-        ids::display_id,
+        ids::{display_id, read_channel},
     },
     protocol::response::ApiError,
     state::ApiState,
@@ -57,11 +57,7 @@ pub(super) async fn select(
     input: &Input,
     cursor: &Cursor,
 ) -> Result<(Vec<Chat>, Option<u64>), ApiError> {
-    let request = Request::Conversations { uid: input.uid.clone() };
-    let reply = api.node.request(Target::Id(input.uid.clone()), request).await;
-    let Reply::Conversations(mut rows) = reply else { return Err(from_reply(&reply)) };
-    rows.retain(|(channel, row)| channel.command_base().is_none() && !row.is_hidden());
-    let all: Vec<ChannelId> = rows.into_iter().map(|(channel, _)| channel).collect();
+    let all = candidates(api, input).await?;
     let mut wanted = by_key(api, input, &all).await;
     let chat = |key, channel, next| Chat {
         channel,
@@ -85,6 +81,18 @@ pub(super) async fn select(
     let added = unstarted.by_ref().take(CHANNELS_MAX.saturating_sub(chats.len()));
     chats.extend(added.map(|(key, channel)| chat(key, channel, u64::MAX)));
     Ok((chats, unstarted.next().map(|(key, _)| key)))
+}
+
+/// The channel that the request names, or else the user's conversations. Leaders check read access.
+async fn candidates(api: &ApiState, input: &Input) -> Result<Vec<ChannelId>, ApiError> {
+    if !input.channel_id.is_empty() && input.channel_type != 0 {
+        return Ok(vec![read_channel(&input.uid, &input.channel_id, input.channel_type)]);
+    }
+    let request = Request::Conversations { uid: input.uid.clone() };
+    let reply = api.node.request(Target::Id(input.uid.clone()), request).await;
+    let Reply::Conversations(mut rows) = reply else { return Err(from_reply(&reply)) };
+    rows.retain(|(channel, row)| channel.command_base().is_none() && !row.is_hidden());
+    Ok(rows.into_iter().map(|(channel, _)| channel).collect())
 }
 
 /// The channels that pass the request's filter.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::FutureExt as _;
 use jindou_core::{
     model::{
         change::{Page, Query},
@@ -262,9 +263,20 @@ fn concurrency_is_limited_per_user_and_node() {
     let searches = &fixture.api.state.settings.searches;
     let mut running: Vec<_> = users.iter().map(|uid| searches.start(uid).unwrap()).collect();
     let statuses = || ["0", "7", "u"].map(|uid| call(&fixture, json!({"uid": uid})).0);
-    assert_eq!(statuses(), [429, 429, 503]);
+    assert_eq!(statuses(), [429, 429, 200], "second searches exclude nobody");
     running.pop();
     assert_eq!(statuses(), [429, 200, 200]);
+    let others: Vec<Name> = (8..16).map(|n| n.to_string().into()).collect();
+    let _others: Vec<_> = others.iter().map(|uid| searches.start(uid).unwrap()).collect();
+    assert_eq!(statuses(), [429, 200, 503]);
+
+    let first = running[14].user_lock.try_lock().unwrap();
+    let body = r#"{"uid":"7","payload":{"content":"x"}}"#;
+    let request = crate::testing::request("POST", PATH, body, http::HeaderMap::new());
+    let mut second = Box::pin(fixture.api.handle(request));
+    assert!(second.as_mut().now_or_never().is_none(), "a second search waits for the first");
+    drop(first);
+    assert_eq!(second.now_or_never().unwrap().status, 200);
 }
 
 #[test]

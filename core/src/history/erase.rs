@@ -101,6 +101,10 @@ impl Draft<'_> {
         for (seq, slot) in reactions.into_iter().filter(|(seq, _)| *seq <= through) {
             self.erase_reaction(uid, seq, slot)?;
         }
+        if !hidden.is_empty() || (through == u64::MAX && self.view.user(uid)?.receipt > 0) {
+            self.reserve(1);
+            self.mark_unpublished();
+        }
         for (seq, counter) in hidden.into_iter().filter(|(seq, _)| *seq <= through) {
             self.delete_hidden(uid, seq, counter)?;
         }

@@ -1,4 +1,5 @@
-//! Finding and removing an erased user's streams that no message leads to, and their claims.
+//! Finding and removing an erased user's streams that no message leads to, and their claims. An
+//! erased channel loses all of its streams.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +19,8 @@ use crate::model::{
 /// The position of an erasure that has only streams left. They have no seq, so a row holds the
 /// cursor.
 pub(super) const IN_STREAMS: u64 = u64::MAX;
+/// Stands for every sender. No user has this uid.
+const EVERYONE: &str = "";
 /// Claims examined per page.
 const PAGE_CLAIMS_MAX: usize = 1_024;
 
@@ -76,6 +79,11 @@ impl View<'_> {
 }
 
 impl Draft<'_> {
+    pub(super) fn erase_all_streams(&mut self, resumes: bool) -> StoreResult<Option<u64>> {
+        let cursor = self.view.get::<String>(&keys::stream_cursor(EVERYONE))?;
+        self.erase_streams(EVERYONE, false, cursor.filter(|_| resumes).map(Name::from))
+    }
+
     /// Deletes the user's streams that were not closed with a message. If messages are kept, so are
     /// streams with an anchor; the uid's next owner could take over the others. If the channel's ID
     /// names the user, it always deletes all streams without a stored message: no floor hides those
@@ -90,7 +98,9 @@ impl Draft<'_> {
         let (is_named, mut others) = (self.view.channel.names(uid), Vec::new());
         while let Some((client_msg_no, head)) = self.view.next_stream(after.take().as_ref())? {
             let stream = (client_msg_no.clone(), head.message_id);
-            if !head.is_removed() && !self.closed_streams.contains(&stream) {
+            if uid == EVERYONE {
+                self.deleted_streams.insert(stream);
+            } else if !head.is_removed() && !self.closed_streams.contains(&stream) {
                 if &*head.from == uid && (!keep_messages || head.message_id == 0) {
                     self.deleted_streams.insert(stream);
                 } else if is_named {

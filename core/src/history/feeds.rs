@@ -3,6 +3,7 @@
 //! A feed row only points at a message or reaction. Items are built from the current state.
 
 use std::{
+    cell::OnceCell,
     collections::{BTreeMap, btree_map::Entry},
     iter,
     sync::Arc,
@@ -18,19 +19,22 @@ use super::{
 };
 use crate::model::{
     change::{ChangeTime, ExtraItem, Feed, FeedPage, PinItem, ReactionItem, RevisedMessage},
-    message::{Message, setting},
+    id::ChannelId,
+    message::{Message, SharedMessage, setting},
 };
 
 pub(super) struct Reader<'a> {
-    view: View<'a>,
-    uid: &'a str,
+    pub(super) view: View<'a>,
+    pub(super) uid: &'a str,
     user: User,
     /// The higher of the channel's and the user's.
-    floor: u64,
+    pub(super) floor: u64,
     after: u64,
     /// Whether the client has read the feed before.
     is_resuming: bool,
     limit: usize,
+    /// Caches [`Self::receipts`].
+    pub(super) receipts: OnceCell<Vec<u64>>,
 }
 
 impl<'a> Reader<'a> {
@@ -39,21 +43,35 @@ impl<'a> Reader<'a> {
         feed: &'a Feed,
         time: ChangeTime,
     ) -> StoreResult<Self> {
-        let view = View::open(store, &feed.channel, time)?;
-        let is_behind = feed.after < view.state.counter;
-        let user = if is_behind { view.user(&feed.reader)? } else { User::default() };
+        let reader = Self::new(store, (&feed.channel, &feed.reader), feed.after, time)?;
+        Ok(Self { limit: feed.limit.clamp(1, FEED_LIMIT_MAX) as usize, ..reader })
+    }
+
+    pub(super) fn new(
+        store: &'a dyn Store,
+        (channel, uid): (&'a ChannelId, &'a str),
+        after: u64,
+        time: ChangeTime,
+    ) -> StoreResult<Self> {
+        let view = View::open(store, channel, time)?;
+        let needs_user = after < view.state.counter || view.state.has_user_views;
+        let user = if needs_user { view.user(uid)? } else { User::default() };
         Ok(Self {
-            uid: &feed.reader,
+            uid,
             floor: view.state.floor.max(user.floor),
-            after: feed.after.max(user.floor_counter),
-            is_resuming: feed.after > 0,
-            limit: feed.limit.clamp(1, FEED_LIMIT_MAX) as usize,
+            after: after.max(user.floor_counter),
+            is_resuming: after > 0,
+            limit: usize::MAX,
+            receipts: OnceCell::new(),
             view,
             user,
         })
     }
 
-    fn rows<T: Value>(&self, feed: Index) -> impl Iterator<Item = StoreResult<(u64, T)>> {
+    pub(super) fn rows<T: Value>(
+        &self,
+        feed: Index,
+    ) -> impl Iterator<Item = StoreResult<(u64, T)>> {
         let counters = self.after.saturating_add(1)..=self.view.state.counter;
         let (from, to) = self.view.bounds(feed, counters);
         self.view.numbered(from, to)
@@ -76,14 +94,17 @@ impl<'a> Reader<'a> {
     }
 
     /// The message as the user sees it, if at all.
-    fn message(&self, seq: u64) -> StoreResult<Option<Message>> {
+    pub(super) fn message(&self, seq: u64) -> StoreResult<Option<Message>> {
         if seq <= self.floor {
             return Ok(None);
         }
-        let Some(stored) = self.view.message(seq)? else { return Ok(None) };
-        let is_deleted =
-            stored.is_expired(self.view.time.quorum_ms) || self.hidden_counter(seq)?.is_some();
-        Ok(Some(if is_deleted { stored.to_deleted() } else { Arc::unwrap_or_clone(stored) }))
+        self.view.message(seq)?.map(|stored| self.visible(stored)).transpose()
+    }
+
+    pub(super) fn visible(&self, stored: SharedMessage) -> StoreResult<Message> {
+        let is_deleted = stored.is_expired(self.view.time.quorum_ms)
+            || self.hidden_counter(stored.seq)?.is_some();
+        Ok(if is_deleted { stored.to_deleted() } else { Arc::unwrap_or_clone(stored) })
     }
 
     /// Builds a page from rows of counters and seqs. `item` also gets [`Self::message`].
@@ -133,7 +154,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The channel's and the user's rows of the extras feed, merged by counter.
-    fn extra_rows(&self) -> impl Iterator<Item = StoreResult<(u64, u64)>> {
+    pub(super) fn extra_rows(&self) -> impl Iterator<Item = StoreResult<(u64, u64)>> {
         let own = (self.user.hidden_count > 0)
             .then(|| self.view.user_rows(UserIndex::Extras, self.uid, self.after));
         let mut own = own.into_iter().flatten().peekable();

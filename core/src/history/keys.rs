@@ -18,6 +18,7 @@
 //! | `T` time seq request | none | a timer for a `PastEdit`, or for the message if request is 0 |
 //! | `u` uid | `User` | a user's positions |
 //! | `s` uid | `Skipped` | messages that the user's receipt position passed without publishing |
+//! | `s` | `Skipped` | the counter of the last change that the feeds do not fully show |
 //! | `r` uid seq | slot | the user's reactions |
 //! | `h` uid seq | counter | the messages deleted for the user |
 //! | `x` uid counter | seq | the user's own part of the extras feed |
@@ -121,6 +122,11 @@ pub(super) fn user(uid: &str) -> Key {
 
 pub(super) fn skipped_receipts(uid: &str) -> Key {
     Key::new(const { Tag::of(RowKind::SkippedReceipts) }).bytes(clamp(uid))
+}
+
+/// No actor has the empty uid.
+pub(super) fn unpublished() -> Key {
+    skipped_receipts("")
 }
 
 /// The user whose data an extra row shows the channel to have. Hidden messages and skipped receipts

@@ -20,6 +20,8 @@ pub const RECEIPT_MESSAGES_MAX: usize = 100;
 pub const FEED_LIMIT_DEFAULT: u32 = 100;
 /// Items per feed page.
 pub const FEED_LIMIT_MAX: u32 = 200;
+/// A sync resets a chat with more new and changed messages, or with more unfinished streams.
+pub const SYNC_COUNT_MAX: u64 = 200;
 /// Users per [`crate::model::change::Query::Traces`].
 pub const TRACE_USERS_MAX: usize = 100;
 /// Bytes in the uid of a change's actor, which is part of keys. Erasure accepts any length.
@@ -27,6 +29,8 @@ pub const ACTOR_SIZE_MAX: usize = 1 << 10;
 
 /// The newest passed messages that are searched for those with the receipt setting.
 pub(super) const RECEIPT_SCAN_MAX: usize = 10_000;
+/// A sync omits the read counts of a channel in which more users have a position.
+pub(super) const RECEIPT_USERS_MAX: usize = 10_000;
 /// Message IDs that one batch looks up.
 pub(super) const BATCH_IDS_MAX: usize = 256;
 /// Messages per change, including the copies of an ID that was imported more than once.

@@ -4,6 +4,7 @@
 //! [`plan`] turns changes into a patch for the leader to replicate; [`query`] reads a page. Both do
 //! a bounded amount of work ([`limits`]).
 
+mod details;
 mod draft;
 mod edit;
 mod erase;
@@ -24,6 +25,7 @@ mod retention;
 mod search;
 mod store;
 mod sweep;
+mod sync;
 #[cfg(test)]
 mod tests;
 mod timers;
@@ -136,7 +138,10 @@ fn is_valid(Change { actor, operation, .. }: &Change) -> bool {
         Operation::React { emoji, .. } => has_actor && emoji.len() <= limits::EMOJI_SIZE_MAX,
         Operation::Clear { through } => has_actor && *through > 0,
         Operation::Trim { through, .. } => *through > 0,
-        Operation::Pin { .. } | Operation::SetPolicy(_) | Operation::Maintain { .. } => true,
+        Operation::Pin { .. }
+        | Operation::SetPolicy(_)
+        | Operation::Maintain { .. }
+        | Operation::EraseStreams { .. } => true,
         Operation::Import(change) => match &**change {
             ImportedChange::Floor(floor) => *floor <= u64::from(u32::MAX),
             ImportedChange::Version { payload, revision, .. } => {
@@ -258,6 +263,9 @@ fn evaluate(
         Operation::Maintain { cluster, through } => {
             return Ok(Changed::Step { next: draft.maintain(*cluster, *through)? });
         }
+        Operation::EraseStreams { resumes } => {
+            return Ok(Changed::Step { next: draft.erase_all_streams(*resumes)? });
+        }
         Operation::Erase { keep_messages, after } => {
             return Ok(Changed::Step { next: draft.erase(&change.actor, *keep_messages, *after)? });
         }
@@ -293,6 +301,11 @@ pub fn query(
             return split(erase_streams::claims(store, uids, after.clone()));
         }
         Query::Search(search) => Page::Search(search::step(store, search, time)?),
+        Query::Sync(query) => Page::Sync(sync::page(store, query, time)?),
+        Query::Details(query) => {
+            let reader = feeds::Reader::new(store, (&query.channel, &query.reader), 0, time)?;
+            Page::Details(reader.details_page(&query.seqs)?)
+        }
         Query::Channels(scan) => {
             let count = limits::SCAN_CHANNELS_MAX;
             let channels = store.channels(ChannelSet::All, scan.after.as_ref(), count)?;

@@ -109,6 +109,12 @@ fn wants_receipt(message: &Message, reader: &Name) -> bool {
 }
 
 impl Draft<'_> {
+    /// Makes syncs from before the latest counter reset the chat.
+    pub(super) fn mark_unpublished(&mut self) {
+        let counter = self.view.state.counter;
+        self.put(keys::unpublished(), &Skipped { counter, ..Skipped::default() });
+    }
+
     /// Publishes the newest messages that the position passes, and the named ones whose feed rows
     /// are older than its passing them. A retry therefore changes nothing.
     pub(super) fn mark_read(
@@ -150,6 +156,7 @@ impl Draft<'_> {
         }
         if let Some(widened) = widened {
             self.put(keys::skipped_receipts(uid), &widened);
+            self.mark_unpublished();
         }
         if has_risen {
             self.put(keys::user(uid), &User { receipt: last.seq, ..user });

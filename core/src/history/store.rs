@@ -50,6 +50,7 @@ pub trait Store {
     /// The last seq that a user sent, or 0.
     fn last_sent(&self, channel: &ChannelId, uid: &str) -> StoreResult<u64>;
     fn stream_head(&self, channel: &ChannelId, number: &Name) -> StoreResult<Option<StreamHead>>;
+    fn is_stream_finished(&self, channel: &ChannelId, number: &Name) -> StoreResult<bool>;
     /// The `client_msg_no` and head of the channel's next stream in storage order.
     fn next_stream(
         &self,

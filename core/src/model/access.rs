@@ -61,7 +61,7 @@ pub(crate) fn visitor(channel: &ChannelId) -> Option<&str> {
 }
 
 /// An ID with a second `@` has no parties, because it could belong to several pairs.
-fn is_party(id: &str, uid: &str) -> bool {
+pub(crate) fn is_party(id: &str, uid: &str) -> bool {
     id.split_once('@').is_some_and(|(a, b)| !b.contains('@') && (a == uid || b == uid))
 }
 

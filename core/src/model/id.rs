@@ -264,7 +264,7 @@ pub fn person_channel(a: &str, b: &str) -> String {
 }
 
 /// The command channel of a base channel.
-pub(crate) fn command_channel(base: &ChannelId) -> ChannelId {
+pub fn command_channel(base: &ChannelId) -> ChannelId {
     ChannelId::new(format!("{}{COMMAND_SUFFIX}", base.id), base.kind)
 }
 

@@ -32,14 +32,18 @@ pub struct Cidr {
 pub struct ParseCidrError;
 
 impl CidrSet {
-    /// Whether `ip` is in one of the blocks. The empty set matches loopback, private, link-local
-    /// and unique-local addresses. IPv4-mapped addresses (`::ffff:…`) count as IPv4.
+    /// Whether `ip` is in one of the blocks. The empty set matches loopback, private, link-local,
+    /// shared and unique-local addresses. IPv4-mapped addresses (`::ffff:…`) count as IPv4.
     #[must_use]
     pub fn contains(&self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
         if self.0.is_empty() {
             return match ip {
-                IpAddr::V4(ip) => ip.is_loopback() || ip.is_private() || ip.is_link_local(),
+                IpAddr::V4(ip) => {
+                    // 100.64.0.0/10 (RFC 6598), from which some clouds' load balancers connect.
+                    let is_shared = matches!(ip.octets(), [100, 64..=127, ..]);
+                    ip.is_loopback() || ip.is_private() || ip.is_link_local() || is_shared
+                }
                 IpAddr::V6(ip) => {
                     ip.is_loopback() || ip.is_unique_local() || ip.is_unicast_link_local()
                 }
@@ -140,5 +144,7 @@ mod tests {
         for outside in ["8.8.8.8", "2001:db8::1", "172.32.0.1", "::ffff:8.8.8.8"] {
             assert!(!none.contains(ip(outside)), "{outside}");
         }
+        let shared = ["100.63.255.255", "100.64.0.0", "::ffff:100.127.255.255", "100.128.0.0"];
+        assert_eq!(shared.map(|text| none.contains(ip(text))), [false, true, true, false]);
     }
 }

@@ -20,6 +20,8 @@ pub(crate) struct EventData<'a> {
     pub(crate) msg_event_seq: u64,
     /// The substream's status.
     pub(crate) stream_status: &'a str,
+    /// The bytes of the substream's text that precede this event.
+    pub(crate) text_offset: u64,
     /// Omitted if empty.
     pub(crate) visibility: &'a str,
     /// The event's JSON; omitted if empty.
@@ -28,7 +30,7 @@ pub(crate) struct EventData<'a> {
 
 /// Encodes an event's data as JSON.
 pub(crate) fn encode_event_data(data: &EventData<'_>) -> Vec<u8> {
-    let size = 224
+    let size = 248
         + data.client_msg_no.len()
         + data.channel_id.len()
         + data.from_uid.len()
@@ -57,6 +59,8 @@ pub(crate) fn encode_event_data(data: &EventData<'_>) -> Vec<u8> {
     number(&mut out, data.msg_event_seq);
     put(&mut out, ",\"stream_status\":");
     string(&mut out, data.stream_status);
+    put(&mut out, ",\"text_offset\":");
+    number(&mut out, data.text_offset);
     if !data.visibility.is_empty() {
         put(&mut out, ",\"visibility\":");
         string(&mut out, data.visibility);
@@ -73,7 +77,7 @@ pub(crate) fn encode_event_data(data: &EventData<'_>) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// Uses `event_delta` from the packet test vectors.
+    /// Uses `event_delta` from the packet test vectors, which has no `text_offset`.
     #[test]
     fn encoding_matches_test_vector() {
         let mut data = EventData {
@@ -86,14 +90,15 @@ mod tests {
             event_key: "main",
             msg_event_seq: 0,
             stream_status: "open",
+            text_offset: 3,
             visibility: "",
             payload: br#"{"kind":"text","delta":"Hi"}"#,
         };
-        let want = r#"{"client_msg_no":"c1","channel_id":"u1","channel_type":1,"from_uid":"bot","message_id":1834567890123456789,"event_key":"main","msg_event_seq":0,"stream_status":"open","payload":{"kind":"text","delta":"Hi"}}"#;
+        let want = r#"{"client_msg_no":"c1","channel_id":"u1","channel_type":1,"from_uid":"bot","message_id":1834567890123456789,"event_key":"main","msg_event_seq":0,"stream_status":"open","text_offset":3,"payload":{"kind":"text","delta":"Hi"}}"#;
         assert_eq!(encode_event_data(&data), want.as_bytes());
         (data.visibility, data.payload) = ("private", b"");
         let text = String::from_utf8(encode_event_data(&data)).unwrap_or_default();
-        assert!(text.ends_with(r#""stream_status":"open","visibility":"private"}"#), "{text}");
+        assert!(text.ends_with(r#""text_offset":3,"visibility":"private"}"#), "{text}");
         data.has_id_string = true;
         let text = String::from_utf8(encode_event_data(&data)).unwrap_or_default();
         assert!(text.contains(r#","message_idstr":"1834567890123456789","event_key""#), "{text}");

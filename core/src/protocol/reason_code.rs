@@ -81,7 +81,7 @@ codes! {
     QueryTokenError = 14,
     /// SENDACK: temporary failure; the client may retry.
     SystemError = 15,
-    /// SENDACK: the channel ID is too long, or is not a valid uid in a person channel.
+    /// SENDACK: the channel ID is too long, or the uid in it is invalid.
     ChannelIDError = 16,
     /// Not sent.
     NodeMatchError = 17,
@@ -95,7 +95,7 @@ codes! {
     ClientKeyIsEmpty = 21,
     /// CONNACK: the user has too many sessions. SENDACK: too many sends on this connection.
     RateLimit = 22,
-    /// Not sent.
+    /// SENDACK: `clientChannelTypes` does not list the channel's type.
     NotSupportChannelType = 23,
     /// SENDACK: the channel was disbanded.
     Disband = 24,

@@ -13,6 +13,7 @@ use crate::{
         stream::StreamKey,
     },
     protocol::reason_code::Code,
+    release::format,
 };
 
 /// Why a user's request was rejected. Nothing has changed.
@@ -143,6 +144,8 @@ impl Authorized {
                 | Query::Pins(feed) = &mut query
                 {
                     feed.reader = uid;
+                } else if let Query::Details(details) = &mut query {
+                    details.reader = uid;
                 }
                 Request::Query(Box::new(query))
             }
@@ -167,6 +170,7 @@ impl Authorized {
                 | Query::Extras(_)
                 | Query::Reactions(_)
                 | Query::Pins(_)
+                | Query::Details(_)
                 | Query::Receipt { .. },
             ) => Some(Rule::default()),
             ChannelRequest::Query(_) => None,
@@ -186,6 +190,7 @@ impl Authorized {
                 | Operation::SetPolicy(_)
                 | Operation::Maintain { .. }
                 | Operation::Erase { .. }
+                | Operation::EraseStreams { .. }
                 | Operation::Import(_) => None,
             },
         }
@@ -193,6 +198,11 @@ impl Authorized {
 }
 
 impl ChannelRequest {
+    /// The first entry format that has it.
+    pub(crate) fn format(&self) -> u8 {
+        if let Self::Query(query) = self { query.format() } else { format::RELEASE_0_4 }
+    }
+
     /// The channels that it names, without consecutive repetitions.
     pub(crate) fn channels(&self) -> Vec<&ChannelId> {
         let mut channels: Vec<&ChannelId> = match self {

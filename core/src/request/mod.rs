@@ -365,6 +365,13 @@ pub enum Request {
         uid: Name,
         payload: Bytes,
     },
+    /// By uid → [`Reply::Done`]. Updates the cached unread total for a message that the user has sent.
+    OwnMessage {
+        #[rkyv(with = AsStr)]
+        uid: Name,
+        channel: ChannelId,
+        seq: u64,
+    },
 }
 
 impl Request {

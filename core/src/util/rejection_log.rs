@@ -45,6 +45,7 @@ pub const fn cause(code: Code) -> &'static str {
         Code::PayloadDecodeError => "the message key is wrong or the payload cannot be decrypted",
         Code::ChannelIDError => "channel ID is empty, too long, or contains @, # or &",
         Code::SystemError => "temporary failure; retry the send",
+        Code::NotSupportChannelType => "clientChannelTypes does not list the channel type",
         Code::Ban => "banned",
         Code::Disband => "the channel was disbanded",
         Code::SendBan => "user is banned from sending",
@@ -68,8 +69,7 @@ pub const fn cause(code: Code) -> &'static str {
         | Code::QueryTokenError
         | Code::NodeMatchError
         | Code::NodeNotMatch
-        | Code::NotSupportHeader
-        | Code::NotSupportChannelType => code.name(),
+        | Code::NotSupportHeader => code.name(),
     }
 }
 

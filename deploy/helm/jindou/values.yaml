@@ -66,6 +66,7 @@ service:
   externalTrafficPolicy: Local
 
 # Adds the client API to the Service for clients, on port 5002, with TLS like the client ports. Requires config.clientApi.deviceFlags.
+# An Ingress or load balancer for this port should check GET /health and allow bodies of 4 MiB.
 clientApi:
   enabled: false
 

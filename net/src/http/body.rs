@@ -9,6 +9,10 @@ use hyper::body::Incoming;
 
 use super::{HttpResponse, HttpSettings};
 
+/// Limits of [`HttpBody::discard`]. Beyond them, a new connection is cheaper.
+const DISCARD_SIZE_MAX: u64 = 256 << 10;
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// A request body that may still be arriving. Bytes read count against the shard's limit until it
 /// is dropped.
 #[derive(Debug)]
@@ -51,6 +55,21 @@ impl HttpBody {
         let bytes = read.unwrap_or(Err(StatusCode::REQUEST_TIMEOUT)).map_err(rejected)?;
         self.is_consumed.set(true);
         Ok(bytes)
+    }
+
+    /// Skips the rest of a small body, so that a rejection does not close the connection.
+    pub async fn discard(&mut self) {
+        let skip = async {
+            let mut size = 0;
+            while !self.is_consumed.get()
+                && self.content_length().saturating_add(size) <= DISCARD_SIZE_MAX
+                && let Ok(Some(chunk)) = self.next_chunk().await
+            {
+                size += chunk.len() as u64;
+            }
+        };
+        // After a timeout, the connection closes.
+        let _ = monoio::time::timeout(DISCARD_TIMEOUT, skip).await;
     }
 
     /// The Content-Length, or 0 if absent.

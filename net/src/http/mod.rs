@@ -4,6 +4,7 @@
 //! validating them. Responses are not streamed. Pipelined requests are served in order.
 
 mod body;
+mod keep_alive;
 mod lingering_close;
 mod preamble;
 mod reserve;
@@ -32,6 +33,7 @@ use monoio_compat::hyper::MonoioTimer;
 
 pub use self::body::HttpBody;
 use self::{
+    keep_alive::KeepAlive,
     preamble::Preamble,
     reserve::{Reserve, ReservePermit},
     socket::Socket,
@@ -136,7 +138,7 @@ impl Handle {
     }
 
     /// Like [`Self::serve_http`], for end users: with optional TLS, PROXY headers from trusted
-    /// proxies, smaller request heads and no reserve.
+    /// proxies, smaller request heads and no reserve. At a limit, idle connections are evicted.
     pub fn serve_public_http(
         &self,
         listener: TcpListener,
@@ -195,6 +197,8 @@ impl<S: HttpService> Accept for Server<S> {
         sys::set_user_timeout(&stream, self.settings.stall_ms);
         counters.http_accepted.add(1);
         counters.http_open.add(1);
+        let is_public = self.preamble.is_some();
+        counters.public_http_open.add(is_public.into());
         let mut exchange = ConnectionService {
             handle: handle.clone(),
             service: Rc::clone(&self.service),
@@ -203,10 +207,14 @@ impl<S: HttpService> Accept for Server<S> {
             peer,
             is_used: Rc::clone(&is_used),
             is_reserved: reserve_permit.is_some(),
+            keep_alive: None,
         };
-        let mut stream = Stream { socket: Socket::new(stream, handle.clone()), tls: None };
+        let (socket, guard) = Socket::new(stream, handle.clone());
+        let mut stream = Stream { socket, tls: None, keep_alive: None };
         let (builder, preamble) = (self.builder.clone(), self.preamble.clone());
-        let mut open = ConnectionGuard { handle: handle.clone(), permit, _reserve: reserve_permit };
+        let admission = self.admission.clone();
+        let mut open =
+            ConnectionGuard { handle: handle.clone(), permit, is_public, _reserve: reserve_permit };
         let (drain_begun, handle) = (handle.drain_begun(), handle.clone());
         let grace = Duration::from_millis(self.settings.first_request_ms);
         let must_close = async move {
@@ -233,6 +241,9 @@ impl<S: HttpService> Accept for Server<S> {
                     }
                 }
             }
+            let permit = open.permit.take_if(|_| is_public);
+            let keep_alive = permit.map(|permit| Rc::new(KeepAlive::new(admission, guard, permit)));
+            (stream.keep_alive, exchange.keep_alive) = (keep_alive.clone(), keep_alive.clone());
             let mut connection = builder.serve_connection(stream, exchange);
             // During a drain, finish the current request and close.
             let ended = {
@@ -253,7 +264,7 @@ impl<S: HttpService> Accept for Server<S> {
             if !ended.is_err_and(|error| error.is_timeout()) {
                 lingering_close::linger(connection.into_parts().io.socket).await;
             }
-            drop(open);
+            drop((keep_alive, open));
         });
     }
 }
@@ -262,12 +273,14 @@ impl<S: HttpService> Accept for Server<S> {
 struct ConnectionGuard {
     handle: Handle,
     permit: Option<Permit>,
+    is_public: bool,
     _reserve: Option<ReservePermit>,
 }
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.handle.0.counters.http_open.sub(1);
+        self.handle.0.counters.public_http_open.sub(self.is_public.into());
     }
 }
 
@@ -282,6 +295,7 @@ struct ConnectionService<S> {
     is_used: Rc<Cell<bool>>,
     /// Whether the connection is in the reserve.
     is_reserved: bool,
+    keep_alive: Option<Rc<KeepAlive>>,
 }
 
 impl<S: HttpService> Service<Request<Incoming>> for ConnectionService<S> {
@@ -297,7 +311,9 @@ impl<S: HttpService> Service<Request<Incoming>> for ConnectionService<S> {
         let (parts, body) = request.into_parts();
         let is_consumed = Rc::new(Cell::new(false));
         let is_reserved = self.is_reserved;
-        let answer = if is_reserved && !self.service.is_essential(parts.uri.path()) {
+        let keep_alive = self.keep_alive.clone();
+        let is_evicted = keep_alive.as_ref().is_some_and(|keep_alive| !keep_alive.on_request());
+        let answer = if is_evicted || is_reserved && !self.service.is_essential(parts.uri.path()) {
             Box::pin(std::future::ready(connection_limit_response()))
         } else {
             self.service.call(HttpRequest {
@@ -316,6 +332,9 @@ impl<S: HttpService> Service<Request<Incoming>> for ConnectionService<S> {
         };
         Box::pin(async move {
             let answer = answer.await;
+            if let Some(keep_alive) = keep_alive {
+                keep_alive.on_response();
+            }
             let must_close = is_reserved || !is_consumed.get();
             handle.0.counters.http_requests.add(1);
             handle.0.counters.http_durations.record(started_at.elapsed());

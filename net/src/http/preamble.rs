@@ -5,6 +5,7 @@ use std::{
     future::poll_fn,
     io::{self, ErrorKind},
     net::SocketAddr,
+    sync::Once,
     time::Duration,
 };
 
@@ -33,6 +34,10 @@ impl Preamble {
         let read = async {
             let claimed = read_proxy_header(&mut stream.socket).await?;
             let client = claimed.filter(|_| permit.is_trusted_proxy(peer.ip()));
+            if client != claimed {
+                static WARNING: Once = Once::new();
+                WARNING.call_once(|| tracing::warn!(%peer, "ignoring PROXY header; peer is not in trustedProxies"));
+            }
             if client.is_some_and(|client| !permit.count_for(client.ip())) {
                 return Err(ErrorKind::QuotaExceeded.into());
             }

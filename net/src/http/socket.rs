@@ -14,7 +14,7 @@ use super::LocalBoxFuture;
 use crate::{
     runtime::{
         handle::{DrainGuard, Handle},
-        rt::{self, ReadHalf, WriteHalf, is_transient},
+        rt::{self, ReadHalf, SocketGuard, WriteHalf, is_transient},
     },
     sys,
 };
@@ -57,10 +57,11 @@ impl<Half, T> HalfState<Half, T> {
 }
 
 impl Socket {
-    pub(super) fn new(stream: TcpStream, handle: Handle) -> Self {
+    pub(super) fn new(stream: TcpStream, handle: Handle) -> (Self, SocketGuard) {
         let (read, write) = rt::split(stream);
+        let guard = write.socket();
         let (reader, writer) = (HalfState::new(read), HalfState::new(write));
-        Self { reader, writer, input: Vec::new(), taken: 0, handle, sending: None }
+        (Self { reader, writer, input: Vec::new(), taken: 0, handle, sending: None }, guard)
     }
 
     /// Consumes up to `size_max` bytes. Returns an empty slice at EOF.

@@ -4,12 +4,13 @@ use std::{
     future::poll_fn,
     io::{self, ErrorKind, IoSlice},
     pin::Pin,
+    rc::Rc,
     task::{Context, Poll, ready},
 };
 
 use hyper::rt::{Read, ReadBufCursor, Write};
 
-use super::socket::Socket;
+use super::{keep_alive::KeepAlive, socket::Socket};
 use crate::{
     runtime::handle::Handle,
     tls::{client_session::ClientSession, session::TlsSessionError},
@@ -22,6 +23,7 @@ const WRITE_SIZE_MAX: usize = 64 << 10;
 pub(super) struct Stream {
     pub(super) socket: Socket,
     pub(super) tls: Option<Box<Tls>>,
+    pub(super) keep_alive: Option<Rc<KeepAlive>>,
 }
 
 pub(super) struct Tls {
@@ -100,7 +102,7 @@ impl Read for Stream {
         context: &mut Context<'_>,
         mut room: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { socket, tls } = self.get_mut();
+        let Self { socket, tls, .. } = self.get_mut();
         let Some(tls) = tls else { return Pin::new(socket).poll_read(context, room) };
         while tls.input.is_empty() && !tls.is_input_closed {
             ready!(tls.poll_receive(socket, context))?;
@@ -130,7 +132,7 @@ impl Write for Stream {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let Self { socket, tls } = self.get_mut();
+        let Self { socket, tls, .. } = self.get_mut();
         let Some(tls) = tls else { return Pin::new(socket).poll_write_vectored(context, parts) };
         ready!(tls.poll_flush(socket, context))?;
         let mut size = 0;
@@ -143,15 +145,20 @@ impl Write for Stream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { socket, tls } = self.get_mut();
-        match tls {
+        let Self { socket, tls, keep_alive } = self.get_mut();
+        ready!(match tls {
             Some(tls) => tls.poll_flush(socket, context),
             None => Pin::new(socket).poll_flush(context),
+        })?;
+        // hyper flushes whenever its own buffer is empty, even if it wrote nothing.
+        if let Some(keep_alive) = keep_alive {
+            keep_alive.on_flush();
         }
+        Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { socket, tls } = self.get_mut();
+        let Self { socket, tls, .. } = self.get_mut();
         if let Some(tls) = tls {
             if !std::mem::replace(&mut tls.is_output_closed, true) {
                 tls.session.finish();

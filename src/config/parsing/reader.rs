@@ -199,7 +199,7 @@ impl<'a> Reader<'a> {
         value
     }
 
-    /// Reads an integer or size within the key's range; zero means unset.
+    /// Reads an integer or size within the key's range. Outside the range, zero means unset.
     pub(in crate::config) fn number(&mut self, key: &'static Key) -> u64 {
         self.number_or_name(key, &[])
     }
@@ -235,8 +235,8 @@ impl<'a> Reader<'a> {
                 }
                 None => Err("expected an integer".to_owned()),
                 Some(0) if parse(&key.default) == Some(0) => Ok(None),
-                Some(0) => Err(ZERO.to_owned()),
                 Some(n) if fits(n) => Ok(u64::try_from(n).ok()),
+                Some(0) => Err(ZERO.to_owned()),
                 Some(_) => Err(bounds(key)),
             },
             |text| parse(text).and_then(|n| u64::try_from(n).ok()).unwrap_or(0),

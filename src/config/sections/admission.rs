@@ -1,9 +1,12 @@
 //! Authentication and client protocol settings.
 
-use jindou_core::protocol::{
-    cidr::{Cidr, CidrSet, ParseCidrError},
-    command::ClientCommands,
-    jsonrpc::Dialect,
+use jindou_core::{
+    model::hook::ChannelTypeSet,
+    protocol::{
+        cidr::{Cidr, CidrSet, ParseCidrError},
+        command::ClientCommands,
+        jsonrpc::Dialect,
+    },
 };
 
 use super::client_jwt::ClientJwt;
@@ -38,6 +41,8 @@ pub struct Admission {
     pub json_dialect: Dialect,
     /// The commands that clients may send.
     pub client_commands: ClientCommands,
+    /// The channel types that clients may send to.
+    pub client_channel_types: ChannelTypeSet,
     /// Person channels enforce the recipient's allow list.
     pub person_allow_list: bool,
     /// `/message/sync` is enabled; otherwise it returns an empty success response.
@@ -70,6 +75,7 @@ impl Admission {
             json_dialect: Dialect::from_name(&reader.choice(&keys::JSON_RPC_DIALECT))
                 .unwrap_or_default(),
             client_commands: client_commands(reader),
+            client_channel_types: client_channel_types(reader),
             person_allow_list: !reader.flag(&keys::ALLOW_LIST_OFF),
             cmd_message_sync: !reader.flag(&keys::DISABLE_CMD_SYNC),
             trusted_proxies: trusted_proxies(reader),
@@ -90,12 +96,33 @@ fn token_auth(reader: &mut Reader<'_>, has_keys: bool) -> bool {
     reader.flag(key)
 }
 
-/// An empty list is an error: it reads like `none`, but would select the default.
-fn client_commands(reader: &mut Reader<'_>) -> ClientCommands {
-    let key = &keys::CLIENT_COMMANDS;
+/// The items, joined by commas. An empty list reads like `none`, so it does not select the default.
+fn allowed_items(reader: &mut Reader<'_>, key: &'static keys::Key) -> String {
     let configured = reader.raw(key).and_then(|entry| items(&entry.raw));
     let default = reader.list(key);
-    let input = configured.unwrap_or(default).join(",");
+    configured.unwrap_or(default).join(",")
+}
+
+fn client_channel_types(reader: &mut Reader<'_>) -> ChannelTypeSet {
+    let key = &keys::CLIENT_CHANNEL_TYPES;
+    let (input, none) = (allowed_items(reader, key), ChannelTypeSet::default());
+    let items = input.split(',').map(str::trim).filter(|item| !item.is_empty());
+    match items.map(str::parse::<u8>).collect::<Result<ChannelTypeSet, _>>() {
+        Ok(types) if types != none => types,
+        _ if input == "*" => ChannelTypeSet::ALL,
+        _ if input == "none" => none,
+        _ => {
+            let reason = "expected channel types from 0 to 255, or only none, or only *".to_owned();
+            let error = ConfigError::InvalidSecuritySetting { key: key.name, input, reason };
+            reader.fatal.get_or_insert(error);
+            none
+        }
+    }
+}
+
+fn client_commands(reader: &mut Reader<'_>) -> ClientCommands {
+    let key = &keys::CLIENT_COMMANDS;
+    let input = allowed_items(reader, key);
     let names: Vec<&str> = input.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
     let is_name = |name: &&str| *name != "none" && !name.contains(['*', '[', ']', '"', '\'']);
     match names.as_slice() {

@@ -9,7 +9,7 @@ pub struct Messaging {
     pub conversation_max: usize,
     /// Messages that one search examines.
     pub search_scan_max: usize,
-    /// Send responses and EVENTs also carry the message ID as a string.
+    /// EVENTs also carry the message ID as a string.
     pub id_strings: bool,
     /// A message of a person channel names the reader's peer as its channel.
     pub peer_channel_id: bool,

@@ -4,11 +4,11 @@
 use std::{cell::Cell, io, net::TcpListener, rc::Rc};
 
 use bytes::Bytes;
-use http::StatusCode;
+use http::{StatusCode, header::EXPECT};
 use jindou_api::{Api, ClientRejection, Port, client_ip};
 use jindou_core::protocol::cidr::CidrSet;
 use jindou_net::{
-    Admission, ClientTls, Handle, HttpRequest, HttpResponse, HttpService, HttpSettings,
+    Admission, ClientTls, Handle, HttpBody, HttpRequest, HttpResponse, HttpService, HttpSettings,
     LocalBoxFuture,
 };
 
@@ -25,6 +25,10 @@ const MEMORY_PER_CONNECTION: usize = 512 << 10;
 /// Fractions of a shard's memory budget for request bodies, and for unsent responses.
 const BODY_DIVISOR: usize = 16;
 const RESPONSE_DIVISOR: usize = 8;
+/// The lowest limit for a shard's request bodies: twice what one user may have in flight.
+const BODY_TOTAL_SIZE_MIN: usize = 16 << 20;
+/// Load balancers must close first, and Google Cloud's keep a connection for 600 s.
+const IDLE_MS: u64 = 620_000;
 
 /// The port's limits, shared by all shards.
 #[derive(Clone)]
@@ -50,7 +54,8 @@ impl ClientPort {
             connections: Admission::with_fd_limit(fds.clients(), connection_max, per_address),
             trusted_proxies: config.admission.trusted_proxies.clone(),
             http: HttpSettings {
-                body_total_size_max: budget / BODY_DIVISOR,
+                body_total_size_max: (budget / BODY_DIVISOR).max(BODY_TOTAL_SIZE_MIN),
+                idle_ms: IDLE_MS,
                 ..settings::http(config, 0)
             },
             tls: tls.filter(|_| config.listen.is_client_api_tls).cloned(),
@@ -97,25 +102,34 @@ impl HttpService for Service {
     fn call(&self, request: HttpRequest) -> LocalBoxFuture<HttpResponse> {
         let shard = self.0.clone();
         Box::pin(async move {
-            let jindou_api::HttpResponse { status, headers, body } = shard.respond(request).await;
-            HttpResponse { status, headers, body }
+            let HttpRequest { method, path, query, headers, mut body, peer } = request;
+            let head =
+                jindou_api::HttpRequest { method, path, query, headers, body: Bytes::new(), peer };
+            let response = shard.respond(&head, &mut body).await;
+            // Reading would invite a body that the client has held back.
+            if !head.headers.contains_key(EXPECT) {
+                body.discard().await;
+            }
+            HttpResponse { status: response.status, headers: response.headers, body: response.body }
         })
     }
 }
 
 impl ShardPort {
     /// Never uses the thread for large requests, which belongs to backends.
-    async fn respond(&self, request: HttpRequest) -> jindou_api::HttpResponse {
-        let HttpRequest { method, path, query, headers, mut body, peer } = request;
-        let head =
-            jindou_api::HttpRequest { method, path, query, headers, body: Bytes::new(), peer };
-        let address = client_ip(&head, &self.port.trusted_proxies);
+    async fn respond(
+        &self,
+        head: &jindou_api::HttpRequest,
+        body: &mut HttpBody,
+    ) -> jindou_api::HttpResponse {
+        let address = client_ip(head, &self.port.trusted_proxies);
         let permit = self.port.requests.admit_forwarded(address);
-        // A browser hides the status of a failed preflight from the app.
-        if head.method != http::Method::OPTIONS && (permit.is_none() || self.is_congested.get()) {
+        // A browser hides the status of a failed preflight from the app, and a failed health check
+        // would move the overload to the other nodes.
+        if head.method == http::Method::POST && (permit.is_none() || self.is_congested.get()) {
             return self.api.reject_client(None, ClientRejection::Overloaded);
         }
-        let authorized = match self.api.authorize(Port::Client, &head).await {
+        let authorized = match self.api.authorize(Port::Client, head).await {
             Ok(authorized) => authorized,
             Err(response) => return response,
         };

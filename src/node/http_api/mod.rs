@@ -307,6 +307,7 @@ fn io(counters: &Counters) -> IoStats {
         ring_full: counters.ring_full.get(),
         http_accepted: counters.http_accepted.get(),
         http_open: counters.http_open.get(),
+        client_api_open: counters.public_http_open.get(),
         http_requests: counters.http_requests.get(),
         http_durations: counters.http_durations.snapshot(),
         link_bytes_in: counters.link_bytes_in.get(),

@@ -69,6 +69,14 @@ pub(crate) fn text_prefix(
     Ok(length_prefixed(start_key(raft_group, stream)?.u8(TEXT), substream)?.finish())
 }
 
+pub(crate) fn substream_key(
+    raft_group: RaftGroupId,
+    stream: &StreamKey,
+    substream: &str,
+) -> Result<Vec<u8>, StorageError> {
+    Ok(start_key(raft_group, stream)?.u8(SUBSTREAM).bytes(name_bytes(NAME, substream)?).finish())
+}
+
 fn start_key(raft_group: RaftGroupId, stream: &StreamKey) -> Result<Writer, StorageError> {
     length_prefixed(channel_prefix(NAME, raft_group, &stream.channel)?, &stream.client_msg_no)
 }

@@ -41,6 +41,16 @@ pub fn check_response(
     result.map_err(|error| format!("{method} {path} ({status}) differs from its schema: {error}"))
 }
 
+/// Validates the body of a webhook request.
+///
+/// # Errors
+/// The JSON path and cause of the first mismatch.
+pub fn check_webhook(document: &Value, event: &str, body: &Value) -> Result<(), String> {
+    let content = &document["x-webhooks"][event]["post"]["requestBody"]["content"];
+    let schema = content["application/json"].get("schema").ok_or("the event is not declared")?;
+    check(document, schema, body, "$")
+}
+
 fn resolve<'a>(document: &'a Value, object: &'a Value) -> &'a Value {
     object["$ref"].as_str().map_or(object, |to| document.pointer(&to[1..]).expect(to))
 }
@@ -84,6 +94,14 @@ fn declared_fields<'a>(
     }
     if let Some(name) = schema["type"].as_str().filter(|name| !has_type(value, name)) {
         return Err(format!("{at} is not of type {name}"));
+    }
+    let fits = match schema["format"].as_str() {
+        Some("int32") => value.as_i64().is_some_and(|number| i32::try_from(number).is_ok()),
+        Some("int64") => value.is_i64(),
+        _ => true,
+    };
+    if !fits {
+        return Err(format!("{at} does not fit {}", schema["format"]));
     }
     if schema["enum"].as_array().is_some_and(|allowed| !allowed.contains(value)) {
         return Err(format!("{at} is not in {}", schema["enum"]));

@@ -14,7 +14,7 @@ use crate::integrations::plugin_upload;
 /// Timeout of a browser script. The page reconnects after three seconds.
 pub(crate) const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
 /// Steps that `main.js` must report.
-const STEPS: usize = 15;
+const STEPS: usize = 17;
 /// Steps of `client_api.js`.
 const CLIENT_API_STEPS: usize = 5;
 /// Steps of `room.js`.
@@ -24,11 +24,12 @@ const MANAGER_STEPS: usize = 21;
 /// Steps of `plugins.js`.
 const PLUGIN_STEPS: usize = 6;
 /// The scripts and their package files.
-const SCRIPT_FILES: [&str; 12] = [
+const SCRIPT_FILES: [&str; 14] = [
     "package.json",
     "package-lock.json",
     ".npmrc",
     "client_api.js",
+    "closed.js",
     "first_app.js",
     "main.js",
     "manager.js",
@@ -37,6 +38,7 @@ const SCRIPT_FILES: [&str; 12] = [
     "person.js",
     "plugins.js",
     "room.js",
+    "sync_client.js",
 ];
 
 /// A command that runs a script of `tests/browser`.
@@ -61,6 +63,19 @@ fn demo_page_client_api() {
     node.launch();
     node.wait_ready();
     run_demo_script(node, "client_api.js", CLIENT_API_STEPS);
+}
+
+#[test]
+fn demo_page_explains_the_closed_profile() {
+    let mut node = Node::prepare(&[
+        ("WK_PROFILE", "closed"),
+        ("WK_CLIENTTLS", "gateway"),
+        ("WK_MANAGERTOKEN", "demo-manager-token"),
+        ("WK_DEMO_ON", "true"),
+    ]);
+    node.launch();
+    node.wait_ready();
+    run_demo_script(node, "closed.js", 2);
 }
 
 #[test]

@@ -1,13 +1,15 @@
 //! A running node matches its OpenAPI documents.
 
-use std::process::Command;
+use std::{collections::BTreeSet, process::Command};
 
-use jindou_model::open_api::check_response;
+use jindou_model::open_api::{check_response, check_webhook};
 use jindou_testkit::{
+    TEST_TIMEOUT,
     api::Api,
     client::{Client, Login, Transport},
     eventually,
     external_clients::{npm, repository, run_checked},
+    http_receiver::Receiver,
     node::Node,
 };
 use serde_json::{Value, json};
@@ -66,6 +68,7 @@ fn phase_of(method: &str, path: &str, operation: &Value) -> Phase {
         "POST" if CREATING.contains(&path) => Phase::Create,
         "POST" if ENDING.contains(&path) => Phase::End,
         "POST" if schema["$ref"] == "#/components/schemas/Status" => Phase::Change,
+        "POST" if path == "/channel/delete" => Phase::Change,
         _ => Phase::Read,
     }
 }
@@ -186,6 +189,42 @@ fn every_example_succeeds_and_matches_its_schema() {
         backend.call(Phase::End),
     ];
     assert!(failures.iter().all(Vec::is_empty), "{:#?}", failures.concat());
+}
+
+#[test]
+fn webhooks_match_their_schemas() {
+    let receiver = Receiver::start();
+    let node = node_with_client_api(&[
+        ("WK_MODE", "debug"),
+        ("WK_WEBHOOK_HTTPADDR", &receiver.url()),
+        ("WK_WEBHOOK_FOCUSEVENTS", "msg.notify msg.changed msg.offline user.onlinestatus"),
+        ("WK_WEBHOOK_UNREADON", "true"),
+        ("WK_CHANNEL_SUBSCRIBERCOMPRESSOFCOUNT", "1"),
+    ]);
+    let api = node.api();
+    let document = api.get("/docs/openapi.json");
+    api.token("u1", "t0k3n", 1, 1);
+    let device = Login::new("u1", Transport::Tcp).token("t0k3n").device("d1", 1);
+    let _online = Client::login(&node, &device).unwrap();
+    let id = api.send("u1", &api.group("g1", &["u1", "u2"]), "n1", b"plain");
+    api.send("u1", &api.group("g2", &["u1", "u2", "u3"]), "n2", b"compressed");
+    let pin = json!({"channel_id": "g1", "channel_type": 2, "message_id": id, "is_pinned": 1});
+    api.post("/message/pinned", &pin);
+
+    // Every event, and the optional fields of msg.offline.
+    let events = document["x-webhooks"].as_object().unwrap().keys().map(String::as_str);
+    let mut missing = BTreeSet::from_iter(events.chain(["compress_to_uids", "unread"]));
+    receiver.requests().follow(TEST_TIMEOUT, |request| {
+        assert_eq!(
+            check_webhook(&document, &request.event, &request.body),
+            Ok(()),
+            "{}",
+            request.text
+        );
+        missing.retain(|name| *name != request.event && request.body.get(name).is_none());
+        missing.is_empty().then_some(())
+    });
+    assert!(missing.is_empty(), "{missing:?}");
 }
 
 #[test]

@@ -84,6 +84,20 @@ fn tangsengdaodao_finds_chinese_text_in_its_users_chats() {
 }
 
 #[test]
+fn named_chat_is_searched_without_a_conversation() {
+    let node = Node::start_with(&[("WK_WHITELISTOFFOFPERSON", "false")]);
+    let api = node.api();
+    api.post("/channel", &json!({"channel_id": "show", "channel_type": 9, "subscribers": ["bob"]}));
+    for (to, named, kind) in [("show", "show", 9), ("bob", "ann", 1), ("bob", "ann@bob", 11)] {
+        send(&api, "ann", &Channel { id: to.to_owned(), kind }, "invoice");
+        for (uid, count) in [("bob", 1), ("eve", 0)] {
+            let body = json!({"uid": uid, "channel_id": named, "channel_type": kind});
+            assert_eq!(contents(&complete_page(&api, &body)).len(), count, "{body}");
+        }
+    }
+}
+
+#[test]
 fn removed_content_and_lost_access_are_not_found() {
     let node = Node::start_with(&[("WK_RETENTION_EXPIREON", "true")]);
     let api = node.api();

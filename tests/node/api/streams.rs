@@ -52,11 +52,12 @@ fn stream_text(message: &Value) -> String {
     String::from_utf8(data).unwrap()
 }
 
-/// Receives the client's next delta.
-fn delta(client: &mut Client) -> String {
+/// Receives the client's next delta, with its offset.
+fn delta(client: &mut Client) -> (Value, String) {
     client.find("EVENT", |event| match event {
         Event::Stream { kind, data, .. } if kind == "stream.delta" => {
-            Some(data["payload"]["delta"].as_str().unwrap().to_owned())
+            let delta = data["payload"]["delta"].as_str().unwrap();
+            Some((data["text_offset"].clone(), delta.to_owned()))
         }
         _ => None,
     })
@@ -93,7 +94,7 @@ fn stream_resumes_after_kill() {
         }
         for n in deltas.clone().take(DELTAS - IN_FLIGHT) {
             assert_eq!(ack_rx.recv().unwrap(), n);
-            assert_eq!(delta(&mut ann), delta_text(n), "{transport:?}");
+            assert_eq!(delta(&mut ann), (text(0..n).len().into(), delta_text(n)), "{transport:?}");
         }
         node.kill();
         node.restart();
@@ -123,6 +124,44 @@ fn stream_resumes_after_kill() {
     });
     let late = api.try_post("/message/event", &late).unwrap();
     assert_eq!((late.status, late.json()["msg"].as_str()), (400, Some("stream closed")));
+}
+
+#[test]
+fn offsets_and_seqs_agree_with_the_history() {
+    let node = Node::start();
+    let api = node.api();
+    let mut send = Api::message("bot", &Channel::person("ann"), NUMBER, b"{}");
+    send["is_stream"] = 1.into();
+    api.post("/message/send", &send);
+    let mut ann = Client::connect(&node, "ann", Transport::Tcp);
+    let delta = |text: &str| json!({"kind": "text", "delta": text});
+    let events = [
+        ("main", "stream.delta", delta("价\n"), 0, "价\n"),
+        ("tool", "stream.delta", delta("🙂"), 0, "🙂"),
+        ("main", "stream.delta", delta("0"), 4, "价\n0"),
+        ("main", "stream.delta", delta(""), 5, "价\n0"),
+        ("main", "stream.snapshot", json!({"kind": "text", "text": "é"}), 0, "é"),
+        ("main", "stream.delta", delta("0"), 2, "é0"),
+        ("tool", "progress", json!({}), 4, "🙂"),
+        ("tool", "stream.snapshot", json!({"kind": "card"}), 0, ""),
+        ("tool", "stream.delta", delta("x"), 0, "x"),
+        ("main", "stream.close", json!({}), 3, "é0"),
+    ];
+    for (id, (key, kind, payload, offset, text)) in events.into_iter().enumerate() {
+        let body = json!({
+            "channel_id": "ann", "channel_type": 1, "client_msg_no": NUMBER, "event_key": key,
+            "event_id": id.to_string(), "event_type": kind, "payload": payload,
+        });
+        api.post("/message/event", &body);
+        let pushed = ann.find("EVENT", |event| match event {
+            Event::Stream { data, .. } => Some(data.clone()),
+            _ => None,
+        });
+        assert_eq!(pushed["text_offset"], offset, "{body}");
+        let stored = &read(&api)["event_meta"]["events"][usize::from(key == "tool")];
+        assert_eq!(stored["snapshot"]["text"].as_str().unwrap_or(""), text, "{body}");
+        assert_eq!(pushed["msg_event_seq"], stored["last_msg_event_seq"].as_u64().unwrap_or(0));
+    }
 }
 
 #[test]

@@ -377,6 +377,44 @@ fn offline_event_includes_unread_counts() {
 }
 
 #[test]
+fn unread_total_follows_reads_and_replies_elsewhere() {
+    let receiver = Receiver::start();
+    let environment = [("WK_WEBHOOK_HTTPADDR", &*receiver.url()), ("WK_WEBHOOK_UNREADON", "true")];
+    let nodes = Nodes::start(3, &environment);
+    let [g, h] = ["g", "h"].map(|id| nodes.api(0).group(id, &["ann", "bob"]));
+    let of_ann = [g.clone(), h.clone(), Channel::person("bob")];
+    let of_bob = [g, h, Channel::person("ann")];
+    let mut desktop = Client::connect(&nodes.node(1), "bob", Transport::Tcp);
+    let mut rng =
+        SeededRng::new("integrations::webhooks::unread_total_follows_reads_and_replies_elsewhere");
+    let mut unread = [0_u64; 3];
+    for step in 0..150 {
+        let (api, number) = (nodes.api(step), step.to_string());
+        let (chat, action) = (rng.between(0, 299) as usize % 3, rng.between(0, 11));
+        let channel = &of_bob[chat];
+        let read = json!({"uid": "bob", "channel_id": channel.id, "channel_type": channel.kind});
+        match action {
+            0 => _ = desktop.deliver(channel, &number, b"reply"),
+            1 => _ = api.send("bob", channel, &number, b"reply"),
+            2 => _ = api.post("/conversations/clearUnread", &read),
+            3 => _ = api.post("/conversations/setUnread", &read),
+            4 => _ = api.post("/conversations/delete", &read),
+            _ => {
+                api.send("ann", &of_ann[chat], &number, b"hi");
+                unread[chat] += 1;
+                let total = receiver.requests().follow(TEST_TIMEOUT, |request| {
+                    (request.event == "msg.offline" && request.body["client_msg_no"] == number)
+                        .then(|| request.body["unread"]["bob"].clone())
+                });
+                assert_eq!(total.unwrap(), unread.iter().sum::<u64>(), "step {step}");
+                continue;
+            }
+        }
+        unread[chat] = 0;
+    }
+}
+
+#[test]
 fn shutdown_reports_unacked_messages_as_offline() {
     let receiver = Receiver::start();
     let environment = [("WK_WEBHOOK_HTTPADDR", &*receiver.url()), ("WK_TOKENAUTHON", "true")];

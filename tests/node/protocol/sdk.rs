@@ -44,6 +44,20 @@ fn npm_wukongimjssdk_edits_and_sees_an_offline_recall() {
 }
 
 #[test]
+fn npm_wukongimjssdk_edits_through_the_client_api() {
+    let mut node = Node::prepare(&[]);
+    node.enable_client_api("1");
+    node.launch();
+    node.wait_ready();
+    let mut program = js_sdk_script("editing.js");
+    program
+        .env("JINDOU_API", format!("http://{}", node.api_address()))
+        .env("JINDOU_CLIENT_API", format!("http://{}", node.client_api()))
+        .env("JINDOU_WS", format!("ws://{}", node.ws()));
+    run_client(&mut node, &mut program, 6, ROUND_TRIP_TIMEOUT);
+}
+
+#[test]
 fn npm_wukongimjssdk_misses_nothing_after_a_restore() {
     let mut node = Node::start_with(&[("WK_TOKENAUTHON", "true"), ("WK_CLUSTER_GROUPCOUNT", "2")]);
     let mut program = js_sdk_script("restore.js");

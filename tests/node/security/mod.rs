@@ -1,6 +1,7 @@
 //! Authentication, TLS and hostile input.
 
 mod abusive_clients;
+mod blocking;
 mod closed_profile;
 mod hostile_input;
 pub(crate) mod jwt;

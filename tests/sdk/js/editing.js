@@ -11,9 +11,13 @@ const PERSON = 1, GROUP = 2, TOMBSTONE = 1006;
 /** Failures of the SDK's background requests. */
 const errors = [];
 
-/** Stands in for the application's backend, which adds the user's identity. */
+/** Calls the client API if it is on. Otherwise stands in for the application's backend, which adds the user's identity. */
 const transport = (uid) => async (path, body, signal) => {
-  const reply = await fetch(process.env.JINDOU_API + path, { method: 'POST', body: JSON.stringify({ ...body, uid, login_uid: uid }), signal });
+  const { JINDOU_API: api, JINDOU_CLIENT_API: clientApi } = process.env;
+  const request = clientApi
+    ? { headers: { Authorization: `Bearer t-${uid}`, 'X-WK-Uid': uid, 'X-WK-Device-Flag': '1' }, body: JSON.stringify(body) }
+    : { body: JSON.stringify({ ...body, uid, login_uid: uid }) };
+  const reply = await fetch((clientApi ?? api) + path, { method: 'POST', ...request, signal });
   return { status: reply.status, body: await reply.json(), contentEpoch: reply.headers.get('X-WK-Content-Epoch') ?? undefined };
 };
 

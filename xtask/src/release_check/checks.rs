@@ -35,7 +35,8 @@ pub(super) fn all(commit: &str, parameters: &Parameters) -> Result<Vec<Step>> {
     // Commits with different prefixes share no seed.
     let first_seed = u64::from_str_radix(prefix, 16)? * SEED_COUNT;
     let list = |parameters| {
-        let others = [server, upgrade, faults, soak, overload, goodput, sdk, platforms, packages];
+        let others =
+            [server, upgrade, faults, soak, overload, goodput, sdk, clients, platforms, packages];
         let others = others.into_iter().flat_map(move |steps| steps(parameters));
         [deny()].into_iter().chain(seeds(parameters, first_seed)).chain(others)
     };
@@ -183,6 +184,19 @@ fn sdk(_: &Parameters) -> Vec<Step> {
     let script = "JINDOU_TEST_BINARY=$SERVER/jindou ./test.sh release";
     let figure = |log: &str| line_with(log, "Summary").filter(|line| !line.contains(" 0 passed"));
     vec![Step::new("sdk", script, figure).needs(&["server"], &[])]
+}
+
+/// Generates clients from the server's OpenAPI documents, and runs them.
+fn clients(_: &Parameters) -> Vec<Step> {
+    let script = "tests/openapi/clients.py \"$SERVER/jindou\" --directory \"$OUT\"";
+    let tools = [
+        PYTHON,
+        ("a JDK and Maven", "type javac mvn"),
+        ("go", "type go"),
+        ("npm", "type npm node"),
+    ];
+    let step = Step::new("clients", script, |log| line_with(log, "generated clients passed: "));
+    vec![step.needs(&["server"], &tools)]
 }
 
 /// Builds for arm64, and runs both binaries on the oldest supported glibc.

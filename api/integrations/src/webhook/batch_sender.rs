@@ -11,7 +11,6 @@ use jindou_core::model::webhook_event::{Dispatch, WebhookEvent};
 
 use super::{
     DeliveryTracker, EventId, STATUS,
-    changed::changed_body,
     retry::DeferredEvent,
     transport::{DeliveryError, WebhookTransport},
 };
@@ -254,7 +253,7 @@ fn body_of(batch: &[Dispatch]) -> Bytes {
         }
     }
     if !changes.is_empty() {
-        changed_body(&changes)
+        jindou_api::changed_body(&changes)
     } else if items.is_empty() {
         jindou_api::notify_body(&messages)
     } else {

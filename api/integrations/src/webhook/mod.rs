@@ -11,7 +11,6 @@
 //! briefly for the volatile ones.
 
 mod batch_sender;
-mod changed;
 mod grpc;
 mod http;
 mod offline_sender;

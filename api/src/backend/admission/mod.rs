@@ -12,6 +12,7 @@
 //!
 //! Client API requests share one smaller window, and are rejected while sends or syncs of backends wait. Only one of
 //! them starts in each turn of the shard, because every step of a send waits for all the responses of a turn.
+//! Their users are [limited](crate::client::limits) once they are known; until then, equal credentials share a window.
 //!
 //! A shard and its thread for large calls have one set of windows each. Together they use at most half of the
 //! shard's budget for sends and three quarters of that for requests; the rest is left to SDK clients and other routes.
@@ -31,6 +32,10 @@ const CHANNEL_UNITS: usize = 64;
 const CLIENT_UNITS: usize = 1_024;
 /// The most client API requests in flight.
 const CLIENT_COUNT_MAX: usize = 256;
+/// A larger client API request counts as this, or all others would wait until it had the window to itself.
+const CLIENT_REQUEST_UNITS_MAX: usize = CLIENT_UNITS / 8;
+/// The most authentications in flight with the same credentials.
+const CREDENTIALS_COUNT_MAX: usize = 4;
 /// The most syncs in flight: enough to hide the round trips between nodes, and few enough to keep turns short.
 const SYNC_COUNT_MAX: usize = 64;
 /// The assumed bytes of a sync's shard requests, beyond those that its body lists.
@@ -38,7 +43,7 @@ const SYNC_SIZE: usize = 32 << 10;
 
 /// A request whose turn comes later than this is rejected, so a backlog does not outlive the load. No timer is needed:
 /// the requests ahead of it time out.
-const WAIT_MS_MAX: u64 = 2_000;
+pub(crate) const WAIT_MS_MAX: u64 = 2_000;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Scope {
@@ -47,6 +52,7 @@ enum Scope {
     Caller(IpAddr),
     Total,
     Syncs,
+    Credentials(u64),
     Clients,
     ClientStart,
 }
@@ -59,6 +65,7 @@ impl Scope {
             Self::Batches(_) => BATCH_UNITS,
             Self::Caller(_) => CALLER_UNITS,
             Self::Total | Self::Syncs => TOTAL_UNITS,
+            Self::Credentials(_) => CREDENTIALS_COUNT_MAX,
             Self::Clients => CLIENT_UNITS,
             Self::ClientStart => 1,
         };
@@ -138,6 +145,17 @@ impl Admission {
         if now_ms() > deadline_ms { Err(Rejection::Overload) } else { Ok(reservation) }
     }
 
+    /// Waits behind the authentications whose credentials have the same hash.
+    pub(crate) async fn admit_credentials(
+        &self,
+        now_ms: impl Fn() -> u64,
+        hash: u64,
+    ) -> Result<Reservation<'_>, Rejection> {
+        let deadline_ms = now_ms() + WAIT_MS_MAX;
+        let reservation = self.reserve(Scope::Credentials(hash), 0).await;
+        if now_ms() > deadline_ms { Err(Rejection::Overload) } else { Ok(reservation) }
+    }
+
     /// Waits for room for a client API request, or for its authentication.
     pub(crate) async fn admit_client(
         &self,
@@ -177,7 +195,8 @@ impl Admission {
         let units = if scope == Scope::Syncs {
             size.div_ceil(self.sync_unit_size).max(TOTAL_UNITS / SYNC_COUNT_MAX)
         } else if scope == Scope::Clients {
-            size.div_ceil(self.sync_unit_size).max(CLIENT_UNITS / CLIENT_COUNT_MAX)
+            size.div_ceil(self.sync_unit_size)
+                .clamp(CLIENT_UNITS / CLIENT_COUNT_MAX, CLIENT_REQUEST_UNITS_MAX)
         } else {
             size.div_ceil(self.send_unit_size).max(1)
         };

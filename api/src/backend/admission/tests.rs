@@ -172,3 +172,22 @@ fn read_routes_report_overload_and_only_syncs_wait() {
         assert_eq!(found, Some((StatusCode::SERVICE_UNAVAILABLE, true)), "{path}");
     }
 }
+
+#[test]
+fn large_client_request_leaves_room_for_others() {
+    let admission = Admission::new(SENDS_LIMIT, 4 << 20);
+    let request = |size| admission.admit_client(|| 0, size, true).boxed_local();
+    assert_eq!(admitted(&mut [0, 4 << 20, 4 << 20, 0].map(request).into()).len(), 4);
+}
+
+#[test]
+fn authentications_wait_only_for_equal_credentials() {
+    let Fixture { admission, now_ms } = &Fixture::new();
+    let request = |hash| admission.admit_credentials(|| now_ms.get(), hash).boxed_local();
+    let mut waiting = [1; 100].map(request).into();
+    let mut running = admitted(&mut waiting);
+    assert_eq!((running.len(), admitted(&mut vec![request(2)]).len()), (CREDENTIALS_COUNT_MAX, 1));
+    now_ms.set(WAIT_MS_MAX + 1);
+    running.pop();
+    assert!(admitted(&mut waiting).is_empty() && waiting.is_empty());
+}

@@ -1,6 +1,7 @@
 //! Channels and their flags: /channel, /channel/info, /channel/delete (docs/reference/http-api.md#channels).
 
 mod chunked_update;
+mod erase;
 pub(crate) mod list;
 pub(crate) mod routes;
 
@@ -11,11 +12,14 @@ use jindou_core::{
     },
     request::{Request, Target},
 };
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::{
     backend::ids::{check_chars, is_blank, without_blanks},
-    json::body,
-    protocol::response::{ApiError, ApiResult, write_result},
+    json::{body, is_zero},
+    manager::audit,
+    protocol::response::{ApiError, ApiResult, json_response, write_result},
     request::ApiRequest,
     state::ApiState,
 };
@@ -50,6 +54,20 @@ body! {
 
 body! {
     /// POST /channel/delete.
+    DisbandBody { channel_id: String, channel_type: u8, erase: i64, }
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "DisbandResult")]
+pub(crate) struct DisbandedJson {
+    status: u16,
+    /// 1 if the channel was erased. Servers that ignore `erase` omit it.
+    #[serde(skip_serializing_if = "is_zero")]
+    erased: u8,
+}
+
+body! {
+    /// Names a channel.
     DeleteBody { channel_id: String, channel_type: u8, }
 }
 
@@ -103,17 +121,30 @@ pub(crate) async fn info(api: &ApiState, req: &ApiRequest) -> ApiResult {
     write_result(&reply, "添加或更新频道信息失败！")
 }
 
-/// POST /channel/delete: sets the disband flag of an existing channel; everything else stays.
+/// POST /channel/delete: sets the disband flag of an existing channel; only `erase` deletes data.
 pub(crate) async fn delete(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    let body: DeleteBody = req.parse_body().map_err(ApiError::Format)?;
+    let body: DisbandBody = req.parse_body().map_err(ApiError::Format)?;
     if body.channel_type == kind::PERSON {
         return Err(ApiError::Static("个人频道不支持添加订阅者！"));
     }
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let channel = ChannelId::new(body.channel_id, body.channel_type);
+    if body.erase == 1 {
+        if is_blank(&channel.id) || channel.kind == 0 {
+            return Err(ApiError::Static("channel_id or channel_type cannot be empty"));
+        }
+        Box::pin(erase::erase(api, channel)).await?;
+        return Ok(json_response(&DisbandedJson { status: 200, erased: 1 }));
+    }
     let request = Request::Disband { channel: channel.clone() };
     let reply = api.node.request(Target::Id(channel.id), request).await;
     write_result(&reply, "更新频道信息失败！")
+}
+
+/// Describes a deletion for the audit log.
+fn describe_delete(req: &ApiRequest) -> (String, String) {
+    let erases = req.parse_body::<DisbandBody>().is_ok_and(|body| body.erase == 1);
+    (audit::whole_channel(req).0, if erases { "erase" } else { "" }.to_owned())
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use jindou_core::model::channel_info::ListChange::{Add, Clear, Remove, Set};
 
 use crate::{
     backend::channel::{
-        self, ChannelBody, DeleteBody, InfoBody,
+        self, ChannelBody, DisbandBody, DisbandedJson, InfoBody,
         list::{self, ClearBody, ListBody, RecipientsBody, SubscriberBody},
     },
     manager::audit,
@@ -25,10 +25,10 @@ routes! { |api, req|
     post("/channel/info", "Overwrite the flags of a channel")
         .with_body::<InfoBody>(r#"{"channel_id":"g1","channel_type":2,"ban":1}"#)
         .returns::<Status>("updateChannel") => channel::info(api, req).await,
-    post("/channel/delete", "Disband a channel")
-        .recorded("channel_disband", audit::whole_channel)
-        .with_body::<DeleteBody>(CHANNEL)
-        .returns::<Status>("disbandChannel") => channel::delete(api, req).await,
+    post("/channel/delete", "Disband a channel, and optionally erase its data")
+        .recorded("channel_disband", channel::describe_delete)
+        .with_body::<DisbandBody>(CHANNEL)
+        .returns::<DisbandedJson>("disbandChannel") => channel::delete(api, req).await,
     post("/channel/subscriber_add", "Add members")
         .with_body::<SubscriberBody>(SUBSCRIBERS)
         .returns::<Status>("addSubscribers") => list::subscriber_add(api, req).await,

@@ -214,7 +214,7 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
 }
 
 /// Whether a channel appears in the user's list. For the system account, this depends on a setting.
-fn is_listed(api: &ApiState, uid: &str, channel: &ChannelId) -> bool {
+pub(super) fn is_listed(api: &ApiState, uid: &str, channel: &ChannelId) -> bool {
     let is_system = channel.kind == kind::PERSON && display_id(uid, channel) == SYSTEM_UID;
     !is_system || api.settings.system_conversations_on
 }
@@ -321,7 +321,7 @@ fn newest(mut keyed: Vec<(SortKey, ConversationView)>, count_max: usize) -> Vec<
 }
 
 /// The user that the request acts for. Rejects a blank or oversized uid.
-fn validate_uid(api: &ApiState, uid: String) -> Result<Name, ApiError> {
+pub(super) fn validate_uid(api: &ApiState, uid: String) -> Result<Name, ApiError> {
     if let Some(uid) = api.client_uid() {
         return Ok(uid.clone());
     }
@@ -332,14 +332,22 @@ fn validate_uid(api: &ApiState, uid: String) -> Result<Name, ApiError> {
     Ok(uid.into())
 }
 
-/// The user's visible conversations, excluding command channels.
-async fn rows(api: &ApiState, uid: &Name) -> Result<Vec<ConversationView>, ApiError> {
+pub(super) async fn stored_rows(
+    api: &ApiState,
+    uid: &Name,
+) -> Result<Vec<(ChannelId, Conversation)>, ApiError> {
     let request = Request::Conversations { uid: uid.clone() };
     let reply = api.node.request(Target::Id(uid.clone()), request).await;
     let Reply::Conversations(rows) = reply else {
         return Err(ApiError::from_reply(&reply, CONVERSATIONS_ERROR));
     };
-    let seen = rows
+    Ok(rows)
+}
+
+/// The user's visible conversations, excluding command channels.
+async fn rows(api: &ApiState, uid: &Name) -> Result<Vec<ConversationView>, ApiError> {
+    let seen = stored_rows(api, uid)
+        .await?
         .into_iter()
         .filter(|(channel, row)| channel.command_base().is_none() && !row.is_hidden());
     Ok(seen.map(|(channel, row)| ConversationView::new(channel, row, 0)).collect())

@@ -7,6 +7,7 @@ use crate::{
             read_position::{self, ReadBody},
         },
         message::sync_messages::{self, SyncMessagesBody},
+        sync::{self, SyncChatsBody},
     },
     protocol::response::{ApiError, Status},
     route_spec::{post, routes},
@@ -15,6 +16,13 @@ use crate::{
 const SEEN: &str = r#"{"uid":"u1","channel_id":"g1","channel_type":2,"message_seq":12}"#;
 
 routes! { |api, req|
+    post(sync::PATH, "Everything that a device lacks of a user's chats")
+        .with_error_codes()
+        .with_content_epoch()
+        .with_body::<SyncChatsBody>(r#"{"uid":"u1","chats":[{"channel_id":"g1","channel_type":2}]}"#)
+        .requires(&["uid"])
+        .returns::<sync::ResponseJson>("syncChats")
+        => api.run_sync(req, sync::sync).await,
     post("/conversation/sync", "A user's conversations with their newest messages")
         .with_content_epoch()
         .with_body::<SyncBody>(r#"{"uid":"u1","msg_count":3,"page":1,"page_size":100}"#)

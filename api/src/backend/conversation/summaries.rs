@@ -71,6 +71,19 @@ pub(crate) async fn summaries(
     Ok(summaries)
 }
 
+/// The summaries of metadata-only queries; `None` where the Raft group did not answer.
+pub(crate) async fn available_summaries(
+    api: &ApiState,
+    uid: &Name,
+    queries: Vec<SummaryQuery>,
+    deadline_ms: u64,
+) -> Vec<Option<Summary>> {
+    let mut found = fetch_cached(api, uid, &queries).await;
+    let pending = (0..).zip(&found).filter(|(_, it)| it.is_none()).map(|(n, _)| n).collect();
+    _ = fetch_from_groups(api, (uid, deadline_ms), &queries, pending, &mut found).await;
+    found
+}
+
 /// Drops the items of whose channel the user is an outsider. Only channels whose ID does not decide
 /// that are queried. For a client, leaders decide all, and everyone but a reader is an outsider.
 pub(crate) async fn without_outsiders<T>(
@@ -189,13 +202,14 @@ async fn fetch_cached(
     cached
 }
 
-/// Runs the queries at the given indexes, with one request per Raft group.
+/// Runs the queries at the given indexes, with one request per Raft group. After an error, the other
+/// groups' summaries are still set.
 async fn fetch_from_groups(
     api: &ApiState,
     (uid, deadline_ms): (&Name, u64),
     queries: &[SummaryQuery],
     pending: Vec<usize>,
-    summaries: &mut [Summary],
+    summaries: &mut [impl From<Summary>],
 ) -> Result<(), ApiError> {
     let mut by_raft_group: BTreeMap<RaftGroupId, (Vec<usize>, Vec<SummaryQuery>)> = BTreeMap::new();
     for index in pending {
@@ -212,9 +226,11 @@ async fn fetch_from_groups(
             api.node.request_until(deadline_ms, Target::RaftGroup(raft_group), request).await;
         (indexes, count, reply.unpack().0)
     });
+    let mut result = Ok(());
     for (indexes, count, reply) in join_all(requested).await {
         let Reply::Summaries(of_raft_group) = reply else {
-            return Err(ApiError::from_reply(&reply, RECENTS_ERROR));
+            result = result.and(Err(ApiError::from_reply(&reply, RECENTS_ERROR)));
+            continue;
         };
         if of_raft_group.len() != count {
             return Err(ApiError::Internal);
@@ -224,11 +240,11 @@ async fn fetch_from_groups(
                 summary.strip_payloads();
             }
             if let Some(existing) = summaries.get_mut(index) {
-                *existing = summary;
+                *existing = summary.into();
             }
         }
     }
-    Ok(())
+    result
 }
 
 #[cfg(test)]

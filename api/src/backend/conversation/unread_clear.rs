@@ -1,5 +1,5 @@
-//! The command `unreadClear`, which notifies a user's connections when a client moves the read
-//! position (docs/reference/client-api.md#routes).
+//! The commands that notify a user's connections when a client reads or deletes a conversation
+//! (docs/reference/client-api.md#routes).
 
 use jindou_core::{
     model::{
@@ -18,22 +18,31 @@ use crate::{
 /// How long the response waits for the command.
 const TIMEOUT_MS: u64 = 1_000;
 
-/// Whether reading up to `seq` would move the stored position.
-pub(super) async fn would_move(
+pub(super) const READ: &str = "unreadClear";
+pub(super) const DELETED: &str = "conversationDeleted";
+
+/// The stored read position.
+pub(super) async fn position(
     api: &ApiState,
     uid: &Name,
-    (channel, seq): (&ChannelId, u64),
+    channel: &ChannelId,
     deadline_ms: u64,
-) -> Result<bool, ApiError> {
+) -> Result<u64, ApiError> {
     let request = Request::ReadPosition { uid: uid.clone(), channel: channel.clone() };
     let reply = api.node.request_until(deadline_ms, Target::Id(uid.clone()), request).await;
     let Reply::LastSeq(position) = reply else { return Err(ApiError::from_reply(&reply, "")) };
-    Ok(position < seq)
+    Ok(position)
 }
 
 /// Sends the command. The position is stored, so a failure is not reported: devices get the count
 /// with their next sync.
-pub(super) async fn send(api: &ApiState, uid: &Name, channel: ChannelId, read_to: u64) {
+pub(super) async fn send(
+    api: &ApiState,
+    uid: &Name,
+    channel: ChannelId,
+    read_to: u64,
+    command: &str,
+) {
     let deadline_ms = api.node.now().mono_ms + TIMEOUT_MS;
     let row = Conversation { read_to, ..Conversation::default() };
     let views = [ConversationView::new(channel.clone(), row, 0)];
@@ -45,7 +54,7 @@ pub(super) async fn send(api: &ApiState, uid: &Name, channel: ChannelId, read_to
         "channel_type": channel.kind,
         "unread": summary.gaps.count(read, last),
     });
-    let payload = to_json(&json!({"type": 99, "cmd": "unreadClear", "param": param}));
+    let payload = to_json(&json!({"type": 99, "cmd": command, "param": param}));
     let request = Request::PushCommand { uid: uid.clone(), payload };
     api.node.request_until(deadline_ms, Target::Id(uid.clone()), request).await;
 }

@@ -49,7 +49,7 @@ const SEQ_MAX: u64 = u64::MAX >> 1;
 pub(crate) struct ImportResultJson {
     status: &'static str,
     step: &'static str,
-    last_err: Option<()>,
+    last_err: Option<&'static str>,
     try_count: u64,
 }
 

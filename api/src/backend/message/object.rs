@@ -14,6 +14,7 @@ use crate::{
     backend::{
         ids::display_id,
         stream::json::{EventMeta, SyncHint},
+        sync::details::ReactionJson,
     },
     json::{Base64, Quoted, is_zero},
 };
@@ -66,6 +67,15 @@ pub(crate) struct MessageJson<'a> {
     revoker: Option<&'a str>,
     #[serde(skip_serializing_if = "is_zero")]
     is_deleted: u8,
+    /// Sorted by emoji. Only from `/sync`, or with `details`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) reactions: Vec<ReactionJson<'a>>,
+    /// 1 if it is pinned. Only from `/sync`, or with `details`.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) is_pinned: u8,
+    /// The users other than the sender who have read it. Only from `/sync`, or with `details`.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) readed_count: u64,
 }
 
 /// The schema of [`MessageJson::with_quoted_ids`].
@@ -211,6 +221,9 @@ impl<'a> MessageJson<'a> {
             revoke,
             revoker,
             is_deleted,
+            reactions: Vec::new(),
+            is_pinned: 0,
+            readed_count: 0,
         }
     }
 }

@@ -5,7 +5,6 @@ use crate::{
         devices::{self, DeviceQuitBody, TokenBody},
         system_accounts::{self, UidsBody},
     },
-    json::Either,
     protocol::response::Status,
     route_spec::{Ports::Api, get, post, routes},
 };
@@ -19,9 +18,9 @@ routes! { |api, req|
     post("/user/device_quit", "Revoke a device's token and close its connections")
         .with_body::<DeviceQuitBody>(r#"{"uid":"u1","device_flag":-1}"#)
         .returns::<Status>("quitDevice") => devices::device_quit(api, req).await,
-    post("/user/onlinestatus", "Online status of users")
+    post("/user/onlinestatus", "Online status of users. The list of uids must not be empty")
         .with_body::<Vec<String>>(r#"["u1","u2"]"#)
-        .returns::<Either<Vec<devices::OnlineJson<'_>>, Status>>("getOnlineStatus")
+        .returns::<Vec<devices::OnlineJson<'_>>>("getOnlineStatus")
         => devices::online_status(api, req).await,
     get(Api, "/user/systemuids", "The system accounts")
         .returns::<Vec<&str>>("listSystemAccounts") => system_accounts::list(api).await,

@@ -80,6 +80,7 @@ pub(super) const RULES: &[(Rule, Condition)] = &[
         Local(|i| i.reading.shards.iter().any(|shard| shard.flow.backlog_age_ms > BACKLOG_MS_MAX)),
     ),
     (recurring("overloaded"), Local(|i| i.has_risen(|c| c.shed))),
+    (recurring("client_api_failing"), Local(|i| i.has_risen(|c| c.client_api))),
     (recurring("webhook_failing"), Local(|i| i.has_risen(|c| c.webhooks))),
     (recurring("hook_failing"), Local(|i| i.has_risen(|c| c.hooks))),
     (recurring("datasource_failing"), Local(|i| i.has_risen(|c| c.datasource))),
@@ -99,15 +100,17 @@ pub(super) const RULES: &[(Rule, Condition)] = &[
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counters {
     shed: u64,
+    client_api: u64,
     webhooks: u64,
     hooks: u64,
     datasource: u64,
 }
 
 impl Counters {
-    pub(super) fn of(Reading { shards, process, .. }: &Reading) -> Self {
+    pub(super) fn of(Reading { shards, process, client, .. }: &Reading) -> Self {
         Self {
             shed: shards.iter().map(|s| s.shed + s.flow.rejected_by_budget).sum(),
+            client_api: client.unavailable,
             webhooks: process.webhooks.failures,
             hooks: shards.iter().map(|s| s.hooks.unknown_passed + s.hooks.unknown_rejected).sum(),
             datasource: process.datasource_failures,

@@ -11,9 +11,9 @@ use serde_json::json;
 
 use super::{Alarm, Alarms, ENDED_MAX, merge, rules::RULES};
 use crate::{
-    ClusterStats, HealthError, PeerStats,
+    ClientApiSettings, ClientRejection, ClusterStats, HealthError, PeerStats, Port,
     backup::{BackupIntegrity, BackupSchedule, BackupStatus, Backups},
-    testing::{Fixture, MockNode},
+    testing::{Fixture, MockNode, request},
 };
 
 const START_S: u64 = 1_735_689_600;
@@ -23,6 +23,7 @@ const START_S: u64 = 1_735_689_600;
 struct Timeline {
     alarms: Arc<Alarms>,
     backups: Arc<Backups>,
+    client: ClientApiSettings,
 }
 
 impl Timeline {
@@ -40,6 +41,7 @@ impl Timeline {
                 node.process.certificates.client_expiry = START_S + 15 * 86_400;
                 settings.alarms = self.alarms.clone();
                 settings.backups = self.backups.clone();
+                settings.client = Some(self.client.clone());
                 inject(node);
             },
         );
@@ -170,6 +172,28 @@ fn retries_form_one_alarm_and_a_single_error_none() {
         timeline.sample(second, |node| node.process.webhooks.failures = errors);
     }
     assert_eq!(timeline.alarms(), ["webhook_failing 1001 200..325"]);
+}
+
+#[test]
+fn client_api_alarm_ignores_rate_limits_and_failed_health_checks() {
+    let timeline = Timeline::default();
+    let port = Fixture::configured(
+        |_, _| Reply::Done,
+        |node, settings| {
+            node.health.error = Some(HealthError::DiskStalled);
+            settings.client = Some(timeline.client.clone());
+        },
+    );
+    for second in (0..200).step_by(5) {
+        let health =
+            port.serve(Port::Client, request("GET", "/health", "", http::HeaderMap::new()));
+        assert_eq!(health.status, 503);
+        let rejection =
+            if second < 100 { ClientRejection::SlowReader } else { ClientRejection::Overloaded };
+        port.api.reject_client(None, rejection);
+        timeline.sample(second, |_| ());
+    }
+    assert_eq!(timeline.alarms(), ["client_api_failing 1001 100.."]);
 }
 
 #[test]

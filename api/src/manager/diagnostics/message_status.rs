@@ -42,7 +42,7 @@ struct FoundJson {
     leader_id: Option<String>,
     recipients: usize,
     readers: Vec<ReaderJson>,
-    /// `None` if unknown.
+    /// `none` without a receiver, `told` once delivered or dropped, and `null` if unknown.
     webhook: Option<WebhookState>,
 }
 

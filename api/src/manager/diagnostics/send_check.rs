@@ -102,7 +102,15 @@ impl SendAttempt<'_> {
 
     /// The fix for a rejection code.
     fn fix(&self, code: Code) -> Option<Fix> {
-        let (id, channel_type) = (Name::from(self.channel_id), self.channel_type);
+        // These types use the deny list of the user whom the ID names.
+        let (id, channel_type) = match (code, self.channel_type) {
+            (Code::InBlacklist, kind::AGENT) => (self.channel_id, kind::PERSON),
+            (Code::InBlacklist, kind::CUSTOMER_SERVICE) => {
+                (self.channel_id.split('|').next()?, kind::PERSON)
+            }
+            _ => (self.channel_id, self.channel_type),
+        };
+        let id = Name::from(id);
         let uids = [Name::from(self.uid)];
         let list = FixBody::List { channel_id: id.clone(), channel_type, uids: uids.clone() };
         let members = FixBody::Members { channel_id: id.clone(), channel_type, subscribers: uids };
@@ -264,6 +272,11 @@ mod tests {
         assert_eq!(failed_checks(&banned)[0]["fix"]["path"], "/manager/channel/unban");
         let person = diagnosis(Code::Ban, ChannelInfo::default(), "channel_id=b&channel_type=1");
         assert_eq!(failed_checks(&person)[0]["fix"], Value::Null);
+        for target in ["channel_id=greg&channel_type=11", "channel_id=greg%7Cshop&channel_type=3"] {
+            let blocked = diagnosis(Code::InBlacklist, ChannelInfo::default(), target);
+            let personal = json!({"channel_id": "greg", "channel_type": 1, "uids": ["a"]});
+            assert_eq!(failed_checks(&blocked)[0]["fix"]["body"], personal);
+        }
         let other = diagnosis(Code::RateLimit, ChannelInfo::default(), group);
         assert_eq!(failed_checks(&other)[0]["rule"], "other");
     }

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     cluster::{ClusterView, RaftGroupView},
-    json::is_zero,
+    json::{RowId, is_zero},
     protocol::response::{ApiError, ApiResult, json_response},
     request::ApiRequest,
     state::ApiState,
@@ -37,7 +37,8 @@ impl Timestamped for ChannelSummary {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "ClusterChannel")]
 pub(super) struct ChannelJson {
-    id: u64,
+    #[serde(flatten)]
+    id: RowId,
     slot: u16,
     channel_id: String,
     channel_type: u8,

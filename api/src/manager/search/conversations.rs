@@ -15,11 +15,12 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    format::{kind_name, row_id, time},
+    format::{kind_name, time},
     pagination::{self, Deadline, ScanErrors},
     scan,
 };
 use crate::{
+    json::RowId,
     protocol::{
         response::{ApiError, ApiResult, json_response},
         time::Zone,
@@ -31,7 +32,8 @@ use crate::{
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "ClusterConversation")]
 struct ConversationJson {
-    id: u64,
+    #[serde(flatten)]
+    id: RowId,
     uid: Name,
     #[serde(rename = "type")]
     conversation_type: u8,
@@ -54,7 +56,7 @@ impl ConversationJson {
         let (last, read) = (summary.last_seq, row.read_to.max(summary.own_seq).max(summary.floor));
         let is_command = channel.command_base().is_some();
         Self {
-            id: row_id(&[uid.as_bytes(), &[channel.kind], channel.id.as_bytes()]),
+            id: RowId::of(&[uid.as_bytes(), &[channel.kind], channel.id.as_bytes()]),
             uid: uid.clone(),
             conversation_type: is_command.into(),
             type_format: if is_command { "命令" } else { "聊天" },

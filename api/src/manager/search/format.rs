@@ -1,14 +1,13 @@
 //! Human-readable fields of search results.
 
-use jindou_core::model::{
-    channel_info::kind,
-    id::{ChannelId, fnv1a_64},
-    row::Timestamps,
-};
+use jindou_core::model::{channel_info::kind, id::ChannelId, row::Timestamps};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::protocol::time::{Zone, minutes};
+use crate::{
+    json::RowId,
+    protocol::time::{Zone, minutes},
+};
 
 /// `created_at` and `updated_at` in ns and as formatted strings, which are empty if unknown.
 #[derive(Serialize, JsonSchema)]
@@ -35,13 +34,8 @@ pub(super) fn time(unix_ms: i64, zone: Zone) -> String {
     if unix_ms <= 0 { String::new() } else { minutes(unix_ms, zone) }
 }
 
-/// v2 returns a row ID derived from the key. No route accepts it as input.
-pub(super) fn row_id(key: &[&[u8]]) -> u64 {
-    fnv1a_64(&key.concat()).max(1)
-}
-
-pub(super) fn channel_row_id(channel: &ChannelId) -> u64 {
-    row_id(&[&[channel.kind], channel.id.as_bytes()])
+pub(super) fn channel_row_id(channel: &ChannelId) -> RowId {
+    RowId::of(&[&[channel.kind], channel.id.as_bytes()])
 }
 
 /// v2's label for a channel type.

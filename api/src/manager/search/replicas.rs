@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     cluster::{ClusterView, RaftGroupView, ReplicaView},
-    json::{body, is_zero},
+    json::{RowId, body, is_zero},
     protocol::response::{ApiError, ApiResult, json_response},
     request::ApiRequest,
     state::ApiState,
@@ -35,7 +35,8 @@ use crate::{
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "ChannelReplication")]
 pub(super) struct ConfigJson {
-    id: u64,
+    #[serde(flatten)]
+    id: RowId,
     channel_id: Name,
     channel_type: u8,
     replica_max_count: u16,

@@ -223,7 +223,7 @@ fn channel_json_matches_v2() {
         scanned(ScanRows::Channels(vec![store::channel(1)]), None)
     });
     let (status, body) = fixture.get("/cluster/channels?channel_id=c1&channel_type=2");
-    let id = "\"id\":";
+    let id = "\"id_str\":";
     let rest = body.split_once(id).unwrap().1.split_once(',').unwrap().1;
     assert_eq!(status, 200);
     assert_eq!(

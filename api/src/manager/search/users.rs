@@ -14,11 +14,12 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    format::{TimesJson, row_id},
+    format::TimesJson,
     pagination::{self, Page, PageJson, TimePageQuery, Timestamped},
     scan,
 };
 use crate::{
+    json::RowId,
     protocol::response::{ApiError, ApiResult, json_response},
     request::ApiRequest,
     state::ApiState,
@@ -62,7 +63,8 @@ struct TrafficJson {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "ClusterUser")]
 pub(super) struct UserJson {
-    id: u64,
+    #[serde(flatten)]
+    id: RowId,
     uid: Name,
     device_count: u64,
     online_device_count: usize,
@@ -77,7 +79,8 @@ pub(super) struct UserJson {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "ClusterDevice")]
 pub(super) struct DeviceJson {
-    id: u64,
+    #[serde(flatten)]
+    id: RowId,
     uid: Name,
     token: &'static str,
     device_flag: u8,
@@ -149,7 +152,7 @@ pub(crate) async fn users(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let data = rows.into_iter().map(|user| {
         let flags = online.get(&user.uid).map_or(&[][..], Vec::as_slice);
         UserJson {
-            id: row_id(&[user.uid.as_bytes()]),
+            id: RowId::of(&[user.uid.as_bytes()]),
             device_count: user.device_count,
             online_device_count: flags.iter().collect::<BTreeSet<_>>().len(),
             traffic: TrafficJson { conn_count: flags.len(), ..TrafficJson::default() },
@@ -174,7 +177,7 @@ pub(crate) async fn devices(api: &ApiState, req: &ApiRequest) -> ApiResult {
         let flags = online.get(&device.uid).map_or(&[][..], Vec::as_slice);
         let conn_count = flags.iter().filter(|flag| **flag == device.device_flag).count();
         DeviceJson {
-            id: row_id(&[&[device.device_flag], device.uid.as_bytes()]),
+            id: RowId::of(&[&[device.device_flag], device.uid.as_bytes()]),
             token: if device.has_token { HIDDEN_TOKEN } else { "" },
             device_flag: device.device_flag,
             device_flag_format: match device.device_flag {

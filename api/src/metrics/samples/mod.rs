@@ -27,6 +27,7 @@ use self::{
 };
 use crate::{
     auth::Caller,
+    client::limits::ClientStats,
     cluster::{
         peer_query::{NodeError, PeerQuery},
         stats::ClusterStats,
@@ -52,6 +53,7 @@ pub(crate) struct Reading {
     pub(crate) shards: Vec<ShardMetrics>,
     pub(crate) process: ProcessStats,
     pub(crate) cluster: ClusterStats,
+    pub(crate) client: ClientStats,
 }
 
 impl ApiState {
@@ -60,8 +62,9 @@ impl ApiState {
         let shards = varz::shard_stats(self).await.ok()?;
         let stats = self.node.cluster_stats().await.ok()?;
         let (now, io, process) = (self.node.now(), self.node.io(), self.node.process());
-        let lag = stats.groups.lag_max;
-        let counts = Counts { mono_ms: now.mono_ms, shards: shards.clone(), io, process, lag };
+        let (lag, client) = (stats.groups.lag_max, ClientStats::of(&self.settings));
+        let counts =
+            Counts { mono_ms: now.mono_ms, shards: shards.clone(), io, process, client, lag };
         let mut state = self.settings.samples.lock();
         for peer in &stats.peers {
             if peer.lag.is_some_and(|lag| lag > BEHIND_ENTRIES) {
@@ -75,7 +78,7 @@ impl ApiState {
             state.ring.put(now.unix_ms.div_euclid(1000), &sample, series::fold);
         }
         state.last = Some(counts);
-        Some(Reading { shards, process, cluster: stats })
+        Some(Reading { shards, process, cluster: stats, client })
     }
 
     /// This node's samples.

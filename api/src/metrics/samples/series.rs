@@ -4,7 +4,10 @@ use Measure::{Gauge, Percentile, Rate};
 use jindou_core::{request::ShardMetrics, util::histogram::LatencyHistogram};
 
 use super::ring::Aggregate;
-use crate::node::stats::{IoStats, ProcessStats, RECVACK_SIZE};
+use crate::{
+    client::limits::ClientStats,
+    node::stats::{IoStats, ProcessStats, RECVACK_SIZE},
+};
 
 /// The counters of a node at a time.
 #[derive(Clone, Debug, Default)]
@@ -13,6 +16,7 @@ pub(super) struct Counts {
     pub(super) shards: Vec<ShardMetrics>,
     pub(super) io: Vec<IoStats>,
     pub(super) process: ProcessStats,
+    pub(super) client: ClientStats,
     /// The largest follower lag in entries, across locally led groups.
     pub(super) lag: u64,
 }
@@ -101,6 +105,11 @@ pub(super) const SERIES: &[(&str, Measure)] = &[
     ("refused_connections", Rate(|c| c.sum_io(|io| io.rejected))),
     ("refused_busy", Rate(|c| c.sum(|v| v.shed))),
     ("disk_free", Gauge(|c| float(c.process.volume_free))),
+    ("client_api_connections", Gauge(|c| float(c.sum_io(|io| io.client_api_open)))),
+    ("client_api_requests", Rate(|c| c.client.requests)),
+    ("client_api_limited", Rate(|c| c.client.limited)),
+    ("client_api_unavailable", Rate(|c| c.client.unavailable)),
+    ("client_api_p99_us", Percentile(|c| c.client.durations, 99)),
 ];
 
 fn rejected(counts: &Counts) -> u64 {

@@ -1,11 +1,12 @@
-// A user's reads and changes. Requests name no user: the transport authenticates them (client_api.ts).
+// A user's changes, and the reads that bypass the sync client's cache.
 
-import { encode, type Reply } from './http';
+import { type Channel, encodePayload, type Message, randomId, type SyncClient } from '../client/sync';
+import { payloadOf, storedContent } from './content';
 
+/** The device flag of the user's token: web. `clientApi.deviceFlags` must list it. */
+export const DEVICE_FLAG = 1;
 /** Lines of one page of history. */
 const PAGE = 30;
-/** Rows of one page of a feed. */
-const FEED_PAGE = 200;
 /** Results of one page of a search. */
 const SEARCH_PAGE = 20;
 
@@ -20,130 +21,80 @@ export const LIVE = 9;
 /** What names a chat: the other person's uid, or a group's id. */
 export type Address = { id: string; type: number };
 
-/** A message as the API tells it. */
-export type Stored = {
-  setting: number;
-  message_idstr: string;
-  message_seq: number;
-  client_msg_no: string;
-  from_uid: string;
-  timestamp: number;
-  payload: string;
-  stream_data?: string;
-  end?: number;
-  event_meta?: { completed?: boolean };
-  version?: string;
-  revoke?: number;
-  is_deleted?: number;
-};
-
-/** A row of the extras feed: the latest state of a changed message. */
-export type Extra = {
-  message_seq: number;
-  extra_version: number;
-  revoke?: number;
-  is_mutual_deleted?: number;
-  content_edit?: unknown;
-  edited_at?: number;
-  readed_count?: number;
-};
-
-export type Reaction = { message_id: string; seq: number; uid: string; emoji: string; is_deleted: number };
-
-export type Conversation = {
-  channel_id: string;
-  channel_type: number;
-  last_msg_seq: number;
-  readed_to_msg_seq: number;
-  unread: number;
-  recents: Stored[] | null;
-};
+/** A message that is being edited, with the version that the edit replaces. */
+export type Edit = { id: string; seq: number; text: string; version: string; epoch: string };
 
 /** A search result. The highlighted fields of its payload are HTML. */
-export type Found = Pick<Stored, 'message_idstr' | 'message_seq' | 'from_uid' | 'timestamp' | 'payload'> & { channel_id: string; channel_type: number };
+export type Found = Pick<Message, 'message_idstr' | 'message_seq' | 'from_uid' | 'timestamp' | 'payload'> & { channel_id: string; channel_type: number };
 
-/** POSTs a request on behalf of the user. */
-export type Transport = <T>(path: string, body: object) => Promise<Reply<T>>;
-
-export const named = ({ id, type }: Address) => ({ channel_id: id, channel_type: type });
+export const named = ({ id, type }: Address): Channel => ({ channel_id: id, channel_type: type });
+export const addressOf = (channel: Channel): Address => ({ id: channel.channel_id, type: channel.channel_type });
 
 export class Api {
-  /** The latest content epoch, which an edit must name. */
-  epoch = '0';
+  constructor(readonly uid: string, readonly client: SyncClient) {}
 
-  constructor(readonly uid: string, private readonly transport: Transport) {}
-
-  private async call<T>(path: string, body: object): Promise<T> {
-    const { value, epoch } = await this.transport<T>(path, body);
-    this.epoch = epoch ?? this.epoch;
-    return value;
+  sync(chat: Address): Promise<void> {
+    return this.client.sync(named(chat));
   }
 
-  private inChat<T>(path: string, chat: Address, fields: object): Promise<T> {
-    return this.call(path, { ...named(chat), ...fields });
+  /** Syncs afterwards, because notifications are best effort. */
+  private async change(path: string, chat: Address, fields: object): Promise<void> {
+    await this.client.post(path, { ...named(chat), ...fields });
+    void this.sync(chat);
   }
 
-  /** All chats of the user, each with its last message. The rooms that the user hosts are left out. */
-  async conversations(): Promise<Conversation[]> {
-    const all = await this.call<Conversation[]>('/conversation/sync', { msg_count: 1 });
-    return all.filter(({ channel_type }) => channel_type !== LIVE);
-  }
-
-  /** The newest page, or the one that ends below a seq; ascending. */
-  async history(chat: Address, below = 0, limit = PAGE): Promise<Stored[]> {
+  /** The page that ends below a seq; ascending. */
+  async history(chat: Address, below: number, limit = PAGE): Promise<Message[]> {
     if (below === 1) return [];
-    return (await this.page(chat, { start_message_seq: below ? below - 1 : 0, pull_mode: 0, limit })).messages;
+    return (await this.page(chat, { start_message_seq: below - 1, pull_mode: 0, limit })).messages;
   }
 
   /** The page that starts above a seq; ascending. */
-  historyAfter(chat: Address, seq: number): Promise<{ messages: Stored[]; hasMore: boolean }> {
+  historyAfter(chat: Address, seq: number): Promise<{ messages: Message[]; hasMore: boolean }> {
     return this.page(chat, { start_message_seq: seq + 1, pull_mode: 1, limit: PAGE });
   }
 
-  private async page(chat: Address, range: object): Promise<{ messages: Stored[]; hasMore: boolean }> {
-    const { messages, more } = await this.inChat<{ messages: Stored[] | null; more: number }>('/channel/messagesync', chat, range);
+  private async page(chat: Address, range: object): Promise<{ messages: Message[]; hasMore: boolean }> {
+    const read = () => this.client.post<{ messages: Message[] | null; more: number }>('/channel/messagesync', { ...named(chat), ...range, details: 1 });
+    const { messages, more } = await this.client.inOrder(read);
     return { messages: messages ?? [], hasMore: more === 1 };
   }
 
   /** Text messages that contain every term of the query, newest first. The first page has an empty cursor. */
   search(query: string, cursor: string): Promise<{ messages: Found[]; next_cursor: string }> {
     const filter = { payload: { content: query }, payload_types: [1] };
-    return this.call('/plugins/wk.plugin.search/usersearch', { ...filter, highlights: ['payload.content'], limit: SEARCH_PAGE, cursor });
+    return this.client.post('/plugins/wk.plugin.search/usersearch', { ...filter, highlights: ['payload.content'], limit: SEARCH_PAGE, cursor });
   }
 
   /** Counts a chat as read up to a message. */
-  read(chat: Address, seq: number): Promise<unknown> {
-    return this.inChat(CLEAR_UNREAD, chat, { message_seq: seq });
+  read(chat: Address, seq: number): Promise<void> {
+    return this.change(CLEAR_UNREAD, chat, { message_seq: seq });
   }
 
-  edit(chat: Address, { id, version, epoch }: { id: string; version: string; epoch: string }, payload: object, request_id: string): Promise<unknown> {
+  /** Reads a message's text together with its version. Returns nothing if it no longer has text. */
+  async beginEdit(chat: Address, seq: number): Promise<Edit | undefined> {
+    const [message] = await this.history(chat, seq + 1, 1);
+    if (message?.message_seq !== seq) return undefined;
+    const [content, { message_idstr: id, version = '0' }] = [storedContent(message), message];
+    return content.kind === 'text' ? { id, seq, text: content.text, version, epoch: this.client.epoch } : undefined;
+  }
+
+  edit(chat: Address, { id, version, epoch }: Edit, text: string): Promise<void> {
     const expected = { expected_version: version, expected_content_epoch: epoch };
-    return this.inChat('/message/update', chat, { message_id: id, payload: encode(payload), request_id, ...expected });
+    return this.change('/message/update', chat, { message_id: id, payload: encodePayload(payloadOf({ kind: 'text', text })), request_id: randomId(), ...expected });
   }
 
-  recall(chat: Address, id: string): Promise<unknown> {
-    return this.inChat('/message/revoke', chat, { message_ids: [id] });
+  recall(chat: Address, id: string): Promise<void> {
+    return this.change('/message/revoke', chat, { message_ids: [id] });
   }
 
   /** An empty emoji removes the user's reaction. */
-  react(chat: Address, id: string, emoji: string): Promise<unknown> {
-    return this.inChat('/reactions', chat, { message_id: id, emoji });
+  react(chat: Address, id: string, emoji: string): Promise<void> {
+    return this.change('/reactions', chat, { message_id: id, emoji });
   }
 
   /** Sends a read receipt, which is independent of the unread count. */
-  markRead(chat: Address, id: string): Promise<unknown> {
-    return this.inChat('/message/readed', chat, { message_ids: [id] });
-  }
-
-  async readCount(chat: Address, id: string): Promise<number> {
-    return (await this.inChat<{ readed_count: number }>('/message/receipt', chat, { message_id: id })).readed_count;
-  }
-
-  extras(chat: Address, after: number): Promise<Extra[]> {
-    return this.inChat('/message/extra/sync', chat, { extra_version: after, limit: FEED_PAGE });
-  }
-
-  reactions(chat: Address, after: number): Promise<Reaction[]> {
-    return this.inChat('/reaction/sync', chat, { seq: after, limit: FEED_PAGE });
+  markRead(chat: Address, id: string): Promise<void> {
+    return this.change('/message/readed', chat, { message_ids: [id] });
   }
 }

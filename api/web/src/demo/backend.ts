@@ -4,21 +4,22 @@
 // browser only because the demo has no server. In an app, each method is a route of your own server, which takes the
 // uid from its login session and decides whether that user may make the call.
 
-import { type Address, CLEAR_UNREAD, GROUP, named, type Transport, UNREAD_CLEAR } from './api';
-import { DEVICE_FLAG } from './client_api';
-import { newNumber } from './connection';
-import { ApiError, encode, type Reply, request } from './http';
+import { encodePayload, randomId } from '../client/sync';
+import { type Address, CLEAR_UNREAD, DEVICE_FLAG, GROUP, named, UNREAD_CLEAR } from './api';
+import { ApiError, request } from './http';
 
 /** Messages that a new room replays on joining. */
 const BACKLOG = 50;
 /** The delay between two deltas of a stream. */
 const DELTA_MS = 60;
+/** The bit of `setting` that requests read receipts. */
+const RECEIPT = 0x80;
 
 export class Backend {
   constructor(private readonly base: string, readonly uid: string) {}
 
-  private async call<T>(path: string, body?: object): Promise<T> {
-    return (await request<T>(this.base, path, body)).value;
+  private call<T>(path: string, body?: object): Promise<T> {
+    return request<T>(this.base, path, body);
   }
 
   /**
@@ -37,11 +38,11 @@ export class Backend {
   }
 
   /** Replaces the client API while that is off. A real backend must also check membership, authorship and time limits. */
-  readonly forward: Transport = async <T>(path: string, body: object): Promise<Reply<T>> => {
+  readonly forward = async (path: string, body: object, signal: AbortSignal): Promise<Response> => {
     const { uid } = this;
-    const reply = await request<T>(this.base, path, { ...body, uid, login_uid: uid, notify: 1 });
-    if (path === CLEAR_UNREAD) {
-      const payload = encode({ type: 99, cmd: UNREAD_CLEAR, param: body });
+    const reply = await fetch(this.base + path, { method: 'POST', body: JSON.stringify({ ...body, uid, login_uid: uid, notify: 1 }), signal });
+    if (reply.ok && path === CLEAR_UNREAD) {
+      const payload = encodePayload({ type: 99, cmd: UNREAD_CLEAR, param: body });
       await this.call('/message/send', { header: { sync_once: 1, no_persist: 1 }, from_uid: uid, subscribers: [uid], payload });
     }
     return reply;
@@ -91,8 +92,8 @@ export class Backend {
 
   /** Sends a text word by word, as a backend does with a model's answer. */
   async writeStream(chat: Address, text: string): Promise<void> {
-    const message = { from_uid: this.uid, ...named(chat), client_msg_no: newNumber() };
-    await this.call('/message/send', { ...message, header: { red_dot: 1 }, is_stream: 1, payload: encode({ type: 1, content: '' }) });
+    const message = { from_uid: this.uid, ...named(chat), client_msg_no: randomId() };
+    await this.call('/message/send', { ...message, header: { red_dot: 1 }, is_stream: 1, setting: RECEIPT, payload: encodePayload({ type: 1, content: '' }) });
     let eventId = 0;
     const append = (event_type: string, payload: object) =>
       this.call('/message/event', { ...message, event_id: String(eventId++), event_type, payload });

@@ -1,11 +1,9 @@
 // What a message holds: its payload read, and made. Whatever others send is data to show, never markup.
 
-import type { Stored } from './api';
+import { isExpired, type Message, payloadOf as fieldsOf, streamTextOf } from '../client/sync';
 
 /** The bit of `setting` that marks a message whose text comes in events. */
 const STREAM = 2;
-/** The bit of `setting` that requests read receipts. */
-const RECEIPT = 0x80;
 const TEXT = 1;
 const IMAGE = 2;
 /** Pictures come within the message; an address elsewhere would tell its owner who looks. */
@@ -41,21 +39,17 @@ export function payloadOf(content: Content): object {
   return { type: TEXT, content: content.kind === 'text' ? content.text : '' };
 }
 
-/** Text in base64. */
-export function decode(base64: string): string {
-  return new TextDecoder().decode(Uint8Array.from(atob(base64), (byte) => byte.charCodeAt(0)));
-}
+export const isStream = (message: Message): boolean => (message.setting & STREAM) !== 0;
 
-export const isStream = (stored: Stored): boolean => (stored.setting & STREAM) !== 0;
-export const wantsReceipt = (stored: Stored): boolean => (stored.setting & RECEIPT) !== 0;
+/** Decoding a picture on every render would be slow. A change replaces the message object. */
+const decoded = new WeakMap<Message, Content>();
 
 /** The content of a stored message; that of a stream is what its events have written so far. */
-export function storedContent(stored: Stored): Content {
-  if (stored.is_deleted || stored.revoke) return { kind: 'removed', isRecalled: !stored.is_deleted };
-  if (isStream(stored)) return { kind: 'text', text: decode(stored.stream_data ?? '') };
-  try {
-    return contentOf(JSON.parse(decode(stored.payload)));
-  } catch {
-    return contentOf(undefined);
-  }
+export function storedContent(message: Message): Content {
+  if (message.is_deleted || isExpired(message)) return { kind: 'removed', isRecalled: false };
+  if (message.revoke) return { kind: 'removed', isRecalled: true };
+  if (isStream(message)) return { kind: 'text', text: streamTextOf(message) };
+  const content = decoded.get(message) ?? contentOf(fieldsOf(message));
+  decoded.set(message, content);
+  return content;
 }

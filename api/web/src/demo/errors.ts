@@ -1,5 +1,6 @@
 // Turns failures into text for the user.
 
+import { RequestError } from '../client/sync';
 import { ApiError } from './http';
 import { words } from './words';
 
@@ -7,14 +8,15 @@ import { words } from './words';
 const NOT_ALLOWED = 11;
 
 export function explain(error: unknown): string {
-  if (!(error instanceof ApiError)) return String(error);
+  if (!(error instanceof ApiError || error instanceof RequestError)) return String(error);
   if (error.code === 'message_not_found') return words.gone;
-  if (error.code === 'send_rejected') {
-    const { reason = 0 } = error.details;
+  if (error instanceof RequestError && error.code === 'send_rejected') {
+    const { reason } = error;
     return words.notSent(reason === NOT_ALLOWED ? words.notAllowed : (words.reasons[reason] ?? reason));
   }
   const known = words.errors[error.code];
   if (known) return known;
+  if (error instanceof RequestError) return error.message;
   if (error.kind === 'guarded') return words.guarded;
   return error.kind === 'away' ? `${words.unreachable} ${error.message}` : error.message;
 }

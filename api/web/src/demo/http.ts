@@ -1,31 +1,33 @@
-// JSON over HTTP, and its errors.
+// The backend's requests to the API port, and their errors.
 
 const TIMEOUT_MS = 15_000;
+const PROBE_MS = 3000;
 
 /** A failed request: `guarded` for a 401 that asks for the manager token, `away` if there was no response. */
 export class ApiError extends Error {
   constructor(
     readonly kind: 'guarded' | 'away' | 'refused',
     message: string,
-    /** The response's `code`, such as `window_expired`. */
+    /** The response's `code`, such as `room_not_found`. */
     readonly code = '',
-    /** The SENDACK code of `send_rejected`, and `Retry-After` in seconds. */
-    readonly details: { reason?: number; retryAfter?: number } = {},
   ) {
     super(message);
   }
 }
 
-/** A successful response, with its content epoch if the route reports one. */
-export type Reply<T> = { value: T; epoch: string | null };
+/** A browser reports a denied origin like a network failure, but lets a request with an opaque response through. */
+export async function deniesOrigin(base: string): Promise<boolean> {
+  const responds = (mode: RequestMode) => fetch(`${base}/health`, { mode, signal: AbortSignal.timeout(PROBE_MS) }).then(() => true, () => false);
+  return (await responds('no-cors')) && !(await responds('cors'));
+}
 
 /** POSTs the body, or GETs if there is none. */
-export async function request<T>(base: string, path: string, body?: object, headers: Record<string, string> = {}): Promise<Reply<T>> {
+export async function request<T>(base: string, path: string, body?: object): Promise<T> {
   let response: Response, text: string;
   try {
     response = await fetch(base + path, {
       method: body ? 'POST' : 'GET',
-      headers: body ? { ...headers, 'Content-Type': 'application/json' } : headers,
+      headers: body ? { 'Content-Type': 'application/json' } : {},
       body: body ? JSON.stringify(body) : null,
       credentials: 'omit',
       signal: AbortSignal.timeout(TIMEOUT_MS),
@@ -36,19 +38,12 @@ export async function request<T>(base: string, path: string, body?: object, head
   }
   const kind = response.status === 401 ? 'guarded' : 'refused';
   const fallback = `${path}: ${response.status}`;
-  let value: { msg?: string; code?: string; reason?: number };
+  let value: { msg?: string; code?: string };
   try {
     value = JSON.parse(text);
   } catch {
     throw new ApiError(kind, fallback);
   }
-  if (response.ok) return { value: value as T, epoch: response.headers.get('X-WK-Content-Epoch') };
-  const details = { reason: value.reason, retryAfter: Number(response.headers.get('Retry-After')) };
-  throw new ApiError(kind, response.headers.get('X-Cause') ?? value.msg ?? fallback, value.code, details);
+  if (response.ok) return value as T;
+  throw new ApiError(kind, response.headers.get('X-Cause') ?? value.msg ?? fallback, value.code);
 }
-
-/** A string of the UTF-8 bytes of a text, as `btoa` and headers require. */
-export const utf8 = (text: string): string => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join('');
-
-/** JSON in base64, the encoding of payloads. */
-export const encode = (value: object): string => btoa(utf8(JSON.stringify(value)));

@@ -2,10 +2,9 @@
 
 import { h, render } from 'preact';
 import { language } from '../shared/language';
-import { Api } from './api';
 import { Backend } from './backend';
-import { clientApi } from './client_api';
 import { explain } from './errors';
+import { deniesOrigin } from './http';
 import { Session } from './session';
 import { App } from './view/app';
 import { Login } from './view/login';
@@ -52,18 +51,17 @@ async function logIn(uid: string, token: string): Promise<void> {
   if (!base || clientBase === undefined) return showLogin(words.badAddress);
   showLogin('', true);
   const backend = new Backend(base, uid);
-  const transport = clientBase ? clientApi(clientBase, uid, token, () => leave(words.expired)) : backend.forward;
   try {
     await backend.issueToken(token);
     const address = await backend.route();
     sessionStorage.setItem(SESSION, JSON.stringify({ base, clientBase, uid, token }));
-    begin(new Api(uid, transport), backend, token, address);
+    begin(backend, token, address, clientBase);
   } catch (error) {
-    showLogin(explain(error));
+    showLogin((await deniesOrigin(base)) ? words.guarded : explain(error));
   }
 }
 
-function begin(api: Api, backend: Backend, token: string, address: string): void {
+function begin(backend: Backend, token: string, address: string, clientApi: string): void {
   let isDue = false;
   const show = () => {
     isDue = false;
@@ -76,7 +74,7 @@ function begin(api: Api, backend: Backend, token: string, address: string): void
     if (!isDue) setTimeout(show);
     isDue = true;
   };
-  const session: Session = new Session(api, backend, token, address, changed, leave);
+  const session: Session = new Session(backend, token, address, clientApi, changed, leave);
 }
 
 function main(): void {

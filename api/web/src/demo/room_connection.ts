@@ -4,13 +4,14 @@
 import { Channel, type CMDContent, ConnectStatus, type Message, MessageText, type SendackPacket, WKSDK } from 'wukongimjssdk';
 import { LIVE } from './api';
 import type { Backend } from './backend';
-import { isRefusal } from './connection';
 import { type Content, contentOf } from './content';
 
 /** The reason code of a join that should be retried. */
 const UNAVAILABLE = 15;
 const BACKOFF_MS_MIN = 500;
 const BACKOFF_MS_MAX = 15_000;
+
+const isRefusal = (reason: number): boolean => reason !== 1;
 
 export type RoomMessage = { id: string; seq: number; from: string; time: number; content: Content };
 

@@ -1,7 +1,8 @@
 // Message search (docs/develop/search.md): the query, its results and the cursor to older ones.
 
+import { payloadOf } from '../client/sync';
 import { type Address, type Api, type Found, LIVE } from './api';
-import { decode, textOf } from './content';
+import { textOf } from './content';
 import { explain } from './errors';
 import { Tasks } from './tasks';
 
@@ -26,7 +27,7 @@ function partsOf(html: string): string[] {
 
 function resultOf(found: Found): Result {
   const { message_idstr: id, message_seq: seq, from_uid: from, timestamp: time } = found;
-  const parts = partsOf(textOf(JSON.parse(decode(found.payload)).content));
+  const parts = partsOf(textOf(payloadOf(found).content));
   return { id, chat: { id: found.channel_id, type: found.channel_type }, seq, from, time, parts };
 }
 
@@ -63,6 +64,11 @@ export class Search {
     Object.assign(this, { query, results: [], cursor: '', error: '', isBusy: query.trim() !== '', generation: this.generation + 1 });
     this.timer = window.setTimeout(() => void this.tasks.run('search', () => this.load()), TYPING_MS);
     this.changed();
+  }
+
+  /** Drops a chat's results that were removed after they were found. */
+  drop({ id, type }: Address, isRemoved: (seq: number) => boolean): void {
+    this.results = this.results.filter(({ chat, seq }) => chat.id !== id || chat.type !== type || !isRemoved(seq));
   }
 
   /** Loads the next page. */

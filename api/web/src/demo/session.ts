@@ -1,15 +1,10 @@
-// What a user who has logged in does: keeps up with the server, reads and writes.
+// What a user who has logged in does. The sync client (../client/sync.ts) keeps the chats up to date.
 
-import type { EventNotification, RecvMessage } from 'easyjssdk';
-import { type Address, type Api, GROUP, LIVE, UNREAD_CLEAR } from './api';
+import { hasOlder, RequestError, SyncClient, type Update } from '../client/sync';
+import { type Address, addressOf, Api, DEVICE_FLAG, type Edit, GROUP, LIVE, named, PERSON } from './api';
 import type { Backend } from './backend';
-import { Changes, type Edit } from './changes';
-import {
-  change, type Chat, Chats, cutAtHole, hear, keyOf, lastLoaded, type Line, lineOf, merge, shorten, summarize,
-  unreadOf,
-} from './chats';
-import { Connection, isRefusal, newNumber, type Status } from './connection';
-import { type Content, contentOf, payloadOf } from './content';
+import { type Chat, Chats, keyOf } from './chats';
+import { type Content, payloadOf } from './content';
 import { explain } from './errors';
 import { Excerpt } from './excerpt';
 import { ApiError } from './http';
@@ -17,16 +12,13 @@ import { pictureOf } from './picture';
 import { People } from './people';
 import { Room } from './room';
 import { Search } from './search';
-import { Streams } from './streams';
 import { Tasks } from './tasks';
 import { words } from './words';
 
 /** How often who is online is asked, while the page is seen. */
 const PRESENCE_MS = 15_000;
-/** When the server is told once more what was read, if it could not be. */
-const AGAIN_MS = 5000;
-/** Pages that are loaded at once after a long absence. */
-const PAGES_MAX = 10;
+/** Messages that a chat keeps while nobody looks at older ones. */
+const LINES_MAX = 1000;
 
 /** The chat that the page's address names, so that going back leads to the list. */
 function addressed(): Address | undefined {
@@ -39,11 +31,11 @@ function addressed(): Address | undefined {
 }
 
 export class Session {
-  readonly chats = new Chats();
+  readonly client: SyncClient;
+  readonly api: Api;
+  readonly chats: Chats;
   readonly people: People;
-  readonly changes: Changes;
   readonly search: Search;
-  status: Status = 'connecting';
   error = '';
   open: Chat | undefined;
   room: Room | undefined;
@@ -51,44 +43,53 @@ export class Session {
   /** The search result at which the chat was opened. */
   excerpt: Excerpt | undefined;
   private isSeeingEnd = true;
-  /** The first line, while what comes before it is loaded. */
-  private loadingAt = 0;
+  private wasOffline = false;
+  /** The chat state for which older messages were last requested. Every render would otherwise repeat a failed request. */
+  private loadingAt = '';
   private readonly tasks: Tasks;
-  private readonly streams: Streams;
-  private readonly connection: Connection;
 
-  /** `changed`: there is something new to show. `ended`: the user has to log in again. */
+  /** `clientApi` is empty if that API is off. `changed`: there is something new to show. `ended`: the user has to log in again. */
   constructor(
-    readonly api: Api,
     readonly backend: Backend,
     private readonly token: string,
     address: string,
+    clientApi: string,
     private readonly changed: () => void,
     ended: (why: string) => void,
   ) {
+    const { uid } = backend;
+    this.client = new SyncClient({
+      uid, token, deviceFlag: DEVICE_FLAG, receipts: true,
+      // Another node may serve by the next attempt.
+      ws: async () => (address = await backend.route().catch(() => address)),
+      api: clientApi || backend.forward,
+      onChange: () => this.onChange(),
+      onUpdate: (update) => this.onUpdate(update),
+      onEnd: (reason) => ended({ 2: words.expired, 12: words.kicked }[reason] ?? `${words.refused} ${reason}`),
+    });
+    this.api = new Api(uid, this.client);
+    this.chats = new Chats(this.client, uid);
     this.tasks = new Tasks(changed);
     this.people = new People(backend);
-    this.changes = new Changes(api, this.tasks, changed);
-    this.search = new Search(api, changed);
-    this.streams = new Streams(api, this.chats, changed);
-    this.connection = new Connection(api.uid, token, address, () => backend.route(), {
-      status: (status) => {
-        this.status = status;
-        changed();
-        if (status === 'online') void this.catchUp();
-      },
-      ended: (why, reason) => ended(why === 'kicked' ? words.kicked : `${words.refused} ${reason}`),
-      got: (message) => this.got(message),
-      event: (event: EventNotification) => this.streams.heard(event),
-      answered: (clientNo, seq, id, reason) => this.answered(clientNo, seq, id, reason),
-    });
+    this.search = new Search(this.api, changed);
+    for (const event of ['online', 'offline']) addEventListener(event, () => this.client.reconnect());
     addEventListener('hashchange', () => this.enter());
     document.addEventListener('visibilitychange', () => {
-      this.read();
+      if (!document.hidden) void this.client.sync();
       void this.refreshPeople();
     });
     setInterval(() => void this.refreshPeople(), PRESENCE_MS);
     this.enter();
+  }
+
+  get status(): 'connecting' | 'online' | 'offline' {
+    return this.client.status === 'closed' ? 'offline' : this.client.status;
+  }
+
+  /** The failure of the last action, or why the chats cannot be shown. */
+  get problem(): string {
+    if (this.open && this.open.type !== PERSON && !this.open.synced) return explain(new RequestError(403, 'forbidden'));
+    return this.error || (this.client.error ? explain(this.client.error) : '');
   }
 
   /** Opens a chat or a room, or goes back to the list. */
@@ -120,11 +121,12 @@ export class Session {
     this.editing = undefined;
     this.error = '';
     this.isSeeingEnd = !this.excerpt;
-    this.loadingAt = 0;
+    this.loadingAt = '';
     this.people.forget();
     if (chat) {
-      chat.firstUnread = unreadOf(chat) ? chat.read + 1 : 0;
-      void this.attempt(() => this.load(chat));
+      chat.firstUnread = chat.synced && chat.unread ? chat.synced.last_msg_seq - chat.unread + 1 : 0;
+      void this.api.sync(chat);
+      void this.attempt(() => this.people.load(chat));
     }
     this.changed();
   }
@@ -149,96 +151,40 @@ export class Session {
     this.changed();
   }
 
-  /** After each connection: what came meanwhile. */
-  private catchUp(): Promise<void> {
-    this.loadingAt = 0;
-    return this.attempt(async () => {
-      const asked = this.chats.positions();
-      this.chats.take(await this.api.conversations(), asked);
-      // An outdated edit would override the last message in the list.
-      for (const chat of this.chats.sorted()) if (chat !== this.open && chat.extras.has(chat.last)) this.changes.sync(chat);
-      if (this.open) await this.load(this.open);
-    });
-  }
-
-  private async load(chat: Chat): Promise<void> {
-    if (!chat.isKnown) await this.learn();
-    await this.loadNewest(chat).finally(() => this.changes.sync(chat));
-    this.changed();
-    if (chat === this.open) await this.people.load(chat);
-  }
-
-  /** Fetches the read positions. The client API has no route for a single conversation. */
-  private async learn(): Promise<void> {
-    const unknown = this.chats.unknown();
-    for (const told of await this.api.conversations()) summarize(this.chats.of({ id: told.channel_id, type: told.channel_type }), told);
-    // A chat that is not listed had no messages.
-    for (const chat of unknown) chat.isKnown = true;
-  }
-
-  private learnInBackground(): void {
-    void this.tasks.run('positions', () => this.learn());
-  }
-
-  private async loadNewest(chat: Chat): Promise<void> {
-    const known = lastLoaded(chat);
-    let first = 0;
-    // Back to where the lines ended, if that is not too far.
-    for (let pages = 0; pages < PAGES_MAX; pages += 1) {
-      const page = await this.api.history(chat, first);
-      merge(chat, page.map(lineOf));
-      first = page[0]?.message_seq ?? 1;
-      if (first <= known + 1 || !known) break;
+  private onChange(): void {
+    const { open, status } = this;
+    if (open && this.wasOffline && status === 'online') void this.attempt(() => this.people.load(open));
+    this.wasOffline = status === 'offline';
+    for (const chat of this.client.chats.values()) {
+      if (chat.messages.length > LINES_MAX && (this.isSeeingEnd || chat !== this.open?.synced)) void this.client.evict(chat, LINES_MAX);
     }
-    cutAtHole(chat);
-    if (first <= 1) chat.isWhole = true;
-    this.read();
-    await this.streams.catchUp(chat);
+    this.changed();
+  }
+
+  /** Search results and their excerpts are outside the client's cache. */
+  private onUpdate(update: Update): void {
+    if (update.state === 'unavailable') return;
+    const { reset, messages = [], offset_msg_seq: floor } = update.state === 'gone' ? { reset: true, offset_msg_seq: Infinity } : update;
+    const chat = this.chats.of(addressOf(update));
+    const removed = new Set(messages.filter((message) => message.revoke || message.is_deleted).map((message) => message.message_seq));
+    this.search.drop(chat, (seq) => seq <= floor || removed.has(seq));
+    // A restore may have lost the read position.
+    if (reset) Object.assign(chat, { seen: undefined, receiptId: '' });
+    if (this.excerpt?.chat !== chat) return;
+    if (reset && this.excerpt.lines.length) this.closeExcerpt();
+    else this.excerpt.update(messages, floor);
   }
 
   async loadOlder(): Promise<void> {
-    const chat = this.open;
-    const first = chat?.lines[0]?.seq;
-    if (!chat || !first || chat.isWhole || this.loadingAt === first) return;
-    // Set until it has worked, or there is a new connection: a page that is drawn again asks again.
-    this.loadingAt = first;
+    const chat = this.open?.synced;
+    if (!chat || !hasOlder(chat)) return;
+    const state = `${this.status} ${chat.first_seq}`;
+    if (this.loadingAt === state) return;
+    this.loadingAt = state;
     await this.attempt(async () => {
-      const page = await this.api.history(chat, first);
-      merge(chat, page.map(lineOf));
-      chat.isWhole = (page[0]?.message_seq ?? 1) <= 1;
-      this.loadingAt = 0;
+      await this.client.loadOlder(chat);
+      this.loadingAt = '';
     });
-  }
-
-  private got(message: RecvMessage): void {
-    const { channelId: id, channelType: type, messageSeq: seq, fromUid: from, timestamp: time, clientMsgNo: clientNo = '' } = message;
-    // A host also receives a room's messages here, as a member.
-    if (type === LIVE) return;
-    if (message.header?.syncOnce) return this.commanded(message.payload);
-    // What is not stored has no place among the lines.
-    if (!seq) return;
-    const chat = this.chats.of({ id, type });
-    const line: Line = { seq, id: message.messageId, clientNo, from, time, content: contentOf(message.payload), state: 'sent' };
-    line.wantsReceipt = message.setting?.receipt;
-    line.isStream = message.setting?.stream;
-    if (line.isStream) line.stream = 'whole';
-    hear(chat, line, from === this.api.uid);
-    if (!chat.isKnown) this.learnInBackground();
-    if (seq <= lastLoaded(chat) + 1) merge(chat, [line]);
-    else if (chat === this.open) void this.attempt(() => this.loadNewest(chat));
-    if (this.isSeeingEnd || chat !== this.open) shorten(chat);
-    this.read();
-    this.changed();
-  }
-
-  /** Messages have changed, or the user has read a chat on another device. A command only triggers a sync, so forging one changes nothing. */
-  private commanded(payload: { cmd?: string; param?: { channel_id?: string; channel_type?: number; unread?: number } }): void {
-    const { channel_id = '', channel_type = 0, unread = 0 } = payload?.param ?? {};
-    const chat = this.chats.find({ id: channel_id, type: channel_type });
-    if (!chat) return;
-    this.changes.notified(chat, payload.cmd ?? '');
-    // The device that has read the chat gets the command too, and already has this count.
-    if (payload.cmd === UNREAD_CLEAR && (!chat.isKnown || unreadOf(chat) > unread)) this.learnInBackground();
   }
 
   /** The page shows the end of the chat, or has left it. */
@@ -251,24 +197,16 @@ export class Session {
   private read(): void {
     const chat = this.open;
     if (!chat || document.hidden || !this.isSeeingEnd) return;
-    this.changes.markRead(chat);
-    const seq = lastLoaded(chat);
-    if (seq <= chat.saved) return;
-    const { saved } = chat;
-    Object.assign(chat, { read: Math.max(chat.read, seq), saved: seq });
+    const messages = chat.synced?.messages ?? [];
+    const received = messages.findLast(({ from_uid }) => from_uid !== this.api.uid);
+    if (received && received.message_idstr !== chat.receiptId) {
+      chat.receiptId = received.message_idstr;
+      void this.tasks.run(`receipt ${keyOf(chat)}`, () => this.api.markRead(chat, chat.receiptId));
+    }
+    if (!chat.unread || !messages.length) return;
+    chat.seen = messages.at(-1);
+    void this.tasks.run(`read ${keyOf(chat)}`, async () => chat.seen && this.api.read(chat, chat.seen.message_seq));
     this.changed();
-    void this.attempt(async () => {
-      try {
-        await this.api.read(chat, seq);
-      } catch (error) {
-        if (error instanceof ApiError && error.code === 'forbidden') throw error;
-        setTimeout(() => {
-          chat.saved = saved;
-          this.read();
-        }, AGAIN_MS);
-        throw error;
-      }
-    });
   }
 
   private async refreshPeople(): Promise<void> {
@@ -281,7 +219,7 @@ export class Session {
   }
 
   async beginEdit(chat: Chat, seq: number): Promise<void> {
-    const edit = await this.changes.beginEdit(chat, seq);
+    const edit = await this.api.beginEdit(chat, seq);
     if (!edit) throw new ApiError('refused', words.gone);
     if (chat === this.open) this.editing = edit;
   }
@@ -294,10 +232,10 @@ export class Session {
   /** After a conflict, the editor stays open on the new version, so that saving again replaces it. */
   async saveEdit(chat: Chat, edit: Edit, text: string): Promise<void> {
     try {
-      if (text !== edit.text) await this.changes.edit(chat, edit, text);
+      if (text !== edit.text) await this.api.edit(chat, edit, text);
     } catch (error) {
-      if (!(error instanceof ApiError && error.code.endsWith('_conflict'))) throw error;
-      const current = await this.changes.beginEdit(chat, edit.seq);
+      if (!(error instanceof RequestError && error.code.endsWith('_conflict'))) throw error;
+      const current = await this.api.beginEdit(chat, edit.seq);
       Object.assign(edit, current);
       // The same text means that an earlier attempt succeeded and its response was lost.
       if (current?.text !== text) throw new ApiError('refused', current ? words.conflict : words.gone);
@@ -324,37 +262,14 @@ export class Session {
     const chat = this.open;
     if (!chat) return;
     this.closeExcerpt();
-    const clientNo = newNumber();
-    const time = Math.floor(Date.now() / 1000);
-    merge(chat, [{ seq: 0, id: '', clientNo, from: this.api.uid, content, time, state: 'sending', wantsReceipt: true }]);
-    this.connection.send(chat, payloadOf(content), clientNo);
-    this.changed();
-  }
-
-  /** Sends a refused line once more. */
-  retry(chat: Chat, line: Line): void {
-    change(chat, line.clientNo, () => ({ ...line, state: 'sending' }));
-    this.connection.send(chat, payloadOf(line.content), line.clientNo);
-    this.changed();
-  }
-
-  private answered(clientNo: string, seq: number, id: string, reason: number): void {
-    const chat = this.chats.waitingFor(clientNo);
-    if (!chat) return;
-    change(chat, clientNo, (line) => {
-      if (isRefusal(reason)) return { ...line, state: 'failed', reason };
-      const sent: Line = { ...line, seq, id, state: 'sent' };
-      hear(chat, sent, true);
-      return sent;
-    });
-    if (!isRefusal(reason) && seq > lastLoaded(chat) + 1) void this.attempt(() => this.loadNewest(chat));
-    merge(chat, []);
-    this.changed();
+    this.client.send(named(chat), payloadOf(content));
   }
 
   async join(id: string): Promise<void> {
     await this.attempt(() => this.backend.addMembers(id, [this.api.uid]));
-    if (!this.error) this.choose({ id, type: GROUP });
+    if (this.error) return;
+    void this.api.sync({ id, type: GROUP });
+    this.choose({ id, type: GROUP });
   }
 
   /** Opens a room, creating it if necessary. */
@@ -373,8 +288,8 @@ export class Session {
   async leave(chat: Chat): Promise<void> {
     await this.attempt(async () => {
       await this.backend.leave(chat.id);
-      this.chats.forget(chat);
       this.choose(undefined);
+      await this.api.sync(chat);
     });
   }
 }

@@ -1,12 +1,9 @@
 // Background requests that must eventually succeed.
 
-import { ApiError } from './http';
+import { RequestError } from '../client/sync';
 
 /** The backoff after a temporary failure. */
 const RETRY_MS = 5000;
-
-const isTemporary = (error: unknown): boolean =>
-  error instanceof ApiError && (error.kind === 'away' || ['unavailable', 'rate_limited'].includes(error.code));
 
 export class Tasks {
   /** Tasks in flight, and whether each must run again. */
@@ -22,7 +19,7 @@ export class Tasks {
       try {
         await task();
       } catch (error) {
-        if (isTemporary(error)) {
+        if (error instanceof RequestError && error.isTemporary) {
           this.running.set(key, true);
           await new Promise((wake) => setTimeout(wake, RETRY_MS));
         }

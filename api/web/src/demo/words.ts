@@ -69,6 +69,7 @@ const english = {
   edit: 'Edit',
   editing: 'Edit message',
   edited: 'edited',
+  pinned: 'pinned',
   save: 'Save',
   cancel: 'Cancel',
   conflict: 'This message was changed on another device. Save again to replace that version.',
@@ -129,7 +130,8 @@ const english = {
   refused: 'Login rejected with reason code',
   badAddress: 'Invalid address. Use the form http://host:5001.',
   unreachable: 'The API cannot be reached at',
-  guarded: 'The demo is unavailable because this server’s API requires a manager token.',
+  guarded: 'The demo registers users through the HTTP API, so it needs a node without “profile: closed” or “managerToken”, whose “corsOrigins” allows this page. '
+    + 'For a secured node, follow “Your first app” in the manual.',
 };
 
 const chinese: typeof english = {
@@ -197,6 +199,7 @@ const chinese: typeof english = {
   edit: '编辑',
   editing: '编辑消息',
   edited: '已编辑',
+  pinned: '已置顶',
   save: '保存',
   cancel: '取消',
   conflict: '这条消息已在其他设备上修改。再次保存将覆盖该版本。',
@@ -257,7 +260,7 @@ const chinese: typeof english = {
   refused: '服务器拒绝登录，原因',
   badAddress: '地址格式应为 http://host:5001。',
   unreachable: '无法访问 API：',
-  guarded: '此服务器的 API 需要 managerToken，演示页面无法使用。',
+  guarded: '演示页面通过 HTTP API 注册用户，因此节点不能设置“profile: closed”或“managerToken”，且“corsOrigins”须允许本页面。已加固的节点请参阅手册中的“Your first app”。',
 };
 
 export const words = isChinese ? chinese : english;

@@ -100,6 +100,10 @@ impl Store for Fixture {
         }))
     }
 
+    fn is_stream_finished(&self, _: &ChannelId, _: &Name) -> StoreResult<bool> {
+        Ok(false)
+    }
+
     fn next_stream(
         &self,
         _: &ChannelId,

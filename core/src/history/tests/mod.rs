@@ -10,6 +10,7 @@ mod maintenance;
 mod model;
 mod random;
 mod search;
+mod sync;
 
 use self::fixture::*;
 use super::{limits::*, *};

@@ -164,7 +164,9 @@ impl Model {
                 }
                 return Ok(Changed::Trimmed { floor, has_advanced });
             }
-            Operation::Import(_) | Operation::RewrittenEdit(_) => unreachable!("not generated"),
+            Operation::Import(_) | Operation::RewrittenEdit(_) | Operation::EraseStreams { .. } => {
+                unreachable!("not generated")
+            }
             Operation::SetPolicy(policy) => self.policy = *policy,
             Operation::Maintain { cluster, .. } => {
                 self.maintain(*cluster);

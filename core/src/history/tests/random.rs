@@ -165,6 +165,39 @@ fn check_user(store: &Fixture, model: &Model, uid: &str, client: &mut Client, li
     }
 }
 
+fn check_device(store: &Fixture, model: &Model, uid: &str, device: &sync::Device) {
+    let visible = Vec::from_iter(model.entries.range(model.floor_of(uid) + 1..));
+    assert!((visible.len().min(4)..=visible.len()).contains(&device.messages.len()));
+    for (seq, entry) in visible.into_iter().rev().take(device.messages.len()) {
+        let (message, details) = &device.messages[seq];
+        if store.messages[seq].is_expired(store.time().quorum_ms) {
+            continue;
+        }
+        if entry.hidden_from.contains(uid) || entry.is_tombstone() {
+            assert_eq!((&*message.payload, details), (TOMBSTONE_PAYLOAD, &Details::default()));
+            continue;
+        }
+        let count = |emoji: &str| ReactionCount {
+            emoji: emoji.into(),
+            count: entry.reactions.values().filter(|it| *it == emoji).count() as u64,
+            is_own: entry.reactions.get(uid).is_some_and(|it| it == emoji),
+        };
+        let readers = USERS
+            .iter()
+            .filter(|uid| **uid != entry.from && model.receipts.get(**uid) >= Some(seq));
+        let expected = Details {
+            reactions: ["x", "y"].map(count).into_iter().filter(|it| it.count > 0).collect(),
+            is_pinned: entry.pin == Some(true),
+            read_count: if entry.setting & setting::RECEIPT == 0 {
+                0
+            } else {
+                readers.count() as u64
+            },
+        };
+        assert_eq!((&message.payload, details), (&entry.payload, &expected), "{seq}");
+    }
+}
+
 /// After maintenance, the stored messages are exactly the model's.
 fn check_stored(store: &Fixture, model: &Model) {
     assert!(store.messages.keys().eq(model.entries.keys()));
@@ -181,6 +214,7 @@ fn run(seed: u64) {
     let mut store = Fixture::default();
     store.members.extend(USERS[..3].iter().copied().map(Name::from));
     let mut clients = BTreeMap::<&str, Client>::new();
+    let mut devices = BTreeMap::<&str, sync::Device>::new();
     for _ in 0..60 {
         store.elapsed_ms += rng.below(1_500).cast_signed();
         model.set_time(store.time().now_ms);
@@ -214,6 +248,11 @@ fn run(seed: u64) {
             assert_eq!(store.due(cluster), []);
         }
         let uid = rng.pick(&USERS);
+        if uid != "b" {
+            let device = devices.entry(uid).or_default();
+            device.sync(&store, uid, 4);
+            check_device(&store, &model, uid, device);
+        }
         check_user(&store, &model, uid, clients.entry(uid).or_default(), rng.pick(&[1, 2, 100]));
     }
     assert!(store.events.iter().map(|event| (event.kind, event.seq)).eq(model.events));

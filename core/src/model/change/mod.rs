@@ -7,5 +7,6 @@ mod operation;
 mod patch;
 mod query;
 mod state;
+mod sync;
 
-pub use self::{operation::*, patch::*, query::*, state::*};
+pub use self::{operation::*, patch::*, query::*, state::*, sync::*};

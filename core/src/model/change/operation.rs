@@ -7,6 +7,7 @@ use super::{Policy, Revision};
 use crate::{
     entry::AsStr,
     model::id::{ChannelId, Name},
+    release::format,
 };
 
 /// An atomic change to one channel. Repeating it changes nothing more, except for the operations
@@ -76,6 +77,10 @@ pub enum Operation {
     Import(Box<ImportedChange>),
     /// → [`Changed::Edited`].
     RewrittenEdit(Box<RewrittenEdit>),
+    /// One step of deleting all streams, including those without a message → [`Changed::Step`].
+    EraseStreams {
+        resumes: bool,
+    },
 }
 
 /// An edit whose payload a hook has replaced.
@@ -99,6 +104,11 @@ pub enum ImportedChange {
 }
 
 impl Operation {
+    /// The entry format that it requires.
+    pub(crate) fn format(&self) -> u8 {
+        if let Self::EraseStreams { .. } = self { format::RELEASE_0_5 } else { format::RELEASE_0_4 }
+    }
+
     /// The approximate size in bytes.
     pub fn size(&self) -> usize {
         96 + match self {
@@ -121,7 +131,8 @@ impl Operation {
             | Self::Trim { .. }
             | Self::SetPolicy(_)
             | Self::Maintain { .. }
-            | Self::Erase { .. } => 0,
+            | Self::Erase { .. }
+            | Self::EraseStreams { .. } => 0,
         }
     }
 
@@ -154,6 +165,7 @@ impl Operation {
             | Self::SetPolicy(_)
             | Self::Maintain { .. }
             | Self::Erase { .. }
+            | Self::EraseStreams { .. }
             | Self::Import(_) => &[],
         }
     }

@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{HistoryState, Policy, RevisedMessage};
+use super::{ChatDelta, Details, DetailsQuery, HistoryState, Policy, RevisedMessage, SyncQuery};
 use crate::{
     entry::{AsStr, AsStrList},
     model::{
-        id::{ChannelId, Name, RaftGroupId},
+        id::{ChannelId, Name, RaftGroupId, names_size},
         search::{Search, Searched},
     },
+    release::format,
 };
 
 /// Each variant yields the [`Page`] of the same name.
@@ -53,6 +54,8 @@ pub enum Query {
     },
     /// One step of a user's search.
     Search(Box<Search>),
+    Sync(Box<SyncQuery>),
+    Details(Box<DetailsQuery>),
 }
 
 impl Query {
@@ -69,6 +72,29 @@ impl Query {
         }
     }
 
+    /// The first entry format that has it.
+    pub(crate) fn format(&self) -> u8 {
+        if matches!(self, Self::Sync(_) | Self::Details(_)) {
+            format::RELEASE_0_5
+        } else {
+            format::RELEASE_0_4
+        }
+    }
+
+    /// The approximate size of its lists, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "the others have no list")]
+        match self {
+            Self::Traces { uids, .. } | Self::Claims { uids, .. } => names_size(uids),
+            Self::Search(search) => search.size(),
+            Self::Sync(sync) => sync.chats.iter().fold(0, |size, (channel, cursor)| {
+                size + 96 + channel.id.len() + cursor.as_ref().map_or(0, |it| 16 * it.streams.len())
+            }),
+            Self::Details(details) => 8 * details.seqs.len(),
+            _ => 0,
+        }
+    }
+
     fn target(&self) -> Result<&ChannelId, RaftGroupId> {
         match self {
             Self::State(channel)
@@ -82,6 +108,8 @@ impl Query {
             }
             Self::Claims { raft_group, .. } => Err(*raft_group),
             Self::Search(search) => Err(search.raft_group),
+            Self::Sync(sync) => Err(sync.raft_group),
+            Self::Details(details) => Ok(&details.channel),
         }
     }
 }
@@ -138,6 +166,9 @@ pub enum Page {
     },
     /// The results of the first [`Search::ranges`].
     Search(Vec<Searched>),
+    /// `None` for a chat that the reader may not read.
+    Sync(Vec<Option<ChatDelta>>),
+    Details(Vec<Details>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]

@@ -91,6 +91,8 @@ pub enum RoomChange {
     },
     /// Deletes some of the bars that have ended.
     Prune,
+    /// Deletes some of the bars, and with the last one the room.
+    Delete,
 }
 
 impl RoomCommand {
@@ -100,7 +102,7 @@ impl RoomCommand {
             + match &self.change {
                 RoomChange::Update(update) => update.secret.as_ref().map_or(0, |s| s.0.len()),
                 RoomChange::Kick { uids, .. } => names_size(uids),
-                RoomChange::Prune => 0,
+                RoomChange::Prune | RoomChange::Delete => 0,
             }
     }
 }
@@ -110,6 +112,7 @@ impl RoomCommand {
 pub enum RoomRequest {
     /// By room ID → [`Reply::Done`](crate::request::Reply::Done). A kick may instead get
     /// [`RoomReply::NotFound`] or [`RoomReply::TooManyBars`], and a prune the former if no bar has ended.
+    /// A deletion is repeated until the room is not found.
     Change(RoomCommand),
     /// By room ID → [`RoomReply::Status`] or [`RoomReply::NotFound`].
     Read(#[rkyv(with = AsStr)] Name),

@@ -216,6 +216,13 @@ impl Room {
         }
     }
 
+    /// Deletes some of the room's rows. Returns whether none is left.
+    pub(crate) fn delete(&mut self, channel: &ChannelId, rows: &mut Vec<Row>) -> bool {
+        self.prune(channel, i64::MAX, rows);
+        rows.extend(self.bars.is_empty().then(|| row(channel, "", None)));
+        self.bars.is_empty()
+    }
+
     pub(crate) fn delete_bar(&mut self, channel: &ChannelId, uid: Name, rows: &mut Vec<Row>) {
         if let Some(bar) = self.bars.swap_remove(&uid) {
             rows.push(row(channel, &uid, None));

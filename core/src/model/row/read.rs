@@ -155,6 +155,12 @@ pub struct Summary {
 }
 
 impl Summary {
+    /// The channel's change counter, in the reply to an authorized, metadata-only query. That has no
+    /// [`Self::own_seq`], and the released encoding has no room for another field. 0.4.0 sends 0.
+    pub fn change_counter(&self) -> u64 {
+        self.own_seq
+    }
+
     /// A valid [`Self::own_seq`] that follows from the other fields; `None` if it must be looked up.
     pub fn implied_own_seq(&self, uid: &str, query: &SummaryQuery) -> Option<u64> {
         if query.is_metadata_only() {

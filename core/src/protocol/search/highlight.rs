@@ -8,7 +8,8 @@ use serde_json::{Deserializer, Value, value::RawValue};
 use super::{
     Matcher,
     fold::{fold, fold_segments, take_prefix},
-    members_of, split_path, text,
+    path::{Walk, members_of},
+    text,
 };
 
 /// The bytes of a payload's normalized text in which matches are marked. This runs on a shard.
@@ -17,14 +18,15 @@ const MARKED_SIZE_MAX: usize = 16 << 10;
 impl Matcher {
     /// HTML-escapes the fields at these paths, and marks each field's own terms.
     ///
-    /// The sender controls the payload, so duplicate members and the strings within lists and
+    /// The sender controls the payload, so duplicate members and the strings within
     /// objects are escaped too: a reader may display any of them.
     pub fn highlight(&self, payload: &str, paths: &[String]) -> String {
         // By position, so that no string is escaped twice.
         let mut replaced: BTreeMap<usize, (&str, &[Finder<'static>])> = BTreeMap::new();
+        let members = members_of(payload).unwrap_or_default();
         for path in paths {
             let field = self.fields.iter().find(|field| field.path == *path);
-            for value in values_at(payload, path) {
+            let visit = |value| {
                 for string in strings(value) {
                     let position = string.as_ptr().addr() - payload.as_ptr().addr();
                     let entry = replaced.entry(position).or_insert((string, &[]));
@@ -32,7 +34,8 @@ impl Matcher {
                         entry.1 = &field.terms;
                     }
                 }
-            }
+            };
+            Walk { duplicates_max: usize::MAX, visit }.run(&members, path);
         }
         let (mut json, mut copied) = (String::with_capacity(payload.len()), 0);
         let mut room = MARKED_SIZE_MAX;
@@ -45,17 +48,6 @@ impl Matcher {
             copied = position + string.len();
         }
         json + payload.get(copied..).unwrap_or_default()
-    }
-}
-
-/// The JSON text of all values at a path, including duplicates.
-fn values_at<'a>(json: &'a str, path: &str) -> Vec<&'a str> {
-    let (name, rest) = split_path(path);
-    let members = members_of(json).unwrap_or_default().into_iter();
-    let values = members.filter(|(key, _)| key == name).map(|(_, value)| value.get());
-    match rest {
-        Some(rest) => values.flat_map(|value| values_at(value, rest)).collect(),
-        None => values.collect(),
     }
 }
 
@@ -85,6 +77,9 @@ fn to_html(text: &str, marked: Vec<Range<usize>>) -> String {
 /// The parts of the text that fold to a term, in order. Overlapping and adjacent ones are merged.
 fn marked_ranges(text: &str, terms: &[Finder<'static>]) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
+    if text.is_empty() {
+        return ranges;
+    }
     let folded = fold(text);
     let mut is_marked = vec![false; folded.len()];
     for term in terms {

@@ -2,7 +2,6 @@
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use unicode_normalization::UnicodeNormalization as _;
 
 use super::*;
 
@@ -14,7 +13,7 @@ fn matcher(fields: &[(&str, &str)], types: &[i64]) -> Matcher {
 }
 
 fn naive_fold(text: &str) -> String {
-    text.nfkc().collect::<String>().to_lowercase().replace('ς', "σ")
+    fold::fold_chars(text).collect()
 }
 
 /// A payload whose content is written entirely with `\u` escapes.
@@ -38,7 +37,12 @@ fn terms_match_as_normalized_substrings() {
         ("北京 上海", "北京大学", None),
         ("hel", "ＨＥＬＬＯ", Some("<mark>ＨＥＬ</mark>ＬＯ")),
         ("café", "CAFE\u{301}!", Some("<mark>CAFE\u{301}</mark>!")),
-        ("cafe", "café", None),
+        ("cafe", "cafés", Some("<mark>café</mark>s")),
+        ("STRASSE", "Hauptstraße 5", Some("Haupt<mark>straße</mark> 5")),
+        ("as", "Maße", Some("M<mark>aß</mark>e")),
+        ("ab", "\u{200b}a\u{ad}b c", Some("\u{200b}<mark>a\u{ad}b</mark> c")),
+        ("❤ 👍", "❤\u{fe0f} 👍🏽", Some("<mark>❤\u{fe0f}</mark> <mark>👍🏽</mark>")),
+        ("\u{200b}", "text", None),
         ("g", "5㎏", Some("5<mark>㎏</mark>")),
         ("ガ", "ｶﾞｽ", Some("<mark>ｶﾞ</mark>ｽ")),
         ("οδος", "ΟΔΟΣ", Some("<mark>ΟΔΟΣ</mark>")),
@@ -56,6 +60,87 @@ fn terms_match_as_normalized_substrings() {
 }
 
 #[test]
+fn spelling_variants_fold_alike() {
+    for variants in [
+        "istanbul İstanbul ISTANBUL",
+        "ışık Işık isik",
+        "straße STRASSE STRAẞE",
+        "χρώματα ΧΡΩΜΑΤΑ",
+        "don't don’t don´t donʼt",
+        "Đường duong",
+        "Łódź lodz",
+        "ещё ЕЩЕ",
+        "Й и\u{306}",
+        "مُحَمَّد محمد محـمد",
+        "أحمد احمد",
+        "مدرسة مدرسه",
+        "على علي علی",
+        "کتاب كتاب",
+        "٤٢ ۴۲ 42",
+        "שָׁלוֹם שלום",
+        "word w\u{200b}o\u{2060}r\u{3164}d\u{feff}",
+        "が か\u{200d}\u{3099}",
+    ] {
+        let mut folded: Vec<String> = variants.split(' ').map(fold).collect();
+        folded.dedup();
+        assert_eq!(folded.len(), 1, "{folded:?}");
+    }
+}
+
+#[test]
+fn distinct_letters_stay_distinct() {
+    for pair in [
+        "か が",
+        "ハ パ",
+        "バ パ",
+        "つ っ",
+        "가 각",
+        "ขาว ข้าว",
+        "ปา ป่า",
+        "कल कुल",
+        "जरा ज़रा",
+        "हस हंस",
+        "мои мой",
+        "= ≠",
+    ] {
+        let (a, b) = pair.split_once(' ').unwrap();
+        assert!(!fold(a).contains(&fold(b)) && !fold(b).contains(&fold(a)), "{pair}");
+    }
+}
+
+#[test]
+fn every_character_folds_as_defined_and_only_once() {
+    for text in ('\0'..='\u{1ffff}').map(String::from) {
+        let folded = fold(&text);
+        assert_eq!([&naive_fold(&text), &fold(&folded)], [&folded; 2], "{text:?}");
+    }
+}
+
+#[test]
+fn paths_reach_into_lists() {
+    let matcher = matcher(&[("ops.text", "ab c")], &[]);
+    // `%` marks the highlights.
+    for (ops, is_match) in [
+        (r#"[{"text":"%ab%"},7,"ab",{"link":"c"},{"text":"x %c%"}]"#, true),
+        (r#"[[[{"text":["%c%","%ab%"]}]]]"#, true),
+        (r#"[{"text":"%c% a"},{"text":"b"}]"#, false),
+        (r#"[[[[[{"text":"ab c <"}]]]]]"#, false),
+    ] {
+        let marked = format!(r#"{{"ops":{ops}}}"#);
+        let (payload, mut extra_size) = (marked.replace('%', ""), 0);
+        assert_eq!(matcher.matches(payload.as_bytes(), &mut extra_size), is_match, "{ops}");
+        assert!(extra_size > payload.len());
+        let html = matcher.highlight(&payload, &["ops.text".to_owned()]);
+        assert_eq!(
+            html.replace("<mark>", "%").replace("</mark>", "%"),
+            marked.replace('<', "&lt;")
+        );
+    }
+    let deep = format!(r#"{{"ops":{}{}}}"#, "[".repeat(100_000), "]".repeat(100_000));
+    assert!(!matcher.matches(deep.as_bytes(), &mut 0));
+}
+
+#[test]
 fn fields_types_and_commands() {
     let any_field = matcher(&[("content", "x"), ("file.name", "y z"), ("empty", "")], &[]);
     let typed = matcher(&[], &[1, 8]);
@@ -63,7 +148,7 @@ fn fields_types_and_commands() {
         (r#"{"type":1,"content":"x"}"#, (true, true)),
         (r#" {"type":8,"file":{"name":"zy"}} "#, (true, true)),
         (r#"{"type":2,"content":"y z","file":{"name":"y"},"empty":""}"#, (false, false)),
-        (r#"{"file.name":"yz","content":["x"],"type":"1"}"#, (false, false)),
+        (r#"{"file.name":"yz","content":{"a":"x"},"type":"1"}"#, (false, false)),
         (r#"{"content":"x","content":"other"}"#, (false, false)),
         (r#"{"c\u006fntent":"\ud800x"}"#, (true, false)),
         (r#"{"type":99,"content":"x"}"#, (false, false)),
@@ -86,7 +171,7 @@ fn every_string_of_a_named_field_is_escaped_once() {
         r#"{"a":"<x", "a":"\u003c","b":{"c":"x&"},"list":[1,"\"x",{"<":">"}],"d":"<x","n":1e400}"#;
     let expected = concat!(
         r#"{"a":"&lt;<mark>x</mark>", "a":"&lt;","b":{"c":"<mark>x</mark>&amp;"},"#,
-        r#""list":[1,"&#34;x",{"&lt;":"&gt;"}],"d":"<x","n":1e400}"#
+        r#""list":[1,"&#34;<mark>x</mark>",{"&lt;":"&gt;"}],"d":"<x","n":1e400}"#
     );
     let matcher = matcher(&[("a", "x"), ("b.c", "x"), ("list", "x"), ("d", "x")], &[]);
     assert_eq!(matcher.highlight(payload, &paths), expected);
@@ -102,8 +187,7 @@ fn long_text_is_escaped_whole_but_marked_only_at_its_start() {
 }
 
 /// Characters that compose, reorder, expand or change case.
-const TEXT: &str =
-    "[aeA <&\"北京ΣςİÅ㎏①ｶﾞカ가ㅏ¨ำ\u{301}\u{323}\u{1100}\u{1161}\u{11a8}\u{b47}\u{b3e}👍]{0,10}";
+const TEXT: &str = "[aeA <&\"北京ΣςİÅ㎏①ｶﾞカ가ㅏ¨ำ\u{301}\u{323}\u{1100}\u{1161}\u{11a8}\u{b47}\u{b3e}👍🏽ßИ\u{306}\u{200b}\u{3164}\u{623}\u{640}]{0,10}";
 
 proptest! {
     #[test]
@@ -116,7 +200,7 @@ proptest! {
         let part: String = text.chars().skip(skip).take(2).collect();
         for query in [part, other.chars().take(2).collect()] {
             let (folded, terms) = (naive_fold(&text), naive_fold(&query));
-            let is_match = terms.split_whitespace().all(|term| folded.contains(term));
+            let is_match = terms.trim().is_empty() == query.trim().is_empty() && terms.split_whitespace().all(|term| folded.contains(term));
             let matcher = matcher(&[("content", query.as_str())], &[]);
             for payload in [escaped_payload(&text), json!({"content": text}).to_string()] {
                 prop_assert_eq!(matcher.matches(payload.as_bytes(), &mut 0), is_match);

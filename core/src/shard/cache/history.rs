@@ -160,6 +160,14 @@ impl HistoryCache {
         self.channels.remove(channel);
     }
 
+    /// Records a patch, and invalidates the results of the channel's in-flight reads.
+    pub(crate) fn set_change_counter(&mut self, channel: &ChannelId, counter: u64) {
+        self.advance_version(channel);
+        if let Some(end) = self.channels.get(channel) {
+            end.view.counter = counter;
+        }
+    }
+
     /// Invalidates one user's view, and the results of the channel's in-flight reads.
     pub(crate) fn invalidate_user_view(&mut self, channel: &ChannelId, uid: &str) {
         self.advance_version(channel);

@@ -110,6 +110,10 @@ impl StateCache {
         self.history.invalidate(channel);
     }
 
+    pub(crate) fn set_change_counter(&mut self, channel: &ChannelId, counter: u64) {
+        self.history.set_change_counter(channel, counter);
+    }
+
     /// Drops one user's cached floor and deletions.
     pub(crate) fn invalidate_user_view(&mut self, channel: &ChannelId, uid: &str) {
         self.history.invalidate_user_view(channel, uid);

@@ -127,6 +127,10 @@ pub(super) fn visible_summary(
     if caller.from.node != ctx.settings.node && query.is_metadata_only() {
         summary.strip_payloads();
     }
+    if query.is_metadata_only() && matches!(usage, SummaryUse::Client) {
+        // See `Summary::change_counter`.
+        summary.own_seq = view.counter;
+    }
     summary.gaps = view.gaps;
     summary.is_outsider = view.is_unreadable;
     summary

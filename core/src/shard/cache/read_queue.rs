@@ -11,8 +11,7 @@ use super::{ReadPurpose, StateCache};
 use crate::{
     effect::ReadId,
     model::{
-        change::Query,
-        id::{ChannelId, Name, RaftGroupId, names_size},
+        id::{ChannelId, Name, RaftGroupId},
         row::{MessageSelector, Read},
     },
     peer::envelope::ShardRequest,
@@ -194,9 +193,7 @@ fn heap_size(read: &Read) -> usize {
         }
         Read::Scan(scan) => scan.size(),
         Read::Query(query, _) => {
-            let uids = if let Query::Traces { uids, .. } = &**query { names_size(uids) } else { 0 };
-            let search = if let Query::Search(search) = &**query { search.size() } else { 0 };
-            uids + search + query.channel().map_or(0, |channel| channel.id.len())
+            query.size() + query.channel().map_or(0, |channel| channel.id.len())
         }
         Read::Channel(_)
         | Read::User(_)

@@ -58,6 +58,7 @@ pub(super) fn count_of(change: &Change) -> usize {
         | Operation::SetPolicy(_)
         | Operation::Maintain { .. }
         | Operation::Erase { .. }
+        | Operation::EraseStreams { .. }
         | Operation::Import(_) => 0,
     }
 }
@@ -82,6 +83,9 @@ pub(in crate::shard) fn notify(
         }
         ChangeKind::Reaction => Some(Notification::Sync(SyncFeed::Reactions)),
         ChangeKind::Pin => Some(Notification::Sync(SyncFeed::Pins)),
+        ChangeKind::ClearForUser if seq < channel.last_seq => {
+            Some(Notification::Sync(SyncFeed::Extras))
+        }
         // Clients erase everything, including a message stored since the change was planned.
         ChangeKind::ClearForUser | ChangeKind::Trim => {
             (seq >= channel.last_seq).then_some(Notification::Erase { floor: seq })

@@ -59,7 +59,7 @@ impl Cursors {
         let Some(channel) = cache.channel(ctx, base, || caller.replay(request)) else {
             return;
         };
-        if !bypasses_lists(base, sender, trusted) {
+        if !bypasses_lists(channel, sender, trusted) {
             let code = check_member(channel, sender);
             if code != Code::Success {
                 return ctx.respond(caller, ShardResponse::Code(code));

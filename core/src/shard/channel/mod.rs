@@ -11,20 +11,22 @@ mod visitors;
 
 use std::sync::Arc;
 
+pub(super) use self::permissions::for_channel_type;
 use self::{
     command_cursors::Cursors,
-    permissions::{bypasses_lists, check_lists, check_member, check_open, check_person},
+    permissions::{addressee, bypasses_lists, check_lists, check_member, check_open, check_person},
     rejections::Unconfirmed,
     room_limits::RoomLimits,
 };
 use crate::{
     entry::{Command, NewMessage},
     model::{
+        access::visitor,
         channel_info::{
             List,
             kind::{self, is_pair},
         },
-        id::{COMMAND_SUFFIX, ChannelId, RaftGroupId, ShardAddr, person_peer},
+        id::{ChannelId, RaftGroupId, ShardAddr},
         message::{SharedMessage, flag},
         webhook_event::webhook_flag,
     },
@@ -217,6 +219,7 @@ impl SendGate {
         (id, channel_id): (u64, &ChannelId),
         (code, creates_sender_cursor): (Code, bool),
     ) {
+        let code = for_channel_type(code, channel_id.kind);
         let decided = match authorizer.cache.loaded_channel(channel_id) {
             Some(channel) => channel.decide_gated(id, code, creates_sender_cursor),
             None => Vec::new(),
@@ -438,6 +441,9 @@ impl Authorizer<'_> {
         let Some(channel) = self.cache.loaded_channel(channel_id) else {
             return Verdict::Decided(Code::SystemError);
         };
+        if !trusted && !ctx.settings.client_channel_types.contains(channel_id.kind) {
+            return Verdict::Decided(Code::NotSupportChannelType);
+        }
         let open = check_open(channel);
         if open != Code::Success {
             return Verdict::Decided(open);
@@ -450,16 +456,17 @@ impl Authorizer<'_> {
             let sender = message.from.clone();
             return Verdict::NeedsLookup(RemoteLookup::Commands { sender, trusted, base });
         }
-        if bypasses_lists(channel_id, sender, trusted) {
+        if bypasses_lists(channel, sender, trusted) {
             return Verdict::Decided(Code::Success);
         }
-        if channel_id.kind == kind::PERSON {
-            // Without a lease, another leader may have applied a revocation.
-            if channel.has_permit(sender) && ctx.has_lease(ctx.raft_group_of(&channel_id.id)) {
-                return Verdict::Decided(Code::Success);
-            }
-            let base = channel_id.id.strip_suffix(COMMAND_SUFFIX).unwrap_or(&channel_id.id);
-            let receiver = person_peer(base, sender);
+        // Only person channels get revocations. Without a lease, another leader may have applied one.
+        if channel_id.kind == kind::PERSON
+            && channel.has_permit(sender)
+            && ctx.has_lease(ctx.raft_group_of(&channel_id.id))
+        {
+            return Verdict::Decided(Code::Success);
+        }
+        if let Some(receiver) = addressee(channel_id, sender) {
             if self.system_accounts.is_system(receiver) {
                 return Verdict::Decided(Code::Success);
             }
@@ -467,17 +474,14 @@ impl Authorizer<'_> {
             if ctx.has_lease(ctx.raft_group_of(receiver))
                 && let Some(personal) = self.cache.loaded_personal(receiver)
             {
-                return Verdict::Decided(check_person(
-                    personal,
-                    sender,
-                    ctx.settings.person_allow_off,
-                ));
+                let code = check_person(personal, sender, ctx.settings.person_allow_off);
+                return Verdict::Decided(for_channel_type(code, channel_id.kind));
             }
             let (sender, receiver) = (message.from.clone(), receiver.into());
             return Verdict::NeedsLookup(RemoteLookup::Person { sender, receiver });
         }
         match channel_id.command_base() {
-            Some(base) if bypasses_lists(&base, sender, false) => Verdict::Decided(Code::Success),
+            Some(base) if visitor(&base) == Some(sender) => Verdict::Decided(Code::Success),
             Some(base) => Verdict::NeedsLookup(RemoteLookup::Member {
                 sender: message.from.clone(),
                 channel: base,
@@ -527,6 +531,9 @@ pub(crate) fn on_remote_lookup(
                 return ctx.respond(caller, ShardResponse::Permit { is_on_allow_list });
             }
             code
+        }
+        RemoteLookup::Member { sender, .. } if bypasses_lists(channel, sender, false) => {
+            Code::Success
         }
         RemoteLookup::Member { sender, .. } | RemoteLookup::Commands { sender, .. } => {
             check_member(channel, sender)

@@ -3,8 +3,9 @@
 
 use crate::{
     model::{
+        access::{is_party, visitor},
         channel_info::{ChannelInfo, List, kind},
-        id::{ChannelId, SYSTEM_UID},
+        id::{COMMAND_SUFFIX, ChannelId, SYSTEM_UID, person_peer},
     },
     protocol::reason_code::Code,
     shard::cache::Channel,
@@ -52,15 +53,44 @@ pub(super) fn check_person(channel: &Channel, sender: &str, allow_off: bool) -> 
     }
 }
 
+/// The user whom the channel's ID alone lets `sender` reach, and whose personal lists therefore
+/// apply instead of the channel's.
+#[inline]
+pub(super) fn addressee<'a>(id: &'a ChannelId, sender: &str) -> Option<&'a str> {
+    let base = || id.id.strip_suffix(COMMAND_SUFFIX);
+    match id.kind {
+        kind::PERSON if base().is_none() => Some(person_peer(&id.id, sender)),
+        kind::PERSON | kind::AGENT => {
+            // If the suffix is part of the sender's uid, this is another pair's command channel.
+            let pair = base().unwrap_or(&id.id);
+            is_party(pair, sender).then(|| person_peer(pair, sender))
+        }
+        kind::CUSTOMER_SERVICE if base().is_none() => visitor(id),
+        _ => None,
+    }
+}
+
+/// The result of [`check_person`] for a send to this channel type: only person channels use the
+/// addressee's allow list.
+pub(crate) fn for_channel_type(code: Code, channel_kind: u8) -> Code {
+    match (code, channel_kind) {
+        (Code::NotInWhitelist, kind::AGENT | kind::CUSTOMER_SERVICE) => Code::Success,
+        _ => code,
+    }
+}
+
 /// Whether a sender is exempt from all list checks (docs/concepts/messages.md#sender-lists).
-pub(super) fn bypasses_lists(channel: &ChannelId, sender: &str, trusted: bool) -> bool {
-    let id = &*channel.id;
+pub(super) fn bypasses_lists(channel: &Channel, sender: &str, trusted: bool) -> bool {
     trusted
         || sender == SYSTEM_UID
-        || kind::is_open(channel.kind)
-        || match channel.kind {
-            kind::AGENT => id.split('@').any(|part| part == sender),
-            kind::VISITORS => id == sender,
+        || match channel.id.kind {
+            kind::INFO => true,
+            // The base channel decides, even for a uid that ends in the suffix.
+            kind::CUSTOMER_SERVICE | kind::VISITORS if channel.id.id.ends_with(COMMAND_SUFFIX) => {
+                false
+            }
+            kind::CUSTOMER_SERVICE => channel.has_recipient(sender),
+            kind::VISITORS => *channel.id.id == *sender,
             _ => false,
         }
 }
@@ -78,6 +108,14 @@ mod tests {
                 ..ChannelRows::default()
             },
         )
+    }
+
+    #[test]
+    fn uid_with_the_command_suffix_is_not_the_visitor() {
+        for kind in [kind::CUSTOMER_SERVICE, kind::VISITORS] {
+            let channel = Channel::new(ChannelId::new("bob____cmd", kind), ChannelRows::default());
+            assert!(!bypasses_lists(&channel, "bob____cmd", false));
+        }
     }
 
     #[test]

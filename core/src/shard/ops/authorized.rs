@@ -20,7 +20,6 @@ use crate::{
     },
     peer::envelope::{Origin, SendTask, ShardRequest, ShardResponse},
     protocol::reason_code::Code,
-    release::format,
     request::{
         Authorized, ChannelRequest, Denial, Failure, Reply, Request, RequestToken, Rule, Selection,
     },
@@ -28,14 +27,14 @@ use crate::{
         Shard, authorizer,
         cache::SummaryUse,
         changes,
-        channel::{Authorizer, Verdict},
+        channel::{Authorizer, Verdict, for_channel_type},
         routing::{Caller, Destination, Requester},
     },
 };
 
 requests! {
     Authorized(authorized) => {
-        format: format::RELEASE_0_4,
+        format: authorized.request.format(),
         size: authorized.principal.uid.len() + size_of(&authorized.request),
         adds_data: matches!(&authorized.request, ChannelRequest::Change(change) if change.operation.adds_data()),
         serve: |shard, incoming| shard.authorize(incoming, *authorized),
@@ -44,9 +43,7 @@ requests! {
 
 fn size_of(request: &ChannelRequest) -> usize {
     match request {
-        ChannelRequest::LastSeq(_)
-        | ChannelRequest::Query(_)
-        | ChannelRequest::Read(_, Selection::Range { .. }) => 0,
+        ChannelRequest::LastSeq(_) | ChannelRequest::Read(_, Selection::Range { .. }) => 0,
         ChannelRequest::Read(_, Selection::Find(selectors)) => {
             selectors.iter().map(MessageSelector::size).sum()
         }
@@ -56,6 +53,7 @@ fn size_of(request: &ChannelRequest) -> usize {
         ChannelRequest::Streams(keys) => {
             keys.iter().map(|key| 32 + key.channel.id.len() + key.client_msg_no.len()).sum()
         }
+        ChannelRequest::Query(query) => query.size(),
         ChannelRequest::Change(change) => changes::size_of(change),
     }
 }
@@ -172,7 +170,9 @@ impl Shard {
         };
         if let Some(authorized) = resume(request)
             && let Some(rule) = authorized.rule()
+            && let Some(channel) = authorized.request.channels().pop()
         {
+            let code = for_channel_type(code, channel.kind);
             self.on_send_checked((caller, request), (authorized, rule), code);
         }
     }

@@ -6,11 +6,10 @@ use super::{
     check_lease,
     stream_cleanup::reset_stream,
     table::{commands, requests},
-    uids_size,
 };
 use crate::{
     model::{
-        change::{ChangeEvent, ChangeResult, Patch, Query},
+        change::{ChangeEvent, ChangeResult, Patch},
         channel_info::kind,
         id::ChannelId,
         message::SharedMessage,
@@ -30,7 +29,7 @@ use crate::{
 
 requests! {
     Change(change) => {
-        format: format::RELEASE_0_4,
+        format: change.operation.format(),
         size: changes::size_of(change),
         adds_data: change.operation.adds_data(),
         serve: |shard, (caller, _)| {
@@ -41,14 +40,8 @@ requests! {
         },
     }
     Query(query) => {
-        format: format::RELEASE_0_4,
-        size: if let Query::Traces { uids, .. } | Query::Claims { uids, .. } = &**query {
-            uids_size(uids)
-        } else if let Query::Search(search) = &**query {
-            search.size()
-        } else {
-            0
-        },
+        format: query.format(),
+        size: query.size(),
         adds_data: false,
         serve: |shard, (caller, _)| {
             let raft_group = query.raft_group(shard.ctx.settings.raft_group_count);
@@ -116,6 +109,7 @@ fn apply_patch(state: &mut ApplyContext<'_>, patch: Patch) {
     let Some((old, new, gaps, stored)) = cache.change_channel(&channel, replace) else { return };
     let messages: Vec<SharedMessage> =
         patch.messages.into_iter().map(|message| Arc::new(message.into())).collect();
+    cache.set_change_counter(&channel, new.counter);
     if !messages.is_empty() || new.floor != old.floor || new.has_user_views != old.has_user_views {
         cache.invalidate_history(&channel);
     } else if new.has_user_views {

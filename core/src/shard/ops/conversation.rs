@@ -82,6 +82,18 @@ requests! {
             });
         },
     }
+    OwnMessage { uid, channel, seq } => {
+        format: format::RELEASE_0_5,
+        size: uid.len() + channel.id.len(),
+        adds_data: false,
+        serve: |shard, (caller, _)| {
+            let raft_group = shard.ctx.raft_group_of(&uid);
+            if check_lease(&mut shard.ctx, caller, raft_group) {
+                shard.cache.change_user(&uid, |user| user.count_own_message(channel, seq));
+                shard.ctx.reply(caller, Reply::Done);
+            }
+        },
+    }
     ReadPosition { uid, channel } => {
         format: format::RELEASE_0_4,
         size: 0,

@@ -51,6 +51,7 @@ fn format_of(command: &RoomCommand) -> u8 {
     match command.change {
         RoomChange::Update(_) | RoomChange::Kick { .. } => format::ROOMS,
         RoomChange::Prune => format::RELEASE_0_4,
+        RoomChange::Delete => format::RELEASE_0_5,
     }
 }
 
@@ -147,6 +148,7 @@ fn apply(state: &mut ApplyContext<'_>, RoomCommand { channel: id, change }: Room
                 output.session_updates.evictions.push((id.clone(), kick));
             }
         }
+        RoomChange::Delete => drop(channel.room.take_if(|room| room.delete(&id, &mut output.rows))),
         RoomChange::Prune => {
             if let Some(room) = &mut channel.room {
                 room.prune(&id, time_ms, &mut output.rows);

@@ -256,6 +256,7 @@ fn event_message(ctx: &mut Context, event: &StreamEvent, applied: &Applied) -> S
         event_key: &event.substream,
         msg_event_seq: applied.position.seq,
         stream_status: &applied.position.status,
+        text_offset: applied.text_offset,
         visibility: &event.visibility,
         payload: &event.payload,
     });

@@ -228,7 +228,7 @@ table! {
         CommandConversations, MarkFetched, AckFetched, AckCommand, CommandPositions, ChangeDevice,
         // conversation.rs
         Conversations, Summaries, CachedSummaries, ReadTo, DeleteConversation, Unread, CacheUnread,
-        InvalidateUnread, ReadPosition,
+        InvalidateUnread, OwnMessage, ReadPosition,
         // erasure/
         Erasure,
         // history.rs

@@ -175,7 +175,6 @@ impl Routing {
     }
 
     /// Requests without a response.
-    #[cfg(test)]
     pub(super) fn request_count(&self) -> usize {
         self.requests.open.len()
     }

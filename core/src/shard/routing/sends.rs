@@ -8,16 +8,17 @@
 
 use std::sync::Arc;
 
-use super::{Context, ON_ROUTE_CHANGE, RETRY_MS, RETRY_MS_MAX, Routing};
+use super::{Context, Destination, ON_ROUTE_CHANGE, RETRY_MS, RETRY_MS_MAX, Requester, Routing};
 use crate::{
     effect::Now,
     model::{
-        id::{ConnId, Name, NodeId, RaftGroupId},
+        id::{ConnId, Name, NodeId, RaftGroupId, SYSTEM_UID},
         message::Message,
     },
-    peer::envelope::{Envelope, Epoch, Origin, Rewrite, SendOutcome, SendTask},
+    peer::envelope::{Envelope, Epoch, Origin, Rewrite, SendOutcome, SendTask, ShardRequest},
     protocol::reason_code::Code,
-    request::{Failure, Reply},
+    release::format,
+    request::{Failure, Reply, Request},
     shard::{
         flow::{Backoff, Meter, NumberedQueue, has_large_payload},
         memory::{Charge, Memory},
@@ -37,6 +38,9 @@ const STILL_SLOW_US: u64 = 100_000;
 /// During congestion, large payloads are limited to what was stored in this time, and at least to these bytes.
 const LARGE_WINDOW_MS: u64 = 250;
 const LARGE_WINDOW_MIN: usize = 1 << 20;
+
+/// With this many pending requests, own messages are not reported, so that they displace no others.
+const REPORTING_REQUESTS_MAX: usize = 8_192;
 
 /// A send that awaits its response.
 #[derive(Debug)]
@@ -271,6 +275,9 @@ impl Context {
                 self.routing.sends.forget(&pending);
                 if code == Code::Success {
                     self.routing.sends.on_stored(&pending, self.now);
+                    if self.settings.unread_webhook_on && seq > 0 {
+                        self.report_own_message(&pending.task.message, seq);
+                    }
                 }
                 self.metrics.acks.record(self.now.mono_us.saturating_sub(pending.since_us));
                 // A rejection must be definite (G5), but another transmission may have been stored.
@@ -290,6 +297,18 @@ impl Context {
                 state.backoff.double();
                 self.routing.schedule_retry(due_ms);
             }
+        }
+    }
+
+    /// Updates the sender's cached unread total. The send does not wait for the sender's Raft group.
+    fn report_own_message(&mut self, Message { from, channel, .. }: &Message, seq: u64) {
+        if &**from != SYSTEM_UID
+            && self.format >= format::RELEASE_0_5
+            && self.routing.request_count() < REPORTING_REQUESTS_MAX
+        {
+            let request = Request::OwnMessage { uid: from.clone(), channel: channel.clone(), seq };
+            let to = Destination::RaftGroup(self.raft_group_of(from));
+            self.request(ShardRequest::Api(request), to, Requester::Detached);
         }
     }
 

@@ -227,8 +227,12 @@ fn stored_channel(uid: &str, channel_id: &str, channel_type: u8) -> ChannelId {
 
 /// Whether a client-supplied channel ID is invalid.
 fn is_invalid_channel(ctx: &Context, channel_id: &str, channel_type: u8) -> bool {
-    let is_invalid_uid = channel_type == kind::PERSON
-        && (channel_id.trim().is_empty() || has_special_char(channel_id));
+    let uid = match channel_type {
+        kind::PERSON | kind::AGENT => Some(channel_id),
+        kind::CUSTOMER_SERVICE => channel_id.split('|').next().filter(|uid| !uid.is_empty()),
+        _ => None,
+    };
+    let is_invalid_uid = uid.is_some_and(|uid| uid.trim().is_empty() || has_special_char(uid));
     is_invalid_uid || channel_id.len() > ctx.settings.channel_id_size_max
 }
 

@@ -100,6 +100,28 @@ fn permit_replaces_the_lookup_in_one_direction() {
 }
 
 #[test]
+fn agent_channel_uses_no_permit() {
+    // In one direction, the agent channel has the same ID as the person channel.
+    for (from, to) in [("ann", "bob"), ("bob", "ann")] {
+        let mut nodes = Nodes::with(&[2, 1, 3], 3, 64, |_| ());
+        let groups = [&*format!("{from}@{to}"), to].map(|id| nodes.raft_group_of(id));
+        assert_ne!(groups[0], groups[1]);
+        nodes.lead(groups[0], 0);
+        nodes.lead(groups[1], 1);
+        nodes.run();
+        let sender = nodes.connect(0, from);
+        for number in ["1", "2"] {
+            assert_eq!(nodes.send_wait(sender, to, 11, number).0, ACCEPTED);
+        }
+        let (channel, uids) = (ChannelId::new(to, 1), vec![from.into()]);
+        let block =
+            Request::ChangeList { channel, list: List::Deny, change: ListChange::Add, uids };
+        nodes.request_wait(2, to, block);
+        assert_eq!(nodes.send_wait(sender, to, 11, "3").0, DENIED);
+    }
+}
+
+#[test]
 fn every_exclusion_and_its_repetition_wait_for_the_revocation() {
     for (request, reason) in exclusions() {
         let mut chat = Chat::with_permit();

@@ -90,14 +90,16 @@ fn text(nodes: &mut Nodes, channel: &ChannelId) -> String {
         .map_or_else(String::new, |substream| substream.text.clone())
 }
 
-/// The deltas pushed to a client, in order.
+/// The deltas pushed to a client, in order. Each event must continue where the previous one ended.
 fn pushed_text(nodes: &mut Nodes, client: Client) -> String {
-    let mut text = String::new();
+    let (mut text, mut start) = (String::new(), None);
     for object in nodes.take_output(client).into_iter().filter(|object| object["method"] == "event")
     {
         let params = &object["params"];
         let data: Value = serde_json::from_str(params["data"].as_str().unwrap()).unwrap();
         assert_eq!((&data["client_msg_no"], &data["from_uid"]), (&"c".into(), &"bot".into()));
+        let offset = data["text_offset"].as_u64().unwrap();
+        assert_eq!(offset, *start.get_or_insert(offset) + text.len() as u64);
         text.push_str(data["payload"]["delta"].as_str().unwrap_or(""));
     }
     text

@@ -68,6 +68,24 @@ fn shard_catches_up_on_what_it_missed_while_unreachable() {
 }
 
 #[test]
+fn deletion_reaches_an_unreachable_shard_and_survives_a_restart() {
+    let mut nodes = cluster(RoomUpdate::default());
+    let ann = nodes.viewer(2, "ann");
+    nodes.call_room(kick("bob", 600));
+    nodes.cut(0, 2);
+    nodes.advance(2_000);
+    nodes.call_room(Request::Disband { channel: room() });
+    assert_eq!(nodes.call_room(change(room(), RoomChange::Delete)), Reply::Done);
+    nodes.heal(0, 2);
+    nodes.advance(500);
+    assert_eq!(nodes.seen(ann), ["roomLeft 24"]);
+    (0..3).for_each(|node| nodes.restart_with(node, |_| {}));
+    nodes.advance(2_000);
+    let again = nodes.call_room(change(room(), RoomChange::Delete));
+    assert_eq!(again, Reply::Room(Box::new(RoomReply::NotFound)));
+}
+
+#[test]
 fn settings_and_bars_survive_a_restart_of_all_replicas() {
     let mut nodes = cluster(RoomUpdate { rate: Some(7), ..RoomUpdate::default() });
     nodes.update_room(RoomUpdate { slow_mode: Some(9), ..RoomUpdate::default() });

@@ -176,6 +176,34 @@ groups:
           summary: A connection limit has been reached.
           runbook_url: docs/operate/troubleshooting.md#connectionsrefused
 
+      - alert: ClientApiFails
+        expr: >-
+          sum without (route, status) (rate(jindou_client_api_requests_total{route!="/health",status="503"}[5m]))
+          / sum without (route, status) (rate(jindou_client_api_requests_total{route!="/health"}[5m])) > 0.05
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: More than 5% of client API requests get 503.
+          runbook_url: docs/operate/troubleshooting.md#clientapifails
+
+      - alert: ClientApiRateLimited
+        expr: >-
+          sum without (route, status) (rate(jindou_client_api_requests_total{route!="/health",status="429"}[5m]))
+          / sum without (route, status) (rate(jindou_client_api_requests_total{route!="/health"}[5m])) > 0.25
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: More than 25% of client API requests get 429.
+          runbook_url: docs/operate/troubleshooting.md#clientapiratelimited
+
+      - alert: ClientApiSlow
+        expr: rate(jindou_client_api_request_seconds_bucket{le="1.048576"}[5m]) / ignoring (le) rate(jindou_client_api_request_seconds_count[5m]) < 0.95
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: More than 5% of client API requests take over a second.
+          runbook_url: docs/operate/troubleshooting.md#clientapislow
+
       - alert: DeduplicationWindowShort
         expr: min without (shard) (jindou_dedupe_window_seconds) < 60
         for: 5m

@@ -134,6 +134,9 @@ impl Pending {
                 if let Query::Search(search) = &**query {
                     return search.ranges.iter().any(|range| has(&range.channel.id));
                 }
+                if let Query::Sync(sync) = &**query {
+                    return sync.chats.iter().any(|(channel, _)| has(&channel.id));
+                }
                 query.channel().map_or(!self.is_empty(), |channel| has(&channel.id))
             }
             Read::Scan(_) | Read::Webhooks { .. } => !self.is_empty(),

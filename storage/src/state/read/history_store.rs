@@ -16,7 +16,7 @@ use jindou_core::{
         channel_info::List,
         id::{ChannelId, Name, RaftGroupId},
         message::SharedMessage,
-        stream::{StreamHead, StreamKey, StreamPart},
+        stream::{FINISH_SUBSTREAM, StreamHead, StreamKey, StreamPart},
     },
     util::map::Map,
 };
@@ -190,6 +190,14 @@ impl Store for HistoryStore<'_> {
             self.reader.get(Table::Stream, &key, |value| stream::decode(&key, value))
         })?;
         Ok(if let Some((_, _, StreamPart::Head(head))) = head { Some(head) } else { None })
+    }
+
+    fn is_stream_finished(&self, channel: &ChannelId, number: &Name) -> StoreResult<bool> {
+        let stream = StreamKey::new(channel.clone(), number.clone());
+        self.checked(|| {
+            let key = stream::substream_key(self.raft_group, &stream, FINISH_SUBSTREAM)?;
+            Ok(self.reader.get(Table::Stream, &key, |_| Ok(()))?.is_some())
+        })
     }
 
     fn next_stream(

@@ -10,7 +10,7 @@ use jindou_core::{
         channel_info::List,
         id::{ChannelId, Name},
         message::SharedMessage,
-        stream::{StreamHead, StreamKey, StreamPart},
+        stream::{FINISH_SUBSTREAM, StreamHead, StreamKey, StreamPart},
     },
 };
 
@@ -77,6 +77,14 @@ impl Store for MemoryRows {
         let stream = StreamKey::new(channel.clone(), number.clone());
         let first = self.streams.get(&stream).and_then(|parts| parts.values().next());
         Ok(if let Some(StreamPart::Head(head)) = first { Some(head.clone()) } else { None })
+    }
+
+    fn is_stream_finished(&self, channel: &ChannelId, number: &Name) -> StoreResult<bool> {
+        let parts = self.streams.get(&StreamKey::new(channel.clone(), number.clone()));
+        let mut parts = parts.into_iter().flat_map(BTreeMap::values);
+        Ok(parts.any(
+            |part| matches!(part, StreamPart::Substream { key, .. } if &**key == FINISH_SUBSTREAM),
+        ))
     }
 
     fn next_stream(

@@ -1,5 +1,6 @@
 //! The routes that change messages, on three nodes. Consecutive requests go to different nodes.
 
+mod erasure;
 mod marks;
 mod rejections;
 mod revisions;
@@ -25,6 +26,8 @@ fn change_routes_on_three_nodes() {
         ("pins", marks::pins),
         ("receipts", marks::receipts),
         ("rejections", rejections::change_nothing),
+        ("erased_group", erasure::group),
+        ("erased_room", erasure::room),
         ("audit", audit),
     ];
     let cluster = &Nodes::start(3, &[("WK_AUTH_USERS", "admin:admin:*")]);

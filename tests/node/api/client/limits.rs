@@ -22,23 +22,27 @@ use super::{Chat, Failure, HISTORY, UNAVAILABLE, assert_browser_headers, assert_
 
 const RATE_LIMITED: Failure = (429, "rate_limited");
 
-/// A request for the conversations whose body the node is waiting for.
-struct Pending(TcpStream);
+/// A request whose body the node is waiting for.
+pub struct Pending(TcpStream);
 
 impl Pending {
     /// Returns `None` if the node rejects the connection or the request.
-    fn begin(node: &Node, api: Api) -> Option<Self> {
+    pub fn begin(node: &Node, api: Api) -> Option<Self> {
+        Self::begin_with(node, api, "/conversation/sync", b"{}")
+    }
+
+    fn begin_with(node: &Node, api: Api, path: &str, body: &[u8]) -> Option<Self> {
         let request = api.with_header("Expect", "100-continue");
-        let request = request.encode("POST", "/conversation/sync", b"{}");
+        let request = request.encode("POST", path, body);
         let mut socket = dial(&node.client_api(), TEST_TIMEOUT).unwrap();
         socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
-        socket.write_all(request.strip_suffix(b"{}").unwrap()).ok()?;
+        socket.write_all(request.strip_suffix(body).unwrap()).ok()?;
         let mut response = [0; 25];
         socket.read_exact(&mut response).ok()?;
         (&response == b"HTTP/1.1 100 Continue\r\n\r\n").then_some(Self(socket))
     }
 
-    fn finish(mut self) -> Reply {
+    pub fn finish(mut self) -> Reply {
         self.0.write_all(b"{}").unwrap();
         let mut raw = Vec::new();
         self.0.read_to_end(&mut raw).unwrap();
@@ -104,6 +108,7 @@ fn rate_and_connection_limits_spare_other_users_and_ports() {
     let begin = |user, host| eventually("admission", || Pending::begin(&node, from(user, host)));
     let mut pending = vec![begin("ann", 1), begin("ann", 1)];
     assert_fails(&request(&from("bob", 1)), UNAVAILABLE, "a third request from one address");
+    assert_eq!(from("bob", 1).get("/health")["status"], "ok");
     assert_eq!(request(&from("bob", 2)).status, 200);
 
     pending.extend((2..8).map(|host| begin(["ann", "bob"][usize::from(host % 2)], host)));
@@ -122,6 +127,35 @@ fn rate_and_connection_limits_spare_other_users_and_ports() {
         assert_browser_headers(&request.finish());
     }
     assert!(node.wait_exit().success());
+}
+
+#[test]
+fn parallel_large_requests_of_one_user_spare_the_others() {
+    // One shard with the smallest budget.
+    let mut node = Node::prepare(&[
+        ("WK_SHARDS", "1"),
+        ("WK_LIMITS_QUEUEMEMORYMAX", "64MiB"),
+        ("WK_CLIENTAPI_RATEMAX", "100000"),
+    ]);
+    node.enable_client_api("1");
+    node.restart();
+    let chat = Chat::new(&node, "parallel");
+    for (path, size, count) in [("/conversation/sync", 256 << 10, 16), ("/sync", 4 << 20, 2)] {
+        let body = " ".repeat(size - 2) + "{}";
+        let begin = || {
+            let mut pending = Pending::begin_with(&node, chat.api("ann"), path, body.as_bytes())?;
+            pending.0.write_all(&body.as_bytes()[..size - 2]).unwrap();
+            Some(pending)
+        };
+        let pending = Vec::from_iter(std::iter::from_fn(begin).take(20));
+        assert_eq!(pending.len(), count, "{path}");
+        let reply = chat.api("bob").request("POST", path, body.as_bytes()).unwrap();
+        assert_eq!(reply.status, 200, "{path}: {}", reply.text());
+        assert!(pending.into_iter().all(|request| request.finish().status == 200));
+        let reply = chat.api("bob").request("POST", path, (body + " ").as_bytes()).unwrap();
+        assert_fails(&reply, (413, "too_large"), path);
+        assert!(reply.text().contains(&size.to_string()), "{}", reply.text());
+    }
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The client API. Most scenarios share one node, each with its own users and group.
 
+mod balancer;
 mod credentials;
 mod limits;
 mod routes;

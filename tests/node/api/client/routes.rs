@@ -64,6 +64,8 @@ pub fn responses_equal_the_backends(chat: &Chat<'_>) {
 
     let direct = json!({"channel_id": chat.uid("ann"), "channel_type": 1, "limit": 10});
     for (path, fields, expected) in [
+        ("/sync", json!({}), "\"mine\":true"),
+        (HISTORY, json!({"limit": 10, "details": 1}), "\"is_pinned\":1"),
         ("/conversation/sync", json!({"msg_count": 2}), "\"m5\""),
         (HISTORY, json!({"limit": 10}), "\"m3\""),
         (HISTORY, direct, "\"direct\""),
@@ -91,6 +93,7 @@ pub fn responses_equal_the_backends(chat: &Chat<'_>) {
     let acknowledged = post("bob", "/message/syncack", &json!({"last_message_seq": 1}));
     assert_eq!(acknowledged, json!({"status": 200}));
     assert_eq!(chat.backend("bob", "/message/sync", json!({"limit": 10})), json!([]));
+    called.insert(("GET".to_owned(), "/health".to_owned()));
     assert_eq!(called, client_operations(chat));
 }
 
@@ -126,12 +129,14 @@ pub fn preflight(chat: &Chat<'_>) {
 
 pub fn bad_input_changes_nothing(chat: &Chat<'_>) {
     let (ann, before) = (chat.api("ann"), chat.state());
-    for (_, path) in client_operations(chat) {
+    for (_, path) in client_operations(chat).into_iter().filter(|(method, _)| method == "POST") {
         for body in ["{", "[1]", "\u{0}"] {
             let reply = ann.request("POST", &path, body.as_bytes()).unwrap();
             assert_fails(&reply, INVALID, &format!("{path} {body}"));
         }
-        if [SEARCH, "/conversation/sync", "/message/sync", "/message/syncack"].contains(&&*path) {
+        if [SEARCH, "/sync", "/conversation/sync", "/message/sync", "/message/syncack"]
+            .contains(&&*path)
+        {
             continue;
         }
         for channel in [
@@ -186,6 +191,16 @@ pub fn unread_clear(chat: &Chat<'_>) {
         }
         let param = chat.body(json!({"unread": unread}));
         assert_eq!(next_command(), json!({"type": 99, "cmd": "unreadClear", "param": param}));
+    }
+    for (path, seq, command) in [
+        ("/conversations/delete", 1, "unreadClear"),
+        ("/conversations/delete", 0, "conversationDeleted"),
+        ("/message/offset", 1, "syncMessageExtra"),
+    ] {
+        chat.post("bob", path, json!({"message_seq": seq}));
+        let received = next_command();
+        assert_eq!(received["cmd"], command);
+        assert_eq!(received["param"]["unread"].as_u64().unwrap_or(0), 0);
     }
     chat.post("ann", "/message/revoke", json!({"message_ids": [chat.ids[0]], "notify": 0}));
     assert_eq!(next_command()["cmd"], "messageRevoke");

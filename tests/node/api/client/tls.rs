@@ -40,9 +40,15 @@ fn https_serves_requests_and_reloads_its_certificate() {
         assert!(http::parse(second.as_bytes()).unwrap().json() == expected);
     }
 
-    let (_open, before) = files.handshake_on(connect(&address, header));
+    // An idle connection would be evicted, so this one has a request in flight.
+    let (mut open, before) = files.handshake_on(connect(&address, header));
+    let request =
+        chat.api("ann").with_header("Expect", "100-continue").encode("POST", HISTORY, b"{}");
+    open.write_all(request.strip_suffix(b"{}").unwrap()).unwrap();
+    open.read_exact(&mut [0]).unwrap();
     let mut second = connect(&address, header);
     assert_eq!(second.read(&mut [0]).unwrap(), 0, "the address is at its limit");
+    drop(open);
     assert!(chat.api("ann").try_post(HISTORY, &json!({})).is_err(), "plaintext");
 
     let after = files.issue();

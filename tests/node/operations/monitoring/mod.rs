@@ -6,13 +6,13 @@ mod prometheus;
 use std::{fs, path::Path, process::Command};
 
 use jindou_testkit::{
-    client::{Channel, Client, Transport},
+    client::{Channel, Client, Login, Transport},
     cluster::Nodes,
     eventually,
     external_clients::{repository, tool},
     node::Node,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use self::prometheus::Prometheus;
 
@@ -78,8 +78,12 @@ fn dashboard_and_alerts_work_on_a_scraped_cluster() {
 
     // Rates need a scrape before the traffic.
     prometheus.wait_for("count(last_over_time(jindou_healthy[5m])) == 3");
-    let mut sender = Client::connect(&cluster.node(0), "sender", Transport::Tcp);
-    let mut recipient = Client::connect(&cluster.node(1), "recipient", Transport::Tcp);
+    let [mut sender, mut recipient] = [(0, "sender"), (1, "recipient")].map(|(index, uid)| {
+        let node = cluster.node(index);
+        node.api().token(uid, "t", 1, 0);
+        node.user_api(uid, "t", 1).post("/conversation/sync", &json!({}));
+        Client::login(&node, &Login::new(uid, Transport::Tcp).token("t").device("web", 1)).unwrap()
+    });
     sender.deliver(&Channel::person("recipient"), "1", b"hello");
     recipient.receive();
 
@@ -96,7 +100,7 @@ fn dashboard_and_alerts_work_on_a_scraped_cluster() {
     drop(prometheus);
 }
 
-/// Three nodes with zones, a certificate and scheduled backups, so that every panel has data.
+/// Three nodes with zones, a certificate, backups and the client API, so that every panel has data.
 fn prepare_nodes(dir: &Path) -> Vec<Node> {
     let path = |name: &str| dir.join(name).to_str().unwrap().to_owned();
     let issued = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
@@ -104,6 +108,7 @@ fn prepare_nodes(dir: &Path) -> Vec<Node> {
     fs::write(path("node.key"), issued.signing_key.serialize_pem()).unwrap();
     let prepare = |zone| {
         let mut node = Node::prepare(&[]);
+        node.enable_client_api("1");
         node.set("WK_CLUSTER_ZONE", zone);
         node.set("WK_WSSADDR", &format!("wss://{}", node.wss()));
         node.set("WK_WSSCONFIG_CERTFILE", &path("node.crt"));

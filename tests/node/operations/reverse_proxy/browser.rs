@@ -1,5 +1,7 @@
-//! The manual's first app: JS SDK 1.4 in Chromium uses the client API of three closed-profile
-//! nodes behind nginx.
+//! The sync client, alone and in the manual's first app, against three closed-profile nodes behind
+//! nginx.
+
+use std::process::Command;
 
 use jindou_testkit::{
     cluster::TestCluster,
@@ -13,16 +15,29 @@ use super::ReverseProxy;
 use crate::api::browser::{SCRIPT_TIMEOUT, script};
 
 /// Steps that `first_app.js` must report.
-const STEPS: usize = 5;
+const FIRST_APP_STEPS: usize = 8;
+/// Steps of `sync_client.js`.
+const SYNC_CLIENT_STEPS: usize = 8;
 const MANAGER_TOKEN: &str = "first-app-manager-token";
 
 #[test]
 fn first_app_uses_the_client_api() {
-    let mut command = script("first_app.js");
+    run_behind_nginx(&mut script("first_app.js"), FIRST_APP_STEPS);
+}
+
+#[test]
+fn first_app_sync_client_survives_failovers() {
+    let mut command = script("sync_client.js");
+    run_behind_nginx(command.env("NODE_OPTIONS", "--experimental-websocket"), SYNC_CLIENT_STEPS);
+}
+
+fn run_behind_nginx(command: &mut Command, steps: usize) {
     let environment = [
         ("WK_PROFILE", "closed"),
         ("WK_CLIENTTLS", "gateway"),
         ("WK_CLIENTCOMMANDS", "none"),
+        ("WK_CLIENTCHANNELTYPES", "1,2"),
+        ("WK_RETENTION_EXPIREON", "true"),
         ("WK_CLUSTER_SECRET", "hush"),
         ("WK_MANAGERTOKEN", MANAGER_TOKEN),
     ];
@@ -50,5 +65,5 @@ fn first_app_uses_the_client_api() {
         .env("JINDOU_MANUAL", repository("docs/develop/first-app.md"))
         .env("JINDOU_FOLDER", cluster[0].dir())
         .env("WK_MANAGERTOKEN", MANAGER_TOKEN);
-    run_client(&mut cluster[0], &mut command, STEPS, SCRIPT_TIMEOUT);
+    run_client(&mut cluster[0], command, steps, SCRIPT_TIMEOUT);
 }

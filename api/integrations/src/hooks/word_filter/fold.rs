@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use jindou_core::protocol::search::is_invisible;
 use unicode_normalization::char::{
     canonical_combining_class, compose, decompose_canonical, decompose_compatible,
     is_combining_mark,
@@ -128,11 +129,6 @@ fn combine(first: char, second: char) -> Option<char> {
 /// Controls, invalid input and Hangul fillers.
 fn is_gap(c: char) -> bool {
     is_control(c) || matches!(c, char::REPLACEMENT_CHARACTER | '\u{115f}' | '\u{1160}')
-}
-
-/// Unicode's default ignorable code points except the Hangul fillers, and the Arabic tatweel.
-const fn is_invisible(c: char) -> bool {
-    matches!(c, '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{640}' | '\u{17b4}'..='\u{17b5}' | '\u{180b}'..='\u{180f}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{fe00}'..='\u{fe0f}' | '\u{feff}' | '\u{fff0}'..='\u{fff8}' | '\u{1bca0}'..='\u{1bca3}' | '\u{1d173}'..='\u{1d17a}' | '\u{e0000}'..='\u{e0fff}')
 }
 
 /// Thai to Burmese, Khmer, Chinese and Japanese; also Korean, which attaches suffixes to words.

@@ -4,7 +4,7 @@
 use jindou_core::{
     model::{
         channel_info::{List, ListChange, kind},
-        id::{ChannelId, Name, fnv1a_64},
+        id::{ChannelId, Name},
     },
     request::{Reply, Request, Target},
 };
@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::chunked_update::{change_list, write_channel};
 use crate::{
     backend::ids::{check_chars, is_blank, without_blanks},
-    json::body,
+    json::{RowId, body},
     manager::dry_run::dry_run_action,
     protocol::{
         response::{ApiError, ApiResult, json_response, write_result},
@@ -217,8 +217,8 @@ async fn change(
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "AllowedUser")]
 pub(crate) struct AllowedUserJson {
-    #[schemars(with = "serde_json::Number", description = "An unsigned 64-bit hash.")]
-    id: u64,
+    #[serde(flatten)]
+    id: RowId,
     uid: Name,
     created_at: String,
     updated_at: String,
@@ -239,8 +239,7 @@ pub(crate) async fn read_whitelist(api: &ApiState, req: &ApiRequest) -> ApiResul
         .map(|(uid, added_ms)| {
             let added = rfc3339(added_ms, api.settings.zone);
             AllowedUserJson {
-                // v2 returns a row ID derived from the uid. No route accepts it as input.
-                id: fnv1a_64(uid.as_bytes()).max(1),
+                id: RowId::of(&[uid.as_bytes()]),
                 uid,
                 created_at: added.clone(),
                 updated_at: added,

@@ -1,4 +1,4 @@
-use jindou_core::request::Failure;
+use jindou_core::{model::id::fnv1a_64, request::Failure};
 
 use super::*;
 use crate::testing::{Fixture, err, succeed, success};
@@ -162,7 +162,7 @@ fn allow_list_is_returned_as_objects() {
         (
             200,
             format!(
-                r#"[{{"id":{},"uid":"u2","created_at":"2025-01-01T00:00:00Z","updated_at":"2025-01-01T00:00:00Z"}}]"#,
+                r#"[{{"id":{0},"id_str":"{0}","uid":"u2","created_at":"2025-01-01T00:00:00Z","updated_at":"2025-01-01T00:00:00Z"}}]"#,
                 fnv1a_64(b"u2")
             )
         )

@@ -119,12 +119,12 @@ async fn read_to(
         return Ok(ok());
     }
     let PositionRequest { uid, channel, .. } = conversation;
-    let notifies = api.is_client()
-        && unread_clear::would_move(api, &uid, (&channel, seq), deadline_ms).await?;
+    let notifies =
+        api.is_client() && unread_clear::position(api, &uid, &channel, deadline_ms).await? < seq;
     let request = Request::ReadTo { uid: uid.clone(), channel: channel.clone(), seq };
     let reply = api.node.request_until(deadline_ms, Target::Id(uid.clone()), request).await;
     if notifies && reply == Reply::Done {
-        Box::pin(unread_clear::send(api, &uid, channel, seq)).await;
+        Box::pin(unread_clear::send(api, &uid, channel, seq, unread_clear::READ)).await;
     }
     write_result(&reply, "")
 }
@@ -139,8 +139,15 @@ pub(crate) async fn delete(api: &ApiState, req: &ApiRequest) -> ApiResult {
         return Ok(ok());
     }
     let PositionRequest { uid, channel, .. } = conversation;
-    let request = Request::DeleteConversation { uid: uid.clone(), channel, seq };
-    write_result(&api.node.request_until(deadline_ms, Target::Id(uid), request).await, "")
+    let request = Request::DeleteConversation { uid: uid.clone(), channel: channel.clone(), seq };
+    let reply = api.node.request_until(deadline_ms, Target::Id(uid.clone()), request).await;
+    if api.is_client() && reply == Reply::Done {
+        let position = unread_clear::position(api, &uid, &channel, deadline_ms).await.unwrap_or(0);
+        // A chat with later messages stays listed.
+        let command = if seq < last { unread_clear::READ } else { unread_clear::DELETED };
+        Box::pin(unread_clear::send(api, &uid, channel, seq.max(position), command)).await;
+    }
+    write_result(&reply, "")
 }
 
 #[cfg(test)]

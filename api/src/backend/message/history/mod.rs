@@ -3,7 +3,10 @@
 
 use http::StatusCode;
 use jindou_core::{
-    model::{channel_info::kind, content_epoch::seq_offset, id::ChannelId, message::SharedMessage},
+    model::{
+        change::Details, channel_info::kind, content_epoch::seq_offset, id::ChannelId,
+        message::SharedMessage,
+    },
     request::{Reply, Request, Selection, Target, Visibility},
 };
 use schemars::JsonSchema;
@@ -14,6 +17,7 @@ use crate::{
         ids::{is_blank, read_channel},
         message::{lookup, object, read::read_as},
         stream::{Detail, renderer::MessageRenderer},
+        sync::details,
     },
     client::PAGE_COUNT_MAX,
     json::{ListWriter, body, is_zero},
@@ -43,6 +47,7 @@ body! {
         limit: i64,
         pull_mode: i64,
         event_summary_mode: String,
+        details: u8,
     }
 }
 
@@ -91,6 +96,27 @@ struct Page {
 }
 
 impl Page {
+    /// The details of each message. Like [`Self::shorten`], it drops the messages that do not fit.
+    async fn details(
+        &mut self,
+        api: &ApiState,
+        view: (&str, &ChannelId),
+        from_start: bool,
+    ) -> Result<Vec<Details>, ApiError> {
+        if !from_start {
+            self.messages.reverse();
+        }
+        let seqs = Vec::from_iter(self.messages.iter().map(|message| message.seq));
+        let mut details = details::fetch(api, view, &seqs).await?;
+        self.is_truncated |= details.len() < seqs.len();
+        self.messages.truncate(details.len());
+        if !from_start {
+            self.messages.reverse();
+            details.reverse();
+        }
+        Ok(details)
+    }
+
     /// Keeps at least one message, and those that fit from the end at which the read started.
     fn shorten(&mut self, size_max: usize, from_start: bool) {
         let mut size: usize = self.messages.iter().map(|message| object::size(message)).sum();
@@ -146,6 +172,10 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     if api.is_client() {
         page.shorten(api.response_size_max(), window.from_start);
     }
+    let details = match body.details {
+        0 => Vec::new(),
+        _ => Box::pin(page.details(api, (uid, &channel), window.from_start)).await?,
+    };
     let Page { messages, floor, is_truncated } = page;
     let streams = MessageRenderer::load(api, &messages).await?.for_reader(api, uid);
     let is_full = matches!(body.event_summary_mode.trim().to_lowercase().as_str(), "" | "full");
@@ -160,13 +190,16 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let size: usize = messages.iter().map(|message| object::size(message)).sum();
     let mut list = ListWriter::of(&page, 128 + size);
     let mut written = 0;
-    for message in &messages {
+    for (index, message) in messages.iter().enumerate() {
         if written > BYTES_PER_TURN {
             written = 0;
             api.node.yield_now().await;
         }
         written += object::size(message);
-        list.push(&streams.render_one(message, detail));
+        match details.get(index) {
+            Some(details) => list.push(&streams.render(message, detail).with_details(details)),
+            None => list.push(&streams.render_one(message, detail)),
+        }
     }
     Ok(HttpResponse::json(StatusCode::OK, list.finish()))
 }

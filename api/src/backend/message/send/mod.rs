@@ -88,9 +88,7 @@ body! {
 pub(super) struct SentJson {
     client_msg_no: Name,
     message_id: i64,
-    /// JavaScript rounds the number.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    message_idstr: Option<Quoted>,
+    message_idstr: Quoted,
 }
 
 /// v2's generic error for an invalid send.
@@ -180,8 +178,7 @@ pub(crate) async fn send(api: &ApiState, req: &ApiRequest) -> ApiResult {
     if let Some(sent) = sent.filter(|_| has_number && seq > 0) {
         check_stream_payload(api, sent, seq).await?;
     }
-    let message_idstr = api.settings.id_strings_on.then_some(Quoted(message_id));
-    Ok(ok_data(SentJson { client_msg_no, message_id, message_idstr }))
+    Ok(ok_data(SentJson { client_msg_no, message_id, message_idstr: Quoted(message_id) }))
 }
 
 /// Stream messages are deduplicated by client message number alone (G4). Reports an error if the

@@ -77,7 +77,8 @@ fn person_message_uses_stored_channel_and_returns_id() {
     let fixture = sending();
     let body = r#"{"header":{"red_dot":1},"from_uid":"u1","channel_id":"u2","channel_type":1,
         "client_msg_no":"n1","expire":9,"payload":"aGk="}"#;
-    let response = r#"{"data":{"client_msg_no":"n1","message_id":77},"status":200}"#;
+    let response =
+        r#"{"data":{"client_msg_no":"n1","message_id":77,"message_idstr":"77"},"status":200}"#;
     assert_eq!(fixture.post("/message/send", body), (200, response.to_owned()));
     let (target, requests) = fixture.last_request();
     assert_eq!(target, Target::Id("u2@u1".into()));
@@ -140,11 +141,9 @@ fn missing_sender_is_logged_once() {
 }
 
 #[test]
-fn id_string_is_returned_when_enabled() {
-    let fixture = Fixture::configured(
-        |_, _| Reply::Sent { message_id: i64::MAX, seq: 1, code: Code::Success },
-        |_, settings| settings.id_strings_on = true,
-    );
+fn id_is_also_returned_as_a_string() {
+    let fixture =
+        Fixture::replies([Reply::Sent { message_id: i64::MAX, seq: 1, code: Code::Success }]);
     let body = r#"{"from_uid":"a","channel_id":"g","channel_type":2,"client_msg_no":"n","payload":"aGk="}"#;
     let id = i64::MAX;
     let response = format!(
@@ -158,7 +157,7 @@ fn omitted_fields_get_defaults() {
     let fixture = sending();
     let body = r#"{"channel_id":"g","channel_type":2,"payload":[109,51],"from_uid":"  ",
         "client_msg_no":" ","is_stream":1,"header":{"red_dot":7,"sync_once":2,"no_persist":-1}}"#;
-    let response = r#"{"data":{"client_msg_no":"00000000000000000000000000000abc0","message_id":77},"status":200}"#;
+    let response = r#"{"data":{"client_msg_no":"00000000000000000000000000000abc0","message_id":77,"message_idstr":"77"},"status":200}"#;
     assert_eq!(fixture.post("/message/send", body), (200, response.to_owned()));
     let (_, requests) = fixture.last_request();
     assert!(requests.contains(r#"from: "____system""#), "{requests}");
@@ -233,8 +232,11 @@ fn lists_of_uids_get_commands() {
 fn rejected_send_returns_id_and_failed_send_returns_error() {
     let body = r#"{"channel_id":"g","channel_type":2,"client_msg_no":"n","payload":"YQ=="}"#;
     let sent = |code| Reply::Sent { message_id: 3, seq: 0, code };
-    let response =
-        (200, r#"{"data":{"client_msg_no":"n","message_id":3},"status":200}"#.to_owned());
+    let response = (
+        200,
+        r#"{"data":{"client_msg_no":"n","message_id":3,"message_idstr":"3"},"status":200}"#
+            .to_owned(),
+    );
     for (reply, expected) in [
         (sent(Code::Ban), response.clone()),
         (sent(Code::Disband), response),

@@ -275,6 +275,6 @@ fn content_routes_expose_the_epoch() {
     }
     assert_eq!(
         paths.join(" "),
-        "/messages /channel/messagesync /message/update /channel/messageupdates /conversation/sync"
+        "/messages /channel/messagesync /message/update /channel/messageupdates /sync /conversation/sync"
     );
 }

@@ -1,26 +1,30 @@
 // The reactions to a message, and the buttons that react to it, edit it or recall it.
 
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
-import { reactionsOf } from '../changes';
 import type { Chat, Line } from '../chats';
+import { isStream } from '../content';
 import type { Session } from '../session';
 import { words } from '../words';
 import { Icon } from './parts';
 
 const EMOJIS = ['👍', '❤️', '😂', '😮', '🎉'];
-/** Users that a reaction's tooltip names. */
-const NAMES_MAX = 20;
 
 type Props = { session: Session; chat: Chat; line: Line };
 
+/** Choosing the user's current reaction removes it. */
+function react({ session, chat, line }: Props, emoji: string): Promise<void> {
+  const current = line.message?.reactions?.find(({ mine }) => mine)?.emoji;
+  return session.api.react(chat, line.id, emoji === current ? '' : emoji);
+}
+
 export function Reactions({ session, chat, line }: Props) {
-  const reactions = [...reactionsOf(chat, line)];
+  const reactions = line.message?.reactions ?? [];
   if (!reactions.length) return null;
   return (
     <div class="reactions">
-      {reactions.map(([emoji, uids]) => (
-        <button key={emoji} type="button" aria-pressed={uids.includes(session.api.uid)} title={uids.slice(0, NAMES_MAX).join(', ')}
-          onClick={() => void session.attempt(() => session.changes.react(chat, line, emoji))}>{emoji} {uids.length}</button>
+      {reactions.map(({ emoji, count, mine = false }) => (
+        <button key={emoji} type="button" aria-pressed={mine}
+          onClick={() => void session.attempt(() => react({ session, chat, line }, emoji))}>{emoji} {count}</button>
       ))}
     </div>
   );
@@ -57,9 +61,9 @@ export function Actions({ session, chat, line }: Props) {
         onClick={() => setOpen(!isOpen)}><Icon name="more" /></button>
       {isOpen && (
         <div ref={menu} class="actions" role="group" aria-label={words.actions} onKeyDown={({ key }) => key === 'Escape' && close()}>
-          {EMOJIS.map((emoji) => item(emoji, () => session.changes.react(chat, line, emoji)))}
-          {isOwn && line.content.kind === 'text' && !line.isStream && item(words.edit, () => session.beginEdit(chat, line.seq))}
-          {isOwn && item(words.recall, () => session.changes.recall(chat, line), 'recall')}
+          {EMOJIS.map((emoji) => item(emoji, () => react({ session, chat, line }, emoji)))}
+          {isOwn && line.content.kind === 'text' && line.message && !isStream(line.message) && item(words.edit, () => session.beginEdit(chat, line.seq))}
+          {isOwn && item(words.recall, () => session.api.recall(chat, line.id), 'recall')}
         </div>
       )}
     </>

@@ -18,7 +18,7 @@ export function App({ session, leave }: { session: Session; leave: () => void })
       <List session={session} leave={leave} />
       {open && <Talk key={keyOf(open)} session={session} chat={open} />}
       {room && <RoomView key={room.id} session={session} room={room} />}
-      {!open && !room && <Nothing text={session.error || words.nothingOpen} />}
+      {!open && !room && <Nothing text={session.problem || words.nothingOpen} />}
     </div>
   );
 }

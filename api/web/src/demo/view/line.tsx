@@ -33,7 +33,7 @@ function Body({ line, enlarge }: { line: Line; enlarge: (url: string) => void })
   }
   if (content.kind === 'removed') return <p class="text removed">{content.isRecalled ? words.recalled : words.deleted}</p>;
   const text = content.kind === 'text' ? content.text : words.other(content.type);
-  return <p class="text">{text}{line.stream && <span class="caret" aria-label={words.writing} />}</p>;
+  return <p class="text">{text}{line.isStreaming && <span class="caret" aria-label={words.writing} />}</p>;
 }
 
 export function Bubble(props: { session: Session; chat: Chat; line: Line; readers: number; isFirst: boolean; enlarge: (url: string) => void }) {
@@ -42,7 +42,8 @@ export function Bubble(props: { session: Session; chat: Chat; line: Line; reader
   const hasFace = chat.type === GROUP && !isOwn;
   const isRemoved = line.content.kind === 'removed';
   const isFound = session.excerpt?.chat === chat && session.excerpt.seq === line.seq;
-  const why = words.reasons[line.reason ?? 0] ?? `${line.reason ?? 0}`;
+  const { message, outgoing } = line;
+  const why = words.reasons[outgoing?.reason ?? 0] ?? `${outgoing?.reason ?? 0}`;
   return (
     <li class={`line${isOwn ? ' own' : ''}${isFirst ? ' first' : ''}${isFound ? ' found' : ''}`} data-state={line.state}>
       {hasFace && (isFirst ? <Face name={line.from || '?'} type={1} /> : <span class="face none" />)}
@@ -50,16 +51,17 @@ export function Bubble(props: { session: Session; chat: Chat; line: Line; reader
         {hasFace && isFirst && <span class="from">{line.from}</span>}
         <Body line={line} enlarge={enlarge} />
         <span class="foot">
-          {line.isEdited && !isRemoved && <span class="edited">{words.edited}</span>}
+          {!!message?.is_pinned && !isRemoved && <span class="pinned">{words.pinned}</span>}
+          {message?.version && !isRemoved && <span class="edited">{words.edited}</span>}
           <time>{timeOf(line.time)}</time>
           {isOwn && line.state !== 'failed' && !isRemoved && <Progress chat={chat} line={line} readers={readers} />}
         </span>
         {!isRemoved && <Reactions session={session} chat={chat} line={line} />}
         {line.state === 'sent' && !isRemoved && <Actions session={session} chat={chat} line={line} />}
       </div>
-      {line.state === 'failed' && (
+      {outgoing?.state === 'failed' && (
         <p class="failure">
-          {words.failed}: {why} <button type="button" onClick={() => session.retry(chat, line)}>{words.retry}</button>
+          {words.failed}: {why} <button type="button" onClick={() => session.client.retry(outgoing)}>{words.retry}</button>
         </p>
       )}
     </li>

@@ -2,8 +2,7 @@
 
 import { Fragment } from 'preact';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
-import { latest, readCounts } from '../changes';
-import { type Chat, keyOf, type Line, unreadOf } from '../chats';
+import { type Chat, keyOf, type Line } from '../chats';
 import type { Excerpt } from '../excerpt';
 import type { Session } from '../session';
 import { words } from '../words';
@@ -18,6 +17,12 @@ const NEAR_TOP = 300;
 const TOGETHER = 300;
 
 const keyOfLine = (line: Line | undefined): string => (line ? line.clientNo || String(line.seq) : '');
+
+/** The reader count of a user's lines, by seq. Not every message has one, but reading a line implies reading earlier ones. */
+function readCounts(lines: Line[], uid: string): Map<number, number> {
+  let count = 0;
+  return new Map(lines.filter((line) => line.from === uid).reverse().map(({ seq, message }) => [seq, (count = Math.max(count, message?.readed_count ?? 0))]));
+}
 
 /** Where the reader was when the lines were drawn last. */
 type Place = { chat: string; first: string; last: string; isAtEnd: boolean; below: number; revealed?: Excerpt | undefined };
@@ -85,8 +90,8 @@ export function Lines({ session, chat }: { session: Session; chat: Chat }) {
     setShown(url);
     picture.current?.showModal();
   };
-  const readers = readCounts(chat, excerpt?.isDetached ? [...lines, ...chat.lines] : lines, session.api.uid);
-  const unread = unreadOf(chat);
+  const readers = readCounts(excerpt?.isDetached ? [...lines, ...chat.lines] : lines, session.api.uid);
+  const { unread } = chat;
   const empty = session.people.isStranger ? words.strangerNotice(chat.id) : words.noLines;
   const beginning = lines.length ? words.begin : empty;
   const toEnd = () => (excerpt ? session.closeExcerpt() : scroll.current?.scrollTo({ top: scroll.current.scrollHeight }));
@@ -104,7 +109,7 @@ export function Lines({ session, chat }: { session: Session; chat: Chat }) {
               <Fragment key={keyOfLine(line)}>
                 {isNewDay && <li class="mark"><span>{dayOf(line.time)}</span></li>}
                 {isNew && <li class="mark new"><span>{words.newLines}</span></li>}
-                <Bubble session={session} chat={chat} line={latest(chat, line)} readers={readers.get(line.seq) ?? 0} isFirst={isFirst} enlarge={enlarge} />
+                <Bubble session={session} chat={chat} line={line} readers={readers.get(line.seq) ?? 0} isFirst={isFirst} enlarge={enlarge} />
               </Fragment>
             );
           })}

@@ -2,8 +2,7 @@
 
 import { useEffect, useRef, useState } from 'preact/hooks';
 import { GROUP, LIVE, PERSON } from '../api';
-import { latest } from '../changes';
-import { type Chat, keyOf, type Line, unreadOf } from '../chats';
+import { type Chat, keyOf, type Line } from '../chats';
 import { explain } from '../errors';
 import { type Known, lookUp } from '../people';
 import { isRoomId } from '../room';
@@ -23,8 +22,7 @@ export function summaryOf({ content }: Pick<Line, 'content'>): string {
 }
 
 function Entry({ session, chat }: { session: Session; chat: Chat }) {
-  const { newest } = chat;
-  const unread = unreadOf(chat);
+  const { newest, unread } = chat;
   const author = newest?.from === session.api.uid ? words.you : newest?.from;
   const isNamed = newest && (chat.type === GROUP || newest.from === session.api.uid);
   return (
@@ -33,7 +31,7 @@ function Entry({ session, chat }: { session: Session; chat: Chat }) {
         <Face name={chat.id} type={chat.type} />
         <span class="name">{chat.id}</span>
         <time>{newest && shortTime(newest.time)}</time>
-        <span class="digest">{isNamed && <b>{author}</b>}{isNamed && ': '}{newest && summaryOf(latest(chat, newest))}</span>
+        <span class="digest">{isNamed && <b>{author}</b>}{isNamed && ': '}{newest && summaryOf(newest)}</span>
         {unread > 0 && <span class="unread" aria-label={words.unread(unread)}>{unread > 999 ? '999+' : unread}</span>}
       </button>
     </li>

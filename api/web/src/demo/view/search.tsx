@@ -11,11 +11,7 @@ const QUERY_MAX = 256;
 
 function Entry({ session, result }: { session: Session; result: Result }) {
   const { chat, seq, from, time, parts } = result;
-  const known = session.chats.find(chat);
-  const extra = known?.extras.get(seq);
-  // The message was removed after it was found.
-  if (extra?.revoke || extra?.is_mutual_deleted) return null;
-  const isCurrent = session.excerpt?.chat === known && session.excerpt?.seq === seq;
+  const isCurrent = session.excerpt?.chat === session.chats.of(chat) && session.excerpt?.seq === seq;
   return (
     <li>
       <button type="button" class="entry" aria-current={isCurrent} onClick={() => session.reveal(chat, seq)}>

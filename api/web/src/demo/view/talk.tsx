@@ -1,8 +1,7 @@
 // An open chat: who it is with, its lines, and the field to write in.
 
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
-import { GROUP } from '../api';
-import type { Edit } from '../changes';
+import { type Edit, GROUP } from '../api';
 import { type Chat, keyOf } from '../chats';
 import { explain } from '../errors';
 import type { Session } from '../session';
@@ -118,7 +117,7 @@ export function Talk({ session, chat }: { session: Session; chat: Chat }) {
           {isGroup && <Sign icon="people" label={words.members(members.length)} onClick={() => setMembers(!hasMembers)} />}
         </header>
         <Lines session={session} chat={chat} />
-        {session.error && <p id="error" role="alert">{session.error}</p>}
+        {session.problem && <p id="error" role="alert">{session.problem}</p>}
         {session.editing
           ? <Editor key={session.editing.id} session={session} chat={chat} edit={session.editing} />
           : <Writer key={keyOf(chat)} session={session} chat={chat} />}

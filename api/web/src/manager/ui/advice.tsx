@@ -18,6 +18,7 @@ function risk(key: string): string {
     'jwt.previousSecret': t('The signing key is public, so logins can be forged.'),
     tokenAuthOn: t('Clients can log in as any user.'),
     'customerService.visitorsOn': t('Visitors can log in without a token.'),
+    clientChannelTypes: t('Clients can send to every channel type.'),
     clientCommands: t('Clients can send any command to other users.'),
     corsOrigins: t('Any website can call the HTTP API.'),
     'metrics.token': t('Metrics require no authentication.'),

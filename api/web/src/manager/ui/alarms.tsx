@@ -28,6 +28,7 @@ export function describeAlarm({ kind, node_id }: Alarm): [title: string, page: s
     certificate_rejected: [t('Certificate reload failing on node {0}', node), '/monitor/logs'],
     delivery_backlog: [t('Delivery backlog on node {0}', node), '/monitor/app'],
     overloaded: [t('Node {0} overloaded', node), '/monitor/app'],
+    client_api_failing: [t('Client API failing on node {0}', node), '/monitor/app'],
     webhook_failing: [t('Webhooks failing on node {0}', node), '/monitor/logs'],
     hook_failing: [t('Moderation hook failing on node {0}', node), '/monitor/logs'],
     datasource_failing: [t('Datasource failing on node {0}', node), '/monitor/logs'],

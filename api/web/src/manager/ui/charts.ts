@@ -38,6 +38,14 @@ export const appCharts = (): Chart[] => [
     format: rate,
     isSum: true,
   },
+  one(t('Client API: connections'), 'client_api_connections', count),
+  {
+    title: t('Client API: requests'),
+    lines: [['client_api_requests', t('all requests')], ['client_api_limited', t('rate limited (429)')], ['client_api_unavailable', t('unavailable (503)')]],
+    format: rate,
+    isSum: true,
+  },
+  one(t('Client API: latency (p99)'), 'client_api_p99_us', microseconds),
 ];
 
 export const systemCharts = (): Chart[] => [

@@ -53,6 +53,8 @@ pub(crate) enum PushMode {
 pub(crate) struct Applied {
     pub(crate) position: EventAck,
     pub(crate) message_id: i64,
+    /// The bytes of the substream's text that precede the event, if it is pushed.
+    pub(crate) text_offset: u64,
     pub(crate) push: PushMode,
 }
 
@@ -233,7 +235,13 @@ impl Stream {
         let message_id =
             if event.message_id == 0 { self.head.message_id } else { event.message_id };
         let position = EventAck { seq, status: status.into(), from };
-        Applied { position, message_id, push }
+        let end = self.substreams.get(&event.substream).map_or(0, |it| it.substream.text_size);
+        let text_offset = match &event.action {
+            EventAction::Append(text) => end.saturating_sub(size_of(text.as_bytes())),
+            EventAction::Snapshot => 0,
+            EventAction::Replace | EventAction::End { .. } | EventAction::Note => end,
+        };
+        Applied { position, message_id, text_offset, push }
     }
 
     /// Takes the rows changed since the last call.

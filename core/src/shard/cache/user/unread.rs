@@ -1,10 +1,10 @@
 //! A user's total unread count across all conversations, as shown on an app badge
 //! (`webhook.unreadOn`).
 //!
-//! The API computes it once. It is then updated incrementally from conversation changes and offline
-//! events, so a message's cost is independent of the number of conversations. Messages that raise
-//! no offline event are not observed: those received while online, the user's own, and those in
-//! hidden conversations. The count is therefore invalidated by a login and expires after a timeout.
+//! The API computes it once. It is then updated incrementally from conversation changes, offline
+//! events and the user's own messages, so a message's cost is independent of the number of
+//! conversations. Messages received while online or in hidden conversations are not observed. The
+//! count is therefore invalidated by a login and expires after a timeout.
 //!
 //! Once channels may have seq gaps, which are unknown here, only a conversation's very next seq
 //! updates the count. Anything else invalidates it.
@@ -31,6 +31,8 @@ pub(super) struct Unread {
     /// By conversation: the last seq, and a lower bound on the read position.
     ends: Map<ChannelId, (u64, u64)>,
     total: u64,
+    /// False while the API computes it. `ends` then collects own messages that it may miss.
+    is_counted: bool,
     until_ms: u64,
     term: u64,
     has_gaps: bool,
@@ -61,9 +63,15 @@ impl User {
                 || new.is_some_and(|(channel, seq)| seq.saturating_sub(last(channel)) > 1)
         };
         self.unread.take_if(|count| {
-            count.until_ms <= now_ms || count.term != term || (has_gaps && may_cross_gap(count))
+            count.until_ms <= now_ms
+                || count.term != term
+                || (has_gaps && count.is_counted && may_cross_gap(count))
         });
-        let count = self.unread.as_mut()?;
+        let count = self.unread.get_or_insert_default();
+        if !count.is_counted {
+            (count.until_ms, count.term) = (now_ms + TTL_MS, term);
+            return None;
+        }
         let Some((channel, seq)) = new else {
             return Some(count.total);
         };
@@ -91,7 +99,18 @@ impl User {
         let all = count.ends.iter();
         count.total = all.map(|(channel, end)| unread(*end, self.conversations.get(channel))).sum();
         (count.until_ms, count.term, count.has_gaps) = (now_ms + TTL_MS, term, has_gaps);
+        count.is_counted = true;
         self.unread = Some(count);
+    }
+
+    /// Sending a message marks it and all earlier ones as read.
+    pub(crate) fn count_own_message(&mut self, channel: ChannelId, seq: u64) {
+        if let (Some(count), Some(row)) = (&mut self.unread, self.conversations.get(&channel)) {
+            let end = count.ends.entry(channel).or_default();
+            let before = unread(*end, Some(row));
+            *end = (end.0.max(seq), end.1.max(seq));
+            count.total = count.total.saturating_sub(before) + unread(*end, Some(row));
+        }
     }
 
     /// Invalidates the count when the user comes online and stops getting offline events.
@@ -228,6 +247,21 @@ mod tests {
         let mut user = cached();
         change(&mut user, "a", ConversationAction::ReadTo { read_to: 2 });
         assert_eq!(user.unread(stamp, None), None);
+    }
+
+    #[test]
+    fn own_message_is_not_lost_to_a_concurrent_count() {
+        for has_gaps in [false, true] {
+            let (mut user, stamp) = (counted(), (0, TERM, has_gaps));
+            user.invalidate_unread();
+            assert_eq!(user.unread(stamp, None), None);
+            user.count_own_message(channel("a"), 4);
+            assert_eq!(user.unread(stamp, None), None);
+            user.cache_unread(stamp, vec![end("a", 3, 1), end("b", 5, 4)]);
+            assert_eq!(user.unread(stamp, Some(&(channel("a"), 5))), Some(2));
+            user.count_own_message(channel("a"), 2);
+            assert_eq!(user.unread(stamp, None), Some(2), "a late report changes nothing");
+        }
     }
 
     #[test]

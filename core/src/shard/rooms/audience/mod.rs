@@ -268,6 +268,10 @@ impl Audiences {
         let Some(channel) = cache.channel(ctx, &id, replay) else { return };
         let mut publisher = Publisher::new((ctx, delivery, &mut self.last_event), &id, [from]);
         let Some(room) = channel.room.as_deref() else {
+            // This shard missed the closing of a room that has since been erased.
+            if watch.viewers > 0 {
+                publisher.send(RoomEvent::Closed);
+            }
             if let Some(JoinBatch { number, .. }) = watch.joins {
                 publisher.send(RoomEvent::Joined { number, verdicts: None, backlog: 0 });
             }

@@ -1,0 +1,196 @@
+//! POST /sync: everything that a device lacks (docs/reference/sync.md).
+//!
+//! Summaries, which leaders usually have cached, show which chats may differ from their cursors.
+//! Only those are read from storage ([`deltas`]).
+
+mod deltas;
+pub(crate) mod details;
+
+use std::{cmp::Reverse, collections::HashMap};
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use jindou_core::{
+    history::limits::SYNC_COUNT_MAX,
+    model::{
+        change::SyncCursor,
+        id::{ChannelId, Name},
+        row::{Conversation, Summary, SummaryQuery},
+    },
+    request::Principal,
+};
+
+pub(crate) use self::deltas::ResponseJson;
+use self::deltas::{Response, State};
+use super::{
+    change::{
+        error::{invalid, unavailable},
+        input::{channel, parse},
+    },
+    conversation::{self, CHANNEL_COUNT_MAX, summaries::available_summaries},
+    ids::{display_id, read_channel},
+};
+use crate::{
+    client::{gate::Grant, routes::Rule},
+    json::body,
+    protocol::response::{ApiError, ApiResult},
+    request::ApiRequest,
+    state::ApiState,
+};
+
+pub(crate) const PATH: &str = "/sync";
+/// The largest body from a client, in bytes.
+pub(crate) const BODY_SIZE_MAX: usize = 4 << 20;
+const RESET_COUNT_DEFAULT: u64 = 20;
+/// Longer cursors are invalid.
+const CURSOR_SIZE_MAX: usize = 8 << 10;
+/// How long the other chats wait for a Raft group. It covers a failover (G13).
+const SUMMARY_TIMEOUT_MS: u64 = 3_000;
+/// The cursors that are decoded between yields, and the summaries that are requested at a time.
+const CHATS_PER_TURN: usize = 2_000;
+
+body! {
+    /// A chat that the device has cached.
+    CachedChat { channel_id: String, channel_type: u8, cursor: String, }
+}
+
+body! {
+    /// POST /sync.
+    SyncChatsBody { uid: String, chats: Vec<CachedChat>, msg_count: u64, named_only: bool, }
+}
+
+#[derive(Default)]
+struct Chat {
+    is_named: bool,
+    cursor: Option<SyncCursor>,
+    row: Conversation,
+    /// Whether it is listed once it has a visible message.
+    may_be_listed: bool,
+}
+
+impl Chat {
+    fn is_listed(&self, last_seq: u64, floor: u64) -> bool {
+        self.may_be_listed && last_seq > floor.max(self.row.deleted_to)
+    }
+
+    fn read_to(&self, cursor: &SyncCursor) -> u64 {
+        self.row.read_position().max(cursor.own_seq).max(cursor.floor)
+    }
+
+    fn may_differ(&self, summary: &Summary) -> bool {
+        let is_listed = self.is_listed(summary.last_seq, summary.floor);
+        self.cursor.as_ref().is_none_or(|old| {
+            (old.seq, old.counter, old.floor)
+                != (summary.last_seq, summary.change_counter(), summary.floor)
+                || (old.read_to, old.is_listed) != (self.read_to(old), is_listed)
+                || !old.streams.is_empty()
+        })
+    }
+}
+
+pub(crate) fn decode_cursor(text: &str, scope: (u64, &str, &ChannelId)) -> Option<SyncCursor> {
+    let text = Some(text).filter(|text| text.len() <= CURSOR_SIZE_MAX)?;
+    SyncCursor::from_bytes(&BASE64_URL_SAFE_NO_PAD.decode(text).ok()?, scope)
+}
+
+pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let SyncChatsBody { uid, chats: named, msg_count, named_only } = parse(req)?;
+    let uid = conversation::validate_uid(api, uid).map_err(invalid)?;
+    if named.len() > CHANNEL_COUNT_MAX {
+        return Err(invalid(format_args!("chats may hold at most {CHANNEL_COUNT_MAX} items")));
+    }
+    let reset_count = match msg_count {
+        0 => RESET_COUNT_DEFAULT,
+        1..=SYNC_COUNT_MAX => msg_count,
+        _ => return Err(invalid(format_args!("msg_count must be 1 to {SYNC_COUNT_MAX}"))),
+    };
+    // A backend gets what the user would.
+    let principal =
+        Principal { uid: uid.clone(), send_ban: true, edit_window_ms: 0, recall_window_ms: 0 };
+    let api = &api.for_client(Grant { principal, rule: Rule::Conversations });
+    // Read first, so that no cursor has a later epoch than its content.
+    let epoch = api.node.content_epoch();
+    let (response, mut differing) = (Response::new(api, &uid, epoch), Vec::new());
+    let mut chats = HashMap::with_capacity(named.len());
+    for (count, CachedChat { channel_id, channel_type, cursor }) in (1..).zip(named) {
+        // An error would block every later sync of a device that has cached this ID.
+        if api.settings.check_channel(&channel_id, channel_type).is_err() {
+            response.push(&read_channel(&uid, &channel_id, channel_type), State::Gone);
+            continue;
+        }
+        let id = channel(api, &uid, &channel_id, channel_type)?;
+        let cursor = decode_cursor(&cursor, (epoch, &uid, &id));
+        chats.insert(id, Chat { is_named: true, cursor, ..Chat::default() });
+        if count % CHATS_PER_TURN == 0 {
+            api.node.yield_now().await;
+        }
+    }
+    for ((id, chat), summary) in summarize(api, &uid, chats, named_only).await? {
+        let is_listed = |it: &Summary| chat.is_listed(it.last_seq, it.floor);
+        match summary {
+            _ if !chat.is_named && (named_only || !summary.as_ref().is_none_or(is_listed)) => {}
+            None => response.push(&id, State::Unavailable),
+            Some(summary) if summary.is_outsider => response.push(&id, State::Gone),
+            Some(summary) => differing.extend(chat.may_differ(&summary).then_some((id, chat))),
+        }
+    }
+    response.finish(differing, reset_count).await
+}
+
+/// Adds the user's conversations to the named chats, and fetches the summaries.
+async fn summarize(
+    api: &ApiState,
+    uid: &Name,
+    mut chats: HashMap<ChannelId, Chat>,
+    named_only: bool,
+) -> Result<Vec<((ChannelId, Chat), Option<Summary>)>, ApiError> {
+    let rows = conversation::stored_rows(api, uid).await.map_err(|it| unavailable(it.cause()))?;
+    let may_be_listed = |(id, row): &(ChannelId, Conversation)| {
+        id.command_base().is_none()
+            && !row.is_hidden()
+            && conversation::is_listed(api, uid, id)
+            && api.settings.check_channel(display_id(uid, id), id.kind).is_ok()
+    };
+    let count_max = api.settings.conversation_count_max;
+    // Only the newest chats are listed, so even one chat's state depends on all others.
+    let is_truncated = rows.iter().filter(|row| may_be_listed(row)).count() > count_max;
+    for row in rows {
+        let (may_be_listed, (id, row)) = (may_be_listed(&row), row);
+        if (may_be_listed && (is_truncated || !named_only)) || chats.contains_key(&id) {
+            let chat = chats.entry(id).or_default();
+            (chat.row, chat.may_be_listed) = (row, may_be_listed);
+        }
+    }
+    let mut chats = Vec::from_iter(chats);
+    if chats.len() > CHATS_PER_TURN {
+        // Then few parts wait for an unavailable Raft group.
+        chats.sort_by_cached_key(|(id, _)| api.node.raft_group_of(&id.id));
+    }
+    let query = |(id, chat): &(ChannelId, Chat)| {
+        let query = SummaryQuery::without_messages(id.clone());
+        if is_truncated && chat.may_be_listed {
+            return SummaryQuery { after: chat.row.deleted_to, count_max: 1, ..query };
+        }
+        query
+    };
+    let mut summaries = Vec::new();
+    for part in chats.chunks(CHATS_PER_TURN) {
+        let deadline_ms = api.node.now().mono_ms + SUMMARY_TIMEOUT_MS;
+        summaries.extend(
+            available_summaries(api, uid, part.iter().map(query).collect(), deadline_ms).await,
+        );
+    }
+    let mut chats = Vec::from_iter(chats.into_iter().zip(summaries));
+    if is_truncated {
+        chats.sort_by_cached_key(|((_, chat), summary)| {
+            let listed = summary.as_ref().filter(|it| chat.is_listed(it.last_seq, it.floor));
+            let keeps_place =
+                summary.is_none() && chat.cursor.as_ref().is_some_and(|it| it.is_listed);
+            Reverse((
+                keeps_place,
+                listed.and_then(|it| it.recents.first()).map(|it| (it.timestamp, it.id)),
+            ))
+        });
+        chats.iter_mut().skip(count_max).for_each(|((_, chat), _)| chat.may_be_listed = false);
+    }
+    Ok(chats)
+}

@@ -1,0 +1,437 @@
+// Jindou's sync client: keeps a user's chats up to date, reconnects, and sends each message once.
+// Copy this file into your app. It needs only `fetch` and `WebSocket`. Manual: docs/develop/reconnection.md.
+// SPDX-License-Identifier: Apache-2.0
+const PERSON = 1;
+/** Bits of a message's `setting`. */
+const [STREAM, RECEIPT] = [0x02, 0x80];
+const [SUCCESS, AUTH_FAILED, NOT_ALLOWED, SYSTEM_ERROR] = [1, 2, 11, 15];
+/** The reason codes for a system error, a rate limit, a full disk and paused writes. */
+const TEMPORARY = [SYSTEM_ERROR, 22, 31, 32];
+const PAGE = 30;
+/** In base64. The server closes the connection at 1 MiB, so a larger message would be retried forever. */
+const PAYLOAD_MAX = 1_000_000;
+const HTTP_RETRIES = 3;
+const TIMEOUT_MS = 15_000;
+const PING_MS = 25_000;
+/** The least time between two syncs, which batches notifications and stays below the rate limit. */
+const SYNC_GAP_MS = 200;
+/** Some changes, such as a removal from a group, send no notification. */
+const FULL_SYNC_MS = 300_000;
+/** A new chat reaches the user's list shortly after its first message, so a hidden one is checked again. */
+const RELIST_MS = [300, 2000, 10_000];
+/** Pushed messages need no sync, but a cursor that is 200 messages behind would reset its chat. */
+const PUSHES_PER_SYNC = 100;
+const sleep = (ms) => new Promise((wake) => setTimeout(wake, ms));
+const backoff = (failures) => Math.min(250 * 2 ** failures, 5000) * (1 + Math.random());
+const toBytes = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join('');
+const fromBytes = (bytes) => new TextDecoder().decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)));
+export const keyOf = (channel) => `${channel.channel_type}/${channel.channel_id}`;
+export const channelOf = ({ channel_id, channel_type }) => ({ channel_id, channel_type });
+export const randomId = () => Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, '0')).join('');
+export const encodePayload = (payload) => btoa(toBytes(JSON.stringify(payload)));
+export const streamTextOf = (message) => fromBytes(atob(message.stream_data ?? ''));
+export const isExpired = ({ timestamp, expire }) => expire > 0 && timestamp + expire <= Date.now() / 1000;
+export const hasOlder = (chat) => chat.first_seq > chat.offset_msg_seq + 1;
+/** The payload's fields, or none if it is not JSON. A sender can put anything in them. */
+export function payloadOf(message) {
+    try {
+        return Object(JSON.parse(fromBytes(atob(message.payload))));
+    }
+    catch {
+        return {};
+    }
+}
+/** A failed request. `status` is 0 if there was no response, and `reason` is the SENDACK code of `send_rejected`. */
+export class RequestError extends Error {
+    status;
+    code;
+    reason;
+    constructor(status, code, message = code, reason = 0) {
+        super(message);
+        this.status = status;
+        this.code = code;
+        this.reason = reason;
+    }
+    get isTemporary() {
+        return this.status >= 500 || this.code === 'unavailable' || this.code === 'rate_limited';
+    }
+}
+export class SyncClient {
+    options;
+    status = 'connecting';
+    /** Why the chats may be outdated. The sync is being retried. */
+    error;
+    /** By `keyOf`. */
+    chats = new Map();
+    outbox;
+    /** For `expected_content_epoch` in an edit. */
+    epoch = '0';
+    socket;
+    disconnect = () => { };
+    calls = new Map();
+    timers;
+    /** Chats whose outbox is being sent, and messages that the server cannot have yet. */
+    flushing = new Set();
+    untried = new WeakSet();
+    /** What the next sync covers. */
+    stale = { all: false, keys: new Set() };
+    nextSync;
+    syncGap = Promise.resolve();
+    failures = 0;
+    retryTimer;
+    reads = Promise.resolve();
+    /** Pushes that arrived during a sync. Its response may be older, so they are applied again after it. */
+    replay;
+    constructor(options) {
+        this.options = options;
+        for (const chat of options.saved?.chats ?? [])
+            this.chats.set(keyOf(chat), chat);
+        this.outbox = options.saved?.outbox ?? [];
+        this.timers = [setInterval(() => this.call('ping', {}), PING_MS), setInterval(() => this.sync(), FULL_SYNC_MS)];
+        void this.stayConnected();
+    }
+    /** The conversation list, newest first. */
+    list() {
+        return [...this.chats.values()].filter((chat) => chat.state === 'listed').sort((a, b) => b.timestamp - a.timestamp);
+    }
+    /** The state to store as JSON, for `Options.saved`. */
+    save() {
+        return { chats: [...this.chats.values()], outbox: this.outbox };
+    }
+    /** Drops the connection and opens another, for example after a network change. */
+    reconnect() {
+        this.disconnect();
+    }
+    close() {
+        this.timers.forEach(clearInterval);
+        clearTimeout(this.retryTimer);
+        this.setStatus('closed');
+        this.disconnect();
+    }
+    /** Calls a route of the client API. All are idempotent, so temporary failures are retried a few times. */
+    async post(path, body) {
+        const { api, uid, token, deviceFlag } = this.options;
+        const headers = { Authorization: `Bearer ${toBytes(token)}`, 'X-WK-Uid': encodeURIComponent(uid), 'X-WK-Device-Flag': `${deviceFlag}` };
+        for (let failures = 0;; failures += 1) {
+            const signal = AbortSignal.timeout(TIMEOUT_MS);
+            const request = typeof api === 'string' ? fetch(api + path, { method: 'POST', headers, body: JSON.stringify(body), signal }) : api(path, body, signal);
+            const response = await request.catch(() => undefined);
+            const json = await response?.json().catch(() => undefined);
+            if (response?.ok && json) {
+                this.epoch = response.headers.get('X-WK-Content-Epoch') ?? this.epoch;
+                return json;
+            }
+            const error = new RequestError(response?.status ?? 0, json ? (json.code ?? 'invalid_request') : 'unavailable', json?.msg, json?.reason);
+            if (error.status === 401)
+                this.end(AUTH_FAILED);
+            if (!error.isTemporary || failures === HTTP_RETRIES || this.status === 'closed')
+                throw error;
+            await sleep(1000 * (Number(response?.headers.get('Retry-After')) || 0) + backoff(failures));
+        }
+    }
+    // Reading
+    /** Syncs one chat, listed or not, or all. Resolves after one attempt; a failed one sets `error` and is retried. */
+    sync(channel) {
+        if (channel)
+            this.stale.keys.add(keyOf(this.ensureChat(channel)));
+        else
+            this.stale.all = true;
+        return (this.nextSync ??= this.inOrder(async () => {
+            await this.syncGap;
+            const { all, keys } = this.stale;
+            this.stale = { all: false, keys: new Set() };
+            this.nextSync = undefined;
+            // Every connection starts with a full sync.
+            if (this.status !== 'online')
+                return;
+            this.syncGap = sleep(SYNC_GAP_MS);
+            try {
+                await this.fetchUpdates(all, keys);
+                if (all)
+                    [this.error, this.failures] = [undefined, 0];
+            }
+            catch (error) {
+                this.error = error;
+                this.retryTimer ??= setTimeout(() => {
+                    this.retryTimer = undefined;
+                    void this.sync();
+                }, backoff(this.failures++));
+            }
+            const pushes = this.replay;
+            this.replay = undefined;
+            pushes?.forEach((push) => push());
+            this.changed();
+        }));
+    }
+    /** Adds a page of older messages to a chat, if it `hasOlder`. */
+    loadOlder(chat) {
+        return this.inOrder(async () => {
+            if (!hasOlder(chat))
+                return;
+            const range = { start_message_seq: chat.first_seq - 1, pull_mode: 0, limit: PAGE, details: 1 };
+            const { messages } = await this.post('/channel/messagesync', { ...channelOf(chat), ...range });
+            chat.messages = [...(messages ?? []), ...chat.messages];
+            chat.first_seq = messages?.[0]?.message_seq ?? 0;
+            this.changed();
+        });
+    }
+    /** Frees all but a chat's newest messages. `loadOlder` brings them back. */
+    evict(chat, keep) {
+        return this.inOrder(async () => {
+            const last = chat.messages.splice(0, chat.messages.length - keep).at(-1);
+            if (last)
+                chat.first_seq = last.message_seq + 1;
+        });
+    }
+    /** Runs a read between syncs. A sync that overtook a page would move the cursor past changes that the page lacks. */
+    inOrder(read) {
+        const result = this.reads.then(read);
+        this.reads = result.catch(() => undefined);
+        return result;
+    }
+    ensureChat(channel) {
+        const positions = { first_seq: 0, last_msg_seq: 0, offset_msg_seq: 0, readed_to_msg_seq: 0, unread: 0, timestamp: 0 };
+        const chat = this.chats.get(keyOf(channel)) ?? { ...channelOf(channel), ...positions, state: 'hidden', messages: [] };
+        this.chats.set(keyOf(chat), chat);
+        return chat;
+    }
+    async fetchUpdates(all, keys) {
+        const unavailable = new Set();
+        const isCovered = (channel) => all || keys.has(keyOf(channel));
+        const sent = new Set(this.outbox.filter((item) => item.state === 'sent' && isCovered(item)));
+        this.replay = [];
+        for (let more = true; more;) {
+            const chats = [...this.chats.values()].filter(isCovered).map((chat) => ({ ...channelOf(chat), cursor: chat.cursor }));
+            const response = await this.post('/sync', { chats, msg_count: PAGE, named_only: !all });
+            for (const update of response.chats) {
+                if (update.state === 'unavailable')
+                    unavailable.add(keyOf(update));
+                this.apply(update);
+                this.options.onUpdate?.(update);
+            }
+            more = response.more;
+        }
+        this.outbox = this.outbox.filter((item) => !sent.has(item) || unavailable.has(keyOf(item)));
+        if (unavailable.size)
+            throw new RequestError(503, 'unavailable', `unavailable chats: ${[...unavailable].join(', ')}`);
+    }
+    apply(update) {
+        if (update.state === 'unavailable')
+            return;
+        if (update.state === 'gone')
+            return void this.chats.delete(keyOf(update));
+        const { reset, messages = [], ...fields } = update;
+        const chat = this.ensureChat(update);
+        if (update.state === 'hidden' && update.last_msg_seq > chat.last_msg_seq) {
+            for (const ms of RELIST_MS)
+                setTimeout(() => chat.state === 'hidden' && this.sync(chat), ms);
+        }
+        Object.assign(chat, fields);
+        if (reset)
+            [chat.messages, chat.first_seq] = [[], messages[0]?.message_seq ?? chat.last_msg_seq + 1];
+        const bySeq = new Map([...chat.messages, ...messages].map((message) => [message.message_seq, message]));
+        chat.messages = [...bySeq.values()]
+            .filter(({ message_seq: seq }) => seq >= chat.first_seq && seq > chat.offset_msg_seq && seq <= chat.last_msg_seq)
+            .sort((a, b) => a.message_seq - b.message_seq);
+        const own = new Set(messages.filter((message) => message.from_uid === this.options.uid).map((message) => message.client_msg_no));
+        this.outbox = this.outbox.filter((item) => !own.has(item.client_msg_no));
+    }
+    // Pushes
+    onRecv(recv) {
+        const { header, messageId, messageSeq } = recv;
+        if (!header?.noPersist)
+            this.notify('recvack', { header, messageId, messageSeq });
+        if (messageSeq && !header?.syncOnce)
+            return this.applyPush(() => this.appendMessage(recv));
+        // A notification only triggers a sync, so a forged one changes nothing.
+        const { channel_id, channel_type } = Object(payloadOf(recv).param);
+        if (header?.syncOnce && typeof channel_id === 'string' && typeof channel_type === 'number') {
+            void this.sync(this.chats.get(keyOf({ channel_id, channel_type })));
+        }
+        this.options.onCommand?.(recv);
+    }
+    applyPush(push) {
+        push();
+        this.replay?.push(push);
+        this.changed();
+    }
+    appendMessage(recv) {
+        const { channelId, channelType, messageSeq: seq, clientMsgNo = '', fromUid = '', timestamp, expire = 0, payload } = recv;
+        // The system account's direct messages name no channel.
+        if (!channelId)
+            return void this.sync();
+        const chat = this.ensureChat({ channel_id: channelId, channel_type: channelType });
+        if (seq <= chat.last_msg_seq)
+            return;
+        if (seq > chat.last_msg_seq + 1 || chat.state !== 'listed' || fromUid === this.options.uid)
+            return void this.sync(chat);
+        const setting = (recv.setting?.receipt ? RECEIPT : 0) | (recv.setting?.stream ? STREAM : 0);
+        chat.messages.push({ message_idstr: recv.messageId, message_seq: seq, client_msg_no: clientMsgNo, from_uid: fromUid, timestamp, expire, setting, payload });
+        Object.assign(chat, { last_msg_seq: seq, unread: chat.unread + 1, timestamp });
+        if (seq % PUSHES_PER_SYNC === 0)
+            void this.sync(chat);
+    }
+    onEvent(type, event) {
+        // In a person channel, a stream event names the recipient.
+        const isToUser = type !== 'message_updated' && event.channel_type === PERSON && event.channel_id === this.options.uid;
+        const chat = this.chats.get(keyOf(isToUser ? { ...event, channel_id: event.from_uid } : event));
+        // The sync in flight may bring this chat.
+        if (!chat)
+            return void this.replay?.push(() => this.onEvent(type, event));
+        const delta = type === 'stream.delta' && event.event_key === 'main' && event.payload?.kind === 'text' && event.payload.delta;
+        if (typeof delta !== 'string')
+            return void this.sync(chat);
+        this.applyPush(() => {
+            const message = chat.messages.findLast((cached) => cached.setting & STREAM && cached.client_msg_no === event.client_msg_no);
+            if (!message || message.revoke || message.is_deleted)
+                return void this.sync(chat);
+            const bytes = atob(message.stream_data ?? '');
+            const seq = message.event_meta?.events?.find(({ event_key }) => event_key === 'main')?.last_msg_event_seq ?? 0;
+            // Below 0, the cache already has this delta. Above 0, an earlier event was lost.
+            const gap = event.msg_event_seq - seq || event.text_offset - bytes.length;
+            if (gap === 0)
+                message.stream_data = btoa(bytes + toBytes(delta));
+            else if (gap > 0)
+                void this.sync(chat);
+        });
+    }
+    // Sending
+    /** Queues a message. It stays in `outbox` until it is in its chat. Each chat's messages are sent in order. */
+    send(channel, payload) {
+        const item = { ...channelOf(channel), client_msg_no: randomId(), payload, timestamp: Math.floor(Date.now() / 1000), state: 'sending' };
+        this.outbox.push(item);
+        this.untried.add(item);
+        this.retry(item);
+        return item;
+    }
+    /** Queues a failed message again. */
+    retry(item) {
+        item.state = 'sending';
+        this.changed();
+        void this.flush(keyOf(item));
+    }
+    async flush(key) {
+        if (this.flushing.has(key))
+            return;
+        this.flushing.add(key);
+        for (let failures = 0; this.status === 'online';) {
+            const item = this.outbox.find((queued) => queued.state === 'sending' && keyOf(queued) === key);
+            if (!item)
+                break;
+            const reason = await this.transmit(item);
+            if (TEMPORARY.includes(reason)) {
+                await sleep(backoff(failures++));
+                continue;
+            }
+            Object.assign(item, { state: reason === SUCCESS ? 'sent' : 'failed', reason });
+            this.changed();
+            void this.sync(item);
+        }
+        this.flushing.delete(key);
+    }
+    async transmit(item) {
+        const { channel_id: channelId, channel_type: channelType, client_msg_no: clientMsgNo } = item;
+        const payload = encodePayload(item.payload);
+        if (payload.length > PAYLOAD_MAX)
+            return NOT_ALLOWED;
+        // The server deduplicates only for a limited time, so look for an earlier attempt first.
+        if (!this.untried.delete(item)) {
+            try {
+                const { messages } = await this.post('/messages', { ...channelOf(item), client_msg_nos: [clientMsgNo] });
+                if (messages?.some((message) => message.from_uid === this.options.uid))
+                    return SUCCESS;
+            }
+            catch (error) {
+                if (error instanceof RequestError && error.isTemporary)
+                    return SYSTEM_ERROR;
+            }
+        }
+        if (this.status !== 'online')
+            return SYSTEM_ERROR;
+        return this.call('send', { channelId, channelType, clientMsgNo, payload, header: { redDot: true }, setting: { receipt: this.options.receipts } });
+    }
+    // The connection: JSON-RPC over WebSocket
+    async stayConnected() {
+        const { ws, deviceId = randomId() } = this.options;
+        for (let failures = 0; this.status !== 'closed'; failures += 1) {
+            const url = await (typeof ws === 'string' ? ws : ws().catch(() => ''));
+            if (url)
+                await this.runConnection(url, deviceId);
+            if (this.status === 'online')
+                failures = 0;
+            this.setStatus('offline');
+            await sleep(backoff(failures));
+        }
+    }
+    /** Resolves when the connection has ended. */
+    async runConnection(url, deviceId) {
+        if (this.status === 'closed')
+            return;
+        const { uid, token, deviceFlag } = this.options;
+        const socket = new WebSocket(`${url}${url.includes('?') ? '&' : '?'}jsonrpcDialect=v2`);
+        const deadline = setTimeout(() => this.disconnect(), TIMEOUT_MS);
+        socket.onopen = async () => {
+            clearTimeout(deadline);
+            this.socket = socket;
+            const reason = await this.call('connect', { uid, token, deviceId, deviceFlag });
+            if (reason !== SUCCESS)
+                return TEMPORARY.includes(reason) ? this.disconnect() : this.end(reason);
+            this.notify('event', { type: 'message_updates.enable', data: { enabled: true } });
+            this.setStatus('online');
+            void this.sync();
+            for (const item of this.outbox)
+                void this.flush(keyOf(item));
+        };
+        socket.onmessage = ({ data }) => {
+            const { id, result, error, method, params } = JSON.parse(data);
+            if (method === 'recv')
+                this.onRecv(params);
+            else if (method === 'event')
+                this.onEvent(params.type, JSON.parse(params.data));
+            else if (method === 'disconnect')
+                this.end(params.reasonCode);
+            else
+                this.calls.get(id)?.(error ? error.code : result?.reasonCode);
+        };
+        // A dead connection can take minutes to report its close, so `disconnect` does not wait for that.
+        await new Promise((ended) => (this.disconnect = socket.onclose = socket.onerror = () => ended()));
+        clearTimeout(deadline);
+        socket.onopen = socket.onmessage = null;
+        socket.close();
+        this.socket = undefined;
+        for (const settle of this.calls.values())
+            settle(SYSTEM_ERROR);
+    }
+    /** Resolves to the response's reason code. A timeout ends the connection. */
+    call(method, params) {
+        return new Promise((resolve) => {
+            if (!this.socket)
+                return resolve(SYSTEM_ERROR);
+            const [id, timeout] = [randomId(), setTimeout(this.disconnect, TIMEOUT_MS)];
+            this.calls.set(id, (reason) => {
+                clearTimeout(timeout);
+                this.calls.delete(id);
+                resolve(reason);
+            });
+            this.socket.send(JSON.stringify({ id, method, params }));
+        });
+    }
+    notify(method, params) {
+        this.socket?.send(JSON.stringify({ method, params }));
+    }
+    end(reason) {
+        if (this.status === 'closed')
+            return;
+        this.close();
+        queueMicrotask(() => this.options.onEnd(reason));
+    }
+    setStatus(status) {
+        if (this.status !== 'closed')
+            this.status = status;
+        this.changed();
+    }
+    /** Deferred, so that an exception in the app cannot interrupt the client. */
+    changed() {
+        queueMicrotask(() => this.options.onChange());
+    }
+}

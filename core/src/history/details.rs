@@ -1,0 +1,73 @@
+//! The reactions, pin and read count of messages, as one user sees them.
+
+use std::collections::BTreeMap;
+
+use super::{
+    StoreResult,
+    feeds::Reader,
+    keys::{self, Part},
+    limits::{PAGE_SIZE_FULL, RECEIPT_USERS_MAX, WORK_MAX},
+    values::{Meta, Reaction, User, Value as _},
+};
+use crate::model::{
+    change::{Details, ReactionCount},
+    message::{Message, setting},
+};
+
+impl Reader<'_> {
+    /// The details of the first messages, and at least of one.
+    pub(super) fn details_page(&self, seqs: &[u64]) -> StoreResult<Vec<Details>> {
+        let (mut page, mut size) = (Vec::new(), 0);
+        for seq in seqs {
+            let message = if self.view.state.counter > 0 { self.message(*seq)? } else { None };
+            let details = message.map(|message| self.details(&message)).transpose()?;
+            size += page.push_mut(details.unwrap_or_default()).size();
+            if size >= PAGE_SIZE_FULL || self.view.work() >= WORK_MAX + RECEIPT_USERS_MAX {
+                break;
+            }
+        }
+        Ok(page)
+    }
+
+    pub(super) fn details(&self, message: &Message) -> StoreResult<Details> {
+        let (view, seq) = (&self.view, message.seq);
+        if view.state.counter == 0 || message.is_tombstone() {
+            return Ok(Details::default());
+        }
+        let meta: Meta = view.get(&Part::Meta.key(seq))?.unwrap_or_default();
+        let mut counts = BTreeMap::<String, (u64, bool)>::new();
+        for row in
+            view.numbered(Part::Reaction(0).key(seq), Part::Reaction(meta.slot_count).key(seq))
+        {
+            if let (_, Reaction { is_deleted: false, uid, emoji, .. }) = row? {
+                let (count, is_own) = counts.entry(emoji).or_default();
+                (*count, *is_own) = (*count + 1, *is_own || uid == self.uid);
+            }
+        }
+        let mut read_count = 0;
+        if message.setting & setting::RECEIPT != 0 {
+            let readers = self.receipts()?.partition_point(|receipt| *receipt >= seq) as u64;
+            read_count = readers.saturating_sub((view.user(&message.from)?.receipt >= seq).into());
+        }
+        let reaction = |(emoji, (count, is_own))| ReactionCount { emoji, count, is_own };
+        let reactions = counts.into_iter().map(reaction).collect();
+        Ok(Details { reactions, is_pinned: meta.is_pinned, read_count })
+    }
+
+    /// The receipt positions, descending. Former members count too: leaving is in no feed, so a
+    /// device would never learn of the lower count.
+    fn receipts(&self) -> StoreResult<&[u64]> {
+        if let Some(receipts) = self.receipts.get() {
+            return Ok(receipts);
+        }
+        // No uid has this byte.
+        let rows = self.view.scan(keys::user(""), keys::user("").bytes(&[0xff]));
+        let rows = rows.take(RECEIPT_USERS_MAX + 1).map(|row| Ok(User::decode(&row?.1)?.receipt));
+        let mut receipts: Vec<u64> = rows.collect::<StoreResult<_>>()?;
+        if receipts.len() > RECEIPT_USERS_MAX {
+            receipts.clear();
+        }
+        receipts.sort_unstable_by(|a, b| b.cmp(a));
+        Ok(self.receipts.get_or_init(|| receipts))
+    }
+}
