@@ -11,7 +11,7 @@ use crate::{
         types::{HttpRequest, HttpResponse},
     },
     request::{AdminAction, ApiRequest, Describe},
-    state::ApiState,
+    state::{ApiState, Messaging},
 };
 
 /// A route.
@@ -35,6 +35,8 @@ pub(crate) struct RouteSpec {
     /// The body is a file that is streamed to disk.
     pub(crate) is_upload: bool,
     pub(crate) endpoint: Endpoint,
+    /// The same handler, if it needs no administration. Only such routes can be offered to clients.
+    pub(crate) messaging: Option<Handler<Messaging>>,
     pub(crate) switch: Switch,
     /// The body size limit.
     pub(crate) body_size_max: usize,
@@ -60,7 +62,8 @@ pub(crate) enum Endpoint {
 
 /// Handles a request whose body has been read. Boxed per route: a combined future would be as large
 /// as the largest and be copied for each request.
-pub(crate) type Handler = for<'a> fn(&'a ApiState, &'a ApiRequest) -> LocalBoxFuture<'a, ApiResult>;
+pub(crate) type Handler<State = ApiState> =
+    for<'a> fn(&'a State, &'a ApiRequest) -> LocalBoxFuture<'a, ApiResult>;
 
 /// A documentation heading and its routes.
 pub(crate) type RouteGroup = (&'static str, &'static [RouteSpec]);
@@ -162,6 +165,7 @@ impl RouteSpec {
             success: Success::Media("*/*"),
             is_upload: false,
             endpoint: Endpoint::NotImplemented,
+            messaging: None,
             switch: Switch::Always,
             body_size_max: usize::MAX,
             action: None,
@@ -339,6 +343,15 @@ impl RouteSpec {
 /// }
 /// ```
 macro_rules! routes {
+    (messaging |$api:ident, $req:ident| $($spec:expr => $handler:expr,)+) => {
+        pub(crate) const ROUTES: &[$crate::route_spec::RouteSpec] = &[$({
+            const HANDLER: $crate::route_spec::Handler<$crate::state::Messaging> =
+                |$api, $req| Box::pin(async move { $handler });
+            let mut spec = $spec.with_handler(|api, req| HANDLER(api, req));
+            spec.messaging = Some(HANDLER);
+            spec
+        },)+];
+    };
     (|$api:ident, $req:ident| $($spec:expr => $handler:expr,)+) => {
         pub(crate) const ROUTES: &[$crate::route_spec::RouteSpec] = &[$(
             $spec.with_handler(|$api, $req| {

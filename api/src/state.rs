@@ -29,13 +29,35 @@ const REQUEST_TIMEOUT_MS: u64 = 6_000;
 /// The subject of a rejection is untrusted input, so the log truncates it.
 const SUBJECT_CHARS_MAX: usize = 64;
 
-/// The first argument of every handler. Each client API request has its own.
+/// The first argument of handlers that may administer the node.
 pub(crate) struct ApiState {
+    pub(crate) node: Rc<dyn Node>,
+    messaging: Messaging,
+}
+
+impl Deref for ApiState {
+    type Target = Messaging;
+
+    fn deref(&self) -> &Messaging {
+        &self.messaging
+    }
+}
+
+#[cfg(test)]
+impl std::ops::DerefMut for ApiState {
+    fn deref_mut(&mut self) -> &mut Messaging {
+        &mut self.messaging
+    }
+}
+
+/// The first argument of handlers that clients may call. It cannot reach administration. Each client
+/// API request has its own.
+pub(crate) struct Messaging {
     pub(crate) node: Gate,
     shared: Rc<ShardState>,
 }
 
-impl Deref for ApiState {
+impl Deref for Messaging {
     type Target = ShardState;
 
     fn deref(&self) -> &ShardState {
@@ -44,14 +66,14 @@ impl Deref for ApiState {
 }
 
 #[cfg(test)]
-impl std::ops::DerefMut for ApiState {
+impl std::ops::DerefMut for Messaging {
     #[expect(clippy::expect_used, reason = "tests")]
     fn deref_mut(&mut self) -> &mut ShardState {
         Rc::get_mut(&mut self.shared).expect("no client request is in flight")
     }
 }
 
-/// The part of [`ApiState`] that outlives a request.
+/// The part of [`Messaging`] that outlives a request.
 pub(crate) struct ShardState {
     pub(crate) settings: ApiSettings,
     /// Shared with responses that are being serialized.
@@ -80,9 +102,13 @@ impl ApiState {
             has_age_limit: Cell::default(),
             trimmed: RefCell::default(),
         };
-        Self { node: Gate::open(node.into()), shared: Rc::new(shared) }
+        let node = Rc::<dyn Node>::from(node);
+        let messaging = Messaging { node: Gate::open(node.clone()), shared: Rc::new(shared) };
+        Self { node, messaging }
     }
+}
 
+impl Messaging {
     /// The state for one client API request.
     pub(crate) fn for_client(&self, grant: Grant) -> Self {
         Self { node: self.node.restricted(grant), shared: self.shared.clone() }

@@ -12,7 +12,7 @@ use super::ClientApiSettings;
 use crate::{
     backend::change::error::from_reply,
     protocol::{query::decode_path, response::ApiError},
-    state::ApiState,
+    state::Messaging,
 };
 
 pub(super) const UID: HeaderName = HeaderName::from_static("x-wk-uid");
@@ -45,7 +45,7 @@ impl<'a> Presented<'a> {
 
 /// Has the user's leader check the credentials. Failures are charged to the address only.
 pub(crate) async fn authenticate(
-    api: &ApiState,
+    api: &Messaging,
     settings: &ClientApiSettings,
     headers: &HeaderMap,
     address: IpAddr,

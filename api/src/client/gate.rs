@@ -1,12 +1,13 @@
 //! The path of all shard requests from handlers. It enforces the rule of a client's route.
 
-use std::{future::ready, ops::Deref, rc::Rc};
+use std::{future::ready, rc::Rc};
 
 use futures::future::LocalBoxFuture;
 use jindou_core::{
+    effect::Now,
     model::{
         change::{Operation, Query},
-        id::{ChannelId, Name},
+        id::{ChannelId, Name, RaftGroupId},
     },
     request::{Denial, Principal, Reply, Request, Target},
 };
@@ -21,19 +22,11 @@ pub(crate) struct Grant {
     pub(crate) rule: Rule,
 }
 
-/// A handler's [`Node`]. Its two request methods take precedence over the trait's.
+/// The part of [`Node`] that messaging needs.
 pub(crate) struct Gate {
     node: Rc<dyn Node>,
     /// `None` for backends, operators and jobs, whose requests pass unchanged.
     grant: Option<Grant>,
-}
-
-impl Deref for Gate {
-    type Target = dyn Node;
-
-    fn deref(&self) -> &Self::Target {
-        &*self.node
-    }
 }
 
 impl Gate {
@@ -47,6 +40,26 @@ impl Gate {
 
     pub(crate) fn grant(&self) -> Option<&Grant> {
         self.grant.as_ref()
+    }
+
+    pub(crate) fn now(&self) -> Now {
+        self.node.now()
+    }
+
+    pub(crate) fn random(&self) -> u128 {
+        self.node.random()
+    }
+
+    pub(crate) fn content_epoch(&self) -> u64 {
+        self.node.content_epoch()
+    }
+
+    pub(crate) fn raft_group_of(&self, id: &str) -> RaftGroupId {
+        self.node.raft_group_of(id)
+    }
+
+    pub(crate) fn yield_now(&self) -> LocalBoxFuture<'_, ()> {
+        self.node.yield_now()
     }
 
     /// [`Node::request`], within the grant.

@@ -5,7 +5,7 @@
 //! head ─► routes ─► authenticate ─► limits ─► body ─► handler ─► gate ─► the channel's leader
 //! ```
 //!
-//! A handler runs with an [`ApiState`] of its own, which names the user. Its shard requests pass the
+//! A handler runs with a [`Messaging`] of its own, which names the user. Its shard requests pass the
 //! [`gate`], which wraps each in an authorized request or denies it. So a handler that forgets the
 //! user cannot read or change more than that user may.
 
@@ -31,7 +31,7 @@ use crate::{
         ids::is_blank,
     },
     protocol::response::{ApiError, RESPONSE_SIZE_MAX},
-    state::ApiState,
+    state::Messaging,
 };
 
 /// The largest request body, in bytes.
@@ -78,7 +78,7 @@ pub trait WordList: Debug + Send + Sync {
 }
 
 /// The differences between a client's request and a backend's.
-impl ApiState {
+impl Messaging {
     /// The authenticated user of a client API request.
     pub(crate) fn client_uid(&self) -> Option<&Name> {
         self.node.grant().map(|grant| &grant.principal.uid)

@@ -16,7 +16,7 @@ use crate::{
         response::{ApiError, ApiResult, Rejection},
         types::HttpResponse,
     },
-    state::ApiState,
+    state::Messaging,
 };
 
 /// The route label of unlisted paths, and of requests that were rejected before routing.
@@ -77,7 +77,7 @@ pub(crate) fn preflight() -> HttpResponse {
 }
 
 /// Completes and counts a response.
-pub(crate) fn finish(api: &ApiState, route: &'static str, result: ApiResult) -> HttpResponse {
+pub(crate) fn finish(api: &Messaging, route: &'static str, result: ApiResult) -> HttpResponse {
     let mut response = result.unwrap_or_else(|error| {
         let error = with_code(error);
         // Only the node's own failures are logged: anyone can cause the others.

@@ -2,8 +2,9 @@
 
 use crate::{
     backend::{change, conversation, message, sync},
-    route_spec::{RouteSpec, post, routes},
+    route_spec::{Handler, RouteSpec, post, routes},
     search::{self, SearchBody, SearchResponse},
+    state::Messaging,
 };
 
 /// What a route's handler may request. Every rule allows reads of channels, which their leaders
@@ -41,6 +42,7 @@ pub(crate) struct ClientRoute {
     /// Shared with the API port.
     pub(crate) spec: &'static RouteSpec,
     pub(crate) rule: Rule,
+    pub(crate) handler: Handler<Messaging>,
 }
 
 impl ClientRoute {
@@ -78,12 +80,12 @@ pub(crate) static TABLE: &[ClientRoute] = {
 };
 
 // The API port's search route may be served by a plugin instead.
-routes! { |api, req|
+routes! { messaging |api, req|
     post(search::PATH, search::SUMMARY)
         .with_body::<SearchBody>(search::EXAMPLE)
         .with_content_epoch()
         .returns::<SearchResponse>("searchMessages")
-        => search::search(api, req, api.client_uid()).await,
+        => search::search(api, req).await,
 }
 
 /// Looks up a route's declaration at compile time.
@@ -94,14 +96,16 @@ const fn route(path: &str, rule: Rule) -> ClientRoute {
         let mut specs: &'static [RouteSpec] = group;
         while let [spec, other_specs @ ..] = specs {
             // `==` is not available at compile time.
-            if spec.path.eq_ignore_ascii_case(path) {
-                return ClientRoute { spec, rule };
+            if spec.path.eq_ignore_ascii_case(path)
+                && let Some(handler) = spec.messaging
+            {
+                return ClientRoute { spec, rule, handler };
             }
             specs = other_specs;
         }
         groups = other_groups;
     }
-    panic!("no route has this path")
+    panic!("no messaging route has this path")
 }
 
 pub(crate) fn find(path: &str) -> Option<&'static ClientRoute> {

@@ -30,7 +30,7 @@ use crate::{
         types::{HttpRequest, HttpResponse},
     },
     request::{ApiRequest, Params},
-    route_spec::{Endpoint, Handler},
+    route_spec::Endpoint,
 };
 
 const DOCUMENT_PATH: &str = "/openapi.json";
@@ -149,11 +149,10 @@ impl Api {
     pub(super) async fn respond_to_client(
         &self,
         call: Box<ClientCall>,
-        handler: Handler,
         req: ApiRequest,
     ) -> HttpResponse {
         let started_ms = self.node().now().mono_ms;
-        let result = self.run_client_handler(&call, handler, &req).await;
+        let result = self.run_client_handler(&call, &req).await;
         if let Some(settings) = &self.state.settings.client {
             let elapsed_ms = self.node().now().mono_ms.saturating_sub(started_ms);
             settings.limits.durations.record(Duration::from_millis(elapsed_ms));
@@ -161,13 +160,8 @@ impl Api {
         finish(&self.state, call.route.spec.path, result)
     }
 
-    async fn run_client_handler(
-        &self,
-        call: &ClientCall,
-        handler: Handler,
-        req: &ApiRequest,
-    ) -> ApiResult {
-        let ClientRoute { spec, rule } = *call.route;
+    async fn run_client_handler(&self, call: &ClientCall, req: &ApiRequest) -> ApiResult {
+        let ClientRoute { spec, rule, handler } = *call.route;
         // Searches have their own limit, and must leave room for the user's syncs.
         let is_sync = !rule.has_channel() && rule != Rule::Search;
         let _running = call.permit.start(|| self.node().now().mono_ms, is_sync).await?;

@@ -337,7 +337,7 @@ impl Api {
     ) -> LocalBoxFuture<'_, HttpResponse> {
         if let Some(call) = authorized.client.take() {
             let req = ApiRequest { body, ..authorized.req };
-            return Box::pin(self.respond_to_client(call, authorized.handler, req));
+            return Box::pin(self.respond_to_client(call, req));
         }
         Box::pin(self.run_handler(authorized, body))
     }

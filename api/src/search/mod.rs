@@ -15,7 +15,7 @@ mod tests;
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use jindou_core::{model::id::Name, protocol::search::Matcher};
+use jindou_core::protocol::search::Matcher;
 
 pub use self::running::Searches;
 use self::{cursor::Cursor, input::Input, ranking::Ranking};
@@ -29,7 +29,7 @@ use crate::{
     },
     request::ApiRequest,
     settings::ApiSettings,
-    state::ApiState,
+    state::{ApiState, Messaging},
 };
 
 pub(crate) const PATH: &str = "/plugins/wk.plugin.search/usersearch";
@@ -40,22 +40,25 @@ pub(crate) const EXAMPLE: &str =
 /// The plugin and its path, as in [`PATH`].
 const PLUGIN: (&str, &str) = ("wk.plugin.search", "usersearch");
 
-/// POST /plugins/wk.plugin.search/usersearch. `user` is the authenticated user of the client API.
-pub(crate) async fn search(api: &ApiState, req: &ApiRequest, user: Option<&Name>) -> ApiResult {
+/// [`search`] on the API port, unless the plugin is installed.
+pub(crate) async fn search_or_forward(api: &ApiState, req: &ApiRequest) -> ApiResult {
     // Forwarding also checks the caller's permission to read payloads.
-    if user.is_none()
-        && let Some(response) = host::try_forward(api, req, PLUGIN).await?
-    {
+    if let Some(response) = host::try_forward(api, req, PLUGIN).await? {
         api.warn_rate_limited(
             "wk.plugin.search serves searches and retains recalled, deleted and erased content; \
              uninstall it to use the built-in search",
         );
         return Ok(response);
     }
+    search(api, req).await
+}
+
+/// POST /plugins/wk.plugin.search/usersearch.
+pub(crate) async fn search(api: &Messaging, req: &ApiRequest) -> ApiResult {
     if api.settings.search_scan_max == 0 {
         return Err(ApiError::Coded(ErrorCode::NotFound, "search is disabled".to_owned()));
     }
-    let input = Input::new(&api.settings, input::parse(req)?, user)?;
+    let input = Input::new(&api.settings, input::parse(req)?, api.client_uid())?;
     let searches = &api.settings.searches;
     let running = searches.start(&input.uid)?;
     let _guard = running.user_lock.lock().await;
@@ -68,7 +71,7 @@ pub(crate) async fn search(api: &ApiState, req: &ApiRequest, user: Option<&Name>
     Ok(json_response(&response))
 }
 
-async fn run(api: &ApiState, input: &Input) -> Result<SearchResponse, ApiError> {
+async fn run(api: &Messaging, input: &Input) -> Result<SearchResponse, ApiError> {
     let epoch = api.node.content_epoch();
     let cursor = Cursor::decode(&input.cursor, &input.uid, epoch)
         .ok_or_else(|| invalid("cursor is malformed, outdated or belongs to another user"))?;

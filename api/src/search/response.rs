@@ -10,7 +10,7 @@ use super::{
     ranking::{Ranking, SIZE_MAX},
     scope::Chat,
 };
-use crate::{backend::ids::display_id, json::to_json, state::ApiState};
+use crate::{backend::ids::display_id, json::to_json, state::Messaging};
 
 /// The bytes that are rendered between yields.
 const SIZE_PER_TURN: usize = 64 << 10;
@@ -72,7 +72,7 @@ impl SearchMatch {
 
 /// The requested page. Matches beyond the size limit are postponed.
 pub(super) async fn render(
-    api: &ApiState,
+    api: &Messaging,
     input: &Input,
     chats: &mut [Chat],
     ranking: &mut Ranking,

@@ -22,7 +22,7 @@ use super::{input::Input, ranking::Ranking, scope::Chat};
 use crate::{
     backend::change::error::{from_reply, unexpected},
     protocol::response::ApiError,
-    state::ApiState,
+    state::Messaging,
 };
 
 /// The bytes that a request examines, as in [`Searched::size`].
@@ -47,7 +47,7 @@ type Group = (RaftGroupId, VecDeque<Share>);
 
 /// Scans until no channel is open or the budget is spent. Returns the number of examined messages.
 pub(super) async fn run(
-    api: &ApiState,
+    api: &Messaging,
     input: &Input,
     chats: &mut [Chat],
     ranking: &mut Ranking,
@@ -93,7 +93,7 @@ pub(super) async fn run(
 }
 
 /// Equal shares for the open channels; none unless each gets a message.
-fn divide(api: &ApiState, chats: &[Chat], count: u64, size: u64) -> VecDeque<Group> {
+fn divide(api: &Messaging, chats: &[Chat], count: u64, size: u64) -> VecDeque<Group> {
     let open = || chats.iter().enumerate().filter(|(_, chat)| chat.is_open());
     let open_count = open().count().max(1) as u64;
     let (count, size) = (count / open_count, size.div_ceil(open_count));
@@ -122,7 +122,7 @@ fn request(input: &Input, group: &Group, chats: &[Chat], ranking: &Ranking) -> S
     Search { raft_group: *raft_group, reader, filter, ranges: ranges.collect() }
 }
 
-async fn step(api: &ApiState, search: Search) -> Result<Vec<Searched>, ApiError> {
+async fn step(api: &Messaging, search: Search) -> Result<Vec<Searched>, ApiError> {
     let (target, count) = (Target::RaftGroup(search.raft_group), search.ranges.len());
     let request = Request::Query(Box::new(Query::Search(Box::new(search))));
     let reply = api.node.request(target, request).await;

@@ -18,7 +18,7 @@ use crate::{
         ids::{display_id, read_channel},
     },
     protocol::response::ApiError,
-    state::ApiState,
+    state::Messaging,
 };
 
 /// The channels that are hashed between yields.
@@ -53,7 +53,7 @@ impl Chat {
 /// The cursor's unfinished channels, and as many unstarted ones as the next cursor can hold. Also
 /// returns the key of the first that remains unstarted.
 pub(super) async fn select(
-    api: &ApiState,
+    api: &Messaging,
     input: &Input,
     cursor: &Cursor,
 ) -> Result<(Vec<Chat>, Option<u64>), ApiError> {
@@ -84,7 +84,7 @@ pub(super) async fn select(
 }
 
 /// The channel that the request names, or else the user's conversations. Leaders check read access.
-async fn candidates(api: &ApiState, input: &Input) -> Result<Vec<ChannelId>, ApiError> {
+async fn candidates(api: &Messaging, input: &Input) -> Result<Vec<ChannelId>, ApiError> {
     if !input.channel_id.is_empty() && input.channel_type != 0 {
         return Ok(vec![read_channel(&input.uid, &input.channel_id, input.channel_type)]);
     }
@@ -96,7 +96,11 @@ async fn candidates(api: &ApiState, input: &Input) -> Result<Vec<ChannelId>, Api
 }
 
 /// The channels that pass the request's filter.
-async fn by_key(api: &ApiState, input: &Input, channels: &[ChannelId]) -> BTreeMap<u64, ChannelId> {
+async fn by_key(
+    api: &Messaging,
+    input: &Input,
+    channels: &[ChannelId],
+) -> BTreeMap<u64, ChannelId> {
     let Input { uid, channel_id, channel_type, .. } = input;
     let mut wanted = BTreeMap::new();
     for (index, channel) in channels.iter().enumerate() {

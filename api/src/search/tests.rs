@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use futures::FutureExt as _;
 use jindou_core::{
+    model::id::Name,
     model::{
         change::{Page, Query},
         id::ChannelId,

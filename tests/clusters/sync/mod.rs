@@ -206,6 +206,8 @@ fn sync_keeps_its_limits_and_read_rules() {
         for (id, kind) in [
             ("private", 2),
             ("absent", 2),
+            ("", 1),
+            ("g1", 0),
             ("g1____cmd", 2),
             ("bob@cat", 1),
             (&"x".repeat(70_000), 2),
@@ -224,7 +226,7 @@ fn sync_keeps_its_limits_and_read_rules() {
             ]))
         };
         assert_eq!(api.post("/sync", &many(10_000))["chats"][0]["reset"], true);
-        for invalid in [many(10_001), named(json!([{}])), json!({"uid": "ann", "msg_count": 201})] {
+        for invalid in [many(10_001), named(json!([1])), json!({"uid": "ann", "msg_count": 201})] {
             assert_eq!(api.try_post("/sync", &invalid).unwrap().json()["code"], "invalid_request");
         }
     }

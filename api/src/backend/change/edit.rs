@@ -22,7 +22,7 @@ use crate::{
         response::{ApiError, ApiResult, ok_data},
     },
     request::ApiRequest,
-    state::ApiState,
+    state::Messaging,
 };
 
 channel_body! {
@@ -48,7 +48,7 @@ pub(super) struct EditedJson {
 }
 
 /// POST /message/update.
-pub(super) async fn update(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(super) async fn update(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: UpdateBody = parse(req)?;
     let is_moderated = flag("moderate", body.moderate)? || api.is_client();
     let scope = if is_moderated { body.scope(api)?.per_user()? } else { body.scope(api)? };
@@ -86,7 +86,7 @@ pub(super) async fn update(api: &ApiState, req: &ApiRequest) -> ApiResult {
     }))
 }
 
-fn check_epoch(api: &ApiState, expected: u64) -> Result<(), ApiError> {
+fn check_epoch(api: &Messaging, expected: u64) -> Result<(), ApiError> {
     if expected == api.node.content_epoch() {
         return Ok(());
     }
@@ -100,7 +100,7 @@ fn decimal(name: &str, text: &str) -> Result<u64, ApiError> {
 }
 
 /// Accepts a payload that the editor could also send.
-fn check_payload(api: &ApiState, scope: &Scope, payload: &[u8]) -> Result<(), ApiError> {
+fn check_payload(api: &Messaging, scope: &Scope, payload: &[u8]) -> Result<(), ApiError> {
     let head =
         RecvHead { from_uid: &scope.uid, channel_id: &scope.channel.id, ..RecvHead::default() };
     let max = head.payload_size_max(!api.settings.encryption_off);

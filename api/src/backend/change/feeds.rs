@@ -31,7 +31,7 @@ use crate::{
         time,
     },
     request::ApiRequest,
-    state::ApiState,
+    state::Messaging,
 };
 
 /// Payload bytes validated between yields.
@@ -67,7 +67,7 @@ fn feed(scope: &Scope, after: u64, limit: u64) -> Feed {
 
 /// Reads the first non-empty page, because clients take an empty one for the end of the feed.
 async fn read_items<T>(
-    api: &ApiState,
+    api: &Messaging,
     mut feed: Feed,
     to_query: fn(Feed) -> Query,
     select: fn(Page) -> Option<FeedPage<T>>,
@@ -85,7 +85,7 @@ async fn read_items<T>(
 }
 
 /// The lowest seq that the reader may still display, or 0 without a floor.
-async fn min_available_seq(api: &ApiState, scope: &Scope) -> Result<u64, ApiError> {
+async fn min_available_seq(api: &Messaging, scope: &Scope) -> Result<u64, ApiError> {
     let nothing = Selection::Range { first: 1, last: 1, count_max: 0, from_start: true };
     let (reply, visibility) = read_as(api, (&scope.uid, &scope.channel), nothing, None).await;
     let Reply::Messages(_) = reply else { return Err(from_reply(&reply)) };
@@ -109,7 +109,7 @@ pub(super) struct UpdatesJson<'a> {
 }
 
 /// POST /channel/messageupdates.
-pub(super) async fn updates(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(super) async fn updates(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: UpdatesBody = parse(req)?;
     let scope = body.scope(api)?.per_user()?;
     let (Scope { channel, uid }, epoch) = (&scope, api.node.content_epoch());
@@ -197,7 +197,7 @@ fn json_object(payload: &[u8]) -> Option<Verbatim<'_>> {
 }
 
 /// POST /message/extra/sync.
-pub(super) async fn extras(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(super) async fn extras(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: ExtrasBody = parse(req)?;
     let feed = feed(&body.scope(api)?.per_user()?, body.extra_version.0, body.limit);
     let select = |page| if let Page::Extras(page) = page { Some(page) } else { None };
@@ -229,7 +229,7 @@ pub(super) struct ReactionJson<'a> {
 }
 
 /// POST /reaction/sync.
-pub(super) async fn reactions(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(super) async fn reactions(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: ReactionsBody = parse(req)?;
     let feed = feed(&body.scope(api)?.per_user()?, body.seq.0, body.limit);
     let select = |page| if let Page::Reactions(page) = page { Some(page) } else { None };
@@ -271,7 +271,7 @@ pub(super) struct PinsJson<'a> {
 }
 
 /// POST /message/pinned/sync.
-pub(super) async fn pins(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(super) async fn pins(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: PinsBody = parse(req)?;
     let scope = body.scope(api)?.per_user()?;
     let feed = feed(&scope, body.version.0, body.limit);

@@ -15,7 +15,7 @@ use crate::{
     json::{Decimal, Field, unknown_key},
     protocol::response::ApiError,
     request::ApiRequest,
-    state::ApiState,
+    state::Messaging,
 };
 
 /// Declares a body that also has `login_uid`, `channel_id` and `channel_type`.
@@ -27,7 +27,7 @@ macro_rules! channel_body {
         }
 
         impl $name {
-            fn scope(&self, api: &ApiState) -> Result<Scope, ApiError> {
+            fn scope(&self, api: &Messaging) -> Result<Scope, ApiError> {
                 let uid = api.acting_uid(&self.login_uid);
                 Scope::new(api, uid, &self.channel_id, self.channel_type)
             }
@@ -45,7 +45,7 @@ pub(super) struct Scope {
 }
 
 impl Scope {
-    pub(super) fn new(api: &ApiState, uid: &str, id: &str, kind: u8) -> Result<Self, ApiError> {
+    pub(super) fn new(api: &Messaging, uid: &str, id: &str, kind: u8) -> Result<Self, ApiError> {
         Ok(Self { channel: channel(api, uid, id, kind)?, uid: uid.into() })
     }
 
@@ -89,7 +89,7 @@ pub(crate) fn missing(name: &str) -> ApiError {
 
 /// The stored channel that `login_uid` knows by this ID.
 pub(crate) fn channel(
-    api: &ApiState,
+    api: &Messaging,
     login_uid: &str,
     channel_id: &str,
     channel_type: u8,
@@ -109,7 +109,7 @@ pub(crate) fn channel(
 }
 
 /// Like [`channel`], from the query string.
-pub(crate) fn query_channel(api: &ApiState, req: &ApiRequest) -> Result<ChannelId, ApiError> {
+pub(crate) fn query_channel(api: &Messaging, req: &ApiRequest) -> Result<ChannelId, ApiError> {
     let channel_type = req.query.text("channel_type").parse();
     let channel_type = channel_type.map_err(|_| invalid("channel_type must be 1 to 255"))?;
     channel(api, req.query.text("login_uid"), req.query.text("channel_id"), channel_type)

@@ -23,7 +23,7 @@ use crate::{
     json::Decimal,
     protocol::response::{ApiError, ApiResult, json_response, ok},
     request::ApiRequest,
-    state::ApiState,
+    state::Messaging,
 };
 
 channel_body! {
@@ -47,7 +47,7 @@ channel_body! {
 }
 
 /// POST /reactions.
-pub(super) async fn react(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(super) async fn react(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: ReactionBody = parse(req)?;
     let (scope, id) = (body.scope(api)?.per_user()?, message_id(body.message_id)?);
     let emoji = bounded("emoji", body.emoji.ok_or_else(|| missing("emoji"))?, EMOJI_SIZE_MAX)?;
@@ -57,7 +57,7 @@ pub(super) async fn react(api: &ApiState, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /message/pinned.
-pub(super) async fn pin(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(super) async fn pin(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: PinBody = parse(req)?;
     let (scope, id) = (body.scope(api)?, message_id(body.message_id)?);
     let is_pinned = flag("is_pinned", body.is_pinned.ok_or_else(|| missing("is_pinned"))?)?;
@@ -66,7 +66,7 @@ pub(super) async fn pin(api: &ApiState, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /message/readed.
-pub(super) async fn mark_read(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(super) async fn mark_read(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: ReadBody = parse(req)?;
     let (scope, ids) = (body.scope(api)?.per_user()?, message_ids(&body.message_ids)?);
     submit(api, scope.change(body.notify, Operation::MarkRead { ids })?).await?;
@@ -82,7 +82,7 @@ pub(super) struct ReceiptJson<'a> {
 }
 
 /// POST /message/receipt.
-pub(super) async fn receipt(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(super) async fn receipt(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: ReceiptBody = parse(req)?;
     let (Scope { channel, uid }, id) = (body.scope(api)?, message_id(body.message_id)?);
     if !uid.is_empty() {

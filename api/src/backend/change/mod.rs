@@ -20,10 +20,10 @@ use jindou_core::{
     request::{Reply, Request, Target},
 };
 
-use crate::{protocol::response::ApiError, state::ApiState};
+use crate::{protocol::response::ApiError, state::Messaging};
 
 /// Commits a change.
-pub(crate) async fn submit(api: &ApiState, change: Change) -> Result<Changed, ApiError> {
+pub(crate) async fn submit(api: &Messaging, change: Change) -> Result<Changed, ApiError> {
     let (channel, ids) = (change.channel.clone(), change.operation.ids().to_vec());
     let deadline_ms = api.deadline_ms();
     let request = Request::Change(Box::new(change));
@@ -39,7 +39,7 @@ pub(crate) async fn submit(api: &ApiState, change: Change) -> Result<Changed, Ap
 /// Whether one of the IDs is a command message of the channel. Another Raft group stores those, and
 /// does not serve them to clients.
 async fn has_command(
-    api: &ApiState,
+    api: &Messaging,
     channel: &ChannelId,
     ids: Vec<i64>,
     deadline_ms: u64,
@@ -58,13 +58,13 @@ async fn has_command(
 
 /// Whether a request may name a message that its read has found. For a client, a message that it
 /// deleted for itself is missing, and a read returns that as deleted.
-fn is_visible(api: &ApiState, message: &Message) -> bool {
+fn is_visible(api: &Messaging, message: &Message) -> bool {
     !(api.is_client() && message.is_deleted())
 }
 
 /// Runs a query on the channel's leader.
 pub(crate) async fn query(
-    api: &ApiState,
+    api: &Messaging,
     channel: &ChannelId,
     query: Query,
 ) -> Result<Page, ApiError> {

@@ -15,12 +15,12 @@ use jindou_core::{
 use super::{error::from_reply, has_command, input::Scope, is_visible};
 use crate::{
     protocol::{error_code::ErrorCode, response::ApiError},
-    state::ApiState,
+    state::Messaging,
 };
 
 /// Returns the payload to store in place of the submitted one.
 pub(super) async fn moderate(
-    api: &ApiState,
+    api: &Messaging,
     scope: &Scope,
     (id, expected_version): (i64, u64),
     payload: Bytes,
@@ -53,7 +53,7 @@ pub(super) async fn moderate(
 }
 
 /// Rejects a client's reaction that contains a listed word.
-pub(super) fn check_reaction(api: &ApiState, emoji: &str) -> Result<(), ApiError> {
+pub(super) fn check_reaction(api: &Messaging, emoji: &str) -> Result<(), ApiError> {
     let words = api.settings.word_list.as_ref().filter(|_| api.is_client());
     if words.is_some_and(|words| words.matches(emoji)) {
         return Err(rejected(Code::NotAllowSend));
@@ -61,7 +61,7 @@ pub(super) fn check_reaction(api: &ApiState, emoji: &str) -> Result<(), ApiError
     Ok(())
 }
 
-async fn request(api: &ApiState, channel: &ChannelId, request: Request) -> Reply {
+async fn request(api: &Messaging, channel: &ChannelId, request: Request) -> Reply {
     api.node.request(Target::Id(channel.id.clone()), request).await.unpack().0
 }
 
@@ -74,7 +74,7 @@ fn reject_command(payload: &[u8]) -> Result<(), ApiError> {
     if is_command(payload) { Err(rejected(Code::NotAllowSend)) } else { Ok(()) }
 }
 
-async fn find(api: &ApiState, channel: &ChannelId, id: i64) -> Result<SharedMessage, ApiError> {
+async fn find(api: &Messaging, channel: &ChannelId, id: i64) -> Result<SharedMessage, ApiError> {
     let deadline_ms = api.deadline_ms();
     let find = Request::Find { channel: channel.clone(), selectors: vec![MessageSelector::Id(id)] };
     let reply = request(api, channel, find).await;

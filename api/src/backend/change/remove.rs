@@ -15,7 +15,7 @@ use crate::{
     manager::dry_run::dry_run_action,
     protocol::response::{ApiError, ApiResult, json_response, ok},
     request::ApiRequest,
-    state::ApiState,
+    state::Messaging,
 };
 
 channel_body! {
@@ -39,7 +39,7 @@ channel_body! {
 }
 
 /// POST /message/revoke.
-pub(super) async fn revoke(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(super) async fn revoke(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: RevokeBody = parse(req)?;
     let scope = body.scope(api)?;
     let ids = message_ids(&body.message_ids)?;
@@ -48,7 +48,7 @@ pub(super) async fn revoke(api: &ApiState, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /message/delete.
-pub(super) async fn delete(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(super) async fn delete(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: DeleteBody = parse(req)?;
     let (scope, for_all) = (body.scope(api)?, flag("for_all", body.for_all)?);
     let scope = if for_all { scope } else { scope.per_user()? };
@@ -58,7 +58,7 @@ pub(super) async fn delete(api: &ApiState, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /message/offset.
-pub(super) async fn offset(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(super) async fn offset(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: OffsetBody = parse(req)?;
     let scope = body.scope(api)?.per_user()?;
     let (uid, through) = (scope.uid.clone(), positive("message_seq", body.message_seq)?);
@@ -79,7 +79,7 @@ pub(super) struct TrimmedJson<'a> {
 }
 
 /// POST /messages/retention and /manager/messages/retention.
-pub(super) async fn trim(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(super) async fn trim(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: TrimBody = parse_strict(req)?;
     let scope = body.scope(api)?;
     let (through, dry_run) = (positive("through_seq", body.through_seq)?, body.dry_run);

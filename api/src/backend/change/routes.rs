@@ -29,7 +29,7 @@ const fn route(path: &'static str, summary: &'static str) -> RouteSpec {
     post(path, summary).with_error_codes()
 }
 
-routes! { |api, req|
+routes! { messaging |api, req|
     route("/message/update", "Edit a message")
         .with_content_epoch()
         .with_body::<UpdateBody>(example!(

@@ -50,7 +50,7 @@ use crate::{
         types::HttpResponse,
     },
     request::ApiRequest,
-    state::ApiState,
+    state::Messaging,
 };
 
 /// The default number of recent messages per item in syncByChannels.
@@ -101,7 +101,7 @@ struct ItemJson<'a> {
 const ITEM_SIZE: usize = 320;
 
 /// Serializes the items within the response size limit.
-fn list(api: &ApiState, mut items: Vec<ItemJson<'_>>) -> HttpResponse {
+fn list(api: &Messaging, mut items: Vec<ItemJson<'_>>) -> HttpResponse {
     let mut size = items.iter().map(|item| item.recents.size()).sum();
     if size > api.response_size_max() {
         size = truncate_recents(&mut items, api.response_size_max());
@@ -164,7 +164,7 @@ fn item<'a>(
 }
 
 /// POST /conversation/sync.
-pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: SyncBody = req.parse_body()?;
     let uid = validate_uid(api, body.uid)?;
     let recent_count = usize::try_from(body.msg_count).unwrap_or(0);
@@ -214,7 +214,7 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
 }
 
 /// Whether a channel appears in the user's list. For the system account, this depends on a setting.
-pub(super) fn is_listed(api: &ApiState, uid: &str, channel: &ChannelId) -> bool {
+pub(super) fn is_listed(api: &Messaging, uid: &str, channel: &ChannelId) -> bool {
     let is_system = channel.kind == kind::PERSON && display_id(uid, channel) == SYSTEM_UID;
     !is_system || api.settings.system_conversations_on
 }
@@ -257,7 +257,7 @@ fn sort_key((view, summary): (&ConversationView, &Summary)) -> Option<SortKey> {
 
 /// Fetches each view's summary. To an outsider, the channel appears empty.
 async fn fetch_summaries(
-    api: &ApiState,
+    api: &Messaging,
     uid: &Name,
     views: &[ConversationView],
     query: impl Fn(&ConversationView) -> SummaryQuery,
@@ -275,7 +275,7 @@ async fn fetch_summaries(
 /// Fetches summaries and sort keys. If a newest message did not fit in the reply, the keys are
 /// fetched separately.
 async fn fetch_with_sort_keys(
-    api: &ApiState,
+    api: &Messaging,
     uid: &Name,
     views: &[ConversationView],
     count_max: usize,
@@ -295,7 +295,7 @@ async fn fetch_with_sort_keys(
 
 /// Fetches sort keys; `None` for a conversation with nothing to report.
 async fn fetch_sort_keys(
-    api: &ApiState,
+    api: &Messaging,
     uid: &Name,
     views: &[ConversationView],
     deadline_ms: u64,
@@ -321,7 +321,7 @@ fn newest(mut keyed: Vec<(SortKey, ConversationView)>, count_max: usize) -> Vec<
 }
 
 /// The user that the request acts for. Rejects a blank or oversized uid.
-pub(super) fn validate_uid(api: &ApiState, uid: String) -> Result<Name, ApiError> {
+pub(super) fn validate_uid(api: &Messaging, uid: String) -> Result<Name, ApiError> {
     if let Some(uid) = api.client_uid() {
         return Ok(uid.clone());
     }
@@ -333,7 +333,7 @@ pub(super) fn validate_uid(api: &ApiState, uid: String) -> Result<Name, ApiError
 }
 
 pub(super) async fn stored_rows(
-    api: &ApiState,
+    api: &Messaging,
     uid: &Name,
 ) -> Result<Vec<(ChannelId, Conversation)>, ApiError> {
     let request = Request::Conversations { uid: uid.clone() };
@@ -345,7 +345,7 @@ pub(super) async fn stored_rows(
 }
 
 /// The user's visible conversations, excluding command channels.
-async fn rows(api: &ApiState, uid: &Name) -> Result<Vec<ConversationView>, ApiError> {
+async fn rows(api: &Messaging, uid: &Name) -> Result<Vec<ConversationView>, ApiError> {
     let seen = stored_rows(api, uid)
         .await?
         .into_iter()
@@ -394,7 +394,7 @@ struct ChannelJson<'a> {
 
 /// POST /conversation/channels: the stored channel IDs of the user's conversations, including
 /// deleted ones.
-pub(crate) async fn channels(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn channels(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: UidBody = req.parse_body()?;
     let uid = validate_uid(api, body.uid)?;
     let channels = listed(api, &uid).await?;
@@ -406,7 +406,7 @@ pub(crate) async fn channels(api: &ApiState, req: &ApiRequest) -> ApiResult {
 }
 
 /// The channels of the user's newest conversations, up to `conversation.userMaxCount`.
-pub(crate) async fn listed(api: &ApiState, uid: &Name) -> Result<Vec<ChannelId>, ApiError> {
+pub(crate) async fn listed(api: &Messaging, uid: &Name) -> Result<Vec<ChannelId>, ApiError> {
     let deadline_ms = api.deadline_ms();
     let views = rows(api, uid).await?.into_iter().map(|view| (view.channel.clone(), view));
     let mut views = without_outsiders(api, uid, views.collect(), deadline_ms).await?;
@@ -436,7 +436,7 @@ body! {
 
 /// POST /conversation/syncByChannels: one item per requested channel, in request order, even
 /// without a conversation or membership. Includes deleted messages.
-pub(crate) async fn sync_by_channels(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn sync_by_channels(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: ByChannelsBody = req.parse_body()?;
     let uid = validate_uid(api, body.uid)?;
     if body.channels.is_empty() {

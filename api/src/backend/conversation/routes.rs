@@ -15,7 +15,7 @@ use crate::{
 
 const SEEN: &str = r#"{"uid":"u1","channel_id":"g1","channel_type":2,"message_seq":12}"#;
 
-routes! { |api, req|
+routes! { messaging |api, req|
     post(sync::PATH, "Everything that a device lacks of a user's chats")
         .with_error_codes()
         .with_content_epoch()

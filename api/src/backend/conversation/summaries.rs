@@ -14,7 +14,7 @@ use jindou_core::{
     request::{Reply, Request, Selection, Target},
 };
 
-use crate::{backend::message::read::read_as, protocol::response::ApiError, state::ApiState};
+use crate::{backend::message::read::read_as, protocol::response::ApiError, state::Messaging};
 
 /// The maximum number of recent messages per channel.
 const RECENT_COUNT_MAX: usize = 10_000;
@@ -32,7 +32,7 @@ pub(crate) const RECENTS_ERROR: &str = "获取最近消息失败！";
 /// are then added while they fit. Only if the newest messages alone exceed the response limit do
 /// the remaining channels report just their last seq.
 pub(crate) async fn summaries(
-    api: &ApiState,
+    api: &Messaging,
     uid: &Name,
     mut queries: Vec<SummaryQuery>,
     deadline_ms: u64,
@@ -73,7 +73,7 @@ pub(crate) async fn summaries(
 
 /// The summaries of metadata-only queries; `None` where the Raft group did not answer.
 pub(crate) async fn available_summaries(
-    api: &ApiState,
+    api: &Messaging,
     uid: &Name,
     queries: Vec<SummaryQuery>,
     deadline_ms: u64,
@@ -87,7 +87,7 @@ pub(crate) async fn available_summaries(
 /// Drops the items of whose channel the user is an outsider. Only channels whose ID does not decide
 /// that are queried. For a client, leaders decide all, and everyone but a reader is an outsider.
 pub(crate) async fn without_outsiders<T>(
-    api: &ApiState,
+    api: &Messaging,
     uid: &Name,
     items: Vec<(ChannelId, T)>,
     deadline_ms: u64,
@@ -114,7 +114,7 @@ pub(super) fn is_truncated(summary: &Summary, after: u64) -> bool {
 /// Adds older messages that were truncated from replies, while they fit in the response. Stops at
 /// the first failed request.
 async fn add_older(
-    api: &ApiState,
+    api: &Messaging,
     uid: &str,
     queries: &[SummaryQuery],
     summaries: &mut [Summary],
@@ -157,7 +157,7 @@ fn make_room(summaries: &mut [Summary], size_max: usize) -> bool {
 
 /// Fetches cached summaries with one request per leader shard.
 async fn fetch_cached(
-    api: &ApiState,
+    api: &Messaging,
     uid: &Name,
     queries: &[SummaryQuery],
 ) -> Vec<Option<Summary>> {
@@ -205,7 +205,7 @@ async fn fetch_cached(
 /// Runs the queries at the given indexes, with one request per Raft group. After an error, the other
 /// groups' summaries are still set.
 async fn fetch_from_groups(
-    api: &ApiState,
+    api: &Messaging,
     (uid, deadline_ms): (&Name, u64),
     queries: &[SummaryQuery],
     pending: Vec<usize>,

@@ -10,7 +10,7 @@ use jindou_core::{
 };
 
 use super::{ConversationView, fetch_summaries, is_listed};
-use crate::{backend::message::history::may_have_gaps, state::ApiState};
+use crate::{backend::message::history::may_have_gaps, state::Messaging};
 
 /// A conversation's last seq and effective read position. The last message itself may have been
 /// truncated from the reply.
@@ -23,7 +23,7 @@ pub(super) fn last_and_read(uid: &str, row: Conversation, summary: &Summary) -> 
     (last, row.read_position().max(own).max(summary.floor))
 }
 
-impl ApiState {
+impl Messaging {
     /// Implements [`crate::Api::unread_total`].
     pub(crate) async fn unread_total(&self, uid: &Name, new: &Message) -> Option<u64> {
         let is_counted = |id: &ChannelId| id.command_base().is_none() && is_listed(self, uid, id);

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::{ConversationView, fetch_summaries, unread::last_and_read};
 use crate::{
-    backend::ids::display_id, json::to_json, protocol::response::ApiError, state::ApiState,
+    backend::ids::display_id, json::to_json, protocol::response::ApiError, state::Messaging,
 };
 
 /// How long the response waits for the command.
@@ -23,7 +23,7 @@ pub(super) const DELETED: &str = "conversationDeleted";
 
 /// The stored read position.
 pub(super) async fn position(
-    api: &ApiState,
+    api: &Messaging,
     uid: &Name,
     channel: &ChannelId,
     deadline_ms: u64,
@@ -37,7 +37,7 @@ pub(super) async fn position(
 /// Sends the command. The position is stored, so a failure is not reported: devices get the count
 /// with their next sync.
 pub(super) async fn send(
-    api: &ApiState,
+    api: &Messaging,
     uid: &Name,
     channel: ChannelId,
     read_to: u64,

@@ -32,7 +32,7 @@ use crate::{
     json::body,
     protocol::response::{ApiError, ApiResult, json_response, ok, write_result},
     request::ApiRequest,
-    state::ApiState,
+    state::Messaging,
 };
 
 /// Limits per response: the number of commands, and the payload bytes after which it ends.
@@ -61,7 +61,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn of(api: &ApiState, uid: &str, device_id: String) -> Result<Self, ApiError> {
+    fn of(api: &Messaging, uid: &str, device_id: String) -> Result<Self, ApiError> {
         api.settings.check_uid("uid", uid)?;
         api.settings.check_uid("device_id", &device_id)?;
         // A device's own positions would not follow the imported ones.
@@ -73,7 +73,7 @@ impl Reader {
     /// The positions by command channel.
     async fn positions(
         &self,
-        api: &ApiState,
+        api: &Messaging,
     ) -> Result<Vec<(ChannelId, CommandPosition)>, ApiError> {
         let uid = self.uid.clone();
         let request = match self.device_id.clone() {
@@ -100,7 +100,7 @@ impl Reader {
         }
     }
 
-    async fn mark_fetched(&self, api: &ApiState, positions: Vec<(ChannelId, u64)>) -> Reply {
+    async fn mark_fetched(&self, api: &Messaging, positions: Vec<(ChannelId, u64)>) -> Reply {
         let request = match &self.device_id {
             Some(device_id) => self.change(device_id, DeviceAction::MarkFetched { positions }),
             None => Request::MarkFetched { uid: self.uid.clone(), positions },
@@ -108,7 +108,7 @@ impl Reader {
         api.node.request(Target::Id(self.uid.clone()), request).await
     }
 
-    async fn ack_fetched(&self, api: &ApiState) -> Reply {
+    async fn ack_fetched(&self, api: &Messaging) -> Reply {
         let request = match &self.device_id {
             Some(device_id) => self.change(device_id, DeviceAction::AckFetched),
             None => Request::AckFetched { uid: self.uid.clone() },
@@ -117,7 +117,7 @@ impl Reader {
     }
 
     /// Advances a position past expired commands or a gap. If that fails, the next sync reads them again.
-    async fn skip(&self, api: &ApiState, channel: ChannelId, seq: u64) {
+    async fn skip(&self, api: &Messaging, channel: ChannelId, seq: u64) {
         let request = match &self.device_id {
             Some(device_id) => self.change(device_id, DeviceAction::Skip { channel, seq }),
             None => Request::AckCommand { uid: self.uid.clone(), channel, seq },
@@ -132,7 +132,7 @@ impl Reader {
 }
 
 /// POST /message/sync: the oldest commands above the positions, channel by channel.
-pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
     if api.settings.command_sync_off {
         return Ok(json_response::<[MessageJson<'_>; 0]>(&[]));
     }
@@ -178,7 +178,7 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /message/syncack: acknowledges the commands of the last sync. A no-op without one.
-pub(crate) async fn ack(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn ack(api: &Messaging, req: &ApiRequest) -> ApiResult {
     if api.settings.command_sync_off {
         return Ok(ok());
     }
@@ -197,7 +197,7 @@ pub(crate) async fn ack(api: &ApiState, req: &ApiRequest) -> ApiResult {
 /// The rows whose channel has commands past their position, which is raised to the floor and past
 /// a seq gap. Sends one request per Raft group.
 async fn with_pending_commands(
-    api: &ApiState,
+    api: &Messaging,
     reader: &Reader,
     rows: &[(ChannelId, CommandPosition)],
 ) -> Result<Vec<(ChannelId, CommandPosition)>, ApiError> {
@@ -247,7 +247,7 @@ async fn with_pending_commands(
 /// A channel's oldest unacknowledged commands, and the last seq examined. Reads past expired ones,
 /// because clients stop at an empty response without acknowledging it.
 async fn fetch_missing(
-    api: &ApiState,
+    api: &Messaging,
     (reader, channel): (&Reader, &ChannelId),
     mut position: CommandPosition,
     (limit, deadline_ms): (usize, u64),

@@ -25,7 +25,7 @@ use crate::{
         types::HttpResponse,
     },
     request::ApiRequest,
-    state::ApiState,
+    state::Messaging,
 };
 
 /// The maximum number of messages per request.
@@ -67,7 +67,7 @@ pub(super) struct FoundJson<'a> {
 
 /// POST /messages: looks up seqs, then IDs, then client message numbers, each in request order.
 /// Missing messages are omitted. A client message number matches its newest message.
-pub(crate) async fn messages(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn messages(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: MessagesBody = req.parse_body().map_err(ApiError::bad_body)?;
     if is_blank(&body.channel_id) {
         return Err(NO_CHANNEL);
@@ -97,7 +97,7 @@ pub(crate) async fn messages(api: &ApiState, req: &ApiRequest) -> ApiResult {
 }
 
 /// POST /message: looks up by ID, or else by client message number.
-pub(crate) async fn message(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn message(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: MessageBody = req.parse_body().map_err(ApiError::bad_body)?;
     if is_blank(&body.channel_id) {
         return Err(NO_CHANNEL);
@@ -121,7 +121,7 @@ pub(crate) async fn message(api: &ApiState, req: &ApiRequest) -> ApiResult {
 
 /// GET /message/byclientmsgno: the oldest message with that number. As in v2, person channels are
 /// named by stored ID, even with `login_uid`.
-pub(crate) async fn by_client_msg_no(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn by_client_msg_no(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let id = req.query.text("channel_id");
     if is_blank(id) {
         return Err(ApiError::Static("channel_id不能为空"));
@@ -142,13 +142,13 @@ pub(crate) async fn by_client_msg_no(api: &ApiState, req: &ApiRequest) -> ApiRes
     one(api, (uid, &channel), MessageSelector::Oldest(number.into())).await
 }
 
-async fn one(api: &ApiState, view: (&str, &ChannelId), selectors: MessageSelector) -> ApiResult {
+async fn one(api: &Messaging, view: (&str, &ChannelId), selectors: MessageSelector) -> ApiResult {
     let found = find(api, view, vec![selectors]).await?;
     Ok(single(api, view.0, found.first()))
 }
 
 /// The response of a route that returns one message.
-pub(super) fn single(api: &ApiState, reader: &str, found: Option<&SharedMessage>) -> HttpResponse {
+pub(super) fn single(api: &Messaging, reader: &str, found: Option<&SharedMessage>) -> HttpResponse {
     let Some(message) = found else { return status(404) };
     json_response(&MessageJson::new(message).for_peer(api.peer_reader(reader)))
 }
@@ -156,7 +156,7 @@ pub(super) fn single(api: &ApiState, reader: &str, found: Option<&SharedMessage>
 /// The messages that exist, in request order. Replies are limited in size, so the remainder is
 /// requested again.
 pub(crate) async fn find(
-    api: &ApiState,
+    api: &Messaging,
     view: (&str, &ChannelId),
     selectors: Vec<MessageSelector>,
 ) -> Result<Vec<SharedMessage>, ApiError> {

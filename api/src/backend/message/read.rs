@@ -5,14 +5,14 @@ use jindou_core::{
     request::{ReadAs, Reply, Request, Selection, Target, Visibility},
 };
 
-use crate::state::ApiState;
+use crate::state::Messaging;
 
 /// Returns an unpacked reply. An empty `reader` has no floor or deletions.
 ///
 /// A backend's reader is omitted until some channel reports per-user views. That one read is
 /// repeated.
 pub(crate) async fn read_as(
-    api: &ApiState,
+    api: &Messaging,
     (reader, channel): (&str, &ChannelId),
     selection: Selection,
     deadline_ms: Option<u64>,

@@ -19,7 +19,7 @@ use crate::{
 
 const EVENT_SYNC: &str = r#"{"channel_id":"g1","channel_type":2,"client_msg_no":"c1","limit":200}"#;
 
-routes! { |api, req|
+routes! { messaging |api, req|
     post("/message/send", "Send a message")
         .with_body::<SendBody>(
             r#"{"header":{"red_dot":1},"from_uid":"u1","channel_id":"u2","channel_type":1,

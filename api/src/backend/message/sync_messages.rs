@@ -29,7 +29,7 @@ use crate::{
     json::body,
     protocol::response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response},
     request::ApiRequest,
-    state::ApiState,
+    state::Messaging,
 };
 
 /// The number of channels read concurrently. Each may return 16 MiB.
@@ -60,7 +60,7 @@ pub(crate) struct ChannelJson<'a> {
 }
 
 /// POST /conversation/syncMessages: the newest messages, newest first, or the oldest ones.
-pub(crate) async fn sync_messages(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn sync_messages(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: SyncMessagesBody = req.parse_body().map_err(ApiError::bad_body)?;
     if body.channels.len() > CHANNEL_COUNT_MAX {
         return Err(ApiError::TooMany { what: "channel", max: CHANNEL_COUNT_MAX });
@@ -130,7 +130,7 @@ pub(crate) async fn sync_messages(api: &ApiState, req: &ApiRequest) -> ApiResult
 
 /// The oldest messages of each channel from its seq, up to the response size limit.
 async fn oldest_of(
-    api: &ApiState,
+    api: &Messaging,
     uid: &str,
     channels: &BTreeMap<ChannelId, u64>,
     count_max: usize,

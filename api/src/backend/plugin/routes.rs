@@ -78,7 +78,7 @@ routes! { |api, req|
         .with_content_epoch()
         .with_body::<SearchBody>(search::EXAMPLE)
         .requires(&["uid"])
-        .returns::<SearchResponse>("searchMessages") => search::search(api, req, None).await,
+        .returns::<SearchResponse>("searchMessages") => search::search_or_forward(api, req).await,
     // Plugin behaviour is opaque, so every method but GET counts as a write.
     RouteSpec::new(Verb::Any, Both, WriteOrAnonymous("pluginCall"), "/plugins/{plugin}/", CALL)
         .with("plugin=p1")

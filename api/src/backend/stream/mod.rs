@@ -33,7 +33,7 @@ use crate::{
         response::{ApiError, ApiResult, ok_data},
     },
     request::ApiRequest,
-    state::ApiState,
+    state::Messaging,
 };
 
 pub(crate) use self::json::Detail;
@@ -80,7 +80,7 @@ pub(crate) struct AppendedJson<'a> {
 }
 
 /// POST /message/event. Responds once the event is committed and applied.
-pub(crate) async fn event(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn event(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: EventBody = req.parse_body()?;
     check_event(api, &body)?;
     let from = sender(api, &body).await?;
@@ -113,7 +113,7 @@ pub(crate) async fn event(api: &ApiState, req: &ApiRequest) -> ApiResult {
 }
 
 /// Runs v2's validation in its documented order, then checks size limits.
-fn check_event(api: &ApiState, body: &EventBody) -> Result<(), ApiError> {
+fn check_event(api: &Messaging, body: &EventBody) -> Result<(), ApiError> {
     if is_blank(&body.channel_id) {
         return Err(NO_CHANNEL);
     }
@@ -141,7 +141,7 @@ fn check_event(api: &ApiState, body: &EventBody) -> Result<(), ApiError> {
 
 /// The event's sender; `None` if the body omits it and the channel ID does not depend on it. For
 /// two-party channels, it comes from the claim on the client message number.
-async fn sender(api: &ApiState, body: &EventBody) -> Result<Option<Name>, ApiError> {
+async fn sender(api: &Messaging, body: &EventBody) -> Result<Option<Name>, ApiError> {
     if !is_blank(&body.from_uid) {
         return Ok(Some(body.from_uid.as_str().into()));
     }
@@ -255,7 +255,7 @@ fn parse_u8(digits: &str) -> u8 {
 
 /// Appends through the channel's Raft group. A stream's first event also claims its client message
 /// number.
-async fn append(api: &ApiState, event: StreamEvent) -> Result<Reply, ApiError> {
+async fn append(api: &Messaging, event: StreamEvent) -> Result<Reply, ApiError> {
     let send = |event: StreamEvent| {
         let target = Target::Id(event.stream.channel.id.clone());
         api.node.request(target, Request::StreamEvent(Box::new(event)))
@@ -274,7 +274,7 @@ async fn append(api: &ApiState, event: StreamEvent) -> Result<Reply, ApiError> {
 
 /// Claims a client message number for a channel and returns the resulting claim.
 pub(crate) async fn claim(
-    api: &ApiState,
+    api: &Messaging,
     client_msg_no: &Name,
     channel: &ChannelId,
     from: &Name,
@@ -322,7 +322,7 @@ pub(crate) struct SubstreamsJson<'a> {
 
 /// POST /message/eventsync: the last stored event of each substream, by seq. Unlike in v2, hidden
 /// ones do not count against the limit.
-pub(crate) async fn event_sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn event_sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: EventSyncBody = req.parse_body()?;
     if is_blank(&body.channel_id) {
         return Err(NO_CHANNEL);
@@ -388,7 +388,7 @@ fn synced_channel(body: &EventSyncBody) -> ChannelId {
 
 /// Whether the stream extends a message that is below the reader's floor, or deleted for them.
 async fn is_hidden(
-    api: &ApiState,
+    api: &Messaging,
     reader: &str,
     key: &StreamKey,
     head: &StreamHead,

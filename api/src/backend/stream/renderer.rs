@@ -22,7 +22,7 @@ use crate::{
     },
     json::Verbatim,
     protocol::response::ApiError,
-    state::ApiState,
+    state::Messaging,
 };
 
 /// The stream bytes per response. Beyond this, messages omit snapshots and text, and
@@ -41,7 +41,7 @@ pub(crate) struct MessageRenderer {
 impl MessageRenderer {
     /// Reads the streams of those messages that may have one.
     pub(crate) async fn load<'a>(
-        api: &ApiState,
+        api: &Messaging,
         messages: impl IntoIterator<Item = &'a SharedMessage>,
     ) -> Result<Self, ApiError> {
         let mut by_raft_group: BTreeMap<RaftGroupId, Vec<StreamKey>> = BTreeMap::new();
@@ -71,7 +71,7 @@ impl MessageRenderer {
     }
 
     /// Applies the setting `peerChannelIdOn`.
-    pub(crate) fn for_reader(self, api: &ApiState, reader: &str) -> Self {
+    pub(crate) fn for_reader(self, api: &Messaging, reader: &str) -> Self {
         Self { reader: api.peer_reader(reader).into(), ..self }
     }
 
@@ -169,7 +169,7 @@ pub(super) fn clear_contents(substream: &mut SubstreamView) {
 
 /// Reads streams from one Raft group, dropping contents beyond the size limit.
 pub(super) async fn read_all(
-    api: &ApiState,
+    api: &Messaging,
     raft_group: RaftGroupId,
     mut keys: Vec<StreamKey>,
 ) -> Result<Vec<(StreamKey, StreamView)>, ApiError> {

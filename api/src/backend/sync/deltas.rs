@@ -34,7 +34,7 @@ use crate::{
         response::{ApiError, ApiResult},
         types::HttpResponse,
     },
-    state::ApiState,
+    state::Messaging,
 };
 
 /// The Raft groups that are read at a time.
@@ -88,7 +88,7 @@ struct ContentJson<'a> {
 }
 
 pub(super) struct Response<'a> {
-    api: &'a ApiState,
+    api: &'a Messaging,
     uid: &'a Name,
     epoch: u64,
     /// Each chat's timestamp and JSON.
@@ -102,7 +102,7 @@ pub(super) struct Response<'a> {
 }
 
 impl<'a> Response<'a> {
-    pub(super) fn new(api: &'a ApiState, uid: &'a Name, epoch: u64) -> Self {
+    pub(super) fn new(api: &'a Messaging, uid: &'a Name, epoch: u64) -> Self {
         let (chats, new_cursors, size, has_more) = Default::default();
         Self { api, uid, epoch, chats, new_cursors, size, has_more }
     }

@@ -13,7 +13,7 @@ use crate::{
         message::object::MessageJson,
     },
     protocol::response::ApiError,
-    state::ApiState,
+    state::Messaging,
 };
 
 #[derive(Serialize, JsonSchema)]
@@ -41,7 +41,7 @@ impl<'a> MessageJson<'a> {
 
 /// The details of the first of these messages, up to half of the response's size limit.
 pub(crate) async fn fetch(
-    api: &ApiState,
+    api: &Messaging,
     (reader, channel): (&str, &ChannelId),
     seqs: &[u64],
 ) -> Result<Vec<Details>, ApiError> {

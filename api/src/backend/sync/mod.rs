@@ -24,17 +24,17 @@ use self::deltas::{Response, State};
 use super::{
     change::{
         error::{invalid, unavailable},
-        input::{channel, parse},
+        input::parse,
     },
     conversation::{self, CHANNEL_COUNT_MAX, summaries::available_summaries},
-    ids::{display_id, read_channel},
+    ids::{display_id, is_blank, read_channel},
 };
 use crate::{
     client::{gate::Grant, routes::Rule},
     json::body,
     protocol::response::{ApiError, ApiResult},
     request::ApiRequest,
-    state::ApiState,
+    state::Messaging,
 };
 
 pub(crate) const PATH: &str = "/sync";
@@ -92,7 +92,11 @@ pub(crate) fn decode_cursor(text: &str, scope: (u64, &str, &ChannelId)) -> Optio
     SyncCursor::from_bytes(&BASE64_URL_SAFE_NO_PAD.decode(text).ok()?, scope)
 }
 
-pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
+fn is_valid(api: &Messaging, id: &str, kind: u8) -> bool {
+    kind != 0 && !is_blank(id) && api.settings.check_channel(id, kind).is_ok()
+}
+
+pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let SyncChatsBody { uid, chats: named, msg_count, named_only } = parse(req)?;
     let uid = conversation::validate_uid(api, uid).map_err(invalid)?;
     if named.len() > CHANNEL_COUNT_MAX {
@@ -112,12 +116,12 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let (response, mut differing) = (Response::new(api, &uid, epoch), Vec::new());
     let mut chats = HashMap::with_capacity(named.len());
     for (count, CachedChat { channel_id, channel_type, cursor }) in (1..).zip(named) {
+        let id = read_channel(&uid, &channel_id, channel_type);
         // An error would block every later sync of a device that has cached this ID.
-        if api.settings.check_channel(&channel_id, channel_type).is_err() {
-            response.push(&read_channel(&uid, &channel_id, channel_type), State::Gone);
+        if !is_valid(api, &channel_id, channel_type) {
+            response.push(&id, State::Gone);
             continue;
         }
-        let id = channel(api, &uid, &channel_id, channel_type)?;
         let cursor = decode_cursor(&cursor, (epoch, &uid, &id));
         chats.insert(id, Chat { is_named: true, cursor, ..Chat::default() });
         if count % CHATS_PER_TURN == 0 {
@@ -138,7 +142,7 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
 
 /// Adds the user's conversations to the named chats, and fetches the summaries.
 async fn summarize(
-    api: &ApiState,
+    api: &Messaging,
     uid: &Name,
     mut chats: HashMap<ChannelId, Chat>,
     named_only: bool,
@@ -148,7 +152,7 @@ async fn summarize(
         id.command_base().is_none()
             && !row.is_hidden()
             && conversation::is_listed(api, uid, id)
-            && api.settings.check_channel(display_id(uid, id), id.kind).is_ok()
+            && is_valid(api, display_id(uid, id), id.kind)
     };
     let count_max = api.settings.conversation_count_max;
     // Only the newest chats are listed, so even one chat's state depends on all others.

@@ -31,7 +31,7 @@ use crate::{
     },
     pause::Pause,
     protocol::response::ApiError,
-    state::ApiState,
+    state::{ApiState, Messaging},
 };
 
 /// Scanning pauses while this many channels are queued.
@@ -82,7 +82,7 @@ pub(super) struct Sweeper {
     reported: u64,
 }
 
-impl ApiState {
+impl Messaging {
     /// Deletes a channel's trimmed rows, and those up to `through` that its policy has made due,
     /// without waiting for the next scan.
     pub(crate) fn sweep_soon(&self, channel: ChannelId, through: u64) {

@@ -234,7 +234,7 @@ fn hidden_messages_are_limited_above_the_floor() {
     assert_eq!(store.run_all(&changes), [EXHAUSTED, DONE, DONE, DONE, EXHAUSTED, DONE]);
     assert_eq!(hidden_seqs(&store, &store.id(), "b", 10_000..=u64::MAX), Ok(vec![10_000, 10_002]));
     store.erase("b", true);
-    assert_eq!(store.tags(), "Mhux");
+    assert_eq!(store.tags(), "Mhsux");
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn receipts_publish_the_newest_messages_and_store_nothing_per_member() {
     let items = store.sync_extras("a", &mut 0, 200);
     let counts = items.iter().map(|item| (item.seq, item.read_count, item.unread_count));
     assert!(counts.eq((41..=140).map(|seq| (seq, 1, 1_999))));
-    assert_eq!(store.tags().len(), 3 + 2 * RECEIPT_MESSAGES_MAX);
+    assert_eq!(store.tags().len(), 4 + 2 * RECEIPT_MESSAGES_MAX);
 
     store.members.push("one more".into());
     assert_eq!(store.run("7", mark_read(150)), EXHAUSTED);
@@ -269,7 +269,7 @@ fn receipts_publish_each_named_message_once_per_reader() {
         assert!(store.plan(&screens).unwrap().patch.is_none(), "a retry wrote rows");
     }
     store.erase("b", true);
-    assert_eq!(store.tags().matches('s').count(), 1);
+    assert_eq!(store.tags().matches('s').count(), 2, "the other reader's and the channel's");
 }
 
 #[test]

@@ -66,7 +66,11 @@ pub(super) fn fold_chars(text: &str) -> impl Iterator<Item = char> {
     };
     // ´ is typed as an apostrophe, but decomposes to a space and an accent.
     let chars = text.chars().map(|c| if c == '´' { '\'' } else { c });
-    chars.nfkd().filter(is_kept).default_case_fold().map(plain_form).nfc()
+    let decomposed = chars.flat_map(|c| {
+        let kept = is_hangul_letter(c).then_some(c);
+        kept.into_iter().chain(Some(c).xor(kept).into_iter().nfkd())
+    });
+    decomposed.nfd().filter(is_kept).default_case_fold().map(plain_form).nfc()
 }
 
 /// What a character is to its segment.
@@ -96,9 +100,15 @@ impl Role {
     }
 }
 
-/// ASCII, Han, kana and Hangul syllables.
+/// ASCII, Han, kana and Hangul.
 fn is_common(c: char) -> bool {
     matches!(c, '\0'..='\x7f' | '\u{4e00}'..='\u{9fff}' | 'ぁ'..='ゖ' | 'ァ'..='ヺ' | '가'..='힣')
+        || is_hangul_letter(c)
+}
+
+/// A letter that stands alone, as in ㅋㅋㅠㅠ. Normalization would join such letters into syllables.
+fn is_hangul_letter(c: char) -> bool {
+    matches!(c, 'ㄱ'..='ㅣ')
 }
 
 /// Whether a character is normalized and never combines with those before it.

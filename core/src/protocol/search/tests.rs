@@ -39,6 +39,8 @@ fn terms_match_as_normalized_substrings() {
         ("café", "CAFE\u{301}!", Some("<mark>CAFE\u{301}</mark>!")),
         ("cafe", "cafés", Some("<mark>café</mark>s")),
         ("STRASSE", "Hauptstraße 5", Some("Haupt<mark>straße</mark> 5")),
+        ("ㅋㅋ", "ㅋㅋㅠㅠ", Some("<mark>ㅋㅋ</mark>ㅠㅠ")),
+        ("큐", "ㅋㅠ", None),
         ("as", "Maße", Some("M<mark>aß</mark>e")),
         ("ab", "\u{200b}a\u{ad}b c", Some("\u{200b}<mark>a\u{ad}b</mark> c")),
         ("❤ 👍", "❤\u{fe0f} 👍🏽", Some("<mark>❤\u{fe0f}</mark> <mark>👍🏽</mark>")),

@@ -124,7 +124,7 @@ fn commands_reach_their_audience_once() {
         (pin(id, true), Some("syncPinnedMessage"), false),
         (Operation::Delete { ids: vec![id], for_all: false }, Some("syncMessageExtra"), true),
         (Operation::Delete { ids: vec![id], for_all: true }, Some("syncMessageExtra"), false),
-        (Operation::Clear { through: 2 }, None, true),
+        (Operation::Clear { through: 2 }, Some("syncMessageExtra"), true),
         (Operation::Clear { through: 3 }, Some("messageEerase"), true),
         (trim(2), None, false),
         (trim(3), Some("messageEerase"), false),

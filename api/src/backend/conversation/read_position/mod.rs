@@ -15,7 +15,7 @@ use crate::{
     json::body,
     protocol::response::{ApiError, ApiResult, ok, write_result},
     request::ApiRequest,
-    state::ApiState,
+    state::Messaging,
 };
 
 body! {
@@ -39,7 +39,7 @@ struct PositionRequest {
 }
 
 impl PositionRequest {
-    fn read(api: &ApiState, req: &ApiRequest, no_uid: &'static str) -> Result<Self, ApiError> {
+    fn read(api: &Messaging, req: &ApiRequest, no_uid: &'static str) -> Result<Self, ApiError> {
         let body: ReadBody = req.parse_body()?;
         let uid = api.acting_uid(&body.uid);
         if uid.is_empty() {
@@ -63,7 +63,7 @@ impl PositionRequest {
 }
 
 /// POST /conversations/clearUnread: marks all messages as read, or those up to `message_seq`.
-pub(crate) async fn clear_unread(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn clear_unread(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let conversation = PositionRequest::read(api, req, "uid cannot be empty")?;
     let deadline_ms = api.deadline_ms();
     let (last, _) = last_seq_and_gaps(api, &conversation, deadline_ms).await?;
@@ -73,7 +73,7 @@ pub(crate) async fn clear_unread(api: &ApiState, req: &ApiRequest) -> ApiResult 
 
 /// POST /conversations/setUnread: of the messages up to `message_seq`, marks all but the last
 /// `unread` as read.
-pub(crate) async fn set_unread(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn set_unread(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let conversation = PositionRequest::read(api, req, "UID cannot be empty")?;
     let deadline_ms = api.deadline_ms();
     let (last, gaps) = last_seq_and_gaps(api, &conversation, deadline_ms).await?;
@@ -85,7 +85,7 @@ pub(crate) async fn set_unread(api: &ApiState, req: &ApiRequest) -> ApiResult {
 /// To an outsider the channel appears empty, so that the request changes nothing. A client is
 /// denied instead.
 async fn last_seq_and_gaps(
-    api: &ApiState,
+    api: &Messaging,
     PositionRequest { uid, channel, .. }: &PositionRequest,
     deadline_ms: u64,
 ) -> Result<(u64, SeqGaps), ApiError> {
@@ -110,7 +110,7 @@ fn read_position(last: u64, unread: i64) -> u64 {
 
 /// Advances the read position. Seq 0 is a no-op and creates no row.
 async fn read_to(
-    api: &ApiState,
+    api: &Messaging,
     conversation: PositionRequest,
     seq: u64,
     deadline_ms: u64,
@@ -130,7 +130,7 @@ async fn read_to(
 }
 
 /// POST /conversations/delete: hides all current messages, or those up to `message_seq`.
-pub(crate) async fn delete(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn delete(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let conversation = PositionRequest::read(api, req, "Uid cannot be empty")?;
     let deadline_ms = api.deadline_ms();
     let (last, _) = last_seq_and_gaps(api, &conversation, deadline_ms).await?;

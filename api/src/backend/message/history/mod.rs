@@ -26,7 +26,7 @@ use crate::{
         types::HttpResponse,
     },
     request::ApiRequest,
-    state::ApiState,
+    state::Messaging,
 };
 
 /// The maximum page size. It also applies to requests without a limit, which then report `more`.
@@ -99,7 +99,7 @@ impl Page {
     /// The details of each message. Like [`Self::shorten`], it drops the messages that do not fit.
     async fn details(
         &mut self,
-        api: &ApiState,
+        api: &Messaging,
         view: (&str, &ChannelId),
         from_start: bool,
     ) -> Result<Vec<Details>, ApiError> {
@@ -146,7 +146,7 @@ pub(super) struct PageJson {
 const BYTES_PER_TURN: usize = 128 << 10;
 
 /// POST /channel/messagesync.
-pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: SyncBody = req.parse_body()?;
     if is_blank(&body.channel_id) {
         return Err(ApiError::Static("channel_id不能为空！"));
@@ -205,7 +205,7 @@ pub(crate) async fn sync(api: &ApiState, req: &ApiRequest) -> ApiResult {
 }
 
 /// Reads a window of a channel for a reader.
-async fn page(api: &ApiState, view: (&str, &ChannelId), window: Window) -> Result<Page, ApiError> {
+async fn page(api: &Messaging, view: (&str, &ChannelId), window: Window) -> Result<Page, ApiError> {
     let (found, Visibility { floor, needs_reader }) = messages(api, view, window).await?;
     let may_be_truncated = || {
         // The limit counted the stored payloads of hidden and expired messages.
@@ -236,7 +236,7 @@ async fn page(api: &ApiState, view: (&str, &ChannelId), window: Window) -> Resul
 }
 
 async fn messages(
-    api: &ApiState,
+    api: &Messaging,
     view: (&str, &ChannelId),
     window: Window,
 ) -> Result<(Vec<SharedMessage>, Visibility), ApiError> {
@@ -248,14 +248,14 @@ async fn messages(
 }
 
 /// Whether the cluster has lost history, so that channels skip seqs (G2).
-pub(crate) fn may_have_gaps(api: &ApiState) -> bool {
+pub(crate) fn may_have_gaps(api: &Messaging) -> bool {
     seq_offset(api.node.content_epoch()) > 0
 }
 
 /// A channel's last seq, or 0 if it is empty. Completes by `deadline_ms`, like
 /// [`Node::request_until`].
 pub(crate) async fn last_seq(
-    api: &ApiState,
+    api: &Messaging,
     channel: ChannelId,
     deadline_ms: u64,
 ) -> Result<u64, ApiError> {
@@ -267,7 +267,7 @@ pub(crate) async fn last_seq(
 /// The channel in the query. With `takes_stored`, a person channel may also be named by its stored
 /// ID.
 fn channel_from_query(
-    api: &ApiState,
+    api: &Messaging,
     req: &ApiRequest,
     takes_stored: bool,
 ) -> Result<ChannelId, ApiError> {
@@ -296,14 +296,14 @@ pub(super) struct SeqJson {
 }
 
 /// GET /channel/max_message_seq: 0 for a channel that never had a message.
-pub(crate) async fn max_message_seq(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn max_message_seq(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let channel = channel_from_query(api, req, true)?;
     let message_seq = last_seq(api, channel, api.deadline_ms()).await?;
     Ok(json_response(&SeqJson { message_seq }))
 }
 
 /// GET /channel/last_message.
-pub(crate) async fn last_message(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn last_message(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let channel = channel_from_query(api, req, false)?;
     let newest = Window { first: 1, last: u64::MAX, count_max: 1, from_start: false };
     let reader = req.query.text("login_uid");

@@ -33,7 +33,7 @@ use crate::{
         ApiError, ApiResult, RETRY_SECONDS, Rejection, json_response, ok, ok_data,
     },
     request::ApiRequest,
-    state::ApiState,
+    state::Messaging,
 };
 
 /// The number of a batch's messages in flight at once.
@@ -105,7 +105,7 @@ const LIST_IGNORES_FIELDS: &str =
 const SETTING_IGNORED: &str = "an HTTP send ignores all bits of setting except receipt (0x80)";
 
 /// The only bit of `setting` that a backend can set.
-fn receipt_bit(api: &ApiState, bits: u8) -> u8 {
+fn receipt_bit(api: &Messaging, bits: u8) -> u8 {
     // TangSengDaoDao sets 0x40, which the protocol does not define, in every command.
     if bits & (setting::SIGNAL | setting::TOPIC | setting::STREAM) != 0 {
         api.warn_rate_limited(SETTING_IGNORED);
@@ -116,7 +116,7 @@ fn receipt_bit(api: &ApiState, bits: u8) -> u8 {
 /// POST /message/send: sends to a channel, or a command to a list of uids. Responds once the
 /// message is committed and applied. As in v2, only plugins learn that a channel rule rejected it;
 /// other callers get its ID.
-pub(crate) async fn send(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn send(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: SendBody = req.parse_body()?;
     if body.payload.is_empty() {
         return Err(NO_PAYLOAD);
@@ -184,7 +184,7 @@ pub(crate) async fn send(api: &ApiState, req: &ApiRequest) -> ApiResult {
 /// Stream messages are deduplicated by client message number alone (G4). Reports an error if the
 /// number was reused with a different payload, which is not stored.
 async fn check_stream_payload(
-    api: &ApiState,
+    api: &Messaging,
     (channel, payload): (ChannelId, Bytes),
     seq: u64,
 ) -> Result<(), ApiError> {
@@ -201,7 +201,7 @@ async fn check_stream_payload(
 }
 
 /// A command to a list of uids: stored in a channel named after the list, or pushed only.
-async fn send_to_list(api: &ApiState, req: &ApiRequest, body: &SendBody, from: &str) -> ApiResult {
+async fn send_to_list(api: &Messaging, req: &ApiRequest, body: &SendBody, from: &str) -> ApiResult {
     api.settings.check_uids("subscriber", &body.subscribers)?;
     let mut seen = BTreeSet::new();
     let mut recipients = without_blanks(&body.subscribers);
@@ -235,12 +235,12 @@ async fn send_to_list(api: &ApiState, req: &ApiRequest, body: &SendBody, from: &
 }
 
 /// The default client message number: 32 random hex digits and a 0.
-fn generate_client_msg_no(api: &ApiState) -> Name {
+fn generate_client_msg_no(api: &Messaging) -> Name {
     format!("{:032x}0", api.node.random()).into()
 }
 
 /// Rejects a message that would not fit in a RECV frame.
-fn check_sizes(api: &ApiState, send: &ApiSend) -> Result<(), ApiError> {
+fn check_sizes(api: &Messaging, send: &ApiSend) -> Result<(), ApiError> {
     check_size("client_msg_no", &send.client_msg_no, STRING_SIZE_MAX)?;
     let head = RecvHead {
         from_uid: &send.from,
@@ -263,7 +263,7 @@ fn queued_size(send: &ApiSend) -> usize {
 
 /// Submits a send and returns its ID (even if rejected), its seq if stored, and its reason code.
 /// Fails if the node could not process it.
-async fn submit(api: &ApiState, send: ApiSend) -> Result<(i64, u64, Code), ApiError> {
+async fn submit(api: &Messaging, send: ApiSend) -> Result<(i64, u64, Code), ApiError> {
     let target = Target::Id(send.channel.id.clone());
     let sender = send.from.clone();
     let reply = api.node.request(target, Request::Send(Box::new(send))).await;
@@ -304,7 +304,7 @@ pub(super) struct BatchJson<'a> {
 
 /// POST /message/sendbatch: one person message per non-blank uid. The whole request is rejected
 /// only if flow control rejected every message.
-pub(crate) async fn send_batch(api: &ApiState, req: &ApiRequest) -> ApiResult {
+pub(crate) async fn send_batch(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: &SendBatchBody = &req.parse_body()?;
     if is_blank(&body.from_uid) {
         return Err(ApiError::Static("from_uid不能为空！"));
@@ -347,7 +347,7 @@ pub(crate) async fn send_batch(api: &ApiState, req: &ApiRequest) -> ApiResult {
 }
 
 async fn send_to_person(
-    api: &ApiState,
+    api: &Messaging,
     req: &ApiRequest,
     body: &SendBatchBody,
     uid: &str,
