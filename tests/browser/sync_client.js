@@ -12,6 +12,7 @@ let sync;
 let state = Number(seed);
 const random = (limit) => (state = (state * 48271) % 2147483647) % limit;
 const pick = (list) => list[random(list.length)];
+const sleep = (ms) => new Promise((wake) => setTimeout(wake, ms));
 const numbered = (length) => Array.from({ length }, (_, n) => `message ${n}`);
 
 /** Lets each device observe its requests and drop incoming packets. */
@@ -32,6 +33,10 @@ globalThis.WebSocket = class extends WebSocket {
 
 class Device {
   requests = [];
+  /** The bodies of `/sync`, and a response that replaces the server's. */
+  syncs = [];
+  fakeSync;
+  received = [];
   drops = () => false;
   delays = new Map();
 
@@ -39,6 +44,8 @@ class Device {
     const headers = { Authorization: 'Bearer secret', 'X-WK-Uid': uid, 'X-WK-Device-Flag': '1' };
     const api = async (path, body, signal) => {
       this.requests.push(path);
+      if (path === '/sync') this.syncs.push(body);
+      if (path === '/sync' && this.fakeSync) return Response.json(this.fakeSync);
       const delay = this.delays.get(path);
       this.delays.delete(path);
       const response = await fetch(clientApi + path, { method: 'POST', headers, body: JSON.stringify(body), signal });
@@ -48,7 +55,7 @@ class Device {
     this.uid = uid;
     this.client = new sync.SyncClient({
       uid, token: 'secret', deviceFlag: 1, ws: `${ws}/?device=${devices.push(this) - 1}`, api, saved,
-      onChange() {}, onEnd: (reason) => (this.endReason = reason),
+      onChange() {}, onMessage: (recv) => this.received.push(sync.payloadOf(recv).content), onEnd: (reason) => (this.endReason = reason),
     });
   }
 
@@ -76,6 +83,10 @@ class Device {
 
   reads(channel, texts) {
     return holds(`${this.uid} reads ${channel.channel_id}`, () => assert.deepEqual(this.texts(channel), texts));
+  }
+
+  receives(text) {
+    return holds(`${this.uid} receives ${text}`, () => assert.ok(this.received.includes(text)));
   }
 
   /** Holds the route's next response back. Resolves, once it has arrived, to the function that releases it. */
@@ -114,9 +125,9 @@ class Device {
 const send = (channel, text, fields) => insist('/message/send', { ...channel, from_uid: 'ann', client_msg_no: randomUUID(), payload: payload(text), ...fields });
 const history = async (channel) => (await insist('/channel/messagesync', { ...channel, login_uid: 'auditor', limit: 10_000 })).messages;
 
-async function group(channel_id, texts = []) {
+async function group(channel_id, texts = [], subscribers = USERS) {
   const channel = { channel_id, channel_type: 2 };
-  await insist('/channel', { ...channel, subscribers: USERS });
+  await insist('/channel', { ...channel, subscribers });
   for (const text of texts) await send(channel, text);
   return channel;
 }
@@ -133,7 +144,7 @@ async function paging() {
   const release = await page;
   await recall(channel, 5);
   // This sync must wait for the page, so only a timeout can end the race.
-  await Promise.race([bob.client.sync(), new Promise((wake) => setTimeout(wake, 1000))]);
+  await Promise.race([bob.client.sync(), sleep(1000)]);
   release();
   await bob.reads(channel, numbered(60).with(5, 'recalled'));
   assert.ok(!sync.hasOlder(bob.chat(channel)));
@@ -228,6 +239,176 @@ async function outbox() {
   say('held: a rejected message blocks nothing, and can be retried');
 }
 
+async function invalidChannels(user) {
+  const channels = [['', 1], [' \u0085', 2], ['\ud800', 2], [7, 2], ['g', 0], ['g', 256], ['g', 1.5], ['g', '2']];
+  for (const [channel_id, channel_type] of channels) {
+    await user.client.sync({ channel_id, channel_type });
+    user.client.send({ channel_id, channel_type }, {});
+  }
+  await user.client.sync();
+  assert.deepEqual([user.client.error, user.client.chats.size], [undefined, 0]);
+  assert.deepEqual(user.client.outbox.map((item) => `${item.state} ${item.reason}`), channels.map(() => 'failed 16'));
+  say('held: an invalid channel is not cached');
+}
+
+/** Sends a stream to `address`, and expects it, its delta and its recall in `chat`. */
+async function follows(user, chat, address) {
+  const stream = { ...chat, from_uid: 'ann', client_msg_no: randomUUID(), ...address };
+  await send(stream, 'start', { ...stream, is_stream: 1 });
+  await user.reads(chat, ['start']);
+  await user.receives('start');
+  // Each push must have an effect of its own: a hidden chat is also synced by a timer.
+  const delta = user.lose(({ params }) => params?.type === 'stream.delta');
+  await insist('/message/event', { ...stream, event_id: '1', event_type: 'stream.delta', payload: { kind: 'text', delta: 'text' } });
+  user.deliver(await delta);
+  assert.deepEqual(user.texts(chat), ['text']);
+  const updated = user.lose(({ params }) => params?.type === 'message_updated');
+  await insist('/message/revoke', { ...chat, login_uid: user.uid, message_ids: [user.chat(chat).messages[0].message_idstr] });
+  user.deliver(await updated);
+  await user.client.inOrder(async () => assert.deepEqual(user.texts(chat), ['recalled']));
+}
+
+async function agents(user) {
+  const [bot, own, answers] = ['bot', `${user.uid}@bot`, `bot@${user.uid}`].map((channel_id) => ({ channel_id, channel_type: 11 }));
+  const lost = user.lose(({ result }) => result?.messageSeq);
+  [bot, own, answers].forEach((channel, n) => user.client.send(channel, { content: `message ${n}` }));
+  await lost;
+  user.client.reconnect();
+  await user.reads(own, numbered(3));
+  assert.deepEqual([user.client.outbox, user.requests.filter((method) => method === 'send').length], [[], 3]);
+  await follows(user, answers, { channel_id: user.uid, from_uid: 'bot' });
+  say('held: both directions of an agent chat');
+}
+
+async function systemAccount(user) {
+  await follows(user, { channel_id: '____system', channel_type: 1 }, { channel_id: user.uid, from_uid: '' });
+  assert.equal(user.client.chats.size, 1);
+  say('held: direct messages from the system account');
+}
+
+async function otherTypes(user) {
+  const { uid } = user;
+  for (const channel_type of [3, 6, 7, 8, 9, 10, 255]) {
+    const channel = { channel_id: { 3: `${uid}|desk`, 10: uid }[channel_type] ?? 'other', channel_type };
+    if (channel_type === 8) await insist('/tmpchannel/subscriber_set', { ...channel, uids: [uid] });
+    else await insist('/channel', { ...channel, subscribers: [channel.channel_id === 'other' ? uid : 'clerk'] });
+    await follows(user, channel);
+  }
+  const [left, late] = [await group('left', [], [uid]), user.lose(({ params }) => params?.channelId === 'left')];
+  await send(left, 'goodbye');
+  await insist('/channel/subscriber_remove', { ...left, subscribers: [uid] });
+  user.deliver(await late);
+  await user.sync();
+  assert.equal(user.chat(left), undefined);
+  await user.receives('goodbye');
+  say('held: messages of other types, and of an unreadable chat');
+}
+
+/** Repeats `push` for longer than five unthrottled syncs take, and allows one sync per 3 s. */
+async function isThrottled(user, push) {
+  await user.sync();
+  const [start, before] = [Date.now(), user.syncs.length];
+  for (let n = 0; n < 12; n += 1) await Promise.all([push(n), sleep(100)]);
+  const count = user.syncs.length - before;
+  assert.ok(count <= 1 + (Date.now() - start) / 3000, `${count} syncs`);
+  return count;
+}
+
+async function commands(user) {
+  const channel = await group('commands', [], [user.uid]);
+  const command = (type) => async (n) => {
+    const fields = { type, content: `${type} ${n}`, param: { channel_id: `unknown ${n}`, channel_type: 2 } };
+    await send(channel, '', { header: { sync_once: 1, no_persist: 1 }, payload: sync.encodePayload(fields) });
+  };
+  assert.equal(await isThrottled(user, command(1)), 0);
+  assert.ok(await isThrottled(user, command(99)));
+  await user.receives('99 11');
+  say('held: commands cause few full syncs');
+}
+
+async function unmergedDeltas(user) {
+  const channel = await group('deltas', [], [user.uid]);
+  await send(channel, '', { client_msg_no: 'tools', is_stream: 1 });
+  await holds('the chat is listed', () => assert.equal(user.chat(channel).state, 'listed'));
+  const delta = { ...channel, from_uid: 'ann', client_msg_no: 'tools', event_type: 'stream.delta', payload: { kind: 'text', delta: 'x' } };
+  for (const fields of [{ payload: { kind: 'json' } }, { client_msg_no: 'uncached' }, { event_key: 'tool' }]) {
+    await isThrottled(user, () => insist('/message/event', { ...delta, event_id: randomUUID(), ...fields }));
+  }
+  const tool = () => user.chat(channel).messages[0].event_meta.events.find(({ event_key }) => event_key === 'tool');
+  await holds('the last delta arrives', () => assert.equal(tool().snapshot.text, 'x'.repeat(12)));
+  say('held: deltas that cannot be merged cause few syncs');
+}
+
+async function hiddenChats(user) {
+  const channel = await group('kept', ['one'], [user.uid]);
+  await holds('the chat is listed', () => assert.equal(user.chat(channel).state, 'listed'));
+  const peers = Array.from({ length: 10_001 }, (_, n) => `peer${n}`);
+  for (const channel_id of peers) void user.client.sync({ channel_id, channel_type: 1 });
+  await user.sync();
+  assert.deepEqual(user.client.save().chats.map((chat) => chat.channel_id), ['kept', ...peers.slice(-1000)]);
+  say('held: the oldest hidden chats are dropped');
+}
+
+async function largeChats(user) {
+  const channel = await group('large', ['start'], [user.uid]);
+  await holds('the chat is listed', () => assert.equal(user.chat(channel).state, 'listed'));
+  const texts = ['start', ...numbered(10)];
+  user.drops = ({ method }) => method === 'recv';
+  for (const content of texts.slice(1)) await send(channel, '', { payload: btoa(JSON.stringify({ content, padding: 'x'.repeat(500_000) })) });
+  user.syncs = [];
+  await user.client.sync();
+  assert.deepEqual([user.texts(channel), user.syncs.length >= 3], [texts, true]);
+
+  // A message arrives between the parts of a reset.
+  user.chat(channel).cursor = 'invalid';
+  const [first, done] = [user.delay('/sync'), user.client.sync()];
+  (await first)();
+  const [release, recv] = [await user.delay('/sync'), user.lose(({ params }) => params?.messageSeq === 12)];
+  await send(channel, 'end');
+  user.deliver(await recv);
+  assert.deepEqual(user.texts(channel), texts.slice(0, user.texts(channel).length));
+  release();
+  await done;
+  assert.deepEqual(user.texts(channel), [...texts, 'end']);
+  say('held: a large chat continues over several calls, without gaps');
+}
+
+async function endlessMore(user) {
+  [user.fakeSync, user.syncs] = [{ chats: [], more: true }, []];
+  // Ends a loop that never pauses.
+  Object.defineProperty(user.fakeSync, 'more', { get: () => user.syncs.length < 100 });
+  const [start, done] = [Date.now(), user.client.sync()];
+  await holds('the sync continues', () => assert.ok(user.syncs.length >= 4));
+  user.client.close();
+  const count = user.syncs.length;
+  assert.ok(count <= 2 + (Date.now() - start) / 200, `${count} syncs`);
+  await done;
+  assert.equal(user.syncs.length, count);
+  say('held: `more` is paced, and ends with the client');
+}
+
+async function unavailableChats(user) {
+  const channel = await group('unavailable', ['one'], [user.uid]);
+  await holds('the chat is listed', () => assert.equal(user.chat(channel).state, 'listed'));
+  await user.sync();
+  [user.fakeSync, user.syncs] = [{ chats: [{ ...channel, state: 'unavailable' }], more: false }, []];
+  user.client.send(channel, { content: 'two' });
+  await holds('the sync is retried', () => assert.ok(user.syncs.length >= 2));
+  assert.deepEqual([user.client.error.code, user.texts(channel), user.client.outbox.map((item) => item.state)], ['unavailable', ['one'], ['sent']]);
+  user.fakeSync = undefined;
+  await user.reads(channel, ['one', 'two']);
+  assert.deepEqual([user.client.error, user.client.outbox], [undefined, []]);
+  say('held: an unavailable chat is kept and retried');
+}
+
+/** Runs a test with a user of its own. */
+async function withUser(test) {
+  await insist('/user/token', { uid: test.name, token: 'secret', device_flag: 1, device_level: 0 });
+  const user = await Device.synced(test.name);
+  await test(user);
+  user.client.close();
+}
+
 /** A random action of a device. */
 function act(device, channel) {
   const [{ client }, chat] = [device, device.chat(channel)];
@@ -263,7 +444,7 @@ async function failovers() {
       pending.push(act(pick(users), pick(channels)));
       if (step === 30) pending.push(ask(fault));
       // Paces the load, so that the fault falls inside it.
-      await new Promise((wake) => setTimeout(wake, random(80)));
+      await sleep(random(80));
     }
     await Promise.all(pending);
     for (const { client } of users) await holds('the outbox is empty', () => assert.deepEqual(client.outbox, []));
@@ -302,6 +483,8 @@ async function main() {
   await streams(bob);
   bob.client.close();
   await outbox();
+  const tests = [invalidChannels, agents, systemAccount, otherTypes, commands, unmergedDeltas, hiddenChats, largeChats, endlessMore, unavailableChats];
+  for (const test of tests) await withUser(test);
   await failovers();
   await endings();
 }

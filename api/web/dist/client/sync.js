@@ -1,13 +1,16 @@
 // Jindou's sync client: keeps a user's chats up to date, reconnects, and sends each message once.
 // Copy this file into your app. It needs only `fetch` and `WebSocket`. Manual: docs/develop/reconnection.md.
 // SPDX-License-Identifier: Apache-2.0
-const PERSON = 1;
+const [PERSON, AGENT] = [1, 11];
+const [SYSTEM_UID, COMMAND] = ['____system', 99];
 /** Bits of a message's `setting`. */
 const [STREAM, RECEIPT] = [0x02, 0x80];
-const [SUCCESS, AUTH_FAILED, NOT_ALLOWED, SYSTEM_ERROR] = [1, 2, 11, 15];
+const [SUCCESS, AUTH_FAILED, NOT_ALLOWED, SYSTEM_ERROR, INVALID_CHANNEL] = [1, 2, 11, 15, 16];
 /** The reason codes for a system error, a rate limit, a full disk and paused writes. */
 const TEMPORARY = [SYSTEM_ERROR, 22, 31, 32];
 const PAGE = 30;
+/** `/sync` accepts 10,000 chats, including the listed ones. */
+const HIDDEN_MAX = 1000;
 /** In base64. The server closes the connection at 1 MiB, so a larger message would be retried forever. */
 const PAYLOAD_MAX = 1_000_000;
 const HTTP_RETRIES = 3;
@@ -15,6 +18,7 @@ const TIMEOUT_MS = 15_000;
 const PING_MS = 25_000;
 /** The least time between two syncs, which batches notifications and stays below the rate limit. */
 const SYNC_GAP_MS = 200;
+const THROTTLE_MS = 3000;
 /** Some changes, such as a removal from a group, send no notification. */
 const FULL_SYNC_MS = 300_000;
 /** A new chat reaches the user's list shortly after its first message, so a hidden one is checked again. */
@@ -24,7 +28,9 @@ const PUSHES_PER_SYNC = 100;
 const sleep = (ms) => new Promise((wake) => setTimeout(wake, ms));
 const backoff = (failures) => Math.min(250 * 2 ** failures, 5000) * (1 + Math.random());
 const toBytes = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join('');
-const fromBytes = (bytes) => new TextDecoder().decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)));
+const fromBytes = (bytes) => new TextDecoder().decode(new Uint8Array(bytes.length).map((_, at) => bytes.charCodeAt(at)));
+/** One invalid channel would fail a whole sync. */
+const isValid = ({ channel_id: id, channel_type: type }) => typeof id === 'string' && /\P{White_Space}/u.test(id) && !/\p{Surrogate}/u.test(id) && Number.isInteger(type) && type >= 1 && type <= 255;
 export const keyOf = (channel) => `${channel.channel_type}/${channel.channel_id}`;
 export const channelOf = ({ channel_id, channel_type }) => ({ channel_id, channel_type });
 export const randomId = () => Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, '0')).join('');
@@ -77,8 +83,8 @@ export class SyncClient {
     stale = { all: false, keys: new Set() };
     nextSync;
     syncGap = Promise.resolve();
-    failures = 0;
-    retryTimer;
+    /** Whether another sync is due when a throttle ends. */
+    throttles = new Map();
     reads = Promise.resolve();
     /** Pushes that arrived during a sync. Its response may be older, so they are applied again after it. */
     replay;
@@ -104,7 +110,6 @@ export class SyncClient {
     }
     close() {
         this.timers.forEach(clearInterval);
-        clearTimeout(this.retryTimer);
         this.setStatus('closed');
         this.disconnect();
     }
@@ -132,6 +137,8 @@ export class SyncClient {
     // Reading
     /** Syncs one chat, listed or not, or all. Resolves after one attempt; a failed one sets `error` and is retried. */
     sync(channel) {
+        if (channel && !isValid(channel))
+            return Promise.resolve();
         if (channel)
             this.stale.keys.add(keyOf(this.ensureChat(channel)));
         else
@@ -141,27 +148,31 @@ export class SyncClient {
             const { all, keys } = this.stale;
             this.stale = { all: false, keys: new Set() };
             this.nextSync = undefined;
-            // Every connection starts with a full sync.
-            if (this.status !== 'online')
-                return;
-            this.syncGap = sleep(SYNC_GAP_MS);
             try {
                 await this.fetchUpdates(all, keys);
-                if (all)
-                    [this.error, this.failures] = [undefined, 0];
             }
             catch (error) {
                 this.error = error;
-                this.retryTimer ??= setTimeout(() => {
-                    this.retryTimer = undefined;
-                    void this.sync();
-                }, backoff(this.failures++));
+                this.syncThrottled();
             }
             const pushes = this.replay;
             this.replay = undefined;
             pushes?.forEach((push) => push());
             this.changed();
         }));
+    }
+    /** Syncs now, and then at most once in 3 to 6 seconds. */
+    syncThrottled(chat) {
+        const key = chat ? keyOf(chat) : 'all';
+        if (this.throttles.has(key))
+            return void this.throttles.set(key, true);
+        this.throttles.set(key, false);
+        void this.sync(chat).then(() => sleep(THROTTLE_MS * (1 + Math.random()))).then(() => {
+            const isDue = this.throttles.get(key);
+            this.throttles.delete(key);
+            if (isDue)
+                this.syncThrottled(chat);
+        });
     }
     /** Adds a page of older messages to a chat, if it `hasOlder`. */
     loadOlder(chat) {
@@ -201,6 +212,14 @@ export class SyncClient {
         const sent = new Set(this.outbox.filter((item) => item.state === 'sent' && isCovered(item)));
         this.replay = [];
         for (let more = true; more;) {
+            await this.syncGap;
+            // Every connection starts with a full sync.
+            if (this.status !== 'online')
+                return;
+            this.syncGap = sleep(SYNC_GAP_MS);
+            const hidden = [...this.chats.values()].filter((chat) => chat.state === 'hidden');
+            for (const chat of hidden.slice(0, -HIDDEN_MAX))
+                this.chats.delete(keyOf(chat));
             const chats = [...this.chats.values()].filter(isCovered).map((chat) => ({ ...channelOf(chat), cursor: chat.cursor }));
             const response = await this.post('/sync', { chats, msg_count: PAGE, named_only: !all });
             for (const update of response.chats) {
@@ -214,6 +233,8 @@ export class SyncClient {
         this.outbox = this.outbox.filter((item) => !sent.has(item) || unavailable.has(keyOf(item)));
         if (unavailable.size)
             throw new RequestError(503, 'unavailable', `unavailable chats: ${[...unavailable].join(', ')}`);
+        if (all)
+            this.error = undefined;
     }
     apply(update) {
         if (update.state === 'unavailable')
@@ -237,18 +258,36 @@ export class SyncClient {
         this.outbox = this.outbox.filter((item) => !own.has(item.client_msg_no));
     }
     // Pushes
+    /** A RECV or stream event omits an agent chat's sender, and the system account. */
+    chatOf({ channel_id: id, channel_type }, sender = '') {
+        if (channel_type === PERSON)
+            id ||= SYSTEM_UID;
+        if (channel_type === AGENT)
+            id = `${sender || SYSTEM_UID}@${id}`;
+        return { channel_id: id, channel_type };
+    }
     onRecv(recv) {
         const { header, messageId, messageSeq } = recv;
         if (!header?.noPersist)
             this.notify('recvack', { header, messageId, messageSeq });
+        queueMicrotask(() => this.options.onMessage?.(recv));
         if (messageSeq && !header?.syncOnce)
             return this.applyPush(() => this.appendMessage(recv));
         // A notification only triggers a sync, so a forged one changes nothing.
-        const { channel_id, channel_type } = Object(payloadOf(recv).param);
-        if (header?.syncOnce && typeof channel_id === 'string' && typeof channel_type === 'number') {
-            void this.sync(this.chats.get(keyOf({ channel_id, channel_type })));
+        const { type, param } = payloadOf(recv);
+        const { channel_id, channel_type } = Object(param);
+        if (header?.syncOnce && type === COMMAND && typeof channel_id === 'string' && typeof channel_type === 'number') {
+            if (!this.syncCached({ channel_id, channel_type }))
+                this.syncThrottled();
         }
-        this.options.onCommand?.(recv);
+    }
+    /** Syncs the chats that a notification may mean, if any. It names an agent chat only by the part after `@`. */
+    syncCached({ channel_id: id, channel_type: type }) {
+        const chats = [...this.chats.values()]
+            .filter((chat) => chat.channel_type === type && (chat.channel_id === id || (type === AGENT && chat.channel_id.endsWith(`@${id}`))));
+        for (const chat of chats)
+            void this.sync(chat);
+        return chats.length > 0;
     }
     applyPush(push) {
         push();
@@ -256,14 +295,16 @@ export class SyncClient {
         this.changed();
     }
     appendMessage(recv) {
-        const { channelId, channelType, messageSeq: seq, clientMsgNo = '', fromUid = '', timestamp, expire = 0, payload } = recv;
-        // The system account's direct messages name no channel.
-        if (!channelId)
-            return void this.sync();
-        const chat = this.ensureChat({ channel_id: channelId, channel_type: channelType });
+        const { channelId = '', channelType, messageSeq: seq, clientMsgNo = '', fromUid = '', timestamp, expire = 0, payload } = recv;
+        const channel = this.chatOf({ channel_id: channelId, channel_type: channelType }, fromUid);
+        const chat = this.chats.get(keyOf(channel));
+        if (!chat)
+            return void this.sync(channel);
         if (seq <= chat.last_msg_seq)
             return;
-        if (seq > chat.last_msg_seq + 1 || chat.state !== 'listed' || fromUid === this.options.uid)
+        // While a sync has `more`, the messages end before `last_msg_seq`.
+        const last = chat.messages.at(-1)?.message_seq ?? chat.last_msg_seq;
+        if (seq > last + 1 || chat.state !== 'listed' || fromUid === this.options.uid)
             return void this.sync(chat);
         const setting = (recv.setting?.receipt ? RECEIPT : 0) | (recv.setting?.stream ? STREAM : 0);
         chat.messages.push({ message_idstr: recv.messageId, message_seq: seq, client_msg_no: clientMsgNo, from_uid: fromUid, timestamp, expire, setting, payload });
@@ -272,19 +313,23 @@ export class SyncClient {
             void this.sync(chat);
     }
     onEvent(type, event) {
+        if (type === 'message_updated')
+            return this.applyPush(() => this.syncCached(event));
         // In a person channel, a stream event names the recipient.
-        const isToUser = type !== 'message_updated' && event.channel_type === PERSON && event.channel_id === this.options.uid;
-        const chat = this.chats.get(keyOf(isToUser ? { ...event, channel_id: event.from_uid } : event));
+        const isToUser = event.channel_type === PERSON && event.channel_id === this.options.uid;
+        const chat = this.chats.get(keyOf(this.chatOf(isToUser ? { ...event, channel_id: event.from_uid } : event, event.from_uid)));
         // The sync in flight may bring this chat.
         if (!chat)
             return void this.replay?.push(() => this.onEvent(type, event));
+        if (type === 'stream.finish')
+            return void this.sync(chat);
         const delta = type === 'stream.delta' && event.event_key === 'main' && event.payload?.kind === 'text' && event.payload.delta;
         if (typeof delta !== 'string')
-            return void this.sync(chat);
+            return this.syncThrottled(chat);
         this.applyPush(() => {
             const message = chat.messages.findLast((cached) => cached.setting & STREAM && cached.client_msg_no === event.client_msg_no);
             if (!message || message.revoke || message.is_deleted)
-                return void this.sync(chat);
+                return this.syncThrottled(chat);
             const bytes = atob(message.stream_data ?? '');
             const seq = message.event_meta?.events?.find(({ event_key }) => event_key === 'main')?.last_msg_event_seq ?? 0;
             // Below 0, the cache already has this delta. Above 0, an earlier event was lost.
@@ -292,13 +337,15 @@ export class SyncClient {
             if (gap === 0)
                 message.stream_data = btoa(bytes + toBytes(delta));
             else if (gap > 0)
-                void this.sync(chat);
+                this.syncThrottled(chat);
         });
     }
     // Sending
     /** Queues a message. It stays in `outbox` until it is in its chat. Each chat's messages are sent in order. */
     send(channel, payload) {
         const item = { ...channelOf(channel), client_msg_no: randomId(), payload, timestamp: Math.floor(Date.now() / 1000), state: 'sending' };
+        if (item.channel_type === AGENT)
+            item.channel_id = `${this.options.uid}@${this.addressOf(item)}`;
         this.outbox.push(item);
         this.untried.add(item);
         this.retry(item);
@@ -309,6 +356,11 @@ export class SyncClient {
         item.state = 'sending';
         this.changed();
         void this.flush(keyOf(item));
+    }
+    /** SEND names an agent chat by the other party: for Ann, `ann@bot` and `bot@ann` are both `bot`. */
+    addressOf({ channel_id: id, channel_type }) {
+        const parties = channel_type === AGENT ? id.split('@') : [];
+        return (parties.length === 2 && parties[1 - parties.indexOf(this.options.uid)]) || id;
     }
     async flush(key) {
         if (this.flushing.has(key))
@@ -330,7 +382,9 @@ export class SyncClient {
         this.flushing.delete(key);
     }
     async transmit(item) {
-        const { channel_id: channelId, channel_type: channelType, client_msg_no: clientMsgNo } = item;
+        if (!isValid(item))
+            return INVALID_CHANNEL;
+        const { channel_type: channelType, client_msg_no: clientMsgNo } = item;
         const payload = encodePayload(item.payload);
         if (payload.length > PAYLOAD_MAX)
             return NOT_ALLOWED;
@@ -348,7 +402,7 @@ export class SyncClient {
         }
         if (this.status !== 'online')
             return SYSTEM_ERROR;
-        return this.call('send', { channelId, channelType, clientMsgNo, payload, header: { redDot: true }, setting: { receipt: this.options.receipts } });
+        return this.call('send', { channelId: this.addressOf(item), channelType, clientMsgNo, payload, header: { redDot: true }, setting: { receipt: this.options.receipts } });
     }
     // The connection: JSON-RPC over WebSocket
     async stayConnected() {

@@ -55,19 +55,22 @@ export type Options = {
   onChange(): void;
   /** The client has stopped, with a reason code: 2 for an invalid token, 12 if kicked, 19 if banned. */
   onEnd(reason: number): void;
-  /** A command message, or one that is not stored. */
-  onCommand?(message: Recv): void;
+  /** Every pushed message, possibly twice. Commands, transient messages and those of unreadable channels arrive only here. */
+  onMessage?(message: Recv): void;
   /** For apps that keep messages outside the cache, such as search results. */
   onUpdate?(update: Update): void;
 };
 
-const PERSON = 1;
+const [PERSON, AGENT] = [1, 11];
+const [SYSTEM_UID, COMMAND] = ['____system', 99];
 /** Bits of a message's `setting`. */
 const [STREAM, RECEIPT] = [0x02, 0x80];
-const [SUCCESS, AUTH_FAILED, NOT_ALLOWED, SYSTEM_ERROR] = [1, 2, 11, 15];
+const [SUCCESS, AUTH_FAILED, NOT_ALLOWED, SYSTEM_ERROR, INVALID_CHANNEL] = [1, 2, 11, 15, 16];
 /** The reason codes for a system error, a rate limit, a full disk and paused writes. */
 const TEMPORARY = [SYSTEM_ERROR, 22, 31, 32];
 const PAGE = 30;
+/** `/sync` accepts 10,000 chats, including the listed ones. */
+const HIDDEN_MAX = 1000;
 /** In base64. The server closes the connection at 1 MiB, so a larger message would be retried forever. */
 const PAYLOAD_MAX = 1_000_000;
 const HTTP_RETRIES = 3;
@@ -75,6 +78,7 @@ const TIMEOUT_MS = 15_000;
 const PING_MS = 25_000;
 /** The least time between two syncs, which batches notifications and stays below the rate limit. */
 const SYNC_GAP_MS = 200;
+const THROTTLE_MS = 3000;
 /** Some changes, such as a removal from a group, send no notification. */
 const FULL_SYNC_MS = 300_000;
 /** A new chat reaches the user's list shortly after its first message, so a hidden one is checked again. */
@@ -85,7 +89,10 @@ const PUSHES_PER_SYNC = 100;
 const sleep = (ms: number) => new Promise<void>((wake) => setTimeout(wake, ms));
 const backoff = (failures: number) => Math.min(250 * 2 ** failures, 5000) * (1 + Math.random());
 const toBytes = (text: string) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join('');
-const fromBytes = (bytes: string) => new TextDecoder().decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)));
+const fromBytes = (bytes: string) => new TextDecoder().decode(new Uint8Array(bytes.length).map((_, at) => bytes.charCodeAt(at)));
+/** One invalid channel would fail a whole sync. */
+const isValid = ({ channel_id: id, channel_type: type }: Channel) =>
+  typeof id === 'string' && /\P{White_Space}/u.test(id) && !/\p{Surrogate}/u.test(id) && Number.isInteger(type) && type >= 1 && type <= 255;
 
 export const keyOf = (channel: Channel) => `${channel.channel_type}/${channel.channel_id}`;
 export const channelOf = ({ channel_id, channel_type }: Channel): Channel => ({ channel_id, channel_type });
@@ -136,8 +143,8 @@ export class SyncClient {
   private stale = { all: false, keys: new Set<string>() };
   private nextSync: Promise<void> | undefined;
   private syncGap = Promise.resolve();
-  private failures = 0;
-  private retryTimer: ReturnType<typeof setTimeout> | undefined;
+  /** Whether another sync is due when a throttle ends. */
+  private readonly throttles = new Map<string, boolean>();
   private reads: Promise<unknown> = Promise.resolve();
   /** Pushes that arrived during a sync. Its response may be older, so they are applied again after it. */
   private replay: (() => void)[] | undefined;
@@ -166,7 +173,6 @@ export class SyncClient {
 
   close(): void {
     this.timers.forEach(clearInterval);
-    clearTimeout(this.retryTimer);
     this.setStatus('closed');
     this.disconnect();
   }
@@ -195,6 +201,7 @@ export class SyncClient {
 
   /** Syncs one chat, listed or not, or all. Resolves after one attempt; a failed one sets `error` and is retried. */
   sync(channel?: Channel): Promise<void> {
+    if (channel && !isValid(channel)) return Promise.resolve();
     if (channel) this.stale.keys.add(keyOf(this.ensureChat(channel)));
     else this.stale.all = true;
     return (this.nextSync ??= this.inOrder(async () => {
@@ -202,24 +209,29 @@ export class SyncClient {
       const { all, keys } = this.stale;
       this.stale = { all: false, keys: new Set() };
       this.nextSync = undefined;
-      // Every connection starts with a full sync.
-      if (this.status !== 'online') return;
-      this.syncGap = sleep(SYNC_GAP_MS);
       try {
         await this.fetchUpdates(all, keys);
-        if (all) [this.error, this.failures] = [undefined, 0];
       } catch (error) {
         this.error = error;
-        this.retryTimer ??= setTimeout(() => {
-          this.retryTimer = undefined;
-          void this.sync();
-        }, backoff(this.failures++));
+        this.syncThrottled();
       }
       const pushes = this.replay;
       this.replay = undefined;
       pushes?.forEach((push) => push());
       this.changed();
     }));
+  }
+
+  /** Syncs now, and then at most once in 3 to 6 seconds. */
+  private syncThrottled(chat?: Chat): void {
+    const key = chat ? keyOf(chat) : 'all';
+    if (this.throttles.has(key)) return void this.throttles.set(key, true);
+    this.throttles.set(key, false);
+    void this.sync(chat).then(() => sleep(THROTTLE_MS * (1 + Math.random()))).then(() => {
+      const isDue = this.throttles.get(key);
+      this.throttles.delete(key);
+      if (isDue) this.syncThrottled(chat);
+    });
   }
 
   /** Adds a page of older messages to a chat, if it `hasOlder`. */
@@ -262,6 +274,12 @@ export class SyncClient {
     const sent = new Set(this.outbox.filter((item) => item.state === 'sent' && isCovered(item)));
     this.replay = [];
     for (let more = true; more; ) {
+      await this.syncGap;
+      // Every connection starts with a full sync.
+      if (this.status !== 'online') return;
+      this.syncGap = sleep(SYNC_GAP_MS);
+      const hidden = [...this.chats.values()].filter((chat) => chat.state === 'hidden');
+      for (const chat of hidden.slice(0, -HIDDEN_MAX)) this.chats.delete(keyOf(chat));
       const chats = [...this.chats.values()].filter(isCovered).map((chat) => ({ ...channelOf(chat), cursor: chat.cursor }));
       const response = await this.post<{ chats: Update[]; more: boolean }>('/sync', { chats, msg_count: PAGE, named_only: !all });
       for (const update of response.chats) {
@@ -273,6 +291,7 @@ export class SyncClient {
     }
     this.outbox = this.outbox.filter((item) => !sent.has(item) || unavailable.has(keyOf(item)));
     if (unavailable.size) throw new RequestError(503, 'unavailable', `unavailable chats: ${[...unavailable].join(', ')}`);
+    if (all) this.error = undefined;
   }
 
   private apply(update: Update): void {
@@ -295,16 +314,32 @@ export class SyncClient {
 
   // Pushes
 
+  /** A RECV or stream event omits an agent chat's sender, and the system account. */
+  private chatOf({ channel_id: id, channel_type }: Channel, sender = ''): Channel {
+    if (channel_type === PERSON) id ||= SYSTEM_UID;
+    if (channel_type === AGENT) id = `${sender || SYSTEM_UID}@${id}`;
+    return { channel_id: id, channel_type };
+  }
+
   private onRecv(recv: Recv): void {
     const { header, messageId, messageSeq } = recv;
     if (!header?.noPersist) this.notify('recvack', { header, messageId, messageSeq });
+    queueMicrotask(() => this.options.onMessage?.(recv));
     if (messageSeq && !header?.syncOnce) return this.applyPush(() => this.appendMessage(recv));
     // A notification only triggers a sync, so a forged one changes nothing.
-    const { channel_id, channel_type } = Object(payloadOf(recv).param);
-    if (header?.syncOnce && typeof channel_id === 'string' && typeof channel_type === 'number') {
-      void this.sync(this.chats.get(keyOf({ channel_id, channel_type })));
+    const { type, param } = payloadOf(recv);
+    const { channel_id, channel_type } = Object(param);
+    if (header?.syncOnce && type === COMMAND && typeof channel_id === 'string' && typeof channel_type === 'number') {
+      if (!this.syncCached({ channel_id, channel_type })) this.syncThrottled();
     }
-    this.options.onCommand?.(recv);
+  }
+
+  /** Syncs the chats that a notification may mean, if any. It names an agent chat only by the part after `@`. */
+  private syncCached({ channel_id: id, channel_type: type }: Channel): boolean {
+    const chats = [...this.chats.values()]
+      .filter((chat) => chat.channel_type === type && (chat.channel_id === id || (type === AGENT && chat.channel_id.endsWith(`@${id}`))));
+    for (const chat of chats) void this.sync(chat);
+    return chats.length > 0;
   }
 
   private applyPush(push: () => void): void {
@@ -314,12 +349,14 @@ export class SyncClient {
   }
 
   private appendMessage(recv: Recv): void {
-    const { channelId, channelType, messageSeq: seq, clientMsgNo = '', fromUid = '', timestamp, expire = 0, payload } = recv;
-    // The system account's direct messages name no channel.
-    if (!channelId) return void this.sync();
-    const chat = this.ensureChat({ channel_id: channelId, channel_type: channelType });
+    const { channelId = '', channelType, messageSeq: seq, clientMsgNo = '', fromUid = '', timestamp, expire = 0, payload } = recv;
+    const channel = this.chatOf({ channel_id: channelId, channel_type: channelType }, fromUid);
+    const chat = this.chats.get(keyOf(channel));
+    if (!chat) return void this.sync(channel);
     if (seq <= chat.last_msg_seq) return;
-    if (seq > chat.last_msg_seq + 1 || chat.state !== 'listed' || fromUid === this.options.uid) return void this.sync(chat);
+    // While a sync has `more`, the messages end before `last_msg_seq`.
+    const last = chat.messages.at(-1)?.message_seq ?? chat.last_msg_seq;
+    if (seq > last + 1 || chat.state !== 'listed' || fromUid === this.options.uid) return void this.sync(chat);
     const setting = (recv.setting?.receipt ? RECEIPT : 0) | (recv.setting?.stream ? STREAM : 0);
     chat.messages.push({ message_idstr: recv.messageId, message_seq: seq, client_msg_no: clientMsgNo, from_uid: fromUid, timestamp, expire, setting, payload });
     Object.assign(chat, { last_msg_seq: seq, unread: chat.unread + 1, timestamp });
@@ -327,22 +364,24 @@ export class SyncClient {
   }
 
   private onEvent(type: string, event: StreamEvent): void {
+    if (type === 'message_updated') return this.applyPush(() => this.syncCached(event));
     // In a person channel, a stream event names the recipient.
-    const isToUser = type !== 'message_updated' && event.channel_type === PERSON && event.channel_id === this.options.uid;
-    const chat = this.chats.get(keyOf(isToUser ? { ...event, channel_id: event.from_uid } : event));
+    const isToUser = event.channel_type === PERSON && event.channel_id === this.options.uid;
+    const chat = this.chats.get(keyOf(this.chatOf(isToUser ? { ...event, channel_id: event.from_uid } : event, event.from_uid)));
     // The sync in flight may bring this chat.
     if (!chat) return void this.replay?.push(() => this.onEvent(type, event));
+    if (type === 'stream.finish') return void this.sync(chat);
     const delta = type === 'stream.delta' && event.event_key === 'main' && event.payload?.kind === 'text' && event.payload.delta;
-    if (typeof delta !== 'string') return void this.sync(chat);
+    if (typeof delta !== 'string') return this.syncThrottled(chat);
     this.applyPush(() => {
       const message = chat.messages.findLast((cached) => cached.setting & STREAM && cached.client_msg_no === event.client_msg_no);
-      if (!message || message.revoke || message.is_deleted) return void this.sync(chat);
+      if (!message || message.revoke || message.is_deleted) return this.syncThrottled(chat);
       const bytes = atob(message.stream_data ?? '');
       const seq = message.event_meta?.events?.find(({ event_key }) => event_key === 'main')?.last_msg_event_seq ?? 0;
       // Below 0, the cache already has this delta. Above 0, an earlier event was lost.
       const gap = event.msg_event_seq - seq || event.text_offset - bytes.length;
       if (gap === 0) message.stream_data = btoa(bytes + toBytes(delta));
-      else if (gap > 0) void this.sync(chat);
+      else if (gap > 0) this.syncThrottled(chat);
     });
   }
 
@@ -351,6 +390,7 @@ export class SyncClient {
   /** Queues a message. It stays in `outbox` until it is in its chat. Each chat's messages are sent in order. */
   send(channel: Channel, payload: object): Outgoing {
     const item: Outgoing = { ...channelOf(channel), client_msg_no: randomId(), payload, timestamp: Math.floor(Date.now() / 1000), state: 'sending' };
+    if (item.channel_type === AGENT) item.channel_id = `${this.options.uid}@${this.addressOf(item)}`;
     this.outbox.push(item);
     this.untried.add(item);
     this.retry(item);
@@ -362,6 +402,12 @@ export class SyncClient {
     item.state = 'sending';
     this.changed();
     void this.flush(keyOf(item));
+  }
+
+  /** SEND names an agent chat by the other party: for Ann, `ann@bot` and `bot@ann` are both `bot`. */
+  private addressOf({ channel_id: id, channel_type }: Channel): string {
+    const parties = channel_type === AGENT ? id.split('@') : [];
+    return (parties.length === 2 && parties[1 - parties.indexOf(this.options.uid)]) || id;
   }
 
   private async flush(key: string): Promise<void> {
@@ -383,7 +429,8 @@ export class SyncClient {
   }
 
   private async transmit(item: Outgoing): Promise<number> {
-    const { channel_id: channelId, channel_type: channelType, client_msg_no: clientMsgNo } = item;
+    if (!isValid(item)) return INVALID_CHANNEL;
+    const { channel_type: channelType, client_msg_no: clientMsgNo } = item;
     const payload = encodePayload(item.payload);
     if (payload.length > PAYLOAD_MAX) return NOT_ALLOWED;
     // The server deduplicates only for a limited time, so look for an earlier attempt first.
@@ -396,7 +443,7 @@ export class SyncClient {
       }
     }
     if (this.status !== 'online') return SYSTEM_ERROR;
-    return this.call('send', { channelId, channelType, clientMsgNo, payload, header: { redDot: true }, setting: { receipt: this.options.receipts } });
+    return this.call('send', { channelId: this.addressOf(item), channelType, clientMsgNo, payload, header: { redDot: true }, setting: { receipt: this.options.receipts } });
   }
 
   // The connection: JSON-RPC over WebSocket

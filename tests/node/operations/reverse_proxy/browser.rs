@@ -17,7 +17,7 @@ use crate::api::browser::{SCRIPT_TIMEOUT, script};
 /// Steps that `first_app.js` must report.
 const FIRST_APP_STEPS: usize = 8;
 /// Steps of `sync_client.js`.
-const SYNC_CLIENT_STEPS: usize = 8;
+const SYNC_CLIENT_STEPS: usize = 18;
 const MANAGER_TOKEN: &str = "first-app-manager-token";
 
 #[test]
@@ -36,7 +36,7 @@ fn run_behind_nginx(command: &mut Command, steps: usize) {
         ("WK_PROFILE", "closed"),
         ("WK_CLIENTTLS", "gateway"),
         ("WK_CLIENTCOMMANDS", "none"),
-        ("WK_CLIENTCHANNELTYPES", "1,2"),
+        ("WK_CLIENTCHANNELTYPES", "1,2,11"),
         ("WK_RETENTION_EXPIREON", "true"),
         ("WK_CLUSTER_SECRET", "hush"),
         ("WK_MANAGERTOKEN", MANAGER_TOKEN),
