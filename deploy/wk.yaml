@@ -3,7 +3,7 @@
 #
 # Environment variables override this file: cluster.nodeId is WK_CLUSTER_NODEID.
 # A secret can be read from a file: WK_MANAGERTOKEN_FILE=/run/secrets/token.
-# Keys are case-insensitive. An empty string or 0 selects the default.
+# Keys are case-insensitive. An empty string selects the default, and so does 0 unless it is described.
 # Durations: 500ms, 60s, 2h, 30d. Sizes: bytes, or 64KiB, 4MiB, 1GiB.
 # Lists: YAML lists or space-separated strings.
 
@@ -117,7 +117,7 @@ intranet:
 #corsOrigins: ["*"]
 
 # addresses or CIDR blocks of reverse proxies trusted to send a PROXY header, X-Forwarded-For or
-# X-Real-IP; empty: loopback, link-local and private addresses
+# X-Real-IP; empty: loopback, link-local and private addresses, and 100.64.0.0/10
 #trustedProxies: []
 
 clientJwt:
@@ -186,6 +186,10 @@ clientApi:
 # (v2, v3)
 #jsonrpcDialect: v2
 
+# channel types that clients may send to, such as [1, 2], or none; others get reason 23; *: all,
+# including types 3, 6 and 11, to which anyone may send; identical on all nodes
+#clientChannelTypes: ["*"]
+
 # cmd names of the commands (payload type 99) that clients may send; none: no command; *: all, so
 # that users can forge the server's notifications; identical on all nodes
 #clientCommands: ["*"]
@@ -193,8 +197,7 @@ clientApi:
 # /message/sync and /message/syncack return an empty success response
 #disableCMDMessageSync: false
 
-# add message_idstr to /message/send responses and EVENTs, because JavaScript rounds the numeric
-# message_id
+# add message_idstr to EVENTs, because JavaScript rounds the numeric message_id
 #messageIdstrOn: false
 
 # in person channels, history, lookups and conversations return the reader's peer as channel_id,

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 
 use futures::FutureExt as _;
 use jindou_core::{
-    model::id::Name,
     model::{
         change::{Page, Query},
-        id::ChannelId,
+        id::{ChannelId, Name},
         message::Message,
         row::Conversation,
         search::{SearchRange, Searched},
