@@ -136,7 +136,7 @@ def post_all(running: launch.Running, path: str, bodies: list[str]) -> tuple[lis
 
 def measure_sync(store: Store) -> None:
     print(*display.head(["Unchanged sync", "Route", "CPU ÷ /conversation/sync", "CPU, µs", "p50, ms"]), sep="\n")
-    users = [{"uid": f"busy-{number}", "msg_count": 1} for number in range(min(SYNC_USERS, -(-store.options.users // USERS_PER_BUSY)))]
+    users = [{"uid": f"bench-busy-{number}", "msg_count": 1} for number in range(min(SYNC_USERS, -(-store.options.users // USERS_PER_BUSY)))]
     bodies: dict[str, list[str]] = {"/conversation/sync": [], "/sync": []}
     with store.serving() as running:
         for user, response in zip(users, post_all(running, "/sync", [json.dumps(user) for user in users])[0], strict=True):
