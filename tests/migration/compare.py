@@ -46,6 +46,9 @@ def explanation(difference: Difference, source: View, workload: Workload) -> str
             difference.target is None and workload.is_outsider(uid, (name.removesuffix(COMMAND_SUFFIX), kind))
         ):
             return "Conversations and command messages of outsiders"
+        # v2.2.5's blacklist_remove creates a conversation with the personal channel itself, which has no parties.
+        case ("listed channel", _, (name, 1)), "" if difference.target is None and "@" not in name:
+            return "Conversations and command messages of outsiders"
         case ("command", uid, (name, kind), _), "" if difference.target is None:
             group = name.removesuffix(COMMAND_SUFFIX), kind
             if group in GROUPS and ("listed channel", uid, group) not in source:
