@@ -167,6 +167,8 @@ fn unavailable_raft_group_affects_only_its_chats() {
         Vec::from_iter(chats.iter().map(|it| json!([it["channel_id"], it["state"]]))),
         expected
     );
+    let is_logged = |node: &Node| node.log().contains("sync omitted chats");
+    eventually("a warning", || cluster.iter().any(is_logged).then_some(()));
 }
 
 #[test]

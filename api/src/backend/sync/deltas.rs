@@ -108,6 +108,12 @@ impl<'a> Response<'a> {
     }
 
     pub(super) fn push(&self, id: &ChannelId, state: State) {
+        if let State::Unavailable = state {
+            // The status is still 200, so the request metrics do not show it.
+            self.api.warn_rate_limited(
+                "sync omitted chats whose Raft group is unavailable or overloaded",
+            );
+        }
         self.chats.borrow_mut().push((Reverse(0), self.to_json(id, state, None)));
     }
 
