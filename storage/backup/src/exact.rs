@@ -1,5 +1,16 @@
-//! The periods in which wrong clocks prevent an exact restore
+//! Which times can be restored exactly despite wrong clocks
 //! (docs/internals/backup-format.md#clocks).
+//!
+//! A restore to a time selects entries by their timestamps, so a wrong clock would make it select
+//! the wrong ones. A *checkpoint* is a time and the log indexes that cover everything acknowledged
+//! before it. A *run* is the archive that one coordinator wrote between two checkpoints. A
+//! *timeline* is a backup and the runs that continue it without a gap, and its *window* is the
+//! period that they cover. Each run records the *inexact* periods in which it doubted the clocks,
+//! and this module subtracts them from the windows. Release 0.3.0 recorded none, so for its runs
+//! they are inferred from timestamps that contradict each other.
+//!
+//! For example, a backup ends at 10:00 and its runs reach 12:00, but one records 11:00 to 11:05 as
+//! inexact. That leaves two windows: 10:30 and 11:30 can be restored, and 11:02 is rejected.
 
 use std::ops::ControlFlow;
 

@@ -1,8 +1,15 @@
-//! Finds the records with a key prefix that were written after a plan's point, also across gaps.
+//! Finds the records with a key prefix that were written after the point that a plan restores.
 //!
-//! The records must outlive their write for a known time. A later backup then stands in for the
-//! archive before it, and its sorted layers are searched instead of read. Only the archive that no
-//! backup follows is read in full.
+//! A restore uses this to repeat later erasures, so that it does not bring erased users back.
+//! Reading all later *runs* (parts of the archive, in log order) would be slow, and would miss what
+//! was written in the gaps between them. But the records stay in the state for a known *lifetime*.
+//! A backup that follows a run within that time therefore stands in for it, and the backup's
+//! *layers* (its rows, in key order) can be bisected. Only the remaining runs are read in full.
+//!
+//! For example, a restore goes back to Monday, a user was erased on Tuesday, and the newest backup
+//! is Wednesday's. Erasure records last 30 days, so that backup has the record even if archiving
+//! was down on Tuesday, and only the runs that end after it are read. Had archiving and backups
+//! both stopped for 40 days, the first ten would be reported as a *blind period*.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,15 @@
-//! What a check or verification found to be lost. It is recorded in the destination, so that every
-//! reader excludes it (docs/internals/backup-format.md#losses).
+//! Records of missing or corrupt objects (docs/internals/backup-format.md#losses).
+//!
+//! Listings and restore plans rely on the documents that describe the data, so they would keep
+//! offering a time whose data is gone. A check or verification therefore stores each finding in the
+//! destination as a *loss*, which every reader applies. A backup with a loss is excluded. A *run*,
+//! the archive that one coordinator wrote as numbered *segments*, ends at its last *checkpoint*
+//! (restorable point) before the first lost segment.
+//!
+//! For example, a run has segments 0 to 9, and a check finds that 6 is missing. Readers now end the
+//! run at the last checkpoint in segments 0 to 5. Each reader first tries segment 6 again, so
+//! putting it back makes the whole run restorable. That does not apply to an object that was
+//! readable but had the wrong contents.
 
 use std::ops::Range;
 

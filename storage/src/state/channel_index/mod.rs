@@ -1,9 +1,18 @@
 //! Maintains the channel index (`keyspace/index/channel_index.rs`) on the state thread.
 //!
-//! A commit reads nothing for it. It writes the traces of its rows, and queues each changed channel
-//! that is not queued yet. Between commits, a background step recomputes the summaries of queued
-//! channels that have become quiet, so a busy channel costs no write per commit. Queries visit the
-//! queued channels in addition to those that the index selects.
+//! Retention, erasure and the manager must find a few channels among millions without a scan, but
+//! updating an index in every commit would slow sends. A *summary* describes a channel, such as its
+//! last message. *Entries* order the channels by their summaries. A *trace* records that a user has
+//! data in a channel. The *queue* lists the channels whose summaries may be out of date, and
+//! queries visit those in addition to the ones that the index selects.
+//!
+//! A commit reads nothing for the index: it only writes traces and queues channels. Between
+//! commits, a background *step* recomputes the summaries of queued channels that have become quiet.
+//!
+//! For example, Alice sends 100 messages to a group. The first commit writes her trace and queues
+//! the group, and the others add no index row. When the group is due, a step sees that it has
+//! changed since, and queues it again. The next time it is unchanged, so the step writes its
+//! summary and entries and takes it off the queue.
 
 mod backfill;
 mod refresh;

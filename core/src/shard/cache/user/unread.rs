@@ -1,13 +1,17 @@
-//! A user's total unread count across all conversations, as shown on an app badge
-//! (`webhook.unreadOn`).
+//! A user's total unread count, as shown on an app badge (`webhook.unreadOn`).
 //!
-//! The API computes it once. It is then updated incrementally from conversation changes, offline
-//! events and the user's own messages, so a message's cost is independent of the number of
-//! conversations. Messages received while online or in hidden conversations are not observed. The
-//! count is therefore invalidated by a login and expires after a timeout.
+//! Each offline event needs the total, but computing it reads all of the user's conversations. So
+//! the API computes it once, and the user's leader caches it with each conversation's *end*: its
+//! last seq and read position. Offline events, conversation changes and the user's own messages
+//! then adjust it in constant time. Messages received while online or in hidden conversations are
+//! not observed, so the count is invalidated by a login and expires after a timeout.
 //!
-//! Once channels may have seq gaps, which are unknown here, only a conversation's very next seq
-//! updates the count. Anything else invalidates it.
+//! For example, chat A is read to seq 1 of 3 and chat B to 4 of 5, so the total is 3. An offline
+//! event for seq 4 of A makes it 4, and a repeat of that event changes nothing. The user's own
+//! message in A marks that chat as read, which leaves 1.
+//!
+//! Once channels may have seq gaps, which are unknown here, a difference of seqs is no longer a
+//! message count. An event that skips a seq, or a changed conversation, then invalidates the count.
 
 use super::User;
 use crate::{
