@@ -9,7 +9,7 @@
 //! For example, a restore goes back to Monday, a user was erased on Tuesday, and the newest backup
 //! is Wednesday's. Erasure records last 30 days, so that backup has the record even if archiving
 //! was down on Tuesday, and only the runs that end after it are read. Had archiving and backups
-//! both stopped for 40 days, the first ten would be reported as a *blind period*.
+//! both stopped for 40 days, roughly the first ten would be reported as a *blind period*.
 
 use std::collections::BTreeMap;
 
