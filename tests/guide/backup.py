@@ -17,7 +17,9 @@ from machine import run
 if TYPE_CHECKING:
     from install import Machine
 
-PAGES = sorted((pathlib.Path(__file__).parents[2] / "docs/operate").glob("backup-*.md"))
+MANUAL = pathlib.Path(__file__).parents[2] / "docs/operate"
+# Each sequence starts without backups, and its later pages use those of the earlier ones.
+PAGES = [["backups.md", "restore.md"], ["backup-destinations.md"]]
 GROUP = {"channel_id": "kept", "channel_type": 2}
 CLONE_NEWNET = 0x40000000
 MESSAGE = "YmFja2VkIHVw"
@@ -58,7 +60,6 @@ class Operator:
         self.machine.ask("/message/send", GROUP | {"from_uid": "bob", "payload": MESSAGE})
 
     def restore(self, command: str) -> None:
-        self.lose_data()
         self.shell(command)
         self.check_owner("/var/lib/jindou")
         self.start()
@@ -72,11 +73,12 @@ class Operator:
         return str(re.findall(rf"^ *{name}: (\S+)", self.shell(command), re.MULTILINE)[0])
 
 
-def follow(operator: Operator, page: pathlib.Path) -> list[str]:
-    """Runs a page's commands, and returns them."""
+def follow(operator: Operator, pages: list[str]) -> list[str]:
+    """Runs the pages' commands, and returns them."""
     operator.start_over()
     commands = []
-    for block in re.findall(r"^ *```sh\n(.*?)^ *```", page.read_text(), re.MULTILINE | re.DOTALL):
+    text = "".join((MANUAL / page).read_text() for page in pages)
+    for block in re.findall(r"^ *```sh\n(.*?)^ *```", text, re.MULTILINE | re.DOTALL):
         for command in map(str.strip, block.replace("\\\n", " ").splitlines()):
             if "s3://" in block:
                 for arguments in re.findall(r"\bjindou ([^#]*)", command):
@@ -145,6 +147,7 @@ def check_backups_of_root(operator: Operator) -> None:
     assert "/etc/jindou/environment as user olga" in shell("jindou restore --from /backup/root", succeeds=False)
     # A mistake that the node would report only after the restore.
     assert "cluster.nodeId" in shell("sudo jindou restore --config= --from /backup/root", succeeds=False)
+    operator.lose_data()
     operator.restore("sudo jindou restore --from /backup/root")
     operator.running.close()
     shell("sudo jindou data verify")
@@ -159,7 +162,7 @@ def check(machine: "Machine") -> None:
     run("ip", "link", "set", "lo", "up")
     operator = Operator(machine)
     with operator.running:
-        commands = "\n".join(command for page in PAGES for command in follow(operator, page))
+        commands = "\n".join(command for pages in PAGES for command in follow(operator, pages))
         assert all(f"jindou {name}" in commands for name in ("backup create", "restore", "data verify")), commands
         print("held: the manual's backup commands work as written")
         check_settings(operator)
