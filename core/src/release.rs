@@ -40,13 +40,8 @@ pub const PREVIOUS: Release = {
 };
 
 /// This build.
-pub const CURRENT: Release = Release {
-    name: "unreleased",
-    entry_format: 10,
-    data_format: 12,
-    record_version: 2,
-    ..PREVIOUS
-};
+pub const CURRENT: Release =
+    Release { name: "0.5.0", entry_format: 10, data_format: 12, record_version: 2, ..PREVIOUS };
 
 /// Entry formats: one per feature up to 0.3.0, then one per release. A command, request or envelope
 /// declares the first format whose nodes all understand it.
