@@ -62,6 +62,7 @@ check_prerequisites() {
   needs "nginx with its stream module" 'test(reverse_proxy::)' has_nginx
   needs Prometheus 'test(/monitoring::(promtool|dashboard_and_alerts)_/)' has prometheus promtool
   needs "git and setpriv" 'test(release_check::)' has git setpriv
+  needs git 'test(/^(tidy|translations)::/)' has git
   needs valgrind 'test(instruction_counts)' has valgrind
   needs "a CPU with AVX2 and AES" 'test(instruction_counts)' has_baseline_cpu
   needs io_uring 'test(/falls_back_when_ring_memory_is_low|::shared_commits_/)' has_io_uring

@@ -5,8 +5,7 @@
 //! `release-check` runs the long checks before a release.
 //!
 //! `tidy` checks crate layering (ARCHITECTURE.md), the purity of `core`, manifests, dependency
-//! policy and documentation links. `cargo test -p xtask` runs the same
-//! checks.
+//! policy, documentation links and translations. `cargo test -p xtask` runs the same checks.
 
 mod code_references;
 mod dependencies;
@@ -14,6 +13,7 @@ mod doc_links;
 mod release_check;
 mod shard_layering;
 mod tidy;
+mod translations;
 
 use std::{
     env,

@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::{code_references, dependencies, doc_links, shard_layering};
+use crate::{code_references, dependencies, doc_links, shard_layering, translations};
 
 /// The workspace crates that each crate may depend on, including in tests. A new edge needs a
 /// decision record.
@@ -119,6 +119,7 @@ pub(crate) fn check() -> Result<Vec<String>> {
     violations.extend(purity(&root().join("core/src"))?);
     violations.extend(code_references::check(&root())?);
     violations.extend(doc_links::check(&root())?);
+    violations.extend(translations::check(&root())?);
     violations.extend(shard_layering::check(&root().join("core/src/shard"))?);
     Ok(violations)
 }

@@ -26,7 +26,7 @@ const UNAVAILABLE_STATUS: i32 = 77;
 /// With the minute between SIGTERM and SIGKILL, no step but a longer soak exceeds an hour.
 const TIMEOUT: Duration = Duration::from_secs(59 * 60);
 /// Git pathspecs for everything but documentation.
-const CODE: &[&str] = &[":!docs", ":!*.md"];
+const CODE: &[&str] = &[":!docs", ":!*.md", ":!*.md.in"];
 
 /// The name of a tool or privilege, and a script that succeeds if it is present.
 pub(super) type Requirement = (&'static str, &'static str);
