@@ -4,25 +4,20 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::AsStr;
 use crate::{
-    model::{
-        id::{ChannelId, Name},
-        stream::StreamKey,
-    },
+    model::id::{ChannelId, Name},
     release::format,
 };
 
-/// A change to a user's conversation row, sent from one Raft group to another.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+/// A change to a user's conversation row.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConversationChange {
-    /// The `client_msg_no` instead if the action is about a stream.
-    #[rkyv(with = AsStr)]
     pub uid: Name,
     pub channel: ChannelId,
     pub action: ConversationAction,
 }
 
 /// An update to a conversation row (docs/concepts/conversations.md).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConversationAction {
     /// Creates the row if it does not exist.
     OpenIfAbsent {
@@ -57,42 +52,6 @@ pub enum ConversationAction {
         /// The read position of a new row.
         read_to: u64,
     },
-    /// The user may no longer be allowed to send to this person channel. Goes to the channel's Raft
-    /// group instead of the user's, and changes no row.
-    RevokePermit,
-    /// The channel has deleted its stream. Deletes the claim, unless it was renewed after this Unix
-    /// time.
-    ReleaseClaim { deleted_ms: i64 },
-    /// The sender who claimed the stream is being erased. Deletes it unless it names a sender. Goes
-    /// to the channel's Raft group.
-    DeleteSenderless,
-}
-
-impl ConversationChange {
-    /// The user whose rows change.
-    pub(crate) fn user(&self) -> Option<&Name> {
-        let is_revocation = self.action == ConversationAction::RevokePermit;
-        (!is_revocation && self.stream().is_none()).then_some(&self.uid)
-    }
-
-    /// The stream or claim whose rows change.
-    pub(crate) fn stream(&self) -> Option<StreamKey> {
-        if self.action == ConversationAction::DeleteSenderless {
-            return Some(StreamKey::new(self.channel.clone(), self.uid.clone()));
-        }
-        matches!(self.action, ConversationAction::ReleaseClaim { .. })
-            .then(|| StreamKey::claim(self.uid.clone()))
-    }
-
-    /// The ID whose Raft group applies the change.
-    pub fn target_id(&self) -> &str {
-        use ConversationAction::{DeleteSenderless, RevokePermit};
-        if matches!(self.action, RevokePermit | DeleteSenderless) {
-            &self.channel.id
-        } else {
-            &self.uid
-        }
-    }
 }
 
 /// A change to one device's command message cursors.
@@ -163,8 +122,6 @@ impl ConversationAction {
             | Self::Hide
             | Self::Show
             | Self::CreateCursor { .. } => format::DEVICES,
-            Self::RevokePermit => format::PERMITS,
-            Self::ReleaseClaim { .. } | Self::DeleteSenderless => format::RELEASE_0_4,
         }
     }
 }

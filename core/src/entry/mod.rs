@@ -21,10 +21,12 @@ use crate::model::{
 
 mod compare_and_swap;
 mod conversation;
+mod outbox;
 mod rkyv_with;
 
 pub use compare_and_swap::{KeyChange, KeySwap};
 pub use conversation::{ConversationAction, ConversationChange, DeviceAction, DeviceChange};
+pub use outbox::OutboxChange;
 pub use rkyv_with::{AsCount, AsStr, AsStrList, NamedTimes, Shared};
 
 /// The newest entry format that this build reads. Leaders write it once all nodes do (decision 0014).
@@ -153,8 +155,9 @@ pub enum Command {
         /// Applies only if the device is already registered (device_quit).
         only_existing: bool,
     },
-    /// Changes a conversation of a user in this Raft group.
-    Conversation(ConversationChange),
+    /// Changes a conversation of a user in this Raft group. A restore also uses it for the other
+    /// changes that were still in an outbox.
+    Conversation(OutboxChange),
     /// Changes from another Raft group's outbox. Applied once per (source, index).
     FromOutbox {
         /// The source Raft group.
@@ -162,7 +165,7 @@ pub enum Command {
         /// The index of the source entry that created the row. There is one row per entry and
         /// target.
         index: u64,
-        changes: Vec<ConversationChange>,
+        changes: Vec<OutboxChange>,
     },
     /// Deletes the outbox rows up to `index`, which `target` has committed.
     OutboxDone {
@@ -358,14 +361,14 @@ pub struct StreamClaim {
 pub struct EntryError(String);
 
 /// Encodes the changes of one outbox row.
-pub fn encode_changes(changes: &Vec<ConversationChange>) -> Result<Bytes, EntryError> {
+pub fn encode_changes(changes: &Vec<OutboxChange>) -> Result<Bytes, EntryError> {
     let bytes = rkyv::to_bytes::<rancor::Error>(changes).map_err(|e| EntryError(e.to_string()))?;
     Ok(Bytes::copy_from_slice(&bytes))
 }
 
 /// Validates and decodes an outbox row read from disk.
-pub fn decode_changes(bytes: &[u8]) -> Result<Vec<ConversationChange>, EntryError> {
-    rkyv::from_bytes::<Vec<ConversationChange>, rancor::Error>(bytes)
+pub fn decode_changes(bytes: &[u8]) -> Result<Vec<OutboxChange>, EntryError> {
+    rkyv::from_bytes::<Vec<OutboxChange>, rancor::Error>(bytes)
         .map_err(|e| EntryError(e.to_string()))
 }
 

@@ -43,7 +43,7 @@ pub fn required_format(envelope: &Envelope) -> u8 {
         Envelope::Response { response, .. } => response_format(response),
         Envelope::DeliveryBatch { content, .. } => content_format(content),
         Envelope::Outbox { changes, .. } => {
-            changes.iter().map(|change| change.action.format()).max().unwrap_or(format::INITIAL)
+            changes.iter().map(|change| change.format()).max().unwrap_or(format::INITIAL)
         }
     }
 }

@@ -412,8 +412,8 @@ impl Shard {
                 }
             }
             Envelope::Outbox { source, target, index, changes } => {
-                let origin = (source, target);
-                self.replicas.on_outbox(ctx, &mut self.cache, origin, (index, changes));
+                let row = replica::OutboxRow { source, target, index, changes };
+                self.replicas.on_outbox(ctx, &mut self.cache, row);
             }
             Envelope::OutboxAck { source, target, index } => {
                 self.replicas.on_outbox_confirmed(ctx, source, target, index);

@@ -509,7 +509,8 @@ impl Sample {
             uid: self.name.clone(),
             channel: self.channel(),
             action: ConversationAction::ReadTo { read_to: number },
-        };
+        }
+        .into();
         let (source, target, index) = (raft_group, RaftGroupId(3), number);
         let announced = AnnouncedSession {
             uid: self.name.clone(),

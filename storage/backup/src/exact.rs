@@ -3,7 +3,7 @@
 //!
 //! A restore to a time selects entries by their timestamps, so a wrong clock would make it select
 //! the wrong ones. A *checkpoint* is a time and the log indexes that cover everything acknowledged
-//! before it. A *run* is the archive that one coordinator wrote between two checkpoints. A
+//! before it. A *run* is the archive that one coordinator wrote without interruption. A
 //! *timeline* is a backup and the runs that continue it without a gap, and its *window* is the
 //! period that they cover. Each run records the *inexact* periods in which it doubted the clocks,
 //! and this module subtracts them from the windows. Release 0.3.0 recorded none, so for its runs

@@ -1,5 +1,5 @@
 //! Builds a data directory from a backup, with any number of Raft groups
-//! (docs/operate/backup-and-recovery.md).
+//! (docs/operate/restore.md).
 //!
 //! Most rows belong to a channel or user, and go straight to its new group. The others describe an
 //! old group. They are collected, and translated once all changes have been replayed:
@@ -36,7 +36,7 @@ use jindou_backup::{
     repository::Repository,
 };
 use jindou_core::{
-    entry::ConversationChange,
+    entry::OutboxChange,
     model::{
         change::Policy,
         erasure::Erasure,
@@ -108,7 +108,7 @@ pub struct Regrouped {
     /// The highest log index that a row refers to.
     pub last_index: u64,
     /// What each group must apply, in order, before it serves.
-    pub changes: BTreeMap<RaftGroupId, Vec<ConversationChange>>,
+    pub changes: BTreeMap<RaftGroupId, Vec<OutboxChange>>,
     /// The old cluster's metadata keys.
     pub metadata: BTreeMap<String, Bytes>,
     /// The latest timestamp of a message ID, in Unix ms.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use jindou_core::{
-    entry::{ConversationAction, ConversationChange, decode_changes},
+    entry::{OutboxChange, decode_changes},
     model::id::{RaftGroupId, SlotLayout},
 };
 
@@ -42,7 +42,7 @@ impl Outboxes {
     pub(super) fn unreceived(
         self,
         layout: SlotLayout,
-    ) -> Result<BTreeMap<RaftGroupId, Vec<ConversationChange>>> {
+    ) -> Result<BTreeMap<RaftGroupId, Vec<OutboxChange>>> {
         let mut by_group = BTreeMap::<_, Vec<_>>::new();
         for ((route, index), row) in self.rows {
             if self.received.get(&route) >= Some(&index) {
@@ -50,7 +50,7 @@ impl Outboxes {
             }
             for change in decode_changes(&row).map_err(|_| RestoreError::Invalid("outbox row"))? {
                 // Permits are not stored, so the new cluster has none to revoke.
-                if change.action != ConversationAction::RevokePermit {
+                if !matches!(change, OutboxChange::RevokePermit { .. }) {
                     by_group.entry(layout.group_of(change.target_id())).or_default().push(change);
                 }
             }

@@ -6,11 +6,12 @@ use std::{fs, path::Path, sync::Arc};
 
 use jindou_backup::LaterRecord;
 use jindou_core::{
-    entry::{ConversationAction, encode_changes},
+    entry::{ConversationAction, ConversationChange, encode_changes},
     model::{
         erasure::Erasure,
         id::{ChannelId, ShardId},
         row::{Conversation, DedupeRecord, Persist, RaftGroupRows, Read, Rows},
+        stream::StreamKey,
         webhook_event::{WebhookQueueHead, WebhookRecord, WebhookRow},
     },
     shard::erasure_records::{DONE, RUNNING, decode, encode, seal_key},
@@ -126,9 +127,11 @@ proptest! {
 fn only_unreceived_conversation_changes_are_applied() {
     let change =
         |action| ConversationChange { uid: "ann".into(), channel: ChannelId::new("g", 2), action };
-    let join = |read_to| change(ConversationAction::Join { read_to });
+    let join = |read_to| OutboxChange::from(change(ConversationAction::Join { read_to }));
+    let revocation =
+        OutboxChange::RevokePermit { sender: "ann".into(), channel: ChannelId::new("g", 2) };
     let row = |index| {
-        let changes = vec![join(index), change(ConversationAction::RevokePermit)];
+        let changes = vec![join(index), revocation.clone()];
         let changes = encode_changes(&changes).ok();
         ("g", Row::Outbox { target: OLD.group_of("ann"), index, changes })
     };
@@ -141,10 +144,9 @@ fn only_unreceived_conversation_changes_are_applied() {
 
 #[test]
 fn pending_stream_deletions_go_to_the_group_of_their_row() {
-    let change =
-        |action| ConversationChange { uid: "no".into(), channel: ChannelId::new("g", 2), action };
-    let claim = change(ConversationAction::ReleaseClaim { deleted_ms: 1 });
-    let stream = change(ConversationAction::DeleteSenderless);
+    let key = StreamKey::new(ChannelId::new("g", 2), "no");
+    let claim = OutboxChange::ReleaseClaim { stream: key.clone(), deleted_ms: 1 };
+    let stream = OutboxChange::DeleteSenderless(key);
     let changes = encode_changes(&vec![claim.clone(), stream.clone()]).ok();
     let restored =
         Restored::replay([("g", Row::Outbox { target: RaftGroupId(0), index: 1, changes })]);

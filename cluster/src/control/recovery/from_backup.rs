@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, io};
 
 use bytes::Bytes;
 use jindou_core::{
-    entry::{Command, ConversationChange, DedupeWindow, Entry, EntryHeader},
+    entry::{Command, DedupeWindow, Entry, EntryHeader, OutboxChange},
     model::{
         id::{LogId, RaftGroupId},
         row::{OnRestore, RowKind},
@@ -93,7 +93,7 @@ pub fn raft_state(
 
 fn log_entries(
     applied: LogId,
-    changes: &[ConversationChange],
+    changes: &[OutboxChange],
     options: &RestoreOptions,
 ) -> io::Result<BTreeMap<u64, Bytes>> {
     // These entries evict nothing.

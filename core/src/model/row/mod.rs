@@ -166,7 +166,7 @@ pub enum Row {
         target: RaftGroupId,
         /// The index of the entry that created it.
         index: u64,
-        /// An archived `Vec<ConversationChange>`.
+        /// An archived `Vec<OutboxChange>`.
         changes: Option<Bytes>,
     },
     /// The progress in applying `source`'s outbox.

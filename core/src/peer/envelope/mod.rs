@@ -21,7 +21,7 @@ use std::{net::IpAddr, sync::Arc};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::{
-    entry::{AsStr, ConversationChange, Shared},
+    entry::{AsStr, OutboxChange, Shared},
     model::{
         id::{ConnId, Name, NodeId, RaftGroupId, SessionAddr, ShardAddr},
         message::SharedMessage,
@@ -135,7 +135,7 @@ pub enum Envelope {
         target: RaftGroupId,
         /// The row's index.
         index: u64,
-        changes: Vec<ConversationChange>,
+        changes: Vec<OutboxChange>,
     },
     /// To the source Raft group: the target has committed all rows up to `index`.
     OutboxAck { source: RaftGroupId, target: RaftGroupId, index: u64 },

@@ -35,6 +35,10 @@ impl Authorizer<'_> {
         let action = ConversationAction::OpenIfAbsent { read_to: 0 };
         let change = ConversationChange { uid, channel, action };
         // If the command is rejected, the next message retries.
-        self.replicas.offer(ctx, raft_group, [(Command::Conversation(change), Waiter::Detached)]);
+        self.replicas.offer(
+            ctx,
+            raft_group,
+            [(Command::Conversation(change.into()), Waiter::Detached)],
+        );
     }
 }

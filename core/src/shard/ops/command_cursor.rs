@@ -129,7 +129,7 @@ impl Shard {
         let id = uid.clone();
         let action = ConversationAction::AckTo { read_to: seq };
         let change = ConversationChange { uid, channel, action };
-        self.propose_if(incoming.0, moves, &id, Command::Conversation(change));
+        self.propose_if(incoming.0, moves, &id, Command::Conversation(change.into()));
     }
 
     /// Reads a device's cursors. Unless the device was the last to sync, its access is recorded

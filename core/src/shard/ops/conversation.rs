@@ -1,7 +1,7 @@
 //! Conversations and unread counts (docs/reference/http-api.md#conversations).
 
 use super::{
-    check_lease,
+    check_lease, outbox,
     table::{Incoming, commands, requests},
 };
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
         Shard,
         cache::{SummaryUse, user::UnreadStamp},
         presence::UserSession,
-        replica::{ApplyContext, RowKey},
+        replica::ApplyContext,
         routing::Caller,
     },
 };
@@ -106,10 +106,10 @@ requests! {
 
 commands! {
     Conversation(change) => {
-        format: change.action.format(),
-        size: change_size(change),
-        reads: |need| need(change.stream().map_or(RowKey::User(&change.uid), RowKey::Stream)),
-        apply: |state| apply_conversation(state, &change),
+        format: change.format(),
+        size: change.size(),
+        reads: |need| outbox::row_of(change).into_iter().for_each(need),
+        apply: |state| outbox::apply_change(state, &change),
     }
 }
 
@@ -142,7 +142,7 @@ impl Shard {
     ) {
         let id = uid.clone();
         let change = ConversationChange { uid, channel, action };
-        self.propose_for(caller, &id, vec![Command::Conversation(change)]);
+        self.propose_for(caller, &id, vec![Command::Conversation(change.into())]);
     }
 
     /// Returns the cached count, updated for the `new` message.
@@ -181,14 +181,7 @@ impl Shard {
     }
 }
 
-pub(super) fn change_size(change: &ConversationChange) -> usize {
-    64 + change.uid.len() + change.channel.id.len()
-}
-
 pub(super) fn apply_conversation(state: &mut ApplyContext<'_>, change: &ConversationChange) {
-    if let Some(key) = change.stream() {
-        return super::stream_cleanup::apply_change(state, key, change);
-    }
     let time_ms = state.position.time_ms;
     let ApplyContext { cache, output, .. } = state;
     cache.change_user(&change.uid, |user| {

@@ -1,15 +1,13 @@
 //! Changes sent to, and received from, other Raft groups (ARCHITECTURE.md#operations-across-raft-groups).
 //! `replica/outbox.rs` transmits them.
 
-use super::{
-    conversation::{apply_conversation, change_size},
-    table::commands,
-};
+use super::{conversation::apply_conversation, stream_cleanup, table::commands};
 use crate::{
-    entry::{ConversationAction, ConversationChange},
+    entry::{ConversationChange, OutboxChange},
     model::{
         id::{RaftGroupId, SYSTEM_UID},
         row::Row,
+        stream::StreamKey,
     },
     release::format,
     shard::{
@@ -20,15 +18,10 @@ use crate::{
 
 commands! {
     FromOutbox { source, index, changes } => {
-        format: changes.iter().map(|change| change.action.format()).max().unwrap_or(format::INITIAL),
-        size: 64 + changes.iter().map(change_size).sum::<usize>(),
+        format: changes.iter().map(OutboxChange::format).max().unwrap_or(format::INITIAL),
+        size: 64 + changes.iter().map(OutboxChange::size).sum::<usize>(),
         users_changed: changes.len(),
-        reads: |need| {
-            let users = changes.iter().filter_map(ConversationChange::user);
-            users.for_each(|uid| need(RowKey::User(uid)));
-            let streams = changes.iter().filter_map(ConversationChange::stream);
-            streams.for_each(|key| need(RowKey::Stream(key)));
-        },
+        reads: |need| changes.iter().filter_map(row_of).for_each(need),
         apply: |state| apply_outbox_row(state, source, index, &changes),
     }
     OutboxDone { target, index } => {
@@ -44,7 +37,7 @@ fn apply_outbox_row(
     state: &mut ApplyContext<'_>,
     source: u16,
     index: u64,
-    changes: &[ConversationChange],
+    changes: &[OutboxChange],
 ) {
     let ApplyContext { replica, output, .. } = state;
     let source = RaftGroupId(source);
@@ -54,10 +47,40 @@ fn apply_outbox_row(
     replica.received.insert(source, index);
     output.rows.push(Row::Received { source, index });
     for change in changes {
-        if change.action != ConversationAction::RevokePermit {
-            apply_conversation(state, change);
-        } else if let Some(channel) = state.cache.loaded_channel(&change.channel) {
-            channel.revoke_permits();
+        apply_change(state, change);
+    }
+}
+
+/// The row that must be loaded before a change is applied.
+pub(super) fn row_of(change: &OutboxChange) -> Option<RowKey<'_>> {
+    match change {
+        OutboxChange::Conversation(change) => Some(RowKey::User(&change.uid)),
+        OutboxChange::RevokePermit { .. } => None,
+        OutboxChange::ReleaseClaim { stream, .. } => {
+            Some(RowKey::Stream(StreamKey::claim(stream.client_msg_no.clone())))
+        }
+        OutboxChange::DeleteSenderless(stream) => Some(RowKey::Stream(stream.clone())),
+    }
+}
+
+pub(super) fn apply_change(state: &mut ApplyContext<'_>, change: &OutboxChange) {
+    match change {
+        OutboxChange::Conversation(change) => apply_conversation(state, change),
+        OutboxChange::RevokePermit { channel, .. } => {
+            if let Some(channel) = state.cache.loaded_channel(channel) {
+                channel.revoke_permits();
+            }
+        }
+        OutboxChange::ReleaseClaim { stream, deleted_ms } => {
+            let claim = StreamKey::claim(stream.client_msg_no.clone());
+            stream_cleanup::delete_if(state, claim, |head| {
+                head.owner == stream.channel && head.claimed_ms <= *deleted_ms
+            });
+        }
+        OutboxChange::DeleteSenderless(stream) => {
+            stream_cleanup::delete_if(state, stream.clone(), |head| {
+                head.from.is_empty() && !head.is_removed()
+            });
         }
     }
 }
@@ -79,5 +102,5 @@ pub(super) fn push_to_outbox(ctx: &Context, output: &mut ApplyOutput, change: Co
     if change.uid.is_empty() || &*change.uid == SYSTEM_UID {
         return;
     }
-    output.changes.entry(ctx.raft_group_of(&change.uid)).or_default().push(change);
+    output.changes.entry(ctx.raft_group_of(&change.uid)).or_default().push(change.into());
 }

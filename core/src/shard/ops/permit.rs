@@ -2,7 +2,7 @@
 //! recipient's lists (decision 0023).
 
 use crate::{
-    entry::{ConversationAction, ConversationChange},
+    entry::OutboxChange,
     model::{
         channel_info::{List, ListChange, kind},
         id::{ChannelId, Name, person_channel},
@@ -40,6 +40,6 @@ pub(super) fn revoke_permits(
         let target = ctx.raft_group_of(&channel.id);
         replica.revocations.insert(target, position.index);
         let row = output.changes.entry(target).or_default();
-        row.push(ConversationChange { uid, channel, action: ConversationAction::RevokePermit });
+        row.push(OutboxChange::RevokePermit { sender: uid, channel });
     }
 }

@@ -3,7 +3,7 @@
 
 use super::{stream::mark_changed, table::commands};
 use crate::{
-    entry::{ConversationAction, ConversationChange},
+    entry::OutboxChange,
     model::{
         id::Name,
         row::Row,
@@ -26,10 +26,10 @@ commands! {
 }
 
 fn release_claims(state: &mut ApplyContext<'_>, streams: Vec<StreamKey>) {
-    let action = ConversationAction::ReleaseClaim { deleted_ms: state.position.time_ms };
-    for key in streams {
-        if head_of(state, &key) == Some(StreamHead::default()) {
-            push(state, key, action);
+    let deleted_ms = state.position.time_ms;
+    for stream in streams {
+        if head_of(state, &stream) == Some(StreamHead::default()) {
+            push(state, OutboxChange::ReleaseClaim { stream, deleted_ms });
         }
     }
 }
@@ -48,26 +48,18 @@ pub(super) fn erase_claims(
         // Events need not name their sender, so the claim may be the only row that does.
         if !keep_messages && !claim.owner.id.is_empty() {
             let stream = StreamKey::new(claim.owner, client_msg_no);
-            push(state, stream, ConversationAction::DeleteSenderless);
+            push(state, OutboxChange::DeleteSenderless(stream));
         }
     }
 }
 
-/// Applies a change whose [`ConversationChange::stream`] is `key`.
-pub(super) fn apply_change(
+/// Deletes a stream or claim that exists and meets the condition.
+pub(super) fn delete_if(
     state: &mut ApplyContext<'_>,
     key: StreamKey,
-    change: &ConversationChange,
+    is_due: impl FnOnce(&StreamHead) -> bool,
 ) {
-    let Some(head) = head_of(state, &key).filter(|head| *head != StreamHead::default()) else {
-        return;
-    };
-    let is_due = if let ConversationAction::ReleaseClaim { deleted_ms } = change.action {
-        head.owner == change.channel && head.claimed_ms <= deleted_ms
-    } else {
-        head.from.is_empty() && !head.is_removed()
-    };
-    if is_due {
+    if head_of(state, &key).is_some_and(|head| head != StreamHead::default() && is_due(&head)) {
         reset_stream(state, key, |_| Stream::default());
     }
 }
@@ -89,8 +81,7 @@ fn head_of(state: &mut ApplyContext<'_>, key: &StreamKey) -> Option<StreamHead> 
     state.cache.loaded_stream(key).map(|stream| stream.head.clone())
 }
 
-fn push(state: &mut ApplyContext<'_>, stream: StreamKey, action: ConversationAction) {
-    let change = ConversationChange { uid: stream.client_msg_no, channel: stream.channel, action };
+fn push(state: &mut ApplyContext<'_>, change: OutboxChange) {
     let target = state.ctx.raft_group_of(change.target_id());
     state.output.changes.entry(target).or_default().push(change);
 }

@@ -41,12 +41,13 @@ pub(crate) use self::{
     },
     cluster_keys::{DEVICE_PREFIX, parse_device_key, system_account_key},
     dedupe::{digest, digest_of_request},
+    outbox::OutboxRow,
     redelivery::{DeliveryGap, RetainedMessage},
 };
 use super::{METADATA_GROUP, context::Context, routing::Caller, schedule::Status, task::Task};
 use crate::{
     effect::{Committed, Effect},
-    entry::{Command, ConversationChange, EntryHeader},
+    entry::{Command, EntryHeader},
     model::{
         id::{ChannelId, LogId, RaftGroupId},
         row::RaftGroupRows,
@@ -193,7 +194,7 @@ pub(crate) struct Replica {
     to_delete: Map<RaftGroupId, u64>,
     /// By source: a row that arrived after this node was elected but before the replica was ready
     /// to lead.
-    early: Map<RaftGroupId, (u64, Vec<ConversationChange>)>,
+    early: Map<RaftGroupId, OutboxRow>,
     /// By source: the row to propose once its users are loaded. Leader only.
     incoming: Map<RaftGroupId, IncomingRow>,
     /// The queue of pending webhook events. Replicated.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{Outcome, Replica, Replicas, Waiter};
 use crate::{
-    entry::{Command, ConversationAction, ConversationChange, decode_changes},
+    entry::{Command, OutboxChange, decode_changes},
     model::id::RaftGroupId,
     peer::envelope::Envelope,
     request::Failure,
@@ -22,13 +22,20 @@ const RESEND_MS: u64 = 2_000;
 /// The budget of user lookups for incoming rows per turn. A single row may exceed it.
 const USERS_PER_STEP_MAX: usize = 64;
 
-/// An incoming row: its source and target, and its index and changes.
-type Row = ((RaftGroupId, RaftGroupId), (u64, Vec<ConversationChange>));
+/// A row as its target receives it.
+#[derive(Debug)]
+pub(crate) struct OutboxRow {
+    pub(crate) source: RaftGroupId,
+    pub(crate) target: RaftGroupId,
+    /// The index of the source entry that created the row.
+    pub(crate) index: u64,
+    pub(crate) changes: Vec<OutboxChange>,
+}
 
 /// Incoming rows deferred to a later turn.
 #[derive(Debug, Default)]
 pub(super) struct DeferredRows {
-    rows: VecDeque<Row>,
+    rows: VecDeque<OutboxRow>,
     /// The remaining budget of user lookups in this turn.
     users_left: usize,
 }
@@ -43,7 +50,7 @@ impl DeferredRows {
 #[derive(Debug)]
 pub(super) struct IncomingRow {
     index: u64,
-    changes: Vec<ConversationChange>,
+    changes: Vec<OutboxChange>,
     missing: usize,
 }
 
@@ -51,7 +58,7 @@ pub(super) struct IncomingRow {
 pub(super) fn last_revocations(
     outbox: &BTreeMap<(RaftGroupId, u64), Bytes>,
 ) -> Map<RaftGroupId, u64> {
-    let revokes = |change: &ConversationChange| change.action == ConversationAction::RevokePermit;
+    let revokes = |change: &OutboxChange| matches!(change, OutboxChange::RevokePermit { .. });
     let rows = outbox
         .iter()
         .filter(|(_, row)| decode_changes(row).is_ok_and(|changes| changes.iter().any(revokes)));
@@ -127,7 +134,7 @@ impl Replicas {
         source: RaftGroupId,
         target: RaftGroupId,
         index: u64,
-        changes: Vec<ConversationChange>,
+        changes: Vec<OutboxChange>,
     ) {
         if let Some(state) = self.by_id.get_mut(&source) {
             state.sending.insert(target, (index, ctx.now.mono_ms + RESEND_MS));
@@ -140,41 +147,36 @@ impl Replicas {
     pub(crate) fn process_deferred_rows(&mut self, ctx: &mut Context, cache: &mut StateCache) {
         self.deferred_rows.users_left = USERS_PER_STEP_MAX;
         while self.deferred_rows.users_left > 0
-            && let Some((raft_groups, row)) = self.deferred_rows.rows.pop_front()
+            && let Some(row) = self.deferred_rows.rows.pop_front()
         {
-            self.on_outbox(ctx, cache, raft_groups, row);
+            self.on_outbox(ctx, cache, row);
         }
     }
 
     /// Handles an incoming row. Its users are loaded before it is proposed, because an entry that
     /// waits for rows blocks its whole Raft group.
-    pub(crate) fn on_outbox(
-        &mut self,
-        ctx: &mut Context,
-        cache: &mut StateCache,
-        (source, target): (RaftGroupId, RaftGroupId),
-        (index, changes): (u64, Vec<ConversationChange>),
-    ) {
+    pub(crate) fn on_outbox(&mut self, ctx: &mut Context, cache: &mut StateCache, row: OutboxRow) {
+        let OutboxRow { source, target, index, .. } = row;
         let deferred = &mut self.deferred_rows;
         if deferred.users_left == 0 {
-            deferred.rows.push_back(((source, target), (index, changes)));
+            deferred.rows.push_back(row);
             return;
         }
-        deferred.users_left = deferred.users_left.saturating_sub(changes.len());
+        deferred.users_left = deferred.users_left.saturating_sub(row.changes.len());
         let Some(state) = self.by_id.get_mut(&target) else {
             return;
         };
         if !ctx.leads(target) {
             // Other shards learn of a new leader before it is ready to lead.
             if ctx.routing.is_leader_here(target) {
-                state.early.insert(source, (index, changes));
+                state.early.insert(source, row);
             }
             return;
         }
         let waiting = || Task::RowForOutbox { source, target, index };
-        let uids = changes.iter().filter_map(ConversationChange::user);
+        let uids = row.changes.iter().filter_map(OutboxChange::user);
         let missing = cache.missing_users(ctx, target, uids, waiting);
-        state.incoming.insert(source, IncomingRow { index, changes, missing });
+        state.incoming.insert(source, IncomingRow { index, changes: row.changes, missing });
         if missing == 0 {
             self.offer_incoming(ctx, source, target);
         }
@@ -219,8 +221,8 @@ impl Replicas {
         target: RaftGroupId,
     ) {
         let early = self.by_id.get_mut(&target).map(|state| std::mem::take(&mut state.early));
-        for (source, row) in early.into_iter().flatten() {
-            self.on_outbox(ctx, cache, (source, target), row);
+        for (_, row) in early.into_iter().flatten() {
+            self.on_outbox(ctx, cache, row);
         }
     }
 

@@ -3,7 +3,7 @@
 use jindou_core::{
     entry::{
         Command, ConversationAction, ConversationChange, KeyChange, KeySwap, NewMessage,
-        StreamClaim,
+        OutboxChange, StreamClaim,
     },
     model::{
         channel_info::Flag,
@@ -131,7 +131,7 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
     }
 }
 
-pub(crate) fn change(input: &mut Input<'_>) -> ConversationChange {
+pub(crate) fn change(input: &mut Input<'_>) -> OutboxChange {
     let (uid, channel, seq) = (input.name(), input.channel(), input.number());
     let action = match input.byte() % 14 {
         0 => ConversationAction::OpenIfAbsent { read_to: seq },
@@ -144,12 +144,15 @@ pub(crate) fn change(input: &mut Input<'_>) -> ConversationChange {
         7 => ConversationAction::Leave,
         8 => ConversationAction::Hide,
         9 => ConversationAction::Show,
-        10 => ConversationAction::RevokePermit,
-        12 => ConversationAction::ReleaseClaim { deleted_ms: seq.cast_signed() },
-        13 => ConversationAction::DeleteSenderless,
+        10 => return OutboxChange::RevokePermit { sender: uid, channel },
+        12 => {
+            let stream = StreamKey::new(channel, uid);
+            return OutboxChange::ReleaseClaim { stream, deleted_ms: seq.cast_signed() };
+        }
+        13 => return OutboxChange::DeleteSenderless(StreamKey::new(channel, uid)),
         _ => ConversationAction::Remove,
     };
-    ConversationChange { uid, channel, action }
+    ConversationChange { uid, channel, action }.into()
 }
 
 fn erasure(input: &mut Input<'_>) -> ErasureCommand {

@@ -225,8 +225,8 @@ impl User {
         rows: &mut Vec<Row>,
     ) {
         use ConversationAction::{
-            AckTo, CreateCursor, DeleteSenderless, DeleteTo, Hide, Join, Leave, OpenIfAbsent,
-            ReadTo, ReleaseClaim, Remove, Reopen, RevokePermit, Show,
+            AckTo, CreateCursor, DeleteTo, Hide, Join, Leave, OpenIfAbsent, ReadTo, Remove, Reopen,
+            Show,
         };
         if matches!(action, Join { .. } | Leave) {
             self.remove(command_channel(channel), rows);
@@ -266,10 +266,7 @@ impl User {
                 | AckTo { .. }
                 | DeleteTo { .. }
                 | Hide
-                | Show
-                | RevokePermit
-                | ReleaseClaim { .. }
-                | DeleteSenderless,
+                | Show,
                 _,
             ) => return,
         };

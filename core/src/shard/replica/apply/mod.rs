@@ -18,7 +18,7 @@ pub(crate) use self::{
 use super::{Applying, Batch, HeldResults, Outcome, Replica, Replicas, Waiter, complete};
 use crate::{
     effect::{Committed, Effect},
-    entry::{self, Command, ConversationChange, Entry, EntryHeader},
+    entry::{self, Command, Entry, EntryHeader, OutboxChange},
     model::{
         id::{ChannelId, LogId, RaftGroupId},
         message::SharedMessage,
@@ -57,7 +57,7 @@ pub(crate) struct ApplyContext<'a> {
 #[derive(Default)]
 pub(crate) struct ApplyOutput {
     pub(crate) rows: Vec<Row>,
-    pub(crate) changes: Map<RaftGroupId, Vec<ConversationChange>>,
+    pub(crate) changes: Map<RaftGroupId, Vec<OutboxChange>>,
     pub(crate) deliveries: Vec<PendingDelivery>,
     results: Vec<(Waiter, Outcome)>,
     held: Vec<(Waiter, Outcome)>,
