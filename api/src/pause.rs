@@ -1,4 +1,4 @@
-//! What a cluster holds back after a restore (docs/operate/backup-and-recovery.md#pauses), and
+//! What a cluster holds back after a restore (docs/operate/restore.md#pauses), and
 //! during a migration (docs/migrate/import.md).
 //!
 //! A node has a restore's pauses before it serves, from its data directory or from the member that

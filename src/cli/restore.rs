@@ -1,5 +1,5 @@
 //! `jindou restore`: fills an empty data directory from a backup, as a new cluster
-//! (docs/operate/backup-and-recovery.md#restore-from-a-backup).
+//! (docs/operate/restore.md#restore-from-a-backup).
 
 mod outage;
 mod report;

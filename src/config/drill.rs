@@ -1,5 +1,5 @@
 //! The settings of a drill: without those that could reach production or grant its access
-//! (docs/operate/backup-and-recovery.md#drills).
+//! (docs/operate/restore.md#drills).
 
 use super::{Config, ConfigError, ConfigWarning, Machine, RawConfig, keys};
 

@@ -1,4 +1,4 @@
-//! Forced recovery from permanent quorum loss (docs/operate/backup-and-recovery.md#recover-from-quorum-loss).
+//! Forced recovery from permanent quorum loss (docs/operate/cluster-recovery.md#recover-from-quorum-loss).
 
 use std::collections::BTreeMap;
 

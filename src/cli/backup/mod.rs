@@ -1,5 +1,5 @@
 //! `jindou backup`: creates, lists, checks, verifies and prunes backups
-//! (docs/operate/backup-and-recovery.md). Only `create` contacts the cluster.
+//! (docs/operate/backups.md). Only `create` contacts the cluster.
 
 mod args;
 mod progress;

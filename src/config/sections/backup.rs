@@ -1,4 +1,4 @@
-//! Settings for scheduled backups and archiving (docs/operate/backup-and-recovery.md).
+//! Settings for scheduled backups and archiving (docs/operate/backups.md).
 
 use std::{path::Path, time::Duration};
 
