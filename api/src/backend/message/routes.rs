@@ -61,7 +61,7 @@ routes! { messaging |api, req|
         .returns::<Either<MessageJson<'_>, Status>>("findMessage")
         => lookup::message(api, req).await.map_err(ApiError::for_read),
     get(Api, "/message/byclientmsgno", "The oldest message with a client number")
-        .with("channel_id=g1&channel_type=2&client_msg_no=n1")
+        .with("channel_id=g1&channel_type=2&client_msg_no=n1&login_uid=u1")
         .returns::<Either<MessageJson<'_>, Status>>("findMessageByClientMsgNo")
         => lookup::by_client_msg_no(api, req).await.map_err(ApiError::for_read),
     get(Api, "/channel/last_message", "The newest message of a channel")
