@@ -5,7 +5,9 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-bin=${JINDOU:-target/release/jindou}
+# The tarball has the binary at its top level.
+if [ -f jindou ]; then bin=./jindou; else bin=target/release/jindou; fi
+bin=${JINDOU:-$bin}
 root=${1:-three-nodes}
 [ -x "$bin" ] || { echo "$bin is missing: cargo build --release" >&2; exit 1; }
 
