@@ -79,7 +79,7 @@ def follow(operator: Operator, pages: list[str]) -> list[str]:
     commands = []
     text = "".join((MANUAL / page).read_text() for page in pages)
     for block in re.findall(r"^ *```sh\n(.*?)^ *```", text, re.MULTILINE | re.DOTALL):
-        for command in map(str.strip, block.replace("\\\n", " ").splitlines()):
+        for command in map(str.strip, block.replace("\\\n", " ").replace(" &&\n", "\n").splitlines()):
             if "s3://" in block:
                 for arguments in re.findall(r"\bjindou ([^#]*)", command):
                     operator.shell(f"jindou {arguments} --help")
