@@ -90,6 +90,7 @@ def follow(operator: Operator, pages: list[str]) -> list[str]:
                     operator.running.close()
                 case ["sudo", "systemctl", "start" | "restart" | "edit"]:
                     operator.start()
+                    assert operator.machine.history() == [MESSAGE], commands
                 case _ if "jindou restore" in command:
                     operator.restore(command)
                 case _:
