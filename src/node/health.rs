@@ -138,6 +138,9 @@ impl NodeHealth {
         if let (Readiness::Ready, Readiness::Outranked { by }) = (old.readiness, new.readiness) {
             tracing::warn!(peer = by.0, "node not ready: a peer can use more Raft groups");
         }
+        if (old.readiness, new.readiness) == (Readiness::Ready, Readiness::Flapping) {
+            tracing::warn!("node not ready: its links to other nodes keep failing");
+        }
     }
 
     /// The bytes on disk by Raft group, as last measured.
@@ -252,6 +255,7 @@ impl NodeHealth {
             (None, Readiness::Outranked { by }) => {
                 Some(format!("node {} can use more Raft groups than this node", by.0))
             }
+            (None, Readiness::Flapping) => Some("links to other nodes keep failing".to_owned()),
             (None, Readiness::Starting | Readiness::ServesNothing | Readiness::Ready) => None,
         };
         let error = match self.fatal_error() {
@@ -327,7 +331,9 @@ mod tests {
     #[test]
     fn unhealthy_until_ready() {
         assert_eq!(NodeHealth::new(2, true, 0).report().error, Some(HealthError::NoSlots));
-        for readiness in [Readiness::Starting, Readiness::Outranked { by: NodeId(2) }] {
+        for readiness in
+            [Readiness::Starting, Readiness::Flapping, Readiness::Outranked { by: NodeId(2) }]
+        {
             let health = probed(readiness, &[RaftGroupId(1)]);
             assert_eq!(health.report().error, Some(HealthError::NotReady));
             assert!(!health.has_served());

@@ -21,6 +21,7 @@ use super::{
     Client, STATUS_TIMEOUT,
     address_discovery::{known_addresses, note_address},
     bootstrap::{introduction, negotiation::SETTINGS_MISMATCH},
+    health::current_offer,
     join::{JoinHandler, replacement_entries},
     message::{ControlRequest, ControlResponse, NodeChange, Vitals, read_request, to_bytes},
     metadata::{Member, MemberStatus, drained_entry, node_entry},
@@ -153,7 +154,7 @@ impl Handler {
                     zone: self.client.settings().zone.clone().unwrap_or_default(),
                     unix_ms: now.unix_ms,
                     vitals: self.vitals(),
-                    served: self.client.shared().offer.get(),
+                    served: current_offer(&self.client),
                 }
             }
             ControlRequest::HandOver => {

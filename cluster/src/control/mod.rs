@@ -87,7 +87,7 @@ use self::{
     bootstrap::{Bootstrap, state::BootstrapState},
     client::Client,
     handlers::Handler,
-    health::{Availability, SharedOffer},
+    health::{Availability, LinkOutages, SharedOffer},
     id_reservation::IdReservation,
     message::{ControlRequest, ControlResponse, GroupReport, RecoveryPlan, RecoveryRequest},
     metadata::SharedMetadata,
@@ -121,6 +121,7 @@ pub struct ControlShared {
     pub clocks: SharedClocks,
     bootstrap: BootstrapState,
     offer: SharedOffer,
+    link_outages: LinkOutages,
     /// The epoch that [`Control::discard_fork`] has raised and failed to write, or 0.
     fork_epoch: AtomicU64,
 }
@@ -128,8 +129,8 @@ pub struct ControlShared {
 impl ControlShared {
     /// Creates the state of a starting node.
     pub fn new(settings: Settings) -> Self {
-        let (metadata, clocks, bootstrap, offer, fork_epoch) = Default::default();
-        Self { settings, metadata, clocks, bootstrap, offer, fork_epoch }
+        let (metadata, clocks, bootstrap, offer, link_outages, fork_epoch) = Default::default();
+        Self { settings, metadata, clocks, bootstrap, offer, link_outages, fork_epoch }
     }
 
     /// Records that a cluster member dialled this empty node as a peer, which means that this node
@@ -236,6 +237,11 @@ impl Control {
     /// Sends this node's address to a newly connected member, which may not know it yet.
     pub fn announce_address(&self, node: NodeId) {
         address_discovery::announce_address(&self.client, node);
+    }
+
+    /// Records that this shard's links to a peer went down.
+    pub fn on_peer_down(&self, node: NodeId) {
+        self.client.shared().link_outages.record(node, self.client.host().now().mono_ms);
     }
 
     /// Describes the quorum loss among all groups; `None` if there is none.

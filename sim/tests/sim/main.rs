@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
 mod cut_off;
+mod flapping;
 mod forced_recovery;
 mod healing;
 mod injected_bugs;

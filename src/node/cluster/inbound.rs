@@ -99,6 +99,9 @@ impl LinkInbound for Inbound {
                 control.announce_address(node);
             }
         }
+        if let (PeerState::Down, Some((_, control))) = (state, self.inner.get()) {
+            control.on_peer_down(node);
+        }
         if let Some(groups) = self.groups() {
             let mut incarnations = self.incarnations.borrow_mut();
             if let PeerState::Up { incarnation, .. } = state

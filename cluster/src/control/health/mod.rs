@@ -3,6 +3,8 @@
 //! In each round, the first shard sends a read to every Raft group along the routes that client
 //! requests take, and compares the number of groups that respond with its peers' numbers.
 
+mod flapping;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Mutex, PoisonError},
@@ -17,6 +19,7 @@ use jindou_core::{
 };
 use openraft::AsyncRuntime;
 
+pub(super) use self::flapping::LinkOutages;
 use super::{Client, ClusterView};
 use crate::{METADATA_GROUP, Runtime};
 
@@ -37,8 +40,10 @@ const PROBE_PREFIX: &str = "health-probe-";
 /// Whether a node should receive traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readiness {
-    /// It has only just begun to serve some groups and may gain the others, or its links flap.
+    /// It has only just begun to serve some groups and may gain the others.
     Starting,
+    /// It keeps losing its links.
+    Flapping,
     /// It can use no group that has slots.
     ServesNothing,
     /// A peer can use more groups.
@@ -96,7 +101,7 @@ fn all_groups(group_count: u16) -> impl Iterator<Item = RaftGroupId> {
 pub(super) struct SharedOffer(Mutex<Option<u32>>);
 
 impl SharedOffer {
-    pub(super) fn get(&self) -> Option<u32> {
+    fn get(&self) -> Option<u32> {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -105,14 +110,22 @@ impl SharedOffer {
     }
 }
 
+/// What this node offers now. If all nodes' links flap, none offers anything, so none defers.
+pub(super) fn current_offer(client: &Client) -> Option<u32> {
+    client.shared().offer.get().filter(|_| !is_flapping(client))
+}
+
+fn is_flapping(client: &Client) -> bool {
+    client.shared().link_outages.is_flapping(&client.host().peers(), client.host().now().mono_ms)
+}
+
 /// What a round observed. Times are `Now::mono_ms`.
 struct Round {
     start_ms: u64,
     end_ms: u64,
     failed: BTreeSet<RaftGroupId>,
     peers: BTreeMap<NodeId, u32>,
-    /// Whether all links to peers were down at its start or its end.
-    is_isolated: bool,
+    is_flapping: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -133,25 +146,27 @@ struct Tracker {
     /// The groups that failed in the last round, and from when each counts as unavailable.
     failing: BTreeMap<RaftGroupId, u64>,
     phase: Phase,
-    /// The end of the last round that failed in isolation, and whether it was the previous round.
-    isolated: Option<(u64, bool)>,
-    is_flapping: bool,
+    /// The end of the last round in which a group failed.
+    failed_ms: Option<u64>,
 }
 
 impl Tracker {
     fn new(group_count: u16) -> Self {
         let failing = all_groups(group_count).map(|raft_group| (raft_group, 0)).collect();
-        Self { group_count, failing, phase: Phase::STARTING, isolated: None, is_flapping: false }
+        Self { group_count, failing, phase: Phase::STARTING, failed_ms: None }
     }
 
     fn record(&mut self, round: &Round) -> Availability {
         self.failing.retain(|raft_group, _| round.failed.contains(raft_group));
         for raft_group in &round.failed {
             self.failing.entry(*raft_group).or_insert(round.start_ms + GRACE_MS);
+            self.failed_ms = Some(round.end_ms);
         }
         let overdue = self.failing.iter().filter(|(_, due_ms)| **due_ms <= round.end_ms);
         let unavailable = overdue.map(|(raft_group, _)| *raft_group).collect();
-        let defers = self.detect_flapping(round)
+        // Overload can reset the links of a node that still serves every group.
+        let defers = round.is_flapping
+            && self.failed_ms.is_some_and(|at_ms| round.end_ms < at_ms + flapping::REPEAT_MS)
             && offer(self.group_count, &round.failed)
                 .is_none_or(|own| round.peers.values().any(|other| *other >= own));
         let readiness = if offer(self.group_count, &unavailable).is_none() {
@@ -159,25 +174,11 @@ impl Tracker {
             Readiness::ServesNothing
         } else if defers {
             self.phase = Phase::STARTING;
-            Readiness::Starting
+            Readiness::Flapping
         } else {
             self.settle(round)
         };
         Availability { readiness, unavailable }
-    }
-
-    /// Whether this node keeps losing all its links. Each outage may be too short to count by itself.
-    fn detect_flapping(&mut self, round: &Round) -> bool {
-        let recent = self.isolated.filter(|(at_ms, _)| round.start_ms < at_ms + SETTLE_MS);
-        self.is_flapping &= recent.is_some();
-        self.isolated = recent.map(|(at_ms, _)| (at_ms, false));
-        // A start is not an outage.
-        let has_served = self.is_flapping || matches!(self.phase, Phase::Serving { .. });
-        if round.is_isolated && !round.failed.is_empty() && has_served {
-            self.is_flapping |= recent.is_some_and(|(_, is_same)| !is_same);
-            self.isolated = Some((round.end_ms, true));
-        }
-        self.is_flapping
     }
 
     fn settle(&mut self, round: &Round) -> Readiness {
@@ -227,9 +228,8 @@ pub(super) async fn run(
     let (uids, mut tracker) = (probe_uids(group_count), Tracker::new(group_count));
     let first_ms = client.host().now().mono_ms;
     let mut known_to_shards = ProbeResult::default();
-    let is_isolated = || client.host().peers().iter().map(|(_, is_up)| *is_up).max() == Some(false);
     loop {
-        let (start_ms, was_isolated) = (client.host().now().mono_ms, is_isolated());
+        let start_ms = client.host().now().mono_ms;
         let (replies, observed) = join(probe_all(client, &uids), client.observe_cluster()).await;
         let failed = all_groups(group_count)
             .zip(replies)
@@ -238,8 +238,8 @@ pub(super) async fn run(
             .collect();
         let peers = observed.nodes.iter().filter(|(node, _)| **node != own);
         let peers = peers.filter_map(|(node, report)| Some((*node, report.served?))).collect();
-        let (end_ms, is_isolated) = (client.host().now().mono_ms, was_isolated || is_isolated());
-        let round = Round { start_ms, end_ms, failed, peers, is_isolated };
+        let end_ms = client.host().now().mono_ms;
+        let round = Round { start_ms, end_ms, failed, peers, is_flapping: is_flapping(client) };
         let availability = tracker.record(&round);
         let (healed, members) = client.metadata().read(|all| {
             all.nodes.keys().filter(|node| **node != own).partition(|node| all.is_vacated(**node))

@@ -1,5 +1,5 @@
 use super::{
-    Readiness::{Outranked, Ready, ServesNothing, Starting},
+    Readiness::{Flapping, Outranked, Ready, ServesNothing, Starting},
     *,
 };
 use crate::control::{NodeReport, message::GroupReport};
@@ -16,8 +16,7 @@ fn groups(ids: &[u16]) -> BTreeSet<RaftGroupId> {
 fn record(tracker: &mut Tracker, second: u64, failed: &[u16], peer: Option<u32>) -> Availability {
     let peers = peer.map(|served| (PEER, served)).into_iter().collect();
     let (start_ms, end_ms) = (second * 1_000, second * 1_000);
-    let is_isolated = peer.is_none() && failed.len() > GROUP_COUNT.into();
-    tracker.record(&Round { start_ms, end_ms, failed: groups(failed), peers, is_isolated })
+    tracker.record(&Round { start_ms, end_ms, failed: groups(failed), peers, is_flapping: false })
 }
 
 #[track_caller]
@@ -136,16 +135,40 @@ fn every_group_has_a_probe_uid() {
 }
 
 #[test]
-fn node_whose_links_flap_defers_to_its_peers() {
-    const ALL: &[u16] = &[0, 1, 2, METADATA];
-    let flaps: &[(_, &[u16], _, _)] = &[
-        (0, &[], Some(4), Ready),
-        (2, ALL, None, Ready),
-        (3, ALL, None, Ready),
-        (4, &[], Some(4), Ready),
-        (6, ALL, None, Starting),
+fn node_whose_links_flap_defers_to_a_peer_that_serves_as_much() {
+    let cases: [(&[u16], _, _); 4] = [
+        (&[0], Some(4), Flapping),
+        (&[0], Some(3), Ready),
+        (&[0], None, Ready),
+        (&[], Some(4), Ready),
     ];
-    assert_rounds(&[flaps, &[(10, &[], Some(4), Starting), (11, &[], Some(4), Ready)]].concat());
-    // The peer's links flap too.
-    assert_rounds(&[flaps, &[(7, &[], None, Ready)]].concat());
+    for (failed_before, peer, expected) in cases {
+        let mut tracker = Tracker::new(GROUP_COUNT);
+        record(&mut tracker, 0, &[], Some(4));
+        record(&mut tracker, 1, failed_before, Some(4));
+        let peers = peer.map(|served| (PEER, served)).into_iter().collect();
+        let round =
+            Round { start_ms: 2_000, end_ms: 2_000, failed: groups(&[]), peers, is_flapping: true };
+        assert_eq!(tracker.record(&round).readiness, expected, "{failed_before:?}, {peer:?}");
+        assert_eq!(record(&mut tracker, 4, &[], Some(4)).readiness, Ready);
+    }
+}
+
+#[test]
+fn links_flap_after_repeated_outages_to_most_live_peers() {
+    let is_flapping = |lost: &[u64], losses_ms: &[u64], now_ms| {
+        let outages = LinkOutages::default();
+        for at_ms in losses_ms {
+            for peer in lost {
+                outages.record(NodeId(*peer), *at_ms);
+            }
+        }
+        // Nodes 4 and 5 have long been offline.
+        outages.is_flapping(&[2, 3, 4, 5].map(|peer| (NodeId(peer), peer < 4)), now_ms)
+    };
+    assert!(is_flapping(&[2, 3], &[0, 4_000], 8_999));
+    assert!(!is_flapping(&[2, 3], &[0, 4_000], 9_000), "stable again");
+    assert!(!is_flapping(&[2], &[0, 4_000], 4_000), "the peer flaps");
+    assert!(!is_flapping(&[2, 3], &[0, 100, 750], 750), "three shards notice one outage");
+    assert!(!is_flapping(&[2, 3], &[0, 10_000], 10_000), "unrelated outages");
 }

@@ -59,9 +59,10 @@ impl Inbound for InboundHandler {
             groups.set_peer_up(node, matches!(state, PeerState::Up { .. }));
         }
         let control = self.control.borrow().clone();
-        if let (PeerState::Up { .. }, Some(control), ShardId(0)) = (state, control, self.mailbox.id)
-        {
-            control.announce_address(node);
+        match (state, control, self.mailbox.id) {
+            (PeerState::Up { .. }, Some(control), ShardId(0)) => control.announce_address(node),
+            (PeerState::Down, Some(control), _) => control.on_peer_down(node),
+            _ => {}
         }
         self.mailbox.push(Event::Peer { node, state });
     }

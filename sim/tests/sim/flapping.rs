@@ -1,0 +1,40 @@
+//! What nodes report while links keep failing and recovering (G20).
+
+use futures::FutureExt as _;
+use jindou_sim::{
+    Case, TraceLevel,
+    history::Kind,
+    run_script,
+    runner::{case::Topology, script::Controller},
+};
+
+#[test]
+fn node_whose_links_flap_reports_it_in_time() {
+    for (seed, node_count) in [(1, 3), (24, 7)] {
+        let script = |c: Controller| {
+            async move {
+                c.within("the replicas are placed", c.cluster.await_fully_replicated()).await?;
+                let mut rng = c.rng("flaps");
+                let victim = *rng.pick(&c.cluster.nodes());
+                let fault = c.begin_fault(Kind::Flap, victim);
+                for _ in 0..16 {
+                    c.isolate(victim);
+                    c.wait(rng.between(900, 1_800)).await;
+                    c.cluster.fabric.heal();
+                    c.wait(rng.between(100, 700)).await;
+                }
+                c.heal(fault).await
+            }
+            .boxed_local()
+        };
+        let case = Case {
+            topology: Topology { replica_count: Some(3), ..Topology::default() },
+            raft_group_count: 6,
+            probes_health: true,
+            ..Case::minimal(seed, node_count)
+        };
+        let outcome = run_script(&case, &script, TraceLevel::Events);
+        let (violations, trace) = (outcome.violations, outcome.lines.join("\n"));
+        assert!(violations.is_empty(), "{trace}\n{case:?}: {violations:?}");
+    }
+}
