@@ -110,7 +110,8 @@ impl SharedOffer {
     }
 }
 
-/// What this node offers now. If all nodes' links flap, none offers anything, so none defers.
+/// What this node offers now. If all nodes' links flap, none offers anything, so only a node that
+/// serves nothing defers.
 pub(super) fn current_offer(client: &Client) -> Option<u32> {
     client.shared().offer.get().filter(|_| !is_flapping(client))
 }

@@ -155,6 +155,17 @@ fn node_whose_links_flap_defers_to_a_peer_that_serves_as_much() {
 }
 
 #[test]
+fn isolated_node_is_unready_at_once_only_if_its_links_flap() {
+    for (is_flapping, expected) in [(true, Flapping), (false, Ready)] {
+        let mut tracker = Tracker::new(GROUP_COUNT);
+        record(&mut tracker, 0, &[], Some(4));
+        let (failed, peers) = (all_groups(GROUP_COUNT).collect(), BTreeMap::new());
+        let round = Round { start_ms: 1_000, end_ms: 1_000, failed, peers, is_flapping };
+        assert_eq!(tracker.record(&round).readiness, expected);
+    }
+}
+
+#[test]
 fn links_flap_after_repeated_outages_to_most_live_peers() {
     let is_flapping = |lost: &[u64], losses_ms: &[u64], now_ms| {
         let outages = LinkOutages::default();
