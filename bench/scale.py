@@ -107,7 +107,7 @@ def slow_links(ports: list[str]) -> Iterator[None]:
 
 def supervise(row: Row, generator: subprocess.Popen[bytes], nodes: list[subprocess.Popen[bytes]], log: pathlib.Path) -> None:
     """Waits for the generator, enforces the limits, and kills the last node a third into the load if the row says so."""
-    deadline = time.monotonic() + 3 * row.seconds + TIMEOUT
+    deadline = time.monotonic() + 2 * row.seconds + TIMEOUT
     kill_at, must_kill = None, row.kills_node
     while generator.poll() is None:
         if launch.has_one_ended(nodes):

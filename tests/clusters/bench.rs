@@ -98,7 +98,6 @@ fn scale_workloads_verify_every_delivery() {
     });
     let report = report.unwrap_or_else(|| panic!("no acknowledgement within 64 s"));
     assert!(report["settings"]["rate"].as_f64() > report["peak_per_s"].as_f64(), "{report:#}");
-    assert!(report["warmup_per_s"].is_number(), "{report:#}");
 }
 
 #[test]

@@ -24,8 +24,6 @@ pub(crate) fn run(args: &OverloadArgs) -> anyhow::Result<Report> {
         send.load.rate.is_none() && send.load.knee.is_none() && send.load.messages.is_none(),
         "overload sets its own rate: --rate, --knee and --messages do not apply"
     );
-    // An empty or idle store does not compact at first, so its rate cannot be sustained.
-    let (warmup, _) = messages::send(send, Instant::now(), false)?;
     let (closed, _) = messages::send(send, Instant::now(), false)?;
     let peak = goodput(&closed);
     ensure!(peak > 0.0, "no send was acknowledged while measuring the peak");
@@ -38,15 +36,13 @@ pub(crate) fn run(args: &OverloadArgs) -> anyhow::Result<Report> {
         thousands_f(peak)
     );
     report.lines.insert(0, title);
-    report.add("warmup_per_s", goodput(&warmup).into());
     report.add("peak_per_s", peak.into());
     report.add("goodput_percent", percent.into());
     if let Some(Value::Object(settings)) = report.json.get_mut("settings") {
         settings.insert("workload".to_owned(), json!("overload"));
         settings.insert("factor".to_owned(), json!(factor));
     }
-    let failures = warmup.failures.iter().chain(&closed.failures);
-    report.failures.extend(failures.map(|failure| format!("at the peak: {failure}")));
+    report.failures.extend(closed.failures.iter().map(|failure| format!("at the peak: {failure}")));
     Ok(report)
 }
 
