@@ -14,8 +14,8 @@ use super::growth::{self, ROUND_COUNT_MIN, Tolerance};
 /// Retention deletes a round's messages, but not its users, channels and conversations.
 const RESOURCES: [(&str, Tolerance); 5] = [
     // Free space in the allocator's pages follows the highest use so far of each size class in each
-    // thread. Memory grows by 3 to 7.5 MiB in a late quarter, of which about 2 MiB is live heap.
-    ("KiB of memory", Tolerance { noise: 8 << 10, per_round: 0 }),
+    // thread. That adds 3 to 4.5 MiB in the last quarter, while the live heap is nearly constant.
+    ("KiB of memory", Tolerance { noise: 6 << 10, per_round: 0 }),
     ("descriptors", Tolerance { noise: 4, per_round: 0 }),
     ("threads", Tolerance { noise: 0, per_round: 0 }),
     ("deleted open files", Tolerance { noise: 0, per_round: 0 }),
