@@ -244,6 +244,11 @@ impl Control {
         self.client.shared().link_outages.record(node, self.client.host().now().mono_ms);
     }
 
+    /// Records that this shard has connected to a new process of a peer.
+    pub fn on_peer_restart(&self, node: NodeId) {
+        self.client.shared().link_outages.forget(node);
+    }
+
     /// Describes the quorum loss among all groups; `None` if there is none.
     pub fn quorum_loss(&self, observed: &ClusterView) -> Option<String> {
         quorum_status::describe(&self.client, observed, true)

@@ -1,6 +1,8 @@
 //! What nodes report while links keep failing and recovering (G20).
 
-use futures::FutureExt as _;
+use std::pin::pin;
+
+use futures::{FutureExt as _, future::select};
 use jindou_sim::{
     Case, TraceLevel,
     history::Kind,
@@ -33,6 +35,42 @@ fn node_whose_links_flap_reports_it_in_time() {
             probes_health: true,
             ..Case::minimal(seed, node_count)
         };
+        let outcome = run_script(&case, &script, TraceLevel::Events);
+        let (violations, trace) = (outcome.violations, outcome.lines.join("\n"));
+        assert!(violations.is_empty(), "{trace}\n{case:?}: {violations:?}");
+    }
+}
+
+#[test]
+fn node_stays_ready_while_its_peers_keep_restarting() {
+    let script = |c: Controller| {
+        async move {
+            c.within("the replicas are placed", c.cluster.await_fully_replicated()).await?;
+            let [steady, peers @ ..] = c.roles::<3>().await?;
+            let is_healthy = |node| c.cluster.process(node).is_some_and(|it| it.is_healthy.get());
+            c.until("the node is ready", || is_healthy(steady)).await?;
+            let restarts = async {
+                for peer in peers.repeat(8) {
+                    let fault = c.begin_fault(Kind::Kill, peer);
+                    c.cluster.kill(peer, true);
+                    c.wait(1_000).await;
+                    c.heal(fault).await?;
+                    c.until("the peer is ready", || is_healthy(peer)).await?;
+                }
+                Ok(())
+            };
+            let watch = async {
+                loop {
+                    assert!(is_healthy(steady), "the steady node is not ready");
+                    c.wait(20).await;
+                }
+            };
+            select(pin!(restarts), pin!(watch)).await.factor_first().0
+        }
+        .boxed_local()
+    };
+    for seed in 1..=3 {
+        let case = Case { raft_group_count: 6, probes_health: true, ..Case::minimal(seed, 3) };
         let outcome = run_script(&case, &script, TraceLevel::Events);
         let (violations, trace) = (outcome.violations, outcome.lines.join("\n"));
         assert!(violations.is_empty(), "{trace}\n{case:?}: {violations:?}");

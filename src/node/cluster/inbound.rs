@@ -99,15 +99,16 @@ impl LinkInbound for Inbound {
                 control.announce_address(node);
             }
         }
-        if let (PeerState::Down, Some((_, control))) = (state, self.inner.get()) {
-            control.on_peer_down(node);
-        }
-        if let Some(groups) = self.groups() {
+        if let Some((groups, control)) = self.inner.get() {
+            if matches!(state, PeerState::Down) {
+                control.on_peer_down(node);
+            }
             let mut incarnations = self.incarnations.borrow_mut();
             if let PeerState::Up { incarnation, .. } = state
                 && incarnations.insert(node, incarnation).is_some_and(|old| old != incarnation)
             {
                 groups.on_peer_restart(node);
+                control.on_peer_restart(node);
             }
             groups.set_peer_up(node, matches!(state, PeerState::Up { .. }));
         }

@@ -37,6 +37,11 @@ impl LinkOutages {
         }
     }
 
+    /// The outages of a peer that has restarted say nothing about this node's links.
+    pub(in crate::control) fn forget(&self, peer: NodeId) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&peer);
+    }
+
     /// Whether the links to more peers flap than are up and stable. Otherwise the fault is theirs.
     pub(super) fn is_flapping(&self, peers: &[(NodeId, bool)], now_ms: u64) -> bool {
         let outages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -44,13 +49,7 @@ impl LinkOutages {
             let outage = outages.get(peer);
             outage.is_some_and(|outage| outage.is_repeated && now_ms < outage.start_ms + SETTLE_MS)
         };
-        let start_ms = |peer: &NodeId| outages.get(peer).map_or(0, |outage| outage.start_ms);
-        let flapping = peers.iter().filter(|(peer, _)| flaps(peer));
-        let last_ms = flapping.clone().map(|(peer, _)| start_ms(peer)).max().unwrap_or(0);
-        // A peer that stopped only afterwards, as in a rolling restart, was stable during the flaps.
-        let stable = peers.iter().filter(|(peer, is_up)| {
-            !flaps(peer) && (*is_up || start_ms(peer) >= last_ms + SAME_OUTAGE_MS)
-        });
-        flapping.count() > stable.count()
+        let stable_count = peers.iter().filter(|(peer, is_up)| *is_up && !flaps(peer)).count();
+        peers.iter().filter(|(peer, _)| flaps(peer)).count() > stable_count
     }
 }

@@ -48,17 +48,19 @@ impl Inbound for InboundHandler {
     }
 
     fn peer(&self, node: NodeId, state: PeerState) {
-        let groups = self.groups.borrow().clone();
+        let (groups, control) = (self.groups.borrow().clone(), self.control.borrow().clone());
         if let Some(groups) = groups {
             if let PeerState::Up { incarnation, .. } = state {
                 let before = self.incarnations.borrow_mut().insert(node, incarnation);
                 if before.is_some_and(|old| old != incarnation) {
                     groups.on_peer_restart(node);
+                    if let Some(control) = &control {
+                        control.on_peer_restart(node);
+                    }
                 }
             }
             groups.set_peer_up(node, matches!(state, PeerState::Up { .. }));
         }
-        let control = self.control.borrow().clone();
         match (state, control, self.mailbox.id) {
             (PeerState::Up { .. }, Some(control), ShardId(0)) => control.announce_address(node),
             (PeerState::Down, Some(control), _) => control.on_peer_down(node),
