@@ -14,7 +14,8 @@ use super::growth::{self, ROUND_COUNT_MIN, Tolerance};
 /// Retention deletes a round's messages, but not its users, channels and conversations.
 const RESOURCES: [(&str, Tolerance); 5] = [
     // Free space in the allocator's pages follows the highest use so far of each size class in each
-    // thread. That adds 3 to 4.5 MiB in the last quarter, while the live heap is nearly constant.
+    // thread. That adds 3 to 7.5 MiB in the last quarter, while the live heap and the number of pages
+    // are nearly constant, so a failure by a small margin need not be a leak.
     ("KiB of memory", Tolerance { noise: 6 << 10, per_round: 0 }),
     ("descriptors", Tolerance { noise: 4, per_round: 0 }),
     ("threads", Tolerance { noise: 0, per_round: 0 }),
