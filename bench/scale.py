@@ -33,6 +33,7 @@ WEBHOOK_DELAY = 2
 LINK_RATE = "80mbit"
 CLONE_NEWNET = 0x40000000
 LARGE = "group --members 100000"
+SENDERS = "--connections 200 --in-flight 40"
 
 
 class Row(NamedTuple):
@@ -41,13 +42,15 @@ class Row(NamedTuple):
     kills_node: bool = False
     slow_webhook: bool = False
     slow_links: bool = False
+    # Measures the peak on a cluster of its own. An empty store is faster, so both runs must start with one.
+    peak: str = ""
 
 
 ROWS = {
     "burst": Row(f"{LARGE} --online 99 --burst 200", 5),
     "traffic": Row(f"{LARGE} --online 99 --rate 10"),
-    "overload-2": Row("overload --factor 2"),
-    "overload-5": Row("overload --factor 5"),
+    "overload-2": Row(f"overload {SENDERS} --factor 2", peak=f"send {SENDERS}"),
+    "overload-5": Row(f"overload {SENDERS} --factor 5", peak=f"send {SENDERS}"),
     "flood": Row("group --members 10000 --online 10000 --channel-type 9 --rate 3000 --burst 30", 40),
     "churn": Row(f"{LARGE} --online 3000 --rate 50 --churn 50", 40),
     # Retransmission starts after 60 to 90 s.
@@ -126,6 +129,11 @@ def supervise(row: Row, generator: subprocess.Popen[bytes], nodes: list[subproce
 
 def run(row: Row, label: str, options: argparse.Namespace) -> dict[str, Any]:
     """Runs a row once and returns the generator's report."""
+    if row.peak:
+        peak = run(Row(row.peak, row.seconds), f"{label}.peak", options)
+        if peak["failures"]:
+            raise RuntimeError(f"at the peak: {'; '.join(peak['failures'])}")
+        row = row._replace(arguments=f"{row.arguments} --peak {peak['acked_per_s']}")
     start = launch.prepare(launch.Server([options.program]), options.nodes)
 
     def addresses(setting: str, form: str) -> list[str]:

@@ -98,6 +98,8 @@ fn scale_workloads_verify_every_delivery() {
     });
     let report = report.unwrap_or_else(|| panic!("no acknowledgement within 64 s"));
     assert!(report["settings"]["rate"].as_f64() > report["peak_per_s"].as_f64(), "{report:#}");
+    let report = bench(&cluster, "overload -n 2 --warmup 0s --peak 7 --factor 3");
+    assert_eq!([&report["peak_per_s"], &report["settings"]["rate"]], [7.0, 21.0], "{report:#}");
 }
 
 #[test]

@@ -46,9 +46,13 @@ pub(crate) struct OverloadArgs {
     #[command(flatten)]
     pub(crate) observation: Observation,
 
-    /// Offered load as a multiple of the measured peak
+    /// Offered load as a multiple of the peak
     #[arg(long, default_value_t = 2.0, value_name = "N")]
     pub(crate) factor: f64,
+
+    /// The peak in messages per second, from an earlier run [default: measure it first]
+    #[arg(long, value_parser = rate, value_name = "N")]
+    pub(crate) peak: Option<f64>,
 }
 
 #[derive(Clone, Debug, Args)]

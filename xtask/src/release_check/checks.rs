@@ -15,9 +15,9 @@ const PREVIOUS_RELEASE: &str = "1be96bbe";
 const SEED_COUNT: u64 = 10_000;
 const SEED_PARTS: u64 = 10;
 const LARGE_SEED_COUNT: u64 = 3_000;
-/// G18, in percent of the peak. Single runs vary by several points, so their median must reach it.
+/// G18, in percent of the peak. Single runs vary by ten points, so their median must reach it.
 const GOODPUT_MIN: u32 = 90;
-const GOODPUT_ROUNDS: u32 = 15;
+const GOODPUT_ROUNDS: u32 = 25;
 /// The parts of the fault campaign, and of the overload workloads.
 const PARTS: u64 = 4;
 

@@ -15,7 +15,7 @@ use crate::{
 const FACTOR_MAX: f64 = 100.0;
 
 pub(crate) fn run(args: &OverloadArgs) -> anyhow::Result<Report> {
-    let OverloadArgs { send, observation, factor } = args;
+    let OverloadArgs { send, observation, factor, peak } = args;
     ensure!(
         *factor > 0.0 && *factor <= FACTOR_MAX,
         "--factor must be above 0 and at most {FACTOR_MAX}"
@@ -24,8 +24,12 @@ pub(crate) fn run(args: &OverloadArgs) -> anyhow::Result<Report> {
         send.load.rate.is_none() && send.load.knee.is_none() && send.load.messages.is_none(),
         "overload sets its own rate: --rate, --knee and --messages do not apply"
     );
-    let (closed, _) = messages::send(send, Instant::now(), false)?;
-    let peak = goodput(&closed);
+    let (peak, failures) = if let Some(peak) = peak {
+        (*peak, Vec::new())
+    } else {
+        let (closed, _) = messages::send(send, Instant::now(), false)?;
+        (goodput(&closed), closed.failures)
+    };
     ensure!(peak > 0.0, "no send was acknowledged while measuring the peak");
     let clock = Instant::now();
     let mut report =
@@ -42,7 +46,7 @@ pub(crate) fn run(args: &OverloadArgs) -> anyhow::Result<Report> {
         settings.insert("workload".to_owned(), json!("overload"));
         settings.insert("factor".to_owned(), json!(factor));
     }
-    report.failures.extend(closed.failures.iter().map(|failure| format!("at the peak: {failure}")));
+    report.failures.extend(failures.iter().map(|failure| format!("at the peak: {failure}")));
     Ok(report)
 }
 
