@@ -49,7 +49,13 @@ impl LinkOutages {
             let outage = outages.get(peer);
             outage.is_some_and(|outage| outage.is_repeated && now_ms < outage.start_ms + SETTLE_MS)
         };
-        let stable_count = peers.iter().filter(|(peer, is_up)| *is_up && !flaps(peer)).count();
-        peers.iter().filter(|(peer, _)| flaps(peer)).count() > stable_count
+        let start_ms = |peer: &NodeId| outages.get(peer).map_or(0, |outage| outage.start_ms);
+        let flapping = peers.iter().filter(|(peer, _)| flaps(peer));
+        let last_ms = flapping.clone().map(|(peer, _)| start_ms(peer)).max().unwrap_or(0);
+        // A peer that stopped only afterwards, as in a rolling restart, was stable during the flaps.
+        let stable = peers.iter().filter(|(peer, is_up)| {
+            !flaps(peer) && (*is_up || start_ms(peer) >= last_ms + SAME_OUTAGE_MS)
+        });
+        flapping.count() > stable.count()
     }
 }

@@ -183,3 +183,17 @@ fn links_flap_after_repeated_outages_to_most_live_peers() {
     assert!(!is_flapping(&[2, 3], &[0, 100, 750], 750), "three shards notice one outage");
     assert!(!is_flapping(&[2, 3], &[0, 10_000], 10_000), "unrelated outages");
 }
+
+#[test]
+fn peer_that_stops_after_another_flapped_counts_as_stable() {
+    for (stop_ms, expected) in [(3_500, false), (1_700, true), (0, true)] {
+        let outages = LinkOutages::default();
+        let mut losses = [(0, 2), (1_600, 2), (stop_ms, 3)];
+        losses.sort_unstable();
+        for (at_ms, peer) in losses {
+            outages.record(NodeId(peer), at_ms);
+        }
+        let peers = [(NodeId(2), true), (NodeId(3), false)];
+        assert_eq!(outages.is_flapping(&peers, 3_700), expected, "stopped at {stop_ms} ms");
+    }
+}
