@@ -42,7 +42,7 @@ class Row(NamedTuple):
     kills_node: bool = False
     slow_webhook: bool = False
     slow_links: bool = False
-    # Measures the peak on a cluster of its own. An empty store is faster, so both runs must start with one.
+    # Measures the peak on a cluster of its own. Both runs then start with an empty store, which is faster.
     peak: str = ""
 
 
@@ -129,7 +129,8 @@ def supervise(row: Row, generator: subprocess.Popen[bytes], nodes: list[subproce
 
 def run(row: Row, label: str, options: argparse.Namespace) -> dict[str, Any]:
     """Runs a row once and returns the generator's report."""
-    if row.peak:
+    # `send` lacks some options that --extra may give.
+    if row.peak and not options.extra:
         peak = run(Row(row.peak, row.seconds), f"{label}.peak", options)
         if peak["failures"]:
             raise RuntimeError(f"at the peak: {'; '.join(peak['failures'])}")
@@ -226,7 +227,7 @@ def main() -> None:
     parser.add_argument("--part", type=part, default="1/1", metavar="I/N", help="run every Nth of the rows, from the Ith")
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--goodput-min", type=float, default=0, metavar="PERCENT", help="fail if an overload row's median is lower")
-    parser.add_argument("--extra", default="", help="generator arguments that override the row's")
+    parser.add_argument("--extra", default="", help="generator arguments that override the row's; an overload row then uses one cluster")
     parser.add_argument("--output", type=pathlib.Path, help="keep logs and JSON reports in this directory")
     options = parser.parse_args()
     if not (names := list(ROWS if "all" in options.rows else options.rows)[options.part]):
