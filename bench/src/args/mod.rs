@@ -104,7 +104,7 @@ pub(crate) enum Workload {
     /// Load large groups with bursts, floods and churn, and measure unrelated users
     Group(GroupArgs),
     /// Offer a multiple of the peak send rate, and measure goodput and unrelated users
-    Overload(OverloadArgs),
+    Overload(Box<OverloadArgs>),
     /// Benchmark a live room: joins, delivery order and latency, and skipped messages
     Room(RoomArgs),
     /// Fill a test cluster with a year of users, chats, groups and messages. The data is permanent
