@@ -4,6 +4,7 @@
 //! Each round has its own clients and history, so the cost of a round does not grow.
 
 mod growth;
+mod heap;
 mod resources;
 
 use std::{

@@ -9,14 +9,18 @@ use std::{
 
 use jindou_testkit::node::Node;
 
-use super::growth::{self, ROUND_COUNT_MIN, Tolerance};
+use super::{
+    growth::{self, ROUND_COUNT_MIN, Tolerance},
+    heap::Heap,
+};
 
 /// Retention deletes a round's messages, but not its users, channels and conversations.
-const RESOURCES: [(&str, Tolerance); 5] = [
-    // Free space in the allocator's pages follows the highest use so far of each size class in each
-    // thread. That adds 3 to 7.5 MiB in the last quarter, while the live heap and the number of pages
-    // are nearly constant, so a failure by a small margin need not be a leak.
-    ("KiB of memory", Tolerance { noise: 6 << 10, per_round: 0 }),
+const RESOURCES: [(&str, Tolerance); 6] = [
+    // Anonymous memory without the next item.
+    ("KiB of memory in use", Tolerance { noise: 4 << 10, per_round: 0 }),
+    // This follows the highest use so far of each size class in each thread, and so keeps rising
+    // without a leak, by several MiB per quarter.
+    ("KiB of fragmentation", Tolerance { noise: 12 << 10, per_round: 0 }),
     ("descriptors", Tolerance { noise: 4, per_round: 0 }),
     ("threads", Tolerance { noise: 0, per_round: 0 }),
     ("deleted open files", Tolerance { noise: 0, per_round: 0 }),
@@ -29,6 +33,7 @@ type Usage = [u64; RESOURCES.len()];
 pub struct Monitor {
     process: PathBuf,
     data: PathBuf,
+    heap: Heap,
     /// The lowest values in this round. A leak raises them, and work in flight does not.
     lowest: Usage,
     rounds: Vec<Usage>,
@@ -38,8 +43,15 @@ pub struct Monitor {
 
 impl Monitor {
     pub fn new(node: &Node) -> Self {
-        let (process, data) = (format!("/proc/{}", node.pid()).into(), node.data().join("data"));
-        Self { process, data, lowest: [u64::MAX; _], rounds: Vec::new(), deleted: BTreeMap::new() }
+        let process = PathBuf::from(format!("/proc/{}", node.pid()));
+        Self {
+            heap: Heap::open(&process),
+            process,
+            data: node.data().join("data"),
+            lowest: [u64::MAX; _],
+            rounds: Vec::new(),
+            deleted: BTreeMap::new(),
+        }
     }
 
     pub fn sample(&mut self) {
@@ -47,8 +59,11 @@ impl Monitor {
         let field = |name| -> u64 {
             status.split_once(name).unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
         };
+        let maps = fs::read_to_string(self.process.join("maps")).unwrap();
+        let fragmentation = self.heap.fragmentation(&maps) >> 10;
         let usage = [
-            field("RssAnon:") + field("VmSwap:"),
+            (field("RssAnon:") + field("VmSwap:")).saturating_sub(fragmentation),
+            fragmentation,
             self.open_files().count() as u64,
             field("Threads:"),
             self.deleted_files().count() as u64,
