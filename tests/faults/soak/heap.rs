@@ -30,9 +30,10 @@ impl Heap {
         let symbols = Command::new("nm").arg("--no-sort").arg(&program).output().unwrap().stdout;
         let symbols = String::from_utf8_lossy(&symbols);
         let symbol = symbols.lines().find(|line| line.ends_with(" _mi_page_map"));
+        let symbol = symbol.unwrap_or_else(|| panic!("{} has no symbols", program.display()));
         let maps = fs::read_to_string(process.join("smaps")).unwrap();
         let base = maps.lines().find(|line| line.ends_with(program.to_str().unwrap())).unwrap();
-        let address = leading_hex(base) + leading_hex(symbol.expect("the server has no symbols"));
+        let address = leading_hex(base) + leading_hex(symbol);
         let page_kib = maps.split_once("KernelPageSize:").unwrap().1.split_whitespace().next();
         let memory = File::open(process.join("mem")).unwrap();
         Self {
