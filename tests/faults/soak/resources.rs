@@ -16,11 +16,10 @@ use super::{
 
 /// Retention deletes a round's messages, but not its users, channels and conversations.
 const RESOURCES: [(&str, Tolerance); 6] = [
-    // Anonymous memory without the next item.
-    ("KiB of memory in use", Tolerance { noise: 4 << 10, per_round: 0 }),
-    // This follows the highest use so far of each size class in each thread, and so keeps rising
-    // without a leak, by several MiB per quarter.
-    ("KiB of fragmentation", Tolerance { noise: 12 << 10, per_round: 0 }),
+    // Fragmentation follows the highest use so far of each size class in each thread, and so keeps
+    // rising without a leak. It is the cause if only the first of these two fails.
+    ("KiB of memory", Tolerance { noise: 6 << 10, per_round: 0 }),
+    ("KiB of memory without fragmentation", Tolerance { noise: 4 << 10, per_round: 0 }),
     ("descriptors", Tolerance { noise: 4, per_round: 0 }),
     ("threads", Tolerance { noise: 0, per_round: 0 }),
     ("deleted open files", Tolerance { noise: 0, per_round: 0 }),
@@ -60,10 +59,10 @@ impl Monitor {
             status.split_once(name).unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
         };
         let maps = fs::read_to_string(self.process.join("maps")).unwrap();
-        let fragmentation = self.heap.fragmentation(&maps) >> 10;
+        let memory = field("RssAnon:") + field("VmSwap:");
         let usage = [
-            (field("RssAnon:") + field("VmSwap:")).saturating_sub(fragmentation),
-            fragmentation,
+            memory,
+            memory.saturating_sub(self.heap.fragmentation(&maps) >> 10),
             self.open_files().count() as u64,
             field("Threads:"),
             self.deleted_files().count() as u64,
