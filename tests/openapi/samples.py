@@ -5,6 +5,7 @@ import json
 import queue
 import secrets
 import threading
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -33,6 +34,19 @@ def call(url: str, body: object = None) -> Any:
             return json.load(response)
     except urllib.error.HTTPError as error:
         raise RuntimeError(f"{url}: {error.read().decode()}") from error
+
+
+def wait_for_cluster_id(api: str) -> None:
+    """A new cluster is ready before it has its ID, and refuses to export its keys until then."""
+    deadline = time.monotonic() + TIMEOUT
+    while True:
+        try:
+            call(f"{api}/migrate/keys/read", {"part": 0})
+            return
+        except RuntimeError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.1)
 
 
 @contextlib.contextmanager
@@ -72,6 +86,7 @@ def call_example(server: str, method: str, path: str, operation: Any, message_id
 
 
 def record(document: Any, api: str, manager: str, events: Events) -> list[tuple[str, Any]]:
+    wait_for_cluster_id(api)
     group = {"channel_id": "g1", "channel_type": 2}
     call(f"{api}/channel", group | {"subscribers": ["u1", "u2"]})
     call(f"{api}/channel/whitelist_add", group | {"uids": ["u1", "u2"]})
