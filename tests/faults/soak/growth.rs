@@ -11,14 +11,19 @@ pub struct Tolerance {
     pub per_round: u64,
 }
 
-/// The medians of the last three quarters, if each exceeds the one before. The first is warm-up.
-pub fn find(series: &[u64], tolerance: Tolerance) -> Option<[u64; 3]> {
+/// The medians of the last three quarters. The first is warm-up.
+pub fn medians(series: &[u64]) -> [u64; 3] {
     let size = series.len() / 4;
-    let medians @ [early, middle, late] = [3, 2, 1].map(|from_end| {
+    [3, 2, 1].map(|from_end| {
         let mut quarter = series[series.len() - from_end * size..][..size].to_vec();
         *quarter.select_nth_unstable(size / 2).1
-    });
-    let allowed = tolerance.noise + tolerance.per_round * size as u64;
+    })
+}
+
+/// The [`medians`], if each exceeds the one before.
+pub fn find(series: &[u64], tolerance: Tolerance) -> Option<[u64; 3]> {
+    let medians @ [early, middle, late] = medians(series);
+    let allowed = tolerance.noise + tolerance.per_round * (series.len() / 4) as u64;
     (middle > early + allowed && late > middle + allowed).then_some(medians)
 }
 

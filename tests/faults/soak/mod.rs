@@ -123,6 +123,9 @@ fn run_rounds() {
         }
     }
     if minutes > 0 {
+        for (id, monitor) in (1..).zip(&monitors) {
+            println!("medians of the last three quarters, node {id}: {}", monitor.medians());
+        }
         let growth = Vec::from_iter(monitors.iter().map(|it| Vec::from_iter(it.growth())));
         assert!(growth.iter().all(Vec::is_empty), "growth after warm-up, by node: {growth:#?}");
     }

@@ -90,12 +90,25 @@ impl Monitor {
         old.map(|(file, _)| file.clone()).collect()
     }
 
+    /// The medians of the last three quarters, as text.
+    pub fn medians(&self) -> String {
+        let values =
+            self.series().map(|(name, _, series)| format!("{:?} {name}", growth::medians(&series)));
+        Vec::from_iter(values).join(", ")
+    }
+
     /// Describes the resources that keep growing.
     pub fn growth(&self) -> impl Iterator<Item = String> {
-        assert!(self.rounds.len() >= ROUND_COUNT_MIN);
-        RESOURCES.into_iter().enumerate().filter_map(|(index, (name, tolerance))| {
-            let series = Vec::from_iter(self.rounds.iter().map(|usage| usage[index]));
+        self.series().filter_map(|(name, tolerance, series)| {
             Some(format!("{:?} {name}", growth::find(&series, tolerance)?))
+        })
+    }
+
+    /// Each resource with its value in every round.
+    fn series(&self) -> impl Iterator<Item = (&str, Tolerance, Vec<u64>)> {
+        assert!(self.rounds.len() >= ROUND_COUNT_MIN);
+        RESOURCES.into_iter().enumerate().map(|(index, (name, tolerance))| {
+            (name, tolerance, self.rounds.iter().map(|usage| usage[index]).collect())
         })
     }
 
