@@ -133,6 +133,8 @@ struct Plan<'a> {
     constraints: &'a Constraints,
     /// Nodes that should hold replicas.
     usable: BTreeSet<NodeId>,
+    /// The usable nodes that are not lost.
+    living: BTreeSet<NodeId>,
     /// The usable nodes that are reachable, and so can receive a missing replica.
     reachable: BTreeSet<NodeId>,
     /// The reachable nodes that are not drained: the targets for rebalancing and leadership.
@@ -182,6 +184,7 @@ impl<'a> Plan<'a> {
             has_zones: labelled > 0,
             is_paused: constraints.is_relabelling || (1..living.len()).contains(&labelled),
             usable,
+            living,
             reachable,
             eligible,
             replica_count,
@@ -221,9 +224,14 @@ impl<'a> Plan<'a> {
             // A fourth voter might be in the zone of another.
             current
         } else {
-            let nodes: Vec<NodeId> = self.usable.iter().copied().collect();
             let zones = if self.is_paused { &Zones::new() } else { &self.constraints.zones };
-            metadata_voter_count(&nodes, zones, self.replica_count)
+            let count_for = |nodes: &BTreeSet<NodeId>| {
+                let nodes: Vec<NodeId> = nodes.iter().copied().collect();
+                metadata_voter_count(&nodes, zones, self.replica_count)
+            };
+            // A lost node cannot help the group survive the loss of a zone.
+            let needs_three = self.living.len() > 3 && count_for(&self.living) == 3;
+            if needs_three { 3 } else { count_for(&self.usable) }
         };
         count.min(self.usable.len())
     }

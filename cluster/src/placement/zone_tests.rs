@@ -367,6 +367,44 @@ fn lost_node_without_a_label_does_not_pause_spreading() {
 }
 
 #[test]
+fn lost_nodes_do_not_cost_the_tolerance_of_a_zone() {
+    let tolerates_a_zone = |cluster: &Cluster| cluster.tolerance().unwrap().1 > Some(0);
+    for living in ["aabc", "abcd", "aaabc", "aabbc", "aabcd", "aaaabc", "aaabbc"] {
+        for lost in ["-", "a", "b", "e", "--", "bc", "e-"] {
+            for (replicas, is_labelled_first) in [(3, false), (3, true), (5, false), (5, true)] {
+                let labels = format!("{lost}{living}");
+                let first = if is_labelled_first { &labels } else { &"-".repeat(labels.len()) };
+                let mut cluster = Cluster::settled(first, Some(replicas), 4);
+                for id in 1..=lost.len() as u64 {
+                    cluster.set(id, NodeStatus::Lost);
+                    cluster.settle();
+                }
+                cluster.label(&labels);
+                cluster.settle();
+                let is_possible = living.len() >= replicas
+                    && tolerates_a_zone(&Cluster::new(living, Some(replicas), 4));
+                assert!(tolerates_a_zone(&cluster) || !is_possible, "{cluster:?}");
+
+                cluster.label(&labels.replace('-', "b"));
+                (1..=lost.len() as u64).for_each(|id| cluster.set(id, NodeStatus::Joined));
+                cluster.settle();
+                cluster.assert_spread();
+            }
+        }
+    }
+}
+
+/// More voters could not restore the tolerance of a zone.
+#[test]
+fn metadata_group_does_not_grow_when_a_zone_is_lost() {
+    let mut cluster = Cluster::settled("aaabc", Some(3), 16);
+    cluster.set(5, NodeStatus::Lost);
+    cluster.settle();
+    assert_eq!(cluster.observed.groups[&METADATA_GROUP].voters.len(), 3);
+    assert_eq!(cluster.tolerance(), Some((1, Some(0))));
+}
+
+#[test]
 fn groups_closest_to_quorum_loss_are_healed_first() {
     let mut cluster = Cluster::new("-------", None, 7);
     cluster.set(6, NodeStatus::Lost);
