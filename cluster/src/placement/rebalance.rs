@@ -87,8 +87,8 @@ pub enum Step {
 
 /// Returns up to `step_count_max` steps, at most one per group. Without zones, none are returned
 /// once replica and leader counts are each balanced to within one. Nodes missing from `nodes` count
-/// as removed. The metadata group ([`METADATA_GROUP`]) has [`metadata_voter_count`] voters and is
-/// excluded from balancing.
+/// as removed. The metadata group ([`METADATA_GROUP`]) has [`metadata_voter_count`] voters, or
+/// three if the zones of the nodes that are not lost require that, and is excluded from balancing.
 pub(super) fn next_steps(
     nodes: &BTreeMap<NodeId, NodeStatus>,
     constraints: &Constraints,
@@ -229,9 +229,14 @@ impl<'a> Plan<'a> {
                 let nodes: Vec<NodeId> = nodes.iter().copied().collect();
                 metadata_voter_count(&nodes, zones, self.replica_count)
             };
-            // A lost node cannot help the group survive the loss of a zone.
-            let needs_three = self.living.len() > 3 && count_for(&self.living) == 3;
-            if needs_three { 3 } else { count_for(&self.usable) }
+            let needs_three = |nodes: &BTreeSet<NodeId>| nodes.len() > 3 && count_for(nodes) == 3;
+            // A lost node cannot help the group survive the loss of a zone. The group grows again
+            // only once that node is in service, so a crash loop does not resize it.
+            if needs_three(&self.living) || (current == 3 && needs_three(&self.eligible)) {
+                3
+            } else {
+                count_for(&self.usable)
+            }
         };
         count.min(self.usable.len())
     }
@@ -391,7 +396,8 @@ impl<'a> Plan<'a> {
                 let surplus = voters.iter().copied().max_by_key(|id| {
                     let (is_lost, leads) =
                         (self.is(*id, NodeStatus::Lost), placed.leader == Some(*id));
-                    (is_lost, self.zone_peers(voters, *id), self.load_of(*id), !leads)
+                    let is_absent = (!self.reachable.contains(id), !self.eligible.contains(id));
+                    (is_lost, self.zone_peers(voters, *id), is_absent, self.load_of(*id), !leads)
                 });
                 Some(without(voters, surplus))
             }

@@ -394,6 +394,42 @@ fn lost_nodes_do_not_cost_the_tolerance_of_a_zone() {
     }
 }
 
+#[test]
+fn shrinking_metadata_group_keeps_its_available_voters() {
+    for status in [NodeStatus::Unreachable, NodeStatus::Drained] {
+        for id in 1..=3 {
+            let mut cluster = Cluster::settled("aaabbc", Some(3), 16);
+            cluster.set(id, status);
+            cluster.set(5, NodeStatus::Lost);
+            cluster.settle();
+            let voters = &cluster.observed.groups[&METADATA_GROUP].voters;
+            assert!(voters.len() == 3 && !voters.contains(&NodeId(id)), "{cluster:?}");
+        }
+    }
+}
+
+/// A dead node counts as drained while it is in a crash loop, and as unreachable if it is drained.
+#[test]
+fn metadata_group_grows_only_when_the_dead_node_is_in_service() {
+    let mut cluster = Cluster::settled("aaabbc", Some(3), 16);
+    for (status, voter_count) in [
+        (NodeStatus::Lost, 3),
+        (NodeStatus::Drained, 3),
+        (NodeStatus::Unreachable, 3),
+        (NodeStatus::Joined, 5),
+        (NodeStatus::Drained, 5),
+        (NodeStatus::Unreachable, 5),
+    ] {
+        cluster.set(5, status);
+        cluster.settle();
+        assert_eq!(
+            cluster.observed.groups[&METADATA_GROUP].voters.len(),
+            voter_count,
+            "{status:?}"
+        );
+    }
+}
+
 /// More voters could not restore the tolerance of a zone.
 #[test]
 fn metadata_group_does_not_grow_when_a_zone_is_lost() {
