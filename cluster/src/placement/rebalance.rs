@@ -19,8 +19,9 @@ use std::{
 use jindou_core::model::id::{NodeId, RaftGroupId};
 
 use super::{
+    METADATA_VOTER_COUNT_MAX,
     shard_replicas::ShardLoads,
-    zones::{Zones, metadata_voter_count, zone_peers, zone_total},
+    zones::{Zones, can_survive_zone, metadata_voter_count, zone_peers, zone_total},
 };
 use crate::types::METADATA_GROUP;
 
@@ -220,25 +221,37 @@ impl<'a> Plan<'a> {
     fn target_voter_count(&self, raft_group: RaftGroupId, current: usize) -> usize {
         let count = if raft_group != METADATA_GROUP {
             self.replica_count
-        } else if self.is_paused && (self.replica_count, current) == (3, 3) {
-            // A fourth voter might be in the zone of another.
-            current
+        } else if self.needs_three_metadata_voters(current) {
+            3
         } else {
             let zones = if self.is_paused { &Zones::new() } else { &self.constraints.zones };
-            let count_for = |nodes: &BTreeSet<NodeId>| {
-                let nodes: Vec<NodeId> = nodes.iter().copied().collect();
-                metadata_voter_count(&nodes, zones, self.replica_count)
-            };
-            let needs_three = |nodes: &BTreeSet<NodeId>| nodes.len() > 3 && count_for(nodes) == 3;
-            // A lost node cannot help the group survive the loss of a zone. The group grows again
-            // only once that node is in service, so a crash loop does not resize it.
-            if needs_three(&self.living) || (current == 3 && needs_three(&self.eligible)) {
-                3
-            } else {
-                count_for(&self.usable)
-            }
+            let usable: Vec<NodeId> = self.usable.iter().copied().collect();
+            metadata_voter_count(&usable, zones, self.replica_count)
         };
         count.min(self.usable.len())
+    }
+
+    /// Whether more metadata voters would make the loss of a zone fatal, given the nodes that are
+    /// out of service. The conditions to shrink and to grow differ, so that a node in a crash loop
+    /// does not resize the group.
+    fn needs_three_metadata_voters(&self, current: usize) -> bool {
+        let zones = &self.constraints.zones;
+        let suits_three = |nodes: &BTreeSet<NodeId>| can_survive_zone(nodes, zones, 3);
+        let suits_more = |nodes: &BTreeSet<NodeId>| {
+            can_survive_zone(nodes, zones, nodes.len().clamp(4, METADATA_VOTER_COUNT_MAX))
+        };
+        if self.replica_count != 3 {
+            false
+        } else if self.is_paused {
+            // A fourth voter might be in the zone of another.
+            current == 3
+        } else if current == 3 {
+            // A lost node may have no zone, or be the last one in its zone.
+            let has_three_zones = suits_three(&self.living) || suits_three(&self.usable);
+            self.living.len() > 3 && has_three_zones && !suits_more(&self.eligible)
+        } else {
+            self.living.len() > 3 && suits_three(&self.living) && !suits_more(&self.living)
+        }
     }
 
     fn count<I>(&self, of: impl Fn(&GroupPlacement) -> I) -> BTreeMap<NodeId, usize>
@@ -364,7 +377,9 @@ impl<'a> Plan<'a> {
             return Some(voters);
         }
         let between = GroupPlacement { voters, leader: placed.leader };
-        self.repaired_once(raft_group, &between, wanted)
+        // A leaving voter goes even if no node can replace it.
+        let has_shrunk = between.voters.len() < count;
+        self.repaired_once(raft_group, &between, wanted).or(has_shrunk.then_some(between.voters))
     }
 
     fn repaired_once(
@@ -397,7 +412,9 @@ impl<'a> Plan<'a> {
                     let (is_lost, leads) =
                         (self.is(*id, NodeStatus::Lost), placed.leader == Some(*id));
                     let is_absent = (!self.reachable.contains(id), !self.eligible.contains(id));
-                    (is_lost, self.zone_peers(voters, *id), is_absent, self.load_of(*id), !leads)
+                    // An offline voter spreads nothing, and this group is cheap to spread again.
+                    let is_useless = (is_lost, raft_group == METADATA_GROUP && is_absent.0);
+                    (is_useless, self.zone_peers(voters, *id), is_absent, self.load_of(*id), !leads)
                 });
                 Some(without(voters, surplus))
             }

@@ -430,6 +430,61 @@ fn metadata_group_grows_only_when_the_dead_node_is_in_service() {
     }
 }
 
+/// Settled clusters in which one node has each status in turn, and the ID of each other node.
+fn with_one_node(statuses: &[NodeStatus]) -> Vec<(Cluster, u64)> {
+    let mut cases = Vec::new();
+    for labels in ["aabbc", "aabcd", "aaabbc", "aaabcd", "aabbcc", "abcdef"] {
+        let ids = 1..=labels.len() as u64;
+        for (id, status) in ids.clone().flat_map(|id| statuses.iter().map(move |at| (id, *at))) {
+            let mut cluster = Cluster::settled(labels, Some(3), 4);
+            cluster.set(id, status);
+            cluster.settle();
+            cases.extend(ids.clone().filter(|other| *other != id).map(|at| (cluster.clone(), at)));
+        }
+    }
+    cases
+}
+
+#[test]
+fn metadata_group_shrinks_to_online_voters() {
+    let mut shrunk_count = 0;
+    for (mut cluster, dead) in with_one_node(&[NodeStatus::Unreachable]) {
+        cluster.set(dead, NodeStatus::Lost);
+        cluster.settle();
+        let ObservedPlacement { groups, reachable, .. } = &cluster.observed;
+        let voters = &groups[&METADATA_GROUP].voters;
+        if voters.len() == 3 {
+            assert!(voters.iter().all(|id| reachable.contains(id)), "{cluster:?}");
+            shrunk_count += 1;
+        }
+    }
+    assert!(shrunk_count > 0);
+}
+
+#[test]
+fn crash_loop_does_not_keep_resizing_the_metadata_group() {
+    let statuses = [NodeStatus::Drained, NodeStatus::Unreachable, NodeStatus::Lost];
+    for (mut cluster, dead) in with_one_node(&statuses) {
+        let counts = [NodeStatus::Lost, NodeStatus::Drained].repeat(3).into_iter().map(|status| {
+            cluster.set(dead, status);
+            cluster.settle();
+            cluster.observed.groups[&METADATA_GROUP].voters.len()
+        });
+        let counts: BTreeSet<_> = counts.collect::<Vec<_>>().into_iter().skip(1).collect();
+        assert_eq!(counts.len(), 1, "{dead}: {cluster:?}");
+    }
+}
+
+#[test]
+fn dead_node_does_not_keep_a_leaving_one_in_the_metadata_group() {
+    for (mut cluster, leaving) in with_one_node(&[NodeStatus::Lost]) {
+        cluster.set(leaving, NodeStatus::Leaving);
+        cluster.settle();
+        let voters = &cluster.observed.groups[&METADATA_GROUP].voters;
+        assert!(!voters.contains(&NodeId(leaving)), "{cluster:?}");
+    }
+}
+
 /// More voters could not restore the tolerance of a zone.
 #[test]
 fn metadata_group_does_not_grow_when_a_zone_is_lost() {

@@ -33,16 +33,23 @@ pub(super) fn zone_total(zones: &Zones, counts: &BTreeMap<NodeId, usize>, node: 
 /// nodes.
 pub fn metadata_voter_count(nodes: &[NodeId], zones: &Zones, replica_count: usize) -> usize {
     let count = nodes.len().min(METADATA_VOTER_COUNT_MAX);
+    let survives = |count| can_survive_zone(nodes, zones, count);
+    if replica_count == 3 && survives(3) && !survives(count) { 3 } else { count }
+}
+
+/// Whether all nodes have a zone, and `count` voters on them can survive the loss of any one.
+pub(super) fn can_survive_zone<'a>(
+    nodes: impl IntoIterator<Item = &'a NodeId>,
+    zones: &Zones,
+    count: usize,
+) -> bool {
     let mut sizes: BTreeMap<&String, usize> = BTreeMap::new();
     for node in nodes {
-        let Some(zone) = zones.get(node) else { return count };
+        let Some(zone) = zones.get(node) else { return false };
         *sizes.entry(zone).or_default() += 1;
     }
-    let survives = |count: usize| {
-        let minority = count.saturating_sub(1) / 2;
-        sizes.values().map(|size| minority.min(*size)).sum::<usize>() >= count
-    };
-    if replica_count == 3 && survives(3) && !survives(count) { 3 } else { count }
+    let minority = count.saturating_sub(1) / 2;
+    sizes.values().map(|size| minority.min(*size)).sum::<usize>() >= count
 }
 
 /// The voters of a new cluster's groups and of its metadata group, preferred leader first. Zones
