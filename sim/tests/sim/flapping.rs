@@ -3,9 +3,10 @@
 use std::pin::pin;
 
 use futures::{FutureExt as _, future::select};
+use jindou_core::model::id::NodeId;
 use jindou_sim::{
-    Case, TraceLevel,
-    history::Kind,
+    Case, Outcome, TraceLevel,
+    history::{Kind, Served},
     run_script,
     runner::{case::Topology, script::Controller},
 };
@@ -38,6 +39,48 @@ fn node_whose_links_flap_reports_it_in_time() {
         let outcome = run_script(&case, &script, TraceLevel::Events);
         let (violations, trace) = (outcome.violations, outcome.lines.join("\n"));
         assert!(violations.is_empty(), "{trace}\n{case:?}: {violations:?}");
+    }
+}
+
+/// The conditions of G12 and G20 for one link: its ends relay nothing, and may stay healthy only
+/// while it flaps.
+#[test]
+fn failed_link_affects_only_its_ends() {
+    for (seed, node_count, flaps) in [(1, 3, true), (2, 5, true), (3, 3, false), (4, 5, false)] {
+        let script = move |c: Controller| {
+            async move {
+                c.within("the replicas are placed", c.cluster.await_fully_replicated()).await?;
+                // Until the first readiness reads have succeeded.
+                c.wait(2_000).await;
+                let mut rng = c.rng("flaps");
+                let fault = c.begin_fault(Kind::Flap, NodeId(1));
+                for _ in 0..16 {
+                    c.cut(NodeId(1), NodeId(2));
+                    c.cut(NodeId(2), NodeId(1));
+                    c.wait(rng.between(900, 1_800)).await;
+                    if flaps {
+                        c.cluster.fabric.heal();
+                    }
+                    c.wait(rng.between(100, 700)).await;
+                }
+                c.heal(fault).await
+            }
+            .boxed_local()
+        };
+        let case = Case {
+            topology: Topology { replica_count: Some(3), ..Topology::default() },
+            raft_group_count: 6,
+            probes_health: true,
+            ..Case::minimal(seed, node_count)
+        };
+        let Outcome { violations, history, .. } = run_script(&case, &script, TraceLevel::Events);
+        let is_stated = |rule| rule == "G12" || (rule == "G20" && flaps);
+        assert!(violations.iter().all(|at| is_stated(at.rule)), "{case:?}: {violations:?}");
+        let start = history.faults[0].start;
+        let others: Vec<_> =
+            history.probes.iter().filter(|probe| probe.node > 2 && probe.at > start).collect();
+        let all_serve = others.iter().all(|probe| probe.is_healthy && probe.served == Served::All);
+        assert!(others.len() > 20 && all_serve, "{case:?}: {others:?}");
     }
 }
 
