@@ -10,10 +10,15 @@ pub(super) fn delete(
     is_confirmed: bool,
     out: &mut dyn Write,
 ) -> anyhow::Result<()> {
-    let conversion =
-        Conversion::of(data_dir).filter(Conversion::is_finished).with_context(|| {
-            format!("{} has no finished conversion; nothing was deleted. Does this command have the node's --config?", data_dir.display())
-        })?;
+    let conversion = Conversion::of(data_dir);
+    let hint = if conversion.as_ref().is_some_and(Conversion::is_pending) {
+        "Let the node finish it first"
+    } else {
+        "Does this command have the node's --config?"
+    };
+    let conversion = conversion.filter(Conversion::is_finished).with_context(|| {
+        format!("{} has no finished conversion; nothing was deleted. {hint}", data_dir.display())
+    })?;
     conversion.old_dirs().iter().try_for_each(|dir| writeln!(out, "{}", dir.display()))?;
     if conversion.is_outdated()? {
         writeln!(

@@ -130,7 +130,7 @@ fn single_node_converts_itself_and_resumes_after_a_kill() {
     let delete = |node: &Node, args: &[&str], status| {
         output_of(node.command().args(["data", "delete-wukongim"]).args(args), status)
     };
-    assert_has(&delete(&node, &["--yes"], 1), &["no finished conversion"]);
+    assert_has(&delete(&node, &["--yes"], 1), &["no finished conversion", "Let the node finish"]);
     node.restart();
     assert_equals_live_import(&node, &fixture);
     assert_eq!(next_seq(&node, "second"), 7);
