@@ -222,9 +222,10 @@ impl NodeHealth {
 
     /// Why the node holds all requests of clients, if it does.
     fn suspension(&self) -> Option<&'static str> {
-        // Shards write no format older than the previous release's.
+        // Shards write no format older than the previous release's. A new cluster has one too,
+        // until all its members have reported.
         if (1..PREVIOUS.entry_format).contains(&self.format.load(Ordering::Relaxed)) {
-            return Some("writes are suspended until every member has been upgraded");
+            return Some("writes are suspended until every member has started on this release");
         }
         self.pauses.suspension()
     }

@@ -45,7 +45,7 @@ pub(super) fn warn_writes_suspended(
     if !nodes.is_empty() && nodes != *reported {
         tracing::warn!(
             ?nodes,
-            "writes are suspended until every member has been upgraded; start these nodes on this release, or remove them"
+            "writes are suspended until every member has started on this release; start these nodes, or remove them"
         );
     }
     *reported = nodes;
