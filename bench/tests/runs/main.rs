@@ -70,8 +70,8 @@ fn bench(server: &MockServer, line: &str) -> (Result<(), String>, Value) {
 fn bench_raw(server: &MockServer, line: &str) -> (Result<(), String>, Value) {
     let file = tempfile::NamedTempFile::new().unwrap();
     let line = line
-        .replace("TCP", &format!("tcp://127.0.0.1:{}", server.tcp))
-        .replace("WS", &format!("ws://127.0.0.1:{}", server.ws));
+        .replace("--target TCP", &format!("--target tcp://127.0.0.1:{}", server.tcp))
+        .replace("--target WS", &format!("--target ws://127.0.0.1:{}", server.ws));
     let line = format!("{line} --json {}", file.path().display());
     let verdict = jindou_bench::run(line.split_whitespace().map(OsString::from));
     let json = serde_json::from_str(&std::fs::read_to_string(file.path()).unwrap());

@@ -57,7 +57,8 @@ fn finds_knee_of_slow_server() {
 #[test]
 fn writes_html_and_csv_and_compares_reports() {
     let server = MockServer::start(Fault::None);
-    let dir = tempfile::tempdir().unwrap();
+    // Any random name can contain the placeholders of `bench`.
+    let dir = tempfile::TempDir::with_prefix("TCP-WS").unwrap();
     let file = |name: &str| dir.path().join(name).display().to_string();
     let hostile = "<script>alert(1)</script>";
     let line = format!(
