@@ -79,12 +79,15 @@ impl<'n> Cluster<'n> {
         shim::set_fault(&self.nodes[index].dir().join(FAULT), error);
     }
 
-    /// Flips a bit in the middle of the log's journal.
+    /// Flips a bit in the synced part of the log's journal. The last batch may be unsynced, and
+    /// a node rightly discards it as a torn write, even if it is most of the journal.
     pub fn corrupt_log(&self, index: usize) {
         let journal = self.nodes[index].log_journal();
         let mut bytes = fs::read(&journal).unwrap();
-        let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-        bytes[end / 2] ^= 1;
+        let last_trailer =
+            |bytes: &[u8]| bytes.windows(4).rposition(|at| at == b"FJL\x03").unwrap();
+        let synced = last_trailer(&bytes[..last_trailer(&bytes)]);
+        bytes[synced / 2] ^= 1;
         fs::write(journal, bytes).unwrap();
     }
 
