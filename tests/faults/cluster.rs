@@ -84,9 +84,8 @@ impl<'n> Cluster<'n> {
     pub fn corrupt_log(&self, index: usize) {
         let journal = self.nodes[index].log_journal();
         let mut bytes = fs::read(&journal).unwrap();
-        let last_trailer =
-            |bytes: &[u8]| bytes.windows(4).rposition(|at| at == b"FJL\x03").unwrap();
-        let synced = last_trailer(&bytes[..last_trailer(&bytes)]);
+        let mut trailers = (0..bytes.len()).rev().filter(|at| bytes[*at..].starts_with(b"FJL\x03"));
+        let synced = trailers.nth(1).ok_or("the journal has fewer than two batches").unwrap();
         bytes[synced / 2] ^= 1;
         fs::write(journal, bytes).unwrap();
     }
