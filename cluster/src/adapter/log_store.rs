@@ -113,14 +113,6 @@ impl LogCore {
         self.committed
     }
 
-    /// Commits the whole log, unless this replica wrote its end as leader and committed only up to
-    /// `own_commit`. A successor may have given the seqs of those entries to other messages.
-    pub(crate) fn force_commit(&mut self, own_commit: Option<RaftLogId>) {
-        let author = self.last.map(|last| last.leader_id);
-        let end = own_commit.filter(|own| Some(own.leader_id) == author).or(self.last);
-        self.committed = self.committed.max(end).min(self.last);
-    }
-
     pub(crate) fn voting(&self) -> VotingState {
         self.voting
     }
@@ -310,6 +302,35 @@ impl LogStore {
 
     pub(crate) fn core(&self) -> Rc<RefCell<LogCore>> {
         self.core.clone()
+    }
+
+    /// Commits the whole log, unless this replica wrote its end as leader and committed only up to
+    /// `own_commit`. A successor may have given the seqs of those entries to other messages.
+    pub(crate) async fn force_commit(&mut self, own_commit: Option<RaftLogId>) -> io::Result<()> {
+        let end = match own_commit {
+            Some(own) if self.is_own_tail(own).await? => Some(own),
+            _ => self.core.borrow().last,
+        };
+        let mut core = self.core.borrow_mut();
+        core.committed = core.committed.max(end).min(core.last);
+        Ok(())
+    }
+
+    /// Whether the log after `own` holds only entries of its term, and the blank entries of later
+    /// elections that the same node won.
+    async fn is_own_tail(&mut self, own: RaftLogId) -> io::Result<bool> {
+        let last = self.core.borrow().last.map_or(0, |last| last.index);
+        for index in (own.index + 1..=last).rev() {
+            let Some(entry) = self.try_get_log_entries(index..=index).await?.pop() else {
+                return Ok(false);
+            };
+            let author = entry.log_id.leader_id;
+            let is_blank = matches!(entry.payload, EntryPayload::Blank);
+            if !is_blank || author.node_id != own.leader_id.node_id {
+                return Ok(author == own.leader_id);
+            }
+        }
+        Ok(true)
     }
 
     /// Appends entries, and completes the waiter once they are durable.

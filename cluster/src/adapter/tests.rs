@@ -162,6 +162,35 @@ fn entries_that_wait_to_be_applied_are_limited_in_bytes() {
 }
 
 #[test]
+fn forced_commit_drops_only_a_tail_that_no_other_node_has_continued() {
+    // Node 1 committed entry 0 in term 1. Then come these terms and nodes, and whether each is blank.
+    let cases: [(&[_], u64); 6] = [
+        (&[(1, 1, false)], 0),
+        (&[(1, 1, false), (2, 1, true), (3, 1, true)], 0),
+        (&[(1, 1, false), (2, 2, true)], 2),
+        (&[(2, 2, true), (2, 2, false)], 2),
+        (&[(2, 2, true), (2, 2, false), (3, 1, true)], 3),
+        (&[(2, 1, true), (2, 1, false)], 2),
+    ];
+    for (tail, committed) in cases {
+        let nodes = [memory(), memory()];
+        let builder = Builder { nodes, built: AtomicU16::new(0), tail_size_max: 0 };
+        Runtime::new(1).block_on(async {
+            let ((), mut store, _) = builder.build().await.unwrap();
+            let log = [(1, 1, true)].iter().chain(tail).zip(0..);
+            let entries = log.map(|(&(term, node, is_blank), index)| {
+                let normal = EntryPayload::Normal(EntryBytes::new(Bytes::from_static(b"send")));
+                let payload = if is_blank { EntryPayload::Blank } else { normal };
+                RaftEntry { log_id: to_raft(LogId { term, node, index }), payload }
+            });
+            store.blocking_append(entries).await.unwrap();
+            store.force_commit(Some(to_raft(LogId { term: 1, node: 1, index: 0 }))).await.unwrap();
+            assert_eq!(store.core().borrow().committed().unwrap().index, committed, "{tail:?}");
+        });
+    }
+}
+
+#[test]
 fn suite_passes_in_memory() {
     check([memory(), memory()], [None, None], 1 << 20);
 }

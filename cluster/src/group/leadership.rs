@@ -91,10 +91,12 @@ impl Group {
 
     /// The commit position, if this replica set it as leader. It has acknowledged nothing beyond it.
     /// The position that a follower knows, or that is stored, may be behind the acknowledgements.
-    pub(crate) fn own_commit(&self) -> Option<RaftLogId> {
-        let own = (self.leadership.served.get()?, self.shared.node);
+    /// `earlier` is the result from before the replica was reopened.
+    pub(crate) fn own_commit(&self, earlier: Option<RaftLogId>) -> Option<RaftLogId> {
+        let term = self.leadership.served.get().or(earlier.map(|at| at.leader_id.term))?;
         let committed = self.log.borrow().committed().max(self.shared.applied().map(to_raft));
-        committed.filter(|at| (at.leader_id.term, at.leader_id.node_id) == own)
+        let own = LeaderId { term, node_id: self.shared.node };
+        committed.max(earlier).filter(|at| at.leader_id == own)
     }
 
     /// Whether this node is the serving leader or knows a remote leader.

@@ -48,11 +48,7 @@ impl Groups {
         let id = GroupId::of(raft_group);
         self.wait_while_busy(id).await;
         self.0.registry.suspend(id);
-        let group = self.0.registry.get(id);
         self.close(raft_group).await;
-        if let Some(committed) = group.and_then(|group| group.own_commit()) {
-            self.0.registry.own_commits.borrow_mut().insert(id, committed);
-        }
         self.0.storage.flush_wal().await;
     }
 

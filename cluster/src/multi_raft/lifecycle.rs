@@ -190,9 +190,6 @@ impl Groups {
         if fresh && opener == Opener::Peer {
             core.set_voting(VotingState::BLANK);
         }
-        if opener == Opener::Recovery {
-            core.force_commit(inner.registry.own_commits.borrow().get(&id).copied());
-        }
         // Purged entries survive only in the state store.
         let (purged, applied) = (core.purged_index(), opened.rows.applied.map(|last| last.index));
         if purged > applied {
@@ -207,7 +204,11 @@ impl Groups {
         }
         let Options { tail_size_max, read_size_max, .. } = inner.setup.options;
         let limits = LogLimits { tail_size_max, read_size_max };
-        let store = LogStore::new(id, inner.storage.clone(), Rc::new(RefCell::new(core)), limits);
+        let core = Rc::new(RefCell::new(core));
+        let mut store = LogStore::new(id, inner.storage.clone(), core, limits);
+        if opener == Opener::Recovery {
+            store.force_commit(inner.registry.own_commit(id)).await?;
+        }
         let membership = membership_of(opened.membership.as_deref())?;
         // The first entry of every log is a membership.
         if opened.rows.applied.is_some() && membership.log_id().is_none() {
@@ -348,6 +349,7 @@ impl Groups {
             group.shutdown().await;
             // Reopening reads the rows, so they must include every dispatched entry.
             group.shared.wait_all_applied().await;
+            self.0.registry.record_own_commit(&group);
             group.compact_closed(&self.0.setup.options).await;
             self.0.registry.untrack_applied(id);
             self.0.registry.note_closed(id);

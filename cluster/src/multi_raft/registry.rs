@@ -26,8 +26,8 @@ pub(crate) struct Registry {
     closed: RefCell<BTreeSet<GroupId>>,
     /// Groups that peers may not open, and whether each was open before.
     suspended: RefCell<BTreeMap<GroupId, bool>>,
-    /// [`Group::own_commit`] of the groups that have been suspended. It outlasts an aborted recovery.
-    pub(super) own_commits: RefCell<BTreeMap<GroupId, RaftLogId>>,
+    /// Each group's [`Group::own_commit`] when it was last closed, for a forced recovery.
+    own_commits: RefCell<BTreeMap<GroupId, RaftLogId>>,
     is_shut_down: Cell<bool>,
 }
 
@@ -78,6 +78,18 @@ impl Registry {
     pub(super) fn begin_close(&self, id: GroupId) -> Option<(Rc<Group>, BusyGuard<'_>)> {
         let group = self.open.borrow_mut().remove(&id)?;
         Some((group, self.mark_busy(id)))
+    }
+
+    pub(super) fn own_commit(&self, id: GroupId) -> Option<RaftLogId> {
+        self.own_commits.borrow().get(&id).copied()
+    }
+
+    /// Call it once the group has stopped.
+    pub(super) fn record_own_commit(&self, group: &Group) {
+        let (id, mut commits) = (group.shared.group, self.own_commits.borrow_mut());
+        if let Some(committed) = group.own_commit(commits.remove(&id)) {
+            commits.insert(id, committed);
+        }
     }
 
     pub(super) fn note_closed(&self, id: GroupId) {
