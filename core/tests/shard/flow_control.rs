@@ -8,6 +8,7 @@ use jindou_core::{
     model::{
         channel_info::{List, ListChange},
         id::{ChannelId, ShardId},
+        stream::{EventAction, StreamEvent, StreamKey},
         webhook_event::{WebhookEvent, webhook_flag},
     },
     request::{FlowMetrics, Reply, Request, Target},
@@ -68,6 +69,28 @@ impl Group {
         let token = self.nodes.request(0, Target::Id("g".into()), request);
         self.spin(100);
         assert_eq!(self.nodes.take_reply(token), Some(Reply::Done));
+    }
+
+    /// Whether a stream event is accepted.
+    fn append_event(&mut self, id: u64) -> bool {
+        let event = StreamEvent {
+            stream: StreamKey::new(ChannelId::new("g", 2), "stream"),
+            display_channel_id: "g".into(),
+            from: "guest".into(),
+            message_id: 1,
+            event_id: id.to_string().as_str().into(),
+            kind: "stream.delta".into(),
+            substream: "main".into(),
+            visibility: "".into(),
+            occurred_ms: 0,
+            payload: "{}".into(),
+            action: EventAction::Append("word".into()),
+            claimed: true,
+        };
+        let token =
+            self.nodes.request(0, Target::Id("g".into()), Request::StreamEvent(event.into()));
+        self.spin(100);
+        matches!(self.nodes.take_reply(token), Some(Reply::Event(_)))
     }
 
     fn seqs(&mut self, client: Client) -> Vec<u64> {
@@ -189,6 +212,23 @@ fn throttled_channel_is_fair_to_senders() {
     group.nodes.advance(500);
     assert_eq!(group.stored().iter().position(|number| number == "guest"), Some(5));
     group.assert_delivered(101);
+}
+
+#[test]
+fn stream_events_do_not_starve_sends() {
+    let mut group = Group::new(300, |all| all.channel_window_max = 2);
+    group.nodes.congested = Some(EDGE);
+    assert_eq!([1, 2, 3, 4, 5].map(|id| group.append_event(id)), [true, true, true, true, false]);
+    group.send(3);
+    group.spin(500);
+    assert_eq!(group.reasons(group.writer), [1; 2]);
+
+    group.nodes.congested = None;
+    group.nodes.advance(500);
+    assert_eq!(group.reasons(group.writer), [1]);
+    assert!(group.append_event(5));
+    group.assert_delivered(3);
+    group.assert_queues_empty();
 }
 
 #[test]

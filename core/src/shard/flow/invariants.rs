@@ -1,6 +1,6 @@
 //! Recomputes the channel windows.
 
-use super::{CHANNEL_DELIVERIES_MAX, Flow, units_of};
+use super::{CHANNEL_DELIVERIES_MAX, Flow, event_units_of, units_of};
 use crate::model::message::Message;
 
 /// A window's share of the deliveries in flight.
@@ -9,6 +9,7 @@ struct InFlight {
     count: usize,
     units: usize,
     notifications: usize,
+    event_units: usize,
 }
 
 impl Flow {
@@ -24,6 +25,7 @@ impl Flow {
             sums.count += 1;
             sums.units += units_of(message);
             sums.notifications += usize::from(message.is_notification());
+            sums.event_units += event_units_of(message);
             size += message.size();
         }
         for ((channel, window), mut sums) in self.channels.iter().zip(in_flight) {
@@ -33,6 +35,7 @@ impl Flow {
             }
             assert_eq!(window.units, sums.units, "units of a channel window");
             assert_eq!(window.notifications, sums.notifications, "notifications in flight");
+            assert_eq!(window.event_units, sums.event_units, "stream events in flight");
             assert_eq!(window.started_ms.len(), sums.count, "deliveries in flight");
             assert!(window.deliveries <= CHANNEL_DELIVERIES_MAX, "load of a channel");
             assert!(window.units > 0 || window.deliveries == 0, "load of an empty window");

@@ -74,6 +74,11 @@ fn units_of(message: &Message) -> usize {
     1 + message.payload.len() / UNIT_SIZE
 }
 
+/// The units of a stream event, and none for any other message.
+fn event_units_of(message: &Message) -> usize {
+    if message.is_event() && !message.is_notification() { units_of(message) } else { 0 }
+}
+
 /// The windows of the channels that this shard leads.
 #[derive(Debug)]
 pub(crate) struct Flow {
@@ -104,6 +109,8 @@ struct Window {
     deliveries: usize,
     /// Change notifications in flight, which are part of `units`.
     notifications: usize,
+    /// The part of `units` that stream events take. Sends ignore it, or a busy stream would starve them.
+    event_units: usize,
     /// Sends that are admitted and not yet answered.
     admitted: Map<(ShardAddr, u64, Epoch), Arc<SendTask>>,
     /// When each delivery in flight started.
@@ -140,7 +147,7 @@ impl Window {
     }
 
     fn has_room(&self, load: &Load, now_ms: u64) -> bool {
-        self.unconfirmed == 0 && self.units < self.limit(load, now_ms)
+        self.unconfirmed == 0 && self.units - self.event_units < self.limit(load, now_ms)
     }
 
     fn admit(&mut self, load: &mut Load, task: &Arc<SendTask>, epoch: Epoch) {
@@ -356,6 +363,7 @@ impl Flow {
         window.recipients = recipients;
         window.occupy(&mut self.load, message);
         window.notifications += usize::from(message.is_notification());
+        window.event_units += event_units_of(message);
         window.started_ms.push_back(now_ms);
     }
 
@@ -363,6 +371,7 @@ impl Flow {
         if let Some(window) = self.channels.get_mut(&message.channel) {
             window.vacate(&mut self.load, message);
             window.notifications -= usize::from(message.is_notification());
+            window.event_units -= event_units_of(message);
             window.started_ms.pop_front();
             window.delivered.add(units_of(message), now_ms);
             self.wake(&message.channel);
