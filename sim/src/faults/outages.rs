@@ -3,7 +3,10 @@
 use std::{rc::Rc, time::Duration};
 
 use futures::future::join;
-use jindou_cluster::{GroupStatus, control::message::RecoveryRequest};
+use jindou_cluster::{
+    GroupStatus,
+    control::message::{ControlRequest, NodeChange, RecoveryRequest},
+};
 use jindou_core::model::id::NodeId;
 
 use super::{FaultInjector, FaultScenario};
@@ -211,6 +214,7 @@ impl FaultInjector {
 }
 
 /// Acts as the operator: confirms a plan that includes all remaining nodes, and retries after errors.
+/// Removes the lost nodes instead if no recovery is needed.
 /// `crash` is a node that restarts this long after the first replica is suspended. Returns whether a confirmed
 /// plan discarded data.
 async fn recover(
@@ -228,7 +232,17 @@ async fn recover(
     let mut has_lost_data = false;
     loop {
         match run(RecoveryRequest { dry_run: true, ..RecoveryRequest::default() }).await {
-            Some(Ok(plan)) if plan.sources.is_empty() => return has_lost_data,
+            Some(Ok(plan)) if plan.sources.is_empty() && plan.lost_nodes.is_empty() => {
+                return has_lost_data;
+            }
+            // Replicas have moved since the victims were chosen, and every group has kept its quorum.
+            Some(Ok(plan)) if plan.sources.is_empty() => {
+                for lost in plan.lost_nodes {
+                    if !cluster.nodes().contains(&NodeId(lost)) {
+                        remove(cluster, node, lost).await;
+                    }
+                }
+            }
             Some(Ok(plan)) if plan.survivors.len() == cluster.nodes().len() => {
                 let accept_data_loss = plan.loses_data();
                 has_lost_data |= accept_data_loss;
@@ -252,6 +266,15 @@ async fn recover(
         }
         sleep(Duration::from_secs(1)).await;
     }
+}
+
+/// Asks a node to remove another, as `jindou cluster remove` does. The request may fail.
+async fn remove(cluster: &Cluster, node: NodeId, lost: u64) {
+    let Some(process) = cluster.process(node) else { return };
+    let control = process.threads[0].control.clone();
+    let request = ControlRequest::Node { node: lost, change: NodeChange::Leave, hops: 0 };
+    let response = cluster.run_at(&process, async move { control.handle(request).await }).await;
+    cluster.trace.record(|| format!("removal of node {lost}: {response:?}"));
 }
 
 /// Waits until a node closes a replica.
