@@ -11,7 +11,6 @@ use std::{
 use futures::channel::oneshot;
 use jindou_cluster::{GroupStatus, METADATA_GROUP, control::metadata::Metadata, placement};
 use jindou_core::{
-    effect::Event,
     model::{
         id::{NodeId, RaftGroupId, ShardAddr},
         webhook_event::webhook_flag,
@@ -564,7 +563,7 @@ impl Cluster {
             self.run_at(&process, async move { groups.transfer_all_leadership().await }).await;
         }
         for mailbox in process.mailboxes.clone() {
-            self.run_at(&process, async move { mailbox.push(Event::Drain) }).await;
+            self.run_at(&process, async move { mailbox.drain() }).await;
         }
         sleep(Duration::from_millis(700)).await;
         self.kill(node, true);

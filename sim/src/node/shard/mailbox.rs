@@ -32,6 +32,7 @@ pub struct Mailbox {
     pub(super) synced: Mutex<Vec<(RaftGroupId, LogId)>>,
     wall_ms: Rc<Cell<i64>>,
     accepts_clients: Cell<bool>,
+    is_draining: Cell<bool>,
 }
 
 impl Mailbox {
@@ -48,6 +49,7 @@ impl Mailbox {
             synced: Mutex::default(),
             wall_ms,
             accepts_clients: Cell::new(false),
+            is_draining: Cell::new(false),
         })
     }
 
@@ -77,7 +79,13 @@ impl Mailbox {
     }
 
     pub fn accepts_clients(&self) -> bool {
-        self.accepts_clients.get()
+        self.accepts_clients.get() && !self.is_draining.get()
+    }
+
+    /// Starts the drain. A real node closes its listeners at the same time.
+    pub fn drain(&self) {
+        self.is_draining.set(true);
+        self.push(Event::Drain);
     }
 
     /// A client's connection is accepted.
