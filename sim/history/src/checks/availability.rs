@@ -350,6 +350,8 @@ fn check_one_retry(facts: &Facts<'_>, fault: &Fault, limits: &Limits, findings: 
                 && attempt.sent <= fault.end
                 && failed_by >= fault.start
                 && !others().any(|other| explains(other, attempt, failed_by, limits))
+                && (fault.nodes.contains(&attempt.node)
+                    || !is_lost_with_new_session(facts.history, attempt, limits))
         });
         failures.count() > 1
     });

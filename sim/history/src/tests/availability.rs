@@ -10,22 +10,21 @@ fn sent(
     failure: Outcome,
     acked: u64,
 ) -> Vec<&'static str> {
-    rules(clustered(), |h| {
-        h.faults = faults.to_vec();
-        late(h, 3, attempts[0].1 * S, acked * S);
-        h.pushes[2].at = acked * S;
-        let last = h.attempts.pop().unwrap();
-        for (connection, &(node, second)) in (9..).zip(attempts) {
-            h.attempts.push(Attempt {
-                node,
-                connection,
-                sent: second * S,
-                outcome: failure,
-                ..last.clone()
-            });
-        }
-        h.attempts.last_mut().unwrap().outcome = last.outcome;
-    })
+    rules_within(&retried(faults, attempts, failure, acked), &Limits::default())
+}
+
+fn retried(faults: &[Fault], attempts: &[(u16, u64)], failure: Outcome, acked: u64) -> History {
+    let mut h = clustered();
+    h.faults = faults.to_vec();
+    late(&mut h, 3, attempts[0].1 * S, acked * S);
+    h.pushes[2].at = acked * S;
+    let last = h.attempts.pop().unwrap();
+    for (connection, &(node, second)) in (9..).zip(attempts) {
+        let sent = second * S;
+        h.attempts.push(Attempt { node, connection, sent, outcome: failure, ..last.clone() });
+    }
+    h.attempts.last_mut().unwrap().outcome = last.outcome;
+    h
 }
 
 #[test]
@@ -66,6 +65,18 @@ fn g13_allows_a_held_cluster_to_fail_the_sends_of_a_new_connection() {
     };
     assert!(fails(u64::MAX, true).is_empty());
     assert_eq!([fails(u64::MAX, false), fails(0, true)], [["G13"]; 2]);
+}
+
+#[test]
+fn g13_allows_a_held_cluster_to_fail_a_retry_on_a_new_connection() {
+    let fails = |upgraded, second_node| {
+        let (faults, attempts) =
+            ([fault(Kind::Stop, S, 4 * S)], [(2, 2), (second_node, 3), (1, 4)]);
+        let history = retried(&faults, &attempts, Outcome::Unknown, 5);
+        rules_within(&history, &Limits { upgraded, ..Limits::default() })
+    };
+    assert!(fails(u64::MAX, 3).is_empty());
+    assert_eq!([fails(u64::MAX, 2), fails(0, 3)], [["G13"]; 2]);
 }
 
 #[test]
