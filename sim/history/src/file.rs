@@ -45,6 +45,7 @@ enum Line {
     HookStall(HookStall),
     LeaderChange(LeaderChange),
     RepeatedLogin { at: u64 },
+    Reconnection { at: u64 },
     Silence(RequestTimeout),
     Probe(Probe),
     Spread(Placement),
@@ -78,6 +79,7 @@ pub fn save(history: &History, path: &Path) -> io::Result<()> {
         .chain(history.hook_stalls.into_iter().map(Line::HookStall))
         .chain(history.leader_changes.into_iter().map(Line::LeaderChange))
         .chain(history.repeated_logins.into_iter().map(|at| Line::RepeatedLogin { at }))
+        .chain(history.reconnections.into_iter().map(|at| Line::Reconnection { at }))
         .chain(history.silences.into_iter().map(Line::Silence))
         .chain(history.probes.into_iter().map(Line::Probe))
         .chain(history.spreads.into_iter().map(Line::Spread))
@@ -121,6 +123,7 @@ pub fn load(path: &Path) -> io::Result<History> {
             Line::HookStall(one) => history.hook_stalls.push(one),
             Line::LeaderChange(one) => history.leader_changes.push(one),
             Line::RepeatedLogin { at } => history.repeated_logins.push(at),
+            Line::Reconnection { at } => history.reconnections.push(at),
             Line::Silence(one) => history.silences.push(one),
             Line::Probe(one) => history.probes.push(one),
             Line::Spread(one) => history.spreads.push(one),

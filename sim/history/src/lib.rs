@@ -68,6 +68,8 @@ pub struct History {
     pub leader_changes: Vec<LeaderChange>,
     /// When a presence owner got a login for the second time. Only the simulator records this.
     pub repeated_logins: Vec<u64>,
+    /// When a link between nodes reconnected. Only the simulator records this.
+    pub reconnections: Vec<u64>,
     pub silences: Vec<RequestTimeout>,
     pub probes: Vec<Probe>,
     pub spreads: Vec<Placement>,

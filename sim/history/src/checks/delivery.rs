@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Facts, Findings, History, Kind, Limits, Membership, Message, Session, key};
 
+/// How long after a link has reconnected a group may return to multicast, and repeat its incomplete messages.
+const PATH_CHANGE_NS: u64 = 1_000_000_000;
+
 pub(crate) fn check(facts: &Facts<'_>, limits: &Limits, findings: &mut Findings) {
     let members = Members::new(&facts.history.memberships);
     check_removed_members(facts, &members, findings);
@@ -208,12 +211,14 @@ fn missing<'a>(
     let last = got.keys().next_back().copied().unwrap_or(0);
     // Seqs are in commit order, so a message may be due although it was sent before the login.
     let first_sent = messages.iter().find(|(_, message)| message.sent > session.open);
-    // After a leader change or a repeated login, a message may be pushed without its successors.
+    // After a leader change, a repeated login or a reconnection, a message may be pushed without its successors.
+    let before_login = session.open.saturating_sub(PATH_CHANGE_NS);
     let is_stale = |seq: &u32, pushed: &u64| {
         let sent = messages.iter().find(|(other, _)| other == seq).map(|(_, it)| it.sent);
         let span = sent.unwrap_or(*pushed)..=*pushed;
         history.leader_changes.iter().any(|change| span.contains(&change.at))
             || history.repeated_logins.iter().any(|at| span.contains(at) && *at <= session.open)
+            || history.reconnections.iter().any(|at| (before_login..=*pushed).contains(at))
     };
     let first_pushed = got.iter().find(|(seq, at)| !is_stale(seq, at)).map(|(seq, _)| seq);
     let first_pushed = first_pushed.filter(|_| session.open >= limits.upgraded);

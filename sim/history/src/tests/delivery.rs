@@ -52,6 +52,21 @@ fn g8_allows_no_gap_after_the_first_push() {
 }
 
 #[test]
+fn g8_allows_a_gap_before_the_login_only_around_a_reconnection() {
+    let pushed = |open, at| {
+        rules(clustered(), |h| {
+            add_device(h, "eve", (9, open), &[2, 4]);
+            let pushes = h.pushes.iter_mut().filter(|push| push.connection == 9);
+            pushes.for_each(|push| push.at = open.max(46) + 1);
+            h.reconnections.push(at);
+        })
+    };
+    assert!(pushed(46, 1).is_empty() && pushed(46, 47).is_empty());
+    // Too late, too early, and a message that was sent after the login.
+    assert_eq!([pushed(46, 48), pushed(S + 2, 1), pushed(25, 1)], [["G8"]; 3]);
+}
+
+#[test]
 fn g8_requires_a_device_to_sync_the_messages_of_its_own_user() {
     let mut history = clustered();
     add_device(&mut history, "ann", (9, 46), &[]);

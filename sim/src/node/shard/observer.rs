@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jindou_cluster::METADATA_GROUP;
 use jindou_core::{
-    effect::{Effect, Event},
+    effect::{Effect, Event, PeerState},
     model::{
         id::{ConnId, LogId, NodeId, RaftGroupId},
         row::Row,
@@ -23,6 +23,8 @@ use crate::{
 pub(super) struct Observer {
     replicas: BTreeMap<RaftGroupId, Replica>,
     logins: BTreeSet<(NodeId, ConnId)>,
+    /// The peers that have been up.
+    peers: BTreeSet<NodeId>,
 }
 
 #[derive(Default)]
@@ -73,6 +75,10 @@ impl Observer {
             && !self.logins.insert((login.session.node, login.session.conn))
         {
             trace.repeated_logins.borrow_mut().push(at);
+        } else if let Event::Peer { node: peer, state: PeerState::Up { .. } } = event
+            && !self.peers.insert(*peer)
+        {
+            trace.reconnections.borrow_mut().push(at);
         }
     }
 
