@@ -2,11 +2,15 @@
 
 use jindou_core::settings::Settings;
 
-use crate::{Case, runtime::SimRng};
+use crate::{Case, runtime::SimRng, workload::WorkloadFeature};
 
 /// The credit window that fits a scaled-down link buffer.
 const LINK_WINDOW: usize = 16 << 10;
 const TINY_LINK_WINDOWS: [usize; 3] = [1, 1 << 10, LINK_WINDOW];
+/// The smallest channel window in a case that checks recovery from load. A small group's message can hold its place for
+/// two delayed receipts, or 200 ms, so the ordinary writers alone could saturate a smaller window. A real window exceeds
+/// the number of batches at which receipts are flushed.
+const RECOVERING_WINDOW_MIN: usize = 4;
 /// Client output is congested, or not, for this long at a time.
 const CONGESTION_MS: u64 = 20;
 
@@ -16,6 +20,7 @@ pub struct Limits {
     pub are_tiny: bool,
     has_many_shards: bool,
     has_bounded_links: bool,
+    channel_window_min: usize,
     /// The same in all processes, as on real nodes. A receiver returns credit in steps that fit its own window, so a
     /// sender with a much smaller one would wait for a delayed receipt after each batch.
     tiny_link_window: usize,
@@ -24,10 +29,12 @@ pub struct Limits {
 
 impl Limits {
     pub fn new(case: &Case) -> Self {
+        let has_bursts = case.features.contains(&WorkloadFeature::Bursts);
         Self {
             are_tiny: case.has_tiny_limits,
             has_many_shards: case.has_many_shards,
             has_bounded_links: case.link_capacity().is_some(),
+            channel_window_min: if has_bursts { RECOVERING_WINDOW_MIN } else { 1 },
             tiny_link_window: *SimRng::new(case.seed, "link window").pick(&TINY_LINK_WINDOWS),
             rng: SimRng::new(case.seed, "limits"),
         }
@@ -49,7 +56,7 @@ impl Limits {
             settings.inline_members_max = *rng.pick(&[0, 0, 6, 7]);
             settings.direct_recipients_max = *rng.pick(&[0, 1, 2]);
             settings.link_window = self.tiny_link_window;
-            settings.channel_window_max = *rng.pick(&[1, 2, 4, 16]);
+            settings.channel_window_max = self.channel_window_min.max(*rng.pick(&[1, 2, 4, 16]));
             settings.connection_window_max = *rng.pick(&[1, 2, 4, 64, 64]);
         } else if self.has_bounded_links {
             settings.link_window = LINK_WINDOW;
