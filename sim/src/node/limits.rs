@@ -8,8 +8,8 @@ use crate::{Case, runtime::SimRng, workload::WorkloadFeature};
 const LINK_WINDOW: usize = 16 << 10;
 const TINY_LINK_WINDOWS: [usize; 3] = [1, 1 << 10, LINK_WINDOW];
 /// The smallest channel window in a case that checks recovery from load. A small group's message can hold its place for
-/// two delayed receipts, or 200 ms, so the ordinary writers alone could saturate a smaller window. A real window exceeds
-/// the number of batches at which receipts are flushed.
+/// two delayed receipts, or 200 ms, so the ordinary writers alone could saturate a smaller window. A real window is
+/// that small only while its shard is overloaded.
 const RECOVERING_WINDOW_MIN: usize = 4;
 /// Client output is congested, or not, for this long at a time.
 const CONGESTION_MS: u64 = 20;

@@ -342,6 +342,12 @@ fn is_lost_with_new_session(history: &History, attempt: &Attempt, limits: &Limit
 /// G13, G14: each shutdown or join costs a message at most one retry, also on the stopping node.
 fn check_one_retry(facts: &Facts<'_>, fault: &Fault, limits: &Limits, findings: &mut Findings) {
     let others = || facts.history.faults.iter().filter(|other| !std::ptr::eq(*other, fault));
+    let is_closed_by_new_leader = |attempt: &Attempt, failed_by: u64| {
+        let span = attempt.sent.saturating_sub(SESSION_AGE_MIN)..=failed_by;
+        !fault.nodes.contains(&attempt.node)
+            && is_lost_with_new_session(facts.history, attempt, limits)
+            && facts.history.leader_changes.iter().any(|change| span.contains(&change.at))
+    };
     let mut failed = facts.messages.iter().filter(|(_, Message { attempts, .. })| {
         let retries = attempts.iter().skip(1).map(|retry| retry.sent).chain([u64::MAX]);
         let failures = attempts.iter().zip(retries).filter(|&(attempt, failed_by)| {
@@ -350,8 +356,7 @@ fn check_one_retry(facts: &Facts<'_>, fault: &Fault, limits: &Limits, findings: 
                 && attempt.sent <= fault.end
                 && failed_by >= fault.start
                 && !others().any(|other| explains(other, attempt, failed_by, limits))
-                && (fault.nodes.contains(&attempt.node)
-                    || !is_lost_with_new_session(facts.history, attempt, limits))
+                && !is_closed_by_new_leader(attempt, failed_by)
         });
         failures.count() > 1
     });

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Facts, Findings, History, Kind, Limits, Membership, Message, Session, key};
 
-/// How long after a link has reconnected a group may return to multicast, and repeat its incomplete messages.
+/// How close to a login a link must reconnect. A group then returns to multicast, and repeats its incomplete messages.
 const PATH_CHANGE_NS: u64 = 1_000_000_000;
 
 pub(crate) fn check(facts: &Facts<'_>, limits: &Limits, findings: &mut Findings) {
@@ -212,13 +212,13 @@ fn missing<'a>(
     // Seqs are in commit order, so a message may be due although it was sent before the login.
     let first_sent = messages.iter().find(|(_, message)| message.sent > session.open);
     // After a leader change, a repeated login or a reconnection, a message may be pushed without its successors.
-    let before_login = session.open.saturating_sub(PATH_CHANGE_NS);
+    let around_login = session.open.saturating_sub(PATH_CHANGE_NS)..=session.open + PATH_CHANGE_NS;
     let is_stale = |seq: &u32, pushed: &u64| {
         let sent = messages.iter().find(|(other, _)| other == seq).map(|(_, it)| it.sent);
         let span = sent.unwrap_or(*pushed)..=*pushed;
         history.leader_changes.iter().any(|change| span.contains(&change.at))
             || history.repeated_logins.iter().any(|at| span.contains(at) && *at <= session.open)
-            || history.reconnections.iter().any(|at| (before_login..=*pushed).contains(at))
+            || history.reconnections.iter().any(|at| around_login.contains(at) && at <= pushed)
     };
     let first_pushed = got.iter().find(|(seq, at)| !is_stale(seq, at)).map(|(seq, _)| seq);
     let first_pushed = first_pushed.filter(|_| session.open >= limits.upgraded);

@@ -69,14 +69,16 @@ fn g13_allows_a_held_cluster_to_fail_the_sends_of_a_new_connection() {
 
 #[test]
 fn g13_allows_a_held_cluster_to_fail_a_retry_on_a_new_connection() {
-    let fails = |upgraded, second_node| {
+    let fails = |upgraded, second_node, at| {
         let (faults, attempts) =
             ([fault(Kind::Stop, S, 4 * S)], [(2, 2), (second_node, 3), (1, 4)]);
-        let history = retried(&faults, &attempts, Outcome::Unknown, 5);
+        let mut history = retried(&faults, &attempts, Outcome::Unknown, 5);
+        history.leader_changes.push(LeaderChange { at, snapshot: None });
         rules_within(&history, &Limits { upgraded, ..Limits::default() })
     };
-    assert!(fails(u64::MAX, 3).is_empty());
-    assert_eq!([fails(u64::MAX, 2), fails(0, 3)], [["G13"]; 2]);
+    assert!(fails(u64::MAX, 3, 3 * S).is_empty());
+    assert_eq!([fails(u64::MAX, 2, 3 * S), fails(0, 3, 3 * S)], [["G13"]; 2]);
+    assert_eq!([0, 5 * S].map(|at| fails(u64::MAX, 3, at)), [["G13"]; 2]);
 }
 
 #[test]

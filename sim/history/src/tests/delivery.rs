@@ -53,17 +53,19 @@ fn g8_allows_no_gap_after_the_first_push() {
 
 #[test]
 fn g8_allows_a_gap_before_the_login_only_around_a_reconnection() {
-    let pushed = |open, at| {
+    let pushed = |open, at, pushed_at| {
         rules(clustered(), |h| {
             add_device(h, "eve", (9, open), &[2, 4]);
             let pushes = h.pushes.iter_mut().filter(|push| push.connection == 9);
-            pushes.for_each(|push| push.at = open.max(46) + 1);
+            pushes.for_each(|push| push.at = pushed_at);
             h.reconnections.push(at);
         })
     };
-    assert!(pushed(46, 1).is_empty() && pushed(46, 47).is_empty());
-    // Too late, too early, and a message that was sent after the login.
-    assert_eq!([pushed(46, 48), pushed(S + 2, 1), pushed(25, 1)], [["G8"]; 3]);
+    assert!(pushed(46, 1, 47).is_empty() && pushed(46, S + 46, 2 * S).is_empty());
+    // After the push, long after the login, and long before it.
+    let unrelated = [pushed(46, 48, 47), pushed(46, S + 47, 2 * S), pushed(S + 2, 1, 2 * S)];
+    assert_eq!(unrelated, [["G8"]; 3]);
+    assert_eq!(pushed(25, 1, 47), ["G8"], "message 3 was sent after the login");
 }
 
 #[test]
