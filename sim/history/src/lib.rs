@@ -158,6 +158,7 @@ pub fn check(history: &History) -> Vec<Violation> {
 pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     let mut findings = Findings::default();
     let remaining = forced_recovery::check(history, &mut findings);
+    let original = remaining.is_some().then(|| Facts::build(history, &mut Findings::default()));
     let history = remaining.as_ref().unwrap_or(history);
     let facts = Facts::build(history, &mut findings);
     channel_log::check(&facts, &mut findings);
@@ -174,7 +175,7 @@ pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     access::check(&history.access, &mut findings);
     webhook::check(history, limits, &mut findings);
     offline::check(&facts, &mut findings);
-    availability::check(&facts, limits, &mut findings);
+    availability::check((original.as_ref().unwrap_or(&facts), &facts), limits, &mut findings);
     sessions::check(history, limits, &mut findings);
     health::check(history, limits, &mut findings);
     findings.0

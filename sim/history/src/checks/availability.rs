@@ -12,7 +12,13 @@ use crate::{
 /// How long acknowledgements are examined after a failover starts.
 const FAILOVER_WINDOW: u64 = 30_000_000_000;
 
-pub(crate) fn check(facts: &Facts<'_>, limits: &Limits, findings: &mut Findings) {
+/// An acknowledgement shows that the cluster was available, even if a forced recovery lost its message later.
+/// So only rejections are checked without those losses, in `remaining`.
+pub(crate) fn check(
+    (facts, remaining): (&Facts<'_>, &Facts<'_>),
+    limits: &Limits,
+    findings: &mut Findings,
+) {
     if facts.history.faults.is_empty() {
         return;
     }
@@ -20,7 +26,7 @@ pub(crate) fn check(facts: &Facts<'_>, limits: &Limits, findings: &mut Findings)
     let waits = waits(facts, None);
     check_writes(facts.history, &waits, heal, findings);
     check_timeouts(facts.history, limits, findings);
-    check_rejections(facts, findings);
+    check_rejections(remaining, findings);
     for fault in &facts.history.faults {
         match fault.kind {
             Kind::Kill | Kind::Wipe | Kind::Vanish | Kind::Pause

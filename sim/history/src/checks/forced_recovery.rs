@@ -174,6 +174,13 @@ impl Losses<'_> {
         self.kept.get(channel).map_or(seq, |messages| count(messages) as u32)
     }
 
+    /// The number of messages below this seq that were revived after a later loss.
+    fn revived_after(&self, time: u64, channel: &str, seq: u32) -> u32 {
+        let later = || self.history.recoveries.iter().filter(|recovery| time <= recovery.lost);
+        let below = self.kept.get(channel).into_iter().flatten().filter(|(of, _)| *of < seq);
+        below.filter(|(_, id)| later().any(|recovery| recovery.revived.contains(id))).count() as u32
+    }
+
     fn remaining_history(&self) -> History {
         let mut history = self.history.clone();
         self.forget_sends(&mut history.attempts);
@@ -182,9 +189,12 @@ impl Losses<'_> {
                 *seq = self.position(&attempt.channel, *seq);
             }
         }
-        for Read { channel, from, messages, .. } in &mut history.reads {
-            *from = self.position(channel, *from - 1) + 1;
+        for Read { channel, start, from, messages, .. } in &mut history.reads {
             messages.retain(|one| !self.is_missing(channel, one.id));
+            // Without messages, it may show the lost history, which had no revived ones.
+            let absent =
+                if messages.is_empty() { self.revived_after(*start, channel, *from) } else { 0 };
+            *from = self.position(channel, *from - 1) + 1 - absent;
             messages.iter_mut().for_each(|one| one.seq = self.position(channel, one.seq));
         }
         history.pushes.retain(|push| !self.is_missing(&push.channel, push.message.id));

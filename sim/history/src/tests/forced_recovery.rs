@@ -136,3 +136,39 @@ fn saved_history_keeps_its_recoveries() {
     save(&recovered(OFFSET + 3), file.path()).unwrap();
     assert_eq!(check(&load(file.path()).unwrap()), []);
 }
+
+/// Message 4 was retried and acknowledged after the lost message 3. Its first attempt is revived as seq 3.
+fn with_revived_attempt() -> History {
+    let (mut history, message) = (recovered(OFFSET + 4), Stored { seq: 3, id: 204, ..stored(4) });
+    history.recoveries[0].revived.insert(message.id);
+    let (retry, outcome) = (history.attempts[3].clone(), Outcome::Unknown);
+    history.attempts.insert(2, Attempt { connection: 9, wanted: 27, sent: 27, outcome, ..retry });
+    history.reads[1].messages.insert(2, message);
+    history
+}
+
+#[test]
+fn g7_counts_a_revived_message_only_in_reads_after_the_loss() {
+    let reads = |start, count| {
+        rules(with_revived_attempt(), |h| {
+            let nothing_new = Read { from: 5, ..read(start, 0) };
+            let reads = [nothing_new, read(start + 2, count)];
+            h.reads.splice(1..1, reads.map(|read| Read { settled: false, ..read }));
+        })
+    };
+    assert!(reads(46, 4).is_empty());
+    assert_eq!(reads(62, 2), ["G7"]);
+}
+
+#[test]
+fn g12_counts_a_lost_acknowledgement_of_a_revived_message() {
+    let settled = |change: fn(&mut History)| {
+        rules(with_revived_attempt(), |h| {
+            h.faults = vec![Fault { quorum: false, ..fault(Kind::Wipe, 50, 60) }];
+            h.settled = 20 * S;
+            change(h);
+        })
+    };
+    assert!(settled(|_| ()).is_empty());
+    assert_eq!(settled(|h| h.attempts[4].outcome = Outcome::Unknown), ["G12"]);
+}
