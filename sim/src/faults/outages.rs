@@ -192,12 +192,15 @@ impl FaultInjector {
             (*self.rng.pick(&survivors), Duration::from_micros(self.rng.between(0, 15_000)));
         let crash = (self.rng.chance(30) && !deposed.contains(&crash.0)).then_some(crash);
         let recovery = recover(&cluster, *self.rng.pick(&survivors), crash);
-        let has_lost_data = self.within(("liveness", "recovery succeeds"), recovery).await?;
+        let outcome = self.within(("liveness", "recovery succeeds"), recovery).await?;
         self.within(("liveness", "the survivors serve"), self.placement(|_| true)).await?;
-        if has_lost_data {
+        if outcome == Recovery::WithDataLoss {
             world.recreate_channels().await;
         }
-        world.record_recovery(lost, held);
+        // Only a confirmed recovery relaxes the guarantees.
+        if outcome != Recovery::NotNeeded {
+            world.record_recovery(lost, held);
+        }
         world.healed(fault);
         victims.retain(|_| self.rng.chance(60));
         let fault = world.fault(Kind::Wipe, &victims, true);
@@ -213,15 +216,22 @@ impl FaultInjector {
     }
 }
 
+/// The most that any confirmed plan did.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Recovery {
+    NotNeeded,
+    Ordinary,
+    WithDataLoss,
+}
+
 /// Acts as the operator: confirms a plan that includes all remaining nodes, and retries after errors.
 /// Removes the lost nodes instead if no recovery is needed.
-/// `crash` is a node that restarts this long after the first replica is suspended. Returns whether a confirmed
-/// plan discarded data.
+/// `crash` is a node that restarts this long after the first replica is suspended.
 async fn recover(
     cluster: &Rc<Cluster>,
     node: NodeId,
     mut crash: Option<(NodeId, Duration)>,
-) -> bool {
+) -> Recovery {
     let run = async |request: RecoveryRequest| {
         let process = cluster.process(node)?;
         let control = process.threads[0].control.clone();
@@ -229,13 +239,14 @@ async fn recover(
         cluster.trace.record(|| format!("recovery on node {}: {result:?}", node.0));
         result
     };
-    let mut has_lost_data = false;
+    let mut outcome = Recovery::NotNeeded;
     loop {
         match run(RecoveryRequest { dry_run: true, ..RecoveryRequest::default() }).await {
             Some(Ok(plan)) if plan.sources.is_empty() && plan.lost_nodes.is_empty() => {
-                return has_lost_data;
+                return outcome;
             }
-            // Replicas have moved since the victims were chosen, and every group has kept its quorum.
+            // Every group has a quorum: replicas have moved since the victims were chosen, or a crash
+            // interrupted the previous recovery near its end.
             Some(Ok(plan)) if plan.sources.is_empty() => {
                 for lost in plan.lost_nodes {
                     if !cluster.nodes().contains(&NodeId(lost)) {
@@ -245,7 +256,9 @@ async fn recover(
             }
             Some(Ok(plan)) if plan.survivors.len() == cluster.nodes().len() => {
                 let accept_data_loss = plan.loses_data();
-                has_lost_data |= accept_data_loss;
+                let planned =
+                    if accept_data_loss { Recovery::WithDataLoss } else { Recovery::Ordinary };
+                outcome = outcome.max(planned);
                 let request =
                     RecoveryRequest { dry_run: false, plan: Some(plan.id), accept_data_loss };
                 let restart = async {
@@ -259,7 +272,7 @@ async fn recover(
                     cluster.launch(victim);
                 };
                 if let (Some(Ok(_)), ()) = join(run(request), restart).await {
-                    return has_lost_data;
+                    return outcome;
                 }
             }
             _ => {}
