@@ -11,6 +11,7 @@
 mod batching;
 mod crash;
 mod failover;
+mod forced_recovery;
 mod membership;
 mod replication;
 mod retention;

@@ -215,7 +215,7 @@ fn throttled_channel_is_fair_to_senders() {
 }
 
 #[test]
-fn stream_events_do_not_starve_sends() {
+fn g12_stream_events_do_not_starve_sends() {
     let mut group = Group::new(300, |all| all.channel_window_max = 2);
     group.nodes.congested = Some(EDGE);
     assert_eq!([1, 2, 3, 4, 5].map(|id| group.append_event(id)), [true, true, true, true, false]);
