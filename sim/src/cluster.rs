@@ -333,7 +333,7 @@ impl Cluster {
 
     /// Starts a node on its disk.
     pub fn launch(self: &Rc<Self>, node: NodeId) {
-        let (process, fatal) = self.start(node);
+        let (process, fatal) = self.start(node, false);
         let mut machines = self.machines.borrow_mut();
         let machine = machines.get_mut(&node).expect("node exists");
         (machine.should_run, machine.process) = (true, Some(process.clone()));
@@ -350,7 +350,7 @@ impl Cluster {
     }
 
     /// Starts a process on a node's disk. Also returns its fatal error notification.
-    fn start(&self, node: NodeId) -> (Rc<Process>, Arc<Notify>) {
+    fn start(&self, node: NodeId, is_hidden: bool) -> (Rc<Process>, Arc<Notify>) {
         self.starts.set(self.starts.get() + 1);
         let rng = SimRng::new(self.rng.borrow_mut().next(), "process");
         let mut machines = self.machines.borrow_mut();
@@ -374,6 +374,7 @@ impl Cluster {
         let (on_fatal, groups_fatal) = (fatal.clone(), fatal.clone());
         let start = ProcessConfig {
             settings: self.settings(node, machine),
+            is_hidden,
             has_congestion: self.limits.borrow().are_tiny,
             runs_jobs: self.features.iter().any(|feature| feature.needs_jobs()),
             monitors_health: self.probes_health,
@@ -399,9 +400,9 @@ impl Cluster {
         (Process::start(&self.network, &self.trace, start), fatal)
     }
 
-    /// Starts a node that clients and health checks do not see.
+    /// Starts a node that clients, health checks and the history do not see.
     pub fn launch_hidden(&self, node: NodeId) -> Rc<Process> {
-        self.start(node).0
+        self.start(node, true).0
     }
 
     /// Kills a process from [`Self::launch_hidden`].

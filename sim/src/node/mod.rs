@@ -62,6 +62,8 @@ pub struct ProcessConfig {
     pub settings: Settings,
     /// Its client output is congested part of the time.
     pub has_congestion: bool,
+    /// It is no part of the cluster under test.
+    pub is_hidden: bool,
     /// Its shards run the retention and erasure jobs.
     pub runs_jobs: bool,
     /// It runs the health monitor.
@@ -182,6 +184,7 @@ impl Process {
         let common = Rc::new(NodeShared {
             settings: Arc::new(settings),
             has_congestion: start.has_congestion,
+            is_hidden: start.is_hidden,
             incarnation: rng.next(),
             gate,
             stores,

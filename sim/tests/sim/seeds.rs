@@ -64,6 +64,20 @@ fn large_clusters_survive_the_loss_of_zones_nodes_and_quorums() {
     }
 }
 
+/// Its leaders have the same terms, so they could seem to have replaced this cluster's entries.
+#[test]
+fn another_cluster_makes_no_message_look_revived() {
+    for seed in 0..4 {
+        let faults = vec![FaultScenario::Foreign, ForcedRecovery];
+        let case = Case { raft_group_count: 3, faults, ..Case::minimal(seed, 3) };
+        let Outcome { violations, history, .. } = run_case(&case, TraceLevel::None);
+        let recovery = &history.recoveries[0];
+        let mut earlier = history.pushes.iter().filter(|push| push.at < recovery.lost);
+        assert!(!earlier.any(|push| recovery.revived.contains(&push.message.id)), "{case:?}");
+        assert_eq!(violations, [], "{case:?}");
+    }
+}
+
 /// Runs features on three nodes, once per pair of faults. Returns the checked histories.
 fn run_features(features: &[WorkloadFeature], scenarios: &[[FaultScenario; 2]]) -> Vec<History> {
     let run = |(seed, faults): (u64, &[FaultScenario; 2])| {

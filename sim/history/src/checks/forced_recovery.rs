@@ -174,11 +174,14 @@ impl Losses<'_> {
         self.kept.get(channel).map_or(seq, |messages| count(messages) as u32)
     }
 
-    /// The number of messages below this seq that were revived after a later loss.
-    fn revived_after(&self, time: u64, channel: &str, seq: u32) -> u32 {
-        let later = || self.history.recoveries.iter().filter(|recovery| time <= recovery.lost);
-        let below = self.kept.get(channel).into_iter().flatten().filter(|(of, _)| *of < seq);
-        below.filter(|(_, id)| later().any(|recovery| recovery.revived.contains(id))).count() as u32
+    /// The number of a channel's first `count` messages that were revived after a later loss.
+    fn revived_after(&self, time: u64, channel: &str, count: u32) -> u32 {
+        let is_later = |(_, id): &&(u32, i64)| {
+            let first = self.history.recoveries.iter().find(|one| one.revived.contains(id));
+            first.is_some_and(|recovery| time <= recovery.lost)
+        };
+        let messages = self.kept.get(channel).into_iter().flatten();
+        messages.take(count as usize).filter(is_later).count() as u32
     }
 
     fn remaining_history(&self) -> History {
@@ -191,10 +194,11 @@ impl Losses<'_> {
         }
         for Read { channel, start, from, messages, .. } in &mut history.reads {
             messages.retain(|one| !self.is_missing(channel, one.id));
+            let skipped = self.position(channel, *from - 1);
             // Without messages, it may show the lost history, which had no revived ones.
             let absent =
-                if messages.is_empty() { self.revived_after(*start, channel, *from) } else { 0 };
-            *from = self.position(channel, *from - 1) + 1 - absent;
+                if messages.is_empty() { self.revived_after(*start, channel, skipped) } else { 0 };
+            *from = skipped - absent + 1;
             messages.iter_mut().for_each(|one| one.seq = self.position(channel, one.seq));
         }
         history.pushes.retain(|push| !self.is_missing(&push.channel, push.message.id));

@@ -47,6 +47,8 @@ pub struct NodeShared {
     pub settings: Arc<Settings>,
     /// Its client output is congested part of the time.
     pub has_congestion: bool,
+    /// It is no part of the cluster under test.
+    pub is_hidden: bool,
     /// Generated randomly at startup.
     pub incarnation: u64,
     pub stores: Stores,
@@ -258,7 +260,9 @@ impl ShardLoop {
     fn observe(&self, io: Io<'_>) {
         let (node, shard) = (self.common.settings.node, self.mailbox.id.0);
         self.common.trace.marks.observe(node, io);
-        self.observer.borrow_mut().observe(node, io, &self.common.trace);
+        if !self.common.is_hidden {
+            self.observer.borrow_mut().observe(node, io, &self.common.trace);
+        }
         self.common.trace.detail(|| match io {
             Io::Event(event) => format!("    {}.{shard} <- {event:?}", node.0),
             Io::Effect(effect) => format!("    {}.{shard} -> {effect:?}", node.0),
