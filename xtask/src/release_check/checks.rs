@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use super::{
     options::{Parameters, SOAK_MINUTES},
-    runner::{Requirement, Step},
+    runner::{Requirement, Sources, Step},
 };
 
 /// The commit of the release from which a rolling upgrade is supported.
@@ -104,6 +104,7 @@ fn server(parameters: &Parameters) -> Vec<Step> {
             }),
             None => build(name, &format!("binary=$({command} bolt)")),
         };
+        let step = Step { sources: Sources::Server, ..step };
         steps.push(step.needs(&inputs, &[MICROMAMBA, BINUTILS, PYTHON, llvm, openssl]));
         inputs.push(name);
     }
@@ -211,9 +212,11 @@ fn platforms(parameters: &Parameters) -> Vec<Step> {
     };
     let (compile, tools) = ("deploy/package/compile.sh arm64", [MICROMAMBA, BINUTILS]);
     let conformance = "tests/conformance/emulated.sh \"$ARM64/jindou\"";
+    let compiles =
+        |step: Step, inputs| Step { sources: Sources::Server, ..step.needs(inputs, &tools) };
     vec![
-        libraries("arm64-libraries", compile).needs(&[], &tools),
-        build("arm64", &format!("binary=$({compile})")).needs(&["arm64-libraries"], &tools),
+        compiles(libraries("arm64-libraries", compile), &[]),
+        compiles(build("arm64", &format!("binary=$({compile})")), &["arm64-libraries"]),
         Step::new("emulation", conformance, |log| line_with(log, "conformance passed on arm64"))
             .needs(&["arm64"], &[MICROMAMBA, QEMU, PYTHON]),
         glibc("glibc-amd64", "$SERVER").needs(&["server"], &[]),
@@ -249,7 +252,7 @@ fn packages(parameters: &Parameters) -> Vec<Step> {
             .needs(&["pack"], &[NAMESPACES, IPROUTE])
             .needs(&[], &tools),
     ];
-    steps.map(|step| Step { reads_docs: true, ..step.needs(&[], &[ROOT, PYTHON]) }).into()
+    steps.map(|step| Step { sources: Sources::All, ..step.needs(&[], &[ROOT, PYTHON]) }).into()
 }
 
 /// Cargo's profile flag, and the profile's directory.

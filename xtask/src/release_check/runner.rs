@@ -1,8 +1,8 @@
 //! Runs steps as shell scripts, and stores their results in `.release-check/COMMIT/STEP-KEY`.
 //!
-//! `COMMIT` is the last commit that changed more than documentation, or `HEAD` for a step that reads
-//! documentation. `KEY` is a hash of the script and of the passes of the step's inputs. Each pass is
-//! unique, so repeating a build invalidates every result that was obtained with the earlier one.
+//! `COMMIT` is the last commit that changed the step's [`Sources`]. `KEY` is a hash of the script and
+//! of the passes of the step's inputs. Each pass is unique, so repeating a build invalidates every
+//! result that was obtained with the earlier one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,6 +27,18 @@ const UNAVAILABLE_STATUS: i32 = 77;
 const TIMEOUT: Duration = Duration::from_secs(59 * 60);
 /// Git pathspecs for everything but documentation.
 const CODE: &[&str] = &[":!docs", ":!*.md", ":!*.md.in"];
+/// The same without the directories on which the server does not depend.
+const SERVER: &[&str] = &[":!docs", ":!*.md", ":!*.md.in", ":!sim", ":!xtask"];
+
+/// The files whose change invalidates a step's result.
+#[derive(Clone, Copy)]
+pub(super) enum Sources {
+    All,
+    /// All but documentation.
+    Code,
+    /// The code without the simulator and this tool. Only for builds of the server.
+    Server,
+}
 
 /// The name of a tool or privilege, and a script that succeeds if it is present.
 pub(super) type Requirement = (&'static str, &'static str);
@@ -43,7 +55,7 @@ pub(super) struct Step {
     pub(super) figure: fn(&str) -> Option<String>,
     pub(super) timeout: Duration,
     pub(super) is_resumable: bool,
-    pub(super) reads_docs: bool,
+    pub(super) sources: Sources,
     /// The script or an input differs from that of a full release check.
     pub(super) is_reduced: bool,
 }
@@ -58,7 +70,7 @@ impl Step {
             figure,
             timeout: TIMEOUT,
             is_resumable: true,
-            reads_docs: false,
+            sources: Sources::Code,
             is_reduced: false,
         }
     }
@@ -105,6 +117,7 @@ pub(super) struct Runner {
     target: PathBuf,
     head: Tree,
     code: Tree,
+    server: Tree,
     /// The directory and the pass of each step that has passed.
     passed: BTreeMap<String, (PathBuf, String)>,
 }
@@ -112,7 +125,15 @@ pub(super) struct Runner {
 impl Runner {
     pub(super) fn new(root: &Path, target: &Path) -> Result<Self> {
         let (head, code) = (Tree::read(root, &[])?, Tree::read(root, CODE)?);
-        Ok(Self { root: root.into(), target: target.into(), head, code, passed: BTreeMap::new() })
+        let server = Tree::read(root, SERVER)?;
+        Ok(Self {
+            root: root.into(),
+            target: target.into(),
+            head,
+            code,
+            server,
+            passed: BTreeMap::new(),
+        })
     }
 
     pub(super) fn code_commit(&self) -> &str {
@@ -179,7 +200,11 @@ impl Runner {
             shell.env(input.to_uppercase().replace('-', "_"), directory);
             key = hash(&(key, pass));
         }
-        let tree = if step.reads_docs { &self.head } else { &self.code };
+        let tree = match step.sources {
+            Sources::All => &self.head,
+            Sources::Code => &self.code,
+            Sources::Server => &self.server,
+        };
         let out = self.directory(tree).join(format!("{}-{key:016x}", step.name));
         let log = out.with_extension("log");
         let shown = log.strip_prefix(&self.root).unwrap_or(&log).display().to_string();
@@ -260,8 +285,8 @@ impl Runner {
         for (name, _) in env::vars_os().filter(|(name, _)| is_withheld(&name.to_string_lossy())) {
             command.env_remove(name);
         }
-        // The binary's version must not depend on the documentation commit at which it was built.
-        command.env("JINDOU_COMMIT", self.code.commit.get(..7).unwrap_or_default());
+        // The binary's version must not depend on a later commit at which it was built.
+        command.env("JINDOU_COMMIT", self.server.commit.get(..7).unwrap_or_default());
         command.env("TARGET", &self.target);
         command
     }

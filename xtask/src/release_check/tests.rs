@@ -17,7 +17,7 @@ use super::{
         Outcome::{self, Failed, Passed, PassedEarlier, Unavailable},
         Report,
     },
-    runner::{Runner, Step, is_withheld},
+    runner::{Runner, Sources, Step, is_withheld},
 };
 
 const COMMIT: &str = "0000000a11111111111111111111111111111111";
@@ -175,7 +175,7 @@ fn a_pass_applies_to_one_build_of_its_inputs() -> Result<()> {
 fn documentation_invalidates_only_the_steps_that_read_it() -> Result<()> {
     let repository = Repository::new()?;
     let script = "git rev-list --max-parents=0 HEAD | grep ^$JINDOU_COMMIT; echo 1 cases";
-    let checks = [check("a", script), Step { reads_docs: true, ..check("b", script) }];
+    let checks = [check("a", script), Step { sources: Sources::All, ..check("b", script) }];
     assert_eq!(repository.outcomes(&checks, "")?, [Passed; 2]);
     repository.shell("rm -r target; touch README.md docs/chart.svg")?;
     assert_eq!(repository.outcomes(&checks, "")?, [PassedEarlier, Passed]);
@@ -184,6 +184,31 @@ fn documentation_invalidates_only_the_steps_that_read_it() -> Result<()> {
     repository.shell("mkdir -p api/docs; touch api/docs/mod.rs")?;
     repository.commit()?;
     assert_eq!(repository.outcomes(&checks, "")?, [Failed; 2], "the version has changed");
+    Ok(())
+}
+
+#[test]
+fn the_simulator_invalidates_checks_but_not_the_server() -> Result<()> {
+    let repository = Repository::new()?;
+    let build = Step { sources: Sources::Server, ..check("a", "echo 1 cases") };
+    let checks = [build, check("b", "echo 1 cases").needs(&["a"], &[])];
+    assert_eq!(repository.outcomes(&checks, "")?, [Passed; 2]);
+    for (directory, expected) in [("sim", PassedEarlier), ("core/sim", Passed)] {
+        repository.shell(&format!("mkdir -p {directory}; touch {directory}/lib.rs"))?;
+        repository.commit()?;
+        assert_eq!(repository.outcomes(&checks, "")?, [expected, Passed], "{directory}");
+    }
+    Ok(())
+}
+
+/// Otherwise a stored binary would be stale after a change to those directories.
+#[test]
+fn the_server_depends_on_neither_the_simulator_nor_xtask() -> Result<()> {
+    let (root, mut cargo) = (crate::tidy::root(), Command::new(env!("CARGO")));
+    cargo.args(["tree", "--locked", "--package=jindou", "--edges=normal,build"]);
+    let tree = String::from_utf8(cargo.current_dir(&root).output()?.stdout)?;
+    let has = |directory| tree.contains(&format!("({}/{directory}", root.display()));
+    assert_eq!(["core", "sim", "xtask"].map(has), [true, false, false], "{tree}");
     Ok(())
 }
 
