@@ -161,9 +161,10 @@ pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     let original = remaining.is_some().then(|| Facts::build(history, &mut Findings::default()));
     let history = remaining.as_ref().unwrap_or(history);
     let facts = Facts::build(history, &mut findings);
+    let original = original.as_ref().unwrap_or(&facts);
     channel_log::check(&facts, &mut findings);
     send_order::check(&facts, &mut findings);
-    delivery::check(&facts, limits, &mut findings);
+    delivery::check(&facts, original.history, limits, &mut findings);
     unread::check(&facts, &mut findings);
     presence::check(history, limits, &mut findings);
     conversation_list::check(&facts, &mut findings);
@@ -175,7 +176,7 @@ pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     access::check(&history.access, &mut findings);
     webhook::check(history, limits, &mut findings);
     offline::check(&facts, &mut findings);
-    availability::check((original.as_ref().unwrap_or(&facts), &facts), limits, &mut findings);
+    availability::check(original, &facts, limits, &mut findings);
     sessions::check(history, limits, &mut findings);
     health::check(history, limits, &mut findings);
     findings.0

@@ -15,7 +15,8 @@ const FAILOVER_WINDOW: u64 = 30_000_000_000;
 /// An acknowledgement shows that the cluster was available, even if a forced recovery lost its message later.
 /// So only rejections are checked without those losses, in `remaining`.
 pub(crate) fn check(
-    (facts, remaining): (&Facts<'_>, &Facts<'_>),
+    facts: &Facts<'_>,
+    remaining: &Facts<'_>,
     limits: &Limits,
     findings: &mut Findings,
 ) {

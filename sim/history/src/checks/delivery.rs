@@ -7,12 +7,18 @@ use crate::{Facts, Findings, History, Kind, Limits, Membership, Message, Session
 /// How close to a login a link must reconnect. A group then returns to multicast, and repeats its incomplete messages.
 const PATH_CHANGE_NS: u64 = 1_000_000_000;
 
-pub(crate) fn check(facts: &Facts<'_>, limits: &Limits, findings: &mut Findings) {
+/// `original` includes the messages that a forced recovery lost.
+pub(crate) fn check(
+    facts: &Facts<'_>,
+    original: &History,
+    limits: &Limits,
+    findings: &mut Findings,
+) {
     let members = Members::new(&facts.history.memberships);
     check_removed_members(facts, &members, findings);
     if facts.history.settled > 0 {
         check_sessions(facts, limits, &members, findings);
-        check_readers(facts, &members, findings);
+        check_readers(facts, original, &members, findings);
     }
 }
 
@@ -233,7 +239,12 @@ fn missing<'a>(
 }
 
 /// G8: a user's pushes and post-reconnect syncs together leave no gap.
-fn check_readers(facts: &Facts<'_>, members: &Members<'_>, findings: &mut Findings) {
+fn check_readers(
+    facts: &Facts<'_>,
+    original: &History,
+    members: &Members<'_>,
+    findings: &mut Findings,
+) {
     let mut known: BTreeMap<(&str, &str), BTreeSet<u32>> = BTreeMap::new();
     for push in &facts.history.pushes {
         known.entry((&push.channel, &push.uid)).or_default().insert(push.message.seq);
@@ -247,15 +258,16 @@ fn check_readers(facts: &Facts<'_>, members: &Members<'_>, findings: &mut Findin
         known.entry((&read.channel, &read.reader)).or_default().extend(seqs);
     }
     for (channel, messages) in placed(facts) {
-        // A client that had a lost message with the same seq does not sync these.
         let stored = facts.settled.get(channel).into_iter().flat_map(|read| &read.messages);
-        let revived = stored.filter(|one| facts.history.is_revived(one.id));
-        let revived: BTreeSet<u32> = revived.map(|one| one.seq).collect();
+        let revived = Vec::from_iter(stored.filter(|one| original.is_revived(one.id)));
         for uid in members.of(channel).filter(|uid| users.contains(uid)) {
             let known = known.get(&(channel, uid));
+            // A client that had a lost message with the same seq does not sync these.
+            let hidden = revived.iter().filter(|one| original.had_seq_of(uid, channel, one.id));
+            let hidden: BTreeSet<u32> = hidden.map(|one| one.seq).collect();
             let missing: Vec<u32> = (messages.iter())
                 .filter(|(seq, _)| !known.is_some_and(|known| known.contains(seq)))
-                .filter(|(seq, _)| !revived.contains(seq))
+                .filter(|(seq, _)| !hidden.contains(seq))
                 .filter(|(_, message)| {
                     let end = message.acked.unwrap_or(facts.history.settled);
                     members.is_definite_member(channel, uid, message.sent, end)

@@ -30,6 +30,17 @@ impl History {
     pub(crate) fn is_revived(&self, id: i64) -> bool {
         self.recoveries.iter().any(|recovery| recovery.revived.contains(&id))
     }
+
+    /// Whether a user received or synced another message with the seq of this stored one.
+    pub(crate) fn had_seq_of(&self, uid: &str, channel: &str, id: i64) -> bool {
+        let reads = || self.reads.iter().filter(|read| read.channel == channel);
+        let mut stored = reads().filter(|read| read.settled).flat_map(|read| &read.messages);
+        let seq = stored.find(|one| one.id == id).map(|one| one.seq);
+        let syncs = reads().filter(|read| !read.settled && read.reader == uid);
+        let pushes = self.pushes.iter().filter(|push| push.channel == channel && push.uid == uid);
+        let mut seen = syncs.flat_map(|read| &read.messages).chain(pushes.map(|it| &it.message));
+        seen.any(|one| Some(one.seq) == seq && one.id != id)
+    }
 }
 
 /// The seq and ID of each message in a channel's settled history.

@@ -172,3 +172,24 @@ fn g12_counts_a_lost_acknowledgement_of_a_revived_message() {
     assert!(settled(|_| ()).is_empty());
     assert_eq!(settled(|h| h.attempts[4].outcome = Outcome::Unknown), ["G12"]);
 }
+
+#[test]
+fn g8_excuses_a_revived_message_only_for_a_user_who_had_its_seq() {
+    let unseen = |change: fn(&mut History)| {
+        rules(with_revived_attempt(), |h| {
+            let online = clustered();
+            (h.memberships, h.settled) = (online.memberships, online.settled);
+            h.sessions = vec![Session { closed: Some(50), ..online.sessions[0].clone() }];
+            h.sessions.push(Session { connection: 3, open: 65, ..online.sessions[0].clone() });
+            h.pushes[4].connection = 3;
+            change(h);
+        })
+        .contains(&"G8")
+    };
+    assert!(!unseen(|_| ()));
+    assert!(unseen(|h| h.pushes.retain(|push| push.message.seq != 3)));
+    assert!(!unseen(|h| {
+        h.pushes.retain(|push| push.message.seq != 3);
+        h.reads.insert(1, Read { settled: false, ..read(46, 3) });
+    }));
+}
