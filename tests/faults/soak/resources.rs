@@ -17,8 +17,9 @@ use super::{
 /// Retention deletes a round's messages, but not its users, channels and conversations.
 const RESOURCES: [(&str, Tolerance); 6] = [
     // Fragmentation follows the highest use so far of each size class in each thread, and so keeps
-    // rising without a leak. It is the cause if only the first of these two fails.
-    ("KiB of memory", Tolerance { noise: 6 << 10, per_round: 0 }),
+    // rising without a leak, by up to 6 MiB per quarter of 45 minutes. This tolerance adds that to
+    // the next one, with a margin. Fragmentation is the cause if only this one fails.
+    ("KiB of memory", Tolerance { noise: 12 << 10, per_round: 0 }),
     ("KiB of memory without fragmentation", Tolerance { noise: 4 << 10, per_round: 0 }),
     ("descriptors", Tolerance { noise: 4, per_round: 0 }),
     ("threads", Tolerance { noise: 0, per_round: 0 }),
