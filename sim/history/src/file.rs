@@ -46,6 +46,7 @@ enum Line {
     LeaderChange(LeaderChange),
     RepeatedLogin { at: u64 },
     Reconnection { at: u64 },
+    Rerouted { id: i64 },
     Silence(RequestTimeout),
     Probe(Probe),
     Spread(Placement),
@@ -80,6 +81,7 @@ pub fn save(history: &History, path: &Path) -> io::Result<()> {
         .chain(history.leader_changes.into_iter().map(Line::LeaderChange))
         .chain(history.repeated_logins.into_iter().map(|at| Line::RepeatedLogin { at }))
         .chain(history.reconnections.into_iter().map(|at| Line::Reconnection { at }))
+        .chain(history.rerouted.into_iter().map(|id| Line::Rerouted { id }))
         .chain(history.silences.into_iter().map(Line::Silence))
         .chain(history.probes.into_iter().map(Line::Probe))
         .chain(history.spreads.into_iter().map(Line::Spread))
@@ -124,6 +126,7 @@ pub fn load(path: &Path) -> io::Result<History> {
             Line::LeaderChange(one) => history.leader_changes.push(one),
             Line::RepeatedLogin { at } => history.repeated_logins.push(at),
             Line::Reconnection { at } => history.reconnections.push(at),
+            Line::Rerouted { id } => history.rerouted.push(id),
             Line::Silence(one) => history.silences.push(one),
             Line::Probe(one) => history.probes.push(one),
             Line::Spread(one) => history.spreads.push(one),

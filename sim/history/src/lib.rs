@@ -70,6 +70,9 @@ pub struct History {
     pub repeated_logins: Vec<u64>,
     /// When a link between nodes reconnected. Only the simulator records this.
     pub reconnections: Vec<u64>,
+    /// The IDs of messages that went to the presence owners, and were repeated by multicast when their
+    /// group changed to it. Only the simulator records this.
+    pub rerouted: Vec<i64>,
     pub silences: Vec<RequestTimeout>,
     pub probes: Vec<Probe>,
     pub spreads: Vec<Placement>,

@@ -41,6 +41,7 @@ pub struct Trace {
     pub leader_changes: RefCell<Vec<LeaderChange>>,
     pub repeated_logins: RefCell<Vec<u64>>,
     pub reconnections: RefCell<Vec<u64>>,
+    pub rerouted: RefCell<Vec<i64>>,
     pub revived: RefCell<BTreeSet<i64>>,
     pub term_starts: RefCell<BTreeMap<RaftGroupId, TermStarts>>,
 }

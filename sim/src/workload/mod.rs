@@ -130,6 +130,7 @@ impl World {
         self.history.lock().leader_changes = self.cluster.trace.leader_changes.take();
         self.history.lock().repeated_logins = self.cluster.trace.repeated_logins.take();
         self.history.lock().reconnections = self.cluster.trace.reconnections.take();
+        self.history.lock().rerouted = self.cluster.trace.rerouted.take();
         self.workload.finish(clients).await;
         (std::mem::take(&mut self.history.lock()), undrained)
     }

@@ -134,10 +134,12 @@ fn check_sessions(
     findings: &mut Findings,
 ) {
     let channels = placed(facts);
-    let mut pushed: BTreeMap<u64, BTreeMap<&str, PushTimes>> = BTreeMap::new();
+    let rerouted_ids = BTreeSet::from_iter(&facts.history.rerouted);
+    let mut pushed: BTreeMap<u64, BTreeMap<&str, Pushes>> = BTreeMap::new();
     for push in &facts.history.pushes {
         let of = pushed.entry(push.connection).or_default();
-        of.entry(&push.channel).or_default().entry(push.message.seq).or_insert(push.at);
+        let first = FirstPush { at: push.at, is_rerouted: rerouted_ids.contains(&push.message.id) };
+        of.entry(&push.channel).or_default().entry(push.message.seq).or_insert(first);
     }
     for session in &facts.history.sessions {
         let got = pushed.remove(&session.connection).unwrap_or_default();
@@ -145,11 +147,11 @@ fn check_sessions(
             if members.changes(channel, &session.uid).is_empty() {
                 continue;
             }
-            let empty = PushTimes::new();
+            let empty = Pushes::new();
             let got = got.get(channel).unwrap_or(&empty);
             let missing = missing(session, (facts.history, limits), messages, got)
                 .filter(|(seq, message)| {
-                    let noticed = got.range(seq..).next().map(|(_, at)| *at).or(session.closed);
+                    let noticed = got.range(seq..).next().map(|(_, it)| it.at).or(session.closed);
                     !is_lost_in_snapshot(facts.history, message, noticed, limits)
                         && !is_lost_in_crashes(facts.history, message, limits)
                 })
@@ -174,8 +176,14 @@ fn check_sessions(
     }
 }
 
-/// When a session first received each seq of a channel.
-type PushTimes = BTreeMap<u32, u64>;
+/// What a session received of a channel, by seq.
+type Pushes = BTreeMap<u32, FirstPush>;
+
+struct FirstPush {
+    at: u64,
+    /// The message is in [`History::rerouted`].
+    is_rerouted: bool,
+}
 
 /// In a held or mixed cluster, a leader does not redeliver what it has just received in a snapshot.
 /// `noticed`: when the session got a later message, or ended.
@@ -211,22 +219,24 @@ fn missing<'a>(
     session: &'a Session,
     (history, limits): (&History, &Limits),
     messages: &'a Placed<'a>,
-    got: &'a PushTimes,
+    got: &'a Pushes,
 ) -> impl Iterator<Item = (u32, &'a Message<'a>)> {
     let to_the_end = session.closed.is_none_or(|closed| closed >= history.settled);
     let last = got.keys().next_back().copied().unwrap_or(0);
     // Seqs are in commit order, so a message may be due although it was sent before the login.
     let first_sent = messages.iter().find(|(_, message)| message.sent > session.open);
-    // After a leader change, a repeated login or a reconnection, a message may be pushed without its successors.
+    // After a leader change, a repeated login, a reconnection or a change to multicast, a message
+    // may be pushed without its successors.
     let around_login = session.open.saturating_sub(PATH_CHANGE_NS)..=session.open + PATH_CHANGE_NS;
-    let is_stale = |seq: &u32, pushed: &u64| {
+    let is_stale = |seq: &u32, FirstPush { at: pushed, is_rerouted }: &FirstPush| {
         let sent = messages.iter().find(|(other, _)| other == seq).map(|(_, it)| it.sent);
         let span = sent.unwrap_or(*pushed)..=*pushed;
-        history.leader_changes.iter().any(|change| span.contains(&change.at))
+        *is_rerouted
+            || history.leader_changes.iter().any(|change| span.contains(&change.at))
             || history.repeated_logins.iter().any(|at| span.contains(at) && *at <= session.open)
             || history.reconnections.iter().any(|at| around_login.contains(at) && at <= pushed)
     };
-    let first_pushed = got.iter().find(|(seq, at)| !is_stale(seq, at)).map(|(seq, _)| seq);
+    let first_pushed = got.iter().find(|(seq, push)| !is_stale(seq, push)).map(|(seq, _)| seq);
     let first_pushed = first_pushed.filter(|_| session.open >= limits.upgraded);
     let first = first_sent.map(|(seq, _)| seq).into_iter().chain(first_pushed).min();
     (messages.iter())

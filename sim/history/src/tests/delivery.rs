@@ -69,6 +69,19 @@ fn g8_allows_a_gap_before_the_login_only_around_a_reconnection() {
 }
 
 #[test]
+fn g8_allows_a_gap_before_the_login_after_a_rerouted_message() {
+    let pushed = |open, rerouted| {
+        rules(clustered(), |h| {
+            add_device(h, "eve", (9, open), &[2, 4]);
+            h.rerouted.push(stored(rerouted).id);
+        })
+    };
+    assert!(pushed(46, 2).is_empty());
+    // Another message, and a gap at one that was sent after the login.
+    assert_eq!([pushed(46, 3), pushed(25, 2)], [["G8"]; 2]);
+}
+
+#[test]
 fn g8_requires_a_device_to_sync_the_messages_of_its_own_user() {
     let mut history = clustered();
     add_device(&mut history, "ann", (9, 46), &[]);

@@ -9,7 +9,7 @@ use jindou_core::{
         id::{ConnId, LogId, NodeId, RaftGroupId},
         row::Row,
     },
-    peer::envelope::{Envelope, ShardRequest},
+    peer::envelope::{BatchContent, Envelope, Except, ShardRequest},
 };
 
 use crate::{
@@ -25,6 +25,8 @@ pub(super) struct Observer {
     logins: BTreeSet<(NodeId, ConnId)>,
     /// The peers that have been up.
     peers: BTreeSet<NodeId>,
+    /// The IDs of messages that it has sent to presence owners, other than on a detour.
+    sent_to_owners: BTreeSet<i64>,
 }
 
 #[derive(Default)]
@@ -41,6 +43,11 @@ impl Observer {
     pub(super) fn observe(&mut self, node: NodeId, io: Io<'_>, trace: &Trace) {
         if let Io::Event(event) = io {
             self.on_event(node, event, trace);
+        } else if let Io::Effect(Effect::Send { envelope, .. } | Effect::Forward { envelope, .. }) =
+            io
+            && let Envelope::DeliveryBatch { content, .. } = envelope
+        {
+            self.on_batch(content, trace);
         } else if let Io::Effect(Effect::Persist(persist)) = io
             && self.is_revived(persist.raft_group, persist.applied, trace)
         {
@@ -79,6 +86,19 @@ impl Observer {
             && !self.peers.insert(*peer)
         {
             trace.reconnections.borrow_mut().push(at);
+        }
+    }
+
+    fn on_batch(&mut self, content: &BatchContent, trace: &Trace) {
+        if let BatchContent::Deliver { message, except, .. }
+        | BatchContent::DeliverCached { message, except, .. } = content
+            && !matches!(except, Except::Outside { .. })
+        {
+            self.sent_to_owners.insert(message.id);
+        } else if let BatchContent::Multicast { multicast, .. } = content
+            && self.sent_to_owners.remove(&multicast.message.id)
+        {
+            trace.rerouted.borrow_mut().push(multicast.message.id);
         }
     }
 
