@@ -26,11 +26,12 @@ impl Release {
 
 /// Oldest first. Releasing appends the values of [`CURRENT`]; rows never change.
 #[rustfmt::skip]
-pub const RELEASED: [Release; 4] = [
+pub const RELEASED: [Release; 5] = [
     Release { name: "6365441", entry_format: 2, link_version: 1, data_format: 2, record_version: 0 },
     Release { name: "6dab5f0", entry_format: 4, link_version: 1, data_format: 8, record_version: 0 },
     Release { name: "0.3.0", entry_format: 8, link_version: 3, data_format: 10, record_version: 1 },
     Release { name: "0.4.0", entry_format: 9, link_version: 3, data_format: 11, record_version: 1 },
+    Release { name: "0.5.0", entry_format: 10, link_version: 3, data_format: 12, record_version: 2 },
 ];
 
 /// The oldest release that a peer may run.
@@ -41,7 +42,7 @@ pub const PREVIOUS: Release = {
 
 /// This build.
 pub const CURRENT: Release =
-    Release { name: "0.5.0", entry_format: 10, data_format: 12, record_version: 2, ..PREVIOUS };
+    Release { name: "0.6.0", entry_format: 11, data_format: 13, record_version: 3, ..PREVIOUS };
 
 /// Entry formats: one per feature up to 0.3.0, then one per release. A command, request or envelope
 /// declares the first format whose nodes all understand it.
@@ -63,8 +64,10 @@ pub mod format {
     pub const ROOMS: u8 = 8;
     /// Everything that 0.4.0 added, such as seq gaps and imports of message changes.
     pub const RELEASE_0_4: u8 = 9;
-    /// Everything that 0.5.0 adds, such as the stored delivered index.
+    /// Everything that 0.5.0 added, such as the stored delivered index.
     pub const RELEASE_0_5: u8 = 10;
+    /// Everything that 0.6.0 adds.
+    pub const RELEASE_0_6: u8 = 11;
     /// Not a format: marks what never leaves its node.
     pub const NODE_LOCAL: u8 = u8::MAX;
 }

@@ -2,7 +2,7 @@
 //! writes to small group channels and a large one, and with continuous backups.
 //!
 //! The nodes start on the current build by default. `JINDOU_FROM` selects the previous release, as a
-//! commit or an absolute path: `JINDOU_FROM=1be96bbe`, `JINDOU_FROM=/usr/bin/jindou`.
+//! commit or an absolute path: `JINDOU_FROM=75ee1c40`, `JINDOU_FROM=/usr/bin/jindou`.
 
 use std::{
     path::{Path, PathBuf},

@@ -11,7 +11,7 @@ use super::{
 };
 
 /// The commit of the release from which a rolling upgrade is supported.
-const PREVIOUS_RELEASE: &str = "1be96bbe";
+const PREVIOUS_RELEASE: &str = "75ee1c40";
 const SEED_COUNT: u64 = 10_000;
 const SEED_PARTS: u64 = 10;
 const LARGE_SEED_COUNT: u64 = 3_000;
