@@ -13,6 +13,9 @@ use crate::{
     protocol::{cidr::CidrSet, command::ClientCommands, jsonrpc::Dialect},
 };
 
+/// The default uid suffix of visitors, if they are enabled.
+pub const VISITOR_SUFFIX: &str = "___vstr";
+
 /// A shard's settings. Times are in milliseconds and sizes in bytes.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -32,7 +35,7 @@ pub struct Settings {
     pub manager_token: Name,
     /// Also accepted from the superuser during a rotation, unless empty.
     pub previous_manager_token: Name,
-    /// Uids with this suffix need no token; empty disables the exemption.
+    /// Uids with this suffix are visitors; empty disables visitors.
     pub visitor_suffix: Name,
     /// Disables payload encryption.
     pub encryption_off: bool,
@@ -138,7 +141,8 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Whether a user is exempt from `token_auth`.
+    /// Whether a user is a visitor, who needs no token until one is registered, and may send only to
+    /// its own channels.
     pub(crate) fn is_visitor(&self, uid: &str) -> bool {
         !self.visitor_suffix.is_empty() && uid.ends_with(&*self.visitor_suffix)
     }
@@ -169,12 +173,12 @@ impl Default for Settings {
             node: NodeId(1001),
             shard_count: 1,
             raft_group_count: 64,
-            token_auth: false,
+            token_auth: true,
             jwt_on: false,
             manager_uid: "____manager".into(),
             manager_token: "".into(),
             previous_manager_token: "".into(),
-            visitor_suffix: "___vstr".into(),
+            visitor_suffix: "".into(),
             encryption_off: false,
             json_off: false,
             json_dialect: Dialect::V2,
@@ -220,7 +224,7 @@ impl Default for Settings {
             has_hook: false,
             hook_ms: 6_250,
             hook_fail_open: ChannelTypeSet::default(),
-            client_commands: ClientCommands::All,
+            client_commands: ClientCommands::Only(Vec::new()),
             client_channel_types: ChannelTypeSet::ALL,
             traces: false,
             expire_on: false,

@@ -17,7 +17,7 @@ use jindou_core::{
     },
     release::PREVIOUS,
     request::{Reply, Request, ShardMetrics, Target},
-    settings::Settings,
+    settings::{Settings, VISITOR_SUFFIX},
 };
 use serde_json::Value;
 
@@ -457,6 +457,8 @@ impl Cluster {
             retry_scan_ms: 2_500,
             entry_size_target: *rng.pick(&[usual.entry_size_target, 1]),
             token_auth: has_webhooks,
+            // Lets a script's own clients log in.
+            visitor_suffix: if has_webhooks { VISITOR_SUFFIX } else { "" }.into(),
             webhook_flags: if has_webhooks { webhook_flag::OFFLINE } else { 0 },
             status_webhook_on: has_webhooks,
             has_hook: self.features.contains(&WorkloadFeature::Hook),

@@ -96,7 +96,7 @@ mod tests {
         for (variable, one, same, other) in [
             ("WK_CLUSTER_HEALAFTER", "", "1800s", "off"),
             ("WK_WEBHOOK_OUTBOXMAX", "2GiB", "2048M", "3GiB"),
-            ("WK_TOKENAUTHON", "true", "1", ""),
+            ("WK_TOKENAUTHON", "false", "0", ""),
             ("WK_CLIENTCOMMANDS", "a b", "b a", "a"),
             ("WK_WEBHOOK_HTTPADDR", "http://a/", "http://b/", ""),
             ("WK_MANAGERTOKEN", "first", "first", "second"),

@@ -33,7 +33,7 @@ fn invalid_security_setting_is_fatal_and_redacted() {
 fn misspelt_security_setting_is_fatal() {
     for (file, variable, expected) in [
         (
-            "tokenAuthOm: true",
+            "tokenAuthOm: false",
             None,
             "`tokenAuthOm` in wk.yaml is not a setting, did you mean tokenAuthOn?",
         ),
@@ -45,15 +45,15 @@ fn misspelt_security_setting_is_fatal() {
             Some(("WK_MANAGER_TOKEN", "hush")),
             "the variable WK_MANAGER_TOKEN is not a setting, did you mean WK_MANAGERTOKEN?",
         ),
-        ("", Some(("wk_tokenauthon", "true")), "did you mean WK_TOKENAUTHON?"),
+        ("", Some(("wk_tokenauthon", "false")), "did you mean WK_TOKENAUTHON?"),
     ] {
         let error = config_error(file, variable.as_slice());
         assert!(error.contains(expected) && !error.contains("hush"), "{error}");
     }
     for (file, variable) in [
         // The intended key is also set, or the value equals its default.
-        ("tokenAuthOm: true\ntokenAuthOn: true", None),
-        ("tokenAuthOm: false", None),
+        ("tokenAuthOm: false\ntokenAuthOn: true", None),
+        ("tokenAuthOm: true", None),
         ("managerToken: a", Some(("WK_MANAGER_TOKEN", "b"))),
         // Not a security setting.
         ("adr: ':1'", None),
@@ -65,14 +65,16 @@ fn misspelt_security_setting_is_fatal() {
 #[test]
 fn misspelt_setting_is_compared_with_profile_default() {
     let closed = [("WK_PROFILE", "closed"), ("WK_CLIENTTLS", "gateway")];
-    assert_eq!(warnings_of(&config("tokenAuthOm: true", &closed)).len(), 1);
-    assert!(config("tokenAuthOm: false", &closed).admission.token_auth);
+    assert_eq!(warnings_of(&config("demo: {onn: false}", &closed)).len(), 1);
+    assert!(config("demo: {onn: true}", &closed).listen.demo.is_none());
 }
 
 #[test]
 fn empty_suffix_in_file_disables_visitors() {
-    let suffix =
-        |file, variables: &[(&str, &str)]| config(file, variables).admission.visitors_suffix;
+    let suffix = |file, variables: &[(&str, &str)]| {
+        let variables = [variables, &[("WK_CUSTOMERSERVICE_VISITORSON", "true")]].concat();
+        config(file, &variables).admission.visitors_suffix
+    };
     let off = "customerService: {visitorsSuffix: ''}";
     assert_eq!(suffix(off, &[]), None);
     assert_eq!(suffix(off, &[("WK_CUSTOMERSERVICE_VISITORSSUFFIX", "_v")]).as_deref(), Some("_v"));
@@ -90,6 +92,8 @@ fn visitors_on_false_disables_visitors() {
         assert_eq!(warnings_of(&config), Vec::<String>::new());
         config.admission.visitors_suffix
     };
+    assert_eq!(suffix("", &[]), None);
+    assert_eq!(suffix("customerService: {visitorsSuffix: _v}", &[]), None);
     assert_eq!(suffix("customerService: {visitorsOn: false}", &[]), None);
     assert_eq!(suffix("", &[("WK_CUSTOMERSERVICE_VISITORSON", "false")]), None);
     assert_eq!(suffix("customerService: {visitorsOn: true}", &[]).as_deref(), Some("___vstr"));

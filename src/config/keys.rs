@@ -98,21 +98,21 @@ keys! {
         INTRANET_TCP = text("intranet.tcpAddr", "", "tcp_addr of /route?intranet=1");
     }
     "Authentication" {
-        TOKEN_AUTH_ON = flag("tokenAuthOn", CORE.token_auth, "authenticate CONNECT with the token stored by /user/token").closed("true").security();
+        TOKEN_AUTH_ON = flag("tokenAuthOn", CORE.token_auth, "authenticate CONNECT with the token stored by /user/token; false: anyone can log in as any user").security();
         MANAGER_UID = text("managerUID", &*CORE.manager_uid, "uid of the superuser, whose token is managerToken; without that token it cannot connect");
         MANAGER_TOKEN = text("managerToken", "", "required in the token header of every API request except health checks; empty: no API authentication, or a generated token with profile: closed").secret().security();
         PREVIOUS_MANAGER_TOKEN = text("previousManagerToken", "", "also accepted while managerToken is rotated").secret().security();
         CORS_ORIGINS = list("corsOrigins", "*", "browser origins allowed to call the HTTP API, such as https://app.example.com; *: all").closed("").security();
         TRUSTED_PROXIES = list("trustedProxies", "", "addresses or CIDR blocks of reverse proxies trusted to send a PROXY header, X-Forwarded-For or X-Real-IP; empty: loopback, link-local and private addresses, and 100.64.0.0/10").security();
-        CLIENT_JWT_KEYS = text("clientJwt.keys", "", "PEM file, JWKS file or https JWKS URL for verifying JWTs that clients present instead of a stored token; makes tokenAuthOn default to true").security();
+        CLIENT_JWT_KEYS = text("clientJwt.keys", "", "PEM file, JWKS file or https JWKS URL for verifying JWTs that clients present instead of a stored token").security();
         CLIENT_JWT_ISSUER = text("clientJwt.issuer", "", "required iss claim; empty: any issuer").security();
         CLIENT_JWT_AUDIENCE = list("clientJwt.audience", "", "accepted values of the aud claim, as a list or separated by commas; empty: tokens with an audience are rejected").security();
         JWT_UID = text("clientJwt.uidClaim", "sub", "claim that holds the client's uid").security();
         JWT_FLAG = text("clientJwt.deviceFlagClaim", "device_flag", "claim that restricts the token to one device flag; without it the token is valid for all").security();
         JWT_LEVEL = text("clientJwt.deviceLevelClaim", "device_level", "claim that holds the device level: 1 master, 0 or absent slave").security();
         JWT_EXPIRY = text("clientJwt.expiryClaim", "exp", "claim that holds the expiry of the token and session, in Unix seconds").security();
-        VISITORS_SUFFIX = text("customerService.visitorsSuffix", &*CORE.visitor_suffix, "uids with this suffix need no token; an empty string in the file disables the exemption").security();
-        VISITORS_ON = flag("customerService.visitorsOn", true, "false: all uids need a token, regardless of suffix").closed("false").security();
+        VISITORS_SUFFIX = text("customerService.visitorsSuffix", jindou_core::settings::VISITOR_SUFFIX, "uid suffix of visitors; an empty string in the file disables visitors").security();
+        VISITORS_ON = flag("customerService.visitorsOn", false, "visitors log in without a token unless one is registered, and send only to their own channels of types 3 and 10").security();
     }
     "Client API" {
         CLIENT_API_ADDR = text("clientApi.addr", "", "listener for apps that read history and change messages with their own credentials: http://HOST:PORT behind a TLS proxy, or https://HOST:PORT with the wssConfig certificate; conventionally port 5002; requires tokenAuthOn and clientApi.deviceFlags; empty: disabled").security();
@@ -126,7 +126,7 @@ keys! {
         DISABLE_JSON_RPC = flag("disableJSONRPC", CORE.json_off, "reject JSON-RPC on the client ports").security();
         JSON_RPC_DIALECT = key("jsonrpcDialect", Kind::Choice(&["v2", "v3"]), "v2", "JSON-RPC output format, unless the WebSocket URL selects one; Easy Android and Easy iOS need v3");
         CLIENT_CHANNEL_TYPES = list("clientChannelTypes", "*", "channel types that clients may send to, such as [1, 2], or none; others get reason 23; *: all, including types 3, 6 and 11, to which anyone may send; identical on all nodes").security();
-        CLIENT_COMMANDS = list("clientCommands", "*", "cmd names of the commands (payload type 99) that clients may send; none: no command; *: all, so that users can forge the server's notifications; identical on all nodes").security();
+        CLIENT_COMMANDS = list("clientCommands", "none", "cmd names of the commands (payload type 99) that clients may send; none: no command; *: all, so that users can forge the server's notifications; identical on all nodes").security();
         DISABLE_CMD_SYNC = flag("disableCMDMessageSync", API.command_sync_off, "/message/sync and /message/syncack return an empty success response");
         ID_STRINGS_ON = flag("messageIdstrOn", CORE.id_strings_on, "add message_idstr to EVENTs, because JavaScript rounds the numeric message_id");
         PEER_CHANNEL_ID_ON = flag("peerChannelIdOn", API.peer_channel_id_on, "in person channels, history, lookups and conversations return the reader's peer as channel_id, which JS SDK 1.4 requires; false: the receiver");

@@ -62,7 +62,7 @@ fn defaults_match_v2() {
     let runtime = Runtime { driver: Driver::Auto, shards: 2, pinning: Pinning::Auto };
     assert_eq!(c.runtime, runtime);
     assert_eq!(c.logging.level, Level::Debug);
-    assert!(!c.admission.token_auth && c.admission.encryption && !c.admission.person_allow_list);
+    assert!(c.admission.token_auth && c.admission.encryption && !c.admission.person_allow_list);
 }
 
 #[test]
@@ -462,7 +462,9 @@ fn describes_trusted_proxies() {
 fn insecure_settings_warn() {
     let warnings = config("", &[]).insecure_settings();
     assert!(warnings.iter().any(|d| d.starts_with("managerToken is not set")));
-    assert!(warnings.iter().any(|d| d.starts_with("tokenAuthOn is false")));
+    assert!(
+        config("tokenAuthOn: false", &[]).insecure_settings().contains(&"tokenAuthOn is false")
+    );
     assert!(warnings.iter().any(|d| d.starts_with("auth.users has guest with the password guest")));
     assert!(!warnings.iter().any(|d| d.starts_with("jwt.secret")), "a random secret is generated");
     let known =
@@ -474,11 +476,10 @@ fn insecure_settings_warn() {
     }
     let all = "managerToken: t\ntokenAuthOn: true\nauth: {users: ['a:b:*']}\ndemo: {on: false}\nclientTls: gateway\n\
                corsOrigins: https://a\nmetrics: {token: t}\nclientCommands: none\nclientChannelTypes: 1";
-    let warnings = config(all, &[]).insecure_settings();
+    let warnings = config(all, &[("WK_CUSTOMERSERVICE_VISITORSON", "true")]).insecure_settings();
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     assert_eq!(warnings[0], "customerService.visitorsOn is true");
-    let all = format!("{all}\ncustomerService: {{visitorsOn: false}}");
-    assert_eq!(config(&all, &[]).insecure_settings(), Vec::<String>::new());
+    assert_eq!(config(all, &[]).insecure_settings(), Vec::<String>::new());
     let stressed = config("stress: true\ntokenAuthOn: true", &[]);
     assert!(stressed.admission.token_auth, "stress must not disable authentication");
 }
@@ -487,7 +488,7 @@ fn insecure_settings_warn() {
 fn client_commands_are_names_or_one_keyword() {
     use jindou_core::protocol::command::ClientCommands::{All, Only};
     let read = |text: &str| config(text, &[]).admission.client_commands;
-    assert_eq!([read(""), read("clientCommands: '*'")], [All, All]);
+    assert_eq!([read(""), read("clientCommands: '*'")], [Only(Vec::new()), All]);
     assert_eq!(read("clientCommands: none"), Only(Vec::new()));
     for list in ["[typing, Call]", "typing Call", "'typing, Call'"] {
         let names = vec!["typing".to_owned(), "Call".to_owned()];
@@ -502,14 +503,14 @@ fn client_commands_are_names_or_one_keyword() {
 #[test]
 fn closed_profile_sets_overridable_defaults() {
     let c = config("profile: closed\nclientTls: gateway", &[]);
-    // Only the application knows which commands and channel types its clients need.
-    let insecure = vec!["clientCommands is *", "clientChannelTypes is *"];
+    // Only the application knows which channel types its clients need.
+    let insecure = vec!["clientChannelTypes is *"];
     assert_eq!((warnings_of(&c), c.insecure_settings()), (Vec::new(), insecure));
     assert!(c.admission.token_auth && c.admission.generates_manager_token);
     assert!(c.admission.visitors_suffix.is_none() && c.admission.origins.is_empty());
     assert!(c.manager_users.is_empty() && c.listen.demo.is_none());
     assert!(!c.metrics.is_open(&c.listen) && c.jwt.expire == Duration::from_secs(12 * 3_600));
-    assert!(c.to_yaml().contains("tokenAuthOn: true  # profile: closed"), "{}", c.to_yaml());
+    assert!(c.to_yaml().contains("on: false  # profile: closed"), "{}", c.to_yaml());
     let c = config(
         "tokenAuthOn: false\nauth: {users: ['a:b:*']}\nmanagerToken: t\ndemo: {on: true}",
         &[("WK_PROFILE", "closed"), ("WK_CLIENTTLS", "none"), ("WK_CORSORIGINS", "https://A.b/")],
@@ -519,7 +520,7 @@ fn closed_profile_sets_overridable_defaults() {
         (c.manager_users.len(), c.admission.origins.as_slice()),
         (1, &["https://a.b".to_owned()][..])
     );
-    assert_eq!(c.insecure_settings().len(), 5, "{:?}", c.insecure_settings());
+    assert_eq!(c.insecure_settings().len(), 4, "{:?}", c.insecure_settings());
 }
 
 #[test]

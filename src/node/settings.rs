@@ -277,7 +277,7 @@ mod tests {
 
     /// A non-default value for every setting that is used.
     const FILE: &str = "
-tokenAuthOn: true
+tokenAuthOn: false
 clientJwt: {keys: /jwks.json}
 managerUID: boss
 managerToken: key
@@ -296,7 +296,7 @@ cluster: {nodeId: 7, slotCount: 32, reqTimeout: 3s}
 conversation: {userMaxCount: 77, systemOn: true}
 disableCMDMessageSync: true
 messageRetry: {interval: 11s, scanInterval: 12s, maxCount: 13}
-customerService: {visitorsSuffix: _v}
+customerService: {visitorsSuffix: _v, visitorsOn: true}
 trace: {prometheusApiUrl: 'http://p'}
 logger: {traceOn: true, loki: {url: 'http://l'}}
 manager: {on: false}
@@ -332,7 +332,7 @@ batch: {sizeMax: 32KiB}
     fn core_settings_follow_config() {
         let core = core(&config(FILE, &[]), SlotLayout::one_to_one(32));
         assert_eq!((core.node, core.shard_count, core.raft_group_count), (NodeId(7), 4, 32));
-        assert!(core.token_auth && core.encryption_off && core.json_off && !core.person_allow_off);
+        assert!(!core.token_auth && core.encryption_off && core.json_off && !core.person_allow_off);
         assert_eq!(core.json_dialect, jindou_core::protocol::jsonrpc::Dialect::V3);
         assert!(core.id_strings_on && core.jwt_on && core.expire_on);
         let names = [&core.manager_uid, &core.manager_token, &core.visitor_suffix];

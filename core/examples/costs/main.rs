@@ -19,14 +19,14 @@ mod room;
 
 use std::process::ExitCode;
 
-use jindou_core::{
-    protocol::{
-        crypto::ClientKey,
-        frame::{Connect, Frame, encode},
-    },
-    settings::Settings,
+use jindou_core::protocol::{
+    crypto::ClientKey,
+    frame::{Connect, Frame, encode},
 };
-use jindou_model::harness::world::{Client, World};
+use jindou_model::harness::{
+    settings_without_tokens,
+    world::{Client, World},
+};
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -42,9 +42,9 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// A node with the default settings, whose caches no invariant check disturbs.
+/// A node without token authentication, whose caches no invariant check disturbs.
 fn start_node() -> World {
-    let mut world = World::with(Settings::default());
+    let mut world = World::with(settings_without_tokens());
     world.skips_invariants = true;
     world
 }

@@ -84,7 +84,8 @@ fn resident_bytes() -> f64 {
 
 pub(crate) fn run(count: usize) {
     // The default budget admits about 190,000 viewers per shard.
-    let mut world = World::with(Settings { budget: Budget(16 << 30), ..Settings::default() });
+    let mut world =
+        World::with(Settings { budget: Budget(16 << 30), ..crate::settings_without_tokens() });
     world.skips_invariants = true;
     let mut bench = Bench { world, seqs: vec![0; count], joined_count: 0 };
     let (key, mut clients) = (ClientKey::from_seed([1; 32]), Vec::with_capacity(count));

@@ -85,6 +85,7 @@ pub(crate) enum Rejected {
     Connection,
     Connect,
     Send,
+    RoomJoin,
     ClientApi,
 }
 
@@ -97,6 +98,8 @@ pub(crate) enum Reason {
     Hook(u8),
     /// No hook returned a verdict.
     Unmoderated,
+    /// A visitor sent to a channel that is not its own.
+    VisitorRestricted,
 }
 
 impl Reason {
@@ -115,6 +118,9 @@ impl Reason {
             Self::Code(code) => cause(code),
             Self::Hook(_) => "rejected by hook",
             Self::Unmoderated => "no hook verdict before the timeout; the client may retry",
+            Self::VisitorRestricted => {
+                "visitors may send only to their own channels of types 3 and 10, and cannot join rooms; use a uid without customerService.visitorsSuffix"
+            }
         }
     }
 }
@@ -125,6 +131,7 @@ impl From<Reason> for u8 {
             Reason::Code(code) => code.into(),
             Reason::Hook(reason) => reason,
             Reason::Unmoderated => Code::SystemError.into(),
+            Reason::VisitorRestricted => Code::NotAllowSend.into(),
         }
     }
 }
@@ -135,6 +142,7 @@ impl Rejected {
             Self::Connection => "connection",
             Self::Connect => "CONNECT",
             Self::Send => "SEND",
+            Self::RoomJoin => "room join",
             Self::ClientApi => "client API request",
         }
     }

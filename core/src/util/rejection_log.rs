@@ -53,8 +53,8 @@ pub const fn cause(code: Code) -> &'static str {
         Code::WritesPaused => "an import has paused writes",
         Code::RateLimit => "rate limit exceeded",
         Code::NotAllowSend => {
-            "message exceeds the 1 MiB frame limit after encryption and base64 encoding, or a \
-             room or hook forbids it"
+            "message exceeds the 1 MiB frame limit after encryption and base64 encoding, or \
+             clientCommands, a room or a hook forbids it"
         }
         Code::ClientKeyIsEmpty => "the client key is missing or unusable",
         Code::Unknown

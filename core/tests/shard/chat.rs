@@ -428,7 +428,7 @@ fn proxy_header_requires_trusted_peer() {
         let mut world = World::with(Settings {
             raft_group_count: 8,
             trusted_proxies: trusted_proxies.collect(),
-            ..Settings::default()
+            ..crate::settings_without_tokens()
         });
         let client = world.open_from(socket);
         world.write_bytes(client, b"PROXY TCP4 9.8.7.6 10.0.0.1 4711 5100\r\n");
@@ -448,7 +448,8 @@ fn proxy_header_requires_trusted_peer() {
 /// Otherwise a proxy's clients would share one limit, or forged addresses would bypass it.
 #[test]
 fn connection_limit_uses_forwarded_address() {
-    let mut world = World::with(Settings { counts_addresses: true, ..Settings::default() });
+    let mut world =
+        World::with(Settings { counts_addresses: true, ..crate::settings_without_tokens() });
     let connect = br#"{"method":"connect","id":"c","params":{"uid":"ann","deviceId":"d"}}"#;
     for (from, header) in [
         ("10.0.0.1:9", "PROXY TCP4 9.8.7.6 10.0.0.1 4711 5100\r\n"),
@@ -506,8 +507,11 @@ fn requests_time_out_without_leader() {
 
 #[test]
 fn g18_sessions_per_user_are_limited() {
-    let settings =
-        Settings { sessions_per_user_max: 2, raft_group_count: 8, ..Settings::default() };
+    let settings = Settings {
+        sessions_per_user_max: 2,
+        raft_group_count: 8,
+        ..crate::settings_without_tokens()
+    };
     let mut world = World::with(settings);
     let (first, _) = world.try_connect("ann", "a", 0, "");
     world.try_connect("ann", "b", 0, "");

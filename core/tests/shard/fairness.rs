@@ -93,8 +93,11 @@ fn chat_beside_new_members(
     raft_group_count: u16,
     pair_count: usize,
 ) -> (World, Vec<(Client, Client)>, RequestToken) {
-    let mut world =
-        World::with(Settings { shard_count: 1, raft_group_count, ..Settings::default() });
+    let mut world = World::with(Settings {
+        shard_count: 1,
+        raft_group_count,
+        ..crate::settings_without_tokens()
+    });
     world.create_group("g", &["owner"]);
     let mut pairs = Vec::new();
     for n in 0..pair_count {
@@ -198,7 +201,8 @@ fn g18_offline_member_lookups_are_sliced() {
     const LOOKED_UP_PER_TURN: usize = 8_192;
 
     // Member sets have no cost per offline member; lists do.
-    let mut world = World::with(Settings { inline_members_max: MEMBERS, ..Settings::default() });
+    let mut world =
+        World::with(Settings { inline_members_max: MEMBERS, ..crate::settings_without_tokens() });
     let members: Vec<String> = (0..MEMBERS).map(|n| format!("m{n}")).collect();
     let members: Vec<&str> = members.iter().map(String::as_str).collect();
     for group in 0..GROUPS {
@@ -265,7 +269,8 @@ fn idle_shard_wakes_once_more_then_sleeps() {
 /// IDs must not repeat after a restart, and the API opens before the node knows which were used.
 #[test]
 fn api_send_waits_for_id_range() {
-    let settings = Settings { raft_group_count: 1, shard_count: 1, ..Settings::default() };
+    let settings =
+        Settings { raft_group_count: 1, shard_count: 1, ..crate::settings_without_tokens() };
     let leader = Some(settings.node);
     let mut shard = Shard::new(ShardId(0), Arc::new(settings), [7; 32]);
     let mut step = |events| {

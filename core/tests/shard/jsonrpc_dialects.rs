@@ -65,7 +65,7 @@ fn url_overrides_setting() {
         (Dialect::V3, "/", true),
         (Dialect::V3, "/?jsonrpcDialect=v2", false),
     ] {
-        let mut world = World::with(Settings { json_dialect, ..Settings::default() });
+        let mut world = World::with(Settings { json_dialect, ..crate::settings_without_tokens() });
         let (_, result) = Sdk::connect(&mut world, "ann", url);
         for (camel, snake) in [
             ("serverVersion", "server_version"),

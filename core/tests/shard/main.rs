@@ -33,5 +33,6 @@ mod regressions;
 mod rejections;
 mod revoked_senders;
 mod rooms;
+mod visitors;
 
-use jindou_model::harness::{nodes, world};
+use jindou_model::harness::{nodes, settings_without_tokens, world};

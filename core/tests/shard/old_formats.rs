@@ -141,7 +141,8 @@ fn old_stream_events_are_stored_once() {
 
 #[test]
 fn old_status_events_are_dispatched() {
-    let mut world = World::with(Settings { status_webhook_on: true, ..Settings::default() });
+    let mut world =
+        World::with(Settings { status_webhook_on: true, ..crate::settings_without_tokens() });
     replay(&mut world, "ann", Command::NotifyStatus { item: "ann-0-1-7-1-1".into() });
     let [dispatch] = &world.dispatched[..] else { panic!("{:?}", world.dispatched) };
     assert!(matches!(&dispatch.event, WebhookEvent::Status(item) if &**item == "ann-0-1-7-1-1"));

@@ -127,7 +127,8 @@ fn entry_needing_many_rows_loads_them_once() {
 
 #[test]
 fn entry_with_rows_exceeding_cache_is_applied() {
-    let settings = Settings { raft_group_count: 8, cache_size_max: 1_000, ..Settings::default() };
+    let settings =
+        Settings { raft_group_count: 8, cache_size_max: 1_000, ..crate::settings_without_tokens() };
     let mut world = World::with(settings);
     let uids: Vec<String> = (0..200).map(|n| format!("u{n}")).collect();
     // Reads complete one by one, so the first rows must stay pinned until the last arrives.
@@ -271,7 +272,8 @@ fn disconnect_during_login_leaves_no_presence() {
 #[test]
 fn g8_recipients_are_members_at_apply_time() {
     // Nothing stays in memory, so the first entry waits for the store while the second one is committed.
-    let settings = Settings { cache_size_max: 0, raft_group_count: 1, ..Settings::default() };
+    let settings =
+        Settings { cache_size_max: 0, raft_group_count: 1, ..crate::settings_without_tokens() };
     let mut world = World::with(settings);
     world.create_group("g", &["ann", "bob"]);
     let bob = world.connect("bob");

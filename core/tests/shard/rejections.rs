@@ -123,7 +123,8 @@ fn sends_before_malformed_input_are_acknowledged() {
 
 #[test]
 fn oversized_send_gets_sendack_before_close() {
-    let settings = Settings { encryption_off: true, raft_group_count: 8, ..Settings::default() };
+    let settings =
+        Settings { encryption_off: true, raft_group_count: 8, ..crate::settings_without_tokens() };
     let mut world = World::with(settings);
     let client = world.open();
     let mut connect = Vec::new();
@@ -204,22 +205,6 @@ fn invalid_person_channel_id_is_rejected() {
 }
 
 #[test]
-fn visitors_need_no_token_unless_suffix_is_disabled() {
-    let reason = |visitor_suffix: &str, uid: &str| {
-        let mut world = World::with(Settings {
-            token_auth: true,
-            visitor_suffix: visitor_suffix.into(),
-            ..Settings::default()
-        });
-        world.try_connect(uid, "d", 0, "").1["result"]["reasonCode"].as_u64()
-    };
-    assert_eq!(reason("___vstr", "ann___vstr"), Some(1));
-    assert_eq!(reason("___vstr", "ann"), None);
-    assert_eq!(reason("", "ann___vstr"), None);
-    assert_eq!(reason("", "ann"), None);
-}
-
-#[test]
 fn rejections_are_logged_once_without_tokens() {
     let mut world = World::with(Settings {
         token_auth: true,
@@ -239,9 +224,9 @@ fn rejections_are_logged_once_without_tokens() {
         world.try_connect("ann", "d", 0, "guessed");
     }
     let expected = [
-        "request rejected operation=\"CONNECT\" client=\"ann\" reason=\"token is registered for device flag 0, but the client sent 1\"",
+        "request rejected operation=\"CONNECT\" client=\"ann\" reason=\"token is registered for device flag 0, but the client sent 1; register it with device_flag 1\"",
         "request rejected operation=\"connection\" client=\"127.0.0.1\" reason=\"authentication failed\"",
-        "request rejected operation=\"CONNECT\" client=\"ann\" reason=\"token does not match the one registered for device flag 0\"",
+        "request rejected operation=\"CONNECT\" client=\"ann\" reason=\"token does not match the one registered for device flag 0; give the client the token last sent to /user/token\"",
     ];
     assert_eq!(world.warnings, expected);
     world.warnings.clear();
@@ -264,8 +249,11 @@ fn accepted_count(world: &mut World, client: Client, to: (&str, u8), name: &str)
 
 #[test]
 fn user_rate_limit_spans_connections() {
-    let mut world =
-        World::with(Settings { shard_count: 2, sends_per_user_max: 10, ..Settings::default() });
+    let mut world = World::with(Settings {
+        shard_count: 2,
+        sends_per_user_max: 10,
+        ..crate::settings_without_tokens()
+    });
     // On two shards.
     let [one, other] = ["phone", "tablet"].map(|device| world.try_connect("ann", device, 0, "").0);
     let bob = world.connect("bob");
@@ -282,7 +270,8 @@ fn user_rate_limit_spans_connections() {
 
 #[test]
 fn address_rate_limit_exempts_system_accounts() {
-    let mut world = World::with(Settings { sends_per_address_max: 10, ..Settings::default() });
+    let mut world =
+        World::with(Settings { sends_per_address_max: 10, ..crate::settings_without_tokens() });
     let [ann, bob, boss] = ["ann", "bob", "boss"].map(|uid| world.connect(uid));
     let add = Request::CacheSystemAccounts { add: true, uids: vec!["boss".into()] };
     world.request_wait("boss", add);
@@ -293,7 +282,8 @@ fn address_rate_limit_exempts_system_accounts() {
 
 #[test]
 fn channel_rate_limit_exempts_backends() {
-    let mut world = World::with(Settings { sends_per_channel_max: 10, ..Settings::default() });
+    let mut world =
+        World::with(Settings { sends_per_channel_max: 10, ..crate::settings_without_tokens() });
     let [ann, bob] = ["ann", "bob"].map(|uid| world.connect(uid));
     world.create_group("g", &["ann", "bob"]);
     world.create_group("h", &["ann"]);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use jindou_core::{model::id::NodeId, settings::Settings};
+use jindou_core::{model::id::NodeId, settings::VISITOR_SUFFIX};
 use jindou_sim::{
     Case, TraceLevel,
     client::Client,
@@ -45,7 +45,7 @@ async fn login(c: &Controller, node: NodeId) -> Option<Client> {
 }
 
 async fn login_as(c: &Controller, node: NodeId, name: &str) -> Option<Client> {
-    let uid = format!("{name}{}", Settings::default().visitor_suffix);
+    let uid = format!("{name}{VISITOR_SUFFIX}");
     let timeout = Duration::from_secs(3);
     let login = Login { uid: &uid, device: "phone", flag: 0, token: "", timeout };
     Client::login(&c.cluster, node, &login, false, &mut c.rng(name)).await

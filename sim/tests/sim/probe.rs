@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jindou_core::{model::id::NodeId, settings::Settings};
+use jindou_core::{model::id::NodeId, settings::VISITOR_SUFFIX};
 use jindou_sim::{
     client::Client,
     history::SUCCESS,
@@ -17,9 +17,9 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    /// Logs in as a visitor, who needs no token.
+    /// Logs in without a token. Where tokens are required, it is a visitor, and cannot send.
     pub(crate) async fn login(c: &Controller, node: NodeId, name: &str) -> Self {
-        let uid = format!("{name}{}", Settings::default().visitor_suffix);
+        let uid = format!("{name}{VISITOR_SUFFIX}");
         let timeout = Duration::from_secs(3);
         let login = Login { uid: &uid, device: name, flag: 0, token: "", timeout };
         let client = Client::login(&c.cluster, node, &login, false, &mut c.rng(name)).await;

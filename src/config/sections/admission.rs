@@ -31,7 +31,7 @@ pub struct Admission {
     pub generates_manager_token: bool,
     /// Allowed CORS origins; `*`: all.
     pub origins: Vec<String>,
-    /// Uids with this suffix need no token; `None`: no exemption.
+    /// The uid suffix of visitors; `None`: visitors are disabled.
     pub visitors_suffix: Option<String>,
     /// Payloads are encrypted on binary connections.
     pub encryption: bool,
@@ -61,10 +61,9 @@ impl Admission {
     pub(in crate::config) fn read(reader: &mut Reader<'_>) -> Admission {
         let stress = reader.flag(&keys::STRESS);
         let manager_token = reader.optional_string(&keys::MANAGER_TOKEN).map(Secret::new);
-        let client_jwt = ClientJwt::read(reader);
         Admission {
-            token_auth: token_auth(reader, client_jwt.is_some()),
-            client_jwt,
+            token_auth: reader.flag(&keys::TOKEN_AUTH_ON),
+            client_jwt: ClientJwt::read(reader),
             manager_uid: reader.string(&keys::MANAGER_UID),
             generates_manager_token: reader.is_closed && manager_token.is_none(),
             manager_token,
@@ -84,16 +83,6 @@ impl Admission {
             profiling: reader.flag(&keys::PPROF_ON),
         }
     }
-}
-
-/// Configuring JWT keys enables token authentication by default.
-fn token_auth(reader: &mut Reader<'_>, has_keys: bool) -> bool {
-    let key = &keys::TOKEN_AUTH_ON;
-    if has_keys && reader.raw(key).is_none() {
-        reader.derive(key, true.to_string());
-        return true;
-    }
-    reader.flag(key)
 }
 
 /// The items, joined by commas. An empty list reads like `none`, so it does not select the default.

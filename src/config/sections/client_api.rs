@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn address_requires_authentication_flags_and_scheme() {
         assert!(config("clientApi: {deviceFlags: 1}", &[]).client_api.is_none());
-        let error = config_error("clientApi: {addr: 'http://:5002'}", &[]);
+        let error = config_error("clientApi: {addr: 'http://:5002'}\ntokenAuthOn: false", &[]);
         assert!(error.contains("tokenAuthOn") && error.contains("deviceFlags"), "{error}");
         assert!(config_error("clientApi: {deviceFlags: []}", &ON).contains("deviceFlags"));
         let closed = "profile: closed\nclientTls: gateway\nclientApi: {deviceFlags: 1}";

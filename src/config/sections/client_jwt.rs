@@ -132,17 +132,6 @@ mod tests {
         }
     }
 
-    /// Configuring keys implies that tokens should be checked.
-    #[test]
-    fn keys_enable_token_auth_by_default() {
-        let token_auth = |file: &str| config(file, &[]).admission.token_auth;
-        assert!(token_auth("clientJwt: {keys: /a}"));
-        assert!(!token_auth("clientJwt: {keys: /a}\ntokenAuthOn: false"));
-        assert!(!token_auth("clientJwt: {issuer: a}"));
-        let shown = config("clientJwt: {keys: /a}", &[]).to_yaml();
-        assert!(shown.contains("\ntokenAuthOn: true  # "), "{shown}");
-    }
-
     #[test]
     fn audience_is_one_value_or_several() {
         let audiences = |written: &str| {

@@ -90,7 +90,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a node with default settings and waits until it serves.
+    /// Starts a node that clients can log in to without a token, and waits until it serves.
     pub fn start() -> Self {
         Self::start_with(&[])
     }
@@ -101,6 +101,20 @@ impl Node {
         node.launch();
         node.wait_ready();
         node
+    }
+
+    /// Like [`Self::start_with`], but clients need tokens, as they do by default.
+    pub fn start_with_defaults(environment: &[(&str, &str)]) -> Self {
+        let mut node = Self::prepare(&[]);
+        node.use_default_auth();
+        environment.iter().for_each(|(name, value)| node.set(name, value));
+        node.restart();
+        node
+    }
+
+    /// Leaves `tokenAuthOn` unset, from the next start. The kit otherwise sets it to false.
+    pub fn use_default_auth(&mut self) {
+        self.environment.remove("WK_TOKENAUTHON");
     }
 
     /// A node that has not been started.
@@ -127,6 +141,9 @@ impl Node {
         node.set("WK_MODE", "release");
         node.set("WK_ROOTDIR", &data);
         node.set_addresses();
+        if environment.iter().all(|(name, _)| *name != "WK_PROFILE") {
+            node.set("WK_TOKENAUTHON", "false");
+        }
         // The whole suite runs on either I/O driver.
         if let Ok(driver) = std::env::var("JINDOU_TEST_DRIVER") {
             node.set("WK_DRIVER", &driver);

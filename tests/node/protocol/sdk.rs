@@ -19,7 +19,7 @@ fn npm_wukongimjssdk_round_trip() {
 
 #[test]
 fn npm_wukongimjssdk_round_trip_on_epoll() {
-    let node = Node::start_with(&[("WK_TOKENAUTHON", "true"), ("WK_DRIVER", "epoll")]);
+    let node = Node::start_with_defaults(&[("WK_DRIVER", "epoll")]);
     round_trip_on(node, "js", "", &mut js_sdk_script("main.js"));
 }
 
@@ -35,7 +35,7 @@ fn npm_easyjssdk_round_trip_in_v3_dialect() {
 
 #[test]
 fn npm_wukongimjssdk_edits_and_sees_an_offline_recall() {
-    let mut node = Node::start_with(&[("WK_TOKENAUTHON", "true"), ("WK_PEERCHANNELIDON", "true")]);
+    let mut node = Node::start_with_defaults(&[("WK_PEERCHANNELIDON", "true")]);
     let mut program = js_sdk_script("editing.js");
     program
         .env("JINDOU_API", format!("http://{}", node.api_address()))
@@ -59,7 +59,7 @@ fn npm_wukongimjssdk_edits_through_the_client_api() {
 
 #[test]
 fn npm_wukongimjssdk_misses_nothing_after_a_restore() {
-    let mut node = Node::start_with(&[("WK_TOKENAUTHON", "true"), ("WK_CLUSTER_GROUPCOUNT", "2")]);
+    let mut node = Node::start_with_defaults(&[("WK_CLUSTER_GROUPCOUNT", "2")]);
     let mut program = js_sdk_script("restore.js");
     program
         .env("JINDOU_API", format!("http://{}", node.api_address()))
@@ -69,7 +69,7 @@ fn npm_wukongimjssdk_misses_nothing_after_a_restore() {
 
 #[test]
 fn npm_sdks_watch_a_room() {
-    let mut node = Node::start();
+    let mut node = Node::start_with_defaults(&[]);
     let mut program = js_sdk_script("rooms.js");
     program
         .env("JINDOU_API", format!("http://{}", node.api_address()))
@@ -95,10 +95,10 @@ fn crate_wukong_easy_sdk_round_trip() {
     round_trip("rs", "", &mut Command::new(target.join("debug/jindou-sdk-round-trip")));
 }
 
-/// Runs a client against a node with token authentication, restarting the node at its request.
+/// Runs a client against a node with the default settings, restarting the node at its request.
 /// `target` is the path and query of the WebSocket URL.
 fn round_trip(run: &str, target: &str, program: &mut Command) {
-    round_trip_on(Node::start_with(&[("WK_TOKENAUTHON", "true")]), run, target, program);
+    round_trip_on(Node::start_with_defaults(&[]), run, target, program);
 }
 
 fn round_trip_on(mut node: Node, run: &str, target: &str, program: &mut Command) {

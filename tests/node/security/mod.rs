@@ -2,6 +2,7 @@
 
 mod abusive_clients;
 mod blocking;
+mod client_defaults;
 mod closed_profile;
 mod hostile_input;
 pub(crate) mod jwt;

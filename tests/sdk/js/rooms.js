@@ -11,7 +11,7 @@ console.log = () => {};
 const { WKIM, WKIMEvent } = require('easyjssdk');
 const { Channel, MessageText, WKSDK } = require('wukongimjssdk');
 
-const ROOM = 'show', LIVE = 9, SECRET = 'secret-of-the-room';
+const ROOM = 'show', LIVE = 9, WEB = 1, SECRET = 'secret-of-the-room';
 const SUCCESS = 1, INVALID_TICKET = 2, NOT_JOINED = 3, BARRED = 4, RATE_LIMITED = 22;
 
 function ticket(uid) {
@@ -40,7 +40,7 @@ class Viewer extends Told {
 class EasyViewer extends Viewer {
   constructor(uid) {
     super();
-    this.sdk = WKIM.init(process.env.JINDOU_WS, { uid, token: 'any' }, { singleton: false });
+    this.sdk = WKIM.init(process.env.JINDOU_WS, { uid, token: `token-${uid}`, deviceFlag: WEB }, { singleton: false });
     this.sdk.on(WKIMEvent.Message, ({ header, payload, messageSeq: seq }) => {
       this.tell(header.syncOnce ? payload : { text: payload.content, seq, noPersist: header.noPersist, redDot: Boolean(header.redDot) });
     });
@@ -59,7 +59,7 @@ class SubViewer extends Viewer {
   constructor(uid) {
     super();
     this.sdk = WKSDK.shared();
-    Object.assign(this.sdk.config, { uid, token: 'any', addr: process.env.JINDOU_WS });
+    Object.assign(this.sdk.config, { uid, token: `token-${uid}`, addr: process.env.JINDOU_WS });
     this.sdk.chatManager.addCMDListener(({ content: { cmd, param } }) => this.tell({ cmd, param }));
   }
 
@@ -79,6 +79,7 @@ class SubViewer extends Viewer {
 async function main() {
   await post('/room', { channel_id: ROOM, backlog: 10, slow_mode: 3600, secret: SECRET });
   await announce('welcome');
+  for (const uid of ['ann', 'bob']) await post('/user/token', { uid, token: `token-${uid}`, device_flag: WEB, device_level: 0 });
   const ann = new EasyViewer('ann'), bob = new SubViewer('bob');
   await ann.sdk.connect();
   assert.equal(await ann.command('roomJoin'), INVALID_TICKET);

@@ -11,8 +11,9 @@
 //! | Flutter | Hexadecimal strings, with 64-bit overflow |
 //! | HarmonyOS | Binary and octal strings, and `[99]` |
 
-use std::borrow::Cow;
+use std::{borrow::Cow, iter, sync::LazyLock};
 
+use memchr::{memchr, memmem::Finder};
 use serde_json::value::RawValue;
 
 use super::jsonrpc::value::{Members, text};
@@ -20,20 +21,23 @@ use super::jsonrpc::value::{Members, text};
 /// The `type` of a command.
 const COMMAND_TYPE: f64 = 99.0;
 const BYTE_ORDER_MARK: char = '\u{feff}';
+/// What an object can begin with. Lenient parsers skip leading comments.
+const OBJECT_STARTS: [char; 3] = ['{', '/', '#'];
+
+static TYPE_FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("type"));
 
 type Member<'a> = (Cow<'a, str>, &'a RawValue);
 
 /// The commands that clients may send.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientCommands {
-    #[default]
     All,
     /// Those with one of these names as their `cmd`.
     Only(Vec<String>),
 }
 
 impl ClientCommands {
-    /// Whether a client may send this payload. The default does not read it.
+    /// Whether a client may send this payload.
     #[inline]
     pub fn allows(&self, payload: &[u8]) -> bool {
         let Self::Only(names) = self else { return true };
@@ -59,32 +63,41 @@ enum Kind {
     Ambiguous,
 }
 
+/// Runs on every client send, so ordinary payloads are recognized without parsing: binary data by its
+/// first character, and JSON by its `type`.
 fn classify(payload: &[u8]) -> Kind {
-    let decoded = String::from_utf8_lossy(payload);
-    let is_utf8 = matches!(decoded, Cow::Borrowed(_));
-    if let Ok(Members(members)) = serde_json::from_str(&decoded)
-        && (is_utf8 || narrow(payload) == payload)
-    {
-        return match has_command_type(&members) {
+    let first = narrow(payload).find(u8::is_ascii_graphic);
+    if !first.is_some_and(|first| OBJECT_STARTS.contains(&first.into())) {
+        return Kind::Content;
+    }
+    let (text, was_narrowed) = match str::from_utf8(payload) {
+        Ok(text) if memchr(0, payload).is_none() => (Cow::Borrowed(text), false),
+        _ => {
+            let narrowed: Vec<u8> = narrow(payload).collect();
+            (String::from_utf8_lossy(&narrowed).into_owned().into(), narrowed != payload)
+        }
+    };
+    if !may_have_command_type(&text) {
+        return Kind::Content;
+    }
+    match serde_json::from_str(&text) {
+        Ok(Members(members)) if !was_narrowed => match has_command_type(&members) {
             true => name_of(&members).map_or(Kind::Ambiguous, Kind::Command),
             false => Kind::Content,
-        };
-    }
-    match may_have_type(&String::from_utf8_lossy(&narrow(payload))) {
-        true => Kind::Ambiguous,
-        false => Kind::Content,
+        },
+        _ => Kind::Ambiguous,
     }
 }
 
 /// Reduces ASCII characters in UTF-16, UTF-32 or overlong UTF-8 to one byte each.
-fn narrow(mut rest: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(rest.len());
-    while let Some((&first, tail)) = rest.split_first() {
+fn narrow(mut rest: &[u8]) -> impl Iterator<Item = u8> {
+    let next = move || {
+        let (&first, tail) = rest.split_first()?;
         let byte;
         (byte, rest) = split_overlong(first, tail).unwrap_or((first, tail));
-        out.extend(Some(byte).filter(|byte| *byte != 0));
-    }
-    out
+        Some(byte)
+    };
+    iter::from_fn(next).filter(|byte| *byte != 0)
 }
 
 /// The ASCII character that a multi-byte sequence encodes, and the bytes after it.
@@ -97,16 +110,45 @@ fn split_overlong(first: u8, tail: &[u8]) -> Option<(u8, &[u8])> {
     Some((u8::try_from(value).ok().filter(u8::is_ascii)?, rest))
 }
 
-/// Whether a lenient parser could find a member `type` in text that is not a JSON object. Such
-/// parsers skip leading comments and unknown escapes, and take a sign or any script's digits in `\u`.
-fn may_have_type(text: &str) -> bool {
-    let is_zero = |c: char| matches!(c, '0' | '+') || is_foreign_digit(c);
-    let escapes_ascii = |escape: &str| escape.chars().take(2).all(is_zero);
+/// Whether any parser could find a member `type` of 99, even in text that is not valid JSON. Lenient
+/// parsers skip unknown escapes.
+fn may_have_command_type(text: &str) -> bool {
     // The byte order mark of UTF-16 or UTF-32 has been replaced.
     let text = text.trim_start_matches(|c| is_blank(c) || c == char::REPLACEMENT_CHARACTER);
-    text.starts_with(['{', '/', '#'])
-        && text.contains('{')
-        && (text.replace('\\', "").contains("type") || text.split("\\u").skip(1).any(escapes_ascii))
+    if !text.starts_with(OBJECT_STARTS) || !text.contains('{') {
+        return false;
+    }
+    let unescaped = match memchr(b'\\', text.as_bytes()) {
+        None => Cow::Borrowed(text),
+        Some(_) if text.split("\\u").skip(1).any(may_escape_letter) => return true,
+        Some(_) => Cow::Owned(text.replace('\\', "")),
+    };
+    let mut keys = TYPE_FINDER.find_iter(unescaped.as_bytes());
+    keys.any(|start| unescaped.get(start + "type".len()..).is_some_and(may_assign_command_type))
+}
+
+/// Whether the text after `\u` could stand for a letter of `type`. Lenient parsers take a sign or any
+/// script's digits.
+fn may_escape_letter(escape: &str) -> bool {
+    let mut digits = escape.chars();
+    [['0', '+'], ['0', '0'], ['6', '7']].iter().all(|expected| {
+        digits.next().is_some_and(|digit| expected.contains(&digit) || is_foreign_digit(digit))
+    })
+}
+
+/// Whether the text after `type` could make it a key, with any value but a plain integer other than 99.
+fn may_assign_command_type(rest: &str) -> bool {
+    let rest = rest.trim_start_matches(|c| is_blank(c) || matches!(c, '"' | '\''));
+    let Some(value) = rest.strip_prefix(':') else {
+        // Another separator, or a comment before one.
+        return rest.starts_with(['=', '/', '#']);
+    };
+    let value = value.trim_ascii_start();
+    let after = value.trim_start_matches(|c: char| c.is_ascii_digit());
+    let digits = value.strip_suffix(after).unwrap_or_default();
+    let is_octal = digits.len() > 1 && digits.starts_with('0');
+    let is_other = digits.parse::<u16>().is_ok_and(|number| f64::from(number) != COMMAND_TYPE);
+    !is_other || is_octal || !after.trim_ascii_start().starts_with([',', '}'])
 }
 
 fn is_blank(c: char) -> bool {

@@ -50,6 +50,12 @@ fn command_without_one_clear_name_is_never_allowed() {
         r#"{"\u+074ype":99}"#,
         "{\"\\u\u{ff10}\u{ff10}74ype\":99}",
         "/**/{type:99}",
+        "{type/**/:99}",
+        "{'type' => 99}",
+        "{type:0143}",
+        "{type:9.9e1}",
+        "{type:9\\9}",
+        "{type:1,type:99}",
         "#\n{type=0143;cmd:'typing'}",
         "\u{feff}{\"type\":99}",
         r#"{"type":99,"cmd":"typing"} trailing"#,
@@ -81,8 +87,19 @@ fn content_is_not_a_command() {
         r#"{"type":"box"}"#,
         r#"{"type":"3d_box"}"#,
         r#"{"type":null}"#,
+        // Not valid JSON, but no parser reads 99.
+        "{\"type\":1,\"content\":\"raw\nline, \\u003cb\\u003e\"}",
+        "\u{feff}{\"type\": 1 }",
+        "{\"type\":1,\"content\":\"C string\"}\0",
+        "# Which type of {x} is it?",
     ];
-    let binary: [&[u8]; 2] = [b"\x08\x63\x12\x04type\0", b"{\"type\":1,\"content\":\"\xc4\xe3\"}"];
+    let binary: [&[u8]; 4] = [
+        b"\x08\x63\x12\x04type\0",
+        b"{\"type\":1,\"content\":\"\xc4\xe3\"}",
+        // Protobuf, with a field length that is also `#`.
+        b"\x0a\x23{\"type\":1,\"content\":\"hello, world\"}\x10\x01",
+        b"{\x9c\xe1\\u",
+    ];
     for payload in texts.map(str::as_bytes).into_iter().chain(binary) {
         assert_eq!(classify(payload), Kind::Content, "{}", payload.escape_ascii());
     }
@@ -133,6 +150,19 @@ proptest! {
         if read.get("type") == Some(&json!(99)) && typing_only().allows(&payload) {
             prop_assert_eq!(read.get("cmd"), Some(&json!("typing")));
         }
+    }
+
+    /// Ciphertext is allowed even if it begins like an object.
+    #[test]
+    fn random_bytes_are_allowed(bytes in prop::collection::vec(any::<u8>(), 0..2_048)) {
+        let like_object = [b"{", &bytes[..]].concat();
+        prop_assert!(!is_command(&bytes) && !is_command(&like_object));
+    }
+
+    #[test]
+    fn other_types_are_allowed(kind in -1_000..100_000, quote in "\"?", space in "[ \n]?") {
+        let payload = format!(r#"{{"type"{space}:{space}{quote}{kind}{quote}{space},"cmd":"x"}}"#);
+        prop_assert_eq!(is_command(payload.as_bytes()), kind == 99);
     }
 
     #[test]

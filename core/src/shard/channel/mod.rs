@@ -36,7 +36,7 @@ use crate::{
     protocol::reason_code::Code,
     shard::{
         cache::{Channel, Gated, StateCache},
-        context::Context,
+        context::{Context, Rejected},
         rate_limit,
         replica::{Replicas, Waiter, digest_of, other_digest_of},
         routing::{Caller, Destination, Rejections, Requester},
@@ -251,7 +251,11 @@ impl SendGate {
         }
         let lacks_permission = code != Code::Success;
         let code = match code == Code::Success && authorizer.is_forbidden_command(ctx, task) {
-            true => Code::NotAllowSend,
+            true => {
+                let reason = "clientCommands does not list this command (payload type 99); add its cmd name, or send it from the backend";
+                ctx.log_rejection(Rejected::Send, &message.from, reason);
+                Code::NotAllowSend
+            }
             false => code,
         };
         if code != Code::Success

@@ -7,6 +7,7 @@ use crate::{
     model::{channel_info::kind, id::ChannelId, row::Device},
     peer::envelope::{Login, ShardRequest, ShardResponse},
     protocol::reason_code::Code,
+    settings::VISITOR_SUFFIX,
     shard::{
         cache::{StateCache, user::User},
         context::{Context, Rejected},
@@ -19,23 +20,32 @@ use crate::{
 /// Compares a token with the device's registered one in constant time. Returns the device level, or
 /// the reason for the log.
 pub(crate) fn check_registered_token(user: &User, flag: u8, token: &str) -> Result<u8, String> {
-    let device = user.device(flag);
+    // A revoked token is stored as an empty string.
     if token.is_empty() {
-        return Err("tokenAuthOn is set but the client sent no token".to_owned());
+        return Err(
+            "the client sent no token; register one with /user/token, or set tokenAuthOn: false"
+                .to_owned(),
+        );
     }
+    let device = user.device(flag);
     if let Some(device) = device
         && secret::constant_time_eq(token.as_bytes(), device.token.as_bytes())
     {
         return Ok(device.level);
     }
     Err(match (user.flag_of(token), device) {
-        (Some(other), _) => {
-            format!("token is registered for device flag {other}, but the client sent {flag}")
-        }
-        (None, Some(_)) => {
-            format!("token does not match the one registered for device flag {flag}")
-        }
-        (None, None) => format!("no token is registered for device flag {flag}"),
+        (Some(other), _) => format!(
+            "token is registered for device flag {other}, but the client sent {flag}; register it with device_flag {flag}"
+        ),
+        (None, Some(device)) if device.token.is_empty() => format!(
+            "the token for device flag {flag} was revoked; register a new one with /user/token"
+        ),
+        (None, Some(_)) => format!(
+            "token does not match the one registered for device flag {flag}; give the client the token last sent to /user/token"
+        ),
+        (None, None) => format!(
+            "no token is registered for device flag {flag}; register one with /user/token, or set tokenAuthOn: false"
+        ),
     })
 }
 
@@ -64,16 +74,23 @@ fn authenticate(
 ) -> Option<Result<u8, String>> {
     if login.uid == ctx.settings.manager_uid {
         let is_authenticated = authenticate_superuser(ctx, login);
-        let reason = "superuser token does not match managerToken";
+        let reason = "superuser token does not match managerToken; set managerToken, and send it as the token";
         return Some(if is_authenticated { Ok(0) } else { Err(reason.to_owned()) });
     }
     if let Some(level) = jwt_level {
         return Some(Ok(level));
     }
-    if !ctx.settings.token_auth || ctx.settings.is_visitor(&login.uid) {
+    if !ctx.settings.token_auth {
         return Some(Ok(0));
     }
     let user = cache.user(ctx, &login.uid, || caller.replay(request))?;
+    if ctx.settings.is_visitor(&login.uid) && !user.has_devices() {
+        return Some(Ok(0));
+    }
+    if !user.has_devices() && login.uid.ends_with(VISITOR_SUFFIX) {
+        let reason = "visitor has no token; register one with /user/token, or set customerService.visitorsOn: true";
+        return Some(Err(reason.to_owned()));
+    }
     Some(check_registered_token(user, login.device_flag, &login.token))
 }
 
@@ -120,7 +137,7 @@ impl Presence {
             self.users_of(raft_group).map_or(&[][..], |users| users.sessions_of(&login.uid));
         let stays = |old: &&UserSession| old.session != new.session && new.replaces(old).is_none();
         if sessions.iter().filter(stays).count() >= ctx.settings.sessions_per_user_max {
-            let reason = "per-user session limit reached";
+            let reason = "per-user session limit reached; close a session, or raise limits.connectionPerUserMax";
             return reject(ctx, reason, Code::RateLimit);
         }
         if level == Device::MASTER {

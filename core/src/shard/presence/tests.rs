@@ -24,6 +24,7 @@ const OTHER: ShardAddr = ShardAddr { node: NodeId(2), shard: ShardId(0) };
 
 /// A shard on which the personal channel of user "u" has these flags.
 fn shard_of_user(settings: Settings, info: ChannelInfo) -> (Context, StateCache) {
+    let settings = Settings { token_auth: false, ..settings };
     let (mut ctx, mut cache) = (context(settings), StateCache::default());
     let rows = ChannelRows { info: Some(info), ..ChannelRows::default() };
     load_channel(&mut ctx, &mut cache, &ChannelId::new("u", kind::PERSON), rows);

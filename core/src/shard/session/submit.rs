@@ -12,6 +12,7 @@ use super::{
 use crate::{
     effect::Effect,
     model::{
+        access::visitor,
         channel_info::kind,
         hook::SenderSession,
         id::{ChannelId, ConnId, Name, has_special_char, person_channel, person_peer},
@@ -254,6 +255,9 @@ pub(super) fn route(ctx: &mut Context, send: ClientSend) {
     }
     if code != Code::Success {
         return ctx.reply_to_sender(origin, message.id, 0, code);
+    }
+    if ctx.settings.is_visitor(&message.from) && visitor(&message.channel) != Some(&*message.from) {
+        return ctx.acks.push_back((origin, (message.id, 0, Reason::VisitorRestricted)));
     }
     if ctx.settings.traces
         && let Origin::Session { session, .. } = &origin

@@ -29,7 +29,8 @@ fn group() -> ChannelId {
 
 /// A single node with the group of Ann and Bob.
 fn world(configure: impl FnOnce(&mut Settings)) -> World {
-    let mut settings = Settings { shard_count: 2, raft_group_count: 4, ..Settings::default() };
+    let mut settings =
+        Settings { shard_count: 2, raft_group_count: 4, ..crate::settings_without_tokens() };
     configure(&mut settings);
     let mut world = World::with(settings);
     world.create_group("g", &["ann", "bob"]);

@@ -126,8 +126,11 @@ fn stream_taken_over_during_planning_stays_open() {
 #[test]
 fn only_the_leader_marks_messages_as_expiring() {
     for (expire_on, expire, expected) in [(true, 9, 1), (false, 9, 0), (true, 0, 0)] {
-        let mut world =
-            World::with(Settings { expire_on, raft_group_count: 1, ..Settings::default() });
+        let mut world = World::with(Settings {
+            expire_on,
+            raft_group_count: 1,
+            ..crate::settings_without_tokens()
+        });
         let flags = if expected == 0 { flag::EXPIRES } else { 0 };
         world.call(send(ApiSend { expire, flags, ..message("1") }));
         assert_eq!(world.call(import(2)), Reply::LastSeq(2));

@@ -48,7 +48,8 @@ fn set_flag(world: &mut World, channel: ChannelId, flag: Flag, value: bool) {
 
 /// A node whose cache is too small for the members of a [`create_large`] channel.
 fn small_cache() -> World {
-    let settings = Settings { shard_count: 1, raft_group_count: 8, ..Settings::default() };
+    let settings =
+        Settings { shard_count: 1, raft_group_count: 8, ..crate::settings_without_tokens() };
     World::with(Settings { cache_size_max: 16 << 10, ..settings })
 }
 

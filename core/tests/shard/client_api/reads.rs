@@ -163,7 +163,11 @@ fn new_readers_replace_old_ones_beyond_a_channels_share_of_the_cache() {
     };
     for (read, has_user_views) in [(backend_page, true), (client_page, false)] {
         // All readers fit in the history cache, but not in a quarter of it.
-        let settings = Settings { shard_count: 1, cache_size_max: 3 << 20, ..Settings::default() };
+        let settings = Settings {
+            shard_count: 1,
+            cache_size_max: 3 << 20,
+            ..crate::settings_without_tokens()
+        };
         let world = &mut group_of_thousands(World::with(settings), has_user_views);
         count_reads(world, 0..READER_COUNT, read);
         let newest = count_reads(world, READER_COUNT - 10..READER_COUNT, read);
@@ -205,7 +209,8 @@ fn floor_of_the_principal_applies() {
 
 #[test]
 fn every_channel_of_a_request_must_be_readable() {
-    let mut world = World::with(Settings { raft_group_count: 1, ..Settings::default() });
+    let mut world =
+        World::with(Settings { raft_group_count: 1, ..crate::settings_without_tokens() });
     world.create_group("g", &["ann", "bob"]);
     world.create_group("h", &["bob"]);
     world.restart();

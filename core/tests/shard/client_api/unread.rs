@@ -27,7 +27,8 @@ fn read_position_is_that_of_one_conversation() {
 
 #[test]
 fn pushed_command_raises_no_webhook_event() {
-    let settings = Settings { webhook_flags: webhook_flag::ALL, ..Settings::default() };
+    let settings =
+        Settings { webhook_flags: webhook_flag::ALL, ..crate::settings_without_tokens() };
     let mut world = World::with(Settings { status_webhook_on: false, ..settings });
     let ann = world.connect("ann");
     for uid in ["ann", "bob"] {

@@ -33,7 +33,8 @@ fn change_members(change: ListChange, uid: &str) -> Request {
 
 /// A group with one message, whose history fits in the cache while its members do not.
 fn large_group() -> World {
-    let settings = Settings { shard_count: 1, raft_group_count: 8, ..Settings::default() };
+    let settings =
+        Settings { shard_count: 1, raft_group_count: 8, ..crate::settings_without_tokens() };
     let mut world = World::with(Settings { cache_size_max: 16 << 10, ..settings });
     let members: Vec<String> = (0..200).map(|n| format!("m{n}")).collect();
     world.create_group("g", &members.iter().map(String::as_str).collect::<Vec<_>>());

@@ -1,8 +1,12 @@
 //! A deterministic, typical workload that exercises the shard logic and codecs.
 
-use jindou_core::protocol::{
-    crypto::{Cipher, ClientKey},
-    frame::{Connect, Flags, Frame, Recvack, Send, VERSION_LATEST, decode, encode},
+use jindou_core::{
+    protocol::{
+        crypto::{Cipher, ClientKey},
+        frame::{Connect, Flags, Frame, Recvack, Send, VERSION_LATEST, decode, encode},
+    },
+    request::Request,
+    settings::Settings,
 };
 use serde_json::json;
 
@@ -20,6 +24,7 @@ pub(super) const PARTS: [&str; 6] = [
 
 const PEOPLE: usize = 16;
 const MEMBERS: usize = 200;
+const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
 /// Marks a measured phase. Callgrind finds this function by name.
 #[inline(never)]
@@ -29,9 +34,9 @@ pub(super) fn counted(part: &mut dyn FnMut()) {
 
 /// Runs all phases. Setup is not measured.
 pub(super) fn run() {
-    let mut world = unchecked_world();
-    let mut people: Vec<BinaryClient> = Vec::new();
     let names: Vec<String> = (0..MEMBERS).map(|n| format!("user-{n}")).collect();
+    let mut world = unchecked_world(&names);
+    let mut people: Vec<BinaryClient> = Vec::new();
     counted(&mut || {
         people.extend(names[..PEOPLE].iter().map(|uid| BinaryClient::connect(&mut world, uid)));
     });
@@ -60,12 +65,13 @@ pub(super) fn run() {
 
     // On the same node, the earlier phases would decide whether a cache table doubles during these
     // logins, which costs 5% of them.
-    let mut world = unchecked_world();
+    let names: Vec<String> = (0..PEOPLE).map(|n| format!("guest-{n}")).collect();
+    let mut world = unchecked_world(&names);
     let mut guests = Vec::new();
-    counted(&mut || guests.extend((0..PEOPLE).map(|n| world.connect(&format!("guest-{n}")))));
+    counted(&mut || guests.extend(names.iter().map(|uid| world.try_connect(uid, "d", 0, TOKEN).0)));
     counted(&mut || {
         for turn in 0..50 {
-            world.send_wait(guests[0], "guest-1", 1, &turn.to_string());
+            assert_eq!(world.send_wait(guests[0], "guest-1", 1, &turn.to_string()).0, 1);
             for recv in world.take_output(guests[1]) {
                 let (id, seq) = (&recv["params"]["messageId"], &recv["params"]["messageSeq"]);
                 let ack = json!({"messageId": id, "messageSeq": seq});
@@ -76,9 +82,14 @@ pub(super) fn run() {
     });
 }
 
-fn unchecked_world() -> World {
-    let mut world = World::new(1);
+/// A node with the default settings, where these users have a token.
+fn unchecked_world(uids: &[String]) -> World {
+    let mut world = World::with(Settings { raft_group_count: 8, ..Settings::default() });
     world.skips_invariants = true;
+    for name in uids {
+        let (uid, token) = (name.as_str().into(), TOKEN.into());
+        world.request_wait(name, Request::SetToken { uid, device_flag: 0, device_level: 0, token });
+    }
     world
 }
 
@@ -108,7 +119,7 @@ impl BinaryClient {
             device_flag: 0,
             device_id: "d",
             uid,
-            token: "",
+            token: TOKEN,
             client_timestamp: 0,
             client_key: key.public_base64(),
         });
@@ -123,7 +134,9 @@ impl BinaryClient {
 
     fn send(&self, world: &mut World, channel_id: &str, channel_type: u8, client_seq: u32) {
         let mut sealed = Vec::new();
-        self.cipher.seal(&[b'x'; 128], &mut sealed);
+        // 128 bytes, as the SDKs encode a text.
+        let payload = json!({"content": "x".repeat(105), "type": 1}).to_string();
+        self.cipher.seal(payload.as_bytes(), &mut sealed);
         let number = format!("5d2c7f3e9b1a4c0d8e6f5d2c{client_seq:08}");
         let mut send = Send {
             flags: Flags { red_dot: true, ..Flags::default() },

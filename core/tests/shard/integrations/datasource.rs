@@ -11,7 +11,7 @@ fn world() -> (World, Client, Client) {
         has_datasource: true,
         shard_count: 3,
         raft_group_count: 8,
-        ..Settings::default()
+        ..crate::settings_without_tokens()
     };
     let mut world = World::with(settings);
     world.create_group("g", &["ann"]);

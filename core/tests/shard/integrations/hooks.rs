@@ -21,8 +21,11 @@ const BUSY: u64 = 15;
 
 /// Two members of the groups "g" and "h", and a hook.
 fn world(hook_fail_open: ChannelTypeSet) -> (World, Client, Client) {
-    let mut world =
-        World::with(Settings { raft_group_count: 8, hook_fail_open, ..Settings::default() });
+    let mut world = World::with(Settings {
+        raft_group_count: 8,
+        hook_fail_open,
+        ..crate::settings_without_tokens()
+    });
     world.create_group("g", &["ann", "bob"]);
     world.create_group("h", &["ann", "bob"]);
     let (ann, bob) = (world.connect("ann"), world.connect("bob"));
@@ -196,7 +199,7 @@ fn rewritten_message_is_deduplicated_across_nodes() {
 fn client_commands_apply_to_the_rewritten_payload() {
     const ERASE: &str = r#"{"type":99,"cmd":"messageEerase"}"#;
     let client_commands = ClientCommands::Only(vec!["typing".to_owned()]);
-    let mut world = World::with(Settings { client_commands, ..Settings::default() });
+    let mut world = World::with(Settings { client_commands, ..crate::settings_without_tokens() });
     world.create_group("g", &["ann", "bob"]);
     let add = Request::ChangeSystemAccounts { add: true, uids: vec!["bot".into()] };
     world.request_at((0, ShardId(0)), Target::RaftGroup(METADATA_GROUP), add);

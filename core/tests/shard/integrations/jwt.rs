@@ -7,7 +7,7 @@ use crate::{
 use jindou_core::{
     model::jwt::{TokenError, TokenErrorKind, TokenGrant},
     request::{Reply, Request},
-    settings::Settings,
+    settings::{Settings, VISITOR_SUFFIX},
 };
 
 /// A string shaped like a JWT.
@@ -20,6 +20,7 @@ fn world_with_auth(shard_count: u16) -> World {
         raft_group_count: 8,
         token_auth,
         jwt_on,
+        visitor_suffix: VISITOR_SUFFIX.into(),
         ..Settings::default()
     })
 }

@@ -19,7 +19,7 @@ fn world(change: impl FnOnce(&mut Settings)) -> World {
         webhook_flags: webhook_flag::ALL,
         status_webhook_on: true,
         shard_count: 3,
-        ..Settings::default()
+        ..crate::settings_without_tokens()
     };
     change(&mut settings);
     World::with(settings)

@@ -43,7 +43,8 @@ fn viewers_receive_between_joining_and_leaving_without_a_log_entry() {
 
 #[test]
 fn other_channels_are_not_rooms() {
-    let mut nodes = cluster(RoomUpdate::default());
+    let mut nodes =
+        cluster_with(RoomUpdate::default(), |all| all.client_commands = ClientCommands::All);
     let channel = ChannelId::new("plain", kind::LIVE);
     let members = vec!["ann".into(), "bob".into()];
     nodes.request_wait(
@@ -231,4 +232,18 @@ fn counts_follow_changes_at_most_every_two_seconds() {
     nodes.advance(10_000);
     assert_eq!(nodes.seen(ann), ["roomCount 3"]);
     assert!(nodes.seen(bob).is_empty());
+}
+
+#[test]
+fn visitors_cannot_join_or_send() {
+    let mut nodes =
+        cluster_with(RoomUpdate::default(), |all| all.visitor_suffix = VISITOR_SUFFIX.into());
+    let (eve, bob) = (nodes.connect(EDGE, "eve___vstr"), nodes.viewer(1, "bob"));
+    assert_eq!(nodes.join(eve, Value::Null), ["=11"]);
+    let join = json!({"type": 99, "cmd": "roomJoin"});
+    nodes.write_payload(eve, "join", join, json!({"noPersist": true}));
+    assert_eq!(nodes.seen(eve), ["=11"]);
+    assert_eq!(nodes.say(eve, "a"), ["=11"]);
+    assert_eq!(nodes.say(bob, "b"), ["=1"]);
+    assert_eq!(nodes.seen(eve), [""; 0]);
 }

@@ -14,7 +14,9 @@ use jindou_core::{
         id::{ChannelId, Name},
         room::{RoomChange, RoomCommand, RoomReply, RoomRequest, RoomStatus, RoomUpdate},
     },
+    protocol::command::ClientCommands,
     request::{ApiSend, Reply, Request, RoomMetrics, Target},
+    settings::{Settings, VISITOR_SUFFIX},
 };
 use serde_json::{Value, json};
 
@@ -34,7 +36,11 @@ fn room() -> ChannelId {
 
 /// A cluster in which node 0 leads the room and nothing else.
 fn cluster(update: RoomUpdate) -> Nodes {
-    let mut nodes = Nodes::new(&SHARDS, 3, 8);
+    cluster_with(update, |_| {})
+}
+
+fn cluster_with(update: RoomUpdate, change: impl Fn(&mut Settings)) -> Nodes {
+    let mut nodes = Nodes::with(&SHARDS, 3, 8, change);
     nodes.transfer_leadership_from(0);
     nodes.lead(nodes.raft_group_of(ROOM), 0);
     nodes.advance(2_000);

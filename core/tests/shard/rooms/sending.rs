@@ -24,7 +24,8 @@ fn message_sent_just_before_disconnecting_counts() {
 
 #[test]
 fn forbidden_messages_are_refused_unless_a_member_sends_them() {
-    let mut nodes = cluster(RoomUpdate::default());
+    let mut nodes =
+        cluster_with(RoomUpdate::default(), |all| all.client_commands = ClientCommands::All);
     let ann = nodes.viewer(1, "ann");
     let try_all = |nodes: &mut Nodes| {
         nodes.write_payload(ann, "a", json!({"text": "x".repeat(4_096)}), json!({}));

@@ -5,3 +5,10 @@
 
 pub mod nodes;
 pub mod world;
+
+use jindou_core::settings::Settings;
+
+/// The default settings, except that clients connect without tokens.
+pub fn settings_without_tokens() -> Settings {
+    Settings { token_auth: false, ..Settings::default() }
+}

@@ -53,7 +53,11 @@ impl DerefMut for World {
 
 impl World {
     pub fn new(shard_count: u16) -> Self {
-        Self::with(Settings { shard_count, raft_group_count: 8, ..Settings::default() })
+        Self::with(Settings {
+            shard_count,
+            raft_group_count: 8,
+            ..super::settings_without_tokens()
+        })
     }
 
     pub fn with(settings: Settings) -> Self {

@@ -58,6 +58,11 @@ impl User {
         self.devices.get(&flag)
     }
 
+    /// Whether a token was ever registered, including one that has been revoked.
+    pub(crate) fn has_devices(&self) -> bool {
+        !self.devices.is_empty()
+    }
+
     pub(crate) fn device_digests(&self) -> Vec<DeviceDigest> {
         let digest = |(flag, device): (&u8, &Device)| DeviceDigest {
             device_flag: *flag,

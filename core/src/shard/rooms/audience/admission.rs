@@ -12,7 +12,7 @@ use crate::{
     protocol::reason_code::Code,
     shard::{
         cache::{Channel, ReadPurpose},
-        context::Context,
+        context::{Context, Reason, Rejected},
     },
     util::warning::Warning,
 };
@@ -24,7 +24,10 @@ fn authorize(
 ) -> Vec<JoinVerdict> {
     let (key, now_ms) = (room.ticket_key(), ctx.timestamp_ms());
     let verdict = |Joiner { uid, ticket }: &Joiner| {
-        if channel.info().disband {
+        if ctx.settings.is_visitor(uid) {
+            ctx.log_rejection(Rejected::RoomJoin, uid, Reason::VisitorRestricted.cause());
+            JoinVerdict::Rejected(Code::NotAllowSend)
+        } else if channel.info().disband {
             JoinVerdict::Rejected(Code::Disband)
         } else if room.is_barred(uid, now_ms) {
             JoinVerdict::Rejected(Code::InBlacklist)

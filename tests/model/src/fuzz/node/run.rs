@@ -1,6 +1,9 @@
 //! One fuzz case: the node's settings and a sequence of operations.
 
-use jindou_core::{entry::DedupeWindow, settings::Settings};
+use jindou_core::{
+    entry::DedupeWindow,
+    settings::{Settings, VISITOR_SUFFIX},
+};
 
 use super::{Leads, Node, operations};
 use crate::fuzz::input::Input;
@@ -16,6 +19,7 @@ pub fn run(data: &[u8]) {
         shard_count: u16::from(choice & 1) + 1,
         raft_group_count: 4,
         token_auth: choice & 2 != 0,
+        visitor_suffix: VISITOR_SUFFIX.into(),
         encryption_off: choice & 4 == 0,
         json_off: choice & 0xf8 == 0xf8,
         person_allow_off: choice & 8 == 0,

@@ -178,7 +178,7 @@ impl Nodes {
         raft_group_count: u16,
         change: impl Fn(&mut Settings),
     ) -> Self {
-        let mut settings = Settings::default();
+        let mut settings = super::settings_without_tokens();
         change(&mut settings);
         let nodes = shards.iter().map(|&shard_count| {
             (Settings { shard_count, raft_group_count, ..settings.clone() }, Store::default())
