@@ -27,7 +27,7 @@ from changes import Request, payload, replay, request
 # Seconds of one latency measurement.
 WINDOW = 3
 PROBE_USERS = 100
-PROBE = f"send -n {PROBE_USERS} --rate 500 --arrivals poisson --prefix probe --warmup 0.2s --duration {WINDOW}s"
+PROBE = f"send -n {PROBE_USERS} --rate 500 --arrivals poisson --prefix probe --register --warmup 0.2s --duration {WINDOW}s"
 QUIET_WINDOWS = 3
 CHANNELS_PER_REQUEST = 500
 CLIENT_MSG_NO_SIZE = 32

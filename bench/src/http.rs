@@ -1,4 +1,4 @@
-//! A blocking HTTP/1.1 and HTTPS client for the server's API, with one connection per request.
+//! A blocking HTTP/1.1 and HTTPS client for the server's API, by default with one connection per request.
 
 use std::{
     io::{self, Read as _},
@@ -32,21 +32,17 @@ impl Api {
     /// Like [`Api::new`], with a custom TLS configuration.
     pub fn with_tls(tls: TlsConfig, base: &str, token: Option<&str>) -> Api {
         let scheme = if base.contains("://") { "" } else { "http://" };
-        let config = Agent::config_builder()
-            .http_status_as_error(false)
-            // A redirect must not leak the token to another server.
-            .max_redirects(0)
-            .max_idle_connections(0)
-            .timeout_connect(Some(CONNECT_TIMEOUT))
-            .timeout_per_read(Some(READ_TIMEOUT))
-            .user_agent("jindou")
-            .proxy(None)
-            .tls_config(tls);
         Api {
-            agent: Agent::new_with_config(config.build()),
+            agent: new_agent(tls, 0),
             base: format!("{scheme}{}", base.trim_end_matches('/')),
             token: token.map(str::to_owned),
         }
+    }
+
+    /// A client that reuses one connection, because many requests would exhaust the local ports.
+    pub(crate) fn with_keep_alive(&self) -> Api {
+        let agent = new_agent(self.agent.config().tls_config().clone(), 1);
+        Api { agent, base: self.base.clone(), token: self.token.clone() }
     }
 
     /// POSTs JSON; any status but 200 is an error.
@@ -99,6 +95,20 @@ impl Api {
             Ok(_) | Err(_) => Ok((status, String::from_utf8_lossy(&text).into_owned())),
         }
     }
+}
+
+fn new_agent(tls: TlsConfig, idle_connections_max: usize) -> Agent {
+    let config = Agent::config_builder()
+        .http_status_as_error(false)
+        // A redirect must not leak the token to another server.
+        .max_redirects(0)
+        .max_idle_connections(idle_connections_max)
+        .timeout_connect(Some(CONNECT_TIMEOUT))
+        .timeout_per_read(Some(READ_TIMEOUT))
+        .user_agent("jindou")
+        .proxy(None)
+        .tls_config(tls);
+    Agent::new_with_config(config.build())
 }
 
 /// Extracts `HOST:PORT` from a URL without a path, for load-generating connections.

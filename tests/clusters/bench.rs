@@ -5,9 +5,15 @@ use std::{
     process::{Child, Command, Output, Stdio},
 };
 
-use jindou_testkit::{client::Channel, cluster::TestCluster, node::Node, server_binary};
+use jindou_testkit::{
+    client::{Channel, Client, Login, Transport},
+    cluster::TestCluster,
+    node::Node,
+    server_binary,
+};
 use serde_json::{Value, json};
 
+const TOKEN_AUTH: [(&str, &str); 1] = [("WK_TOKENAUTHON", "true")];
 const SHORT: &str = "--before 0s --after 0s --normal 60s --unrelated-pairs 2 --duration 1s";
 
 /// Returns the command's output and its report, if it wrote one.
@@ -65,7 +71,7 @@ impl Drop for Agents {
 
 #[test]
 fn agents_share_groups_and_rooms() {
-    let cluster = TestCluster::start(1, &[]);
+    let cluster = TestCluster::start(1, &TOKEN_AUTH);
     let agents = Agents::start(&cluster[0]);
     let parts = format!("--threads 2 {}", agents.options);
     for load in ["group --members 20 --online 7", "room --viewers 7 --hosts"] {
@@ -78,8 +84,31 @@ fn agents_share_groups_and_rooms() {
 }
 
 #[test]
+fn workloads_register_tokens_but_spare_real_users() {
+    let nodes = [Node::start_with_defaults(&[])];
+    let messages = "--warmup 0s --duration 60s --messages 20";
+    for load in [
+        format!("send -n 4 {messages}"),
+        format!("fanout -g 3 {messages}"),
+        "idle -n 150 --hold 0s".to_owned(),
+        "populate --users 20 -n 32".to_owned(),
+        format!("reads history --users 20 --once -n 4 {SHORT}"),
+    ] {
+        succeed(&nodes, &load);
+    }
+    nodes[0].api().token("user-0", "secret", 0, 0);
+    for load in ["send -n 2 --prefix user --tries 1", "populate --users 20 --prefix user"] {
+        let (output, _) = run(&nodes, load);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("--register"), "{output:?}");
+    }
+    let login = Login::new("user-0", Transport::Tcp).token("secret").device("d", 0);
+    Client::login(&nodes[0], &login).unwrap();
+}
+
+#[test]
 fn scale_workloads_verify_every_delivery() {
-    let cluster = TestCluster::start(3, &[]);
+    let cluster = TestCluster::start(3, &TOKEN_AUTH);
     let groups = "group --groups 2 --members 130 --online 5 --per-worker 6 --senders 2 --burst 4";
     for via in ["message --churn 8 --no-ack 1", "command", "stream", "sendbatch --members 8"] {
         let report = bench(&cluster, &format!("{groups} --via {via}"));
@@ -104,7 +133,7 @@ fn scale_workloads_verify_every_delivery() {
 
 #[test]
 fn room_workload_accounts_for_every_delivery() {
-    let cluster = TestCluster::start(3, &[]);
+    let cluster = TestCluster::start(3, &TOKEN_AUTH);
     let room = "room --viewers 7 --per-worker 4 --senders 2 --rate 8";
     // The fewest and most messages that the room may accept.
     for (options, accepted) in

@@ -1,6 +1,8 @@
 //! Options of every workload.
 
 use std::{
+    fs::File,
+    io::{self, Read as _},
     net::{IpAddr, UdpSocket},
     path::PathBuf,
     sync::{
@@ -13,12 +15,14 @@ use std::{
 use clap::Args;
 
 use super::values::{Addresses, Cpus, Target, duration, positive, rate};
-use crate::engine::socket::CaBundle;
+use crate::{client::any::ServerKind, engine::socket::CaBundle};
 
 /// Default client endpoint.
 const TARGET: &str = "tcp://127.0.0.1:5100";
 /// Default HTTP API URL.
 pub(super) const HTTP: &str = "http://127.0.0.1:5001";
+/// Default prefix of uids. Users whose uid begins with it are taken to be the generator's own.
+const PREFIX: &str = "bench";
 /// Default metrics URL.
 const METRICS: &str = "http://127.0.0.1:5300/metrics";
 
@@ -57,13 +61,19 @@ pub(crate) struct CommonArgs {
     #[arg(long, value_name = "TOKEN")]
     pub(crate) manager_token: Option<String>,
 
-    /// Authentication token sent in every CONNECT; prefer JINDOU_BENCH_TOKEN(_FILE)
-    #[arg(long, default_value = "", value_name = "TOKEN")]
-    pub(crate) token: String,
+    /// Authentication token sent in every CONNECT; prefer JINDOU_BENCH_TOKEN(_FILE). It is registered
+    /// only with --register [default: a random one, registered for every user if --http is known and
+    /// --prefix begins with `bench`]
+    #[arg(long, value_name = "TOKEN")]
+    token: Option<String>,
 
-    /// Register --token for every user first (required if the server authenticates clients)
+    /// Register the token for every user first, whatever the --prefix. This replaces their tokens
     #[arg(long)]
     pub(crate) register: bool,
+
+    /// Whether the token is a random one of this process
+    #[arg(skip)]
+    pub(crate) is_token_generated: bool,
 
     /// Wait up to this long for GET /health to return 200 before starting
     #[arg(long, value_parser = duration, value_name = "TIME")]
@@ -74,7 +84,7 @@ pub(crate) struct CommonArgs {
     pub(crate) seed: u64,
 
     /// Prefix of every uid and channel ID
-    #[arg(long, default_value = "bench", value_name = "NAME")]
+    #[arg(long, default_value = PREFIX, value_name = "NAME")]
     pub(crate) prefix: String,
 
     /// Maximum concurrent connection attempts per machine; lowered when attempts fail
@@ -178,6 +188,30 @@ impl CommonArgs {
 
     pub(crate) fn is_stopped(&self) -> bool {
         self.stop.load(Relaxed)
+    }
+
+    /// The token of every user; empty if there is none.
+    pub(crate) fn token(&self) -> &str {
+        self.token.as_deref().unwrap_or_default()
+    }
+
+    /// Without `--token`, chooses a token to register. Registration replaces a user's token, so
+    /// without `--register` this needs the generator's own uids and the API of the server under load.
+    pub(super) fn generate_token(&mut self) -> io::Result<()> {
+        let is_safe = self.prefix.starts_with(PREFIX) && self.knows_http();
+        let can_register = self.target.server_kind == ServerKind::Im && (self.register || is_safe);
+        if self.token.is_some() || !can_register {
+            return Ok(());
+        }
+        // The accounts outlive the run, so nobody else may know their token.
+        let mut bytes = [0; 16];
+        File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+        let token = format!("{:032x}", u128::from_le_bytes(bytes));
+        // Agents and workers parse the arguments again. The first is the workload's name.
+        let position = self.argv.len().min(1);
+        self.argv.splice(position..position, [format!("--token={token}"), "--register".to_owned()]);
+        (self.token, self.register, self.is_token_generated) = (Some(token), true, true);
+        Ok(())
     }
 
     /// The API URL of the first node.

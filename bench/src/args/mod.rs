@@ -210,10 +210,17 @@ pub(crate) fn try_parse(args: impl Iterator<Item = OsString>) -> Result<Command,
 fn read(argv: &[OsString]) -> Result<Command, clap::Error> {
     let all = std::iter::once(OsString::from("jindou bench")).chain(argv.iter().cloned());
     let mut command = Bench::try_parse_from(all)?.command;
-    if let Command::Run(workload) = &mut command {
-        let argv = argv.iter().map(|word| word.to_string_lossy().into_owned());
-        workload.common_mut().argv = argv.collect();
-    }
+    let common = match &mut command {
+        Command::Run(workload) => workload.common_mut(),
+        Command::Tester(args) => &mut args.common,
+        Command::Compare(_)
+        | Command::Agent(_)
+        | Command::Page(_)
+        | Command::Replay { .. }
+        | Command::Worker => return Ok(command),
+    };
+    common.argv = argv.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    common.generate_token()?;
     Ok(command)
 }
 
@@ -344,6 +351,33 @@ mod tests {
         for line in ["", "--help", "send --help", "--version"] {
             assert_eq!(usage_error(&parse(line).unwrap_err()), None, "{line}");
         }
+    }
+
+    #[test]
+    fn token_is_registered_only_for_the_generators_own_users_or_on_request() {
+        let common_of = |words: Vec<&str>| {
+            let command = try_parse(words.into_iter().map(OsString::from)).unwrap();
+            let Command::Run(workload) = command else { panic!() };
+            workload.common().clone()
+        };
+        for (line, registers, token_size) in [
+            ("idle", true, 32),
+            ("idle --prefix bench2 --target tcp://a:1 --http http://a:2", true, 32),
+            ("idle --prefix user", false, 0),
+            ("idle --prefix=", false, 0),
+            ("idle --prefix user --register", true, 32),
+            ("idle --target tcp://a:1", false, 0),
+            ("fanout --target nats://a:1 --http http://a:2", false, 0),
+            ("idle --token t", false, 1),
+            ("idle --token t --register", true, 1),
+            ("idle --token=", false, 0),
+        ] {
+            let common = common_of(line.split(' ').collect());
+            assert_eq!((common.register, common.token().len()), (registers, token_size), "{line}");
+            let agent = common_of(common.argv.iter().map(String::as_str).collect());
+            assert_eq!((agent.register, agent.token()), (registers, common.token()), "{line}");
+        }
+        assert_ne!(common_of(vec!["idle"]).token(), common_of(vec!["idle"]).token());
     }
 
     #[test]

@@ -112,7 +112,7 @@ pub(crate) enum CloseReason {
     #[error("{0}")]
     Io(String),
     /// A CONNACK with an error code.
-    #[error("CONNECT was rejected: {}", describe_reason(*.0))]
+    #[error("CONNECT was rejected: {}{}", describe_reason(*.0), remedy_for_login(*.0))]
     Rejected(u8),
     /// A SUBACK with a permanent error.
     #[error("joining the room was rejected: {}", describe_reason(*.0))]
@@ -496,6 +496,13 @@ fn reason(raw: Option<&RawValue>) -> u8 {
 fn reason_of(value: &serde_json::Value) -> u8 {
     let code = value.get("reasonCode").or_else(|| value.get("code"));
     code.and_then(serde_json::Value::as_u64).and_then(|n| u8::try_from(n).ok()).unwrap_or(0)
+}
+
+fn remedy_for_login(reason: u8) -> &'static str {
+    match reason {
+        2 => "; to register tokens, set --http and add --register",
+        _ => "",
+    }
 }
 
 /// Describes a reason code.

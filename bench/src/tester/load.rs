@@ -125,7 +125,7 @@ impl TestRun {
             create_group(&api, group.id, &group.uids)?;
         }
         prepare(common)?;
-        register(common, layout.uids.iter())?;
+        register(common, &layout.uids)?;
         let profile = profile(common, &layout.sizes, true)?;
         let mut engine = match dial(common, &profile, Instant::now(), &layout.uids, None) {
             Err(_) if self.is_stopped() => return Ok(()),

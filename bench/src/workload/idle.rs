@@ -55,7 +55,7 @@ pub(crate) fn generate(args: &IdleArgs, part: &Part) -> anyhow::Result<()> {
     let IdleArgs { common, connections, hold } = args;
     let uids: Vec<_> =
         part.share(*connections).map(|i| format!("{}-i{i}", common.prefix)).collect();
-    register(common, uids.iter())?;
+    register(common, &uids)?;
     let profile = profile(common, &Sizes::one(0), false)?;
     part.mark();
     part.recv::<()>()?;

@@ -89,7 +89,7 @@ pub(crate) fn generate(common: &CommonArgs, pairs: &Pairs, part: &Part) -> anyho
         routes: Routes::Own,
         sizes: Sizes::one(pairs.size),
     };
-    register(common, layout.uids.iter())?;
+    register(common, &layout.uids)?;
     let (profile, progress) = (profile(common, &layout.sizes, true)?, part.progress());
     let (mut engine, dialled) = dial(common, &profile, part.clock, &layout.uids, progress)?;
     part.send(&dialled);

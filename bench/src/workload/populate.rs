@@ -58,9 +58,12 @@ struct BatchError {
 pub(crate) fn populate(args: &PopulationArgs) -> anyhow::Result<Report> {
     let PopulationArgs { common, users, connections, .. } = args;
     ensure!(common.rounds == 1, "populate does not support --rounds");
-    ensure!(!common.token.is_empty(), "populate needs --token, which it registers for every user");
+    ensure!(
+        !common.token().is_empty(),
+        "populate replaces the tokens of its users; confirm this --prefix and --http with --register or --token"
+    );
     let population = Population { prefix: &common.prefix, users: *users };
-    let steps = population.steps(&common.token);
+    let steps = population.steps(common.token());
     let planned: u64 = steps.iter().map(|step| (step.requests * step.messages) as u64).sum();
     let contents = format!(
         "{} users, {} direct chats, {} groups and {} messages",
@@ -156,7 +159,7 @@ fn run_steps(
 /// Works on the requested step, and responds when it is done or after [`PROGRESS_INTERVAL`].
 pub(crate) fn generate(args: &PopulationArgs, part: &Part) -> anyhow::Result<()> {
     let population = Population { prefix: &args.common.prefix, users: args.users };
-    let (steps, run) = (population.steps(&args.common.token), &Run::new(args));
+    let (steps, run) = (population.steps(args.common.token()), &Run::new(args));
     let counters = [&run.requests, &run.messages, &run.overload_retries, &run.error_retries];
     part.mark();
     scope(|scope| {

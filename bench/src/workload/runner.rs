@@ -62,7 +62,7 @@ impl<'a> Runner<'a> {
         profile: &'a Profile,
         uids: &[String],
     ) -> anyhow::Result<Self> {
-        register(common, uids.iter())?;
+        register(common, uids)?;
         let (mut engine, dialled) = dial(common, profile, part.clock, uids, part.progress())?;
         part.send(&());
         let window: Window = part.hold(&mut engine, &mut NullSink)?;

@@ -1,6 +1,6 @@
 //! Setup before the first connection: CPU affinity, file limit, users and keys.
 
-use std::net::ToSocketAddrs;
+use std::{net::ToSocketAddrs, time::Duration};
 
 use anyhow::Context;
 use jindou_core::protocol::crypto::ClientKey;
@@ -25,6 +25,7 @@ use crate::{
 const KEYS: usize = 16;
 /// Uids per request when creating a group.
 const MEMBER_BATCH_SIZE: usize = 5_000;
+const REGISTER_BACKOFF: Duration = Duration::from_millis(250);
 
 /// Pins this thread and those that it starts.
 pub(crate) fn pin(common: &CommonArgs) -> anyhow::Result<()> {
@@ -83,22 +84,33 @@ pub(crate) fn create_channel(
     Ok(())
 }
 
-/// Registers the token for every user if `--register` is set.
-pub(crate) fn register<'a>(
-    common: &CommonArgs,
-    uids: impl Iterator<Item = &'a String>,
-) -> anyhow::Result<()> {
-    if !common.register {
+/// Registers the token for every user, if the run does that. `--dials` requests are in flight per machine.
+pub(crate) fn register(common: &CommonArgs, uids: &[String]) -> anyhow::Result<()> {
+    if !common.register || uids.is_empty() {
         return Ok(());
     }
     let api = api(common);
-    for uid in uids.take_while(|_| !common.is_stopped()) {
-        let body = json!({
-            "uid": uid, "token": common.token, "device_flag": 0, "device_level": 0,
-        });
-        api.post("/user/token", &body).context("--register")?;
+    let share = uids.len().div_ceil(common.dials.div_ceil(common.threads));
+    let result = run_parallel(&Vec::from_iter(uids.chunks(share)), |_, uids| {
+        let api = api.with_keep_alive();
+        let mut uids = uids.iter().take_while(|_| !common.is_stopped());
+        uids.try_for_each(|uid| register_one(common, &api, uid))
+    });
+    result.map(drop).context(
+        "cannot register tokens (check --http and --manager-token, or skip registration with --token)",
+    )
+}
+
+fn register_one(common: &CommonArgs, api: &Api, uid: &str) -> anyhow::Result<()> {
+    let body = json!({ "uid": uid, "token": common.token(), "device_flag": 0, "device_level": 0 });
+    // A new or busy cluster rejects some requests.
+    for _ in 1..common.tries {
+        if api.post("/user/token", &body).is_ok() {
+            return Ok(());
+        }
+        std::thread::sleep(REGISTER_BACKOFF);
     }
-    Ok(())
+    api.post("/user/token", &body)
 }
 
 /// Builds the shared client configuration. Clients that send or verify messages need a cipher.
@@ -124,7 +136,7 @@ pub(crate) fn profile(
         protocol: common.protocol,
         host: common.target.authorities.first().cloned().unwrap_or_default(),
         path: common.target.path.clone(),
-        token: common.token.clone(),
+        token: common.token().to_owned(),
         keys,
         sizes: sizes.all().collect(),
         tls: common.target.tls.then(|| tls(common.ca.as_ref())).transpose()?,

@@ -106,7 +106,7 @@ pub(crate) fn generate(args: &StormArgs, part: &Part) -> anyhow::Result<()> {
     let (common, Part { run, clock, .. }) = (&args.common, part);
     let uid = |i| format!("{}-r{run:x}-{i}", common.prefix);
     let uids: Vec<String> = part.share(args.connections).map(uid).collect();
-    register(common, uids.iter())?;
+    register(common, &uids)?;
     let profile = profile(common, &Sizes::one(0), false)?;
     // Dropping this engine closes all connections.
     part.send(&dial(common, &profile, *clock, &uids, part.progress())?.1);

@@ -159,7 +159,7 @@ pub(crate) fn generate(args: &StreamsArgs, part: &Part) -> anyhow::Result<()> {
     let (common, &Part { run, clock, .. }) = (&args.common, part);
     let (share, progress) = (part.share(args.authors), part.progress());
     let uids: Vec<String> = share.clone().map(|i| reader(args, run, i)).collect();
-    register(common, uids.iter())?;
+    register(common, &uids)?;
     let profile = profile(common, &Sizes::one(0), true)?;
     let (mut engine, _) = dial(common, &profile, clock, &uids, progress)?;
     part.mark();

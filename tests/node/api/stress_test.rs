@@ -38,6 +38,7 @@ impl Drop for Tester {
 #[test]
 fn operator_runs_and_monitors_stress_test() {
     let mut node = Node::prepare(&[("WK_STRESS", "true")]);
+    node.use_default_auth();
     let tester = Tester::start(&node);
     node.set("WK_STRESSTESTERS", &tester.address);
     node.launch();

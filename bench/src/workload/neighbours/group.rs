@@ -38,7 +38,7 @@ pub(super) fn disturb(
     let channel = format!("{}-n{run:x}", common.prefix);
     let uids: Vec<String> = (0..=args.members).map(|i| format!("{}-g{i}", common.prefix)).collect();
     create_group(&api(common), &channel, &uids)?;
-    register(common, uids.iter())?;
+    register(common, &uids)?;
     let (mut engine, _) = dial(common, profile, *clock, &uids, None)?;
     if signals.ready.send(()).is_err() {
         return Ok(None);

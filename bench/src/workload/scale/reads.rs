@@ -16,7 +16,7 @@ use memchr::memmem;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{Applied, observe_users};
+use super::{Applied, observe, observe_users};
 use crate::{
     args::{Observation, PopulationArgs, ReadKind, ReadsArgs},
     distributed::{Fleet, Part},
@@ -39,6 +39,10 @@ struct Tally {
 
 pub(crate) fn run(args: &ReadsArgs) -> anyhow::Result<Report> {
     let PopulationArgs { common, users, .. } = &args.population;
+    ensure!(
+        args.client_api.is_none() || !common.is_token_generated,
+        "--client-api needs the --token that `populate` was given"
+    );
     prepare(common)?;
     let population = Population { prefix: &common.prefix, users: *users };
     read(&mut ApiClient::new(common)?, &population.probe())
@@ -54,7 +58,12 @@ pub(crate) fn run(args: &ReadsArgs) -> anyhow::Result<Report> {
         if at.is_multiple_of(2) { first } else { second }
     };
     let clock = Instant::now();
-    observe_users(common, &observation, clock, &uid, || apply(args, population, offset, clock))
+    let load = || apply(args, population, offset, clock);
+    match common.is_token_generated {
+        // Logging the population's users in would replace their token.
+        true => observe(common, &observation, clock, load),
+        false => observe_users(common, &observation, clock, &uid, load),
+    }
 }
 
 /// Adds the members that this kind of read needs.
@@ -63,7 +72,7 @@ fn set_up(args: &ReadsArgs, population: Population<'_>) -> anyhow::Result<()> {
     ensure!(args.add_members == 0 || args.kind == ReadKind::Hall, "--add-members needs `hall`");
     let requests = match args.kind {
         ReadKind::Hall => population.extend_hall(args.add_members),
-        ReadKind::Search => population.add_searchers(*connections, &common.token),
+        ReadKind::Search => population.add_searchers(*connections, common.token()),
         ReadKind::Sync | ReadKind::Unchanged | ReadKind::History => Vec::new(),
     };
     let mut client = ApiClient::new(common)?;
@@ -185,7 +194,7 @@ pub(crate) fn generate(args: &ReadsArgs, part: &Part) -> anyhow::Result<()> {
             }
             let request = build((offset + number) % count, index);
             if args.client_api.is_some() {
-                client.set_user(request.reader(), &common.token);
+                client.set_user(request.reader(), common.token());
             }
             let sent_at = Instant::now();
             let result = read(&mut client, &request);

@@ -34,7 +34,7 @@ impl<'a> Pool<'a> {
         clock: Instant,
         uids: Vec<String>,
     ) -> anyhow::Result<Self> {
-        register(common, uids.iter())?;
+        register(common, &uids)?;
         Ok(Pool {
             engine: dial(common, profile, clock, &uids, None)?.0,
             users: uids.into_iter().zip(0..).collect(),
