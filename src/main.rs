@@ -81,6 +81,9 @@ fn run(cli: &Cli, sources: &config::Sources) -> anyhow::Result<()> {
                 };
                 eprintln!("{kind}: {warning}");
             }
+            for warning in node::conversion_warnings(&config) {
+                eprintln!("warning: {warning}");
+            }
             if let Some(advice) = node::group_count_advice(&config) {
                 eprintln!("note: {advice}");
             }

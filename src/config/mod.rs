@@ -441,6 +441,11 @@ impl Config {
         fnv1a_64(text.as_bytes())
     }
 
+    /// Whether `tokenAuthOn` is set, rather than left at its default.
+    pub fn is_token_auth_set(&self) -> bool {
+        self.effective.get(keys::TOKEN_AUTH_ON.name).is_some_and(|it| it.origin != Origin::Default)
+    }
+
     /// Whether `cluster.nodeId` is set, rather than left at its default.
     pub fn has_node_id(&self) -> bool {
         self.effective.get(keys::NODE_ID.name).is_some_and(|id| id.origin != Origin::Default)

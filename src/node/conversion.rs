@@ -19,7 +19,7 @@ use http::Method;
 use jindou_api::{Api, ApiSettings, HttpResponse, Pause};
 use jindou_cluster::{AsyncRuntime as _, Runtime};
 use jindou_core::model::id::ShardId;
-use jindou_import::conversion::Conversion;
+use jindou_import::conversion::{Conversion, Outcome};
 use jindou_integrations::shards::{ShardQueues, Shards};
 
 use super::{RunningShards, disk_space, health::NodeHealth, pauses::PauseStore};
@@ -52,6 +52,13 @@ pub fn check(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The settings that mean something else than they did to the WuKongIM whose data is to be converted.
+pub fn warnings(config: &Config) -> Vec<&'static str> {
+    let is_pending = Conversion::of(&config.data_dir).is_some_and(|it| it.is_pending());
+    let warning = "tokenAuthOn is not set: WuKongIM accepted any token, but Jindou requires the one registered with /user/token under the client's device flag; register tokens, or set tokenAuthOn: false";
+    Vec::from_iter((is_pending && !config.is_token_auth_set()).then_some(warning))
+}
+
 /// Returns whether the node must convert before it serves.
 pub(super) fn begin(config: &Config) -> anyhow::Result<bool> {
     let pending = Conversion::of(&config.data_dir).filter(Conversion::is_pending);
@@ -64,6 +71,7 @@ pub(super) fn begin(config: &Config) -> anyhow::Result<bool> {
 pub(super) struct Converter {
     calls: ShardQueues<(Method, String, Bytes, flume::Sender<HttpResponse>)>,
     call_count: Arc<AtomicU16>,
+    warnings: Vec<&'static str>,
 }
 
 impl Converter {
@@ -77,9 +85,11 @@ impl Converter {
         api: &ApiSettings,
     ) -> anyhow::Result<Option<Self>> {
         let Some(conversion) = Conversion::of(&config.data_dir) else { return Ok(None) };
-        let converter = conversion
-            .is_pending()
-            .then(|| Self { calls: shards.queues(), call_count: Arc::default() });
+        let converter = conversion.is_pending().then(|| Self {
+            calls: shards.queues(),
+            call_count: Arc::default(),
+            warnings: warnings(config),
+        });
         let (this, health, running) = (converter.clone(), health.clone(), running.clone());
         let (acceptances, has_files) =
             (pauses.acceptances.1.clone(), api.has_wukongim_files.clone());
@@ -113,8 +123,15 @@ impl Converter {
     ) -> anyhow::Result<()> {
         tracing::info!(target: FOCUS, path = %conversion.old.display(), "converting WuKongIM's data");
         let log = |stage: &str, progress: &str| tracing::info!(target: FOCUS, stage, progress, "converting");
-        let is_complete = conversion
-            .run(Arc::new(move |method, path, body| self.call(method, path, body)), log)?;
+        let warnings = self.warnings.clone();
+        let Outcome { is_complete, rejections } = conversion.run(
+            Arc::new(move |method, path, body| self.call(method, path, body)),
+            &warnings,
+            log,
+        )?;
+        for detail in warnings.into_iter().chain(rejections.iter().map(String::as_str)) {
+            tracing::warn!(detail, "the default settings reject clients that WuKongIM accepted");
+        }
         let report = conversion.report().display().to_string();
         if !is_complete {
             // Nobody can accept a report before it exists.

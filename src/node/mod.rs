@@ -33,8 +33,11 @@ pub(crate) use self::{
     cluster::token_from, integration_settings::plugin_dir, startup::partitioning,
 };
 pub use self::{
-    conversion::check as check_conversion, layout::group_count_advice, pauses::is_drill,
-    restart::Exit, signals::Signals,
+    conversion::{check as check_conversion, warnings as conversion_warnings},
+    layout::group_count_advice,
+    pauses::is_drill,
+    restart::Exit,
+    signals::Signals,
 };
 use crate::config::Config;
 

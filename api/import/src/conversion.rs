@@ -46,6 +46,14 @@ pub fn data_dir(configured: &Path) -> PathBuf {
     if is_nested { nested } else { configured.to_owned() }
 }
 
+/// The result of [`Conversion::run`].
+pub struct Outcome {
+    /// Whether nothing is missing.
+    pub is_complete: bool,
+    /// What the default settings reject, each with its remedy.
+    pub rejections: Vec<String>,
+}
+
 /// A data directory inside one of WuKongIM.
 #[derive(Clone)]
 pub struct Conversion {
@@ -181,20 +189,27 @@ impl Conversion {
         Ok(file.sync_all().and_then(|()| dir.sync_all())?)
     }
 
-    /// Copies and verifies the data, and writes the report. Returns whether nothing is missing.
-    pub fn run(&self, api: LocalApi, log: fn(&str, &str)) -> anyhow::Result<bool> {
+    /// Copies and verifies the data, and writes the report, with these warnings about the settings.
+    pub fn run(
+        &self,
+        api: LocalApi,
+        warnings: &[&str],
+        log: fn(&str, &str),
+    ) -> anyhow::Result<Outcome> {
         let workers =
             Workers { count: WORKER_COUNT, progress: Progress { is_brief: false, log: Some(log) } };
         let source = Box::new(Directories::open(std::slice::from_ref(&self.old), &workers)?);
         let target = Jindou::new(RetryingClient::local(api, RETRY_TIMEOUT));
         // Nothing else has written to the target.
-        let report =
+        let mut report =
             Importer::new(source, target, workers, true, RETRY_TIMEOUT).pass(Mode::Final)?;
+        report.findings.warnings.extend(warnings.iter().map(ToString::to_string));
         let mut file = io::BufWriter::new(File::create(self.report())?);
         report.print_summary(&mut file)?;
         report.print_problems(true, &mut file)?;
         file.flush()?;
-        Ok(report.into_result().is_ok())
+        let rejections = report.rejections.lines().collect();
+        Ok(Outcome { is_complete: report.into_result().is_ok(), rejections })
     }
 
     pub fn report(&self) -> PathBuf {

@@ -14,6 +14,7 @@ use signal_hook::{
 use super::{
     client::ImportError,
     pass::{Importer, Mode},
+    report::Report,
 };
 
 /// Within these limits, the interval between passes equals the duration of the last one.
@@ -47,7 +48,12 @@ pub(super) fn until_cut_over(
 ) -> anyhow::Result<()> {
     for number in 1_u64.. {
         let started = Instant::now();
-        match importer.pass(Mode::CatchUp) {
+        let result = importer.pass(Mode::CatchUp);
+        // The final report would come too late, when the source's writers have been stopped.
+        if let (1, Ok(report @ Report { refusal: None, .. })) = (number, &result) {
+            report.print_rejections(out)?;
+        }
+        match result {
             Ok(report) if report.refusal.is_some() => {
                 report.print(false, out)?;
                 return report.into_result();

@@ -25,6 +25,7 @@ mod pass;
 mod pebble;
 mod progress;
 mod reader;
+mod rejections;
 mod report;
 mod source;
 mod write;

@@ -12,6 +12,7 @@ use super::{
     diff::{Action, Change, Row},
     guard::Refusal,
     model::{List, Snapshot},
+    rejections::Rejections,
     source::Findings,
 };
 
@@ -31,6 +32,7 @@ pub(super) struct Report {
     /// What cannot be imported.
     pub(super) omitted: BTreeSet<String>,
     pub(super) findings: Findings,
+    pub(super) rejections: Rejections,
     /// Each kind of data, with its row count in the source and in the target.
     pub(super) counts: Vec<(&'static str, u64, u64)>,
 }
@@ -39,6 +41,7 @@ impl Report {
     pub(super) fn finish(&mut self, source: &Snapshot, target: &Snapshot) {
         let both = counts(source).into_iter().zip(counts(target));
         self.counts = both.map(|((kind, source), (_, target))| (kind, source, target)).collect();
+        self.rejections = Rejections::of(source);
         self.differences.sort();
         self.changes.retain(|change| self.differences.binary_search(change).is_err());
         self.changes.sort();
@@ -105,10 +108,15 @@ impl Report {
     }
 
     pub(super) fn print_problems(&self, is_verbose: bool, out: &mut dyn Write) -> io::Result<()> {
+        self.print_rejections(out)?;
         section("not imported", self.omitted.iter(), is_verbose, out)?;
         section("warnings", self.findings.warnings.iter(), is_verbose, out)?;
         section("missing from the source", self.findings.missing.iter(), is_verbose, out)?;
         self.print_failures(is_verbose, out)
+    }
+
+    pub(super) fn print_rejections(&self, out: &mut dyn Write) -> io::Result<()> {
+        section("rejected under Jindou's default settings", self.rejections.lines(), true, out)
     }
 
     pub(super) fn print_failures(&self, is_verbose: bool, out: &mut dyn Write) -> io::Result<()> {

@@ -162,6 +162,22 @@ fn single_node_converts_itself_and_resumes_after_a_kill() {
 }
 
 #[test]
+fn conversion_warns_if_token_auth_was_not_set() {
+    let (mut node, _, dir) = node_on("single");
+    let warning = "tokenAuthOn is not set";
+    let check = |node: &Node| output_of(node.command().arg("config"), 0);
+    assert!(!check(&node).contains(warning));
+    node.use_default_auth();
+    assert_has(&check(&node), &[warning]);
+    node.restart();
+    let report = fs::read_to_string(dir.join("jindou-data/conversion.log")).unwrap();
+    for output in [report, node.log()] {
+        assert_has(&output, &[warning, "users without a token: "]);
+    }
+    assert!(!check(&node).contains(warning));
+}
+
+#[test]
 fn conversion_with_a_loss_serves_only_once_it_is_accepted() {
     let (mut node, _, dir) = node_on("single");
     let files =

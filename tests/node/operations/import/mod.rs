@@ -86,8 +86,11 @@ impl Follower {
     }
 
     fn await_passes(&mut self, count: usize) {
+        // The first pass also lists what the default settings reject.
+        let mut passes =
+            self.lines.by_ref().map(Result::unwrap).filter(|it| it.starts_with("pass "));
         for _ in 0..count {
-            assert_has(&self.lines.next().unwrap().unwrap(), &["caught up"]);
+            assert_has(&passes.next().unwrap(), &["caught up"]);
         }
     }
 
@@ -310,4 +313,32 @@ fn import_requires_manager_token() {
     assert_eq!(node.api().try_post("/migrate/messages", &body).unwrap().status, 401);
     assert_has(&run(&source, &node, &[], 1), &["401"]);
     run(&source, &node, &["--token", "secret"], 0);
+}
+
+#[test]
+fn report_names_what_the_defaults_reject_before_the_switch() {
+    let settings = [("WK_CLUSTER_GROUPCOUNT", "1"), ("WK_MANAGERTOKEN", "t")];
+    let [source, node] = [(); 2].map(|()| Node::start_with(&settings));
+    let api = source.api().with_token("t");
+    let import = || {
+        let mut command = import(&source.api_address(), &node);
+        command.args(["--token", "t", "--from-token", "t"]);
+        command
+    };
+    let support = Channel { id: "eve___vstr|shop".to_owned(), kind: 3 };
+    api.send("eve___vstr", &support, "1", b"help");
+    api.send("ann", &Channel::person("bob"), "2", b"hello");
+    wait_until("the conversations exist", || {
+        let has = |uid, channel| api.conversation(uid, channel).is_some();
+        has("ann", "bob") && has("bob", "ann") && has("eve___vstr", &support.id)
+    });
+    let expected = [
+        "users without a token: 2. They cannot log in. Register tokens with /user/token",
+        "visitors without a token: 1. They cannot log in. Set customerService.visitorsOn: true",
+        "(type 3) without members: 1. Only their visitor can send to them. Add the staff",
+    ];
+    assert_has(&output_of(import().arg("--dry-run"), 0), &expected);
+    let mut follower = Follower::start(import());
+    let lines = follower.lines.by_ref().map(Result::unwrap);
+    assert_has(&lines.take_while(|line| !line.starts_with("pass ")).collect::<String>(), &expected);
 }
