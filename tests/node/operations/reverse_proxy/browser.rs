@@ -35,7 +35,6 @@ fn run_behind_nginx(command: &mut Command, steps: usize) {
     let environment = [
         ("WK_PROFILE", "closed"),
         ("WK_CLIENTTLS", "gateway"),
-        ("WK_CLIENTCOMMANDS", "none"),
         ("WK_CLIENTCHANNELTYPES", "1,2,11"),
         ("WK_RETENTION_EXPIREON", "true"),
         ("WK_CLUSTER_SECRET", "hush"),
