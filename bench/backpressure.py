@@ -36,7 +36,6 @@ def last_seq(server: http.client.HTTPConnection, channel: Channel) -> int:
 def proxy(address: str) -> Iterator[str]:
     """Yields its HOST:PORT. Afterwards, checks that every channel has as many messages as were sent to it."""
     sent: collections.Counter[Channel] = collections.Counter()
-    group_readers: dict[str, str] = {}
     lock = threading.Lock()
 
     class Handler(http.server.BaseHTTPRequestHandler):
@@ -57,7 +56,7 @@ def proxy(address: str) -> Iterator[str]:
             if self.path == "/message/sendbatch":
                 self.wait_stored([(min(sender, uid), max(sender, uid), 1) for uid in body["subscribers"]])
             elif self.path == "/message/send":
-                self.wait_stored([(group_readers.setdefault(group, sender), group, 2)])
+                self.wait_stored([("____system", group, 2)])
             self.send_response_only(status)
             self.send_header("Content-Length", str(len(response)))
             self.end_headers()

@@ -559,7 +559,7 @@ class Sections:
                 # `populate` leaves only half a page in the group that `reads hall` reads.
                 hall = {"channel_id": "bench-hall-0", "channel_type": 2}
                 with contextlib.closing(http.client.HTTPConnection(address)) as api:
-                    page = backpressure.post(api, "/channel/messagesync", hall | {"login_uid": "bench", "limit": 10})[1]
+                    page = backpressure.post(api, "/channel/messagesync", hall | {"login_uid": "____system", "limit": 10})[1]
                     for message in json.loads(page)["messages"]:
                         backpressure.post(api, "/message/send", hall | {key: message[key] for key in ("from_uid", "payload")})
             (folder / "populate.json").write_text(json.dumps({key: figures[key] for key in ("users", "chats", "messages", "failures")}))

@@ -125,7 +125,7 @@ keys! {
         DISABLE_ENCRYPTION = flag("disableEncryption", CORE.encryption_off, "disable payload encryption; most SDKs do not support this").security();
         DISABLE_JSON_RPC = flag("disableJSONRPC", CORE.json_off, "reject JSON-RPC on the client ports").security();
         JSON_RPC_DIALECT = key("jsonrpcDialect", Kind::Choice(&["v2", "v3"]), "v2", "JSON-RPC output format, unless the WebSocket URL selects one; Easy Android and Easy iOS need v3");
-        CLIENT_CHANNEL_TYPES = list("clientChannelTypes", "*", "channel types that clients may send to, such as [1, 2], or none; others get reason 23; *: all, including types 3, 6 and 11, to which anyone may send; identical on all nodes").security();
+        CLIENT_CHANNEL_TYPES = list("clientChannelTypes", "*", "channel types that clients may send to, such as [1, 2], or none; others get reason 23; *: all, including types 6 and 11, which need no membership; identical on all nodes").security();
         CLIENT_COMMANDS = list("clientCommands", "none", "cmd names of the commands (payload type 99) that clients may send; none: no command; *: all, so that users can forge the server's notifications; identical on all nodes").security();
         DISABLE_CMD_SYNC = flag("disableCMDMessageSync", API.command_sync_off, "/message/sync and /message/syncack return an empty success response");
         ID_STRINGS_ON = flag("messageIdstrOn", CORE.id_strings_on, "add message_idstr to EVENTs, because JavaScript rounds the numeric message_id");

@@ -123,7 +123,7 @@ class Device {
 }
 
 const send = (channel, text, fields) => insist('/message/send', { ...channel, from_uid: 'ann', client_msg_no: randomUUID(), payload: payload(text), ...fields });
-const history = async (channel) => (await insist('/channel/messagesync', { ...channel, login_uid: 'auditor', limit: 10_000 })).messages;
+const history = async (channel) => (await insist('/channel/messagesync', { ...channel, login_uid: channel.channel_type === 1 ? 'auditor' : '', limit: 10_000 })).messages;
 
 async function group(channel_id, texts = [], subscribers = USERS) {
   const channel = { channel_id, channel_type: 2 };

@@ -171,7 +171,7 @@ fn leader_skips_seqs_for_a_copy_that_elected_it() {
         number += 1;
         let channel = Channel::group(&format!("new{number}"));
         api.try_post_json("/message/send", &Api::message("", &channel, "first", b"text")).ok()?;
-        Some(api.try_history("ann", &channel, 1).ok()?.first()?.seq)
+        Some(api.try_history("", &channel, 1).ok()?.first()?.seq)
     });
     assert!(seq > 1_000_000, "seq {seq} may have been used before");
 }

@@ -249,15 +249,17 @@ fn next_owner_of_an_erased_uid_inherits_nothing() {
         let (peer, commands) =
             (if reader == uid { "bob" } else { uid }, person_channel(uid, "bob"));
         let commands = format!("{commands}____cmd");
+        // Of the user's other channels, Bob is an outsider.
+        let or_backend = if reader == uid { uid } else { "" };
         let path = format!("/message/byclientmsgno?login_uid={reader}&channel_id={commands}");
         let command = other.try_get_json(&format!("{path}&channel_type=1&client_msg_no=c"));
         [
             count(reader, (peer, 1)),
             event_count(reader, peer, uid),
             usize::from(command.is_ok_and(|command| command["message_seq"] == 1)),
-            count(reader, (&format!("{uid}@bot"), 11)),
-            count(reader, (uid, 10)),
-            count(reader, (&format!("{uid}|shop"), 3)),
+            count(or_backend, (&format!("{uid}@bot"), 11)),
+            count(or_backend, (uid, 10)),
+            count(or_backend, (&format!("{uid}|shop"), 3)),
         ]
     };
     let await_counts = |reader: &str, uid: &str, expected: [usize; 6]| {

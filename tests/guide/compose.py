@@ -262,7 +262,7 @@ def extract_wukongim(project: Project, fixture: str, target: str, *options: str)
 
 
 def probe_count() -> int:
-    return len(post("/channel/messagesync", {"login_uid": "probe1", "channel_id": "probe1", "channel_type": 2, "limit": 10})["messages"])
+    return len(post("/channel/messagesync", {"channel_id": "probe1", "channel_type": 2, "limit": 10})["messages"])
 
 
 def check_conversion(project: Project) -> None:

@@ -99,5 +99,5 @@ class Release:
         members = {node["id"]: node["clusterAddr"].partition(".")[0] for node in self.request("/cluster/info")["nodes"]}
         assert members == {node: f"{self.name}-{node}" for node in range(1, nodes + 1)}, members
         for channel, expected in self.acknowledged.items():
-            page = self.request("/channel/messagesync", {"login_uid": "u1", "channel_id": channel, "channel_type": 2, "limit": 10000})
+            page = self.request("/channel/messagesync", {"channel_id": channel, "channel_type": 2, "limit": 10000})
             assert expected and [message["client_msg_no"] for message in page["messages"]] == expected, channel

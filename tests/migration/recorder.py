@@ -35,7 +35,7 @@ Reads = list[dict[str, Any]]
 
 def history_request(channel: tuple[str, int], first: int = 1, count: int = HISTORY_MAX) -> Call:
     """Takes a stored channel ID. v2.2.5 answers from the node's own replica."""
-    return "/conversation/syncMessages", {"uid": "reader", "msg_count": count, "channels": [address(channel) | {"last_msg_seq": first}]}
+    return "/conversation/syncMessages", {"uid": "____system", "msg_count": count, "channels": [address(channel) | {"last_msg_seq": first}]}
 
 
 async def read_all(target: Server, sampled: tuple[str, int] | None = None) -> Reads:

@@ -30,7 +30,8 @@ async def read(server: Server, tokens: Tokens) -> View:
 
     async def history(chat: tuple[str, tuple[str, int]]) -> None:
         uid, channel = chat
-        body = address(channel) | {"login_uid": uid, "limit": PAGE, "pull_mode": 1, "event_summary_mode": "full"}
+        # Jindou serves a former member nothing, so the backend reads.
+        body = address(channel) | {"login_uid": uid if channel[1] == PERSON else "____system", "limit": PAGE, "pull_mode": 1, "event_summary_mode": "full"}
         # Pages overlap, because v2.2.5 zeroes the first header of each.
         for start in itertools.count(1, PAGE - 1):
             messages = (await server.call("/channel/messagesync", body | {"start_message_seq": start}))["messages"] or []

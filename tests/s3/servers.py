@@ -159,7 +159,7 @@ class Node:
         return json.loads(request(self.node.port("manager"), "GET", "/manager/backups"))
 
     def messages(self) -> list[tuple[int, int, str]]:
-        page = self.post("/channel/messagesync", login_uid="user", start_message_seq=1, pull_mode=1, limit=1000)
+        page = self.post("/channel/messagesync", start_message_seq=1, pull_mode=1, limit=1000)
         return [(message["message_seq"], message["message_id"], message["payload"]) for message in page["messages"]]
 
     def send(self, count: int) -> list[tuple[int, int, str]]:

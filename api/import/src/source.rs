@@ -83,8 +83,8 @@ pub(super) fn overwritten(slot: u32, index: u64) -> String {
     )
 }
 
-/// The uid that reads histories.
-pub(super) const READER: &str = "____import";
+/// The uid that reads histories. WuKongIM requires one, and Jindou checks any other's membership.
+pub(super) const READER: &str = jindou_core::model::id::SYSTEM_UID;
 
 /// A response with messages. Go encodes an empty list as `null`.
 #[derive(Deserialize)]

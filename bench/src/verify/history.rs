@@ -2,6 +2,7 @@
 //! after the load, so it does not affect the measurement.
 
 use base64_simd::STANDARD;
+use jindou_core::model::{channel_info::kind, id::SYSTEM_UID};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -152,8 +153,10 @@ pub(crate) fn check_history(
     let api = api(common);
     let (mut checked, mut missing) = (0, Vec::new());
     for sample in samples.pick(common.prove.unwrap_or(64).div_ceil(common.threads)) {
+        // A room's viewers may send, but not read its history.
+        let is_direct = sample.channel_type == kind::PERSON;
         let request = json!({
-            "login_uid": sample.from_uid,
+            "login_uid": if is_direct { sample.from_uid.as_str() } else { SYSTEM_UID },
             "channel_id": sample.channel_id,
             "channel_type": sample.channel_type,
             "start_message_seq": sample.message_seq,

@@ -214,11 +214,13 @@ fn histories(
     let api = api(common);
     let template = |i: usize| {
         let (group, mut expected) = (format!("{}-h{run:x}-{i}", common.prefix), String::new());
+        let reader = format!("{group}-reader");
+        create_group(&api, &group, std::slice::from_ref(&reader))?;
         for _ in 0..HISTORY_COUNT {
             expected = send(&api, (&group, 2), size)?;
         }
         let head = format!(
-            r#"{{"login_uid":"u","channel_id":"{group}","channel_type":2,"limit":{PAGE_COUNT},"x":""#
+            r#"{{"login_uid":"{reader}","channel_id":"{group}","channel_type":2,"limit":{PAGE_COUNT},"x":""#
         );
         let body = vec![head, r#""}"#.to_owned()];
         Ok(RequestTemplate { path: "/channel/messagesync", body, expected })

@@ -29,8 +29,7 @@ pub fn may_read<E>(
     })
 }
 
-/// Whether the user may have no conversation with the channel on the API port. An empty uid stands
-/// for the backend.
+/// Whether the API port hides the channel from the user. An empty uid stands for the backend.
 ///
 /// # Errors
 /// The error of `is_listed`.
@@ -42,12 +41,10 @@ pub fn is_outsider<E>(
     Ok(!(is_admitted_by_id(channel, uid) || may_read(channel, uid, is_listed)?))
 }
 
-/// Who is no outsider, even without read access: everyone in a channel that anyone may send to, and
-/// each possible party of a pair's ID.
-pub(crate) fn is_admitted_by_id(channel: &ChannelId, uid: &str) -> bool {
+/// Who is no outsider, even without read access: the backend, and each possible party of a pair's ID.
+pub fn is_admitted_by_id(channel: &ChannelId, uid: &str) -> bool {
     let id = &*channel.id;
-    let is_admitted =
-        kind::is_open(channel.kind) || kind::is_pair(channel.kind) && may_be_party(id, uid);
+    let is_admitted = kind::is_pair(channel.kind) && may_be_party(id, uid);
     uid.is_empty() || is_admitted && !id.ends_with(COMMAND_SUFFIX)
 }
 
@@ -115,9 +112,9 @@ mod tests {
             ("bob", kind::VISITORS, member, reader),
             ("bob", kind::VISITORS, None, outsider),
             ("ann|shop", kind::CUSTOMER_SERVICE, None, reader),
-            ("bob|ann", kind::CUSTOMER_SERVICE, None, bystander),
+            ("bob|ann", kind::CUSTOMER_SERVICE, None, outsider),
             ("news", kind::INFO, member, reader),
-            ("news", kind::INFO, None, bystander),
+            ("news", kind::INFO, None, outsider),
             ("news____cmd", kind::INFO, None, outsider),
         ] {
             let channel = ChannelId::new(id, channel_kind);

@@ -71,9 +71,9 @@ pub mod kind {
     pub const PERSON: u8 = 1;
     /// A group of subscribers.
     pub const GROUP: u8 = 2;
-    /// Subscribers and a visitor (the part of the ID before `|`); anyone may send.
+    /// Subscribers and a visitor (the part of the ID before `|`).
     pub const CUSTOMER_SERVICE: u8 = 3;
-    /// Anyone may send.
+    /// Anyone who is not on its deny list may send.
     pub const INFO: u8 = 6;
     /// Messages do not create conversations.
     pub const DATA: u8 = 7;
@@ -100,16 +100,6 @@ pub mod kind {
     /// names.
     pub fn opens_once(kind: u8) -> bool {
         is_pair(kind) || kind == CUSTOMER_SERVICE
-    }
-
-    /// Whether anyone may send to this channel type.
-    pub(crate) fn is_open(kind: u8) -> bool {
-        matches!(kind, INFO | CUSTOMER_SERVICE)
-    }
-
-    /// Whether this channel type enforces its flags.
-    pub fn has_flags(kind: u8) -> bool {
-        !matches!(kind, INFO | CUSTOMER_SERVICE | VISITORS | AGENT)
     }
 
     /// Whether this channel type delivers to members only.

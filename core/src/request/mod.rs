@@ -372,6 +372,12 @@ pub enum Request {
         channel: ChannelId,
         seq: u64,
     },
+    /// To any target → [`Reply::Done`] for a system account, otherwise [`Reply::Denied`]. The
+    /// requesting shard answers from its own copy of the list.
+    CheckSystemAccount {
+        #[rkyv(with = AsStr)]
+        uid: Name,
+    },
 }
 
 impl Request {

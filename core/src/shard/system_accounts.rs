@@ -18,7 +18,7 @@ use crate::{
     effect::Effect,
     model::id::{Name, NodeId, SYSTEM_UID, ShardAddr},
     peer::envelope::BatchContent,
-    request::{Failure, Reply},
+    request::{Denial, Failure, Reply},
     util::map::{Map, Set},
 };
 
@@ -124,6 +124,17 @@ impl SystemAccounts {
                 || self.datasource.uids.as_ref().is_some_and(|uids| uids.contains(uid))
         };
         uid == SYSTEM_UID || self.overrides.get(uid).copied().unwrap_or_else(listed)
+    }
+
+    /// Serves [`crate::request::Request::CheckSystemAccount`].
+    pub(crate) fn check(&mut self, ctx: &mut Context, uid: &str) -> Reply {
+        if self.is_system(uid) {
+            Reply::Done
+        } else if self.waits_for_datasource(ctx, uid) {
+            Reply::Failed(Failure::Busy)
+        } else {
+            Reply::Denied(Denial::Forbidden)
+        }
     }
 
     /// Exempts system accounts from rate limits, if any are enabled.

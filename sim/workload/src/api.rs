@@ -6,7 +6,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use jindou_history::{Stored, StreamSeen};
 use serde_json::{Value, json};
 
-use crate::{Channel, RequestError, Workload};
+use crate::{Channel, RequestError, Workload, channel::PERSON};
 
 /// Messages per history page.
 const PAGE: usize = 1_000;
@@ -16,6 +16,11 @@ type Response = (u16, Value);
 
 fn if_ok(response: Option<Response>) -> Option<Value> {
     response.filter(|(status, _)| *status == 200).map(|(_, body)| body)
+}
+
+/// The `login_uid` of a read that does not depend on membership. Only a person channel needs one.
+pub(crate) fn unchecked_reader<'a>(uid: &'a str, of: &Channel) -> &'a str {
+    if of.kind == PERSON { uid } else { "" }
 }
 
 /// The login token of a user's devices.
@@ -39,7 +44,7 @@ impl Workload {
         self.exchange(node, path, Some(body), self.plan.tuning.request_timeout).await
     }
 
-    async fn exchange(
+    pub(crate) async fn exchange(
         &self,
         node: u16,
         path: &str,
@@ -68,16 +73,16 @@ impl Workload {
         json!({"uid": uid, "token": token(uid), "device_flag": flag, "device_level": level})
     }
 
-    /// Reads a channel as `reader`, from seq `start` to the end.
+    /// The backend's own read of a channel as `uid` names it, from seq `start` to the end.
     pub(crate) async fn history(
         &self,
         node: u16,
-        reader: &str,
+        uid: &str,
         of: &Channel,
         start: u32,
     ) -> Option<Vec<Stored>> {
-        let messages =
-            self.messages(node, reader, of, start, self.plan.tuning.request_timeout).await?;
+        let (reader, timeout) = (unchecked_reader(uid, of), self.plan.tuning.request_timeout);
+        let messages = self.messages(node, reader, of, start, timeout).await?;
         Some(messages.iter().map(Stored::read).collect())
     }
 
@@ -85,11 +90,10 @@ impl Workload {
     pub(crate) async fn stream(
         &self,
         node: u16,
-        reader: &str,
         of: &Channel,
         client_msg_no: &str,
     ) -> Option<StreamSeen> {
-        let messages = self.messages(node, reader, of, 1, self.plan.tuning.request_timeout).await?;
+        let messages = self.messages(node, "", of, 1, self.plan.tuning.request_timeout).await?;
         let message = messages.iter().find(|message| message["client_msg_no"] == client_msg_no)?;
         let text = message["stream_data"].as_str().unwrap_or_default();
         let text = BASE64_STANDARD.decode(text).expect("base64");

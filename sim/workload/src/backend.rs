@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The backend's reader name in the history.
-pub(crate) const READER: &str = "back end";
+const READER: &str = "back end";
 
 pub(crate) struct Backend {
     pub(crate) workload: Rc<Workload>,

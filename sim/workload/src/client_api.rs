@@ -84,7 +84,26 @@ async fn call_all_nodes(backend: &mut Backend, target: (&Channel, i64)) {
     let Backend { workload, route } = backend;
     let nodes = workload.env.nodes().into_iter();
     let calls: Vec<(u16, &str)> = nodes.map(|node| (node, *route.rng.pick(&PATHS))).collect();
-    join_all(calls.into_iter().map(|(node, path)| call(workload, node, path, target))).await;
+    let calls = join_all(calls.into_iter().map(|(node, path)| call(workload, node, path, target)));
+    join(calls, read_through_backend(workload, route.random_node(), target.0)).await;
+}
+
+/// A backend's read that names the user obeys the same rule.
+async fn read_through_backend(workload: &Workload, node: u16, group: &Channel) {
+    const PATH: &str = "/channel/messagesync";
+
+    let body =
+        json!({"login_uid": UID, "channel_id": group.id, "channel_type": group.kind, "limit": 10});
+    let (start, timeout) = (workload.now(), workload.plan.tuning.request_timeout);
+    let is_allowed = match workload.exchange(node, PATH, Some(&body), timeout).await {
+        Some((200, _)) => true,
+        Some((403, _)) => false,
+        _ => return,
+    };
+    let (channel, uid, path) = (group.id.clone(), UID.to_owned(), format!("backend {PATH}"));
+    let call = ClientCall { channel, uid, path, node, start, end: workload.now(), is_allowed };
+    workload.trace(|| format!("{call:?}"));
+    workload.record(|h| h.access.calls.push(call));
 }
 
 async fn call(workload: &Workload, node: u16, path: &str, (group, id): (&Channel, i64)) {

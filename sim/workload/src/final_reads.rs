@@ -2,11 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use crate::{
-    Channel, Phase, RETRY_DELAY, Workload,
-    backend::{Backend, READER},
-    nanos,
-};
+use crate::{Channel, Phase, RETRY_DELAY, Workload, backend::Backend, nanos};
 
 /// The time allowed for a settled cluster to respond.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -85,7 +81,7 @@ impl Backend {
         for stream in &mut streams {
             let (of, number) = (Channel::group(&stream.channel), &stream.client_msg_no);
             for node in workload.env.nodes() {
-                let seen = async || workload.stream(node, READER, &of, number).await;
+                let seen = async || workload.stream(node, &of, number).await;
                 stream.seen.push(workload.until(seen).await);
             }
         }

@@ -10,7 +10,7 @@ use jindou_history::{Read, Session, Stored, Unacked};
 
 use crate::{
     Channel, Event, NodeSelector, Phase, RETRY_DELAY, ReaderPlan, Workload, WorkloadFeature,
-    WorkloadPlan, session,
+    WorkloadPlan, api::unchecked_reader, session,
 };
 
 /// The seqs a reader has seen: all up to `contiguous`, and those in `above`.
@@ -168,7 +168,9 @@ impl Reader {
         let node = self.route.random_node();
         let start = workload.now();
         let timeout = workload.plan.tuning.sync_timeout;
-        let Some(messages) = workload.messages(node, uid, of, from, timeout).await else {
+        // A forced recovery may lose the group's members, while its messages remain.
+        let reader = unchecked_reader(uid, of);
+        let Some(messages) = workload.messages(node, reader, of, from, timeout).await else {
             return false;
         };
         let messages: Vec<_> = messages.iter().map(Stored::read).collect();

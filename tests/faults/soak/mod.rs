@@ -167,8 +167,8 @@ fn check_activities(history: &History, receiver: &Receiver) {
 
 /// Lets the cluster's policy trim the round's messages, so that the live data stays nearly constant.
 fn trim_all(api: &Api, suffix: &str) {
-    let (reader, group) = (format!("w0{suffix}"), Channel::group(&format!("large{suffix}")));
-    let is_empty = || eventually("a sync", || api.try_history(&reader, &group, 1).ok()).is_empty();
+    let group = Channel::group(&format!("large{suffix}"));
+    let is_empty = || eventually("a sync", || api.try_history("", &group, 1).ok()).is_empty();
     assert!(!is_empty(), "nothing to trim");
     api.post_with_retries("/cluster/retention", &json!({"max_age": 1}));
     eventually_within(JOB_TIMEOUT, "a retention pass", || is_empty().then_some(()));

@@ -129,7 +129,7 @@ impl Api {
         })
     }
 
-    /// A channel's history as seen by `reader`, from seq `start`.
+    /// A channel's history as seen by `reader`, or by the backend if that is empty, from seq `start`.
     pub fn try_history(&self, reader: &str, of: &Channel, start: u32) -> io::Result<Vec<Stored>> {
         let (mut out, mut start) = (Vec::new(), start.max(1));
         loop {
@@ -162,7 +162,7 @@ impl Api {
 
     /// The content epoch of a history response.
     pub fn content_epoch(&self) -> u64 {
-        let body = json!({"login_uid": "any", "channel_id": "any", "channel_type": GROUP});
+        let body = json!({"channel_id": "any", "channel_type": GROUP});
         let header = || self.try_post("/channel/messagesync", &body).ok()?.content_epoch;
         eventually("the content epoch", header).parse().unwrap()
     }

@@ -36,7 +36,7 @@ fn deny_list_covers_every_channel_that_names_its_owner() {
         let steps = [("remove", SUCCESS, 200), ("add", DENIED, 403)];
         for (version, (action, reason, status)) in steps.into_iter().enumerate() {
             api.post(&format!("/channel/blacklist_{action}"), &list);
-            for (suffix, kind) in [("", 11), ("____cmd", 11), ("", 3), ("|shop", 3)] {
+            for (suffix, kind) in [("", 11), ("____cmd", 11)] {
                 let to = format!("{uid}{suffix}");
                 assert_eq!(send(&mut eve, &to, kind), reason, "{to} {kind}");
             }
@@ -49,7 +49,9 @@ fn deny_list_covers_every_channel_that_names_its_owner() {
             }
         }
     }
-    assert_eq!(send(&mut eve, "bob|shop____cmd", 3), NOT_A_MEMBER);
+    for id in ["zoe", "zoe|shop", "bob|shop", "bob|shop____cmd"] {
+        assert_eq!(send(&mut eve, id, 3), NOT_A_MEMBER, "{id}");
+    }
     // A member is chosen by the backend, as in a group.
     api.post(
         "/channel",

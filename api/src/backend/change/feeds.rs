@@ -111,7 +111,7 @@ pub(super) struct UpdatesJson<'a> {
 /// POST /channel/messageupdates.
 pub(super) async fn updates(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: UpdatesBody = parse(req)?;
-    let scope = body.scope(api)?.per_user()?;
+    let scope = body.scope(api)?.readable(api).await?;
     let (Scope { channel, uid }, epoch) = (&scope, api.node.content_epoch());
     let cursor = Cursor::decode(&body.update_cursor, uid, channel);
     if cursor.is_none() && !body.update_cursor.is_empty() {
@@ -199,7 +199,7 @@ fn json_object(payload: &[u8]) -> Option<Verbatim<'_>> {
 /// POST /message/extra/sync.
 pub(super) async fn extras(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: ExtrasBody = parse(req)?;
-    let feed = feed(&body.scope(api)?.per_user()?, body.extra_version.0, body.limit);
+    let feed = feed(&body.scope(api)?.readable(api).await?, body.extra_version.0, body.limit);
     let select = |page| if let Page::Extras(page) = page { Some(page) } else { None };
     let items = read_items(api, feed, Query::Extras, select).await?;
     let (mut rows, mut size) = (Vec::with_capacity(items.len()), 0);
@@ -231,7 +231,7 @@ pub(super) struct ReactionJson<'a> {
 /// POST /reaction/sync.
 pub(super) async fn reactions(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: ReactionsBody = parse(req)?;
-    let feed = feed(&body.scope(api)?.per_user()?, body.seq.0, body.limit);
+    let feed = feed(&body.scope(api)?.readable(api).await?, body.seq.0, body.limit);
     let select = |page| if let Page::Reactions(page) = page { Some(page) } else { None };
     let items = read_items(api, feed, Query::Reactions, select).await?;
     let rows = items.iter().map(|item| ReactionJson {
@@ -273,7 +273,7 @@ pub(super) struct PinsJson<'a> {
 /// POST /message/pinned/sync.
 pub(super) async fn pins(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: PinsBody = parse(req)?;
-    let scope = body.scope(api)?.per_user()?;
+    let scope = body.scope(api)?.readable(api).await?;
     let feed = feed(&scope, body.version.0, body.limit);
     let select = |page| if let Page::Pins(page) = page { Some(page) } else { None };
     let (mut pinned_messages, mut pinned) = (Vec::new(), Vec::new());

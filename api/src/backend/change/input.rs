@@ -9,9 +9,12 @@ use jindou_core::{
     },
 };
 
-use super::error::invalid;
+use super::error::{from_reply, invalid};
 use crate::{
-    backend::ids::{check_size, is_blank, read_channel},
+    backend::{
+        ids::{check_size, is_blank, read_channel},
+        read_access::check_reader_with,
+    },
     json::{Decimal, Field, unknown_key},
     protocol::response::ApiError,
     request::ApiRequest,
@@ -52,6 +55,12 @@ impl Scope {
     /// Requires `login_uid`.
     pub(super) fn per_user(self) -> Result<Self, ApiError> {
         if is_blank(&self.uid) { Err(missing("login_uid")) } else { Ok(self) }
+    }
+
+    /// Requires that `login_uid`, if there is one, may read the channel.
+    pub(super) async fn readable(self, api: &Messaging) -> Result<Self, ApiError> {
+        check_reader_with(api, &self.uid, &self.channel, from_reply).await?;
+        Ok(self)
     }
 
     pub(super) fn change(self, notify: u8, operation: Operation) -> Result<Change, ApiError> {

@@ -84,7 +84,8 @@ pub(super) struct ReceiptJson<'a> {
 /// POST /message/receipt.
 pub(super) async fn receipt(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: ReceiptBody = parse(req)?;
-    let (Scope { channel, uid }, id) = (body.scope(api)?, message_id(body.message_id)?);
+    let (scope, id) = (body.scope(api)?, message_id(body.message_id)?);
+    let Scope { channel, uid } = scope.readable(api).await?;
     if !uid.is_empty() {
         // The user's own floor hides a message's receipts too.
         let selection = Selection::Find(vec![MessageSelector::Id(id)]);

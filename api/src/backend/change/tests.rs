@@ -19,8 +19,7 @@ fn last_page<T>(items: Vec<T>) -> FeedPage<T> {
 }
 
 fn post(fixture: &Fixture, path: &str, mut body: Value) -> Value {
-    (body["login_uid"], body["channel_id"], body["channel_type"]) =
-        ("u".into(), "g".into(), 2.into());
+    (body["channel_id"], body["channel_type"]) = ("g".into(), 2.into());
     serde_json::from_str(&fixture.post(path, &body.to_string()).1).unwrap()
 }
 

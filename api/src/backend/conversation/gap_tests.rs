@@ -101,7 +101,7 @@ fn fixture(seqs: Vec<u64>, gaps: SeqGaps) -> Fixture {
 }
 
 fn post(fixture: &Fixture, path: &str, mut body: Value) -> Value {
-    for (name, value) in [("uid", "b"), ("login_uid", "b"), ("channel_id", "g")] {
+    for (name, value) in [("uid", "b"), ("channel_id", "g")] {
         body[name] = value.into();
     }
     body["channel_type"] = 2.into();

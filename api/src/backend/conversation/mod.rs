@@ -40,6 +40,7 @@ use crate::{
     backend::{
         ids::{display_id, is_blank, read_channel},
         message::object::MessageJson,
+        read_access::is_backends_own,
         stream::Detail,
     },
     client::RECENT_COUNT_MAX,
@@ -227,7 +228,7 @@ struct ConversationView {
     after: u64,
     /// The last seq that the client has cached, or 0.
     client_seq: u64,
-    /// Whether the backend named the channel, and so has authorized the read.
+    /// Whether the channel is shown even if the user is an outsider.
     is_authorized: bool,
 }
 
@@ -434,8 +435,8 @@ body! {
     ByChannelsBody { uid: String, channels: Vec<ChannelBody>, msg_count: i64, }
 }
 
-/// POST /conversation/syncByChannels: one item per requested channel, in request order, even
-/// without a conversation or membership. Includes deleted messages.
+/// POST /conversation/syncByChannels: one item per requested channel that the user may read, in
+/// request order, even without a conversation. Includes deleted messages.
 pub(crate) async fn sync_by_channels(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: ByChannelsBody = req.parse_body()?;
     let uid = validate_uid(api, body.uid)?;
@@ -472,11 +473,13 @@ pub(crate) async fn sync_by_channels(api: &Messaging, req: &ApiRequest) -> ApiRe
     };
     let views: Vec<ConversationView> = unique.into_iter().map(view).collect();
     let found = fetch_with_sort_keys(api, &uid, &views, recent_count, deadline_ms).await?;
-    let streams =
-        MessageRenderer::load(api, found.iter().flat_map(|(summary, _)| &summary.recents)).await?;
-    let streams = streams.for_reader(api, &uid);
-    let by_channel: BTreeMap<&ChannelId, _> =
+    let omits_foreign =
+        found.iter().any(|(summary, _)| summary.is_outsider) && !is_backends_own(api, &uid).await?;
+    let mut by_channel: BTreeMap<&ChannelId, _> =
         views.iter().zip(&found).map(|(view, found)| (&view.channel, (view, found))).collect();
+    by_channel.retain(|_, (_, (summary, _))| !(omits_foreign && summary.is_outsider));
+    let recents = by_channel.values().flat_map(|(_, (summary, _))| &summary.recents);
+    let streams = MessageRenderer::load(api, recents).await?.for_reader(api, &uid);
     let items = wanted.iter().filter_map(|channel| {
         let (view, found) = *by_channel.get(channel)?;
         Some(item(&uid, view, found, &streams))

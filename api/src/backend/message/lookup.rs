@@ -17,6 +17,7 @@ use crate::{
             object::{self, MessageJson},
             read::read_as,
         },
+        read_access::check_reader,
     },
     client::PAGE_COUNT_MAX,
     json::{MessageId, body},
@@ -81,6 +82,7 @@ pub(crate) async fn messages(api: &Messaging, req: &ApiRequest) -> ApiResult {
     api.settings.check_uid("login_uid", uid)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let channel = read_channel(uid, &body.channel_id, body.channel_type);
+    check_reader(api, uid, &channel).await?;
     let seqs = body.message_seqs.into_iter().map(|seq| MessageSelector::Seq(seq.into()));
     let ids = body.message_ids.into_iter().map(|MessageId(id)| MessageSelector::Id(id));
     let numbers = body.client_msg_nos.into_iter().filter(|number| !number.is_empty());
@@ -143,8 +145,10 @@ pub(crate) async fn by_client_msg_no(api: &Messaging, req: &ApiRequest) -> ApiRe
 }
 
 async fn one(api: &Messaging, view: (&str, &ChannelId), selectors: MessageSelector) -> ApiResult {
+    let (reader, channel) = view;
+    check_reader(api, reader, channel).await?;
     let found = find(api, view, vec![selectors]).await?;
-    Ok(single(api, view.0, found.first()))
+    Ok(single(api, reader, found.first()))
 }
 
 /// The response of a route that returns one message.

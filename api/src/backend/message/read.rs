@@ -50,7 +50,7 @@ mod tests {
     use super::*;
     use crate::testing::{Fixture, message, read_log};
 
-    const UPWARD: &str = r#"{"login_uid":"b","channel_id":"g","channel_type":2,
+    const UPWARD: &str = r#"{"login_uid":"b","channel_id":"a","channel_type":1,
         "start_message_seq":1,"pull_mode":1,"limit":9}"#;
 
     fn post(fixture: &Fixture, path: &str, body: &str) -> Value {
@@ -66,7 +66,7 @@ mod tests {
                 let floor = if matches!(request, Request::ReadAs(_)) { 4 } else { 1 };
                 Reply::Messages(Vec::new()).pack(Visibility { floor, needs_reader })
             });
-            let empty = r#"{"login_uid":"b","channel_id":"g","channel_type":2}"#;
+            let empty = r#"{"login_uid":"b","channel_id":"a","channel_type":1}"#;
             for body in [UPWARD, UPWARD, empty] {
                 let page = post(&fixture, "/channel/messagesync", body);
                 assert_eq!(page["min_available_seq"], available);

@@ -78,7 +78,7 @@ routes! { messaging |api, req|
             r#"{"login_uid":"u1","channel_id":"g1","channel_type":2,"start_message_seq":40,
               "limit":3,"pull_mode":0}"#,
         )
-        .requires(&["login_uid", "channel_id", "channel_type"])
+        .requires(&["channel_id", "channel_type"])
         .returns::<PageJson>("syncHistory")
         => history::sync(api, req).await.map_err(ApiError::for_read),
     post("/message/event", "Append an event to a stream")

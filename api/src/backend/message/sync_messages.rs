@@ -25,6 +25,7 @@ use crate::{
             object::{self, MessageJson},
             read::read_as,
         },
+        read_access::is_backends_own,
     },
     json::body,
     protocol::response::{ApiError, ApiResult, RESPONSE_SIZE_MAX, json_response},
@@ -59,7 +60,8 @@ pub(crate) struct ChannelJson<'a> {
     user_last_msg_seq: u64,
 }
 
-/// POST /conversation/syncMessages: the newest messages, newest first, or the oldest ones.
+/// POST /conversation/syncMessages: the newest messages, newest first, or the oldest ones. Omits the
+/// channels that the user may not read.
 pub(crate) async fn sync_messages(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: SyncMessagesBody = req.parse_body().map_err(ApiError::bad_body)?;
     if body.channels.len() > CHANNEL_COUNT_MAX {
@@ -90,7 +92,11 @@ pub(crate) async fn sync_messages(api: &Messaging, req: &ApiRequest) -> ApiResul
         read_to: 0,
     });
     let found = summaries(api, &uid, queries.collect(), api.deadline_ms()).await?;
-    let found: BTreeMap<&ChannelId, _> = unique.keys().zip(&found).collect();
+    let mut found: BTreeMap<ChannelId, _> = unique.keys().cloned().zip(found).collect();
+    if found.values().any(|summary| summary.is_outsider) && !is_backends_own(api, &uid).await? {
+        found.retain(|_, summary| !summary.is_outsider);
+        unique.retain(|channel, _| found.contains_key(channel));
+    }
     let mut oldest = BTreeMap::new();
     if !is_newest {
         oldest = oldest_of(api, &uid, &unique, count).await?;
@@ -104,12 +110,11 @@ pub(crate) async fn sync_messages(api: &Messaging, req: &ApiRequest) -> ApiResul
     let items: Vec<ChannelJson<'_>> = body
         .channels
         .iter()
-        .map(|from| {
+        .filter_map(|from| {
             let channel = channel_of(from);
-            let summary = found.get(&channel);
-            let newest = summary.map_or(&[][..], |summary| &summary.recents);
+            let summary = found.get(&channel)?;
             let shown = if is_newest {
-                newest
+                &summary.recents
             } else {
                 oldest.get(&channel).map_or(&[][..], Vec::as_slice)
             };
@@ -117,12 +122,12 @@ pub(crate) async fn sync_messages(api: &Messaging, req: &ApiRequest) -> ApiResul
                 .iter()
                 .filter(|message| message.seq >= from.last_msg_seq)
                 .take_while(&mut has_room);
-            ChannelJson {
+            Some(ChannelJson {
                 channel_id: &from.channel_id,
                 channel_type: from.channel_type,
                 messages: shown.map(|message| MessageJson::new(message)).collect(),
-                user_last_msg_seq: summary.map_or(0, |summary| summary.own_seq),
-            }
+                user_last_msg_seq: summary.own_seq,
+            })
         })
         .collect();
     Ok(json_response(&items))

@@ -26,6 +26,7 @@ use crate::{
     backend::{
         ids::{check_size, is_blank, read_channel, send_channel},
         message::lookup::{NO_CHANNEL, find},
+        read_access::check_reader,
     },
     json::{MessageId, Raw, Value, body},
     protocol::{
@@ -340,6 +341,7 @@ pub(crate) async fn event_sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
     api.settings.check_uid("login_uid", &body.login_uid)?;
     check_size("client_msg_no", &body.client_msg_no, CLIENT_NO_SIZE_MAX)?;
     let key = StreamKey::new(synced_channel(&body), body.client_msg_no.as_str());
+    check_reader(api, &body.login_uid, &key.channel).await?;
     let target = Target::RaftGroup(api.node.raft_group_of(&key.channel.id));
     let reply = api.node.request(target, Request::Streams { streams: vec![key.clone()] }).await;
     let Reply::Streams(mut views) = reply else {

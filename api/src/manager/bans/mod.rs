@@ -47,7 +47,7 @@ pub(crate) async fn set_channel_flag(
     if is_blank(&channel_id) || channel_type == 0 {
         return Err(ApiError::Static("channel_id and channel_type are required"));
     }
-    if channel_type == kind::PERSON || !kind::has_flags(channel_type) {
+    if channel_type == kind::PERSON {
         return Err(ApiError::Static("channels of this type can't be banned or disbanded"));
     }
     api.settings.check_channel(&channel_id, channel_type)?;

@@ -102,12 +102,9 @@ impl SendAttempt<'_> {
 
     /// The fix for a rejection code.
     fn fix(&self, code: Code) -> Option<Fix> {
-        // These types use the deny list of the user whom the ID names.
+        // An agent channel uses the deny list of the user whom the ID names.
         let (id, channel_type) = match (code, self.channel_type) {
             (Code::InBlacklist, kind::AGENT) => (self.channel_id, kind::PERSON),
-            (Code::InBlacklist, kind::CUSTOMER_SERVICE) => {
-                (self.channel_id.split('|').next()?, kind::PERSON)
-            }
             _ => (self.channel_id, self.channel_type),
         };
         let id = Name::from(id);

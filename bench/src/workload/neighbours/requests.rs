@@ -93,9 +93,11 @@ impl RequestTemplate {
     /// Reads a channel's history, which is populated first.
     pub(super) fn history(context: &RunContext<'_>) -> anyhow::Result<RequestTemplate> {
         let channel = channel(context);
+        let reader = format!("{channel}-reader");
+        create_group(&api(&context.args.common), &channel, std::slice::from_ref(&reader))?;
         store(context.args, &channel)?;
         let body = json!({
-            "login_uid": "u",
+            "login_uid": reader,
             "channel_id": channel,
             "channel_type": 2,
             "limit": context.args.messages,

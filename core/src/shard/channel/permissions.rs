@@ -14,7 +14,6 @@ use crate::{
 /// Whether the channel accepts messages at all (docs/concepts/messages.md#channel-flags).
 pub(super) fn check_open(channel: &Channel) -> Code {
     match channel.info() {
-        _ if !kind::has_flags(channel.id.kind) => Code::Success,
         ChannelInfo { ban: true, .. } => Code::Ban,
         ChannelInfo { disband: true, .. } => Code::Disband,
         _ => Code::Success,
@@ -65,7 +64,6 @@ pub(super) fn addressee<'a>(id: &'a ChannelId, sender: &str) -> Option<&'a str> 
             let pair = base().unwrap_or(&id.id);
             is_party(pair, sender).then(|| person_peer(pair, sender))
         }
-        kind::CUSTOMER_SERVICE if base().is_none() => visitor(id),
         _ => None,
     }
 }
@@ -74,7 +72,7 @@ pub(super) fn addressee<'a>(id: &'a ChannelId, sender: &str) -> Option<&'a str> 
 /// addressee's allow list.
 pub(crate) fn for_channel_type(code: Code, channel_kind: u8) -> Code {
     match (code, channel_kind) {
-        (Code::NotInWhitelist, kind::AGENT | kind::CUSTOMER_SERVICE) => Code::Success,
+        (Code::NotInWhitelist, kind::AGENT) => Code::Success,
         _ => code,
     }
 }
@@ -84,13 +82,14 @@ pub(super) fn bypasses_lists(channel: &Channel, sender: &str, trusted: bool) -> 
     trusted
         || sender == SYSTEM_UID
         || match channel.id.kind {
-            kind::INFO => true,
             // The base channel decides, even for a uid that ends in the suffix.
-            kind::CUSTOMER_SERVICE | kind::VISITORS if channel.id.id.ends_with(COMMAND_SUFFIX) => {
+            kind::INFO | kind::CUSTOMER_SERVICE | kind::VISITORS
+                if channel.id.id.ends_with(COMMAND_SUFFIX) =>
+            {
                 false
             }
-            kind::CUSTOMER_SERVICE => channel.has_recipient(sender),
-            kind::VISITORS => *channel.id.id == *sender,
+            kind::INFO => !channel.has(List::Deny, sender),
+            kind::CUSTOMER_SERVICE | kind::VISITORS => visitor(&channel.id) == Some(sender),
             _ => false,
         }
 }

@@ -70,6 +70,12 @@ requests! {
             shard.ctx.reply(caller, reply);
         },
     }
+    CheckSystemAccount { uid } => {
+        format: format::NODE_LOCAL,
+        size: uid.len(),
+        adds_data: false,
+        serve: |shard, (caller, _)| shard.ctx.reply(caller, Reply::Failed(Failure::Busy)),
+    }
 }
 
 commands! {

@@ -89,6 +89,10 @@ impl Shard {
             let leaders = leader_shards(ctx);
             return ctx.reply_local(token, Reply::Leaders(leaders));
         }
+        if let Request::CheckSystemAccount { uid } = request {
+            let reply = self.system_accounts.check(ctx, &uid);
+            return ctx.reply_local(token, reply);
+        }
         if request.format() > ctx.peer_format() {
             return ctx.reply_local(token, Reply::Failed(Failure::Unsupported));
         }

@@ -239,7 +239,7 @@ table! {
         Send, TrySend, Moderate, PushCommand,
         // metadata.rs
         ReadClusterKeys, WriteClusterKeys, SwapClusterKeys, AppendClusterKey, ChangeSystemAccounts,
-        CacheSystemAccounts,
+        CacheSystemAccounts, CheckSystemAccount,
         // room.rs
         Room,
         // stream.rs

@@ -45,7 +45,7 @@ pub fn group(chat: &Chat<'_>) {
     chat.post("", "/channel/whitelist_add", json!({"uids": ["ann"]}));
     let commands = || {
         let id = format!("{}____cmd", channel.id);
-        chat.post("bob", "/channel/messagesync", json!({"channel_id": id, "limit": 9}))["messages"]
+        chat.post("", "/channel/messagesync", json!({"channel_id": id, "limit": 9}))["messages"]
             .take()
     };
     assert_eq!(rows(&commands(), "payload"), json!([[base64("old")]]));

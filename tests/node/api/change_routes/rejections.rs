@@ -48,7 +48,6 @@ pub fn change_nothing(chat: &Chat<'_>) {
         (all, "channel_type", json!([null, 258])),
         (all, "login_uid", json!(["u".repeat(4_097)])),
         (PER_USER, "login_uid", json!([null])),
-        (FEEDS, "login_uid", json!([" "])),
         (BY_ID, "message_id", json!([null, -1, 1.5, "x", format!("+{id}"), 1_u64 << 63])),
         (BY_IDS, "message_ids", json!([[], id, [id, null], [id, ""], vec![id; 101]])),
         (BY_IDS, "notify", json!([2])),

@@ -38,7 +38,12 @@ fn assert_equals_live_import(node: &Node, fixture: &Path) {
         serde_json::from_slice(&fs::read(fixture.join("expected.json")).unwrap()).unwrap();
     for read in reads {
         let (path, mut expected) = (read["path"].as_str().unwrap(), read["response"].clone());
-        let mut found = node.api().post(path, &read["body"]);
+        let mut body = read["body"].clone();
+        if path == "/conversation/syncMessages" {
+            // The recorded reader is a member of nothing.
+            body["uid"] = "".into();
+        }
+        let mut found = node.api().post(path, &body);
         // v2.2.5's API cannot return the first header of some command channels.
         for response in [&mut found, &mut expected] {
             // Each replica stamps a stream event with its own clock.
@@ -68,7 +73,7 @@ fn next_seq(node: &Node, token: &str) -> u32 {
     Client::login(node, &Login::new("probe1", Transport::Tcp).token(token).device("d", 0)).unwrap();
     let (api, group) = (node.api(), Channel::group("probe1"));
     api.send("probe1", &group, "", b"new");
-    api.history("probe1", &group).last().unwrap().seq
+    api.history("", &group).last().unwrap().seq
 }
 
 #[test]
@@ -198,10 +203,9 @@ fn conversion_with_a_loss_serves_only_once_it_is_accepted() {
     node.wait_ready();
     let is_deleted = [1, 450, 901].map(|seq| {
         let from = json!({"channel_id": "bulky", "channel_type": 2, "last_msg_seq": seq});
-        let page = node.api().post(
-            "/conversation/syncMessages",
-            &json!({"uid": "u", "channels": [from], "msg_count": 1}),
-        );
+        let page = node
+            .api()
+            .post("/conversation/syncMessages", &json!({"channels": [from], "msg_count": 1}));
         assert_eq!(page[0]["messages"][0]["message_seq"], seq);
         page[0]["messages"][0]["is_deleted"] == 1
     });

@@ -5,10 +5,10 @@ use serde_json::Value;
 
 use super::*;
 
-/// What a reader sees of a stored channel.
+/// What the backend sees of a stored channel.
 fn view(api: &Api, id: &str, kind: u8) -> Value {
     let channel = json!({"channel_id": id, "channel_type": kind});
-    let body = json!({"uid": "reader", "channels": [channel], "msg_count": 100});
+    let body = json!({"channels": [channel], "msg_count": 100});
     let mut row = api.post("/migrate/channels/read", &json!({"channels": [channel]}))[0].take();
     let floor = row["changes"].take()["floor"].as_u64().unwrap_or(0);
     let messages = api.post("/conversation/syncMessages", &body)[0]["messages"].take();

@@ -321,7 +321,7 @@ async fn stream(world: &World, group: &str, a: &mut User, b: &mut User) -> Resul
             ("stream.close", Some("closed"))
         );
     }
-    let page = json!({"login_uid": "x", "channel_id": group, "channel_type": 2, "limit": 1});
+    let page = json!({"channel_id": group, "channel_type": 2, "limit": 1});
     let page = world.post("/channel/messagesync", page).await?;
     let text = page["messages"][0]["stream_data"].as_str().ok_or("no text")?;
     assert_eq!(base64::prelude::BASE64_STANDARD.decode(text)?, words.concat().as_bytes());

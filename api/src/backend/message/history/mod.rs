@@ -16,6 +16,7 @@ use crate::{
     backend::{
         ids::{is_blank, read_channel},
         message::{lookup, object, read::read_as},
+        read_access::check_reader,
         stream::{Detail, renderer::MessageRenderer},
         sync::details,
     },
@@ -152,7 +153,7 @@ pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
         return Err(ApiError::Static("channel_id不能为空！"));
     }
     let uid = api.acting_uid(&body.login_uid);
-    if is_blank(uid) {
+    if body.channel_type == kind::PERSON && is_blank(uid) {
         return Err(ApiError::Static("login_uid不能为空！"));
     }
     // v2 returns one unrequested message for a negative limit.
@@ -163,6 +164,7 @@ pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
     api.settings.check_uid("login_uid", uid)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let channel = read_channel(uid, &body.channel_id, body.channel_type);
+    check_reader(api, uid, &channel).await?;
     let (start, end) = (body.start_message_seq, body.end_message_seq);
     let window = Window::new(start, end, limit, body.pull_mode == 1, may_have_gaps(api));
     // An empty page still reports the floor.
@@ -298,6 +300,7 @@ pub(super) struct SeqJson {
 /// GET /channel/max_message_seq: 0 for a channel that never had a message.
 pub(crate) async fn max_message_seq(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let channel = channel_from_query(api, req, true)?;
+    check_reader(api, req.query.text("login_uid"), &channel).await?;
     let message_seq = last_seq(api, channel, api.deadline_ms()).await?;
     Ok(json_response(&SeqJson { message_seq }))
 }
@@ -307,6 +310,7 @@ pub(crate) async fn last_message(api: &Messaging, req: &ApiRequest) -> ApiResult
     let channel = channel_from_query(api, req, false)?;
     let newest = Window { first: 1, last: u64::MAX, count_max: 1, from_start: false };
     let reader = req.query.text("login_uid");
+    check_reader(api, reader, &channel).await?;
     let (found, _) = messages(api, (reader, &channel), newest).await?;
     Ok(lookup::single(api, reader, found.last()))
 }

@@ -18,7 +18,7 @@ fn with_log(log_last: u64) -> Fixture {
 
 /// The seqs of a page, and `more`.
 fn seqs(fixture: &Fixture, body: &str) -> (Vec<u64>, u64) {
-    let whole = format!(r#"{{"login_uid":"b","channel_id":"g","channel_type":2,{body}"#);
+    let whole = format!(r#"{{"channel_id":"g","channel_type":2,{body}"#);
     let (status, text) = fixture.post("/channel/messagesync", &whole);
     assert_eq!(status, 200, "{text}");
     let json: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
@@ -99,7 +99,7 @@ fn validation_errors_match_v2() {
     check("", "EOF");
     check("{", "unexpected EOF");
     check("{}", "channel_id不能为空！");
-    check(r#"{"login_uid":" ","channel_id":"g","channel_type":2}"#, "login_uid不能为空！");
+    check(r#"{"login_uid":" ","channel_id":"g","channel_type":1}"#, "login_uid不能为空！");
     check(r#"{"login_uid":"a","channel_id":"  ","channel_type":2}"#, "channel_id不能为空！");
     check(r#"{"login_uid":"a","channel_id":"g","limit":-1}"#, "limit不能为负数！");
     for bad in [
