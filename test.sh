@@ -57,10 +57,11 @@ check_prerequisites() {
   needs "root, with network namespaces and loop devices" 'test(/(^|::)root::|_as_root$/)' has_root
   needs "Debian's apt" 'test(container_image::)' has apt-get
   needs "Node.js and npm" 'test(/::npm_|browser::/)' has node npm
-  needs Chromium 'test(/browser::(demo|first_app|manager)_/)' has chromium
+  needs Chromium 'test(/browser::(demo|first_app|manager)_|outsider::/)' has chromium
   needs "Python with venv" 'test(::pypi_)' /usr/bin/python3 -c 'import ensurepip, venv'
+  needs "Python with PyYAML" 'test(outsider::)' /usr/bin/python3 -c 'import yaml'
   needs "nginx with its stream module" 'test(reverse_proxy::)' has_nginx
-  needs Prometheus 'test(/monitoring::(promtool|dashboard_and_alerts)_/)' has prometheus promtool
+  needs Prometheus 'test(/monitoring::(promtool|dashboard_and_alerts)_|outsider::/)' has prometheus promtool
   needs "git and setpriv" 'test(release_check::)' has git setpriv
   needs git 'test(/^(tidy|translations)::/)' has git
   needs valgrind 'test(instruction_counts)' has valgrind

@@ -19,6 +19,7 @@ install_packages() {
     ((EUID != 0)) || missing ip:iproute2 mkfs.ext4:e2fsprogs mount:mount
     [ -e /usr/include/stdio.h ] || echo libc6-dev
     /usr/bin/python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
+    /usr/bin/python3 -c 'import yaml' 2>/dev/null || echo python3-yaml
   )
   ((${#packages[@]})) || return 0
   echo "installing Debian packages: ${packages[*]}"

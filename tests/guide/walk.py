@@ -18,6 +18,7 @@ import sys
 import tempfile
 import urllib.error
 import urllib.request
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -34,7 +35,9 @@ TESTER = "203.0.113.99"
 USERS = "guest:guest:[*:r] op:op:[*:r,slotElection:w,channelChange:w]"
 # Who runs the node in the image.
 USER = 10001
-API, DEMO, MANAGER = (f"http://{GATEWAY}:{port}" for port in (15001, 15172, 15300))
+DEMO, MANAGER = (f"http://{GATEWAY}:{port}" for port in (15172, 15300))
+# Backends reach the gateway over the private network.
+API = f"http://{ADDRESSES['prometheus']}:15001"
 
 
 @dataclass
@@ -72,13 +75,16 @@ def ask(url: str, body: object = None, token: str = "") -> Any:
     return json.loads(text) if reply.headers.get_content_type() == "application/json" else text
 
 
-def start_node(host: Host, image: Image, service: dict[str, Any], more: dict[str, str] | None = None) -> Container:
+def settings_of(service: dict[str, Any]) -> dict[str, str]:
     settings = service["environment"]
     if isinstance(settings, list):
         settings = dict(setting.split("=", 1) for setting in settings)
-    settings = settings | (more or {})
+    return {name: str(value) for name, value in settings.items()}
+
+
+def start_node(host: Host, image: Image, service: dict[str, Any], more: dict[str, str] | None = None) -> Container:
     health = service.get("healthcheck", {}).get("test") or image.config["Healthcheck"]["Test"][1]
-    return Container(host, image, {name: str(value) for name, value in settings.items()}, service["volumes"], health)
+    return Container(host, image, settings_of(service) | (more or {}), service["volumes"], health)
 
 
 def start_gateway(host: Host, files: Files) -> None:
@@ -87,12 +93,13 @@ def start_gateway(host: Host, files: Files) -> None:
         line = "nginx:x:990:990::/:/bin/false\n" if name == "passwd" else "nginx:x:990:\n"
         (host.folder / name).write_text(pathlib.Path("/etc", name).read_text() + line)
         run("mount", "--bind", host.folder / name, f"/etc/{name}")
-    for place in ("/var/log/nginx", "/var/lib/nginx"):
-        (host.folder / place[1:]).mkdir(parents=True)
+    for place in ("/var/log", "/var/lib"):
+        (host.folder / place[1:] / "nginx").mkdir(parents=True)
         run("mount", "--bind", host.folder / place[1:], place)
     (host.folder / "nginx.conf").write_text(files.nginx)
     (host.folder / "prometheus.yml").write_text(files.prometheus)
-    host.start("nginx", "-c", host.folder / "nginx.conf", "-g", "load_module modules/ngx_stream_module.so; daemon off;")
+    module = pathlib.Path(shutil.which("nginx") or "nginx").parent / "../lib/nginx/modules/ngx_stream_module.so"
+    host.start("nginx", "-c", host.folder / "nginx.conf", "-g", f"load_module {module}; daemon off;")
     host.start("prometheus", f"--config.file={host.folder}/prometheus.yml", f"--storage.tsdb.path={host.folder}/series")
 
 
@@ -158,7 +165,7 @@ def authorize(nodes: list[Container], image: Image, files: Files) -> None:
     for path in acts.values():
         assert not may("guest", path, club), path
         assert may("op", path, club), path
-    token = ask(f"{MANAGER}/manager/login", {"username": "guest", "password": "guest"})["token"]
+    token = ask(f"{MANAGER}/manager/login", {"username": "op", "password": "op"})["token"]
     listed = [(act["user"], act["act"]) for act in ask(f"{MANAGER}/cluster/audit", token=token)["data"] if act["ok"]]
     assert listed[:3] == [("op", act) for act in reversed(acts)], listed
 
@@ -224,13 +231,10 @@ def walk(folder: pathlib.Path, image_file: pathlib.Path, files: Files) -> None:
     print("held: the loss of a node is not felt")
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("image", type=pathlib.Path)
-    parser.add_argument("--guide", type=pathlib.Path)
-    args = parser.parse_args()
+def in_namespaces(check: Callable[[pathlib.Path], None]) -> int:
+    """Runs this program again in namespaces of its own, and there calls `check` with a directory that has the browser scripts."""
     if folder := os.environ.get("JINDOU_ALONE"):
-        walk(pathlib.Path(folder), args.image, of_the_guide(args.guide.read_text()) if args.guide else of_ours())
+        check(pathlib.Path(folder))
         return 0
 
     folder = tempfile.mkdtemp(prefix="jindou-guide-")
@@ -241,6 +245,15 @@ def main() -> int:
         return status
     shutil.rmtree(folder)
     return 0
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("image", type=pathlib.Path)
+    parser.add_argument("--guide", type=pathlib.Path)
+    args = parser.parse_args()
+    files = of_the_guide(args.guide.read_text()) if args.guide else of_ours()
+    return in_namespaces(lambda folder: walk(folder, args.image, files))
 
 
 if __name__ == "__main__":

@@ -2,6 +2,7 @@
 //! the web UI. Skipped if nginx is missing and cannot be installed.
 
 mod browser;
+mod outsider;
 mod rolling_restart;
 
 use std::{
