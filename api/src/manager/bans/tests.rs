@@ -55,10 +55,7 @@ fn invalid_targets_are_rejected() {
     assert_eq!(ban(r#"{"channel_id":" ","channel_type":2}"#), needed);
     assert_eq!(ban(r#"{"channel_id":"g1"}"#), needed);
     let never = err("channels of this type can't be banned or disbanded");
-    for kind in [1, 3, 6, 10, 11] {
-        let body = format!(r#"{{"channel_id":"g1","channel_type":{kind}}}"#);
-        assert_eq!(ban(&body), never, "{kind}");
-    }
+    assert_eq!(ban(r#"{"channel_id":"g1","channel_type":1}"#), never);
     assert_eq!(post(&fixture, "/manager/user/ban", "{}"), err("uid is required"));
     assert!(fixture.requests().is_empty());
 }

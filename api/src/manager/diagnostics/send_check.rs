@@ -269,10 +269,11 @@ mod tests {
         assert_eq!(failed_checks(&banned)[0]["fix"]["path"], "/manager/channel/unban");
         let person = diagnosis(Code::Ban, ChannelInfo::default(), "channel_id=b&channel_type=1");
         assert_eq!(failed_checks(&person)[0]["fix"], Value::Null);
-        for target in ["channel_id=greg&channel_type=11", "channel_id=greg%7Cshop&channel_type=3"] {
-            let blocked = diagnosis(Code::InBlacklist, ChannelInfo::default(), target);
-            let personal = json!({"channel_id": "greg", "channel_type": 1, "uids": ["a"]});
-            assert_eq!(failed_checks(&blocked)[0]["fix"]["body"], personal);
+        for (kind, list_kind) in [(11, 1), (3, 3)] {
+            let target = format!("channel_id=greg&channel_type={kind}");
+            let blocked = diagnosis(Code::InBlacklist, ChannelInfo::default(), &target);
+            let list = json!({"channel_id": "greg", "channel_type": list_kind, "uids": ["a"]});
+            assert_eq!(failed_checks(&blocked)[0]["fix"]["body"], list);
         }
         let other = diagnosis(Code::RateLimit, ChannelInfo::default(), group);
         assert_eq!(failed_checks(&other)[0]["rule"], "other");
