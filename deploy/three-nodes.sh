@@ -2,6 +2,7 @@
 # Three nodes on this machine, for trying things out: each gets nine variables and its own ports.
 #   deploy/three-nodes.sh [DIRECTORY]     Ctrl-C stops all three; the directory is kept.
 # Node n: API 500n, TCP 510n, WebSocket 520n, manager 530n, other nodes 1111n.
+# Commands such as `jindou manager login` reach node 1; `--server 127.0.0.1:500n` selects another.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

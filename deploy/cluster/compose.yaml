@@ -22,7 +22,6 @@ x-environment: &environment
   WK_TRACE_PROMETHEUSAPIURL: http://prometheus:9090
   WK_CLUSTER_INITNODES: 1@node1 2@node2 3@node3
   # For the client API, uncomment these and add "15002:15002" to the gateway's ports. See nginx.conf for TLS.
-  # WK_TOKENAUTHON: "true"
   # WK_CLIENTAPI_ADDR: http://0.0.0.0:5002
   # WK_CLIENTAPI_DEVICEFLAGS: "1"
 
@@ -49,7 +48,8 @@ services:
     # The image substitutes ${GATEWAY} at startup.
     volumes: ["./nginx.conf:/etc/nginx/templates/nginx.conf.template:ro"]
     command: ["nginx", "-c", "/etc/nginx/conf.d/nginx.conf", "-g", "daemon off;"]
-    ports: ["15001:15001", "15100:15100", "15172:15172", "15200:15200", "15300:15300"]
+    # The API (15001) is for backends. For one on another machine, set API_IP to a private address of this one.
+    ports: ["${API_IP:-127.0.0.1}:15001:15001", "15100:15100", "15172:15172", "15200:15200", "15300:15300"]
 
   prometheus:
     image: prom/prometheus:v2.53.1

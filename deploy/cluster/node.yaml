@@ -24,9 +24,15 @@ services:
       WK_EXTERNAL_TCPADDR: 203.0.113.7:15100
       WK_TRACE_PROMETHEUSAPIURL: http://10.206.0.2:9090  # Prometheus's private address
       WK_CLUSTER_INITNODES: 1@10.206.0.10 2@10.206.0.12 3@10.206.0.5
-      # For the client API, uncomment these and add "5002:5002" to the ports.
-      # WK_TOKENAUTHON: "true"
+      # For the client API, uncomment these and add 10.206.0.10:5002:5002 to the ports.
       # WK_CLIENTAPI_ADDR: http://0.0.0.0:5002
       # WK_CLIENTAPI_DEVICEFLAGS: "1"
     volumes: ["./wukongim_data:/root/wukongim", "./backups:/backup"]
-    ports: ["5001:5001", "5100:5100", "5172:5172", "5200:5200", "5300:5300", "11110:11110"]
+    # Only the load balancer and the other nodes connect, so every port is published on this node's private address.
+    ports:
+      - 10.206.0.10:5001:5001
+      - 10.206.0.10:5100:5100
+      - 10.206.0.10:5172:5172
+      - 10.206.0.10:5200:5200
+      - 10.206.0.10:5300:5300
+      - 10.206.0.10:11110:11110

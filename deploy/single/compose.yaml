@@ -19,11 +19,11 @@ services:
       WK_EXTERNAL_IP: ${EXTERNAL_IP:-127.0.0.1}
       WK_TRACE_PROMETHEUSAPIURL: http://prometheus:9090
       # For the client API, uncomment these and add "5002:5002" to the ports. In production, use https:// or a TLS proxy.
-      # WK_TOKENAUTHON: "true"
       # WK_CLIENTAPI_ADDR: http://0.0.0.0:5002
       # WK_CLIENTAPI_DEVICEFLAGS: "1"
     volumes: ["./wukongim_data:/root/wukongim", "./backups:/backup"]
-    ports: ["5001:5001", "5100:5100", "5172:5172", "5200:5200", "5300:5300"]
+    # The API (5001) is for backends. For one on another machine, set API_IP to a private address of this one.
+    ports: ["${API_IP:-127.0.0.1}:5001:5001", "5100:5100", "5172:5172", "5200:5200", "5300:5300"]
     stop_grace_period: 15s
 
   prometheus:
