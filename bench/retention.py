@@ -54,6 +54,10 @@ def post(running: launch.Running, path: str, **fields: object) -> None:
     replay(running, [request(path, **fields)])
 
 
+def set_policy(running: launch.Running, **policy: object) -> None:
+    launch.administer(f"http://{running.start.nodes[0].settings['WK_HTTPADDR']}/cluster/retention", policy)
+
+
 def disk_mb(pid: int, number: int) -> list[float]:
     """Allocated space of a node's state, its Raft log and its other files, mainly the ballast."""
     root, sizes = f"/proc/{pid}/cwd/{number}/data/", [0.0, 0.0, 0.0]
@@ -66,7 +70,7 @@ def disk_mb(pid: int, number: int) -> list[float]:
 
 
 def measure_disk(running: launch.Running, options: argparse.Namespace) -> None:
-    post(running, "/cluster/retention", max_age=options.max_age)
+    set_policy(running, max_age=options.max_age)
     load = f"send -n 200 --offline --rate {options.rate} --arrivals batched --size {options.size} --warmup 0s --duration {options.seconds}s"
     message_mb = (options.size + CLIENT_MSG_NO_SIZE) / 1e6
     print(*display.head(["seconds", "sent, MB", "live, MB", "disk, MB", "state", "Raft log", "other"]), sep="\n")
@@ -103,7 +107,7 @@ def measure_pass(running: launch.Running, options: argparse.Namespace, **policy:
     quiet = [run_load(running, PROBE) for _ in range(QUIET_WINDOWS)]
     # The metadata group is not scanned.
     groups = metric(running, "slots_leading") - 1
-    post(running, "/cluster/retention", **policy)
+    set_policy(running, **policy)
     scans = metric(running, "retention_scans_total")
     while not metric(running, "retention_backlog") and metric(running, "retention_scans_total") == scans:
         time.sleep(0.1)

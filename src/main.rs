@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use clap::Parser;
 use jindou::{
     cli::{
-        Cli, Command, backup, banner, cluster, daemon, data, health, restore,
+        Cli, Command, backup, banner, cluster, daemon, data, health, manager, restore,
         service::{Service, name_user},
     },
     config, logging, node, time_zone,
@@ -63,6 +63,7 @@ fn run(cli: &Cli, sources: &config::Sources) -> anyhow::Result<()> {
     match &cli.command {
         Some(Command::Bench { args }) => jindou_bench::run(args.iter().cloned()),
         Some(Command::Cluster(args)) => cluster::run(args, sources, &mut std::io::stdout().lock()),
+        Some(Command::Manager(args)) => manager::run(args, sources, &mut std::io::stdout().lock()),
         Some(Command::Backup(args)) => backup::run(args, sources, &mut std::io::stdout().lock()),
         Some(Command::Restore(args)) => restore::run(args, sources, &mut std::io::stdout().lock()),
         Some(Command::Data(args)) => data::run(args, sources, &mut std::io::stdout().lock()),
@@ -150,7 +151,9 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
         "profile: closed generates a manager token on first start and prints it once to stdout: set managerToken, or start once without -d and --noStdout"
     );
     let is_terminal = !cli.no_stdout && std::io::stdout().is_terminal();
-    let welcome = (is_first && is_terminal).then(|| banner::addresses(&config));
+    let login =
+        config.listen.manager.as_ref().map(|_| manager::login_command(&config, &cli.sources()));
+    let welcome = (is_first && is_terminal).then(|| banner::welcome(&config, login.as_deref()));
     logging::start(&config.logging, !cli.no_stdout)?;
     for warning in &config.warnings {
         match warning.is_expected() {
@@ -181,6 +184,9 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
     }
     let serving = move || {
         serving();
+        if let Some(command) = login {
+            tracing::info!(target: logging::FOCUS, %command, "to open the manager as an administrator, run this command");
+        }
         if let Some(welcome) = welcome {
             logging::flush();
             // The terminal may be gone.

@@ -44,8 +44,8 @@ mod testing;
 
 pub use self::{
     auth::{
-        AuthAttempts, LoginSettings, ManagerUser, Permission, PreviousSecret, PreviousSecrets,
-        client_ip, crypto_provider::install_jwt_provider, secret::Secret,
+        AuthAttempts, LoginSettings, ManagerUser, OperatorCredential, Permission, PreviousSecret,
+        PreviousSecrets, client_ip, crypto_provider::install_jwt_provider, secret::Secret,
     },
     backend::{
         plugin::install::{PLUGIN_CHUNK_SIZE, PLUGIN_SIZE_MAX, PLUGIN_TOO_LARGE, is_plugin_name},

@@ -25,12 +25,13 @@ const ENDED_PREFIX: &str = "cluster/unpaused/";
 
 /// Besides health checks and metrics, the routes that are served while clients are paused. None
 /// returns users' content.
-const STATUS_ROUTES: [&str; 10] = [
+const STATUS_ROUTES: [&str; 11] = [
     "/cluster/info",
     "/cluster/nodes",
     "/cluster/unpause/{name}",
     "/manager/config",
     "/manager/erasures",
+    "/manager/link",
     "/manager/login",
     "/manager/logout",
     "/manager/overview",

@@ -44,6 +44,9 @@ pub(crate) struct RouteSpec {
     pub(crate) action: Option<AdminAction>,
     /// Requires no `managerToken`, so that container health checks work (docs/operate/health.md).
     pub(crate) is_health: bool,
+    /// `guest` may call it. Its responses must hold no uid, channel ID, client address, token or
+    /// message.
+    pub(crate) is_for_guests: bool,
     /// Successful responses have the `X-WK-Content-Epoch` header.
     pub(crate) has_content_epoch: bool,
     /// Errors have a `code`.
@@ -170,6 +173,7 @@ impl RouteSpec {
             body_size_max: usize::MAX,
             action: None,
             is_health: false,
+            is_for_guests: false,
             has_content_epoch: false,
             has_error_codes: false,
         }
@@ -279,6 +283,12 @@ impl RouteSpec {
     /// A health check.
     pub(crate) const fn for_health(mut self) -> Self {
         self.is_health = true;
+        self.for_guests()
+    }
+
+    /// Adds the route to the guest's allow list.
+    pub(crate) const fn for_guests(mut self) -> Self {
+        self.is_for_guests = true;
         self
     }
 

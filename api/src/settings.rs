@@ -11,7 +11,7 @@ use jindou_core::{
 };
 
 use crate::{
-    auth::{LoginSettings, secret::Secret},
+    auth::{LoginSettings, OperatorCredential, secret::Secret},
     backup::Backups,
     client::{ClientApiSettings, WordList},
     manager::{alarms::Alarms, config::ConfigReport},
@@ -102,8 +102,12 @@ pub struct ApiSettings {
     pub manager_token: String,
     /// The cluster generates the token: see [`crate::Node::manager_token`].
     pub generates_manager_token: bool,
-    /// `corsOrigins`: the allowed CORS origins, or `*` for all.
+    /// Accepted from local operators; `None` if a manager token is required.
+    pub operator: Option<OperatorCredential>,
+    /// `corsOrigins`: the allowed origins, `loopback` for those of loopback hosts, or `*` for all.
     pub origins: Vec<String>,
+    /// `external.apiUrl`, `cluster.apiUrl` and `httpAddr`, whose host names belong to this API.
+    pub own_urls: Vec<String>,
     pub metrics: MetricsAccess,
     /// `managerUID`.
     pub manager_uid: String,
@@ -188,7 +192,9 @@ impl Default for ApiSettings {
             node: NodeId(1001),
             manager_token: String::new(),
             generates_manager_token: false,
-            origins: vec!["*".to_owned()],
+            operator: None,
+            origins: vec!["loopback".to_owned()],
+            own_urls: Vec::new(),
             metrics: MetricsAccess { token: None, is_open: true },
             manager_uid: "____manager".to_owned(),
             manager_on: true,

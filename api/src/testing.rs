@@ -11,7 +11,6 @@
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, VecDeque},
-    net::SocketAddr,
     rc::Rc,
 };
 
@@ -30,9 +29,9 @@ use jindou_core::{
 
 use crate::{
     Api, ApiSettings, ClusterChange, ClusterStats, ClusterView, Health, HttpRequest, HttpResponse,
-    IoStats, LogPage, LogQuery, Node, Port, ProcessStats, PrometheusQuery, Recovery,
-    RecoveryOptions, ReplicaView, Secret, Series, Verification, Warning,
-    auth::testing::{admin, admin_token},
+    IoStats, LogPage, LogQuery, Node, OperatorCredential, Port, ProcessStats, PrometheusQuery,
+    Recovery, RecoveryOptions, ReplicaView, Secret, Series, Verification, Warning,
+    auth::testing::{admin, admin_token, operator},
     docs::testing::assert_documented,
     test_log,
 };
@@ -77,8 +76,6 @@ pub(crate) struct MockNode {
     /// The ID of an installed plugin, which responds with the requested path.
     pub(crate) plugin: Option<&'static str>,
     random: Cell<u128>,
-    /// Local requests come from another user's process.
-    pub(crate) has_local_proxy: Cell<bool>,
     /// The number of times handlers yielded.
     pub(crate) yields: Cell<usize>,
     audit_log: MockAuditLog,
@@ -138,10 +135,6 @@ impl Node for Rc<MockNode> {
     fn yield_now(&self) -> LocalBoxFuture<'_, ()> {
         self.yields.set(self.yields.get() + 1);
         async {}.boxed_local()
-    }
-
-    fn is_operator_process(&self, _: SocketAddr) -> LocalBoxFuture<'_, bool> {
-        async { !self.has_local_proxy.get() }.boxed_local()
     }
 
     fn layout(&self) -> SlotLayout {
@@ -346,7 +339,6 @@ impl Fixture {
             failures: Vec::new(),
             plugin: None,
             random: Cell::new(0xabc),
-            has_local_proxy: Cell::default(),
             yields: Cell::default(),
             audit_log: MockAuditLog::default(),
             script,
@@ -354,6 +346,7 @@ impl Fixture {
         };
         let mut settings = ApiSettings::default();
         settings.login.users.push(admin());
+        settings.operator = Some(operator());
         configure(&mut node, &mut settings);
         let node = Rc::new(node);
         test_log::start();
@@ -368,7 +361,7 @@ impl Fixture {
         response
     }
 
-    /// Calls the API port.
+    /// Calls the API port as a local operator.
     pub(crate) fn call(&self, method: &str, target: &str, body: &str) -> HttpResponse {
         self.call_with(method, target, body, HeaderMap::new())
     }
@@ -379,12 +372,13 @@ impl Fixture {
         method: &str,
         target: &str,
         body: &str,
-        headers: HeaderMap,
+        mut headers: HeaderMap,
     ) -> HttpResponse {
+        headers.insert(OperatorCredential::HEADER, operator().value().parse().unwrap());
         self.serve(Port::Api, request(method, target, body, headers))
     }
 
-    /// As [`Self::call`], from another machine.
+    /// As [`Self::call`], from another machine and without the credential.
     pub(crate) fn call_from_remote(&self, method: &str, target: &str, body: &str) -> HttpResponse {
         let mut request = request(method, target, body, HeaderMap::new());
         request.peer = ([10, 0, 0, 9], 4711).into();

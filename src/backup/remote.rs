@@ -9,9 +9,13 @@ use std::{
 use anyhow::Context as _;
 use bytes::Bytes;
 use http::Uri;
-use jindou_api::UNKNOWN_BACKUP_SESSION;
+use jindou_api::{OperatorCredential, UNKNOWN_BACKUP_SESSION};
 use jindou_backup::SourceError::{self, Rejected, Unavailable};
-use jindou_integrations::{http_client, trust_roots};
+use jindou_integrations::{
+    http_client,
+    operator::{self, LocalOperator},
+    trust_roots,
+};
 use serde_json::{Value, json};
 use ureq::Agent;
 
@@ -38,6 +42,7 @@ pub struct HttpTransport {
     servers: Vec<String>,
     current: AtomicUsize,
     token: Option<String>,
+    operator: LocalOperator,
     session: String,
     destination: String,
 }
@@ -57,6 +62,7 @@ impl RemoteSource {
             servers: vec![url.clone()],
             current: AtomicUsize::new(0),
             token: token.map(str::to_owned),
+            operator: LocalOperator::default(),
             session: secret.map(|byte| format!("{byte:02x}")).concat(),
             destination: destination.to_owned(),
         };
@@ -147,20 +153,22 @@ impl HttpTransport {
             let reason = http_client::redact_error(&error);
             Unavailable(format!("{} is unreachable: {reason}", redact_url(url)))
         };
-        let request = self.agent.post(format!("{url}{path}")).content_type("application/json");
-        let mut request = request.config().timeout_connect(Some(CONNECT_TIMEOUT)).build();
-        if let Some(token) = &self.token {
-            request = request.header("token", token);
-        }
-        let mut response = request.send(body.to_string()).map_err(unreachable)?;
+        let response = self.operator.send(url, |url, credential| {
+            let request = self.agent.post(format!("{url}{path}")).content_type("application/json");
+            let request = request.config().timeout_connect(Some(CONNECT_TIMEOUT)).build();
+            let request = match &self.token {
+                Some(token) => request.header("token", token),
+                None => request.header(OperatorCredential::HEADER, credential),
+            };
+            request.send(body.to_string())
+        });
+        let mut response = response.map_err(unreachable)?;
         let body = response.body_mut().with_config().limit(2 * CHUNK_SIZE_MAX as u64);
         let body = body.read_to_vec().map_err(unreachable)?;
         let reason = match response.status().as_u16() {
             200 => return Ok(body.into()),
             401 => "requires its manager token (managerToken): use --token or WK_MANAGERTOKEN",
-            403 => {
-                "has no managerToken, so it allows backups only from its own machine, by its own user or root: run the command there, or set a token"
-            }
+            403 => &format!("allows backups only by local operators: {}", operator::REMEDY),
             404 => "does not support backups: upgrade all nodes",
             status => {
                 let error: Value = serde_json::from_slice(&body).unwrap_or_default();

@@ -4,9 +4,17 @@ use std::fmt::Write as _;
 
 use crate::config::{Config, ListenAddr, Mode};
 
-/// Formats the URLs of the enabled web pages.
+/// Formats the banner. `login` is the command that prints an administrator link.
 #[must_use]
-pub fn addresses(config: &Config) -> String {
+pub fn welcome(config: &Config, login: Option<&str>) -> String {
+    let login = login.map(|command| {
+        format!("To see users and messages in the manager, open the link that this prints:\n  {command}\n")
+    });
+    addresses(config) + &login.unwrap_or_default()
+}
+
+/// Formats the URLs of the enabled web pages.
+fn addresses(config: &Config) -> String {
     let listen = &config.listen;
     let host = host_of(&config.route.api);
     let mut lines = "\nThe node is ready. Open\n".to_owned();

@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod daemon;
 pub mod data;
 pub mod health;
+pub mod manager;
 #[cfg(test)]
 mod reference;
 pub mod restore;
@@ -22,7 +23,10 @@ use clap::{
 use jindou_import::ImportArgs;
 
 use crate::{
-    cli::{backup::BackupArgs, cluster::ClusterArgs, data::DataArgs, restore::RestoreArgs},
+    cli::{
+        backup::BackupArgs, cluster::ClusterArgs, data::DataArgs, manager::ManagerArgs,
+        restore::RestoreArgs,
+    },
     config::Sources,
 };
 
@@ -105,6 +109,8 @@ pub enum Command {
     Health,
     /// Inspect and administer a running cluster
     Cluster(ClusterArgs),
+    /// Log in to the manager as an administrator
+    Manager(ManagerArgs),
     /// Create, list, verify and prune backups of a running cluster
     Backup(BackupArgs),
     /// Restore a backup into an empty data directory, as a new cluster

@@ -23,6 +23,7 @@ impl Cli {
     pub fn with_secrets(mut self) -> Result<Self, SecretError> {
         match &mut self.command {
             Some(Command::Cluster(args)) => fill(&mut args.token, MANAGER_TOKEN)?,
+            Some(Command::Manager(args)) => fill(&mut args.token, MANAGER_TOKEN)?,
             Some(Command::Backup(args)) => {
                 if let BackupCommand::Create(create) = &mut args.command {
                     fill(&mut create.token, MANAGER_TOKEN)?;

@@ -94,16 +94,16 @@ keys! {
         EXTERNAL_WS = text("external.wsAddr", "", "ws_addr of /route; empty: ws://{ip}:{port of wsAddr}");
         EXTERNAL_WSS = text("external.wssAddr", "", "wss_addr of /route; empty: wss://{ip}:{port of wssAddr} if that listener is enabled");
         EXTERNAL_MANAGER = text("external.managerAddr", "", "manager address shown by /varz; empty: {ip}:{port of manager.addr}");
-        EXTERNAL_API = text("external.apiUrl", "", "API URL given to the demo; empty: http://{ip}:{port of httpAddr}");
+        EXTERNAL_API = text("external.apiUrl", "", "URL at which backends call the HTTP API; without managerToken, GET requests may use its host name; empty: http://{ip}:{port of httpAddr}");
         INTRANET_TCP = text("intranet.tcpAddr", "", "tcp_addr of /route?intranet=1");
     }
     "Authentication" {
         TOKEN_AUTH_ON = flag("tokenAuthOn", CORE.token_auth, "authenticate CONNECT with the token stored by /user/token; false: anyone can log in as any user").security();
         MANAGER_UID = text("managerUID", &*CORE.manager_uid, "uid of the superuser, whose token is managerToken; without that token it cannot connect");
-        MANAGER_TOKEN = text("managerToken", "", "required in the token header of every API request except health checks; empty: no API authentication, or a generated token with profile: closed").secret().security();
+        MANAGER_TOKEN = text("managerToken", "", "required in the token header of every API request except health checks; empty: the API serves private addresses without a token, or requires a generated token with profile: closed").secret().security();
         PREVIOUS_MANAGER_TOKEN = text("previousManagerToken", "", "also accepted while managerToken is rotated").secret().security();
-        CORS_ORIGINS = list("corsOrigins", "*", "browser origins allowed to call the HTTP API, such as https://app.example.com; *: all").closed("").security();
-        TRUSTED_PROXIES = list("trustedProxies", "", "addresses or CIDR blocks of reverse proxies trusted to send a PROXY header, X-Forwarded-For or X-Real-IP; empty: loopback, link-local and private addresses, and 100.64.0.0/10").security();
+        CORS_ORIGINS = list("corsOrigins", "loopback", "browser origins allowed to call the HTTP API, such as https://app.example.com; loopback: pages on localhost; *: all").closed("").security();
+        TRUSTED_PROXIES = list("trustedProxies", "", "addresses or CIDR blocks of reverse proxies trusted to send a PROXY header, X-Forwarded-For or X-Real-IP, which may also call an HTTP API without managerToken; empty: loopback, link-local and private addresses, and 100.64.0.0/10").security();
         CLIENT_JWT_KEYS = text("clientJwt.keys", "", "PEM file, JWKS file or https JWKS URL for verifying JWTs that clients present instead of a stored token").security();
         CLIENT_JWT_ISSUER = text("clientJwt.issuer", "", "required iss claim; empty: any issuer").security();
         CLIENT_JWT_AUDIENCE = list("clientJwt.audience", "", "accepted values of the aud claim, as a list or separated by commas; empty: tokens with an audience are rejected").security();
@@ -144,7 +144,7 @@ keys! {
     "Manager and metrics" {
         MANAGER_ON = flag("manager.on", true, "serve the manager and /metrics").security();
         MANAGER_ADDR = text("manager.addr", "0.0.0.0:5300", "manager listener");
-        AUTH_USERS = list("auth.users", "guest:guest:[*:r]", "manager users, USER:PASSWORD:* or USER:PASSWORD:[RESOURCE:ACTIONS,…]").closed("").secret().security();
+        AUTH_USERS = list("auth.users", "guest:guest:[*:r]", "manager users, USER:PASSWORD:* or USER:PASSWORD:[RESOURCE:ACTIONS,…]; guest with the password guest sees only health, nodes, slots and charts").closed("").secret().security();
         JWT_SECRET = text("jwt.secret", "", "signing key for manager logins, identical on all nodes; empty: generated once and stored by the cluster").secret().security();
         PREVIOUS_JWT_SECRET = text("jwt.previousSecret", "", "also verifies manager logins while jwt.secret is rotated").secret().security();
         JWT_EXPIRE = time("jwt.expire", s(API.login.expire_s.widen()), s(60), s(3650 * DAY), "lifetime of a manager login").closed("12h").security();

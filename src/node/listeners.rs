@@ -65,10 +65,12 @@ impl Listeners {
         listeners.into_iter().flatten().map(Vec::len).sum()
     }
 
-    /// The ports of the backend API and the manager.
-    pub(super) fn api_ports(&self) -> Vec<u16> {
-        let sockets = self.http.iter().chain(&self.manager).filter_map(|sockets| sockets.first());
-        sockets.filter_map(|socket| Some(socket.local_addr().ok()?.port())).collect()
+    /// The first address of the backend API.
+    ///
+    /// # Errors
+    /// It is not bound.
+    pub(super) fn api_address(&self) -> io::Result<SocketAddr> {
+        self.http.iter().flatten().next().ok_or(io::ErrorKind::NotConnected)?.local_addr()
     }
 
     /// A shard's own sockets of a listener.

@@ -160,7 +160,12 @@ pub(super) fn api(config: &Config) -> ApiSettings {
             .as_ref()
             .map_or_else(String::new, Secret::reveal_text),
         generates_manager_token: admission.generates_manager_token,
+        operator: None,
         origins: admission.origins.clone(),
+        own_urls: [route.api.clone(), config.listen.http.to_string()]
+            .into_iter()
+            .chain(config.cluster.api_url.clone())
+            .collect(),
         metrics: MetricsAccess {
             token: config.metrics.token.clone(),
             is_open: config.metrics.is_open(&config.listen),

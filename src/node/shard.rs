@@ -39,8 +39,7 @@ use super::{
     health::NodeHealth,
     http_api::{
         HttpListener, NodeShared, Service, ShardNode, client_port::ClientPort,
-        large_requests::LargeRequests, load_testers::LoadTesters, local_auth::LocalAuth,
-        prometheus::Prometheus,
+        large_requests::LargeRequests, load_testers::LoadTesters, prometheus::Prometheus,
     },
     listeners::Listeners,
     pauses::PauseStore,
@@ -108,7 +107,6 @@ pub(super) struct ShardDeps {
     pub(super) jwt_verifier: Option<JwtService>,
     pub(super) prometheus: Prometheus,
     pub(super) testers: LoadTesters,
-    pub(super) local_auth: LocalAuth,
     /// The CPUs that the process may use.
     pub(super) cpus: Arc<[usize]>,
 }
@@ -389,7 +387,6 @@ fn serve(
         storage: parts.storage.clone(),
         prometheus: parts.prometheus.clone(),
         testers: parts.testers.clone(),
-        local_auth: parts.local_auth.clone(),
         plugins: parts.plugins.clone(),
     };
     let admin = ClusterAdmin::new(control.clone(), host.clone());

@@ -32,8 +32,7 @@ use super::{
     fd_budget::FdBudget,
     health::NodeHealth,
     http_api::{
-        client_port::ClientPort, load_testers::LoadTesters, local_auth::LocalAuth,
-        prometheus::Prometheus,
+        client_port::ClientPort, load_testers::LoadTesters, operator_file, prometheus::Prometheus,
     },
     integration_settings,
     listeners::Listeners,
@@ -71,7 +70,6 @@ pub(super) fn start(
     let trust_roots = trust_roots::tls(config.integrations.ca_file.as_deref())?;
     // Bind first, so that a port conflict fails before storage is opened.
     let listeners = Arc::new(Listeners::bind(&config.listen, shard_count)?);
-    let api_ports = listeners.api_ports();
     let watchdog = ShutdownWatchdog::start(config.limits.drain_time_max)?;
 
     let is_converting = conversion::begin(config)?;
@@ -103,6 +101,7 @@ pub(super) fn start(
         &running,
     )?;
     let storage = Arc::new(storage);
+    let operator = operator_file::renew(config, listeners.api_address()?)?;
     let fd_budget = fd_budget.with_partitions(storage.partition_count());
     fd_budget.log_capacity(config.limits.connection_max);
     let cluster = ClusterParts::new(cluster, &storage, &health, fd_budget.nodes())?;
@@ -147,7 +146,12 @@ pub(super) fn start(
     let parts = ShardDeps {
         cpus: cpus.clone().into(),
         settings: core,
-        api: ApiSettings { pauses: pauses.active.clone(), word_list: hooks.word_list(), ..api },
+        api: ApiSettings {
+            pauses: pauses.active.clone(),
+            word_list: hooks.word_list(),
+            operator,
+            ..api
+        },
         http: settings::http(config, fd_budget.http_reserve_count),
         storage: storage.clone(),
         removed_replica_time: config.retention.purge_time / 8,
@@ -184,7 +188,6 @@ pub(super) fn start(
         jwt_verifier,
         prometheus,
         testers,
-        local_auth: LocalAuth::start(api_ports)?,
     };
     let shards = jindou_net::start(
         &ShardsSettings {

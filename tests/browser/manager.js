@@ -1,11 +1,12 @@
 // Operators in front of the manager's pages of a cluster; see README.md here.
 'use strict';
 const assert = require('node:assert/strict');
+const { execFileSync } = require('node:child_process');
 const readline = require('node:readline');
 const monitoring = require('./monitoring');
 const { agree, come, logIn, run, say } = require('./operators');
 
-const { JINDOU_API: api, JINDOU_MANAGER: manager, JINDOU_DYING: dying } = process.env;
+const { JINDOU_API: api, JINDOU_MANAGER: manager, JINDOU_DYING: dying, JINDOU_BINARY: binary } = process.env;
 const MEMBERS = 20_000;
 /** How many of them one call adds: each answers in time on a busy machine. */
 const MEMBERS_AT_ONCE = 2_000;
@@ -259,6 +260,38 @@ async function drain(page) {
   say('held: an operator drains a node, and lets it lead again');
 }
 
+/** No page makes a request that guests are denied, and the restricted ones name the command. */
+async function guestIsLimited(page) {
+  const denied = [];
+  page.on('response', (response) => response.status() === 403 && denied.push(response.url()));
+  const open = ['/', '/cluster/nodes', '/cluster/slots', '/monitor/app', '/monitor/system', '/monitor/cluster'];
+  for (const address of PAGES) {
+    await page.goto(`${manager}/web${address}`);
+    await page.getByRole('heading', { level: 1 }).first().waitFor({ state: 'attached' });
+    if (address === '/' || !open.includes(address)) await page.getByText('jindou manager login').waitFor();
+    else await page.getByRole('row').or(page.getByRole('figure')).nth(1).waitFor();
+    assert.doesNotMatch(await page.locator('body').innerText(), /town|citizen|undefined|NaN/, address);
+    assert.equal(await page.getByRole('alert').count(), 0, address);
+  }
+  assert.deepEqual(denied, []);
+  say('held: a guest sees the cluster, and the command instead of any data');
+}
+
+/** The link comes from another node than the one that serves the page. */
+async function linkOpensMessages(page) {
+  const { data: nodes } = await (await fetch(`${api}/cluster/nodes`)).json();
+  const other = nodes.find(({ id }) => String(id) === dying).api_server_addr;
+  const { hash } = new URL(execFileSync(binary, ['manager', 'login', '--server', other], { encoding: 'utf8' }));
+  await page.goto(`${manager}/web/${hash}x`);
+  await page.getByRole('alert').getByText('The link is invalid or has expired.').waitFor();
+  await page.goto(`${manager}/web/${hash}`);
+  await page.getByRole('navigation').getByText('local-operator').waitFor();
+  assert.equal(page.url(), `${manager}/web/`);
+  await page.getByRole('link', { name: 'Messages', exact: true }).click();
+  await page.getByText('<img src=x onerror="document.title=1">').waitFor();
+  say('held: a link turns the guest into an administrator');
+}
+
 async function main(browser, people) {
   // A link to a view leads there through the log-in.
   const guest = await come(browser, people);
@@ -307,8 +340,9 @@ async function main(browser, people) {
   assert.ok((await members.getByRole('row').count()) < 100);
   say('held: a long list scrolls');
 
-  await guest.page.goto(`${manager}/web/data/channel?open=2/town`);
-  const ban = guest.page.getByRole('complementary').getByRole('button', { name: 'Ban …' });
+  const reader = await come(browser, people);
+  await logIn(reader.page, 'reader', '/data/channel?open=2/town');
+  const ban = reader.page.getByRole('complementary').getByRole('button', { name: 'Ban …' });
   await ban.getByText('requires permission channelChange:w').waitFor();
   assert.ok(await ban.isDisabled());
   await moderateChannel(page);
@@ -324,6 +358,8 @@ async function main(browser, people) {
   await page.goto(`${manager}/web/data/message?channel_id=town&channel_type=2`);
   await page.getByText('<img src=x onerror="document.title=1">').waitFor();
   say('held: what users write stays text');
+  await guestIsLimited(guest.page);
+  await linkOpensMessages(guest.page);
 
   // An answer about one user never stands under another's name, however long the next one takes.
   await page.goto(`${manager}/web/why?uid=eve&channel_id=town&channel_type=2`);
@@ -345,6 +381,7 @@ async function main(browser, people) {
   // Each page in Chinese, on a phone, in the dark: nothing breaks, and nothing is wider than the screen.
   const phone = await come(browser, people, { locale: 'zh-CN', colorScheme: 'dark', viewport: { width: 360, height: 740 } });
   await phone.page.goto(`${manager}/web/login`);
+  for (const name of ['username', 'password']) await phone.page.locator(`[name="${name}"]`).fill('reader');
   await phone.page.getByRole('button', { name: '登录' }).click();
   await phone.page.getByRole('button', { name: '菜单' }).click();
   await phone.page.getByRole('link', { name: '槽位' }).click();

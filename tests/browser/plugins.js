@@ -94,6 +94,7 @@ async function main(browser, people) {
 
   const phone = await come(browser, people, { locale: 'zh-CN', colorScheme: 'dark', viewport: { width: 360, height: 740 } });
   await phone.page.goto(`${manager}/web/login`);
+  for (const name of ['username', 'password']) await phone.page.locator(`[name="${name}"]`).fill('reader');
   await phone.page.getByRole('button', { name: '登录' }).click();
   await phone.page.getByRole('button', { name: '菜单' }).click();
   await phone.page.getByRole('link', { name: '插件', exact: true }).click();
@@ -106,7 +107,7 @@ async function main(browser, people) {
     await phone.page.getByRole('heading', { level: 1 }).waitFor();
     assert.equal(await phone.page.evaluate(() => document.documentElement.scrollWidth), 360, address);
   }
-  say('held: a guest on a phone looks, and cannot install');
+  say('held: a reader on a phone looks, and cannot install');
   for (const person of people) {
     assert.deepEqual(person.complaints, []);
     assert.deepEqual([...person.hosts], [new URL(manager).host]);

@@ -2,11 +2,10 @@
 
 use jindou_core::model::id::{RaftGroupId, person_channel};
 use jindou_testkit::{
-    TEST_TIMEOUT,
     api::Api,
     client::{Channel, Client, Login, LoginError, Transport},
     cluster::TestCluster,
-    eventually, http,
+    eventually,
     node::Node,
     shim,
 };
@@ -40,16 +39,7 @@ fn get(api: &Api, path: &str) -> Value {
 }
 
 pub fn get_manager(node: &Node, path: &str) -> Value {
-    let guest = json!({"username": "guest", "password": "guest"});
-    eventually(path, || {
-        let login = Api::new(node.manager()).try_post_json("/manager/login", &guest).ok()?;
-        let token = login["token"].as_str()?;
-        let head = format!(
-            "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nAuthorization: Bearer {token}\r\n\r\n"
-        );
-        let reply = http::exchange(TEST_TIMEOUT, &node.manager(), head.as_bytes()).ok()?;
-        (reply.status == 200).then(|| reply.json())
-    })
+    get(&node.manager_api(), path)
 }
 
 /// One channel in each Raft group.

@@ -204,7 +204,7 @@ impl RetryingClient {
                 Ok((404, _)) => return Ok(None),
                 Ok((status @ (401 | 403), _)) => {
                     let reason = format!(
-                        "{status}, missing or insufficient credentials; set WK_MANAGERTOKEN for the target, and JINDOU_IMPORT_FROM_TOKEN for the source"
+                        "{status}, missing or insufficient credentials; set WK_MANAGERTOKEN for the target, and JINDOU_IMPORT_FROM_TOKEN for the source. A Jindou node without a token accepts only root and its own user, at its local address"
                     );
                     return Err(Unavailable(describe(reason)));
                 }

@@ -6,9 +6,10 @@ use std::{
     time::Duration,
 };
 
+use jindou_api::OperatorCredential;
 use ureq::{Agent, http::Request, tls::TlsConfig};
 
-use crate::http_client;
+use crate::{http_client, operator::LocalOperator};
 
 /// Maximum response size in bytes.
 const RESPONSE_SIZE_MAX: u64 = 64 << 20;
@@ -22,11 +23,12 @@ pub struct ApiClient {
     base: String,
     token: Option<String>,
     login: Option<String>,
+    operator: LocalOperator,
 }
 
 impl ApiClient {
     /// Creates a client for `base`, whose scheme defaults to `http://`. `token` is sent in the
-    /// `token` header.
+    /// `token` header. Without one, the client is a [`LocalOperator`] where it can be.
     pub fn new(tls: TlsConfig, base: &str, token: Option<&str>) -> ApiClient {
         Self::pooled(tls, base, token, 0)
     }
@@ -45,6 +47,7 @@ impl ApiClient {
             base: base_url(base),
             token: token.map(str::to_owned),
             login: None,
+            operator: LocalOperator::default(),
         }
     }
 
@@ -71,20 +74,23 @@ impl ApiClient {
         path: &str,
         body: &str,
     ) -> Result<(u16, String), ureq::Error> {
-        let mut request = Request::builder()
-            .method(method)
-            .uri(format!("{}{path}", self.base))
-            .header("Content-Type", "application/json");
-        if let Some(token) = &self.token {
-            request = request.header("token", token);
-        }
-        if let Some(login) = &self.login {
-            request = request.header("Authorization", format!("Bearer {login}"));
-        }
-        let mut response = match body {
-            "" => self.agent.run(request.body(())?)?,
-            body => self.agent.run(request.body(body)?)?,
-        };
+        let mut response = self.operator.send(&self.base, |base, credential| {
+            let mut request = Request::builder()
+                .method(method)
+                .uri(format!("{base}{path}"))
+                .header("Content-Type", "application/json");
+            request = match &self.token {
+                Some(token) => request.header("token", token),
+                None => request.header(OperatorCredential::HEADER, credential),
+            };
+            if let Some(login) = &self.login {
+                request = request.header("Authorization", format!("Bearer {login}"));
+            }
+            match body {
+                "" => self.agent.run(request.body(())?),
+                body => self.agent.run(request.body(body)?),
+            }
+        })?;
         let status = response.status().as_u16();
         let mut text = Vec::new();
         let body = response.body_mut().with_config().limit(RESPONSE_SIZE_MAX);

@@ -9,6 +9,7 @@ pub mod file_stamp;
 pub mod hooks;
 pub mod http_client;
 pub mod jwt;
+pub mod operator;
 pub mod redact;
 pub mod shards;
 mod signing;

@@ -1,4 +1,4 @@
-//! Authenticates callers by manager token, login token or source address.
+//! Authenticates callers by manager token, login token or operator credential.
 
 use std::net::IpAddr;
 
@@ -6,8 +6,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
 use jindou_core::protocol::{cidr::CidrSet, forwarded::Forwarded};
 
 use super::{
-    caller::{Caller, Login},
-    jwt::{self, JwtError},
+    caller::{Caller, Login, Role},
+    jwt::{self, Claims, JwtError},
+    link::Purpose,
     rotation::PreviousSecret,
 };
 use crate::{
@@ -19,8 +20,8 @@ use crate::{
 /// The header that carries `managerToken`.
 pub(crate) const TOKEN: HeaderName = HeaderName::from_static("token");
 /// Forwarding headers set by reverse proxies.
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(crate) const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// An authentication failure on the manager port (docs/reference/manager-api.md#manager-port).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -115,7 +116,7 @@ impl ApiState {
         }
         match self.verify_login(request, query).await {
             Ok(login) => Caller::User(login),
-            Err(_) if self.is_local(request) => Caller::Local,
+            Err(_) if self.has_operator_credential(&request.headers) => Caller::Local,
             Err(_) => Caller::Anonymous,
         }
     }
@@ -139,22 +140,39 @@ impl ApiState {
         if token.is_empty() {
             return Err(AuthError::Missing);
         }
-        let key = self.login_key().await.map_err(|_| AuthError::NoKey)?;
-        let now_ms = self.node.now().unix_ms;
-        let verify = |key: &Secret| {
-            let claims = jwt::verify(token, key.reveal(), now_ms.div_euclid(1000))
-                .map_err(AuthError::Invalid)?;
-            let login = Login::new(token, &claims);
-            let is_active = self.is_same_password(&claims, key) && !self.has_logged_out(&login);
-            if is_active { Ok(login) } else { Err(AuthError::Revoked) }
-        };
-        let previous = &self.settings.login.previous.login_key;
-        match (verify(&key), &previous.value) {
-            (Err(AuthError::Invalid(JwtError::Signature)), Some(key)) => {
-                verify(key).inspect(|_| previous.record_use(now_ms))
+        let (claims, key) = self.verify_signature(token).await?;
+        let role = match self.role_of_user(&claims, &key) {
+            Some(role) => role,
+            // Boxed, because every request moves this future.
+            None if Box::pin(self.is_for_operator(Purpose::Session, &claims)).await => {
+                Role::Operator
             }
-            (result, _) => result,
+            None => return Err(AuthError::Revoked),
+        };
+        let login = Login::new(token, &claims, role);
+        if self.has_logged_out(&login) {
+            return Err(AuthError::Revoked);
         }
+        let previous = &self.settings.login.previous.login_key;
+        if previous.matches(key.reveal()) {
+            previous.record_use(self.node.now().unix_ms);
+        }
+        Ok(login)
+    }
+
+    /// The claims of an unexpired token, and the current or previous key that signed it.
+    pub(super) async fn verify_signature(
+        &self,
+        token: &str,
+    ) -> Result<(Claims, Secret), AuthError> {
+        let key = self.login_key().await.map_err(|_| AuthError::NoKey)?;
+        let now_s = self.node.now().unix_ms.div_euclid(1000);
+        let verify = |key: &Secret| Ok((jwt::verify(token, key.reveal(), now_s)?, key.clone()));
+        let verified = match (verify(&key), &self.settings.login.previous.login_key.value) {
+            (Err(JwtError::Signature), Some(previous)) => verify(previous),
+            (result, _) => result,
+        };
+        verified.map_err(AuthError::Invalid)
     }
 
     /// [`client_ip`], with a warning about a proxy whose users all count as one client.
@@ -169,14 +187,8 @@ impl ApiState {
         client_ip(request, trusted)
     }
 
-    /// Whether the request comes from a local process other than a browser or a reverse proxy that
-    /// sets forwarding headers. Always false if a manager token is set.
-    fn is_local(&self, request: &HttpRequest) -> bool {
-        const RELAY_HEADERS: [&str; 4] = ["origin", "forwarded", "x-forwarded-for", "x-real-ip"];
-
-        !self.requires_manager_token()
-            && request.peer.ip().to_canonical().is_loopback()
-            && !RELAY_HEADERS.iter().any(|name| request.headers.contains_key(*name))
+    fn has_operator_credential(&self, headers: &HeaderMap) -> bool {
+        self.settings.operator.as_ref().is_some_and(|operator| operator.is_in(headers))
     }
 }
 

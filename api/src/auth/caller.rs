@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use jindou_core::entry::LOGOUT_PREFIX;
 use sha2::{Digest as _, Sha256};
 
-use super::{jwt::Claims, users::ManagerUser};
+use super::{VIEW, jwt::Claims, users::ManagerUser};
 
 /// The identity of a request's sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,14 +16,18 @@ pub(crate) enum Caller {
     Plugin,
     /// Presented a valid login token.
     User(Login),
-    /// A loopback client while no manager token is set. Has all permissions if it is an operator's
-    /// process ([`crate::Node::is_operator_process`]).
+    /// Presented the [`super::OperatorCredential`].
     Local,
     /// Not authenticated.
     Anonymous,
 }
 
 impl Caller {
+    /// Whether the caller is limited to the routes that are marked for guests.
+    pub(crate) fn is_guest(&self) -> bool {
+        matches!(self, Self::User(Login { role: Role::Guest, .. }))
+    }
+
     /// Whether the caller may write `resource`. `is_open` also allows anonymous callers, as in v2.
     pub(super) fn may_write(&self, users: &[ManagerUser], resource: &str, is_open: bool) -> bool {
         match self {
@@ -42,10 +46,22 @@ impl Caller {
     }
 }
 
+/// The source of a session's permissions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// Its user's entries in `auth.users`.
+    User,
+    /// The published name and password, which at most view the cluster's state.
+    Guest,
+    /// A link of `jindou manager login`, which grants all permissions.
+    Operator,
+}
+
 /// A login session, identified by its token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Login {
     pub(crate) name: String,
+    role: Role,
     /// A digest of the token.
     pub(super) token: String,
     pub(super) issued_s: i64,
@@ -63,14 +79,20 @@ fn digest(text: &str) -> String {
 }
 
 impl Login {
-    pub(super) fn new(token: &str, claims: &Claims) -> Self {
+    pub(super) fn new(token: &str, claims: &Claims, role: Role) -> Self {
         let name = claims.username.clone();
-        Self { name, token: digest(token), issued_s: claims.iat, expires_s: claims.exp }
+        Self { name, role, token: digest(token), issued_s: claims.iat, expires_s: claims.exp }
     }
 
     /// Whether the user has this permission.
     pub(super) fn may(&self, users: &[ManagerUser], resource: &str, action: char) -> bool {
-        users.iter().any(|user| user.name == self.name && user.may(resource, action))
+        let is_granted =
+            users.iter().any(|user| user.name == self.name && user.may(resource, action));
+        match self.role {
+            Role::User => is_granted,
+            Role::Guest => is_granted && (resource, action) == (VIEW, 'r'),
+            Role::Operator => true,
+        }
     }
 
     /// The prefix of the user's logout keys.

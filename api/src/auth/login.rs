@@ -6,7 +6,9 @@ use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
 use super::{
+    AuthError, VIEW,
     jwt::{self, Claims},
+    link::{self, Purpose},
     rate_limit::RateLimited,
     users::ManagerUser,
 };
@@ -23,13 +25,15 @@ use crate::{
 
 body! {
     /// POST /manager/login.
-    LoginBody { username: String, password: String, }
+    LoginBody { username: String, password: String, link: String, }
 }
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "ManagerLogin")]
 pub(crate) struct LoginJson {
     exp: i64,
+    /// The session can read only the routes that are marked `x-guest`.
+    guest: bool,
     permissions: String,
     token: String,
     username: String,
@@ -39,6 +43,9 @@ pub(crate) struct LoginJson {
 /// exists nor how much of the password matched.
 pub(crate) async fn login(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: LoginBody = req.parse_body()?;
+    if !body.link.is_empty() {
+        return log_in_with_link(api, req, &body.link).await;
+    }
     if body.password.is_empty() {
         return Err(ApiError::Static("密码不能为空"));
     }
@@ -57,15 +64,31 @@ pub(crate) async fn login(api: &ApiState, req: &ApiRequest) -> ApiResult {
         return Err(ApiError::Static("用户名或密码错误"));
     };
     let key = api.login_key().await.map_err(|_| ApiError::Static("没有配置jwt.secret"))?;
-    let now_s = now_ms.div_euclid(1000);
-    let exp = now_s.saturating_add(settings.expire_s);
-    let (iss, username) = (settings.issuer.clone(), user.name.clone());
-    let pwd = jwt::password_fingerprint(key.reveal(), &username, user.password.reveal());
+    let pwd = jwt::password_fingerprint(key.reveal(), &user.name, user.password.reveal());
     let pwd = pwd.ok_or(ApiError::Internal)?;
-    let jti = format!("{:032x}", api.node.random());
-    let claims = Claims { iss, exp, iat: now_s, username: username.clone(), pwd, jti };
-    let token = jwt::sign(&claims, key.reveal()).ok_or(ApiError::Internal)?;
-    Ok(json_response(&LoginJson { exp, permissions: user.format_permissions(), token, username }))
+    let (token, exp) = api.sign_login(&key, &user.name, pwd, settings.expire_s)?;
+    let guest = user.is_guest();
+    let permissions = if guest { format!("{VIEW}:r") } else { user.format_permissions() };
+    Ok(json_response(&LoginJson { exp, guest, permissions, token, username: user.name.clone() }))
+}
+
+/// Not rate-limited: a link cannot be guessed, and strangers behind the same proxy must not lock the
+/// operator out.
+async fn log_in_with_link(api: &ApiState, req: &ApiRequest, link: &str) -> ApiResult {
+    let is_valid = match api.verify_signature(link).await {
+        Ok((claims, _)) => api.is_for_operator(Purpose::Link, &claims).await,
+        Err(error @ AuthError::NoKey) => return Err(ApiError::Other(error.to_string())),
+        Err(_) => false,
+    };
+    if !is_valid {
+        api.settings.login.attempts.record_invalid_token();
+        let text = "the link is invalid or has expired: run `jindou manager login` again";
+        return Err(ApiError::Static(text));
+    }
+    let (token, exp) = api.sign_for_operator(Purpose::Session, api.settings.login.expire_s).await?;
+    tracing::info!(client = %req.client, "administrator logged in with a link");
+    let (permissions, username) = ("*:*".to_owned(), link::USERNAME.to_owned());
+    Ok(json_response(&LoginJson { exp, guest: false, permissions, token, username }))
 }
 
 /// Finds the user with these credentials. Compares digests for every user, so timing depends only
@@ -99,6 +122,26 @@ fn too_many(RateLimited { wait_s }: RateLimited) -> HttpResponse {
 }
 
 impl ApiState {
+    /// Returns a login token and its expiry time.
+    pub(super) fn sign_login(
+        &self,
+        key: &Secret,
+        username: &str,
+        pwd: String,
+        lifetime_s: i64,
+    ) -> Result<(String, i64), ApiError> {
+        let iat = self.node.now().unix_ms.div_euclid(1000);
+        let claims = Claims {
+            iss: self.settings.login.issuer.clone(),
+            exp: iat.saturating_add(lifetime_s),
+            iat,
+            username: username.to_owned(),
+            pwd,
+            jti: format!("{:032x}", self.node.random()),
+        };
+        Ok((jwt::sign(&claims, key.reveal()).ok_or(ApiError::Internal)?, claims.exp))
+    }
+
     /// The signing key for login tokens: the configured one, or else the cluster's.
     pub(crate) async fn login_key(&self) -> Result<Secret, String> {
         match &self.settings.login.key {

@@ -9,8 +9,9 @@ use bytes::Bytes;
 use jindou_core::request::Failure;
 
 use super::{
-    caller::{Caller, Login},
+    caller::{Caller, Login, Role},
     jwt::{self, Claims},
+    users::ManagerUser,
 };
 use crate::{
     auth::secret::{Secret, same},
@@ -41,18 +42,21 @@ impl<'a> Revocation<'a> {
 }
 
 impl ApiState {
-    /// Whether the user exists and still has the password used at login. Tokens without a
+    /// The role of a user that exists and still has the password used at login. Tokens without a
     /// fingerprint come from external signers with `jwt.secret`.
-    pub(super) fn is_same_password(&self, claims: &Claims, key: &Secret) -> bool {
+    pub(super) fn role_of_user(&self, claims: &Claims, key: &Secret) -> Option<Role> {
         let login = &self.settings.login;
         // A user is listed twice while their password is rotated.
-        login.users.iter().filter(|user| user.name == claims.username).any(|user| {
+        let named = login.users.iter().filter(|user| user.name == claims.username);
+        let matching = named.filter(|user| {
             if claims.pwd.is_empty() {
                 return login.key.is_some();
             }
             jwt::password_fingerprint(key.reveal(), &user.name, user.password.reveal())
                 .is_some_and(|fingerprint| same(fingerprint.as_bytes(), claims.pwd.as_bytes()))
-        })
+        });
+        let is_guest = matching.map(ManagerUser::is_guest).max()?;
+        Some(if is_guest { Role::Guest } else { Role::User })
     }
 
     /// Whether the user has logged out, according to this node's copy of the metadata.

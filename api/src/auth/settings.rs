@@ -32,7 +32,7 @@ pub struct LoginSettings {
 }
 
 impl Default for LoginSettings {
-    /// A single read-only user, `guest`.
+    /// A single user, `guest`.
     fn default() -> Self {
         let reads = Permission { resource: "*".to_owned(), actions: "r".to_owned() };
         Self {

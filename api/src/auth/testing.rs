@@ -1,8 +1,8 @@
-//! A manager user for tests.
+//! Credentials for tests.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use super::{
-    ManagerUser, Permission,
+    ManagerUser, OperatorCredential, Permission,
     jwt::{Claims, password_fingerprint, sign},
 };
 use crate::auth::secret::Secret;
@@ -19,4 +19,9 @@ pub(crate) fn admin_token() -> String {
     let pwd = password_fingerprint(key.reveal(), &user.name, user.password.reveal()).unwrap();
     let (iss, username, jti) = (String::new(), user.name, String::new());
     sign(&Claims { iss, exp: i64::MAX, iat: 0, username, pwd, jti }, key.reveal()).unwrap()
+}
+
+/// The credential of a node that listens on a public address.
+pub(crate) fn operator() -> OperatorCredential {
+    OperatorCredential::new(([192, 0, 2, 1], 5001).into(), [7; 32], "/data".as_ref())
 }

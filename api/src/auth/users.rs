@@ -21,6 +21,11 @@ pub struct Permission {
 }
 
 impl ManagerUser {
+    /// Whether the name and password are the published ones.
+    pub(super) fn is_guest(&self) -> bool {
+        self.name == "guest" && self.password.matches("guest")
+    }
+
     /// Whether the user may do `action` (`'r'`, `'w'`) on `resource`.
     pub fn may(&self, resource: &str, action: char) -> bool {
         self.permissions.iter().any(|permission| {

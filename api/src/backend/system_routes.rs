@@ -26,7 +26,7 @@ routes! { |api, req|
     get(Both, "/varz", "Counters, addresses and version; with show=conn connections, too")
         .with("show=conn&conn_limit=20&node_id=0")
         .returns::<varz::VarzJson<'_>>("getNodeStats") => varz::varz(api, req).await,
-    get(Both, "/varz/setting", "Enabled features")
+    get(Both, "/varz/setting", "Enabled features").for_guests()
         .returns::<varz::SettingJson>("getNodeFeatures") => varz::setting(api),
     get(Both, "/connz", "The connections of a node")
         .with("node_id=0&uid=u1&offset=0&limit=20&sort=idleDesc")

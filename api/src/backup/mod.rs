@@ -1,7 +1,7 @@
 //! The routes through which `jindou backup create` reads a cluster, and the backup status
 //! (docs/reference/manager-api.md#backups).
 //!
-//! A backup has thousands of reads. Only the start of its session is fully authorized and audited;
+//! A backup has thousands of reads. Only the start of its session is audited;
 //! reads present the session's secret.
 
 mod sessions;
@@ -18,10 +18,7 @@ use jindou_core::{
 pub(crate) use self::status::BackupView;
 pub use self::status::{BackupIntegrity, BackupSchedule, BackupStatus, BackupSummary, Backups};
 use crate::{
-    auth::{
-        Access::{Write, WriteOrAnonymous},
-        BACKUP, Caller,
-    },
+    auth::{Access::Write, BACKUP},
     json::body,
     protocol::{
         response::{ApiError, ApiResult, Status, json_response, ok, write_result},
@@ -44,8 +41,7 @@ routes! { |api, req|
         .with_body::<BeginBody>(r#"{"session":"REPLACE-WITH-32-RANDOM-CHARACTERS","destination":"/backup"}"#)
         .body_limit(BODY_SIZE_MAX)
         .returns::<Status>("beginBackup") => begin(api, req),
-    // `Write` would search the kernel's socket tables for every page that a local caller reads.
-    post_both(WriteOrAnonymous(BACKUP), "/backup/read", "Read a page within a backup session")
+    post_both(Write(BACKUP), "/backup/read", "Read a page within a backup session")
         .with_body::<ReadBody>(r#"{"session":"REPLACE-WITH-32-RANDOM-CHARACTERS","request":""}"#)
         .body_limit(BODY_SIZE_MAX)
         .returns_media("readBackupPage", "application/octet-stream") => read(api, req).await,
@@ -91,9 +87,6 @@ fn begin(api: &ApiState, req: &ApiRequest) -> ApiResult {
 }
 
 async fn read(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    if req.caller == Caller::Anonymous {
-        return Err(ApiError::Forbidden);
-    }
     let ReadBody { session, request } = req.parse_body()?;
     if !api.settings.backups.sessions.renew(&session, &req.caller, api.node.now().mono_ms) {
         return Err(ApiError::Static(UNKNOWN_BACKUP_SESSION));

@@ -37,9 +37,6 @@ fn open_api_port_serves_only_local_operators() {
     let fixture = Fixture::succeeding();
     assert_eq!(fixture.post("/backup/begin", BODY), success());
     assert_eq!(PATHS.map(|path| fixture.call_from_remote("POST", path, BODY).status), [403; 3]);
-    let proxied = Fixture::succeeding();
-    proxied.node.has_local_proxy.set(true);
-    assert_eq!(PATHS.map(|path| proxied.post(path, BODY).0), [403, 400, 403]);
 }
 
 #[test]

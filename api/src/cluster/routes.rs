@@ -24,27 +24,27 @@ const STOP: Access = Write("clusterchannelStop");
 const FROM_TO: &str = r#"{"migrate_from":1001,"migrate_to":1002}"#;
 
 routes! { |api, req|
-    get(Both, "/cluster/info", "Cluster topology")
+    get(Both, "/cluster/info", "Cluster topology").for_guests()
         .returns::<nodes::InfoJson<'_>>("getClusterInfo") => nodes::info(api).await,
-    get(Both, "/cluster/nodes", "All nodes, with uptime and version")
+    get(Both, "/cluster/nodes", "All nodes, with uptime and version").for_guests()
         .returns::<nodes::Total<nodes::NodeJson<'_>>>("listNodes") => nodes::nodes(api).await,
-    get(Both, "/cluster/simpleNodes", "All nodes")
+    get(Both, "/cluster/simpleNodes", "All nodes").for_guests()
         .returns::<nodes::Total<nodes::NodeJson<'_>>>("listSimpleNodes")
         => nodes::simple_nodes(api).await,
-    get(Both, "/cluster/node", "This node")
+    get(Both, "/cluster/node", "This node").for_guests()
         .returns::<nodes::NodeJson<'_>>("getLocalNode") => nodes::node(api).await,
-    get(Both, "/cluster/allslot", "All slots")
+    get(Both, "/cluster/allslot", "All slots").for_guests()
         .returns::<slots::AllSlotsJson>("listSlots") => slots::all_slots(api).await,
-    get(Both, "/cluster/slots", "Slots by ID")
+    get(Both, "/cluster/slots", "Slots by ID").for_guests()
         .with("ids=1")
         .returns::<Vec<slots::SlotJson>>("getSlots") => slots::slots(api, req).await,
-    get(Both, "/cluster/slots/{id}/config", "A slot's leader and replicas")
+    get(Both, "/cluster/slots/{id}/config", "A slot's leader and replicas").for_guests()
         .with("id=1")
         .returns::<slots::ConfigJson>("getSlotReplication") => slots::config(api, req).await,
-    get(Both, "/cluster/slots/{id}/replicas", "The replicas of a slot")
+    get(Both, "/cluster/slots/{id}/replicas", "The replicas of a slot").for_guests()
         .with("id=1")
         .returns::<Vec<slots::ReplicaJson>>("listSlotReplicas") => slots::replicas(api, req).await,
-    get(Both, "/cluster/slots/{id}/localReplica", "This node's replica")
+    get(Both, "/cluster/slots/{id}/localReplica", "This node's replica").for_guests()
         .with("id=1")
         .returns::<slots::LocalReplicaJson>("getLocalSlotReplica")
         => slots::local_replica(api, req).await,

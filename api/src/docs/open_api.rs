@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     auth::Access,
-    json::Field,
+    json::{Field, is_zero},
     protocol::response::ErrorBody,
     route_spec::{Ports, RouteGroup, RouteSpec, Success, Verb},
 };
@@ -35,6 +35,8 @@ struct Operation {
     #[serde(rename = "requestBody", skip_serializing_if = "Option::is_none")]
     body: Option<Value>,
     security: Vec<Value>,
+    #[serde(rename = "x-guest", skip_serializing_if = "is_zero")]
+    is_for_guests: bool,
     responses: BTreeMap<&'static str, Value>,
 }
 
@@ -159,7 +161,7 @@ fn operation(
     if !is_public(row) {
         responses.insert("401", error("Unknown"));
     }
-    if row.access != Access::Unrestricted {
+    if !is_public(row) {
         responses.insert("403", error("NoRight"));
     }
     let manager_port = json!({
@@ -179,6 +181,7 @@ fn operation(
         parameters: parameters(row),
         body: body(row, schemas),
         security: security(row, token_set),
+        is_for_guests: row.is_for_guests,
         responses,
     }
 }

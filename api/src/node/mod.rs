@@ -4,8 +4,6 @@ pub(crate) mod health;
 pub(crate) mod plugin;
 pub(crate) mod stats;
 
-use std::net::SocketAddr;
-
 use bytes::Bytes;
 use futures::{FutureExt as _, future::LocalBoxFuture};
 use jindou_core::{
@@ -178,9 +176,5 @@ pub trait Node {
         _req: PluginHttpRequest,
     ) -> LocalBoxFuture<'_, PluginHttpResult> {
         async { Err(PluginHttpError::Unknown) }.boxed_local()
-    }
-    /// Whether a loopback peer is an operator's process rather than, for example, a reverse proxy.
-    fn is_operator_process(&self, _peer: SocketAddr) -> LocalBoxFuture<'_, bool> {
-        async { false }.boxed_local()
     }
 }

@@ -69,7 +69,7 @@ mod tests {
 
     fn decompressed(response: &HttpResponse) -> String {
         assert_eq!(response.headers.get(CONTENT_ENCODING).unwrap(), "gzip");
-        assert_eq!(response.headers.get(VARY).unwrap(), "Accept-Encoding");
+        assert_eq!(Vec::from_iter(response.headers.get_all(VARY)), ["Origin", "Accept-Encoding"]);
         io::read_to_string(GzDecoder::new(&*response.body)).unwrap()
     }
 

@@ -17,7 +17,7 @@ pub(crate) const RESPONSE_SIZE_MAX: usize = 64 << 20;
 pub(crate) type ApiResult = Result<HttpResponse, ApiError>;
 
 /// Carries the specific cause when v2's message is generic.
-const CAUSE: HeaderName = HeaderName::from_static("x-cause");
+pub(crate) const CAUSE: HeaderName = HeaderName::from_static("x-cause");
 
 /// Carries [`crate::Node::content_epoch`].
 pub(crate) const CONTENT_EPOCH: HeaderName = HeaderName::from_static("x-wk-content-epoch");

@@ -9,7 +9,7 @@ use http::{
     },
 };
 
-use super::Api;
+use super::{Api, perimeter::is_loopback_origin};
 use crate::protocol::response::CONTENT_EPOCH;
 
 /// Response headers for allowed origins.
@@ -31,10 +31,20 @@ const CORS_HEADERS: [(HeaderName, HeaderValue); 4] = [
 ];
 const EXPOSED_WITH_EPOCH: HeaderValue = HeaderValue::from_static("X-Cause, X-WK-Content-Epoch");
 const ANY_ORIGIN: &str = "*";
+const LOOPBACK_ORIGINS: &str = "loopback";
 
 impl Api {
     fn allows_any_origin(&self) -> bool {
         self.state.settings.origins.iter().any(|allowed| allowed == ANY_ORIGIN)
+    }
+
+    /// Whether `corsOrigins` covers the origin. Only `*` covers `null`.
+    pub(super) fn allows_origin(&self, origin: &str) -> bool {
+        self.state.settings.origins.iter().any(|allowed| match allowed.as_str() {
+            ANY_ORIGIN => true,
+            LOOPBACK_ORIGINS => is_loopback_origin(origin),
+            allowed => allowed.eq_ignore_ascii_case(origin),
+        })
     }
 
     /// The request's origin, if it is allowed.
@@ -43,8 +53,7 @@ impl Api {
             return Some(HeaderValue::from_static(ANY_ORIGIN));
         }
         let provided = headers.get(ORIGIN)?;
-        let is_it = |allowed: &String| provided.as_bytes().eq_ignore_ascii_case(allowed.as_bytes());
-        self.state.settings.origins.iter().any(is_it).then(|| provided.clone())
+        self.allows_origin(provided.to_str().ok()?).then(|| provided.clone())
     }
 
     /// Adds the CORS response headers for `origin`.

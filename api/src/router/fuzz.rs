@@ -2,8 +2,9 @@
 
 use jindou_core::{model::id::ChannelId, protocol::go_json::decode_base64};
 
-use super::table::all_routes;
+use super::{perimeter, table::all_routes};
 use crate::{
+    auth::OperatorCredential,
     backend::{change::cursor::Cursor, conversation, stream, sync},
     json::to_json,
     search,
@@ -17,6 +18,8 @@ pub fn fuzz_body(bytes: &[u8]) {
     }
     stream::fuzz_payload(bytes);
     search::fuzz(bytes);
+    perimeter::fuzz(bytes);
+    let _ = OperatorCredential::parse(&String::from_utf8_lossy(bytes), "".as_ref());
     let _ = decode_base64(bytes);
     let _ = to_json(&String::from_utf8_lossy(bytes));
     let _ = Cursor::decode(&String::from_utf8_lossy(bytes), "u", &ChannelId::new("g", 2));

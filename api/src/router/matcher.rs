@@ -20,6 +20,13 @@ pub(crate) enum RouteMatch {
     NotFound,
 }
 
+impl RouteMatch {
+    /// Whether the request is a health check.
+    pub(crate) fn is_health(&self) -> bool {
+        matches!(self, Self::Route(route, _) if route.is_health)
+    }
+}
+
 /// The paths of one method.
 type Table = Router<&'static RouteSpec>;
 

@@ -14,7 +14,7 @@ use self::{
     permissions::Permissions,
 };
 use crate::{
-    auth::{Access, AuthError, Caller, TOKEN, VIEW},
+    auth::{Access, AuthError, Caller, OperatorCredential, TOKEN, VIEW},
     backend::plugin::install,
     client::response::ClientRejection,
     demo,
@@ -35,10 +35,12 @@ use crate::{
 
 mod client;
 mod cors;
+mod denial;
 pub(crate) mod fuzz;
 mod internal;
 mod matcher;
 mod peer_query;
+mod perimeter;
 mod permissions;
 mod safeguards;
 pub(crate) mod table;
@@ -205,6 +207,10 @@ impl Api {
         (path, is_dry_run): (&str, bool),
         client: IpAddr,
     ) -> Result<AuthorizedRequest, HttpResponse> {
+        if port == Port::Api && !self.state.requires_manager_token() && !found.is_health() {
+            self.check_perimeter(head, path)
+                .map_err(|violation| self.deny_outsider(path, &violation))?;
+        }
         if head.method == Method::OPTIONS {
             return Err(HttpResponse::empty(StatusCode::NO_CONTENT));
         }
@@ -246,23 +252,24 @@ impl Api {
                 (caller, is_allowed)
             }
             Port::Api => {
-                let mut caller = self.state.caller(head, &query).await;
-                // A local reverse proxy that sets no forwarding headers also looks local.
-                if caller == Caller::Local
-                    && self.permissions.requires_operator(&head.method, path)
-                    && !self.state.node.is_operator_process(head.peer).await
-                {
-                    caller = Caller::Anonymous;
-                }
-                let is_allowed = self.permissions.allow(&caller, users, &head.method, path);
+                let caller = self.state.caller(head, &query).await;
+                let is_allowed = matches!(found, RouteMatch::NotFound)
+                    || self.permissions.allow(&caller, users, &head.method, path);
                 (caller, is_allowed)
             }
         };
+        if caller.is_guest() && matches!(found, RouteMatch::Route(route, _) if !route.is_for_guests)
+        {
+            return Err(self.deny_guest(path, client));
+        }
         // Read permission is enough for a dry run.
         if !(is_allowed || dry_run.is_some() && caller.may_read(users, VIEW)) {
-            self.state.settings.login.attempts.record_denied();
-            self.state.log_rejection(path, &client.to_string(), "permission denied");
-            return Err(ApiError::Forbidden.into_response());
+            return Err(match caller {
+                Caller::Anonymous | Caller::Local => {
+                    self.deny_tokenless(head, &found, path, client)
+                }
+                Caller::Manager | Caller::Plugin | Caller::User(_) => self.deny_user(path, client),
+            });
         }
         match found {
             RouteMatch::NotFound => Err(HttpResponse::not_found()),
@@ -278,7 +285,9 @@ impl Api {
                 let origin = self.allowed_origin(&head.headers);
                 let count_max = self.state.settings.uids_per_request_max;
                 let is_for_plugin = is_under(path, PLUGINS);
-                let headers = if is_for_plugin { head.headers.clone() } else { HeaderMap::new() };
+                let mut headers =
+                    if is_for_plugin { head.headers.clone() } else { HeaderMap::new() };
+                headers.remove(OperatorCredential::HEADER);
                 let (method, body) = (head.method.clone(), Bytes::new());
                 let req = ApiRequest {
                     method,
@@ -408,7 +417,7 @@ impl Api {
     /// container's check works (docs/operate/health.md).
     fn passes_token_check(&self, headers: &HeaderMap, found: &RouteMatch) -> bool {
         !self.state.requires_manager_token()
-            || matches!(found, RouteMatch::Route(route, _) if route.is_health)
+            || found.is_health()
             || self.state.has_manager_token(headers)
     }
 }

@@ -48,11 +48,6 @@ impl Permissions {
         matches!(access, Access::Read(_)) || access.is_met(caller, users)
     }
 
-    /// Whether the route's requirement is [`Access::Write`], which excludes anonymous callers.
-    pub(crate) fn requires_operator(&self, method: &Method, path: &str) -> bool {
-        matches!(self.required_access(method, path, Access::Unrestricted), Access::Write(_))
-    }
-
     /// Like [`Self::allow`], for the manager port. Unlisted paths require write permission on all
     /// resources.
     pub(crate) fn allow_manager(

@@ -42,7 +42,7 @@ fn unknown_paths_and_methods_are_404() {
         let response = fixture.call(method, path, "{}");
         assert_eq!(status_and_body(&response), nothing, "{method} {path}");
         assert_eq!(response.headers.get("content-type").unwrap(), "text/plain");
-        assert_eq!(response.headers.get("access-control-allow-origin").unwrap(), "*");
+        assert_eq!(response.headers.get("vary").unwrap(), "Origin");
     }
     assert_eq!(fixture.get("/%zz").0, 400);
     assert_eq!(fixture.get("/route%2Fbatch").0, 404, "it is POST");
@@ -65,10 +65,11 @@ fn trailing_slash_redirects() {
 #[test]
 fn cors_preflight_succeeds() {
     for path in ["/user/token", "/nope"] {
-        let response = Fixture::no_requests().call("OPTIONS", path, "");
+        let origin = with_token("origin", "http://localhost:3000");
+        let response = Fixture::no_requests().call_with("OPTIONS", path, "", origin);
         assert_eq!(status_and_body(&response), (204, String::new()));
         let header = |name: &str| response.headers.get(name).unwrap().to_str().unwrap().to_owned();
-        assert_eq!(header("access-control-allow-origin"), "*");
+        assert_eq!(header("access-control-allow-origin"), "http://localhost:3000");
         assert_eq!(header("access-control-allow-credentials"), "true");
         assert_eq!(header("access-control-expose-headers"), "X-Cause");
         assert_eq!(header("access-control-allow-methods"), "POST, OPTIONS, GET, PUT,DELETE,PATCH");

@@ -1,6 +1,6 @@
 //! The node's HTTP API without HTTP: the real routes and JSON on a simulated shard.
 
-use std::{cell::RefCell, collections::BTreeSet, net::SocketAddr, rc::Rc, time::Duration};
+use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::{FutureExt as _, LocalBoxFuture, ready};
@@ -139,11 +139,6 @@ impl Node for ApiNode {
 
     fn recent_warnings(&self) -> Vec<Warning> {
         Vec::new()
-    }
-
-    /// The simulated backend may erase users.
-    fn is_operator_process(&self, _: SocketAddr) -> LocalBoxFuture<'_, bool> {
-        ready(true).boxed_local()
     }
 
     fn query_peers(

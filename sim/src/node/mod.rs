@@ -15,7 +15,7 @@ use std::{
 };
 
 use futures::FutureExt as _;
-use jindou_api::{Api, ApiSettings, ClientApiSettings};
+use jindou_api::{Api, ApiSettings, ClientApiSettings, OperatorCredential};
 use jindou_cluster::{
     Groups, METADATA_GROUP, Node, Router,
     control::{
@@ -56,6 +56,11 @@ const SYNC_MAX_MS: u64 = 5_000;
 
 /// The Unix time at the start of every run, in milliseconds.
 const BEGIN_MS: i64 = 1_700_000_000_000;
+
+/// The credential of every node, with which the simulated backend erases users.
+pub(crate) fn operator_credential() -> OperatorCredential {
+    OperatorCredential::new(([127, 0, 0, 1], 5001).into(), [0; 32], "/".as_ref())
+}
 
 pub struct ProcessConfig {
     /// Core settings.
@@ -230,6 +235,7 @@ impl Process {
             let mut settings = ApiSettings {
                 node,
                 client,
+                operator: Some(operator_credential()),
                 retention_interval_ms: 2_000,
                 ..ApiSettings::default()
             };

@@ -4,7 +4,7 @@ use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
 
 use futures::future::LocalBoxFuture;
 use http::{HeaderMap, Method};
-use jindou_api::{HttpRequest, Port};
+use jindou_api::{HttpRequest, OperatorCredential, Port};
 use jindou_core::model::id::NodeId;
 use jindou_workload::{Connection, Environment, Login, RequestError, WorkloadFeature};
 use serde_json::Value;
@@ -13,6 +13,7 @@ use super::numbers;
 use crate::{
     client::Client,
     cluster::Cluster,
+    node::operator_credential,
     runtime::{Executor, SimRng, sleep, spawn, timeout},
 };
 
@@ -86,7 +87,9 @@ impl Environment for SimEnvironment {
         body: Option<&'a Value>,
         limit: Duration,
     ) -> LocalBoxFuture<'a, Result<(u16, Value), RequestError>> {
-        Box::pin(self.call(node, (Port::Api, HeaderMap::new()), (path, body), limit))
+        let credential = operator_credential().value().parse().expect("a header value");
+        let headers = HeaderMap::from_iter([(OperatorCredential::HEADER, credential)]);
+        Box::pin(self.call(node, (Port::Api, headers), (path, body), limit))
     }
 
     fn client_request<'a>(

@@ -14,7 +14,7 @@ use std::{io::Write, time::Duration};
 
 use anyhow::{Context, anyhow, bail, ensure};
 pub use args::{ClusterArgs, ClusterCommand};
-use jindou_integrations::{api_client::ApiClient, trust_roots};
+use jindou_integrations::{api_client::ApiClient, operator, trust_roots};
 use serde::Deserialize;
 use status::{ClusterInfo, Node};
 
@@ -48,6 +48,8 @@ pub(super) struct AdminClient {
 #[derive(Deserialize)]
 struct ErrorResponse {
     msg: String,
+    /// Absent from a 403 that only says "permission denied".
+    code: Option<String>,
 }
 
 /// The body of a failing `/health` response.
@@ -295,7 +297,7 @@ impl AdminClient {
     }
 
     /// Returns the body of a 200 response and turns any other status into a readable error.
-    fn request(&self, method: &str, path: &str, body: &str) -> anyhow::Result<String> {
+    pub(super) fn request(&self, method: &str, path: &str, body: &str) -> anyhow::Result<String> {
         let (status, text) =
             self.api(self.token.as_deref()).request(method, path, body).with_context(|| {
                 format!("{} is unreachable; select another node with --server", self.redacted_url())
@@ -305,10 +307,18 @@ impl AdminClient {
             401 => bail!(
                 "the server requires its manager token (managerToken, or the one that `restore --drill` printed): use --token or WK_MANAGERTOKEN"
             ),
-            403 => bail!(
-                "the server has no managerToken, so it accepts changes only from its own machine, from its own user or root: run the command there, or set a token"
+            403 => match serde_json::from_str::<ErrorResponse>(&text) {
+                Ok(ErrorResponse { msg, code: Some(_) }) => {
+                    bail!("request rejected: {}", msg.escape_debug())
+                }
+                Ok(_) | Err(_) => {
+                    bail!("the server accepts this only from local operators: {}", operator::REMEDY)
+                }
+            },
+            404 => bail!(
+                "{} has no {path}: not a Jindou cluster node, or an older release",
+                self.redacted_url()
             ),
-            404 => bail!("{} has no {path}: not a Jindou cluster node", self.redacted_url()),
             _ => match serde_json::from_str::<ErrorResponse>(&text) {
                 Ok(rejection) => bail!("request rejected: {}", rejection.msg.escape_debug()),
                 Err(_) => bail!("{method} {path} returned {status}"),
@@ -318,7 +328,7 @@ impl AdminClient {
 }
 
 /// The URL for reaching a listener from the same machine.
-fn local_url(listener: &ListenAddr) -> String {
+pub(super) fn local_url(listener: &ListenAddr) -> String {
     let port = listener.port;
     match listener.host.as_str() {
         "" | "0.0.0.0" => format!("http://127.0.0.1:{port}"),

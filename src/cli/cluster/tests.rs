@@ -431,7 +431,7 @@ fn remove_waits_for_completion() {
 fn error_responses_are_explained() {
     for (status, body, expected) in [
         (401, "", "the server requires its manager token"),
-        (403, r#"{"msg":"没有权限","status":403}"#, "its own machine"),
+        (403, r#"{"msg":"没有权限","status":403}"#, "only from local operators"),
         (404, "404 page not found", "has no /cluster/info"),
         (
             501,

@@ -224,6 +224,7 @@ fn reads_settings(cli: &Cli) -> bool {
     match &cli.command {
         Some(Command::Config { example }) => !example,
         Some(Command::Cluster(args)) => args.server.is_none(),
+        Some(Command::Manager(args)) => args.server.is_none(),
         Some(Command::Backup(_) | Command::Restore(_) | Command::Data(_) | Command::Health) => true,
         Some(Command::Stop | Command::Import(_) | Command::Bench { .. }) | None => false,
     }

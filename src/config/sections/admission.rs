@@ -29,7 +29,7 @@ pub struct Admission {
     pub manager_token: Option<Secret>,
     /// Whether the cluster generates and stores the manager token.
     pub generates_manager_token: bool,
-    /// Allowed CORS origins; `*`: all.
+    /// Allowed browser origins; `loopback`: those of loopback hosts; `*`: all.
     pub origins: Vec<String>,
     /// The uid suffix of visitors; `None`: visitors are disabled.
     pub visitors_suffix: Option<String>,
@@ -58,6 +58,12 @@ pub struct Admission {
 }
 
 impl Admission {
+    /// Whether the API requires a configured or generated manager token.
+    pub fn requires_manager_token(&self) -> bool {
+        let is_set = |token: &Secret| !token.reveal_text().trim().is_empty();
+        self.generates_manager_token || self.manager_token.as_ref().is_some_and(is_set)
+    }
+
     pub(in crate::config) fn read(reader: &mut Reader<'_>) -> Admission {
         let stress = reader.flag(&keys::STRESS);
         let manager_token = reader.optional_string(&keys::MANAGER_TOKEN).map(Secret::new);
@@ -137,10 +143,13 @@ fn origins(reader: &mut Reader<'_>) -> Vec<String> {
     for item in configured {
         let origin = item.trim_end_matches('/').to_ascii_lowercase();
         let place = origin.split_once("://").filter(|(scheme, _)| !scheme.is_empty());
-        if origin == "*" || place.is_some_and(|(_, host)| !host.is_empty() && !host.contains('/')) {
+        if matches!(origin.as_str(), "*" | "loopback")
+            || place.is_some_and(|(_, host)| !host.is_empty() && !host.contains('/'))
+        {
             origins.push(origin);
         } else {
-            let reason = "expected an origin such as https://app.example.com, or *".to_owned();
+            let reason =
+                "expected an origin such as https://app.example.com, loopback or *".to_owned();
             reader.fatal.get_or_insert(ConfigError::InvalidSecuritySetting {
                 key: key.name,
                 input: item,

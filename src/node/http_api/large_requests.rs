@@ -4,7 +4,6 @@
 use std::{
     cell::{OnceCell, RefCell},
     future::poll_fn,
-    net::SocketAddr,
     panic::AssertUnwindSafe,
     rc::Rc,
     sync::Arc,
@@ -431,9 +430,5 @@ impl Node for WorkerNode {
         call: PluginHttpRequest,
     ) -> BorrowedFuture<'_, PluginHttpResult> {
         Box::pin(self.shard.shared.plugins.clone().call(no, call))
-    }
-
-    fn is_operator_process(&self, peer: SocketAddr) -> BorrowedFuture<'_, bool> {
-        Box::pin(self.shard.shared.local_auth.is_operator(peer))
     }
 }

@@ -3,14 +3,13 @@
 pub(crate) mod client_port;
 pub(crate) mod large_requests;
 pub(crate) mod load_testers;
-pub(crate) mod local_auth;
+pub(crate) mod operator_file;
 pub(crate) mod prometheus;
 pub(crate) mod request_pool;
 mod unsent_responses;
 
 use std::{
     cell::RefCell,
-    net::SocketAddr,
     rc::Rc,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -42,7 +41,6 @@ use super::{
     http_api::{
         large_requests::{LARGE_SIZE, LargeRequests},
         load_testers::LoadTesters,
-        local_auth::LocalAuth,
         prometheus::Prometheus,
     },
     process_metrics, random,
@@ -68,7 +66,6 @@ pub(super) struct NodeShared {
     pub(super) storage: Arc<Storage>,
     pub(super) prometheus: Prometheus,
     pub(super) testers: LoadTesters,
-    pub(super) local_auth: LocalAuth,
     pub(super) plugins: jindou_plugins::PluginService,
 }
 
@@ -274,11 +271,6 @@ impl Node for ShardNode {
 
     fn call_plugin(&self, no: String, call: PluginHttpRequest) -> LocalBoxFuture<PluginHttpResult> {
         Box::pin(self.shared.plugins.clone().call(no, call))
-    }
-
-    fn is_operator_process(&self, peer: SocketAddr) -> LocalBoxFuture<bool> {
-        let local_auth = self.shared.local_auth.clone();
-        Box::pin(async move { local_auth.is_operator(peer).await })
     }
 }
 

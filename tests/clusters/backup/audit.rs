@@ -4,8 +4,8 @@
 use std::{collections::BTreeMap, fs, ops::RangeInclusive, process::Output};
 
 use jindou_mock_s3::MockS3;
-use jindou_testkit::{api::Api, eventually, http, node::Node};
-use serde_json::{Value, json};
+use jindou_testkit::{eventually, http, node::Node};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{cli, load::Load};
@@ -30,13 +30,7 @@ pub struct Audit {
 
 /// The response of `/manager/backups`.
 pub fn status(node: &Node) -> Value {
-    let (manager, guest) =
-        (Api::new(node.manager()), json!({"username": "guest", "password": "guest"}));
-    eventually("the backup status", || {
-        let login = manager.try_post_json("/manager/login", &guest).ok()?;
-        let token = login["token"].as_str()?;
-        manager.try_get_json(&format!("/manager/backups?Authorization={token}")).ok()
-    })
+    eventually("the backup status", || node.manager_api().try_get_json("/manager/backups").ok())
 }
 
 /// The newest restorable time in a node's status, which its metric must match; 0 if there is none.

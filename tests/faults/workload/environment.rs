@@ -15,8 +15,8 @@ use futures::{
 };
 use jindou_history::Stored;
 use jindou_testkit::{
+    api::Api,
     client::{self, Ack, Client, Received, Transport},
-    http,
     node::Endpoint,
 };
 use jindou_workload::{Channel, Connection, Environment, Event, Login, RequestError, SimRng};
@@ -102,7 +102,7 @@ impl Environment for RealEnvironment {
         let body = body.map(Value::to_string).unwrap_or_default();
         Box::pin(self.workers.run(move || {
             let start = Instant::now();
-            match http::request_within(timeout, &address, method, &path, body.as_bytes()) {
+            match Api::new(address).with_timeout(timeout).request(method, &path, body.as_bytes()) {
                 Ok(reply) => {
                     Ok((reply.status, serde_json::from_slice(&reply.body).unwrap_or_default()))
                 }

@@ -1,6 +1,6 @@
 //! A client for the backend HTTP API.
 
-use std::{io, time::Duration};
+use std::{fs, io, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
@@ -58,9 +58,19 @@ impl Api {
         http::encode(&self.address, method, path, &self.headers, body)
     }
 
-    /// Any request.
+    /// Any request. Like the CLI, a client without further headers presents the operator credential
+    /// if the node asks for it.
     pub fn request(&self, method: &str, path: &str, body: &[u8]) -> io::Result<Reply> {
-        http::exchange(self.timeout, &self.address, &self.encode(method, path, body))
+        let send = |headers: &str| {
+            let request = http::encode(&self.address, method, path, headers, body);
+            http::exchange(self.timeout, &self.address, &request)
+        };
+        if !self.headers.is_empty() {
+            return send(&self.headers);
+        }
+        let reply = send("X-WK-Operator: ?\r\n")?;
+        let Some(file) = reply.header("x-wk-operator-file") else { return Ok(reply) };
+        send(&fs::read_to_string(file)?.replace('\n', "\r\n"))
     }
 
     /// A POST whose outcome may stay unknown.

@@ -8,7 +8,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -16,6 +16,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use serde_json::json;
 use tempfile::TempDir;
 
 use super::{api::Api, eventually, http, ports::Ports};
@@ -85,6 +86,8 @@ pub struct Node {
     environment: BTreeMap<String, String>,
     child: Option<Child>,
     keep_data: bool,
+    /// The session of [`Self::manager_api`].
+    login_token: Mutex<String>,
     /// Stops the load of `JINDOU_PURGE` when dropped.
     purge_load: Option<std::sync::mpsc::Sender<()>>,
 }
@@ -135,6 +138,7 @@ impl Node {
             environment: BTreeMap::new(),
             child: None,
             keep_data: false,
+            login_token: Mutex::default(),
             purge_load: None,
         };
         let data = node.data().to_str().unwrap().to_owned();
@@ -256,6 +260,24 @@ impl Node {
     /// The HTTP API.
     pub fn api(&self) -> Api {
         Api::new(self.api_address())
+    }
+
+    /// The manager port, with the session that a link of `jindou manager login` opens. The node must
+    /// have no manager token.
+    pub fn manager_api(&self) -> Api {
+        let with = |token: &str| Api::new(self.manager()).with_header("Authorization", token);
+        let mut token = self.login_token.lock().unwrap();
+        eventually("an administrator's session", || {
+            // Each link is audited, so the session is reused until the node rejects it.
+            if with(&token).request("GET", "/varz/setting", b"").ok()?.status == 401 {
+                let link = self.api().try_post_json("/manager/link", &json!({})).ok()?;
+                let (_, link) = link["url"].as_str()?.split_once("#login=")?;
+                let login =
+                    with("").try_post_json("/manager/login", &json!({"link": link})).ok()?;
+                login["token"].as_str()?.clone_into(&mut token);
+            }
+            Some(with(&token))
+        })
     }
 
     /// The value of an integer metric, summed over all labels.

@@ -4,7 +4,6 @@
 use std::{fs, sync::mpsc, thread};
 
 use jindou_testkit::{TEST_TIMEOUT, api::Api, http, node::Node};
-use serde_json::json;
 
 use crate::shim;
 
@@ -17,8 +16,7 @@ fn throttled_channel_returns_429_and_is_reported() {
     node.set("WK_LIMITS_QUEUEMEMORYMAX", "1GiB");
     node.launch();
     node.wait_ready();
-    let manager = Api::new(node.manager());
-    let login = manager.post("/manager/login", &json!({"username": "guest", "password": "guest"}));
+    let manager = node.manager_api();
     let members: Vec<String> = (0..2_000).map(|n| format!("u{n}")).collect();
     let room = node.api().group("room", &members.iter().map(String::as_str).collect::<Vec<_>>());
 
@@ -34,8 +32,7 @@ fn throttled_channel_returns_429_and_is_reported() {
     fs::remove_file(&hold).unwrap();
     assert_eq!((rejected.status, rejected.retry_after.as_deref()), (429, Some("1")));
 
-    let token = login["token"].as_str().unwrap();
-    let overview = manager.get(&format!("/manager/overview?Authorization={token}"));
+    let overview = manager.get("/manager/overview");
     assert_eq!(overview["throttled"][0]["channel_id"], "room");
     let metrics = http::request(&node.manager(), "GET", "/metrics", b"").unwrap().text();
     for series in [

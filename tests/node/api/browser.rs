@@ -7,6 +7,7 @@ use jindou_testkit::{
     copy_dir,
     external_clients::{npm, repository, run_checked, run_client, tool},
     node::Node,
+    server_binary,
 };
 
 use crate::integrations::plugin_upload;
@@ -20,7 +21,7 @@ const CLIENT_API_STEPS: usize = 5;
 /// Steps of `room.js`.
 const ROOM_STEPS: usize = 8;
 /// Steps of `manager.js`.
-const MANAGER_STEPS: usize = 21;
+const MANAGER_STEPS: usize = 23;
 /// Steps of `plugins.js`.
 const PLUGIN_STEPS: usize = 6;
 /// The scripts and their package files.
@@ -97,7 +98,7 @@ fn run_demo_script(mut node: Node, name: &str, steps: usize) {
 fn manager_administers_cluster() {
     let mut command = script("manager.js");
     let permissions = "*:r,slotMigrate:w,channelChange:w,userChange:w,nodeChange:w,retention:w";
-    let users = format!("guest:guest:[*:r] op:op:[{permissions}]");
+    let users = format!("guest:guest:[*:r] reader:reader:[*:r] op:op:[{permissions}]");
     let backups = tempfile::tempdir().unwrap();
     // With more shards, an exchange of leaders could revert the slot move before the page shows it.
     let environment = [
@@ -110,6 +111,7 @@ fn manager_administers_cluster() {
     command
         .env("JINDOU_API", format!("http://{}", nodes.node(1).api_address()))
         .env("JINDOU_MANAGER", format!("http://{}", nodes.node(1).manager()))
+        .env("JINDOU_BINARY", server_binary())
         .env("JINDOU_DYING", nodes.endpoints()[0].node.to_string())
         .env("JINDOU_FOLDER", nodes.node(1).dir());
     run_client(&mut nodes.node_mut(0), &mut command, MANAGER_STEPS, SCRIPT_TIMEOUT);
@@ -119,7 +121,7 @@ fn manager_administers_cluster() {
 fn manager_administers_plugins() {
     let mut command = script("plugins.js");
     let environment = [
-        ("WK_AUTH_USERS", "guest:guest:[*:r] admin:admin:*"),
+        ("WK_AUTH_USERS", "reader:reader:[*:r] admin:admin:*"),
         ("WK_PLUGIN_UPLOADON", "true"),
         ("WK_PLUGIN_SOCKETPATH", "p.sock"),
         ("WK_CLUSTER_SECRET", "hush"),

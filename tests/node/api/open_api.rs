@@ -33,6 +33,8 @@ const NOT_CALLED: &[&str] = &[
     "POST /cluster/recover",
     "/cluster/slots/{id}/election",
     "/cluster/slots/{id}/migrate",
+    // A login may not call it.
+    "/manager/link",
     // It is never supported.
     "/cluster/channels/{id}/{type}/migrate",
     // It needs an imported history.
@@ -144,7 +146,7 @@ fn node_with_client_api(environment: &[(&str, &str)]) -> Node {
 fn every_example_succeeds_and_matches_its_schema() {
     let node = node_with_client_api(&[
         ("WK_MODE", "debug"),
-        ("WK_AUTH_USERS", "guest:guest:*"),
+        ("WK_AUTH_USERS", "admin:admin:* guest:guest:[*:r]"),
         ("WK_CLIENTAPI_RECALLTIME", "15m"),
     ]);
     let api = node.api();
@@ -161,11 +163,14 @@ fn every_example_succeeds_and_matches_its_schema() {
         message[field] = value;
         api.post("/message/send", &message);
     }
-    let login = api.post("/manager/login", &json!({"username": "guest", "password": "guest"}));
+    let login = api.post("/manager/login", &json!({"username": "admin", "password": "admin"}));
     let bearer = format!("Bearer {}", login["token"].as_str().unwrap());
+    // It takes over after the logout.
+    let credential = std::fs::read_to_string(node.data().join("data/operator.header")).unwrap();
+    let (name, value) = credential.trim_end().split_once(": ").unwrap();
     let backend = Caller {
         document: api.get("/docs/openapi.json"),
-        api: api.with_header("Authorization", &bearer),
+        api: api.with_header("Authorization", &bearer).with_header(name, value),
         manager: Some(Api::new(node.manager()).with_header("Authorization", &bearer)),
         message_id: first,
     };

@@ -5,7 +5,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use jindou_testkit::{eventually, http, node::Node, server_binary};
+use jindou_testkit::{eventually, node::Node, server_binary};
 use serde_json::{Value, json};
 
 /// A tester process, killed on drop.
@@ -45,7 +45,7 @@ fn operator_runs_and_monitors_stress_test() {
     node.wait_ready();
     let request = |method: &str, path: &str, body: Value| -> Value {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let reply = http::request(&node.api_address(), method, path, body.as_bytes()).unwrap();
+        let reply = node.api().request(method, path, body.as_bytes()).unwrap();
         assert_eq!(reply.status, 200, "{path}: {}", reply.text());
         reply.json()
     };

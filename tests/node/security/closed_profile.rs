@@ -1,6 +1,6 @@
-//! `profile: closed` and authentication of local operators.
+//! `profile: closed`.
 
-use std::{net::TcpStream, thread};
+use std::net::TcpStream;
 
 use jindou_testkit::{
     TEST_TIMEOUT,
@@ -9,7 +9,6 @@ use jindou_testkit::{
     http::Reply,
     node::Node,
 };
-use nix::unistd::{Uid, setfsuid};
 use serde_json::json;
 
 const AUTH_FAIL: u8 = 2;
@@ -66,20 +65,4 @@ fn closed_profile_secures_every_listener() {
         (request_with_header(&api, "GET /user/systemuids", &header, "").status == 200).then_some(())
     });
     assert_eq!(node.log().matches(&token).count(), 1);
-}
-
-/// A local proxy such as nginx may omit forwarding headers, so the node checks the socket's owner.
-#[test]
-fn other_local_user_is_not_an_operator_as_root() {
-    let node = Node::start();
-    let (api, path) = (node.api_address(), "/cluster/nodes/1001/resume");
-    assert_ne!(http::request(&api, "POST", path, b"{}").unwrap().status, 403);
-    let other = Uid::from_raw(65534);
-    // `setfsuid` affects only this thread.
-    let status = thread::spawn(move || {
-        setfsuid(other);
-        assert_eq!(setfsuid(other), other, "this test needs root to change its user");
-        http::request(&api, "POST", path, b"{}").unwrap().status
-    });
-    assert_eq!(status.join().unwrap(), 403);
 }

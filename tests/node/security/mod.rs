@@ -7,5 +7,6 @@ mod channel_reads;
 mod closed_profile;
 mod hostile_input;
 pub(crate) mod jwt;
+mod operators;
 mod secrets;
 pub(crate) mod tls;

@@ -187,7 +187,7 @@ pub(crate) fn tester(req: &ApiRequest) -> (String, String) {
     (format!("tester {added}{no}"), detail)
 }
 
-/// Describes a forced recovery from quorum loss.
+/// Describes an action on the whole cluster.
 pub(crate) fn cluster(_: &ApiRequest) -> (String, String) {
     ("cluster".to_owned(), String::new())
 }

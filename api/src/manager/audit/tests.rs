@@ -56,9 +56,11 @@ fn successful_and_rejected_actions_are_audited() {
 
 #[test]
 fn dry_run_changes_nothing_and_needs_only_read_permission() {
-    let fixture = fixture();
-    let guest = r#"{"username":"guest","password":"guest"}"#;
-    let login: Value = serde_json::from_str(&fixture.post("/manager/login", guest).1).unwrap();
+    let mut fixture = fixture();
+    // The default user has only read permission, and is no guest with another password.
+    fixture.api.state.settings.login.users[0].password = crate::Secret::new("own");
+    let reader = r#"{"username":"guest","password":"own"}"#;
+    let login: Value = serde_json::from_str(&fixture.post("/manager/login", reader).1).unwrap();
     let mut headers = HeaderMap::new();
     headers.insert(AUTHORIZATION, login["token"].as_str().unwrap().parse().unwrap());
     let post = |target: &str| {

@@ -29,6 +29,7 @@ use crate::{
     metrics::samples::{BEHIND_ENTRIES, query::Number},
     node::health::Warning,
     protocol::response::{ApiResult, json_response},
+    request::ApiRequest,
     state::ApiState,
 };
 
@@ -60,7 +61,7 @@ pub(crate) struct OverviewJson<'a> {
     failures: Vec<WarningJson>,
     hot: Vec<HotChannel>,
     throttled: Vec<&'a Throttled>,
-    /// Recent admin actions; `None` if the metadata group did not respond.
+    /// Recent admin actions; `None` for a guest, or if the metadata group did not respond.
     changes: Option<Vec<EntryJson>>,
     errors: Vec<NodeError>,
 }
@@ -139,7 +140,7 @@ struct AdviceJson {
 type Statuses = BTreeMap<u64, StatusReport>;
 
 /// GET /manager/overview.
-pub(crate) async fn overview(api: &ApiState) -> ApiResult {
+pub(crate) async fn overview(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let statuses = api.query_nodes(PeerQuery::Status, api.local_status(), None);
     let changes = api.recent_actions(CHANGES_MAX, api.node.now().mono_ms + CHANGES_TIMEOUT_MS);
     let ((responses, errors), changes, resilience) =
@@ -158,7 +159,7 @@ pub(crate) async fn overview(api: &ApiState) -> ApiResult {
         moving: sum(|status| status.moving),
     };
     let nodes = nodes(&all, &leaders, &slots, &resilience);
-    Ok(json_response(&OverviewJson {
+    let mut overview = OverviewJson {
         time: api.node.now().unix_ms,
         version: api.settings.version.to_string(),
         slots,
@@ -167,13 +168,22 @@ pub(crate) async fn overview(api: &ApiState) -> ApiResult {
         removed: resilience.is_removed,
         nodes,
         alarms: merged_alarms(api, &all),
-        advice: advice(&all, api.node.layout().group_count),
-        failures: failures(&all),
-        hot: hot(&all),
-        throttled: throttled(&all),
-        changes,
+        advice: Vec::new(),
+        failures: Vec::new(),
+        hot: Vec::new(),
+        throttled: Vec::new(),
+        changes: None,
         errors,
-    }))
+    };
+    // These name users, channels, client addresses and insecure settings.
+    if !req.caller.is_guest() {
+        overview.advice = advice(&all, api.node.layout().group_count);
+        overview.failures = failures(&all);
+        overview.hot = hot(&all);
+        overview.throttled = throttled(&all);
+        overview.changes = changes;
+    }
+    Ok(json_response(&overview))
 }
 
 /// Every node that appears in any report.

@@ -1,6 +1,6 @@
 // Calls of the manager port, which is where the page comes from, and who is logged in.
 
-import { signal } from '@preact/signals';
+import { computed, signal } from '@preact/signals';
 import { exactNumbers } from './json';
 
 /** Answers take longer only when something is wrong: a search over all nodes ends after 8 s. */
@@ -8,7 +8,7 @@ const CALL_MS = 15_000;
 /** Where the log-in is kept: for this address alone, unlike v2's cookies, which the API port got, too. */
 const KEPT = 'manager-login';
 
-export type Login = { username: string; token: string; exp: number; permissions: string };
+export type Login = { username: string; token: string; exp: number; permissions: string; guest?: boolean };
 
 /** A failed call. `status` is 0 without a response, and `code` is set by routes that have error codes. */
 export class Problem extends Error {
@@ -28,6 +28,9 @@ function kept(): Login | null {
 
 export const login = signal<Login | null>(kept());
 
+/** Whether only the cluster's state is visible. Older releases do not report it. */
+export const isGuest = computed(() => login.value?.guest ?? login.value?.username === 'guest');
+
 function keep(value: Login | null): void {
   if (value) localStorage.setItem(KEPT, JSON.stringify(value));
   else localStorage.removeItem(KEPT);
@@ -43,6 +46,11 @@ export async function logIn(username: string, password: string): Promise<void> {
   keep(await call<Login>('/manager/login', { body: { username, password } }));
 }
 
+/** Opens an administrator's session with the secret of a link from `jindou manager login`. */
+export async function logInWithLink(link: string): Promise<void> {
+  keep(await call<Login>('/manager/login', { body: { link } }));
+}
+
 export async function logOut(): Promise<void> {
   // A node of an earlier release has no such route, and one that is away can't be told.
   await call('/manager/logout', { body: {} }).catch(() => undefined);
@@ -51,7 +59,7 @@ export async function logOut(): Promise<void> {
 
 /** Whether the user has a right, such as `slotMigrate` to `w`rite. The server decides; this is for buttons. */
 export function may(resource: string, action: 'r' | 'w' = 'w'): boolean {
-  return (login.value?.permissions ?? '').split(',').some((right) => {
+  return !isGuest.value && (login.value?.permissions ?? '').split(',').some((right) => {
     const [name = '', actions = ''] = right.split(':');
     return (name === '*' || name === resource) && (actions.includes('*') || actions.includes(action));
   });

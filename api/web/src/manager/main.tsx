@@ -4,6 +4,7 @@ import { render } from 'preact';
 import { language } from '../shared/language';
 import './app.css';
 import { login } from './api';
+import { linkLogin } from './link';
 import { LoginPage } from './pages/login';
 import { at, go, path } from './router';
 import { Shell } from './shell';
@@ -11,7 +12,8 @@ import { Shell } from './shell';
 const LOGIN = '/login';
 
 function App() {
-  if (!login.value) return <LoginPage />;
+  if (linkLogin.value === 'pending') return null;
+  if (!login.value || linkLogin.value) return <LoginPage />;
   // Bookmarks of the log-in lead on.
   if (path.value === LOGIN) go(at('/'), true);
   return <Shell />;

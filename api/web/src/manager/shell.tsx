@@ -3,7 +3,7 @@
 import type { FunctionComponent } from 'preact';
 import { useEffect, useRef, useState } from 'preact/hooks';
 import { language } from '../shared/language';
-import { login, logOut } from './api';
+import { isGuest, login, logOut } from './api';
 import { AuditPage } from './pages/audit';
 import { BackupsPage } from './pages/backups';
 import { BindingsPage } from './pages/bindings';
@@ -30,6 +30,7 @@ import { WarningsPage } from './pages/warnings';
 import { WhyPage } from './pages/why';
 import { at, go, path } from './router';
 import { ActDialog, Told } from './ui/act';
+import { RestrictedPage } from './ui/guest';
 import { type Theme, theme } from './ui/theme';
 import { t } from './words';
 
@@ -76,6 +77,10 @@ const menu = (): [string, Entry[]][] => [
 const hidden: Entry[] = [
   ['/cluster/log', '', LogPage],
 ];
+
+/** The pages whose routes are on the server's list for guests. */
+const FOR_GUESTS = ['/', '/cluster/nodes', '/cluster/slots', '/monitor/app', '/monitor/cluster', '/monitor/system'];
+const isRestricted = (address: string): boolean => isGuest.value && !FOR_GUESTS.includes(address);
 
 const groups = menu();
 const entries = [...groups.flatMap(([, pages]) => pages), ...hidden];
@@ -135,7 +140,8 @@ export function Shell() {
   const [isOpen, setOpen] = useState(false);
   const here = path.value;
   useEffect(() => setOpen(false), [here]);
-  const Shown = entries.find(([address]) => address === here)?.[2] ?? NothingPage;
+  const entry = entries.find(([address]) => address === here);
+  const Shown = entry?.[2] ?? NothingPage;
   return (
     <div class={`shell ${isOpen ? 'menu-open' : ''}`}>
       <a class="skip" href="#main">{t('Skip to content')}</a>
@@ -149,7 +155,7 @@ export function Shell() {
         {groups.map(([title, pages]) => (
           <section key={title}>
             {title && <h2>{title}</h2>}
-            {pages.map(([address, name]) => <a key={address} href={at(address)} aria-current={address === here ? 'page' : undefined}>{name}</a>)}
+            {pages.map(([address, name]) => <a key={address} href={at(address)} class={isRestricted(address) ? 'restricted' : undefined} aria-current={address === here ? 'page' : undefined}>{name}</a>)}
           </section>
         ))}
         <footer>
@@ -157,7 +163,9 @@ export function Shell() {
           <Choices />
         </footer>
       </nav>
-      <main id="main" tabIndex={-1}><Shown key={here} /></main>
+      <main id="main" tabIndex={-1}>
+        {entry && isRestricted(here) ? <RestrictedPage title={entry[1] || t('Log')} /> : <Shown key={here} />}
+      </main>
       <ActDialog />
       <Told />
     </div>

@@ -130,9 +130,11 @@ fn audit(chat: &Chat<'_>) {
     for path in ["/channel/subscriber_remove_all", "/channel/delete"] {
         assert_eq!(chat.post("", path, json!({})), json!({"status": 200}));
     }
-    for (user, action) in
-        [("admin", "channel_trim"), ("local", "channel_empty"), ("local", "channel_disband")]
-    {
+    for (user, action) in [
+        ("admin", "channel_trim"),
+        ("anonymous", "channel_empty"),
+        ("anonymous", "channel_disband"),
+    ] {
         let expected = json!([user, action, "channel audit (2)", true]);
         eventually(action, || {
             let log =

@@ -201,5 +201,8 @@ fn proxy_serves_all_ports_and_forwards_client_address() {
         let text = reply.text();
         assert!(reply.status == 200 && text.contains(expected), "{path}: {} {text}", reply.status);
     }
+    // The node sees the name that the caller used.
+    let rebound = b"GET /connz HTTP/1.1\r\nHost: evil.example\r\nConnection: close\r\n\r\n";
+    assert_eq!(http::exchange(TEST_TIMEOUT, &proxy.api(), rebound).unwrap().status, 403);
     let _: Value = http::request(&proxy.api(), "GET", "/route?uid=ann", b"").unwrap().json();
 }

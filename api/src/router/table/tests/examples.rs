@@ -6,7 +6,10 @@
     reason = "tests"
 )]
 
-use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
+use http::{
+    HeaderMap, HeaderValue,
+    header::{AUTHORIZATION, ORIGIN},
+};
 use jindou_core::{
     entry::CLUSTER_ID_KEY,
     model::{
@@ -211,6 +214,8 @@ fn every_route_handles_its_example() {
             let rejected = REJECTED.iter().find(|(path, _)| *path == row.path);
             let is_expected = match (row.is_served(), rejected) {
                 (false, _) => response.status == 501,
+                // No login may create a link.
+                _ if row.path == "/manager/link" => response.status == 403,
                 (_, Some((_, reason))) => {
                     response.status == 400 && status_and_body(&response).1.contains(reason)
                 }
@@ -266,7 +271,8 @@ fn content_routes_expose_the_epoch() {
         fixture.node.content_epoch.set(7);
         let body = row.body.as_ref().map_or("", |body| body.example);
         let body = body.replace(r#"epoch":"0""#, r#"epoch":"7""#);
-        let headers = fixture.call("POST", &row.target(), &body).headers;
+        let origin = HeaderMap::from_iter([(ORIGIN, HeaderValue::from_static("http://localhost"))]);
+        let headers = fixture.call_with("POST", &row.target(), &body, origin).headers;
         if let Some(epoch) = headers.get("x-wk-content-epoch") {
             assert_eq!(epoch, "7");
             assert_eq!(headers["access-control-expose-headers"], "X-Cause, X-WK-Content-Epoch");

@@ -2,6 +2,8 @@
 
 import { useEffect, useRef, useState } from 'preact/hooks';
 import { logIn, type Problem } from '../api';
+import { linkLogin } from '../link';
+import { LoginCommand } from '../ui/guest';
 import { explain } from '../ui/parts';
 import { t } from '../words';
 
@@ -22,20 +24,23 @@ export function LoginPage() {
     setProblem(undefined);
     try {
       await logIn(name.current?.value.trim() ?? '', password.current?.value ?? '');
+      linkLogin.value = undefined;
     } catch (error) {
       setProblem(error as Problem);
       setUnderWay(false);
     }
   };
+  const linkProblem = linkLogin.value === 'pending' ? undefined : linkLogin.value;
   return (
     <main class="login">
       <form onSubmit={submit}>
         <h1><img src="/web/icon.svg" alt="" width="28" height="28" /> Jindou</h1>
+        {linkProblem && <p class="trouble" role="alert">{linkProblem.status === 400 ? t('The link is invalid or has expired.') : explain(linkProblem)}</p>}
         <label>{t('User')}<input ref={name} name="username" autocomplete="username" defaultValue={GUEST} autofocus required /></label>
         <label>{t('Password')}<input ref={password} name="password" type="password" autocomplete="current-password" defaultValue={GUEST} required /></label>
         {problem && <p class="trouble" role="alert">{problem.status === 400 ? t('Invalid username or password.') : problem.status === 429 ? t('Too many failed login attempts. Try again later.') : explain(problem)}</p>}
         <button class="main" disabled={isUnderWay}>{t('Log in')}</button>
-        <p class="muted">{t('Users and permissions are configured in auth.users.')}</p>
+        <LoginCommand />
       </form>
     </main>
   );

@@ -113,8 +113,7 @@ export function NodesPage() {
   const { data, problem, isBusy } = useAsk<{ data: NodeInfo[] }>('/cluster/nodes', EVERY_MS);
   const listed = data?.data ?? [];
   // Like WuKongIM, a single node omits its version from /cluster/nodes.
-  const build = useAsk<{ version: string; commit?: string }>(listed.length === 1 ? '/varz' : null, EVERY_MS).data;
-  const version = build?.commit ? `${build.version} (${build.commit})` : build?.version;
+  const version = useAsk<{ version: string }>(listed.length === 1 ? '/manager/overview' : null, EVERY_MS).data?.version;
   const rows = version ? listed.map((node) => ({ ...node, app_version: version })) : listed;
   const shown = useMemo(columns, []);
   const open = rows.find(({ id }) => String(id) === param('open'));

@@ -2,6 +2,7 @@
 
 import type { ComponentChildren } from 'preact';
 import { useMemo } from 'preact/hooks';
+import { isGuest } from '../api';
 import { isPartial, useAsk } from '../ask';
 import { type Hot, type NodeRow, type Overview, type Throttled, useOverview } from '../overview';
 import { bytes, count, microseconds, moment, NONE, percent, span } from '../format';
@@ -11,6 +12,7 @@ import { ConfigAdvice } from '../ui/advice';
 import { Alarms, describeAlarm } from '../ui/alarms';
 import { Audited } from '../ui/audit';
 import { Spark, type Samples } from '../ui/chart';
+import { LoginCommand } from '../ui/guest';
 import { Empty, Gaps, NodeMark, Page, State, Trouble } from '../ui/parts';
 import { whyNot } from '../ui/plan';
 import { describeHealing, describeTolerance, Risks } from '../ui/resilience';
@@ -220,7 +222,8 @@ export function OverviewPage() {
               <h2>{t('Nodes')}</h2>
               <Table label={t('Nodes')} columns={shown} rows={data.nodes} keyOf={({ id }) => id} empty="" />
             </section>
-            {!isOlder && <div class="columns">
+            {isGuest.value && <LoginCommand />}
+            {!isOlder && !isGuest.value && <div class="columns">
               {data.advice && <ConfigAdvice advice={data.advice} isPartial={hasGaps} />}
               <Hottest hot={data.hot} hasGaps={hasGaps} />
               <section class="block">

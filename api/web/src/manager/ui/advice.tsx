@@ -12,7 +12,7 @@ const SHOWN = 3;
 
 function risk(key: string): string {
   const risks: Record<string, string> = {
-    managerToken: t('The HTTP API requires no authentication.'),
+    managerToken: t('The HTTP API serves private addresses without authentication.'),
     'auth.users': t('The manager accepts the default account and password.'),
     'jwt.secret': t('The signing key is public, so logins can be forged.'),
     'jwt.previousSecret': t('The signing key is public, so logins can be forged.'),

@@ -52,6 +52,7 @@ export function actName(act: string): string {
     plugin_install: t('installed a plugin'),
     plugin_restart: t('restarted a plugin'),
     plugin_configure: t('configured a plugin'),
+    login_link: t('created a login link'),
     backup_begin: t('started a backup'),
     backup_end: t('finished a backup'),
     stress_add: t('added a load tester'),
