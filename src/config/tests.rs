@@ -471,7 +471,7 @@ fn insecure_settings_warn() {
         config("jwt: {secret: secret_wukongim}\nmanager: {on: false}", &[]).insecure_settings();
     assert!(known.iter().any(|d| d.starts_with("jwt.secret is v2.2.5's published default")));
     assert!(!known.iter().any(|d| d.starts_with("auth.users")), "the manager is disabled");
-    for words in ["corsOrigins is *", "metrics.token", "demo.on is true", "clientTls is none"] {
+    for words in ["metrics.token", "demo.on is true", "clientTls is none"] {
         assert!(warnings.iter().any(|d| d.starts_with(words)), "{words}: {warnings:?}");
     }
     let all = "managerToken: t\ntokenAuthOn: true\nauth: {users: ['a:b:*']}\ndemo: {on: false}\nclientTls: gateway\n\

@@ -2,8 +2,8 @@
 
 mod abusive_clients;
 mod blocking;
-mod client_defaults;
 mod channel_reads;
+mod client_defaults;
 mod closed_profile;
 mod hostile_input;
 pub(crate) mod jwt;
