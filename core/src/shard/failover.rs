@@ -69,14 +69,8 @@ impl Shard {
         self.presence.begin(ctx, raft_group);
         self.delivery.send_unrouted(ctx, raft_group);
         self.delivery.reset_routes(ctx, raft_group);
-        if self.replicas.tracks_delivery(raft_group) {
-            if let Some(gap) = self.replicas.delivery_gap(raft_group) {
-                self.resync(raft_group, gap);
-            }
-        } else if self.replicas.settle_restart_gap(raft_group) {
-            self.resync_all(raft_group);
-        } else {
-            self.resync_if_dropped(raft_group);
+        if let Some(gap) = self.replicas.delivery_gap(raft_group) {
+            self.resync(raft_group, gap);
         }
         // Redeliver the messages that the previous leader may not have delivered (G8).
         for retained in retained {
@@ -107,25 +101,6 @@ impl Shard {
         self.redeliver(raft_group, retained);
     }
 
-    /// Closes all sessions if this shard leads with an incomplete redelivery buffer.
-    pub(super) fn resync_if_dropped(&mut self, raft_group: RaftGroupId) {
-        if self.ctx.leads(raft_group) && self.replicas.delivery_gap(raft_group).is_some() {
-            self.resync_all(raft_group);
-        }
-    }
-
-    /// Replaces [`Self::resync`] in a held or mixed cluster, but can be overtaken or lost. Delete
-    /// after 0.5.0.
-    fn resync_all(&mut self, raft_group: RaftGroupId) {
-        let ctx = &mut self.ctx;
-        ctx.warn(Warning::new(GAP_WARNING).raft_group(raft_group));
-        let raft_groups: Vec<RaftGroupId> =
-            (0..ctx.settings.raft_group_count).map(RaftGroupId).collect();
-        for shard in ctx.routing.shards_known() {
-            self.delivery.mark_missed(ctx, shard, Vec::new(), raft_groups.clone());
-        }
-    }
-
     /// What waits for the deliveries of an entry. A single node has no followers to report them to.
     #[inline]
     pub(super) fn completion_of(&self, raft_group: RaftGroupId, index: u64) -> Completion {
@@ -143,14 +118,6 @@ impl Shard {
         let except = Except::Since { ms: applied_ms, sender: None };
         let what = (message, recipients);
         self.delivery.deliver(&mut self.ctx, &mut self.cache, what, (except, completion));
-    }
-
-    /// Handles a message that another replica retained from before this node restarted.
-    pub(super) fn on_undelivered(&mut self, raft_group: RaftGroupId, retained: RetainedMessage) {
-        let is_new = self.replicas.restore_undelivered(raft_group, retained.clone());
-        if is_new && self.ctx.leads(raft_group) {
-            self.redeliver(raft_group, retained);
-        }
     }
 
     /// Steps down as leader of a Raft group.
@@ -177,9 +144,6 @@ impl Shard {
             return;
         }
         ctx.routing.set_leader(raft_group, leader, term);
-        if leader.is_some_and(|node| node != ctx.settings.node) {
-            self.replicas.settle_restart_gap(raft_group);
-        }
         self.rooms.audiences.forget_raft_group(ctx, raft_group);
         self.delivery.reclaim_batches(ctx, raft_group);
         self.delivery.clearances.on_routing_changed();
@@ -241,10 +205,6 @@ impl Shard {
         }
         let is_new = known.is_some_and(|known| known.incarnation != incarnation);
         ctx.routing.set_up(node, (incarnation, shard_count), ctx.now.clock_ms());
-        if known.is_some() {
-            // First, because an election overtakes queued envelopes. Every time, because the previous link may have lost it.
-            self.replicas.report_applied(ctx, node);
-        }
         self.delivery.clearances.forget_node(node);
         if is_new {
             self.presence.forget_sessions_of(ctx, node);
@@ -268,7 +228,6 @@ impl Shard {
             ctx.send_to(to, Envelope::Resumed { from });
         }
         self.delivery.share_missed(ctx, node);
-        self.replicas.share_undelivered(ctx, node);
     }
 
     /// At the end of a turn, announces sessions and retransmits pending work to Raft groups whose

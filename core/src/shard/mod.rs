@@ -68,7 +68,7 @@ use self::{
     delivery::Delivery,
     ops::EarlySends,
     presence::Presence,
-    replica::{Replicas, RetainedMessage},
+    replica::Replicas,
     rooms::Rooms,
     session::Sessions,
     system_accounts::SystemAccounts,
@@ -421,21 +421,7 @@ impl Shard {
             Envelope::Missed { at, incarnation, conns, raft_groups } => {
                 self.delivery.on_missed(ctx, (at, incarnation), conns, raft_groups);
             }
-            Envelope::Undelivered { raft_group, index, age_ms, message, recipients } => {
-                let applied_ms = ctx.now.clock_ms().saturating_sub(age_ms);
-                let recipients = recipients.map(Into::into);
-                self.on_undelivered(
-                    raft_group,
-                    RetainedMessage { index, applied_ms, message, recipients },
-                );
-            }
-            Envelope::UndeliveredOmitted { raft_group, first, last } => {
-                if first > last {
-                    self.replicas.on_applied_report(raft_group, first);
-                } else if self.replicas.record_omitted(raft_group, first, last) {
-                    self.resync_if_dropped(raft_group);
-                }
-            }
+            Envelope::Undelivered { .. } | Envelope::UndeliveredOmitted { .. } => {}
             Envelope::RoomWatch(watch) => {
                 let (cache, delivery) = (&mut self.cache, &mut self.delivery);
                 let is_system = &|uid: &str| self.system_accounts.is_system(uid);

@@ -309,30 +309,6 @@ fn g8_sessions_are_closed_if_a_new_leader_cannot_redeliver_everything() {
 }
 
 #[test]
-fn g8_sessions_are_closed_if_a_restarted_leader_was_not_sent_everything() {
-    let mut group = Group::on(crate::cluster::resync::held(Nodes::new(&SHARDS, 3, 8), 4), 1_000);
-    group.nodes.transfer_leadership_from(1);
-    group.nodes.advance(2_000);
-    group.nodes.cut(0, 2);
-    group.nodes.advance(2_000);
-    group.writer = group.nodes.connect(EDGE, "guest");
-    group.send(200);
-    group.nodes.advance(500);
-    group.nodes.congested = Some(EDGE);
-    group.nodes.heal(0, 2);
-    // From now on each of these messages is shared together with its member list.
-    group.change(ListChange::Add, "joiner");
-    group.nodes.kill(1);
-    group.nodes.start(1);
-    group.spin(50);
-    assert!(!group.nodes.closed.contains(&group.readers[0]));
-    group.nodes.kill(0);
-    group.nodes.lead(group.nodes.raft_group_of("g"), 1);
-    group.spin(50);
-    assert!(group.nodes.closed.contains(&group.readers[0]));
-}
-
-#[test]
 fn g12_members_behind_a_broken_link_do_not_hold_the_window() {
     // The channel's leader, and a presence owner that it still reaches.
     for node in [0, 1] {

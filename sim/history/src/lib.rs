@@ -120,8 +120,6 @@ pub struct Limits {
     pub has_back_to_back_faults: bool,
     /// The workload exceeds the limits of flow control, so sends may be rate limited at any time.
     pub has_overload: bool,
-    /// Until then the cluster was held or mixed, which weakens G8 and G13 for older sessions.
-    pub upgraded: u64,
 }
 
 impl Default for Limits {
@@ -133,7 +131,6 @@ impl Default for Limits {
             response: Duration::from_millis(6500),
             has_back_to_back_faults: false,
             has_overload: false,
-            upgraded: 0,
         }
     }
 }
@@ -167,7 +164,7 @@ pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     let original = original.as_ref().unwrap_or(&facts);
     channel_log::check(&facts, &mut findings);
     send_order::check(&facts, &mut findings);
-    delivery::check(&facts, original.history, limits, &mut findings);
+    delivery::check(&facts, original.history, &mut findings);
     unread::check(&facts, &mut findings);
     presence::check(history, limits, &mut findings);
     conversation_list::check(&facts, &mut findings);

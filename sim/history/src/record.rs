@@ -227,8 +227,6 @@ pub struct HookStall {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct LeaderChange {
     pub at: u64,
-    /// When that replica last installed a snapshot.
-    pub snapshot: Option<u64>,
 }
 
 /// An injected fault.

@@ -31,7 +31,6 @@ impl Handling {
     pub fn of(envelope: &Envelope) -> Self {
         match envelope {
             Envelope::Missed { .. } => Self::Fenced,
-            Envelope::Undelivered { .. } => Self::Unscaled,
             Envelope::Request { request, .. }
                 if matches!(**request, ShardRequest::Offline { .. }) =>
             {

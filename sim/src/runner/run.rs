@@ -10,13 +10,12 @@ use std::{
 };
 
 use jindou_cluster::METADATA_GROUP;
-use jindou_core::model::id::{NodeId, RaftGroupId};
+use jindou_core::model::id::RaftGroupId;
 
 use crate::{
     cluster::Cluster,
     faults::FaultInjector,
     history::{self, Violation},
-    node::NEWEST_FORMAT,
     runner::{
         case::Case,
         script::{self, Controller, Script},
@@ -123,12 +122,6 @@ async fn run_cluster(case: &Case, script: Option<&Script<'_>>, trace: Rc<Trace>)
     outcome
 }
 
-fn is_upgraded(cluster: &Cluster, node: NodeId) -> bool {
-    cluster.process(node).is_some_and(|process| {
-        process.threads[0].control.metadata().read(|metadata| metadata.format == NEWEST_FORMAT)
-    })
-}
-
 /// Runs clients and faults, then checks the history. An error is a violation that ends the run early.
 async fn exercise(
     case: &Case,
@@ -160,8 +153,6 @@ async fn exercise(
     }
     let mut rng = SimRng::new(seed, "pauses");
     let mut faults = FaultInjector::new(&world, SimRng::new(seed, "faults"));
-    let starts_old = case.first_format() < NEWEST_FORMAT || case.starts_held();
-    let mut upgraded = if starts_old { u64::MAX } else { 0 };
     for scenario in &case.faults {
         sleep(Duration::from_millis(rng.between(200, 4_000))).await;
         if has_bursts {
@@ -169,9 +160,6 @@ async fn exercise(
             sleep(Duration::from_millis(rng.between(0, 80))).await;
         }
         faults.inject(*scenario).await?;
-        if cluster.nodes().into_iter().all(|node| is_upgraded(cluster, node)) {
-            upgraded = upgraded.min(world.now());
-        }
     }
     if has_bursts {
         world.check_recovery().await?;
@@ -184,7 +172,6 @@ async fn exercise(
     let limits = history::Limits {
         has_back_to_back_faults: true,
         has_overload: has_bursts || case.has_tiny_limits,
-        upgraded,
         ..history::Limits::default()
     };
     let mut violations = history::check_within(&history, &limits);

@@ -8,9 +8,8 @@ use http::{HeaderMap, Method};
 use jindou_api::HttpRequest;
 use jindou_cluster::{GroupStatus, MembershipError};
 use jindou_core::{
-    effect::{Effect, Event, PeerState, TERMS_SKIPPED},
+    effect::{Effect, Event, TERMS_SKIPPED},
     entry::FORMAT,
-    memory_budget::Queue,
     model::{
         cluster_time::ClusterTime,
         id::{NodeId, RaftGroupId, ShardAddr, ShardId},
@@ -21,7 +20,6 @@ use jindou_core::{
 };
 use jindou_sim::{
     Case, TraceLevel,
-    faults::FaultScenario,
     history::{self, Attempt, Fault, History, HookStall, Kind, Outcome},
     run_script,
     runner::{
@@ -97,43 +95,6 @@ fn clock_jump_loses_no_push_on_failover() {
             Ok(true)
         });
     }
-}
-
-/// G6: a follower passes its undelivered messages only to a node that has restarted since it applied them. Otherwise
-/// a joining node has the messages that it replays pushed again.
-#[test]
-fn undelivered_messages_go_only_to_a_restarted_peer() {
-    // Only a held cluster shares buffers.
-    let held = |seed| Case { faults: vec![FaultScenario::LiftHold], ..Case::minimal(seed, 3) };
-    assert_reaches(held, async |c| {
-        let [leader, a, b] = c.roles().await?;
-        let shared = c.mark(move |node, io| {
-            matches!(forwarded(io), Some((to, Envelope::Undelivered { .. })) if (node, to) == (a, b))
-        });
-        let peer = |is_wanted: fn(PeerState) -> bool| {
-            c.mark(move |at, io| {
-                let Io::Event(Event::Peer { node, state }) = io else { return false };
-                (at, *node) == (a, b) && is_wanted(*state)
-            })
-        };
-        let (outage, down) = (c.begin_outage(), peer(|state| state == PeerState::Down));
-        c.cut(a, b);
-        c.until("the link is down", || down.is_reached()).await?;
-        // Late receipts keep the followers' buffers filled.
-        c.cluster.fabric.heal();
-        c.delay(a, leader, 150);
-        c.delay(b, leader, 150);
-        let up = peer(|state| matches!(state, PeerState::Up { .. }));
-        c.until("the link is up", || up.is_reached()).await?;
-        let mut metrics = c.cluster.metrics().await.into_iter();
-        let has_undelivered =
-            metrics.any(|(at, of)| at.node == a && of.flow.usage.get(Queue::Redelivery) > 0);
-        c.wait(500).await;
-        assert!(!shared.is_reached(), "messages went to a peer that has seen them");
-        c.cluster.kill(b, true);
-        c.heal(outage).await?;
-        Ok(has_undelivered)
-    });
 }
 
 /// G8: an announcement erases the logins in flight, so the response to an earlier transmission must not complete one.

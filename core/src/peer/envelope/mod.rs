@@ -172,17 +172,14 @@ pub enum Envelope {
         /// Also covers the sessions of all users in these Raft groups.
         raft_groups: Vec<RaftGroupId>,
     },
-    /// To a restarted node that may become the leader: an earlier message that was not reported
-    /// delivered (G8). Sent only to nodes that support it.
+    /// Never sent, and ignored. 0.5.0 still sends it for a Raft group that has no delivery flag yet,
+    /// so it must decode. Later variants need it to keep their discriminants.
     Undelivered {
         raft_group: RaftGroupId,
-        /// The index of its entry.
         index: u64,
-        /// How long ago it was stored.
         age_ms: i64,
         #[rkyv(with = Shared)]
         message: SharedMessage,
-        /// `None` means the channel's current members.
         recipients: Option<Vec<Part>>,
     },
     /// To the other shards of this node, if per-user or per-address rate limits are enabled.
@@ -196,8 +193,7 @@ pub enum Envelope {
     /// To the sender of delivery batches: those up to `number` have been received and no longer
     /// occupy its window.
     Credit { by: ShardAddr, number: u64 },
-    /// In place of [`Self::Undelivered`] for the entries `first..=last`, whose messages were too large to send.
-    /// An empty range means that the sender has applied only the entries before `first`.
+    /// Never sent, and ignored, like [`Self::Undelivered`].
     UndeliveredOmitted { raft_group: RaftGroupId, first: u64, last: u64 },
     /// To the sender of a delivery batch: it is waiting for an unreachable node and should not hold
     /// its channel's window.

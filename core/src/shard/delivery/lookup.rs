@@ -15,7 +15,6 @@ use crate::{
         message::{Message, SharedMessage, flag},
     },
     peer::envelope::{BatchContent, Part, Parts, ShardResponse, Uids},
-    release::format,
     shard::{
         context::Context,
         presence::{Presence, PresenceTable, UserSession},
@@ -281,9 +280,9 @@ pub(super) fn copy_for_newer(ctx: &Context, message: &Message) -> Option<SharedM
         .then(|| Arc::new(Message { flags, ..message.clone() }))
 }
 
-/// Whether every session has a push history, and understands [`flag::BEFORE_LOGIN`].
+/// Whether every session has a push history, which [`flag::BEFORE_LOGIN`] needs.
 fn sessions_fill_gaps(ctx: &Context) -> bool {
-    ctx.routing.has_peers() && ctx.format >= format::RELEASE_0_5
+    ctx.routing.has_peers()
 }
 
 /// Looks up each uid of a list. Sessions that started after the login cutoff go to `newer` instead.

@@ -85,7 +85,7 @@ impl OnlineIndex {
     ///
     /// A delivery's own cutoff depends on where it was delayed, so it can precede that of an
     /// earlier message. It is then raised, or a session that started between the two would see a gap.
-    /// Only held and mixed clusters need this. Delete after 0.5.0.
+    /// Only a single node needs this, because its sessions have no push history to fill the gap.
     pub(super) fn cutoff_ms(
         &mut self,
         raft_group: RaftGroupId,

@@ -13,7 +13,6 @@ use crate::{
         message::{Message, SharedMessage},
     },
     peer::envelope::{DeliveryPlan, Except, Part},
-    release::format,
     shard::{context::Context, routing::RETENTION_MS, task::Completion},
     util::map::Map,
 };
@@ -162,8 +161,7 @@ fn suits_multicast(ctx: &Context, channel: &ChannelId, plan: &[Part]) -> bool {
     let shards = peers.chain([ctx.settings.shard_count]).map(usize::from);
     let shard_count = SHARD_COUNT_BASE.max(shards.sum());
     let count = Part::count(plan);
-    ctx.format >= format::RELEASE_0_5
-        && count > ctx.settings.direct_recipients_max * shard_count / SHARD_COUNT_BASE
+    count > ctx.settings.direct_recipients_max * shard_count / SHARD_COUNT_BASE
         // Every shard would look up every user of a list.
         && (count <= ctx.settings.inline_members_max || Part::are_sets(plan))
         // Unrelated commands share this channel, and would all follow one multicast.

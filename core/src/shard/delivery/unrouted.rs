@@ -13,7 +13,6 @@ use crate::{
         message::{Message, SharedMessage},
     },
     peer::envelope::{BatchContent, Envelope, Epoch, Except, Part, Receipt, Uids},
-    release::format,
     shard::{
         context::Context,
         invariants::Audit,
@@ -365,17 +364,15 @@ impl Delivery {
             self.mark_missed(ctx, shard, Vec::new(), vec![raft_group]);
         }
         // Later messages can overtake those requests, but not this one.
-        if ctx.format >= format::RELEASE_0_5 {
-            let everyone = DeliveryTarget::Uids(Vec::new().into());
-            self.queue_unrouted(
-                ctx,
-                raft_group,
-                Message::resync(),
-                everyone,
-                Except::None,
-                Completion::None,
-            );
-        }
+        let everyone = DeliveryTarget::Uids(Vec::new().into());
+        self.queue_unrouted(
+            ctx,
+            raft_group,
+            Message::resync(),
+            everyone,
+            Except::None,
+            Completion::None,
+        );
     }
 
     /// Retries all unrouted deliveries.

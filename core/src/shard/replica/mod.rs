@@ -2,7 +2,6 @@
 //! outbox to other Raft groups. Channel and user state is in the `cache` module.
 
 mod apply;
-mod buffer_sharing;
 mod cluster_keys;
 mod dedupe;
 mod outbox;
@@ -10,7 +9,6 @@ mod pipeline;
 mod propose;
 mod redelivery;
 mod reply_cache;
-mod restart_gap;
 mod stream_deltas;
 mod waiters;
 mod webhook_queue;
@@ -31,7 +29,6 @@ use self::{
     pipeline::Pipeline,
     redelivery::RedeliveryBuffer,
     reply_cache::ReplyCache,
-    restart_gap::RestartGap,
     stream_deltas::Deltas,
 };
 pub(crate) use self::{
@@ -69,7 +66,6 @@ pub(crate) struct Replicas {
     /// Marks this shard's own entries, see [`crate::entry::EntryHeader`].
     proposer: u64,
     reply_cache: ReplyCache,
-    restart_gaps: Map<RaftGroupId, RestartGap>,
     deferred_rows: DeferredRows,
     deferred_entries: DeferredEntries,
     apply_buffers: ApplyBuffers,
@@ -331,7 +327,6 @@ impl Replicas {
             deltas: Deltas::default(),
             proposer,
             reply_cache: ReplyCache::default(),
-            restart_gaps: Map::default(),
             deferred_rows: DeferredRows::default(),
             deferred_entries: DeferredEntries::default(),
             apply_buffers: ApplyBuffers::default(),
@@ -386,7 +381,6 @@ impl Replicas {
             deltas: _,
             proposer: _,
             reply_cache: _,
-            restart_gaps: _,
             deferred_rows,
             deferred_entries,
             apply_buffers: _,

@@ -197,10 +197,7 @@ impl Replicas {
         let is_tracked = state.redelivery.is_tracked();
         if is_tracked || ctx.routing.has_peers() {
             state.quiet_ms = ctx.now.mono_ms + QUIET_MS;
-            if !is_tracked
-                && raft_group != METADATA_GROUP
-                && ctx.format >= release::format::RELEASE_0_5
-            {
+            if !is_tracked && raft_group != METADATA_GROUP {
                 batch.push(Command::TrackDelivery);
             }
             if let Some(index) = delivered(raft_group, state.applied) {

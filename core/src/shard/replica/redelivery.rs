@@ -44,18 +44,19 @@ pub(crate) struct RetainedMessage {
 /// A Raft group's recent messages that the leader has not reported as delivered.
 #[derive(Debug)]
 pub(crate) struct RedeliveryBuffer {
-    pub(super) queue: BudgetQueue<RetainedMessage>,
-    pub(super) delivered: u64,
+    queue: BudgetQueue<RetainedMessage>,
+    delivered: u64,
     /// Messages up to this index may be missing from the queue.
-    pub(super) dropped: u64,
+    dropped: u64,
     /// A time by which those had committed (`Now::clock_ms`).
     dropped_ms: i64,
     /// The applied index when the buffer began to retain messages.
-    pub(super) opened: u64,
+    opened: u64,
     /// The index of the last message applied since then.
     last: u64,
-    /// Whether any message may be undelivered; `None` until the group tracks that. Replicated. It
-    /// changes only when a group becomes busy or idle, so a message under load writes no row.
+    /// Whether any message may be undelivered; `None` until the group's first entry from a leader
+    /// with peers. Replicated. It changes only when a group becomes busy or idle, so a message under
+    /// load writes no row.
     is_pending: Option<bool>,
     /// What [`Effect::CanRedeliver`] last said.
     reported: Option<bool>,
@@ -151,7 +152,7 @@ impl RedeliveryBuffer {
     /// Tells Raft when this replica becomes a good or a bad choice of leader.
     #[inline]
     pub(super) fn report(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
-        let can_redeliver = !self.is_tracked() || self.gap().is_none();
+        let can_redeliver = self.gap().is_none();
         if self.reported.replace(can_redeliver) != Some(can_redeliver) {
             ctx.out.effects.push(Effect::CanRedeliver { raft_group, can_redeliver });
         }
@@ -198,12 +199,7 @@ impl RedeliveryBuffer {
     /// Drops the messages that sessions would no longer recognize as repeats.
     fn expire(&mut self, clock_ms: i64) {
         while self.queue.front().is_some_and(|first| first.applied_ms < clock_ms - RECENT_MS) {
-            if self.is_tracked() {
-                self.drop_first();
-            } else {
-                // A leader of 0.4.0 does not repeat a lost report, so this is probably delivered.
-                self.queue.pop_front();
-            }
+            self.drop_first();
         }
     }
 

@@ -21,7 +21,6 @@ use crate::{
         jsonrpc::{self, Dialect},
         outbound::Framing,
     },
-    release::format,
     shard::{context::Context, message_id, task::Task},
 };
 
@@ -100,10 +99,8 @@ impl Sessions {
                 let history = live.history.get_or_insert_default();
                 match history.push(&live.uid, message, order, ctx.now.mono_ms) {
                     Order::Next => {}
-                    Order::Skip => continue,
-                    // In a held or mixed cluster, it may instead have been overtaken.
-                    Order::BeforeFirst if ctx.format >= format::RELEASE_0_5 => continue,
-                    Order::BeforeFirst | Order::Late => {
+                    Order::Skip | Order::BeforeFirst => continue,
+                    Order::Late => {
                         late.push(*conn);
                         continue;
                     }

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{multicast::change_members, resync::held};
+use super::multicast::change_members;
 use crate::nodes::{Client, Nodes};
 use jindou_core::model::{
     channel_info::ListChange,
-    id::{ChannelId, RaftGroupId},
+    id::{ChannelId, RaftGroupId, ShardId},
 };
 use proptest::prelude::*;
 
@@ -69,7 +69,6 @@ enum Mode {
     Plain,
     /// The group has member sets, and links have a window of one delivery batch.
     Bulk,
-    Held,
     /// Every replica has several shards, and the group starts large enough.
     Multicast,
 }
@@ -92,9 +91,6 @@ impl Scenario {
                 (all.inline_members_max, all.link_window) = (0, 1);
             }
         });
-        if mode == Mode::Held {
-            nodes = held(nodes, NODES);
-        }
         let names = |kind: &str| (0..NODES).map(|n| format!("{kind}{n}")).collect::<Vec<_>>();
         let (writers, readers) = (names("writer"), names("reader"));
         let all: Vec<&str> = writers.iter().chain(&readers).map(String::as_str).collect();
@@ -195,7 +191,7 @@ impl Scenario {
 }
 
 fn run(ops: impl IntoIterator<Item = Op> + Clone) {
-    for mode in [Mode::Plain, Mode::Bulk, Mode::Held, Mode::Multicast] {
+    for mode in [Mode::Plain, Mode::Bulk, Mode::Multicast] {
         run_with(ops.clone(), mode);
     }
 }
@@ -297,7 +293,7 @@ fn assert_no_gap_after_login(fault: fn(&mut Nodes)) {
             (all.inline_members_max, all.link_window) = (inline_members_max, 1);
         })
     };
-    for nodes in [cluster(0), cluster(128), held(cluster(0), 3)] {
+    for nodes in [cluster(0), cluster(128)] {
         assert_no_gap_in(nodes, fault);
     }
 }
@@ -353,6 +349,37 @@ fn new_session_has_no_gap_after_redelivery() {
         nodes.cut(0, 1);
         nodes.lead(nodes.raft_group_of("g"), 2);
     });
+}
+
+/// A single node has no push history, so the presence owner must not lower the login cutoff.
+#[test]
+fn new_session_of_a_single_node_has_no_gap_after_credit_wait() {
+    let mut nodes =
+        Nodes::with(&[2], 1, 8, |all| (all.inline_members_max, all.link_window) = (0, 1));
+    let shard_of = |id: &str| ShardId::of(nodes.raft_group_of(id), 2);
+    let owner = shard_of("kim");
+    let group = (0..).map(|n| format!("g{n}")).find(|id| shard_of(id) != owner).unwrap();
+    nodes.create_group(&group, &["ann", "kim"]);
+    let senders = ["phone", "tablet"].map(|device| nodes.connect_as(0, "ann", device));
+    let ann = senders.into_iter().find(|client| client.conn.shard() != owner).unwrap();
+    nodes.connect(0, "kim");
+    nodes.send_wait(ann, &group, 2, "1");
+    nodes.advance(1_000);
+
+    nodes.frozen_shard = Some((0, owner));
+    let logins = ["phone", "tablet"].map(|device| nodes.begin_connect(0, "kim", device));
+    let kim = logins.into_iter().find(|client| client.conn.shard() == owner).unwrap();
+    for number in ["2", "3"] {
+        nodes.send(ann, &group, 2, number);
+        (0..20).for_each(|_| _ = nodes.turn(usize::MAX));
+    }
+    assert_eq!(nodes.stored(&ChannelId::new(&*group, 2)).len(), 3);
+    nodes.tick(100);
+    nodes.frozen_shard = None;
+    nodes.run();
+    nodes.send(ann, &group, 2, "4");
+    nodes.advance(2_000);
+    assert_eq!(super::failover::seqs(&nodes.receive(kim).1), [2, 3, 4]);
 }
 
 /// The new presence owner cannot tell that message 1 committed just before the login.

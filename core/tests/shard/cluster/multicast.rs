@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::{failover::seqs, resync::held};
+use super::failover::seqs;
 use crate::nodes::{Client, Nodes};
 use jindou_core::{
     model::{
@@ -131,10 +131,9 @@ fn message_crosses_to_each_node_once_and_envelopes_are_linear_in_shards() {
 }
 
 #[test]
-fn small_groups_and_held_clusters_use_the_presence_owners() {
-    let cases = [(four_nodes(), 30, 0), (four_nodes(), 31, 4), (held(four_nodes(), 4), 300, 0)];
-    for (nodes, member_count, multicasts) in cases {
-        let (mut group, kim) = Group::with_kim(nodes, member_count);
+fn small_groups_use_the_presence_owners() {
+    for (member_count, multicasts) in [(30, 0), (31, 4)] {
+        let (mut group, kim) = Group::with_kim(four_nodes(), member_count);
         group.send();
         assert_eq!((group.seqs(kim), group.paths()), (vec![1], (multicasts, 0)));
     }

@@ -1,6 +1,5 @@
 //! Partitions and node failures must not lose, duplicate or block messages.
 
-use super::resync::held;
 use crate::{
     nodes::{Client, Nodes, node_id},
     world::api_message,
@@ -11,7 +10,9 @@ use jindou_core::{
     model::{
         channel_info::ChannelInfo,
         id::{ChannelId, RaftGroupId, ShardId, person_channel},
+        message::Message,
     },
+    peer::envelope::{BatchContent, Envelope},
     request::{Failure, Reply, Request, Target},
 };
 
@@ -21,10 +22,7 @@ fn seqs(recvs: &[(String, u64)]) -> Vec<u64> {
 
 /// Ann and Kim in a group channel whose leader cannot reach Kim's presence owner.
 fn partitioned() -> (Nodes, Client, Client, String) {
-    partition(Nodes::new(&[1; 4], 3, 8))
-}
-
-fn partition(mut nodes: Nodes) -> (Nodes, Client, Client, String) {
+    let mut nodes = Nodes::new(&[1; 4], 3, 8);
     let (ann, kim) = (nodes.connect(2, "ann"), nodes.connect(3, "kim"));
     let group = (0..).map(|n| format!("g{n}"));
     let group =
@@ -76,28 +74,23 @@ fn reconnected_client_gets_no_older_messages() {
 /// delivered out of order. The client then reconnects and syncs (G6, G8).
 #[test]
 fn late_push_closes_session() {
-    // Otherwise the next leader would close the session first.
-    let (mut nodes, ann, kim, group) = partition(held(Nodes::new(&[1; 4], 3, 8), 4));
-    // The next leader loses the first message in a restart, and the other follower does not have it.
-    nodes.send_wait(ann, &group, 2, "1");
-    nodes.restart_with(2, |_| {});
-    let ann = nodes.connect(2, "ann");
-    for number in 2..=8 {
-        nodes.send_large(ann, &group, &number.to_string(), 100 << 10);
+    let mut nodes = Nodes::new(&[1; 4], 3, 8);
+    let push = |nodes: &mut Nodes, seq: u64, clients: &[Client]| {
+        let message = Message::new(ChannelId::new("g", 2), "ann", &*seq.to_string());
+        let message = Message { id: seq.cast_signed(), seq, ..message }.into();
+        let conns = clients.iter().map(|client| client.conn).collect();
+        let content = BatchContent::Push { message, conns };
+        nodes.event(3, 0, Event::Remote(Envelope::DeliveryBatch { receipt: None, content }));
         nodes.run();
-    }
-    nodes.lead(nodes.raft_group_of(&group), 2);
-    nodes.run();
-    let (acks, recvs) = nodes.receive(kim);
-    assert_eq!((acks.len(), seqs(&recvs)), (0, (2..=8).collect::<Vec<u64>>()));
-    assert!(!nodes.closed.contains(&kim));
-    let tablet = nodes.connect_as(3, "kim", "tablet");
-    nodes.heal(1, 0);
-    nodes.advance(100);
-    assert_eq!(nodes.receive(kim).1, []);
-    assert!(nodes.closed.contains(&kim));
-    // These sessions saw no reordering.
-    assert!(!nodes.closed.contains(&ann) && !nodes.closed.contains(&tablet));
+    };
+    let (kim, tablet) = (nodes.connect(3, "kim"), nodes.connect_as(3, "kim", "tablet"));
+    push(&mut nodes, 1, &[kim]);
+    push(&mut nodes, 3, &[kim, tablet]);
+    assert!(!nodes.is_closed(kim));
+    push(&mut nodes, 2, &[kim, tablet]);
+    assert_eq!((seqs(&nodes.receive(kim).1), nodes.is_closed(kim)), (vec![1, 3], true));
+    // Message 2 precedes this session's first push.
+    assert_eq!((seqs(&nodes.receive(tablet).1), nodes.is_closed(tablet)), (vec![3], false));
 }
 
 /// The next leader redelivers a large message and its predecessor (G8).

@@ -1,9 +1,6 @@
 //! A new leader delivers the messages that its predecessor may not have delivered (G8).
 
-use super::{
-    failover::{four_nodes, seqs},
-    resync::held,
-};
+use super::failover::{four_nodes, seqs};
 use crate::{
     nodes::{Client, Nodes},
     world::api_message,
@@ -240,27 +237,18 @@ fn restart_leader_ahead_of_followers(nodes: &mut Nodes) -> (Client, Client) {
     (ann, kim)
 }
 
-/// No follower could return message 2 to the restarted node, so message 3 would follow a gap.
+/// The restarted node has lost message 2, so message 3 would follow a gap.
 #[test]
 fn g8_restarted_leader_ahead_of_followers_closes_sessions() {
-    for (is_held, first_links_fail) in [(false, false), (true, false), (true, true)] {
-        let mut nodes = if is_held { held(four_nodes(), 4) } else { four_nodes() };
-        let (ann, kim) = restart_leader_ahead_of_followers(&mut nodes);
-        if first_links_fail {
-            for other in [0, 2, 3] {
-                nodes.stall(1, other);
-            }
-            nodes.run();
-            nodes.heal_all();
-        }
-        nodes.run();
-        assert_eq!(nodes.closed.len(), 0);
-        nodes.send(ann, "g", 2, "2");
-        nodes.lead(nodes.raft_group_of("g"), 1);
-        nodes.advance(3_000);
-        assert_eq!(seqs(&nodes.receive(kim).1), [1], "first links fail: {first_links_fail}");
-        assert!(nodes.is_closed(kim));
-    }
+    let mut nodes = four_nodes();
+    let (ann, kim) = restart_leader_ahead_of_followers(&mut nodes);
+    nodes.run();
+    assert_eq!(nodes.closed.len(), 0);
+    nodes.send(ann, "g", 2, "2");
+    nodes.lead(nodes.raft_group_of("g"), 1);
+    nodes.advance(3_000);
+    assert_eq!(seqs(&nodes.receive(kim).1), [1]);
+    assert!(nodes.is_closed(kim));
 }
 
 /// The successor redelivers message 2, so the restarted node can take the group back.
@@ -273,28 +261,6 @@ fn g13_restarted_leader_closes_no_session_after_a_successor() {
         nodes.lead(nodes.raft_group_of("g"), leader);
         nodes.advance(3_000);
     }
-    assert_eq!(seqs(&nodes.receive(kim).1), [1, 2]);
-    assert_eq!(nodes.closed.len(), 0);
-}
-
-/// In a held cluster, one follower that has applied everything is enough, however far another lags.
-#[test]
-fn g13_restarted_leader_closes_no_session_if_a_follower_is_current() {
-    let mut nodes = held(four_nodes(), 4);
-    let (ann, kim) = (nodes.connect(3, "ann"), nodes.connect(3, "kim"));
-    nodes.create_group("g", &["ann", "kim"]);
-    let raft_group = nodes.raft_group_of("g");
-    nodes.transfer_leadership_from(1);
-    nodes.lead(raft_group, 1);
-    nodes.run();
-    nodes.send_wait(ann, "g", 2, "0");
-    nodes.cut(1, 2);
-    nodes.send_wait(ann, "g", 2, "1");
-    nodes.kill(1);
-    nodes.start(1);
-    nodes.run();
-    nodes.lead(raft_group, 1);
-    nodes.advance(3_000);
     assert_eq!(seqs(&nodes.receive(kim).1), [1, 2]);
     assert_eq!(nodes.closed.len(), 0);
 }

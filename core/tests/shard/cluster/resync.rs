@@ -10,16 +10,8 @@ use jindou_core::{
         message::Message,
     },
     peer::envelope::Envelope,
-    release::PREVIOUS,
     request::Request,
 };
-
-/// Restarts a new cluster in the previous release's format.
-pub(crate) fn held(mut nodes: Nodes, node_count: usize) -> Nodes {
-    nodes.format = PREVIOUS.entry_format;
-    (0..node_count).for_each(|node| nodes.restart_with(node, |_| ()));
-    nodes
-}
 
 /// Node 1 leads the channel "g", and node 2 everything else. Kim is on node 3, and has message 1.
 struct Chat {
@@ -30,7 +22,8 @@ struct Chat {
 }
 
 impl Chat {
-    fn new(mut nodes: Nodes) -> Self {
+    fn new() -> Self {
+        let mut nodes = four_nodes();
         let group = nodes.raft_group_of("g");
         assert_ne!(group, nodes.raft_group_of("kim"));
         for raft_group in nodes.leaders.clone().into_keys() {
@@ -46,8 +39,8 @@ impl Chat {
     }
 
     /// Stores message 2, which does not reach Kim's presence owner.
-    fn with_undelivered(nodes: Nodes) -> Self {
-        let mut chat = Self::new(nodes);
+    fn with_undelivered() -> Self {
+        let mut chat = Self::new();
         chat.nodes.stall(1, 2);
         chat.send();
         chat
@@ -82,17 +75,13 @@ impl Chat {
     }
 }
 
-/// The fallback for held clusters serves as a control: there, `fault` must lose message 2.
+/// `fault` leaves the group with a leader that lacks message 2.
 fn assert_closes_before_the_gap(fault: fn(&mut Chat)) {
-    let outcome = |nodes| {
-        let mut chat = Chat::with_undelivered(nodes);
-        fault(&mut chat);
-        chat.send();
-        chat.nodes.advance(3_000);
-        chat.outcome()
-    };
-    assert_eq!(outcome(four_nodes()), (vec![], true));
-    assert_eq!(outcome(held(four_nodes(), 4)).0, [3]);
+    let mut chat = Chat::with_undelivered();
+    fault(&mut chat);
+    chat.send();
+    chat.nodes.advance(3_000);
+    assert_eq!(chat.outcome(), (vec![], true));
 }
 
 #[test]
@@ -151,7 +140,7 @@ fn close_follows_the_presence_owner() {
 
 #[test]
 fn later_sessions_stay_open_and_the_close_is_not_repeated() {
-    let mut chat = Chat::with_undelivered(four_nodes());
+    let mut chat = Chat::with_undelivered();
     chat.snapshot(0);
     chat.nodes.advance(100);
     let tablet = chat.nodes.connect_as(3, "kim", "tablet");
@@ -170,7 +159,7 @@ fn later_sessions_stay_open_and_the_close_is_not_repeated() {
 
 #[test]
 fn gap_ends_when_the_leader_has_delivered() {
-    let mut chat = Chat::with_undelivered(four_nodes());
+    let mut chat = Chat::with_undelivered();
     chat.snapshot(0);
     assert_eq!(chat.nodes.delivery_gaps, [(0, chat.group)].into());
     chat.nodes.resume(1, 2);
@@ -185,7 +174,7 @@ fn gap_ends_when_the_leader_has_delivered() {
 /// A presence owner that restarts behind a broken link does not know that Kim's node exists.
 #[test]
 fn session_on_a_node_that_the_owner_had_not_reached_is_closed() {
-    let mut chat = Chat::new(four_nodes());
+    let mut chat = Chat::new();
     let owner = chat.nodes.raft_group_of("kim");
     chat.nodes.kill(0);
     chat.nodes.start_without(0, &[3]);
@@ -199,39 +188,19 @@ fn session_on_a_node_that_the_owner_had_not_reached_is_closed() {
     assert_eq!(chat.outcome(), (vec![], true));
 }
 
-/// A restarted follower shares what it has replayed, although the leader has not lost its buffer.
+/// The previous release sends these to a restarted node.
 #[test]
-fn held_leader_ignores_shared_entries_that_it_has_applied_since_its_start() {
-    for is_omitted in [false, true] {
-        let mut chat = Chat::with_undelivered(held(four_nodes(), 4));
-        let (raft_group, index) = (chat.group, chat.nodes.log_len(chat.group) as u64 - 1);
-        // Sessions would drop a true copy, unless the members had changed since.
-        let message = Message { seq: 3, ..Message::new(ChannelId::new("g", 2), "ann", "3") }.into();
-        let envelope = if is_omitted {
-            Envelope::UndeliveredOmitted { raft_group, first: index, last: index }
-        } else {
-            Envelope::Undelivered { raft_group, index, age_ms: 0, message, recipients: None }
-        };
+fn shared_redelivery_buffers_are_ignored() {
+    let mut chat = Chat::new();
+    let (raft_group, index) = (chat.group, chat.nodes.log_len(chat.group) as u64);
+    let message = Message { seq: 3, ..Message::new(ChannelId::new("g", 2), "ann", "3") }.into();
+    for envelope in [
+        Envelope::Undelivered { raft_group, index, age_ms: 0, message, recipients: None },
+        Envelope::UndeliveredOmitted { raft_group, first: 1, last: index },
+    ] {
         chat.nodes.raft_group_event(1, raft_group, Event::Remote(envelope));
-        chat.nodes.resume(1, 2);
-        chat.nodes.advance(2_000);
-        assert_eq!(chat.outcome(), (vec![2], false), "omitted: {is_omitted}");
     }
-}
-
-/// A node without peers retains nothing.
-#[test]
-fn held_replica_restores_what_it_replayed_before_its_first_link() {
-    let mut chat = Chat::new(held(four_nodes(), 4));
-    chat.nodes.kill(0);
-    chat.nodes.stall(1, 2);
     chat.send();
-    chat.nodes.start_without(0, &[1, 2, 3]);
-    chat.nodes.apply_to(0, chat.group);
-    chat.nodes.run();
-    (1..4).for_each(|other| chat.nodes.heal(0, other));
-    chat.nodes.advance(100);
-    chat.fail_over(0);
     chat.nodes.advance(2_000);
     assert_eq!(chat.outcome(), (vec![2], false));
 }

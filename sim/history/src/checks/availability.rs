@@ -3,7 +3,6 @@
 use std::{borrow::Cow, collections::BTreeMap, fmt, time::Duration};
 
 use super::delivery::Members;
-use super::sessions::SESSION_AGE_MIN;
 use crate::{
     Attempt, Facts, Fault, Findings, History, Kind, Limits, Message,
     record::{DISK_FULL, Outcome},
@@ -308,7 +307,6 @@ fn check_no_failure(facts: &Facts<'_>, fault: &Fault, limits: &Limits, findings:
                 && attempt.sent < next
                 && failed_by >= fault.start
                 && !faults.iter().any(|other| explains(other, attempt, failed_by, limits))
-                && !is_lost_with_new_session(facts.history, attempt, limits)
             {
                 failed.push(attempt);
             }
@@ -337,24 +335,9 @@ fn explains(fault: &Fault, attempt: &Attempt, failed_by: u64, limits: &Limits) -
         }
 }
 
-/// In a held or mixed cluster, a leader change can close a new connection, with its sends in flight.
-fn is_lost_with_new_session(history: &History, attempt: &Attempt, limits: &Limits) -> bool {
-    let mut same = history.attempts.iter().filter(|other| other.connection == attempt.connection);
-    attempt.sent < limits.upgraded
-        && attempt.place > 0
-        && attempt.outcome == Outcome::Unknown
-        && same.all(|other| other.sent.abs_diff(attempt.sent) < SESSION_AGE_MIN)
-}
-
 /// G13, G14: each shutdown or join costs a message at most one retry, also on the stopping node.
 fn check_one_retry(facts: &Facts<'_>, fault: &Fault, limits: &Limits, findings: &mut Findings) {
     let others = || facts.history.faults.iter().filter(|other| !std::ptr::eq(*other, fault));
-    let is_closed_by_new_leader = |attempt: &Attempt, failed_by: u64| {
-        let span = attempt.sent.saturating_sub(SESSION_AGE_MIN)..=failed_by;
-        !fault.nodes.contains(&attempt.node)
-            && is_lost_with_new_session(facts.history, attempt, limits)
-            && facts.history.leader_changes.iter().any(|change| span.contains(&change.at))
-    };
     let mut failed = facts.messages.iter().filter(|(_, Message { attempts, .. })| {
         let retries = attempts.iter().skip(1).map(|retry| retry.sent).chain([u64::MAX]);
         let failures = attempts.iter().zip(retries).filter(|&(attempt, failed_by)| {
@@ -363,7 +346,6 @@ fn check_one_retry(facts: &Facts<'_>, fault: &Fault, limits: &Limits, findings: 
                 && attempt.sent <= fault.end
                 && failed_by >= fault.start
                 && !others().any(|other| explains(other, attempt, failed_by, limits))
-                && !is_closed_by_new_leader(attempt, failed_by)
         });
         failures.count() > 1
     });

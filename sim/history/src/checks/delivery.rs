@@ -2,22 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{Facts, Findings, History, Kind, Limits, Membership, Message, Session, key};
+use crate::{Facts, Findings, History, Membership, Message, Session, key};
 
 /// How close to a login a link must reconnect. A group then returns to multicast, and repeats its incomplete messages.
 const PATH_CHANGE_NS: u64 = 1_000_000_000;
 
 /// `original` includes the messages that a forced recovery lost.
-pub(crate) fn check(
-    facts: &Facts<'_>,
-    original: &History,
-    limits: &Limits,
-    findings: &mut Findings,
-) {
+pub(crate) fn check(facts: &Facts<'_>, original: &History, findings: &mut Findings) {
     let members = Members::new(&facts.history.memberships);
     check_removed_members(facts, &members, findings);
     if facts.history.settled > 0 {
-        check_sessions(facts, limits, &members, findings);
+        check_sessions(facts, &members, findings);
         check_readers(facts, original, &members, findings);
     }
 }
@@ -127,12 +122,7 @@ fn placed<'a>(facts: &'a Facts<'_>) -> BTreeMap<&'a str, Placed<'a>> {
 /// G8: a connection receives every message that committed after it opened, or follows one that it
 /// received. If it closed before the cluster settled,
 /// there is no gap before the last message it received.
-fn check_sessions(
-    facts: &Facts<'_>,
-    limits: &Limits,
-    members: &Members<'_>,
-    findings: &mut Findings,
-) {
+fn check_sessions(facts: &Facts<'_>, members: &Members<'_>, findings: &mut Findings) {
     let channels = placed(facts);
     let rerouted_ids = BTreeSet::from_iter(&facts.history.rerouted);
     let mut pushed: BTreeMap<u64, BTreeMap<&str, Pushes>> = BTreeMap::new();
@@ -149,12 +139,7 @@ fn check_sessions(
             }
             let empty = Pushes::new();
             let got = got.get(channel).unwrap_or(&empty);
-            let missing = missing(session, (facts.history, limits), messages, got)
-                .filter(|(seq, message)| {
-                    let noticed = got.range(seq..).next().map(|(_, it)| it.at).or(session.closed);
-                    !is_lost_in_snapshot(facts.history, message, noticed, limits)
-                        && !is_lost_in_crashes(facts.history, message, limits)
-                })
+            let missing = missing(session, facts.history, messages, got)
                 .filter(|(_, message)| {
                     let end = message.acked.unwrap_or(facts.history.settled);
                     members.is_definite_member(channel, &session.uid, message.sent, end)
@@ -185,39 +170,10 @@ struct FirstPush {
     is_rerouted: bool,
 }
 
-/// In a held or mixed cluster, a leader does not redeliver what it has just received in a snapshot.
-/// `noticed`: when the session got a later message, or ended.
-fn is_lost_in_snapshot(
-    history: &History,
-    message: &Message<'_>,
-    noticed: Option<u64>,
-    limits: &Limits,
-) -> bool {
-    let failover = limits.failover.as_nanos() as u64;
-    history.leader_changes.iter().any(|change| {
-        change.at < limits.upgraded
-            && change.snapshot.is_some_and(|at| message.sent <= at && change.at < at + failover)
-            && noticed.is_none_or(|noticed| change.at <= noticed)
-    })
-}
-
-/// In a held or mixed cluster, no replica may retain a message that was in flight when several
-/// nodes crashed.
-fn is_lost_in_crashes(history: &History, message: &Message<'_>, limits: &Limits) -> bool {
-    let failover = limits.failover.as_nanos() as u64;
-    history.faults.iter().any(|fault| {
-        matches!(fault.kind, Kind::Kill | Kind::Vanish | Kind::Wipe)
-            && fault.nodes.len() > 1
-            && fault.start < limits.upgraded
-            && message.sent <= fault.end
-            && message.acked.is_none_or(|acked| fault.start <= acked + failover)
-    })
-}
-
 /// Messages that a session should have received but did not.
 fn missing<'a>(
     session: &'a Session,
-    (history, limits): (&History, &Limits),
+    history: &History,
     messages: &'a Placed<'a>,
     got: &'a Pushes,
 ) -> impl Iterator<Item = (u32, &'a Message<'a>)> {
@@ -237,7 +193,6 @@ fn missing<'a>(
             || history.reconnections.iter().any(|at| around_login.contains(at) && at <= pushed)
     };
     let first_pushed = got.iter().find(|(seq, push)| !is_stale(seq, push)).map(|(seq, _)| seq);
-    let first_pushed = first_pushed.filter(|_| session.open >= limits.upgraded);
     let first = first_sent.map(|(seq, _)| seq).into_iter().chain(first_pushed).min();
     (messages.iter())
         .filter(move |(seq, message)| {

@@ -7,8 +7,6 @@ use crate::{Fault, Findings, History, Kind, Limits, Session};
 /// A session's recorded end is its last receive time, which may precede its node's failure by this
 /// much.
 const CLOSE_TOLERANCE: u64 = 3_000_000_000;
-/// In the previous release's format, a leader change can close a session younger than this.
-pub(super) const SESSION_AGE_MIN: u64 = 2_000_000_000;
 /// A crashed node that serves again this soon may be its own successor, and must then close sessions.
 const QUICK_RESTART_MAX: u64 = 1_500_000_000;
 
@@ -19,15 +17,8 @@ pub(crate) fn check(history: &History, limits: &Limits, findings: &mut Findings)
     for session in &history.sessions {
         let Session { uid, node, connection, .. } = session;
         let Some(closed) = session.closed else { continue };
-        // A fault keeps the messages from before a login undelivered, so they can be repeated later.
-        let at_login =
-            history.faults.iter().filter(|it| (it.start..it.end).contains(&session.open));
-        let age_min = at_login.map(|fault| fault.end - session.open).max().unwrap_or(0);
-        let age_min = age_min.clamp(SESSION_AGE_MIN, SESSION_AGE_MIN * 5);
-        let is_new = session.open < limits.upgraded && closed < session.open + age_min;
         let is_concerned = readers.contains(&**uid)
             && !lost.contains(connection)
-            && !is_new
             && history.faults.iter().any(|fault| fault.start <= closed);
         let explains = |fault| {
             may_close(fault, *node, closed, limits)

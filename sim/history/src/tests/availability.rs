@@ -10,10 +10,6 @@ fn sent(
     failure: Outcome,
     acked: u64,
 ) -> Vec<&'static str> {
-    rules_within(&retried(faults, attempts, failure, acked), &Limits::default())
-}
-
-fn retried(faults: &[Fault], attempts: &[(u16, u64)], failure: Outcome, acked: u64) -> History {
     let mut h = clustered();
     h.faults = faults.to_vec();
     late(&mut h, 3, attempts[0].1 * S, acked * S);
@@ -24,7 +20,7 @@ fn retried(faults: &[Fault], attempts: &[(u16, u64)], failure: Outcome, acked: u
         h.attempts.push(Attempt { node, connection, sent, outcome: failure, ..last.clone() });
     }
     h.attempts.last_mut().unwrap().outcome = last.outcome;
-    h
+    rules_within(&h, &Limits::default())
 }
 
 #[test]
@@ -48,37 +44,6 @@ fn g13_allows_failures_only_on_the_stopping_node() {
         |node| sent(&[fault(Kind::Stop, S, 9 * S)], &[(node, 2), (3, 3)], Outcome::Unknown, 4);
     assert!(fails_on(2).is_empty());
     assert_eq!(fails_on(1), ["G13"]);
-}
-
-#[test]
-fn g13_allows_a_held_cluster_to_fail_the_sends_of_a_new_connection() {
-    let fails = |upgraded, is_new| {
-        let mut h = clustered();
-        h.faults = vec![fault(Kind::Stop, S, 9 * S)];
-        late(&mut h, 3, 3 * S, 4 * S);
-        h.pushes[2].at = 4 * S;
-        let connection = if is_new { 9 } else { h.attempts[0].connection };
-        let (sent, outcome) = (3 * S - 1, Outcome::Unknown);
-        h.attempts
-            .insert(3, Attempt { connection, place: 9, sent, outcome, ..h.attempts[3].clone() });
-        rules_within(&h, &Limits { upgraded, ..Limits::default() })
-    };
-    assert!(fails(u64::MAX, true).is_empty());
-    assert_eq!([fails(u64::MAX, false), fails(0, true)], [["G13"]; 2]);
-}
-
-#[test]
-fn g13_allows_a_held_cluster_to_fail_a_retry_on_a_new_connection() {
-    let fails = |upgraded, second_node, at| {
-        let (faults, attempts) =
-            ([fault(Kind::Stop, S, 4 * S)], [(2, 2), (second_node, 3), (1, 4)]);
-        let mut history = retried(&faults, &attempts, Outcome::Unknown, 5);
-        history.leader_changes.push(LeaderChange { at, snapshot: None });
-        rules_within(&history, &Limits { upgraded, ..Limits::default() })
-    };
-    assert!(fails(u64::MAX, 3, 3 * S).is_empty());
-    assert_eq!([fails(u64::MAX, 2, 3 * S), fails(0, 3, 3 * S)], [["G13"]; 2]);
-    assert_eq!([0, 5 * S].map(|at| fails(u64::MAX, 3, at)), [["G13"]; 2]);
 }
 
 #[test]

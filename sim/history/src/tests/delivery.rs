@@ -28,11 +28,12 @@ fn g8_exempts_only_the_sending_connection() {
 #[test]
 fn g8_covers_a_message_sent_before_the_login_but_committed_after_it() {
     let pushed = |seqs: &[u32]| {
-        let mut h = clustered();
-        (h.attempts[3].sent, h.attempts[3].connection) = (24, 8);
-        add_device(&mut h, "eve", (9, 25), seqs);
-        // Otherwise the first push alone would make message 4 due.
-        rules_within(&h, &Limits { upgraded: u64::MAX, ..Limits::default() })
+        rules(clustered(), |h| {
+            (h.attempts[3].sent, h.attempts[3].connection) = (24, 8);
+            add_device(h, "eve", (9, 25), seqs);
+            // Otherwise the first push alone would make message 4 due.
+            h.rerouted.push(stored(3).id);
+        })
     };
     assert_eq!(pushed(&[3]), ["G8"]);
     assert!(pushed(&[3, 4]).is_empty());
@@ -41,14 +42,9 @@ fn g8_covers_a_message_sent_before_the_login_but_committed_after_it() {
 #[test]
 fn g8_allows_no_gap_after_the_first_push() {
     // All messages committed before the login.
-    let pushed = |seqs: &[u32], upgraded| {
-        let mut h = clustered();
-        add_device(&mut h, "eve", (9, 46), seqs);
-        rules_within(&h, &Limits { upgraded, ..Limits::default() })
-    };
-    assert_eq!([pushed(&[2, 4], 46), pushed(&[2, 3], 46)], [["G8"]; 2]);
-    assert!(pushed(&[2, 3, 4], 46).is_empty() && pushed(&[], 46).is_empty());
-    assert!(pushed(&[2, 4], 47).is_empty());
+    let pushed = |seqs: &[u32]| rules(clustered(), |h| add_device(h, "eve", (9, 46), seqs));
+    assert_eq!([pushed(&[2, 4]), pushed(&[2, 3])], [["G8"]; 2]);
+    assert!(pushed(&[2, 3, 4]).is_empty() && pushed(&[]).is_empty());
 }
 
 #[test]
@@ -107,30 +103,14 @@ fn g13_allows_closes_in_a_crash_just_after_another_fault() {
 
 #[test]
 fn g13_covers_joins_and_new_sessions() {
-    let closes = |kind, upgraded| {
-        let mut h = clustered();
-        h.faults = vec![fault(kind, S / 2, 9 * S)];
-        h.presences.clear();
-        h.sessions[0].closed = Some(S);
-        rules_within(&h, &Limits { upgraded, ..Limits::default() })
+    let closes = |kind| {
+        rules(clustered(), move |h| {
+            h.faults = vec![fault(kind, S / 2, 9 * S)];
+            h.presences.clear();
+            h.sessions[0].closed = Some(S);
+        })
     };
-    assert_eq!(closes(Kind::Join, 0), ["G13"]);
-    assert_eq!(closes(Kind::Stop, 0), ["G13"]);
-    assert!(closes(Kind::Stop, S).is_empty());
-}
-
-#[test]
-fn g13_allows_a_held_cluster_10_s_to_close_a_session_that_opened_during_a_fault() {
-    let closes = |(start, end, closed, upgraded)| {
-        let mut h = clustered();
-        h.faults = vec![fault(Kind::Stop, start * S, end * S)];
-        h.presences.clear();
-        h.sessions[0].closed = Some(closed * S);
-        rules_within(&h, &Limits { upgraded, ..Limits::default() })
-    };
-    assert!(closes((0, 20, 9, S)).is_empty());
-    let others = [(0, 20, 9, 0), (0, 20, 11, S), (0, 8, 9, S), (1, 20, 9, S)];
-    assert_eq!(others.map(closes), [["G13"]; 4]);
+    assert_eq!([Kind::Join, Kind::Stop].map(closes), [["G13"]; 2]);
 }
 
 #[test]
@@ -148,7 +128,7 @@ fn g8_allows_a_gap_before_the_login_after_a_copy_that_outlived_a_leader() {
     let changed_at = |at| {
         rules(clustered(), |h| {
             add_device(h, "eve", (9, 46), &[2, 4]);
-            h.leader_changes.push(LeaderChange { at, snapshot: None });
+            h.leader_changes.push(LeaderChange { at });
         })
     };
     assert!(changed_at(45).is_empty());
@@ -168,33 +148,11 @@ fn g8_allows_a_gap_before_a_repeated_login() {
 }
 
 #[test]
-fn g8_allows_a_held_cluster_to_miss_what_a_new_leader_has_from_a_snapshot() {
-    let missed = |snapshot, upgraded| {
-        let mut h = clustered();
-        add_device(&mut h, "eve", (9, 5), &[1, 2, 4]);
-        h.leader_changes.push(LeaderChange { at: 46, snapshot });
-        rules_within(&h, &Limits { upgraded, ..Limits::default() })
-    };
-    assert!(missed(Some(45), S).is_empty());
-    assert_eq!([missed(Some(45), 0), missed(Some(1), S), missed(None, S)], [["G8"]; 3]);
-
-    let mut h = clustered();
-    add_device(&mut h, "eve", (9, 5), &[1, 2, 4]);
-    h.leader_changes.push(LeaderChange { at: S / 2, snapshot: Some(45) });
-    let limits = Limits { upgraded: S, ..Limits::default() };
-    assert_eq!(rules_within(&h, &limits), ["G8"], "the gap came before the leader change");
-}
-
-#[test]
-fn g8_allows_a_held_cluster_to_miss_what_was_in_flight_when_several_nodes_crashed() {
-    let missed = |(nodes, start, upgraded): (&[u16], u64, u64)| {
-        let mut h = clustered();
-        add_device(&mut h, "eve", (9, 5), &[1, 2, 4]);
-        h.faults = vec![Fault { nodes: nodes.to_vec(), ..fault(Kind::Kill, start, start + 1) }];
-        h.presences.clear();
-        rules_within(&h, &Limits { upgraded, ..Limits::default() })
-    };
-    assert!(missed((&[2, 3], 46, S)).is_empty());
-    let others = [(&[2][..], 46, S), (&[2, 3], 46, 0), (&[2, 3], 0, S), (&[2, 3], 4 * S, 5 * S)];
-    assert_eq!(others.map(missed), [["G8"]; 4]);
+fn g8_allows_no_miss_after_a_leader_change_or_several_crashes() {
+    let missed = rules(clustered(), |h| {
+        add_device(h, "eve", (9, 5), &[1, 2, 4]);
+        h.leader_changes.push(LeaderChange { at: 46 });
+        h.faults = vec![Fault { nodes: vec![2, 3], ..fault(Kind::Kill, 46, 47) }];
+    });
+    assert_eq!(missed, ["G8"]);
 }

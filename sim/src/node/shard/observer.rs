@@ -31,8 +31,6 @@ pub(super) struct Observer {
 
 #[derive(Default)]
 struct Replica {
-    /// When it last lost its buffer to a snapshot or by reopening.
-    snapshot: Option<u64>,
     leads: bool,
     /// The term and node of its last committed entry, and of its last leadership.
     author: Option<(u64, u64)>,
@@ -61,17 +59,12 @@ impl Observer {
 
     fn on_event(&mut self, node: NodeId, event: &Event, trace: &Trace) {
         let at = Executor::current().now_ns();
-        if let Event::RaftGroupOpened { raft_group, .. } = event {
-            self.replicas.entry(*raft_group).and_modify(|it| it.snapshot = Some(at)).or_default();
-        } else if let Event::Leading { raft_group, leading } = event {
+        if let Event::Leading { raft_group, leading } = event {
             let replica = self.replicas.entry(*raft_group).or_default();
             replica.leads = *leading;
             if *leading && *raft_group != METADATA_GROUP {
                 replica.served = replica.author;
-                trace
-                    .leader_changes
-                    .borrow_mut()
-                    .push(LeaderChange { at, snapshot: replica.snapshot });
+                trace.leader_changes.borrow_mut().push(LeaderChange { at });
             }
         } else if let Event::Committed { raft_group, log_id, .. } = event {
             let replica = self.replicas.entry(*raft_group).or_default();
