@@ -1,10 +1,10 @@
-//! Data written by a released build remains fully readable. Commit 6365441 wrote
-//! the archive with `JINDOU_MAKE_RELEASED=1 JINDOU_TEST_BINARY=<its jindou> cargo test --workspace
-//! --test node released`. Never regenerate it.
+//! Data written by a released build remains fully readable. To add the archives of a release, run
+//! `JINDOU_MAKE_RELEASED=<its name> JINDOU_TEST_BINARY=<its jindou> cargo test --workspace --test node
+//! released_data_is`. Never regenerate one.
 
 use std::{
     fs,
-    path::Path,
+    path::{Path, PathBuf},
     process::Command,
     time::{Duration, UNIX_EPOCH},
 };
@@ -22,11 +22,18 @@ const MESSAGE_COUNT: u32 = 40;
 const STREAM: &str = "answer";
 const DELTAS: [&str; 3] = ["a ", "streamed ", "answer"];
 
-const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/node-6365441.tar.gz");
+fn archive(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("fixtures/{name}.tar.gz"))
+}
 
-fn unpack(to: &Path) {
+fn pack(name: &str, from: &Path) {
+    assert!(!archive(name).exists(), "a released fixture must not change");
+    run_checked(Command::new("tar").arg("-czf").arg(archive(name)).arg(".").current_dir(from));
+}
+
+fn unpack(name: &str, to: &Path) {
     fs::create_dir_all(to).unwrap();
-    run_checked(Command::new("tar").args(["-xmzf", ARCHIVE, "-C"]).arg(to));
+    run_checked(Command::new("tar").arg("-xmzf").arg(archive(name)).arg("-C").arg(to));
 }
 
 fn prepare(webhook: &str) -> Node {
@@ -50,8 +57,8 @@ fn event(api: &Api, id: &str, kind: &str, payload: &Value) {
     api.post("/message/event", &body);
 }
 
-/// Populates a node whose webhook receiver is down and saves its data directory.
-fn create_fixture() {
+/// Populates a node whose webhook receiver is down and saves a backup and its data directory.
+fn create_fixtures(release: &str) {
     let mut receiver = Receiver::start();
     receiver.kill();
     let mut node = prepare(&receiver.url());
@@ -80,10 +87,13 @@ fn create_fixture() {
     for (n, word) in DELTAS.iter().enumerate() {
         event(&api, &n.to_string(), "stream.delta", &json!({"kind": "text", "delta": word}));
     }
+    let backups = tempfile::tempdir().unwrap();
+    run_checked(node.command().args(["backup", "create", "--to"]).arg(backups.path()));
+    pack(&format!("backup-{release}"), backups.path());
     node.kill();
     fs::remove_dir_all(node.data().join("logs")).unwrap();
     trim_journals(&node.data());
-    run_checked(Command::new("tar").args(["-czf", ARCHIVE, "."]).current_dir(node.data()));
+    pack(&format!("node-{release}"), &node.data());
 }
 
 /// Removes the zeros that fjall preallocates in journals.
@@ -102,13 +112,29 @@ fn trim_journals(path: &Path) {
 
 #[test]
 fn released_data_is_fully_readable() {
-    if std::env::var_os("JINDOU_MAKE_RELEASED").is_some() {
-        create_fixture();
-        return;
+    if let Ok(release) = std::env::var("JINDOU_MAKE_RELEASED") {
+        create_fixtures(&release);
     }
-    let receiver = Receiver::start();
+    for name in ["node-6365441", "node-0.5.0"] {
+        let receiver = Receiver::start();
+        let mut node = prepare(&receiver.url());
+        unpack(name, &node.data());
+        start_and_check(&mut node, &receiver);
+    }
+}
+
+#[test]
+fn released_backup_is_fully_restored() {
+    let (receiver, backups) = (Receiver::start(), tempfile::tempdir().unwrap());
     let mut node = prepare(&receiver.url());
-    unpack(&node.data());
+    node.set("WK_CLUSTER_NODEID", "1");
+    unpack("backup-0.5.0", backups.path());
+    run_checked(node.command().args(["restore", "--send-webhooks", "--from"]).arg(backups.path()));
+    start_and_check(&mut node, &receiver);
+}
+
+/// Checks everything that [`create_fixtures`] wrote.
+fn start_and_check(node: &mut Node, receiver: &Receiver) {
     node.launch();
     node.wait_ready();
     let api = node.api();
@@ -144,7 +170,7 @@ fn message_ids_increase_after_upgrade_without_clock() {
     const MESSAGE_EPOCH: Duration = Duration::from_millis(1_288_834_974_657);
     for clock_of_then in [Duration::from_hours(1), UNIX_EPOCH.elapsed().unwrap()] {
         let mut node = Node::prepare(&[("LD_PRELOAD", shim::library("clock").to_str().unwrap())]);
-        unpack(&node.data());
+        unpack("node-6365441", &node.data());
         let file =
             fs::File::options().write(true).open(node.data().join("data/log.synced")).unwrap();
         file.set_modified(UNIX_EPOCH + clock_of_then).unwrap();
