@@ -11,7 +11,7 @@ use std::{
     thread,
 };
 
-use jindou_core::release::PREVIOUS;
+use jindou_core::release::{CURRENT, PREVIOUS};
 use jindou_testkit::{
     api::Api,
     chat_pairs::StopGuard,
@@ -188,6 +188,15 @@ fn assert_locked_out(node: &mut Node, earlier: &Path, copy: &Path) {
     node.set_binary(&server_binary());
 }
 
+/// The previous release's own hold keeps a format that this build does not serve. The node exits
+/// without harming its directory. Leaves it stopped, with the previous release.
+fn assert_rejects_older_hold(node: &mut Node, earlier: &Path) {
+    node.set_binary(&server_binary());
+    node.launch();
+    assert!(!node.wait_exit().success() && node.log().contains("without the hold on all nodes"));
+    node.set_binary(earlier);
+}
+
 #[test]
 fn rolling_upgrade_loses_nothing() {
     let earlier = match std::env::var("JINDOU_FROM") {
@@ -215,6 +224,12 @@ fn rolling_upgrade_loses_nothing() {
     }
     let recalls = prepare_recalls(&cluster[0]);
     let mut load = Load { written, large };
+    if earlier != server_binary() {
+        load.restart(&mut cluster, 0, |node| assert_rejects_older_hold(node, &earlier));
+        load.roll(&mut cluster, &earlier, false);
+        await_raised(&cluster, PREVIOUS);
+        back_up(&cluster[0]);
+    }
     await_archived(backups);
 
     load.roll(&mut cluster, &server_binary(), true);
@@ -226,7 +241,12 @@ fn rolling_upgrade_loses_nothing() {
     load.check_restore(backups, &earlier);
     assert!(cluster.iter().all(|node| data_format(node) == PREVIOUS.data_format));
 
-    load.roll(&mut cluster, &earlier, true);
+    // A node that is rolled back holds an older format, which must not count as a late hold.
+    load.restart(&mut cluster, 0, |node| node.set_binary(&earlier));
+    await_status(&cluster[1], "are off; nodes with cluster.upgradeHold: 1, 2, 3");
+    for index in [1, 2] {
+        load.restart(&mut cluster, index, |node| node.set_binary(&earlier));
+    }
     cluster.await_replicas(0, 3);
     cluster.iter().for_each(|node| load.check(node));
     verify(&cluster);
@@ -236,7 +256,7 @@ fn rolling_upgrade_loses_nothing() {
     let copy = cluster[2].dir().join("copy");
     load.restart(&mut cluster, 2, |node| copy_dir(&node.data(), &copy));
     load.roll(&mut cluster, &server_binary(), false);
-    load.run(&addresses, cluster.iter(), || await_raised(&cluster));
+    load.run(&addresses, cluster.iter(), || await_raised(&cluster, CURRENT));
     load.check_restore(backups, &server_binary());
     if earlier != server_binary() {
         assert_not_restored(backups, &earlier, "the latest restorable time is");

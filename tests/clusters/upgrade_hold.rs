@@ -6,7 +6,7 @@ use jindou_backup::{
     now_ms,
     repository::{Config, Repository},
 };
-use jindou_core::release::{CURRENT, PREVIOUS};
+use jindou_core::release::{CURRENT, PREVIOUS, Release};
 use jindou_testkit::{cluster::TestCluster, copy_dir, eventually, node::Node, server_binary};
 
 use crate::{FEW_GROUPS, acked::AckedMessages, backup::cli};
@@ -26,10 +26,11 @@ pub fn await_status(node: &Node, text: &str) {
     });
 }
 
-pub fn await_raised(nodes: &[Node]) {
-    let is_enabled = |node: &Node| node.log().contains("newer entry format; enabling it");
-    eventually("the new format", || nodes.iter().any(is_enabled).then_some(()));
-    assert!(nodes.iter().all(|node| data_format(node) == CURRENT.data_format));
+/// Waits until the cluster has enabled a release's formats.
+pub fn await_raised(nodes: &[Node], release: Release) {
+    let text = format!(r#"newer entry format; enabling it","format":{}}}"#, release.entry_format);
+    eventually(&text, || nodes.iter().any(|node| node.log().contains(&text)).then_some(()));
+    assert!(nodes.iter().all(|node| data_format(node) == release.data_format));
 }
 
 /// Waits until everything acknowledged so far can be restored.
@@ -84,7 +85,7 @@ fn one_hold_covers_joiners_and_backups_until_it_is_lifted() {
     cluster[0].terminate();
     cluster[0].set(HOLD, "false");
     cluster[0].restart();
-    await_raised(&cluster[..2]);
+    await_raised(&cluster[..2], CURRENT);
     let (copy, is_late) = back_up_and_restore(&cluster[1]);
     assert_eq!((is_late, data_format(&copy)), (true, CURRENT.data_format));
 
@@ -106,7 +107,7 @@ fn status_names_the_offline_node_that_the_upgrade_waits_for() {
     await_status(&cluster[0], "the upgrade waits for offline node 3");
     cluster[2].set(HOLD, "false");
     cluster[2].restart();
-    await_raised(&cluster[..]);
+    await_raised(&cluster[..], CURRENT);
     cluster[2].terminate();
     assert!(cluster.info(0)["nodes"][2]["awaited"].is_null());
 }

@@ -58,9 +58,9 @@ pub enum ControlError {
         "node {node} belongs to the same cluster, but this data directory lists no other node: it is an outdated copy from before the cluster grew. Start this node on an empty directory to replicate the data from the others. (If node {node} was removed from the cluster, stop that node instead.)"
     )]
     OutdatedCopy { node: u64 },
-    /// Fatal: a member runs a release before the previous one.
+    /// Fatal: a member runs a release before the previous one, or holds the cluster in its format.
     #[error(
-        "node {node} runs a release older than {previous}, which is too old for a rolling upgrade: stop all nodes and then upgrade them, or upgrade all nodes to {previous} first",
+        "node {node} runs a release older than {previous}, or {previous} with cluster.upgradeHold, so its format is too old for a rolling upgrade: stop all nodes and then upgrade them, or first run {previous} without the hold on all nodes",
         previous = jindou_core::release::PREVIOUS.name
     )]
     OldMember { node: u64 },

@@ -5,7 +5,10 @@ use jindou_cluster::{
     METADATA_GROUP,
     control::{self, ClusterView, HealingState, metadata::Metadata},
 };
-use jindou_core::model::id::{NodeId, RaftGroupId};
+use jindou_core::{
+    model::id::{NodeId, RaftGroupId},
+    release::PREVIOUS,
+};
 
 use super::ClusterAdmin;
 
@@ -31,7 +34,7 @@ impl ClusterAdmin {
             let replicas = || replica_count(observed, group_count, id);
             NodeResilience {
                 zone: metadata.zones.get(&id).cloned(),
-                hold: vitals.and_then(|it| Some(hold_view(it.held_format?, metadata, observed))),
+                hold: vitals.and_then(|it| it.held_format).map(|_| hold_view(metadata, observed)),
                 awaited: may_upgrade && report.is_none() && metadata.format < settings.format,
                 volatile: vitals.map(|vitals| vitals.volatile.clone()).unwrap_or_default(),
                 differing: drift.get(&id).cloned().unwrap_or_default(),
@@ -59,10 +62,11 @@ fn replica_count(observed: &ClusterView, group_count: u16, node: NodeId) -> u64 
     reports.map(|report| u64::from(report.voters.contains(&node.0))).sum()
 }
 
-fn hold_view(held_format: u8, metadata: &Metadata, observed: &ClusterView) -> UpgradeHold {
+/// Ignores the format that a node says it holds: after a rollback, that is one release older.
+fn hold_view(metadata: &Metadata, observed: &ClusterView) -> UpgradeHold {
     let formats = observed.nodes.values().map(|report| report.vitals.directory_format);
     let newest = formats.fold(metadata.committed_format(), u8::max);
-    if newest > held_format { UpgradeHold::TooLate } else { UpgradeHold::Active }
+    if newest > PREVIOUS.entry_format { UpgradeHold::TooLate } else { UpgradeHold::Active }
 }
 
 fn healing_view(healing: &control::Healing, was_declared_dead: bool, replicas: u64) -> Healing {
