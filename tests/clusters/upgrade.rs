@@ -259,7 +259,8 @@ fn rolling_upgrade_loses_nothing() {
     load.run(&addresses, cluster.iter(), || await_raised(&cluster, CURRENT));
     load.check_restore(backups, &server_binary());
     if earlier != server_binary() {
-        assert_not_restored(backups, &earlier, "the latest restorable time is");
+        // First only the archive has the new format, and then a backup too.
+        assert_not_restored(backups, &earlier, "the backup has record format");
         back_up(&cluster[0]);
         assert_not_restored(backups, &earlier, "the backup has record format");
         load.restart(&mut cluster, 2, |node| assert_locked_out(node, &earlier, &copy));
