@@ -179,7 +179,7 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
     if !insecure.is_empty() {
         tracing::warn!(
             settings = insecure.join("; "),
-            "insecure settings in use; `profile: closed` selects secure defaults for most"
+            "insecure settings in use; see docs/operate/security.md"
         );
     }
     let serving = move || {

@@ -1,23 +1,17 @@
 //! Warnings about insecure settings, and the requirements of `profile: closed` (docs/operate/security.md).
 
-use jindou_core::{model::hook::ChannelTypeSet, protocol::command::ClientCommands};
+use jindou_core::protocol::command::ClientCommands;
 
-use super::{Config, ConfigError, ManagerUser, Tls, keys, parsing::reader::DisplayValue};
+use super::{Config, ConfigError, Tls, keys, parsing::reader::DisplayValue};
 
 impl Config {
-    /// Lists the insecure settings for the startup warning (G19).
+    /// Lists what the defaults leave to the operator, and the settings that turn a protection off.
     pub fn insecure_settings(&self) -> Vec<&'static str> {
         let Self { admission, cluster, listen, .. } = self;
-        let manager_on = listen.manager.is_some();
-        let is_guest = |user: &ManagerUser| user.name == "guest" && user.password.matches("guest");
         let checks = [
             (
                 admission.manager_token.is_none() && !admission.generates_manager_token,
                 "managerToken is not set",
-            ),
-            (
-                manager_on && self.manager_users.iter().any(is_guest),
-                "auth.users has guest with the password guest",
             ),
             (
                 self.jwt.secret.as_ref().is_some_and(|secret| secret.matches(PUBLIC_JWT_SECRET)),
@@ -38,10 +32,7 @@ impl Config {
                 "customerService.visitorsOn is true",
             ),
             (admission.client_commands == ClientCommands::All, "clientCommands is *"),
-            (admission.client_channel_types == ChannelTypeSet::ALL, "clientChannelTypes is *"),
             (admission.origins.iter().any(|origin| origin == "*"), "corsOrigins is *"),
-            (manager_on && self.metrics.is_open(listen), "metrics.token is not set"),
-            (listen.demo.is_some(), "demo.on is true"),
             (listen.tls == Tls::None, "clientTls is none"),
             (
                 listen.client_api.is_some()
@@ -56,10 +47,6 @@ impl Config {
             ),
             (!admission.encryption, "disableEncryption is true"),
             (self.plugins.upload_on, "plugin.uploadOn is true"),
-            (
-                cluster.secret.is_none() && cluster.tls.is_none() && !self.is_single_node(),
-                "cluster.secret is not set",
-            ),
         ];
         checks.into_iter().filter_map(|(is_insecure, text)| is_insecure.then_some(text)).collect()
     }

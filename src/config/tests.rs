@@ -460,26 +460,21 @@ fn describes_trusted_proxies() {
 
 #[test]
 fn insecure_settings_warn() {
-    let warnings = config("", &[]).insecure_settings();
-    assert!(warnings.iter().any(|d| d.starts_with("managerToken is not set")));
-    assert!(
-        config("tokenAuthOn: false", &[]).insecure_settings().contains(&"tokenAuthOn is false")
-    );
-    assert!(warnings.iter().any(|d| d.starts_with("auth.users has guest with the password guest")));
-    assert!(!warnings.iter().any(|d| d.starts_with("jwt.secret")), "a random secret is generated");
-    let known =
-        config("jwt: {secret: secret_wukongim}\nmanager: {on: false}", &[]).insecure_settings();
-    assert!(known.iter().any(|d| d.starts_with("jwt.secret is v2.2.5's published default")));
-    assert!(!known.iter().any(|d| d.starts_with("auth.users")), "the manager is disabled");
-    for words in ["metrics.token", "demo.on is true", "clientTls is none"] {
-        assert!(warnings.iter().any(|d| d.starts_with(words)), "{words}: {warnings:?}");
+    let left_to_operator = ["managerToken is not set", "clientTls is none"];
+    for defaults in ["", "cluster: {nodeId: 1, initNodes: [1@a, 2@b]}"] {
+        assert_eq!(config(defaults, &[]).insecure_settings(), left_to_operator);
     }
-    let all = "managerToken: t\ntokenAuthOn: true\nauth: {users: ['a:b:*']}\ndemo: {on: false}\nclientTls: gateway\n\
-               corsOrigins: https://a\nmetrics: {token: t}\nclientCommands: none\nclientChannelTypes: 1";
-    let warnings = config(all, &[("WK_CUSTOMERSERVICE_VISITORSON", "true")]).insecure_settings();
-    assert_eq!(warnings.len(), 1, "{warnings:?}");
-    assert_eq!(warnings[0], "customerService.visitorsOn is true");
-    assert_eq!(config(all, &[]).insecure_settings(), Vec::<String>::new());
+    let done = [("WK_MANAGERTOKEN", "t"), ("WK_CLIENTTLS", "gateway")];
+    assert_eq!(config("", &done).insecure_settings(), Vec::<String>::new());
+    for (file, warning) in [
+        ("tokenAuthOn: false", "tokenAuthOn is false"),
+        ("customerService: {visitorsOn: true}", "customerService.visitorsOn is true"),
+        ("clientCommands: '*'", "clientCommands is *"),
+        ("corsOrigins: '*'", "corsOrigins is *"),
+        ("jwt: {secret: secret_wukongim}", "jwt.secret is v2.2.5's published default"),
+    ] {
+        assert_eq!(config(file, &done).insecure_settings(), [warning]);
+    }
     let stressed = config("stress: true\ntokenAuthOn: true", &[]);
     assert!(stressed.admission.token_auth, "stress must not disable authentication");
 }
@@ -503,9 +498,7 @@ fn client_commands_are_names_or_one_keyword() {
 #[test]
 fn closed_profile_sets_overridable_defaults() {
     let c = config("profile: closed\nclientTls: gateway", &[]);
-    // Only the application knows which channel types its clients need.
-    let insecure = vec!["clientChannelTypes is *"];
-    assert_eq!((warnings_of(&c), c.insecure_settings()), (Vec::new(), insecure));
+    assert_eq!((warnings_of(&c), c.insecure_settings()), (Vec::new(), Vec::new()));
     assert!(c.admission.token_auth && c.admission.generates_manager_token);
     assert!(c.admission.visitors_suffix.is_none() && c.admission.origins.is_empty());
     assert!(c.manager_users.is_empty() && c.listen.demo.is_none());
@@ -520,7 +513,8 @@ fn closed_profile_sets_overridable_defaults() {
         (c.manager_users.len(), c.admission.origins.as_slice()),
         (1, &["https://a.b".to_owned()][..])
     );
-    assert_eq!(c.insecure_settings().len(), 4, "{:?}", c.insecure_settings());
+    assert!(c.listen.demo.is_some());
+    assert_eq!(c.insecure_settings(), ["tokenAuthOn is false", "clientTls is none"]);
 }
 
 #[test]

@@ -9,8 +9,11 @@ const open = (page, name) => page.getByRole('navigation').getByRole('link', { na
 
 async function settingsAndBackups(page) {
   await open(page, 'Overview');
-  await page.getByRole('region', { name: 'Configuration advice' }).getByRole('link', { name: 'auth.users' }).click();
+  await page.getByRole('region', { name: 'Configuration advice' }).getByRole('link', { name: 'clientTls' }).click();
   const settings = page.getByRole('region', { name: 'Effective settings' });
+  await settings.getByRole('row', { name: /^clientTls none/ }).waitFor();
+  await page.getByRole('searchbox', { name: 'Setting' }).fill('auth.users');
+  await page.keyboard.press('Enter');
   await settings.getByRole('row', { name: 'auth.users *** environment' }).waitFor();
   await page.getByRole('searchbox', { name: 'Setting' }).fill('nodeid');
   await page.keyboard.press('Enter');

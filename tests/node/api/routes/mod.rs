@@ -509,11 +509,7 @@ fn g19_log_warns_of_open_settings_without_secrets() {
     let secrets = ["hush-password", "hush-manager-token", "hush-jwt-secret"];
     let node = Node::start();
     let log = node.log();
-    for warning in [
-        "managerToken is not set",
-        "tokenAuthOn is false",
-        "auth.users has guest with the password guest",
-    ] {
+    for warning in ["managerToken is not set", "tokenAuthOn is false", "clientTls is none"] {
         assert!(log.contains(warning), "{warning}: {log}");
     }
     drop(node);

@@ -13,20 +13,15 @@ const SHOWN = 3;
 function risk(key: string): string {
   const risks: Record<string, string> = {
     managerToken: t('The HTTP API serves private addresses without authentication.'),
-    'auth.users': t('The manager accepts the default account and password.'),
     'jwt.secret': t('The signing key is public, so logins can be forged.'),
     'jwt.previousSecret': t('The signing key is public, so logins can be forged.'),
     tokenAuthOn: t('Clients can log in as any user.'),
     'customerService.visitorsOn': t('Visitors can log in without a token.'),
-    clientChannelTypes: t('Clients can send to every channel type.'),
     clientCommands: t('Clients can send any command to other users.'),
     corsOrigins: t('Any website can call the HTTP API.'),
-    'metrics.token': t('Metrics require no authentication.'),
-    'demo.on': t('The chat demo is enabled.'),
     clientTls: t('Client connections do not use TLS.'),
     disableEncryption: t('Payload encryption is disabled.'),
     'plugin.uploadOn': t('Operators can upload and run programs.'),
-    'cluster.secret': t('No secret is configured for peer authentication.'),
   };
   return risks[key] ?? t('This value is insecure in production.');
 }
