@@ -475,7 +475,7 @@ cluster:
   #role: replica
 
   # shared secret for peer authentication; empty: generated at bootstrap and stored by the cluster,
-  # and any host that can reach cluster.addr can join
+  # and a new node must be listed in initNodes or added with `jindou cluster add`
   #secret: ""
 
   # also accepted from peers while cluster.secret is rotated

@@ -342,11 +342,27 @@ impl Cluster {
         self.trace.record(|| format!("node {} starts", node.0));
         let cluster = self.clone();
         Executor::current().enter(WORLD, || {
+            spawn(self.clone().invite_when_asked(process.clone()));
             spawn(async move {
                 fatal.wait().await;
                 cluster.restart_after_failure(&process).await;
             });
         });
+    }
+
+    /// The operator runs `jindou cluster add` whenever a node prints that command.
+    async fn invite_when_asked(self: Rc<Self>, joiner: Rc<Process>) {
+        let node = joiner.node;
+        loop {
+            joiner.common.uninvited.wait().await;
+            let addr = self.machines.borrow()[&node].address.clone();
+            for member in self.processes().into_iter().filter(|other| other.is_ready()) {
+                let (control, addr) = (member.threads[0].control.clone(), addr.clone());
+                let invite = async move { control.invite(node, addr).await };
+                let result = self.run_at(&member, invite).await;
+                self.trace.record(|| format!("addition of node {}: {result:?}", node.0));
+            }
+        }
     }
 
     /// Starts a process on a node's disk. Also returns its fatal error notification.

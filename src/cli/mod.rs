@@ -245,6 +245,9 @@ mod tests {
         assert_eq!(args.command, ClusterCommand::Replace { node: 1003, addr });
         for bad in [
             &["cluster"][..],
+            &["cluster", "add", "node4"],
+            &["cluster", "add", "4@"],
+            &["cluster", "add", "1024@node4"],
             &["cluster", "move", "5", "1001"],
             &["cluster", "move", "x", "1001", "1002"],
             &["cluster", "move", "5", "0", "1002"],

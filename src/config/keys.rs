@@ -208,7 +208,7 @@ keys! {
         SEED = text("cluster.seed", "", "a member to join through, ID@HOST:PORT; requires serverAddr and overrides initNodes");
         ZONE = text("cluster.zone", "", "this node's availability zone or rack, up to 63 letters, digits, dots, hyphens and underscores; replicas are spread across zones once every node has one");
         ROLE = key("cluster.role", Kind::Choice(&["replica", "proxy"]), "replica", "proxy: holds connections but no data; not supported by this version");
-        CLUSTER_SECRET = text("cluster.secret", "", "shared secret for peer authentication; empty: generated at bootstrap and stored by the cluster, and any host that can reach cluster.addr can join").secret().security();
+        CLUSTER_SECRET = text("cluster.secret", "", "shared secret for peer authentication; empty: generated at bootstrap and stored by the cluster, and a new node must be listed in initNodes or added with `jindou cluster add`").secret().security();
         PREVIOUS_CLUSTER_SECRET = text("cluster.previousSecret", "", "also accepted from peers while cluster.secret is rotated").secret().security();
         ACCEPT_GENERATED_SECRET = flag("cluster.acceptGeneratedSecret", false, "also accept the generated secret from peers while cluster.secret is introduced in a running cluster").security();
         SLOT_COUNT = int("cluster.slotCount", "0", 0, 4096, "number of slots (hash buckets), fixed at the first start; 0: the stored value, else the cluster's, else 64, or a multiple of 64 for more than 64 Raft groups");

@@ -245,7 +245,7 @@ fn queue_limits(config: &Config) -> Usage {
     limits
 }
 
-/// Without a cluster secret or TLS, any host that reaches the peer port could join and run code on
+/// Without a cluster secret or TLS, a host that takes a named address could join and run code on
 /// this node.
 fn plugin_uploads(config: &Config) -> PluginUploads {
     let cluster = &config.cluster;

@@ -79,11 +79,11 @@ fn all_nodes_move_with_an_updated_list() {
 #[test]
 fn seed_joined_nodes_restored_at_new_addresses_find_each_other() {
     let mut cluster = TestCluster::prepare(3, FEW_GROUPS);
-    let launch = |cluster: &mut TestCluster| {
-        (1..3).for_each(|index| cluster.set_seed(index, 0));
-        cluster.launch_all();
-    };
-    launch(&mut cluster);
+    cluster[0].restart();
+    for index in [1, 2] {
+        cluster.invite(index, 0);
+        cluster[index].restart();
+    }
     cluster.await_replicas(0, 3);
     let mut written = AckedMessages::default();
     written.write(&cluster[0], 24);
@@ -94,6 +94,7 @@ fn seed_joined_nodes_restored_at_new_addresses_find_each_other() {
         copy_dir(&original, &node.data());
     }
     cluster.iter_mut().for_each(Node::change_addresses);
-    launch(&mut cluster);
+    (1..3).for_each(|index| cluster.set_seed(index, 0));
+    cluster.launch_all();
     cluster.iter().for_each(|node| written.check(node));
 }

@@ -33,7 +33,7 @@ fn large_node_keeps_its_layout_through_restarts_joins_and_a_restore() {
         assert!(output.status.success(), "{output:?}");
     };
     run(&cluster[0], &["backup", "create", "--to"]);
-    cluster.set_seed(1, 0);
+    cluster.invite(1, 0);
     cluster[1].restart();
     assert_layout(&cluster, 72, 576);
     written.check(&cluster[1]);
@@ -80,7 +80,7 @@ fn joiner_adopts_a_configured_slot_count_unless_it_has_its_own() {
     cluster[0].set(SLOTS, "10");
     cluster[0].set(GROUPS, "2");
     cluster[0].restart();
-    cluster.set_seed(1, 0);
+    cluster.invite(1, 0);
     cluster[1].set(SLOTS, "64");
     cluster[1].launch();
     cluster.await_readyz(1, "they must be the same on every node");

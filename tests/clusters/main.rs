@@ -11,6 +11,7 @@
 
 mod acked;
 mod address_change;
+mod admission;
 mod backup;
 mod bench;
 mod bootstrap;

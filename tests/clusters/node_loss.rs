@@ -45,7 +45,7 @@ fn healed_node_counts_against_no_majority() {
     });
     // Five members would have five replicas.
     cluster.push(Node::prepare(&[("WK_CLUSTER_HEALAFTER", "3s")]));
-    cluster.set_seed(4, 0);
+    cluster.invite(4, 0);
     cluster[4].launch();
     cluster[4].wait_ready();
     let output = cluster.run_cli(0, &["cluster", "wait", "--stable", "1", "--timeout", "60"]);

@@ -90,7 +90,7 @@ fn wiped_node_does_not_bootstrap_a_second_cluster() {
     cluster[0].launch();
     cluster[0].wait_ready();
     for index in [1, 2] {
-        cluster.set_seed(index, 0);
+        cluster.invite(index, 0);
         cluster[index].restart();
     }
     let mut written = AckedMessages::default();
@@ -115,7 +115,7 @@ fn nodes_with_different_settings_report_the_same_replica_count() {
     let mut cluster = TestCluster::prepare(2, FEW_GROUPS);
     cluster[0].set("WK_CLUSTER_SLOTREPLICACOUNT", "1");
     cluster[0].restart();
-    cluster.set_seed(1, 0);
+    cluster.invite(1, 0);
     cluster[1].restart();
     eventually("one replica count", || {
         let [first, second] = [0, 1].map(|n| cluster.info(n)["slotReplicaCount"].as_u64());
@@ -151,7 +151,7 @@ fn joining_node_adopts_the_cluster_group_count() {
     let mut written = AckedMessages::default();
     written.write(&cluster[0], 48);
     for index in [1, 2] {
-        cluster.set_seed(index, 0);
+        cluster.invite(index, 0);
         cluster[index].launch();
     }
     cluster.wait_all();

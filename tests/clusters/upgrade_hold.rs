@@ -72,7 +72,7 @@ fn one_hold_covers_joiners_and_backups_until_it_is_lifted() {
     cluster[0].set_reachable();
     cluster[0].restart();
     written.write(&cluster[0], 24);
-    cluster.set_seed(1, 0);
+    cluster.invite(1, 0);
     cluster[1].restart();
     cluster.await_replicas(0, 2);
     let (mut copy, is_late) = back_up_and_restore(&cluster[1]);
@@ -89,7 +89,7 @@ fn one_hold_covers_joiners_and_backups_until_it_is_lifted() {
     let (copy, is_late) = back_up_and_restore(&cluster[1]);
     assert_eq!((is_late, data_format(&copy)), (true, CURRENT.data_format));
 
-    cluster.set_seed(2, 0);
+    cluster.invite(2, 0);
     cluster[2].set(HOLD, "true");
     cluster[2].restart();
     await_status(&cluster[0], TOO_LATE);

@@ -59,7 +59,7 @@ impl<'n> Cluster<'n> {
     pub fn join(&mut self) {
         let index = self.len();
         self.nodes.push(prepare(self.network, index, self.environment));
-        self.set_seed(index, 0);
+        self.invite(index, 0);
         self[index].restart();
         *self.endpoints.write().unwrap() = self.nodes.endpoints();
     }

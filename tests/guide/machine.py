@@ -139,8 +139,12 @@ class Container:
     def is_healthy(self) -> bool:
         """Runs the health check as docker does: by the container's own shell."""
         assert self.process.poll() is None, f"{self.host.name} has ended"
+        return self.exec(self.health).returncode == 0
+
+    def exec(self, command: str) -> subprocess.CompletedProcess[str]:
+        """Runs a shell command as `docker exec` does."""
         inside = ["nsenter", f"--target={self.process.pid}", "--mount", "--net", "--root", "--wd"]
-        return subprocess.run([*inside, "/bin/sh", "-c", self.health], env=self.env, check=False, capture_output=True).returncode == 0
+        return subprocess.run([*inside, "/bin/sh", "-c", command], env=self.env, check=False, capture_output=True, text=True)
 
     def user(self) -> int:
         """Who runs the node."""

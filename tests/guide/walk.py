@@ -176,8 +176,8 @@ def metrics_arrive() -> bool:
     return {series["metric"]["id"] for series in found} == {"1", "2", "3"}
 
 
-def grow(folder: pathlib.Path, image: Image, like: dict[str, Any]) -> None:
-    """A fourth machine joins by the address of one that is there, and takes its share. It has a file of settings, too."""
+def grow(folder: pathlib.Path, image: Image, like: dict[str, Any], member: Container) -> None:
+    """A fourth machine joins once an operator has added it, and takes its share. It has a file of settings, too."""
     first, fourth = ADDRESSES["node1"], ADDRESSES["node4"]
     settings = {"WK_CLUSTER_NODEID": "4", "WK_CLUSTER_SEED": f"1@{first}:11110", "WK_CLUSTER_SERVERADDR": f"{fourth}:11110",
                 "WK_CLUSTER_APIURL": f"http://{fourth}:5001", "WK_INTRANET_TCPADDR": f"{fourth}:5100", "WK_MODE": "release",
@@ -186,6 +186,8 @@ def grow(folder: pathlib.Path, image: Image, like: dict[str, Any]) -> None:
     (host.folder / "wk.yaml").write_text("dataDir: /data/node4\n")
     volumes = [*like["volumes"], "./wk.yaml:/root/wukongim/wk.yaml:ro"]
     node = start_node(host, image, like | {"environment": settings, "volumes": volumes})
+    added = member.exec(f"jindou cluster add 4@{fourth}")
+    assert added.returncode == 0, added.stderr
     eventually("the fourth node is healthy", node.is_healthy)
     assert node.user() == USER
     assert (image.root / "data/node4/log").exists()
@@ -220,7 +222,7 @@ def walk(folder: pathlib.Path, image_file: pathlib.Path, files: Files) -> None:
     print("held: who has the right may act")
     eventually("Prometheus has metrics of each node", metrics_arrive)
     print("held: metrics arrive")
-    grow(folder, image, files.nodes[0])
+    grow(folder, image, files.nodes[0], nodes[0])
     print("held: a fourth node joins")
 
     before = history()

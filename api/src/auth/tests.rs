@@ -185,6 +185,7 @@ fn guest_is_read_only() {
         "/cluster/slots/1/election",
         "/cluster/nodes/1/remove",
         "/cluster/nodes/1/keep",
+        "/cluster/nodes/1/add",
         "/cluster/nodes/1/replace",
         "/cluster/channels/g/2/migrate",
         "/cluster/channels/g/2/start",

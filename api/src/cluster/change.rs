@@ -28,6 +28,11 @@ body! {
     ReplaceBody { addr: String, }
 }
 
+body! {
+    /// POST /cluster/nodes/:id/add.
+    AddBody { addr: String, }
+}
+
 /// The longest address, in bytes: a DNS name has up to 253.
 const ADDR_SIZE_MAX: usize = 300;
 
@@ -143,6 +148,27 @@ fn is_drained(view: &ClusterView, node: NodeId) -> bool {
     view.member(node).is_some_and(|node| node.status == NodeStatus::Drained)
 }
 
+/// POST /cluster/nodes/:id/add. Has no effect on a member at that address, so it can be repeated.
+pub(crate) async fn add(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    execute(api, req, validate_add(api, req).await).await
+}
+
+async fn validate_add(api: &ApiState, req: &ApiRequest) -> ValidatedChange {
+    let AddBody { addr } = req.parse_body()?;
+    let node = req.params.text("id").parse().ok().filter(|id| (1..=1023).contains(id));
+    let node = NodeId(node.ok_or(ApiError::Static("the node ID must be from 1 to 1023"))?);
+    let view = view(api).await?;
+    let addr = validate_address(&view, node, &addr)?;
+    if let Some(member) = view.member(node).filter(|member| member.addr != addr) {
+        return Err(ApiError::Other(format!(
+            "node {} is a member at {}: choose another ID, or use `jindou cluster replace`",
+            node.0, member.addr
+        )));
+    }
+    let step = json!({"what": "node_may_join", "node": id(node), "addr": addr});
+    Ok((ClusterChange::Add { node, addr }, vec![step]))
+}
+
 /// POST /cluster/nodes/:id/remove.
 pub(crate) async fn remove(api: &ApiState, req: &ApiRequest) -> ApiResult {
     execute(api, req, validate_remove(api, req).await).await
@@ -233,18 +259,24 @@ pub(crate) async fn replace(api: &ApiState, req: &ApiRequest) -> ApiResult {
 
 async fn validate_replace(api: &ApiState, req: &ApiRequest) -> ValidatedChange {
     let ReplaceBody { addr } = req.parse_body()?;
+    let view = view(api).await?;
+    let known = find_node(&view, req.params.text("id"))?;
+    let node = known.id;
+    let addr = validate_address(&view, node, &addr)?;
+    let step = json!({"what": "node_moves", "node": id(node), "from": known.addr, "to": addr});
+    Ok((ClusterChange::Replace { node, addr }, vec![step]))
+}
+
+/// The trimmed address, if it is well-formed and belongs to no other member.
+fn validate_address(view: &ClusterView, node: NodeId, addr: &str) -> Result<String, ApiError> {
     let addr = addr.trim();
     if !is_address(addr) {
         return Err(ApiError::Static("addr: expected HOST:PORT"));
     }
-    let view = view(api).await?;
-    let known = find_node(&view, req.params.text("id"))?;
-    let node = known.id;
     if let Some(other) = view.nodes.iter().find(|other| other.addr == addr && other.id != node) {
         return Err(ApiError::Other(format!("addr is in use by node {}", other.id.0)));
     }
-    let step = json!({"what": "node_moves", "node": id(node), "from": known.addr, "to": addr});
-    Ok((ClusterChange::Replace { node, addr: addr.to_owned() }, vec![step]))
+    Ok(addr.to_owned())
 }
 
 /// Whether a string is `host:port`, with a host name, IPv4 address or bracketed IPv6 address, and a

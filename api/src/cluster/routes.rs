@@ -66,6 +66,11 @@ routes! { |api, req|
         .audited("slot_election", audit::slot)
         .with("id=1")
         .returns::<Status>("electSlotLeader") => change::elect(api, req).await,
+    post_both(NODES, "/cluster/nodes/{id}/add", "Let a new node join at an address")
+        .audited("node_add", audit::node)
+        .with("id=1004")
+        .with_body::<change::AddBody>(r#"{"addr":"10.0.0.4:11110"}"#)
+        .returns::<Status>("addNode") => change::add(api, req).await,
     post_both(NODES, "/cluster/nodes/{id}/remove", "Move a node's replicas and remove it")
         .audited("node_remove", audit::node)
         .with("id=1002")

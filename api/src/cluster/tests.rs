@@ -334,6 +334,28 @@ fn election_requires_quorum() {
 }
 
 #[test]
+fn node_addition_needs_a_free_id_and_address() {
+    let fixture = with_view(three_nodes());
+    let add = |id: &str, addr: &str| {
+        fixture.post(&format!("/cluster/nodes/{id}/add"), &format!(r#"{{"addr":"{addr}"}}"#))
+    };
+    for id in ["0", "1024", "x"] {
+        assert_eq!(add(id, "a:1"), err("the node ID must be from 1 to 1023"), "{id}");
+    }
+    assert_eq!(add("4", "a"), err("addr: expected HOST:PORT"));
+    assert_eq!(add("4", "10.0.0.2:11110"), err("addr is in use by node 1002"));
+    assert_eq!(
+        add("1002", "a:1"),
+        err(
+            "node 1002 is a member at 10.0.0.2:11110: choose another ID, or use `jindou cluster replace`"
+        )
+    );
+    assert_eq!(add("4", " a:1 "), success());
+    assert_eq!(changes(&fixture), [ClusterChange::Add { node: NodeId(4), addr: "a:1".to_owned() }]);
+    assert_eq!(add("1002", "10.0.0.2:11110"), success(), "a repetition after the join");
+}
+
+#[test]
 fn node_removal_cancellation_and_replacement() {
     let fixture = with_view(three_nodes());
     assert_eq!(fixture.post("/cluster/nodes/1002/remove", ""), success());

@@ -183,6 +183,12 @@ pub enum ClusterChange {
     ConfirmDirectory,
     /// Elects a new leader for a Raft group.
     Elect { raft_group: RaftGroupId },
+    /// Lets a new node join, although it has neither `cluster.secret` nor a certificate.
+    Add {
+        node: NodeId,
+        /// `host:port`.
+        addr: String,
+    },
     /// Moves a node's replicas away, then removes it from the cluster.
     Remove { node: NodeId },
     /// Cancels a node's removal.

@@ -2,7 +2,9 @@
 
 use jindou_core::model::id::NodeId;
 
-use super::{host::Settings, metadata::Metadata, recovery::disk_rollback::DiskPositions};
+use super::{
+    ControlError, host::Settings, metadata::Metadata, recovery::disk_rollback::DiskPositions,
+};
 
 /// The handshake fields that admission depends on.
 #[derive(Clone, Copy, Debug)]
@@ -74,17 +76,14 @@ pub fn admit(
             )));
         }
         if !is_member && own.addr.is_none() {
-            return denied(format!(
-                "node {} cannot accept joins: cluster.serverAddr (WK_CLUSTER_SERVERADDR) is not set",
-                own.node.0
-            ));
+            return denied(ControlError::NoServerAddr(own.node.0).to_string());
         }
         return Ok(());
     }
     if metadata.removed.contains(&caller.node) && !is_member {
         return denied(removal_message(caller.node));
     }
-    if metadata.secret.is_some() && !caller.is_authenticated {
+    if !caller.is_authenticated {
         return denied(format!("node {id} does not know the cluster's secret"));
     }
     if !positions.verify_own(caller.node, caller.seen) && caller.is_peer {

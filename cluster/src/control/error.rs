@@ -70,6 +70,8 @@ pub enum ControlError {
     Removed(NodeId),
     #[error("this node belongs to no cluster yet")]
     NoCluster,
+    #[error("node {0} cannot accept joins: cluster.serverAddr (WK_CLUSTER_SERVERADDR) is not set")]
+    NoServerAddr(u64),
     #[error("waiting for node {0} to commit or abort the recovery")]
     RecoveryUndecided(u64),
     #[error("failed to revoke a replica's vote: {0}")]

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{
     message::{ControlRequest, ControlResponse},
-    metadata::Member,
+    metadata::{Invitation, Member},
     node_record::NodeRecord,
 };
 
@@ -37,6 +37,7 @@ fn released_control_json_is_unchanged() {
         let (kind, json) = line.split_once('\t').unwrap();
         let result = match kind {
             "member" => round_trip::<Member>(json),
+            "invitation" => round_trip::<Invitation>(json),
             "request" => round_trip::<ControlRequest>(json),
             "response" => round_trip::<ControlResponse>(json),
             "node-record" => round_trip::<NodeRecord>(json),

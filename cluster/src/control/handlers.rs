@@ -18,9 +18,13 @@ use jindou_core::{
 use openraft::AsyncRuntime;
 
 use super::{
-    Client, STATUS_TIMEOUT,
+    Client, Introduction, STATUS_TIMEOUT,
+    address_check::AddressCheck,
     address_discovery::{known_addresses, note_address},
-    bootstrap::{introduction, negotiation::SETTINGS_MISMATCH},
+    bootstrap::{
+        introduction,
+        negotiation::{NO_DISK, SETTINGS_MISMATCH},
+    },
     health::current_offer,
     join::{JoinHandler, replacement_entries},
     message::{ControlRequest, ControlResponse, NodeChange, Vitals, read_request, to_bytes},
@@ -43,11 +47,13 @@ pub(super) struct Handler {
     client: Client,
     record: Rc<RecordStore>,
     verifier: Rc<Verifier>,
+    address_check: AddressCheck,
 }
 
 impl Handler {
     pub(super) fn new(client: Client, record: Rc<RecordStore>) -> Self {
-        Self { verifier: Rc::new(Verifier::new(client.clone())), client, record }
+        let verifier = Rc::new(Verifier::new(client.clone()));
+        Self { address_check: AddressCheck::new(client.clone()), verifier, client, record }
     }
 
     /// Handles an encoded request from another node. `is_authenticated`: it knows the cluster
@@ -68,29 +74,32 @@ impl Handler {
         })
     }
 
-    /// A non-member may only introduce itself or request its own admission.
-    ///
-    /// With `cluster.secret`, the handshake has already rejected unauthenticated callers. Without
-    /// it, any caller can obtain the generated secret by joining.
+    /// A caller without the cluster secret can claim any node ID, so it may only introduce itself or
+    /// request its own admission. With `cluster.secret`, the handshake has already rejected it.
     async fn authorize_and_handle(
         &self,
         from: NodeId,
         is_authenticated: bool,
         request: ControlRequest,
     ) -> ControlResponse {
-        let (is_member, has_secret) = self
-            .client
-            .metadata()
-            .read(|metadata| (metadata.nodes.contains_key(&from), metadata.secret.is_some()));
-        let is_own_join = match &request {
-            ControlRequest::Introduce { .. } => true,
-            ControlRequest::Join { node, .. } => *node == from.0,
-            _ => false,
-        };
-        if !is_member && !is_own_join {
-            return ControlResponse::reject(format!("node {} is not a member", from.0));
-        }
+        let is_member = self.client.metadata().read(|metadata| metadata.nodes.contains_key(&from));
+        let has_credential = is_authenticated || self.client.settings().has_peer_tls;
         match request {
+            ControlRequest::Introduce { own: caller } => {
+                self.introduce(from, has_credential, &caller).await
+            }
+            ControlRequest::Join { node, ref addr, ref disk, .. } if node == from.0 => {
+                if !has_credential
+                    && let Err(error) = self.address_check.verify(from, addr, disk.as_ref()).await
+                {
+                    return ControlResponse::retryable(error);
+                }
+                self.handle(request).await
+            }
+            _ if !is_member => ControlResponse::reject(format!("node {} is not a member", from.0)),
+            _ if !is_authenticated => {
+                ControlResponse::reject(format!("node {} is not authenticated", from.0))
+            }
             ControlRequest::HandOver
             | ControlRequest::Distrust
             | ControlRequest::IdTimes { .. }
@@ -98,16 +107,6 @@ impl Handler {
             | ControlRequest::Recover(_)
             | ControlRequest::RecoverShard { .. } => {
                 ControlResponse::reject("this request is only accepted from the local node")
-            }
-            ControlRequest::Here { .. }
-            | ControlRequest::Addresses { .. }
-            | ControlRequest::Verify { .. }
-            | ControlRequest::PauseApply { .. }
-            | ControlRequest::Hash { .. }
-            | ControlRequest::Recovery { .. }
-                if has_secret && !is_authenticated =>
-            {
-                ControlResponse::reject(format!("node {} is not authenticated", from.0))
             }
             ControlRequest::Here { addr } => {
                 note_address(&self.client, from, addr);
@@ -121,6 +120,21 @@ impl Handler {
         }
     }
 
+    /// The cluster secret is derived from the disk IDs, so a caller without a credential gets this
+    /// node's only if it is the process at a listed address.
+    async fn introduce(
+        &self,
+        from: NodeId,
+        has_credential: bool,
+        caller: &Introduction,
+    ) -> ControlResponse {
+        let mut own = introduction(&self.client, &self.record).await;
+        if !has_credential && !self.client.shared().bootstrap.is_listed_disk(from, &caller.disk) {
+            own.disk = NO_DISK;
+        }
+        ControlResponse::Introduced { own }
+    }
+
     /// Handles a request on this shard.
     pub(super) fn handle(&self, request: ControlRequest) -> LocalBoxFuture<'_, ControlResponse> {
         Box::pin(self.dispatch(request))
@@ -128,10 +142,9 @@ impl Handler {
 
     async fn dispatch(&self, request: ControlRequest) -> ControlResponse {
         match request {
-            ControlRequest::Introduce { .. } => {
-                ControlResponse::Introduced { own: introduction(&self.client, &self.record).await }
-            }
-            ControlRequest::Addresses { .. } | ControlRequest::Here { .. } => {
+            ControlRequest::Introduce { .. }
+            | ControlRequest::Addresses { .. }
+            | ControlRequest::Here { .. } => {
                 ControlResponse::reject("this request is only accepted from another node")
             }
             ControlRequest::Verify { slot: raft_group } => {

@@ -37,6 +37,8 @@ pub struct Settings {
     pub members: Vec<(NodeId, String)>,
     /// A member to join through.
     pub seed: Option<(NodeId, String)>,
+    /// Links use mutual TLS, so every caller has a certificate from the cluster's CA.
+    pub has_peer_tls: bool,
     /// A hash of the settings that all nodes must share.
     pub fingerprint: u64,
     /// The name and a hash of each cluster-wide setting that differs from its default.

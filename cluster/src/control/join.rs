@@ -4,22 +4,28 @@ use jindou_core::model::id::NodeId;
 
 use super::{
     Client, Settings,
+    address_check::AddressError,
     message::{ControlRequest, ControlResponse, RecoveryState},
     metadata::{
-        Member, MemberStatus, Metadata, drained_entry, former_addrs_entry, node_entry,
-        removed_entry,
+        Member, MemberStatus, Metadata, drained_entry, former_addrs_entry, invitation_entry,
+        node_entry, removed_entry,
     },
     node_record::RecordStore,
 };
 
-/// Builds this node's request to join or to update its addresses.
-pub(super) fn join_request(settings: &Settings, blank: bool, entries: u64) -> ControlRequest {
+/// Builds this node's request to join with an empty `disk`, or without one to update its addresses.
+pub(super) fn join_request(
+    settings: &Settings,
+    disk: Option<[u8; 32]>,
+    entries: u64,
+) -> ControlRequest {
     ControlRequest::Join {
         node: settings.node.0,
         addr: settings.addr.clone().unwrap_or_default(),
         api_url: settings.api_url.clone(),
         fingerprint: settings.fingerprint,
-        blank,
+        blank: disk.is_some(),
+        disk,
         format: settings.format,
         entries,
         hops: 0,
@@ -101,14 +107,9 @@ impl<'a> JoinHandler<'a> {
                 Member { addr, api_url, status: MemberStatus::Joining, created_at }
             }
             Some(known) if blank && known.addr != addr => {
-                return ControlResponse::reject(format!(
-                    "node {id} is registered at {registered}, but this node advertises {addr}. If it \
-                     runs at {registered}, set cluster.serverAddr (WK_CLUSTER_SERVERADDR) to that. If \
-                     it replaces the node there, run `jindou cluster replace {id} HOST:PORT` with its \
-                     own address. If it is another node, give it another cluster.nodeId",
-                    id = node.0,
-                    registered = known.addr
-                ));
+                let (node, registered) = (node.0, known.addr);
+                let error = AddressError::RegisteredElsewhere { node, registered, addr };
+                return ControlResponse::reject(error);
             }
             // A node that lost its disk may be needed for a quorum, so admit it without a write. It
             // updates its API URL once it is running.
@@ -126,6 +127,8 @@ impl<'a> JoinHandler<'a> {
         let mut entries = vec![node_entry(node, &member)];
         entries.extend(was_removed.then(|| removed_entry(node, false)));
         entries.extend(was_drained.then(|| drained_entry(node, false)));
+        let was_invited = self.client.metadata().read(|all| all.invitations.contains_key(&node));
+        entries.extend(was_invited.then(|| invitation_entry(node, None)));
         match self.client.write(entries, false).await {
             Ok(()) => self.joined_response(),
             Err(reason) => ControlResponse::retryable(reason),

@@ -71,6 +71,9 @@ pub enum ControlRequest {
         fingerprint: u64,
         /// Its data directory is empty.
         blank: bool,
+        /// An empty node's disk ID, which proves its address.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        disk: Option<[u8; 32]>,
         /// The newest entry format that it can read.
         #[serde(default = "first_format")]
         format: u8,

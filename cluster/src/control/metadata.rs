@@ -47,6 +47,8 @@ const RELABELLED_KEY: &str = "cluster/relabelled_at";
 const OUTAGE_PREFIX: &str = "outage/";
 /// Key prefix for [`Metadata::former_addrs`].
 const REPLACED_PREFIX: &str = "replaced/";
+/// Key prefix for [`Invitation`] records. Every release discards `cluster/` in a restore.
+const INVITATION_PREFIX: &str = "cluster/invitation/";
 
 /// A node's membership state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +75,22 @@ pub struct Member {
     /// When it was first registered, in Unix seconds.
     #[serde(default)]
     pub created_at: i64,
+}
+
+/// The result of `jindou cluster add`, until the node has joined.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Invitation {
+    /// The node's address for peer links, `host:port`.
+    pub addr: String,
+    /// In Unix seconds.
+    pub expires_at: i64,
+}
+
+impl Invitation {
+    /// `now` is in Unix seconds.
+    pub(super) fn admits(&self, addr: &str, now: i64) -> bool {
+        self.addr == addr && now < self.expires_at
+    }
 }
 
 /// The record of a member that is offline, or has only just returned.
@@ -127,6 +145,8 @@ pub struct Metadata {
     pub outages: BTreeMap<NodeId, Outage>,
     /// Addresses that an operator has replaced, and that a node's settings may still contain.
     pub former_addrs: BTreeMap<NodeId, Vec<String>>,
+    /// Nodes that an operator has added, and that have not joined yet.
+    pub invitations: BTreeMap<NodeId, Invitation>,
     /// The local metadata replica has applied the cluster ID. Until then the ID is provisional.
     pub is_stored: bool,
     /// Overrides the metadata group's cluster ID until the two match; 0 if there is no override.
@@ -197,6 +217,7 @@ impl Metadata {
                 }
                 apply_json(&mut self.outages, OUTAGE_PREFIX, key, value);
                 apply_json(&mut self.former_addrs, REPLACED_PREFIX, key, value);
+                apply_json(&mut self.invitations, INVITATION_PREFIX, key, value);
                 let Some(node) = node_of(NODE_PREFIX, key) else { return };
                 if self.pinned_id != 0 && (value.is_empty() || !self.nodes.contains_key(&node)) {
                     return;
@@ -295,6 +316,11 @@ pub(crate) fn outage_entry(node: NodeId, outage: Option<Outage>) -> (String, Vec
 /// The entry that stores a node's former addresses.
 pub(crate) fn former_addrs_entry(node: NodeId, addrs: &[String]) -> (String, Vec<u8>) {
     json_entry(REPLACED_PREFIX, node, Some(addrs).filter(|addrs| !addrs.is_empty()))
+}
+
+/// The entry that stores or deletes a node's invitation.
+pub(super) fn invitation_entry(node: NodeId, invitation: Option<Invitation>) -> (String, Vec<u8>) {
+    json_entry(INVITATION_PREFIX, node, invitation)
 }
 
 fn json_entry(prefix: &str, node: NodeId, value: Option<impl Serialize>) -> (String, Vec<u8>) {
@@ -502,6 +528,22 @@ mod tests {
             shared.apply(&key, &value.into());
             assert_eq!(shared.read(|d| d.drained.iter().copied().collect::<Vec<_>>()), known);
         }
+    }
+
+    #[test]
+    fn invitation_admits_one_address_until_it_expires_or_is_deleted() {
+        let (shared, node) = (SharedMetadata::default(), NodeId(4));
+        let apply = |(key, value): (String, Vec<u8>)| shared.apply(&key, &value.into());
+        let admits = |addr, now| {
+            shared.read(|all| all.invitations.get(&node).is_some_and(|it| it.admits(addr, now)))
+        };
+        apply(invitation_entry(node, Some(Invitation { addr: "h:4".into(), expires_at: 100 })));
+        assert_eq!(
+            [admits("h:4", 99), admits("h:5", 99), admits("h:4", 100)],
+            [true, false, false]
+        );
+        apply(invitation_entry(node, None));
+        assert!(!admits("h:4", 99));
     }
 
     #[test]

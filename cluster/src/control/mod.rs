@@ -16,7 +16,8 @@
 //! | `Bootstrap` | the startup phase | `Rollback`, `CopyCheck`, `ForcedRecovery`, `IdReservation` |
 //! | `NodeMonitor` | none | `Rollback`, `CopyCheck`, `IdReservation` |
 //! | `Reconciler` | warnings, backoff and outage counts | |
-//! | `Handler` | none | `JoinHandler`, `ForcedRecovery`, `Verifier` |
+//! | `Handler` | none | `AddressCheck`, `JoinHandler`, `ForcedRecovery`, `Verifier` |
+//! | `AddressCheck` | checks in progress | |
 //! | `Verifier` | comparisons in progress | |
 //! | `Rollback`, `CopyCheck`, `ForcedRecovery`, `JoinHandler` | in the node record | `RecordStore` |
 //! | `IdReservation` | the renewal schedule | `RecordStore` |
@@ -30,6 +31,7 @@
     reason = "any response variant but the expected one is an error, including future variants"
 )]
 
+mod address_check;
 mod address_discovery;
 pub mod admission;
 mod bootstrap;
@@ -279,6 +281,14 @@ impl Control {
             ControlResponse::Failed { reason, .. } => Err(reason),
             _ => Err(ControlError::UnexpectedResponse.to_string()),
         }
+    }
+
+    /// Lets a new node join at this address, although it has no credential.
+    ///
+    /// # Errors
+    /// This node has no address for peers, or the metadata group has no quorum.
+    pub async fn invite(&self, node: NodeId, addr: String) -> Result<(), ControlError> {
+        address_check::invite(&self.client, node, addr).await
     }
 
     /// Has a group's leader compare its replicas.

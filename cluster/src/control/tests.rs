@@ -14,6 +14,7 @@ pub(super) fn settings(node: u64) -> Settings {
         api_url: format!("http://h{node}:5001"),
         members: vec![(NodeId(1), "h:1".into()), (NodeId(2), "h:2".into())],
         seed: None,
+        has_peer_tls: false,
         cluster_wide: Vec::new(),
         fingerprint: 1,
         zone: None,

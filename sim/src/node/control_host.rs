@@ -208,6 +208,9 @@ impl Host for SimHost {
     }
 
     fn set_waiting(&self, text: Option<String>) {
+        if text.as_ref().is_some_and(|text| text.contains("jindou cluster add")) {
+            self.common.uninvited.notify();
+        }
         self.trace(text);
     }
 

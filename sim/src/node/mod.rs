@@ -162,6 +162,7 @@ impl Process {
             api_url: format!("http://node{}", node.0),
             members,
             seed,
+            has_peer_tls: false,
             cluster_wide: Vec::new(),
             fingerprint: 1,
             heal_after: start
@@ -201,6 +202,7 @@ impl Process {
             receiver,
             injected_bug,
             fatal,
+            uninvited: Notify::default(),
         });
         let (listener, shards) =
             (Rc::new(Listener::new(network, address)), Rc::new(RefCell::default()));

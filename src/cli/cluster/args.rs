@@ -6,10 +6,12 @@ use clap::{Args, Subcommand};
 use jindou_api::Pause;
 use jindou_core::util::units::duration_or_seconds;
 
+use crate::config::Member;
+
 /// Inspect and administer a running cluster.
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Any node can serve these commands. Peers that do not respond to it in time are shown as offline.\n\nChanges require the manager token (managerToken, WK_MANAGERTOKEN). If none is set, they are\naccepted only on the node's own machine, from root or the node's user.\n\nExamples:\n  jindou cluster status\n  jindou cluster status --server http://10.0.0.2:5001 --token SECRET\n  jindou cluster wait                     run between nodes during a rolling restart\n  jindou cluster move 17 1001 1004        move slot 17 from node 1001 to node 1004\n  jindou cluster drain 1002               transfer leadership so that node 1002 can stop\n  jindou cluster resume 1002              undo the drain\n  jindou cluster remove 1002              move all replicas off node 1002 and remove it\n  jindou cluster replace 1003 10.0.0.7:11110\n  jindou cluster recover 1001 --dry-run   plan a recovery from permanent quorum loss"
+    after_help = "Any node can serve these commands. Peers that do not respond to it in time are shown as offline.\n\nChanges require the manager token (managerToken, WK_MANAGERTOKEN). If none is set, they are\naccepted only on the node's own machine, from root or the node's user.\n\nExamples:\n  jindou cluster status\n  jindou cluster status --server http://10.0.0.2:5001 --token SECRET\n  jindou cluster wait                     run between nodes during a rolling restart\n  jindou cluster move 17 1001 1004        move slot 17 from node 1001 to node 1004\n  jindou cluster drain 1002               transfer leadership so that node 1002 can stop\n  jindou cluster resume 1002              undo the drain\n  jindou cluster add 1004@10.0.0.4        let node 1004 join at that address\n  jindou cluster remove 1002              move all replicas off node 1002 and remove it\n  jindou cluster replace 1003 10.0.0.7:11110\n  jindou cluster recover 1001 --dry-run   plan a recovery from permanent quorum loss"
 )]
 pub struct ClusterArgs {
     /// HTTP API URL of any node [default: httpAddr of the local configuration]
@@ -73,6 +75,14 @@ pub enum ClusterCommand {
         /// Node ID
         #[arg(value_parser = clap::value_parser!(u16).range(1..=1023))]
         node: u16,
+    },
+    /// Let a new node join at an address
+    ///
+    /// The node must join within an hour, and may already be waiting. Not needed with cluster.secret or cluster.tls.
+    Add {
+        /// The node's ID and its cluster.serverAddr; the default port is 11110
+        #[arg(value_name = "ID@HOST[:PORT]", value_parser = Member::parse)]
+        node: Member,
     },
     /// Move a node's replicas to the other nodes and remove it from the cluster
     ///

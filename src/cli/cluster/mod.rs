@@ -122,6 +122,15 @@ impl AdminClient {
                 writeln!(out, "node {node} resumed; it is eligible for leadership again")?;
                 Ok(())
             }
+            ClusterCommand::Add { node: config::Member { id, addr } } => {
+                let body = serde_json::json!({ "addr": addr }).to_string();
+                self.request("POST", &format!("/cluster/nodes/{id}/add"), &body)?;
+                writeln!(
+                    out,
+                    "node {id} may join at {addr} within an hour; follow the progress with `jindou cluster status`"
+                )?;
+                Ok(())
+            }
             ClusterCommand::Remove { node, no_wait } => {
                 self.request("POST", &format!("/cluster/nodes/{node}/remove"), "{}")?;
                 writeln!(

@@ -241,6 +241,11 @@ fn changes_are_posted() {
             "POST /cluster/nodes/1002/remove HTTP/1.1",
             "{}",
         ),
+        (
+            ClusterCommand::Add { node: config::Member::parse("4@node4").unwrap() },
+            "POST /cluster/nodes/4/add HTTP/1.1",
+            r#"{"addr":"node4:11110"}"#,
+        ),
         (ClusterCommand::Keep { node: 1002 }, "POST /cluster/nodes/1002/keep HTTP/1.1", "{}"),
         (ClusterCommand::Resume { node: 1002 }, "POST /cluster/nodes/1002/resume HTTP/1.1", "{}"),
         (

@@ -53,7 +53,8 @@ impl Report {
         writeln!(
             out,
             "Node {node_id} will start as a new cluster with {slots} slots in {raft_groups} Raft \
-             groups. To add nodes, start them on empty directories with cluster.seed set to it."
+             groups. To add nodes, start them on empty directories with cluster.seed set to it, \
+             and run any `jindou cluster add` command that they print."
         )
     }
 

@@ -84,6 +84,20 @@ pub struct Member {
     pub addr: String,
 }
 
+impl Member {
+    /// Parses `ID@HOST` or `ID@HOST:PORT`.
+    ///
+    /// # Errors
+    /// The text has another form, or the ID is out of range.
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
+        let parts = text.split_once('@').filter(|(_, addr)| !addr.trim().is_empty());
+        let (id, addr) = parts.ok_or("expected ID@HOST or ID@HOST:PORT")?;
+        let id = id.trim().parse().ok().and_then(member_id);
+        let id = id.ok_or("the ID must be from 1 to 1023")?;
+        Ok(Self { id, addr: with_port(strip_scheme(addr)) })
+    }
+}
+
 /// Whether a node holds data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {

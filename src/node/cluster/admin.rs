@@ -197,6 +197,9 @@ impl ClusterAdmin {
             }
             ClusterChange::Elect { raft_group } => return self.elect(raft_group).await,
             ClusterChange::ConfirmDirectory => return Ok(self.control.confirm_directory()?),
+            ClusterChange::Add { node, addr } => {
+                return Ok(self.control.invite(node, addr).await?);
+            }
             ClusterChange::Remove { node } => {
                 if self.diverged_members().contains(&node) {
                     self.control.discard_fork().await?;

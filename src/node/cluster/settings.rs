@@ -53,6 +53,7 @@ impl ClusterSettings {
             api_url: cluster.api_url.clone().unwrap_or_else(|| config.route.api.clone()),
             members: if seed.is_some() { Vec::new() } else { members },
             seed,
+            has_peer_tls: tls.is_some(),
             fingerprint: config.fingerprint(layout.slot_count),
             cluster_wide: config.cluster_wide.0.clone(),
             zone: cluster.zone.clone(),

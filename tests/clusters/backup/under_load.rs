@@ -111,7 +111,7 @@ fn backup_survives_a_kill_and_restores_to_one_node_and_to_three() {
     three[0].set("WK_STORAGE_PARTITIONCOUNT", "2");
     backup.start(&mut three[0], "3", 16);
     for index in [1, 2] {
-        three.set_seed(index, 0);
+        three.invite(index, 0);
         three[index].launch();
     }
     three.wait_all();

@@ -95,7 +95,7 @@ fn retention_stays_paused_through_joins_and_restarts_until_resumed() {
     cluster[0].restart();
     let policy = json!({"channel_id": "g", "channel_type": 2, "max_count": 1});
     cluster[0].api().post("/channel/retention", &policy);
-    cluster.set_seed(1, 0);
+    cluster.invite(1, 0);
     cluster[1].restart();
     cluster.await_replicas(0, 2);
     cluster.kill_all();
@@ -207,6 +207,9 @@ fn drill_with_production_settings_calls_nothing_until_enabled() {
     let report = run_json(&cluster[0], &["restore", "--drill", "--from", &from]);
     let token = report["manager_token"].as_str().unwrap();
     cluster[0].restart();
+    for index in [1, 2] {
+        run(&cluster[0], &["cluster", "add", &cluster.member(index), "--token", token]);
+    }
     cluster.set_seed(1, 0);
     cluster[1].restart();
     // The Helm chart adds nodes with a list instead of a seed.

@@ -130,7 +130,7 @@ fn devices_converge_across_failovers_erasure_and_a_restore() {
     let output = cli(&restored[0], &["restore", "--from"]).arg(&backups).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     restored[0].restart();
-    restored.set_seed(1, 0);
+    restored.invite(1, 0);
     restored[1].restart();
     run(rng, &restored, devices);
     for device in &mut *devices {

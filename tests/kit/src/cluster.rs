@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
     REBALANCE_TIMEOUT,
@@ -97,6 +97,14 @@ impl TestCluster {
     pub fn set_seed(&mut self, index: usize, seed: usize) {
         let seed = self.member(seed);
         self[index].set("WK_CLUSTER_SEED", &seed);
+    }
+
+    /// Like [`Self::set_seed`], and adds the node as `jindou cluster add` does. The seed must be running.
+    pub fn invite(&mut self, index: usize, seed: usize) {
+        self.set_seed(index, seed);
+        let path = format!("/cluster/nodes/{}/add", self.id(index));
+        let body = json!({"addr": self[index].cluster()});
+        eventually(&path, || self[seed].api().try_post_json(&path, &body).ok());
     }
 
     /// Starts all nodes as a new cluster, and waits until they serve and placement has settled.

@@ -554,6 +554,7 @@ export const chinese = {
   'Remove node {0}': '移除节点 {0}',
   'Remove the secret': '移除密钥',
   'Remove {0} …': '移除 {0} 个…',
+  'added a node': '添加了节点',
   'removed a node': '移除了节点',
   'removed all members': '移除了全部成员',
   'removed members': '移除了成员',

@@ -25,7 +25,7 @@ use super::{
     address_discovery::apply_metadata,
     bootstrap::negotiation::{
         ClusterIdentity, Decision, Introduction, ProbeResult, SETTINGS_MISMATCH, decide,
-        group_count_to_adopt,
+        disk_digest, group_count_to_adopt,
     },
     id_reservation::IdReservation,
     join::join_request,
@@ -292,6 +292,7 @@ impl<'a> Bootstrap<'a> {
                 introduction(self.client, self.record).await,
             );
             let probed = self.probe_nodes(&listed, &own).await;
+            self.state.set_listed_disks(&probed);
             let is_member = |probed: &ProbeResult| match probed {
                 ProbeResult::Introduced(other) => other.cluster_id != 0,
                 ProbeResult::OlderRelease => true,
@@ -355,7 +356,8 @@ impl<'a> Bootstrap<'a> {
 
     /// Joins through a member. The error is operator-facing.
     async fn join_through(&self, node: NodeId, addr: String) -> Result<(), ControlError> {
-        let request = join_request(self.client.settings(), true, 0);
+        let disk = self.record.read(|record| record.disk);
+        let request = join_request(self.client.settings(), Some(disk), 0);
         let failed =
             |cause| ControlError::Join { node: node.0, addr: addr.clone(), cause: Box::new(cause) };
         let response = self.client.request_address(addr.clone(), &request, JOIN_TIMEOUT).await;
@@ -543,6 +545,7 @@ pub(super) async fn introduction(client: &Client, record: &RecordStore) -> Intro
     }
     record.read(|record| Introduction {
         disk: record.disk,
+        disk_digest: Some(disk_digest(&record.disk)),
         agreed: record.agreed.as_ref().map_or(0, |identity| identity.cluster_id),
         members,
         format,

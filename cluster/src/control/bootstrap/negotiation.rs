@@ -6,6 +6,9 @@
 //! result. When all agree, each creates its groups. So a cluster is never bootstrapped next to
 //! existing data, and a node that loses its disk midway changes the cluster ID instead of ending up
 //! in a partial cluster.
+//!
+//! A node returns its disk ID only to a caller that has a credential, or whose own disk ID matches
+//! the digest that the node has read at the caller's listed address.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +18,23 @@ use sha2::{Digest as _, Sha256};
 
 use crate::placement::Zones;
 
+/// In place of a disk ID that is not sent.
+pub(in crate::control) const NO_DISK: [u8; 32] = [0; 32];
+
+/// Identifies a disk ID without revealing it.
+pub(in crate::control) fn disk_digest(disk: &[u8; 32]) -> [u8; 32] {
+    Sha256::new_with_prefix(b"jindou disk digest").chain_update(disk).finalize().into()
+}
+
 /// A node's self-description during bootstrap.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Introduction {
-    /// The random disk ID; sent only while the node belongs to no cluster.
+    /// The random disk ID; sent only to listed nodes, and while the node belongs to no cluster.
     pub disk: [u8; 32],
+    /// Its digest, which any caller gets during that time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_digest: Option<[u8; 32]>,
     /// Its cluster ID; 0 if it has none.
     pub cluster_id: u64,
     /// The cluster ID that it has agreed to bootstrap; 0 until all listed nodes have responded.
@@ -48,6 +62,14 @@ pub(in crate::control) enum ProbeResult {
     OlderRelease,
     /// The request failed; the message is operator-facing.
     Failed(String),
+}
+
+impl ProbeResult {
+    /// The digest of an empty node's disk ID. 0.5.0 sends the ID instead.
+    pub(super) fn disk_digest(&self) -> Option<[u8; 32]> {
+        let Self::Introduced(other) = self else { return None };
+        other.disk_digest.or_else(|| (other.disk != NO_DISK).then(|| disk_digest(&other.disk)))
+    }
 }
 
 /// The identity of a new cluster.
@@ -223,6 +245,12 @@ pub(in crate::control) fn decide(
     if let Some((other, _)) = others().find(has_other_settings) {
         return Decision::Wait(format!("waiting for node {}: {SETTINGS_MISMATCH}", other.0));
     }
+    if let Some((other, _)) = others().find(|(id, _)| disks.get(id) == Some(&NO_DISK)) {
+        return Decision::Wait(format!(
+            "waiting for node {} to reach this node at the address in its cluster.initNodes",
+            other.0
+        ));
+    }
     let formats = others().map(|(id, _)| introduced(id).map_or(0, |other| other.format));
     let mut identity = ClusterIdentity::derive(&disks, formats.fold(own.format, u8::min));
     let zone_of = |id: &NodeId| Some((id.0, introduced(id).unwrap_or(own).zone.clone()?));
@@ -351,6 +379,21 @@ mod tests {
         // Node 2 has bootstrapped and no longer sends its disk ID.
         let begun = Introduction { cluster_id: identity.cluster_id, disk: [0; 32], ..agreed(2) };
         assert_eq!(decide_on_node_1(Some(&identity), &[(2, begun)]), Decision::Bootstrap(identity));
+    }
+
+    #[test]
+    fn withheld_disk_id_blocks_bootstrap() {
+        let withheld = Introduction { disk: NO_DISK, ..empty(3) };
+        let decision = decide_on_node_1(None, &[(2, empty(2)), (3, withheld)]);
+        assert_waits(&decision, &["node 3 to reach this node"]);
+    }
+
+    /// Any caller could present the placeholder.
+    #[test]
+    fn member_has_no_disk_digest() {
+        let member = Introduction { cluster_id: 9, ..Introduction::default() };
+        assert_eq!(ProbeResult::Introduced(member).disk_digest(), None);
+        assert_eq!(ProbeResult::Introduced(empty(2)).disk_digest(), Some(disk_digest(&[2; 32])));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! once per process, in that order.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU16, Ordering},
@@ -12,7 +12,7 @@ use std::{
 use jindou_core::model::id::NodeId;
 
 use super::{OpenParams, StartMode};
-use crate::control::bootstrap::negotiation::PeerGroupCount;
+use crate::control::bootstrap::negotiation::{PeerGroupCount, ProbeResult, disk_digest};
 
 /// Startup state that the first shard publishes to the others.
 #[derive(Debug, Default)]
@@ -34,6 +34,8 @@ pub(in crate::control) struct BootstrapState {
     claimed_by: Mutex<Option<(NodeId, u64)>>,
     /// Differing Raft group counts seen since the last poll.
     peer_group_counts: Mutex<BTreeSet<PeerGroupCount>>,
+    /// The disk digests that the last poll read at the listed addresses.
+    listed_disks: Mutex<BTreeMap<NodeId, [u8; 32]>>,
 }
 
 impl BootstrapState {
@@ -102,6 +104,16 @@ impl BootstrapState {
 
     pub(super) fn take_group_counts(&self) -> BTreeSet<PeerGroupCount> {
         std::mem::take(&mut lock(&self.peer_group_counts))
+    }
+
+    pub(super) fn set_listed_disks(&self, probed: &BTreeMap<NodeId, ProbeResult>) {
+        let digests = probed.iter().filter_map(|(node, it)| Some((*node, it.disk_digest()?)));
+        *lock(&self.listed_disks) = digests.collect();
+    }
+
+    /// Whether this is the disk ID of the process at the node's listed address.
+    pub(in crate::control) fn is_listed_disk(&self, node: NodeId, disk: &[u8; 32]) -> bool {
+        lock(&self.listed_disks).get(&node) == Some(&disk_digest(disk))
     }
 }
 

@@ -127,7 +127,7 @@ impl<'a> Reconciler<'a> {
             nodes.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(" ")
         };
         if !listed.is_empty() && listed != nodes {
-            tracing::warn!(listed = %names(&listed), members = %names(&nodes), "cluster.initNodes differs from the cluster membership; list all members so that wiped or moved nodes can find them. To change membership, start a node on an empty directory or run `jindou cluster remove`");
+            tracing::warn!(listed = %names(&listed), members = %names(&nodes), "cluster.initNodes differs from the cluster membership; list all members so that wiped or moved nodes can find them. To change membership, run `jindou cluster add` or `jindou cluster remove`");
         }
         true
     }
@@ -165,7 +165,7 @@ impl<'a> Reconciler<'a> {
         }
         let entries = self.client.entry_count().await;
         let request =
-            join_request(&Settings { addr: Some(addr), ..settings.clone() }, false, entries);
+            join_request(&Settings { addr: Some(addr), ..settings.clone() }, None, entries);
         match self.client.request_own_shard(request).await {
             ControlResponse::Failed { reason, retry: false } => (false, Some(reason)),
             ControlResponse::Failed { reason, .. } => {

@@ -159,8 +159,8 @@ mod tests {
 
     use super::*;
     use crate::control::metadata::{
-        ID_KEY, LOGIN_KEY, MANAGER_TOKEN, PURGE_KEY, SECRET_KEY, drained_entry, removal,
-        removed_entry, zone_entry,
+        ID_KEY, LOGIN_KEY, MANAGER_TOKEN, PURGE_KEY, SECRET_KEY, drained_entry, invitation_entry,
+        removal, removed_entry, zone_entry,
     };
 
     #[test]
@@ -169,6 +169,7 @@ mod tests {
         let of_node = [removal(node), removed_entry(node, true), drained_entry(node, true)];
         assert!(!of_node.iter().any(|(key, _)| is_restored_key(key)));
         assert!(!is_restored_key(&zone_entry(node, "a").0));
+        assert!(!is_restored_key(&invitation_entry(node, None).0));
         let identity = [ID_KEY, SECRET_KEY, LOGIN_KEY, CONTENT_EPOCH_KEY, LOGOUT_PREFIX];
         assert!(!identity.into_iter().any(is_restored_key));
         let kept = [PURGE_KEY, MANAGER_TOKEN, "system_uid/node/1", "retention/policy"];

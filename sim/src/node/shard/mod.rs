@@ -68,6 +68,8 @@ pub struct NodeShared {
     pub injected_bug: Option<InjectedBug>,
     /// Notified on a fatal error.
     pub fatal: Arc<Notify>,
+    /// Notified when the node asks for `jindou cluster add`.
+    pub uninvited: Notify,
 }
 
 /// A shard with everything that belongs to its thread.

@@ -12,6 +12,7 @@ export function actName(act: string): string {
   const names: Record<string, string> = {
     slot_migrate: t('moved a slot'),
     slot_election: t('triggered a leader election'),
+    node_add: t('added a node'),
     node_remove: t('removed a node'),
     node_keep: t('cancelled a node removal'),
     node_drain: t('drained a node'),
