@@ -46,6 +46,9 @@ fn unreadable_history_fails_only_with_prove() {
         "send --target TCP -n 2 -k 1 --warmup 0s --duration 60s --messages 10 --http {}",
         closed_port.http()
     );
+    let (verdict, _) = bench_raw(&server, &line);
+    assert!(verdict.unwrap_err().contains("skip registration with --token"));
+    let line = format!("{line} --token=");
     let (verdict, json) = bench_raw(&server, &line);
     assert_eq!(verdict, Ok(()), "{json:#}");
     assert!(json["history"]["why"].as_str().unwrap().contains("refused"), "{json:#}");
