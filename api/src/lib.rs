@@ -33,6 +33,7 @@ mod request;
 mod retention;
 mod route_spec;
 mod router;
+mod safeguards;
 mod search;
 mod settings;
 mod state;
@@ -66,6 +67,7 @@ pub use self::{
         resilience::{Healing, NodeResilience, Resilience, Tolerance, UpgradeHold},
         stats::{ClusterStats, GroupStats, PeerStats},
     },
+    demo::limits::DemoLimits,
     manager::{
         alarms::Alarms,
         config::{Advice, AdviceKind, ConfigReport, Setting, SettingSource},

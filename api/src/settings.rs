@@ -14,6 +14,7 @@ use crate::{
     auth::{LoginSettings, OperatorCredential, secret::Secret},
     backup::Backups,
     client::{ClientApiSettings, WordList},
+    demo::limits::DemoLimits,
     manager::{alarms::Alarms, config::ConfigReport},
     metrics::samples::history::Samples,
     pause::Pauses,
@@ -35,8 +36,6 @@ pub struct Addresses {
     pub manager: String,
     /// `external.apiUrl`: `http://host:port`.
     pub api_url: String,
-    /// The client API's URL for the demo, empty when that API is off.
-    pub client_api_url: String,
     /// `intranet.tcpAddr`: `host:port`, may be empty.
     pub intranet_tcp: String,
 }
@@ -157,6 +156,8 @@ pub struct ApiSettings {
     pub login: LoginSettings,
     /// `None` if the client API is off.
     pub client: Option<ClientApiSettings>,
+    /// Shared by all shards.
+    pub demo: Arc<DemoLimits>,
     /// `hooks.words`, for the reactions of clients.
     pub word_list: Option<Arc<dyn WordList>>,
     /// The node's metric history, shared by all shards.
@@ -222,6 +223,7 @@ impl Default for ApiSettings {
             plugin_uploads: PluginUploads::Off,
             login: LoginSettings::default(),
             client: None,
+            demo: Arc::default(),
             word_list: None,
             samples: Arc::default(),
             alarms: Arc::default(),

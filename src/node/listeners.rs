@@ -59,9 +59,9 @@ impl Listeners {
         listeners.into_iter().flatten().map(Vec::len).sum()
     }
 
-    /// The number of HTTP sockets with a reserve. The client API has none.
+    /// The number of HTTP sockets with a reserve. The client API and the demo have none.
     pub(super) fn http_count(&self) -> usize {
-        let listeners = [&self.http, &self.manager, &self.metrics, &self.demo];
+        let listeners = [&self.http, &self.manager, &self.metrics];
         listeners.into_iter().flatten().map(Vec::len).sum()
     }
 

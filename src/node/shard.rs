@@ -419,7 +419,6 @@ fn serve(
         (&listeners.http, HttpListener::Api),
         (&listeners.manager, HttpListener::Manager),
         (&listeners.metrics, HttpListener::Metrics),
-        (&listeners.demo, HttpListener::Demo),
     ];
     for (sockets, listener) in http_listeners {
         for socket in own(sockets)? {
@@ -429,6 +428,9 @@ fn serve(
     }
     for socket in own(&listeners.client_api)? {
         parts.client_port.serve(handle, socket, &api, is_congested)?;
+    }
+    for socket in own(&listeners.demo)? {
+        parts.client_port.serve_demo(handle, socket, &api, is_congested)?;
     }
     let mut waiting = Vec::new();
     let tls = parts.tls.as_ref();

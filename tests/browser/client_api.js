@@ -1,11 +1,9 @@
-// The demo page on a node whose client API is on; see README.md here.
+// The demo page's use of the client API's routes, on a node with the closed profile; see README.md here.
 'use strict';
 const assert = require('node:assert/strict');
-const { complainedOnlyOf, Person, post, run, say } = require('./person.js');
+const { ask, complainedOnlyOf, demoId, Person, post, run, say } = require('./person.js');
 
-const { JINDOU_API: api } = process.env;
-/** The API port's routes that the demo's backend module calls in this script. */
-const BACKEND = /^\/(user\/(token|onlinestatus)|route|cluster\/(users|channels\/.*)|channel\/subscriber_add)$/;
+const { JINDOU_DEMO: demo, JINDOU_WS: ws } = process.env;
 const HISTORY = '**/channel/messagesync';
 
 async function chat(ann, bob, phone) {
@@ -33,59 +31,57 @@ async function chat(ann, bob, phone) {
 
   // JavaScript cannot convert this object to a string.
   const payload = Buffer.from('{"type":1,"content":{"toString":0}}').toString('base64');
-  await post('/message/send', { from_uid: 'ann', channel_id: 'bob', channel_type: 1, payload });
+  await post('/message/send', { from_uid: demoId('ann'), channel_id: demoId('bob'), channel_type: 1, payload });
   await bob.reads(['hello <i>again</i>', '']);
   complainedOnlyOf([ann, bob, phone]);
 }
 
-/** Answers the next history request with an error. */
-function failOnce(person, status, code) {
-  const headers = { 'Access-Control-Allow-Origin': '*', 'Access-Control-Expose-Headers': 'Retry-After', 'Retry-After': '1' };
-  return person.page.route(HISTORY, (route) => route.fulfill({ status, headers, json: { status, code, msg: code } }), { times: 1 });
+/** Answers the next request for a path with an error. */
+function failOnce(person, path, status, code) {
+  const headers = { 'Retry-After': '1' };
+  return person.page.route(path, (route) => route.fulfill({ status, headers, json: { status, code, msg: code } }), { times: 1 });
 }
 
 async function errors(ann, bob) {
-  // The test disables recalls.
+  await failOnce(ann, '**/message/revoke', 403, 'window_expired');
   await ann.act('hello <i>again</i>', 'Recall');
   await ann.page.getByText('It is too late to change this message.').waitFor();
 
-  await failOnce(ann, 429, 'rate_limited');
-  await failOnce(ann, 503, 'unavailable');
+  await failOnce(ann, HISTORY, 429, 'rate_limited');
+  await failOnce(ann, HISTORY, 503, 'unavailable');
   await ann.act('hello <i>again</i>', 'Edit');
   await ann.page.getByLabel('Edit message').press('Escape');
   say('held: a closed window is explained, and 429 and 503 are retried');
 
-  await bob.page.evaluate(() => (location.hash = '2/club'));
+  await bob.page.evaluate(() => (location.hash = '2/club____demo'));
   await bob.page.getByText('You do not have access to this chat or message.').waitFor();
-  await post('/user/token', { uid: 'bob', token: 'replaced', device_flag: 1, device_level: 0 });
+  await post('/user/token', { uid: demoId('bob'), token: 'replaced', device_flag: 1, device_level: 0 });
   // A background request may already have ended the session.
-  await bob.page.evaluate(() => (location.hash = '1/ann')).catch(() => undefined);
+  await bob.page.evaluate(() => (location.hash = '1/ann____demo')).catch(() => undefined);
   await bob.page.getByText('Your token is no longer valid. Log in again.').waitFor();
   say('held: a stranger is denied, and a replaced token ends the session');
 }
 
-/** Follows a link that names another client API, which must not get the stored token. */
-async function isLedAway(person) {
-  const [own, other] = [person.page.url(), '127.0.0.1:9'];
-  const link = new URL(own);
-  link.searchParams.set('clientapiurl', `http://${other}`);
-  await person.page.goto(link.href);
-  await person.page.locator('[name="uid"]').waitFor();
-  assert.ok(!person.hosts.has(other), 'a token was sent to another server');
+async function takenName(eve) {
+  await eve.submitLogin('another password');
+  await eve.page.getByRole('alert').getByText('This name is taken.').waitFor();
+  say('held: another password is rejected');
 }
 
 async function main(browser, people) {
-  people.push(await Person.come(browser, 'ann'), await Person.come(browser, 'bob'), await Person.come(browser, 'bob'));
-  const [ann, bob, phone] = people;
-  const paths = new Set();
-  for (const { page } of people) page.on('request', (request) => request.url().startsWith(api) && paths.add(new URL(request.url()).pathname));
+  for (const uid of ['ann', 'bob', 'bob', 'ann']) people.push(await Person.come(browser, uid));
+  const [ann, bob, phone, eve] = people;
   await chat(ann, bob, phone);
   await errors(ann, bob);
-  await isLedAway(ann);
+  await takenName(eve);
   complainedOnlyOf(people, /status of (401|403|429|503)/);
-  assert.ok(paths.has('/user/token'));
-  assert.deepEqual([...paths].filter((path) => !BACKEND.test(path)), []);
-  say('held: only the backend module calls the API port');
+  assert.deepEqual([...ann.hosts].sort(), [demo, ws].map((url) => new URL(url).host).sort());
+  say('held: the page calls only the demo port and the WebSocket');
+
+  await ask('kill');
+  await eve.page.getByRole('button', { name: 'Log in' }).click();
+  await eve.page.getByRole('alert').getByText('The server cannot be reached').waitFor();
+  say('held: a node that is down gets another error');
 }
 
 run(main);

@@ -47,21 +47,23 @@ class Person {
   }
 
   async logIn(password) {
+    await this.submitLogin(password);
+    await this.is('online');
+  }
+
+  async submitLogin(password) {
     await this.page.goto(`${demo}/login`);
     await this.page.locator('[name="uid"]').fill(this.uid);
     await this.page.locator('[name="token"]').fill(password);
     await this.page.locator('[name="token"]').press('Enter');
-    await this.is('online');
   }
 
-  /** Follows a link that names another server: that is asked for nothing, and sees no token. */
+  /** Follows a link that names other servers, which the page ignores. */
   async isLedAway() {
     const other = '127.0.0.1:9';
-    await this.page.goto(`${demo}/chatdemo/?apiurl=http://${other}`);
-    await this.page.locator('[name="uid"]').waitFor();
-    assert.ok(!this.hosts.has(other), 'a token was sent to another server');
-    await this.page.goto(`${demo}/login`);
+    await this.page.goto(`${demo}/chatdemo/?apiurl=http://${other}&clientapiurl=http://${other}`);
     await this.is('online');
+    assert.ok(!this.hosts.has(other), 'a token was sent to another server');
   }
 
   is(status) {
@@ -162,6 +164,9 @@ async function post(path, body) {
 /** Repeats an idempotent request until it succeeds, as during a failover. */
 const insist = (path, body) => holds(path, () => post(path, body));
 
+/** The ID of a name that was typed into the demo. */
+const demoId = (name) => `${name}____demo`;
+
 const payload = (content) => Buffer.from(JSON.stringify({ type: 1, content })).toString('base64');
 
 /** Refused and aborted requests are all that browsers may have complained about so far, and what matches `besides`. */
@@ -197,4 +202,4 @@ const run = (main) => inBrowser(main).then(() => process.exit(0), (error) => {
   process.exit(1);
 });
 
-module.exports = { ask, complainedOnlyOf, holds, insist, payload, Person, post, run, say };
+module.exports = { ask, complainedOnlyOf, demoId, holds, insist, payload, Person, post, run, say };

@@ -1,19 +1,19 @@
 // Two viewers watch a room in the demo page, which joins through the unmodified wukongimjssdk; see README.md here.
 'use strict';
 const assert = require('node:assert/strict');
-const { ask, complainedOnlyOf, holds, payload, Person, post, run, say } = require('./person.js');
+const { ask, complainedOnlyOf, demoId, holds, payload, Person, post, run, say } = require('./person.js');
 
-const ROOM = { channel_id: 'show', channel_type: 9 };
+const ROOM = { channel_id: demoId('show'), channel_type: 9 };
 /** The number of messages that the page keeps. */
 const MESSAGES_MAX = 200;
 
 const configure = (settings) => post('/room', { channel_id: ROOM.channel_id, ...settings });
-const announce = (text) => post('/message/send', { ...ROOM, from_uid: 'host', payload: payload(text) });
+const announce = (text) => post('/message/send', { ...ROOM, from_uid: demoId('host'), payload: payload(text) });
 const inRoom = (person, status) => person.page.locator(`.room[data-status="${status}"]`).waitFor();
 const shows = (person, selector, text) => person.page.locator(selector).filter({ hasText: text }).waitFor();
 
 async function watch(person, offer) {
-  await person.begin(ROOM.channel_id, offer, ROOM.channel_id);
+  await person.begin('show', offer, 'show');
   await inRoom(person, 'online');
 }
 
@@ -84,10 +84,10 @@ async function manyMessages(ann) {
 
 async function noConversation(ann) {
   // A member's chat connection receives the room too, and the server lists it as a conversation.
-  await post('/channel/subscriber_add', { ...ROOM, subscribers: ['ann'] });
+  await post('/channel/subscriber_add', { ...ROOM, subscribers: [demoId('ann')] });
   await announce('for members');
   await shows(ann, '#lines .text', 'for members');
-  await post('/message/send', { from_uid: 'cat', channel_id: 'ann', channel_type: 1, payload: payload('hello') });
+  await post('/message/send', { from_uid: demoId('cat'), channel_id: demoId('ann'), channel_type: 1, payload: payload('hello') });
   const listsOnlyCat = async () => {
     await ann.entry('cat').waitFor();
     assert.deepEqual(await ann.page.locator('#chats .name').allTextContents(), ['cat']);
@@ -117,15 +117,15 @@ async function unavailable(person) {
 
 async function removal(ann, bob) {
   const forged = Buffer.from(JSON.stringify({ type: 99, cmd: 'roomLeft', param: { ...ROOM, reason: 4 } })).toString('base64');
-  await post('/message/send', { header: { sync_once: 1 }, from_uid: 'cat', channel_id: 'ann', channel_type: 1, payload: forged });
-  await post('/room/kick', { channel_id: ROOM.channel_id, uids: ['bob'], seconds: 3600 });
+  await post('/message/send', { header: { sync_once: 1 }, from_uid: demoId('cat'), channel_id: demoId('ann'), channel_type: 1, payload: forged });
+  await post('/room/kick', { channel_id: ROOM.channel_id, uids: [demoId('bob')], seconds: 3600 });
   await shows(bob, '#error', '您已被移出直播间');
   await announce('after the kick');
   await shows(ann, '#lines .text', 'after the kick');
   await bob.page.reload();
   await shows(bob, '#error', '您已被移出直播间');
   assert.deepEqual(await bob.texts(), []);
-  await post('/room/kick', { channel_id: ROOM.channel_id, uids: ['bob'], seconds: 0 });
+  await post('/room/kick', { channel_id: ROOM.channel_id, uids: [demoId('bob')], seconds: 0 });
   await bob.page.getByRole('button', { name: '重新进入' }).click();
   await shows(bob, '#lines .text', 'after the kick');
   await post('/channel/delete', ROOM);
@@ -140,8 +140,7 @@ run(async (browser, people) => {
   people.push(ann, bob);
   const texts = await joining(ann, bob);
   await rejections(ann, bob, texts);
-  // The page looks a room up before it creates it.
-  complainedOnlyOf(people, /status of 404/);
+  complainedOnlyOf(people);
   await reconnecting(people, texts);
   await manyMessages(ann);
   await noConversation(ann);

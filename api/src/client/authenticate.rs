@@ -4,14 +4,14 @@ use std::{hash::BuildHasher as _, net::IpAddr};
 
 use http::{HeaderMap, HeaderName, header::AUTHORIZATION};
 use jindou_core::{
-    model::id::Name,
+    model::{demo, id::Name},
     request::{Credentials, Denial, Principal, Reply, Request, Target},
 };
 
 use super::ClientApiSettings;
 use crate::{
     backend::change::error::from_reply,
-    protocol::{query::decode_path, response::ApiError},
+    protocol::{error_code::ErrorCode, query::decode_path, response::ApiError},
     state::Messaging,
 };
 
@@ -43,7 +43,14 @@ impl<'a> Presented<'a> {
     }
 }
 
-/// Has the user's leader check the credentials. Failures are charged to the address only.
+/// The users that a port serves. Credentials of the others are invalid there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Audience {
+    Real,
+    Demo,
+}
+
+/// Authenticates a request on the client port. Failures are charged to the address only.
 pub(crate) async fn authenticate(
     api: &Messaging,
     settings: &ClientApiSettings,
@@ -52,17 +59,29 @@ pub(crate) async fn authenticate(
 ) -> Result<Principal, ApiError> {
     let now_ms = || api.node.now().mono_ms;
     settings.limits.check_address(address, now_ms())?;
-    let deny = |denial: Denial| {
-        settings.limits.record_failure(address, now_ms());
-        ApiError::from(denial)
-    };
+    check_credentials(api, settings, headers, Audience::Real).await.inspect_err(|error| {
+        if matches!(error, ApiError::Coded(ErrorCode::Unauthenticated | ErrorCode::Forbidden, _)) {
+            settings.limits.record_failure(address, now_ms());
+        }
+    })
+}
+
+/// Has the user's leader check the credentials.
+pub(crate) async fn check_credentials(
+    api: &Messaging,
+    settings: &ClientApiSettings,
+    headers: &HeaderMap,
+    audience: Audience,
+) -> Result<Principal, ApiError> {
+    let now_ms = || api.node.now().mono_ms;
     let flags = settings.device_flags.as_ref();
     let presented = Presented::parse(headers).filter(|presented| {
         presented.uid.len() <= api.settings.uid_size_max
+            && demo::is_name(&presented.uid) == (audience == Audience::Demo)
             && flags.is_none_or(|flags| flags.contains(&presented.device_flag))
     });
     let Some(Presented { uid, device_flag, token }) = presented else {
-        return Err(deny(Denial::Unauthenticated));
+        return Err(Denial::Unauthenticated.into());
     };
     // With the token, so that a stranger cannot occupy the user's window.
     let hash = settings.limits.hasher.hash_one((&uid, token));
@@ -72,9 +91,6 @@ pub(crate) async fn authenticate(
     let credentials = Credentials::new(uid.clone(), device_flag, token.into(), flags.is_some());
     let request = Request::Authenticate(Box::new(credentials));
     let reply = api.node.request(Target::Id(uid.clone()), request).await;
-    if let Reply::Denied(denial) = reply {
-        return Err(deny(denial));
-    }
     let Reply::Authenticated { send_ban } = reply else { return Err(from_reply(&reply)) };
     let (edit_window_ms, recall_window_ms) = (settings.edit_time_ms, settings.recall_time_ms);
     Ok(Principal { uid, send_ban, edit_window_ms, recall_window_ms })

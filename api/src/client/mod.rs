@@ -10,6 +10,7 @@
 //! user cannot read or change more than that user may.
 
 pub(crate) mod authenticate;
+pub(crate) mod call;
 pub(crate) mod fuzz;
 pub(crate) mod gate;
 pub(crate) mod limits;

@@ -97,7 +97,7 @@ pub(crate) fn finish(api: &Messaging, route: &'static str, result: ApiResult) ->
 }
 
 /// Gives a code to the errors of v2's routes, which report failures as bad requests.
-fn with_code(error: ApiError) -> ApiError {
+pub(crate) fn with_code(error: ApiError) -> ApiError {
     match error {
         ApiError::Coded(ErrorCode::SendRejected(reason), _)
             if reason == u8::from(Code::SystemError) =>

@@ -1,177 +1,118 @@
-//! Serves the chat demo from `api/web` on port 5172. It uses the HTTP API, the client API and the
-//! client ports like any other client.
+//! The demo port (docs/develop/demo.md): the chat page, and the backend that an app would have.
+//!
+//! ```text
+//! GET ──► page
+//! POST ─► routes ─► login
+//!            └────► credentials ─► limits ─► a route of the client API, or of this backend
+//! ```
+//!
+//! Handlers of this backend have an operator's access, so every ID that they use comes from
+//! [`names`]. The [`registry`] caps what they create. [`jindou_core::model::demo`] confines sessions.
 
-use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, StatusCode,
-    header::{ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_SECURITY_POLICY, HOST, REFERRER_POLICY},
-};
+mod accounts;
+mod channels;
+pub(crate) mod limits;
+mod names;
+mod page;
+mod registry;
+mod routes;
+mod stream;
 
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use futures::future::LocalBoxFuture;
+use http::{HeaderMap, HeaderValue, Method, header::CACHE_CONTROL};
+
+use self::routes::{Action, DemoRoute};
 use crate::{
+    Api,
+    auth::Caller,
+    backend::change::{error::unavailable, input::parse},
+    client::{
+        authenticate::{Audience, check_credentials},
+        call::ClientCall,
+        response::{ClientRejection, with_code},
+        routes as client_routes,
+    },
     protocol::{
-        query::{Query, decode_path},
-        static_file::{StaticFile, static_file},
+        query::Query,
+        response::{ApiError, ApiResult},
         types::{HttpRequest, HttpResponse},
     },
-    settings::Addresses,
+    request::{ApiRequest, Params},
+    state::ApiState,
 };
 
-const DEMO_PATH: &str = "/chatdemo/";
+impl Api {
+    /// The largest request body on the demo port, in bytes.
+    pub const DEMO_BODY_SIZE_MAX: usize = 64 << 10;
 
-/// Built by `npm run build` in `api/web` and committed, so that building the server does not
-/// require Node.js.
-const PAGE: StaticFile = static_file!("demo", "index.html", "text/html; charset=utf-8");
-const FILES: [StaticFile; 5] = [
-    PAGE,
-    static_file!("demo", "app.js", "text/javascript; charset=utf-8"),
-    static_file!("demo", "app.css", "text/css; charset=utf-8"),
-    static_file!("demo", "icon.svg", "image/svg+xml"),
-    static_file!("demo", "licences.txt", "text/plain; charset=utf-8"),
-];
+    /// Handles a fully buffered request on the demo port (5172).
+    pub fn handle_demo(&self, request: HttpRequest) -> LocalBoxFuture<'_, HttpResponse> {
+        Box::pin(async move {
+            let route = routes::find(&request.path).filter(|_| request.method == Method::POST);
+            let Some(route) = route else {
+                return page::handle(&request, &self.state.settings.addresses);
+            };
+            let result = match self.suspension() {
+                Some(_) => Err(unavailable("the cluster is being restored")),
+                None => call(&self.state, route, request).await,
+            };
+            let mut response = result.unwrap_or_else(|error| with_code(error).into_response());
+            response.headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+            response
+        })
+    }
 
-/// Handles a request on the demo port. `addresses` are this node's advertised addresses.
-pub(crate) fn handle(request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
-    let mut response = match request.method {
-        Method::OPTIONS => HttpResponse::empty(StatusCode::NO_CONTENT),
-        Method::GET | Method::HEAD => page(request, addresses),
-        _ => HttpResponse::not_found(),
-    };
-    response.headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
-    response
+    /// The response to a request that the listener could not pass to [`Self::handle_demo`].
+    pub fn reject_demo(rejection: ClientRejection) -> HttpResponse {
+        with_code(rejection.into_error(Self::DEMO_BODY_SIZE_MAX)).into_response()
+    }
 }
 
-fn page(request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
-    let Ok(path) = decode_path(&request.path) else {
-        return HttpResponse::not_found();
+/// An anonymous POST without a query.
+fn api_request(client: IpAddr, body: Bytes) -> ApiRequest {
+    ApiRequest {
+        method: Method::POST,
+        headers: HeaderMap::new(),
+        params: Params::default(),
+        query: Query::default(),
+        body,
+        upload: None,
+        client,
+        caller: Caller::Anonymous,
+        dry_run: None,
+        count_max: 0,
+    }
+}
+
+async fn call(api: &ApiState, route: &DemoRoute, request: HttpRequest) -> ApiResult {
+    if request.body.len() > route.body_size_max {
+        return Err(ClientRejection::TooLarge.into_error(route.body_size_max));
+    }
+    let req = &api_request(api.client_address(&request), request.body);
+    // No limit by address: behind a proxy that hides addresses, it would lock everyone out.
+    let admit = async || {
+        let limits = &api.settings.demo;
+        let principal =
+            check_credentials(api, &limits.client, &request.headers, Audience::Demo).await?;
+        let permit = limits.acquire(&principal.uid, route.cost, api.node.now().mono_ms)?;
+        Ok::<_, ApiError>((principal, permit))
     };
-    match path.as_ref() {
-        "/" => redirect_with_api_url("/chatdemo", request, addresses),
-        "/login" => redirect_with_api_url(DEMO_PATH, request, addresses),
-        "/chatdemo" => {
-            // Relative, because a reverse proxy has a different host name.
-            let query = &request.query;
-            let mark = if query.is_empty() { "" } else { "?" };
-            let location = format!("{DEMO_PATH}{mark}{query}");
-            HttpResponse::redirect(StatusCode::MOVED_PERMANENTLY, &location)
+    match route.action {
+        Action::Login => accounts::login(api, req).await,
+        Action::Backend(handler) => {
+            let (principal, _permit) = admit().await?;
+            handler(api, &principal, req).await
         }
-        path => match path.strip_prefix(DEMO_PATH) {
-            Some(name) => file(name, request, addresses),
-            None => HttpResponse::not_found(),
-        },
-    }
-}
-
-/// A redirect that adds the URLs of the API and the client API to the query.
-fn redirect_with_api_url(
-    location: &str,
-    request: &HttpRequest,
-    addresses: &Addresses,
-) -> HttpResponse {
-    let api = with_host(&addresses.api_url, &request.headers);
-    let client_api = with_host(&addresses.client_api_url, &request.headers);
-    let name = if client_api.is_empty() { "" } else { "&clientapiurl=" };
-    HttpResponse::redirect(StatusCode::FOUND, &format!("{location}?apiurl={api}{name}{client_api}"))
-}
-
-/// A redirect for a page whose query does not say that the client API is on. The page would
-/// otherwise send the user's requests to the API port.
-fn redirect_to_client_api(request: &HttpRequest, addresses: &Addresses) -> Option<HttpResponse> {
-    let query = &request.query;
-    let is_named = query.split('&').any(|pair| pair.starts_with("clientapiurl="));
-    if is_named || addresses.client_api_url.is_empty() {
-        return None;
-    }
-    if query.is_empty() {
-        return Some(redirect_with_api_url(DEMO_PATH, request, addresses));
-    }
-    let client_api = with_host(&addresses.client_api_url, &request.headers);
-    let location = format!("{DEMO_PATH}?{query}&clientapiurl={client_api}");
-    Some(HttpResponse::redirect(StatusCode::FOUND, &location))
-}
-
-/// Serves a static file, falling back to the index page.
-fn file(name: &str, request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
-    let file = FILES.iter().find(|file| file.name == name).unwrap_or(&PAGE);
-    if file.name == PAGE.name
-        && let Some(redirect) = redirect_to_client_api(request, addresses)
-    {
-        return redirect;
-    }
-    let mut response = file.serve(request);
-    let policy = policy(&Query::parse(&request.query), &request.headers, addresses);
-    let headers: [(HeaderName, HeaderValue); 2] = [
-        (CONTENT_SECURITY_POLICY, policy),
-        (REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
-    ];
-    response.headers.extend(headers);
-    response
-}
-
-/// The Content Security Policy. It allows only the page's own files, the API in its URL (this
-/// node's by default), WebSockets on that host or at this node's /route addresses, and the client
-/// API in its URL.
-fn policy(query: &Query, headers: &HeaderMap, addresses: &Addresses) -> HeaderValue {
-    let given = query.text("apiurl");
-    let api = if given.is_empty() { &addresses.api_url } else { given };
-    let api = with_host(api, headers);
-    let mut sources = vec!["'self'".to_owned()];
-    if let Some((scheme, host, port)) = origin(&api).filter(|(scheme, ..)| is_http(scheme)) {
-        sources.push(format!("{scheme}://{host}{port}"));
-        sources.push(format!("ws://{host}:*"));
-        sources.push(format!("wss://{host}:*"));
-    }
-    let client_api = origin(query.text("clientapiurl")).filter(|(scheme, ..)| is_http(scheme));
-    if let Some((scheme, host, port)) = client_api {
-        sources.push(format!("{scheme}://{host}{port}"));
-    }
-    for address in [&addresses.ws, &addresses.wss] {
-        if let Some((scheme, host, port)) = origin(address) {
-            sources.push(format!("{scheme}://{host}{port}"));
+        Action::Client => {
+            let (principal, permit) = admit().await?;
+            let route = client_routes::find(route.path).ok_or(ApiError::Internal)?;
+            if route.rule.has_channel() {
+                names::channel(&principal.uid, &parse(req)?)?;
+            }
+            ClientCall { route, principal, permit }.run(api, req).await
         }
     }
-    let text = format!(
-        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src {}; \
-         base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
-        sources.join(" ")
-    );
-    HeaderValue::try_from(text)
-        .unwrap_or_else(|_| HeaderValue::from_static("default-src 'self'; base-uri 'none'"))
 }
-
-fn is_http(scheme: &str) -> bool {
-    matches!(scheme, "http" | "https")
-}
-
-/// Splits a URL into scheme, host and `:port`. Rejects unexpected characters, because a space or
-/// `;` would inject into the header.
-fn origin(address: &str) -> Option<(&str, &str, &str)> {
-    let (scheme, rest) = address.split_once("://")?;
-    let authority = rest.split(['/', '?', '#']).next()?;
-    let (host, port) = match authority.find(':') {
-        Some(colon) => authority.split_at_checked(colon)?,
-        None => (authority, ""),
-    };
-    let digits = port.strip_prefix(':').unwrap_or_default();
-    let is_name = |text: &str| {
-        text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'))
-    };
-    let is_good = matches!(scheme, "http" | "https" | "ws" | "wss")
-        && !host.is_empty()
-        && is_name(host)
-        && digits.bytes().all(|byte| byte.is_ascii_digit())
-        && digits.is_empty() == port.is_empty();
-    is_good.then_some((scheme, host, port))
-}
-
-/// Fills in a missing host from the Host header, for machines without an address of their own.
-fn with_host(address: &str, headers: &HeaderMap) -> String {
-    let Some((scheme, port)) = address.split_once("://:") else {
-        return address.to_owned();
-    };
-    let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
-    let address = format!("{scheme}://{host}:{port}");
-    if origin(&address).is_some() { address } else { format!("{scheme}://127.0.0.1:{port}") }
-}
-
-#[cfg(test)]
-mod tests;

@@ -49,6 +49,10 @@ pub trait Node {
     fn yield_now(&self) -> LocalBoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
+    /// Waits without blocking the shard. The default returns at once.
+    fn sleep(&self, _ms: u64) -> LocalBoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
     /// The mapping of slots to Raft groups.
     fn layout(&self) -> SlotLayout;
     /// The Raft group of a uid or stored channel ID.

@@ -4,20 +4,18 @@ use std::{sync::OnceLock, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use jindou_core::{model::id::Name, request::Principal};
+use jindou_core::model::id::Name;
 
-use super::{Api, AuthorizedRequest, safeguards};
+use super::{Api, AuthorizedRequest};
 use crate::{
     auth::Caller,
-    backend::change::{error::unavailable, input::parse},
+    backend::change::error::unavailable,
     client::{
         BODY_SIZE_MAX,
         authenticate::authenticate,
-        check_channel,
-        gate::Grant,
-        limits::UserPermit,
+        call::ClientCall,
         response::{ClientRejection, HEALTH_PATH, NO_ROUTE, finish, preflight},
-        routes::{self, ClientRoute, Rule},
+        routes::{self, ClientRoute},
     },
     docs::client_document,
     health::alive,
@@ -25,7 +23,7 @@ use crate::{
     protocol::{
         error_code::ErrorCode,
         query::Query,
-        response::{ApiError, ApiResult, CONTENT_EPOCH},
+        response::ApiError,
         static_file::{StaticFile, static_file},
         types::{HttpRequest, HttpResponse},
     },
@@ -37,13 +35,6 @@ const DOCUMENT_PATH: &str = "/openapi.json";
 /// The sync client (docs/develop/reconnection.md), which developers copy into their apps.
 const SYNC_JS: StaticFile = static_file!("client", "sync.js", "text/javascript; charset=utf-8");
 const SYNC_TS: StaticFile = static_file!("client", "sync.ts", "text/plain; charset=utf-8");
-
-/// The client's part of an [`AuthorizedRequest`].
-pub(super) struct ClientCall {
-    route: &'static ClientRoute,
-    principal: Principal,
-    permit: UserPermit,
-}
 
 impl AuthorizedRequest {
     /// The authenticated user of a client API request.
@@ -152,37 +143,12 @@ impl Api {
         req: ApiRequest,
     ) -> HttpResponse {
         let started_ms = self.node().now().mono_ms;
-        let result = self.run_client_handler(&call, &req).await;
+        let result = call.run(&self.state, &req).await;
         if let Some(settings) = &self.state.settings.client {
             let elapsed_ms = self.node().now().mono_ms.saturating_sub(started_ms);
             settings.limits.durations.record(Duration::from_millis(elapsed_ms));
         }
         finish(&self.state, call.route.spec.path, result)
-    }
-
-    async fn run_client_handler(&self, call: &ClientCall, req: &ApiRequest) -> ApiResult {
-        let ClientRoute { spec, rule, handler } = *call.route;
-        // Searches have their own limit, and must leave room for the user's syncs.
-        let is_sync = !rule.has_channel() && rule != Rule::Search;
-        let _running = call.permit.start(|| self.node().now().mono_ms, is_sync).await?;
-        let _reservation = self.state.admit_client(req.body.len(), !rule.has_channel()).await?;
-        self.state.pace_client().await?;
-        safeguards::check(spec.path, spec.body.as_ref().map(|body| body.kind), req)?;
-        if rule.has_channel() {
-            check_channel(&parse(req)?)?;
-        }
-        // Read first, so that content is never labelled with a later epoch than its own.
-        let epoch = spec.has_content_epoch.then(|| self.state.node.content_epoch());
-        let api = self.state.for_client(Grant { principal: call.principal.clone(), rule });
-        let mut response = match handler(&api, req).await {
-            // The user left one of the channels during the request. A retry omits it.
-            Err(ApiError::Coded(ErrorCode::Forbidden, _)) if !rule.has_channel() => {
-                return Err(unavailable("a membership changed during the request"));
-            }
-            result => result?,
-        };
-        response.headers.extend(epoch.map(|epoch| (CONTENT_EPOCH, HeaderValue::from(epoch))));
-        Ok(response)
     }
 
     /// The response to a client request that the listener could not pass to [`Self::respond`].

@@ -9,15 +9,13 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use serde::Serialize;
 
 use self::{
-    client::ClientCall,
     matcher::{RouteMatch, Routes},
     permissions::Permissions,
 };
 use crate::{
     auth::{Access, AuthError, Caller, OperatorCredential, TOKEN, VIEW},
     backend::plugin::install,
-    client::response::ClientRejection,
-    demo,
+    client::{call::ClientCall, response::ClientRejection},
     json::{AnyBody, to_json},
     manager::audit::Source,
     node::{Node, plugin::Upload},
@@ -29,6 +27,7 @@ use crate::{
     },
     request::{AdminAction, ApiRequest, DryRun},
     route_spec::{Endpoint, Handler, RouteSpec},
+    safeguards,
     settings::ApiSettings,
     state::ApiState,
 };
@@ -42,7 +41,6 @@ mod matcher;
 mod peer_query;
 mod perimeter;
 mod permissions;
-mod safeguards;
 pub(crate) mod table;
 
 /// The API of a node, as one shard serves it. Cheap to hold per shard; not `Send`.
@@ -59,7 +57,7 @@ pub struct Api {
     permissions: Permissions,
 }
 
-/// The port that received a request. The demo port has no API.
+/// The port that received a request. The demo port has [`Api::handle_demo`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
     /// The backend API port (5001).
@@ -406,11 +404,6 @@ impl Api {
             Ok(authorized) => self.respond(authorized, request.body).await,
             Err(response) => response,
         }
-    }
-
-    /// Handles a request on the demo port (5172).
-    pub fn handle_demo(&self, request: &HttpRequest) -> HttpResponse {
-        demo::handle(request, &self.state.settings.addresses)
     }
 
     /// Whether the manager token allows the request. Health checks pass without it, so that a

@@ -7,6 +7,7 @@ pub mod channel_info;
 pub mod cluster_time;
 pub mod command_position;
 pub mod content_epoch;
+pub mod demo;
 pub mod erasure;
 pub mod hook;
 pub mod id;

@@ -18,8 +18,8 @@ use crate::{
         change::ChangeTime,
         channel_info::kind,
         cluster_time::ClusterClock,
-        content_epoch,
-        id::{ConnId, Name, RaftGroupId, SessionAddr, ShardAddr, ShardId},
+        content_epoch, demo,
+        id::{ChannelId, ConnId, Name, RaftGroupId, SessionAddr, ShardAddr, ShardId},
         webhook_event::webhook_flag,
     },
     peer::envelope::{Envelope, Origin},
@@ -304,13 +304,14 @@ impl Context {
 
     /// The events that a stored message of this channel type raises, for the webhook receiver or a
     /// plugin.
-    pub(crate) fn event_mask_of(&self, channel_kind: u8) -> u8 {
-        let others = if channel_kind == kind::AGENT {
+    pub(crate) fn event_mask_of(&self, channel: &ChannelId) -> u8 {
+        let others = if channel.kind == kind::AGENT {
             self.event_mask & !webhook_flag::OFFLINE
         } else {
             self.event_mask
         };
-        self.settings.webhook_flags_for(channel_kind) | others
+        let mask = self.settings.webhook_flags_for(channel.kind) | others;
+        if mask != 0 && demo::is_reserved(channel) { 0 } else { mask }
     }
 
     /// Whether anything subscribes to `msg.offline`.

@@ -62,7 +62,7 @@ impl Shard {
                 );
             }
             Task::DeliverUnstored { raft_group, message, recipients, except } => {
-                if ctx.event_mask_of(message.channel.kind) & webhook_flag::OFFLINE != 0 {
+                if ctx.event_mask_of(&message.channel) & webhook_flag::OFFLINE != 0 {
                     let subject = (message.clone(), recipients.clone());
                     self.webhook.on_unstored(ctx, sources!(self), raft_group, subject);
                 }

@@ -8,7 +8,11 @@
 use std::{hash::Hash, net::IpAddr};
 
 use crate::{
-    model::id::{ChannelId, Name, ShardId},
+    model::{
+        demo,
+        id::{ChannelId, Name, ShardId},
+        message::Message,
+    },
     peer::envelope::{Envelope, RateUsage},
     protocol::cidr::client_prefix,
     settings::Settings,
@@ -52,11 +56,21 @@ impl<K: Hash + Eq + Clone> TokenBuckets<K> {
 
     /// Whether the bucket has a token for one SEND.
     pub fn has_room(&self, key: &K, now_us: u64) -> bool {
-        !self.is_enabled()
-            || self
-                .full_us
-                .get(key)
-                .is_none_or(|full| full + self.cost_us <= now_us + self.burst_us)
+        !self.is_enabled() || self.holds(key, 1, now_us)
+    }
+
+    fn holds(&self, key: &K, count: u32, now_us: u64) -> bool {
+        let cost_us = u64::from(count) * self.cost_us;
+        self.full_us.get(key).is_none_or(|full| full + cost_us <= now_us + self.burst_us)
+    }
+
+    /// Consumes `count` tokens if the bucket has them all. `count` must not exceed the burst.
+    pub fn try_spend(&mut self, key: &K, count: u32, now_us: u64) -> bool {
+        let has_room = self.holds(key, count, now_us);
+        if has_room {
+            self.spend(key, count, now_us);
+        }
+        has_room
     }
 
     /// Consumes tokens for `count` SENDs.
@@ -99,6 +113,8 @@ pub(crate) struct SendLimits {
     users: TokenBuckets<Name>,
     addresses: TokenBuckets<IpAddr>,
     pub(crate) channels: TokenBuckets<ChannelId>,
+    /// In KiB, and always enabled.
+    demo_channels: TokenBuckets<ChannelId>,
     /// System accounts, which are not limited.
     exempt: Set<Name>,
     /// Usage not yet reported to the other shards, by user and address.
@@ -112,6 +128,10 @@ impl SendLimits {
             users: TokenBuckets::new(settings.sends_per_user_max),
             addresses: TokenBuckets::new(settings.sends_per_address_max),
             channels: TokenBuckets::new(settings.sends_per_channel_max),
+            demo_channels: TokenBuckets::with_burst(
+                demo::CHANNEL_KIB_PER_SECOND,
+                demo::CHANNEL_BURST_S,
+            ),
             exempt: Set::default(),
             spent: Map::default(),
             synced_us: 0,
@@ -146,6 +166,13 @@ impl SendLimits {
             *self.spent.entry((uid.clone(), address)).or_default() += 1;
         }
         Ok(())
+    }
+
+    /// Charges a demo user's message to its channel. Returns whether the limit allows it.
+    #[cold]
+    pub(crate) fn acquire_for_demo(&mut self, message: &Message, now_us: u64) -> bool {
+        let kib = u32::try_from(demo::size_of(message).div_ceil(1 << 10)).unwrap_or(u32::MAX);
+        self.demo_channels.try_spend(&message.channel, kib.max(1), now_us)
     }
 
     pub(crate) fn report(&self, status: &mut Status) {

@@ -16,7 +16,10 @@ use super::{
 };
 use crate::{
     effect::Effect,
-    model::id::{Name, NodeId, SYSTEM_UID, ShardAddr},
+    model::{
+        demo,
+        id::{Name, NodeId, SYSTEM_UID, ShardAddr},
+    },
     peer::envelope::BatchContent,
     request::{Denial, Failure, Reply},
     util::map::{Map, Set},
@@ -171,7 +174,7 @@ impl SystemAccounts {
     /// needed (docs/reference/http-api.md#datasource).
     pub(crate) fn waits_for_datasource(&mut self, ctx: &mut Context, sender: &str) -> bool {
         let now = ctx.now.mono_ms;
-        if !ctx.settings.has_datasource || self.is_system(sender) {
+        if !ctx.settings.has_datasource || self.is_system(sender) || demo::is_name(sender) {
             return false;
         }
         let datasource = &mut self.datasource;

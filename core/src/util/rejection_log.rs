@@ -56,11 +56,14 @@ pub const fn cause(code: Code) -> &'static str {
             "message exceeds the 1 MiB frame limit after encryption and base64 encoding, or \
              clientCommands, a room or a hook forbids it"
         }
+        Code::ChannelNotExist => {
+            "no such channel: IDs that contain ____demo are reserved for the demo, whose users \
+             reach only the channels that it has opened"
+        }
         Code::ClientKeyIsEmpty => "the client key is missing or unusable",
         Code::Unknown
         | Code::Success
         | Code::AuthFail
-        | Code::ChannelNotExist
         | Code::UserNotOnNode
         | Code::SenderOffline
         | Code::MsgKeyError

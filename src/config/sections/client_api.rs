@@ -95,7 +95,6 @@ mod tests {
         let file = format!("{closed}\nwssConfig: {{certFile: c, keyFile: k}}");
         let https = config(&file, &[("WK_CLIENTAPI_ADDR", "HTTPS://:5002")]);
         assert!(https.listen.is_client_api_tls && https.listen.certificate.is_some());
-        assert_eq!(https.route.client_api, "https://10.1.2.3:5002");
         assert_eq!(warnings_of(&https), Vec::<String>::new());
     }
 

@@ -217,10 +217,8 @@ pub struct AdvertisedAddrs {
     pub wss: String,
     /// Manager address for `/varz`: host and port.
     pub manager: String,
-    /// Base URL of the API for the demo page.
+    /// Base URL of the API.
     pub api: String,
-    /// Base URL of the client API for the demo page; empty while it is off.
-    pub client_api: String,
     /// `tcp_addr` of `/route?intranet=1`.
     pub intranet_tcp: String,
 }
@@ -259,9 +257,6 @@ impl AdvertisedAddrs {
         let wss = listen.wss.as_ref().or(Some(&listen.ws).filter(|_| is_tls));
         let ws_form = AddressFormat::Url(if is_tls { "wss" } else { "ws" });
         let manager = listen.manager.as_ref();
-        let client_api_form =
-            AddressFormat::Url(if listen.is_client_api_tls { "https" } else { "http" });
-        let client_api = listen.client_api.as_ref().map(|at| derive(client_api_form, at));
         let route = AdvertisedAddrs {
             // The Helm chart writes a scheme here.
             tcp: or(&keys::EXTERNAL_TCP, AddressFormat::HostPort, Some(&listen.tcp)),
@@ -269,7 +264,6 @@ impl AdvertisedAddrs {
             wss: or(&keys::EXTERNAL_WSS, AddressFormat::Url("wss"), wss),
             manager: or(&keys::EXTERNAL_MANAGER, AddressFormat::HostPort, manager),
             api: or(&keys::EXTERNAL_API, AddressFormat::Url("http"), Some(&listen.http)),
-            client_api: client_api.unwrap_or_default(),
             intranet_tcp: or(&keys::INTRANET_TCP, AddressFormat::HostPort, None),
         };
         if ip.is_empty() && (route.tcp.starts_with(':') || route.ws.contains("://:")) {

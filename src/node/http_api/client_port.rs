@@ -12,7 +12,7 @@ use jindou_net::{
     LocalBoxFuture,
 };
 
-use super::unsent_responses::UnsentResponses;
+use super::{demo_port::DemoPort, unsent_responses::UnsentResponses};
 use crate::{
     config::Config,
     node::{fd_budget::FdBudget, settings},
@@ -80,6 +80,23 @@ impl ClientPort {
         let (admission, tls) = (self.connections.clone(), self.tls.clone());
         handle.serve_public_http(socket, admission, self.http, tls, Rc::new(service))
     }
+
+    /// Serves a socket of the demo, which faces the internet too, within the same connection limit.
+    pub(in crate::node) fn serve_demo(
+        &self,
+        handle: &Handle,
+        socket: TcpListener,
+        api: &Rc<Api>,
+        is_congested: &Rc<Cell<bool>>,
+    ) -> io::Result<()> {
+        let service = DemoPort {
+            api: api.clone(),
+            is_congested: is_congested.clone(),
+            unsent: Rc::new(UnsentResponses::new(0)),
+        };
+        let http = HttpSettings { body_total_size_max: BODY_TOTAL_SIZE_MIN, ..self.http };
+        handle.serve_public_http(socket, self.connections.clone(), http, None, Rc::new(service))
+    }
 }
 
 fn connection_max(config: &Config, fd_capacity: u64) -> usize {
@@ -87,6 +104,15 @@ fn connection_max(config: &Config, fd_capacity: u64) -> usize {
     let by_memory = config.memory.available.map_or(usize::MAX, |size| size / MEMORY_PER_CONNECTION);
     // Zero would mean unlimited.
     config.limits.connection_max.min(by_fds).min(by_memory).max(1)
+}
+
+/// Why a body could not be read.
+pub(super) fn body_rejection(response: &HttpResponse) -> ClientRejection {
+    match response.status {
+        StatusCode::PAYLOAD_TOO_LARGE => ClientRejection::TooLarge,
+        StatusCode::SERVICE_UNAVAILABLE => ClientRejection::Overloaded,
+        _ => ClientRejection::Malformed,
+    }
 }
 
 struct Service(Rc<ShardPort>);
@@ -143,11 +169,7 @@ impl ShardPort {
                     Err(rejection) => self.api.reject_client(None, rejection),
                 };
             }
-            Err(response) => match response.status {
-                StatusCode::PAYLOAD_TOO_LARGE => ClientRejection::TooLarge,
-                StatusCode::SERVICE_UNAVAILABLE => ClientRejection::Overloaded,
-                _ => ClientRejection::Malformed,
-            },
+            Err(response) => body_rejection(&response),
         };
         self.api.reject_client(Some(authorized), rejection)
     }

@@ -275,6 +275,12 @@ impl Node for WorkerNode {
         }))
     }
 
+    fn sleep(&self, ms: u64) -> BorrowedFuture<'_, ()> {
+        Box::pin(async move {
+            self.shard.run(async move |node| node.sleep(ms).await).await.unwrap_or_default();
+        })
+    }
+
     fn layout(&self) -> SlotLayout {
         self.shard.shared.layout
     }

@@ -1,6 +1,7 @@
 //! Serves the HTTP API on a shard, adapting the net crate's requests to the api crate.
 
 pub(crate) mod client_port;
+mod demo_port;
 pub(crate) mod large_requests;
 pub(crate) mod load_testers;
 pub(crate) mod operator_file;
@@ -111,6 +112,10 @@ impl Node for ShardNode {
 
     fn yield_now(&self) -> futures::future::LocalBoxFuture<'_, ()> {
         Box::pin(self.handle.yield_turn())
+    }
+
+    fn sleep(&self, ms: u64) -> futures::future::LocalBoxFuture<'_, ()> {
+        Box::pin(Runtime::sleep(Duration::from_millis(ms)))
     }
 
     fn layout(&self) -> SlotLayout {
@@ -324,8 +329,6 @@ pub(super) enum HttpListener {
     Manager,
     /// The dedicated `/metrics` listener.
     Metrics,
-    /// The chat demo.
-    Demo,
 }
 
 /// Serves the API on one listener.
@@ -347,7 +350,6 @@ impl HttpService for Service {
                 path.split('/').nth(1).is_some_and(|first| ESSENTIAL_PATHS.contains(&first))
             }
             HttpListener::Manager | HttpListener::Metrics => true,
-            HttpListener::Demo => false,
         }
     }
 
@@ -361,7 +363,6 @@ impl HttpService for Service {
                 HttpListener::Api => api.authorize(jindou_api::Port::Api, &head).await,
                 HttpListener::Manager => api.authorize(jindou_api::Port::Manager, &head).await,
                 HttpListener::Metrics => api.authorize(jindou_api::Port::Metrics, &head).await,
-                HttpListener::Demo => Err(api.handle_demo(&head)),
             };
             let response = match authorized {
                 // Box the rare paths, because this future is moved for every request.

@@ -17,20 +17,20 @@ pub(crate) const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
 /// Steps that `main.js` must report.
 const STEPS: usize = 17;
 /// Steps of `client_api.js`.
-const CLIENT_API_STEPS: usize = 5;
+const CLIENT_API_STEPS: usize = 7;
 /// Steps of `room.js`.
 const ROOM_STEPS: usize = 8;
 /// Steps of `manager.js`.
 const MANAGER_STEPS: usize = 23;
 /// Steps of `plugins.js`.
 const PLUGIN_STEPS: usize = 6;
+const MANAGER_TOKEN: &str = "demo-manager-token";
 /// The scripts and their package files.
-const SCRIPT_FILES: [&str; 14] = [
+const SCRIPT_FILES: [&str; 13] = [
     "package.json",
     "package-lock.json",
     ".npmrc",
     "client_api.js",
-    "closed.js",
     "first_app.js",
     "main.js",
     "manager.js",
@@ -54,29 +54,21 @@ pub(crate) fn script(name: &str) -> Command {
 
 #[test]
 fn demo_page_chat() {
-    run_demo_script(Node::start(), "main.js", STEPS);
+    let mut node = Node::prepare(&[]);
+    node.use_default_auth();
+    node.restart();
+    run_demo_script(node, "main.js", STEPS);
 }
 
 #[test]
 fn demo_page_client_api() {
-    let mut node = Node::prepare(&[("WK_CLIENTAPI_RECALLTIME", "0")]);
-    node.enable_client_api("1");
-    node.launch();
-    node.wait_ready();
-    run_demo_script(node, "client_api.js", CLIENT_API_STEPS);
-}
-
-#[test]
-fn demo_page_explains_the_closed_profile() {
-    let mut node = Node::prepare(&[
+    let node = Node::start_with(&[
         ("WK_PROFILE", "closed"),
         ("WK_CLIENTTLS", "gateway"),
-        ("WK_MANAGERTOKEN", "demo-manager-token"),
+        ("WK_MANAGERTOKEN", MANAGER_TOKEN),
         ("WK_DEMO_ON", "true"),
     ]);
-    node.launch();
-    node.wait_ready();
-    run_demo_script(node, "closed.js", 2);
+    run_demo_script(node, "client_api.js", CLIENT_API_STEPS);
 }
 
 #[test]
@@ -89,6 +81,8 @@ fn run_demo_script(mut node: Node, name: &str, steps: usize) {
     command
         .env("JINDOU_API", format!("http://{}", node.api_address()))
         .env("JINDOU_DEMO", format!("http://{}", node.demo()))
+        .env("JINDOU_WS", format!("ws://{}", node.ws()))
+        .env("WK_MANAGERTOKEN", MANAGER_TOKEN)
         .env("JINDOU_FOLDER", node.dir());
     run_client(&mut node, &mut command, steps, SCRIPT_TIMEOUT);
 }

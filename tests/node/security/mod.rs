@@ -5,6 +5,7 @@ mod blocking;
 mod channel_reads;
 mod client_defaults;
 mod closed_profile;
+mod demo;
 mod hostile_input;
 pub(crate) mod jwt;
 mod operators;

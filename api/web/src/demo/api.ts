@@ -3,16 +3,12 @@
 import { type Channel, encodePayload, type Message, randomId, type SyncClient } from '../client/sync';
 import { payloadOf, storedContent } from './content';
 
-/** The device flag of the user's token: web. `clientApi.deviceFlags` must list it. */
+/** The device flag of the user's token: web. */
 export const DEVICE_FLAG = 1;
 /** Lines of one page of history. */
 const PAGE = 30;
 /** Results of one page of a search. */
 const SEARCH_PAGE = 20;
-
-export const CLEAR_UNREAD = '/conversations/clearUnread';
-/** The command that reports a new read position to the user's devices. */
-export const UNREAD_CLEAR = 'unreadClear';
 
 export const PERSON = 1;
 export const GROUP = 2;
@@ -68,7 +64,7 @@ export class Api {
 
   /** Counts a chat as read up to a message. */
   read(chat: Address, seq: number): Promise<void> {
-    return this.change(CLEAR_UNREAD, chat, { message_seq: seq });
+    return this.change('/conversations/clearUnread', chat, { message_seq: seq });
   }
 
   /** Reads a message's text together with its version. Returns nothing if it no longer has text. */

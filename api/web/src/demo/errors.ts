@@ -15,8 +15,8 @@ export function explain(error: unknown): string {
     return words.notSent(reason === NOT_ALLOWED ? words.notAllowed : (words.reasons[reason] ?? reason));
   }
   const known = words.errors[error.code];
-  if (known) return known;
-  if (error instanceof RequestError) return error.message;
-  if (error.kind === 'guarded') return words.guarded;
-  return error.kind === 'away' ? `${words.unreachable} ${error.message}` : error.message;
+  if (error instanceof RequestError) return known ?? error.message;
+  if (error.kind === 'away') return `${words.unreachable} ${error.message}`;
+  // The backend's message names the remedy.
+  return known ? `${known} (${error.message})` : error.message;
 }

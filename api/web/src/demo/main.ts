@@ -4,7 +4,8 @@ import { h, render } from 'preact';
 import { language } from '../shared/language';
 import { Backend } from './backend';
 import { explain } from './errors';
-import { deniesOrigin } from './http';
+import { ApiError } from './http';
+import { idOf, isName } from './names';
 import { Session } from './session';
 import { App } from './view/app';
 import { Login } from './view/login';
@@ -14,29 +15,12 @@ import { words } from './words';
 const SESSION = 'jindou-demo';
 /** Why the page came back to the log-in. */
 const FAREWELL = 'jindou-demo-farewell';
-/** The token of who leaves the password empty, as in v2.2.5's demo. */
-const TOKEN = 'default111111';
-
-/** A base URL without its trailing slash, if it is valid. */
-function baseUrl(given: string): string | undefined {
-  try {
-    return /^https?:$/.test(new URL(given).protocol) ? given.replace(/\/+$/, '') : undefined;
-  } catch {
-    return undefined;
-  }
-}
 
 const page = document.getElementById('page') ?? document.body;
-// The server writes its addresses into the page's query. An app must build them in, or a link could choose who gets the token.
-const query = new URLSearchParams(location.search);
-const base = baseUrl(query.get('apiurl') ?? `${location.protocol}//${location.hostname}:5001`);
-const clientUrl = query.get('clientapiurl');
-/** Empty if the client API is off. An invalid address is an error, not a reason to use the backend's API. */
-const clientBase = clientUrl ? baseUrl(clientUrl) : '';
 
 function showLogin(error: string, isBusy = false): void {
-  const addresses = { apiurl: base ?? '', clientapiurl: clientBase ?? '' };
-  render(h(Login, { addresses, error, isBusy, logIn: (uid: string, token: string) => void logIn(uid, token || TOKEN) }), page);
+  const logIn = (name: string, password: string) => (isName(name) ? void enter(Backend.logIn(idOf(name), password), words.taken) : showLogin(words.badName));
+  render(h(Login, { error, isBusy, logIn }), page);
 }
 
 /** Back to the log-in, on a new page: nothing of the session is left. */
@@ -47,21 +31,20 @@ function leave(why: string): void {
   location.reload();
 }
 
-async function logIn(uid: string, token: string): Promise<void> {
-  if (!base || clientBase === undefined) return showLogin(words.badAddress);
+/** `unauthenticated` explains a rejection of the credentials. */
+async function enter(login: Promise<Backend>, unauthenticated: string): Promise<void> {
   showLogin('', true);
-  const backend = new Backend(base, uid);
   try {
-    await backend.issueToken(token);
-    const address = await backend.route();
-    sessionStorage.setItem(SESSION, JSON.stringify({ base, clientBase, uid, token }));
-    begin(backend, token, address, clientBase);
+    const backend = await login;
+    const address = await backend.session();
+    sessionStorage.setItem(SESSION, JSON.stringify({ uid: backend.uid, token: backend.token }));
+    begin(backend, address);
   } catch (error) {
-    showLogin((await deniesOrigin(base)) ? words.guarded : explain(error));
+    showLogin(error instanceof ApiError && error.code === 'unauthenticated' ? unauthenticated : explain(error));
   }
 }
 
-function begin(backend: Backend, token: string, address: string, clientApi: string): void {
+function begin(backend: Backend, address: string): void {
   let isDue = false;
   const show = () => {
     isDue = false;
@@ -74,18 +57,17 @@ function begin(backend: Backend, token: string, address: string, clientApi: stri
     if (!isDue) setTimeout(show);
     isDue = true;
   };
-  const session: Session = new Session(backend, token, address, clientApi, changed, leave);
+  const session: Session = new Session(backend, address, changed, leave);
 }
 
 function main(): void {
   document.documentElement.lang = language;
   document.title = words.title;
   const kept = JSON.parse(sessionStorage.getItem(SESSION) ?? '{}');
-  // Whoever leads somebody here by a link names another server: that is to see no token of this one.
-  if (kept.uid && kept.base === base && kept.clientBase === clientBase) {
-    void logIn(kept.uid, kept.token);
+  if (kept.uid) {
+    void enter(Promise.resolve(new Backend(kept.uid, kept.token)), words.expired);
   } else {
-    showLogin(base ? (sessionStorage.getItem(FAREWELL) ?? '') : words.badAddress);
+    showLogin(sessionStorage.getItem(FAREWELL) ?? '');
     sessionStorage.removeItem(FAREWELL);
   }
 }

@@ -4,15 +4,12 @@ import { GROUP } from './api';
 import type { Backend } from './backend';
 import type { Chat } from './chats';
 
-/** Members about whom more is asked than their names. */
-const ASKED_MAX = 200;
-
 /** What a name stands for. */
 export type Known = { isUser: boolean; isOnline: boolean; members: string[] };
 
-export async function lookUp(backend: Backend, name: string): Promise<Known> {
-  const [isUser, online, members] = await Promise.all([backend.isUser(name), backend.online([name]), backend.members(name)]);
-  return { isUser, isOnline: online.has(name), members };
+export async function lookUp(backend: Backend, id: string): Promise<Known> {
+  const [{ is_user: isUser, members }, online] = await Promise.all([backend.lookUp(id), backend.online([id])]);
+  return { isUser, isOnline: online.has(id), members };
 }
 
 export class People {
@@ -31,8 +28,9 @@ export class People {
 
   async load(chat: Chat): Promise<void> {
     this.wanted = chat;
-    const members = chat.type === GROUP ? await this.backend.members(chat.id) : [chat.id];
-    const isStranger = chat.type !== GROUP && !(await this.backend.isUser(chat.id));
+    const found = await this.backend.lookUp(chat.id);
+    const members = chat.type === GROUP ? found.members : [chat.id];
+    const isStranger = chat.type !== GROUP && !found.is_user;
     if (this.wanted !== chat) return;
     Object.assign(this, { members: members.sort((a, b) => a.localeCompare(b)), isStranger });
     await this.refresh();
@@ -40,7 +38,7 @@ export class People {
 
   /** Asks who is online; whether that has changed. */
   async refresh(): Promise<boolean> {
-    const online = await this.backend.online(this.members.slice(0, ASKED_MAX));
+    const online = await this.backend.online(this.members);
     const isSame = online.size === this.online.size && [...online].every((uid) => this.online.has(uid));
     this.online = online;
     return !isSame;

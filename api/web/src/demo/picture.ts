@@ -2,10 +2,10 @@
 
 import type { Picture } from './content';
 
-/** Characters of a picture's address. */
-const SIZE_MAX = 120_000;
+/** Characters of a picture's address. A demo message has at most 32 KiB. */
+const SIZE_MAX = 32_000;
 /** Longest side and quality, tried in this order until the picture is small enough. */
-const TRIES = [[1280, 0.8], [1024, 0.7], [800, 0.6], [560, 0.5], [320, 0.4]] as const;
+const TRIES = [[1024, 0.7], [800, 0.6], [560, 0.5], [400, 0.5], [320, 0.4], [200, 0.4]] as const;
 
 /** The file as a small picture; nothing if it is none that the browser can read. */
 export async function pictureOf(file: Blob): Promise<Picture | undefined> {

@@ -22,14 +22,14 @@ export class Room {
   private connection: RoomConnection | undefined;
   private isClosed = false;
 
-  constructor(private readonly backend: Backend, private readonly token: string, readonly id: string, private readonly changed: () => void) {}
+  constructor(private readonly backend: Backend, readonly id: string, private readonly changed: () => void) {}
 
   async join(): Promise<void> {
     if (!isRoomId(this.id)) return this.leave(words.badRoomId);
     this.update({ status: 'connecting', error: '' });
     try {
       // The server does not answer a SUB for a channel that is not a room.
-      const [exists, address] = await Promise.all([this.backend.isRoom(this.id), this.backend.route()]);
+      const [{ is_room: exists }, address] = await Promise.all([this.backend.lookUp(this.id), this.backend.session()]);
       if (!exists) this.leave(words.noRoom);
       else if (!this.isClosed) this.connect(address);
     } catch (error) {
@@ -54,7 +54,7 @@ export class Room {
   }
 
   private connect(address: string): void {
-    this.connection = new RoomConnection(this.backend, this.token, address, this.id, {
+    this.connection = new RoomConnection(this.backend, address, this.id, {
       joined: () => this.update({ status: 'online' }),
       interrupted: () => this.update({ status: 'offline', viewers: 0 }),
       rejected: (reason) => this.leave(words.joinReasons[reason] ?? words.joinFailed(reason)),

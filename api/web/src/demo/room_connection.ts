@@ -34,10 +34,10 @@ export class RoomConnection {
   private backoffMs = BACKOFF_MS_MIN;
   private retryTimer: number | undefined;
 
-  constructor(private readonly backend: Backend, token: string, addr: string, id: string, private readonly listener: RoomListener) {
+  constructor(private readonly backend: Backend, addr: string, id: string, private readonly listener: RoomListener) {
     const { sdk } = this;
     this.channel = new Channel(id, LIVE);
-    Object.assign(sdk.config, { uid: backend.uid, token, addr });
+    Object.assign(sdk.config, { uid: backend.uid, token: backend.token, addr });
     sdk.connectManager.addConnectStatusListener(this.onStatus);
     sdk.chatManager.addCMDListener(this.onCommand);
     sdk.chatManager.addMessageStatusListener(this.onSendack);
@@ -72,8 +72,8 @@ export class RoomConnection {
     if (status !== ConnectStatus.Disconnect) return;
     clearTimeout(this.retryTimer);
     this.listener.interrupted();
-    // Another node may serve by now. If the API is down too, the SDK retries the old address.
-    this.backend.route().then((addr) => (this.sdk.config.addr = addr), () => undefined);
+    // Another node may serve by now. If the backend is down too, the SDK retries the old address.
+    this.backend.session().then((addr) => (this.sdk.config.addr = addr), () => undefined);
   };
 
   /** The SDK passes either a message or the reason code of a SUBACK. */

@@ -1,13 +1,14 @@
 // What a user who has logged in does. The sync client (../client/sync.ts) keeps the chats up to date.
 
-import { hasOlder, RequestError, SyncClient, type Update } from '../client/sync';
+import { hasOlder, type Outgoing, RequestError, SyncClient, type Update } from '../client/sync';
 import { type Address, addressOf, Api, DEVICE_FLAG, type Edit, GROUP, LIVE, named, PERSON } from './api';
 import type { Backend } from './backend';
 import { type Chat, Chats, keyOf } from './chats';
 import { type Content, payloadOf } from './content';
 import { explain } from './errors';
 import { Excerpt } from './excerpt';
-import { ApiError } from './http';
+import { ApiError, BASE } from './http';
+import { idOf, isName } from './names';
 import { pictureOf } from './picture';
 import { People } from './people';
 import { Room } from './room';
@@ -17,6 +18,8 @@ import { words } from './words';
 
 /** How often who is online is asked, while the page is seen. */
 const PRESENCE_MS = 15_000;
+/** How often the account and the open chat are marked as in use, so that the demo evicts others first. */
+const KEEP_ALIVE_MS = 60_000;
 /** Messages that a chat keeps while nobody looks at older ones. */
 const LINES_MAX = 1000;
 
@@ -42,27 +45,27 @@ export class Session {
   editing: Edit | undefined;
   /** The search result at which the chat was opened. */
   excerpt: Excerpt | undefined;
+  /** Resolves once the backend has opened the chat, or has failed to. Sends wait for it. */
+  private opening: Promise<unknown> = Promise.resolve();
   private isSeeingEnd = true;
   private wasOffline = false;
   /** The chat state for which older messages were last requested. Every render would otherwise repeat a failed request. */
   private loadingAt = '';
   private readonly tasks: Tasks;
 
-  /** `clientApi` is empty if that API is off. `changed`: there is something new to show. `ended`: the user has to log in again. */
+  /** `changed`: there is something new to show. `ended`: the user has to log in again. */
   constructor(
     readonly backend: Backend,
-    private readonly token: string,
     address: string,
-    clientApi: string,
     private readonly changed: () => void,
     ended: (why: string) => void,
   ) {
-    const { uid } = backend;
+    const { uid, token } = backend;
     this.client = new SyncClient({
       uid, token, deviceFlag: DEVICE_FLAG, receipts: true,
       // Another node may serve by the next attempt.
-      ws: async () => (address = await backend.route().catch(() => address)),
-      api: clientApi || backend.forward,
+      ws: async () => (address = await backend.session().catch(() => address)),
+      api: BASE,
       onChange: () => this.onChange(),
       onUpdate: (update) => this.onUpdate(update),
       onEnd: (reason) => ended({ 2: words.expired, 12: words.kicked }[reason] ?? `${words.refused} ${reason}`),
@@ -79,6 +82,7 @@ export class Session {
       void this.refreshPeople();
     });
     setInterval(() => void this.refreshPeople(), PRESENCE_MS);
+    setInterval(() => void this.keepAlive(), KEEP_ALIVE_MS);
     this.enter();
   }
 
@@ -126,16 +130,27 @@ export class Session {
     if (chat) {
       chat.firstUnread = chat.synced && chat.unread ? chat.synced.last_msg_seq - chat.unread + 1 : 0;
       void this.api.sync(chat);
-      void this.attempt(() => this.people.load(chat));
+      const opened = this.ensureOpen(chat);
+      this.opening = opened.catch(() => undefined);
+      void this.attempt(() => Promise.all([opened, this.people.load(chat)]));
     }
     this.changed();
+  }
+
+  /** A group is opened by joining it. */
+  private async ensureOpen(chat: Chat): Promise<void> {
+    if (chat.type === PERSON) await this.backend.open(chat);
+  }
+
+  private async keepAlive(): Promise<void> {
+    if (this.status === 'online') await this.backend.session(this.room ? { id: this.room.id, type: LIVE } : this.open).catch(() => undefined);
   }
 
   /** Leaves the open room, and joins this one. */
   private watch(id: string | undefined): void {
     if (id === this.room?.id) return;
     this.room?.close();
-    this.room = id ? new Room(this.backend, this.token, id, this.changed) : undefined;
+    this.room = id ? new Room(this.backend, id, this.changed) : undefined;
     this.error = '';
     void this.room?.join();
   }
@@ -255,18 +270,24 @@ export class Session {
     const chat = this.open;
     if (!chat || !text.trim()) return;
     this.closeExcerpt();
-    void this.attempt(() => this.backend.writeStream(chat, text));
+    void this.attempt(() => this.opening.then(() => this.backend.writeStream(chat, text)));
   }
 
   private send(content: Content): void {
     const chat = this.open;
     if (!chat) return;
     this.closeExcerpt();
-    this.client.send(named(chat), payloadOf(content));
+    void this.opening.then(() => this.client.send(named(chat), payloadOf(content)));
+  }
+
+  /** The chat may have been evicted since it was opened. */
+  async retry(chat: Chat, outgoing: Outgoing): Promise<void> {
+    await this.attempt(() => this.ensureOpen(chat));
+    this.client.retry(outgoing);
   }
 
   async join(id: string): Promise<void> {
-    await this.attempt(() => this.backend.addMembers(id, [this.api.uid]));
+    await this.attempt(() => this.backend.open({ id, type: GROUP }));
     if (this.error) return;
     void this.api.sync({ id, type: GROUP });
     this.choose({ id, type: GROUP });
@@ -274,13 +295,14 @@ export class Session {
 
   /** Opens a room, creating it if necessary. */
   async openRoom(id: string): Promise<void> {
-    await this.attempt(() => this.backend.ensureRoom(id));
+    await this.attempt(() => this.backend.open({ id, type: LIVE }));
     if (!this.error) this.choose({ id, type: LIVE });
   }
 
-  async invite(chat: Chat, uid: string): Promise<void> {
+  async invite(chat: Chat, name: string): Promise<void> {
     await this.attempt(async () => {
-      await this.backend.addMembers(chat.id, [uid]);
+      if (!isName(name)) throw new ApiError('refused', words.badName);
+      await this.backend.open(chat, idOf(name));
       await this.people.load(chat);
     });
   }

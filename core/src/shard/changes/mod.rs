@@ -27,6 +27,7 @@ use crate::{
     model::{
         change::{Change, ChangeBatch, ChangeResult, Patch, Plan},
         content_epoch::counter_base,
+        demo,
         id::{ChannelId, Name, RaftGroupId},
         row::{Read, Rows},
         stream::StreamKey,
@@ -380,7 +381,7 @@ fn release_claims(patch: &Patch) -> Option<Command> {
 impl Batch {
     /// The command for a planned batch, if it has anything to replicate.
     fn command(&self, ctx: &Context, patch: Option<Patch>) -> Option<Command> {
-        let has_webhook = ctx.settings.change_webhook_on;
+        let has_webhook = ctx.settings.change_webhook_on && !demo::is_reserved(&self.channel);
         let patch = patch.map(|patch| Box::new(Patch { has_webhook, ..patch }));
         // Without peers, requests are never retransmitted.
         let has_peers = ctx.routing.has_peers();

@@ -26,7 +26,8 @@ use crate::{
             List,
             kind::{self, is_pair},
         },
-        id::{ChannelId, RaftGroupId, ShardAddr},
+        demo,
+        id::{ChannelId, RaftGroupId, SYSTEM_UID, ShardAddr},
         message::{SharedMessage, flag},
         webhook_event::webhook_flag,
     },
@@ -279,6 +280,11 @@ impl SendGate {
                 }
             };
         let now_us = rate_limit::now_us(ctx);
+        let is_from_demo = code == Code::Success && !task.trusted && demo::is_name(&message.from);
+        let code = match is_from_demo && !ctx.limits.acquire_for_demo(message, now_us) {
+            true => Code::RateLimit,
+            false => code,
+        };
         let is_counted = code == Code::Success && authorizer.is_rate_limited(ctx, task);
         let code = match is_counted && !ctx.limits.channels.has_room(&message.channel, now_us) {
             true => {
@@ -448,6 +454,15 @@ impl Authorizer<'_> {
         if !trusted && !ctx.settings.client_channel_types.contains(channel_id.kind) {
             return Verdict::Decided(Code::NotSupportChannelType);
         }
+        if !demo::may_reach(sender, channel_id) && sender != SYSTEM_UID {
+            return Verdict::Decided(Code::ChannelNotExist);
+        }
+        if !task.trusted
+            && demo::is_name(sender)
+            && let Some(code) = check_demo(channel)
+        {
+            return Verdict::Decided(code);
+        }
         let open = check_open(channel);
         if open != Code::Success {
             return Verdict::Decided(open);
@@ -503,6 +518,17 @@ impl Authorizer<'_> {
     }
 }
 
+/// The verdict on a demo user's send, unless the channel's lists decide. Only the demo's backend
+/// opens channels, because it counts them and sets their retention.
+#[cold]
+fn check_demo(channel: &Channel) -> Option<Code> {
+    match channel.info {
+        Some(info) if info.ban => Some(Code::Ban),
+        Some(info) if !info.disband => (channel.id.kind == kind::PERSON).then_some(Code::Success),
+        Some(_) | None => Some(Code::ChannelNotExist),
+    }
+}
+
 /// Serves a remote lookup: whether a sender may write to a user or channel that this shard leads.
 pub(crate) fn on_remote_lookup(
     ctx: &mut Context,
@@ -551,7 +577,7 @@ fn new_message(ctx: &Context, task: &SendTask, creates_sender_cursor: bool) -> N
     let message = &task.message;
     let opens_conversations = match (message.channel.command_base(), message.channel.kind) {
         (Some(base), _) => is_pair(base.kind) || creates_sender_cursor,
-        (None, kind::PERSON) => ctx.settings.person_allow_off,
+        (None, kind::PERSON) => ctx.settings.person_allow_off || demo::is_name(&message.from),
         // The visitor is not a member, so nothing else creates its conversation.
         (None, kind::CUSTOMER_SERVICE | kind::VISITORS) => true,
         (None, _) => false,
@@ -566,7 +592,7 @@ fn new_message(ctx: &Context, task: &SendTask, creates_sender_cursor: bool) -> N
         from: message.from.clone(),
         client_msg_no: message.client_msg_no.clone(),
         flags: message.flags & !flag::DUP & !flag::EXPIRES & !webhook_flag::ALL
-            | ctx.event_mask_of(message.channel.kind)
+            | ctx.event_mask_of(&message.channel)
             | by_content
             | if expires { flag::EXPIRES } else { 0 },
         setting: message.setting,

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     effect::Effect,
     model::{
+        demo,
         hook::{ModerationRequest, SenderSession, Verdict},
         id::{ChannelId, ConnId},
         message::{Message, SharedMessage},
@@ -196,7 +197,7 @@ pub(crate) fn moderate(
 
 /// Submits an edited message for moderation. Plugins see a connection without an ID or a device.
 pub(crate) fn moderate_for_api(ctx: &mut Context, token: RequestToken, message: Message) {
-    if !ctx.hooks.is_active() {
+    if !ctx.hooks.is_active() || demo::is_name(&message.from) {
         return ctx.reply_local(token, Reply::Moderated(Ok(message.payload)));
     }
     let device_id = ctx.empty_name();

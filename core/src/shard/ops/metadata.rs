@@ -10,7 +10,7 @@ use super::{
 use crate::{
     effect::Effect,
     entry::{Command, KeyChange, KeySwap},
-    model::{id::Name, row::Row},
+    model::{demo, id::Name, row::Row},
     release::format,
     request::{ClusterWrite, Failure, Reply},
     shard::{
@@ -38,7 +38,8 @@ requests! {
         serve: |shard, (caller, _)| shard.write_cluster_keys(caller, entries),
     }
     SwapClusterKeys(swap) => {
-        format: format::ATOMIC_UPDATES,
+        // Every demo login writes a key. An older node would treat its token as a real user's.
+        format: if swap.prefix == demo::KEY_PREFIX { format::RELEASE_0_6 } else { format::ATOMIC_UPDATES },
         size: swap.size(),
         adds_data: false,
         serve: |shard, (caller, _)| shard.swap_cluster_keys(caller, swap),

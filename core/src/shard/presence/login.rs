@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{DRIFT_MS, Presence, UserSession};
 use crate::{
-    model::{channel_info::kind, id::ChannelId, row::Device},
+    model::{channel_info::kind, demo, id::ChannelId, row::Device},
     peer::envelope::{Login, ShardRequest, ShardResponse},
     protocol::reason_code::Code,
     settings::VISITOR_SUFFIX,
@@ -80,7 +80,7 @@ fn authenticate(
     if let Some(level) = jwt_level {
         return Some(Ok(level));
     }
-    if !ctx.settings.token_auth {
+    if !ctx.settings.token_auth && !demo::is_name(&login.uid) {
         return Some(Ok(0));
     }
     let user = cache.user(ctx, &login.uid, || caller.replay(request))?;

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     model::{
+        demo,
         id::{ConnId, Name, NodeId, RaftGroupId, SessionAddr, ShardAddr},
         row::Device,
         session_log::ChangeLog,
@@ -166,6 +167,7 @@ impl Presence {
         change: (u8, u64, bool),
     ) {
         if ctx.settings.status_webhook_on
+            && !demo::is_name(uid)
             && let Some(users) = self.0.get(&raft_group)
         {
             ctx.tasks.push_back(Task::Status(Box::new(users.status(raft_group, uid, change))));

@@ -108,7 +108,7 @@ struct InFlight {
 }
 
 impl ViewerRequest {
-    fn conn(&self) -> ConnId {
+    pub(super) fn conn(&self) -> ConnId {
         let (Self::Intent { conn, .. } | Self::Send(conn, _)) = self;
         *conn
     }

@@ -36,7 +36,10 @@ use super::{
     task::{Completion, ViewerRequest},
 };
 use crate::{
-    model::id::{ChannelId, ConnId, Name, RaftGroupId, ShardAddr},
+    model::{
+        demo,
+        id::{ChannelId, ConnId, Name, RaftGroupId, ShardAddr},
+    },
     peer::envelope::{BatchContent, RoomBatch},
     util::map::{Map, Set, shrink_if_sparse},
 };
@@ -123,7 +126,10 @@ impl Rooms {
         let out = &mut output((ctx, sessions, delivery), &self.backlogged);
         let is_new = !self.feeds.contains_key(&channel.id);
         let is_send = matches!(request, ViewerRequest::Send(..));
-        if is_never_room(out.ctx, &channel) || (is_send && is_new) {
+        // Decided here, so that the response does not reveal whether the room exists.
+        let uid = out.sessions.uid_of(request.conn());
+        let is_hidden = uid.is_some_and(|uid| !demo::may_reach(uid, &channel));
+        if is_hidden || is_never_room(out.ctx, &channel) || (is_send && is_new) {
             return pass_through(out, &channel, request);
         }
         if is_new

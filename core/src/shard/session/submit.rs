@@ -14,6 +14,7 @@ use crate::{
     model::{
         access::visitor,
         channel_info::kind,
+        demo,
         hook::SenderSession,
         id::{ChannelId, ConnId, Name, has_special_char, person_channel, person_peer},
         message::Message,
@@ -253,6 +254,9 @@ pub(super) fn route(ctx: &mut Context, send: ClientSend) {
     if !message.fits_in_frame(!ctx.settings.encryption_off) {
         code = Code::NotAllowSend;
     }
+    if code == Code::Success && demo::is_name(&message.from) {
+        code = demo::check_send(&message);
+    }
     if code != Code::Success {
         return ctx.reply_to_sender(origin, message.id, 0, code);
     }
@@ -349,9 +353,9 @@ impl Sessions {
 }
 
 impl Live {
-    /// The session details passed to hooks, if any is active.
+    /// The session details passed to hooks, if any is active. Demo sends are not moderated.
     fn hook_session(&self, ctx: &Context, conn: ConnId) -> Option<Box<SenderSession>> {
-        ctx.hooks.is_active().then(|| {
+        (ctx.hooks.is_active() && !demo::is_name(&self.uid)).then(|| {
             let (device_flag, device_level) = (self.device_flag, self.device_level);
             Box::new(SenderSession {
                 conn,
@@ -373,7 +377,10 @@ impl Live {
         if self.send_ban {
             return Code::SendBan;
         }
-        let per_second_max = ctx.settings.sends_per_second_max;
+        let per_second_max = match demo::is_name(&self.uid) {
+            true => demo::SENDS_PER_SECOND_MAX,
+            false => ctx.settings.sends_per_second_max,
+        };
         if per_second_max > 0 {
             let second = u32::try_from(now_ms / 1000).unwrap_or(u32::MAX);
             if second != self.send_second {

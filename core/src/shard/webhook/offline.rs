@@ -369,7 +369,7 @@ pub(crate) fn on_unacked(
     is_lost: bool,
 ) {
     messages.retain(|message| {
-        ctx.event_mask_of(message.channel.kind) & webhook_flag::OFFLINE != 0 && message.from != *uid
+        ctx.event_mask_of(&message.channel) & webhook_flag::OFFLINE != 0 && message.from != *uid
     });
     if messages.is_empty() {
         return;

@@ -10,7 +10,10 @@ use bytes::Bytes;
 use super::{Sources, Webhook};
 use crate::{
     entry::Command,
-    model::id::{Name, RaftGroupId},
+    model::{
+        demo,
+        id::{Name, RaftGroupId},
+    },
     shard::{
         context::Context,
         presence::StatusChange,
@@ -63,7 +66,9 @@ impl Webhook {
         }
         // Logins handled by this leader raise their own events.
         let unknown = users.sessions().filter(|(uid, session)| {
-            session.is_announced() && !state.is_recorded_online(session.device_flag, uid)
+            session.is_announced()
+                && !demo::is_name(uid)
+                && !state.is_recorded_online(session.device_flag, uid)
         });
         let commands: Vec<(Command, Waiter)> = unknown
             .take(DEVICES_PER_SCAN_MAX)

@@ -2,21 +2,9 @@
 
 import { words } from '../words';
 
-/** The query parameters that name the server. */
-type Addresses = { apiurl: string; clientapiurl: string };
-type Props = { addresses: Addresses; error: string; isBusy: boolean; logIn: (uid: string, token: string) => void };
+type Props = { error: string; isBusy: boolean; logIn: (name: string, password: string) => void };
 
-export function Login({ addresses, error, isBusy, logIn }: Props) {
-  // The server lets the page speak only with the APIs that its address names: another one is another page.
-  const address = (name: keyof Addresses, label: string) => (
-    <label>
-      {label}
-      <input type="url" value={addresses[name]} spellcheck={false} onChange={(event) => {
-        const field = event.currentTarget;
-        if (field.reportValidity()) location.search = new URLSearchParams({ ...addresses, [name]: field.value }).toString();
-      }} />
-    </label>
-  );
+export function Login({ error, isBusy, logIn }: Props) {
   return (
     <main id="login">
       <form autocomplete="on" onSubmit={(event) => {
@@ -29,7 +17,7 @@ export function Login({ addresses, error, isBusy, logIn }: Props) {
         <p>{words.slogan}</p>
         <label>
           {words.uid}
-          <input name="uid" required maxLength={200} autocomplete="username" autocapitalize="none" spellcheck={false} autofocus />
+          <input name="uid" required maxLength={64} autocomplete="username" autocapitalize="none" spellcheck={false} autofocus />
         </label>
         <label>
           {words.token}
@@ -37,11 +25,7 @@ export function Login({ addresses, error, isBusy, logIn }: Props) {
         </label>
         <button disabled={isBusy}>{words.logIn}</button>
         {error && <p role="alert">{error}</p>}
-        <details>
-          <summary>{words.server}</summary>
-          {address('apiurl', words.apiAddress)}
-          {address('clientapiurl', words.clientApiAddress)}
-        </details>
+        <p>{words.publicNotice}</p>
       </form>
     </main>
   );

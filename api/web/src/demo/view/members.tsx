@@ -2,12 +2,10 @@
 
 import { PERSON } from '../api';
 import type { Chat } from '../chats';
+import { nameOf } from '../names';
 import type { Session } from '../session';
 import { words } from '../words';
 import { Face, Sign } from './parts';
-
-/** Members that are listed. */
-const SHOWN_MAX = 200;
 
 export function Members({ session, chat, close }: { session: Session; chat: Chat; close: () => void }) {
   const { members, online } = session.people;
@@ -31,17 +29,16 @@ export function Members({ session, chat, close }: { session: Session; chat: Chat
         <button>{words.add}</button>
       </form>
       <ul>
-        {sorted.slice(0, SHOWN_MAX).map((uid) => (
+        {sorted.map((uid) => (
           <li key={uid}>
             <button type="button" class="entry" disabled={uid === me} onClick={() => session.choose({ id: uid, type: PERSON })}>
-              <Face name={uid} type={PERSON} isOnline={online.has(uid)} />
-              <span class="name">{uid}</span>
+              <Face name={nameOf(uid)} type={PERSON} isOnline={online.has(uid)} />
+              <span class="name">{nameOf(uid)}</span>
               <span class="digest">{uid === me ? words.you : online.has(uid) ? words.isOnline : ''}</span>
             </button>
           </li>
         ))}
       </ul>
-      {members.length > SHOWN_MAX && <p class="notice">{words.more(members.length - SHOWN_MAX)}</p>}
       <button type="button" class="leave" onClick={() => void session.leave(chat)}>{words.leave}</button>
     </aside>
   );

@@ -3,6 +3,7 @@
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { LIVE } from '../api';
 import type { Room } from '../room';
+import { nameOf } from '../names';
 import type { Session } from '../session';
 import { words } from '../words';
 import { NEAR_END } from './lines';
@@ -29,7 +30,7 @@ function Messages({ room, uid }: { room: Room; uid: string }) {
           {room.messages.map((message) => (
             <li key={message.id} class={message.from === uid ? 'comment own' : 'comment'}>
               <time>{timeOf(message.time)}</time>
-              <span class="from">{message.from}</span>
+              <span class="from">{nameOf(message.from)}</span>
               <p class="text">{summaryOf(message)}</p>
             </li>
           ))}
@@ -64,9 +65,9 @@ export function RoomView({ session, room }: { session: Session; room: Room }) {
     <section id="talk" class="room" aria-labelledby="peer" data-status={room.status}>
       <header>
         <Sign icon="back" label={words.back} onClick={() => session.choose(undefined)} />
-        <Face name={room.id} type={LIVE} />
+        <Face name={nameOf(room.id)} type={LIVE} />
         <div class="who">
-          <h2 id="peer">{room.id}</h2>
+          <h2 id="peer">{nameOf(room.id)}</h2>
           <span id="viewers" class={room.status}>{subtitleOf(room)}</span>
         </div>
         <Sign icon="close" label={words.leaveRoom} onClick={() => session.choose(undefined)} />

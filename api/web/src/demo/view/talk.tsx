@@ -4,6 +4,7 @@ import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { type Edit, GROUP } from '../api';
 import { type Chat, keyOf } from '../chats';
 import { explain } from '../errors';
+import { nameOf } from '../names';
 import type { Session } from '../session';
 import { words } from '../words';
 import { Lines } from './lines';
@@ -12,6 +13,9 @@ import { Face, Icon, Sign } from './parts';
 
 /** Lines of text that the field grows to show, in pixels. */
 const FIELD_MAX = 160;
+
+/** Keeps a message and an edit within the demo's limits, at three bytes per character. */
+const TEXT_MAX = 8000;
 
 function grow(field: HTMLTextAreaElement): void {
   field.style.height = 'auto';
@@ -49,7 +53,7 @@ function Writer({ session, chat }: { session: Session; chat: Chat }) {
         event.currentTarget.value = '';
       }} />
       <Sign icon="picture" label={words.sendPicture} onClick={() => file.current?.click()} />
-      <textarea ref={field} id="text" rows={1} maxLength={20_000} defaultValue={chat.draft} aria-label={words.message}
+      <textarea ref={field} id="text" rows={1} maxLength={TEXT_MAX} defaultValue={chat.draft} aria-label={words.message}
         placeholder={words.message} onInput={(event) => {
           chat.draft = event.currentTarget.value;
           grow(event.currentTarget);
@@ -87,7 +91,7 @@ function Editor({ session, chat, edit }: { session: Session; chat: Chat; edit: E
       <label for="edit">{words.editing}</label>
       {error && <p role="alert">{error}</p>}
       <Sign icon="close" label={words.cancel} onClick={() => session.endEdit()} />
-      <textarea ref={field} id="edit" rows={1} maxLength={20_000} onInput={(event) => grow(event.currentTarget)}
+      <textarea ref={field} id="edit" rows={1} maxLength={TEXT_MAX} onInput={(event) => grow(event.currentTarget)}
         onKeyDown={(event) => event.key === 'Enter' && !event.shiftKey && !event.isComposing && save(event)} />
       <button class="sign send" aria-label={words.save} title={words.save}><Icon name="save" /></button>
     </form>
@@ -108,9 +112,9 @@ export function Talk({ session, chat }: { session: Session; chat: Chat }) {
       }}>
         <header>
           <Sign icon="back" label={words.back} onClick={() => session.choose(undefined)} />
-          <Face name={chat.id} type={chat.type} isOnline={!isGroup && present} />
+          <Face name={nameOf(chat.id)} type={chat.type} isOnline={!isGroup && present} />
           <div class="who">
-            <h2 id="peer">{chat.id}</h2>
+            <h2 id="peer">{nameOf(chat.id)}</h2>
             {/* On a phone the list is not seen, which says it, too. */}
             <span class={session.status}>{session.status === 'online' ? about : words[session.status]}</span>
           </div>

@@ -21,7 +21,7 @@ body! {
 }
 
 /// `declared` is the route's body. No route takes these options from the query string.
-pub(super) fn check(
+pub(crate) fn check(
     path: &str,
     declared: Option<AnyBody>,
     req: &ApiRequest,

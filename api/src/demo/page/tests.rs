@@ -8,11 +8,7 @@ use http::header::{CONTENT_TYPE, ETAG, IF_NONE_MATCH, LOCATION};
 use super::*;
 
 fn addresses() -> Addresses {
-    Addresses {
-        ws: "ws://gw:15200".into(),
-        api_url: "http://10.0.0.1:5001".into(),
-        ..Addresses::default()
-    }
+    Addresses { api_url: "http://10.0.0.1:5001".into(), ..Addresses::default() }
 }
 
 fn request(method: Method, path_and_query: &str) -> HttpRequest {
@@ -35,13 +31,6 @@ fn get(path_and_query: &str) -> HttpResponse {
 
 fn location(response: &HttpResponse) -> (u16, &str) {
     (response.status.as_u16(), response.headers[LOCATION].to_str().unwrap())
-}
-
-fn connect_sources(query: &str) -> String {
-    let policy = get(&format!("/chatdemo/?{query}")).headers[CONTENT_SECURITY_POLICY].clone();
-    let policy = policy.to_str().unwrap().to_owned();
-    let (_, rest) = policy.split_once("connect-src ").unwrap();
-    rest.split_once(';').unwrap().0.to_owned()
 }
 
 #[test]
@@ -88,57 +77,9 @@ fn files_have_content_type_and_etag() {
 }
 
 #[test]
-fn csp_allows_only_api_and_client_ports() {
-    let own = "ws://gw:15200";
-    assert_eq!(
-        connect_sources("apiurl=http://gw.example:15001/x"),
-        format!("'self' http://gw.example:15001 ws://gw.example:* wss://gw.example:* {own}")
-    );
-    assert_eq!(
-        connect_sources(""),
-        format!("'self' http://10.0.0.1:5001 ws://10.0.0.1:* wss://10.0.0.1:* {own}")
-    );
-    for bad in [
-        "apiurl=http://a%3bscript-src%20*",
-        "apiurl=http://a%20b",
-        "apiurl=http://*",
-        "apiurl=http://a:*",
-        "apiurl=http://a:",
-        "apiurl=javascript://a",
-        "apiurl=ws://a",
-        "apiurl=http://user@a",
-        "apiurl=http://a%0d%0ax",
-        "apiurl=x",
-    ] {
-        assert_eq!(connect_sources(bad), format!("'self' {own}"), "{bad}");
-    }
-}
-
-#[test]
-fn entry_paths_name_the_client_api() {
-    let addresses = Addresses { client_api_url: "https://:5002".into(), ..addresses() };
-    let get = |path| handle(&request(Method::GET, path), &addresses);
-    let page = "/chatdemo/?apiurl=http://10.0.0.1:5001&clientapiurl=https://gw:5002";
-    for path in
-        ["/login", "/chatdemo/", "/chatdemo/index.html", "/chatdemo/?apiurl=http://10.0.0.1:5001"]
-    {
-        assert_eq!(location(&get(path)), (302, page));
-    }
-    for path in [page, "/chatdemo/?clientapiurl=", "/chatdemo/app.js?v=1"] {
-        assert_eq!(get(path).status, StatusCode::OK);
-    }
-}
-
-#[test]
-fn csp_allows_only_a_valid_client_api() {
-    assert_eq!(
-        connect_sources("apiurl=x&clientapiurl=https://im.example:15002/x"),
-        "'self' https://im.example:15002 ws://gw:15200"
-    );
-    for bad in ["http://a%3bscript-src%20*", "http://*", "ws://a", "x", ""] {
-        let sources = connect_sources(&format!("apiurl=x&clientapiurl={bad}"));
-        assert_eq!(sources, "'self' ws://gw:15200", "{bad}");
-    }
+fn query_does_not_change_the_policy() {
+    let page = get("/chatdemo/?apiurl=http://a.example&clientapiurl=http://b.example");
+    assert_eq!(page.headers[CONTENT_SECURITY_POLICY], POLICY);
 }
 
 #[test]

@@ -1,0 +1,152 @@
+//! Logins and presence.
+
+use std::num::NonZeroU32;
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use futures::future::try_join_all;
+use jindou_core::{
+    model::id::Name,
+    request::{Principal, Reply, Request, Target},
+    util::secret::constant_time_eq,
+};
+use ring::pbkdf2;
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+
+use super::{
+    limits::{ACCOUNTS_MAX, DEVICE_FLAG},
+    names,
+    registry::{self, Subject, Verifier},
+};
+use crate::{
+    backend::{
+        change::{
+            error::{from_reply, invalid, unavailable},
+            input::parse,
+        },
+        conversation::ChannelBody,
+    },
+    json::body,
+    protocol::{
+        error_code::ErrorCode,
+        response::{ApiError, ApiResult, json_response},
+    },
+    request::ApiRequest,
+    state::ApiState,
+};
+
+/// About a millisecond, which is as long as a handler may occupy its shard.
+const ITERATIONS: NonZeroU32 = NonZeroU32::MIN.saturating_add(1_999);
+
+body! {
+    /// POST /demo/login.
+    LoginBody { uid: String, password: String, }
+}
+
+body! {
+    /// POST /demo/online.
+    OnlineBody { uids: Vec<String>, }
+}
+
+/// The token depends only on the password and the salt, so all of a user's devices get the same.
+fn token_of(password: &str, salt: &str) -> String {
+    let (algorithm, mut key) = (pbkdf2::PBKDF2_HMAC_SHA256, [0; 32]);
+    pbkdf2::derive(algorithm, ITERATIONS, salt.as_bytes(), password.as_bytes(), &mut key);
+    BASE64_URL_SAFE_NO_PAD.encode(key)
+}
+
+/// Returns the account's token. Without a verifier, the password claims the account.
+fn check_password(
+    verifier: &mut Option<Verifier>,
+    password: &str,
+    new_salt: &str,
+) -> Result<String, ApiError> {
+    let salt = verifier.as_ref().map_or(new_salt, |verifier| &verifier.salt).to_owned();
+    let token = token_of(password, &salt);
+    let digest = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(&token));
+    let expected = verifier.get_or_insert_with(|| Verifier { salt, digest: digest.clone() });
+    if constant_time_eq(digest.as_bytes(), expected.digest.as_bytes()) {
+        return Ok(token);
+    }
+    let text = "this name is taken; use its password or choose another name";
+    Err(ApiError::Coded(ErrorCode::Unauthenticated, text.to_owned()))
+}
+
+/// POST /demo/login.
+pub(super) async fn login(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let LoginBody { uid, password } = parse(req)?;
+    let uid = names::name(&uid)?;
+    let _turn = api.settings.demo.await_login_turn(&*api.node).await?;
+    let salt = format!("{:032x}", api.node.random());
+    let check = |verifier: &mut Option<Verifier>| check_password(verifier, &password, &salt);
+    let token = registry::register(api, &Subject::Account(uid.clone()), check).await?;
+    // Level 0 allows several sessions at once.
+    let request = Request::SetToken {
+        uid: uid.clone(),
+        device_flag: DEVICE_FLAG,
+        device_level: 0,
+        token: token.clone(),
+    };
+    let reply = api.node.request(Target::Id(uid), request).await;
+    if let Reply::Rejected(_) = reply {
+        return Err(unavailable(
+            "this name is being erased or is banned; try again later or choose another name",
+        ));
+    }
+    if reply == Reply::Done {
+        Ok(json_response(&json!({"token": token})))
+    } else {
+        Err(from_reply(&reply))
+    }
+}
+
+/// POST /demo/session: postpones the eviction of the account and of its open channel, if the body
+/// names one, and says where to connect.
+pub(super) async fn session(api: &ApiState, user: &Principal, req: &ApiRequest) -> ApiResult {
+    let body: ChannelBody = parse(req)?;
+    let mut subjects = vec![Subject::Account(user.uid.clone())];
+    if !body.channel_id.is_empty() {
+        subjects.push(Subject::from(names::channel(&user.uid, &body)?));
+    }
+    registry::touch(api, &subjects).await?;
+    let own = &api.settings.addresses;
+    Ok(json_response(&json!({"ws_addr": own.ws, "wss_addr": own.wss})))
+}
+
+/// POST /demo/online: those of the uids that are connected.
+pub(super) async fn online(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    let OnlineBody { uids } = parse(req)?;
+    if uids.len() > ACCOUNTS_MAX {
+        return Err(invalid(format_args!("uids has more than {ACCOUNTS_MAX} items")));
+    }
+    let mut uids: Vec<Name> = uids.iter().map(|uid| names::name(uid)).collect::<Result<_, _>>()?;
+    let group_of = |uid: &Name| api.node.raft_group_of(uid);
+    uids.sort_by_cached_key(group_of);
+    let read = async |uids: &[Name]| {
+        let target = Target::Id(uids.first().cloned().unwrap_or_default());
+        let reply = api.node.request(target, Request::Online { uids: uids.to_vec() }).await;
+        if let Reply::Online(items) = reply { Ok(items) } else { Err(from_reply(&reply)) }
+    };
+    let found = try_join_all(uids.chunk_by(|a, b| group_of(a) == group_of(b)).map(read)).await?;
+    let mut online: Vec<Name> = found.into_iter().flatten().map(|item| item.uid).collect();
+    online.dedup();
+    Ok(json_response(&online))
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn first_password_claims_the_account_and_is_not_stored() {
+        let mut verifier = None;
+        let token = check_password(&mut verifier, "hunter2", "salt").unwrap();
+        let stored = serde_json::to_string(&verifier).unwrap();
+        assert!(!stored.contains("hunter2") && !stored.contains(&token), "{stored}");
+        assert_eq!(check_password(&mut verifier, "hunter2", "other").unwrap(), token);
+        assert!(check_password(&mut verifier, "hunter3", "salt").is_err());
+        assert_ne!(check_password(&mut None, "hunter2", "other").unwrap(), token);
+    }
+}

@@ -1,0 +1,93 @@
+//! The demo's caps (docs/develop/demo.md#limits), and the rate limiters that a node's shards share.
+//! The limits of sends are in [`jindou_core::model::demo`].
+
+use std::sync::{Mutex, PoisonError};
+
+use jindou_core::{model::id::Name, shard::TokenBuckets};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::{
+    client::{ClientApiSettings, limits::UserPermit},
+    node::Node,
+    protocol::{error_code::ErrorCode, response::ApiError},
+};
+
+/// Accounts, including names that were only addressed. Every member and every reaction belongs to
+/// one, so this caps them too.
+pub(super) const ACCOUNTS_MAX: usize = 100;
+/// Person chats, groups and rooms together.
+pub(super) const CHANNELS_MAX: usize = 200;
+/// The messages that retention keeps in a channel.
+pub(super) const MESSAGES_MAX: u64 = 100;
+/// The bytes of a name, without the suffix.
+pub(super) const NAME_SIZE_MAX: usize = 64;
+/// The bytes of an edit's body. Its payload, in base64, stays below the size of a message.
+pub(super) const EDIT_BODY_SIZE_MAX: usize = 40 << 10;
+/// The bytes of a streamed text, and the deltas that it is split into.
+pub(super) const STREAM_SIZE_MAX: usize = 2 << 10;
+pub(super) const STREAM_DELTAS_MAX: usize = 30;
+/// The cluster's evictions: a burst, and then one per interval. Each leaves a few small rows.
+pub(super) const EVICTION_BURST: i64 = 30;
+pub(super) const EVICTION_INTERVAL_MS: i64 = 10_000;
+/// An account's allowance for the costs in [`super::routes`], per node.
+const COST_PER_SECOND: u32 = 4;
+const COST_BURST_S: u64 = 64;
+/// A node handles one login at a time, after this delay, because each hashes a password on a shard.
+const LOGIN_DELAY_MS: u64 = 20;
+/// The longest that a login waits for its turn.
+const LOGIN_WAIT_MS_MAX: u64 = 10_000;
+/// The device flag of demo tokens: web.
+pub(super) const DEVICE_FLAG: u8 = 1;
+
+/// The demo's state on one node.
+#[derive(Debug)]
+pub struct DemoLimits {
+    /// The client API's defaults, whatever `clientApi` says.
+    pub(super) client: ClientApiSettings,
+    costs: Mutex<TokenBuckets<Name>>,
+    logins: Semaphore,
+}
+
+impl Default for DemoLimits {
+    fn default() -> Self {
+        let device_flags = Some(vec![DEVICE_FLAG]);
+        Self {
+            client: ClientApiSettings { device_flags, ..ClientApiSettings::default() },
+            costs: Mutex::new(TokenBuckets::with_burst(COST_PER_SECOND, COST_BURST_S)),
+            logins: Semaphore::new(1),
+        }
+    }
+}
+
+pub(super) fn limited(text: &str) -> ApiError {
+    ApiError::Coded(ErrorCode::RateLimited, format!("{text}; try again shortly"))
+}
+
+impl DemoLimits {
+    /// Charges a request to an authenticated account.
+    pub(super) fn acquire(
+        &self,
+        uid: &Name,
+        cost: u32,
+        now_ms: u64,
+    ) -> Result<UserPermit, ApiError> {
+        let permit = self.client.limits.acquire(uid, 0, self.client.rate_max, now_ms)?;
+        let mut costs = self.costs.lock().unwrap_or_else(PoisonError::into_inner);
+        if cost > 0 && !costs.try_spend(uid, cost, now_ms.saturating_mul(1_000)) {
+            return Err(limited("this demo account has made too many changes"));
+        }
+        Ok(permit)
+    }
+
+    /// Waits in order of arrival, so that a flood delays other logins instead of rejecting them.
+    pub(super) async fn await_login_turn(
+        &self,
+        node: &dyn Node,
+    ) -> Result<SemaphorePermit<'_>, ApiError> {
+        let deadline_ms = node.now().mono_ms + LOGIN_WAIT_MS_MAX;
+        let turn = self.logins.acquire().await.ok().filter(|_| node.now().mono_ms <= deadline_ms);
+        let turn = turn.ok_or_else(|| limited("too many demo logins are waiting"))?;
+        node.sleep(LOGIN_DELAY_MS).await;
+        Ok(turn)
+    }
+}
