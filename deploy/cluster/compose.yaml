@@ -44,10 +44,7 @@ services:
     restart: always
     logging: *logging
     depends_on: [node1, node2, node3]
-    environment: { GATEWAY: "${GATEWAY:-127.0.0.1}" }
-    # The image substitutes ${GATEWAY} at startup.
-    volumes: ["./nginx.conf:/etc/nginx/templates/nginx.conf.template:ro"]
-    command: ["nginx", "-c", "/etc/nginx/conf.d/nginx.conf", "-g", "daemon off;"]
+    volumes: ["./nginx.conf:/etc/nginx/nginx.conf:ro"]
     # The API (15001) is for backends. For one on another machine, set API_IP to a private address of this one.
     ports: ["${API_IP:-127.0.0.1}:15001:15001", "15100:15100", "15172:15172", "15200:15200", "15300:15300"]
 

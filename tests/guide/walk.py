@@ -57,12 +57,12 @@ def of_the_guide(text: str) -> Files:
 
 
 def of_ours() -> Files:
-    """`deploy/cluster`, with the gateway's address filled in as compose and nginx's image do."""
+    """`deploy/cluster`, with the gateway's address filled in as Compose does."""
     folder = REPOSITORY / "deploy/cluster"
     compose, nginx, prometheus = ((folder / name).read_text() for name in ("compose.yaml", "nginx.conf", "prometheus.yml"))
     services = yaml.safe_load(re.sub(r"\$\{GATEWAY:-[^}]*\}", GATEWAY, compose))["services"]
     # Debian's nginx has no `resolve`.
-    nginx = re.sub(r"(?<=\d) resolve\b", "", nginx.replace("${GATEWAY}", GATEWAY))
+    nginx = re.sub(r"(?<=\d) resolve\b", "", nginx)
     return Files([services[f"node{n}"] for n in (1, 2, 3)], nginx, prometheus)
 
 

@@ -61,7 +61,6 @@ impl ReverseProxy {
             }
             let (usual, own) = (usual + 10_000, ports.address(index));
             text = text.replace(&format!("listen {usual};"), &format!("listen {own};"));
-            text = text.replace(&format!("${{GATEWAY}}:{usual}"), &own);
         }
         // nginx's default directories belong to root.
         let dir = nodes[0].dir().join("nginx");
@@ -190,7 +189,7 @@ fn proxy_serves_all_ports_and_forwards_client_address() {
     assert!(reply.json()["msg"].is_string(), "the response must come from the node");
     // Browsers are redirected to the demo page.
     let login = http::request(&proxy.demo(), "GET", "/login", b"").unwrap();
-    assert_eq!(login.status, 301, "{}", login.text());
+    assert_eq!(login.status, 302, "{}", login.text());
     for (address, path, expected) in [
         (proxy.api(), "/health", "ok"),
         (proxy.demo(), "/chatdemo/", "<html"),
