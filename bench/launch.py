@@ -14,7 +14,6 @@ import sys
 import tempfile
 import time
 import urllib.error
-import urllib.error
 import urllib.request
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
