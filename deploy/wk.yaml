@@ -91,38 +91,40 @@ external:
   # manager address shown by /varz; empty: {ip}:{port of manager.addr}
   #managerAddr: ""
 
-  # API URL given to the demo; empty: http://{ip}:{port of httpAddr}
+  # URL at which backends call the HTTP API; without managerToken, GET requests may use its host
+  # name; empty: http://{ip}:{port of httpAddr}
   #apiUrl: ""
 
 intranet:
   # tcp_addr of /route?intranet=1
   #tcpAddr: ""
 
-# authenticate CONNECT with the token stored by /user/token
-# (default with profile: closed: true)
-#tokenAuthOn: false
+# authenticate CONNECT with the token stored by /user/token; false: anyone can log in as any user
+#tokenAuthOn: true
 
 # uid of the superuser, whose token is managerToken; without that token it cannot connect
 #managerUID: ____manager
 
-# required in the token header of every API request except health checks; empty: no API
-# authentication, or a generated token with profile: closed
+# required in the token header of every API request except health checks; empty: the API serves
+# private addresses without a token, or requires a generated token with profile: closed
 #managerToken: ""
 
 # also accepted while managerToken is rotated
 #previousManagerToken: ""
 
-# browser origins allowed to call the HTTP API, such as https://app.example.com; *: all
+# browser origins allowed to call the HTTP API, such as https://app.example.com; loopback: pages on
+# localhost; *: all
 # (default with profile: closed: "")
-#corsOrigins: ["*"]
+#corsOrigins: ["loopback"]
 
 # addresses or CIDR blocks of reverse proxies trusted to send a PROXY header, X-Forwarded-For or
-# X-Real-IP; empty: loopback, link-local and private addresses, and 100.64.0.0/10
+# X-Real-IP, which may also call an HTTP API without managerToken; empty: loopback, link-local and
+# private addresses, and 100.64.0.0/10
 #trustedProxies: []
 
 clientJwt:
   # PEM file, JWKS file or https JWKS URL for verifying JWTs that clients present instead of a
-  # stored token; makes tokenAuthOn default to true
+  # stored token
   #keys: ""
 
   # required iss claim; empty: any issuer
@@ -145,12 +147,12 @@ clientJwt:
   #expiryClaim: exp
 
 customerService:
-  # uids with this suffix need no token; an empty string in the file disables the exemption
+  # uid suffix of visitors; an empty string in the file disables visitors
   #visitorsSuffix: ___vstr
 
-  # false: all uids need a token, regardless of suffix
-  # (default with profile: closed: false)
-  #visitorsOn: true
+  # visitors log in without a token unless one is registered, and send only to their own channels of
+  # types 3 and 10
+  #visitorsOn: false
 
 clientApi:
   # listener for apps that read history and change messages with their own credentials:
@@ -187,12 +189,12 @@ clientApi:
 #jsonrpcDialect: v2
 
 # channel types that clients may send to, such as [1, 2], or none; others get reason 23; *: all,
-# including types 3, 6 and 11, to which anyone may send; identical on all nodes
+# including types 6 and 11, which need no membership; identical on all nodes
 #clientChannelTypes: ["*"]
 
 # cmd names of the commands (payload type 99) that clients may send; none: no command; *: all, so
 # that users can forge the server's notifications; identical on all nodes
-#clientCommands: ["*"]
+#clientCommands: ["none"]
 
 # /message/sync and /message/syncack return an empty success response
 #disableCMDMessageSync: false
@@ -257,7 +259,8 @@ manager:
   #addr: 0.0.0.0:5300
 
 auth:
-  # manager users, USER:PASSWORD:* or USER:PASSWORD:[RESOURCE:ACTIONS,…]
+  # manager users, USER:PASSWORD:* or USER:PASSWORD:[RESOURCE:ACTIONS,…]; guest with the password
+  # guest sees only health, nodes, slots and charts
   # (default with profile: closed: "")
   #users: ["guest:guest:[*:r]"]
 
