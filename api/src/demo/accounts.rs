@@ -16,7 +16,7 @@ use sha2::{Digest as _, Sha256};
 use super::{
     limits::{ACCOUNTS_MAX, DEVICE_FLAG},
     names,
-    registry::{self, Subject, Verifier},
+    registry::{self, Purpose, Subject, Verifier},
 };
 use crate::{
     backend::{
@@ -76,10 +76,13 @@ fn check_password(
 pub(super) async fn login(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let LoginBody { uid, password } = parse(req)?;
     let uid = names::name(&uid)?;
-    let _turn = api.settings.demo.await_login_turn(&*api.node).await?;
+    let turn = api.settings.demo.await_login_turn(&*api.node).await?;
     let salt = format!("{:032x}", api.node.random());
     let check = |verifier: &mut Option<Verifier>| check_password(verifier, &password, &salt);
-    let token = registry::register(api, &Subject::Account(uid.clone()), check).await?;
+    let account = Subject::Account(uid.clone());
+    let token = registry::register(api, &account, Purpose::Login, check).await?;
+    // The account's Raft group may have no leader, which must not hold up other logins.
+    drop(turn);
     // Level 0 allows several sessions at once.
     let request = Request::SetToken {
         uid: uid.clone(),

@@ -15,7 +15,7 @@ use serde_json::json;
 use super::{
     limits::MESSAGES_MAX,
     names,
-    registry::{self, Subject},
+    registry::{self, Purpose, Subject},
 };
 use crate::{
     backend::{
@@ -94,10 +94,13 @@ pub(super) async fn open(api: &ApiState, user: &Principal, req: &ApiRequest) -> 
     };
     // The user comes first, so that the other cannot evict them. The other gets conversation rows
     // even before logging in, and only an eviction deletes those.
-    let accounts = [Some(user.uid.clone()), other.clone()].into_iter().flatten();
-    for subject in accounts.map(Subject::Account).chain([Subject::from(channel.clone())]) {
-        registry::register(api, &subject, |_| Ok(())).await?;
+    let register =
+        async |subject, purpose| registry::register(api, &subject, purpose, |_| Ok(())).await;
+    register(Subject::Account(user.uid.clone()), Purpose::Open).await?;
+    if let Some(other) = &other {
+        register(Subject::Account(other.clone()), Purpose::Address).await?;
     }
+    register(Subject::from(channel.clone()), Purpose::Open).await?;
     let policy = Policy { max_age: 0, max_count: MESSAGES_MAX };
     change(api, &channel, Operation::SetPolicy(Some(policy))).await?;
     if channel.kind == kind::LIVE {

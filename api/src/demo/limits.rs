@@ -26,7 +26,8 @@ pub(super) const EDIT_BODY_SIZE_MAX: usize = 40 << 10;
 /// The bytes of a streamed text, and the deltas that it is split into.
 pub(super) const STREAM_SIZE_MAX: usize = 2 << 10;
 pub(super) const STREAM_DELTAS_MAX: usize = 30;
-/// The cluster's evictions: a burst, and then one per interval. Each leaves a few small rows.
+/// The cluster's evictions by logins, and those by opening chats: a burst, and then one per
+/// interval. Each leaves a few small rows.
 pub(super) const EVICTION_BURST: i64 = 30;
 pub(super) const EVICTION_INTERVAL_MS: i64 = 10_000;
 /// An account's allowance for the costs in [`super::routes`], per node.
@@ -79,7 +80,7 @@ impl DemoLimits {
         Ok(permit)
     }
 
-    /// Waits in order of arrival, so that a flood delays other logins instead of rejecting them.
+    /// Waits in order of arrival, so that a burst delays other logins instead of rejecting them.
     pub(super) async fn await_login_turn(
         &self,
         node: &dyn Node,

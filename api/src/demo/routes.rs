@@ -66,6 +66,8 @@ pub(super) fn find(path: &str) -> Option<&'static DemoRoute> {
 
 #[cfg(test)]
 mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
     use std::collections::BTreeSet;
 
     use super::*;
@@ -73,7 +75,8 @@ mod tests {
     /// Black-box tests take the routes from the manual.
     #[test]
     fn manual_lists_every_route() {
-        let manual = include_str!("../../../docs/develop/demo.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/develop/demo.md");
+        let manual = std::fs::read_to_string(path).unwrap();
         let listed = manual.split('`').filter_map(|code| code.strip_prefix(PREFIX));
         let listed: BTreeSet<&str> = listed.filter(|path| path.starts_with('/')).collect();
         assert_eq!(listed, TABLE.iter().map(|route| route.path).collect());

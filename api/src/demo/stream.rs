@@ -1,4 +1,4 @@
-//! Streams a user's text in pieces, as a backend does with a model's answer. The server chooses
+//! Streams a user's text in pieces, as a backend does with a model's response. The server chooses
 //! the message number and the events, so a stream is as small and as short-lived as its request.
 
 use std::collections::BTreeMap;

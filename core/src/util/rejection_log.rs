@@ -54,7 +54,7 @@ pub const fn cause(code: Code) -> &'static str {
         Code::RateLimit => "rate limit exceeded",
         Code::NotAllowSend => {
             "message exceeds the 1 MiB frame limit after encryption and base64 encoding, or \
-             clientCommands, a room or a hook forbids it"
+             clientCommands, a room, a hook or the demo (32 KiB, no streams) forbids it"
         }
         Code::ChannelNotExist => {
             "no such channel: IDs that contain ____demo are reserved for the demo, whose users \

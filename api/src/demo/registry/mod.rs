@@ -17,7 +17,7 @@ use jindou_core::{
 };
 
 use self::slots::{Admission, Slots};
-pub(super) use self::slots::{Subject, Verifier};
+pub(super) use self::slots::{Purpose, Subject, Verifier};
 use super::{channels, limits::limited};
 use crate::{backend::change::error::from_reply, protocol::response::ApiError, state::ApiState};
 
@@ -39,15 +39,16 @@ async fn update<T>(
     outcome.take().ok_or(ApiError::Internal)
 }
 
-/// Marks a subject as in use. If it is new and the demo is full, the longest-idle one is evicted.
+/// Gives a subject a key, or marks it as in use. If it is new and the demo is full, the longest-idle one is evicted.
 /// `check` may set the subject's verifier in the same write, or reject it.
 pub(super) async fn register<T>(
     api: &ApiState,
     subject: &Subject,
+    purpose: Purpose,
     check: impl Fn(&mut Option<Verifier>) -> Result<T, ApiError>,
 ) -> Result<T, ApiError> {
     for _ in 0..ATTEMPTS_MAX {
-        match update(api, |slots| slots.admit(subject, &check)).await? {
+        match update(api, |slots| slots.admit(subject, purpose, &check)).await? {
             Admission::Admitted(value) => return Ok(value),
             Admission::AfterEvicting(subjects) => {
                 for evicted in &subjects {

@@ -51,6 +51,17 @@ impl Subject {
     }
 }
 
+/// Why a subject needs a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::demo) enum Purpose {
+    Login,
+    /// A user opens a chat, which needs the user's account and the channel.
+    Open,
+    /// Another user writes to the name or invites it. That does not postpone its eviction, or one
+    /// account could keep all others but its victim's fresh.
+    Address,
+}
+
 /// Recognizes an account's password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::demo) struct Verifier {
@@ -73,8 +84,10 @@ struct Record {
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Header {
     version: u64,
-    /// When a whole burst of evictions is available again, in Unix ms.
-    refilled_ms: i64,
+    /// When logins have a whole burst of evictions again, in Unix ms.
+    logins_refilled_ms: i64,
+    /// The same for opening chats, which must not use up the evictions that newcomers need.
+    opens_refilled_ms: i64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -145,10 +158,14 @@ impl Slots {
     pub(super) fn admit<T>(
         &mut self,
         subject: &Subject,
+        purpose: Purpose,
         check: impl Fn(&mut Option<Verifier>) -> Result<T, ApiError>,
     ) -> Result<Admission<T>, ApiError> {
         let (key, mut verifier) = match self.find(subject).filter(|(_, record)| !record.is_evicted)
         {
+            Some((_, mut record)) if purpose == Purpose::Address => {
+                return check(&mut record.verifier).map(Admission::Admitted);
+            }
             Some((key, record)) => (key, record.verifier),
             None => {
                 let evicted = self.records.values().filter(|record| record.is_evicted);
@@ -157,7 +174,7 @@ impl Slots {
                     return Ok(Admission::AfterEvicting(pending));
                 }
                 let Some(key) = subject.keys().find(|key| !self.records.contains_key(key)) else {
-                    return self.evict_for(subject).map(Admission::AfterEvicting);
+                    return self.evict_for(subject, purpose).map(Admission::AfterEvicting);
                 };
                 self.advance_header();
                 (key, None)
@@ -170,8 +187,8 @@ impl Slots {
     }
 
     /// Marks the longest-idle holder of the subject's keys as evicted.
-    fn evict_for(&mut self, subject: &Subject) -> Result<Vec<Subject>, ApiError> {
-        self.charge_eviction()?;
+    fn evict_for(&mut self, subject: &Subject, purpose: Purpose) -> Result<Vec<Subject>, ApiError> {
+        self.charge_eviction(purpose)?;
         let holders = subject.keys().filter_map(|key| self.records.get(&key));
         let victim = holders.min_by_key(|record| record.used_ms).ok_or(ApiError::Internal)?;
         let mut evicted = self.records.clone();
@@ -184,16 +201,20 @@ impl Slots {
         Ok(subjects)
     }
 
-    fn charge_eviction(&mut self) -> Result<(), ApiError> {
+    fn charge_eviction(&mut self, purpose: Purpose) -> Result<(), ApiError> {
+        let refilled_ms = match purpose {
+            Purpose::Login => &mut self.header.logins_refilled_ms,
+            Purpose::Open | Purpose::Address => &mut self.header.opens_refilled_ms,
+        };
         let burst_ms = EVICTION_BURST * EVICTION_INTERVAL_MS;
         // Only a wrong clock causes a debt far above the burst.
-        let debt_ms = Some(self.header.refilled_ms.saturating_sub(self.now_ms))
+        let debt_ms = Some(refilled_ms.saturating_sub(self.now_ms))
             .filter(|debt_ms| (0..=2 * burst_ms).contains(debt_ms));
         let debt_ms = debt_ms.unwrap_or(0) + EVICTION_INTERVAL_MS;
         if debt_ms > burst_ms {
             return Err(limited("the demo is full, and has replaced too many names recently"));
         }
-        self.header.refilled_ms = self.now_ms + debt_ms;
+        *refilled_ms = self.now_ms + debt_ms;
         Ok(())
     }
 }

@@ -46,7 +46,11 @@ impl Store {
     }
 
     fn admit(&mut self, subject: &Subject) -> Option<Admission<()>> {
-        self.apply(|slots| slots.admit(subject, |_| Ok(()))).ok()
+        self.admit_for(subject, Purpose::Login)
+    }
+
+    fn admit_for(&mut self, subject: &Subject, purpose: Purpose) -> Option<Admission<()>> {
+        self.apply(|slots| slots.admit(subject, purpose, |_| Ok(()))).ok()
     }
 
     /// Returns what was evicted, or `None` if the subject was rejected.
@@ -102,11 +106,36 @@ fn evictions_are_rate_limited_but_existing_accounts_are_not() {
     assert_eq!(store.register(&account(2_001)), None);
 }
 
+#[test]
+fn writing_to_a_name_does_not_postpone_its_eviction() {
+    let mut store = Store::full();
+    assert_eq!(store.admit_for(&account(0), Purpose::Address), Some(Admission::Admitted(())));
+    assert_eq!(store.register(&account(ACCOUNTS_MAX)), Some(vec![account(0)]));
+}
+
+#[test]
+fn opening_chats_leaves_the_evictions_of_logins() {
+    let mut store = Store::full();
+    let mut number = 1_000;
+    while let Some(admission) = store.admit_for(&account(number), Purpose::Address) {
+        match admission {
+            Admission::Admitted(()) => number += 1,
+            Admission::AfterEvicting(evicted) => {
+                evicted.iter().for_each(|subject| store.apply(|slots| slots.free(subject)));
+            }
+        }
+    }
+    assert_eq!(i64::try_from(number - 1_000), Ok(EVICTION_BURST));
+    assert!(store.register(&account(2_000)).is_some());
+}
+
 /// The two would use different keys, so only the header makes the later write fail.
 #[test]
 fn concurrent_claims_of_a_name_change_a_common_key() {
     let mut store = Store::default();
-    let claim = |store: &Store| store.plan(|slots| slots.admit(&account(7), |_| Ok(())).is_ok()).1;
+    let claim = |store: &Store| {
+        store.plan(|slots| slots.admit(&account(7), Purpose::Login, |_| Ok(())).is_ok()).1
+    };
     let first = claim(&store);
     store.register(&account(0)).unwrap();
     assert!(claim(&store).iter().any(|(key, _)| first.iter().any(|(other, _)| key == other)));
