@@ -101,7 +101,9 @@ impl AddressCheck {
         let addr = metadata.current_addr(node, advertised.to_owned());
         let now = self.client.host().now().unix_ms / 1_000;
         let is_invited = metadata.invitations.get(&node).is_some_and(|it| it.admits(&addr, now));
-        let is_listed = self.client.settings().configured_addr(node) == Some(&addr);
+        // A seed does not count: it stays in the settings after its node has been removed.
+        let listed = &self.client.settings().members;
+        let is_listed = listed.iter().any(|(id, listed)| *id == node && *listed == addr);
         match metadata.nodes.get(&node) {
             Some(member) if member.addr == addr => Ok(addr),
             Some(member) => {

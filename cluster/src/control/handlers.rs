@@ -349,6 +349,10 @@ impl Handler {
     }
 
     async fn change_node(&self, node: NodeId, change: NodeChange) -> ControlResponse {
+        // The first write of the metadata would overwrite the change.
+        if !self.client.metadata().read(|metadata| metadata.is_stored) {
+            return ControlResponse::retryable("the cluster is bootstrapping; try again");
+        }
         let (known, others) = self.client.metadata().read(|metadata| {
             let others = metadata.data_nodes().into_iter().filter(|id| *id != node).count();
             (metadata.nodes.get(&node).cloned(), others)
