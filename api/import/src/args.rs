@@ -8,7 +8,7 @@ use jindou_core::util::units::duration_or_seconds;
 /// Import users, channels, messages and conversations from WuKongIM v2.2, running or stopped.
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "The source is read through its APIs or from its files, and is not modified.\nThe target accepts an import from its own machine or with its manager token. Each run\nmakes the target match the source, including removals. Exit status 0: they match, and\nnothing is known to be missing.\n\nExamples:\n  jindou import --from-dir old1/data old2/data old3/data --to http://127.0.0.1:5001\n  jindou import --follow --from http://10.0.0.9:5001 --to http://127.0.0.1:5001"
+    after_help = "The source is read through its APIs or from its files, and is not modified.\nThe target accepts an import from a local operator or with its manager token. Each run\nmakes the target match the source, including removals. Exit status 0: they match, and\nnothing is known to be missing.\n\nExamples:\n  jindou import --from-dir old1/data old2/data old3/data --to http://127.0.0.1:5001\n  jindou import --follow --from http://10.0.0.9:5001 --to http://127.0.0.1:5001"
 )]
 pub struct ImportArgs {
     /// HTTP API URL of any node of a running v2.2.5

@@ -202,6 +202,9 @@ impl RetryingClient {
                     }
                 },
                 Ok((404, _)) => return Ok(None),
+                Ok((403, text)) if let Some(remedy) = remedy_in(&text) => {
+                    return Err(Unavailable(describe(format!("403: {remedy}"))));
+                }
                 Ok((status @ (401 | 403), _)) => {
                     let reason = format!(
                         "{status}, missing or insufficient credentials; set WK_MANAGERTOKEN for the target, and JINDOU_IMPORT_FROM_TOKEN for the source. A Jindou node without a token accepts only root and its own user, at its local address"
@@ -291,6 +294,13 @@ pub(super) fn describe_json_error(error: &serde_json::Error) -> String {
     format!("{what} JSON at line {}, column {}", error.line(), error.column())
 }
 
+/// The message of a 403 with a `code`, in which Jindou names the remedy.
+fn remedy_in(text: &str) -> Option<String> {
+    let body: serde_json::Value = serde_json::from_str(text).ok()?;
+    let message = body.get("code").and(body.get("msg"))?.as_str()?;
+    Some(format!("{message:.400}").escape_debug().to_string())
+}
+
 /// The start of a text, escaped for a terminal.
 pub(super) fn excerpt(text: &str) -> String {
     let mut shown: String = text.trim().chars().take(EXCERPT_LEN).collect();
@@ -303,6 +313,13 @@ pub(super) fn excerpt(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_coded_error_has_a_remedy() {
+        let coded = r#"{"code":"forbidden","msg":"set external.apiUrl","status":403}"#;
+        assert_eq!(remedy_in(coded).as_deref(), Some("set external.apiUrl"));
+        assert_eq!(remedy_in(r#"{"msg":"denied","status":403}"#), None);
+    }
 
     #[test]
     fn excerpt_is_short_and_escaped() {
