@@ -92,8 +92,8 @@ fn joiner_adopts_a_configured_slot_count_unless_it_has_its_own() {
 
 /// Round-robin placement would give each node only even or only odd groups.
 #[test]
-fn founders_spread_replicas_over_shards_unless_held() {
-    for (hold, expected) in [("false", [1, 1, 2, 2]), ("true", [1, 2, 1, 2])] {
+fn founders_spread_replicas_over_shards() {
+    for hold in ["false", "true"] {
         let mut cluster = TestCluster::prepare(2, &[("WK_CLUSTER_SLOTREPLICACOUNT", "1")]);
         cluster[1].set(HOLD, hold);
         cluster.set_init_nodes();
@@ -103,6 +103,6 @@ fn founders_spread_replicas_over_shards_unless_held() {
             let holder = |slot: usize| info["slots"][slot]["replicas"][0].as_u64();
             [0, 1, 8, 9].into_iter().map(holder).collect::<Option<Vec<_>>>()
         });
-        assert_eq!(holders, expected);
+        assert_eq!(holders, [1, 1, 2, 2], "hold: {hold}");
     }
 }

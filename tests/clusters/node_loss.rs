@@ -9,7 +9,7 @@ use jindou_testkit::{
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::{FEW_GROUPS, acked::AckedMessages, retention::get_manager};
+use crate::{FEW_GROUPS, acked::AckedMessages};
 
 #[test]
 fn quorum_loss_names_the_missing_nodes() {
@@ -100,7 +100,10 @@ fn removed_node_says_so_and_refuses_a_recovery() {
     let status = await_refusal(&cluster, 2, &["status"], REMOVED);
     assert!(!status.contains("is back") && !status.contains("ONLINE"), "{status}");
     assert_eq!(status.matches(REMOVED).count(), 1, "{status}");
-    assert_eq!(get_manager(&cluster[2], "/manager/overview")["removed"], true);
+    let manager = Api::new(cluster[2].manager());
+    let guest = manager.post("/manager/login", &json!({"username": "guest", "password": "guest"}));
+    let manager = manager.with_header("Authorization", guest["token"].as_str().unwrap());
+    assert_eq!(manager.get("/manager/overview")["removed"], true);
 
     cluster.kill_all();
     cluster[2].launch();

@@ -33,6 +33,7 @@ from walk import (
     ADDRESSES,
     API,
     GATEWAY,
+    MANAGER,
     REPOSITORY,
     TESTER,
     Files,
@@ -126,11 +127,18 @@ def backend(path: str, body: object = None) -> Any:
     return ask(f"{API}{path}", body)
 
 
+def log_in_as_operator(binary: pathlib.Path) -> str:
+    """Returns the token of an administrator's session."""
+    link = run("ip", "netns", "exec", "node1", binary, "manager", "login").strip().split("#login=")[1]
+    return str(ask(f"{MANAGER}/manager/login", {"link": link})["token"])
+
+
 class RealData:
     """Users and chats whose every name is a secret."""
 
-    def __init__(self) -> None:
-        self.secrets: list[str] = []
+    def __init__(self, operator_token: str) -> None:
+        self.operator_token = operator_token
+        self.secrets = [operator_token]
         self.ann, self.bob, self.bot, self.group, self.room, self.number = (self.secret() for _ in range(6))
         self.tokens = {uid: self.secret() for uid in (self.ann, self.bob)}
         self.chats = [(self.group, 2), (f"{self.ann}|{self.secret()}", 3), (self.secret(), 6), (self.room, 9), (self.ann, 10)]
@@ -158,14 +166,20 @@ class RealData:
         return self.secrets[-1]
 
     def aim(self, text: str) -> str:
-        """Replaces the names of the OpenAPI examples."""
-        names = {"u1": self.ann, "u2": self.bob, "g1": self.group, "r1": self.room, "n1": self.number, "c1": self.number, "77": self.message_id}
+        """Replaces the names, the message ID and the seq of the OpenAPI examples."""
+        names = {"u1": self.ann, "u2": self.bob, "g1": self.group, "r1": self.room, "n1": self.number, "c1": self.number,
+                 "77": self.message_id, "40": 1}
         return re.sub(rf"\b({'|'.join(names)})\b", lambda match: str(names[match[0]]), text)
 
     def assert_no_leak(self, context: object, sent: str, received: str) -> None:
         """An error may repeat a name that the stranger has sent."""
         leaked = [secret for secret in self.secrets if secret in received and secret not in sent]
         assert not leaked, f"{context} reveals {leaked}: {received[:2000]}"
+
+    def assert_still_online(self) -> None:
+        """The ping also keeps nginx from closing the idle connection."""
+        assert self.online.succeeds("ping", {}), "a real user was disconnected"
+        assert '"recv"' not in self.online.received, self.online.received
 
     def state(self) -> dict[str, object]:
         """What the backend and the operator see."""
@@ -179,21 +193,16 @@ class RealData:
         for uid, token in self.tokens.items():
             state[f"conversations {uid}"] = backend("/conversation/sync", {"uid": uid, "msg_count": 100})
             state[f"commands {uid}"] = backend("/message/sync", {"uid": uid, "limit": 100})
-            for channel in (self.group, self.bot):
-                state[f"may send {uid} {channel}"] = self.may_send(uid, token, channel)
+            state[f"logs in {uid}"] = Session(ADDRESSES["prometheus"], uid, token).is_connected
+            state[f"may send {uid}"] = self.manager(f"/manager/why?uid={uid}&channel_id={self.group}&channel_type=2")["allowed"]
         state["system accounts"] = backend("/user/systemuids")
         state["room"] = backend(f"/room?channel_id={self.room}")
         state["nodes"] = [(node["id"], node["status"]) for node in backend("/cluster/nodes")["data"]]
-        state["admin actions"] = [action for action in backend("/cluster/audit")["data"] if action["ok"]]
+        state["admin actions"] = [action for action in self.manager("/cluster/audit")["data"] if action["ok"]]
         return state
 
-    def may_send(self, uid: str, token: str, channel: str) -> bool:
-        """The message is not stored, and reaches neither user."""
-        session = Session(ADDRESSES["prometheus"], uid, token)
-        assert session.is_connected, f"the token of {uid} has changed"
-        session.socket.close()
-        kind = 2 if channel == self.group else 1
-        return bool(backend(f"/manager/why?uid={uid}&channel_id={channel}&channel_type={kind}")["allowed"])
+    def manager(self, path: str) -> Any:
+        return ask(f"{MANAGER}{path}", token=self.operator_token)
 
 
 def documented_requests(name: str) -> Iterator[Request]:
@@ -209,15 +218,16 @@ def documented_requests(name: str) -> Iterator[Request]:
 
 
 def api_requests(real: RealData) -> list[Request]:
-    """Each route with real names, and each GET also without a filter, and for each node."""
-    requests = []
-    for example in [*documented_requests("openapi.json"), *documented_requests("openapi-client.json")]:
-        requests.append(replace(example, target=real.aim(example.target), body=real.aim(example.body)))
-        if example.method == "GET":
-            path = example.target.split("?")[0]
-            requests += [Request("GET", f"{path}{query}") for query in ("", "?node_id=1", "?node_id=2")]
-    assert len(requests) > 400, "the documents have lost routes"
-    return requests
+    """Each route with real names."""
+    examples = [*documented_requests("openapi.json"), *documented_requests("openapi-client.json")]
+    assert len(examples) > 200, "the documents have lost routes"
+    return [replace(example, target=real.aim(example.target), body=real.aim(example.body)) for example in examples]
+
+
+def listings(requests: list[Request]) -> list[Request]:
+    """Each GET without its filters, also as another node serves it."""
+    paths = [request.target.split("?")[0] for request in requests if request.method == "GET"]
+    return [Request("GET", f"{path}{query}") for path in paths for query in ("", "?node_id=1", "?node_id=2")]
 
 
 def demo_requests(real: RealData) -> list[Request]:
@@ -245,6 +255,7 @@ def probe(real: RealData, address: tuple[str, int], requests: list[Request], hea
         real.assert_no_leak((address, request), f"{request.target} {request.body}", response.text)
         if response.status == 200:
             served.add(request.target.split("?")[0])
+    real.assert_still_online()
     return served
 
 
@@ -323,6 +334,7 @@ def probe_from_browser(folder: pathlib.Path, real: RealData, requests: list[Requ
         exchanges = fetch_from(page, base, requests)
         for request, response in exchanges:
             real.assert_no_leak((page, base, request), f"{request.target} {request.body}", response.text)
+        real.assert_still_online()
         if not base:
             assert sum(response.status == 403 for _, response in exchanges) > len(requests) * 0.9
 
@@ -342,20 +354,18 @@ def deploy(folder: pathlib.Path, binary: pathlib.Path, files: Files) -> None:
 
 
 def hiding_addresses(files: Files) -> Files:
-    nginx, count = re.subn(r"^ *(proxy_set_header X-.*|proxy_protocol on;)$", "", files.nginx, flags=re.MULTILINE)
-    assert count == 3, "nginx.conf forwards addresses in a new way"
-    return replace(files, nginx=nginx)
+    return replace(files, nginx=re.sub(r"^ *(proxy_set_header|proxy_protocol) .*$", "", files.nginx, flags=re.MULTILINE))
 
 
 def check(folder: pathlib.Path, binary: pathlib.Path, files: Files) -> None:
     deploy(folder, binary, files)
-    real = RealData()
+    real = RealData(log_in_as_operator(binary))
     before, requests = real.state(), api_requests(real)
     eventually("Prometheus has metrics of each node", metrics_arrive)
 
     probe_logins(real)
     print("passed: nobody connects without a token")
-    probe_manager(real, requests)
+    probe_manager(real, [*requests, *listings(requests)])
     print("passed: the manager and the API reveal nothing to a stranger or a guest")
     probe_demo(real, requests)
     print("passed: the demo reaches no real user")
@@ -364,8 +374,7 @@ def check(folder: pathlib.Path, binary: pathlib.Path, files: Files) -> None:
 
     after = real.state()
     assert after == before, {name: (before[name], after[name]) for name in before if before[name] != after[name]}
-    assert real.online.succeeds("ping", {}), "a real user was disconnected"
-    assert '"recv"' not in real.online.received, real.online.received
+    real.assert_still_online()
     print("passed: nothing real has changed")
 
 

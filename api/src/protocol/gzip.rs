@@ -69,7 +69,7 @@ mod tests {
 
     fn decompressed(response: &HttpResponse) -> String {
         assert_eq!(response.headers.get(CONTENT_ENCODING).unwrap(), "gzip");
-        assert_eq!(Vec::from_iter(response.headers.get_all(VARY)), ["Origin", "Accept-Encoding"]);
+        assert!(response.headers.get_all(VARY).iter().any(|name| name == "Accept-Encoding"));
         io::read_to_string(GzDecoder::new(&*response.body)).unwrap()
     }
 

@@ -387,7 +387,7 @@ fn idle_shard_shrinks_cache() {
     assert_eq!(world.send_wait(ann, "p1", 1, "again").1, 2);
 }
 
-/// Types 3 and 6 accept an empty channel ID. As a stream, such a message would stall its Raft group
+/// Type 6 accepts an empty channel ID. As a stream, such a message would stall its Raft group
 /// permanently, because its key is that of a claim in another group.
 #[test]
 fn empty_channel_id_is_not_a_stream() {
@@ -402,7 +402,7 @@ fn empty_channel_id_is_not_a_stream() {
         }
         let stored =
             world.store().messages().into_keys().filter(|(channel, _)| channel.id.is_empty());
-        assert_eq!(stored.count(), 2);
+        assert_eq!(stored.count(), 1);
         let settings = (*world.settings).clone();
         let replica = World::replica(settings, Store::default(), world.logs.clone(), false);
         assert_eq!(replica.store(), world.store());

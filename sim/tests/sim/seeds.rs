@@ -150,7 +150,11 @@ fn client_api_denies_removed_members_across_faults() {
         let certain = later.filter(|call| access.is_member_during(call).is_some());
         checked.extend(certain.map(|call| (call.path.clone(), call.is_allowed)));
     }
-    assert_eq!(checked.len(), 12, "each of six routes is allowed and denied: {checked:?}");
+    assert_eq!(
+        checked.len(),
+        14,
+        "each of six client routes and the backend's is allowed and denied: {checked:?}"
+    );
 }
 
 #[test]

@@ -31,7 +31,13 @@ fn change(rng: &mut SeededRng, api: &Api) {
     let peers = USERS.into_iter().filter(|peer| *peer != uid).map(|peer| (peer.into(), 1));
     let chats: Vec<ChatId> = peers.chain(GROUPS.map(|id| (id.into(), 2))).collect();
     let chat = pick(rng, &chats);
-    let page = post(api, "/channel/messagesync", &body(uid, chat, json!({"limit": 6})));
+    let request = body(uid, chat, json!({"limit": 6}));
+    let page =
+        eventually("a page", || match api.try_post("/channel/messagesync", &request).ok()? {
+            // The user has left the group, and finds no message to change.
+            reply if reply.status == 403 => Some(json!({"messages": []})),
+            reply => (reply.status == 200).then(|| reply.json()),
+        });
     let mut live = list(&page["messages"]);
     live.retain(|it| it["is_deleted"] != 1 && it["revoke"] != 1);
     live.push(Value::Null);

@@ -145,7 +145,9 @@ impl Node {
         node.set("WK_MODE", "release");
         node.set("WK_ROOTDIR", &data);
         node.set_addresses();
-        if environment.iter().all(|(name, _)| *name != "WK_PROFILE") {
+        // Tests with either of these are about authentication.
+        if environment.iter().all(|(name, _)| !matches!(*name, "WK_PROFILE" | "WK_CLIENTJWT_KEYS"))
+        {
             node.set("WK_TOKENAUTHON", "false");
         }
         // The whole suite runs on either I/O driver.

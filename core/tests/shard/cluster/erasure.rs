@@ -230,9 +230,13 @@ fn next_direct_message_recreates_a_detached_conversation() {
     };
     for (to, id, kind) in [("ann", &*person_channel("ann", "bob"), 1), ("ann|a", "ann|a", 3)] {
         let mut nodes = cluster();
-        let bob = nodes.connect(1, "bob");
+        let (bob, channel) = (nodes.connect(1, "bob"), ChannelId::new(id, kind));
+        if kind == 3 {
+            let (list, change, uids) = (List::Members, ListChange::Add, vec!["bob".into()]);
+            let add_bob = Request::ChangeList { channel: channel.clone(), list, change, uids };
+            assert_eq!(nodes.request_wait(0, id, add_bob), Reply::Done);
+        }
         nodes.send_wait(bob, to, kind, "1");
-        let channel = ChannelId::new(id, kind);
         let detach = ErasureStep::Detach { channel: channel.clone(), uid: "ann".into() };
         step(&mut nodes, id, 1, detach);
         let unlist = ErasureStep::Unlist { channel, list: List::Recipients, uid: "ann".into() };

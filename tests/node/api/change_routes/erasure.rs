@@ -100,15 +100,13 @@ pub fn room(chat: &Chat<'_>) {
 }
 
 #[test]
-fn erasure_changes_nothing_under_an_upgrade_hold() {
+fn erasure_works_under_an_upgrade_hold() {
     let node = Node::start_with(&[("WK_CLUSTER_UPGRADEHOLD", "true")]);
     let channel = node.api().group("g", &["ann"]);
     let mut ann = Client::connect(&node, "ann", Transport::Tcp);
     ann.deliver(&channel, "1", b"hi");
-    let reply = node.api().try_post("/channel/delete", &erasure_of(&channel)).unwrap();
-    assert!(reply.status == 503 && reply.text().contains("upgradeHold"), "{}", reply.text());
-    ann.deliver(&channel, "2", b"hi");
-    assert_eq!(node.api().history("ann", &channel).len(), 2);
+    assert_eq!(node.api().post("/channel/delete", &erasure_of(&channel))["erased"], 1);
+    assert!(node.api().history("", &channel).is_empty());
 }
 
 /// `JINDOU_MEMBERS` sets its size.

@@ -30,6 +30,8 @@ pub fn only_members_read(chat: &Chat<'_>) {
     };
     assert_eq!([visible("ann"), visible("eve")], [[1, 3], [0, 0]]);
     chat.backend("ann", "/channel/subscriber_remove", json!({"subscribers": [chat.uid("ann")]}));
+    // The backend can then still read her state. That gives her nothing on the client API.
+    chat.backend("ann", "/user/systemuids_add", json!({"uids": [chat.uid("ann")]}));
     let before = chat.state();
     let fields = with(chat.valid_fields(), json!({"login_uid": chat.uid("bob")}));
     for path in CHANNEL_ROUTES.split(' ') {

@@ -25,7 +25,7 @@ fn assert_listed(api: &Api, uid: &str, expected: &[&str]) {
 }
 
 #[test]
-fn outsider_reads_only_open_channels() {
+fn outsider_reads_no_channel() {
     let node = Node::start();
     let api = &node.api();
     let channel = |id: &str, kind| Channel { id: id.to_owned(), kind };
@@ -43,18 +43,18 @@ fn outsider_reads_only_open_channels() {
         post_to(api, "/conversations/clearUnread", named, json!({"uid": "eve"}));
     }
     let stored = api.post("/migrate/conversations/read", &json!({"uids": ["eve"]}));
-    assert_eq!(channel_ids(&stored), ["live", "news"]);
-    assert_listed(api, "eve", &["live", "news"]);
+    assert_eq!(channel_ids(&stored), ["live"]);
+    assert_listed(api, "eve", &["live"]);
 
     // Leaving a live channel keeps the row.
     post_to(api, "/channel/subscriber_remove", &live, json!({"subscribers": ["eve"]}));
     let rows =
         ["g", "g____cmd"].map(|id| json!({"uid": "eve", "channel_id": id, "channel_type": 2}));
     api.post("/migrate/conversations", &json!({"conversations": rows}));
-    assert_listed(api, "eve", &["news"]);
+    assert_listed(api, "eve", &[]);
     let commands = ["ann", "eve"].map(|uid| api.post("/message/sync", &json!({"uid": uid})));
     assert_eq!(commands.map(|list| list.as_array().unwrap().len()), [1, 0]);
 
     post_to(api, "/channel/subscriber_add", &group, json!({"subscribers": ["eve"]}));
-    assert_listed(api, "eve", &["g", "news"]);
+    assert_listed(api, "eve", &["g"]);
 }
