@@ -238,7 +238,7 @@ pub struct Config {
     pub admission: Admission,
     /// `None`: the client API is off.
     pub client_api: Option<ClientApiSettings>,
-    /// Manager users. The default is a read-only `guest`, except with `profile: closed`.
+    /// Manager users. The default is `guest`, except with `profile: closed`.
     pub manager_users: Vec<ManagerUser>,
     /// Manager login tokens.
     pub jwt: ManagerJwt,

@@ -373,7 +373,7 @@ pub enum Request {
         seq: u64,
     },
     /// To any target → [`Reply::Done`] for a system account, otherwise [`Reply::Denied`]. The
-    /// requesting shard answers from its own copy of the list.
+    /// requesting shard responds from its own copy of the list.
     CheckSystemAccount {
         #[rkyv(with = AsStr)]
         uid: Name,
