@@ -112,6 +112,7 @@ fn node_stays_ready_while_its_peers_keep_restarting() {
         }
         .boxed_local()
     };
+    // Most other seeds fail: see the known bugs in docs/limitations.md.
     for seed in [2, 4, 6] {
         let case = Case { raft_group_count: 6, probes_health: true, ..Case::minimal(seed, 3) };
         let outcome = run_script(&case, &script, TraceLevel::Events);
