@@ -99,7 +99,11 @@ fn run(cli: &Cli, sources: &config::Sources) -> anyhow::Result<()> {
         Some(Command::Health) => health::run(sources, &mut std::io::stdout().lock()),
         Some(Command::Stop) => daemon::stop(),
         None => match &cli.pingback {
-            None if cli.daemon => daemon::detach(std::env::args_os().skip(1)),
+            None if cli.daemon => {
+                // The child reports an invalid configuration.
+                let welcome = config::load(sources).map(|config| welcome_of(cli, &config));
+                daemon::detach(std::env::args_os().skip(1), &welcome.unwrap_or_default())
+            }
             None => exit_or_restart(serve(cli, || ())?),
             Some(parent) => {
                 let detached = daemon::Detached::start(parent)?;
@@ -135,6 +139,15 @@ fn exit_or_restart(exit: node::Exit) -> anyhow::Result<()> {
     }
 }
 
+/// The command that prints an administrator link, if the manager is on.
+fn login_command(cli: &Cli, config: &config::Config) -> Option<String> {
+    config.listen.manager.as_ref().map(|_| manager::login_command(config, &cli.sources()))
+}
+
+fn welcome_of(cli: &Cli, config: &config::Config) -> String {
+    banner::welcome(config, login_command(cli, config).as_deref())
+}
+
 /// Runs the node and calls `serving` once it is ready.
 fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<node::Exit> {
     let signals = node::Signals::catch()?;
@@ -151,9 +164,8 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
         "profile: closed generates a manager token on first start and prints it once to stdout: set managerToken, or start once without -d and --noStdout"
     );
     let is_terminal = !cli.no_stdout && std::io::stdout().is_terminal();
-    let login =
-        config.listen.manager.as_ref().map(|_| manager::login_command(&config, &cli.sources()));
-    let welcome = (is_first && is_terminal).then(|| banner::welcome(&config, login.as_deref()));
+    let login = login_command(cli, &config);
+    let welcome = (is_first && is_terminal).then(|| welcome_of(cli, &config));
     logging::start(&config.logging, !cli.no_stdout)?;
     for warning in &config.warnings {
         match warning.is_expected() {

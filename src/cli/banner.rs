@@ -1,4 +1,4 @@
-//! The banner printed on a node's first interactive start.
+//! The banner printed on a node's first interactive start, and by `-d`.
 
 use std::fmt::Write as _;
 

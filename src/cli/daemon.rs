@@ -39,11 +39,11 @@ enum ChildEvent {
 }
 
 /// Spawns this binary in the background and waits up to a minute for it to become ready, forwarding
-/// its stderr.
+/// its stderr. Then prints `welcome`.
 ///
 /// # Errors
 /// The child failed to start or exited.
-pub fn detach(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
+pub fn detach(args: impl Iterator<Item = OsString>, welcome: &str) -> anyhow::Result<()> {
     let listener =
         TcpListener::bind(("127.0.0.1", 0)).context("failed to bind the pingback listener")?;
     let nonce = nonce()?;
@@ -73,7 +73,10 @@ pub fn detach(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     })?;
     match receiver.recv_timeout(START_TIMEOUT) {
         Ok(ChildEvent::Ready) => {
-            println!("node is ready, process {pid}; run `jindou stop` in this directory to stop it")
+            println!(
+                "node is ready, process {pid}; run `jindou stop` in this directory to stop it"
+            );
+            print!("{welcome}");
         }
         Ok(ChildEvent::Exited(Ok(status))) => bail!("node exited during startup: {status}"),
         Ok(ChildEvent::Exited(Err(error))) => {

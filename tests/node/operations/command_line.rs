@@ -77,6 +77,9 @@ fn daemon_is_ready_on_return_and_stops() {
         node.0.api().get("/health");
         let pid = fs::read_to_string(node.pid_file()).unwrap();
         assert!(text(&started.stdout).contains(&pid), "{started:?} of {pid}");
+        for hint in ["/chatdemo/", "manager login"] {
+            assert!(text(&started.stdout).contains(hint), "{started:?}");
+        }
         let session = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
         let session = session.rsplit_once(')').unwrap().1.split_whitespace().nth(3).unwrap();
         assert_eq!(session, pid, "the daemon must lead its own session");
