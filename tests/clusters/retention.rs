@@ -61,7 +61,9 @@ fn send(api: &Api, from: &str, to: &Channel, text: &str, expire: u32) {
 }
 
 fn texts(api: &Api, channel: &Channel) -> Vec<String> {
-    let history = eventually("a read", || api.try_history("", channel, 1).ok());
+    // Only the backend reads a group's command channel.
+    let reader = if channel.id.ends_with("____cmd") { "" } else { "bob" };
+    let history = eventually("a read", || api.try_history(reader, channel, 1).ok());
     history.iter().map(|message| String::from_utf8_lossy(&message.payload).into()).collect()
 }
 
