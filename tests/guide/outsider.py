@@ -51,6 +51,8 @@ PUBLIC_NODE = "203.0.113.10"
 FOREIGN_PORT = 8000
 DEMO_SUFFIX = "____demo"
 SUCCESS = 1
+# Requests to one route before its rate limit fails the test.
+ATTEMPTS_MAX = 300
 
 
 @dataclass(frozen=True)
@@ -69,7 +71,7 @@ class Response:
 
 def call(address: tuple[str, int], request: Request) -> Response:
     """Waits out rate limits, which would otherwise hide what a route does."""
-    while True:
+    for _ in range(ATTEMPTS_MAX):
         connection = http.client.HTTPConnection(*address, timeout=60)
         connection.request(request.method, request.target, request.body.encode() or None, request.headers)
         reply = connection.getresponse()
@@ -78,6 +80,7 @@ def call(address: tuple[str, int], request: Request) -> Response:
         if reply.status != 429:
             return Response(reply.status, text)
         time.sleep(float(reply.headers.get("Retry-After", 1)))
+    raise AssertionError(f"{request.method} {request.target} is still rate limited: {text}")
 
 
 def body_of(response: Response) -> Any:
