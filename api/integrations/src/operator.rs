@@ -57,7 +57,7 @@ impl LocalOperator {
 }
 
 /// The credential in `file`, if its node listens at `base`, and the URL to send it to. That has an
-/// IP address, since the other addresses of a name may belong to somebody else.
+/// IP address, since the other addresses of a name may belong to another server.
 fn credential_for(base: &str, file: &Path) -> Option<(String, String)> {
     // The server chose the path, and opening a FIFO would block.
     if file.file_name()? != OperatorCredential::FILE_NAME || !file.is_file() {

@@ -72,7 +72,7 @@ impl Api {
         self.check_referring_page(headers, path)
     }
 
-    /// Every forwarded address counts, whoever reported it, so a forged one can only deny access.
+    /// Every forwarded address counts, trusted proxy or not, so a forged one can only deny access.
     fn check_addresses(&self, head: &HttpRequest) -> Result<(), Violation> {
         let settings = &self.state.settings;
         // A process on this machine connects to a public httpAddr from that address.

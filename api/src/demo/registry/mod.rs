@@ -1,7 +1,7 @@
 //! The demo's accounts and channels, as a fixed number of keys in the metadata group.
 //!
-//! An eviction is recorded before it is carried out, and its key is freed afterwards. Whoever next
-//! needs a key completes one that was interrupted, so no data outlives its record.
+//! An eviction is recorded before it is carried out, and its key is freed afterwards. The next
+//! request that needs a key completes an interrupted eviction, so no data outlives its record.
 
 mod slots;
 
