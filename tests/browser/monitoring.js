@@ -1,4 +1,4 @@
-// Steps of manager.js: alarms, advice, settings, backups, long IDs and language.
+// Steps of manager_pages.js: alarms, advice, settings, backups, long IDs and language.
 'use strict';
 const assert = require('node:assert/strict');
 const { say } = require('./operators');

@@ -1,13 +1,21 @@
 // What all operators do in front of the manager's pages; see README.md here.
 'use strict';
+const assert = require('node:assert/strict');
 const path = require('node:path');
 const { chromium } = require('playwright-core');
 
-const { JINDOU_MANAGER: manager, JINDOU_CHROMIUM: executablePath, JINDOU_FOLDER: folder } = process.env;
+const { JINDOU_API: api, JINDOU_MANAGER: manager, JINDOU_CHROMIUM: executablePath, JINDOU_FOLDER: folder } = process.env;
 /** How long something that must come may take. */
 const PATIENCE = 60_000;
 
 const say = (line) => process.stdout.write(line + '\n');
+
+async function post(path, body) {
+  const reply = await fetch(api + path, { method: 'POST', body: JSON.stringify(body) });
+  const text = await reply.text();
+  assert.equal(reply.status, 200, `${path}: ${text}`);
+  return JSON.parse(text);
+}
 
 /** Somebody in front of a browser, who notes what went wrong there. */
 async function come(browser, people, options = {}) {
@@ -61,4 +69,4 @@ const run = (main) => browse(main).then(() => process.exit(0), (error) => {
   process.exit(1);
 });
 
-module.exports = { agree, come, logIn, run, say };
+module.exports = { agree, come, logIn, post, run, say };

@@ -21,12 +21,14 @@ const CLIENT_API_STEPS: usize = 7;
 /// Steps of `room.js`.
 const ROOM_STEPS: usize = 8;
 /// Steps of `manager.js`.
-const MANAGER_STEPS: usize = 23;
+const MANAGER_STEPS: usize = 9;
+/// Steps of `manager_pages.js`.
+const MANAGER_PAGES_STEPS: usize = 14;
 /// Steps of `plugins.js`.
 const PLUGIN_STEPS: usize = 6;
 const MANAGER_TOKEN: &str = "demo-manager-token";
 /// The scripts and their package files.
-const SCRIPT_FILES: [&str; 13] = [
+const SCRIPT_FILES: [&str; 14] = [
     "package.json",
     "package-lock.json",
     ".npmrc",
@@ -34,6 +36,7 @@ const SCRIPT_FILES: [&str; 13] = [
     "first_app.js",
     "main.js",
     "manager.js",
+    "manager_pages.js",
     "monitoring.js",
     "operators.js",
     "person.js",
@@ -87,10 +90,19 @@ fn run_demo_script(mut node: Node, name: &str, steps: usize) {
     run_client(&mut node, &mut command, steps, SCRIPT_TIMEOUT);
 }
 
-/// One of three nodes is killed while the manager is open.
 #[test]
 fn manager_administers_cluster() {
-    let mut command = script("manager.js");
+    run_manager_script("manager.js", MANAGER_STEPS);
+}
+
+/// One of three nodes is killed while the manager is open.
+#[test]
+fn manager_shows_cluster() {
+    run_manager_script("manager_pages.js", MANAGER_PAGES_STEPS);
+}
+
+fn run_manager_script(name: &str, steps: usize) {
+    let mut command = script(name);
     let permissions = "*:r,slotMigrate:w,channelChange:w,userChange:w,nodeChange:w,retention:w";
     let users = format!("guest:guest:[*:r] reader:reader:[*:r] op:op:[{permissions}]");
     let backups = tempfile::tempdir().unwrap();
@@ -108,7 +120,7 @@ fn manager_administers_cluster() {
         .env("JINDOU_BINARY", server_binary())
         .env("JINDOU_DYING", nodes.endpoints()[0].node.to_string())
         .env("JINDOU_FOLDER", nodes.node(1).dir());
-    run_client(&mut nodes.node_mut(0), &mut command, MANAGER_STEPS, SCRIPT_TIMEOUT);
+    run_client(&mut nodes.node_mut(0), &mut command, steps, SCRIPT_TIMEOUT);
 }
 
 #[test]
