@@ -124,6 +124,7 @@ pub struct ControlShared {
     bootstrap: BootstrapState,
     offer: SharedOffer,
     link_outages: LinkOutages,
+    restarts: health::Restarts,
     /// The epoch that [`Control::discard_fork`] has raised and failed to write, or 0.
     fork_epoch: AtomicU64,
 }
@@ -131,8 +132,9 @@ pub struct ControlShared {
 impl ControlShared {
     /// Creates the state of a starting node.
     pub fn new(settings: Settings) -> Self {
-        let (metadata, clocks, bootstrap, offer, link_outages, fork_epoch) = Default::default();
-        Self { settings, metadata, clocks, bootstrap, offer, link_outages, fork_epoch }
+        let (metadata, clocks, bootstrap, offer, link_outages, restarts, fork_epoch) =
+            Default::default();
+        Self { settings, metadata, clocks, bootstrap, offer, link_outages, restarts, fork_epoch }
     }
 
     /// Records that a cluster member dialled this empty node as a peer, which means that this node
@@ -249,6 +251,7 @@ impl Control {
     /// Records that this shard has connected to a new process of a peer.
     pub fn on_peer_restart(&self, node: NodeId) {
         self.client.shared().link_outages.forget(node);
+        self.client.shared().restarts.record(node);
     }
 
     /// Describes the quorum loss among all groups; `None` if there is none.

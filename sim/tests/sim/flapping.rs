@@ -112,8 +112,7 @@ fn node_stays_ready_while_its_peers_keep_restarting() {
         }
         .boxed_local()
     };
-    // Most other seeds fail: see the known bugs in docs/limitations.md.
-    for seed in [2, 4, 6] {
+    for seed in 1..=5 {
         let case = Case { raft_group_count: 6, probes_health: true, ..Case::minimal(seed, 3) };
         let outcome = run_script(&case, &script, TraceLevel::Events);
         let (violations, trace) = (outcome.violations, outcome.lines.join("\n"));

@@ -7,6 +7,7 @@ mod flapping;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem,
     sync::{Mutex, PoisonError},
     time::Duration,
 };
@@ -110,6 +111,20 @@ impl SharedOffer {
     }
 }
 
+/// The peers that have restarted since the last round.
+#[derive(Debug, Default)]
+pub(super) struct Restarts(Mutex<BTreeSet<NodeId>>);
+
+impl Restarts {
+    pub(super) fn record(&self, peer: NodeId) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(peer);
+    }
+
+    fn take(&self) -> BTreeSet<NodeId> {
+        mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
 /// What this node offers now. If all nodes' links flap, none offers anything, so only a node that
 /// serves nothing defers.
 pub(super) fn current_offer(client: &Client) -> Option<u32> {
@@ -121,11 +136,13 @@ fn is_flapping(client: &Client) -> bool {
 }
 
 /// What a round observed. Times are `Now::mono_ms`.
+#[derive(Default)]
 struct Round {
     start_ms: u64,
     end_ms: u64,
     failed: BTreeSet<RaftGroupId>,
     peers: BTreeMap<NodeId, u32>,
+    restarted: BTreeSet<NodeId>,
     is_flapping: bool,
 }
 
@@ -149,12 +166,15 @@ struct Tracker {
     phase: Phase,
     /// The end of the last round in which a group failed.
     failed_ms: Option<u64>,
+    /// The peers that have restarted, and the start of the first round with their offer, if any.
+    returned_ms: BTreeMap<NodeId, Option<u64>>,
 }
 
 impl Tracker {
     fn new(group_count: u16) -> Self {
         let failing = all_groups(group_count).map(|raft_group| (raft_group, 0)).collect();
-        Self { group_count, failing, phase: Phase::STARTING, failed_ms: None }
+        let returned_ms = BTreeMap::new();
+        Self { group_count, failing, phase: Phase::STARTING, failed_ms: None, returned_ms }
     }
 
     fn record(&mut self, round: &Round) -> Availability {
@@ -162,6 +182,13 @@ impl Tracker {
         for raft_group in &round.failed {
             self.failing.entry(*raft_group).or_insert(round.start_ms + GRACE_MS);
             self.failed_ms = Some(round.end_ms);
+        }
+        self.returned_ms.extend(round.restarted.iter().map(|peer| (*peer, None)));
+        for (peer, returned_ms) in &mut self.returned_ms {
+            // The offer may be that of the previous process.
+            if round.peers.contains_key(peer) && !round.restarted.contains(peer) {
+                returned_ms.get_or_insert(round.start_ms);
+            }
         }
         let overdue = self.failing.iter().filter(|(_, due_ms)| **due_ms <= round.end_ms);
         let unavailable = overdue.map(|(raft_group, _)| *raft_group).collect();
@@ -213,7 +240,13 @@ impl Tracker {
                 let lasting =
                     self.failing.iter().filter(|(_, due)| has_lasted(due.saturating_sub(GRACE_MS)));
                 let lasting = lasting.map(|(raft_group, _)| *raft_group).collect();
-                readiness(self.group_count, &lasting, &round.peers)
+                // While peers crash in turn, each round may find a group without its leader, and
+                // a peer that has only just used it. That peer has not served more for long.
+                let mut peers = round.peers.clone();
+                peers.retain(|peer, _| {
+                    self.returned_ms.get(peer).is_none_or(|at_ms| at_ms.is_some_and(has_lasted))
+                });
+                readiness(self.group_count, &lasting, &peers)
             }
         }
     }
@@ -240,7 +273,8 @@ pub(super) async fn run(
         let peers = observed.nodes.iter().filter(|(node, _)| **node != own);
         let peers = peers.filter_map(|(node, report)| Some((*node, report.served?))).collect();
         let end_ms = client.host().now().mono_ms;
-        let round = Round { start_ms, end_ms, failed, peers, is_flapping: is_flapping(client) };
+        let (restarted, is_flapping) = (client.shared().restarts.take(), is_flapping(client));
+        let round = Round { start_ms, end_ms, failed, peers, restarted, is_flapping };
         let availability = tracker.record(&round);
         let (healed, members) = client.metadata().read(|all| {
             all.nodes.keys().filter(|node| **node != own).partition(|node| all.is_vacated(**node))

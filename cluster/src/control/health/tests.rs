@@ -16,7 +16,7 @@ fn groups(ids: &[u16]) -> BTreeSet<RaftGroupId> {
 fn record(tracker: &mut Tracker, second: u64, failed: &[u16], peer: Option<u32>) -> Availability {
     let peers = peer.map(|served| (PEER, served)).into_iter().collect();
     let (start_ms, end_ms) = (second * 1_000, second * 1_000);
-    tracker.record(&Round { start_ms, end_ms, failed: groups(failed), peers, is_flapping: false })
+    tracker.record(&Round { start_ms, end_ms, failed: groups(failed), peers, ..Round::default() })
 }
 
 #[track_caller]
@@ -74,6 +74,19 @@ fn node_defers_to_a_peer_that_serves_more() {
         (7, &[1], Some(4), Outranked { by: PEER }),
         (8, &[1], None, Ready),
     ]);
+}
+
+#[test]
+fn restarted_peer_must_serve_more_for_as_long_as_any_other() {
+    let mut tracker = Tracker::new(GROUP_COUNT);
+    record(&mut tracker, 0, &[], Some(4));
+    record(&mut tracker, 1, &[0], Some(4));
+    let (failed, peers, restarted) = (groups(&[0]), [(PEER, 4)].into(), [PEER].into());
+    let round =
+        Round { start_ms: 4_000, end_ms: 4_000, failed, peers, restarted, is_flapping: false };
+    tracker.record(&round);
+    let found = [5, 9, 10].map(|second| record(&mut tracker, second, &[0], Some(4)).readiness);
+    assert_eq!(found, [Ready, Ready, Outranked { by: PEER }]);
 }
 
 #[test]
@@ -147,8 +160,14 @@ fn node_whose_links_flap_defers_to_a_peer_that_serves_as_much() {
         record(&mut tracker, 0, &[], Some(4));
         record(&mut tracker, 1, failed_before, Some(4));
         let peers = peer.map(|served| (PEER, served)).into_iter().collect();
-        let round =
-            Round { start_ms: 2_000, end_ms: 2_000, failed: groups(&[]), peers, is_flapping: true };
+        let round = Round {
+            start_ms: 2_000,
+            end_ms: 2_000,
+            failed: groups(&[]),
+            peers,
+            is_flapping: true,
+            ..Round::default()
+        };
         assert_eq!(tracker.record(&round).readiness, expected, "{failed_before:?}, {peer:?}");
         assert_eq!(record(&mut tracker, 4, &[], Some(4)).readiness, Ready);
     }
@@ -160,7 +179,14 @@ fn isolated_node_is_unready_at_once_only_if_its_links_flap() {
         let mut tracker = Tracker::new(GROUP_COUNT);
         record(&mut tracker, 0, &[], Some(4));
         let (failed, peers) = (all_groups(GROUP_COUNT).collect(), BTreeMap::new());
-        let round = Round { start_ms: 1_000, end_ms: 1_000, failed, peers, is_flapping };
+        let round = Round {
+            start_ms: 1_000,
+            end_ms: 1_000,
+            failed,
+            peers,
+            is_flapping,
+            ..Round::default()
+        };
         assert_eq!(tracker.record(&round).readiness, expected);
     }
 }
