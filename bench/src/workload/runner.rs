@@ -93,7 +93,9 @@ impl<'a> Runner<'a> {
         // A closed loop has no schedule to wait for.
         sleep_until(common, part.clock, window.start)?;
         let usage = drive(engine, &mut traffic, window, nanos(load.drain), &observers)?;
-        let (elapsed, before, after) = usage.context("nothing was measured")?;
+        let (elapsed, before, after) = usage.context(
+            "nothing was measured: the run ended during its warm-up (raise --messages, or set --warmup 0s)",
+        )?;
         part.send(&traffic.shared.take_sent());
         let sent: Vec<Sent> = part.hold(engine, &mut traffic)?;
         traffic.verify_shared(engine, sent, nanos(load.drain))?;

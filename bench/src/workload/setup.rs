@@ -105,10 +105,11 @@ fn register_one(common: &CommonArgs, api: &Api, uid: &str) -> anyhow::Result<()>
     let body = json!({ "uid": uid, "token": common.token(), "device_flag": 0, "device_level": 0 });
     // A new or busy cluster rejects some requests.
     for _ in 1..common.tries {
-        if api.post("/user/token", &body).is_ok() {
-            return Ok(());
+        match api.request("POST", "/user/token", &body.to_string()) {
+            Ok((200, _)) => return Ok(()),
+            Ok((401 | 403, _)) => break,
+            _ => std::thread::sleep(REGISTER_BACKOFF),
         }
-        std::thread::sleep(REGISTER_BACKOFF);
     }
     api.post("/user/token", &body)
 }
