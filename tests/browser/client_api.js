@@ -4,6 +4,7 @@ const assert = require('node:assert/strict');
 const { ask, complainedOnlyOf, demoId, Person, post, run, say } = require('./person.js');
 
 const { JINDOU_DEMO: demo, JINDOU_WS: ws } = process.env;
+const [ANN, BOB, CLUB] = ['user1', 'user2', 'group1'].map(demoId);
 const HISTORY = '**/channel/messagesync';
 
 async function chat(ann, bob, phone) {
@@ -31,7 +32,7 @@ async function chat(ann, bob, phone) {
 
   // JavaScript cannot convert this object to a string.
   const payload = Buffer.from('{"type":1,"content":{"toString":0}}').toString('base64');
-  await post('/message/send', { from_uid: demoId('ann'), channel_id: demoId('bob'), channel_type: 1, payload });
+  await post('/message/send', { from_uid: ANN, channel_id: BOB, channel_type: 1, payload });
   await bob.reads(['hello <i>again</i>', '']);
   complainedOnlyOf([ann, bob, phone]);
 }
@@ -53,11 +54,11 @@ async function errors(ann, bob) {
   await ann.page.getByLabel('Edit message').press('Escape');
   say('held: a closed window is explained, and 429 and 503 are retried');
 
-  await bob.page.evaluate(() => (location.hash = '2/club____demo'));
+  await bob.page.evaluate((id) => (location.hash = `2/${id}`), CLUB);
   await bob.page.getByText('You do not have access to this chat or message.').waitFor();
-  await post('/user/token', { uid: demoId('bob'), token: 'replaced', device_flag: 1, device_level: 0 });
+  await post('/user/token', { uid: BOB, token: 'replaced', device_flag: 1, device_level: 0 });
   // A background request may already have ended the session.
-  await bob.page.evaluate(() => (location.hash = '1/ann____demo')).catch(() => undefined);
+  await bob.page.evaluate((id) => (location.hash = `1/${id}`), ANN).catch(() => undefined);
   await bob.page.getByText('Your token is no longer valid. Log in again.').waitFor();
   say('held: a stranger is denied, and a replaced token ends the session');
 }

@@ -4,11 +4,12 @@ const assert = require('node:assert/strict');
 const { ask, complainedOnlyOf, demoId, holds, insist, payload, Person, post, run, say } = require('./person.js');
 
 const GROUP = 'club';
+const [ANN, BOB, GROUP_ID] = ['user1', 'user2', 'group2'].map(demoId);
 
 /** One after the other, so that they are in order. */
 async function sendByApi(texts) {
   for (const text of texts) {
-    await post('/message/send', { header: { red_dot: 1 }, from_uid: demoId('ann'), channel_id: demoId(GROUP), channel_type: 2, payload: payload(text) });
+    await post('/message/send', { header: { red_dot: 1 }, from_uid: ANN, channel_id: GROUP_ID, channel_type: 2, payload: payload(text) });
   }
 }
 
@@ -105,7 +106,7 @@ async function pictureAndStream(ann, bob, chat) {
   });
   say('held: a large picture arrives as a small one');
 
-  const answer = { from_uid: demoId('ann'), channel_id: demoId('bob'), channel_type: 1, client_msg_no: 'answer' };
+  const answer = { from_uid: ANN, channel_id: BOB, channel_type: 1, client_msg_no: 'answer' };
   const event = (event_id, event_type, payload) => post('/message/event', { ...answer, event_id, event_type, payload });
   await post('/message/send', { ...answer, is_stream: 1, setting: 128, header: { red_dot: 1 }, payload: payload('') });
   await event('1', 'stream.delta', { kind: 'text', delta: 'Forty' });
@@ -130,7 +131,7 @@ async function pictureAndStream(ann, bob, chat) {
 
 /** Edits a message as another device would, without a notification. */
 async function editByApi(seq, text) {
-  const chat = { login_uid: demoId('ann'), channel_id: demoId('bob'), channel_type: 1 };
+  const chat = { login_uid: ANN, channel_id: BOB, channel_type: 1 };
   const { messages: [{ message_idstr, version = '0' }] } = await post('/channel/messagesync', { ...chat, start_message_seq: seq, limit: 1 });
   const expected = { expected_version: version, expected_content_epoch: '0' };
   await post('/message/update', { ...chat, message_id: message_idstr, payload: payload(text), request_id: text, ...expected });
@@ -261,8 +262,8 @@ async function killedNode(ann, bob, chat) {
   assert.ok(told <= 20, `it was tried ${told} times`);
   await bob.page.unroute(path);
   await holds('the server knows that Bob has read', async () => {
-    const [newest] = await post('/conversation/sync', { uid: demoId('bob'), msg_count: 1 });
-    assert.deepEqual([newest.channel_id, newest.unread], [demoId('ann'), 0]);
+    const [newest] = await post('/conversation/sync', { uid: BOB, msg_count: 1 });
+    assert.deepEqual([newest.channel_id, newest.unread], [ANN, 0]);
   });
 
   chat[0] = 'edited without a notification';
@@ -281,7 +282,7 @@ async function killedNode(ann, bob, chat) {
 }
 
 async function pinsClearingAndRestore(ann, bob) {
-  const [chat, all] = [{ login_uid: demoId('bob'), channel_id: demoId('ann'), channel_type: 1, notify: 1 }, await bob.texts()];
+  const [chat, all] = [{ login_uid: BOB, channel_id: ANN, channel_type: 1, notify: 1 }, await bob.texts()];
   const { messages: [last] } = await insist('/channel/messagesync', { ...chat, limit: 1 });
   await ask('backup');
   await post('/message/pinned', { ...chat, message_id: last.message_idstr, is_pinned: 1 });

@@ -164,7 +164,7 @@ async function post(path, body) {
 /** Repeats an idempotent request until it succeeds, as during a failover. */
 const insist = (path, body) => holds(path, () => post(path, body));
 
-/** The ID of a name that was typed into the demo. */
+/** The demo numbers its users, and its channels, in the order of their first use. */
 const demoId = (name) => `${name}____demo`;
 
 const payload = (content) => Buffer.from(JSON.stringify({ type: 1, content })).toString('base64');

@@ -3,7 +3,8 @@
 const assert = require('node:assert/strict');
 const { ask, complainedOnlyOf, demoId, holds, payload, Person, post, run, say } = require('./person.js');
 
-const ROOM = { channel_id: demoId('show'), channel_type: 9 };
+const [ANN, BOB] = ['user1', 'user2'].map(demoId);
+const ROOM = { channel_id: demoId('room1'), channel_type: 9 };
 /** The number of messages that the page keeps. */
 const MESSAGES_MAX = 200;
 
@@ -84,10 +85,10 @@ async function manyMessages(ann) {
 
 async function noConversation(ann) {
   // A member's chat connection receives the room too, and the server lists it as a conversation.
-  await post('/channel/subscriber_add', { ...ROOM, subscribers: [demoId('ann')] });
+  await post('/channel/subscriber_add', { ...ROOM, subscribers: [ANN] });
   await announce('for members');
   await shows(ann, '#lines .text', 'for members');
-  await post('/message/send', { from_uid: demoId('cat'), channel_id: demoId('ann'), channel_type: 1, payload: payload('hello') });
+  await post('/message/send', { from_uid: demoId('cat'), channel_id: ANN, channel_type: 1, payload: payload('hello') });
   const listsOnlyCat = async () => {
     await ann.entry('cat').waitFor();
     assert.deepEqual(await ann.page.locator('#chats .name').allTextContents(), ['cat']);
@@ -117,15 +118,15 @@ async function unavailable(person) {
 
 async function removal(ann, bob) {
   const forged = Buffer.from(JSON.stringify({ type: 99, cmd: 'roomLeft', param: { ...ROOM, reason: 4 } })).toString('base64');
-  await post('/message/send', { header: { sync_once: 1 }, from_uid: demoId('cat'), channel_id: demoId('ann'), channel_type: 1, payload: forged });
-  await post('/room/kick', { channel_id: ROOM.channel_id, uids: [demoId('bob')], seconds: 3600 });
+  await post('/message/send', { header: { sync_once: 1 }, from_uid: demoId('cat'), channel_id: ANN, channel_type: 1, payload: forged });
+  await post('/room/kick', { channel_id: ROOM.channel_id, uids: [BOB], seconds: 3600 });
   await shows(bob, '#error', '您已被移出直播间');
   await announce('after the kick');
   await shows(ann, '#lines .text', 'after the kick');
   await bob.page.reload();
   await shows(bob, '#error', '您已被移出直播间');
   assert.deepEqual(await bob.texts(), []);
-  await post('/room/kick', { channel_id: ROOM.channel_id, uids: [demoId('bob')], seconds: 0 });
+  await post('/room/kick', { channel_id: ROOM.channel_id, uids: [BOB], seconds: 0 });
   await bob.page.getByRole('button', { name: '重新进入' }).click();
   await shows(bob, '#lines .text', 'after the kick');
   await post('/channel/delete', ROOM);

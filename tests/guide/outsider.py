@@ -242,11 +242,11 @@ def demo_requests(real: RealData) -> list[Request]:
     for path in sorted(paths):
         for channel, kind in chats:
             chat = {"channel_id": channel, "channel_type": kind}
-            body = chat | {"uid": real.ann, "login_uid": real.ann, "id": channel, "member": real.ann, "uids": [real.bob], "password": "guessed",
+            body = chat | {"uid": real.ann, "login_uid": real.ann, "name": channel, "member": real.ann, "uids": [real.bob], "password": "guessed",
                            "chats": [chat], "limit": 9, "message_seqs": [1], "message_id": real.message_id, "message_ids": [real.message_id],
                            "emoji": "+", "text": "forged", "payload": {"content": "real"} if "search" in path else encode("forged")}
             requests.append(Request("POST", path, json.dumps(body)))
-    own_group = {"channel_id": f"trap{DEMO_SUFFIX}", "channel_type": 2}
+    own_group = {"name": "trap", "channel_type": 2}
     return [*requests, Request("POST", "/demo/open", json.dumps(own_group | {"member": real.bob}))]
 
 
@@ -275,12 +275,14 @@ def probe_manager(real: RealData, requests: list[Request]) -> None:
 
 
 def probe_demo(real: RealData, requests: list[Request]) -> None:
-    demo, uid = (GATEWAY, 15172), f"{real.ann}{DEMO_SUFFIX}"
-    token = body_of(call(demo, Request("POST", "/demo/login", json.dumps({"uid": uid, "password": "guessed"}))))["token"]
+    demo = (GATEWAY, 15172)
+    login = body_of(call(demo, Request("POST", "/demo/login", json.dumps({"name": real.ann, "password": "guessed"}))))
+    uid, token = login["uid"], login["token"]
     account = {"Authorization": f"Bearer {token}", "X-WK-Uid": uid, "X-WK-Device-Flag": "1"}
     own = demo_requests(real)
-    assert not probe(real, demo, [*requests, *own], {})
-    assert not probe(real, demo, own, account | {"X-WK-Uid": real.ann})
+    # Any name logs in, to a demo account.
+    assert probe(real, demo, [*requests, *own], {}) == {"/demo/login"}
+    assert probe(real, demo, own, account | {"X-WK-Uid": real.ann}) == {"/demo/login"}
     assert "/demo/sync" in probe(real, demo, [*requests, *own], account)
 
     session = Session(GATEWAY, uid, token)

@@ -1,11 +1,14 @@
 //! Logins and presence.
 
-use std::num::NonZeroU32;
+use std::{collections::BTreeSet, num::NonZeroU32};
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use futures::future::try_join_all;
 use jindou_core::{
-    model::id::Name,
+    model::{
+        channel_info::kind,
+        id::{ChannelId, Name},
+    },
     request::{Principal, Reply, Request, Target},
     util::secret::constant_time_eq,
 };
@@ -14,9 +17,10 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use super::{
+    channels,
+    ids::{self, Account},
     limits::{ACCOUNTS_MAX, DEVICE_FLAG},
-    names,
-    registry::{self, Purpose, Subject, Verifier},
+    registry::{self, Record, Subject, Verifier},
 };
 use crate::{
     backend::{
@@ -40,7 +44,7 @@ const ITERATIONS: NonZeroU32 = NonZeroU32::MIN.saturating_add(1_999);
 
 body! {
     /// POST /demo/login.
-    LoginBody { uid: String, password: String, }
+    LoginBody { name: String, password: String, }
 }
 
 body! {
@@ -74,15 +78,14 @@ fn check_password(
 
 /// POST /demo/login.
 pub(super) async fn login(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    let LoginBody { uid, password } = parse(req)?;
-    let uid = names::name(&uid)?;
-    let turn = api.settings.demo.await_login_turn(&*api.node).await?;
+    let LoginBody { name, password } = parse(req)?;
     let salt = format!("{:032x}", api.node.random());
-    let check = |verifier: &mut Option<Verifier>| check_password(verifier, &password, &salt);
-    let account = Subject::Account(uid.clone());
-    let token = registry::register(api, &account, Purpose::Login, check).await?;
-    // The account's Raft group may have no leader, which must not hold up other logins.
-    drop(turn);
+    let check = |record: &mut Record| {
+        let token = check_password(&mut record.verifier, &password, &salt)?;
+        Ok((Account(record.number).uid(), token))
+    };
+    let account = Subject::Account(registry::name(name)?);
+    let (uid, token) = registry::register(api, &account, &[], check).await?;
     // Level 0 allows several sessions at once.
     let request = Request::SetToken {
         uid: uid.clone(),
@@ -90,39 +93,59 @@ pub(super) async fn login(api: &ApiState, req: &ApiRequest) -> ApiResult {
         device_level: 0,
         token: token.clone(),
     };
-    let reply = api.node.request(Target::Id(uid), request).await;
+    let reply = api.node.request(Target::Id(uid.clone()), request).await;
     if let Reply::Rejected(_) = reply {
         return Err(unavailable(
-            "this name is being erased or is banned; try again later or choose another name",
+            "this account is being erased or is banned; try again later or choose another name",
         ));
     }
     if reply == Reply::Done {
-        Ok(json_response(&json!({"token": token})))
+        Ok(json_response(&json!({"uid": uid, "token": token})))
     } else {
         Err(from_reply(&reply))
     }
 }
 
+/// Revokes an evicted account's token, which closes its sessions.
+pub(super) async fn close(api: &ApiState, account: Account) -> Result<(), ApiError> {
+    let uid = account.uid();
+    let quit = Request::QuitDevices { uid: uid.clone(), device_flags: vec![DEVICE_FLAG] };
+    channels::write(api, &uid, quit).await?;
+    channels::lift_bans(api, &ChannelId::new(uid, kind::PERSON)).await
+}
+
 /// POST /demo/session: postpones the eviction of the account and of its open channel, if the body
-/// names one, and says where to connect.
+/// names one. Returns where to connect, and the names that the user may see.
 pub(super) async fn session(api: &ApiState, user: &Principal, req: &ApiRequest) -> ApiResult {
-    let body: ChannelBody = parse(req)?;
-    let mut subjects = vec![Subject::Account(user.uid.clone())];
-    if !body.channel_id.is_empty() {
-        subjects.push(Subject::from(names::channel(&user.uid, &body)?));
-    }
-    registry::touch(api, &subjects).await?;
+    let (body, account): (ChannelBody, _) = (parse(req)?, Account::parse(&user.uid)?);
+    let channel = (!body.channel_id.is_empty()).then(|| ids::channel(&user.uid, &body));
+    let channel = channel.transpose()?;
+    let names = registry::update(api, |slots| {
+        slots.touch(account, channel.as_ref());
+        slots.names_for(account)
+    })
+    .await?;
     let own = &api.settings.addresses;
-    Ok(json_response(&json!({"ws_addr": own.ws, "wss_addr": own.wss})))
+    Ok(json_response(&json!({"ws_addr": own.ws, "wss_addr": own.wss, "names": names})))
 }
 
 /// POST /demo/online: those of the uids that are connected.
 pub(super) async fn online(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let OnlineBody { uids } = parse(req)?;
-    if uids.len() > ACCOUNTS_MAX {
+    if uids.len() > ACCOUNTS_MAX.into() {
         return Err(invalid(format_args!("uids has more than {ACCOUNTS_MAX} items")));
     }
-    let mut uids: Vec<Name> = uids.iter().map(|uid| names::name(uid)).collect::<Result<_, _>>()?;
+    let accounts = uids.iter().map(|uid| Account::parse(uid)).collect::<Result<Vec<_>, _>>()?;
+    let online = connected(api, accounts).await?;
+    Ok(json_response(&Vec::from_iter(online.into_iter().map(Account::uid))))
+}
+
+/// Those of the accounts that have a session.
+pub(super) async fn connected(
+    api: &ApiState,
+    accounts: impl IntoIterator<Item = Account>,
+) -> Result<BTreeSet<Account>, ApiError> {
+    let mut uids: Vec<Name> = accounts.into_iter().map(Account::uid).collect();
     let group_of = |uid: &Name| api.node.raft_group_of(uid);
     uids.sort_by_cached_key(group_of);
     let read = async |uids: &[Name]| {
@@ -131,9 +154,7 @@ pub(super) async fn online(api: &ApiState, req: &ApiRequest) -> ApiResult {
         if let Reply::Online(items) = reply { Ok(items) } else { Err(from_reply(&reply)) }
     };
     let found = try_join_all(uids.chunk_by(|a, b| group_of(a) == group_of(b)).map(read)).await?;
-    let mut online: Vec<Name> = found.into_iter().flatten().map(|item| item.uid).collect();
-    online.dedup();
-    Ok(json_response(&online))
+    found.iter().flatten().map(|item| Account::parse(&item.uid)).collect()
 }
 
 #[cfg(test)]

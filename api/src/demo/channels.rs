@@ -1,9 +1,8 @@
 //! Opens, describes and closes the demo's person chats, groups and rooms.
 
-use futures::future::join3;
 use jindou_core::{
     model::{
-        change::{Change, Operation, Policy},
+        change::{Change, Changed, Operation, Policy},
         channel_info::{Flag, List, ListChange, kind},
         id::{ChannelId, Name},
         room::{BACKLOG_MAX, RoomChange, RoomCommand, RoomRequest, RoomUpdate},
@@ -13,13 +12,14 @@ use jindou_core::{
 use serde_json::json;
 
 use super::{
+    ids::{self, Account},
     limits::MESSAGES_MAX,
-    names,
-    registry::{self, Purpose, Subject},
+    registry::{self, Record, Subject},
 };
 use crate::{
     backend::{
         change::{error::from_reply, input::parse, submit},
+        channel::erase::erase,
         conversation::ChannelBody,
     },
     json::body,
@@ -30,16 +30,17 @@ use crate::{
 
 body! {
     /// POST /demo/lookup.
-    LookupBody { id: String, }
+    LookupBody { name: String, }
 }
 
 body! {
-    /// POST /demo/open, besides the channel.
-    OpenBody { member: String, }
+    /// POST /demo/open.
+    OpenBody { name: String, channel_type: u8, member: String, }
 }
 
-async fn write(api: &ApiState, channel: &ChannelId, request: Request) -> Result<(), ApiError> {
-    let reply = api.node.request(Target::Id(channel.id.clone()), request).await;
+/// Sends a write to the leader of a channel or user.
+pub(super) async fn write(api: &ApiState, id: &Name, request: Request) -> Result<(), ApiError> {
+    let reply = api.node.request(Target::Id(id.clone()), request).await;
     if reply == Reply::Done { Ok(()) } else { Err(from_reply(&reply)) }
 }
 
@@ -56,86 +57,125 @@ async fn change_members(
 ) -> Result<(), ApiError> {
     let request =
         Request::ChangeList { channel: channel.clone(), list: List::Members, change, uids };
-    write(api, channel, request).await
+    write(api, &channel.id, request).await
 }
 
-async fn members(api: &ApiState, group: &ChannelId) -> Result<Vec<Name>, ApiError> {
-    let request = Request::ReadList { channel: group.clone(), list: List::Members };
-    let reply = api.node.request(Target::Id(group.id.clone()), request).await;
+async fn clear_flag(api: &ApiState, channel: &ChannelId, flag: Flag) -> Result<(), ApiError> {
+    write(api, &channel.id, Request::SetFlag { channel: channel.clone(), flag, value: false }).await
+}
+
+async fn members(api: &ApiState, group: ChannelId) -> Result<Vec<Name>, ApiError> {
+    let target = Target::Id(group.id.clone());
+    let request = Request::ReadList { channel: group, list: List::Members };
+    let reply = api.node.request(target, request).await;
     let Reply::List(members) = reply else { return Err(from_reply(&reply)) };
     Ok(members.into_iter().map(|(uid, _)| uid).collect())
 }
 
-/// POST /demo/lookup: what a name stands for.
+/// POST /demo/lookup: the user who has claimed a name, and the members of the group with that name.
 pub(super) async fn look_up(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    let id = names::name(&parse::<LookupBody>(req)?.id)?;
-    let read = |request| api.node.request(Target::Id(id.clone()), request);
-    let (devices, room, members) = join3(
-        read(Request::DeviceDigests { uid: id.clone() }),
-        read(Request::ReadInfo { channel: ChannelId::new(id.clone(), kind::LIVE) }),
-        members(api, &ChannelId::new(id.clone(), kind::GROUP)),
-    )
-    .await;
-    let Reply::DeviceDigests(devices) = devices else { return Err(from_reply(&devices)) };
-    let Reply::Info(room) = room else { return Err(from_reply(&room)) };
-    let (is_user, is_room) = (!devices.is_empty(), room.is_some());
-    Ok(json_response(&json!({"is_user": is_user, "is_room": is_room, "members": members?})))
+    let name = registry::name(parse::<LookupBody>(req)?.name)?;
+    let subjects = [Subject::Account(name.clone()), Subject::Group(name)];
+    let [account, group] =
+        registry::update(api, |slots| subjects.each_ref().map(|it| slots.find(it).cloned()))
+            .await?;
+    let uid = account.filter(|it| it.verifier.is_some()).map(|it| Account(it.number).uid());
+    let members = match group {
+        Some(group) => members(api, group.channel()).await?,
+        None => Vec::new(),
+    };
+    Ok(json_response(&json!({"uid": uid, "members": members})))
 }
 
-/// POST /demo/open: lets sessions send to a channel. For a group, it also adds `member` or the user.
-/// Every step is idempotent, so a repetition completes one that failed midway.
+/// POST /demo/open: lets sessions send to a channel, and returns its ID. For a group, it also adds
+/// the user and `member`. Every step is idempotent, so a repetition completes one that failed.
 pub(super) async fn open(api: &ApiState, user: &Principal, req: &ApiRequest) -> ApiResult {
-    let (body, OpenBody { member }): (ChannelBody, _) = (parse(req)?, parse(req)?);
-    let channel = names::channel(&user.uid, &body)?;
-    let other = match channel.kind {
-        kind::PERSON => Some(names::name(&body.channel_id)?),
-        kind::GROUP if !member.is_empty() => Some(names::name(&member)?),
-        _ => None,
+    let OpenBody { name, channel_type, member } = parse(req)?;
+    let (name, user) = (registry::name(name)?, Account::parse(&user.uid)?);
+    // A name gets its account when it is first addressed, so that messages wait for its login.
+    let address = async |name| {
+        let number = |record: &mut Record| Ok(Account(record.number));
+        registry::register(api, &Subject::Account(name), &[user], number).await
     };
-    // The user comes first, so that the other cannot evict them. The other gets conversation rows
-    // even before logging in, and only an eviction deletes those.
-    let register =
-        async |subject, purpose| registry::register(api, &subject, purpose, |_| Ok(())).await;
-    register(Subject::Account(user.uid.clone()), Purpose::Open).await?;
-    if let Some(other) = &other {
-        register(Subject::Account(other.clone()), Purpose::Address).await?;
-    }
-    register(Subject::from(channel.clone()), Purpose::Open).await?;
+    let (subject, other) = match channel_type {
+        kind::PERSON => {
+            let other = address(name).await?;
+            (Subject::Chat(user.min(other), user.max(other)), other)
+        }
+        kind::GROUP if member.is_empty() => (Subject::Group(name), user),
+        kind::GROUP => (Subject::Group(name), address(registry::name(member)?).await?),
+        kind::LIVE => (Subject::Room(name), user),
+        _ => return Err(ids::unknown_kind()),
+    };
+    let channel = registry::register(api, &subject, &[user, other], |it| Ok(it.channel())).await?;
+
     let policy = Policy { max_age: 0, max_count: MESSAGES_MAX };
     change(api, &channel, Operation::SetPolicy(Some(policy))).await?;
     if channel.kind == kind::LIVE {
         let update = RoomUpdate { backlog: Some(BACKLOG_MAX), ..RoomUpdate::default() };
         let command = RoomCommand { channel: channel.clone(), change: RoomChange::Update(update) };
-        write(api, &channel, Request::Room(Box::new(RoomRequest::Change(command)))).await?;
+        write(api, &channel.id, Request::Room(Box::new(RoomRequest::Change(command)))).await?;
     }
     // Creates the channel or reopens an evicted one, and keeps an operator's ban.
-    let request = Request::SetFlag { channel: channel.clone(), flag: Flag::Disband, value: false };
-    write(api, &channel, request).await?;
+    clear_flag(api, &channel, Flag::Disband).await?;
     if channel.kind == kind::GROUP {
-        let member = other.unwrap_or_else(|| user.uid.clone());
-        change_members(api, &channel, ListChange::Add, vec![member]).await?;
+        let mut uids = vec![user.uid(), other.uid()];
+        uids.dedup();
+        change_members(api, &channel, ListChange::Add, uids).await?;
     }
-    Ok(ok())
+    let id = if channel.kind == kind::PERSON { other.uid() } else { channel.id };
+    Ok(json_response(&json!({"channel_id": id})))
 }
 
 /// POST /demo/leave: removes the user from a group.
 pub(super) async fn leave(api: &ApiState, user: &Principal, req: &ApiRequest) -> ApiResult {
-    let group = ChannelId::new(names::name(&parse::<ChannelBody>(req)?.channel_id)?, kind::GROUP);
-    // A removal could create rows for a group that nobody has opened.
-    if members(api, &group).await?.contains(&user.uid) {
-        change_members(api, &group, ListChange::Remove, vec![user.uid.clone()]).await?;
-    }
+    let group = ChannelBody { channel_type: kind::GROUP, ..parse(req)? };
+    let channel = ids::channel(&user.uid, &group)?;
+    change_members(api, &channel, ListChange::Remove, vec![user.uid.clone()]).await?;
     Ok(ok())
 }
 
-/// Closes an evicted channel and deletes its messages. Unlike an erasure, this keeps the retention
-/// policy, so that a concurrent [`open`] cannot leave the channel without one.
-pub(super) async fn close(api: &ApiState, channel: ChannelId) -> Result<(), ApiError> {
-    write(api, &channel, Request::Disband { channel: channel.clone() }).await?;
-    if channel.kind == kind::GROUP {
-        change_members(api, &channel, ListChange::Clear, Vec::new()).await?;
+/// Removes an evicted account from a group or room, with its messages and reactions.
+pub(super) async fn remove_user(
+    api: &ApiState,
+    channel: &ChannelId,
+    user: Account,
+) -> Result<(), ApiError> {
+    change_members(api, channel, ListChange::Remove, vec![user.uid()]).await?;
+    let mut position = Some(0);
+    while let Some(after) = position {
+        let operation = Operation::Erase { keep_messages: false, after };
+        let change =
+            Change { channel: channel.clone(), actor: user.uid(), notify: false, operation };
+        let Changed::Step { next } = submit(api, change).await? else {
+            return Err(ApiError::Internal);
+        };
+        position = next;
     }
-    change(api, &channel, Operation::Trim { through: u64::MAX, dry_run: false }).await?;
-    api.sweep_soon(channel, 0);
+    Ok(())
+}
+
+/// Closes an evicted channel and deletes its content.
+pub(super) async fn close(api: &ApiState, channel: &ChannelId) -> Result<(), ApiError> {
+    if channel.kind == kind::PERSON {
+        // Its users may reopen it meanwhile, so it keeps its retention policy.
+        write(api, &channel.id, Request::Disband { channel: channel.clone() }).await?;
+        change(api, channel, Operation::Trim { through: u64::MAX, dry_run: false }).await?;
+        api.sweep_soon(channel.clone(), 0);
+    } else {
+        Box::pin(erase(api, channel.clone())).await?;
+    }
+    lift_bans(api, channel).await
+}
+
+/// An operator's bans were meant for the evicted owner of the ID.
+pub(super) async fn lift_bans(api: &ApiState, channel: &ChannelId) -> Result<(), ApiError> {
+    let request = Request::ReadInfo { channel: channel.clone() };
+    let reply = api.node.request(Target::Id(channel.id.clone()), request).await;
+    let Reply::Info(info) = reply else { return Err(from_reply(&reply)) };
+    if info.is_some_and(|info| info.ban || info.send_ban) {
+        clear_flag(api, channel, Flag::Ban).await?;
+        clear_flag(api, channel, Flag::SendBan).await?;
+    }
     Ok(())
 }

@@ -1,8 +1,12 @@
 //! The demo's caps (docs/develop/demo.md#limits), and the rate limiters that a node's shards share.
 //! The limits of sends are in [`jindou_core::model::demo`].
 
-use std::sync::{Mutex, PoisonError};
+use std::{
+    pin::pin,
+    sync::{Mutex, PoisonError},
+};
 
+use futures::future::{Either, select};
 use jindou_core::{model::id::Name, shard::TokenBuckets};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -14,29 +18,26 @@ use crate::{
 
 /// Accounts, including names that were only addressed. Every member and every reaction belongs to
 /// one, so this caps them too.
-pub(super) const ACCOUNTS_MAX: usize = 100;
+pub(super) const ACCOUNTS_MAX: u8 = 100;
 /// Person chats, groups and rooms together.
-pub(super) const CHANNELS_MAX: usize = 200;
+pub(super) const CHANNELS_MAX: u8 = 200;
 /// The messages that retention keeps in a channel.
 pub(super) const MESSAGES_MAX: u64 = 100;
-/// The bytes of a name, without the suffix.
+/// The bytes of a name.
 pub(super) const NAME_SIZE_MAX: usize = 64;
 /// The bytes of an edit's body. Its payload, in base64, stays below the size of a message.
 pub(super) const EDIT_BODY_SIZE_MAX: usize = 40 << 10;
 /// The bytes of a streamed text, and the deltas that it is split into.
 pub(super) const STREAM_SIZE_MAX: usize = 2 << 10;
 pub(super) const STREAM_DELTAS_MAX: usize = 30;
-/// The cluster's evictions by logins, and those by opening chats: a burst, and then one per
-/// interval. Each leaves a few small rows.
-pub(super) const EVICTION_BURST: i64 = 30;
-pub(super) const EVICTION_INTERVAL_MS: i64 = 10_000;
 /// An account's allowance for the costs in [`super::routes`], per node.
 const COST_PER_SECOND: u32 = 4;
 const COST_BURST_S: u64 = 64;
-/// A node handles one login at a time, after this delay, because each hashes a password on a shard.
-const LOGIN_DELAY_MS: u64 = 20;
-/// The longest that a login waits for its turn.
-const LOGIN_WAIT_MS_MAX: u64 = 10_000;
+/// A node assigns one ID at a time, after this delay, because each may hash a password on a shard
+/// and cause an eviction.
+const TURN_DELAY_MS: u64 = 20;
+/// The longest that a request waits for its turn.
+const TURN_WAIT_MS_MAX: u64 = 10_000;
 /// The device flag of demo tokens: web.
 pub(super) const DEVICE_FLAG: u8 = 1;
 
@@ -46,7 +47,7 @@ pub struct DemoLimits {
     /// The client API's defaults, whatever `clientApi` says.
     pub(super) client: ClientApiSettings,
     costs: Mutex<TokenBuckets<Name>>,
-    logins: Semaphore,
+    turns: Semaphore,
 }
 
 impl Default for DemoLimits {
@@ -55,7 +56,7 @@ impl Default for DemoLimits {
         Self {
             client: ClientApiSettings { device_flags, ..ClientApiSettings::default() },
             costs: Mutex::new(TokenBuckets::with_burst(COST_PER_SECOND, COST_BURST_S)),
-            logins: Semaphore::new(1),
+            turns: Semaphore::new(1),
         }
     }
 }
@@ -80,15 +81,17 @@ impl DemoLimits {
         Ok(permit)
     }
 
-    /// Waits in order of arrival, so that a burst delays other logins instead of rejecting them.
-    pub(super) async fn await_login_turn(
+    /// Waits in order of arrival, so that a burst delays other requests instead of rejecting them.
+    pub(super) async fn await_turn(
         &self,
         node: &dyn Node,
     ) -> Result<SemaphorePermit<'_>, ApiError> {
-        let deadline_ms = node.now().mono_ms + LOGIN_WAIT_MS_MAX;
-        let turn = self.logins.acquire().await.ok().filter(|_| node.now().mono_ms <= deadline_ms);
-        let turn = turn.ok_or_else(|| limited("too many demo logins are waiting"))?;
-        node.sleep(LOGIN_DELAY_MS).await;
+        let acquire = pin!(self.turns.acquire());
+        let Either::Left((Ok(turn), _)) = select(acquire, node.sleep(TURN_WAIT_MS_MAX)).await
+        else {
+            return Err(limited("too many demo requests are waiting"));
+        };
+        node.sleep(TURN_DELAY_MS).await;
         Ok(turn)
     }
 }

@@ -7,12 +7,12 @@
 //! ```
 //!
 //! Handlers of this backend have an operator's access, so every ID that they use comes from
-//! [`names`]. The [`registry`] caps what they create. [`jindou_core::model::demo`] confines sessions.
+//! [`ids`]. The [`registry`] assigns them to names. [`jindou_core::model::demo`] confines sessions.
 
 mod accounts;
 mod channels;
+mod ids;
 pub(crate) mod limits;
-mod names;
 mod page;
 mod registry;
 mod routes;
@@ -110,7 +110,7 @@ async fn call(api: &ApiState, route: &DemoRoute, request: HttpRequest) -> ApiRes
             let (principal, permit) = admit().await?;
             let route = client_routes::find(route.path).ok_or(ApiError::Internal)?;
             if route.rule.has_channel() {
-                names::channel(&principal.uid, &parse(req)?)?;
+                ids::channel(&principal.uid, &parse(req)?)?;
             }
             ClientCall { route, principal, permit }.run(api, req).await
         }

@@ -12,9 +12,8 @@ use jindou_core::{
 use serde_json::{Value, json};
 
 use super::{
-    api_request,
+    api_request, ids,
     limits::{STREAM_DELTAS_MAX, STREAM_SIZE_MAX},
-    names,
 };
 use crate::{
     backend::{
@@ -45,7 +44,7 @@ body! {
 /// POST /demo/stream. Responds when the stream has finished.
 pub(super) async fn write(api: &ApiState, user: &Principal, req: &ApiRequest) -> ApiResult {
     let (body, StreamBody { text }): (ChannelBody, _) = (parse(req)?, parse(req)?);
-    let channel = names::channel(&user.uid, &body)?;
+    let channel = ids::channel(&user.uid, &body)?;
     if text.is_empty() || text.len() > STREAM_SIZE_MAX {
         return Err(invalid(format_args!("a streamed text has 1 to {STREAM_SIZE_MAX} bytes")));
     }

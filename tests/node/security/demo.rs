@@ -1,6 +1,6 @@
 //! The demo's isolation from real users, its caps and its evictions (docs/develop/demo.md).
 
-use std::{fs, thread};
+use std::{collections::BTreeSet, fs, thread};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use jindou_testkit::{
@@ -17,6 +17,7 @@ use jindou_testkit::{
 use serde_json::{Value, json};
 
 const AUTH_FAILED: u8 = 2;
+const NOT_A_MEMBER: u8 = 3;
 const NO_CHANNEL: u8 = 5;
 const NOT_ALLOWED: u8 = 11;
 const RATE_LIMITED: u8 = 22;
@@ -26,12 +27,8 @@ const CHANNELS_MAX: usize = 200;
 const MESSAGES_MAX: usize = 100;
 const MESSAGE_SIZE_MAX: usize = 32 << 10;
 
-fn id(name: &str) -> String {
-    format!("{name}____demo")
-}
-
-fn try_login(node: &Node, uid: &str, password: &str) -> Reply {
-    let body = json!({"uid": uid, "password": password});
+fn try_login(node: &Node, name: &str, password: &str) -> Reply {
+    let body = json!({"name": name, "password": password});
     Api::new(node.demo()).try_post("/demo/login", &body).unwrap()
 }
 
@@ -54,13 +51,15 @@ struct Account {
 }
 
 impl Account {
-    /// Logins get 503 while a new cluster agrees on its format, and while the name is being erased.
+    /// Logins get 503 while a new cluster agrees on its format.
     fn log_in(node: &Node, name: &str, password: &str) -> Self {
-        let uid = id(name);
-        let login = || Some(try_login(node, &uid, password)).filter(|reply| reply.status != 503);
-        let reply = eventually("a demo login", login);
+        let login = || Some(try_login(node, name, password)).filter(|reply| reply.status != 503);
+        Self::from_login(node, &eventually("a demo login", login))
+    }
+
+    fn from_login(node: &Node, reply: &Reply) -> Self {
         assert_eq!(reply.status, 200, "{}", reply.text());
-        let token = reply.json()["token"].as_str().unwrap().to_owned();
+        let [uid, token] = ["uid", "token"].map(|it| reply.json()[it].as_str().unwrap().to_owned());
         Self { api: Api::new(node.demo()).with_user(&uid, &token, 1), uid, token }
     }
 
@@ -80,9 +79,14 @@ impl Account {
         reply.json()
     }
 
-    fn open(&self, channel: Channel) -> Channel {
-        self.post("/demo/open", &about(&channel, json!({})));
-        channel
+    /// Takes a channel with a name, and returns it with its ID.
+    fn open(&self, Channel { id: name, kind }: Channel) -> Channel {
+        let opened = self.post("/demo/open", &json!({"name": name, "channel_type": kind}));
+        Channel { id: opened["channel_id"].as_str().unwrap().to_owned(), kind }
+    }
+
+    fn names(&self) -> Value {
+        self.post("/demo/session", &json!({}))["names"].take()
     }
 
     fn history(&self, channel: &Channel) -> Vec<Value> {
@@ -112,21 +116,21 @@ fn sessions_stay_on_their_side() {
         (api.room("show", json!({"backlog": 5})), connect_real(&node, "bob"));
     api.send("host", &real_room, "n", b"secret");
     let (ann, cat) = (Account::log_in(&node, "ann", "a"), Account::log_in(&node, "cat", "c"));
-    let to_cat = ann.open(Channel::person(&cat.uid));
-    let demo_room = ann.open(Channel::live(&id("show")));
-    ann.open(Channel::group(&id("team")));
+    let to_cat = ann.open(Channel::person("cat"));
+    let demo_room = ann.open(Channel::live("show"));
+    assert_eq!(ann.open(Channel::group("team")).id, "group3____demo");
     let mut receiver = cat.connect(&node, Transport::Tcp);
 
     let real =
-        ["bob", "team", "show", "bob____cmd", "bob|x____demo", "bob@ann____demo", "____system"];
-    let demo = ["cat____demo", "team____demo", "cat____demo____cmd", "cat____demo|bob"];
+        ["bob", "team", "show", "bob____cmd", "bob|x____demo", "bob@user1____demo", "____system"];
+    let demo = ["user2____demo", "group3____demo", "user2____demo____cmd", "user2____demo|bob"];
     // 16 rejects an ID before its channel is known.
     let is_rejected = |reason| [NO_CHANNEL, 16].contains(&reason);
     for (kind, transport) in (0..=12).zip(Transport::ALL.into_iter().cycle()) {
         let mut stranger = ann.connect(&node, transport);
         for id in real.into_iter().chain(demo) {
             let to = Channel { id: id.to_owned(), kind };
-            let is_open = [("cat____demo", 1), ("team____demo", 2)].contains(&(id, kind));
+            let is_open = [("user2____demo", 1), ("group3____demo", 2)].contains(&(id, kind));
             if !is_open {
                 let reason = send(&mut stranger, &to, br#"{"type":99,"cmd":"x"}"#);
                 assert!(is_rejected(reason), "demo to {to:?}: {reason}");
@@ -175,7 +179,7 @@ fn routes_reveal_and_change_nothing_real() {
     for path in paths {
         for channel in [&team, &Channel::person("real-bob")] {
             let fields = json!({
-                "uid": "real-bob", "login_uid": "real-bob", "password": "x", "id": channel.id,
+                "uid": "real-bob", "login_uid": "real-bob", "password": "x",
                 "uids": ["real-bob"], "message_id": message_id, "message_ids": [message_id],
                 "emoji": "x", "text": "x",
             });
@@ -191,8 +195,10 @@ fn routes_reveal_and_change_nothing_real() {
     }
     let named = eve.post("/demo/sync", &json!({"chats": [about(&team, json!({}))]}));
     assert_eq!(named["chats"][0]["state"], "gone");
-    let invite = about(&Channel::group(&id("club")), json!({"member": "real-bob"}));
-    assert_eq!(eve.call("/demo/open", &invite).status, 400);
+    let invite = json!({"name": "real-team", "channel_type": 2, "member": "real-ann"});
+    assert_eq!(eve.post("/demo/open", &invite)["channel_id"], "group1____demo");
+    let lookup = eve.post("/demo/lookup", &json!({"name": "real-team"}));
+    assert_eq!(lookup, json!({"uid": null, "members": ["user1____demo", "user2____demo"]}));
     for path in ["/user/token", "/demo/user/token", "/demo/message/send", "/sync"] {
         assert_eq!(eve.call(path, &json!({})).status, 404, "{path}");
     }
@@ -222,7 +228,7 @@ fn demo_traffic_calls_no_integration() {
         })
     };
     let ann = Account::log_in(&node, "ann", "a");
-    let to_cat = ann.open(Channel::person(&id("cat")));
+    let to_cat = ann.open(Channel::person("cat"));
     let sent = ann.connect(&node, Transport::Tcp).deliver(&to_cat, "n", b"hello");
     ann.post("/demo/message/update", &about(&to_cat, edit(sent.id)));
     ann.post("/demo/stream", &about(&to_cat, json!({"text": "你好, world"})));
@@ -254,7 +260,7 @@ fn one_of_concurrent_logins_claims_a_name() {
     let ports: Vec<Api> = cluster.iter().map(|node| Api::new(node.demo())).collect();
     for name in ["ann", "bob", "cat"] {
         let claim = |index: usize| {
-            let body = json!({"uid": id(name), "password": index.to_string()});
+            let body = json!({"name": name, "password": index.to_string()});
             ports[index].try_post("/demo/login", &body).unwrap().status
         };
         let statuses = thread::scope(|scope| {
@@ -274,15 +280,14 @@ fn channel_is_limited_in_size_rate_and_length() {
     let node = Node::start_with(&[("WK_RETENTION_INTERVAL", "200ms")]);
     let ann = Account::log_in(&node, "ann", "a");
     let mut client = ann.connect(&node, Transport::Json);
-    let large = Channel::group(&id("large"));
-    assert_eq!(send(&mut client, &large, b"not opened"), NO_CHANNEL);
-    let large = ann.open(large);
+    assert_eq!(send(&mut client, &Channel::group("group1____demo"), b"not opened"), NO_CHANNEL);
+    let large = ann.open(Channel::group("large"));
     let oversized = client.send(&large, "n", &vec![b'x'; MESSAGE_SIZE_MAX]).unwrap();
     assert_eq!(client.ack(oversized).reason, NOT_ALLOWED);
     let reasons = [0; 5].map(|_| send(&mut client, &large, &vec![b'x'; MESSAGE_SIZE_MAX - 32]));
     assert_eq!(reasons, [SUCCESS, SUCCESS, SUCCESS, SUCCESS, RATE_LIMITED]);
 
-    let long = ann.open(Channel::group(&id("long")));
+    let long = ann.open(Channel::group("long"));
     let stream = |text: &str| ann.call("/demo/stream", &about(&long, json!({"text": text}))).status;
     assert_eq!(stream(&"x".repeat(2049)), 400);
     let edit = about(&large, json!({"payload": "x".repeat(40 << 10)}));
@@ -301,55 +306,102 @@ fn channel_is_limited_in_size_rate_and_length() {
 }
 
 #[test]
-fn longest_idle_account_is_erased_at_the_cap() {
-    let node =
-        Node::start_with(&[("WK_RETENTION_INTERVAL", "200ms"), ("WK_CLUSTER_SLOTCOUNT", "2")]);
+fn next_owner_of_an_evicted_account_inherits_nothing() {
+    let node = Node::start_with(&[("WK_CLUSTER_SLOTCOUNT", "2")]);
     let (ann, idle) = (Account::log_in(&node, "ann", "a"), Account::log_in(&node, "idle", "old"));
-    let to_idle = ann.open(Channel::person(&idle.uid));
+    let (to_idle, club) = (ann.open(Channel::person("idle")), ann.open(Channel::group("club")));
+    idle.open(Channel::group("club"));
     let (mut sender, mut evicted) =
         (ann.connect(&node, Transport::Tcp), idle.connect(&node, Transport::Tcp));
     assert_eq!(send(&mut sender, &to_idle, b"for the first owner"), SUCCESS);
-    for number in 2..ACCOUNTS_MAX {
-        Account::log_in(&node, &format!("user{number}"), "");
-    }
-    ann.post("/demo/session", &json!({}));
-    assert_eq!(try_login(&node, &idle.uid, "new").status, 401);
+    assert_eq!(send(&mut sender, &club, b"kept"), SUCCESS);
+    assert_eq!(send(&mut evicted, &club, b"from the first owner"), SUCCESS);
+    let ban = json!({"send_ban": 1});
+    node.api().post("/channel/info", &about(&to_idle, ban));
+    // With everyone connected, the time of the last use decides.
+    let connect =
+        |number| Account::log_in(&node, &format!("{number}"), "").connect(&node, Transport::Tcp);
+    let _others: Vec<Client> = (2..ACCOUNTS_MAX).map(connect).collect();
+    ann.names();
+    assert_eq!(try_login(&node, "idle", "new").status, 401);
 
-    Account::log_in(&node, "newcomer", "");
+    let next = Account::log_in(&node, "next@example.com", "");
+    assert_eq!(next.uid, idle.uid);
     evicted.closed();
     assert_eq!(idle.call("/demo/session", &json!({})).status, 401);
     assert_eq!(send(&mut sender, &to_idle, b"for nobody"), NO_CHANNEL);
-    let next_owner = Account::log_in(&node, "idle", "new");
-    let to_ann = next_owner.open(Channel::person(&ann.uid));
-    assert_eq!(next_owner.history(&to_ann), Vec::<Value>::new());
-    assert_eq!(send(&mut sender, &to_idle, b"for the next owner"), SUCCESS);
-    eventually("the new conversation", || node.api().conversation(&next_owner.uid, &ann.uid));
+    assert_eq!(next.names(), json!({&next.uid: "next@example.com"}));
+    assert_eq!(next.call("/demo/channel/messagesync", &about(&club, json!({}))).status, 403);
+    let payloads: Vec<Value> = ann.history(&club).iter().map(|it| it["payload"].clone()).collect();
+    assert!(payloads.contains(&json!(BASE64_STANDARD.encode("kept"))), "{payloads:?}");
+    assert!(!payloads.contains(&json!(BASE64_STANDARD.encode("from the first owner"))));
+
+    let to_ann = next.open(Channel::person("ann"));
+    assert_eq!(next.history(&to_ann), Vec::<Value>::new());
+    assert_eq!(send(&mut next.connect(&node, Transport::Tcp), &to_ann, b"not muted"), SUCCESS);
+    assert_eq!(ann.names()[&next.uid], "next@example.com");
 }
 
 #[test]
-fn longest_idle_channel_is_emptied_at_the_cap() {
+fn next_owner_of_an_evicted_channel_inherits_nothing() {
     let node = Node::start_with(&[("WK_CLUSTER_SLOTCOUNT", "2")]);
     let ann = Account::log_in(&node, "ann", "a");
-    let [kept, idle] = ["kept", "idle"].map(|name| ann.open(Channel::group(&id(name))));
-    let mut client = ann.connect(&node, Transport::Tcp);
-    assert_eq!(send(&mut client, &idle, b"old"), SUCCESS);
+    let [kept, idle] = ["kept", "idle"].map(|name| ann.open(Channel::group(name)));
+    node.api().send(&ann.uid, &idle, "n", b"old");
+    node.api().post("/channel/info", &about(&idle, json!({"ban": 1})));
     // One account's allowance would make this slow.
     let others = ["a", "b", "c", "d"].map(|name| Account::log_in(&node, name, ""));
     for (number, account) in (2..CHANNELS_MAX).zip(others.iter().cycle()) {
-        account.open(Channel::live(&id(&number.to_string())));
+        account.open(Channel::live(&number.to_string()));
     }
     ann.post("/demo/session", &about(&kept, json!({})));
-    ann.open(Channel::group(&id("new")));
-    assert_eq!([&kept, &idle].map(|to| send(&mut client, to, b"x")), [SUCCESS, NO_CHANNEL]);
-    assert_eq!(ann.post("/demo/lookup", &json!({"id": idle.id}))["members"], json!([]));
-    assert_eq!(ann.history(&ann.open(idle)), Vec::<Value>::new());
+    let next = &others[0];
+    assert_eq!(next.open(Channel::group("new")), idle);
+    assert_eq!(next.history(&idle), Vec::<Value>::new());
+    assert_eq!(send(&mut next.connect(&node, Transport::Tcp), &idle, b"not banned"), SUCCESS);
+    let mut client = ann.connect(&node, Transport::Tcp);
+    assert_eq!([&kept, &idle].map(|to| send(&mut client, to, b"x")), [SUCCESS, NOT_A_MEMBER]);
+}
+
+#[test]
+fn flood_of_names_locks_nobody_out_and_adds_no_ids() {
+    let cluster = TestCluster::start(3, &[("WK_CLUSTER_SLOTCOUNT", "4")]);
+    for node in cluster.iter() {
+        Account::log_in(node, "ann", "a");
+    }
+    let ann = Account::log_in(&cluster[0], "ann", "a");
+    let club = ann.open(Channel::group("club"));
+    let mut client = ann.connect(&cluster[0], Transport::Tcp);
+    let addresses: Vec<_> = cluster.iter().map(Node::demo).collect();
+    let flood = |address: &String| {
+        let join = |number| {
+            let name = format!("{address} {number}");
+            let login = Api::new(address.clone()).post("/demo/login", &json!({"name": name}));
+            let [uid, token] = ["uid", "token"].map(|field| login[field].as_str().unwrap());
+            let api = Api::new(address.clone()).with_user(uid, token, 1);
+            let group = api.post("/demo/open", &json!({"name": name, "channel_type": 2}));
+            [uid.to_owned(), group["channel_id"].as_str().unwrap().to_owned()]
+        };
+        (0..CHANNELS_MAX / 2).flat_map(join).collect::<Vec<String>>()
+    };
+    let ids: BTreeSet<String> = thread::scope(|scope| {
+        let floods: Vec<_> = addresses.iter().map(|it| scope.spawn(|| flood(it))).collect();
+        floods.into_iter().flat_map(|flood| flood.join().unwrap()).collect()
+    });
+    assert!(ids.len() <= ACCOUNTS_MAX + CHANNELS_MAX, "{ids:?}");
+
+    assert_eq!(send(&mut client, &club, b"still here"), SUCCESS);
+    let newcomer = Account::from_login(&cluster[1], &try_login(&cluster[1], "newcomer", ""));
+    let to_ann = newcomer.open(Channel::person("ann"));
+    assert_eq!(send(&mut newcomer.connect(&cluster[1], Transport::Tcp), &to_ann, b"hi"), SUCCESS);
+    assert_eq!(client.receive().payload, b"hi");
 }
 
 #[test]
 fn no_token_is_issued_under_an_upgrade_hold() {
     let node = Node::start_with(&[("WK_CLUSTER_UPGRADEHOLD", "true")]);
     node.api().group("proves-that-writes-work", &["ann"]);
-    let reply = try_login(&node, &id("ann"), "a");
+    let reply = try_login(&node, "ann", "a");
     assert_eq!(reply.status, 503);
     assert!(reply.text().contains("cluster.upgradeHold"), "{}", reply.text());
 }

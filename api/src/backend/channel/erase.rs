@@ -18,7 +18,7 @@ use crate::{
     state::ApiState,
 };
 
-pub(super) async fn erase(api: &ApiState, channel: ChannelId) -> Result<(), ApiError> {
+pub(crate) async fn erase(api: &ApiState, channel: ChannelId) -> Result<(), ApiError> {
     let request = |request| api.node.request(Target::Id(channel.id.clone()), request);
     let done = |reply| if reply == Reply::Done { Ok(()) } else { Err(from_reply(&reply)) };
     // During an upgrade, this fails before anything has changed.

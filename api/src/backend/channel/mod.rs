@@ -1,7 +1,7 @@
 //! Channels and their flags: /channel, /channel/info, /channel/delete (docs/reference/http-api.md#channels).
 
 mod chunked_update;
-mod erase;
+pub(crate) mod erase;
 pub(crate) mod list;
 pub(crate) mod routes;
 

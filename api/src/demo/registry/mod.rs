@@ -1,94 +1,90 @@
-//! The demo's accounts and channels, as a fixed number of keys in the metadata group.
+//! Assigns the demo's [IDs](super::ids) to names. Each ID has a slot, which is a key in the
+//! metadata group.
 //!
-//! An eviction is recorded before it is carried out, and its key is freed afterwards. The next
-//! request that needs a key completes an interrupted eviction, so no data outlives its record.
+//! An eviction is recorded before it is carried out, and its slot is freed afterwards, so an ID's
+//! next owner inherits nothing. A later request repeats an interrupted eviction.
 
 mod slots;
 
 use std::cell::Cell;
 
-use jindou_core::{
-    model::{
-        demo::KEY_PREFIX,
-        erasure::{ErasureCommand, ErasureRequest},
-        id::ChannelId,
-    },
-    request::{Reply, Request, Target},
+use futures::future::try_join_all;
+use jindou_core::model::demo::KEY_PREFIX;
+
+use self::slots::{Eviction, Slots};
+pub(super) use self::slots::{Record, Subject, Verifier};
+use super::{
+    accounts, channels,
+    ids::Account,
+    limits::{NAME_SIZE_MAX, limited},
+};
+use crate::{
+    backend::{change::error::invalid, ids::is_blank},
+    protocol::response::ApiError,
+    state::ApiState,
 };
 
-use self::slots::{Admission, Slots};
-pub(super) use self::slots::{Purpose, Subject, Verifier};
-use super::{channels, limits::limited};
-use crate::{backend::change::error::from_reply, protocol::response::ApiError, state::ApiState};
-
-/// Another request may take the key that an eviction has freed.
+/// Another node may take over an eviction.
 const ATTEMPTS_MAX: usize = 4;
 
-/// Applies `change` atomically. It runs again after a concurrent write.
-async fn update<T>(
+/// Validates the name of an account, group or room.
+pub(super) fn name(name: String) -> Result<String, ApiError> {
+    if is_blank(&name) || name.len() > NAME_SIZE_MAX || name.contains(char::is_control) {
+        let text = format!("a name has 1 to {NAME_SIZE_MAX} bytes, and no control characters");
+        return Err(invalid(text));
+    }
+    Ok(name)
+}
+
+/// Reads the registry, and applies `change` atomically. It runs again after a concurrent write.
+pub(super) async fn update<T>(
     api: &ApiState,
-    change: impl Fn(&mut Slots) -> Result<T, ApiError>,
+    change: impl Fn(&mut Slots) -> T,
 ) -> Result<T, ApiError> {
     let outcome = Cell::new(None);
     api.update_cluster_keys(KEY_PREFIX, usize::MAX, |keys| {
         let mut slots = Slots::decode(keys, api.node.now().unix_ms);
-        outcome.set(Some(change(&mut slots)?));
+        outcome.set(Some(change(&mut slots)));
         Ok(slots.into_writes())
     })
     .await?;
     outcome.take().ok_or(ApiError::Internal)
 }
 
-/// Gives a subject a key, or marks it as in use. If it is new and the demo is full, the longest-idle one is evicted.
-/// `check` may set the subject's verifier in the same write, or reject it.
+/// Gives a subject a slot on behalf of `users`, or marks it as in use. If none is free, the
+/// longest-idle holder is evicted. `check` may set the verifier in the same write, or reject it.
 pub(super) async fn register<T>(
     api: &ApiState,
     subject: &Subject,
-    purpose: Purpose,
-    check: impl Fn(&mut Option<Verifier>) -> Result<T, ApiError>,
+    users: &[Account],
+    check: impl Fn(&mut Record) -> Result<T, ApiError>,
 ) -> Result<T, ApiError> {
+    let _turn = api.settings.demo.await_turn(&*api.node).await?;
+    let mut eviction = Eviction::default();
     for _ in 0..ATTEMPTS_MAX {
-        match update(api, |slots| slots.admit(subject, purpose, &check)).await? {
-            Admission::Admitted(value) => return Ok(value),
-            Admission::AfterEvicting(subjects) => {
-                for evicted in &subjects {
-                    evict(api, evicted).await?;
-                }
-            }
+        // In one write, so that no other request takes the slot.
+        let admit = |slots: &mut Slots| {
+            slots.free(&eviction);
+            slots.admit(subject, users, &check)
+        };
+        if let Some(value) = update(api, admit).await?? {
+            return Ok(value);
         }
+        let online = accounts::connected(api, Account::all()).await?;
+        eviction = update(api, |slots| slots.evict_for(subject, users, &online)).await?;
+        delete_data(api, &eviction).await?;
     }
     Err(limited("the demo is full"))
 }
 
-/// Marks those of the subjects that are registered as in use.
-pub(super) async fn touch(api: &ApiState, subjects: &[Subject]) -> Result<(), ApiError> {
-    let touch = |slots: &mut Slots| {
-        subjects.iter().for_each(|subject| slots.touch(subject));
-        Ok(())
-    };
-    update(api, touch).await
-}
-
-async fn evict(api: &ApiState, subject: &Subject) -> Result<(), ApiError> {
-    match subject {
-        Subject::Account(uid) => {
-            let group = api.node.raft_group_of(uid);
-            let start = ErasureCommand::Start { uid: uid.clone(), keep_messages: false };
-            let request = Request::Erasure(ErasureRequest::Write(group, start).into());
-            let reply = api.node.request(Target::RaftGroup(group), request).await;
-            if reply != Reply::Done {
-                return Err(from_reply(&reply));
-            }
-        }
-        Subject::Channel(id, kind) => {
-            channels::close(api, ChannelId::new(id.clone(), *kind)).await?
-        }
+async fn delete_data(api: &ApiState, eviction: &Eviction) -> Result<(), ApiError> {
+    if let Some(account) = eviction.account {
+        accounts::close(api, account).await?;
+        let remove = |channel| channels::remove_user(api, channel, account);
+        try_join_all(eviction.left.iter().map(remove)).await?;
     }
-    let free = |slots: &mut Slots| {
-        slots.free(subject);
-        Ok(())
-    };
-    update(api, free).await
+    try_join_all(eviction.closed.iter().map(|channel| channels::close(api, channel))).await?;
+    Ok(())
 }
 
 #[cfg(test)]

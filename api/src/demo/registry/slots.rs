@@ -1,9 +1,9 @@
 //! The content of the registry's keys, and the choice of what to evict.
 //!
-//! Keys are numbered and reused, because a deleted key leaves a row. A write is conditional only on
-//! the keys that it changes, so every allocation and eviction also changes the [`Header`].
+//! A write is conditional only on the keys that it changes, so every admission and eviction also
+//! changes a version key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jindou_core::model::{
     channel_info::kind,
@@ -14,52 +14,42 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::{
+    backend::ids::read_channel,
     cluster::metadata_keys::{Keys, Writes},
-    demo::limits::{ACCOUNTS_MAX, CHANNELS_MAX, EVICTION_BURST, EVICTION_INTERVAL_MS, limited},
+    demo::{
+        ids::{self, Account},
+        limits::{ACCOUNTS_MAX, CHANNELS_MAX, limited},
+    },
     protocol::response::ApiError,
 };
 
-/// What a key is used for.
+/// After this time, an unfinished eviction is assumed to have failed.
+pub(super) const EVICTION_MS_MAX: u64 = 60_000;
+
+/// What a slot is used for, with the name that a user has typed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::demo) enum Subject {
-    Account(Name),
-    /// The stored ID and the type.
-    Channel(Name, u8),
-}
-
-impl From<ChannelId> for Subject {
-    fn from(channel: ChannelId) -> Self {
-        Self::Channel(channel.id, channel.kind)
-    }
+    Account(String),
+    /// A person chat. The lower account is first.
+    Chat(Account, Account),
+    Group(String),
+    Room(String),
 }
 
 impl Subject {
-    /// The keys that it may use.
-    fn keys(&self) -> impl Iterator<Item = String> + use<> {
-        let (name, count) = match self {
-            Self::Account(_) => ("account", ACCOUNTS_MAX),
-            Self::Channel(..) => ("channel", CHANNELS_MAX),
-        };
-        (0..count).map(move |number| format!("{KEY_PREFIX}{name}/{number}"))
+    /// Accounts have their own slots, and all channels share the others.
+    fn is_account(&self) -> bool {
+        matches!(self, Self::Account(_))
     }
 
-    /// An account takes its person chats with it, or the name's next owner would read them.
-    fn is_evicted_with(&self, victim: &Self) -> bool {
-        self == victim
-            || matches!((self, victim), (Self::Channel(id, kind::PERSON), Self::Account(uid))
-                if id.split('@').any(|party| party == &**uid))
+    fn slot_count(&self) -> u8 {
+        if self.is_account() { ACCOUNTS_MAX } else { CHANNELS_MAX }
     }
-}
 
-/// Why a subject needs a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::demo) enum Purpose {
-    Login,
-    /// A user opens a chat, which needs the user's account and the channel.
-    Open,
-    /// Another user writes to the name or invites it. That does not postpone its eviction, or one
-    /// account could keep all others but its victim's fresh.
-    Address,
+    fn key(&self, number: u8) -> String {
+        let pool = if self.is_account() { "account" } else { "channel" };
+        format!("{KEY_PREFIX}{pool}/{number}")
+    }
 }
 
 /// Recognizes an account's password.
@@ -70,151 +60,236 @@ pub(in crate::demo) struct Verifier {
     pub(in crate::demo) digest: String,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct Record {
-    subject: Subject,
-    /// In Unix ms.
-    used_ms: i64,
+/// An occupied slot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::demo) struct Record {
+    pub(in crate::demo) subject: Subject,
+    pub(in crate::demo) number: u8,
     /// `None` for a channel, and for a name that nobody has claimed.
-    verifier: Option<Verifier>,
+    pub(in crate::demo) verifier: Option<Verifier>,
+    /// The account itself, or all that have opened the channel or were added to it.
+    users: BTreeSet<Account>,
+    /// When it was last used, or when its eviction began, in Unix ms.
+    used_ms: i64,
     /// Whether its data is being deleted.
     is_evicted: bool,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct Header {
-    version: u64,
-    /// When logins have a whole burst of evictions again, in Unix ms.
-    logins_refilled_ms: i64,
-    /// The same for opening chats, which must not use up the evictions that newcomers need.
-    opens_refilled_ms: i64,
+impl Record {
+    /// The stored channel. An account's has its uid as the ID, and holds its bans.
+    pub(in crate::demo) fn channel(&self) -> ChannelId {
+        match self.subject {
+            Subject::Account(_) => ChannelId::new(Account(self.number).uid(), kind::PERSON),
+            Subject::Chat(first, second) => read_channel(&first.uid(), &second.uid(), kind::PERSON),
+            Subject::Group(_) => ids::group(self.number),
+            Subject::Room(_) => ids::room(self.number),
+        }
+    }
+
+    fn key(&self) -> String {
+        self.subject.key(self.number)
+    }
+
+    fn account(&self) -> Option<Account> {
+        self.subject.is_account().then_some(Account(self.number))
+    }
+
+    fn name(&self) -> Option<&String> {
+        match &self.subject {
+            Subject::Account(name) | Subject::Group(name) | Subject::Room(name) => Some(name),
+            Subject::Chat(..) => None,
+        }
+    }
 }
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Admission<T> {
-    Admitted(T),
-    /// Delete the data of these, [free](Slots::free) them, and try again.
-    AfterEvicting(Vec<Subject>),
+/// What must be deleted before a slot is [freed](Slots::free).
+#[derive(Debug, Default)]
+pub(super) struct Eviction {
+    pub(super) account: Option<Account>,
+    /// The evicted channel, or the account's person chats.
+    pub(super) closed: Vec<ChannelId>,
+    /// The account's groups and rooms, which stay open.
+    pub(super) left: Vec<ChannelId>,
+    marked: Vec<Record>,
 }
 
 /// The registry as it was read, and the writes that follow from it.
-pub(super) struct Slots {
-    header: Header,
+pub(in crate::demo) struct Slots {
+    version: u64,
     records: BTreeMap<String, Record>,
-    writes: Writes,
+    writes: BTreeMap<String, Vec<u8>>,
     now_ms: i64,
 }
 
-fn header_key() -> String {
-    format!("{KEY_PREFIX}header")
+fn version_key() -> String {
+    format!("{KEY_PREFIX}version")
 }
 
 impl Slots {
     /// A key that cannot be decoded counts as free.
     pub(super) fn decode(keys: &Keys, now_ms: i64) -> Self {
-        let header = keys.get(&header_key()).and_then(|value| serde_json::from_slice(value).ok());
+        let version = keys.get(&version_key()).and_then(|value| serde_json::from_slice(value).ok());
         let records = keys
             .iter()
             .filter_map(|(key, value)| Some((key.clone(), serde_json::from_slice(value).ok()?)));
         Self {
-            header: header.unwrap_or_default(),
+            version: version.unwrap_or_default(),
             records: records.collect(),
-            writes: Vec::new(),
+            writes: BTreeMap::new(),
             now_ms,
         }
     }
 
     pub(super) fn into_writes(self) -> Writes {
-        self.writes
+        self.writes.into_iter().collect()
     }
 
-    fn find(&self, subject: &Subject) -> Option<(String, Record)> {
-        let found = self.records.iter().find(|(_, record)| record.subject == *subject);
-        found.map(|(key, record)| (key.clone(), record.clone()))
+    fn live(&self) -> impl Iterator<Item = &Record> {
+        self.records.values().filter(|record| !record.is_evicted)
     }
 
-    fn put(&mut self, key: String, record: &Record) {
-        self.writes.push((key, json!(record).to_string().into()));
+    pub(in crate::demo) fn find(&self, subject: &Subject) -> Option<&Record> {
+        self.live().find(|record| record.subject == *subject)
     }
 
-    fn advance_header(&mut self) {
-        self.header.version = self.header.version.wrapping_add(1);
-        self.writes.push((header_key(), json!(self.header).to_string().into()));
+    /// The names of a user's channels and of their users, by ID. IDs are easy to guess, so other
+    /// names stay hidden.
+    pub(in crate::demo) fn names_for(&self, user: Account) -> BTreeMap<Name, String> {
+        let own: Vec<&Record> = self.live().filter(|it| it.users.contains(&user)).collect();
+        let users: BTreeSet<&Account> = own.iter().flat_map(|record| &record.users).collect();
+        let others = self.live().filter(|it| it.account().is_some_and(|it| users.contains(&it)));
+        let entry = |record: &Record| Some((record.channel().id, record.name()?.clone()));
+        others.chain(own.iter().copied()).filter_map(entry).collect()
     }
 
-    pub(super) fn touch(&mut self, subject: &Subject) {
-        if let Some((key, record)) = self.find(subject).filter(|(_, record)| !record.is_evicted) {
-            self.put(key, &Record { used_ms: self.now_ms, ..record });
+    fn put(&mut self, record: Record) {
+        self.writes.insert(record.key(), json!(record).to_string().into());
+        self.records.insert(record.key(), record);
+    }
+
+    fn advance_version(&mut self) {
+        self.writes.insert(version_key(), self.version.wrapping_add(1).to_string().into());
+    }
+
+    /// Marks an account, and a channel that it has opened, as in use.
+    pub(in crate::demo) fn touch(&mut self, user: Account, channel: Option<&ChannelId>) {
+        let own = self.live().filter(|record| record.users.contains(&user));
+        let used = own.filter(|it| it.subject.is_account() || Some(&it.channel()) == channel);
+        for record in used.cloned().collect::<Vec<Record>>() {
+            self.put(Record { used_ms: self.now_ms, ..record });
         }
     }
 
-    /// Ends an eviction, unless another request has.
-    pub(super) fn free(&mut self, subject: &Subject) {
-        if let Some((key, _)) = self.find(subject).filter(|(_, record)| record.is_evicted) {
-            self.writes.push((key, Vec::new()));
-        }
-    }
-
+    /// Finds or allocates the subject's slot, and adds `users` to a channel. Returns `None` if all
+    /// slots are occupied.
     pub(super) fn admit<T>(
         &mut self,
         subject: &Subject,
-        purpose: Purpose,
-        check: impl Fn(&mut Option<Verifier>) -> Result<T, ApiError>,
-    ) -> Result<Admission<T>, ApiError> {
-        let (key, mut verifier) = match self.find(subject).filter(|(_, record)| !record.is_evicted)
-        {
-            Some((_, mut record)) if purpose == Purpose::Address => {
-                return check(&mut record.verifier).map(Admission::Admitted);
-            }
-            Some((key, record)) => (key, record.verifier),
-            None => {
-                let evicted = self.records.values().filter(|record| record.is_evicted);
-                let pending: Vec<Subject> = evicted.map(|record| record.subject.clone()).collect();
-                if !pending.is_empty() {
-                    return Ok(Admission::AfterEvicting(pending));
-                }
-                let Some(key) = subject.keys().find(|key| !self.records.contains_key(key)) else {
-                    return self.evict_for(subject, purpose).map(Admission::AfterEvicting);
-                };
-                self.advance_header();
-                (key, None)
-            }
+        users: &[Account],
+        check: impl Fn(&mut Record) -> Result<T, ApiError>,
+    ) -> Result<Option<T>, ApiError> {
+        // An eviction that has begun would miss the channel.
+        if !users.iter().all(|user| self.live().any(|record| record.account() == Some(*user))) {
+            return Err(limited("the demo has just evicted an account of this chat"));
+        }
+        let Some(mut record) = self.find(subject).cloned().or_else(|| self.new_record(subject))
+        else {
+            return Ok(None);
         };
-        let value = check(&mut verifier)?;
-        let (subject, used_ms) = (subject.clone(), self.now_ms);
-        self.put(key, &Record { subject, used_ms, verifier, is_evicted: false });
-        Ok(Admission::Admitted(value))
+        let value = check(&mut record)?;
+        match record.account() {
+            Some(account) => record.users = [account].into(),
+            None => record.users.extend(users),
+        }
+        self.put(Record { used_ms: self.now_ms, ..record });
+        self.advance_version();
+        Ok(Some(value))
     }
 
-    /// Marks the longest-idle holder of the subject's keys as evicted.
-    fn evict_for(&mut self, subject: &Subject, purpose: Purpose) -> Result<Vec<Subject>, ApiError> {
-        self.charge_eviction(purpose)?;
-        let holders = subject.keys().filter_map(|key| self.records.get(&key));
-        let victim = holders.min_by_key(|record| record.used_ms).ok_or(ApiError::Internal)?;
-        let mut evicted = self.records.clone();
-        evicted.retain(|_, record| record.subject.is_evicted_with(&victim.subject));
-        let subjects = evicted.values().map(|record| record.subject.clone()).collect();
-        for (key, record) in evicted {
-            self.put(key, &Record { is_evicted: true, ..record });
-        }
-        self.advance_header();
-        Ok(subjects)
+    fn new_record(&self, subject: &Subject) -> Option<Record> {
+        let is_free = |number: &u8| !self.records.contains_key(&subject.key(*number));
+        Some(Record {
+            subject: subject.clone(),
+            number: (1..=subject.slot_count()).find(is_free)?,
+            verifier: None,
+            users: BTreeSet::new(),
+            used_ms: self.now_ms,
+            is_evicted: false,
+        })
     }
 
-    fn charge_eviction(&mut self, purpose: Purpose) -> Result<(), ApiError> {
-        let refilled_ms = match purpose {
-            Purpose::Login => &mut self.header.logins_refilled_ms,
-            Purpose::Open | Purpose::Address => &mut self.header.opens_refilled_ms,
+    /// The longest-idle holder of a slot that the subject could use, other than `users`. Those with
+    /// a connected user come later, and those that another request is evicting come last.
+    fn choose_victim(
+        &self,
+        subject: &Subject,
+        users: &[Account],
+        online: &BTreeSet<Account>,
+    ) -> Option<&Record> {
+        let holders =
+            (1..=subject.slot_count()).filter_map(|it| self.records.get(&subject.key(it)));
+        let others = holders.filter(|it| it.account().is_none_or(|it| !users.contains(&it)));
+        others.min_by_key(|record| {
+            let is_taken =
+                record.is_evicted && record.used_ms.abs_diff(self.now_ms) < EVICTION_MS_MAX;
+            (is_taken, !record.users.is_disjoint(online), record.used_ms)
+        })
+    }
+
+    /// Releases a victim's name, and reserves its slot until its data is deleted.
+    pub(super) fn evict_for(
+        &mut self,
+        subject: &Subject,
+        users: &[Account],
+        online: &BTreeSet<Account>,
+    ) -> Eviction {
+        let Some(victim) = self.choose_victim(subject, users, online) else {
+            return Eviction::default();
         };
-        let burst_ms = EVICTION_BURST * EVICTION_INTERVAL_MS;
-        // Only a wrong clock causes a debt far above the burst.
-        let debt_ms = Some(refilled_ms.saturating_sub(self.now_ms))
-            .filter(|debt_ms| (0..=2 * burst_ms).contains(debt_ms));
-        let debt_ms = debt_ms.unwrap_or(0) + EVICTION_INTERVAL_MS;
-        if debt_ms > burst_ms {
-            return Err(limited("the demo is full, and has replaced too many names recently"));
+        let account = victim.account();
+        let mut eviction = Eviction { account, ..Eviction::default() };
+        for record in self.records.values() {
+            let is_used_by_victim = account.is_some_and(|it| record.users.contains(&it));
+            if record != victim && !is_used_by_victim {
+                continue;
+            }
+            if record != victim && !matches!(record.subject, Subject::Chat(..)) {
+                eviction.left.push(record.channel());
+                continue;
+            }
+            if !record.subject.is_account() {
+                eviction.closed.push(record.channel());
+            }
+            eviction.marked.push(Record {
+                is_evicted: true,
+                used_ms: self.now_ms,
+                ..record.clone()
+            });
         }
-        *refilled_ms = self.now_ms + debt_ms;
-        Ok(())
+        eviction.marked.iter().for_each(|record| self.put(record.clone()));
+        self.advance_version();
+        eviction
+    }
+
+    /// Ends an eviction, except for the slots that a later one has taken over.
+    pub(super) fn free(&mut self, eviction: &Eviction) {
+        for marked in &eviction.marked {
+            if self.records.get(&marked.key()) != Some(marked) {
+                continue;
+            }
+            self.records.remove(&marked.key());
+            self.writes.insert(marked.key(), Vec::new());
+            if let Some(account) = marked.account() {
+                self.remove_user(account);
+            }
+        }
+    }
+
+    fn remove_user(&mut self, user: Account) {
+        let used = self.live().filter(|record| record.users.contains(&user));
+        for mut record in used.cloned().collect::<Vec<Record>>() {
+            record.users.remove(&user);
+            self.put(record);
+        }
     }
 }

@@ -1,33 +1,38 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use jindou_core::model::channel_info::kind;
+use std::collections::BTreeSet;
 
-use super::*;
+use super::{slots::EVICTION_MS_MAX, *};
 use crate::{
     cluster::metadata_keys::{Keys, Writes},
-    demo::limits::{ACCOUNTS_MAX, CHANNELS_MAX, EVICTION_BURST, EVICTION_INTERVAL_MS},
+    demo::{
+        ids,
+        limits::{ACCOUNTS_MAX, CHANNELS_MAX},
+    },
 };
 
-/// The keys, and a clock that advances with every change.
+/// The keys, the connected accounts, and a clock that advances with every change.
 #[derive(Default)]
 struct Store {
     keys: Keys,
+    online: BTreeSet<Account>,
     now_ms: i64,
 }
 
-fn account(number: usize) -> Subject {
-    Subject::Account(format!("u{number}").into())
+fn account(name: impl ToString) -> Subject {
+    Subject::Account(name.to_string())
 }
 
-fn channel(id: &str, channel_kind: u8) -> Subject {
-    Subject::Channel(id.into(), channel_kind)
+fn group(name: impl ToString) -> Subject {
+    Subject::Group(name.to_string())
 }
 
 impl Store {
+    /// Each account is named after its number.
     fn full() -> Self {
         let mut store = Self::default();
-        for number in 0..ACCOUNTS_MAX {
-            assert_eq!(store.register(&account(number)), Some(vec![]));
+        for number in 1..=ACCOUNTS_MAX {
+            assert_eq!(store.register(&account(number), &[]), number);
         }
         store
     }
@@ -45,98 +50,92 @@ impl Store {
         value
     }
 
-    fn admit(&mut self, subject: &Subject) -> Option<Admission<()>> {
-        self.admit_for(subject, Purpose::Login)
+    fn admit(&mut self, subject: &Subject, users: &[Account]) -> Result<Option<u8>, ApiError> {
+        self.apply(|slots| slots.admit(subject, users, |record| Ok(record.number)))
     }
 
-    fn admit_for(&mut self, subject: &Subject, purpose: Purpose) -> Option<Admission<()>> {
-        self.apply(|slots| slots.admit(subject, purpose, |_| Ok(()))).ok()
+    fn evict_for(&mut self, subject: &Subject, users: &[Account]) -> Eviction {
+        let online = self.online.clone();
+        self.apply(|slots| slots.evict_for(subject, users, &online))
     }
 
-    /// Returns what was evicted, or `None` if the subject was rejected.
-    fn register(&mut self, subject: &Subject) -> Option<Vec<Subject>> {
-        let Admission::AfterEvicting(evicted) = self.admit(subject)? else { return Some(vec![]) };
-        evicted.iter().for_each(|subject| self.apply(|slots| slots.free(subject)));
-        assert_eq!(self.admit(subject), Some(Admission::Admitted(())));
-        Some(evicted)
+    /// Returns the slot's number.
+    fn register(&mut self, subject: &Subject, users: &[Account]) -> u8 {
+        self.admit(subject, users).unwrap().unwrap_or_else(|| {
+            let eviction = self.evict_for(subject, users);
+            self.apply(|slots| slots.free(&eviction));
+            self.admit(subject, users).unwrap().unwrap()
+        })
+    }
+
+    fn names_for(&self, user: Account) -> Vec<String> {
+        self.plan(|slots| slots.names_for(user)).0.into_values().collect()
     }
 }
 
 #[test]
-fn longest_idle_account_is_evicted_with_its_person_chats() {
+fn longest_idle_account_loses_its_person_chats_and_leaves_its_groups() {
+    let (mut store, [first, second, third]) = (Store::full(), [1, 2, 3].map(Account));
+    let chat = Subject::Chat(second, third);
+    store.register(&chat, &[second, third]);
+    store.register(&Subject::Chat(first, third), &[first, third]);
+    let club = store.register(&group("club"), &[second, third]);
+    store.apply(|slots| slots.touch(first, None));
+    let chat = store.plan(|slots| slots.find(&chat).unwrap().channel()).0;
+
+    let eviction = store.evict_for(&account("new"), &[]);
+    assert_eq!(eviction.account, Some(second));
+    assert_eq!((&eviction.closed, &eviction.left), (&vec![chat], &vec![ids::group(club)]));
+    store.apply(|slots| slots.free(&eviction));
+    assert_eq!(store.register(&account("new"), &[]), 2);
+    assert_eq!(store.names_for(second), ["new"]);
+    assert_eq!(store.names_for(third), ["club", "1", "3"]);
+}
+
+#[test]
+fn flood_of_names_spares_connected_users_and_their_channels() {
+    let (mut store, [ann, stranger]) = (Store::full(), [1, 2].map(Account));
+    store.register(&group("club"), &[ann]);
+    store.online.insert(ann);
+    for number in 0..2 * usize::from(CHANNELS_MAX) {
+        store.register(&account(format!("flood{number}")), &[stranger]);
+        store.register(&group(number), &[stranger]);
+    }
+    assert_eq!(store.names_for(ann), ["club", "1"]);
+    assert_eq!(store.keys.len(), usize::from(ACCOUNTS_MAX) + usize::from(CHANNELS_MAX) + 1);
+}
+
+#[test]
+fn newcomer_is_admitted_although_everyone_is_connected() {
     let mut store = Store::full();
-    let own = channel("u2@u1", kind::PERSON);
-    for subject in [&own, &channel("u2@u11", kind::PERSON), &channel("u1", kind::GROUP)] {
-        store.register(subject).unwrap();
-    }
-    store.apply(|slots| slots.touch(&account(0)));
-    assert_eq!(store.register(&account(ACCOUNTS_MAX)), Some(vec![account(1), own]));
+    store.online = Account::all().collect();
+    assert_eq!(store.register(&account("new"), &[]), 1);
 }
 
 #[test]
-fn channels_have_their_own_cap() {
-    let (mut store, group) = (Store::full(), |number| channel(&format!("g{number}"), kind::GROUP));
-    for number in 0..CHANNELS_MAX {
-        assert_eq!(store.register(&group(number)), Some(vec![]));
-    }
-    assert_eq!(store.register(&group(CHANNELS_MAX)), Some(vec![group(0)]));
-    assert_eq!(store.keys.len(), ACCOUNTS_MAX + CHANNELS_MAX + 1);
-}
-
-#[test]
-fn interrupted_eviction_is_completed_before_any_name_is_added() {
+fn slot_is_reserved_during_its_eviction_and_reclaimed_if_that_fails() {
     let mut store = Store::full();
-    let pending = Some(Admission::AfterEvicting(vec![account(0)]));
-    assert_eq!(store.admit(&account(ACCOUNTS_MAX)), pending);
-    store.apply(|slots| slots.touch(&account(0)));
-    for subject in [account(0), account(ACCOUNTS_MAX + 1), channel("g", kind::GROUP)] {
-        assert_eq!(store.admit(&subject), pending);
-    }
-    assert_eq!(store.admit(&account(1)), Some(Admission::Admitted(())));
+    let interrupted = store.evict_for(&account("new"), &[]);
+    assert_eq!(interrupted.account, Some(Account(1)));
+    assert!(store.admit(&group("club"), &[Account(1)]).is_err());
+    store.online = Account::all().skip(1).collect();
+    assert_eq!(store.register(&account(1), &[]), 2);
+
+    store.now_ms += EVICTION_MS_MAX.cast_signed();
+    let repeated = store.evict_for(&account("new"), &[]);
+    assert_eq!(repeated.account, Some(Account(1)));
+    store.apply(|slots| slots.free(&interrupted));
+    assert_eq!(store.admit(&account("new"), &[]).unwrap(), None);
+    store.apply(|slots| slots.free(&repeated));
+    assert_eq!(store.admit(&account("new"), &[]).unwrap(), Some(1));
 }
 
-#[test]
-fn evictions_are_rate_limited_but_existing_accounts_are_not() {
-    let mut store = Store::full();
-    let admitted = (1_000..).take_while(|number| store.register(&account(*number)).is_some());
-    assert_eq!(i64::try_from(admitted.count()), Ok(EVICTION_BURST));
-    assert_eq!(store.register(&account(ACCOUNTS_MAX - 1)), Some(vec![]));
-    store.now_ms += EVICTION_INTERVAL_MS;
-    assert!(store.register(&account(2_000)).is_some());
-    assert_eq!(store.register(&account(2_001)), None);
-}
-
-#[test]
-fn writing_to_a_name_does_not_postpone_its_eviction() {
-    let mut store = Store::full();
-    assert_eq!(store.admit_for(&account(0), Purpose::Address), Some(Admission::Admitted(())));
-    assert_eq!(store.register(&account(ACCOUNTS_MAX)), Some(vec![account(0)]));
-}
-
-#[test]
-fn opening_chats_leaves_the_evictions_of_logins() {
-    let mut store = Store::full();
-    let mut number = 1_000;
-    while let Some(admission) = store.admit_for(&account(number), Purpose::Address) {
-        match admission {
-            Admission::Admitted(()) => number += 1,
-            Admission::AfterEvicting(evicted) => {
-                evicted.iter().for_each(|subject| store.apply(|slots| slots.free(subject)));
-            }
-        }
-    }
-    assert_eq!(i64::try_from(number - 1_000), Ok(EVICTION_BURST));
-    assert!(store.register(&account(2_000)).is_some());
-}
-
-/// The two would use different keys, so only the header makes the later write fail.
+/// The two would use different slots, so only the version makes the later write fail.
 #[test]
 fn concurrent_claims_of_a_name_change_a_common_key() {
     let mut store = Store::default();
-    let claim = |store: &Store| {
-        store.plan(|slots| slots.admit(&account(7), Purpose::Login, |_| Ok(())).is_ok()).1
-    };
+    let claim = |store: &Store| store.plan(|slots| slots.admit(&account(7), &[], |_| Ok(()))).1;
     let first = claim(&store);
-    store.register(&account(0)).unwrap();
+    store.register(&account(0), &[]);
     assert!(claim(&store).iter().any(|(key, _)| first.iter().any(|(other, _)| key == other)));
 }

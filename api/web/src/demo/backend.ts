@@ -4,15 +4,19 @@
 import { type Address, DEVICE_FLAG, GROUP, named } from './api';
 import { request } from './http';
 
-/** What a name stands for. `members` is empty unless it is a group. */
-export type Lookup = { is_user: boolean; is_room: boolean; members: string[] };
+/** What a name stands for: the user who has claimed it, and the members of the group that has it. */
+export type Lookup = { uid: string | null; members: string[] };
+type SessionBody = { ws_addr: string; wss_addr: string; names: Record<string, string> };
 
 export class Backend {
+  /** The names of the user's chats and of their users by ID, as of the last `session` call. */
+  names = new Map<string, string>();
+
   constructor(readonly uid: string, readonly token: string) {}
 
   /** The first login claims the name. */
-  static async logIn(uid: string, password: string): Promise<Backend> {
-    const { token } = await request<{ token: string }>('/login', { uid, password });
+  static async logIn(name: string, password: string): Promise<Backend> {
+    const { uid, token } = await request<{ uid: string; token: string }>('/login', { name, password });
     return new Backend(uid, token);
   }
 
@@ -22,12 +26,13 @@ export class Backend {
 
   /** Marks the account and a channel as in use, and returns where to connect. An address without a host is on the page's. */
   async session(channel?: Address): Promise<string> {
-    const { ws_addr, wss_addr } = await this.call<{ ws_addr: string; wss_addr: string }>('/session', channel ? named(channel) : {});
+    const { ws_addr, wss_addr, names } = await this.call<SessionBody>('/session', channel ? named(channel) : {});
+    this.names = new Map(Object.entries(names));
     return (wss_addr || ws_addr).replace('://:', `://${location.hostname}:`);
   }
 
-  lookUp(id: string): Promise<Lookup> {
-    return this.call('/lookup', { id });
+  lookUp(name: string): Promise<Lookup> {
+    return this.call('/lookup', { name });
   }
 
   /** Those of the uids who are connected. */
@@ -35,9 +40,10 @@ export class Backend {
     return new Set(uids.length ? await this.call<string[]>('/online', { uids }) : []);
   }
 
-  /** Creates a channel if necessary, which a send requires. For a group, it also adds `member` or the user. */
-  open(channel: Address, member = ''): Promise<unknown> {
-    return this.call('/open', { ...named(channel), member });
+  /** Creates a channel if necessary, which a send requires. For a group, it also adds the user and `member`. */
+  async open(name: string, type: number, member = ''): Promise<Address> {
+    const { channel_id: id } = await this.call<{ channel_id: string }>('/open', { name, channel_type: type, member });
+    return { id, type };
   }
 
   leave(id: string): Promise<unknown> {

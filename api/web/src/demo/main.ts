@@ -5,7 +5,7 @@ import { language } from '../shared/language';
 import { Backend } from './backend';
 import { explain } from './errors';
 import { ApiError } from './http';
-import { idOf, isName } from './names';
+import { isName } from './names';
 import { Session } from './session';
 import { App } from './view/app';
 import { Login } from './view/login';
@@ -19,7 +19,7 @@ const FAREWELL = 'jindou-demo-farewell';
 const page = document.getElementById('page') ?? document.body;
 
 function showLogin(error: string, isBusy = false): void {
-  const logIn = (name: string, password: string) => (isName(name) ? void enter(Backend.logIn(idOf(name), password), words.taken) : showLogin(words.badName));
+  const logIn = (name: string, password: string) => (isName(name) ? void enter(Backend.logIn(name, password), words.taken) : showLogin(words.badName));
   render(h(Login, { error, isBusy, logIn }), page);
 }
 

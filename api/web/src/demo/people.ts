@@ -7,9 +7,10 @@ import type { Chat } from './chats';
 /** What a name stands for. */
 export type Known = { isUser: boolean; isOnline: boolean; members: string[] };
 
-export async function lookUp(backend: Backend, id: string): Promise<Known> {
-  const [{ is_user: isUser, members }, online] = await Promise.all([backend.lookUp(id), backend.online([id])]);
-  return { isUser, isOnline: online.has(id), members };
+export async function lookUp(backend: Backend, name: string): Promise<Known> {
+  const { uid, members } = await backend.lookUp(name);
+  const online = await backend.online(uid ? [uid] : []);
+  return { isUser: uid !== null, isOnline: online.size > 0, members };
 }
 
 export class People {
@@ -28,11 +29,14 @@ export class People {
 
   async load(chat: Chat): Promise<void> {
     this.wanted = chat;
-    const found = await this.backend.lookUp(chat.id);
+    await this.backend.session(chat);
+    const name = this.backend.names.get(chat.id);
+    if (name === undefined) return;
+    const found = await this.backend.lookUp(name);
     const members = chat.type === GROUP ? found.members : [chat.id];
-    const isStranger = chat.type !== GROUP && !found.is_user;
+    const isStranger = chat.type !== GROUP && !found.uid;
     if (this.wanted !== chat) return;
-    Object.assign(this, { members: members.sort((a, b) => a.localeCompare(b)), isStranger });
+    Object.assign(this, { members, isStranger });
     await this.refresh();
   }
 

@@ -1,5 +1,6 @@
 // The state of the open room. Nothing of it is kept after leaving: a room is not a conversation.
 
+import { LIVE } from './api';
 import type { Backend } from './backend';
 import { explain } from './errors';
 import { RoomConnection, type RoomMessage } from './room_connection';
@@ -7,9 +8,6 @@ import { words } from './words';
 
 /** Older messages are dropped, because a room may deliver them for hours. */
 const MESSAGES_MAX = 200;
-
-/** `wukongimjssdk` reads everything after a `?` as parameters. */
-export const isRoomId = (id: string): boolean => !id.includes('?');
 
 export class Room {
   status: 'connecting' | 'online' | 'offline' | 'left' = 'connecting';
@@ -25,12 +23,11 @@ export class Room {
   constructor(private readonly backend: Backend, readonly id: string, private readonly changed: () => void) {}
 
   async join(): Promise<void> {
-    if (!isRoomId(this.id)) return this.leave(words.badRoomId);
     this.update({ status: 'connecting', error: '' });
     try {
-      // The server does not answer a SUB for a channel that is not a room.
-      const [{ is_room: exists }, address] = await Promise.all([this.backend.lookUp(this.id), this.backend.session()]);
-      if (!exists) this.leave(words.noRoom);
+      const address = await this.backend.session({ id: this.id, type: LIVE });
+      // The ID may have been given to another room.
+      if (!this.backend.names.has(this.id)) this.leave(words.noRoom);
       else if (!this.isClosed) this.connect(address);
     } catch (error) {
       this.leave(explain(error));

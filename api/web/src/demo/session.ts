@@ -1,14 +1,14 @@
 // What a user who has logged in does. The sync client (../client/sync.ts) keeps the chats up to date.
 
-import { hasOlder, type Outgoing, RequestError, SyncClient, type Update } from '../client/sync';
-import { type Address, addressOf, Api, DEVICE_FLAG, type Edit, GROUP, LIVE, named, PERSON } from './api';
+import { hasOlder, RequestError, SyncClient, type Update } from '../client/sync';
+import { type Address, addressOf, Api, DEVICE_FLAG, type Edit, LIVE, named, PERSON } from './api';
 import type { Backend } from './backend';
 import { type Chat, Chats, keyOf } from './chats';
 import { type Content, payloadOf } from './content';
 import { explain } from './errors';
 import { Excerpt } from './excerpt';
 import { ApiError, BASE } from './http';
-import { idOf, isName } from './names';
+import { isName, Names } from './names';
 import { pictureOf } from './picture';
 import { People } from './people';
 import { Room } from './room';
@@ -37,6 +37,7 @@ export class Session {
   readonly client: SyncClient;
   readonly api: Api;
   readonly chats: Chats;
+  readonly names: Names;
   readonly people: People;
   readonly search: Search;
   error = '';
@@ -45,8 +46,6 @@ export class Session {
   editing: Edit | undefined;
   /** The search result at which the chat was opened. */
   excerpt: Excerpt | undefined;
-  /** Resolves once the backend has opened the chat, or has failed to. Sends wait for it. */
-  private opening: Promise<unknown> = Promise.resolve();
   private isSeeingEnd = true;
   private wasOffline = false;
   /** The chat state for which older messages were last requested. Every render would otherwise repeat a failed request. */
@@ -73,6 +72,7 @@ export class Session {
     this.api = new Api(uid, this.client);
     this.chats = new Chats(this.client, uid);
     this.tasks = new Tasks(changed);
+    this.names = new Names(backend, changed);
     this.people = new People(backend);
     this.search = new Search(this.api, changed);
     for (const event of ['online', 'offline']) addEventListener(event, () => this.client.reconnect());
@@ -130,16 +130,9 @@ export class Session {
     if (chat) {
       chat.firstUnread = chat.synced && chat.unread ? chat.synced.last_msg_seq - chat.unread + 1 : 0;
       void this.api.sync(chat);
-      const opened = this.ensureOpen(chat);
-      this.opening = opened.catch(() => undefined);
-      void this.attempt(() => Promise.all([opened, this.people.load(chat)]));
+      void this.attempt(() => this.people.load(chat));
     }
     this.changed();
-  }
-
-  /** A group is opened by joining it. */
-  private async ensureOpen(chat: Chat): Promise<void> {
-    if (chat.type === PERSON) await this.backend.open(chat);
   }
 
   private async keepAlive(): Promise<void> {
@@ -270,39 +263,25 @@ export class Session {
     const chat = this.open;
     if (!chat || !text.trim()) return;
     this.closeExcerpt();
-    void this.attempt(() => this.opening.then(() => this.backend.writeStream(chat, text)));
+    void this.attempt(() => this.backend.writeStream(chat, text));
   }
 
   private send(content: Content): void {
     const chat = this.open;
     if (!chat) return;
     this.closeExcerpt();
-    void this.opening.then(() => this.client.send(named(chat), payloadOf(content)));
+    void this.client.send(named(chat), payloadOf(content));
   }
 
-  /** The chat may have been evicted since it was opened. */
-  async retry(chat: Chat, outgoing: Outgoing): Promise<void> {
-    await this.attempt(() => this.ensureOpen(chat));
-    this.client.retry(outgoing);
-  }
-
-  async join(id: string): Promise<void> {
-    await this.attempt(() => this.backend.open({ id, type: GROUP }));
-    if (this.error) return;
-    void this.api.sync({ id, type: GROUP });
-    this.choose({ id, type: GROUP });
-  }
-
-  /** Opens a room, creating it if necessary. */
-  async openRoom(id: string): Promise<void> {
-    await this.attempt(() => this.backend.open({ id, type: LIVE }));
-    if (!this.error) this.choose({ id, type: LIVE });
+  /** Opens a person chat or a room, or joins a group. It is created if necessary. */
+  async start(name: string, type: number): Promise<void> {
+    await this.attempt(async () => this.choose(await this.backend.open(name, type)));
   }
 
   async invite(chat: Chat, name: string): Promise<void> {
     await this.attempt(async () => {
       if (!isName(name)) throw new ApiError('refused', words.badName);
-      await this.backend.open(chat, idOf(name));
+      await this.backend.open(this.names.of(chat.id), chat.type, name);
       await this.people.load(chat);
     });
   }

@@ -136,6 +136,7 @@ export const chinese = {
   'All sends will be rejected because the channel is disbanded. Members and messages are kept, and the channel can be restored.': '任何人都不能再在此发送，应用会得知频道已解散。成员和消息保留，可以恢复。',
   'All sends will be rejected, including those from backends. Members and messages are kept.': '任何人都不能再在此发送，后端也不能。成员和消息保留。',
   'All their messages will be deleted for everyone.': '其发送的全部消息将对所有人删除。',
+  'All {0} slots have a leader.': '全部 {0} 个槽位都有领导者。',
   'All {0} slots have a leader and are fully replicated.': '全部 {0} 个槽位都有领导者，副本齐全。',
   'Allow list': '白名单',
   'Allow {0} to log in': '允许 {0} 重新登录',

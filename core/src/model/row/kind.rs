@@ -7,6 +7,7 @@
 use super::{Row, TimeIndexed};
 use crate::model::{
     channel_info::{List, kind},
+    demo,
     stream::{StreamKey, StreamPart},
 };
 
@@ -213,6 +214,9 @@ row_kinds! {
                                     => Keeps,     Keeps,     Follows, Copies, Moves,      Copies;
     ClusterSetting, Keys(&["retention/", "import/", "cluster/purge", "manager_token"])
                                     => Anonymous, Keeps,     Follows, Copies, Moves,      Copies;
+    /// The owners of the demo's IDs. Without them, a new owner would inherit an ID's messages.
+    DemoSlot, Keys(&[demo::KEY_PREFIX])
+                                    => Keeps,     Keeps,     Follows, Copies, Moves,      Copies;
     /// The cluster's identity and nodes, manager logins, load testers and the backup status.
     ClusterState, Keys(&[
         "cluster/", "node/", "removed/", "drained/", "outage/", "replaced/", "zone/", "disk_low/",

@@ -2,7 +2,6 @@
 
 import { GROUP } from '../api';
 import type { Chat, Line } from '../chats';
-import { nameOf } from '../names';
 import type { Session } from '../session';
 import { words } from '../words';
 import { Actions, Reactions } from './actions';
@@ -47,9 +46,9 @@ export function Bubble(props: { session: Session; chat: Chat; line: Line; reader
   const why = words.reasons[outgoing?.reason ?? 0] ?? `${outgoing?.reason ?? 0}`;
   return (
     <li class={`line${isOwn ? ' own' : ''}${isFirst ? ' first' : ''}${isFound ? ' found' : ''}`} data-state={line.state}>
-      {hasFace && (isFirst ? <Face name={nameOf(line.from) || '?'} type={1} /> : <span class="face none" />)}
+      {hasFace && (isFirst ? <Face name={session.names.of(line.from) || '?'} type={1} /> : <span class="face none" />)}
       <div class="bubble">
-        {hasFace && isFirst && <span class="from">{nameOf(line.from)}</span>}
+        {hasFace && isFirst && <span class="from">{session.names.of(line.from)}</span>}
         <Body line={line} enlarge={enlarge} />
         <span class="foot">
           {!!message?.is_pinned && !isRemoved && <span class="pinned">{words.pinned}</span>}
@@ -62,7 +61,7 @@ export function Bubble(props: { session: Session; chat: Chat; line: Line; reader
       </div>
       {outgoing?.state === 'failed' && (
         <p class="failure">
-          {words.failed}: {why} <button type="button" onClick={() => void session.retry(chat, outgoing)}>{words.retry}</button>
+          {words.failed}: {why} <button type="button" onClick={() => session.client.retry(outgoing)}>{words.retry}</button>
         </p>
       )}
     </li>

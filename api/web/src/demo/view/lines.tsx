@@ -4,7 +4,6 @@ import { Fragment } from 'preact';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { type Chat, keyOf, type Line } from '../chats';
 import type { Excerpt } from '../excerpt';
-import { nameOf } from '../names';
 import type { Session } from '../session';
 import { words } from '../words';
 import { Bubble } from './line';
@@ -93,7 +92,7 @@ export function Lines({ session, chat }: { session: Session; chat: Chat }) {
   };
   const readers = readCounts(excerpt?.isDetached ? [...lines, ...chat.lines] : lines, session.api.uid);
   const { unread } = chat;
-  const empty = session.people.isStranger ? words.strangerNotice(nameOf(chat.id)) : words.noLines;
+  const empty = session.people.isStranger ? words.strangerNotice(session.names.of(chat.id)) : words.noLines;
   const beginning = lines.length ? words.begin : empty;
   const toEnd = () => (excerpt ? session.closeExcerpt() : scroll.current?.scrollTo({ top: scroll.current.scrollHeight }));
   return (

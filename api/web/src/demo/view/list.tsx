@@ -5,8 +5,7 @@ import { GROUP, LIVE, PERSON } from '../api';
 import { type Chat, keyOf, type Line } from '../chats';
 import { explain } from '../errors';
 import { type Known, lookUp } from '../people';
-import { isRoomId } from '../room';
-import { idOf, isName, nameOf } from '../names';
+import { isName } from '../names';
 import type { Session } from '../session';
 import { words } from '../words';
 import { Face, Icon, shortTime, Sign } from './parts';
@@ -23,13 +22,13 @@ export function summaryOf({ content }: Pick<Line, 'content'>): string {
 
 function Entry({ session, chat }: { session: Session; chat: Chat }) {
   const { newest, unread } = chat;
-  const author = newest?.from === session.api.uid ? words.you : nameOf(newest?.from ?? '');
+  const author = newest?.from === session.api.uid ? words.you : session.names.of(newest?.from ?? '');
   const isNamed = newest && (chat.type === GROUP || newest.from === session.api.uid);
   return (
     <li>
       <button type="button" class="entry" aria-current={chat === session.open} onClick={() => session.choose(chat)}>
-        <Face name={nameOf(chat.id)} type={chat.type} />
-        <span class="name">{nameOf(chat.id)}</span>
+        <Face name={session.names.of(chat.id)} type={chat.type} />
+        <span class="name">{session.names.of(chat.id)}</span>
         <time>{newest && shortTime(newest.time)}</time>
         <span class="digest">{isNamed && <b>{author}</b>}{isNamed && ': '}{newest && summaryOf(newest)}</span>
         {unread > 0 && <span class="unread" aria-label={words.unread(unread)}>{unread > 999 ? '999+' : unread}</span>}
@@ -42,26 +41,24 @@ function Entry({ session, chat }: { session: Session; chat: Chat }) {
 function offerOf(me: string, known: Known | string | undefined) {
   if (!known || typeof known === 'string') {
     const text = known ?? words.looking;
-    return { person: text, group: text, isOnline: false, isMember: false };
+    return { person: text, group: text, isOnline: false };
   }
   const { isUser, isOnline, members } = known;
   const person = isOnline ? words.isOnline : isUser ? words.isAway : words.isStranger;
-  if (!members.length) return { person, group: words.noGroup, isOnline, isMember: false, open: words.makeGroup };
-  const isMember = members.includes(me);
-  return { person, group: words.members(members.length), isOnline, isMember, open: isMember ? words.openGroup : words.joinGroup };
+  if (!members.length) return { person, group: words.noGroup, isOnline, open: words.makeGroup };
+  return { person, group: words.members(members.length), isOnline, open: members.includes(me) ? words.openGroup : words.joinGroup };
 }
 
 /** What a typed name stands for, and what happens when it is opened. */
 function Offers({ session, name, done }: { session: Session; name: string; done: () => void }) {
   const [known, setKnown] = useState<Known | string>();
-  const id = idOf(name);
   useEffect(() => {
     setKnown(undefined);
     if (!isName(name)) return undefined;
     // Another name may have been typed before the answer comes.
     let isWanted = true;
     const told = (answer: Known | string) => isWanted && setKnown(answer);
-    const timer = setTimeout(() => void lookUp(session.backend, id).then(told, (error) => told(explain(error))), TYPING_MS);
+    const timer = setTimeout(() => void lookUp(session.backend, name).then(told, (error) => told(explain(error))), TYPING_MS);
     return () => {
       clearTimeout(timer);
       isWanted = false;
@@ -69,26 +66,26 @@ function Offers({ session, name, done }: { session: Session; name: string; done:
   }, [name]);
   if (!isName(name)) return <p class="notice">{words.badName}</p>;
   const offer = offerOf(session.api.uid, known);
-  const open = (work: () => void) => () => {
-    work();
+  const open = (type: number) => () => {
+    void session.start(name, type);
     done();
   };
   return (
     <div class="offers">
-      <button type="button" class="entry" onClick={open(() => session.choose({ id, type: PERSON }))}>
+      <button type="button" class="entry" onClick={open(PERSON)}>
         <Face name={name} type={PERSON} isOnline={offer.isOnline} />
         <span class="name">{words.writeTo(name)}</span>
         <span class="digest">{offer.person}</span>
       </button>
-      <button type="button" class="entry" disabled={!offer.open} onClick={open(() => (offer.isMember ? session.choose({ id, type: GROUP }) : void session.join(id)))}>
+      <button type="button" class="entry" disabled={!offer.open} onClick={open(GROUP)}>
         <Face name={name} type={GROUP} />
         <span class="name">{(offer.open ?? words.openGroup)(name)}</span>
         <span class="digest">{offer.group}</span>
       </button>
-      <button type="button" class="entry" disabled={!isRoomId(name)} onClick={open(() => void session.openRoom(id))}>
+      <button type="button" class="entry" onClick={open(LIVE)}>
         <Face name={name} type={LIVE} />
         <span class="name">{words.watchRoom(name)}</span>
-        <span class="digest">{isRoomId(name) ? words.roomHint : words.badRoomId}</span>
+        <span class="digest">{words.roomHint}</span>
       </button>
     </div>
   );
@@ -98,7 +95,7 @@ function ChatList({ session }: { session: Session }) {
   const [typed, setTyped] = useState('');
   const name = typed.trim();
   const chats = session.chats.sorted();
-  const shown = chats.filter((chat) => nameOf(chat.id).toLowerCase().includes(name.toLowerCase()));
+  const shown = chats.filter((chat) => session.names.of(chat.id).toLowerCase().includes(name.toLowerCase()));
   return (
     <>
       <input id="find" type="search" value={typed} maxLength={200} placeholder={words.findHint} aria-label={words.find}
@@ -106,7 +103,7 @@ function ChatList({ session }: { session: Session }) {
         onKeyDown={(event) => {
           if (event.key === 'Escape') setTyped('');
           if (event.key !== 'Enter' || event.isComposing || !name || !isName(name)) return;
-          session.choose(chats.find((chat) => chat.id === idOf(name)) ?? { id: idOf(name), type: PERSON });
+          void session.start(name, chats.find((chat) => session.names.of(chat.id) === name)?.type ?? PERSON);
           setTyped('');
         }} />
       <div class="chats">
@@ -143,9 +140,9 @@ export function List({ session, leave }: { session: Session; leave: () => void }
   return (
     <nav aria-label={words.conversations}>
       <header>
-        <Face name={nameOf(session.api.uid)} type={PERSON} />
+        <Face name={session.names.of(session.api.uid)} type={PERSON} />
         <div class="who">
-          <strong id="me">{nameOf(session.api.uid)}</strong>
+          <strong id="me">{session.names.of(session.api.uid)}</strong>
           <span id="status" role="status" data-status={session.status}>{words[session.status]}</span>
         </div>
         <button ref={opener} type="button" id="open-search" class="sign" aria-label={words.search} title={`${words.search} (Ctrl+K)`}

@@ -2,7 +2,6 @@
 
 import { PERSON } from '../api';
 import type { Chat } from '../chats';
-import { nameOf } from '../names';
 import type { Session } from '../session';
 import { words } from '../words';
 import { Face, Sign } from './parts';
@@ -11,7 +10,7 @@ export function Members({ session, chat, close }: { session: Session; chat: Chat
   const { members, online } = session.people;
   const me = session.api.uid;
   // Who is there stands first.
-  const sorted = [...members].sort((a, b) => Number(online.has(b)) - Number(online.has(a)));
+  const sorted = [...members].sort((a, b) => Number(online.has(b)) - Number(online.has(a)) || session.names.of(a).localeCompare(session.names.of(b)));
   return (
     <aside id="members" aria-label={words.members(members.length)}>
       <header>
@@ -31,9 +30,9 @@ export function Members({ session, chat, close }: { session: Session; chat: Chat
       <ul>
         {sorted.map((uid) => (
           <li key={uid}>
-            <button type="button" class="entry" disabled={uid === me} onClick={() => session.choose({ id: uid, type: PERSON })}>
-              <Face name={nameOf(uid)} type={PERSON} isOnline={online.has(uid)} />
-              <span class="name">{nameOf(uid)}</span>
+            <button type="button" class="entry" disabled={uid === me} onClick={() => void session.start(session.names.of(uid), PERSON)}>
+              <Face name={session.names.of(uid)} type={PERSON} isOnline={online.has(uid)} />
+              <span class="name">{session.names.of(uid)}</span>
               <span class="digest">{uid === me ? words.you : online.has(uid) ? words.isOnline : ''}</span>
             </button>
           </li>

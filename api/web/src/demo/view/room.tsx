@@ -3,7 +3,6 @@
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { LIVE } from '../api';
 import type { Room } from '../room';
-import { nameOf } from '../names';
 import type { Session } from '../session';
 import { words } from '../words';
 import { NEAR_END } from './lines';
@@ -14,7 +13,8 @@ import { Face, Icon, Sign, timeOf } from './parts';
 const TEXT_MAX = 1000;
 
 /** Follows new messages unless the user has scrolled up. */
-function Messages({ room, uid }: { room: Room; uid: string }) {
+function Messages({ session, room }: { session: Session; room: Room }) {
+  const { uid } = session.api;
   const scroll = useRef<HTMLDivElement>(null);
   const [isAtEnd, setAtEnd] = useState(true);
   const toEnd = () => scroll.current?.scrollTo({ top: scroll.current.scrollHeight });
@@ -30,7 +30,7 @@ function Messages({ room, uid }: { room: Room; uid: string }) {
           {room.messages.map((message) => (
             <li key={message.id} class={message.from === uid ? 'comment own' : 'comment'}>
               <time>{timeOf(message.time)}</time>
-              <span class="from">{nameOf(message.from)}</span>
+              <span class="from">{session.names.of(message.from)}</span>
               <p class="text">{summaryOf(message)}</p>
             </li>
           ))}
@@ -65,14 +65,14 @@ export function RoomView({ session, room }: { session: Session; room: Room }) {
     <section id="talk" class="room" aria-labelledby="peer" data-status={room.status}>
       <header>
         <Sign icon="back" label={words.back} onClick={() => session.choose(undefined)} />
-        <Face name={nameOf(room.id)} type={LIVE} />
+        <Face name={session.names.of(room.id)} type={LIVE} />
         <div class="who">
-          <h2 id="peer">{nameOf(room.id)}</h2>
+          <h2 id="peer">{session.names.of(room.id)}</h2>
           <span id="viewers" class={room.status}>{subtitleOf(room)}</span>
         </div>
         <Sign icon="close" label={words.leaveRoom} onClick={() => session.choose(undefined)} />
       </header>
-      <Messages room={room} uid={session.api.uid} />
+      <Messages session={session} room={room} />
       {error && <p id="error" role="alert">{error}</p>}
       {room.status === 'left'
         ? <div id="writer"><button type="button" onClick={() => void room.join()}>{words.rejoin}</button></div>

@@ -2,7 +2,6 @@
 
 import { useLayoutEffect, useRef } from 'preact/hooks';
 import type { Result } from '../search';
-import { nameOf } from '../names';
 import type { Session } from '../session';
 import { words } from '../words';
 import { Face, shortTime, Sign } from './parts';
@@ -16,11 +15,11 @@ function Entry({ session, result }: { session: Session; result: Result }) {
   return (
     <li>
       <button type="button" class="entry" aria-current={isCurrent} onClick={() => session.reveal(chat, seq)}>
-        <Face name={nameOf(chat.id)} type={chat.type} />
-        <span class="name">{nameOf(chat.id)}</span>
+        <Face name={session.names.of(chat.id)} type={chat.type} />
+        <span class="name">{session.names.of(chat.id)}</span>
         <time>{shortTime(time)}</time>
         <span class="digest">
-          <b>{from === session.api.uid ? words.you : nameOf(from)}</b>{': '}
+          <b>{from === session.api.uid ? words.you : session.names.of(from)}</b>{': '}
           <span class="match">{parts.map((part, index) => (index % 2 ? <mark>{part}</mark> : part))}</span>
         </span>
       </button>

@@ -4,7 +4,6 @@ import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { type Edit, GROUP } from '../api';
 import { type Chat, keyOf } from '../chats';
 import { explain } from '../errors';
-import { nameOf } from '../names';
 import type { Session } from '../session';
 import { words } from '../words';
 import { Lines } from './lines';
@@ -112,9 +111,9 @@ export function Talk({ session, chat }: { session: Session; chat: Chat }) {
       }}>
         <header>
           <Sign icon="back" label={words.back} onClick={() => session.choose(undefined)} />
-          <Face name={nameOf(chat.id)} type={chat.type} isOnline={!isGroup && present} />
+          <Face name={session.names.of(chat.id)} type={chat.type} isOnline={!isGroup && present} />
           <div class="who">
-            <h2 id="peer">{nameOf(chat.id)}</h2>
+            <h2 id="peer">{session.names.of(chat.id)}</h2>
             {/* On a phone the list is not seen, which says it, too. */}
             <span class={session.status}>{session.status === 'online' ? about : words[session.status]}</span>
           </div>

@@ -72,9 +72,11 @@ function comfort(nodes: NodeRow[]): string {
 function Verdict({ overview }: { overview: Overview }) {
   const found = findings(overview);
   const worst = found.some(({ is }) => is === 'bad') ? 'bad' : found.length ? 'busy' : 'good';
+  const { count } = overview.slots;
+  const healthy = overview.nodes.length === 1 ? t('All {0} slots have a leader.', count) : t('All {0} slots have a leader and are fully replicated.', count);
   return (
     <section class={`verdict ${worst}`} aria-live="polite">
-      <h1>{found[0]?.text ?? t('All {0} slots have a leader and are fully replicated.', overview.slots.count)}</h1>
+      <h1>{found[0]?.text ?? healthy}</h1>
       {found.length > 1 && <ul>{found.slice(1, 6).map(({ text }, place) => <li key={place}>{text}</li>)}</ul>}
       {found.length === 0 && <p>{comfort(overview.nodes)}</p>}
       {overview.tolerates && overview.nodes.length > 1 && <p>{describeTolerance(overview.tolerates)}</p>}
