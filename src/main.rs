@@ -161,7 +161,7 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
     let is_first = !config.data_dir.join("FORMAT").exists();
     anyhow::ensure!(
         !(is_first && cli.no_stdout && config.admission.generates_manager_token),
-        "profile: closed generates a manager token on first start and prints it once to stdout: set managerToken, or start once without -d and --noStdout"
+        node::TOKEN_NEEDS_STDOUT
     );
     let is_terminal = !cli.no_stdout && std::io::stdout().is_terminal();
     let login = login_command(cli, &config);

@@ -55,6 +55,8 @@ pub const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The queues of this process.
 static QUEUES: OnceLock<Vec<Queue>> = OnceLock::new();
+/// See [`has_stdout`].
+static HAS_STDOUT: AtomicBool = AtomicBool::new(false);
 /// See [`mute_openraft`].
 static IS_OPENRAFT_MUTE: AtomicBool = AtomicBool::new(false);
 /// Lines that were not written.
@@ -94,10 +96,16 @@ pub fn start(logging: &Logging, stdout: bool) -> anyhow::Result<()> {
     tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layers))
         .context("failed to initialize logging")?;
     QUEUES.get_or_init(|| queues);
+    HAS_STDOUT.store(stdout, Ordering::Relaxed);
     if let Some(text) = no_files {
         tracing::warn!(error = %text, "log files unavailable; logging to stdout only");
     }
     Ok(())
+}
+
+/// Whether the node writes to stdout, which `-d` and `--noStdout` prevent.
+pub(crate) fn has_stdout() -> bool {
+    HAS_STDOUT.load(Ordering::Relaxed)
 }
 
 /// Formats an error chain, skipping causes that a message already includes.

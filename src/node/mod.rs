@@ -41,6 +41,9 @@ pub use self::{
 };
 use crate::config::Config;
 
+/// Why a node without stdout refuses to start.
+pub const TOKEN_NEEDS_STDOUT: &str = "profile: closed generates a manager token on first start and prints it once to stdout: set managerToken, or start once without -d and --noStdout";
+
 /// Runs a node until it is stopped or must restart, and returns after a clean drain. Calls
 /// `serving` once all shards accept clients.
 ///

@@ -331,6 +331,21 @@ fn spawn_ticker(
     }));
 }
 
+/// Starts the readiness checks, and provides the manager token of a closed profile.
+fn spawn_monitor(admin: ClusterAdmin, parts: &ShardDeps, fail: impl Fn(&anyhow::Error) + 'static) {
+    let (needs_token, serving) = (parts.api.generates_manager_token, parts.serving.clone());
+    let can_show_token = logging::has_stdout();
+    if needs_token && can_show_token {
+        drop(Runtime::spawn(admin.clone().ensure_manager_token()));
+    }
+    drop(Runtime::spawn(async move {
+        if needs_token && !can_show_token && !admin.has_manager_token().await {
+            return fail(&anyhow::anyhow!(super::TOKEN_NEEDS_STDOUT));
+        }
+        admin.monitor_groups(serving).await;
+    }));
+}
+
 /// Samples metrics at wall-clock multiples of the interval, so that samples align across nodes.
 fn spawn_sampler(handle: &Handle, api: &Rc<Api>) {
     let (handle, api) = (handle.clone(), api.clone());
@@ -403,10 +418,7 @@ fn serve(
     let _ = host.api.set(Rc::downgrade(&api));
     if id == ShardId(0) {
         spawn_sampler(handle, &api);
-        drop(Runtime::spawn(admin.clone().monitor_groups(parts.serving.clone())));
-        if parts.api.generates_manager_token {
-            drop(Runtime::spawn(admin.ensure_manager_token()));
-        }
+        spawn_monitor(admin, parts, fail.clone());
         let (control, storage) = (control.clone(), parts.storage.clone());
         drop(Runtime::spawn(async move { control.sync_purge_switch(&storage).await }));
     }

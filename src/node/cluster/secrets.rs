@@ -52,6 +52,17 @@ impl ClusterAdmin {
         manager_token(self.control.metadata())
     }
 
+    /// Waits until the metadata group can tell whether a manager token was generated.
+    pub(in crate::node) async fn has_manager_token(&self) -> bool {
+        while self.manager_token().is_none() {
+            match self.read_secret(MANAGER_TOKEN).await {
+                Ok(token) => return token.is_some(),
+                Err(_) => Runtime::sleep(RETRY_INTERVAL).await,
+            }
+        }
+        true
+    }
+
     /// Generates a manager token once the cluster can store one, unless it exists. Only the
     /// generating node prints it, once.
     pub(in crate::node) async fn ensure_manager_token(self) {

@@ -106,6 +106,23 @@ fn daemon_reports_startup_error() {
 }
 
 #[test]
+fn daemon_generates_no_token_that_it_cannot_show() {
+    let mut node = Detached(Node::start());
+    assert!(node.0.terminate().0.success());
+    node.0.set("WK_PROFILE", "closed");
+    node.0.set("WK_CLIENTTLS", "gateway");
+    let started = node.run(&["-d"]);
+    assert!(!started.status.success(), "{started:?}");
+    assert!(text(&started.stderr).contains("start once without -d"), "{started:?}");
+
+    node.0.restart();
+    eventually("the token", || node.0.log().contains("Generated a manager token").then_some(()));
+    assert!(node.0.terminate().0.success());
+    let started = node.run(&["-d"]);
+    assert!(started.status.success(), "{started:?}");
+}
+
+#[test]
 fn stale_pid_file_signals_no_process() {
     let node = Detached(Node::prepare(&[]));
     fs::write(node.pid_file(), std::process::id().to_string()).unwrap();
