@@ -5,6 +5,7 @@ const { ask, complainedOnlyOf, demoId, Person, post, run, say } = require('./per
 
 const { JINDOU_DEMO: demo, JINDOU_WS: ws } = process.env;
 const [ANN, BOB, CLUB] = ['user1', 'user2', 'group1'].map(demoId);
+const ACCOUNTS_MAX = 100;
 const HISTORY = '**/channel/messagesync';
 
 async function chat(ann, bob, phone) {
@@ -63,6 +64,21 @@ async function errors(ann, bob) {
   say('held: a stranger is denied, and a replaced token ends the session');
 }
 
+async function evictedRecipient(ann, carol) {
+  await ann.begin('carol', 'Chat with', 'this user has not logged in yet');
+  for (let number = 0; number < ACCOUNTS_MAX; number += 1) {
+    const reply = await fetch(`${demo}/demo/login`, { method: 'POST', body: JSON.stringify({ name: `guest ${number}` }) });
+    assert.equal(reply.status, 200);
+  }
+  await ann.send('only for Carol');
+  await ann.page.getByRole('button', { name: 'Retry' }).click();
+  await ann.reads(['only for Carol']);
+  await carol.logIn('');
+  await carol.choose('ann');
+  await carol.reads(['only for Carol']);
+  say('held: a retry follows the name to its new ID');
+}
+
 async function takenName(eve) {
   await eve.submitLogin('another password');
   await eve.page.getByRole('alert').getByText('This name is taken.').waitFor();
@@ -70,10 +86,11 @@ async function takenName(eve) {
 }
 
 async function main(browser, people) {
-  for (const uid of ['ann', 'bob', 'bob', 'ann']) people.push(await Person.come(browser, uid));
-  const [ann, bob, phone, eve] = people;
+  for (const uid of ['ann', 'bob', 'bob', 'ann', 'carol']) people.push(await Person.come(browser, uid));
+  const [ann, bob, phone, eve, carol] = people;
   await chat(ann, bob, phone);
   await errors(ann, bob);
+  await evictedRecipient(ann, carol);
   await takenName(eve);
   complainedOnlyOf(people, /status of (401|403|429|503)/);
   assert.deepEqual([...ann.hosts].sort(), [demo, ws].map((url) => new URL(url).host).sort());

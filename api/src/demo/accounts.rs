@@ -9,6 +9,7 @@ use jindou_core::{
         channel_info::kind,
         id::{ChannelId, Name},
     },
+    protocol::cidr::client_prefix,
     request::{Principal, Reply, Request, Target},
     util::secret::constant_time_eq,
 };
@@ -82,10 +83,14 @@ pub(super) async fn login(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let salt = format!("{:032x}", api.node.random());
     let check = |record: &mut Record| {
         let token = check_password(&mut record.verifier, &password, &salt)?;
-        Ok((Account(record.number).uid(), token))
+        Ok((record.clone(), token))
     };
     let account = Subject::Account(registry::name(name)?);
-    let (uid, token) = registry::register(api, &account, &[], check).await?;
+    let turn = api.settings.demo.await_turn(&*api.node, client_prefix(req.client)).await?;
+    let (record, token) = registry::register(api, &account, &[], check).await?;
+    // The account's Raft group may have no leader, which must not hold up other logins.
+    drop(turn);
+    let uid = Account(record.number).uid();
     // Level 0 allows several sessions at once.
     let request = Request::SetToken {
         uid: uid.clone(),
@@ -94,6 +99,10 @@ pub(super) async fn login(api: &ApiState, req: &ApiRequest) -> ApiResult {
         token: token.clone(),
     };
     let reply = api.node.request(Target::Id(uid.clone()), request).await;
+    if !registry::is_current(api, &record).await? {
+        close(api, Account(record.number)).await?;
+        return Err(registry::evicted());
+    }
     if let Reply::Rejected(_) = reply {
         return Err(unavailable(
             "this account is being erased or is banned; try again later or choose another name",

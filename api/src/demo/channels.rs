@@ -91,24 +91,32 @@ pub(super) async fn look_up(api: &ApiState, req: &ApiRequest) -> ApiResult {
 /// the user and `member`. Every step is idempotent, so a repetition completes one that failed.
 pub(super) async fn open(api: &ApiState, user: &Principal, req: &ApiRequest) -> ApiResult {
     let OpenBody { name, channel_type, member } = parse(req)?;
-    let (name, user) = (registry::name(name)?, Account::parse(&user.uid)?);
-    // A name gets its account when it is first addressed, so that messages wait for its login.
-    let address = async |name| {
-        let number = |record: &mut Record| Ok(Account(record.number));
-        registry::register(api, &Subject::Account(name), &[user], number).await
+    let (name, account) = (registry::name(name)?, Account::parse(&user.uid)?);
+    let user = registry::update(api, |slots| slots.find_account(account).cloned()).await?;
+    let user = user.ok_or_else(registry::evicted)?;
+    let turn = api.settings.demo.await_turn(&*api.node, account.0).await?;
+    let register = async |subject, users: &[&Record]| {
+        registry::register(api, &subject, users, |record| Ok(record.clone())).await
     };
+    // A name gets its account when it is first addressed, so that messages wait for its login.
     let (subject, other) = match channel_type {
         kind::PERSON => {
-            let other = address(name).await?;
-            (Subject::Chat(user.min(other), user.max(other)), other)
+            let other = register(Subject::Account(name), &[&user]).await?;
+            let peer = Account(other.number);
+            (Subject::Chat(account.min(peer), account.max(peer)), other)
         }
-        kind::GROUP if member.is_empty() => (Subject::Group(name), user),
-        kind::GROUP => (Subject::Group(name), address(registry::name(member)?).await?),
-        kind::LIVE => (Subject::Room(name), user),
+        kind::GROUP if member.is_empty() => (Subject::Group(name), user.clone()),
+        kind::GROUP => {
+            let member = Subject::Account(registry::name(member)?);
+            (Subject::Group(name), register(member, &[&user]).await?)
+        }
+        kind::LIVE => (Subject::Room(name), user.clone()),
         _ => return Err(ids::unknown_kind()),
     };
-    let channel = registry::register(api, &subject, &[user, other], |it| Ok(it.channel())).await?;
+    let record = register(subject, &[&user, &other]).await?;
+    drop(turn);
 
+    let (channel, other) = (record.channel(), Account(other.number));
     let policy = Policy { max_age: 0, max_count: MESSAGES_MAX };
     change(api, &channel, Operation::SetPolicy(Some(policy))).await?;
     if channel.kind == kind::LIVE {
@@ -119,9 +127,14 @@ pub(super) async fn open(api: &ApiState, user: &Principal, req: &ApiRequest) -> 
     // Creates the channel or reopens an evicted one, and keeps an operator's ban.
     clear_flag(api, &channel, Flag::Disband).await?;
     if channel.kind == kind::GROUP {
-        let mut uids = vec![user.uid(), other.uid()];
+        let mut uids = vec![account.uid(), other.uid()];
         uids.dedup();
         change_members(api, &channel, ListChange::Add, uids).await?;
+    }
+    // No eviction would empty a person chat that has no slot.
+    if channel.kind == kind::PERSON && !registry::is_current(api, &record).await? {
+        close(api, &channel).await?;
+        return Err(registry::evicted());
     }
     let id = if channel.kind == kind::PERSON { other.uid() } else { channel.id };
     Ok(json_response(&json!({"channel_id": id})))
@@ -141,7 +154,9 @@ pub(super) async fn remove_user(
     channel: &ChannelId,
     user: Account,
 ) -> Result<(), ApiError> {
-    change_members(api, channel, ListChange::Remove, vec![user.uid()]).await?;
+    if channel.kind == kind::GROUP {
+        change_members(api, channel, ListChange::Remove, vec![user.uid()]).await?;
+    }
     let mut position = Some(0);
     while let Some(after) = position {
         let operation = Operation::Erase { keep_messages: false, after };

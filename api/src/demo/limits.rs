@@ -2,6 +2,7 @@
 //! The limits of sends are in [`jindou_core::model::demo`].
 
 use std::{
+    hash::{BuildHasher as _, Hash, RandomState},
     pin::pin,
     sync::{Mutex, PoisonError},
 };
@@ -38,6 +39,8 @@ const COST_BURST_S: u64 = 64;
 const TURN_DELAY_MS: u64 = 20;
 /// The longest that a request waits for its turn.
 const TURN_WAIT_MS_MAX: u64 = 10_000;
+/// The queues in which callers wait for their turn.
+const LANE_COUNT: usize = 256;
 /// The device flag of demo tokens: web.
 pub(super) const DEVICE_FLAG: u8 = 1;
 
@@ -47,6 +50,8 @@ pub struct DemoLimits {
     /// The client API's defaults, whatever `clientApi` says.
     pub(super) client: ClientApiSettings,
     costs: Mutex<TokenBuckets<Name>>,
+    hasher: RandomState,
+    lanes: [Semaphore; LANE_COUNT],
     turns: Semaphore,
 }
 
@@ -56,6 +61,8 @@ impl Default for DemoLimits {
         Self {
             client: ClientApiSettings { device_flags, ..ClientApiSettings::default() },
             costs: Mutex::new(TokenBuckets::with_burst(COST_PER_SECOND, COST_BURST_S)),
+            hasher: RandomState::new(),
+            lanes: std::array::from_fn(|_| Semaphore::new(1)),
             turns: Semaphore::new(1),
         }
     }
@@ -81,13 +88,18 @@ impl DemoLimits {
         Ok(permit)
     }
 
-    /// Waits in order of arrival, so that a burst delays other requests instead of rejecting them.
+    /// Callers take turns, so a flood delays only the requests of its own address or account.
     pub(super) async fn await_turn(
         &self,
         node: &dyn Node,
-    ) -> Result<SemaphorePermit<'_>, ApiError> {
-        let acquire = pin!(self.turns.acquire());
-        let Either::Left((Ok(turn), _)) = select(acquire, node.sleep(TURN_WAIT_MS_MAX)).await
+        caller: impl Hash,
+    ) -> Result<[SemaphorePermit<'_>; 2], ApiError> {
+        let index = usize::try_from(self.hasher.hash_one(caller)).unwrap_or(0) % LANE_COUNT;
+        let acquire = pin!(async {
+            let lane = self.lanes.get(index)?.acquire().await.ok()?;
+            Some([lane, self.turns.acquire().await.ok()?])
+        });
+        let Either::Left((Some(turn), _)) = select(acquire, node.sleep(TURN_WAIT_MS_MAX)).await
         else {
             return Err(limited("too many demo requests are waiting"));
         };

@@ -17,7 +17,7 @@ pub(crate) const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
 /// Steps that `main.js` must report.
 const STEPS: usize = 17;
 /// Steps of `client_api.js`.
-const CLIENT_API_STEPS: usize = 7;
+const CLIENT_API_STEPS: usize = 8;
 /// Steps of `room.js`.
 const ROOM_STEPS: usize = 8;
 /// Steps of `manager.js`.

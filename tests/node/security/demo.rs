@@ -1,6 +1,6 @@
 //! The demo's isolation from real users, its caps and its evictions (docs/develop/demo.md).
 
-use std::{collections::BTreeSet, fs, thread};
+use std::{collections::BTreeSet, fs, io::Write as _, net::TcpStream, thread};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use jindou_testkit::{
@@ -316,6 +316,10 @@ fn next_owner_of_an_evicted_account_inherits_nothing() {
     assert_eq!(send(&mut sender, &to_idle, b"for the first owner"), SUCCESS);
     assert_eq!(send(&mut sender, &club, b"kept"), SUCCESS);
     assert_eq!(send(&mut evicted, &club, b"from the first owner"), SUCCESS);
+    let room = ann.open(Channel::live("show"));
+    let mut viewer = idle.connect(&node, Transport::Json);
+    assert_eq!(viewer.join(&room, &json!({})), SUCCESS);
+    assert_eq!(send(&mut viewer, &room, b"from the first owner"), SUCCESS);
     let ban = json!({"send_ban": 1});
     node.api().post("/channel/info", &about(&to_idle, ban));
     // With everyone connected, the time of the last use decides.
@@ -335,6 +339,8 @@ fn next_owner_of_an_evicted_account_inherits_nothing() {
     let payloads: Vec<Value> = ann.history(&club).iter().map(|it| it["payload"].clone()).collect();
     assert!(payloads.contains(&json!(BASE64_STANDARD.encode("kept"))), "{payloads:?}");
     assert!(!payloads.contains(&json!(BASE64_STANDARD.encode("from the first owner"))));
+
+    assert_ne!(node.api().history("", &room)[0].payload, b"from the first owner");
 
     let to_ann = next.open(Channel::person("ann"));
     assert_eq!(next.history(&to_ann), Vec::<Value>::new());
@@ -395,6 +401,28 @@ fn flood_of_names_locks_nobody_out_and_adds_no_ids() {
     let to_ann = newcomer.open(Channel::person("ann"));
     assert_eq!(send(&mut newcomer.connect(&cluster[1], Transport::Tcp), &to_ann, b"hi"), SUCCESS);
     assert_eq!(client.receive().payload, b"hi");
+}
+
+#[test]
+fn logins_from_one_address_delay_no_other() {
+    let node = Node::start();
+    Account::log_in(&node, "ann", "a");
+    let request = |address: &str| {
+        let body = r#"{"name":"ann","password":"a"}"#;
+        let head = format!("X-Forwarded-For: {address}\r\nContent-Length: {}", body.len());
+        let mut socket = TcpStream::connect(node.demo()).unwrap();
+        write!(socket, "POST /demo/login HTTP/1.1\r\nHost: demo\r\n{head}\r\n\r\n{body}").unwrap();
+        socket
+    };
+    let flood: Vec<TcpStream> = (0..200).map(|_| request("192.0.2.1")).collect();
+    // Addresses share a queue by chance, but hardly all of these.
+    let others = ["192.0.2.2", "192.0.2.3", "192.0.2.4"].map(request);
+    let is_answered = |socket: &TcpStream| {
+        socket.set_nonblocking(true).unwrap();
+        socket.peek(&mut [0]).is_ok()
+    };
+    eventually("a response", || others.iter().any(is_answered).then_some(()));
+    assert!(flood.iter().filter(|socket| is_answered(socket)).count() < 150);
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Assigns the demo's [IDs](super::ids) to names. Each ID has a slot, which is a key in the
 //! metadata group.
 //!
-//! An eviction is recorded before it is carried out, and its slot is freed afterwards, so an ID's
-//! next owner inherits nothing. A later request repeats an interrupted eviction.
+//! An eviction is recorded before it is carried out, and its slot is freed afterwards. The slot of
+//! an interrupted eviction stays reserved until a later request evicts it again.
 
 mod slots;
 
@@ -12,7 +12,7 @@ use futures::future::try_join_all;
 use jindou_core::model::demo::KEY_PREFIX;
 
 use self::slots::{Eviction, Slots};
-pub(super) use self::slots::{Record, Subject, Verifier};
+pub(super) use self::slots::{Record, Subject, Verifier, evicted};
 use super::{
     accounts, channels,
     ids::Account,
@@ -53,13 +53,13 @@ pub(super) async fn update<T>(
 
 /// Gives a subject a slot on behalf of `users`, or marks it as in use. If none is free, the
 /// longest-idle holder is evicted. `check` may set the verifier in the same write, or reject it.
+/// The caller must have its [turn](super::limits::DemoLimits::await_turn).
 pub(super) async fn register<T>(
     api: &ApiState,
     subject: &Subject,
-    users: &[Account],
+    users: &[&Record],
     check: impl Fn(&mut Record) -> Result<T, ApiError>,
 ) -> Result<T, ApiError> {
-    let _turn = api.settings.demo.await_turn(&*api.node).await?;
     let mut eviction = Eviction::default();
     for _ in 0..ATTEMPTS_MAX {
         // In one write, so that no other request takes the slot.
@@ -75,6 +75,11 @@ pub(super) async fn register<T>(
         delete_data(api, &eviction).await?;
     }
     Err(limited("the demo is full"))
+}
+
+/// Whether a slot still has its owner. A write to its ID that raced with an eviction must be undone.
+pub(super) async fn is_current(api: &ApiState, record: &Record) -> Result<bool, ApiError> {
+    update(api, |slots| slots.is_current(record)).await
 }
 
 async fn delete_data(api: &ApiState, eviction: &Eviction) -> Result<(), ApiError> {

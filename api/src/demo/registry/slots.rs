@@ -26,6 +26,11 @@ use crate::{
 /// After this time, an unfinished eviction is assumed to have failed.
 pub(super) const EVICTION_MS_MAX: u64 = 60_000;
 
+/// The error of a request whose account or channel was evicted while it ran.
+pub(in crate::demo) fn evicted() -> ApiError {
+    limited("the demo is full, and has just evicted this account or chat")
+}
+
 /// What a slot is used for, with the name that a user has typed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::demo) enum Subject {
@@ -108,7 +113,7 @@ pub(super) struct Eviction {
     pub(super) account: Option<Account>,
     /// The evicted channel, or the account's person chats.
     pub(super) closed: Vec<ChannelId>,
-    /// The account's groups and rooms, which stay open.
+    /// The account's groups, and all rooms. They stay open.
     pub(super) left: Vec<ChannelId>,
     marked: Vec<Record>,
 }
@@ -152,6 +157,14 @@ impl Slots {
         self.live().find(|record| record.subject == *subject)
     }
 
+    pub(in crate::demo) fn find_account(&self, account: Account) -> Option<&Record> {
+        self.live().find(|record| record.account() == Some(account))
+    }
+
+    pub(super) fn is_current(&self, record: &Record) -> bool {
+        self.find(&record.subject).is_some_and(|found| found.number == record.number)
+    }
+
     /// The names of a user's channels and of their users, by ID. IDs are easy to guess, so other
     /// names stay hidden.
     pub(in crate::demo) fn names_for(&self, user: Account) -> BTreeMap<Name, String> {
@@ -185,12 +198,12 @@ impl Slots {
     pub(super) fn admit<T>(
         &mut self,
         subject: &Subject,
-        users: &[Account],
+        users: &[&Record],
         check: impl Fn(&mut Record) -> Result<T, ApiError>,
     ) -> Result<Option<T>, ApiError> {
         // An eviction that has begun would miss the channel.
-        if !users.iter().all(|user| self.live().any(|record| record.account() == Some(*user))) {
-            return Err(limited("the demo has just evicted an account of this chat"));
+        if !users.iter().all(|user| self.is_current(user)) {
+            return Err(evicted());
         }
         let Some(mut record) = self.find(subject).cloned().or_else(|| self.new_record(subject))
         else {
@@ -199,7 +212,7 @@ impl Slots {
         let value = check(&mut record)?;
         match record.account() {
             Some(account) => record.users = [account].into(),
-            None => record.users.extend(users),
+            None => record.users.extend(users.iter().filter_map(|user| user.account())),
         }
         self.put(Record { used_ms: self.now_ms, ..record });
         self.advance_version();
@@ -218,21 +231,25 @@ impl Slots {
         })
     }
 
-    /// The longest-idle holder of a slot that the subject could use, other than `users`. Those with
-    /// a connected user come later, and those that another request is evicting come last.
+    /// The longest-idle holder of a slot that the subject could use, other than `users`. Those that
+    /// another request is evicting come last.
     fn choose_victim(
         &self,
         subject: &Subject,
-        users: &[Account],
+        users: &[&Record],
         online: &BTreeSet<Account>,
     ) -> Option<&Record> {
-        let holders =
-            (1..=subject.slot_count()).filter_map(|it| self.records.get(&subject.key(it)));
-        let others = holders.filter(|it| it.account().is_none_or(|it| !users.contains(&it)));
-        others.min_by_key(|record| {
+        let keys = (1..=subject.slot_count()).map(|number| subject.key(number));
+        let keys = keys.filter(|key| users.iter().all(|user| user.key() != *key));
+        let holders: Vec<&Record> = keys.filter_map(|key| self.records.get(&key)).collect();
+        let is_connected = |record: &Record| !record.users.is_disjoint(online);
+        // Newcomers are not connected yet, so idle connections must not reserve nearly all slots.
+        let spares_connected =
+            2 * holders.iter().filter(|it| is_connected(it)).count() <= holders.len();
+        holders.into_iter().min_by_key(|record| {
             let is_taken =
                 record.is_evicted && record.used_ms.abs_diff(self.now_ms) < EVICTION_MS_MAX;
-            (is_taken, !record.users.is_disjoint(online), record.used_ms)
+            (is_taken, spares_connected && is_connected(record), record.used_ms)
         })
     }
 
@@ -240,7 +257,7 @@ impl Slots {
     pub(super) fn evict_for(
         &mut self,
         subject: &Subject,
-        users: &[Account],
+        users: &[&Record],
         online: &BTreeSet<Account>,
     ) -> Eviction {
         let Some(victim) = self.choose_victim(subject, users, online) else {
@@ -249,7 +266,9 @@ impl Slots {
         let account = victim.account();
         let mut eviction = Eviction { account, ..Eviction::default() };
         for record in self.records.values() {
-            let is_used_by_victim = account.is_some_and(|it| record.users.contains(&it));
+            // A session can join a room without opening it.
+            let is_room = matches!(record.subject, Subject::Room(_));
+            let is_used_by_victim = account.is_some_and(|it| is_room || record.users.contains(&it));
             if record != victim && !is_used_by_victim {
                 continue;
             }

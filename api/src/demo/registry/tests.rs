@@ -50,13 +50,22 @@ impl Store {
         value
     }
 
+    /// The last known records of accounts.
+    fn records(&self, users: &[Account]) -> Vec<Record> {
+        let decode = |user: &Account| {
+            serde_json::from_slice(self.keys.get(&format!("demo/account/{}", user.0)).unwrap())
+        };
+        users.iter().map(|user| decode(user).unwrap()).collect()
+    }
+
     fn admit(&mut self, subject: &Subject, users: &[Account]) -> Result<Option<u8>, ApiError> {
-        self.apply(|slots| slots.admit(subject, users, |record| Ok(record.number)))
+        let users = self.records(users);
+        self.apply(|slots| slots.admit(subject, &Vec::from_iter(&users), |it| Ok(it.number)))
     }
 
     fn evict_for(&mut self, subject: &Subject, users: &[Account]) -> Eviction {
-        let online = self.online.clone();
-        self.apply(|slots| slots.evict_for(subject, users, &online))
+        let (online, users) = (self.online.clone(), self.records(users));
+        self.apply(|slots| slots.evict_for(subject, &Vec::from_iter(&users), &online))
     }
 
     /// Returns the slot's number.
@@ -106,10 +115,21 @@ fn flood_of_names_spares_connected_users_and_their_channels() {
 }
 
 #[test]
-fn newcomer_is_admitted_although_everyone_is_connected() {
+fn idle_connections_do_not_make_newcomers_evict_each_other() {
     let mut store = Store::full();
     store.online = Account::all().collect();
-    assert_eq!(store.register(&account("new"), &[]), 1);
+    assert_eq!(store.register(&account("newcomer"), &[]), 1);
+    store.online.remove(&Account(1));
+    assert_eq!(store.register(&account("stranger"), &[]), 2);
+}
+
+#[test]
+fn queued_request_does_not_act_for_the_next_owner() {
+    let mut store = Store::full();
+    let old = store.records(&[Account(1)]);
+    assert_eq!(store.register(&account("next"), &[]), 1);
+    let open = |slots: &mut Slots| slots.admit(&group("club"), &Vec::from_iter(&old), |_| Ok(()));
+    assert!(store.apply(open).is_err());
 }
 
 #[test]
@@ -118,10 +138,10 @@ fn slot_is_reserved_during_its_eviction_and_reclaimed_if_that_fails() {
     let interrupted = store.evict_for(&account("new"), &[]);
     assert_eq!(interrupted.account, Some(Account(1)));
     assert!(store.admit(&group("club"), &[Account(1)]).is_err());
-    store.online = Account::all().skip(1).collect();
     assert_eq!(store.register(&account(1), &[]), 2);
 
     store.now_ms += EVICTION_MS_MAX.cast_signed();
+    Account::all().for_each(|user| store.apply(|slots| slots.touch(user, None)));
     let repeated = store.evict_for(&account("new"), &[]);
     assert_eq!(repeated.account, Some(Account(1)));
     store.apply(|slots| slots.free(&interrupted));

@@ -25,7 +25,9 @@ export type Line = {
 export const keyOf = ({ id, type }: Address): string => `${type}/${encodeURIComponent(id)}`;
 
 export function lineOf(message: Message): Line {
-  const { message_seq: seq, message_idstr: id, client_msg_no: clientNo, from_uid: from, timestamp: time } = message;
+  const { message_seq: seq, message_idstr: id, client_msg_no: clientNo, timestamp: time } = message;
+  // An evicted user's messages are deleted, and the uid may have a new owner.
+  const from = message.is_deleted ? '' : message.from_uid;
   const isStreaming = isStream(message) && !message.end && !message.event_meta?.completed;
   return { seq, id, clientNo, from, time, content: storedContent(message), state: 'sent', message, isStreaming };
 }

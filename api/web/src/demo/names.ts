@@ -6,11 +6,13 @@ const SUFFIX = '____demo';
 /** The server's limit for a name, in bytes. */
 const SIZE_MAX = 64;
 /** Names that are older are loaded again when they are shown, because an ID may have a new owner. */
-const AGE_MS_MAX = 10_000;
+const AGE_MS_MAX = 3000;
 
 export const isName = (name: string): boolean => !/\p{Cc}/u.test(name) && new TextEncoder().encode(name).length <= SIZE_MAX;
 
 export class Names {
+  /** An evicted user or channel keeps its last name. */
+  private readonly known = new Map<string, string>();
   /** The IDs that were shown without a name, and whether a load has ended since. */
   private readonly missing = new Map<string, boolean>();
   private requestedAt = Date.now();
@@ -20,7 +22,8 @@ export class Names {
 
   /** Empty while it is loading. An ID without a name, such as a sender that a backend has chosen, stands for itself. */
   of(id: string): string {
-    const name = this.backend.names.get(id);
+    const name = this.backend.names.get(id) ?? this.known.get(id);
+    if (name !== undefined) this.known.set(id, name);
     const isNew = name === undefined && id !== '' && !this.missing.has(id);
     if (isNew) this.missing.set(id, false);
     if (isNew || Date.now() - this.requestedAt > AGE_MS_MAX) void this.load();

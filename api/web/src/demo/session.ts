@@ -1,6 +1,6 @@
 // What a user who has logged in does. The sync client (../client/sync.ts) keeps the chats up to date.
 
-import { hasOlder, RequestError, SyncClient, type Update } from '../client/sync';
+import { hasOlder, type Outgoing, RequestError, SyncClient, type Update } from '../client/sync';
 import { type Address, addressOf, Api, DEVICE_FLAG, type Edit, LIVE, named, PERSON } from './api';
 import type { Backend } from './backend';
 import { type Chat, Chats, keyOf } from './chats';
@@ -19,7 +19,7 @@ import { words } from './words';
 /** How often who is online is asked, while the page is seen. */
 const PRESENCE_MS = 15_000;
 /** How often the account and the open chat are marked as in use, so that the demo evicts others first. */
-const KEEP_ALIVE_MS = 60_000;
+const KEEP_ALIVE_MS = 15_000;
 /** Messages that a chat keeps while nobody looks at older ones. */
 const LINES_MAX = 1000;
 
@@ -46,6 +46,8 @@ export class Session {
   editing: Edit | undefined;
   /** The search result at which the chat was opened. */
   excerpt: Excerpt | undefined;
+  /** The name of the chat for which a message was written. */
+  private readonly recipients = new WeakMap<Outgoing, string>();
   private isSeeingEnd = true;
   private wasOffline = false;
   /** The chat state for which older messages were last requested. Every render would otherwise repeat a failed request. */
@@ -136,7 +138,7 @@ export class Session {
   }
 
   private async keepAlive(): Promise<void> {
-    if (this.status === 'online') await this.backend.session(this.room ? { id: this.room.id, type: LIVE } : this.open).catch(() => undefined);
+    if (this.status === 'online') await this.backend.session(this.room ? { id: this.room.id, type: LIVE } : this.open).then(this.changed, () => undefined);
   }
 
   /** Leaves the open room, and joins this one. */
@@ -270,7 +272,16 @@ export class Session {
     const chat = this.open;
     if (!chat) return;
     this.closeExcerpt();
-    void this.client.send(named(chat), payloadOf(content));
+    this.recipients.set(this.client.send(named(chat), payloadOf(content)), this.names.of(chat.id));
+  }
+
+  /** The chat may have been evicted, and its ID may belong to someone else by now. */
+  async retry(chat: Chat, outgoing: Outgoing): Promise<void> {
+    await this.attempt(async () => {
+      const address = await this.backend.open(this.recipients.get(outgoing) ?? '', chat.type);
+      this.client.retry(Object.assign(outgoing, named(address)));
+      this.choose(address);
+    });
   }
 
   /** Opens a person chat or a room, or joins a group. It is created if necessary. */

@@ -79,7 +79,7 @@ const english = {
   reasons: {
     3: 'you are not a member of this group',
     4: 'you are on the deny list',
-    5: 'the demo has closed this idle chat; open it again',
+    5: 'the demo has closed this idle chat',
     11: 'the message is too large',
     13: 'you are not on the allow list',
     19: 'this channel is banned',
@@ -204,7 +204,7 @@ const chinese: typeof english = {
   reasons: {
     3: '您不是群成员',
     4: '您在黑名单中',
-    5: '该会话因闲置已关闭，请重新打开',
+    5: '该会话因闲置已关闭',
     11: '内容太大',
     13: '您不在白名单中',
     19: '这里已被禁言',

@@ -61,7 +61,7 @@ export function Bubble(props: { session: Session; chat: Chat; line: Line; reader
       </div>
       {outgoing?.state === 'failed' && (
         <p class="failure">
-          {words.failed}: {why} <button type="button" onClick={() => session.client.retry(outgoing)}>{words.retry}</button>
+          {words.failed}: {why} <button type="button" onClick={() => void session.retry(chat, outgoing)}>{words.retry}</button>
         </p>
       )}
     </li>

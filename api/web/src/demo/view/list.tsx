@@ -23,7 +23,7 @@ export function summaryOf({ content }: Pick<Line, 'content'>): string {
 function Entry({ session, chat }: { session: Session; chat: Chat }) {
   const { newest, unread } = chat;
   const author = newest?.from === session.api.uid ? words.you : session.names.of(newest?.from ?? '');
-  const isNamed = newest && (chat.type === GROUP || newest.from === session.api.uid);
+  const isNamed = newest?.from && (chat.type === GROUP || newest.from === session.api.uid);
   return (
     <li>
       <button type="button" class="entry" aria-current={chat === session.open} onClick={() => session.choose(chat)}>
