@@ -1,5 +1,6 @@
 """Differences on purpose, each with its reason. What is not named here is a difference to look into."""
 import copy
+import urllib.parse
 
 from operations import pair
 
@@ -12,8 +13,9 @@ COMMANDS = "v2 lists command channels, once it has written them, among the conve
 NULL = "v2 answers null for an empty list of system accounts"
 BREAKDOWN = "v2 does not answer for a slot any more, or has lost what it took for a channel: both began anew"
 DELETION = "v2's deletion of conversations: pending rows, cached rows, a bound of one less (docs/concepts/conversations.md#deletion)"
-OUTSIDER = "v2 returns conversations and command messages to outsiders (docs/operate/security.md#who-can-read-a-channel)"
+OUTSIDER = "v2 returns messages, conversations and command messages to outsiders (docs/operate/security.md#who-can-read-a-channel)"
 ID_STRINGS = "v2 has no string IDs in /message/send and /channel/whitelist"
+DISCARDED = "v2 reports success for a message that a banned or disbanded channel discards"
 USELESS = "v2's lists of personal channels make conversations of plain uids"
 
 
@@ -97,6 +99,29 @@ def outsiders(call, ours, theirs, world, reasons):
     return theirs[0], kept
 
 
+def denied_reads(call, ours, theirs, world, reasons):
+    if not hasattr(call, "path"):
+        return theirs
+    named = call.body if isinstance(call.body, dict) else dict(urllib.parse.parse_qsl(call.path.partition("?")[2]))
+    uid = named.get("login_uid") or named.get("uid")
+    if call.path == "/conversation/syncByChannels" and isinstance(theirs[1], list):
+        kept = [i for i in theirs[1] if not world.is_outsider(uid, i["channel_id"], i["channel_type"])]
+        if len(kept) < len(theirs[1]):
+            reasons.add(OUTSIDER)
+        return theirs[0], kept
+    if ours[0] == 403 and uid and world.is_outsider(uid, named["channel_id"], int(named["channel_type"])):
+        reasons.add(OUTSIDER)
+        return ours
+    return theirs
+
+
+def discarded(call, ours, theirs, world, reasons):
+    if getattr(call, "path", "") == "/message/send" and ours[0] == 400 and ours[1].get("code") == "send_rejected" and theirs[0] == 200:
+        reasons.add(DISCARDED)
+        return ours
+    return theirs
+
+
 def null(call, ours, theirs, world, reasons):
     if getattr(call, "path", "") == "/user/systemuids" and ours == (200, []) and theirs == (200, None):
         reasons.add(NULL)
@@ -126,4 +151,4 @@ def id_strings(call, ours, theirs, world, reasons):
     return theirs
 
 
-REPAIRS = [id_strings, null, never_used, useless_rows, outsiders, underflow, deletion, headers]
+REPAIRS = [denied_reads, id_strings, discarded, null, never_used, useless_rows, outsiders, underflow, deletion, headers]

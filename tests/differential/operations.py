@@ -5,6 +5,8 @@ What v2.2.5 does not survive (blank uids in lists, uids of 64 KiB) is left to th
 import base64, json, random, re, urllib.parse, zlib
 
 PERSON, GROUP, SERVICE, COMMUNITY, TOPIC, INFO, DATA, LIVE, VISITORS, AGENT = 1, 2, 3, 4, 5, 6, 7, 9, 10, 11
+# v2.2.5 ignores the flags and lists of these types.
+UNGUARDED = (SERVICE, INFO)
 GO_TEXT = re.compile(r"json: cannot unmarshal .*")
 
 
@@ -102,7 +104,7 @@ class World:
         self.members[body["channel_id"]] = kept | set(body["subscribers"])
 
     def is_outsider(self, uid, channel, kind):
-        return kind not in (PERSON, SERVICE, INFO) and channel in self.members and uid not in self.members[channel]
+        return kind != PERSON and channel in self.members and uid not in self.members[channel]
 
     def one(self, values):
         return self.random.choice(values)
@@ -182,6 +184,9 @@ class Operations:
         client = w.one(list(w.clients))
         uid, _ = w.clients[client]
         channel, kind = self.target(uid)
+        # v2.2.5 would store the message.
+        if kind == SERVICE and w.is_outsider(uid, channel, kind):
+            return None
         extra = {"red_dot": w.chance(0.8)}
         if w.chance(0.1):
             extra["no_persist"] = True
@@ -289,29 +294,31 @@ class Operations:
 
     # -- channels
 
-    def flags(self):
+    def flags(self, kind):
+        if kind in UNGUARDED:
+            return {}
         return {f: int(self.w.chance(p)) for f, p in (("large", 0.2), ("ban", 0.06), ("disband", 0.04), ("send_ban", 0.1), ("allow_stranger", 0.2))}
 
     def channel(self):
         w = self.w
         channel, kind = w.one(w.groups)
         w.created.add(channel)
-        body = {"channel_id": channel, "channel_type": kind, "subscribers": w.some(w.users, 4), "reset": int(w.chance(0.2))} | self.flags()
+        body = {"channel_id": channel, "channel_type": kind, "subscribers": w.some(w.users, 4), "reset": int(w.chance(0.2))} | self.flags(kind)
         w.add_members(body)
         return Call("POST /channel", "POST", "/channel", body)
 
     def channel_info(self):
         w = self.w
         channel, kind = w.one(w.groups)
-        return Call("POST /channel/info", "POST", "/channel/info", {"channel_id": channel, "channel_type": kind} | self.flags())
+        return Call("POST /channel/info", "POST", "/channel/info", {"channel_id": channel, "channel_type": kind} | self.flags(kind))
 
     def channel_delete(self):
         w = self.w
         channel, kind = w.one(w.groups)
         # Whether one that was never created is disbanded depends on v2.2.5's caches.
-        if channel not in w.created:
+        if channel not in w.created or kind in UNGUARDED:
             return None
-        self.queue = [Call("POST /channel/info", "POST", "/channel/info", {"channel_id": channel, "channel_type": kind})] if w.chance(0.7) else []
+        self.queue = [Call("POST /channel/info", "POST", "/channel/info", {"channel_id": channel, "channel_type": kind} | dict.fromkeys(self.flags(kind), 0))] if w.chance(0.7) else []
         return Call("POST /channel/delete", "POST", "/channel/delete", {"channel_id": channel, "channel_type": kind})
 
     def members(self):
@@ -333,6 +340,8 @@ class Operations:
         name = w.one(["blacklist", "blacklist", "whitelist"])
         how = w.one(["add", "set", "remove", "remove_all"])
         channel, kind = w.one(w.groups) if name == "whitelist" or w.chance(0.5) else (w.one(w.users), PERSON)
+        if kind in UNGUARDED:
+            return None
         if name == "whitelist":
             how = w.one(["add", "set", "remove_all", "remove_all"])
         body = {"channel_id": channel, "channel_type": kind}
@@ -460,7 +469,7 @@ class Operations:
             ("/channel/whitelist_set", {"channel_id": " ", "channel_type": 2, "uids": [uid]}),
             ("/user/token", {"uid": "", "token": "t"}), ("/user/token", {"uid": "a@b", "token": "t"}), ("/user/token", {"uid": uid, "token": ""}),
             ("/user/token", {"uid": "____system", "token": "t"}), ("/user/onlinestatus", []), ("/user/onlinestatus", {"a": 1}),
-            ("/channel/messagesync", {"channel_id": channel, "channel_type": kind}), ("/channel/messagesync", {"login_uid": uid}),
+            ("/channel/messagesync", {"login_uid": uid}),
             ("/conversations/clearUnread", {"uid": ""}), ("/conversations/setUnread", {"uid": uid}), ("/conversations/delete", {"channel_id": channel, "channel_type": kind}),
             ("/conversation/syncByChannels", {"uid": "", "channels": []}), ("/conversation/syncByChannels", {"uid": uid}),
             ("/message", {"channel_id": "", "channel_type": 1}), ("/message", {"channel_id": channel}), ("/message", {"channel_id": uid, "channel_type": 1}),

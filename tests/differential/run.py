@@ -63,6 +63,8 @@ class Side:
         """A new server without any data."""
         # v2.2.5 keeps new conversations in memory until this interval is over, and shows them differently until then.
         config = {"WK_LOGGER_LEVEL": "2", "WK_CONVERSATION_SYNCINTERVAL": "200ms", "WK_CONVERSATION_SYNCONCE": "10000"}
+        # v2.2.5 ignores `expire`, and lists no conversation with the system account.
+        config |= {"WK_RETENTION_EXPIREON": "false", "WK_CONVERSATION_SYSTEMON": "false"}
         self.cluster = conformance.Cluster(self.nodes, config, conformance.Listener())
         await self.cluster.start()
         # It repeats a CONNECT for v2.2.5, which never answers one in a hundred.
