@@ -133,6 +133,24 @@ fn placeholders_are_not_advertised() {
 }
 
 #[test]
+fn section_whose_settings_became_its_value_is_fatal() {
+    for lines in [
+        "upgradeHold:true",
+        "upgradeHold\u{ff1a}true",
+        "upgradeHold=true",
+        "upgradeHold true",
+        "nodeId:3\n  upgradeHold:true",
+        "- upgradeHold: true",
+        "- upgradeHold=true",
+        "tls:\n    caFile:/ca.pem",
+    ] {
+        let error = config_error(&format!("cluster:\n  {lines}"), &[]);
+        assert!(error.contains("is a section"), "{lines}: {error}");
+    }
+    assert_eq!(warnings_of(&config("demo: on", &[])).len(), 1);
+}
+
+#[test]
 fn home_directory_is_expanded() {
     let c = config("rootDir: ~/im\nlogger: {dir: $HOME/logs}", &[("WK_DATADIR", "${HOME}/data")]);
     assert_eq!(c.root_dir, Path::new("/home/u/im"));

@@ -70,7 +70,7 @@ pub use warning::{ConfigWarning, Origin};
 use jindou_api::{ClientApiSettings, PreviousSecrets};
 use jindou_core::{model::id::fnv1a_64, settings::Settings};
 
-use parsing::reader::{EffectiveValue, Reader};
+use parsing::reader::{DisplayValue, EffectiveValue, Reader};
 
 /// A configuration error that prevents startup.
 #[derive(Debug, thiserror::Error)]
@@ -106,6 +106,20 @@ pub enum ConfigError {
         /// The position and cause.
         reason: String,
     },
+    /// The settings of a section are text or a list.
+    #[error(
+        "{input} is a section, so write each setting on its own line as `key: value`, with an ASCII colon and a space"
+    )]
+    Section {
+        /// The section and its source.
+        input: String,
+    },
+    /// WuKongIM's data is at the path that the settings name without expansion.
+    #[error(
+        "WuKongIM does not expand ~ or $HOME, so its data is in {}. Set dataDir to that path to convert it, or move it away to start empty",
+        .0.display()
+    )]
+    UnexpandedData(PathBuf),
     /// There is no home directory for the default `rootDir`.
     #[error("HOME is not set: set rootDir (WK_ROOTDIR) to the directory for this node's data")]
     NoHomeDir,
@@ -340,6 +354,7 @@ fn load_with(
         }
     }
     config.data_dir = jindou_import::conversion::data_dir(&config.data_dir);
+    config.check_unexpanded_data(&machine)?;
     Ok(config)
 }
 
@@ -353,6 +368,7 @@ impl Config {
         let mut reader = Reader::new(raw_config, home);
         let r = &mut reader;
         r.is_closed = r.choice(&keys::PROFILE) == "closed";
+        raw_config.check_sections()?;
         raw_config.check_secrets()?;
         raw_config.check_misspelt_security_keys(r.is_closed)?;
         let mode = Mode::read(r);
@@ -430,6 +446,27 @@ impl Config {
             effective: reader.effective,
             ..config
         })
+    }
+
+    /// Fails if a new node would miss WuKongIM's data because it expands `~` or `$HOME`.
+    fn check_unexpanded_data(&self, machine: &Machine) -> Result<(), ConfigError> {
+        let configured = |key: &keys::Key| match self.effective.get(key.name)? {
+            EffectiveValue { origin: Origin::Derived, .. } => None,
+            EffectiveValue { value: DisplayValue::One(text), .. } => Some(PathBuf::from(text)),
+            EffectiveValue { value: DisplayValue::Many(_), .. } => None,
+        };
+        let literal =
+            configured(&keys::DATA_DIR).or_else(|| Some(configured(&keys::ROOT_DIR)?.join("data")));
+        let is_expanded = |path: &PathBuf| {
+            reader::expand_home(&path.to_string_lossy(), machine.home.as_deref()) != *path
+        };
+        let Some(literal) = literal.filter(is_expanded) else { return Ok(()) };
+        let literal = machine.directory.join(literal);
+        let has_data = jindou_import::conversion::data_dir(&literal) != literal;
+        if has_data && !self.data_dir.join("FORMAT").exists() {
+            return Err(ConfigError::UnexpandedData(literal));
+        }
+        Ok(())
     }
 
     /// A hash of the settings that must match on all nodes, compared when a node joins.

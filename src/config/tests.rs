@@ -43,6 +43,27 @@ pub(crate) fn warnings_of(config: &Config) -> Vec<String> {
 }
 
 #[test]
+fn new_node_does_not_miss_wukongims_data_below_an_unexpanded_path() {
+    for (setting, old, new) in [
+        ("rootDir: ~/chat", "~/chat/data", "chat/data"),
+        ("dataDir: $HOME/chat", "$HOME/chat", "chat"),
+    ] {
+        let [home, directory] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (home, directory) = (home.path(), directory.path());
+        let machine = Machine { home: Some(home.into()), directory: directory.into(), ..machine() };
+        let config = Config::new(&raw_config(setting, &[]), &machine).unwrap();
+        config.check_unexpanded_data(&machine).unwrap();
+        std::fs::create_dir_all(directory.join(old).join("db/wukongimdb")).unwrap();
+        let error = config.check_unexpanded_data(&machine).unwrap_err().to_string();
+        assert!(error.contains(directory.join(old).to_str().unwrap()), "{error}");
+
+        std::fs::create_dir_all(home.join(new)).unwrap();
+        std::fs::write(home.join(new).join("FORMAT"), "").unwrap();
+        config.check_unexpanded_data(&machine).unwrap();
+    }
+}
+
+#[test]
 fn defaults_match_v2() {
     let c = config("", &[]);
     assert_eq!(warnings_of(&c), Vec::<String>::new());

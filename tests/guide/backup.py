@@ -137,6 +137,12 @@ def check_settings(operator: Operator) -> None:
     assert "as user jindou" in error and "/etc/jindou/wk.yaml" in error, error
     file.unlink()
 
+    environment = pathlib.Path("/etc/jindou/environment")
+    settings = environment.read_text()
+    environment.write_text(f"export WK_MODE=release\n{settings}")
+    assert "/etc/jindou/environment:1" in shell("sudo jindou config", succeeds=False)
+    environment.write_text(settings)
+
 
 def check_backups_of_root(operator: Operator) -> None:
     shell = operator.shell

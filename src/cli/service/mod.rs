@@ -50,6 +50,7 @@ struct Unreadable {
 /// The installed service, for a command that is meant for it.
 pub struct Service {
     variables: unit::Variables,
+    skipped_lines: Vec<String>,
     sources: Sources,
     account: Account,
     is_image: bool,
@@ -63,7 +64,8 @@ impl Service {
     pub fn find(cli: &Cli) -> anyhow::Result<Option<Self>> {
         if is_image() && (reads_settings(cli) || image::is_entry_point()) {
             let (sources, account) = image::service(cli)?;
-            return Ok(Some(Self { variables: BTreeMap::new(), sources, account, is_image: true }));
+            let (variables, skipped_lines) = Default::default();
+            return Ok(Some(Self { variables, skipped_lines, sources, account, is_image: true }));
         }
         let (own, root_dir) = (cli.sources(), env::var_os(ROOT_DIR).filter(|dir| !dir.is_empty()));
         // `--config=` selects no file, and so no service.
@@ -115,7 +117,8 @@ impl Service {
         sources.mode = own.mode.or(sources.mode);
         sources.directory = Some(directory);
         let account = account.with_context(|| format!("{UNIT} is invalid"))?;
-        Ok(Some(Self { variables: unit.variables, sources, account, is_image: false }))
+        let Unit { variables, skipped_lines, .. } = unit;
+        Ok(Some(Self { variables, skipped_lines, sources, account, is_image: false }))
     }
 
     /// The variables to set before [`Self::run`]: the service's home directory, and those of its
@@ -158,7 +161,13 @@ impl Service {
         if is_config {
             eprintln!("note: running {}", context());
         }
-        command(&self.sources).with_context(context)
+        command(&self.sources).with_context(context)?;
+        anyhow::ensure!(
+            !is_config || self.skipped_lines.is_empty(),
+            "systemd ignores {}; write each line as NAME=value, without `export`, a dash or a byte-order mark",
+            self.skipped_lines.join(", ")
+        );
+        Ok(())
     }
 
     /// Gives a new data or backup directory to the service's user. Returns false if the command
@@ -251,9 +260,10 @@ fn read_unit() -> Result<Option<Unit>, Unreadable> {
     }
     for name in unit.environment_files.clone() {
         let optional = name.strip_prefix('-');
-        match read(optional.unwrap_or(&name).into()) {
+        let path = optional.unwrap_or(&name);
+        match read(path.into()) {
             Err(error) if optional.is_some() && error.source.kind() == io::ErrorKind::NotFound => {}
-            text => unit.apply_environment(&text?),
+            text => unit.apply_environment(path, &text?),
         }
     }
     Ok(Some(unit))

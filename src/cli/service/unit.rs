@@ -17,6 +17,8 @@ pub(super) struct Unit {
     pub(super) variables: Variables,
     /// A leading `-` marks an optional file.
     pub(super) environment_files: Vec<String>,
+    /// The lines of those files that systemd skips, as `PATH:NUMBER`.
+    pub(super) skipped_lines: Vec<String>,
 }
 
 impl Unit {
@@ -57,19 +59,24 @@ impl Unit {
     }
 
     /// Applies an environment file, which overrides `Environment=`.
-    pub(super) fn apply_environment(&mut self, text: &str) {
+    pub(super) fn apply_environment(&mut self, path: &str, text: &str) {
         let mut rest = text.trim_start();
         while !rest.is_empty() {
             let (name, after) = rest.split_at(rest.find(['=', '\n']).unwrap_or(rest.len()));
-            rest = match after.strip_prefix('=') {
+            let is_comment = name.trim_start_matches('\u{feff}').starts_with(['#', ';']);
+            let (is_understood, next) = match after.strip_prefix('=') {
                 Some(after) if !name.starts_with(['#', ';']) => {
                     let mut chars = after.chars();
-                    insert(&mut self.variables, name.trim_end(), &value(&mut chars));
-                    chars.as_str()
+                    let value = value(&mut chars);
+                    (insert(&mut self.variables, name.trim_end(), &value), chars.as_str())
                 }
-                _ => after.split_once('\n').unwrap_or_default().1,
+                _ => (false, after.split_once('\n').unwrap_or_default().1),
+            };
+            if !is_understood && !is_comment {
+                let number = 1 + text.strip_suffix(rest).unwrap_or_default().matches('\n').count();
+                self.skipped_lines.push(format!("{path}:{number}"));
             }
-            .trim_start();
+            rest = next.trim_start();
         }
     }
 
@@ -88,12 +95,14 @@ impl Unit {
     }
 }
 
-/// Skips what cannot be in an environment.
-fn insert(variables: &mut Variables, name: &str, value: &str) {
+/// Returns false, and skips the variable, if it cannot be in an environment.
+fn insert(variables: &mut Variables, name: &str, value: &str) -> bool {
     let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    if is_name && !name.is_empty() && !value.contains('\0') {
+    let is_valid = is_name && !name.is_empty() && !value.contains('\0');
+    if is_valid {
         variables.insert(name.to_owned(), value.to_owned());
     }
+    is_valid
 }
 
 fn expand_specifiers(text: &str) -> String {
@@ -194,6 +203,7 @@ mod tests {
     fn environment_file_follows_systemd() {
         let mut unit = Unit::default();
         unit.apply_environment(
+            "env",
             "#A='no\n ; B=no\nno value\nexport C=no\n D = 1@a  2@b # \"kept\" \r\nE='two\nlines\\'\n\
              F=\"\\\"\\$\\n \"  \nG=a\\\nb\\ \nH=\nI=first\nI=last",
         );
@@ -203,13 +213,23 @@ mod tests {
         );
     }
 
+    #[test]
+    fn skipped_lines_are_reported() {
+        let mut unit = Unit::default();
+        let text =
+            "\u{feff}WK_A=1\n# export B=1\n\nexport WK_C=1\n  - WK_D=1\nWK_E: 1\nWK_F='a\nb'\nG\n";
+        unit.apply_environment("env", text);
+        assert_eq!(unit.skipped_lines, ["env:1", "env:4", "env:5", "env:6", "env:9"]);
+        assert_eq!(listed(&unit), ["WK_F=a\nb"]);
+    }
+
     proptest! {
         /// Setting any other variable would panic.
         #[test]
         fn any_text_gives_valid_variables(text in "(Environment=|ExecStart=|[A=é \n\0'\"\\\\$%{}#])*") {
             let mut unit = Unit::default();
             unit.apply(&format!("[Service]\n{text}"));
-            unit.apply_environment(&text);
+            unit.apply_environment("env", &text);
             for (name, value) in &unit.variables {
                 prop_assert!(!name.is_empty() && !name.contains(['=', '\0']) && !value.contains('\0'));
             }
@@ -218,7 +238,7 @@ mod tests {
         #[test]
         fn quoted_value_round_trips(value in "[a é\n'\"\\\\$#=]*") {
             let (mut unit, quoted) = (Unit::default(), value.replace('\\', "\\\\").replace('"', "\\\""));
-            unit.apply_environment(&format!("A=\"{quoted}\"\nB=b"));
+            unit.apply_environment("env", &format!("A=\"{quoted}\"\nB=b"));
             prop_assert_eq!(listed(&unit), [format!("A={value}"), "B=b".to_owned()]);
         }
     }

@@ -23,6 +23,8 @@ pub struct RawConfig {
     warnings: Vec<ConfigWarning>,
     /// Unknown names that resemble security settings.
     misspelt: Vec<Misspelt>,
+    /// A section whose settings were parsed as its value, and its source.
+    malformed_section: Option<String>,
     /// Secrets that could not be read.
     unusable: Vec<SecretError>,
 }
@@ -152,6 +154,10 @@ impl RawConfig {
             return self.warnings.push(no_effect(name, origin.clone(), Support::DocsOnly));
         }
         let input = format!("`{name}` in {origin}");
+        if holds_settings(&name, &raw) {
+            self.malformed_section = Some(input);
+            return;
+        }
         let hint = self.hint(&name, input, raw, |key| key.name.to_owned());
         self.warnings.push(ConfigWarning::UnknownKey { name, origin: origin.clone(), hint });
     }
@@ -218,6 +224,11 @@ impl RawConfig {
             .map_or(Ok(()), Err)
     }
 
+    /// Fails on a section whose settings would all be ignored.
+    pub(in crate::config) fn check_sections(&self) -> Result<(), ConfigError> {
+        self.malformed_section.clone().map_or(Ok(()), |input| Err(ConfigError::Section { input }))
+    }
+
     /// Fails on a misspelt security setting, unless the correct key is also set or the value equals
     /// the default, with or without the profile. Ignoring such a value cannot weaken security.
     pub(in crate::config) fn check_misspelt_security_keys(
@@ -281,6 +292,20 @@ impl RawConfig {
     /// Warnings about unused keys.
     pub(in crate::config) fn warnings(&self) -> &[ConfigWarning] {
         &self.warnings
+    }
+}
+
+/// Whether a section's value was meant as its settings. YAML reads `key:value` as text.
+fn holds_settings(section: &str, raw: &RawValue) -> bool {
+    let has_key_and_value = |text: &String| {
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '.');
+        let mut keys = words.filter(|word| word.len() < text.len());
+        keys.any(|word| keys::find(&format!("{section}.{word}")).is_some())
+    };
+    match raw {
+        RawValue::Scalar { text, .. } => has_key_and_value(text),
+        RawValue::List(items) => items.iter().any(has_key_and_value),
+        RawValue::Nested => sections().iter().any(|known| known.eq_ignore_ascii_case(section)),
     }
 }
 
