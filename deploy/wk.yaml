@@ -224,7 +224,7 @@ conversation:
 
   # include conversations with the system account in a sync; otherwise offline users miss person
   # messages sent without from_uid
-  #systemOn: false
+  #systemOn: true
 
 search:
   # messages that one search request examines; a cursor reaches the rest; 0 disables the built-in
@@ -691,7 +691,7 @@ retention:
 
   # messages stored from now on are deleted after the seconds in their expire field, unless it is 0;
   # identical on all nodes
-  #expireOn: false
+  #expireOn: true
 
   # time within which replaced, removed, expired and trimmed content leaves all files of this node;
   # shorter times cause more disk writes

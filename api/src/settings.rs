@@ -203,7 +203,7 @@ impl Default for ApiSettings {
             version: Version::default(),
             conversation_count_max: 1000,
             search_scan_max: 100_000,
-            system_conversations_on: false,
+            system_conversations_on: true,
             command_sync_off: false,
             uid_size_max: 4096,
             id_size_max: 8192,

@@ -272,7 +272,13 @@ impl Node for Rc<MockNode> {
 /// Every change succeeds, and every stored list is empty.
 pub(crate) fn succeed(_: &Target, request: &Request) -> Reply {
     let empty = ScanPage { rows: ScanRows::List(Vec::new()), next: None };
-    if matches!(request, Request::Scan(_)) { Reply::Scanned(Box::new(empty)) } else { Reply::Done }
+    if matches!(request, Request::Scan(_)) {
+        Reply::Scanned(Box::new(empty))
+    } else if matches!(request, Request::ReadInfo { .. }) {
+        Reply::Info(None)
+    } else {
+        Reply::Done
+    }
 }
 
 /// An API backed by a mock node.

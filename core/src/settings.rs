@@ -227,7 +227,7 @@ impl Default for Settings {
             client_commands: ClientCommands::Only(Vec::new()),
             client_channel_types: ChannelTypeSet::ALL,
             traces: false,
-            expire_on: false,
+            expire_on: true,
         }
     }
 }

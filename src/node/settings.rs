@@ -291,14 +291,14 @@ disableJSONRPC: true
 jsonrpcDialect: v3
 messageIdstrOn: true
 peerChannelIdOn: true
-retention: {interval: 1h, expireOn: true, purgeTime: 8m}
+retention: {interval: 1h, expireOn: false, purgeTime: 8m}
 whitelistOffOfPerson: false
 connIdleTime: 9s
 trustedProxies: [9.0.0.0/8]
 driver: epoll
 shards: 4
 cluster: {nodeId: 7, slotCount: 32, reqTimeout: 3s}
-conversation: {userMaxCount: 77, systemOn: true}
+conversation: {userMaxCount: 77, systemOn: false}
 disableCMDMessageSync: true
 messageRetry: {interval: 11s, scanInterval: 12s, maxCount: 13}
 customerService: {visitorsSuffix: _v, visitorsOn: true}
@@ -339,7 +339,7 @@ batch: {sizeMax: 32KiB}
         assert_eq!((core.node, core.shard_count, core.raft_group_count), (NodeId(7), 4, 32));
         assert!(!core.token_auth && core.encryption_off && core.json_off && !core.person_allow_off);
         assert_eq!(core.json_dialect, jindou_core::protocol::jsonrpc::Dialect::V3);
-        assert!(core.id_strings_on && core.jwt_on && core.expire_on);
+        assert!(core.id_strings_on && core.jwt_on && !core.expire_on);
         let names = [&core.manager_uid, &core.manager_token, &core.visitor_suffix];
         assert_eq!(names.map(|name| &**name), ["boss", "key", "_v"]);
         assert!(core.trusted_proxies.contains(Ipv4Addr::new(9, 1, 1, 1).into()));
@@ -392,7 +392,7 @@ batch: {sizeMax: 32KiB}
         assert_eq!((api.manager_token.as_str(), api.manager_on), ("key", false));
         assert_eq!((api.uid_size_max, api.id_size_max), (100, 200));
         assert_eq!((api.uids_per_request_max, api.conversation_count_max), (10, 77));
-        assert!(api.system_conversations_on && api.encryption_off);
+        assert!(!api.system_conversations_on && api.encryption_off);
         assert!(api.command_sync_off && api.peer_channel_id_on);
         assert_eq!(api.retention_interval_ms, 120_000, "capped by purgeTime");
         assert!(api.prometheus_on && api.loki_on && api.trace_on && !api.stress_on);

@@ -63,7 +63,7 @@ fn node_with_other_cluster_wide_settings_serves_and_is_named() {
     cluster[2].terminate();
     cluster[2].set("WK_CLUSTER_SLOTREPLICACOUNT", "2");
     cluster[2].set("WK_JWT_SECRET", SECRET);
-    cluster[2].set("WK_RETENTION_EXPIREON", "true");
+    cluster[2].set("WK_RETENTION_EXPIREON", "false");
     cluster[2].restart();
     let warning = format!("WARNING: node 3 differs from other nodes in {NAMES}\n");
     for index in [0, 2] {

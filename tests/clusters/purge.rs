@@ -95,7 +95,7 @@ fn use_memory(node: &Node) -> Option<tempfile::TempDir> {
 fn removed_content_leaves_all_files_of_all_nodes() {
     // Declared first, so that they outlive the nodes.
     let mut dirs = Vec::new();
-    let environment = [("WK_CLUSTER_GROUPCOUNT", "2"), ("WK_RETENTION_EXPIREON", "true")];
+    let environment = [("WK_CLUSTER_GROUPCOUNT", "2")];
     let mut cluster = TestCluster::prepare(3, &environment);
     dirs.extend(cluster.iter().map(use_memory));
     cluster.bootstrap();

@@ -17,7 +17,6 @@ const TOMBSTONE: &str = r#"{"type":1006,"content":""}"#;
 fn start(slow_count: usize) -> TestCluster {
     let environment = [
         ("WK_RETENTION_INTERVAL", "300ms"),
-        ("WK_RETENTION_EXPIREON", "true"),
         ("WK_TOKENAUTHON", "true"),
         ("WK_CLUSTER_GROUPCOUNT", "4"),
     ];

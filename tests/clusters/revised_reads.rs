@@ -166,7 +166,7 @@ fn check_expired(api: &Api) {
 
 #[test]
 fn every_route_on_every_node_reads_the_latest_state() {
-    let environment = [("WK_CLUSTER_SLOTCOUNT", "3"), ("WK_RETENTION_EXPIREON", "true")];
+    let environment = [("WK_CLUSTER_SLOTCOUNT", "3")];
     let mut cluster = TestCluster::prepare(3, &environment);
     cluster[2].set("WK_PEERCHANNELIDON", "true");
     cluster.bootstrap();

@@ -8,7 +8,10 @@ use jindou_core::model::{
     },
 };
 
-use crate::{protocol::response::ApiError, settings::ApiSettings};
+use crate::{
+    protocol::{error_code::ErrorCode, response::ApiError},
+    settings::ApiSettings,
+};
 
 /// Whether the ID is empty or only whitespace.
 pub(crate) fn is_blank(id: &str) -> bool {
@@ -79,14 +82,24 @@ impl ApiSettings {
     }
 }
 
-/// The stored channel that a user reads as `id`. Person channels are named by the peer's uid, all
-/// others by stored ID (`user@agent` for agents).
+/// The stored channel that a user reads as `id`. A person channel is named by the peer's uid, an
+/// agent chat by the agent's uid or its stored ID (`user@agent`), and any other by its stored ID.
 pub(crate) fn read_channel(uid: &str, id: &str, channel_kind: u8) -> ChannelId {
-    if channel_kind == kind::PERSON {
-        ChannelId::new(person_channel(uid, id), channel_kind)
+    let names_agent = channel_kind == kind::AGENT && !id.contains('@') && !is_blank(uid);
+    if channel_kind == kind::PERSON || names_agent {
+        send_channel(uid, id, channel_kind, false)
     } else {
         ChannelId::new(id, channel_kind)
     }
+}
+
+/// Rejects an agent's uid without a user. That channel holds flags and lists, but never messages.
+pub(crate) fn check_resolved(channel: &ChannelId) -> Result<(), ApiError> {
+    if channel.kind != kind::AGENT || channel.id.contains('@') {
+        return Ok(());
+    }
+    let text = "each user has their own chat with an agent; set channel_id to USER@AGENT";
+    Err(ApiError::Coded(ErrorCode::InvalidRequest, text.to_owned()))
 }
 
 /// The stored channel that a send goes to (docs/reference/http-api.md#send).

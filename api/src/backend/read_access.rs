@@ -16,7 +16,7 @@ use jindou_core::{
     request::{Reply, Request, Target},
 };
 
-use super::ids::is_blank;
+use super::ids::{check_resolved, is_blank};
 use crate::{
     protocol::{error_code::ErrorCode, response::ApiError},
     state::Messaging,
@@ -32,7 +32,8 @@ fn v2_error(reply: &Reply) -> ApiError {
     ApiError::from_reply(reply, "")
 }
 
-/// Fails with HTTP 403 unless the reader may read the channel. The gate checks a client's reads.
+/// Fails with HTTP 403 unless the reader may read the channel, and with 400 if it is an agent's
+/// uid. The gate checks a client's reads.
 pub(crate) async fn check_reader(
     api: &Messaging,
     reader: &str,
@@ -48,6 +49,7 @@ pub(crate) async fn check_reader_with(
     channel: &ChannelId,
     to_error: ToError,
 ) -> Result<(), ApiError> {
+    check_resolved(channel)?;
     // Reading a direct chat's commands needs a user too, because the peer names the channel.
     let base = channel.command_base();
     if api.is_client()

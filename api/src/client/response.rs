@@ -7,7 +7,10 @@ use http::{
         ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, CACHE_CONTROL, WWW_AUTHENTICATE,
     },
 };
-use jindou_core::{protocol::reason_code::Code, request::Failure};
+use jindou_core::{
+    protocol::reason_code::Code,
+    request::{Denial, Failure},
+};
 
 use crate::{
     backend::change::error::{invalid, unavailable},
@@ -105,6 +108,7 @@ pub(crate) fn with_code(error: ApiError) -> ApiError {
             unavailable("the message could not be checked")
         }
         ApiError::Coded(..) => error,
+        ApiError::SendRejected(code) => Denial::SendRejected(code).into(),
         ApiError::Static(_)
         | ApiError::WithCause { .. }
         | ApiError::Body(_)

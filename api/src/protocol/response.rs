@@ -1,7 +1,11 @@
 //! Common responses and errors (docs/reference/http-api.md#responses-and-errors), and their mapping from shard replies.
 
 use http::{HeaderName, HeaderValue, StatusCode, header::RETRY_AFTER};
-use jindou_core::request::{Denial, Failure, Reply};
+use jindou_core::{
+    protocol::reason_code::Code,
+    request::{Denial, Failure, Reply},
+    util::rejection_log::cause,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -86,6 +90,9 @@ pub(crate) enum ApiError {
     /// HTTP 429, 503 or 507 with `Retry-After`.
     #[error("{}", .0.failure())]
     Rejected(Rejection),
+    /// A channel rule rejected a backend's send. Backends of v2 expect 400 for every failure.
+    #[error("{}", cause(*.0))]
+    SendRejected(Code),
     /// An error message built at run time, usually by the node.
     #[error("{0}")]
     Other(String),
@@ -184,15 +191,20 @@ impl ApiError {
             | Self::TooMany { .. }
             | Self::Failed(_)
             | Self::FailedAs(_)
+            | Self::SendRejected(_)
             | Self::Other(_)
             | Self::Internal => StatusCode::BAD_REQUEST,
         };
-        let code = if let Self::Coded(code, _) = self { Some(code.name()) } else { None };
-        let reason = if let Self::Coded(ErrorCode::SendRejected(reason), _) = self {
-            Some(reason)
+        let code = if let Self::SendRejected(reason) = self {
+            Some(ErrorCode::SendRejected(reason.into()))
+        } else if let Self::Coded(code, _) = self {
+            Some(code)
         } else {
             None
         };
+        let reason =
+            if let Some(ErrorCode::SendRejected(reason)) = code { Some(reason) } else { None };
+        let code = code.map(ErrorCode::name);
         let body = ErrorBody { code, msg: self.to_string(), reason, status: status.as_u16() };
         let mut response = HttpResponse::json(status, to_json(&body));
         if matches!(

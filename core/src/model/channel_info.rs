@@ -17,12 +17,14 @@ pub struct ChannelInfo {
     pub allow_stranger: bool,
 }
 
-/// A flag that operators set or clear on its own.
+/// One of a channel's flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Flag {
     Ban,
     Disband,
     SendBan,
+    Large,
+    AllowStranger,
 }
 
 impl ChannelInfo {
@@ -33,6 +35,8 @@ impl ChannelInfo {
             Flag::Ban => Self { ban: value, ..self },
             Flag::Disband => Self { disband: value, ..self },
             Flag::SendBan => Self { send_ban: value, ..self },
+            Flag::Large => Self { large: value, ..self },
+            Flag::AllowStranger => Self { allow_stranger: value, ..self },
         }
     }
 }

@@ -83,7 +83,7 @@ impl Shard {
                 for (uid, device_flag, is_replaced) in updates.kicked {
                     self.presence.kick_device(ctx, (&uid, device_flag), is_replaced);
                 }
-                for uid in updates.erased {
+                for uid in updates.closed {
                     for session in self.presence.take_sessions(ctx, &uid) {
                         let kick = BatchContent::Kick { conn: session.conn, text: Some("".into()) };
                         self.delivery.send_batch(ctx, session.shard(), kick, completion);

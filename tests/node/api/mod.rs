@@ -3,6 +3,7 @@
 mod backpressure;
 pub(crate) mod browser;
 mod change_routes;
+mod channels;
 mod client;
 mod command_messages;
 mod conversations;

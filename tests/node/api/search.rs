@@ -99,7 +99,7 @@ fn named_chat_is_searched_without_a_conversation() {
 
 #[test]
 fn removed_content_and_lost_access_are_not_found() {
-    let node = Node::start_with(&[("WK_RETENTION_EXPIREON", "true")]);
+    let node = Node::start();
     let api = node.api();
     let group = api.group("g", &["ann", "bob", "eve"]);
     let texts =

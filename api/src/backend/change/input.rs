@@ -12,7 +12,7 @@ use jindou_core::{
 use super::error::{from_reply, invalid};
 use crate::{
     backend::{
-        ids::{check_size, is_blank, read_channel},
+        ids::{check_resolved, check_size, is_blank, read_channel},
         read_access::check_reader_with,
     },
     json::{Decimal, Field, unknown_key},
@@ -114,7 +114,9 @@ pub(crate) fn channel(
     }
     api.settings.check_uid("login_uid", login_uid).map_err(invalid)?;
     api.settings.check_channel(channel_id, channel_type).map_err(invalid)?;
-    Ok(read_channel(login_uid, channel_id, channel_type))
+    let channel = read_channel(login_uid, channel_id, channel_type);
+    check_resolved(&channel)?;
+    Ok(channel)
 }
 
 /// Like [`channel`], from the query string.

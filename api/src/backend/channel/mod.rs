@@ -2,12 +2,13 @@
 
 mod chunked_update;
 pub(crate) mod erase;
+mod flags;
 pub(crate) mod list;
 pub(crate) mod routes;
 
 use jindou_core::{
     model::{
-        channel_info::{ChannelInfo, kind},
+        channel_info::{ChannelInfo, Flag, kind},
         id::ChannelId,
     },
     request::{Request, Target},
@@ -15,11 +16,12 @@ use jindou_core::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use self::flags::Flags;
 use crate::{
-    backend::ids::{check_chars, is_blank, without_blanks},
+    backend::ids::{check_chars, check_resolved, is_blank, without_blanks},
     json::{body, is_zero},
     manager::audit,
-    protocol::response::{ApiError, ApiResult, json_response, write_result},
+    protocol::response::{ApiError, ApiResult, json_response, ok, write_result},
     request::ApiRequest,
     state::ApiState,
 };
@@ -29,11 +31,11 @@ body! {
     ChannelBody {
         channel_id: String,
         channel_type: u8,
-        large: i64,
-        ban: i64,
-        disband: i64,
-        send_ban: i64,
-        allow_stranger: i64,
+        large: Option<i64>,
+        ban: Option<i64>,
+        disband: Option<i64>,
+        send_ban: Option<i64>,
+        allow_stranger: Option<i64>,
         reset: i64,
         subscribers: Vec<String>,
     }
@@ -44,11 +46,11 @@ body! {
     InfoBody {
         channel_id: String,
         channel_type: u8,
-        large: i64,
-        ban: i64,
-        disband: i64,
-        send_ban: i64,
-        allow_stranger: i64,
+        large: Option<i64>,
+        ban: Option<i64>,
+        disband: Option<i64>,
+        send_ban: Option<i64>,
+        allow_stranger: Option<i64>,
     }
 }
 
@@ -71,6 +73,24 @@ body! {
     DeleteBody { channel_id: String, channel_type: u8, }
 }
 
+/// The flags that a [`ChannelBody`] or [`InfoBody`] names.
+macro_rules! flags_of {
+    ($body:expr) => {
+        Flags::new([
+            (Flag::Large, $body.large),
+            (Flag::Ban, $body.ban),
+            (Flag::Disband, $body.disband),
+            (Flag::SendBan, $body.send_ban),
+            (Flag::AllowStranger, $body.allow_stranger),
+        ])
+    };
+}
+
+const DISBANDED: ApiError = ApiError::Static(
+    "the channel is disbanded: set disband to 0 to restore it with its members and history, or \
+     call /channel/delete with erase 1 to free its ID",
+);
+
 /// POST /channel: creates or updates a channel, with members.
 pub(crate) async fn create(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: ChannelBody = req.parse_body().map_err(ApiError::Format)?;
@@ -86,39 +106,41 @@ pub(crate) async fn create(api: &ApiState, req: &ApiRequest) -> ApiResult {
     }
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     api.settings.check_uids("subscriber", &body.subscribers)?;
+    api.settings.pauses.admit_write()?;
+    let (flags, error) = (flags_of!(body), "创建或更新频道失败");
+    let failed = |failure| ApiError::from_failure(failure, error);
     let channel = ChannelId::new(body.channel_id, body.channel_type);
-    let info = ChannelInfo {
-        large: body.large == 1,
-        ban: body.ban == 1,
-        disband: body.disband == 1,
-        send_ban: body.send_ban == 1,
-        allow_stranger: body.allow_stranger == 1,
+    let current = flags::read(api, &channel).await.map_err(failed)?;
+    let is_closed = current.is_some_and(|info| info.disband) && channel.kind != kind::PERSON;
+    let info = if is_closed && flags::is_empty(api, &channel).await.map_err(failed)? {
+        // A new channel reuses the ID.
+        Some(flags.applied_to(ChannelInfo::default()))
+    } else if is_closed && !flags.names(Flag::Disband) {
+        return Err(DISBANDED);
+    } else {
+        flags.write(api, &channel, current).await.map_err(failed)?;
+        None
     };
     let members = (body.reset == 1, without_blanks(&body.subscribers));
-    let reply = chunked_update::write_channel(api, &channel, Some(info), members).await;
-    write_result(&reply, "创建或更新频道失败")
+    let reply = chunked_update::write_channel(api, &channel, info, members).await;
+    write_result(&reply, error)
 }
 
 /// POST /channel/info: creates or updates only the flags. Accepts any ID, even an empty one.
 pub(crate) async fn info(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: InfoBody = req.parse_body().map_err(ApiError::bad_body)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
-    let channel = ChannelId::new(body.channel_id, body.channel_type);
     api.settings.pauses.admit_write()?;
-    let request = Request::WriteChannel {
-        channel: channel.clone(),
-        info: Some(ChannelInfo {
-            large: body.large == 1,
-            ban: body.ban == 1,
-            disband: body.disband == 1,
-            send_ban: body.send_ban == 1,
-            allow_stranger: body.allow_stranger == 1,
-        }),
-        reset: false,
-        members: Vec::new(),
-    };
-    let reply = api.node.request(Target::Id(channel.id), request).await;
-    write_result(&reply, "添加或更新频道信息失败！")
+    let (flags, error) = (flags_of!(body), "添加或更新频道信息失败！");
+    let failed = |failure| ApiError::from_failure(failure, error);
+    let channel = ChannelId::new(body.channel_id, body.channel_type);
+    let current = flags::read(api, &channel).await.map_err(failed)?;
+    flags.write(api, &channel, current).await.map_err(failed)?;
+    if current.is_some() {
+        return Ok(ok());
+    }
+    let reply = chunked_update::write_channel(api, &channel, None, (false, Vec::new())).await;
+    write_result(&reply, error)
 }
 
 /// POST /channel/delete: sets the disband flag of an existing channel; only `erase` deletes data.
@@ -133,6 +155,7 @@ pub(crate) async fn delete(api: &ApiState, req: &ApiRequest) -> ApiResult {
         if is_blank(&channel.id) || channel.kind == 0 {
             return Err(ApiError::Static("channel_id or channel_type cannot be empty"));
         }
+        check_resolved(&channel)?;
         Box::pin(erase::erase(api, channel)).await?;
         return Ok(json_response(&DisbandedJson { status: 200, erased: 1 }));
     }

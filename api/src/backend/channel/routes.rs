@@ -17,12 +17,12 @@ const SUBSCRIBERS: &str = r#"{"channel_id":"g1","channel_type":2,"subscribers":[
 pub(crate) const UIDS: &str = r#"{"channel_id":"g1","channel_type":2,"uids":["u1"]}"#;
 
 routes! { |api, req|
-    post("/channel", "Create a channel, or overwrite its flags")
+    post("/channel", "Create a channel, or change its flags")
         .with_body::<ChannelBody>(
             r#"{"channel_id":"g1","channel_type":2,"ban":0,"subscribers":["u1","u2"],"reset":0}"#,
         )
         .returns::<Status>("createChannel") => channel::create(api, req).await,
-    post("/channel/info", "Overwrite the flags of a channel")
+    post("/channel/info", "Change the flags of a channel")
         .with_body::<InfoBody>(r#"{"channel_id":"g1","channel_type":2,"ban":1}"#)
         .returns::<Status>("updateChannel") => channel::info(api, req).await,
     post("/channel/delete", "Disband a channel, and optionally erase its data")

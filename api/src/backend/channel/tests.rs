@@ -49,17 +49,24 @@ fn channel_errors_match_v2() {
     }
 }
 
+/// The flags that a fixture was asked to set.
+fn flags_set(fixture: &Fixture) -> Vec<String> {
+    let flag = |(_, request): (Target, String)| Some(request.split_once("flag: ")?.1.to_owned());
+    fixture.requests().into_iter().filter_map(flag).collect()
+}
+
 #[test]
-fn flags_and_members_are_written_in_one_request() {
+fn new_channel_gets_its_true_flags_before_its_members() {
     let fixture = Fixture::succeeding();
     let body = r#"{"channel_id":"群 组","channel_type":200,"large":1,"ban":2,"send_ban":1,
         "reset":1,"subscribers":["a",""," ","b"]}"#;
     assert_eq!(fixture.post("/channel", body), success());
+    assert_eq!(flags_set(&fixture), ["Large, value: true }", "SendBan, value: true }"]);
     assert_eq!(
         fixture.last_request(),
         (
             Target::Id("群 组".into()),
-            r#"WriteChannel { channel: ChannelId { id: "群 组", kind: 200 }, info: Some(ChannelInfo { large: true, ban: false, disband: false, send_ban: true, allow_stranger: false }), reset: true, members: ["a", "b"] }"#.to_owned()
+            r#"WriteChannel { channel: ChannelId { id: "群 组", kind: 200 }, info: None, reset: true, members: ["a", "b"] }"#.to_owned()
         )
     );
     let personal = r#"{"channel_id":"u","channel_type":1,"subscribers":null}"#;
@@ -69,12 +76,12 @@ fn flags_and_members_are_written_in_one_request() {
 #[test]
 fn info_accepts_any_id_and_preserves_members() {
     let fixture = Fixture::succeeding();
-    let body =
-        r#"{"channel_id":"","ban":1,"disband":1,"allow_stranger":1,"reset":1,"subscribers":7}"#;
+    let body = r#"{"channel_id":"","ban":1,"allow_stranger":1,"reset":1,"subscribers":7}"#;
     assert_eq!(fixture.post("/channel/info", body), success());
+    assert_eq!(flags_set(&fixture), ["Ban, value: true }", "AllowStranger, value: true }"]);
     assert_eq!(
         fixture.last_request().1,
-        r#"WriteChannel { channel: ChannelId { id: "", kind: 0 }, info: Some(ChannelInfo { large: false, ban: true, disband: true, send_ban: false, allow_stranger: true }), reset: false, members: [] }"#
+        r#"WriteChannel { channel: ChannelId { id: "", kind: 0 }, info: None, reset: false, members: [] }"#
     );
 }
 

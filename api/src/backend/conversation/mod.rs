@@ -73,7 +73,7 @@ body! {
         uid: String,
         version: i64,
         last_msg_seqs: String,
-        msg_count: i64,
+        msg_count: Option<i64>,
         only_unread: u8,
         exclude_channel_types: bytes::Bytes,
         page: i64,
@@ -168,7 +168,8 @@ fn item<'a>(
 pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: SyncBody = req.parse_body()?;
     let uid = validate_uid(api, body.uid)?;
-    let recent_count = usize::try_from(body.msg_count).unwrap_or(0);
+    let recent_count =
+        body.msg_count.map_or(Ok(RECENT_COUNT_DEFAULT), usize::try_from).unwrap_or(0);
     let recent_count = api.client_cap(recent_count, RECENT_COUNT_MAX);
     if recent_count == 0 {
         return Ok(json_response::<[ItemJson<'_>; 0]>(&[]));

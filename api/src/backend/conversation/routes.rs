@@ -26,7 +26,7 @@ routes! { messaging |api, req|
     post("/conversation/sync", "A user's conversations with their newest messages")
         .with_content_epoch()
         .with_body::<SyncBody>(r#"{"uid":"u1","msg_count":3,"page":1,"page_size":100}"#)
-        .requires(&["uid", "msg_count"])
+        .requires(&["uid"])
         .returns::<Vec<ItemJson<'_>>>("syncConversations")
         => api.run_sync(req, conversation::sync).await,
     post("/conversation/syncByChannels", "The conversations of these channels")

@@ -196,7 +196,7 @@ fn own_messages_count_as_read() {
 }
 
 #[test]
-fn command_and_system_channels_are_not_listed() {
+fn command_channels_are_never_listed_and_system_channels_optionally() {
     let rows = vec![
         (person("b", SYSTEM_UID), row(0, 0)),
         (group("g____cmd"), row(0, 0)),
@@ -204,6 +204,7 @@ fn command_and_system_channels_are_not_listed() {
     ];
     let logs = rows.iter().map(|(channel, _)| (channel.clone(), 1, 0)).collect();
     let mut fixture = with_conversations(rows, logs);
+    fixture.api.state.settings.system_conversations_on = false;
     assert_eq!(synced(&fixture, r#"{"uid":"b","msg_count":1}"#), [item_of("g", 1, 1, 0, &[1])]);
     let system = person("b", SYSTEM_UID).id;
     fixture.api.state.settings.system_conversations_on = true;

@@ -101,7 +101,8 @@ mod tests {
         ];
         let logs =
             vec![(group("g"), 5, 3), (person("b", "a"), 3, 0), (person("b", "____system"), 9, 0)];
-        let fixture = with_conversations(rows, logs);
+        let mut fixture = with_conversations(rows, logs);
+        fixture.api.state.settings.system_conversations_on = false;
         let total = |id: &str, seq| {
             let new = message(seq, id, 2);
             fixture.api.unread_total(&"b".into(), &new).now_or_never().unwrap()

@@ -431,7 +431,7 @@ export const chinese = {
   'Mute all viewers': '全体观众禁言',
   'Mute {0}': '禁止 {0} 发送',
   'muted a user': '禁言了用户',
-  'New logins will be rejected. Existing connections stay open: log out the devices to close them.': '该用户不能再登录。已有的连接保留：如需断开，请登出其设备。',
+  'New logins will be rejected. Existing connections will be closed.': '该用户不能再登录，已有的连接将被断开。',
   'New plugin (up to {0})': '新插件，最大 {0}',
   'New secret (16–256 bytes)': '新密钥（16–256 字节）',
   'New test': '新的压测',

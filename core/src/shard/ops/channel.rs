@@ -21,6 +21,7 @@ use crate::{
         cache::StateCache,
         context::Context,
         replica::{ApplyContext, Replica, RowKey},
+        routing::Caller,
     },
 };
 
@@ -32,16 +33,16 @@ requests! {
         serve: |shard, (caller, _)| {
             let mut commands = vec![Command::SetInfo { channel: channel.clone(), info }];
             commands.extend(membership_command(&channel, reset, members));
-            shard.propose_for(caller, &channel.id, commands);
+            shard.propose_flags(caller, &channel.id, commands);
         },
     }
     SetFlag { channel, flag, value } => {
-        format: format::ATOMIC_UPDATES,
+        format: flag_format(*flag),
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
             let id = channel.id.clone();
-            shard.propose_for(caller, &id, vec![Command::SetFlag { channel, flag, value }]);
+            shard.propose_flags(caller, &id, vec![Command::SetFlag { channel, flag, value }]);
         },
     }
     Disband { channel } => {
@@ -95,7 +96,7 @@ commands! {
         apply: |state| set_info(state, channel, info),
     }
     SetFlag { channel, flag, value } => {
-        format: match flag { Flag::Ban | Flag::Disband | Flag::SendBan => format::ATOMIC_UPDATES },
+        format: flag_format(*flag),
         size: 96,
         reads: |need| need(RowKey::Channel(channel)),
         apply: |state| {
@@ -126,6 +127,14 @@ commands! {
 }
 
 impl Shard {
+    /// A user's ban closes their sessions, so it waits until all of them are known.
+    fn propose_flags(&mut self, caller: Caller, id: &Name, commands: Vec<Command>) {
+        let bans_user = commands.iter().any(|command| banned_user(command).is_some());
+        if !bans_user || self.check_presence_complete(caller, id) {
+            self.propose_for(caller, id, commands);
+        }
+    }
+
     fn read_list(&mut self, incoming: Incoming<'_>, channel: &ChannelId, list: List) {
         self.reply_from_channel(incoming, channel, |channel| {
             let list = channel.list(list).into_iter().flatten();
@@ -159,6 +168,23 @@ fn list_command(channel: &ChannelId, list: List, change: ListChange, uids: Vec<N
         Command::ChangeListV3 { channel, list, change, uids }
     } else {
         Command::ChangeList { channel, list, change, uids }
+    }
+}
+
+/// The user whom a command bans from logging in.
+pub(in crate::shard) fn banned_user(command: &Command) -> Option<&Name> {
+    let (Command::SetFlag { channel, flag: Flag::Ban, value: true }
+    | Command::SetInfo { channel, info: Some(ChannelInfo { ban: true, .. }) }) = command
+    else {
+        return None;
+    };
+    (channel.kind == kind::PERSON).then_some(&channel.id)
+}
+
+fn flag_format(flag: Flag) -> u8 {
+    match flag {
+        Flag::Ban | Flag::Disband | Flag::SendBan => format::ATOMIC_UPDATES,
+        Flag::Large | Flag::AllowStranger => format::RELEASE_0_6,
     }
 }
 

@@ -46,6 +46,7 @@ use crate::{
     request::{Failure, Reply, Request, RequestToken, Target},
 };
 
+pub(super) use self::channel::banned_user;
 pub use self::erasure::records as erasure_records;
 pub(super) use self::message::EarlySends;
 use self::{

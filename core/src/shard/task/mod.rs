@@ -8,6 +8,7 @@ use std::sync::Arc;
 pub(crate) use self::room::{ClientSend, Eviction, IntentReply, RoomTask, ViewerRequest};
 use super::{
     changes::notifications::SyncCommand,
+    ops::banned_user,
     presence::StatusChange,
     replica::{Outcome, Waiter},
     routing::Caller,
@@ -157,7 +158,7 @@ pub(crate) struct SessionUpdates {
     /// Devices whose sessions must close, and whether another device has replaced each.
     pub(crate) kicked: Vec<(Name, u8, bool)>,
     /// Users whose sessions must all close.
-    pub(crate) erased: Vec<Name>,
+    pub(crate) closed: Vec<Name>,
     /// Rooms that lose viewers.
     pub(crate) evictions: Vec<(ChannelId, Eviction)>,
 }
@@ -168,21 +169,24 @@ impl SessionUpdates {
             + self.devices.len()
             + self.system_account_changes
             + self.kicked.len()
-            + self.erased.len()
+            + self.closed.len()
             + self.evictions.len()
     }
 
-    /// Kicks a device whose token is revoked or replaced. This also applies to a duplicate command,
-    /// because the leader that first applied it may not have notified the sessions.
+    /// Kicks a device whose token is revoked or replaced, and a user who is banned or erased. This
+    /// also applies to a duplicate command, because the leader that first applied it may not have
+    /// notified the sessions.
     pub(crate) fn record_token_change(&mut self, command: &Command) {
         if let Command::SetToken { uid, device_flag, device_level, only_existing, .. } = command
             && (*only_existing || *device_level == Device::MASTER)
         {
             self.kicked.push((uid.clone(), *device_flag, !only_existing));
+        } else if let Some(uid) = banned_user(command) {
+            self.closed.push(uid.clone());
         } else if let Command::Erasure(command) = command
             && let ErasureCommand::Start { uid, .. } = &**command
         {
-            self.erased.push(uid.clone());
+            self.closed.push(uid.clone());
         }
     }
 }

@@ -100,9 +100,11 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
         27 => Command::Rewritten { original: std::array::from_fn(|_| input.byte()) },
         28 => Command::SetFlag {
             channel: input.channel(),
-            flag: match input.byte() % 3 {
+            flag: match input.byte() % 5 {
                 0 => Flag::Ban,
                 1 => Flag::Disband,
+                2 => Flag::Large,
+                3 => Flag::AllowStranger,
                 _ => Flag::SendBan,
             },
             value: input.bit(),

@@ -71,7 +71,7 @@ pub fn change(api: &Api) {
     api.post("/user/systemuids_remove", &json!({"uids": ["retired"]}));
     post_to(api, "/channel/subscriber_remove", (ODD, 2), json!({"subscribers": ["cat"]}));
     post_to(api, "/channel/subscriber_add", ("g", 2), json!({"subscribers": ["dan"]}));
-    post_to(api, "/channel/info", ("cat", 1), json!({}));
+    post_to(api, "/channel/info", ("cat", 1), json!({"send_ban": 0}));
     post_to(api, "/channel/info", ("bob", 1), json!({"send_ban": 1}));
     post_to(api, "/channel/blacklist_set", ("no device", 1), json!({"uids": ["dan"]}));
     post_to(api, "/channel/whitelist_remove_all", (ODD, 2), json!({}));

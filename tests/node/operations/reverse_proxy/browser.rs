@@ -36,7 +36,6 @@ fn run_behind_nginx(command: &mut Command, steps: usize) {
         ("WK_PROFILE", "closed"),
         ("WK_CLIENTTLS", "gateway"),
         ("WK_CLIENTCHANNELTYPES", "1,2,11"),
-        ("WK_RETENTION_EXPIREON", "true"),
         ("WK_CLUSTER_SECRET", "hush"),
         ("WK_MANAGERTOKEN", MANAGER_TOKEN),
     ];

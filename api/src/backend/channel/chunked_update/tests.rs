@@ -1,5 +1,5 @@
 use super::*;
-use crate::testing::{Fixture, err, success};
+use crate::testing::{Fixture, err, succeed, success};
 
 /// For each write: whether it sets flags, whether it resets the list, and its number of users.
 fn writes(fixture: &Fixture) -> Vec<(bool, bool, usize)> {
@@ -8,7 +8,8 @@ fn writes(fixture: &Fixture) -> Vec<(bool, bool, usize)> {
         let count = text.matches("\"u").count();
         (text.contains("info: Some"), text.contains("reset: true"), count)
     };
-    requests.iter().filter(|(_, text)| !text.starts_with("Scan")).map(row).collect()
+    let is_read = |text: &str| text.starts_with("Scan") || text.starts_with("ReadInfo");
+    requests.iter().filter(|(_, text)| !is_read(text)).map(row).collect()
 }
 
 fn body(count: usize, reset: u8) -> String {
@@ -23,7 +24,7 @@ fn body(count: usize, reset: u8) -> String {
 fn large_member_list_is_chunked_and_reset_last() {
     let fixture = Fixture::succeeding();
     assert_eq!(fixture.post("/channel", &body(2_500, 1)), success());
-    let chunks = [(true, false, 1_000), (false, false, 1_000), (false, false, 500)];
+    let chunks = [(false, false, 1_000), (false, false, 1_000), (false, false, 500)];
     assert_eq!(writes(&fixture), [&chunks[..], &[(false, true, 2_500)]].concat());
 
     let fixture = Fixture::succeeding();
@@ -48,8 +49,8 @@ fn replacement_ends_with_full_list() {
 
 /// Every list has two pages, `u0` to `u1499`.
 fn with_long_lists() -> Fixture {
-    Fixture::with_responder(|_, request| {
-        let Request::Scan(scan) = request else { return Reply::Done };
+    Fixture::with_responder(|target, request| {
+        let Request::Scan(scan) = request else { return succeed(target, request) };
         let (range, next) = if scan.after.is_none() {
             (0..1_000, Some(Bytes::new()))
         } else {

@@ -30,8 +30,10 @@ use crate::{
     state::Messaging,
 };
 
-/// The maximum page size. It also applies to requests without a limit, which then report `more`.
+/// The maximum page size. It also applies to a forward page without a limit, which then reports `more`.
 const LIMIT_MAX: usize = 10_000;
+/// The size of a page without a `limit`, unless it is a forward page with a bound.
+const LIMIT_DEFAULT: i64 = 100;
 /// A reply with this many payload bytes may have been truncated by storage (see
 /// [`jindou_core::model::row::Read::Messages`]) or by a peer, which stops before the message that would
 /// exceed 8 MiB.
@@ -45,7 +47,7 @@ body! {
         channel_type: u8,
         start_message_seq: u64,
         end_message_seq: u64,
-        limit: i64,
+        limit: Option<i64>,
         pull_mode: i64,
         event_summary_mode: String,
         details: u8,
@@ -156,8 +158,11 @@ pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
     if body.channel_type == kind::PERSON && is_blank(uid) {
         return Err(ApiError::Static("login_uid不能为空！"));
     }
+    let (start, end) = (body.start_message_seq, body.end_message_seq);
+    let is_forward = body.pull_mode == 1 && (start, end) != (0, 0);
+    let limit = body.limit.unwrap_or(if is_forward { 0 } else { LIMIT_DEFAULT });
     // v2 returns one unrequested message for a negative limit.
-    let Ok(limit) = usize::try_from(body.limit) else {
+    let Ok(limit) = usize::try_from(limit) else {
         return Err(ApiError::Static("limit不能为负数！"));
     };
     let limit = api.client_cap(limit.min(LIMIT_MAX), PAGE_COUNT_MAX);
@@ -165,7 +170,6 @@ pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let channel = read_channel(uid, &body.channel_id, body.channel_type);
     check_reader(api, uid, &channel).await?;
-    let (start, end) = (body.start_message_seq, body.end_message_seq);
     let window = Window::new(start, end, limit, body.pull_mode == 1, may_have_gaps(api));
     // An empty page still reports the floor.
     let window = window.unwrap_or(Window { first: 1, last: 1, count_max: 0, from_start: true });

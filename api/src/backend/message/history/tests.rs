@@ -68,7 +68,8 @@ fn pages_match_conformance_scenarios() {
     );
     // messagesync-limit-zero
     check(r#""limit":0}"#, &[], 1);
-    check(r#""pull_mode":1}"#, &[], 1);
+    check(r#""limit":0,"pull_mode":1}"#, &[], 1);
+    check(r#""pull_mode":1}"#, &[1, 2, 3, 4, 5, 6, 7], 0);
     check(r#""limit":0,"start_message_seq":3}"#, &[], 1);
     check(r#""limit":0,"start_message_seq":3,"pull_mode":1}"#, &[3, 4, 5, 6, 7], 1);
     check(r#""start_message_seq":3,"end_message_seq":5,"pull_mode":1}"#, &[3, 4], 1);

@@ -23,7 +23,6 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    auth::Caller,
     backend::{
         ids::{check_chars, check_size, is_blank, list_channel, send_channel, without_blanks},
         stream,
@@ -114,8 +113,7 @@ fn receipt_bit(api: &Messaging, bits: u8) -> u8 {
 }
 
 /// POST /message/send: sends to a channel, or a command to a list of uids. Responds once the
-/// message is committed and applied. As in v2, only plugins learn that a channel rule rejected it;
-/// other callers get its ID.
+/// message is committed and applied.
 pub(crate) async fn send(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let body: SendBody = req.parse_body()?;
     if body.payload.is_empty() {
@@ -171,10 +169,7 @@ pub(crate) async fn send(api: &Messaging, req: &ApiRequest) -> ApiResult {
         stream::claim(api, &client_msg_no, &send.channel, &send.from, true).await?;
     }
     let sent = is_stream.then(|| (send.channel.clone(), send.payload.clone()));
-    let (message_id, seq, code) = submit(api, send).await?;
-    if code != Code::Success && req.caller == Caller::Plugin {
-        return Err(ApiError::Other(cause(code).to_owned()));
-    }
+    let (message_id, seq) = submit(api, send).await?;
     if let Some(sent) = sent.filter(|_| has_number && seq > 0) {
         check_stream_payload(api, sent, seq).await?;
     }
@@ -261,9 +256,8 @@ fn queued_size(send: &ApiSend) -> usize {
     send.payload.len() + names.map(|name| 32 + name.len()).sum::<usize>()
 }
 
-/// Submits a send and returns its ID (even if rejected), its seq if stored, and its reason code.
-/// Fails if the node could not process it.
-async fn submit(api: &Messaging, send: ApiSend) -> Result<(i64, u64, Code), ApiError> {
+/// Submits a send, and returns its ID, and its seq if it is stored.
+async fn submit(api: &Messaging, send: ApiSend) -> Result<(i64, u64), ApiError> {
     let target = Target::Id(send.channel.id.clone());
     let sender = send.from.clone();
     let reply = api.node.request(target, Request::Send(Box::new(send))).await;
@@ -279,8 +273,9 @@ async fn submit(api: &Messaging, send: ApiSend) -> Result<(i64, u64, Code), ApiE
     }
     if code != Code::Success {
         api.log_rejection("send", &sender, cause(code));
+        return Err(ApiError::SendRejected(code));
     }
-    Ok((message_id, seq, code))
+    Ok((message_id, seq))
 }
 
 body! {

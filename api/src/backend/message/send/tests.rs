@@ -118,8 +118,11 @@ fn every_send_route_takes_expire_and_the_receipt_bit() {
 }
 
 #[test]
-fn missing_sender_is_logged_once() {
-    let fixture = sending();
+fn missing_sender_is_logged_once_if_its_conversation_is_hidden() {
+    let fixture = Fixture::configured(
+        |_, _| Reply::Sent { message_id: 1, seq: 1, code: Code::Success },
+        |_, settings| settings.system_conversations_on = false,
+    );
     let unseen = r#"{"channel_id":"b","channel_type":1,"payload":"aGk="}"#;
     for _ in 0..3 {
         assert_eq!(fixture.post("/message/send", unseen).0, 200);
@@ -132,11 +135,7 @@ fn missing_sender_is_logged_once() {
         fixture.post("/message/send", seen);
     }
     assert_eq!(test_log::lines("WARN"), [NO_SENDER]);
-    let listing = Fixture::configured(
-        |_, _| Reply::Sent { message_id: 1, seq: 1, code: Code::Success },
-        |_, settings| settings.system_conversations_on = true,
-    );
-    listing.post("/message/send", unseen);
+    sending().post("/message/send", unseen);
     assert!(test_log::lines("WARN").is_empty());
 }
 
@@ -229,17 +228,12 @@ fn lists_of_uids_get_commands() {
 }
 
 #[test]
-fn rejected_send_returns_id_and_failed_send_returns_error() {
+fn rejected_or_failed_send_returns_error() {
     let body = r#"{"channel_id":"g","channel_type":2,"client_msg_no":"n","payload":"YQ=="}"#;
     let sent = |code| Reply::Sent { message_id: 3, seq: 0, code };
-    let response = (
-        200,
-        r#"{"data":{"client_msg_no":"n","message_id":3,"message_idstr":"3"},"status":200}"#
-            .to_owned(),
-    );
+    let banned = r#"{"code":"send_rejected","msg":"banned","reason":19,"status":400}"#;
     for (reply, expected) in [
-        (sent(Code::Ban), response.clone()),
-        (sent(Code::Disband), response),
+        (sent(Code::Ban), (400, banned.to_owned())),
         (Reply::Failed(Failure::Timeout), err("context deadline exceeded")),
         (Reply::Failed(Failure::NoLeader), err("获取频道所在节点失败！")),
         (Reply::Failed(Failure::Storage), err("storage error")),

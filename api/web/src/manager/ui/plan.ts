@@ -32,7 +32,7 @@ function actLine(what: string): string | undefined {
     channel_disallow: t('These users will be blocked from sending, unless the allow list becomes empty.'),
     room_update: t('The settings apply immediately. Current viewers stay in the room.'),
     room_kick: t('These users will be removed as viewers. Their connections stay open.'),
-    user_ban: t('New logins will be rejected. Existing connections stay open: log out the devices to close them.'),
+    user_ban: t('New logins will be rejected. Existing connections will be closed.'),
     user_unban: t('The user will be able to log in again.'),
     user_mute: t('The user will be unable to send messages, but will still receive them.'),
     user_unmute: t('The user will be able to send messages again.'),

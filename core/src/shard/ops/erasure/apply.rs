@@ -108,7 +108,7 @@ fn claimed(state: &mut ApplyContext<'_>, epoch: u64, uid: &Name) -> Result<Erasu
     let erasure = records::get(state.replica, RUNNING, uid).filter(|found| found.epoch == epoch);
     let erasure = erasure.ok_or(ErasureReply::Fenced { epoch_min: 0 })?;
     if state.ctx.leads(state.position.raft_group) {
-        state.output.session_updates.erased.push(uid.clone());
+        state.output.session_updates.closed.push(uid.clone());
     }
     Ok(erasure)
 }

@@ -1,0 +1,173 @@
+//! Requests that must take effect as asked, or fail: flags, deleted channels, agent chats and
+//! omitted fields.
+
+use std::thread;
+
+use jindou_testkit::{
+    api::Api,
+    client::{Channel, Client, Login, LoginError, Transport},
+    eventually,
+    node::Node,
+};
+use serde_json::{Value, json};
+
+const BANNED: u8 = 19;
+const DISBANDED: u8 = 24;
+const AGENT: u8 = 11;
+
+fn about(channel: &Channel, mut fields: Value) -> Value {
+    fields["channel_id"] = json!(channel.id);
+    fields["channel_type"] = json!(channel.kind);
+    fields
+}
+
+/// The reason code of a backend's send, if it is rejected.
+fn rejection(api: &Api, channel: &Channel) -> Option<u8> {
+    let reply = api.try_post("/message/send", &Api::message("ann", channel, "", b"x")).unwrap();
+    if reply.status == 200 {
+        return None;
+    }
+    assert_eq!((reply.status, &reply.json()["code"]), (400, &json!("send_rejected")));
+    serde_json::from_value(reply.json()["reason"].clone()).unwrap()
+}
+
+#[test]
+fn rejected_send_is_an_error() {
+    let node = Node::start();
+    let api = node.api();
+    let [banned, deleted] = ["banned", "deleted"].map(|id| api.group(id, &["ann"]));
+    api.post("/channel/info", &about(&banned, json!({"ban": 1})));
+    api.post("/channel/delete", &about(&deleted, json!({})));
+    assert_eq!([&banned, &deleted].map(|it| rejection(&api, it)), [BANNED, DISBANDED].map(Some));
+
+    api.post("/channel/info", &about(&Channel::person("bob@ann"), json!({"ban": 1})));
+    let batch = json!({"from_uid": "ann", "subscribers": ["cat", "bob"], "payload": "eA=="});
+    assert_eq!(api.post("/message/sendbatch", &batch)["fail_uids"], json!(["bob"]));
+}
+
+#[test]
+fn omitted_flags_are_kept_also_under_an_upgrade_hold() {
+    for is_held in ["false", "true"] {
+        let node = Node::start_with(&[("WK_CLUSTER_UPGRADEHOLD", is_held)]);
+        let api = node.api();
+        let group = api.group("g", &["ann"]);
+        api.post("/channel/info", &about(&group, json!({"ban": 1})));
+        api.post("/channel/info", &about(&group, json!({"large": 1})));
+        api.post("/channel", &about(&group, json!({"subscribers": ["bob"]})));
+        assert_eq!(rejection(&api, &group), Some(BANNED));
+        api.post("/channel", &about(&group, json!({"ban": 0})));
+        assert_eq!(rejection(&api, &group), None);
+        let stored =
+            api.post("/migrate/channels/read", &json!({"channels": [about(&group, json!({}))]}));
+        assert!(stored.to_string().contains(r#""large":1"#), "{stored}");
+    }
+}
+
+#[test]
+fn concurrent_change_of_another_flag_lifts_no_ban() {
+    let node = Node::start();
+    for number in 0..30 {
+        let group = node.api().group(&format!("g{number}"), &["ann"]);
+        thread::scope(|scope| {
+            for flags in [json!({"ban": 1}), json!({"large": 1}), json!({"send_ban": 1})] {
+                let (api, body) = (node.api(), about(&group, flags));
+                scope.spawn(move || api.post("/channel/info", &body));
+            }
+        });
+        assert_eq!(rejection(&node.api(), &group), Some(BANNED), "{group:?}");
+    }
+}
+
+#[test]
+fn deleted_channel_is_restored_or_erased_only_on_request() {
+    let node = Node::start();
+    let api = node.api();
+    let group = api.group("g", &["ann"]);
+    api.send("ann", &group, "n", b"old");
+    api.post("/channel/delete", &about(&group, json!({})));
+    let create = about(&group, json!({"subscribers": ["bob"]}));
+    for _ in 0..2 {
+        let reply = api.try_post("/channel", &create).unwrap();
+        assert_eq!(reply.status, 400);
+        assert!(["disband", "erase"].iter().all(|remedy| reply.text().contains(remedy)));
+        // The history alone could be inherited too.
+        api.post("/channel/subscriber_remove_all", &about(&group, json!({})));
+    }
+    api.post("/channel", &about(&group, json!({"disband": 0, "ban": 1, "subscribers": ["ann"]})));
+    assert_eq!(api.history("ann", &group).len(), 1);
+
+    api.post("/channel/delete", &about(&group, json!({"erase": 1})));
+    api.post("/channel", &create);
+    assert_eq!(rejection(&api, &group), None);
+    let page = api.post("/channel/messagesync", &about(&group, json!({"login_uid": "bob"})));
+    assert_eq!(page["messages"].as_array().unwrap().len(), 1, "{page}");
+}
+
+#[test]
+fn ban_closes_the_users_sessions() {
+    let node = Node::start();
+    let login = |uid| Client::login(&node, &Login::new(uid, Transport::Tcp));
+    let mut bob = login("bob").unwrap();
+    let all = json!({"ban": 1, "large": 0, "disband": 0, "send_ban": 0, "allow_stranger": 0});
+    for (uid, flags) in [("ann", json!({"ban": 1})), ("cat", all)] {
+        let mut client = login(uid).unwrap();
+        node.api().post("/channel/info", &about(&Channel::person(uid), flags));
+        client.closed();
+        assert_eq!(login(uid).err(), Some(LoginError::Reason(BANNED)));
+    }
+    node.api().post("/channel/info", &about(&Channel::group("bob"), json!({"ban": 1})));
+    bob.ping();
+}
+
+#[test]
+fn agents_uid_names_the_users_chat_or_is_rejected() {
+    let node = Node::start();
+    let api = node.api();
+    let [agent, stored] = ["bot", "ann@bot"].map(|id| Channel { id: id.to_owned(), kind: AGENT });
+    api.send("ann", &agent, "n", b"question");
+    for (path, fields) in [
+        ("/channel/delete", json!({"erase": 1, "login_uid": "ann"})),
+        ("/messages/retention", json!({"through_seq": 1})),
+        ("/channel/retention", json!({"max_count": 1})),
+        ("/channel/messagesync", json!({})),
+    ] {
+        let reply = api.try_post(path, &about(&agent, fields)).unwrap();
+        assert!(reply.status == 400 && reply.text().contains("USER@AGENT"), "{path}: {reply:?}");
+    }
+    assert_eq!([&agent, &stored].map(|chat| api.history("ann", chat).len()), [1, 1]);
+    api.post("/message/offset", &about(&agent, json!({"login_uid": "ann", "message_seq": 1})));
+    assert_eq!(api.history("ann", &stored).len(), 0);
+}
+
+#[test]
+fn omitted_counts_have_defaults() {
+    let node = Node::start();
+    let api = node.api();
+    let group = api.group("g", &["ann"]);
+    for number in 0..101 {
+        api.send("bob", &group, &number.to_string(), b"x");
+    }
+    let count = |fields| {
+        api.post("/channel/messagesync", &about(&group, fields))["messages"]
+            .as_array()
+            .unwrap()
+            .len()
+    };
+    let forward = json!({"start_message_seq": 1, "pull_mode": 1});
+    let pages = [json!({}), json!({"start_message_seq": 7}), forward, json!({"limit": 0})];
+    assert_eq!(pages.map(count), [100, 7, 101, 0]);
+    let list = api.post("/conversation/sync", &json!({"uid": "ann"}));
+    assert_eq!(list[0]["recents"].as_array().unwrap().len(), 15);
+}
+
+#[test]
+fn system_messages_are_listed_and_expire() {
+    let node = Node::start();
+    let api = node.api();
+    let message = json!({"payload": "eA==", "expire": 3});
+    api.post("/message/send", &about(&Channel::person("ann"), message));
+    eventually("the conversation", || api.conversation("ann", "____system"));
+    let read = about(&Channel::person("____system"), json!({"login_uid": "ann", "limit": 1}));
+    let is_deleted = || api.post("/channel/messagesync", &read)["messages"][0]["is_deleted"] == 1;
+    eventually("the expiry", || is_deleted().then_some(()));
+}
