@@ -93,12 +93,13 @@ pub(crate) fn read_channel(uid: &str, id: &str, channel_kind: u8) -> ChannelId {
     }
 }
 
-/// Rejects an agent's uid without a user. That channel holds flags and lists, but never messages.
+/// Rejects an agent's uid without a user. No message or send concerns that channel.
 pub(crate) fn check_resolved(channel: &ChannelId) -> Result<(), ApiError> {
     if channel.kind != kind::AGENT || channel.id.contains('@') {
         return Ok(());
     }
-    let text = "each user has their own chat with an agent; set channel_id to USER@AGENT";
+    let text =
+        "an agent chat has one channel per direction; set channel_id to USER@AGENT or AGENT@USER";
     Err(ApiError::Coded(ErrorCode::InvalidRequest, text.to_owned()))
 }
 

@@ -140,6 +140,12 @@ fn yaml_node(prefix: &str, node: &Yaml, flat: &mut Vec<(String, RawValue)>) -> R
             for (key, value) in pairs {
                 let key = yaml_text(key)
                     .ok_or_else(|| format!("a key below `{prefix}` is not plain text"))?;
+                // Between braces, YAML reads `key:value` as a key without a value.
+                if is_null(value) && key.contains([':', '：', '=']) {
+                    return Err(format!(
+                        "write each setting below `{prefix}` as `key: value`, with an ASCII colon and a space"
+                    ));
+                }
                 yaml_node(&join(prefix, &key), value, flat)?;
             }
         }
@@ -333,7 +339,9 @@ mod tests {
 
     #[test]
     fn rejects_malformed_files() {
-        for text in ["a: [1", "a: 1\na: 2", "- 1", "just text", "a: {\n", "\t- x: y: z"] {
+        for text in
+            ["a: [1", "a: 1\na: 2", "- 1", "just text", "a: {\n", "\t- x: y: z", "a: {b: 1, c:2}"]
+        {
             assert!(yaml(text).is_err(), "{text:?} was accepted");
         }
         assert!(json("{").is_err());

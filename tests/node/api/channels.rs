@@ -93,7 +93,7 @@ fn deleted_channel_is_restored_or_erased_only_on_request() {
         // The history alone could be inherited too.
         api.post("/channel/subscriber_remove_all", &about(&group, json!({})));
     }
-    api.post("/channel", &about(&group, json!({"disband": 0, "ban": 1, "subscribers": ["ann"]})));
+    api.post("/channel", &about(&group, json!({"disband": 0, "subscribers": ["ann"]})));
     assert_eq!(api.history("ann", &group).len(), 1);
 
     api.post("/channel/delete", &about(&group, json!({"erase": 1})));
@@ -101,6 +101,10 @@ fn deleted_channel_is_restored_or_erased_only_on_request() {
     assert_eq!(rejection(&api, &group), None);
     let page = api.post("/channel/messagesync", &about(&group, json!({"login_uid": "bob"})));
     assert_eq!(page["messages"].as_array().unwrap().len(), 1, "{page}");
+
+    let room = api.room("show", json!({}));
+    api.post("/channel/delete", &about(&room, json!({})));
+    assert_eq!(api.try_post("/channel", &about(&room, json!({}))).unwrap().status, 400);
 }
 
 #[test]
@@ -127,6 +131,9 @@ fn agents_uid_names_the_users_chat_or_is_rejected() {
     api.send("ann", &agent, "n", b"question");
     for (path, fields) in [
         ("/channel/delete", json!({"erase": 1, "login_uid": "ann"})),
+        ("/channel/delete", json!({})),
+        ("/channel/info", json!({"ban": 1})),
+        ("/conversation/syncMessages", json!({"channels": [about(&agent, json!({}))]})),
         ("/messages/retention", json!({"through_seq": 1})),
         ("/channel/retention", json!({"max_count": 1})),
         ("/channel/messagesync", json!({})),

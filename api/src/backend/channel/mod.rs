@@ -8,7 +8,7 @@ pub(crate) mod routes;
 
 use jindou_core::{
     model::{
-        channel_info::{ChannelInfo, Flag, kind},
+        channel_info::{Flag, kind},
         id::ChannelId,
     },
     request::{Request, Target},
@@ -107,23 +107,24 @@ pub(crate) async fn create(api: &ApiState, req: &ApiRequest) -> ApiResult {
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     api.settings.check_uids("subscriber", &body.subscribers)?;
     api.settings.pauses.admit_write()?;
-    let (flags, error) = (flags_of!(body), "创建或更新频道失败");
+    let (mut flags, error) = (flags_of!(body), "创建或更新频道失败");
     let failed = |failure| ApiError::from_failure(failure, error);
     let channel = ChannelId::new(body.channel_id, body.channel_type);
+    if flags.closes() {
+        check_resolved(&channel)?;
+    }
     let current = flags::read(api, &channel).await.map_err(failed)?;
-    let is_closed = current.is_some_and(|info| info.disband) && channel.kind != kind::PERSON;
-    let info = if is_closed && flags::is_empty(api, &channel).await.map_err(failed)? {
-        // A new channel reuses the ID.
-        Some(flags.applied_to(ChannelInfo::default()))
-    } else if is_closed && !flags.names(Flag::Disband) {
+    let is_disbanded = current.is_some_and(|info| info.disband) && channel.kind != kind::PERSON;
+    if is_disbanded && !flags.reuse_id(api, &channel).await.map_err(failed)? {
         return Err(DISBANDED);
-    } else {
-        flags.write(api, &channel, current).await.map_err(failed)?;
-        None
-    };
+    }
+    // In this order, no member can send who could neither before nor afterwards.
+    flags.write(api, &channel, current, true).await.map_err(failed)?;
     let members = (body.reset == 1, without_blanks(&body.subscribers));
-    let reply = chunked_update::write_channel(api, &channel, info, members).await;
-    write_result(&reply, error)
+    let reply = chunked_update::write_channel(api, &channel, members).await;
+    let response = write_result(&reply, error)?;
+    flags.write(api, &channel, current, false).await.map_err(failed)?;
+    Ok(response)
 }
 
 /// POST /channel/info: creates or updates only the flags. Accepts any ID, even an empty one.
@@ -134,12 +135,17 @@ pub(crate) async fn info(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let (flags, error) = (flags_of!(body), "添加或更新频道信息失败！");
     let failed = |failure| ApiError::from_failure(failure, error);
     let channel = ChannelId::new(body.channel_id, body.channel_type);
+    if flags.closes() {
+        check_resolved(&channel)?;
+    }
     let current = flags::read(api, &channel).await.map_err(failed)?;
-    flags.write(api, &channel, current).await.map_err(failed)?;
+    for value in [true, false] {
+        flags.write(api, &channel, current, value).await.map_err(failed)?;
+    }
     if current.is_some() {
         return Ok(ok());
     }
-    let reply = chunked_update::write_channel(api, &channel, None, (false, Vec::new())).await;
+    let reply = chunked_update::write_channel(api, &channel, (false, Vec::new())).await;
     write_result(&reply, error)
 }
 
@@ -151,11 +157,11 @@ pub(crate) async fn delete(api: &ApiState, req: &ApiRequest) -> ApiResult {
     }
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let channel = ChannelId::new(body.channel_id, body.channel_type);
+    check_resolved(&channel)?;
     if body.erase == 1 {
         if is_blank(&channel.id) || channel.kind == 0 {
             return Err(ApiError::Static("channel_id or channel_type cannot be empty"));
         }
-        check_resolved(&channel)?;
         Box::pin(erase::erase(api, channel)).await?;
         return Ok(json_response(&DisbandedJson { status: 200, erased: 1 }));
     }

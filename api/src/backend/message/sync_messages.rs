@@ -21,6 +21,7 @@ use crate::{
             CHANNEL_COUNT_MAX, RECENT_COUNT_DEFAULT,
             summaries::{RECENT_TOTAL_MAX, RECENTS_ERROR, summaries},
         },
+        ids::check_resolved,
         message::{
             object::{self, MessageJson},
             read::read_as,
@@ -82,7 +83,9 @@ pub(crate) async fn sync_messages(api: &Messaging, req: &ApiRequest) -> ApiResul
     // Fetch duplicate channels once, from their lowest seq.
     let mut unique: BTreeMap<ChannelId, u64> = BTreeMap::new();
     for from in &body.channels {
-        let seq = unique.entry(channel_of(from)).or_insert(from.last_msg_seq);
+        let channel = channel_of(from);
+        check_resolved(&channel)?;
+        let seq = unique.entry(channel).or_insert(from.last_msg_seq);
         *seq = from.last_msg_seq.min(*seq);
     }
     let queries = unique.iter().map(|(channel, seq)| SummaryQuery {

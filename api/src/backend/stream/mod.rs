@@ -375,11 +375,13 @@ pub(crate) async fn event_sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
     }))
 }
 
-/// A person channel is named by its stored ID, or by the peer of the sender or the reader.
+/// A person or agent channel is named by its stored ID, or by the peer of the sender or the reader.
 fn synced_channel(body: &EventSyncBody) -> ChannelId {
     let EventSyncBody { login_uid, from_uid, channel_id, channel_type, .. } = body;
     let has_reader = !is_blank(login_uid) && !channel_id.contains('@');
-    if has_reader && (is_blank(from_uid) || from_uid == channel_id) {
+    if has_reader && *channel_type == kind::AGENT && from_uid == channel_id {
+        read_channel(from_uid, login_uid, *channel_type)
+    } else if has_reader && (is_blank(from_uid) || from_uid == channel_id) {
         read_channel(login_uid, channel_id, *channel_type)
     } else if is_blank(from_uid) {
         ChannelId::new(channel_id.as_str(), *channel_type)

@@ -11,7 +11,10 @@ use jindou_core::{
 };
 
 use crate::{
-    backend::{channel::DeleteBody, ids::is_blank},
+    backend::{
+        channel::DeleteBody,
+        ids::{check_resolved, is_blank},
+    },
     json::body,
     manager::dry_run::dry_run_action,
     protocol::response::{ApiError, ApiResult, write_result},
@@ -51,7 +54,9 @@ pub(crate) async fn set_channel_flag(
         return Err(ApiError::Static("channels of this type can't be banned or disbanded"));
     }
     api.settings.check_channel(&channel_id, channel_type)?;
-    write(api, req, ChannelId::new(channel_id, channel_type), change).await
+    let channel = ChannelId::new(channel_id, channel_type);
+    check_resolved(&channel)?;
+    write(api, req, channel, change).await
 }
 
 pub(crate) async fn set_user_flag(

@@ -111,7 +111,8 @@ impl SendAttempt<'_> {
         let uids = [Name::from(self.uid)];
         let list = FixBody::List { channel_id: id.clone(), channel_type, uids: uids.clone() };
         let members = FixBody::Members { channel_id: id.clone(), channel_type, subscribers: uids };
-        let channel = FixBody::Channel { channel_id: id, channel_type };
+        let channel_id = send_channel(self.uid, &id, channel_type, false).id;
+        let channel = FixBody::Channel { channel_id, channel_type };
         let (path, body) = if code == Code::InBlacklist {
             ("/manager/channel/blacklist_remove", list)
         } else if code == Code::NotInWhitelist {

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use jindou_core::{
     model::{
-        channel_info::{ChannelInfo, List, ListChange},
+        channel_info::{List, ListChange},
         id::{ChannelId, Name},
         scan::{Scan, ScanPage, ScanQuery, ScanRows},
     },
@@ -17,21 +17,20 @@ use crate::state::ApiState;
 /// Uids that one entry adds or removes.
 const CHUNK_MAX: usize = 1_000;
 
-/// Writes the flags, if any, and adds members. With `reset`, all other members are removed
+/// Creates the channel if necessary, and adds members. With `reset`, all other members are removed
 /// afterwards.
 pub(super) async fn write_channel(
     api: &ApiState,
     channel: &ChannelId,
-    mut info: Option<ChannelInfo>,
     (reset, members): (bool, Vec<Name>),
 ) -> Reply {
     if api.settings.pauses.admit_write().is_err() {
         return Reply::Failed(Failure::WritesPaused);
     }
     let mut update = Update::new(api, channel, List::Members);
-    let mut request = |reset, members| Request::WriteChannel {
+    let request = |reset, members| Request::WriteChannel {
         channel: channel.clone(),
-        info: info.take(),
+        info: None,
         reset,
         members,
     };
@@ -133,7 +132,7 @@ impl<'a> Update<'a> {
         Err(Failure::Storage)
     }
 
-    /// Writes at least one request: it may carry the channel's flags.
+    /// Writes at least one request: it may create the channel.
     async fn write_chunks(
         &mut self,
         uids: &[Name],

@@ -1,12 +1,12 @@
 use super::*;
 use crate::testing::{Fixture, err, succeed, success};
 
-/// For each write: whether it sets flags, whether it resets the list, and its number of users.
-fn writes(fixture: &Fixture) -> Vec<(bool, bool, usize)> {
+/// For each write: whether it resets the list, and its number of users.
+fn writes(fixture: &Fixture) -> Vec<(bool, usize)> {
     let requests = fixture.requests();
     let row = |(_, text): &(Target, String)| {
         let count = text.matches("\"u").count();
-        (text.contains("info: Some"), text.contains("reset: true"), count)
+        (text.contains("reset: true"), count)
     };
     let is_read = |text: &str| text.starts_with("Scan") || text.starts_with("ReadInfo");
     requests.iter().filter(|(_, text)| !is_read(text)).map(row).collect()
@@ -24,12 +24,12 @@ fn body(count: usize, reset: u8) -> String {
 fn large_member_list_is_chunked_and_reset_last() {
     let fixture = Fixture::succeeding();
     assert_eq!(fixture.post("/channel", &body(2_500, 1)), success());
-    let chunks = [(false, false, 1_000), (false, false, 1_000), (false, false, 500)];
-    assert_eq!(writes(&fixture), [&chunks[..], &[(false, true, 2_500)]].concat());
+    let chunks = [(false, 1_000), (false, 1_000), (false, 500)];
+    assert_eq!(writes(&fixture), [&chunks[..], &[(true, 2_500)]].concat());
 
     let fixture = Fixture::succeeding();
     assert_eq!(fixture.post("/channel/subscriber_add", &body(1_001, 0)), success());
-    assert_eq!(writes(&fixture), [(false, false, 1_000), (false, false, 1)]);
+    assert_eq!(writes(&fixture), [(false, 1_000), (false, 1)]);
 
     let fixture = Fixture::succeeding();
     assert_eq!(fixture.post("/channel/subscriber_remove", &body(1_001, 0)), success());
@@ -42,7 +42,7 @@ fn replacement_ends_with_full_list() {
     {
         let fixture = Fixture::succeeding();
         assert_eq!(fixture.post(route, &body(20_000, 1)), success());
-        let counts: Vec<usize> = writes(&fixture).into_iter().map(|(_, _, count)| count).collect();
+        let counts: Vec<usize> = writes(&fixture).into_iter().map(|(_, count)| count).collect();
         assert_eq!(counts, [&[1_000; 20][..], &[20_000]].concat());
     }
 }
@@ -66,7 +66,7 @@ fn long_list_is_cleared_page_by_page() {
     let counts = |route: &str, body: &str| {
         let fixture = with_long_lists();
         assert_eq!(fixture.post(route, body), success());
-        writes(&fixture).into_iter().map(|(_, _, count)| count).collect::<Vec<_>>()
+        writes(&fixture).into_iter().map(|(_, count)| count).collect::<Vec<_>>()
     };
     assert_eq!(counts("/channel", &body(10, 1)), [10, 990, 500, 10]);
     assert_eq!(counts("/channel/subscriber_remove_all", &body(0, 0)), [0, 1_000, 500, 0]);

@@ -101,7 +101,7 @@ pub(crate) async fn subscriber_add(api: &ApiState, req: &ApiRequest) -> ApiResul
         return response;
     }
     let members = (body.reset == 1, members);
-    write_result(&write_channel(api, &channel, None, members).await, "添加频道失败！")
+    write_result(&write_channel(api, &channel, members).await, "添加频道失败！")
 }
 
 /// POST /channel/subscriber_remove.

@@ -27,8 +27,10 @@ function addressOf(stored: Channel): Channel {
 
 const nameOf = ({ channel_id, login_uid }: Channel) => (login_uid ? `${login_uid} ↔ ${channel_id}` : channel_id);
 
-/** A user's own lists hold no messages, and a command channel follows the policy of its channel. */
-export const hasPolicy = (id: string, type: number): boolean => (type !== PERSON || id.includes('@')) && !id.endsWith('____cmd');
+const AGENT = 11;
+
+/** A user's or agent's own lists hold no messages, and a command channel follows the policy of its channel. */
+export const hasPolicy = (id: string, type: number): boolean => (![PERSON, AGENT].includes(type) || id.includes('@')) && !id.endsWith('____cmd');
 
 function describe({ max_age, max_count }: Policy): string {
   if (max_age && max_count) return t('Messages are kept for {0}, up to the newest {1} per channel.', span(max_age), count(max_count));
