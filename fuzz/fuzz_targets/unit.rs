@@ -9,7 +9,7 @@ use libfuzzer_sys::fuzz_target;
 fuzz_target!(|texts: (&str, &str)| {
     let mut unit = unit::Unit::default();
     unit.apply(&format!("[Service]\n{}", texts.0));
-    unit.apply_environment(texts.1);
+    unit.apply_environment("environment", texts.1);
     drop(unit.command());
     // Setting any other variable would panic.
     for (name, value) in &unit.variables {

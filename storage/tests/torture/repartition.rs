@@ -45,11 +45,12 @@ fn apply(state: &dyn StateStorage, raft_group: RaftGroupId, index: u64) {
 }
 
 /// A group's hash, and reads that depend on the Bloom filter and the message index.
-fn contents(state: &dyn StateStorage, raft_group: RaftGroupId) -> String {
+fn contents(state: &dyn StateStorage, raft_group: RaftGroupId) -> [String; 3] {
     let selectors = (1..1_500).step_by(35).map(MessageSelector::Id).collect();
     let reads = [Read::Channel(channel()), Read::Find { channel: channel(), selectors }];
-    let reads = reads.map(|read| wait(|done| state.read(raft_group, read, done)).unwrap());
-    format!("{:?} {reads:?}", wait(|done| state.hash(raft_group, done)).unwrap())
+    let [rows, found] = reads.map(|read| wait(|done| state.read(raft_group, read, done)).unwrap());
+    let hash = wait(|done| state.hash(raft_group, done)).unwrap();
+    [hash, rows, found].map(|outcome| format!("{outcome:?}"))
 }
 
 /// Leaves the model's snapshot committed but not installed.
@@ -103,10 +104,14 @@ fn repartitioning_survives_kills() {
         let serve = |indexes: std::ops::RangeInclusive<u64>| {
             let state = open(root, 1);
             for raft_group in GROUPS {
-                assert!(
-                    contents(&state, raft_group) == contents(&model, raft_group),
-                    "round {round}"
-                );
+                let pairs =
+                    contents(&state, raft_group).into_iter().zip(contents(&model, raft_group));
+                for (found, expected) in pairs {
+                    assert_eq!(
+                        found, expected,
+                        "round {round}, {raft_group:?}, before {indexes:?}"
+                    );
+                }
                 for index in indexes.clone() {
                     apply(&state, raft_group, index);
                     apply(&model, raft_group, index);
