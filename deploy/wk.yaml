@@ -184,7 +184,8 @@ clientApi:
 # reject JSON-RPC on the client ports
 #disableJSONRPC: false
 
-# JSON-RPC output format, unless the WebSocket URL selects one; Easy Android and Easy iOS need v3
+# JSON-RPC output format, unless the WebSocket URL selects one or the SDK needs v3; Easy Android and
+# Easy iOS need v3
 # (v2, v3)
 #jsonrpcDialect: v2
 
@@ -622,17 +623,13 @@ limits:
   # (1MiB to 64GiB)
   #stateQueueMax: 0
 
-  # cache size per shard for channels, members and conversations; 0: 1/8 of memory divided by the
-  # shards, at most 128MiB
+  # cache size per shard for channels, members and conversations; 0: up to 1/8 of memory divided by
+  # the shards, at most 128MiB
   # (1MiB to 1024GiB)
   #cacheMax: 0
 
-  # deduplication window: number of client_msg_no values retained per slot by its leader; a retry
-  # outside the window is stored as a new message
-  # (1 to 16777216)
-  #dedupeCountMax: 16384
-
-  # deduplication window: how long a client_msg_no is retained
+  # deduplication window: how long a client_msg_no is retained; heavy traffic shortens a longer time
+  # to 2m, and it is never below twice cluster.reqTimeout
   # (1s to 7d)
   #dedupeTimeMax: 15m
 
@@ -710,8 +707,8 @@ backup:
   # also archive changes every 2 s, for point-in-time restore
   #archiveOn: true
 
-  # period that stays restorable; older backups in the destination are deleted, except the newest.
-  # At least 1h, or backup.interval if that is shorter
+  # period that stays restorable; older scheduled backups are deleted, except the newest. At least
+  # 1h, or backup.interval if that is shorter
   # (1s to 3650d)
   #retention: 7d
 
@@ -729,8 +726,8 @@ backup:
   # (1MiB to 64GiB)
   #feedSizeMax: 0
 
-  # random secret of at least 16 bytes, without which the backups cannot be restored; empty: no
-  # encryption
+  # random secret of at least 16 bytes, without which the backups cannot be restored; none: no
+  # encryption; empty: the same, but a new S3 destination is refused
   #encryptionKey: ""
   s3:
     # URL of the S3 service; empty: AWS_ENDPOINT_URL, or Amazon S3

@@ -2,7 +2,7 @@
 //! during a migration (docs/migrate/import.md).
 //!
 //! A node has a restore's pauses before it serves, from its data directory or from the member that
-//! admits it. A key in the metadata group ends a pause on all nodes, and also starts that of writes.
+//! admits it. A key in the metadata group ends a pause on all nodes, and also starts those of writes and logins.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -52,17 +52,25 @@ pub enum Pause {
     Writes,
     /// Clients and backends, until this node has converted WuKongIM's directory.
     Conversion,
+    /// Clients and the client API, because lost removals may have revived members and tokens.
+    Logins,
 }
 
 impl Pause {
-    pub const ALL: [Self; 5] =
-        [Self::Clients, Self::Retention, Self::Integrations, Self::Writes, Self::Conversion];
+    pub const ALL: [Self; 6] = [
+        Self::Clients,
+        Self::Retention,
+        Self::Integrations,
+        Self::Writes,
+        Self::Conversion,
+        Self::Logins,
+    ];
     /// Those that reject clients and backends.
     pub const SUSPENDING: [Self; 2] = [Self::Clients, Self::Conversion];
 
-    /// Whether a restore starts it.
-    pub fn follows_restore(self) -> bool {
-        !matches!(self, Self::Writes | Self::Conversion)
+    /// Whether it is kept in the data directory, and passed on to nodes that join.
+    pub fn is_stored_locally(self) -> bool {
+        !matches!(self, Self::Writes | Self::Conversion | Self::Logins)
     }
 
     /// Used in routes, metrics, files and between nodes.
@@ -73,6 +81,7 @@ impl Pause {
             Self::Integrations => "integrations",
             Self::Writes => "writes",
             Self::Conversion => "conversion",
+            Self::Logins => "logins",
         }
     }
 
@@ -108,6 +117,10 @@ impl Pause {
             Self::Conversion => {
                 "clients and backends are rejected until WuKongIM's data is converted and \
                  verified; the log shows the progress"
+            }
+            Self::Logins => {
+                "users cannot log in, because removed members and revoked tokens may be back; \
+                 repeat recent removals through the API, then run `jindou cluster unpause logins`"
             }
         }
     }
@@ -173,7 +186,7 @@ pub(crate) async fn set(api: &ApiState, pause: Pause, is_active: bool) -> Result
 pub(crate) async fn unpause(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let pause = Pause::from_name(req.params.text("name"));
     let pause = pause.ok_or_else(|| {
-        invalid("expected retention, integrations, clients, writes or conversion")
+        invalid("expected logins, retention, integrations, clients, writes or conversion")
     })?;
     if let Some(response) = dry_run_action(req) {
         return response;
@@ -189,6 +202,12 @@ pub(crate) fn describe(req: &ApiRequest) -> (String, String) {
 mod tests {
     use super::*;
     use crate::testing::Fixture;
+
+    #[test]
+    fn recovery_and_restore_write_the_key_of_logins() {
+        let key = jindou_core::entry::LOGINS_UNPAUSED_KEY;
+        assert_eq!(Pause::from_key(key, &[0]), Some((Pause::Logins, true)));
+    }
 
     #[test]
     fn paused_clients_get_status_but_no_content() {

@@ -34,6 +34,8 @@ pub(crate) struct RouteSpec {
     pub(crate) success: Success,
     /// The body is a file that is streamed to disk.
     pub(crate) is_upload: bool,
+    /// It stops when its caller disconnects, because it could otherwise undo a later request.
+    pub(crate) is_dropped_on_disconnect: bool,
     pub(crate) endpoint: Endpoint,
     /// The same handler, if it needs no administration. Only such routes can be offered to clients.
     pub(crate) messaging: Option<Handler<Messaging>>,
@@ -167,6 +169,7 @@ impl RouteSpec {
             id: "",
             success: Success::Media("*/*"),
             is_upload: false,
+            is_dropped_on_disconnect: false,
             endpoint: Endpoint::NotImplemented,
             messaging: None,
             switch: Switch::Always,
@@ -221,6 +224,11 @@ impl RouteSpec {
     /// Declares the body as a plugin upload.
     pub(crate) const fn with_upload(mut self) -> Self {
         self.is_upload = true;
+        self
+    }
+
+    pub(crate) const fn dropped_on_disconnect(mut self) -> Self {
+        self.is_dropped_on_disconnect = true;
         self
     }
 

@@ -179,6 +179,8 @@ pub struct ApiSettings {
     pub searches: Arc<Searches>,
     /// Shared by all shards.
     pub pauses: Arc<Pauses>,
+    /// Whether clients may log in with JWTs.
+    pub client_jwt_on: bool,
     /// Whether the files that this node has converted still exist.
     pub has_wukongim_files: Arc<std::sync::atomic::AtomicBool>,
 }
@@ -235,6 +237,7 @@ impl Default for ApiSettings {
             backups: Arc::default(),
             searches: Arc::default(),
             pauses: Arc::default(),
+            client_jwt_on: false,
             has_wukongim_files: Arc::default(),
         }
     }

@@ -154,6 +154,8 @@ pub enum Event {
         /// The rows that must stay in memory.
         rows: Box<RaftGroupRows>,
     },
+    /// A replica has left this node. It applies nothing more until it is opened again.
+    RaftGroupClosed { raft_group: RaftGroupId },
     /// This shard gained or lost leadership of the Raft group.
     Leading {
         raft_group: RaftGroupId,
@@ -212,6 +214,8 @@ pub enum Event {
     DiskSpace(DiskStatus),
     /// Whether an import has paused all other writes.
     WritesPaused(bool),
+    /// While true, no user logs in on this shard.
+    LoginsPaused(bool),
     /// Message IDs may use timestamps up to `until_ms`; a previous incarnation may have used those
     /// up to `after_ms`. Neither decreases. This event precedes clients and Raft groups, and API
     /// sends wait for it.

@@ -1,7 +1,6 @@
 //! The settings that the core uses. They are fixed for the life of the process.
 
 use crate::{
-    entry::DedupeWindow,
     memory_budget::Budget,
     model::{
         channel_info::kind,
@@ -15,6 +14,11 @@ use crate::{
 
 /// The default uid suffix of visitors, if they are enabled.
 pub const VISITOR_SUFFIX: &str = "___vstr";
+
+/// The memory that is budgeted for a deduplication record and its index entry.
+pub const DEDUPE_RECORD_SIZE: usize = 64;
+/// How long deduplication records last at any load.
+const DEDUPE_MS_MIN: u64 = 120_000;
 
 /// A shard's settings. Times are in milliseconds and sizes in bytes.
 #[derive(Clone, Debug)]
@@ -69,8 +73,12 @@ pub struct Settings {
     pub unacked_size_max: usize,
     /// The timeout for sends and writes.
     pub request_ms: u64,
-    /// The deduplication window of each Raft group that this node leads (G4).
-    pub dedupe_window: DedupeWindow,
+    /// How long the Raft groups that this node leads keep deduplication records, memory permitting (G4).
+    pub dedupe_ms: u64,
+    /// Above this size of a shard's deduplication windows, records are kept only for the minimum time.
+    pub dedupe_size_target: usize,
+    /// The size limit of a shard's deduplication windows. Throttling begins at half of it.
+    pub dedupe_size_max: usize,
     /// Each shard's memory budget for queues.
     pub budget: Budget,
     /// The size limit of a Raft group's accumulator.
@@ -147,6 +155,12 @@ impl Settings {
         !self.visitor_suffix.is_empty() && uid.ends_with(&*self.visitor_suffix)
     }
 
+    /// The age below which no deduplication record is evicted. A node retransmits a send or request
+    /// until its timeout, so even a shorter `dedupe_ms` must cover that (G5).
+    pub(crate) fn dedupe_ms_min(&self) -> u64 {
+        self.dedupe_ms.min(DEDUPE_MS_MIN).max(2 * self.request_ms)
+    }
+
     /// Whether this token should also be verified as a JWT.
     pub(crate) fn should_verify_jwt(&self, uid: &str, token: &str) -> bool {
         self.jwt_on
@@ -195,7 +209,9 @@ impl Default for Settings {
             unacked_count_max: 4_096,
             unacked_size_max: 4 << 20,
             request_ms: 5_000,
-            dedupe_window: DedupeWindow { count_max: 16_384, ms: 15 * 60_000 },
+            dedupe_ms: 15 * 60_000,
+            dedupe_size_target: 64 << 20,
+            dedupe_size_max: 4 << 30,
             budget: Budget::default(),
             accumulator_size_max: 4 << 20,
             inline_members_max: 128,

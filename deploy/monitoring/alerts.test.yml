@@ -620,7 +620,7 @@ tests:
         exp_alerts:
           - exp_labels: { instance: bad, what: retention, severity: warning }
             exp_annotations:
-              summary: A restore has paused retention. To resume, run jindou cluster unpause retention.
+              summary: A restore, recovery or import has paused retention. To resume, run jindou cluster unpause retention.
               runbook_url: docs/operate/troubleshooting.md#pausedafterrestore
       - alertname: MigrationUnfinished
         eval_time: 6m
@@ -629,20 +629,6 @@ tests:
             exp_annotations:
               summary: Writes are rejected until the migration from WuKongIM has finished.
               runbook_url: docs/operate/troubleshooting.md#migrationunfinished
-
-  - interval: 1m
-    input_series:
-      - { series: 'jindou_dedupe_window_seconds{instance="bad",shard="0"}', values: '900x10' }
-      - { series: 'jindou_dedupe_window_seconds{instance="bad",shard="1"}', values: '59x10' }
-      - { series: 'jindou_dedupe_window_seconds{instance="ok",shard="0"}', values: '60x6 5x3' }
-    alert_rule_test:
-      - alertname: DeduplicationWindowShort
-        eval_time: 8m
-        exp_alerts:
-          - exp_labels: { instance: bad, severity: warning }
-            exp_annotations:
-              summary: A send that is retried within a minute may be stored twice.
-              runbook_url: docs/operate/troubleshooting.md#deduplicationwindowshort
 
   - interval: 1m
     input_series:

@@ -204,14 +204,6 @@ groups:
           summary: More than 5% of client API requests take over a second.
           runbook_url: docs/operate/troubleshooting.md#clientapislow
 
-      - alert: DeduplicationWindowShort
-        expr: min without (shard) (jindou_dedupe_window_seconds) < 60
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: A send that is retried within a minute may be stored twice.
-          runbook_url: docs/operate/troubleshooting.md#deduplicationwindowshort
-
   - name: jindou-storage
     rules:
       - alert: DiskStalled
@@ -308,7 +300,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: A restore has paused {{ $labels.what }}. To resume, run jindou cluster unpause {{ $labels.what }}.
+          summary: A restore, recovery or import has paused {{ $labels.what }}. To resume, run jindou cluster unpause {{ $labels.what }}.
           runbook_url: docs/operate/troubleshooting.md#pausedafterrestore
 
       - alert: MigrationUnfinished

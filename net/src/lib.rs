@@ -35,7 +35,10 @@ pub use crate::{
     admission::{Admission, FdLimit, PerAddressLimit},
     client::shard_affinity::ShardAffinity,
     counters::{Counter, Counters, TurnDurations},
-    http::{HttpBody, HttpRequest, HttpResponse, HttpService, HttpSettings, LocalBoxFuture},
+    http::{
+        HttpBody, HttpConnection, HttpRequest, HttpResponse, HttpService, HttpSettings,
+        LocalBoxFuture,
+    },
     link::{
         ClusterSecret, Gatekeeper, HelloInfo, Identity, LinkError, LinkInbound, LinkRejection,
         LinkSettings, LinkStatus, LinkTls, Links, PemFile, Purpose, RejectionCode, Responder,

@@ -94,7 +94,7 @@ pub(crate) struct Queued {
     pub(crate) is_closed: bool,
 }
 
-/// Valid until the first send on an accepted socket.
+/// The age is valid until the first send on an accepted socket.
 pub(crate) fn queued(socket: &impl AsRawFd) -> Queued {
     const TCP_CLOSE: u8 = 7;
     const TCP_CLOSE_WAIT: u8 = 8;

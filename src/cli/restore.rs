@@ -19,11 +19,13 @@ use jindou_cluster::control::{
     metadata::MANAGER_TOKEN,
 };
 use jindou_core::{
+    entry::LOGINS_UNPAUSED_KEY,
     model::{
         content_epoch::{self, SEQ_MARGIN},
         id::NodeId,
     },
     release::{CURRENT, PREVIOUS},
+    settings::DEDUPE_RECORD_SIZE,
 };
 use jindou_import::conversion::Conversion;
 use jindou_storage::{
@@ -177,7 +179,7 @@ fn options(config: &Config, plan: &Plan, keeps_webhooks: bool) -> anyhow::Result
     );
     let old_group_count = old.raft_groups.saturating_sub(1);
     let layout = node::layout::for_restore(config, old.slots, old_group_count);
-    let dedupe_per_slot = config.core.dedupe_window.count_max;
+    let dedupe_count = config.memory.dedupe_target * config.runtime.shards / DEDUPE_RECORD_SIZE;
     Ok(RestoreOptions {
         path: config.data_dir.clone(),
         node: NodeId(config.cluster.node_id.into()),
@@ -186,7 +188,7 @@ fn options(config: &Config, plan: &Plan, keeps_webhooks: bool) -> anyhow::Result
         old_group_count,
         entry_format: release.entry_format,
         time_ms: plan.time_ms.try_into().context("the backup has an invalid time")?,
-        dedupe_count_max: dedupe_per_slot.saturating_mul(layout.slots_per_group().into()),
+        dedupe_count_max: dedupe_count as u64 / u64::from(layout.group_count),
         keeps_webhooks,
     })
 }
@@ -225,6 +227,7 @@ fn restore(
     if let Some(token) = &manager_token {
         regrouped.metadata.insert(MANAGER_TOKEN.to_owned(), token.clone().into());
     }
+    regrouped.metadata.insert(LOGINS_UNPAUSED_KEY.to_owned(), vec![0].into());
     let pauses = pauses(&regrouped, args.drill);
     node::pauses::write(rows.dir(), &pauses).context("failed to write the list of pauses")?;
     rows.commit(regrouped.metadata, &raft)?;
@@ -278,6 +281,7 @@ fn pauses(restored: &Regrouped, is_drill: bool) -> Vec<Pause> {
         Pause::Clients => restored.running_erasure_count > 0,
         Pause::Retention => restored.has_channel_policy || has_cluster_policy(&restored.metadata),
         Pause::Integrations => is_drill,
+        Pause::Logins => true,
         Pause::Writes | Pause::Conversion => false,
     };
     Pause::ALL.into_iter().filter(is_needed).collect()

@@ -124,7 +124,7 @@ keys! {
     "Clients and messages" {
         DISABLE_ENCRYPTION = flag("disableEncryption", CORE.encryption_off, "disable payload encryption; most SDKs do not support this").security();
         DISABLE_JSON_RPC = flag("disableJSONRPC", CORE.json_off, "reject JSON-RPC on the client ports").security();
-        JSON_RPC_DIALECT = key("jsonrpcDialect", Kind::Choice(&["v2", "v3"]), "v2", "JSON-RPC output format, unless the WebSocket URL selects one; Easy Android and Easy iOS need v3");
+        JSON_RPC_DIALECT = key("jsonrpcDialect", Kind::Choice(&["v2", "v3"]), "v2", "JSON-RPC output format, unless the WebSocket URL selects one or the SDK needs v3; Easy Android and Easy iOS need v3");
         CLIENT_CHANNEL_TYPES = list("clientChannelTypes", "*", "channel types that clients may send to, such as [1, 2], or none; others get reason 23; *: all, including types 6 and 11, which need no membership; identical on all nodes").security();
         CLIENT_COMMANDS = list("clientCommands", "none", "cmd names of the commands (payload type 99) that clients may send; none: no command; *: all, so that users can forge the server's notifications; identical on all nodes").security();
         DISABLE_CMD_SYNC = flag("disableCMDMessageSync", API.command_sync_off, "/message/sync and /message/syncack return an empty success response");
@@ -241,9 +241,8 @@ keys! {
         _ = int("limits.sendRatePerChannelMax", core_field!(sends_per_channel_max), 0, 1_000_000, "rate limit per channel, in SENDs per second; excess gets reason 22; backends and system accounts are exempt; 0: no limit").security();
         _ = bytes("limits.accumulatorMax", core_field!(accumulator_size_max), 64 * KIB, 8 * MIB, "maximum size per slot of messages waiting for the Raft log; further sends wait for up to cluster.reqTimeout, then fail with reason 15 or HTTP 400 and may be retried");
         STATE_QUEUE_MAX = bytes("limits.stateQueueMax", "0", MIB, 1 << 36, "maximum size per shard of rows queued for the state store before proposals pause; 0: 1/16 of the shard's memory budget");
-        ROW_CACHE = bytes("limits.cacheMax", "0", MIB, 1 << 40, "cache size per shard for channels, members and conversations; 0: 1/8 of memory divided by the shards, at most 128MiB");
-        _ = int("limits.dedupeCountMax", core_field!(dedupe_window.count_max), 1, 16_777_216, "deduplication window: number of client_msg_no values retained per slot by its leader; a retry outside the window is stored as a new message");
-        _ = time("limits.dedupeTimeMax", core_field!(dedupe_window.ms), s(1), s(7 * DAY), "deduplication window: how long a client_msg_no is retained");
+        ROW_CACHE = bytes("limits.cacheMax", "0", MIB, 1 << 40, "cache size per shard for channels, members and conversations; 0: up to 1/8 of memory divided by the shards, at most 128MiB");
+        _ = time("limits.dedupeTimeMax", core_field!(dedupe_ms), s(1), s(7 * DAY), "deduplication window: how long a client_msg_no is retained; heavy traffic shortens a longer time to 2m, and it is never below twice cluster.reqTimeout");
         _ = bytes("limits.uidMax", core_field!(uid_size_max), 64, 16 * KIB, "maximum length of a uid or device ID; a longer one closes the connection or gets HTTP 400; identical on all nodes");
         _ = bytes("limits.channelIdMax", core_field!(channel_id_size_max), 64, 32 * KIB, "maximum length of a channel ID as sent by a client; a longer one gets reason 16 or HTTP 400; identical on all nodes");
         MEMBERS_MAX = int("limits.membersPerRequestMax", API.uids_per_request_max, 1, ANY, "maximum uids per HTTP request; larger requests get HTTP 400").security();
@@ -266,11 +265,11 @@ keys! {
         BACKUP_DESTINATION = text("backup.destination", "", "s3://BUCKET/PREFIX, or a directory that all nodes share, for scheduled backups; empty: disabled. The backup settings must be identical on all nodes");
         BACKUP_INTERVAL = time("backup.interval", "24h", s(1), s(365 * DAY), "time from the end of a backup to the start of the next");
         BACKUP_ARCHIVE = flag("backup.archiveOn", true, "also archive changes every 2 s, for point-in-time restore");
-        BACKUP_RETENTION = time("backup.retention", "7d", s(1), s(3650 * DAY), "period that stays restorable; older backups in the destination are deleted, except the newest. At least 1h, or backup.interval if that is shorter").deleting();
+        BACKUP_RETENTION = time("backup.retention", "7d", s(1), s(3650 * DAY), "period that stays restorable; older scheduled backups are deleted, except the newest. At least 1h, or backup.interval if that is shorter").deleting();
         BACKUP_VERIFY_INTERVAL = time("backup.verifyInterval", "7d", s(1), s(3650 * DAY), "time from the end of a verification to the start of the next; each downloads the whole destination, at a quarter of rateMax");
         BACKUP_RATE = bytes("backup.rateMax", jindou_backup::DEFAULT_RATE_LIMIT, MIB, 1 << 40, "uncompressed bytes that a backup reads from the cluster per second");
         BACKUP_FEED_SIZE = bytes("backup.feedSizeMax", "0", MIB, 64 * GIB, "memory for recent changes while a backup or archiving is active; an archive that falls further behind has a gap; 0: 1/32 of memory, at most 64MiB");
-        BACKUP_KEY = text("backup.encryptionKey", "", "random secret of at least 16 bytes, without which the backups cannot be restored; empty: no encryption").secret().security();
+        BACKUP_KEY = text("backup.encryptionKey", "", "random secret of at least 16 bytes, without which the backups cannot be restored; none: no encryption; empty: the same, but a new S3 destination is refused").secret().security();
         S3_ENDPOINT = text("backup.s3.endpoint", "", "URL of the S3 service; empty: AWS_ENDPOINT_URL, or Amazon S3");
         S3_REGION = text("backup.s3.region", "", "region of the bucket; empty: AWS_REGION, or the one in the endpoint");
         S3_ACCESS_KEY_ID = text("backup.s3.accessKeyId", "", "empty: AWS_ACCESS_KEY_ID, or ~/.aws/credentials").secret();

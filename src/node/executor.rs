@@ -77,7 +77,7 @@ impl Executor for NodeExecutor {
                 self.health.disk_space.on_cluster_key(&key, &value);
                 self.backups.on_cluster_key(&key, &value);
                 self.retention.on_cluster_key(&key, &value);
-                self.pauses.on_cluster_key(&key, &value);
+                self.pauses.on_cluster_key(&key, &value, &self.cluster);
                 self.mailboxes.wake_all();
             }
             Effect::Warn(warning) => tracing::warn!(

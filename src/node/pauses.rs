@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::Context as _;
 use jindou_api::{Pause, Pauses};
-use jindou_cluster::control::HostError;
+use jindou_cluster::control::{ControlShared, HostError};
 use jindou_core::effect::Event;
 use jindou_net::Handle;
 
@@ -35,7 +35,8 @@ fn read(dir: &Path) -> anyhow::Result<Vec<Pause>> {
 /// Replaces the pauses of a data directory, atomically and durably.
 pub(crate) fn write(dir: &Path, pauses: &[Pause]) -> io::Result<()> {
     let mut file = File::create(dir.join(TEMP_FILE))?;
-    pauses.iter().try_for_each(|pause| writeln!(file, "{}", pause.name()))?;
+    let mut stored = pauses.iter().filter(|pause| pause.is_stored_locally());
+    stored.try_for_each(|pause| writeln!(file, "{}", pause.name()))?;
     file.sync_all()?;
     fs::rename(dir.join(TEMP_FILE), dir.join(FILE))?;
     File::open(dir)?.sync_all()
@@ -78,21 +79,38 @@ impl PauseStore {
         Ok(store)
     }
 
-    /// Tells a shard whenever writes are paused or resumed.
+    /// Tells a shard whenever writes or logins are paused or resumed.
     pub(super) fn attach(&self, handle: &Handle) {
-        let (active, mut are_paused) = (self.active.clone(), false);
+        let (active, mut told) = (self.active.clone(), (false, false));
         handle.add_source(move |handle| {
-            if active.contains(Pause::Writes) != are_paused {
-                are_paused = !are_paused;
-                handle.push(Event::WritesPaused(are_paused));
+            let paused = (active.contains(Pause::Writes), active.contains(Pause::Logins));
+            if paused != told {
+                told = paused;
+                handle.push(Event::WritesPaused(paused.0));
+                handle.push(Event::LoginsPaused(paused.1));
             }
             false
         });
     }
 
-    /// A key of the metadata group has a new value.
-    pub(super) fn on_cluster_key(&self, key: &str, value: &[u8]) {
+    pub(super) fn set_logins_paused(&self, is_paused: bool) {
+        if !self.active.set(Pause::Logins, is_paused) {
+            return;
+        }
+        match is_paused {
+            true => tracing::warn!(detail = Pause::Logins.advice(), "logins are paused"),
+            false => tracing::info!(target: FOCUS, what = Pause::Logins.name(), "pause ended"),
+        }
+        self.restart.wake_shards();
+    }
+
+    /// A key of the metadata group has a new value, which `cluster` already has.
+    pub(super) fn on_cluster_key(&self, key: &str, value: &[u8], cluster: &ControlShared) {
         match Pause::from_key(key, value) {
+            // Until a forced recovery has stored its cluster ID, the value is the old cluster's.
+            Some((Pause::Logins, paused)) => {
+                self.set_logins_paused(paused || cluster.metadata.read(|all| all.pinned_id != 0));
+            }
             Some((Pause::Writes, paused)) if self.active.set(Pause::Writes, paused) => {
                 tracing::info!(target: FOCUS, paused, "an import has paused or resumed writes");
                 self.restart.wake_shards();
@@ -105,7 +123,7 @@ impl PauseStore {
 
     /// The active pauses of a restore.
     fn restored(&self) -> Vec<Pause> {
-        self.active.list().into_iter().filter(|pause| pause.follows_restore()).collect()
+        self.active.list().into_iter().filter(|pause| pause.is_stored_locally()).collect()
     }
 
     fn end(&self, ended: Pause) {
@@ -129,9 +147,13 @@ impl PauseStore {
             let reason = "its node is still converting WuKongIM's data; join when it is ready";
             return Err(HostError::Pauses(io::Error::other(reason)));
         }
+        // The node may serve before it has copied the metadata group.
+        if names.iter().any(|name| name == Pause::Logins.name()) {
+            self.set_logins_paused(true);
+        }
         let mut pauses = Pause::ALL.to_vec();
         pauses.retain(|pause| {
-            pause.follows_restore() && names.iter().any(|name| name == pause.name())
+            pause.is_stored_locally() && names.iter().any(|name| name == pause.name())
         });
         if pauses != self.restored() {
             write(&self.dir, &pauses).map_err(HostError::Pauses)?;
@@ -151,7 +173,7 @@ impl PauseStore {
     }
 
     fn activate(&self, pauses: &[Pause]) {
-        for pause in Pause::ALL.into_iter().filter(|pause| pause.follows_restore()) {
+        for pause in Pause::ALL.into_iter().filter(|pause| pause.is_stored_locally()) {
             self.active.set(pause, pauses.contains(&pause));
         }
         for pause in pauses {

@@ -7,7 +7,6 @@ use jindou_api::{
     PluginUploads, Secret, Version,
 };
 use jindou_core::{
-    entry::DedupeWindow,
     memory_budget::{Queue, Usage},
     model::{
         id::{NodeId, SlotLayout},
@@ -69,10 +68,8 @@ pub(super) fn core(config: &Config, layout: SlotLayout) -> Settings {
         trusted_proxies: admission.trusted_proxies.clone(),
         counts_addresses: limits.connection_per_ip_max.is_some(),
         request_ms: ms(config.cluster.request_timeout),
-        dedupe_window: DedupeWindow {
-            count_max: config.core.dedupe_window.count_max.saturating_mul(share.into()),
-            ..config.core.dedupe_window
-        },
+        dedupe_size_target: config.memory.dedupe_target,
+        dedupe_size_max: config.memory.dedupe_max,
         budget: config.memory.budget,
         cache_size_max: config.memory.row_cache_max,
         accumulator_size_max: config.core.accumulator_size_max.saturating_mul(share.into()),
@@ -215,6 +212,7 @@ pub(super) fn api(config: &Config) -> ApiSettings {
         searches: Arc::default(),
         backups: Arc::new(Backups::new(backup_schedule(config))),
         pauses: Arc::default(),
+        client_jwt_on: admission.client_jwt.is_some(),
         has_wukongim_files: Arc::default(),
         zone: crate::time_zone::offset,
     }
@@ -230,7 +228,7 @@ fn backup_schedule(config: &Config) -> BackupSchedule {
         interval_s: backup.interval.as_secs(),
         retention_s: backup.retention.as_secs(),
         archive_on: backup.archive_on,
-        encrypted: !backup.repository.encryption_key.is_empty(),
+        encrypted: !backup.repository.secret().is_empty(),
     }
 }
 
@@ -324,7 +322,6 @@ limits:
   accumulatorMax: 2MiB
   stateQueueMax: 8MiB
   cacheMax: 16MiB
-  dedupeCountMax: 100
   dedupeTimeMax: 2m
   uidMax: 100
   channelIdMax: 200
@@ -348,7 +345,7 @@ batch: {sizeMax: 32KiB}
         let times = [core.idle_ms, core.connect_ms, core.auth_ms, core.request_ms];
         assert_eq!(times, [9_000, 1_000, 5_000, 3_000]);
         assert_eq!((core.retry_ms, core.retry_scan_ms, core.retry_count_max), (11_000, 12_000, 13));
-        assert_eq!(core.dedupe_window, DedupeWindow { count_max: 100, ms: 120_000 });
+        assert_eq!(core.dedupe_ms, 120_000);
         assert_eq!((core.accumulator_size_max, core.entry_size_target), (2 << 20, 32 << 10));
         assert_eq!((core.cache_size_max, core.state_queue_size_max), (16 << 20, 8 << 20));
         assert_eq!((core.sends_per_second_max, core.sessions_per_user_max), (20, 3));
@@ -362,7 +359,9 @@ batch: {sizeMax: 32KiB}
     #[test]
     fn crate_defaults_match_config_defaults() {
         let config = config("shards: 2", &[]);
-        let settings = Settings { shard_count: 2, ..Settings::default() };
+        // The crate's default is the ceiling of a share of the machine's memory.
+        let dedupe_size_max = config.memory.dedupe_max;
+        let settings = Settings { shard_count: 2, dedupe_size_max, ..Settings::default() };
         assert_eq!(
             format!("{:?}", core(&config, SlotLayout::one_to_one(64))),
             format!("{settings:?}")

@@ -289,7 +289,7 @@ fn sink(handle: &Handle, parts: &ShardDeps) -> Sink {
                 cluster.metadata.apply(key, value);
                 health.disk_space.on_cluster_key(key, value);
                 backups.on_cluster_key(key, value);
-                pauses.on_cluster_key(key, value);
+                pauses.on_cluster_key(key, value, &cluster);
             }
             mailboxes.wake_all();
         }

@@ -61,6 +61,9 @@ pub(super) fn start(
     let started_ms = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
+    if DataDir::read_layout(&config.data_dir)?.is_none() {
+        super::volatile_storage::check_new_node(config)?;
+    }
     super::volatile_storage::log(config);
     let shard_count = settings::shard_count(config);
     let driver = choose_driver(config, shard_count)?;

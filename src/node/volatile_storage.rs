@@ -16,12 +16,24 @@ use crate::config::{Config, is_image};
 
 /// From linux/magic.h.
 const RAMFS_MAGIC: FsType = FsType(0x8584_58f6);
+const OUTSIDE_VOLUMES: &str =
+    "it is outside every volume, and is lost when the container is recreated";
 
 /// Which of `data` and `backups` are not on persistent storage.
 pub(super) fn find(config: &Config) -> Vec<String> {
     let dirs = [("data", Some(&*config.data_dir)), ("backups", config.backup.directory())];
     let found = dirs.into_iter().filter(|(_, dir)| dir.and_then(volatility).is_some());
     found.map(|(what, _)| what.to_owned()).collect()
+}
+
+/// In our image, refuses to create a node that would vanish with its container. A tmpfs was mounted on purpose.
+pub(super) fn check_new_node(config: &Config) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !is_image() || volatility(&config.data_dir) != Some(OUTSIDE_VOLUMES),
+        "cannot create a node in {}: {OUTSIDE_VOLUMES}; mount a volume there, or remove rootDir and dataDir from the settings",
+        config.data_dir.display()
+    );
+    Ok(())
 }
 
 pub(super) fn log(config: &Config) {
@@ -62,7 +74,7 @@ impl Mount {
             return Some("it is in memory, and is lost when the container or machine restarts");
         }
         (self.id == root.id && (is_image || self.kind == OVERLAYFS_SUPER_MAGIC))
-            .then_some("it is outside every volume, and is lost when the container is recreated")
+            .then_some(OUTSIDE_VOLUMES)
     }
 }
 

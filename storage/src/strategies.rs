@@ -166,7 +166,7 @@ pub(crate) fn any_row() -> impl Strategy<Value = Row> {
             |(uid, device_flag, level, token, times)| Row::Device {
                 uid,
                 device_flag,
-                device: Device { level, token, times },
+                device: Device { level, token, times, ..Device::default() },
             }
         ),
         3 => (any_name(), any_channel(), option::of(any_conversation())).prop_map(

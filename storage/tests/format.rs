@@ -113,7 +113,7 @@ fn rows(index: u64) -> Vec<Row> {
         Row::Device {
             uid: uid.as_str().into(),
             device_flag: 1,
-            device: Device { level: 1, token: "token".into(), times: Timestamps::default() },
+            device: Device { level: 1, token: "token".into(), ..Device::default() },
         },
         Row::Conversation {
             uid: uid.as_str().into(),

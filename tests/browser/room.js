@@ -118,7 +118,7 @@ async function unavailable(person) {
 
 async function removal(ann, bob) {
   const forged = Buffer.from(JSON.stringify({ type: 99, cmd: 'roomLeft', param: { ...ROOM, reason: 4 } })).toString('base64');
-  await post('/message/send', { header: { sync_once: 1 }, from_uid: demoId('cat'), channel_id: ANN, channel_type: 1, payload: forged });
+  await post('/message/send', { header: { no_persist: 1 }, from_uid: demoId('cat'), channel_id: ANN, channel_type: 1, payload: forged });
   await post('/room/kick', { channel_id: ROOM.channel_id, uids: [BOB], seconds: 3600 });
   await shows(bob, '#error', '您已被移出直播间');
   await announce('after the kick');

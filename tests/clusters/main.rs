@@ -33,6 +33,7 @@ mod search;
 mod send_costs;
 mod shards;
 mod sync;
+mod token_digests;
 mod upgrade;
 mod upgrade_hold;
 mod verify;

@@ -125,9 +125,10 @@ pub fn force_recovery(run: &mut Run<'_, '_>) {
         println!("{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
         output.status.success().then_some(())
     });
-    for survivor in survivors {
+    for &survivor in &survivors {
         run.cluster[survivor].wait_ready();
     }
+    run.cluster[survivors[0]].unpause_logins();
     run.world.record_recovery(lost, held);
     run.world.healed(fault);
     let fault = run.fault(Kind::Wipe, &victims, true);

@@ -295,10 +295,13 @@ def check_volatile_storage(project: Project) -> None:
     """Also lacks the capabilities to leave root."""
     project.env |= {"WK_ROOTDIR": "/data/wukongim", "WK_BACKUP_DESTINATION": "/memory/backups"}
     project.tmpfs, project.cap_drop = ["/memory"], ["chown", "setuid", "setgid"]
+    refusal = project.call(project.create(project.root, project.command), succeeds=False)
+    assert "cannot create a node in /data/wukongim" in refusal and "outside every volume" in refusal, refusal
+    project.env |= {"WK_ROOTDIR": "/memory/wukongim"}
     project.up(user=0)
     assert "the node runs as root" in project.log.read_text()
     data, backups = project.warnings()
-    assert "/data/wukongim" in data and "outside every volume" in data, data
+    assert "/memory/wukongim" in data and "in memory" in data, data
     assert "/memory/backups" in backups and "in memory" in backups, backups
     assert "volume" in project.request("jindou", "cluster", "status")
     project.exec("env", "WK_HTTPADDR=127.0.0.1:1", *project.image.health_check, succeeds=False)

@@ -120,10 +120,11 @@ async def run_seed(args: argparse.Namespace, seed: int, totals: Counter[str]) ->
         rows = target_rows(await read_all(target), TOKENS)
     output, is_complete = log.read_text(errors="replace"), oracle.is_complete(scenario.everything)
     is_named = bool(re.search(r"^missing from the source.*:\n- ", output, re.MULTILINE))
+    is_minority = "the newest changes, such as removals, may be only on" in output
     checks = {
         "the importer crashed": status not in (0, 1) or "panicked" in output,
         "the source's files changed": before != read_files(work / "nodes"),
-        "exit 1 despite an undamaged copy of everything": status and is_complete,
+        "exit 1 despite an undamaged copy of everything": status and is_complete and not is_minority,
         "the exit status contradicts the report": rows and bool(status) != is_named,
     }
     problems = [problem for problem, is_found in checks.items() if is_found] + list(oracle.violations(rows, status))

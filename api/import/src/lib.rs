@@ -62,6 +62,7 @@ pub fn run(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         None => Box::new(Directories::open(&args.from_dir, &workers)?),
     };
     let mut importer = Importer::new(source, target, workers, args.overwrite, args.patience);
+    importer.guards_logins = true;
     let result = run_passes(&mut importer, cut_over, args, out);
     if importer.has_paused_writes {
         writeln!(out, "\n{}", follow::STILL_PAUSED)?;

@@ -39,6 +39,8 @@ pub(super) struct Importer {
     overwrites: bool,
     retry_timeout: Duration,
     pub(super) has_paused_writes: bool,
+    /// Whether to pause logins if removals may be missing. A conversion waits for its operator instead.
+    pub(super) guards_logins: bool,
 }
 
 impl Importer {
@@ -58,6 +60,7 @@ impl Importer {
             overwrites,
             retry_timeout,
             has_paused_writes: false,
+            guards_logins: false,
         }
     }
 
@@ -76,6 +79,11 @@ impl Importer {
             // Only after the guard, so that a mistaken `--to` does not stop a production cluster.
             if mode == Mode::CatchUp && !self.has_paused_writes {
                 self.pause_writes(true)?;
+            }
+            if source.findings.may_lack_removals && self.guards_logins {
+                let body = json!({"writes": u8::from(self.has_paused_writes), "logins": 1});
+                self.target.api.write("/migrate/pause", &body)?;
+                report.has_paused_logins = true;
             }
             self.copy(&source, &mut actual, changes, &mut report)?;
             if mode == Mode::Final {

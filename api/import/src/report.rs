@@ -19,9 +19,12 @@ use super::{
 /// The lines per section without `--verbose`.
 const LISTED_MAX: usize = 100;
 
+const LOGINS_PAUSED: &str = "Users cannot log in, because removed members and revoked tokens may be back. Repeat recent removals through the API, then run `jindou cluster unpause logins`.";
+
 #[derive(Default)]
 pub(super) struct Report {
     pub(super) is_dry_run: bool,
+    pub(super) has_paused_logins: bool,
     /// Why nothing was written.
     pub(super) refusal: Option<Refusal>,
     /// What was written, or would be.
@@ -104,7 +107,11 @@ impl Report {
                 section(title, rows(&self.changes, action), is_verbose, out)?;
             }
         }
-        self.print_problems(is_verbose, out)
+        self.print_problems(is_verbose, out)?;
+        if self.has_paused_logins {
+            writeln!(out, "\n{LOGINS_PAUSED}")?;
+        }
+        Ok(())
     }
 
     pub(super) fn print_problems(&self, is_verbose: bool, out: &mut dyn Write) -> io::Result<()> {

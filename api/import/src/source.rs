@@ -33,6 +33,8 @@ pub(super) struct Findings {
     pub(super) warnings: BTreeSet<String>,
     /// Describes the data that it has lost, or that is left out. The import fails after copying the rest.
     pub(super) missing: BTreeSet<String>,
+    /// Whether removed members or revoked tokens may be among its rows.
+    pub(super) may_lack_removals: bool,
 }
 
 impl Findings {

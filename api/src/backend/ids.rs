@@ -103,6 +103,24 @@ pub(crate) fn check_resolved(channel: &ChannelId) -> Result<(), ApiError> {
     Err(ApiError::Coded(ErrorCode::InvalidRequest, text.to_owned()))
 }
 
+/// Also rejects a person channel that lacks a user, for a route that reads messages.
+pub(crate) fn check_readable(channel: &ChannelId) -> Result<(), ApiError> {
+    let has_both = |(first, second): (&str, &str)| !first.is_empty() && !second.is_empty();
+    if channel.kind != kind::PERSON || channel.id.split_once('@').is_some_and(has_both) {
+        return check_resolved(channel);
+    }
+    let text = "a person channel needs both users; name the reader, or use the stored ID";
+    Err(ApiError::Coded(ErrorCode::InvalidRequest, text.to_owned()))
+}
+
+/// For routes that take stored IDs: like [`read_channel`], unless `id` is one.
+pub(crate) fn stored_channel(uid: &str, id: &str, channel_kind: u8) -> ChannelId {
+    match id.contains('@') || is_blank(uid) {
+        true => ChannelId::new(id, channel_kind),
+        false => read_channel(uid, id, channel_kind),
+    }
+}
+
 /// The stored channel that a send goes to (docs/reference/http-api.md#send).
 pub(crate) fn send_channel(from: &str, id: &str, channel_kind: u8, is_command: bool) -> ChannelId {
     let mut stored = match channel_kind {

@@ -16,7 +16,7 @@ use jindou_core::{
     request::{Reply, Request, Target},
 };
 
-use super::ids::{check_resolved, is_blank};
+use super::ids::{check_readable, is_blank};
 use crate::{
     protocol::{error_code::ErrorCode, response::ApiError},
     state::Messaging,
@@ -49,7 +49,7 @@ pub(crate) async fn check_reader_with(
     channel: &ChannelId,
     to_error: ToError,
 ) -> Result<(), ApiError> {
-    check_resolved(channel)?;
+    check_readable(channel)?;
     // Reading a direct chat's commands needs a user too, because the peer names the channel.
     let base = channel.command_base();
     if api.is_client()

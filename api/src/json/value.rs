@@ -243,6 +243,24 @@ impl<'a> Text<'a> {
         text.into()
     }
 
+    /// Splits off a low surrogate at the start, and a high one at the end.
+    pub(crate) fn trim_surrogates(self) -> (Option<u16>, Self, Option<u16>) {
+        let unit = |escape: &[u8], first: u16| {
+            let unit = u16::try_from(code_unit(escape.strip_prefix(b"\\u")?).0).ok()?;
+            (unit & 0xfc00 == first).then_some(unit)
+        };
+        let first = self.0.split_first_chunk::<6>();
+        let first = first.and_then(|(escape, rest)| Some((Some(unit(escape, 0xdc00)?), rest)));
+        let (low, text) = first.unwrap_or((None, self.0));
+        let is_escaped =
+            |before: &[u8]| before.iter().rev().take_while(|byte| **byte == b'\\').count() % 2 == 1;
+        let last = text.split_last_chunk::<6>().filter(|(before, _)| !is_escaped(before));
+        match last.and_then(|(before, escape)| Some((before, unit(escape, 0xd800)?))) {
+            Some((before, high)) => (low, Self(before), Some(high)),
+            None => (low, Self(text), None),
+        }
+    }
+
     /// Whether it has digits only.
     pub(crate) fn is_number(&self) -> bool {
         !self.0.is_empty() && self.0.iter().all(u8::is_ascii_digit)

@@ -57,6 +57,7 @@ pub(super) fn put(
         ("user", limited(|limited| limited.user)),
         ("address", limited(|limited| limited.address)),
         ("channel", limited(|limited| limited.channel)),
+        ("deduplication", limited(|limited| limited.deduplication)),
     ] {
         let opts = Opts::new("jindou_sends_limited_total", "Sends rejected by a rate limit.");
         page.put(opts.const_label("by", by), Counter, count)?;

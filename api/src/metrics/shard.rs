@@ -83,7 +83,13 @@ const SHARD_METRICS: &[(&str, Kind, ShardGetter, &str)] = &[
         "jindou_dedupe_cut_total",
         Counter,
         |v| v.dedupe_evicted,
-        "Deduplication records evicted early; a retry of such a send is stored again.",
+        "Deduplication records evicted before limits.dedupeTimeMax, to save memory.",
+    ),
+    (
+        "jindou_dedupe_bytes",
+        Gauge,
+        |v| v.dedupe_size,
+        "Memory that is budgeted for the deduplication records of all replicas.",
     ),
     (
         "jindou_dedupe_window_seconds",

@@ -10,9 +10,10 @@ mod policy;
 mod preview;
 pub(crate) mod routes;
 mod sweeper;
+mod token_digests;
 mod triggers;
 
-use futures::future::{LocalBoxFuture, join3};
+use futures::future::{LocalBoxFuture, join4};
 use jindou_core::model::id::ShardId;
 
 use self::{job::Job, sweeper::Sweeper};
@@ -20,7 +21,7 @@ pub use self::{policy::has_cluster_policy, sweeper::RetentionStats, triggers::Re
 use crate::Api;
 
 impl Api {
-    /// Runs the retention and erasure jobs of this API's shard, and never returns. `sleep` waits for
+    /// Runs the retention, erasure and token migration jobs of this API's shard, and never returns. `sleep` waits for
     /// a number of milliseconds.
     pub fn run_jobs<'a>(
         &'a self,
@@ -30,7 +31,8 @@ impl Api {
         Box::pin(async move {
             let job = Job { api: &self.state, shard, sleep };
             let erasures = erasure::runner::run(job);
-            join3(Sweeper::default().run(job), erasures, erasure::admit_clients(job)).await;
+            let (clients, tokens) = (erasure::admit_clients(job), token_digests::run(job));
+            join4(Sweeper::default().run(job), erasures, clients, tokens).await;
         })
     }
 }

@@ -47,6 +47,7 @@ routes! { |api, req|
         .with_error_codes()
         .returns::<erasure::StatusJson>("getErasure") => erasure::status(api, req).await,
     post_both(Write(USERS), "/user/erase", "Erase a user")
+        .dropped_on_disconnect()
         .audited("user_erase", erasure::describe)
         .with_body::<EraseBody>(r#"{"uid":"u1","keep_messages":0}"#)
         .with_error_codes()

@@ -8,6 +8,7 @@ use jindou_core::model::id::Name;
 
 use super::{Api, AuthorizedRequest};
 use crate::{
+    Pause,
     auth::Caller,
     backend::change::error::unavailable,
     client::{
@@ -105,6 +106,9 @@ impl Api {
         if self.suspension().is_some() {
             return Err(unavailable("the cluster is being restored"));
         }
+        if api.settings.pauses.contains(Pause::Logins) {
+            return Err(unavailable("logins are paused"));
+        }
         let client = api.client_address(head);
         let principal = authenticate(api, settings, &head.headers, client).await?;
         let now_ms = api.node.now().mono_ms;
@@ -120,6 +124,8 @@ impl Api {
             path: spec.path.to_owned(),
             origin: None,
             is_upload: false,
+            is_dropped_on_disconnect: false,
+            has_left: None,
             use_gzip: false,
             client: Some(Box::new(ClientCall { route, principal, permit })),
             req: ApiRequest {

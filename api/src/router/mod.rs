@@ -1,7 +1,7 @@
 //! Request dispatch: routing, authentication and authorization for every path
 //! (docs/reference/http-api.md#authentication).
 
-use std::net::IpAddr;
+use std::{future::poll_fn, net::IpAddr, task::Poll};
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
@@ -81,6 +81,9 @@ pub struct AuthorizedRequest {
     /// The CORS origin allowed to read the response.
     origin: Option<HeaderValue>,
     is_upload: bool,
+    is_dropped_on_disconnect: bool,
+    /// Whether the caller has disconnected, if that matters and can be told.
+    has_left: Option<Box<dyn Fn() -> bool + Send>>,
     /// Whether to compress the response.
     use_gzip: bool,
     /// Set on the client port.
@@ -102,11 +105,25 @@ impl AuthorizedRequest {
         self.is_upload.then(|| self.req.query.text("file"))
     }
 
+    /// Lets a request that would be harmful later stop once its caller has disconnected.
+    #[must_use]
+    pub fn with_caller_check(mut self, has_left: impl Fn() -> bool + Send + 'static) -> Self {
+        if self.is_dropped_on_disconnect {
+            self.has_left = Some(Box::new(has_left));
+        }
+        self
+    }
+
     /// Records the result of receiving the upload.
     pub fn set_upload(&mut self, upload: Result<Upload, String>) {
         self.req.upload = Some(upload);
     }
 }
+
+const DISCONNECTED: ApiError = ApiError::Static(
+    "the request was dropped, because its connection was closed; it may be partly applied, so repeat \
+     it, and keep both directions open until the response",
+);
 
 /// The path prefix of dry runs. A node without dry-run support has no such path, so it changes
 /// nothing.
@@ -317,6 +334,8 @@ impl Api {
                     path,
                     origin,
                     is_upload,
+                    is_dropped_on_disconnect: route.is_dropped_on_disconnect,
+                    has_left: None,
                     use_gzip,
                     client: None,
                     req,
@@ -361,7 +380,13 @@ impl Api {
         {
             Err(error)
         } else {
-            handler(&self.state, &req).await
+            // A caller that has given up may already have sent the opposite request.
+            let mut handling = handler(&self.state, &req);
+            poll_fn(|context| match &authorized.has_left {
+                Some(has_left) if has_left() => Poll::Ready(Err(DISCONNECTED)),
+                _ => handling.as_mut().poll(context),
+            })
+            .await
         };
         if let Some(dry_run_target) = req.dry_run {
             result = result.or_else(|error| Ok(dry_run_target.rejected(&error)));

@@ -189,6 +189,8 @@ pub trait Host: 'static {
     fn pauses(&self) -> Vec<String> {
         Vec::new()
     }
+    /// Rejects logins on this node at once, until the metadata group ends the pause.
+    fn pause_logins(&self) {}
     /// Stores the pauses of the cluster that this node is joining. It must not join after an error.
     fn adopt_pauses(&self, _names: &[String]) -> Result<(), HostError> {
         Ok(())

@@ -349,6 +349,7 @@ impl Groups {
             group.shutdown().await;
             // Reopening reads the rows, so they must include every dispatched entry.
             group.shared.wait_all_applied().await;
+            group.shared.emit(Event::RaftGroupClosed { raft_group });
             self.0.registry.record_own_commit(&group);
             group.compact_closed(&self.0.setup.options).await;
             self.0.registry.untrack_applied(id);

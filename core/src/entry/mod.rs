@@ -16,7 +16,7 @@ use crate::model::{
     import::{Import, ImportUpdate},
     message::is_stream,
     room::RoomCommand,
-    stream::{StreamAppend, StreamEvent, StreamKey},
+    stream::{StreamAppend, StreamDelta, StreamEvent, StreamKey},
 };
 
 mod compare_and_swap;
@@ -34,6 +34,8 @@ pub const FORMAT: u8 = crate::release::CURRENT.entry_format;
 
 /// The metadata key of the eight-byte cluster ID.
 pub const CLUSTER_ID_KEY: &str = "cluster/id";
+/// The metadata key that is 0 while logins are paused, because removals may have been lost.
+pub const LOGINS_UNPAUSED_KEY: &str = "cluster/unpaused/logins";
 
 /// The metadata key of the format that all nodes support (one byte). If absent, the format is 1.
 pub const FORMAT_KEY: &str = "cluster/format";
@@ -55,8 +57,8 @@ pub struct Entry {
     pub commands: Vec<Command>,
 }
 
-/// The deduplication window (G4). The entry carries the proposer's setting, because nodes may be
-/// configured differently but replicas must evict identically.
+/// The deduplication window (G4). The entry carries the leader's choice, because nodes differ in
+/// settings and memory but replicas must evict identically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DedupeWindow {
     /// The maximum number of records.
@@ -340,6 +342,26 @@ pub enum Command {
     FromClient,
     /// From here on, the Raft group's state records whether messages are undelivered (G8).
     TrackDelivery,
+    /// Advances a user's command cursor to `seq`, if it is directly before it.
+    AckNextCommand {
+        #[rkyv(with = AsStr)]
+        uid: Name,
+        channel: ChannelId,
+        seq: u64,
+    },
+    /// Like [`Self::AppendEvent`], for a delta that is private or splits a character.
+    AppendDelta(Box<StreamDelta>),
+    /// Revokes a user's JWTs up to the entry's time, for one device flag or all.
+    RevokeJwts {
+        #[rkyv(with = AsStr)]
+        uid: Name,
+        device_flag: Option<u8>,
+    },
+    /// Replaces these users' plain tokens with digests.
+    DigestTokens {
+        #[rkyv(with = AsStrList)]
+        uids: Vec<Name>,
+    },
 }
 
 /// A channel's claim on a `client_msg_no`.

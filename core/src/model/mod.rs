@@ -23,5 +23,6 @@ pub mod seq_gaps;
 pub(crate) mod session_log;
 mod slot_layout;
 pub mod stream;
+pub mod token;
 pub mod trace;
 pub mod webhook_event;

@@ -91,6 +91,8 @@ pub enum ScanQuery {
         newest_first: bool,
         filter: MessageFilter,
     },
+    /// Devices whose token is not yet a digest, by uid → [`ScanRows::Devices`].
+    PlainTokens,
 }
 
 /// A range of [`Timestamps::created_ns`] and a sort order.
@@ -262,7 +264,8 @@ impl Scan {
                 ScanQuery::Channels { .. }
                 | ScanQuery::Users { .. }
                 | ScanQuery::Devices { .. }
-                | ScanQuery::Conversations { .. } => 0,
+                | ScanQuery::Conversations { .. }
+                | ScanQuery::PlainTokens => 0,
             }
     }
 }

@@ -35,6 +35,7 @@ pub fn required_format(envelope: &Envelope) -> u8 {
         Envelope::NodeOmitted { .. }
         | Envelope::WatchClearance { .. }
         | Envelope::Clearance { .. } => format::RELEASE_0_5,
+        Envelope::DedupeShortage { .. } => format::RELEASE_0_6,
         Envelope::RateUsage(_) => format::NODE_LOCAL,
         Envelope::Sent { outcome, .. } => match outcome {
             SendOutcome::Done { .. } | SendOutcome::Retry => format::INITIAL,
@@ -61,6 +62,7 @@ fn request_format(request: &ShardRequest) -> u8 {
             | RemoteLookup::Commands { .. } => format::INITIAL,
         },
         ShardRequest::Api(request) => request.format(),
+        ShardRequest::Timed(timed) => timed.request.format().max(format::RELEASE_0_6),
     }
 }
 
@@ -72,6 +74,7 @@ fn response_format(response: &ShardResponse) -> u8 {
         | ShardResponse::CreateSenderCursor
         | ShardResponse::Uids(_) => format::INITIAL,
         ShardResponse::Permit { .. } => format::PERMITS,
+        ShardResponse::Expired { .. } => format::RELEASE_0_6,
         ShardResponse::Reply(reply) => reply_format(reply),
     }
 }

@@ -83,6 +83,8 @@ pub struct RateLimitMetrics {
     pub user: u64,
     pub address: u64,
     pub channel: u64,
+    /// For lack of memory in the deduplication window.
+    pub deduplication: u64,
 }
 
 /// Hook outcomes for client SENDs.
@@ -160,8 +162,7 @@ pub struct ShardMetrics {
     pub stored: u64,
     /// Duplicate sends, acknowledged with the original ID and seq (G4).
     pub deduplicated: u64,
-    /// Deduplication records evicted by the count limit before they expired, which shortens G4's
-    /// window.
+    /// Deduplication records evicted before `limits.dedupeTimeMax`, to save memory.
     pub dedupe_evicted: u64,
     /// Unix time of the last superuser login with `previousManagerToken`, or 0.
     #[rkyv(with = Skip)]
@@ -246,6 +247,9 @@ pub struct ShardMetrics {
     /// Gauge: the shortest deduplication window of the Raft groups that this shard leads.
     #[rkyv(with = Skip)]
     pub dedupe_window_ms: u64,
+    /// Gauge: the bytes of this shard's deduplication windows.
+    #[rkyv(with = Skip)]
+    pub dedupe_size: u64,
     /// Change events applied as a leader.
     #[rkyv(with = Skip)]
     pub message_changes: u64,

@@ -1,6 +1,7 @@
 //! Requests from the HTTP API to a shard, and their replies. Each request involves one Raft group;
 //! the API composes operations that span several.
 
+mod channel_erasure;
 mod client;
 mod history;
 mod metrics;
@@ -14,18 +15,19 @@ use crate::{
     model::{
         change::{Change, Query},
         channel_info::{ChannelInfo, Flag, List, ListChange},
-        erasure::ErasureRequest,
+        erasure::{ErasureCommand, ErasureRequest},
         id::{ChannelId, ConnId, Name, NodeId, RaftGroupId, ShardId},
         import::{Import, ImportUpdate},
         message::Message,
         room::RoomRequest,
         row::{MessageSelector, SummaryQuery, UnreadRange},
         scan::Scan,
-        stream::{StreamEvent, StreamKey},
+        stream::{StreamDelta, StreamEvent, StreamKey},
     },
 };
 
 pub use self::{
+    channel_erasure::{ChannelErasureStep, Removal},
     client::{Authorized, ChannelRequest, Credentials, Denial, Principal, Proof, Rule},
     history::{ExtendedReply, ReadAs, RevisedReply, Selection, Visibility},
     metrics::{
@@ -378,9 +380,48 @@ pub enum Request {
         #[rkyv(with = AsStr)]
         uid: Name,
     },
+    /// By channel ID → the step's reply, or [`Failure::Conflict`] unless the channel is disbanded.
+    EraseChannel(Box<ChannelErasureStep>),
+    /// Like [`Self::StreamEvent`], for a delta that begins or ends inside a character.
+    SplitDelta(Box<StreamDelta>),
+    /// To a Raft group: replaces these users' plain tokens with digests. Without uids, it records that
+    /// no plain token is left.
+    DigestTokens {
+        raft_group: RaftGroupId,
+        #[rkyv(with = AsStrList)]
+        uids: Vec<Name>,
+    },
+    /// Like [`Self::AckCommand`], if the position is directly before `seq`.
+    AckNextCommand {
+        #[rkyv(with = AsStr)]
+        uid: Name,
+        channel: ChannelId,
+        seq: u64,
+    },
 }
 
 impl Request {
+    /// Whether it could undo a later request if it took effect after its timeout.
+    pub(crate) fn is_harmful_if_late(&self) -> bool {
+        if let Self::Erasure(request) = self {
+            return matches!(**request, ErasureRequest::Write(_, ErasureCommand::Start { .. }));
+        }
+        if let Self::Room(request) = self {
+            return matches!(**request, RoomRequest::Change(_));
+        }
+        matches!(
+            self,
+            Self::WriteChannel { .. }
+                | Self::SetFlag { .. }
+                | Self::Disband { .. }
+                | Self::ChangeList { .. }
+                | Self::EraseChannel(_)
+                | Self::SetToken { .. }
+                | Self::QuitDevices { .. }
+                | Self::ChangeSystemAccounts { .. }
+        )
+    }
+
     /// Whether it is a read that its leader may queue and reject. These change nothing.
     pub(crate) fn is_queued_read(&self) -> bool {
         matches!(

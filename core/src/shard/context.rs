@@ -55,6 +55,8 @@ pub(crate) struct Context {
     pub(crate) draining: bool,
     pub(crate) disk: DiskStatus,
     pub(crate) are_writes_paused: bool,
+    /// See [`crate::effect::Event::LoginsPaused`].
+    pub(crate) are_logins_paused: bool,
     /// Whether the delivery backlog is large enough to apply backpressure to senders.
     pub(crate) is_overloaded: bool,
     /// Callers of this shard's API that wait for a reply.
@@ -167,6 +169,7 @@ impl Context {
             draining: false,
             disk: DiskStatus::default(),
             are_writes_paused: false,
+            are_logins_paused: false,
             is_overloaded: false,
             callers: Set::default(),
             rejection_log: RejectionLog::default(),
@@ -203,6 +206,7 @@ impl Context {
             draining: _,
             disk: _,
             are_writes_paused: _,
+            are_logins_paused: _,
             is_overloaded: _,
             callers,
             rejection_log: _,

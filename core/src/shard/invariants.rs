@@ -49,6 +49,7 @@ impl Shard {
         ctx.flow.check_invariants(delivery.completions.windowed());
         cache.check_invariants(&ctx.memory, audit);
         replicas.check_invariants(&ctx.memory);
+        replicas.check_dedupe_size();
         changes.check_invariants(&ctx.memory);
         webhook.check_invariants();
         send_gate.room_limits.check_invariants(&ctx.memory.room_senders);

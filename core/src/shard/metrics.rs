@@ -20,7 +20,8 @@ impl Shard {
             raft_groups_leading: count(led().count()),
             dedupe_window_ms: led()
                 .filter_map(|(_, raft_group)| raft_group.dedupe.cut_age_ms(self.ctx.now.unix_ms))
-                .fold(self.ctx.settings.dedupe_window.ms, u64::min),
+                .fold(self.ctx.settings.dedupe_ms, u64::min),
+            dedupe_size: count(self.replicas.dedupe_memory.size()),
             channels_cached: count(channels),
             users_cached: count(users),
             streams_cached: count(streams),

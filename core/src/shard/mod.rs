@@ -299,6 +299,7 @@ impl Shard {
                     );
                 }
             }
+            Event::RaftGroupClosed { raft_group } => self.replicas.on_closed(raft_group),
             Event::Leading { raft_group, leading: false } => self.resign(raft_group),
             Event::Leading { raft_group, leading: true } => self.become_leader(raft_group),
             Event::Leader { raft_group, leader, term } => self.on_leader(raft_group, leader, term),
@@ -345,6 +346,7 @@ impl Shard {
             Event::ClusterTime(time) => self.replicas.on_cluster_time(ctx, time),
             Event::DiskSpace(status) => ctx.disk = status,
             Event::WritesPaused(are_paused) => ctx.are_writes_paused = are_paused,
+            Event::LoginsPaused(are_paused) => ctx.are_logins_paused = are_paused,
             Event::Subscriptions { webhook_flags } => {
                 ctx.event_mask = webhook_flags & webhook_flag::ALL
             }
@@ -427,6 +429,9 @@ impl Shard {
                 let is_system = &|uid: &str| self.system_accounts.is_system(uid);
                 let sources = rooms::Sources { cache, delivery, is_system };
                 self.rooms.audiences.on_watch(ctx, sources, watch);
+            }
+            Envelope::DedupeShortage { raft_group, headroom } => {
+                self.replicas.dedupe_memory.on_report(ctx.now.mono_ms, raft_group, headroom);
             }
             Envelope::RateUsage(spent) => {
                 let now_us = rate_limit::now_us(ctx);

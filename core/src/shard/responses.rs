@@ -105,6 +105,7 @@ impl Shard {
                     | ShardResponse::NotLeader
                     | ShardResponse::CreateSenderCursor
                     | ShardResponse::Permit { .. }
+                    | ShardResponse::Expired { .. }
                     | ShardResponse::Uids(_) => Err(Code::SystemError),
                 };
                 self.sessions.on_logged_in(ctx, conn, outcome);
@@ -125,6 +126,7 @@ impl Shard {
                     ShardResponse::Reply(_)
                     | ShardResponse::LoginAccepted { .. }
                     | ShardResponse::NotLeader
+                    | ShardResponse::Expired { .. }
                     | ShardResponse::Uids(_) => (Code::SystemError, false),
                 };
                 self.send_gate.on_verdict(ctx, authorizer!(self), (id, &channel), verdict);

@@ -163,5 +163,6 @@ impl Shard {
         });
         webhook.housekeeping(ctx, &mut Sources { cache, replicas, presence });
         replicas.expire_replies(now_ms);
+        replicas.maintain_dedupe(ctx);
     }
 }

@@ -26,20 +26,28 @@ struct Sdk {
 impl Sdk {
     /// Also returns the result of connect.
     fn connect(world: &mut World, uid: &str, url: &str) -> (Self, Value) {
+        Self::connect_with(world, url, "1", &json!({"uid": uid, "device_id": "d"}))
+    }
+
+    fn connect_with(world: &mut World, url: &str, id: &str, params: &Value) -> (Self, Value) {
         let client = world.open_at(Port::Ws, "127.0.0.1:9");
         let mut request = Vec::new();
         client_request(&mut request, "localhost", url, WEBSOCKET_KEY);
         world.write_bytes(client, &request);
         let mut sdk = Self { client, inbound: Inbound::client(Transport::Ws, true, WEBSOCKET_KEY) };
-        let reply = sdk.call(world, "connect", &json!({"uid": uid, "device_id": "d"}));
+        let reply = sdk.request(world, &json!({"method": "connect", "id": id, "params": params}));
         (sdk, reply["result"].clone())
     }
 
-    /// Uses a binary WebSocket message, as Easy iOS does.
     fn call(&mut self, world: &mut World, method: &str, params: &Value) -> Value {
+        self.request(world, &json!({"method": method, "id": "1", "params": params}))
+    }
+
+    /// Uses a binary WebSocket message, as Easy iOS does.
+    fn request(&mut self, world: &mut World, request: &Value) -> Value {
         let mut bytes = Vec::new();
         let start = message_start(&mut bytes);
-        bytes.extend(json!({"method": method, "id": "1", "params": params}).to_string().bytes());
+        bytes.extend(request.to_string().bytes());
         message_end_masked(&mut bytes, start, Opcode::Binary, [1, 2, 3, 4]);
         world.write_bytes(self.client, &bytes);
         world.run();
@@ -76,6 +84,29 @@ fn url_overrides_setting() {
         ] {
             assert_eq!(result.get(snake), is_v3.then_some(&result[camel]), "{url}");
         }
+    }
+}
+
+#[test]
+fn sdks_that_need_v3_get_it_by_default() {
+    let uuid = "0f8fad5b-d9cb-469f-a165-70867728950e";
+    for (sdk, url, id, flag, is_v3) in [
+        ("JS, Flutter, Python, C++", "/", uuid.to_owned(), "deviceFlag", false),
+        ("Android", "/", uuid.to_owned(), "device_flag", true),
+        ("Android", "/?jsonrpcDialect=v2", uuid.to_owned(), "device_flag", false),
+        ("iOS", "/", uuid.to_uppercase(), "deviceFlag", true),
+        ("C#", "/", uuid.replace('-', ""), "deviceFlag", true),
+    ] {
+        let mut world = World::new(1);
+        world.create_group("g", &["bob"]);
+        let (mut ann, _) = Sdk::connect_with(&mut world, url, &id, &json!({"uid": "ann", flag: 0}));
+        let send = json!({"channelId": "g", "channelType": 2, "payload": {}});
+        assert_eq!(ann.call(&mut world, "send", &send)["error"].is_object(), is_v3, "{sdk}");
+        let push = Request::PushCommand { uid: "ann".into(), payload: "{}".into() };
+        world.request_wait("ann", push);
+        let recv = &ann.next(&mut world)["params"];
+        assert_eq!(recv["fromUid"], if is_v3 { "____system" } else { "" }, "{sdk}");
+        assert!(!is_v3 || recv["channelId"] != "", "{recv}");
     }
 }
 

@@ -21,17 +21,17 @@ use jindou_core::{
     },
     peer::{
         envelope::{
-            AnnouncedSession, BatchContent, Envelope, Epoch, EventPosition, Except, JoinBatch,
-            JoinVerdict, Joiner, JwtLogin, Login, MemberDelta, Multicast, Origin, Part, Receipt,
-            RemoteLookup, RoomBatch, RoomEvent, RoomWatch, SendOutcome, SendTask, SetVersion,
-            ShardRequest, ShardResponse,
+            AnnouncedSession, BatchContent, DedupeHeadroom, Envelope, Epoch, EventPosition, Except,
+            JoinBatch, JoinVerdict, Joiner, JwtLogin, Login, MemberDelta, Multicast, Origin, Part,
+            Receipt, RemoteLookup, RoomBatch, RoomEvent, RoomWatch, SendOutcome, SendTask,
+            SetVersion, ShardRequest, ShardResponse, TimedRequest,
         },
         link,
     },
     protocol::reason_code::Code,
     request::{
-        ApiSend, ClusterWrite, ConnectionInfo, Failure, OnlineItem, Reply, Request, RequestToken,
-        ShardMetrics, Traffic,
+        ApiSend, ChannelErasureStep, ClusterWrite, ConnectionInfo, Failure, OnlineItem, Removal,
+        Reply, Request, RequestToken, ShardMetrics, Traffic,
     },
 };
 use proptest::prelude::*;
@@ -446,6 +446,10 @@ impl Sample {
         requests
             .push(ShardRequest::JwtLogin(Box::new(JwtLogin { login: login.clone(), level: 1 })));
         requests.push(ShardRequest::Login(login));
+        let step = ChannelErasureStep { channel: self.channel(), removal: Removal::Room };
+        let request = Request::EraseChannel(Box::new(step));
+        let timed = TimedRequest { request, deadline_ms: self.number };
+        requests.push(ShardRequest::Timed(Box::new(timed)));
         requests
             .push(ShardRequest::Lookup(RemoteLookup::Person { sender: sender.clone(), receiver }));
         requests
@@ -465,6 +469,7 @@ impl Sample {
         });
         responses.push(ShardResponse::Code(Code::AuthFail));
         responses.push(ShardResponse::NotLeader);
+        responses.push(ShardResponse::Expired { node: NodeId(1), mono_ms: self.number });
         responses
     }
 
@@ -540,6 +545,7 @@ impl Sample {
             Envelope::Resumed { from },
             Envelope::NodeOmitted { origin: from, node: NodeId(number) },
             Envelope::WatchClearance { from, id: number },
+            Envelope::DedupeShortage { raft_group, headroom: DedupeHeadroom::Scarce(number) },
             Envelope::Clearance { by: from, id: number, nodes: vec![NodeId(number); 2] },
             Envelope::Stalled { by: from, number },
             Envelope::UndeliveredOmitted { raft_group, first: 1, last: number },

@@ -398,7 +398,9 @@ proptest! {
             let params = jsonrpc::decode_reply(&out).unwrap().params.unwrap();
             serde_json::from_str::<jsonrpc::RpcRecv>(params.get()).unwrap()
         });
-        prop_assert_eq!(&v2, &v3);
+        let named = |id: &str| if id.is_empty() { "____system" } else { id }.to_owned();
+        let (channel_id, from_uid) = (named(&v2.channel_id), named(&v2.from_uid));
+        prop_assert_eq!(&jsonrpc::RpcRecv { channel_id, from_uid, ..v2 }, &v3);
         prop_assert_eq!(v3.payload, Some(base64::engine::general_purpose::STANDARD.encode(payload)));
     }
 

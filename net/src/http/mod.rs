@@ -17,7 +17,7 @@ use std::{
     future::{Future, poll_fn},
     io,
     net::{SocketAddr, TcpListener},
-    os::fd::AsRawFd as _,
+    os::fd::{AsRawFd as _, RawFd},
     pin::{Pin, pin},
     rc::Rc,
     task::{Context, Poll},
@@ -69,6 +69,20 @@ pub struct HttpRequest {
     pub body: HttpBody,
     /// The remote address.
     pub peer: SocketAddr,
+    pub connection: HttpConnection,
+}
+
+/// The connection of a request, valid until its response.
+#[derive(Clone, Copy, Debug)]
+pub struct HttpConnection(RawFd);
+
+impl HttpConnection {
+    /// Whether the client has closed at least its direction. Asks the kernel, so it also sees a close
+    /// that the shard has yet to read.
+    #[must_use]
+    pub fn is_closed(self) -> bool {
+        sys::queued(&self.0).is_closed
+    }
 }
 
 /// A response. The server adds Content-Length and Date.
@@ -205,6 +219,7 @@ impl<S: HttpService> Accept for Server<S> {
             settings: self.settings,
             body_size: Rc::clone(&self.body_size),
             peer,
+            connection: HttpConnection(stream.as_raw_fd()),
             is_used: Rc::clone(&is_used),
             is_reserved: reserve_permit.is_some(),
             keep_alive: None,
@@ -291,6 +306,7 @@ struct ConnectionService<S> {
     settings: HttpSettings,
     body_size: Rc<Cell<usize>>,
     peer: SocketAddr,
+    connection: HttpConnection,
     /// Whether a request has arrived.
     is_used: Rc<Cell<bool>>,
     /// Whether the connection is in the reserve.
@@ -328,6 +344,7 @@ impl<S: HttpService> Service<Request<Incoming>> for ConnectionService<S> {
                     is_consumed.clone(),
                 ),
                 peer: self.peer,
+                connection: self.connection,
             })
         };
         Box::pin(async move {

@@ -8,7 +8,7 @@ use jindou_api::ApiSettings;
 use jindou_cluster::Options;
 use jindou_core::{
     effect::{Committed, Effect, Event},
-    entry::DedupeWindow,
+    entry::Entry,
     model::{
         channel_info::List,
         cluster_time::ClusterTime,
@@ -58,6 +58,8 @@ injected_bugs! {
     PurgeTooEarly,
     /// Deduplication is disabled.
     NoDedupe,
+    /// A full deduplication window evicts records however young they are, as in 0.5.0.
+    DedupeEvictsByCount,
     /// Deduplication records are lost on restart.
     DedupeLost,
     /// The last entry before a crash is applied again, as if it were new.
@@ -185,9 +187,6 @@ impl InjectedBug {
     }
 
     pub(crate) fn mutate_settings(self, settings: &mut Settings) {
-        if self == Self::NoDedupe {
-            settings.dedupe_window = DedupeWindow { count_max: 0, ms: 0 };
-        }
         if self == Self::RetransmissionLoop {
             (settings.link_window, settings.inline_members_max) = (usize::MAX, usize::MAX);
         }
@@ -324,6 +323,13 @@ impl InjectedBug {
     pub(crate) fn mutate_effect(self, effect: &mut Effect) -> bool {
         if let Effect::Dispatch(Dispatch { incarnation: 0, .. }) = effect {
             return self != Self::UnackedNotReported;
+        }
+        if matches!(self, Self::NoDedupe | Self::DedupeEvictsByCount)
+            && let Effect::Propose { entry: bytes, .. } = effect
+            && let Ok(mut entry) = Entry::decode(bytes)
+        {
+            entry.head.window.count_max = if self == Self::NoDedupe { 0 } else { 4 };
+            *bytes = entry.encode().unwrap_or_default();
         }
         if let Effect::CanRedeliver { .. } = effect {
             return self != Self::TransferIgnoresGap;

@@ -84,7 +84,7 @@ impl InjectedBug {
             Self::PurgeTooEarly => Scenario::new(nodes(1), "panic", crash_after_purge)
                 .with_text("the log is purged up to"),
             Self::VoteNotSaved => Scenario::new(nodes(3), "G15", restart_beside_deposed_leader),
-            Self::NoDedupe | Self::DedupeLost => {
+            Self::NoDedupe | Self::DedupeEvictsByCount | Self::DedupeLost => {
                 Scenario::new(nodes(3), "G4", restart_with_lost_acks)
             }
             Self::DedupeAfterRewrite => Scenario::new(with(3, Hook), "G4", restart_with_lost_acks),

@@ -56,6 +56,7 @@ impl Limits {
             settings.inline_members_max = *rng.pick(&[0, 0, 6, 7]);
             settings.direct_recipients_max = *rng.pick(&[0, 1, 2]);
             settings.link_window = self.tiny_link_window;
+            settings.dedupe_size_target = 0;
             settings.channel_window_max = self.channel_window_min.max(*rng.pick(&[1, 2, 4, 16]));
             settings.connection_window_max = *rng.pick(&[1, 2, 4, 64, 64]);
         } else if self.has_bounded_links {

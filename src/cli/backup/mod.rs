@@ -105,6 +105,7 @@ fn execute(args: &BackupArgs, sources: &Sources, out: &mut dyn Write) -> anyhow:
             let options = PruneOptions {
                 keep: keep.map_or(1, NonZeroUsize::get),
                 keep_for: keep_for.unwrap_or_default(),
+                keeps_manual: false,
                 dry_run: *dry_run,
             };
             let (repository, now) = (Repository::open(&settings(from)?)?, jindou_backup::now_ms());
@@ -131,7 +132,8 @@ fn create(
     // The command often runs on a node's host, where it must not delay the shards.
     jindou_net::make_background_thread(&jindou_net::allowed_cpus().unwrap_or_default());
     let rate_limit = args.rate_limit.unwrap_or(config.backup.rate_max);
-    let options = CreateOptions { full: args.full, rate_limit, ..CreateOptions::default() };
+    let options =
+        CreateOptions { full: args.full, is_manual: true, rate_limit, ..CreateOptions::default() };
     let server =
         AdminClient::resolve(args.server.as_deref(), args.token.as_deref(), || Ok(config))?;
     let source =

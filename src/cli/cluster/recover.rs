@@ -57,7 +57,8 @@ impl AdminClient {
         Ok(writeln!(
             out,
             "Writes acknowledged just before the failure may be missing from recovered slots. The lost nodes can rejoin with \
-             empty data directories; one that still has data is rejected."
+             empty data directories; one that still has data is rejected.\nPAUSED: {}",
+            jindou_api::Pause::Logins.advice()
         )?)
     }
 }

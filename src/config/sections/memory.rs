@@ -1,7 +1,10 @@
 //! Divides the memory that the node may use among its queues, caches and buffers
 //! (docs/operate/sizing.md#memory). The defaults leave a fifth of it for connections and the rest.
 
-use jindou_core::memory_budget::{Budget, Queue};
+use jindou_core::{
+    memory_budget::{Budget, Queue},
+    settings::Settings,
+};
 use jindou_net::MeshSettings;
 
 use crate::config::{
@@ -42,6 +45,10 @@ pub struct Memory {
     pub http_bodies_max: usize,
     /// Each shard's cache of channels, members and conversations.
     pub row_cache_max: usize,
+    /// Each shard's deduplication windows.
+    pub dedupe_max: usize,
+    /// Their size above which records are kept only for the minimum time. A restart reads them all.
+    pub dedupe_target: usize,
     /// The block caches of all state partitions.
     pub block_cache_max: usize,
     /// The memtables and write queues of all databases.
@@ -71,10 +78,15 @@ impl Memory {
         let size = machine.memory.unwrap_or(usize::MAX);
         let budget = shard_budget(reader, size / 4 / shards, shards);
         let (output, storage) = (budget.limit(Queue::ClientOutput), budget.limit(Queue::Storage));
-        let row_cache = (size / 8 / shards).min(ROW_CACHE_SIZE_MAX);
+        // On a small shard, the limit for HTTP bodies exceeds its share, and this cache makes up for it.
+        let excess =
+            (SIZE_PER_SHARD / 8).saturating_sub(size / 16 / shards).min(size / 16 / shards);
+        let row_cache = (size / 8 / shards - excess).min(ROW_CACHE_SIZE_MAX);
         let block_cache = (size / 16).min(BLOCK_CACHE_SIZE_PER_SHARD * shards);
         let partitions = shards.max(partitions.map_or(0, usize::from));
         let buffers = BUFFER_SIZE_BASE + BUFFER_SIZE_PER_PARTITION * partitions;
+        let Settings { dedupe_size_target, dedupe_size_max, .. } = Settings::default();
+        let dedupe = (size / 16 / shards).clamp(SIZE_PER_SHARD / 16, dedupe_size_max);
         let mut memory = Memory {
             available: machine.memory,
             budget,
@@ -83,6 +95,8 @@ impl Memory {
             // The total must fit at least one body of the maximum size.
             http_bodies_max: (budget.0 / 4).max(http_body_max),
             row_cache_max: size_or(reader, &keys::ROW_CACHE, row_cache),
+            dedupe_max: dedupe,
+            dedupe_target: (dedupe / 4).min(dedupe_size_target),
             block_cache_max: size_or(reader, &keys::STORE_CACHE, block_cache),
             storage_buffers_max: (size / 16 * 3).min(buffers),
             rings_max: (size / 64).min(MeshSettings::default().size_max),
@@ -90,7 +104,7 @@ impl Memory {
             total: 0,
         };
         let queues = budget.0 - output - storage + memory.state_queue_max;
-        memory.total = (queues + memory.http_bodies_max + memory.row_cache_max) * shards
+        memory.total = (queues + memory.http_bodies_max + memory.row_cache_max + dedupe) * shards
             + memory.output_total_max
             + memory.block_cache_max
             + memory.storage_buffers_max
@@ -170,7 +184,7 @@ mod tests {
             let sizes = [memory.row_cache_max, memory.block_cache_max, memory.feed_max];
             (runtime.shards, sizes.map(|size| size / MIB))
         };
-        assert_eq!(sizes("", 256), (1, [32, 16, 8]));
+        assert_eq!(sizes("", 256), (1, [16, 16, 8]));
         assert_eq!(sizes("", 4_096), (2, [128, 256, 64]));
         assert_eq!(sizes("", 65_536), (2, [128, 256, 64]));
         let file = "{shards: 3, limits: {cacheMax: 1GiB}, storage: {cacheMax: 2GiB}, backup: {feedSizeMax: 1MiB}}";
@@ -200,7 +214,7 @@ mod tests {
     fn shortage_is_reported() {
         let warning = |file, memory_mib| warnings_of(&config(file, memory_mib)).concat();
         assert!(warning("", 256).contains("has 256MiB of memory, but it needs at least 512MiB"));
-        assert!(warning("shards: 2", 256).contains("limits allow 300MiB"));
+        assert!(warning("shards: 2", 256).contains("limits allow 332MiB"));
         for file in ["storage: {cacheMax: 3GiB}", "limits: {outputTotalMax: 3GiB}"] {
             assert!(warning(file, 4_096).contains("may be killed"), "{file}");
             assert_eq!(warning(file, 16_384), "");

@@ -244,6 +244,10 @@ impl Host for NodeHost {
         self.pauses.active.list().into_iter().map(|pause| pause.name().to_owned()).collect()
     }
 
+    fn pause_logins(&self) {
+        self.pauses.set_logins_paused(true);
+    }
+
     fn adopt_pauses(&self, names: &[String]) -> Result<(), HostError> {
         self.pauses.adopt(names)
     }

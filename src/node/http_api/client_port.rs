@@ -128,7 +128,7 @@ impl HttpService for Service {
     fn call(&self, request: HttpRequest) -> LocalBoxFuture<HttpResponse> {
         let shard = self.0.clone();
         Box::pin(async move {
-            let HttpRequest { method, path, query, headers, mut body, peer } = request;
+            let HttpRequest { method, path, query, headers, mut body, peer, .. } = request;
             let head =
                 jindou_api::HttpRequest { method, path, query, headers, body: Bytes::new(), peer };
             let response = shard.respond(&head, &mut body).await;

@@ -21,7 +21,7 @@ impl HttpService for DemoPort {
     fn call(&self, request: HttpRequest) -> LocalBoxFuture<HttpResponse> {
         let port = self.clone();
         Box::pin(async move {
-            let HttpRequest { method, path, query, headers, mut body, peer } = request;
+            let HttpRequest { method, path, query, headers, mut body, peer, .. } = request;
             // Reading would invite a body that the client has held back.
             let may_discard = !headers.contains_key(EXPECT);
             let head =

@@ -356,7 +356,7 @@ impl HttpService for Service {
     fn call(&self, request: HttpRequest) -> LocalBoxFuture<HttpResponse> {
         let (api, large, listener) = (self.api.clone(), self.large.clone(), self.listener);
         Box::pin(async move {
-            let HttpRequest { method, path, query, headers, mut body, peer } = request;
+            let HttpRequest { method, path, query, headers, mut body, peer, connection } = request;
             let head =
                 jindou_api::HttpRequest { method, path, query, headers, body: Bytes::new(), peer };
             let authorized = match listener {
@@ -364,6 +364,8 @@ impl HttpService for Service {
                 HttpListener::Manager => api.authorize(jindou_api::Port::Manager, &head).await,
                 HttpListener::Metrics => api.authorize(jindou_api::Port::Metrics, &head).await,
             };
+            let authorized =
+                authorized.map(|request| request.with_caller_check(move || connection.is_closed()));
             let response = match authorized {
                 // Box the rare paths, because this future is moved for every request.
                 Ok(authorized) if authorized.upload_file_name().is_some() => {

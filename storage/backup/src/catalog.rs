@@ -296,12 +296,19 @@ impl Catalog {
         exact::windows(self.timelines(), &self.runs)
     }
 
+    /// The position of the oldest backup that must still have its archive. Manual ones outlast theirs.
+    fn oldest_archived(&self) -> usize {
+        let scheduled = self.backups.iter().position(|backup| !backup.is_manual);
+        scheduled.unwrap_or(self.backups.len().saturating_sub(1))
+    }
+
     /// The runs that start at a checkpoint of which there is no other trace.
     pub(crate) fn orphans(&self) -> Vec<&Run> {
         let starts = self.backups.iter().map(|backup| backup.checkpoint.time_ms);
         let starts: BTreeSet<u64> = starts.collect();
         // What precedes the oldest backup has been pruned.
-        let mut reached_ms = starts.first().copied().unwrap_or(0);
+        let archived = self.backups.iter().skip(self.oldest_archived());
+        let mut reached_ms = archived.map(|backup| backup.checkpoint.time_ms).min().unwrap_or(0);
         let is_orphan = |run: &&Run| {
             let is_orphan = run.start.time_ms > reached_ms && !starts.contains(&run.start.time_ms);
             reached_ms = reached_ms.max(run.end.time_ms);
@@ -328,10 +335,10 @@ impl Catalog {
     pub(crate) fn listing(mut self, repository: &Repository) -> Result<Listing, Error> {
         // A prune may have deleted the oldest backups after they were read, and then their runs.
         while !self.orphans().is_empty()
-            && let Some(oldest) = self.backups.first()
+            && let Some(oldest) = self.backups.get(self.oldest_archived())
             && repository.size(&Manifest::object(oldest.id()))?.is_none()
         {
-            self.backups.remove(0);
+            self.backups.remove(self.oldest_archived());
         }
         let lost = self.backups.iter().filter(|backup| !self.is_intact(backup));
         let mut problems = self.problems();

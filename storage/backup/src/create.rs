@@ -50,6 +50,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 5 } else {
 pub struct CreateOptions {
     /// Shares no objects with earlier backups.
     pub full: bool,
+    /// See [`crate::PruneOptions::keeps_manual`].
+    pub is_manual: bool,
     /// Uncompressed snapshot bytes per second; 0 is unlimited. The feed is never limited.
     pub rate_limit: u64,
     /// How long a request is retried while the cluster is unavailable.
@@ -58,7 +60,12 @@ pub struct CreateOptions {
 
 impl Default for CreateOptions {
     fn default() -> Self {
-        Self { full: false, rate_limit: DEFAULT_RATE_LIMIT, retry_timeout: Duration::from_secs(60) }
+        Self {
+            full: false,
+            is_manual: false,
+            rate_limit: DEFAULT_RATE_LIMIT,
+            retry_timeout: Duration::from_secs(60),
+        }
     }
 }
 
@@ -107,7 +114,7 @@ pub fn create(
         layers_started: 0,
         snapshots: BTreeMap::new(),
     };
-    let (manifest, is_new_generation) = match backup.write(&cluster) {
+    let (manifest, is_new_generation) = match backup.write(&cluster, options.is_manual) {
         Ok(written) => written,
         Err(error) => {
             let is_full = matches!(error.repository(), Some(repository::Error::Full { .. }));
@@ -149,7 +156,7 @@ struct FeedThread<'scope> {
 
 impl Backup<'_> {
     /// Writes all objects except the manifest. Also returns whether it starts a generation.
-    fn write(&mut self, cluster: &ClusterInfo) -> Result<(Manifest, bool), Error> {
+    fn write(&mut self, cluster: &ClusterInfo, is_manual: bool) -> Result<(Manifest, bool), Error> {
         let (id, started_ms) = (self.attempt.marker.id.clone(), self.attempt.marker.started_ms);
         let mut follower =
             Follower::new(self.client, cluster, self.repository, format!("{id}/feed"));
@@ -183,6 +190,7 @@ impl Backup<'_> {
             },
             sequence,
             generation: catalog.generation().saturating_add(is_new_generation.into()),
+            is_manual,
             chain_length: depths
                 .fold(self.parent.map_or(1, |old| old.chain_length + 1), usize::max),
             chain_started_ms: self.attempt.progress.chain_started_ms,

@@ -50,6 +50,9 @@ pub(crate) struct Manifest {
     /// Rises when the clock turns out to have been ahead. Only runs of the same one continue it.
     #[serde(default)]
     pub(crate) generation: u32,
+    /// An operator took it, so the schedule does not prune it. Unknown up to release 0.5.0.
+    #[serde(default)]
+    pub(crate) is_manual: bool,
     /// The backups since the last full one, including both and any resumed attempts.
     pub(crate) chain_length: usize,
     pub(crate) chain_started_ms: u64,

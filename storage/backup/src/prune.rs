@@ -30,6 +30,8 @@ pub struct PruneOptions {
     pub keep: usize,
     /// Keeps the backups of this period and the last one before it, unless it is zero.
     pub keep_for: Duration,
+    /// Also keeps all manual backups, but not the archive after them.
+    pub keeps_manual: bool,
     /// Deletes nothing.
     pub dry_run: bool,
 }
@@ -166,7 +168,8 @@ fn expired_ids(
 ) -> Result<BTreeSet<String>, Error> {
     let catalog = &documents.catalog;
     let (removed, kept) = catalog.backups.split_at(first_kept(catalog, options, clocks));
-    let mut expired: BTreeSet<String> = removed.iter().map(|old| old.info.id.clone()).collect();
+    let removed = removed.iter().filter(|old| !(old.is_manual && options.keeps_manual));
+    let mut expired: BTreeSet<String> = removed.map(|old| old.info.id.clone()).collect();
     let needed = kept.iter().map(|backup| (backup.generation, backup.info.started_ms)).min();
     let needed = needed.unwrap_or_default();
     let is_silent = |run: &Run| run.end.time_ms < clocks.cluster_ms.saturating_sub(ABANDONED_MS);

@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! key    raft group u16 | uid length u16 | uid | device flag u8
-//! value  version u8 = 2 | level u8 | created i64, Unix ns | updated i64, Unix ms
-//!        | token (remainder, UTF-8)                    version 1 has no timestamps
+//! value  version u8 = 3 | level u8 | created i64, Unix ns | updated i64, Unix ms
+//!        | JWT cutoffs for this and all flags, 2 i64, Unix ms | token or digest (remainder, UTF-8)
+//!        version 2 has no cutoffs, and version 1 no timestamps either
 //! ```
 //!
 //! Written by token commands and read in full with the user. Deleted when the user is erased. An
@@ -11,7 +12,7 @@
 
 use jindou_core::model::{
     id::{Name, RaftGroupId},
-    row::{Device, Timestamps},
+    row::{Device, JwtCutoffs, Timestamps},
 };
 
 use crate::{
@@ -20,7 +21,9 @@ use crate::{
 };
 
 pub(crate) const NAME: &str = "device";
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
+/// Written unless there is a cutoff, which needs entry format 11.
+const VERSION_2: u8 = 2;
 /// Has no timestamps.
 const VERSION_1: u8 = 1;
 
@@ -42,13 +45,16 @@ pub(crate) fn parse_key(key: &[u8]) -> Result<(RaftGroupId, Name, u8), StorageEr
 }
 
 pub(crate) fn encode(device: &Device) -> Vec<u8> {
-    Writer::with_capacity(18 + device.token.len())
-        .u8(VERSION)
+    let has_cutoffs = device.jwt_cutoffs != JwtCutoffs::default();
+    let mut value = Writer::with_capacity(34 + device.token.len())
+        .u8(if has_cutoffs { VERSION } else { VERSION_2 })
         .u8(device.level)
         .i64(device.times.created_ns)
-        .i64(device.times.updated_ms)
-        .bytes(device.token.as_bytes())
-        .finish()
+        .i64(device.times.updated_ms);
+    if has_cutoffs {
+        value = value.i64(device.jwt_cutoffs.own_ms).i64(device.jwt_cutoffs.all_ms);
+    }
+    value.bytes(device.token.as_bytes()).finish()
 }
 
 pub(crate) fn decode(value: &[u8]) -> Result<Device, StorageError> {
@@ -56,11 +62,18 @@ pub(crate) fn decode(value: &[u8]) -> Result<Device, StorageError> {
         let mut value = Cursor::new(value);
         let (version, level) = (value.u8()?, value.u8()?);
         let times = match version {
-            VERSION => Timestamps { created_ns: value.i64()?, updated_ms: value.i64()? },
+            VERSION | VERSION_2 => {
+                Timestamps { created_ns: value.i64()?, updated_ms: value.i64()? }
+            }
             VERSION_1 => Timestamps::default(),
             _ => return None,
         };
-        Some(Device { level, times, token: String::from_utf8(value.rest().to_vec()).ok()? })
+        let jwt_cutoffs = match version {
+            VERSION => JwtCutoffs { own_ms: value.i64()?, all_ms: value.i64()? },
+            _ => JwtCutoffs::default(),
+        };
+        let token = String::from_utf8(value.rest().to_vec()).ok()?;
+        Some(Device { level, token, times, jwt_cutoffs })
     };
     parse().ok_or_else(|| StorageError::corrupt(NAME, "value"))
 }
@@ -80,7 +93,8 @@ mod tests {
             prop_assert!(key.starts_with(&prefix(RaftGroupId(raft_group), &uid).unwrap()));
             prop_assert_eq!(parse_key(&key).unwrap(), (RaftGroupId(raft_group), uid, flag));
             let times = Timestamps { created_ns: i64::from(raft_group), updated_ms: -1 };
-            let device = Device { level, token, times };
+            let jwt_cutoffs = JwtCutoffs { own_ms: (flag % 2).into(), all_ms: (level % 3).into() };
+            let device = Device { level, token, times, jwt_cutoffs };
             prop_assert_eq!(decode(&encode(&device)).unwrap(), device);
         }
 
@@ -88,7 +102,7 @@ mod tests {
         fn version_1_decodes(level: u8, token: String) {
             let value = [&[1, level], token.as_bytes()].concat();
             let times = Timestamps::default();
-            prop_assert_eq!(decode(&value).unwrap(), Device { level, token, times });
+            prop_assert_eq!(decode(&value).unwrap(), Device { level, token, times, ..Device::default() });
         }
 
         #[test]

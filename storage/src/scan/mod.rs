@@ -116,6 +116,7 @@ pub(crate) fn page(source: &dyn RowSource, scan: &Scan) -> Result<ScanPage> {
             users::devices(&request, *created, *device_flag, budget)
         }
         ScanQuery::DevicesOf { uid, device_flag } => users::devices_of(&request, uid, *device_flag),
+        ScanQuery::PlainTokens => users::plain_tokens(&request, budget),
         ScanQuery::Conversations { skip } => conversations::page(&request, *skip, budget),
         ScanQuery::ChannelMessages { channel, first, last, newest_first, filter } => {
             let query = messages::MessageQuery { newest_first: *newest_first, filter };

@@ -4,10 +4,12 @@ use jindou_core::model::{
     id::Name,
     row::{Device, TimeIndexed},
     scan::{DeviceSummary, ScanPage, ScanRows, TimeRange, UserSummary},
+    token,
 };
 
 use super::{KeyRange, PageBudget, PageRequest, Result, cursor, merge_times};
 use crate::{
+    codec::Writer,
     error::StorageError,
     keyspace::{
         Table, device,
@@ -132,4 +134,24 @@ pub(super) fn devices_of(page: &PageRequest<'_>, uid: &Name, only: Option<u8>) -
     let devices =
         devices.map(|(flag, device)| summarize_device(uid.clone(), *flag, device)).collect();
     Ok(ScanPage { rows: ScanRows::Devices(devices), next: None })
+}
+
+/// Devices whose token is not a digest, including those that have no creation time.
+pub(super) fn plain_tokens(page: &PageRequest<'_>, mut budget: PageBudget) -> Result<ScanPage> {
+    let prefix = Writer::with_capacity(2).raft_group(page.raft_group).finish();
+    let range = KeyRange::after(&prefix, page.cursor(&prefix)?);
+    let (mut devices, mut last, mut next) = (Vec::new(), None, None);
+    for row in range.into_iter().flat_map(|range| page.source.rows(Table::Device, range)) {
+        let (key, value) = row?;
+        let ((_, uid, flag), device) = (device::parse_key(&key)?, device::decode(&value)?);
+        let is_plain = token::is_plain(&device.token);
+        if !budget.can_examine() || (is_plain && !budget.take(uid.len() + 64)) {
+            next = last;
+            break;
+        }
+        budget.examine(1);
+        devices.extend(is_plain.then(|| summarize_device(uid, flag, &device)));
+        last = Some(key);
+    }
+    Ok(ScanPage { rows: ScanRows::Devices(devices), next: next.and_then(|key| cursor(&key)) })
 }

@@ -101,7 +101,7 @@ fn user_rows() -> Vec<Row> {
         channel: channel(),
         position,
     };
-    let device = Device { level: 1, token: "token".into(), times: TIMES };
+    let device = Device { level: 1, token: "token".into(), times: TIMES, ..Device::default() };
     vec![
         Row::Device { uid: "u".into(), device_flag: 2, device },
         Row::DeleteDevice { uid: "u".into(), device_flag: 2 },

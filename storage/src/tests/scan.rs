@@ -162,7 +162,7 @@ fn users_and_devices_sort_by_time_without_tokens() {
     on_both(|state, client| {
         let device = |uid: &str, device_flag, created_ns| {
             let times = Timestamps { created_ns, updated_ms: created_ns };
-            let device = Device { level: 1, token: "secret".into(), times };
+            let device = Device { level: 1, token: "secret".into(), times, ..Device::default() };
             let target = TimeIndexed::Device(uid.into(), device_flag);
             vec![
                 Row::Device { uid: uid.into(), device_flag, device },

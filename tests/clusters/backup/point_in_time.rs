@@ -157,6 +157,7 @@ fn archive_restores_the_moment_before_a_mistake_or_fails_cleanly() {
     let verified = cli(&earlier, &["data", "verify"]).output().unwrap();
     assert!(verified.status.success(), "{verified:?}");
     earlier.restart();
+    earlier.unpause_logins();
     assert_eq!(view(&earlier), before);
     assert_eq!(notified(&earlier, &webhooks), ["first", "second", "new"]);
 
@@ -164,6 +165,7 @@ fn archive_restores_the_moment_before_a_mistake_or_fails_cleanly() {
     let mut latest = prepare(&webhooks, "2");
     assert!(restore(&latest, &from, &[])["pending_webhooks"].as_u64() > Some(0));
     latest.restart();
+    latest.unpause_logins();
     assert_eq!(view(&latest), after);
     assert_eq!(notified(&latest, &webhooks), ["new"]);
     assert!(latest.api().content_epoch() > earlier.api().content_epoch());

@@ -90,9 +90,10 @@ fn retention_stays_paused_through_joins_and_restarts_until_resumed() {
     let mut cluster = TestCluster::prepare(2, &SETTINGS);
     assert_eq!(
         run_json(&cluster[0], &["restore", "--from", &from])["paused"],
-        json!(["retention"])
+        json!(["retention", "logins"])
     );
     cluster[0].restart();
+    cluster[0].unpause_logins();
     let policy = json!({"channel_id": "g", "channel_type": 2, "max_count": 1});
     cluster[0].api().post("/channel/retention", &policy);
     cluster.invite(1, 0);
@@ -122,6 +123,40 @@ fn retention_stays_paused_through_joins_and_restarts_until_resumed() {
 }
 
 #[test]
+fn logins_wait_until_lost_removals_are_repeated() {
+    let (old, from) = production();
+    back_up(&old, &from);
+    let mut cluster = TestCluster::prepare(2, &SETTINGS);
+    cluster[0].enable_client_api("0");
+    assert!(run(&cluster[0], &["restore", "--from", &from]).contains("unpause logins"));
+    cluster[0].restart();
+    cluster.invite(1, 0);
+    cluster[1].restart();
+    assert!(!cluster.iter().any(|node| can_log_in(node, "ann")));
+    let sync = cluster[0].user_api("ann", "secret", 0).try_post("/conversation/sync", &json!({}));
+    assert_eq!(sync.unwrap().status, 503);
+
+    let quit = json!({"uid": "bob", "device_flag": -1});
+    cluster[0].api().post_with_retries("/user/device_quit", &quit);
+    run(&cluster[0], &["cluster", "unpause", "logins"]);
+    eventually("logins", || cluster.iter().all(|node| can_log_in(node, "ann")).then_some(()));
+    assert!(!can_log_in(&cluster[1], "bob"));
+
+    // The end of an earlier pause does not cover a forced recovery, nor does a restart.
+    cluster.await_replicas(0, 2);
+    cluster[1].kill();
+    eventually("the recovery", || {
+        cluster.run_cli(0, &["cluster", "recover", "1"]).status.success().then_some(())
+    });
+    assert!(!can_log_in(&cluster[0], "ann"));
+    cluster[0].kill();
+    cluster[0].restart();
+    assert!(!can_log_in(&cluster[0], "ann"));
+    cluster[0].unpause_logins();
+    eventually("a login", || can_log_in(&cluster[0], "ann").then_some(()));
+}
+
+#[test]
 fn later_erasures_are_repeated_before_anything_is_served() {
     let (old, from) = production();
     for uid in ["bob", "cat"] {
@@ -140,7 +175,7 @@ fn later_erasures_are_repeated_before_anything_is_served() {
     let report = run_json(node, &args);
     let later = report["later_erasures"].as_array().unwrap();
     assert!(later.iter().map(|erasure| &erasure["uid"]).eq(["cat"]), "{report}");
-    assert_eq!(report["paused"], json!(["clients"]));
+    assert_eq!(report["paused"], json!(["clients", "logins"]));
     // With the default interval, an erasure first waits for 5 s.
     node.launch_with(|command| {
         command.env_remove("WK_RETENTION_INTERVAL");
@@ -156,6 +191,7 @@ fn later_erasures_are_repeated_before_anything_is_served() {
     node.launch();
     let first_read = eventually("the first read", || read(&node.api()));
     assert!(first_read.contains(&"from ann".into()) && !first_read.contains(&"from cat".into()));
+    node.unpause_logins();
     assert_eq!(["bob", "cat"].map(|uid| can_log_in(node, uid)), [true, false]);
     assert_eq!(node.metric("jindou_paused"), 0);
     for uid in ["bob", "cat"] {
@@ -174,6 +210,7 @@ fn later_erasures_are_repeated_before_anything_is_served() {
     assert!(report.contains(&format!("WARNING: erasures in data/{second}")), "{report}");
     run(&cluster[1], &[&args[..], &["--keep-erased-users"]].concat());
     cluster[1].restart();
+    cluster[1].unpause_logins();
     assert!(can_log_in(&cluster[1], "cat"));
     assert!(read(&cluster[1].api()).unwrap().contains(&"from cat".into()));
 }
@@ -207,6 +244,7 @@ fn drill_with_production_settings_calls_nothing_until_enabled() {
     let report = run_json(&cluster[0], &["restore", "--drill", "--from", &from]);
     let token = report["manager_token"].as_str().unwrap();
     cluster[0].restart();
+    run(&cluster[0], &["cluster", "unpause", "logins", "--token", token]);
     for index in [1, 2] {
         run(&cluster[0], &["cluster", "add", &cluster.member(index), "--token", token]);
     }
@@ -269,5 +307,6 @@ fn restore_waits_out_an_outage_and_can_be_repeated_after_a_kill() {
     assert!(output.status.success(), "{output:?}");
     cluster[0].restart();
     assert_eq!(read(&cluster[0].api()).unwrap().len(), 3);
+    cluster[0].unpause_logins();
     assert_eq!(cluster[0].metric("jindou_paused"), 0, "there is no policy to pause");
 }

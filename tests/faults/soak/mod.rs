@@ -41,8 +41,7 @@ const SETTINGS: &[(&str, &str)] = &[
     ("WK_BACKUP_VERIFYINTERVAL", "1m"),
     ("WK_BACKUP_FEEDSIZEMAX", "4MiB"),
     ("WK_LIMITS_CACHEMAX", "1MiB"),
-    // Records age only while a replica stays open, and some move in every round.
-    ("WK_LIMITS_DEDUPECOUNTMAX", "256"),
+    ("WK_LIMITS_DEDUPETIMEMAX", "2m"),
     ("WK_STORAGE_CACHEMAX", "4MiB"),
     ("WK_WEBHOOK_FOCUSEVENTS", "msg.offline msg.notify user.onlinestatus msg.changed"),
 ];

@@ -121,6 +121,7 @@ pub fn run_client(node: &mut Node, program: &mut Command, steps: usize, timeout:
                 node.wipe();
                 run_checked(node.command().args(["restore", "--from"]).arg(&backups));
                 node.restart();
+                node.unpause_logins();
             }
             Ok(line) => {
                 reported.push(line);

@@ -282,6 +282,16 @@ impl Node {
         })
     }
 
+    /// Ends the pause that follows a restore or a forced recovery.
+    pub fn unpause_logins(&self) {
+        let series = r#"jindou_paused{what="logins"} 0"#;
+        eventually("logins to be unpaused", || {
+            self.command().args(["cluster", "unpause", "logins"]).output().unwrap();
+            let page = http::request(&self.manager(), "GET", "/metrics", b"").ok()?.text();
+            page.contains(series).then_some(())
+        });
+    }
+
     /// The value of an integer metric, summed over all labels.
     pub fn metric(&self, name: &str) -> u64 {
         let page = http::request(&self.manager(), "GET", "/metrics", b"").unwrap().text();

@@ -1,7 +1,11 @@
 //! Requests that must take effect as asked, or fail: flags, deleted channels, agent chats and
 //! omitted fields.
 
-use std::thread;
+use std::{
+    io::{Read, Write},
+    net::{Shutdown, TcpStream},
+    thread,
+};
 
 use jindou_testkit::{
     api::Api,
@@ -9,6 +13,7 @@ use jindou_testkit::{
     eventually,
     node::Node,
 };
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 const BANNED: u8 = 19;
@@ -177,4 +182,32 @@ fn system_messages_are_listed_and_expire() {
     let read = about(&Channel::person("____system"), json!({"login_uid": "ann", "limit": 1}));
     let is_deleted = || api.post("/channel/messagesync", &read)["messages"][0]["is_deleted"] == 1;
     eventually("the expiry", || is_deleted().then_some(()));
+}
+
+#[test]
+fn abandoned_addition_is_dropped() {
+    let node = Node::start();
+    let api = node.api();
+    let group = api.group("g", &["ann"]);
+    let body = about(&group, json!({"subscribers": ["eve"]})).to_string();
+    node.signal(Signal::SIGSTOP);
+    let mut caller = TcpStream::connect(node.api_address()).unwrap();
+    caller.write_all(&api.encode("POST", "/channel/subscriber_add", body.as_bytes())).unwrap();
+    caller.shutdown(Shutdown::Write).unwrap();
+    node.signal(Signal::SIGCONT);
+    let mut response = String::new();
+    caller.read_to_string(&mut response).unwrap();
+    assert!(!response.starts_with("HTTP/1.1 200"), "{response}");
+    assert_eq!(["ann", "eve"].map(|uid| api.try_history(uid, &group, 1).is_ok()), [true, false]);
+}
+
+#[test]
+fn peers_uid_names_the_person_channel_or_is_rejected() {
+    let node = Node::start();
+    let (api, bob) = (node.api(), Channel::person("bob"));
+    api.send("ann", &bob, "n", b"hi");
+    let sync = |uid| json!({"uid": uid, "channels": [about(&bob, json!({}))]});
+    let synced = api.post("/conversation/syncMessages", &sync("ann"));
+    assert_eq!(synced[0]["messages"][0]["client_msg_no"], "n", "{synced}");
+    assert_eq!(api.try_post("/conversation/syncMessages", &sync("")).unwrap().status, 400);
 }

@@ -173,3 +173,69 @@ fn new_node_deduplicates_by_payload_immediately() {
         [b"paid", b"sent", b"paid"].map(|deltas| api.send("shop", &bob, "order-1", deltas));
     assert!(paid != sent && paid == again, "{paid} {sent} {again}");
 }
+
+/// A node with a stream from `bot` to `ann`, who is online.
+fn started_stream() -> (Node, Client) {
+    let node = Node::start_with(&[]);
+    let ann = Client::connect(&node, "ann", Transport::Tcp);
+    let mut message = Api::message("bot", &Channel::person("ann"), NUMBER, b"{}");
+    message["is_stream"] = 1.into();
+    node.api().post("/message/send", &message);
+    (node, ann)
+}
+
+#[test]
+fn character_split_between_deltas_is_joined() {
+    let (mut node, mut ann) = started_stream();
+    let append = |node: &Node, id: u8, delta: &str| {
+        let body = format!(
+            r#"{{"channel_id":"ann","channel_type":1,"client_msg_no":"{NUMBER}","event_id":"{id}",
+            "event_type":"stream.delta","payload":{{"kind":"text","delta":"{delta}"}}}}"#
+        );
+        let reply = node.api().request("POST", "/message/event", body.as_bytes()).unwrap();
+        assert_eq!(reply.status, 200);
+    };
+    // The third is a retry.
+    for (id, text) in [(1, r"a\ud83d"), (2, r"\ude00"), (2, r"\ude00"), (3, r"\\ud83d\ud83c")] {
+        append(&node, id, text);
+    }
+    let pushed = [(); 3].map(|()| delta(&mut ann));
+    let expected = [(0, "a"), (1, "😀"), (5, r"\ud83d")];
+    assert_eq!(pushed, expected.map(|(offset, text)| (json!(offset), text.to_owned())));
+    node.kill();
+    node.restart();
+    append(&node, 4, r"\udf89!");
+    append(&node, 5, r"\udf89");
+    assert_eq!(stream_text(&read(&node.api())), "a😀\\ud83d🎉!\u{fffd}");
+}
+
+#[test]
+fn private_substream_is_only_returned_on_request() {
+    let (node, mut ann) = started_stream();
+    let api = node.api();
+    let event = |key: &str, id: &str, kind: &str, visibility: &str| {
+        let body = json!({
+            "channel_id": "ann", "channel_type": 1, "client_msg_no": NUMBER, "event_key": key,
+            "event_id": id, "event_type": kind, "visibility": visibility,
+            "payload": {"kind": "text", "delta": id},
+        });
+        api.post("/message/event", &body);
+    };
+    event("thoughts", "secret-1", "stream.delta", "private");
+    event("thoughts", "secret-2", "stream.delta", "");
+    event("main", "hello", "stream.delta", "");
+    assert_eq!(delta(&mut ann).1, "hello");
+    assert!(!read(&api).to_string().contains("secret"));
+    event("thoughts", "secret-3", "stream.close", "");
+    let message = read(&api);
+    assert!(!message.to_string().contains("secret"), "{message}");
+    assert_eq!(stream_text(&message), "hello");
+    let sync = |include_private: u8| {
+        let body = json!({
+            "channel_id": "ann", "channel_type": 1, "from_uid": "bot", "client_msg_no": NUMBER,
+            "include_private": include_private,
+        });
+        api.post("/message/eventsync", &body).to_string()
+    };
+    assert!(!sync(0).contains("secret") && sync(1).contains("secret-1secret-2"));
+}

@@ -246,6 +246,27 @@ fn notify_only_receiver_gets_all_messages() {
 }
 
 #[test]
+fn offline_event_outlasts_server_errors_and_blocks_no_other() {
+    let receiver = Receiver::start();
+    receiver.set_event_status("msg.offline", 500);
+    let node = Node::start_with(&[
+        ("WK_WEBHOOK_HTTPADDR", &receiver.url()),
+        ("WK_WEBHOOK_FOCUSEVENTS", "msg.offline"),
+        ("WK_WEBHOOK_MSGNOTIFYEVENTRETRYMAXCOUNT", "2"),
+    ]);
+    let group = node.api().group("g", &["ann", "bob"]);
+    for number in ["first", "second"] {
+        node.api().send("ann", &group, number, b"hi");
+    }
+    let mut attempts = HashMap::<String, usize>::new();
+    let retried = receiver.requests().follow(TEST_TIMEOUT, |request| {
+        *attempts.entry(client_msg_no(&request.body).to_owned()).or_default() += 1;
+        (attempts.len() == 2 && attempts.values().all(|count| *count > 3)).then_some(())
+    });
+    assert!(retried.is_some(), "{attempts:?}");
+}
+
+#[test]
 fn offline_only_receiver_gets_all_messages() {
     deliver_all("msg.offline", &[("msg.notify", 400)]);
 }

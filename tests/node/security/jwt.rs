@@ -314,3 +314,38 @@ fn session_expires_unless_token_is_renewed() {
     assert!(!node.wait_exit().success());
     assert!(node.log().contains("failed to load clientJwt.keys"), "{}", node.log());
 }
+
+#[test]
+fn device_quit_revokes_earlier_jwts() {
+    let (signer, mut node) = (Signer::secret("a"), Node::prepare(&[("WK_TOKENAUTHON", "true")]));
+    let file = node.dir().join("keys.json");
+    fs::write(&file, jwks(&[&signer])).unwrap();
+    node.set("WK_CLIENTJWT_KEYS", file.to_str().unwrap());
+    node.restart();
+    let issue = || {
+        let mut claims = claims("ann", 600);
+        claims["iat"] = (claims["exp"].as_i64().unwrap() - 600).into();
+        signer.sign(&claims)
+    };
+    let accepted = |node: &Node, token: &str| {
+        let login = |flag| Login::new("ann", Transport::Tcp).token(token).device("d", flag);
+        [0, 1].map(|flag| Client::login(node, &login(flag)).is_ok())
+    };
+    let quit = |node: &Node, flag: i8| {
+        node.api().post("/user/device_quit", &json!({"uid": "ann", "device_flag": flag}));
+    };
+    let (first, undated) = (issue(), signer.sign(&claims("ann", 600)));
+    assert_eq!([&first, &undated].map(|token| accepted(&node, token)), [[true; 2]; 2]);
+
+    quit(&node, 1);
+    let second = issue();
+    node.api().token("ann", "stored", 1, 0);
+    assert_eq!([&first, &undated].map(|token| accepted(&node, token)), [[true, false]; 2]);
+    assert_eq!(accepted(&node, &second), [true; 2]);
+
+    quit(&node, -1);
+    let third = issue();
+    node.kill();
+    node.restart();
+    assert_eq!([&second, &third].map(|token| accepted(&node, token)), [[false; 2], [true; 2]]);
+}

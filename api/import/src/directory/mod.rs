@@ -58,6 +58,8 @@ impl Directories {
         metadata.streams = Streams::find(&nodes.tables);
         metadata.replay_logs(&nodes, &logs, workers)?;
         let names = tables::recover(&nodes, &mut metadata);
+        metadata.check_majority(&nodes);
+        metadata.findings.may_lack_removals = !metadata.findings.missing.is_empty();
         let messages = Messages::find(&nodes, &names, &mut metadata, workers)?;
 
         let absent = metadata.absent_count(&nodes);

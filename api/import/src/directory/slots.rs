@@ -74,6 +74,19 @@ impl Metadata {
         absent + unreadable + if is_ambiguous { self.outdated.len() } else { 0 } >= replicas.max(1)
     }
 
+    /// A committed entry is only certain to be on one of the given nodes if the absent ones are no
+    /// majority of its replicas.
+    pub(super) fn check_majority(&mut self, nodes: &Nodes) {
+        let absent = self.absent_count(nodes);
+        let total = nodes.count + absent;
+        let replicas = nodes.topology.slots.iter().map(|slot| slot.replicas.len()).min();
+        if absent > replicas.unwrap_or(DEFAULT_COUNTS.1.min(total)) / 2 {
+            self.findings.miss(format!(
+                "the newest changes, such as removals, may be only on the {absent} of {total} nodes that are absent"
+            ));
+        }
+    }
+
     pub(super) fn replay_logs(
         &mut self,
         nodes: &Nodes,

@@ -127,7 +127,12 @@ fn one_current_replica_is_enough() {
     for nodes in [&["2", "2"][..], &["3-old", "1"], &["empty", "3-old", "2"]] {
         let found = fixture.read(nodes);
         assert_eq!(healthy.differences(&found), NONE, "{nodes:?}");
-        assert_eq!(found.missing(), "");
+        // One node cannot show that it is current.
+        let is_minority = nodes == ["2", "2"];
+        let doubt =
+            "the newest changes, such as removals, may be only on the 2 of 3 nodes that are absent";
+        assert_eq!(found.missing(), if is_minority { doubt } else { "" });
+        assert_eq!(found.state.findings.may_lack_removals, is_minority);
         assert!(
             found.state.findings.warnings.iter().any(|it| it.contains("of 3 nodes are absent"))
         );

@@ -125,6 +125,7 @@ impl BatchSender {
                 DeliveryError::Timeout(_)
                 | DeliveryError::ConnectionReset(_)
                 | DeliveryError::Rejected(_)
+                | DeliveryError::ServerError(_)
                 | DeliveryError::ClientError(_) => rejections + 1,
             };
             let is_unwanted = self.is_unsupported(&error);
@@ -200,9 +201,10 @@ impl BatchSender {
         let is_sure = match error {
             DeliveryError::Unavailable(_) | DeliveryError::ConnectionReset(_) => false,
             DeliveryError::ClientError(_) => true,
-            DeliveryError::Timeout(_) | DeliveryError::TooLarge(_) | DeliveryError::Rejected(_) => {
-                self.event == STATUS
-            }
+            DeliveryError::Timeout(_)
+            | DeliveryError::TooLarge(_)
+            | DeliveryError::Rejected(_)
+            | DeliveryError::ServerError(_) => self.event == STATUS,
         };
         is_sure && self.acceptance.rejects_all()
     }

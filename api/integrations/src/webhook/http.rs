@@ -73,6 +73,7 @@ fn check_status(status: u16) -> Result<(), DeliveryError> {
         // nginx's default limit is 1 MB.
         413 => Err(DeliveryError::TooLarge(text())),
         400..=499 => Err(DeliveryError::ClientError(text())),
+        500..=599 => Err(DeliveryError::ServerError(text())),
         _ => Err(DeliveryError::Rejected(text())),
     }
 }

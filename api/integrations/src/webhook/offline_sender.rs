@@ -2,8 +2,7 @@
 //! (docs/develop/webhooks.md#msgoffline).
 //!
 //! Most receivers send a push notification even if they then return an error. A rejected event is
-//! therefore acknowledged at once, so that it blocks nothing, and retried only a few times from
-//! memory.
+//! therefore acknowledged at once, so that it blocks nothing, and retried from memory.
 
 use std::{sync::atomic::Ordering, thread, time::Instant};
 
@@ -75,13 +74,8 @@ impl OfflineSender {
             };
             if !matches!(error, DeliveryError::Unavailable(_) | DeliveryError::ConnectionReset(_)) {
                 self.tracker.acknowledge(acks);
-                let rejected = RejectedEvent {
-                    body,
-                    attempts: 1,
-                    due: Instant::now() + backoff.next_delay(),
-                    backoff,
-                };
-                return self.schedule_retry(rejected);
+                let rejected = RejectedEvent { body, attempts: 0, backoff, started, due: started };
+                return self.schedule_retry(rejected, &error);
             }
             if started.elapsed() >= self.tracker.retry_timeout {
                 return self.tracker.drop_expired(OFFLINE, acks);

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use jindou_core::model::webhook_event::Dispatch;
 
-use super::{EventId, batch_sender::BatchSender, offline_sender::OfflineSender};
+use super::{
+    EventId, batch_sender::BatchSender, offline_sender::OfflineSender, transport::DeliveryError,
+};
 use crate::backoff::Backoff;
 
 /// Retry interval for an individually rejected event.
@@ -69,13 +71,24 @@ pub(super) struct RejectedEvent {
     pub(super) body: Bytes,
     pub(super) attempts: u32,
     pub(super) backoff: Backoff,
+    pub(super) started: Instant,
     pub(super) due: Instant,
 }
 
 impl OfflineSender {
-    /// Schedules a retry, or drops the event after its last attempt.
-    pub(super) fn schedule_retry(&mut self, rejected: RejectedEvent) {
-        if rejected.attempts >= self.tracker.attempts_max {
+    /// Schedules a retry after this error, or drops the event. One that the receiver has refused gets
+    /// few attempts, and one that met an outage gets the whole retry timeout.
+    pub(super) fn schedule_retry(&mut self, mut rejected: RejectedEvent, error: &DeliveryError) {
+        rejected.attempts += 1;
+        let may_be_outage =
+            matches!(error, DeliveryError::ServerError(_) | DeliveryError::Unavailable(_));
+        if rejected.attempts < self.tracker.attempts_max {
+            rejected.due = Instant::now() + rejected.backoff.next_delay();
+        } else if may_be_outage && rejected.started.elapsed() < self.tracker.retry_timeout {
+            // Less often as it ages, because the receiver may fail on it for ever.
+            let delay = (rejected.started.elapsed() / 2).min(DEFERRED_RETRY_INTERVAL);
+            rejected.due = Instant::now() + delay.max(rejected.backoff.next_delay());
+        } else {
             return self.tracker.count_dropped(1);
         }
         self.rejected.push(rejected);
@@ -95,12 +108,10 @@ impl OfflineSender {
         let Some(index) = self.rejected.iter().position(|rejected| rejected.due <= now) else {
             return;
         };
-        let mut rejected = self.rejected.remove(index);
-        if self.post(&rejected.body).is_ok() {
-            return self.tracker.count_delivered(1);
+        let rejected = self.rejected.remove(index);
+        match self.post(&rejected.body) {
+            Ok(()) => self.tracker.count_delivered(1),
+            Err(error) => self.schedule_retry(rejected, &error),
         }
-        rejected.attempts += 1;
-        rejected.due = Instant::now() + rejected.backoff.next_delay();
-        self.schedule_retry(rejected);
     }
 }

@@ -10,6 +10,9 @@ pub(super) enum DeliveryError {
     /// The receiver rejected this body; another may succeed.
     #[error("{0}")]
     Rejected(String),
+    /// Like [`Self::Rejected`], with an HTTP 5xx status, which may also mean an outage behind the receiver.
+    #[error("{0}")]
+    ServerError(String),
     /// The receiver reported a client error, for example for an unknown event type.
     #[error("{0}")]
     ClientError(String),

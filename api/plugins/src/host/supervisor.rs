@@ -18,7 +18,7 @@ use std::{
 };
 
 use flume::{Receiver, RecvTimeoutError, Sender};
-use jindou_integrations::{backoff::Backoff, file_stamp::FileStamp};
+use jindou_integrations::backoff::Backoff;
 use nix::{
     sys::{
         signal::{Signal, killpg},
@@ -70,8 +70,6 @@ pub(super) struct Supervisor {
 /// Process state shared with other threads.
 #[derive(Default)]
 pub(super) struct ProcessState {
-    /// The version of the file.
-    stamp: Option<FileStamp>,
     pub output: Output,
     /// The number of restarts.
     pub restarts: AtomicU64,
@@ -100,11 +98,6 @@ impl ProcessState {
     /// The reason for the last restart or start failure; empty if none.
     pub(super) fn last_error(&self) -> String {
         lock(&self.last_error).clone()
-    }
-
-    /// Whether this version of the file has exited, failed to start or been rejected.
-    pub(super) fn has_failed(&self, stamp: FileStamp) -> bool {
-        self.stamp == Some(stamp) && (self.rejection().is_some() || !self.last_error().is_empty())
     }
 
     pub(super) fn leader(&self) -> i32 {
@@ -152,8 +145,7 @@ impl Supervisor {
         name: impl Fn() -> String + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let (events, event_rx) = flume::unbounded();
-        let stamp = FileStamp::of(&spec.dir.join(&spec.file));
-        let shared = Arc::new(ProcessState { stamp, ..ProcessState::default() });
+        let shared = Arc::new(ProcessState::default());
         let run = SupervisorThread {
             spec,
             events: events.clone(),

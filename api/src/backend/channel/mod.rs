@@ -121,10 +121,13 @@ pub(crate) async fn create(api: &ApiState, req: &ApiRequest) -> ApiResult {
     // In this order, no member can send who could neither before nor afterwards.
     flags.write(api, &channel, current, true).await.map_err(failed)?;
     let members = (body.reset == 1, without_blanks(&body.subscribers));
+    let repeated = is_disbanded.then(|| members.clone());
     let reply = chunked_update::write_channel(api, &channel, members).await;
     let response = write_result(&reply, error)?;
     flags.write(api, &channel, current, false).await.map_err(failed)?;
-    Ok(response)
+    let Some(members) = repeated else { return Ok(response) };
+    // Until the channel reopened, an erasure could still remove them.
+    write_result(&chunked_update::write_channel(api, &channel, members).await, error)
 }
 
 /// POST /channel/info: creates or updates only the flags. Accepts any ID, even an empty one.

@@ -143,7 +143,8 @@ body! {
 
 body! {
     /// POST /migrate/pause. `writes`: 1 rejects other writes, and 0 accepts them again.
-    ImportPauseBody { writes: u8, }
+    /// `logins`: 1 also pauses logins.
+    ImportPauseBody { writes: u8, logins: u8, }
 }
 
 /// GET /migrate/result: importing from v1 is not supported. v2 also reports `running` when it
@@ -368,7 +369,10 @@ pub(crate) async fn system_accounts(api: &ApiState, req: &ApiRequest) -> ApiResu
 
 /// POST /migrate/pause.
 pub(crate) async fn pause(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    let ImportPauseBody { writes } = req.parse_body()?;
+    let ImportPauseBody { writes, logins } = req.parse_body()?;
+    if logins == 1 {
+        pause::set(api, pause::Pause::Logins, true).await?;
+    }
     pause::set(api, pause::Pause::Writes, writes == 1).await.map(|()| ok())
 }
 

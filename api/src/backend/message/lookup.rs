@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::{
     backend::{
-        ids::{is_blank, read_channel},
+        ids::{is_blank, read_channel, stored_channel},
         message::{
             object::{self, MessageJson},
             read::read_as,
@@ -121,8 +121,7 @@ pub(crate) async fn message(api: &Messaging, req: &ApiRequest) -> ApiResult {
     one(api, (&body.login_uid, &channel), selectors).await
 }
 
-/// GET /message/byclientmsgno: the oldest message with that number. As in v2, person channels are
-/// named by stored ID, even with `login_uid`.
+/// GET /message/byclientmsgno: the oldest message with that number.
 pub(crate) async fn by_client_msg_no(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let id = req.query.text("channel_id");
     if is_blank(id) {
@@ -140,7 +139,7 @@ pub(crate) async fn by_client_msg_no(api: &Messaging, req: &ApiRequest) -> ApiRe
     api.settings.check_channel(id, kind::GROUP)?;
     let uid = req.query.text("login_uid");
     api.settings.check_uid("login_uid", uid)?;
-    let channel = ChannelId::new(id, channel_kind);
+    let channel = stored_channel(uid, id, channel_kind);
     one(api, (uid, &channel), MessageSelector::Oldest(number.into())).await
 }
 

@@ -21,7 +21,7 @@ use crate::{
             CHANNEL_COUNT_MAX, RECENT_COUNT_DEFAULT,
             summaries::{RECENT_TOTAL_MAX, RECENTS_ERROR, summaries},
         },
-        ids::check_resolved,
+        ids::{check_readable, stored_channel},
         message::{
             object::{self, MessageJson},
             read::read_as,
@@ -79,12 +79,12 @@ pub(crate) async fn sync_messages(api: &Messaging, req: &ApiRequest) -> ApiResul
         Ok(count) => count.min(RECENT_TOTAL_MAX / body.channels.len().max(1)).max(1),
     };
     let is_newest = body.order_by_last == 1;
-    let channel_of = |from: &FromBody| ChannelId::new(from.channel_id.as_str(), from.channel_type);
+    let channel_of = |from: &FromBody| stored_channel(&uid, &from.channel_id, from.channel_type);
     // Fetch duplicate channels once, from their lowest seq.
     let mut unique: BTreeMap<ChannelId, u64> = BTreeMap::new();
     for from in &body.channels {
         let channel = channel_of(from);
-        check_resolved(&channel)?;
+        check_readable(&channel)?;
         let seq = unique.entry(channel).or_insert(from.last_msg_seq);
         *seq = from.last_msg_seq.min(*seq);
     }

@@ -5,6 +5,7 @@ use jindou_core::model::{
     message::Message,
     stream::{
         FINISH_SUBSTREAM, MAIN_SUBSTREAM, Snapshot, StreamView, SubstreamStatus, SubstreamView,
+        is_private,
     },
 };
 use schemars::JsonSchema;
@@ -94,10 +95,11 @@ pub(crate) fn render_with_stream<'a>(
     detail: Detail,
 ) -> MessageJson<'a> {
     let mut json = MessageJson::new(message);
-    if view.substreams.is_empty() {
+    let visible = || view.substreams.iter().filter(|it| !is_private(&it.state.visibility));
+    if visible().next().is_none() {
         return json;
     }
-    let listed = || view.substreams.iter().filter(|substream| substream.key != FINISH_SUBSTREAM);
+    let listed = || visible().filter(|substream| substream.key != FINISH_SUBSTREAM);
     let count = |substreams: usize| u64::try_from(substreams).unwrap_or(u64::MAX);
     let last = listed().map(|substream| substream.state.seq).max().unwrap_or(0);
     let is_open = |substream: &&SubstreamView| substream.state.status == SubstreamStatus::Open;
@@ -112,7 +114,7 @@ pub(crate) fn render_with_stream<'a>(
     });
     json.event_sync_hint =
         Some(SyncHint { client_msg_no: &message.client_msg_no, from_msg_event_seq: 0 });
-    if let Some(main) = view.substreams.iter().find(|substream| substream.key == MAIN_SUBSTREAM) {
+    if let Some(main) = visible().find(|substream| substream.key == MAIN_SUBSTREAM) {
         json.end = main.state.status.is_terminal().into();
         json.end_reason = main.state.end_reason;
         json.error = &main.state.error;

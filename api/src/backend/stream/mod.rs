@@ -3,6 +3,7 @@
 
 pub(crate) mod json;
 pub(crate) mod renderer;
+mod split_delta;
 
 use bytes::Bytes;
 use jindou_core::{
@@ -13,10 +14,10 @@ use jindou_core::{
         row::MessageSelector,
         stream::{
             CLIENT_NO_SIZE_MAX, EventAction, FINISH_SUBSTREAM, MAIN_SUBSTREAM, StreamError,
-            StreamEvent, StreamHead, StreamKey, SubstreamStatus, SubstreamView,
+            StreamEvent, StreamHead, StreamKey, SubstreamStatus, SubstreamView, is_private,
         },
     },
-    request::{Reply, Request, Target},
+    request::{Failure, Reply, Request, Target},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -257,9 +258,17 @@ fn parse_u8(digits: &str) -> u8 {
 /// Appends through the channel's Raft group. A stream's first event also claims its client message
 /// number.
 async fn append(api: &Messaging, event: StreamEvent) -> Result<Reply, ApiError> {
-    let send = |event: StreamEvent| {
+    let send = async |event: StreamEvent| {
         let target = Target::Id(event.stream.channel.id.clone());
-        api.node.request(target, Request::StreamEvent(Box::new(event)))
+        if let Some(delta) = split_delta::split(&event) {
+            let request = Request::SplitDelta(Box::new(delta));
+            let reply = api.node.request(target.clone(), request).await;
+            // Until an upgrade from 0.5.0 has finished, the halves cannot be joined.
+            if reply != Reply::Failed(Failure::Unsupported) {
+                return reply;
+            }
+        }
+        api.node.request(target, Request::StreamEvent(Box::new(event))).await
     };
     let reply = send(event.clone()).await;
     if reply != Reply::StreamRejected(StreamError::Unclaimed) {
@@ -353,11 +362,11 @@ pub(crate) async fn event_sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
         views.clear();
     }
     let wanted = body.event_key.trim();
+    let includes_private = body.include_private == 1 && !api.is_client();
     let is_shown = |substream: &&SubstreamView| {
         substream.state.seq > body.from_msg_event_seq
             && (wanted.is_empty() || substream.key == wanted)
-            && (body.include_private == 1
-                || !matches!(&*substream.state.visibility, "private" | "restricted"))
+            && (includes_private || !is_private(&substream.state.visibility))
     };
     let mut substreams: Vec<&SubstreamView> =
         views.iter().flat_map(|view| &view.substreams).filter(is_shown).collect();

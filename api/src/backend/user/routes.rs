@@ -13,9 +13,11 @@ const UIDS: &str = r#"{"uids":["u_10000"]}"#;
 
 routes! { |api, req|
     post("/user/token", "Register a device, or change its token")
+        .dropped_on_disconnect()
         .with_body::<TokenBody>(r#"{"uid":"u1","token":"t0k3n","device_flag":0,"device_level":1}"#)
         .returns::<Status>("setToken") => devices::token(api, req).await,
     post("/user/device_quit", "Revoke a device's token and close its connections")
+        .dropped_on_disconnect()
         .with_body::<DeviceQuitBody>(r#"{"uid":"u1","device_flag":-1}"#)
         .returns::<Status>("quitDevice") => devices::device_quit(api, req).await,
     post("/user/onlinestatus", "Online status of users. The list of uids must not be empty")
@@ -25,9 +27,11 @@ routes! { |api, req|
     get(Api, "/user/systemuids", "The system accounts")
         .returns::<Vec<&str>>("listSystemAccounts") => system_accounts::list(api).await,
     post("/user/systemuids_add", "Add system accounts")
+        .dropped_on_disconnect()
         .with_body::<UidsBody>(UIDS)
         .returns::<Status>("addSystemAccounts") => system_accounts::change(api, req, true).await,
     post("/user/systemuids_remove", "Remove system accounts")
+        .dropped_on_disconnect()
         .with_body::<UidsBody>(UIDS)
         .returns::<Status>("removeSystemAccounts")
         => system_accounts::change(api, req, false).await,

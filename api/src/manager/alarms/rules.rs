@@ -89,6 +89,7 @@ pub(super) const RULES: &[(Rule, Condition)] = &[
     (warning("backup_overdue", 60), Cluster(is_backup_overdue)),
     (warning("archive_lag", 60), Cluster(is_archive_lagging)),
     (warning("clients_paused", 0), Cluster(|i| i.pauses.contains(Pause::Clients))),
+    (critical("logins_paused", 0), Cluster(|i| i.pauses.contains(Pause::Logins))),
     (warning("retention_paused", 0), Cluster(|i| i.pauses.contains(Pause::Retention))),
     (warning("integrations_paused", 0), Cluster(|i| i.pauses.contains(Pause::Integrations))),
     (warning("writes_paused", 0), Cluster(|i| i.pauses.contains(Pause::Writes))),

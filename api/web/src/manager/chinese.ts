@@ -49,6 +49,7 @@ export const chinese = {
   'Writes are rejected until the import has finished. To abandon it: {0}': '导入完成前会拒绝写入。如要放弃导入：{0}',
   'The conversion of WuKongIM data is unfinished. See the log.': 'WuKongIM 数据尚未转换完成，详见日志。',
   'The old WuKongIM files still hold messages, which no erasure reaches. To delete them: {0}': 'WuKongIM 的旧文件中仍有消息，数据擦除不会触及这些文件。如要删除：{0}',
+  'Users cannot log in. Repeat recent removals, then run: {0}': '用户无法登录。请重做最近的移除操作，然后执行：{0}',
   'Retention is paused after a restore. To resume: {0}': '恢复后保留策略已暂停。继续执行：{0}',
   'the other nodes lack disk space': '其他节点磁盘空间不足',
   'there is no quorum': '没有多数派',

@@ -21,7 +21,7 @@ use std::{
 use futures::future::join_all;
 use jindou_core::{
     effect::RemoteTarget,
-    entry::FORMAT_KEY,
+    entry::{FORMAT_KEY, LOGINS_UNPAUSED_KEY},
     model::id::{NodeId, RaftGroupId},
     release::PREVIOUS,
 };
@@ -292,7 +292,7 @@ impl<'a> Reconciler<'a> {
     }
 
     /// Writes the initial metadata on the first metadata leader. After a forced recovery, also
-    /// removes the lost members.
+    /// removes the lost members and pauses logins.
     async fn store_metadata(&self, metadata: &Metadata) -> bool {
         if metadata.expected_id != 0 {
             // It is already written and will be applied shortly.
@@ -300,6 +300,7 @@ impl<'a> Reconciler<'a> {
         }
         let mut entries = Vec::new();
         if metadata.pinned_id != 0 {
+            entries.push((LOGINS_UNPAUSED_KEY.to_owned(), vec![0]));
             match others_in_metadata(self.client).await {
                 Ok(others) => entries.extend(others.into_iter().map(removal)),
                 Err(reason) => {

@@ -281,6 +281,7 @@ impl TestNode {
                         let before = seen.leaders.insert(raft_group, (leader, term));
                         assert!(before.is_none_or(|(_, before)| before <= term), "{raft_group}");
                     }
+                    Event::RaftGroupClosed { .. } => {}
                     other => panic!("unexpected event: {other:?}"),
                 }
             }

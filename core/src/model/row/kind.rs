@@ -193,8 +193,9 @@ row_kinds! {
     /// Restored only with the webhook events.
     OnlineDevice, Keys(&["online/"])
                                     => Transient, Transient, Follows, Copies, Translates, Copies;
-    /// The switch for send permits, the seq offset and the delivery flag. A Raft group sets them again.
-    GroupSetting, Keys(&["permits", "seq_offset", "undelivered"])
+    /// The switch for send permits, the seq offset, the delivery flag and the end of the token
+    /// migration. A Raft group sets them again.
+    GroupSetting, Keys(&["permits", "seq_offset", "undelivered", "token_digests"])
                                     => Anonymous, Keeps,     Follows, Copies, Discards,   Copies;
     RunningErasure, Keys(&["erasure/running/"])
                                     => Transient, Transient, Follows, Copies, Translates, Copies;

@@ -57,14 +57,24 @@ impl Timestamps {
 }
 
 /// A user's device, as registered by `POST /user/token`.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Device {
     /// 0 slave, 1 master.
     pub level: u8,
-    /// An empty token disables login.
+    /// See [`crate::model::token`]. An empty token disables login.
     pub token: String,
     /// When it was registered.
     pub times: Timestamps,
+    pub jwt_cutoffs: JwtCutoffs,
+}
+
+/// JWTs issued up to these Unix times in ms are revoked; 0 revokes none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct JwtCutoffs {
+    /// For this device flag.
+    pub own_ms: i64,
+    /// For every device flag of the user.
+    pub all_ms: i64,
 }
 
 impl Device {

@@ -59,7 +59,7 @@ pub struct StreamEvent {
     pub kind: Name,
     #[rkyv(with = AsStr)]
     pub substream: Name,
-    /// As sent; `private` and `restricted` are hidden from eventsync.
+    /// As sent; see [`is_private`].
     #[rkyv(with = AsStr)]
     pub visibility: Name,
     /// Unix ms as sent; 0 if absent.
@@ -117,6 +117,47 @@ impl StreamAppend {
     /// The approximate encoded size in bytes.
     pub fn size(&self) -> usize {
         self.event.size() + self.text.as_ref().map_or(0, |text| text.len())
+    }
+}
+
+/// Whether an event with this visibility is kept from clients.
+pub fn is_private(visibility: &str) -> bool {
+    matches!(visibility, "private" | "restricted")
+}
+
+/// The unpaired UTF-16 surrogates around a delta's text, as a backend leaves them when it splits a
+/// string inside a character.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Surrogates {
+    /// Precedes the text, and completes the previous delta's last character.
+    pub low: Option<u16>,
+    /// Follows the text, and is held back for the next delta.
+    pub high: Option<u16>,
+}
+
+/// A delta in entry format 11. Its text and payload lack the surrogates.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct StreamDelta {
+    pub append: StreamAppend,
+    pub surrogates: Surrogates,
+}
+
+impl StreamDelta {
+    /// The start of a payload whose text had a low surrogate.
+    pub const PAYLOAD_PREFIX: &[u8] = br#"{"delta":""#;
+
+    /// The delta with its first character completed by the `held` high surrogate.
+    pub(crate) fn joined(&self, held: Option<u16>) -> StreamAppend {
+        let (mut append, event) = (self.append.clone(), &self.append.event);
+        if let Some(low) = self.surrogates.low
+            && let EventAction::Append(text) = &event.action
+            && let Some(rest) = event.payload.strip_prefix(Self::PAYLOAD_PREFIX)
+        {
+            let first = String::from_utf16_lossy(&Vec::from_iter(held.into_iter().chain([low])));
+            append.event.payload = [Self::PAYLOAD_PREFIX, first.as_bytes(), rest].concat().into();
+            append.event.action = EventAction::Append((first + text).into());
+        }
+        append
     }
 }
 

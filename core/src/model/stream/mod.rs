@@ -17,7 +17,10 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 pub(crate) use self::event::text_of;
 pub use self::{
-    event::{EventAck, EventAction, StreamAppend, StreamError, StreamEvent},
+    event::{
+        EventAck, EventAction, StreamAppend, StreamDelta, StreamError, StreamEvent, Surrogates,
+        is_private,
+    },
     view::{Snapshot, StreamView, SubstreamView},
 };
 use crate::{
@@ -243,6 +246,7 @@ pub struct EventDigest {
 impl EventDigest {
     const REQUEST: u64 = 0;
     const START: u64 = 1;
+    const SURROGATE: u64 = 2;
 
     /// A marker for the request that carried the preceding event ([`StreamAppend::request`]).
     pub(crate) fn request_marker(request: u64) -> Self {
@@ -254,9 +258,20 @@ impl EventDigest {
         Self { id: number.into(), content: Self::START }
     }
 
+    /// A marker for a high surrogate that is held back at this size of the text.
+    pub(crate) fn surrogate_marker(high: u16, text_size: u64) -> Self {
+        Self { id: text_size << 16 | u64::from(high), content: Self::SURROGATE }
+    }
+
+    /// The surrogate in a [`Self::surrogate_marker`] for this size of the text.
+    pub(crate) fn surrogate_at(&self, text_size: u64) -> Option<u16> {
+        let high = u16::try_from(self.id ^ (text_size << 16)).ok();
+        high.filter(|_| self.content == Self::SURROGATE)
+    }
+
     /// Whether this is an event rather than a marker.
     pub(crate) fn is_event(&self) -> bool {
-        self.content > Self::START
+        self.content > Self::SURROGATE
     }
 
     /// The part number in a [`Self::start_marker`].

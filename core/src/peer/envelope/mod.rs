@@ -32,9 +32,9 @@ pub(crate) use self::recipients::DeliveryPlan;
 pub use self::{
     delivery::{BatchContent, Conns, Except, Multicast, Receipt},
     recipients::{MemberDelta, Part, Parts, SetVersion, Uids},
-    request::{JwtLogin, Login, RemoteLookup, ShardRequest, ShardResponse},
+    request::{JwtLogin, Login, RemoteLookup, ShardRequest, ShardResponse, TimedRequest},
     room::{EventPosition, JoinBatch, JoinVerdict, Joiner, RoomBatch, RoomEvent, RoomWatch},
-    send::{Epoch, Origin, Rewrite, SendOutcome, SendTask},
+    send::{DedupeHeadroom, Epoch, Origin, Rewrite, SendOutcome, SendTask},
 };
 
 /// A session, as announced by its shard to the user's presence owner.
@@ -206,4 +206,6 @@ pub enum Envelope {
     WatchClearance { from: ShardAddr, id: u64 },
     /// The nodes on which the sender knows of no open session that has missed a push.
     Clearance { by: ShardAddr, id: u64, nodes: Vec<NodeId> },
+    /// To a Raft group's leader, repeatedly: a follower's deduplication windows are large.
+    DedupeShortage { raft_group: RaftGroupId, headroom: DedupeHeadroom },
 }

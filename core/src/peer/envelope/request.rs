@@ -8,7 +8,7 @@ use super::Part;
 use crate::{
     entry::{AsStr, AsStrList},
     model::{
-        id::{ChannelId, Name, SessionAddr, names_size},
+        id::{ChannelId, Name, NodeId, SessionAddr, names_size},
         jwt::TokenGrant,
     },
     protocol::reason_code::Code,
@@ -94,6 +94,14 @@ impl RemoteLookup {
     }
 }
 
+/// A request that must not take effect after its caller has timed out.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct TimedRequest {
+    pub request: Request,
+    /// By the receiving node's `Now::mono_ms`.
+    pub deadline_ms: u64,
+}
+
 /// A request to a Raft group's leader or a specific shard.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ShardRequest {
@@ -116,6 +124,8 @@ pub enum ShardRequest {
     /// [`Self::Offline`] for large channels. Between nodes it travels as a delivery batch, in order
     /// to use the member cache.
     Online { channel: ChannelId, part: Part },
+    /// Like [`Self::Api`], or [`ShardResponse::Expired`].
+    Timed(Box<TimedRequest>),
 }
 
 impl ShardRequest {
@@ -123,6 +133,7 @@ impl ShardRequest {
     pub(crate) fn size(&self) -> usize {
         let names = match self {
             Self::Api(request) => request.size(),
+            Self::Timed(timed) => timed.request.size(),
             Self::Login(login) => login.size(),
             Self::JwtLogin(verified) => verified.login.size(),
             Self::Lookup(RemoteLookup::Person { sender, receiver }) => {
@@ -166,4 +177,6 @@ pub enum ShardResponse {
     Uids(#[rkyv(with = AsStrList)] Arc<[Name]>),
     /// To [`RemoteLookup::Person`]: success, which may be cached until it is revoked.
     Permit { is_on_allow_list: bool },
+    /// To [`ShardRequest::Timed`]: it was dropped, because this node's clock has passed its deadline.
+    Expired { node: NodeId, mono_ms: u64 },
 }

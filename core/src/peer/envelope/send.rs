@@ -133,3 +133,13 @@ pub enum SendOutcome {
     /// either.
     Retry,
 }
+
+/// The memory that a shard has left for deduplication records, ordered from the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub enum DedupeHeadroom {
+    /// Only this many records fit, so heavy senders are throttled.
+    Scarce(u64),
+    /// Records are kept only for the minimum time.
+    Limited,
+    Ample,
+}

@@ -190,6 +190,7 @@ fn connect<'a>(params: &Object<'a>) -> Result<RpcCall<'a>, String> {
         uid: params.str("uid", "uid")?,
         token: params.str("token", "token")?,
         client_timestamp: params.number("clientTimestamp", "client_timestamp", "int64")?,
+        is_snake_case: params.get("device_flag", "device_flag").is_some(),
     }))
 }
 

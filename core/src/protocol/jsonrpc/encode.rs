@@ -3,9 +3,12 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 
 use super::{Dialect, RpcId, embed::is_embeddable, value::SETTING_NAMES};
-use crate::protocol::{
-    frame::{Event, Flags, RecvHead, Sendack, Suback},
-    reason_code::Code,
+use crate::{
+    model::id::SYSTEM_UID,
+    protocol::{
+        frame::{Event, Flags, RecvHead, Sendack, Suback},
+        reason_code::Code,
+    },
 };
 
 /// The result of a successful connect.
@@ -128,7 +131,7 @@ pub fn encode_error<'a>(
 }
 
 /// Appends a message to a client. The header is always there; `payload` is plain.
-pub fn encode_recv(out: &mut Vec<u8>, dialect: Dialect, head: &RecvHead<'_>, payload: &[u8]) {
+pub fn encode_recv<'a>(out: &mut Vec<u8>, dialect: Dialect, head: &RecvHead<'a>, payload: &[u8]) {
     put(out, "{\"jsonrpc\":\"2.0\",\"method\":\"recv\",\"params\":{");
     header(out, dialect, head.flags);
     put(out, ",");
@@ -151,8 +154,10 @@ pub fn encode_recv(out: &mut Vec<u8>, dialect: Dialect, head: &RecvHead<'_>, pay
     }
     put(out, ",\"timestamp\":");
     number(out, head.timestamp);
+    // Easy C# drops its connection if either of these is empty.
+    let named = |id: &'a str| if id.is_empty() && dialect == Dialect::V3 { SYSTEM_UID } else { id };
     put(out, ",\"channelId\":");
-    string(out, head.channel_id);
+    string(out, named(head.channel_id));
     put(out, ",\"channelType\":");
     number(out, head.channel_type);
     if !head.topic.is_empty() {
@@ -160,7 +165,7 @@ pub fn encode_recv(out: &mut Vec<u8>, dialect: Dialect, head: &RecvHead<'_>, pay
         string(out, head.topic);
     }
     put(out, ",\"fromUid\":");
-    string(out, head.from_uid);
+    string(out, named(head.from_uid));
     if dialect == Dialect::V3 && is_embeddable(payload) {
         put(out, ",\"payload\":");
         out.extend_from_slice(payload);

@@ -97,6 +97,23 @@ pub struct RpcConnect<'a> {
     pub token: Cow<'a, str>,
     /// Client's clock in ms; 0 when absent.
     pub client_timestamp: i64,
+    /// Whether it has the member `device_flag`.
+    pub is_snake_case: bool,
+}
+
+impl RpcConnect<'_> {
+    /// Whether the request comes from an official SDK that fails under [`Dialect::V2`]. None of them
+    /// names itself, so they are recognized by how they write this request.
+    pub(crate) fn needs_v3(&self, id: &RpcId<'_>) -> bool {
+        let id = if let RpcId::Text(text) = id { text.as_bytes() } else { &[] };
+        let is_android = self.is_snake_case;
+        let is_csharp =
+            id.len() == 32 && id.iter().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
+        let is_ios = id.len() == 36
+            && id.iter().all(|it| matches!(it, b'0'..=b'9' | b'A'..=b'F' | b'-'))
+            && id.iter().any(u8::is_ascii_uppercase);
+        is_android || is_csharp || is_ios
+    }
 }
 
 /// Params of send.

@@ -196,7 +196,7 @@ impl Changes {
                 changes: changes.iter().map(|pending| pending.change.clone()).collect(),
                 client_rules: changes.iter().map(|next| next.client_rule).collect(),
                 time: ctx.change_time(),
-                retry_window_ms: ctx.settings.dedupe_window.ms,
+                retry_window_ms: ctx.settings.dedupe_ms,
                 counter_base: counter_base(ctx.seq_offset.max(stored)),
             }));
             let number = ctx.next_number();

@@ -27,7 +27,7 @@ use crate::{
             kind::{self, is_pair},
         },
         demo,
-        id::{ChannelId, RaftGroupId, SYSTEM_UID, ShardAddr},
+        id::{ChannelId, Name, RaftGroupId, SYSTEM_UID, ShardAddr},
         message::{SharedMessage, flag},
         webhook_event::webhook_flag,
     },
@@ -302,6 +302,10 @@ impl SendGate {
             }
             Some(_) => return self.request_retry(ctx, raft_group, task, epoch),
         };
+        let code = match code == Code::Success && message.is_stored() {
+            true => authorizer.reserve_dedupe_record(ctx, raft_group, &message.from),
+            false => code,
+        };
         if code != Code::Success || !message.is_stored() {
             // Without a lease, another leader may have permitted or stored this message (G5, G7).
             if !matches!(code, Code::Success | Code::RateLimit) && !ctx.has_lease(raft_group) {
@@ -434,6 +438,23 @@ impl Authorizer<'_> {
         !task.trusted
             && !ctx.settings.client_commands.allows(&task.message.payload)
             && !self.system_accounts.is_system(&task.message.from)
+    }
+
+    /// Throttles a sender whose share of the deduplication window is used up.
+    #[inline]
+    fn reserve_dedupe_record(
+        &mut self,
+        ctx: &mut Context,
+        raft_group: RaftGroupId,
+        sender: &Name,
+    ) -> Code {
+        if self.replicas.dedupe_memory.admit(ctx, raft_group, sender) {
+            return Code::Success;
+        }
+        ctx.metrics.sends_limited.deduplication += 1;
+        let reason = "a replica lacks the memory to deduplicate this send rate; add memory to the smallest node, or lower limits.dedupeTimeMax below 2m";
+        ctx.log_rejection(Rejected::Send, sender, reason);
+        Code::RateLimit
     }
 
     /// Whether a send counts against its channel's rate limit. Only client sends do.

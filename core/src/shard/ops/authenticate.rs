@@ -1,7 +1,7 @@
 //! Authentication of the client API's requests: the checks of a CONNECT, without a session.
 //!
 //! The requesting shard has a JWT verified. The leader of the user's Raft group checks registered
-//! tokens, erasures and bans.
+//! tokens, revocations, erasures and bans.
 
 use super::{
     erasure::erasure_rejection,
@@ -21,7 +21,7 @@ use crate::{
     shard::{
         Shard,
         context::{Context, Rejected},
-        presence::login::check_registered_token,
+        presence::login::{check_jwt_current, check_registered_token},
         routing::{Destination, Requester},
     },
     util::rejection_log::cause,
@@ -123,6 +123,9 @@ impl Shard {
         (caller, request): Incoming<'_>,
         Credentials { uid, device_flag, proof }: &Credentials,
     ) -> Option<Reply> {
+        if self.ctx.are_logins_paused {
+            return Some(Reply::Failed(Failure::NoLeader));
+        }
         if self.cache.sheds_clients() {
             self.ctx.metrics.shed += 1;
             return Some(Reply::Failed(Failure::Busy));
@@ -134,14 +137,18 @@ impl Shard {
         }
         let ctx = &mut self.ctx;
         let personal = ChannelId::new(uid.clone(), kind::PERSON);
-        if let Proof::Token { token, .. } = proof {
-            let Some(user) = self.cache.user(ctx, uid, || caller.replay(request)) else {
-                self.cache.prefetch_channel(ctx, personal);
-                return None;
-            };
-            if let Err(reason) = check_registered_token(user, *device_flag, token) {
-                return Some(deny(ctx, uid, &reason, Denial::Unauthenticated));
+        let Some(user) = self.cache.user(ctx, uid, || caller.replay(request)) else {
+            self.cache.prefetch_channel(ctx, personal);
+            return None;
+        };
+        let checked = match proof {
+            Proof::Token { token, .. } => {
+                check_registered_token(user, *device_flag, token).map(drop)
             }
+            Proof::Jwt { issued_ms } => check_jwt_current(user, *device_flag, *issued_ms),
+        };
+        if let Err(reason) = checked {
+            return Some(deny(ctx, uid, &reason, Denial::Unauthenticated));
         }
         let info = self.cache.channel(ctx, &personal, || caller.replay(request))?.info();
         if info.ban {

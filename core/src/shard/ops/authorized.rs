@@ -166,6 +166,7 @@ impl Shard {
             | ShardResponse::LoginAccepted { .. }
             | ShardResponse::NotLeader
             | ShardResponse::CreateSenderCursor
+            | ShardResponse::Expired { .. }
             | ShardResponse::Uids(_) => Code::SystemError,
         };
         if let Some(authorized) = resume(request)

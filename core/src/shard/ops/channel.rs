@@ -15,7 +15,7 @@ use crate::{
         id::{ChannelId, Name, person_channel},
     },
     release::format,
-    request::Reply,
+    request::{Failure, Reply},
     shard::{
         Shard,
         cache::StateCache,
@@ -129,6 +129,10 @@ commands! {
 impl Shard {
     /// A user's ban closes their sessions, so it waits until all of them are known.
     fn propose_flags(&mut self, caller: Caller, id: &Name, commands: Vec<Command>) {
+        if commands.iter().any(|command| self.overtakes_erasure(command)) {
+            // The requester retries.
+            return self.ctx.reply(caller, Reply::Failed(Failure::NoLeader));
+        }
         let bans_user = commands.iter().any(|command| banned_user(command).is_some());
         if !bans_user || self.check_presence_complete(caller, id) {
             self.propose_for(caller, id, commands);

@@ -18,7 +18,7 @@ use crate::{
     shard::{
         Shard,
         cache::user::User,
-        replica::{ApplyContext, RowKey},
+        replica::{ApplyContext, Outcome, RowKey},
         routing::Caller,
     },
 };
@@ -46,7 +46,16 @@ requests! {
         format: format::INITIAL,
         size: 0,
         adds_data: false,
-        serve: |shard, incoming| shard.ack_command(incoming, uid, channel, seq),
+        serve: |shard, incoming| shard.ack_command(incoming, (uid, channel, seq), ack_to),
+    }
+    AckNextCommand { uid, channel, seq } => {
+        format: format::RELEASE_0_6,
+        size: 0,
+        adds_data: false,
+        serve: |shard, incoming| {
+            let ack = |uid, channel, seq| Command::AckNextCommand { uid, channel, seq };
+            shard.ack_command(incoming, (uid, channel, seq), ack);
+        },
     }
     CommandPositions { uid, device_id } => {
         format: format::DEVICES,
@@ -63,6 +72,18 @@ requests! {
 }
 
 commands! {
+    AckNextCommand { uid, channel, seq } => {
+        format: format::RELEASE_0_6,
+        size: 96 + uid.len() + channel.id.len(),
+        reads: |need| need(RowKey::User(uid)),
+        apply: |state| {
+            let mut is_next = false;
+            state.cache.change_user(&uid, |user| {
+                is_next = !user.reads_before(&channel, seq.saturating_sub(1));
+            });
+            if is_next { ack_to(uid, channel, seq).apply(state) } else { Outcome::Done }
+        },
+    }
     CreateCursors { base, uids } => {
         format: format::INITIAL,
         size: 96 + uids_size(uids),
@@ -123,13 +144,16 @@ impl Shard {
     }
 
     /// Advances a command cursor only if it exists (docs/concepts/messages.md#acknowledgements).
-    fn ack_command(&mut self, incoming: Incoming<'_>, uid: Name, channel: ChannelId, seq: u64) {
+    fn ack_command(
+        &mut self,
+        incoming: Incoming<'_>,
+        (uid, channel, seq): (Name, ChannelId, u64),
+        ack: fn(Name, ChannelId, u64) -> Command,
+    ) {
         let moves = |user: &mut User| user.reads_before(&channel, seq);
         let moves = self.with_user(incoming, &uid, moves);
         let id = uid.clone();
-        let action = ConversationAction::AckTo { read_to: seq };
-        let change = ConversationChange { uid, channel, action };
-        self.propose_if(incoming.0, moves, &id, Command::Conversation(change.into()));
+        self.propose_if(incoming.0, moves, &id, ack(uid, channel, seq));
     }
 
     /// Reads a device's cursors. Unless the device was the last to sync, its access is recorded
@@ -178,6 +202,11 @@ impl Shard {
         let id = change.uid.clone();
         self.propose_for(caller, &id, vec![Command::Device(Box::new(change))]);
     }
+}
+
+fn ack_to(uid: Name, channel: ChannelId, seq: u64) -> Command {
+    let action = ConversationAction::AckTo { read_to: seq };
+    Command::Conversation(ConversationChange { uid, channel, action }.into())
 }
 
 fn positions_size(positions: &[(ChannelId, u64)]) -> usize {

@@ -53,7 +53,10 @@ requests! {
         format: scan_format(&scan.query),
         size: scan.size(),
         adds_data: false,
-        serve: |shard, (caller, _)| shard.read_for(caller, scan.raft_group, Read::Scan(scan)),
+        serve: |shard, (caller, _)| match scan.query == ScanQuery::PlainTokens {
+            true => shard.scan_plain_tokens(caller, scan),
+            false => shard.read_for(caller, scan.raft_group, Read::Scan(scan)),
+        },
     }
 }
 
@@ -107,5 +110,6 @@ fn scan_format(query: &ScanQuery) -> u8 {
         | ScanQuery::Conversations { .. }
         | ScanQuery::ChannelMessages { .. }
         | ScanQuery::Messages { .. } => format::INITIAL,
+        ScanQuery::PlainTokens => format::RELEASE_0_6,
     }
 }

@@ -32,7 +32,10 @@ requests! {
         size: import.size(),
         adds_data: true,
         serve: |shard, (caller, _)| {
-            let id = import.id().clone();
+            let (id, mut import) = (import.id().clone(), import);
+            if let Import::Device { token, .. } = &mut *import {
+                *token = shard.token_to_store(&id, std::mem::take(token));
+            }
             shard.propose_for(caller, &id, vec![Command::Import(import)]);
         },
     }
@@ -93,7 +96,10 @@ pub(super) fn is_spoiled_by(request: &Request) -> bool {
         | Request::DeleteConversation { .. }
         | Request::AckFetched { .. }
         | Request::AckCommand { .. }
+        | Request::AckNextCommand { .. }
         | Request::StreamEvent(_)
+        | Request::SplitDelta(_)
+        | Request::EraseChannel(_)
         | Request::ClaimStream(_) => true,
         Request::ChangeDevice(change) => {
             !matches!(change.action, DeviceAction::Register | DeviceAction::MarkFetched { .. })

@@ -7,6 +7,7 @@ mod authenticate;
 mod authorized;
 mod change;
 mod channel;
+mod channel_erasure;
 mod command_cursor;
 mod conversation;
 mod erasure;
@@ -22,6 +23,7 @@ mod seq_gap;
 mod stream;
 mod stream_cleanup;
 mod table;
+mod token_digests;
 mod user;
 mod webhook_queue;
 
@@ -42,7 +44,7 @@ use crate::{
         id::{ChannelId, Name, RaftGroupId, ShardAddr},
         row::Read,
     },
-    peer::envelope::{JwtLogin, Login, RemoteLookup, ShardRequest},
+    peer::envelope::{JwtLogin, Login, RemoteLookup, ShardRequest, ShardResponse},
     request::{Failure, Reply, Request, RequestToken, Target},
 };
 
@@ -150,6 +152,11 @@ impl Shard {
             ShardRequest::Recipients { channel } => {
                 webhook::on_recipients_request(ctx, &mut self.cache, (caller, &request), channel);
             }
+            ShardRequest::Timed(timed) if timed.deadline_ms <= ctx.now.mono_ms => {
+                let (node, mono_ms) = (ctx.settings.node, ctx.now.mono_ms);
+                ctx.respond(caller, ShardResponse::Expired { node, mono_ms });
+            }
+            ShardRequest::Timed(timed) => self.serve((caller, &request), timed.request.clone()),
             ShardRequest::Api(api_request) => self.serve((caller, &request), api_request.clone()),
         }
     }
@@ -160,8 +167,12 @@ impl Shard {
             return;
         }
         let ctx = &mut self.ctx;
+        // The client's node may not know of the pause yet.
+        if ctx.are_logins_paused && incoming.2.uid != ctx.settings.manager_uid {
+            return ctx.respond(incoming.0, ShardResponse::NotLeader);
+        }
         self.delivery.deliver_small(ctx, &self.presence, &mut self.sessions);
-        self.presence.on_login(ctx, &mut self.cache, incoming, jwt.map(|jwt| jwt.level));
+        self.presence.on_login(ctx, &mut self.cache, incoming, jwt);
     }
 
     /// Executes an API request that was routed to this shard.

@@ -14,7 +14,8 @@ use crate::{
         message::{Message, SharedMessage, flag},
         row::Read,
         stream::{
-            STREAMS_PER_READ_MAX, StreamAppend, StreamError, StreamEvent, StreamHead, StreamKey,
+            STREAMS_PER_READ_MAX, StreamAppend, StreamDelta, StreamError, StreamEvent, StreamHead,
+            StreamKey, Surrogates, is_private,
         },
     },
     peer::envelope::Except,
@@ -29,8 +30,8 @@ use crate::{
         },
         context::Context,
         replica::{
-            ApplyContext, ApplyOutput, EntryPosition, Outcome, PendingDelivery, RowKey, Waiter,
-            digest_of_request,
+            ApplyContext, ApplyOutput, EntryPosition, Outcome, PendingDelivery, Replica, RowKey,
+            Waiter, digest_of_request, event_of,
         },
         routing::Caller,
     },
@@ -41,7 +42,13 @@ requests! {
         format: format::INITIAL,
         size: event.size(),
         adds_data: true,
-        serve: |shard, incoming| shard.append_event(incoming, event),
+        serve: |shard, incoming| shard.append_event(incoming, *event, Surrogates::default()),
+    }
+    SplitDelta(delta) => {
+        format: format::RELEASE_0_6,
+        size: delta.append.size(),
+        adds_data: true,
+        serve: |shard, incoming| shard.append_event(incoming, delta.append.event, delta.surrogates),
     }
     ClaimStream(claim) => {
         format: format::INITIAL,
@@ -82,6 +89,12 @@ commands! {
             apply_event(state, &append.event, |stream| stream.append(&append, time_ms))
         },
     }
+    AppendDelta(delta) => {
+        format: format::RELEASE_0_6,
+        size: delta.append.size(),
+        reads: |need| need_stream(&delta.append.event.stream, need),
+        apply: |state| apply_delta(state, &delta),
+    }
     ClaimStream(claim) => {
         format: format::INITIAL,
         size: 96 + claim.client_msg_no.len() + claim.channel.id.len() + claim.from.len(),
@@ -93,7 +106,12 @@ commands! {
 impl Shard {
     /// Appends an event to a stream. The first event is rejected until the caller has claimed the
     /// client message number.
-    fn append_event(&mut self, (caller, request): Incoming<'_>, event: Box<StreamEvent>) {
+    fn append_event(
+        &mut self,
+        (caller, request): Incoming<'_>,
+        mut event: StreamEvent,
+        surrogates: Surrogates,
+    ) {
         let ctx = &mut self.ctx;
         let raft_group = event.stream.raft_group(ctx.settings.raft_group_count);
         if !ctx.leads(raft_group) {
@@ -111,7 +129,21 @@ impl Shard {
         }
         // Without peers, requests are never retransmitted.
         let number = if ctx.routing.has_peers() { number_of(caller) } else { 0 };
-        let command = Command::AppendEvent(Box::new(StreamAppend::new(*event, number)));
+        if event.visibility.is_empty() && !event.action.is_delta() {
+            // It would reset the visibility that a pending event is about to set.
+            let pending =
+                self.replicas.get(raft_group).into_iter().flat_map(Replica::commands_in_flight);
+            event.visibility = private_visibility(pending, &event).unwrap_or_default();
+        }
+        stream.inherit_visibility(&mut event);
+        let makes_private = is_private(&event.visibility)
+            && event.action.is_delta()
+            && ctx.format >= format::RELEASE_0_6;
+        let append = StreamAppend::new(event, number);
+        let command = match makes_private || surrogates != Surrogates::default() {
+            true => Command::AppendDelta(Box::new(StreamDelta { append, surrogates })),
+            false => Command::AppendEvent(Box::new(append)),
+        };
         if !self.replicas.offer(ctx, raft_group, [(command, Waiter::Api(caller))]) {
             ctx.reply(caller, Reply::Failed(Failure::Busy));
         }
@@ -163,6 +195,28 @@ pub(super) fn need_stream<'a>(stream: &'a StreamKey, need: &mut impl FnMut(RowKe
     need(RowKey::Stream(stream.clone()));
 }
 
+/// The visibility of a private event for the same substream, if there is one.
+fn private_visibility<'a>(
+    commands: impl Iterator<Item = &'a Command>,
+    event: &StreamEvent,
+) -> Option<Name> {
+    let mut events = commands.filter_map(event_of);
+    let is_match = |other: &&StreamEvent| {
+        is_private(&other.visibility)
+            && other.substream == event.substream
+            && other.stream == event.stream
+    };
+    events.find(is_match).map(|other| other.visibility.clone())
+}
+
+fn apply_delta(state: &mut ApplyContext<'_>, delta: &StreamDelta) -> Outcome {
+    let Some(stream) = state.cache.loaded_stream(&delta.append.event.stream) else {
+        return Outcome::Done;
+    };
+    let (joined, time_ms) = (stream.join(delta), state.position.time_ms);
+    apply_event(state, &joined.event, |stream| stream.append_delta((delta, &joined), time_ms))
+}
+
 /// Appends an event to its stream and queues its delivery.
 fn apply_event(
     state: &mut ApplyContext<'_>,
@@ -188,7 +242,11 @@ fn apply_event(
     let leads = ctx.leads(raft_group);
     let is_retained = ctx.routing.has_peers() || replica.redelivery.is_tracked();
     if applied.push != PushMode::None && (leads || is_retained) {
+        // Replicated, so it must not depend on the visibility, which 0.5.0 ignores.
         replica.redelivery.on_message(index, &mut output.rows);
+        if is_private(&event.visibility) {
+            return replied(Reply::Event(Box::new(applied.position)));
+        }
         let message = event_message(ctx, event, &applied);
         if leads {
             let channel = cache.loaded_channel(&event.stream.channel);

@@ -185,7 +185,7 @@ table! {
         // channel.rs
         SetInfo, SetFlag, Disband, ChangeList, ChangeListV3,
         // command_cursor.rs
-        CreateCursors, CreateCursorsAfter, MarkFetched, AckFetched, Device,
+        CreateCursors, CreateCursorsAfter, MarkFetched, AckFetched, AckNextCommand, Device,
         // conversation.rs
         Conversation,
         // erasure/
@@ -205,11 +205,13 @@ table! {
         // seq_gap.rs
         RaiseSeqOffset,
         // stream.rs
-        StreamEvent, AppendEvent, ClaimStream,
+        StreamEvent, AppendEvent, AppendDelta, ClaimStream,
         // stream_cleanup.rs
         ReleaseClaims,
+        // token_digests.rs
+        DigestTokens,
         // user.rs
-        SetToken,
+        SetToken, RevokeJwts,
         // webhook_queue.rs
         NotifyStatus, NotifyPresence, WebhooksDone,
     }
@@ -224,8 +226,11 @@ table! {
         Change, Query,
         // channel.rs
         WriteChannel, SetFlag, Disband, ChangeList, ReadInfo, ReadList, ReadRecipients,
+        // channel_erasure.rs
+        EraseChannel,
         // command_cursor.rs
-        CommandConversations, MarkFetched, AckFetched, AckCommand, CommandPositions, ChangeDevice,
+        CommandConversations, MarkFetched, AckFetched, AckCommand, AckNextCommand,
+        CommandPositions, ChangeDevice,
         // conversation.rs
         Conversations, Summaries, CachedSummaries, ReadTo, DeleteConversation, Unread, CacheUnread,
         InvalidateUnread, OwnMessage, ReadPosition,
@@ -243,7 +248,9 @@ table! {
         // room.rs
         Room,
         // stream.rs
-        StreamEvent, ClaimStream, ReadClaim, Streams,
+        StreamEvent, SplitDelta, ClaimStream, ReadClaim, Streams,
+        // token_digests.rs
+        DigestTokens,
         // user.rs
         SetToken, QuitDevices, Online,
         // webhook_queue.rs

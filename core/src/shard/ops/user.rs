@@ -62,6 +62,18 @@ commands! {
             });
         },
     }
+    RevokeJwts { uid, device_flag } => {
+        format: format::RELEASE_0_6,
+        size: 64 + uid.len(),
+        reads: |need| need(RowKey::User(uid)),
+        apply: |state| {
+            // An erasure revokes them too, and must leave no device.
+            if !is_being_erased(state.replica, &uid) {
+                let (time_ms, rows) = (state.position.time_ms, &mut state.output.rows);
+                state.cache.change_user(&uid, |user| user.revoke_jwts(device_flag, time_ms, rows));
+            }
+        },
+    }
 }
 
 impl Shard {
@@ -118,7 +130,7 @@ impl Shard {
         if let Some(code) = rejection {
             return ctx.reply(caller, Reply::Rejected(code));
         }
-        let id = uid.clone();
+        let (id, token) = (uid.clone(), self.token_to_store(&uid, token));
         let command =
             Command::SetToken { uid, device_flag, device_level, token, only_existing: false };
         self.propose_for(caller, &id, vec![command]);
@@ -130,10 +142,15 @@ impl Shard {
         }
         let sessions = self.presence.sessions_of(&self.ctx, &uid).unwrap_or_default();
         let online: Vec<u8> = sessions.iter().map(|session| session.device_flag).collect();
+        // The API names one flag, or all.
+        let only_flag = flags.first().copied().filter(|_| flags.len() == 1);
+        let is_visitor = self.ctx.settings.is_visitor(&uid);
         let drop_unknown = |user: &mut User| {
             flags.retain(|flag| user.device(*flag).is_some() || online.contains(flag));
+            // Such a visitor needs no token, and a revocation would lock them out.
+            is_visitor && !user.has_devices()
         };
-        if self.with_user((caller, request), &uid, drop_unknown).is_some() {
+        if let Some(is_anonymous) = self.with_user((caller, request), &uid, drop_unknown) {
             let command = |device_flag| Command::SetToken {
                 uid: uid.clone(),
                 device_flag,
@@ -141,7 +158,10 @@ impl Shard {
                 token: String::new(),
                 only_existing: true,
             };
-            let commands = flags.into_iter().map(command).collect();
+            let mut commands: Vec<Command> = flags.into_iter().map(command).collect();
+            if self.ctx.settings.jwt_on && self.ctx.format >= format::RELEASE_0_6 && !is_anonymous {
+                commands.push(Command::RevokeJwts { uid: uid.clone(), device_flag: only_flag });
+            }
             self.propose_for(caller, &uid, commands);
         }
     }

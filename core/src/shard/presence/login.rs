@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{DRIFT_MS, Presence, UserSession};
 use crate::{
     model::{channel_info::kind, demo, id::ChannelId, row::Device},
-    peer::envelope::{Login, ShardRequest, ShardResponse},
+    peer::envelope::{JwtLogin, Login, ShardRequest, ShardResponse},
     protocol::reason_code::Code,
     settings::VISITOR_SUFFIX,
     shard::{
@@ -29,7 +29,7 @@ pub(crate) fn check_registered_token(user: &User, flag: u8, token: &str) -> Resu
     }
     let device = user.device(flag);
     if let Some(device) = device
-        && secret::constant_time_eq(token.as_bytes(), device.token.as_bytes())
+        && user.has_token(flag, token)
     {
         return Ok(device.level);
     }
@@ -47,6 +47,20 @@ pub(crate) fn check_registered_token(user: &User, flag: u8, token: &str) -> Resu
             "no token is registered for device flag {flag}; register one with /user/token, or set tokenAuthOn: false"
         ),
     })
+}
+
+/// Returns the reason for the log if `/user/device_quit` has revoked a JWT.
+pub(crate) fn check_jwt_current(
+    user: &User,
+    flag: u8,
+    issued_ms: Option<i64>,
+) -> Result<(), String> {
+    match user.has_revoked_jwt(flag, issued_ms) {
+        true => {
+            Err("JWT has no valid iat later than /user/device_quit; issue a new one".to_owned())
+        }
+        false => Ok(()),
+    }
 }
 
 /// Accepts `managerToken` or its previous value. The client's copy may end in a newline.
@@ -70,15 +84,18 @@ fn authenticate(
     ctx: &mut Context,
     cache: &mut StateCache,
     (caller, request, login): (Caller, &Arc<ShardRequest>, &Login),
-    jwt_level: Option<u8>,
+    jwt: Option<&JwtLogin>,
 ) -> Option<Result<u8, String>> {
     if login.uid == ctx.settings.manager_uid {
         let is_authenticated = authenticate_superuser(ctx, login);
         let reason = "superuser token does not match managerToken; set managerToken, and send it as the token";
         return Some(if is_authenticated { Ok(0) } else { Err(reason.to_owned()) });
     }
-    if let Some(level) = jwt_level {
-        return Some(Ok(level));
+    if let Some(jwt) = jwt {
+        let user = cache.user(ctx, &login.uid, || caller.replay(request))?;
+        return Some(
+            check_jwt_current(user, login.device_flag, jwt.issued_ms()).map(|()| jwt.level),
+        );
     }
     if !ctx.settings.token_auth && !demo::is_name(&login.uid) {
         return Some(Ok(0));
@@ -95,14 +112,14 @@ fn authenticate(
 }
 
 impl Presence {
-    /// Handles a login request. `jwt_level` is the device level from a valid JWT. Earlier messages
+    /// Handles a login request. `jwt` is given if it has a valid JWT. Earlier messages
     /// must already have been delivered, because they are only for existing sessions.
     pub(crate) fn on_login(
         &mut self,
         ctx: &mut Context,
         cache: &mut StateCache,
         (caller, request, login): (Caller, &Arc<ShardRequest>, &Login),
-        jwt_level: Option<u8>,
+        jwt: Option<&JwtLogin>,
     ) {
         let raft_group = ctx.raft_group_of(&login.uid);
         if !ctx.has_lease(raft_group) {
@@ -112,7 +129,7 @@ impl Presence {
             ctx.log_rejection(Rejected::Connect, &login.uid, reason);
             ctx.respond(caller, ShardResponse::Code(code));
         };
-        let level = match authenticate(ctx, cache, (caller, request, login), jwt_level) {
+        let level = match authenticate(ctx, cache, (caller, request, login), jwt) {
             None => return,
             Some(Ok(level)) => level,
             Some(Err(reason)) => return reject(ctx, &reason, Code::AuthFail),

@@ -24,7 +24,7 @@ pub use self::cluster_keys::SYSTEM_UID_PREFIX;
 use self::{
     apply::{ApplyBuffers, DeferredEntries},
     cluster_keys::{is_device_key, stored_seq_offset},
-    dedupe::Dedupe,
+    dedupe::{Dedupe, DedupeMemory},
     outbox::{DeferredRows, IncomingRow, last_revocations},
     pipeline::Pipeline,
     redelivery::RedeliveryBuffer,
@@ -40,6 +40,7 @@ pub(crate) use self::{
     dedupe::{digest, digest_of_request},
     outbox::OutboxRow,
     redelivery::{DeliveryGap, RetainedMessage},
+    stream_deltas::event_of,
 };
 use super::{METADATA_GROUP, context::Context, routing::Caller, schedule::Status, task::Task};
 use crate::{
@@ -66,6 +67,7 @@ pub(crate) struct Replicas {
     /// Marks this shard's own entries, see [`crate::entry::EntryHeader`].
     proposer: u64,
     reply_cache: ReplyCache,
+    pub(super) dedupe_memory: DedupeMemory,
     deferred_rows: DeferredRows,
     deferred_entries: DeferredEntries,
     apply_buffers: ApplyBuffers,
@@ -207,6 +209,8 @@ pub(crate) struct Replica {
     applying: Option<Applying>,
     accumulator: Batch,
     accumulated_size: usize,
+    /// Whether an entry is due even without commands, to evict deduplication records.
+    needs_entry: bool,
     /// The command count of the last entry, used to preallocate the next.
     proposed_count: usize,
     /// The time after which no further entry is expected to carry the delivered index to followers.
@@ -243,7 +247,7 @@ impl Replica {
         Self {
             applied: rows.applied.map_or(0, |id| id.index),
             redelivery,
-            dedupe: Dedupe::new(rows.dedupe),
+            dedupe: Dedupe::new(rows.dedupe, ctx.now.mono_ms),
             received: rows.received.into_iter().collect(),
             revocations: last_revocations(&outbox),
             outbox,
@@ -260,6 +264,7 @@ impl Replica {
             applying: None,
             accumulator: Batch::default(),
             accumulated_size: 0,
+            needs_entry: false,
             proposed_count: 0,
             quiet_ms: 0,
             proposals: VecDeque::new(),
@@ -327,6 +332,7 @@ impl Replicas {
             deltas: Deltas::default(),
             proposer,
             reply_cache: ReplyCache::default(),
+            dedupe_memory: DedupeMemory::default(),
             deferred_rows: DeferredRows::default(),
             deferred_entries: DeferredEntries::default(),
             apply_buffers: ApplyBuffers::default(),
@@ -345,7 +351,9 @@ impl Replicas {
             };
             ctx.out.effects.extend(keys.map(to_effect));
         }
+        self.on_closed(raft_group);
         let mut opened = Replica::new(rows, ctx);
+        self.dedupe_memory.resize(0, opened.dedupe.size());
         if let Some(old) = self.by_id.get_mut(&raft_group) {
             // Earlier proposals may still commit, so their numbers must not be reused.
             opened.next_proposal = old.next_proposal;
@@ -381,6 +389,7 @@ impl Replicas {
             deltas: _,
             proposer: _,
             reply_cache: _,
+            dedupe_memory,
             deferred_rows,
             deferred_entries,
             apply_buffers: _,
@@ -388,6 +397,7 @@ impl Replicas {
         } = self;
         status.has_work |= !dirty.is_empty() || deferred_rows.any() || deferred_entries.any();
         status.wake_at(self.deltas_due_ms());
+        status.needs_housekeeping_if(|| dedupe_memory.needs_housekeeping(&ctx.settings));
         status.needs_housekeeping_if(|| {
             by_id.iter().any(|(raft_group, state)| {
                 !state.proposals.is_empty()

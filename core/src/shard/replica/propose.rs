@@ -24,6 +24,18 @@ const FULL_PROPOSALS_MAX: usize = 4;
 /// followers.
 const QUIET_MS: u64 = 400;
 
+/// Whether an operator may need it to stop a flood.
+fn controls_access(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::SetToken { .. }
+            | Command::RevokeJwts { .. }
+            | Command::SetFlag { .. }
+            | Command::Disband { .. }
+            | Command::ChangeListV3 { .. }
+    )
+}
+
 impl Replicas {
     /// Adds commands to a Raft group's accumulator, all or none. Returns `false` if this shard is
     /// overloaded or not the leader, or if some node could not read a command.
@@ -43,7 +55,14 @@ impl Replicas {
         let size: usize = commands.as_ref().iter().map(|(command, _)| command.size()).sum();
         let size_max = ctx.settings.accumulator_size_max;
         let full = state.accumulated_size + size > size_max && state.accumulated_size > 0;
-        if full || store_is_behind || ctx.is_overloaded {
+        // Sends are throttled earlier, by sender. The metadata group must never stall.
+        let lacks_records = self.dedupe_memory.is_full(&ctx.settings, raft_group)
+            && raft_group != METADATA_GROUP
+            && commands.as_ref().iter().any(|(command, _)| {
+                matches!(command, Command::Once { .. } | Command::Patch { .. })
+            })
+            && !commands.as_ref().iter().any(|(command, _)| controls_access(command));
+        if full || store_is_behind || lacks_records || ctx.is_overloaded {
             ctx.metrics.shed += 1;
             return false;
         }
@@ -169,7 +188,7 @@ impl Replicas {
         let Some(state) = self.by_id.get_mut(&raft_group).filter(|_| ctx.leads(raft_group)) else {
             return;
         };
-        if state.accumulator.commands.is_empty() {
+        if !std::mem::take(&mut state.needs_entry) && state.accumulator.commands.is_empty() {
             return;
         }
         // The metadata group stores no messages. It may be needed to reach the other clocks, and it
@@ -216,7 +235,12 @@ impl Replicas {
         state.next_proposal += 1;
         let number = state.next_proposal;
         let (unix_ms, mono_ms) = (ctx.timestamp_ms(), ctx.now.mono_ms);
-        let window = state.dedupe.window(ctx.settings.dedupe_window, unix_ms, mono_ms);
+        // The lease lapses in a freeze, after which retransmissions of any age may still arrive.
+        let age_ms = match ctx.has_lease(raft_group) {
+            true => self.dedupe_memory.window_ms(&ctx.settings, raft_group),
+            false => u64::MAX,
+        };
+        let window = state.dedupe.plan_eviction(age_ms, batch.commands.len(), (unix_ms, mono_ms));
         let head =
             EntryHeader { proposer: self.proposer, proposal: number, time_ms: unix_ms, window };
         match encode_entry(head, &batch.commands) {

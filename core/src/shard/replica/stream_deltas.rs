@@ -2,7 +2,12 @@
 //! and each would otherwise cost a log commit.
 
 use super::Replicas;
-use crate::{entry::Command, model::id::RaftGroupId, shard::context::Context, util::map::Set};
+use crate::{
+    entry::Command,
+    model::{id::RaftGroupId, stream::StreamEvent},
+    shard::context::Context,
+    util::map::Set,
+};
 
 /// The minimum interval between two releases of deltas.
 const INTERVAL_MS: u64 = 5;
@@ -33,14 +38,20 @@ impl Replicas {
 
 /// Whether a command is a stream delta.
 pub(super) fn is_delta(command: &Command) -> bool {
-    let event = if let Command::AppendEvent(append) = command {
-        &append.event
+    event_of(command).is_some_and(|event| event.action.is_delta())
+}
+
+/// The stream event in a command, if it has one.
+pub(crate) fn event_of(command: &Command) -> Option<&StreamEvent> {
+    if let Command::AppendEvent(append) = command {
+        Some(&append.event)
+    } else if let Command::AppendDelta(delta) = command {
+        Some(&delta.append.event)
     } else if let Command::StreamEvent(event) = command {
-        event
+        Some(event)
     } else {
-        return false;
-    };
-    event.action.is_delta()
+        None
+    }
 }
 
 #[cfg(test)]

@@ -7,11 +7,14 @@
 //! time; a leader change makes it due immediately.
 
 mod cut_off;
+mod deadlines;
 mod requests;
 mod sends;
 
 pub(crate) use self::requests::{Caller, Destination, FinishedRequest, Rejections, Requester};
-use self::{cut_off::Connectivity, requests::PendingRequests, sends::Sends};
+use self::{
+    cut_off::Connectivity, deadlines::ClockReading, requests::PendingRequests, sends::Sends,
+};
 use super::{context::Context, invariants::Audit, memory::Memory, schedule::Status};
 use crate::{
     effect::{Effect, RemoteTarget},
@@ -57,6 +60,7 @@ pub(crate) struct PeerNode {
     /// When this incarnation was first seen (`Now::clock_ms`).
     pub(crate) since_ms: i64,
     pub(crate) shard_count: u16,
+    clock: Option<ClockReading>,
 }
 
 /// A shard's routing state. It does not interpret the payloads that it carries.
@@ -252,7 +256,8 @@ impl Routing {
     ) {
         let known = self.peers.get(&node).filter(|known| known.incarnation == incarnation);
         let since_ms = known.map_or(clock_ms, |known| known.since_ms);
-        let peer = PeerNode { up: true, dead: false, incarnation, since_ms, shard_count };
+        let peer =
+            PeerNode { up: true, dead: false, incarnation, since_ms, shard_count, clock: None };
         self.peers.insert(node, peer);
     }
 

@@ -118,6 +118,8 @@ struct PendingRequest {
     requester: Requester,
     /// The next retry time; `None` while the request is in flight.
     due_ms: Option<u64>,
+    /// When it times out (`Now::mono_ms`).
+    timeout_ms: u64,
     /// Whether the last response was "not leader".
     rejected: bool,
     transmissions: u32,
@@ -208,6 +210,7 @@ impl Context {
             to,
             requester,
             due_ms: None,
+            timeout_ms: self.now.mono_ms + self.settings.request_ms,
             rejected: false,
             transmissions: 0,
         };
@@ -230,7 +233,7 @@ impl Context {
         let Some(open) = self.routing.requests.open.get(&id) else {
             return;
         };
-        let (to, request) = (open.to, open.request.clone());
+        let (to, timeout_ms, mut request) = (open.to, open.timeout_ms, open.request.clone());
         let due_ms = match to {
             Destination::RaftGroup(raft_group) if !self.routing.can_reach(raft_group) => {
                 Some(ON_ROUTE_CHANGE)
@@ -254,6 +257,9 @@ impl Context {
                         part: part.clone(),
                     };
                     return self.tasks.push_back(Task::SendBatch { to, content });
+                }
+                if let Some(leader) = self.routing.leader_of(raft_group) {
+                    request = self.with_deadline(request, leader, timeout_ms);
                 }
                 self.send_to_leader(raft_group, Envelope::Request { from, id, request });
             }
@@ -292,6 +298,16 @@ impl Context {
         let Some(open) = self.routing.requests.open.get_mut(&id) else {
             return Err(response);
         };
+        if let ShardResponse::Expired { node, mono_ms } = response {
+            // That transmission had no effect.
+            open.transmissions = open.transmissions.saturating_sub(1);
+            let timeout_ms = open.timeout_ms;
+            self.on_clock_read(node, mono_ms);
+            if self.now.mono_ms < self.accept_until_ms(timeout_ms) {
+                self.send_request(id);
+            }
+            return Ok(None);
+        }
         let rejected = matches!(
             (&response, open.to),
             (
@@ -332,6 +348,9 @@ impl Context {
         let fails = |open: &PendingRequest| {
             matches!(open.requester, Requester::Api(_) | Requester::InvalidJwt { .. })
                 && matches!(open.to, Destination::RaftGroup(to) if self.routing.fails_fast(to))
+                // The leader may accept that until its deadline.
+                && !(open.transmissions > 0
+                    && matches!(&*open.request, ShardRequest::Api(it) if it.is_harmful_if_late()))
         };
         let failing = self.routing.requests.open.iter().filter(|(_, open)| fails(open));
         for id in failing.map(|(id, _)| *id).collect::<Vec<u64>>() {

@@ -49,7 +49,12 @@ impl Sessions {
             client_timestamp: rpc.client_timestamp,
             client_key: "",
         };
-        self.on_connect(ctx, link, (&connect, Some(id)))
+        let needs_v3 = rpc.needs_v3(&id);
+        let action = self.on_connect(ctx, link, (&connect, Some(id)));
+        if let Session::Authenticating(pending) = &mut link.session {
+            pending.needs_v3 = needs_v3;
+        }
+        action
     }
 
     pub(super) fn on_connect(
@@ -84,6 +89,7 @@ impl Sessions {
             client_timestamp: connect.client_timestamp,
             keys: None,
             rpc_id,
+            needs_v3: false,
             login: 0,
             jwt: Jwt::None,
         };
@@ -98,6 +104,11 @@ impl Sessions {
         }
         if ctx.is_cut_off_from(ctx.raft_group_of(uid)) {
             link.reject_retryable(ctx, &pending, "this node is cut off from the cluster");
+            return ReadAction::Close(CloseCode::GoingAway);
+        }
+        if ctx.are_logins_paused && uid != &*ctx.settings.manager_uid {
+            let reason = "logins are paused; repeat recent removals, then run `jindou cluster unpause logins`";
+            link.reject_retryable(ctx, &pending, reason);
             return ReadAction::Close(CloseCode::GoingAway);
         }
         if pending.rpc_id.is_none() && !ctx.settings.encryption_off {
@@ -208,7 +219,8 @@ impl Sessions {
             }
         };
         ctx.metrics.connects += 1;
-        let dialect = entry.inbound.dialect().unwrap_or(ctx.settings.json_dialect);
+        let detected = pending.needs_v3.then_some(Dialect::V3);
+        let dialect = entry.inbound.dialect().or(detected).unwrap_or(ctx.settings.json_dialect);
         let json = pending.rpc_id.is_some().then_some(dialect);
         entry.link.write_connack(ctx, &pending, json, Code::Success);
         let version = pending.version.min(frame::VERSION_LATEST);

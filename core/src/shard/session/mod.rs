@@ -137,6 +137,8 @@ struct PendingLogin {
     keys: Option<Keys>,
     /// The JSON-RPC request ID; `None` on binary connections.
     rpc_id: Option<RpcId<'static>>,
+    /// See [`crate::protocol::jsonrpc::RpcConnect::needs_v3`].
+    needs_v3: bool,
     /// The ID of the login request; 0 while the JWT is being verified.
     login: u64,
     jwt: Jwt,

@@ -12,6 +12,7 @@ use crate::{
     },
     peer::envelope::ShardRequest,
     protocol::{frame::Flags, jsonrpc::Dialect},
+    release::format,
     request::Request,
     shard::{
         context::Context,
@@ -79,7 +80,10 @@ pub(super) fn on_recvack(
         let uid = live.uid.clone();
         let to = Destination::RaftGroup(ctx.raft_group_of(&uid));
         let (channel, seq) = (message.channel.clone(), message.seq);
-        let request = Request::AckCommand { uid, channel, seq };
+        let request = match ctx.format >= format::RELEASE_0_6 {
+            true => Request::AckNextCommand { uid, channel, seq },
+            false => Request::AckCommand { uid, channel, seq },
+        };
         ctx.request(ShardRequest::Api(request), to, Requester::Detached);
     }
 }

@@ -181,6 +181,11 @@ impl SessionUpdates {
             && (*only_existing || *device_level == Device::MASTER)
         {
             self.kicked.push((uid.clone(), *device_flag, !only_existing));
+        } else if let Command::RevokeJwts { uid, device_flag } = command {
+            match device_flag {
+                Some(flag) => self.kicked.push((uid.clone(), *flag, false)),
+                None => self.closed.push(uid.clone()),
+            }
         } else if let Some(uid) = banned_user(command) {
             self.closed.push(uid.clone());
         } else if let Command::Erasure(command) = command

@@ -242,14 +242,19 @@ fn fetch_is_acknowledged_across_nodes_and_failover() {
     assert_eq!(positions(&mut nodes, 3, "bob"), [1, 0]);
     take(&mut nodes, 0);
     assert_eq!(positions(&mut nodes, 3, "bob"), [1, 0]);
-    // A master device's RECVACK only advances an existing cursor.
+    // A master device's RECVACK only advances an existing cursor, and skips no message.
+    let unknown = ChannelId::new("x____cmd", 2);
     for (channel, seq, expected) in
-        [(&h, 2, [1, 2]), (&h, 1, [1, 2]), (&ChannelId::new("x____cmd", 2), 5, [1, 2])]
+        [(&h, 2, [1, 0]), (&h, 1, [1, 1]), (&h, 2, [1, 2]), (&h, 1, [1, 2]), (&unknown, 1, [1, 2])]
     {
-        let request = Request::AckCommand { uid: uid.clone(), channel: channel.clone(), seq };
+        let request = Request::AckNextCommand { uid: uid.clone(), channel: channel.clone(), seq };
         assert_eq!(nodes.request_wait(1, &uid, request), Reply::Done);
         assert_eq!(positions(&mut nodes, 0, "bob"), expected);
     }
+    // A sync skips expired messages.
+    let skip = Request::AckCommand { uid: uid.clone(), channel: g.clone(), seq: 3 };
+    assert_eq!(nodes.request_wait(1, &uid, skip), Reply::Done);
+    assert_eq!(positions(&mut nodes, 0, "bob"), [3, 2]);
     nodes.advance(3_000);
     assert!(nodes.replicas_agree());
 }

@@ -115,15 +115,22 @@ fn each_device_gets_every_command_once() {
     assert_replicas_agree(&mut nodes);
 }
 
+/// Acknowledges the first commands of `g`, as a master device does.
+fn ack_as_master(nodes: &mut Nodes, count: u64) {
+    for seq in 1..=count {
+        let (uid, channel) = ("bob".into(), ChannelId::new("g____cmd", 2));
+        let ack = Request::AckNextCommand { uid, channel, seq };
+        assert_eq!(nodes.request_wait(2, "bob", ack), Reply::Done);
+    }
+}
+
 #[test]
 fn new_device_starts_at_position_of_other_devices() {
     let mut nodes = three_nodes();
     for _ in 0..3 {
         command(&mut nodes, "g", "ann");
     }
-    let ack =
-        Request::AckCommand { uid: "bob".into(), channel: ChannelId::new("g____cmd", 2), seq: 2 };
-    assert_eq!(nodes.request_wait(0, "bob", ack), Reply::Done);
+    ack_as_master(&mut nodes, 2);
     assert_eq!(fetch_and_ack(&mut nodes, "phone"), ["g 3"]);
     assert_eq!(user_positions(&mut nodes), [3]);
     assert_eq!(fetch_and_ack(&mut nodes, "desktop"), [""; 0]);
@@ -154,9 +161,7 @@ fn pushed_messages_are_not_fetched_again() {
     }
     // Messages from before the login remain fetchable, even if a master device advances the user's
     // cursor.
-    let (uid, channel) = ("bob".into(), ChannelId::new("g____cmd", 2));
-    let ack = Request::AckCommand { uid, channel, seq: 4 };
-    assert_eq!(nodes.request_wait(2, "bob", ack), Reply::Done);
+    ack_as_master(&mut nodes, 4);
     assert_eq!(fetch_and_ack(&mut nodes, "phone"), ["g 1", "g 2"]);
     assert_eq!(fetch_and_ack(&mut nodes, "phone"), [""; 0]);
     assert_eq!(fetch_and_ack(&mut nodes, "desktop"), ["g 1", "g 2", "g 3", "g 4"]);

@@ -3,10 +3,12 @@
 mod cluster_time;
 mod command_messages;
 mod conversations;
+mod deduplication;
 mod delivery_gaps;
 mod device_cursors;
 mod erasure;
 mod failover;
+mod late_requests;
 mod multicast;
 mod outsiders;
 mod partitions;

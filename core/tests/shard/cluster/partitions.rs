@@ -6,7 +6,6 @@ use crate::{
 };
 use jindou_core::{
     effect::{Event, ProbeResult},
-    entry::DedupeWindow,
     model::{
         channel_info::ChannelInfo,
         id::{ChannelId, RaftGroupId, ShardId, person_channel},
@@ -561,7 +560,7 @@ fn new_session_survives_redelivery() {
 #[test]
 fn replicas_with_different_dedupe_windows_stay_equal() {
     let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
-    nodes.restart_with(1, |all| all.dedupe_window = DedupeWindow { count_max: 2, ms: 1_000 });
+    nodes.restart_with(1, |all| (all.dedupe_ms, all.request_ms) = (1_000, 500));
     let ann = nodes.connect(3, "ann");
     let channel = ChannelId::new(person_channel("ann", "kim"), 1);
     let raft_group = nodes.raft_group_of(&channel.id);

@@ -182,5 +182,5 @@ pub(super) fn prune_options(settings: &Backup, trust: Trust) -> anyhow::Result<P
             bail!("the clocks of the nodes or the destination disagree; not pruning")
         }
     };
-    Ok(PruneOptions { keep, keep_for: settings.retention, dry_run: false })
+    Ok(PruneOptions { keep, keep_for: settings.retention, keeps_manual: true, dry_run: false })
 }

@@ -4,6 +4,8 @@ use std::{fmt, path::Path};
 
 use super::{Error, is_valid_segment, s3};
 
+/// The key that disables encryption explicitly.
+pub(super) const NO_KEY: &str = "none";
 const MIN_KEY_BYTES: usize = 16;
 /// S3 limits a key, which is the prefix and the object name, to 1,024 bytes.
 const MAX_PREFIX_BYTES: usize = 512;
@@ -13,7 +15,8 @@ const MAX_PREFIX_BYTES: usize = 512;
 pub struct Config {
     /// A directory or `s3://BUCKET[/PREFIX]`.
     pub destination: String,
-    /// A secret of at least 16 bytes. Empty disables encryption.
+    /// A secret of at least 16 bytes. `none` disables encryption, and so does an empty one, except
+    /// for a new S3 repository.
     pub encryption_key: String,
     /// Ignored for a directory.
     pub s3: S3Config,
@@ -55,6 +58,11 @@ impl Config {
         Self { destination: path.display().to_string(), ..Self::default() }
     }
 
+    /// The secret that encrypts the repository; empty if there is none.
+    pub fn secret(&self) -> &str {
+        if self.encryption_key == NO_KEY { "" } else { &self.encryption_key }
+    }
+
     /// Checks the syntax, without I/O.
     ///
     /// # Errors
@@ -71,7 +79,7 @@ impl Config {
 
     pub(super) fn location(&self) -> Result<Location<'_>, Error> {
         let invalid = |message: &str| Err(Error::Config(message.to_owned()));
-        if (1..MIN_KEY_BYTES).contains(&self.encryption_key.len()) {
+        if (1..MIN_KEY_BYTES).contains(&self.secret().len()) {
             return invalid("the encryption key must have at least 16 bytes");
         }
         let destination = self.destination.as_str();

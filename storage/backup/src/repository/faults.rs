@@ -15,7 +15,7 @@ pub(crate) fn mock_config(s3: &MockS3) -> Config {
         secret_access_key: SECRET_ACCESS_KEY.to_owned(),
         ..S3Config::default()
     };
-    Config { destination: format!("s3://{BUCKET}/p"), s3, ..Config::default() }
+    Config { destination: format!("s3://{BUCKET}/p"), encryption_key: "none".to_owned(), s3 }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -170,7 +170,14 @@ impl Repository {
         if let Some(repository) = Self::load(config, store.clone())? {
             return Ok(repository);
         }
-        let descriptor = descriptor::create(&config.encryption_key)?;
+        // Others may be able to read a bucket, unlike an owner-only directory.
+        if config.encryption_key.is_empty() && matches!(config.location()?, Location::S3 { .. }) {
+            return Err(Error::Config(format!(
+                "a new S3 destination needs backup.encryptionKey or --key-file; to store backups unencrypted, set the key to {}",
+                config::NO_KEY
+            )));
+        }
+        let descriptor = descriptor::create(config.secret())?;
         store.initialize(descriptor.into(), &Control::for_opening())?;
         // A concurrent creator may have won, with a different salt.
         Self::load(config, store)?.ok_or_else(|| {
@@ -181,7 +188,7 @@ impl Repository {
 
     fn load(config: &Config, store: Arc<dyn Store>) -> Result<Option<Self>, Error> {
         let Some(bytes) = store.get(DESCRIPTOR, &Control::for_opening())? else { return Ok(None) };
-        let key = descriptor::unlock(&bytes, &config.encryption_key)?;
+        let key = descriptor::unlock(&bytes, config.secret())?;
         let (destination, control) = (config.destination.as_str().into(), Control::default());
         Ok(Some(Self { destination, store, descriptor: bytes.into(), key, control }))
     }

@@ -10,7 +10,7 @@ use crate::{
 
 const LAG_MS: u64 = 20 * MINUTE_MS;
 const RETENTION: PruneOptions =
-    PruneOptions { keep: 1, keep_for: Duration::from_hours(1), dry_run: false };
+    PruneOptions { keep: 1, keep_for: Duration::from_hours(1), keeps_manual: true, dry_run: false };
 
 struct Scenario {
     fixture: Fixture,

@@ -37,9 +37,10 @@ use crate::{
 };
 
 const INCREMENTAL: CreateOptions =
-    CreateOptions { full: false, rate_limit: 0, retry_timeout: Duration::MAX };
+    CreateOptions { full: false, is_manual: false, rate_limit: 0, retry_timeout: Duration::MAX };
 const FULL: CreateOptions = CreateOptions { full: true, ..INCREMENTAL };
-const KEEP_ONE: PruneOptions = PruneOptions { keep: 1, keep_for: Duration::ZERO, dry_run: false };
+const KEEP_ONE: PruneOptions =
+    PruneOptions { keep: 1, keep_for: Duration::ZERO, keeps_manual: false, dry_run: false };
 
 /// Runs a test with consecutive seeds. A seed fixes the operations, but not when a backup's second
 /// thread polls.

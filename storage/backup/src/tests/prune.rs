@@ -6,7 +6,7 @@ use super::{
     FULL, Fixture, INCREMENTAL, KEEP_ONE, archive::check_window, at_groups, for_seeds, midway,
 };
 use crate::{
-    Error, PruneOptions, Source, Target,
+    CreateOptions, Error, PruneOptions, Source, Target,
     catalog::Catalog,
     manifest::{Document, Manifest},
     pending::Pending,
@@ -204,5 +204,28 @@ fn two_coordinators_back_up_and_prune_concurrently() {
         });
         fixture.assert_intact();
         fixture.restore(&Target::Latest).unwrap();
+    });
+}
+
+#[test]
+fn schedule_keeps_manual_backups_but_not_their_archive() {
+    for_seeds(3, |seed| {
+        let fixture = Fixture::new(seed);
+        let manual = fixture.backup(&CreateOptions { is_manual: true, ..FULL });
+        fixture.archive(14, |count| {
+            if count % 3 == 0 {
+                fixture.backup(&INCREMENTAL);
+            }
+            fixture.model.state().clock_ms += 20 * MINUTE_MS;
+        });
+        let runs = fixture.objects("archive/").len();
+        let report = fixture.prune(&PruneOptions { keeps_manual: true, ..KEEP_ONE });
+        assert_eq!((report.kept.len(), &report.kept[0]), (2, &manual.id));
+        assert!(fixture.objects("archive/").len() < runs);
+        assert_eq!(fixture.list().problems, []);
+        fixture.restore_backup(&manual);
+        fixture.assert_intact();
+        assert_eq!(fixture.prune(&KEEP_ONE).removed, [manual.id]);
+        assert_no_garbage(&fixture);
     });
 }

@@ -7,7 +7,7 @@ use jindou_core::model::{
     channel_info::List,
     id::{ChannelId, Name},
     message::Message,
-    row::{Conversation, Device, Read, Row, Rows, Timestamps},
+    row::{Conversation, Device, Read, Row, Rows},
 };
 
 use super::{
@@ -31,7 +31,7 @@ fn fill(state: &dyn StateStorage, client: &Client) {
             let other = name(row.into());
             // Gaps prevent runs.
             let stored = Message::clone(&message(2 * u64::from(row), 5));
-            let device = Device { level: 1, token: String::new(), times: Timestamps::default() };
+            let device = Device { level: 1, ..Device::default() };
             all.extend([
                 Row::Message(Arc::new(Message { channel: channel.clone(), ..stored })),
                 Row::HistoryState {

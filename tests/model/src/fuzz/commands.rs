@@ -10,7 +10,7 @@ use jindou_core::{
         erasure::{ErasureCommand, ErasureStep, Fence},
         id::RaftGroupId,
         room::{Credential, RoomChange, RoomCommand, RoomUpdate},
-        stream::{StreamAppend, StreamKey},
+        stream::{StreamAppend, StreamDelta, StreamEvent, StreamKey, Surrogates},
     },
 };
 
@@ -21,7 +21,7 @@ use crate::fuzz::{
 };
 
 /// The number of variants that [`command`] generates.
-const KINDS: u8 = 39;
+const KINDS: u8 = 43;
 
 pub(crate) fn command(input: &mut Input<'_>) -> Command {
     match input.byte() % KINDS {
@@ -126,11 +126,28 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
         })),
         37 => Command::FromClient,
         38 => Command::TrackDelivery,
+        39 => Command::AckNextCommand {
+            uid: input.name(),
+            channel: input.channel(),
+            seq: input.number(),
+        },
+        40 => Command::AppendDelta(Box::new(delta(event(input), input))),
+        41 => Command::RevokeJwts {
+            uid: input.name(),
+            device_flag: input.bit().then(|| input.byte()),
+        },
+        42 => Command::DigestTokens { uids: input.names() },
         _ => Command::Once {
             key: std::array::from_fn(|_| input.byte()),
             count: u32::from(input.byte()),
         },
     }
+}
+
+pub(crate) fn delta(event: StreamEvent, input: &mut Input<'_>) -> StreamDelta {
+    let mut surrogate = |first: u16| input.bit().then(|| first + u16::from(input.byte()));
+    let surrogates = Surrogates { low: surrogate(0xdc00), high: surrogate(0xd800) };
+    StreamDelta { append: StreamAppend::new(event, 0), surrogates }
 }
 
 pub(crate) fn change(input: &mut Input<'_>) -> OutboxChange {

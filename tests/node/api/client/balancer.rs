@@ -77,7 +77,7 @@ fn new_connections_evict_the_longest_idle_on_any_shard() {
         let mut reader =
             connect(&node.client_api(), &chat.api("ann").encode("POST", HISTORY, page.as_bytes()));
         reader.peek(&mut [0]).unwrap();
-        let pending = Pending::begin(&node, chat.api("ann")).unwrap();
+        let pending = Pending::begin(&node, chat.api("bob")).unwrap();
 
         let regular = open(1);
         let of_one_address = [2; 5].map(open);
@@ -109,7 +109,7 @@ fn rejections_keep_the_connection() {
     let chunked = "POST /none HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n";
     assert_eq!(status(chunked), 404);
     eventually("the rate limit", || (status(&sync(&chat.api("eve"), 0)) == 429).then_some(()));
-    let pending = Pending::begin(&node, chat.api("ann")).unwrap();
+    let pending = Pending::begin(&node, chat.api("bob")).unwrap();
     assert_eq!(status(&sync(&chat.api("bob"), 0)), 503);
     pending.finish();
     assert_eq!(status(&sync(&chat.api("bob"), 0)), 200);

@@ -94,6 +94,19 @@ fn broken_plugin_follows_policy_until_uninstalled() {
 }
 
 #[test]
+fn plugin_that_fails_its_first_start_fails_closed_until_removed() {
+    let mut node = start_with(&[("WK_PLUGIN_STARTTIMEOUT", "10ms")]);
+    node.kill();
+    let file = install(&node);
+    fs::write(&file, "#!/bin/sh\nexit 1\n").unwrap();
+    node.restart();
+    eventually("the plugin to fail", || node.log().contains("plugin failed").then_some(()));
+    assert_eq!(reasons(&node), [BUSY; 2]);
+    fs::remove_file(file).unwrap();
+    eventually("messages to pass", || (reasons(&node) == [SUCCESS; 2]).then_some(()));
+}
+
+#[test]
 fn missing_required_plugin_or_failed_host_fails_closed() {
     let mut node = start_with(&[("WK_PLUGIN_STARTTIMEOUT", "10ms"), ("WK_PLUGIN_REQUIRED", NO)]);
     assert_eq!(reasons(&node), [BUSY; 2]);

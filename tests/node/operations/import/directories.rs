@@ -9,7 +9,7 @@ use std::{
 
 use jindou_testkit::{
     api::Api,
-    client::{Channel, Client, Login, Transport},
+    client::{Channel, Client, Login, LoginError, Transport},
     copy_dir,
     node::Node,
 };
@@ -83,7 +83,10 @@ fn directory_import_equals_live_import() {
     assert_has(&import(&node, &fixture, &["1", "2", "3", "--dry-run"], 0), &["would add"]);
     assert!(node.api().post("/migrate/checkpoint/read", &json!({})).is_null());
     // Better directories can follow, but worse ones must remove nothing.
-    assert_has(&import(&node, &fixture, &["3-old"], 0), &["2 of 3 nodes are absent"]);
+    let output = import(&node, &fixture, &["3-old"], 1);
+    assert_has(&output, &["2 of 3 nodes are absent", "jindou cluster unpause logins"]);
+    let login = Client::login(&node, &Login::new("ann", Transport::Tcp));
+    assert_eq!(login.err(), Some(LoginError::Closed));
     assert_eq!(import(&node, &fixture, &["1", "2", "3"], 0).matches(" same\n").count(), 9);
     assert_has(&import(&node, &fixture, &["3-old"], 1), &["has lost data since"]);
     assert_equals_live_import(&node, &fixture);
@@ -99,6 +102,7 @@ fn conflict_fails_after_importing_the_longer_history() {
         &["missing from the source:", "3-emptied/db/wukongimdb", "the rest was imported"],
     );
     assert!(!output.contains(" same\n"), "{output}");
+    node.unpause_logins();
     assert_eq!(next_seq(&node, "second"), 7);
 }
 

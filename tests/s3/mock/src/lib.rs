@@ -113,6 +113,7 @@ impl MockS3 {
     /// The environment with which a node or a command uses this server.
     pub fn settings(&self) -> Vec<(&'static str, String)> {
         vec![
+            ("WK_BACKUP_ENCRYPTIONKEY", "none".to_owned()),
             ("WK_BACKUP_S3_ENDPOINT", self.endpoint()),
             ("WK_BACKUP_S3_ACCESSKEYID", ACCESS_KEY_ID.to_owned()),
             ("WK_BACKUP_S3_SECRETACCESSKEY", SECRET_ACCESS_KEY.to_owned()),

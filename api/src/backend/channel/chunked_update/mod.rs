@@ -8,10 +8,11 @@ use jindou_core::{
         id::{ChannelId, Name},
         scan::{Scan, ScanPage, ScanQuery, ScanRows},
     },
-    request::{Failure, Reply, Request, Target},
+    request::{Failure, Removal, Reply, Request, Target},
     util::map::Set,
 };
 
+use super::erase;
 use crate::state::ApiState;
 
 /// Uids that one entry adds or removes.
@@ -49,7 +50,17 @@ pub(super) async fn change_list(
     (list, change): (List, ListChange),
     uids: Vec<Name>,
 ) -> Reply {
-    let mut update = Update::new(api, channel, list);
+    run(Update::new(api, channel, list), change, uids).await
+}
+
+/// Clears a list while its channel stays disbanded.
+pub(super) async fn erase_list(api: &ApiState, channel: &ChannelId, list: List) -> Reply {
+    let update = Update { is_erasure: true, ..Update::new(api, channel, list) };
+    run(update, ListChange::Clear, Vec::new()).await
+}
+
+async fn run(mut update: Update<'_>, change: ListChange, uids: Vec<Name>) -> Reply {
+    let Update { channel, list, .. } = update;
     let request =
         |change, uids| Request::ChangeList { channel: channel.clone(), list, change, uids };
     let replacement =
@@ -72,14 +83,13 @@ struct Update<'a> {
     api: &'a ApiState,
     channel: &'a ChannelId,
     list: List,
-    /// Extended whenever the update makes progress.
-    deadline_ms: u64,
+    is_erasure: bool,
     has_written: bool,
 }
 
 impl<'a> Update<'a> {
     fn new(api: &'a ApiState, channel: &'a ChannelId, list: List) -> Self {
-        Self { api, channel, list, deadline_ms: api.deadline_ms(), has_written: false }
+        Self { api, channel, list, is_erasure: false, has_written: false }
     }
 
     /// Makes `uids` the whole list. `request(true, _)` replaces the list in one entry, `request(false, _)` adds to
@@ -105,7 +115,6 @@ impl<'a> Update<'a> {
         let mut after = None;
         loop {
             let (mut uids, next) = self.page(after).await?;
-            self.deadline_ms = self.api.deadline_ms();
             uids.retain(|uid| !retained.contains(uid));
             if !uids.is_empty() {
                 let (channel, list) = (self.channel.clone(), self.list);
@@ -146,13 +155,19 @@ impl<'a> Update<'a> {
 
     async fn write(&mut self, request: Request) -> Result<(), Failure> {
         self.request(request).await?;
-        (self.deadline_ms, self.has_written) = (self.api.deadline_ms(), true);
+        self.has_written = true;
         Ok(())
     }
 
     async fn request(&self, request: Request) -> Result<Reply, Failure> {
-        let target = Target::Id(self.channel.id.clone());
-        let reply = self.api.node.request_until(self.deadline_ms, target, request).await;
+        // Each waits for its whole timeout, because only then can it no longer take effect.
+        let reply = if self.is_erasure
+            && let Request::ChangeList { list, change, uids, .. } = request
+        {
+            erase::remove(self.api, self.channel, Removal::List { list, change, uids }).await
+        } else {
+            self.api.node.request(Target::Id(self.channel.id.clone()), request).await
+        };
         let Reply::Failed(failure) = reply else { return Ok(reply) };
         let claims_no_change = matches!(
             failure,

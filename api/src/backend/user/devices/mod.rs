@@ -74,7 +74,12 @@ pub(crate) async fn device_quit(api: &ApiState, req: &ApiRequest) -> ApiResult {
     };
     let uid = Name::from(body.uid);
     let request = Request::QuitDevices { uid: uid.clone(), device_flags };
-    write_result(&api.node.request(Target::Id(uid), request).await, "")
+    let reply = api.node.request(Target::Id(uid), request).await;
+    if api.settings.client_jwt_on && reply == Reply::Done {
+        // `iat` has whole seconds, so a JWT issued within this one would be revoked too.
+        api.node.sleep(1_001 - api.node.now().unix_ms.unsigned_abs() % 1_000).await;
+    }
+    write_result(&reply, "")
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -40,6 +40,7 @@ export function describeAlarm({ kind, node_id }: Alarm): [title: string, page: s
     writes_paused: [t('Writes are rejected until the import has finished. To abandon it: {0}', 'jindou cluster unpause writes'), '/cluster/storage'],
     conversion_unfinished: [t('The conversion of WuKongIM data is unfinished. See the log.'), '/cluster/storage'],
     wukongim_files: [t('The old WuKongIM files still hold messages, which no erasure reaches. To delete them: {0}', 'jindou data delete-wukongim'), '/cluster/storage'],
+    logins_paused: [t('Users cannot log in. Repeat recent removals, then run: {0}', 'jindou cluster unpause logins'), '/cluster/storage'],
     retention_paused: [t('Retention is paused after a restore. To resume: {0}', 'jindou cluster unpause retention'), '/cluster/storage'],
     integrations_paused: [t('This is a drill without integrations. To enable them: {0}', 'jindou cluster unpause integrations'), '/monitor/logs'],
   };

@@ -281,6 +281,9 @@ impl<'a> ForcedRecovery<'a> {
     fn pin(&self, state: &RecoveryState) {
         let members = state.members.iter().map(|(node, member)| (NodeId(*node), member.clone()));
         self.client.metadata().pin(state.cluster_id, members.collect());
+        if self.client.metadata().read(|all| all.pinned_id != 0) {
+            self.client.host().pause_logins();
+        }
         apply_metadata(self.client);
     }
 

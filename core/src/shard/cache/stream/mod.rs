@@ -21,9 +21,9 @@ use crate::model::{
     id::{ChannelId, Name, SYSTEM_UID},
     import::ImportedSubstream,
     stream::{
-        CLAIM_TTL_MS, DEDUPE_PARTS, EventAck, EventAction, STREAM_SIZE_MAX, SUBSTREAM_COUNT_MAX,
-        StreamAppend, StreamError, StreamEvent, StreamHead, StreamPart, Substream, SubstreamStatus,
-        TEXT_SIZE_MAX,
+        CLAIM_TTL_MS, DEDUPE_PARTS, EventAck, EventAction, EventDigest, STREAM_SIZE_MAX,
+        SUBSTREAM_COUNT_MAX, StreamAppend, StreamDelta, StreamError, StreamEvent, StreamHead,
+        StreamPart, Substream, SubstreamStatus, TEXT_SIZE_MAX, is_private,
     },
 };
 
@@ -153,7 +153,7 @@ impl Stream {
         event: &StreamEvent,
         time_ms: i64,
     ) -> Result<Applied, StreamError> {
-        self.apply_event(event, None, time_ms)
+        self.apply_event((event, digest(event)), None, time_ms)
     }
 
     /// Applies an event from an entry of format 3 or later.
@@ -162,19 +162,59 @@ impl Stream {
         append: &StreamAppend,
         time_ms: i64,
     ) -> Result<Applied, StreamError> {
-        self.apply_event(&append.event, Some(append), time_ms)
+        self.apply_event((&append.event, digest(&append.event)), Some(append), time_ms)
+    }
+
+    /// See [`StreamDelta::joined`].
+    pub(crate) fn join(&self, delta: &StreamDelta) -> StreamAppend {
+        let state = self.substreams.get(&delta.append.event.substream);
+        delta.joined(state.and_then(SubstreamState::held_surrogate))
+    }
+
+    /// Applies a delta of format 11. `joined` is the result of [`Self::join`].
+    pub(crate) fn append_delta(
+        &mut self,
+        (delta, joined): (&StreamDelta, &StreamAppend),
+        time_ms: i64,
+    ) -> Result<Applied, StreamError> {
+        // A retry is joined differently, so the digest is that of the delta as it was sent.
+        let event = &delta.append.event;
+        let applied = self.apply_event((&joined.event, digest(event)), Some(joined), time_ms)?;
+        if let PushMode::Next(_) = applied.push
+            && let Some(state) = self.substreams.get_mut(&event.substream)
+        {
+            if let Some(high) = delta.surrogates.high {
+                state.hold_surrogate(high);
+            }
+            if is_private(&event.visibility) {
+                state.substream.visibility = event.visibility.clone();
+            }
+        }
+        Ok(applied)
+    }
+
+    /// Makes an event without a visibility private if its substream is. A note that reveals no
+    /// content stays public.
+    pub(crate) fn inherit_visibility(&self, event: &mut StreamEvent) {
+        if event.visibility.is_empty()
+            && let Some(SubstreamState { substream, .. }) = self.substreams.get(&event.substream)
+            && is_private(&substream.visibility)
+            && (event.action != EventAction::Note
+                || [substream.text_size, substream.live_size, substream.stored_size] != [0; 3])
+        {
+            event.visibility = substream.visibility.clone();
+        }
     }
 
     fn apply_event(
         &mut self,
-        event: &StreamEvent,
+        (event, digest): (&StreamEvent, EventDigest),
         append: Option<&StreamAppend>,
         time_ms: i64,
     ) -> Result<Applied, StreamError> {
         if self.head.is_removed() {
             return Err(StreamError::Closed);
         }
-        let digest = digest(event);
         let is_delta = event.action.is_delta();
         if let Some(state) = self.substreams.get(&event.substream) {
             let duplicate = match append {

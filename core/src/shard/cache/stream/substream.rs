@@ -121,6 +121,18 @@ impl SubstreamState {
         })
     }
 
+    /// The high surrogate that followed the current text.
+    pub(super) fn held_surrogate(&self) -> Option<u16> {
+        self.digests().rev().find_map(|known| known.surrogate_at(self.substream.text_size))
+    }
+
+    /// Call after adding the text that it follows.
+    pub(super) fn hold_surrogate(&mut self, high: u16) {
+        if let Some(part) = self.parts.back_mut() {
+            part.events.push(EventDigest::surrogate_marker(high, self.substream.text_size));
+        }
+    }
+
     /// The part in which the text begins.
     fn start(&self) -> Option<u32> {
         self.parts.back()?.events.first()?.start()

@@ -1,5 +1,6 @@
 //! A user in memory: devices and conversations (docs/concepts/conversations.md).
 
+mod credentials;
 mod devices;
 mod erase;
 mod unread;
@@ -11,10 +12,10 @@ use crate::{
     model::{
         channel_info::kind,
         id::{COMMAND_SUFFIX, ChannelId, Name, command_channel},
-        import::{DeviceDigest, ImportedConversation, token_digest},
-        row::{Conversation, Device, Row, TimeIndexed, Timestamps, UserRows},
+        import::ImportedConversation,
+        row::{Conversation, Device, Row, UserRows},
     },
-    util::{map::Map, secret},
+    util::map::Map,
 };
 
 /// How long the tombstone of a left channel is retained, because a read-position update may be
@@ -52,57 +53,6 @@ impl User {
             + 96 * self.devices.len()
             + command_devices.sum::<usize>()
             + self.unread.as_ref().map_or(0, |unread| unread.size())
-    }
-
-    pub(crate) fn device(&self, flag: u8) -> Option<&Device> {
-        self.devices.get(&flag)
-    }
-
-    /// Whether a token was ever registered, including one that has been revoked.
-    pub(crate) fn has_devices(&self) -> bool {
-        !self.devices.is_empty()
-    }
-
-    pub(crate) fn device_digests(&self) -> Vec<DeviceDigest> {
-        let digest = |(flag, device): (&u8, &Device)| DeviceDigest {
-            device_flag: *flag,
-            device_level: device.level,
-            token_digest: token_digest(&self.uid, &device.token),
-        };
-        self.devices.iter().map(digest).collect()
-    }
-
-    /// The device flag under which a token is registered, if it is.
-    pub(crate) fn flag_of(&self, token: &str) -> Option<u8> {
-        let mut devices = self.devices.iter();
-        let is_match =
-            |device: &Device| secret::constant_time_eq(device.token.as_bytes(), token.as_bytes());
-        devices.find(|(_, device)| is_match(device)).map(|(flag, _)| *flag)
-    }
-
-    /// Registers a device, or changes it.
-    pub(crate) fn set_device(
-        &mut self,
-        flag: u8,
-        level: u8,
-        token: String,
-        time_ms: i64,
-        rows: &mut Vec<Row>,
-    ) {
-        let uid = self.uid.clone();
-        let mut date = |target, created_ns| rows.push(Row::TimeIndex { target, created_ns });
-        if self.devices.values().all(|device| device.times.created_ns == 0) {
-            let first = Timestamps::default().touch(&[uid.as_bytes()], time_ms);
-            date(TimeIndexed::User(uid.clone()), first.created_ns);
-        }
-        let old = self.devices.get(&flag).map_or_else(Timestamps::default, |device| device.times);
-        let times = old.touch(&[&[flag], uid.as_bytes()], time_ms);
-        if old.created_ns == 0 {
-            date(TimeIndexed::Device(uid.clone(), flag), times.created_ns);
-        }
-        let device = Device { level, token, times };
-        self.devices.insert(flag, device.clone());
-        rows.push(Row::Device { uid, device_flag: flag, device });
     }
 
     /// All conversations, in unspecified order.

@@ -314,6 +314,7 @@ impl Replicas {
         let mut digests = std::mem::take(&mut self.apply_buffers.digests);
         self.prepare_messages(raft_group, &batch, &mut digests);
         let messages = digests.iter().flatten().count();
+        let dedupe_size = self.by_id.get(&raft_group).map_or(0, |state| state.dedupe.size());
         let mut output = ApplyOutput::new(messages, &mut self.apply_buffers);
         let mut waiters = batch.waiters.drain(..);
         for (command, digest) in batch.commands.drain(..).zip(digests.drain(..)) {
@@ -333,9 +334,10 @@ impl Replicas {
         if let Some(state) = self.by_id.get_mut(&raft_group) {
             state.redelivery.report(ctx, raft_group);
             let rows = &mut output.rows;
-            ctx.metrics.dedupe_evicted +=
-                state.dedupe.close_entry(log_id.index, time_ms, window, rows);
+            let (entry, wanted_ms) = ((log_id.index, time_ms, window), ctx.settings.dedupe_ms);
+            ctx.metrics.dedupe_evicted += state.dedupe.close_entry(entry, wanted_ms, rows);
             state.dedupe.mark(ctx.now.mono_ms);
+            self.dedupe_memory.resize(dedupe_size, state.dedupe.size());
             for (&target, changes) in &output.changes {
                 if let Ok(row) = entry::encode_changes(changes) {
                     state.outbox.insert((target, log_id.index), row.clone());

@@ -576,3 +576,13 @@ fn objects_survive_seeded_faults() {
         assert!(repository.list("").unwrap().is_empty() && s3.injected() > 30);
     }
 }
+
+#[test]
+fn new_bucket_needs_a_key_or_an_explicit_none() {
+    let s3 = MockS3::start(Provider::MinIo, 1);
+    let unset = Config { encryption_key: String::new(), ..mock_config(&s3) };
+    let error = Repository::open_or_create(&unset).unwrap_err().to_string();
+    assert!(error.contains("backup.encryptionKey"), "{error}");
+    Repository::open_or_create(&mock_config(&s3)).unwrap();
+    Repository::open_or_create(&unset).unwrap();
+}

@@ -11,11 +11,11 @@ use jindou_core::{
         stream::{StreamEvent, StreamKey},
     },
     protocol::frame::{self, Connect, Flags, Frame, Recvack, Send, encode},
-    request::{ApiSend, Request, Target},
+    request::{ApiSend, ChannelErasureStep, Removal, Request, Target},
 };
 
 use super::{Conn, NODE, Node};
-use crate::fuzz::{changes, input::Input, users, values};
+use crate::fuzz::{changes, commands, input::Input, users, values};
 
 /// The X25519 base point, which is always a valid public key.
 const CLIENT_KEY: &str = "CQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
@@ -392,14 +392,25 @@ fn request(node: &Node, input: &mut Input<'_>) -> (Target, Request) {
             let change = Box::new(values::device_change(input));
             (Target::Id(change.uid.clone()), Request::ChangeDevice(change))
         }
+        20 if input.bit() => {
+            (by_uid, Request::AckNextCommand { uid, channel, seq: input.number() })
+        }
         20 => (by_uid, Request::AckCommand { uid, channel, seq: input.number() }),
+        21 if input.bit() => {
+            let (list, change) = (values::list(input), values::list_change(input));
+            let removal = Removal::List { list, change, uids: input.names() };
+            (by_channel, Request::EraseChannel(Box::new(ChannelErasureStep { channel, removal })))
+        }
         21 => (by_channel, Request::ReadRecipients { channel }),
         22 => {
             let event = StreamEvent {
                 stream: StreamKey::new(channel, input.name()),
                 ..values::event(input)
             };
-            (by_channel, Request::StreamEvent(Box::new(event)))
+            match input.bit() {
+                true => (by_channel, Request::SplitDelta(Box::new(commands::delta(event, input)))),
+                false => (by_channel, Request::StreamEvent(Box::new(event))),
+            }
         }
         23 => {
             let client_msg_no = input.name();

@@ -1,9 +1,6 @@
 //! One fuzz case: the node's settings and a sequence of operations.
 
-use jindou_core::{
-    entry::DedupeWindow,
-    settings::{Settings, VISITOR_SUFFIX},
-};
+use jindou_core::settings::{Settings, VISITOR_SUFFIX};
 
 use super::{Leads, Node, operations};
 use crate::fuzz::input::Input;
@@ -34,7 +31,7 @@ pub fn run(data: &[u8]) {
         (settings.unacked_count_max, settings.retry_count_max) = (2, 1);
     }
     if limits & 4 != 0 {
-        settings.dedupe_window = DedupeWindow { count_max: 2, ms: 1_000 };
+        (settings.dedupe_ms, settings.dedupe_size_target) = (1_000, 0);
     }
     if limits & 8 != 0 {
         (settings.accumulator_size_max, settings.entry_size_target) = (600, 200);
