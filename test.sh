@@ -18,6 +18,7 @@ set -euo pipefail
 cd "$(dirname "$0")"
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export PATH="$target/tools/bin:$PATH:$HOME/.cargo/bin:/usr/sbin:$target/tools/usr/bin:$target/tools/usr/sbin"
+export PYTHONPATH=$target/tools/python${PYTHONPATH:+:$PYTHONPATH}
 export CARGO_TARGET_DIR=$target RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/tests/rustc.sh}
 source tests/step.sh
 
@@ -37,11 +38,12 @@ print(*sorted(words))' "$1"
 }
 
 has() { type -P "$@" >/dev/null; }
+has_node() { has npm && node -e 'process.exit(Number(parseInt(process.versions.node) < 26))'; }
 has_root() { [[ $EUID = 0 && -e /dev/net/tun && -e /dev/loop-control ]] && unshare --net --mount true; }
 has_io_uring() { python3 -c 'import ctypes as c; exit(c.CDLL(None).syscall(425, 1, c.create_string_buffer(120)) < 0)'; }
 has_io_controller() { [[ -w /sys/fs/cgroup/blkio ]] || { [[ -w /sys/fs/cgroup ]] && grep -qw io /sys/fs/cgroup/cgroup.subtree_control; }; }
 has_nginx() { nginx -v && [[ -e $(dirname "$(type -P nginx)")/../lib/nginx/modules/ngx_stream_module.so ]]; }
-has_baseline_cpu() { grep -w avx2 /proc/cpuinfo | grep -qw aes; }
+has_baseline_cpu() { grep -qw avx2 /proc/cpuinfo && grep -qw aes /proc/cpuinfo; }
 
 # Records that the tests of a filterset cannot run, unless a probe succeeds.
 declare -A unmet=()
@@ -56,10 +58,10 @@ needs() {
 check_prerequisites() {
   needs "root, with network namespaces and loop devices" 'test(/(^|::)root::|_as_root$/)' has_root
   needs "Debian's apt" 'test(container_image::)' has apt-get
-  needs "Node.js and npm" 'test(/::npm_|browser::/)' has node npm
+  needs "Node.js 26 and npm" 'test(/::npm_|browser::/)' has_node
   needs Chromium 'test(/browser::(demo|first_app|manager)_|outsider::/)' has chromium
-  needs "Python with venv" 'test(::pypi_)' /usr/bin/python3 -c 'import ensurepip, venv'
-  needs "Python with PyYAML" 'test(outsider::)' /usr/bin/python3 -c 'import yaml'
+  needs "Python with venv" 'test(::pypi_)' python3 -c 'import ensurepip, venv'
+  needs "Python with PyYAML" 'test(outsider::)' python3 -c 'import yaml'
   needs "nginx with its stream module" 'test(reverse_proxy::)' has_nginx
   needs Prometheus 'test(/monitoring::(promtool|dashboard_and_alerts)_|outsider::/)' has prometheus promtool
   needs "git and setpriv" 'test(release_check::)' has git setpriv
@@ -114,7 +116,7 @@ case $what in
   slow | full | setup) step tools tests/setup.sh full ;;
   *) step tools tests/setup.sh ;;
 esac
-python3 -c 'import sys; sys.exit(sys.version_info < (3, 9))' || fail "the tests need Python 3.9 or later"
+python3 -c 'import sys; sys.exit(sys.version_info < (3, 15))' || fail "the tests need Python 3.15 or later"
 [[ $filter = 'default()' || $what = release ]] || check_prerequisites
 [[ $what != setup ]] || exit 0
 

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Measures backup and restore on fresh local nodes.
 
     bench/backup.py target/release/jindou --gigabytes 0.5

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Measures message changes on fresh local nodes.
 
     bench/changes.py target/release/jindou cost --nodes 3

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Measures descriptors, memory and CPU of each node of an idle local cluster.
 
     bench/footprint.py target/release/jindou 1x1 3x32 31,32,32

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Measures one build, and writes docs/benchmarks.md with its data and chart.
 
     bench/page.py target/release/jindou --fresh --wukongim2 PATH --wukongim3 PATH --nats PATH

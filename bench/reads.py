@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Measures the client API and search on one node with a year of data.
 
     bench/reads.py target/release/jindou --data DIR

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Measures retention on fresh local nodes.
 
     bench/retention.py target/release/jindou trim --messages 10000000 --nodes 3

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Runs room scenarios, each on fresh local servers, and prints the median of each result.
 
     bench/rooms.py target/release/jindou peers --peer nats:nats-server --peer centrifugo:centrifugo --rounds 3

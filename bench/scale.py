@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Runs large-group and overload scenarios, each on a fresh local cluster, and prints one result per run.
 
     bench/scale.py target/release/jindou burst overload-2 kill

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Measures the cost of a send and a delivery on three nodes by shard count, over WebSocket with TLS.
 
     bench/shard_cost.py target/release/jindou --shards 1 4 16 --driver epoll

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Plots one node's throughput against its shard count, with latency, CPU per thread and lock waits.
 
     bench/shards.py target/release/jindou --html shards.html

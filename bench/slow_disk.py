@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Measures one node's acknowledgement latency by shard count on a disk with limited IOPS.
 
     bench/slow_disk.py target/release/jindou 1 15 47

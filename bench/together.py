@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Compares builds of Jindou by running them at the same time on the same CPU.
 
     bench/together.py --load 100x10 --load day before/jindou target/release/jindou

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Runs workloads on several servers, interleaved, so that a drift in the machine's speed affects all alike.
 
     bench/turns.py --load three Jindou=target/release/jindou JetStream=jetstream:nats-server \\
@@ -50,7 +50,7 @@ class Load(NamedTuple):
     def prepare(self, server: Server) -> launch.Start:
         return launch.prepare(server, self.node_count, self.settings, self.door, self.round_trip_ms)
 
-    def lasting(self, seconds: float | None) -> "Load":
+    def lasting(self, seconds: float | None) -> Load:
         return self._replace(words=re.sub(r"--duration \S+", f"--duration {seconds:g}s", self.words)) if seconds else self
 
 

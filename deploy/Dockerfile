@@ -1,7 +1,7 @@
 # A drop-in replacement for WuKongIM v2's image, with the same entry point, paths and ports.
 # Build it from the root of the repository: docker build -f deploy/Dockerfile -t jindou .
 # `deploy/package/build.sh` builds the same image from an existing binary, without Docker.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 # The build context has no .git: pass --build-arg JINDOU_COMMIT=$(git rev-parse --short HEAD).

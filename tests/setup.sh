@@ -15,11 +15,9 @@ missing() {
 install_packages() {
   local packages apt=(env DEBIAN_FRONTEND=noninteractive SYSTEMD_OFFLINE=1 apt-get -q -o DPkg::Lock::Timeout=600)
   mapfile -t packages < <(
-    missing cargo:rustup cc:gcc git:git node:nodejs npm:npm chromium:chromium valgrind:valgrind kill:procps
+    missing cargo:rustup cc:gcc git:git chromium:chromium valgrind:valgrind kill:procps
     ((EUID != 0)) || missing ip:iproute2 mkfs.ext4:e2fsprogs mount:mount
     [ -e /usr/include/stdio.h ] || echo libc6-dev
-    /usr/bin/python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
-    /usr/bin/python3 -c 'import yaml' 2>/dev/null || echo python3-yaml
   )
   ((${#packages[@]})) || return 0
   echo "installing Debian packages: ${packages[*]}"
@@ -52,6 +50,11 @@ unpack_servers() {
   rm -r "$work"
 }
 
+install_python_packages() {
+  PYTHONPATH=$tools/python python3 -c 'import yaml' 2>/dev/null ||
+    python3 -m pip install -q --upgrade --target "$tools/python" -r tests/guide/requirements.txt
+}
+
 # conda-forge has a binary. Compiling it takes several minutes.
 install_nextest() {
   local version
@@ -70,4 +73,5 @@ if [[ ${1:-} = full ]] && type -P apt-get >/dev/null; then
   install_packages || echo "warning: the packages were not installed" >&2
   unpack_servers || echo "warning: the packages were not unpacked" >&2
 fi
+[[ ${1:-} != full ]] || install_python_packages || echo "warning: PyYAML was not installed" >&2
 install_nextest

@@ -11,7 +11,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The tests create namespaces and loop devices, and store data in /tmp.
       options: --privileged --init --volume /dev:/dev --volume /tmp
       # The checkout belongs to the runner's user.
@@ -19,6 +19,9 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: { fetch-depth: 0, persist-credentials: false }
+      - uses: actions/setup-python@v6
+      - uses: actions/setup-node@v5
+        with: { node-version: 26 }
       - uses: mamba-org/setup-micromamba@v2
         with: { init-shell: none }
       - run: .ci/run

@@ -22,7 +22,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The load tests use io_uring, the checks create namespaces, and both store data in /tmp.
       options: --privileged --init --volume /tmp
       # The checkout belongs to the runner's user.
@@ -30,6 +30,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
+      - uses: actions/setup-python@v6
       - uses: mamba-org/setup-micromamba@v2
         with: { init-shell: none }
       - run: deploy/package/setup.sh

@@ -19,6 +19,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
+      - uses: actions/setup-python@v6
       - uses: actions/cache@v4
         with:
           path: |

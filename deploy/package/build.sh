@@ -26,7 +26,7 @@ deploy/package/deb.sh "$binary" "$version" "$work/licences.txt" "$out"
 echo "tarball"
 name=jindou-$version-linux-$arch
 install -D "$binary" "$work/$name/jindou"
-cp -r "$work/licences.txt" LICENSE ./*.md deploy docs "$work/$name/"
+cp -R "$work/licences.txt" LICENSE ./*.md deploy docs "$work/$name/"
 tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -c "$name" | gzip -n1 >"$out/$name.tar.gz"
 
 echo "image"

@@ -17,7 +17,6 @@ use rustls::{
     ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, SignatureScheme,
     StreamOwned, SupportedProtocolVersion,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::ring,
     pki_types::{CertificateDer, ServerName, UnixTime},
     version::{TLS12, TLS13},
 };
@@ -60,7 +59,7 @@ fn client(
 ) -> Client {
     let mut roots = RootCertStore::empty();
     roots.add(trusted.clone().into_owned()).unwrap();
-    let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ClientConfig::builder_with_provider(Arc::new(jindou_net::tls_provider()))
         .with_protocol_versions(&[version])
         .unwrap()
         .with_root_certificates(roots)
@@ -457,7 +456,7 @@ fn certificates_of_version_1_and_keys_on_p521_are_served() {
         let plan = NodeBuilder { tls: Some(tls), ..NodeBuilder::new(drivers()[0], 1) };
         let node = plan.start(|_| echo);
         for version in [&TLS12, &TLS13] {
-            let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            let config = ClientConfig::builder_with_provider(Arc::new(jindou_net::tls_provider()))
                 .with_protocol_versions(&[version])
                 .unwrap()
                 .dangerous()

@@ -45,7 +45,7 @@ static CLIENT_API: LazyLock<ClientApiSettings> = LazyLock::new(ClientApiSettings
 macro_rules! core_field {
     ($($field:ident).+) => {
         DefaultValue::Number(
-            CORE.$($field).+.widen(),
+            CORE.$($field).+.to_u64(),
             Some(|settings, value| settings.$($field).+ = Integer::saturating_from(value)),
         )
     };
@@ -147,7 +147,7 @@ keys! {
         AUTH_USERS = list("auth.users", "guest:guest:[*:r]", "manager users, USER:PASSWORD:* or USER:PASSWORD:[RESOURCE:ACTIONS,…]; guest with the password guest sees only health, nodes, slots and charts").closed("").secret().security();
         JWT_SECRET = text("jwt.secret", "", "signing key for manager logins, identical on all nodes; empty: generated once and stored by the cluster").secret().security();
         PREVIOUS_JWT_SECRET = text("jwt.previousSecret", "", "also verifies manager logins while jwt.secret is rotated").secret().security();
-        JWT_EXPIRE = time("jwt.expire", s(API.login.expire_s.widen()), s(60), s(3650 * DAY), "lifetime of a manager login").closed("12h").security();
+        JWT_EXPIRE = time("jwt.expire", s(API.login.expire_s.to_u64()), s(60), s(3650 * DAY), "lifetime of a manager login").closed("12h").security();
         JWT_ISSUER = text("jwt.issuer", &*API.login.issuer, "issuer of manager login tokens");
         METRICS_ADDR = text("metrics.addr", "", "dedicated /metrics listener; if set, /metrics on the manager port requires a login; empty: disabled");
         METRICS_TOKEN = text("metrics.token", "", "bearer token required by /metrics, which also accepts managerToken; empty: no token is required").secret().security();

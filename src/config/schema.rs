@@ -98,7 +98,7 @@ impl From<Duration> for DefaultValue {
 
 impl<T: Integer> From<T> for DefaultValue {
     fn from(number: T) -> Self {
-        Self::Number(number.widen(), None)
+        Self::Number(number.to_u64(), None)
     }
 }
 
@@ -106,7 +106,7 @@ impl<T: Integer> From<T> for DefaultValue {
 pub(super) trait Integer: TryFrom<u64> + TryInto<u64> {
     const MAX: Self;
 
-    fn widen(self) -> u64 {
+    fn to_u64(self) -> u64 {
         self.try_into().unwrap_or(0)
     }
 

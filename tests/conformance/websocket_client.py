@@ -39,14 +39,14 @@ class WebSocket:
         length = bytes([128 | size]) if size < 126 else struct.pack(">BH", 254, size) if size < 65536 else struct.pack(">BQ", 255, size)
         self.writer.write(bytes([128 | opcode]) + length + mask + bytes(value ^ mask[index % 4] for index, value in enumerate(payload)))
 
-    async def send(self, message: "str | bytes") -> None:
+    async def send(self, message: str | bytes) -> None:
         if isinstance(message, str):
             self.write_frame(TEXT, message.encode())
         else:
             self.write_frame(BINARY, message)
         await self.writer.drain()
 
-    async def recv(self) -> "str | bytes":
+    async def recv(self) -> str | bytes:
         kind, message = 0, b""
         while True:
             first, size = await self.reader.readexactly(2)

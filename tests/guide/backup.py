@@ -28,7 +28,7 @@ MESSAGE = "YmFja2VkIHVw"
 class Operator:
     """A login on the machine, whose node has an ID and a manager token that only the service's settings name."""
 
-    def __init__(self, machine: "Machine") -> None:
+    def __init__(self, machine: Machine) -> None:
         self.machine, self.root, self.running = machine, machine.root, contextlib.ExitStack()
         run("chroot", self.root, "useradd", "--create-home", "--uid=2000", "--user-group", "olga")
         (self.root / "etc/sudoers").write_text("Defaults !fqdn, !use_pty\nolga ALL=(ALL) NOPASSWD: ALL\n")
@@ -163,7 +163,7 @@ def check_backups_of_root(operator: Operator) -> None:
     operator.check_owner("/volume/FORMAT")
 
 
-def check(machine: "Machine") -> None:
+def check(machine: Machine) -> None:
     # A command that ignores the settings must not reach a node on this machine's default port.
     assert ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0, "this needs the right to create namespaces (CAP_SYS_ADMIN)"
     run("ip", "link", "set", "lo", "up")

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Runs the container image without an engine, and follows docs/operate/docker-compose.md with deploy/single/compose.yaml.
 
     compose.py BINARY FOLDER     FOLDER is an empty scratch directory

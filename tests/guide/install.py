@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Installs, upgrades and removes the Debian package on a clean Debian, and starts the node as its unit says.
 Then it follows the manual's backup pages there (backup.py).
 

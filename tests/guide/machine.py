@@ -9,9 +9,8 @@ import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 # The tester's address on the hosts' inner network, and where names are asked for.
 INSIDE = "10.206.0.1"
 # Goes to the folder that is named first, and becomes the program after it.
@@ -29,7 +28,7 @@ def alone(folder: str) -> int:
     return subprocess.run([*spaces, sys.executable, *sys.argv], env=os.environ | {"JINDOU_ALONE": folder}, check=False).returncode
 
 
-def eventually(what: str, probe: Callable[[], T], seconds: float = 120) -> T:
+def eventually[T](what: str, probe: Callable[[], T], seconds: float = 120) -> T:
     """Asks again until it neither raises nor answers with something empty."""
     end, last = time.monotonic() + seconds, "no answer"
     while time.monotonic() < end:
@@ -102,7 +101,7 @@ class Image:
     config: dict[str, Any]
 
     @classmethod
-    def unpack(cls, file: pathlib.Path, folder: pathlib.Path) -> "Image":
+    def unpack(cls, file: pathlib.Path, folder: pathlib.Path) -> Image:
         parts, root = folder / "image", folder / "root"
         for new in (parts, root):
             new.mkdir()

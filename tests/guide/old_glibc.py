@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Checks that a release binary serves a chat and resolves names in a root file system that has only glibc 2.17.
 
     old_glibc.py BINARY

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Checks that a stranger reads and changes no real user's data in a cluster with default settings (G19).
 
     outsider.py BINARY [--guide FILE]
@@ -6,7 +6,7 @@
 Three nodes, nginx and Prometheus run in network namespaces, with the settings in the text of WuKongIM's deployment guide.
 Without that text they use deploy/cluster, with nginx hiding the caller's address as the guide's does. Every route of the
 generated OpenAPI documents and of the demo is then called on each public port, and from foreign pages in Chromium.
-Needs root, nginx with its stream module, prometheus, chromium, npm and python3-yaml.
+Needs root, nginx with its stream module, prometheus, chromium, npm and PyYAML.
 """
 import argparse
 import base64

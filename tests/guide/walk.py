@@ -1,11 +1,11 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Does what WuKongIM's deployment guide says, with our image, and checks what it promises.
 
     walk.py IMAGE [--guide FILE]
 
 Three machines and a gateway are network namespaces; nginx and Prometheus are Debian's. The compose files, nginx.conf and
 prometheus.yml are those of the guide's text, word for word, or without it those of deploy/cluster. Needs root, nginx with
-libnginx-mod-stream, prometheus, chromium, npm and python3-yaml.
+libnginx-mod-stream, prometheus, chromium, npm and PyYAML.
 """
 import argparse
 import json

@@ -28,7 +28,7 @@ class Importer:
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=out)
 
     @contextlib.contextmanager
-    def running(self) -> Iterator["Importer"]:
+    def running(self) -> Iterator[Importer]:
         try:
             yield self
         finally:

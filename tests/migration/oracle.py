@@ -108,7 +108,7 @@ class Replica:
         values = [(0, None), *self.values.get(key, [])]
         return {[value for n, value in values if n <= count][-1], *(value for n, value in values if n > count)}
 
-    def conflicts_with(self, other: "Replica") -> bool:
+    def conflicts_with(self, other: Replica) -> bool:
         return self.ids[: len(other.ids)] != other.ids[: len(self.ids)]
 
 

@@ -10,7 +10,7 @@ import struct
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "conformance"))
 sys.path.append(str(Path(__file__).resolve().parents[2] / "bench"))
@@ -22,7 +22,6 @@ PERSON, GROUP = 1, 2
 SUCCESS = 1
 TIMEOUT_S = 120
 MANAGER_TOKEN = "migration-test"
-T = TypeVar("T")
 
 
 class Failure(Exception):
@@ -41,7 +40,7 @@ def common_arguments(description: str | None, source_nodes: bool = True) -> argp
     return parser
 
 
-async def for_each(items: Iterable[T], action: Callable[[T], Awaitable[object]], concurrency: int = 6) -> None:
+async def for_each[T](items: Iterable[T], action: Callable[[T], Awaitable[object]], concurrency: int = 6) -> None:
     remaining = iter(items)
 
     async def work() -> None:
@@ -93,7 +92,7 @@ class Server:
         self.url = f"http://127.0.0.1:{self.nodes[-1].port('http')}"
 
     @contextlib.asynccontextmanager
-    async def running(self) -> AsyncIterator["Server"]:
+    async def running(self) -> AsyncIterator[Server]:
         self.directory.mkdir(exist_ok=True)
         settle = launch.SETTLE_TIME if self.is_source else 0
         with launch.serving(self.start, launch.CPUS, settle, self.directory, graceful=True, timeout=TIMEOUT_S) as running:

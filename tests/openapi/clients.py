@@ -52,7 +52,7 @@ def go(directory: Path, models: list[str]) -> None:
     # Go cannot look a type up by its name.
     table = "".join(f'"{name}": new(backend.{name}),\n' for name in models)
     (directory / "models.go").write_text(f'package main\nimport "chat/backend"\nvar models = map[string]any{{\n{table}}}\n')
-    (directory / "go.mod").write_text("module chat\ngo 1.23\nrequire gopkg.in/validator.v2 v2.0.1\n")
+    (directory / "go.mod").write_text("module chat\ngo 1.27\nrequire gopkg.in/validator.v2 v2.0.1\n")
     run(directory, "go", "run", "-mod=mod", ".")
 
 

@@ -96,7 +96,7 @@ mod tests {
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
         let key = ring::sign::any_supported_type(&key).unwrap();
         let identity = CertifiedKey::new(vec![certificate.der().clone()], key);
-        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ServerConfig::builder_with_provider(Arc::new(jindou_net::tls_provider()))
             .with_protocol_versions(&[version])
             .unwrap()
             .with_no_client_auth()

@@ -1,7 +1,7 @@
 //! Manager login tokens: JWTs, with HS256 only (RFC 7519, RFC 7515).
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use jindou_core::util::units::is_subsecond_time;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Validation, errors::ErrorKind};
 use serde::{Deserialize, Serialize};
@@ -163,7 +163,7 @@ mod tests {
     fn tampering_is_detected() {
         let token = sign(&claims(), b"key").unwrap();
         for offset in 0..token.len() {
-            for byte in [b'A', b'B', b'.', b'='] {
+            for byte in *b"AB.=" {
                 let mut bytes = token.clone().into_bytes();
                 if std::mem::replace(bytes.get_mut(offset).unwrap(), byte) != byte {
                     let changed = String::from_utf8(bytes).unwrap();

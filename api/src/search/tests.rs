@@ -45,7 +45,7 @@ fn serve(histories: &[History], payload: &Message, range: &SearchRange) -> Searc
         let (seq, channel) = (result.next, range.channel.clone());
         let (id, timestamp) = (id_of((index, seq)), history[usize::try_from(seq).unwrap() - 1]);
         let found = Message { id, seq, channel, timestamp, ..payload.clone() };
-        result.matches.extend(Some(found).filter(|_| timestamp > 0));
+        result.matches.extend((timestamp > 0).then_some(found));
         result.size += payload.payload.len() as u64;
         (result.count, result.next) = (result.count + 1, seq - 1);
     }

@@ -60,6 +60,7 @@ pub(crate) fn trust_roots(authority: Option<&CaBundle>) -> Vec<CertificateDer<'s
 pub(crate) fn tls(authority: Option<&CaBundle>) -> anyhow::Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(trust_roots(authority));
+    #[expect(deprecated, reason = "the server uses ring too")]
     let provider = Arc::new(ring::default_provider());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore, SeedableRng};
+use rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 
 use crate::{

@@ -367,7 +367,7 @@ impl SharedMetadata {
 
     pub(crate) fn observe_content_epoch(&self, epoch: u64) {
         let raise = |old| Some(merge(old, epoch)).filter(|new| *new != old);
-        if self.content_epoch.fetch_update(Ordering::AcqRel, Ordering::Acquire, raise).is_ok() {
+        if self.content_epoch.try_update(Ordering::AcqRel, Ordering::Acquire, raise).is_ok() {
             self.version.fetch_add(1, Ordering::Release);
         }
     }

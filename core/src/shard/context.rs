@@ -4,7 +4,7 @@
 use std::{collections::VecDeque, hash::Hash, sync::Arc};
 
 use rand_chacha::ChaCha12Rng;
-use rand_core::{RngCore as _, SeedableRng as _};
+use rand_core::{Rng as _, SeedableRng as _};
 
 use super::{
     flow::Flow, hooks::Hooks, memory::Memory, message_id::MessageIds, rate_limit::SendLimits,

@@ -58,7 +58,7 @@ mod webhook;
 
 use std::sync::Arc;
 
-use rand_core::RngCore as _;
+use rand_core::Rng as _;
 
 use self::{
     cache::StateCache,

@@ -14,7 +14,7 @@
 //! hello. The link uses the lower version.
 
 use bytes::Bytes;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit as _, Mac};
 use jindou_core::{model::id::NodeId, release};
 use sha2::Sha256;
 

@@ -36,7 +36,7 @@ impl Certificate {
     fn parse(der: CertificateDer<'static>) -> der::Result<Self> {
         let mut fields = enter(&mut enter(&mut SliceReader::new(&der)?)?)?;
         // Skip the optional version, the serial number and the signature algorithm.
-        let has_version = fields.peek_tag()? != Tag::Integer;
+        let has_version = Tag::peek(&fields)? != Tag::Integer;
         for _ in 0..2 + u8::from(has_version) {
             fields.tlv_bytes()?;
         }

@@ -74,7 +74,7 @@ fn load(chain: PemFile<'_>, key: PemFile<'_>) -> Result<Loaded, TlsError> {
     let own = Chain::read(chain, key, &*signing_key)?;
     let certified = CertifiedKey::new(own.to_der(), signing_key);
     let unusable = |error: Error| pair_error(chain, key, &error);
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(crate::tls_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13, &TLS12])
         .map_err(unusable)?
@@ -117,7 +117,7 @@ mod tests {
     ) -> ClientConnection {
         let mut roots = RootCertStore::empty();
         roots.add(SERVER.1.clone()).unwrap();
-        let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let mut config = ClientConfig::builder_with_provider(Arc::new(crate::tls_provider()))
             .with_protocol_versions(&[version])
             .unwrap()
             .with_root_certificates(roots)

@@ -14,7 +14,6 @@ use rustls::{
     client::{
         Resumption, VerifierBuilderError, WebPkiServerVerifier, danger::ServerCertVerifier as _,
     },
-    crypto::ring,
     pki_types::{CertificateDer, UnixTime},
     server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
     version::TLS13,
@@ -133,7 +132,7 @@ pub(super) struct Loaded {
 
 impl Loaded {
     fn new(chain: PemFile<'_>, key: PemFile<'_>, authority: PemFile<'_>) -> Result<Self, TlsError> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(crate::tls_provider());
         let roots = Arc::new(roots(authority)?);
         let own = Chain::read(chain, key, &*server_key::load_for_link(key)?)?;
         let own_key = key.private_key()?;

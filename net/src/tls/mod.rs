@@ -11,3 +11,13 @@ pub(crate) mod session;
 #[cfg(test)]
 mod tests;
 pub(crate) mod validity;
+
+/// The cryptography of all TLS connections.
+#[must_use]
+#[expect(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange, but builds for every platform of our packages"
+)]
+pub fn tls_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}

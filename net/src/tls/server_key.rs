@@ -60,7 +60,7 @@ impl SigningKey for P521 {
     }
 
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
-        let point = VerifyingKey::from(&self.0).to_encoded_point(false);
+        let point = VerifyingKey::from(&self.0).to_sec1_point(false);
         Some(public_key_to_spki(&alg_id::ECDSA_P521, point.as_bytes()))
     }
 

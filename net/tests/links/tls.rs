@@ -294,7 +294,7 @@ fn handshake(authority: &Authority, address: SocketAddr, hello: &Hello) -> Strea
     let pair = authority.pair(&["127.0.0.1"]);
     let mut roots = RootCertStore::empty();
     roots.add(authority.0.der().clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(jindou_net::tls_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()

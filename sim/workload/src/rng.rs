@@ -1,7 +1,7 @@
 //! The only source of randomness in the workload and the simulator.
 
 use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore, SeedableRng};
+use rand_core::{Rng, SeedableRng};
 
 /// A deterministic RNG stream, identified by a seed and a name.
 #[derive(Clone, Debug)]

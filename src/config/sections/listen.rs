@@ -254,7 +254,7 @@ impl AdvertisedAddrs {
             text
         };
         let is_tls = listen.tls == Tls::Own;
-        let wss = listen.wss.as_ref().or(Some(&listen.ws).filter(|_| is_tls));
+        let wss = listen.wss.as_ref().or(is_tls.then_some(&listen.ws));
         let ws_form = AddressFormat::Url(if is_tls { "wss" } else { "ws" });
         let manager = listen.manager.as_ref();
         let route = AdvertisedAddrs {

@@ -42,7 +42,7 @@ pub fn sample() -> u32 {
     threads.retain(|age| age.strong_count() > 0);
     let older = |age: u32| (age > 0).then(|| age.saturating_add(1));
     let ages = threads.iter().filter_map(Weak::upgrade);
-    ages.filter_map(|age| age.fetch_update(Ordering::Relaxed, Ordering::Relaxed, older).ok())
+    ages.filter_map(|age| age.try_update(Ordering::Relaxed, Ordering::Relaxed, older).ok())
         .max()
         .unwrap_or(0)
 }

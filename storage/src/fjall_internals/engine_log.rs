@@ -28,6 +28,8 @@ const ENGINE_CRATES: [&str; 3] = ["fjall", "lsm_tree", "sfa"];
 /// Modules that log failures to write, sync or rotate a journal, with its path.
 const JOURNAL_TARGETS: [&str; 2] = ["fjall::journal::writer", "fjall::file"];
 const WORKER_THREAD: &str = "fjall:worker";
+/// Repeated for every keyspace of a database whose cache is small on purpose, such as the Raft log.
+const SMALL_CACHE_WARNING: &str = "Cache shard capacity is less than";
 
 static WORKER_ERROR: OnceLock<String> = OnceLock::new();
 
@@ -77,6 +79,9 @@ impl Log for EngineLog {
             return;
         }
         let (source, detail) = (record.target(), record.args().to_string());
+        if detail.starts_with(SMALL_CACHE_WARNING) {
+            return;
+        }
         if record.level() == Level::Warn {
             tracing::warn!(source, detail, "storage engine warning");
             return;

@@ -24,7 +24,7 @@
 //! 16. `database::clear_keyspace`: `drop_range` waits for compactions, and deletes files.
 //! 17. `catalog`: fjall never releases its rows or tables, but reads only the latest version.
 //!
-//! Also check whether these defects of fjall 3.1.13 and lsm-tree 3.1.10 remain. They have not been
+//! Also check whether these defects of fjall and lsm-tree 3.1.14 remain. They have not been
 //! reported upstream.
 //!
 //! | Reproduction | Result of `open` | Workaround |

@@ -60,7 +60,18 @@ static LIBRARY: LazyLock<String> = LazyLock::new(|| {
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/torture/disk.c");
     let library = concat!(env!("CARGO_TARGET_TMPDIR"), "/torture-disk.so");
     let mut compile = Command::new("cc");
-    compile.args(["-O2", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o", library, source]);
+    compile.args([
+        "-std=gnu23",
+        "-O2",
+        "-Wall",
+        "-Wextra",
+        "-Werror",
+        "-shared",
+        "-fPIC",
+        "-o",
+        library,
+        source,
+    ]);
     assert!(compile.stdin(Stdio::null()).status().is_ok_and(|done| done.success()), "{source}");
     library.to_owned()
 });

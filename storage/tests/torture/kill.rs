@@ -377,7 +377,7 @@ fn child_installs() {
     let dir = Path::new(&dir);
     let state = open_state(dir, false);
     let chunk_lists = ["0", "1"].map(|name| snapshot_chunks(dir, name));
-    for count in 1u64.. {
+    for count in 1..=u64::MAX {
         wait(|done| state.install_begin(RaftGroupId(0), done)).unwrap();
         for chunk in &chunk_lists[usize::try_from(count % 2).unwrap()] {
             wait(|done| state.install_chunk(RaftGroupId(0), chunk.clone(), done)).unwrap();

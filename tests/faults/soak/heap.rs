@@ -1,7 +1,7 @@
 //! Measures a node's heap fragmentation from outside the process.
 //!
 //! mimalloc counts blocks only in its debug builds, so this reads the page map and the page headers
-//! of version 3 (`internal.h` and `types.h`). Another layout makes it panic.
+//! of version 3.7 (`heap/page-map.h`, `heap/process.h` and `types.h`). Another layout makes it panic.
 
 use std::{
     collections::BTreeSet,
@@ -14,6 +14,10 @@ use std::{
 /// The page map has a table for each region of addresses, which names the page of each slice.
 const REGION_SIZE: u64 = 512 << 20;
 const SLICE_SIZE: u64 = 64 << 10;
+/// The offset in `_mi_process` of the page map's address.
+const PAGE_MAP_OFFSET: u64 = 64;
+/// The offset in the page map of its tables' addresses.
+const TABLES_OFFSET: u64 = 48 + size_of::<nix::libc::pthread_mutex_t>() as u64;
 
 pub struct Heap {
     memory: File,
@@ -29,7 +33,7 @@ impl Heap {
         let program = fs::read_link(process.join("exe")).unwrap();
         let symbols = Command::new("nm").arg("--no-sort").arg(&program).output().unwrap().stdout;
         let symbols = String::from_utf8_lossy(&symbols);
-        let symbol = symbols.lines().find(|line| line.ends_with(" _mi_page_map"));
+        let symbol = symbols.lines().find(|line| line.ends_with(" _mi_process"));
         let symbol = symbol.unwrap_or_else(|| panic!("{} has no symbols", program.display()));
         let maps = fs::read_to_string(process.join("smaps")).unwrap();
         let base = maps.lines().find(|line| line.ends_with(program.to_str().unwrap())).unwrap();
@@ -37,7 +41,7 @@ impl Heap {
         let page_kib = maps.split_once("KernelPageSize:").unwrap().1.split_whitespace().next();
         let memory = File::open(process.join("mem")).unwrap();
         Self {
-            page_map: read_words(&memory, address, 1)[0],
+            page_map: read_words(&memory, address + PAGE_MAP_OFFSET, 1)[0] + TABLES_OFFSET,
             memory,
             residency: File::open(process.join("pagemap")).unwrap(),
             os_page_size: page_kib.unwrap().parse::<u64>().unwrap() << 10,
@@ -84,9 +88,9 @@ impl Heap {
 
     /// `None` unless the header describes a page in this range.
     fn live_size(&self, header: u64, start: u64, end: u64) -> Option<u64> {
-        let words = read_words(&self.memory, header, 7);
-        let [used, capacity, reserved] = [0, 16, 32].map(|shift| words[2] >> shift & 0xffff);
-        let (block_size, first_block) = (words[5], words[6]);
+        let words = read_words(&self.memory, header, 8);
+        let [used, capacity, reserved] = [words[5], words[7], words[7] >> 16].map(|it| it & 0xffff);
+        let (first_block, block_size) = (words[1], words[4]);
         let is_valid = (start..end).contains(&first_block)
             && (used..=reserved).contains(&capacity)
             && reserved > 0

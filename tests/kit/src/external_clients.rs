@@ -50,7 +50,7 @@ pub fn installed(name: &str, inputs: &[&Path], install: impl FnOnce(&Path)) -> P
 pub fn python(name: &str, requirements: &str) -> PathBuf {
     let requirements = repository(requirements);
     let dir = installed(name, &[&requirements], |dir| {
-        run_checked(Command::new("/usr/bin/python3").args(["-m", "venv"]).arg(dir));
+        run_checked(Command::new("python3").args(["-m", "venv"]).arg(dir));
         let mut pip = Command::new(dir.join("bin/pip"));
         run_checked(pip.args(["install", "--quiet", "--no-input", "-r"]).arg(&requirements));
     });

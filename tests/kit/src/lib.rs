@@ -36,7 +36,7 @@ use std::{
 };
 
 use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore, SeedableRng};
+use rand_core::{Rng, SeedableRng};
 pub use server::server_binary;
 
 /// How long a test waits for an expected event. Long enough for a node on a loaded two-core

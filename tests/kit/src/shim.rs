@@ -21,7 +21,16 @@ pub fn library(name: &str) -> PathBuf {
     let library = format!("{name}.so");
     let dir = installed(&format!("shim-{name}"), &[&source], |dir| {
         let mut compile = Command::new("cc");
-        compile.args(["-O2", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o"]);
+        compile.args([
+            "-std=gnu23",
+            "-O2",
+            "-Wall",
+            "-Wextra",
+            "-Werror",
+            "-shared",
+            "-fPIC",
+            "-o",
+        ]);
         run_checked(compile.arg(dir.join(&library)).arg(&source).args(["-ldl", "-lpthread"]));
     });
     dir.join(library)

@@ -20,7 +20,7 @@ use jindou_testkit::{
     node::Node,
 };
 use rand_chacha::ChaCha8Rng;
-use rand_core::RngCore;
+use rand_core::Rng;
 use serde_json::Value;
 
 use jindou_history::{Attempt, History, Outcome, Push, Read, assert_holds};

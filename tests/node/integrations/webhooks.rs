@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit as _, Mac};
 use jindou_testkit::{
     SeededRng, TEST_TIMEOUT,
     chat_pairs::StopGuard,

@@ -10,7 +10,7 @@ use jindou_testkit::{
 #[test]
 fn follows_the_compose_manual_as_root() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut compose = Command::new("/usr/bin/python3");
+    let mut compose = Command::new("python3");
     compose.arg("-B").arg(repository("tests/guide/compose.py"));
     run_checked(compose.arg(server_binary()).arg(dir.path()));
 }

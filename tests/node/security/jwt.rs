@@ -130,6 +130,7 @@ struct JwksServer {
 
 impl JwksServer {
     fn start(files: &TlsFiles, keys: &[&Signer]) -> Self {
+        #[expect(deprecated, reason = "the server uses ring too")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let certificate = CertificateDer::from_pem_file(files.path("node.crt")).unwrap();
         let key = PrivateKeyDer::from_pem_file(files.path("node.key")).unwrap();

@@ -98,6 +98,7 @@ impl TlsFiles {
     ) -> (StreamOwned<ClientConnection, TcpStream>, CertificateDer<'static>) {
         let mut roots = RootCertStore::empty();
         roots.add(self.authority.der().clone()).unwrap();
+        #[expect(deprecated, reason = "the server uses ring too")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

@@ -24,7 +24,7 @@ const PARTS: u64 = 4;
 const ROOT: Requirement = ("root", "[ $EUID = 0 ]");
 const NAMESPACES: Requirement = ("network and mount namespaces", "unshare --net --mount true");
 const IPROUTE: Requirement = ("iproute2", "type ip tc");
-const PYTHON: Requirement = ("python3", "type /usr/bin/python3");
+const PYTHON: Requirement = ("python3", "type python3");
 const BINUTILS: Requirement = ("binutils", "type readelf");
 const MICROMAMBA: Requirement = ("micromamba", "type micromamba");
 const QEMU: Requirement = ("qemu-user-static", "type qemu-aarch64-static");
@@ -237,7 +237,7 @@ fn packages(parameters: &Parameters) -> Vec<Step> {
     let install = "tests/guide/install.py \"$PACK\"";
     let walk = "tests/guide/walk.py \"$PACK\"/jindou-*-image-amd64.tar.gz";
     let tools = [
-        ("python3-yaml", "/usr/bin/python3 -c 'import yaml'"),
+        ("PyYAML", "python3 -c 'import yaml'"),
         ("nginx", "type nginx"),
         ("libnginx-mod-stream", "[ -e /usr/lib/nginx/modules/ngx_stream_module.so ]"),
         ("prometheus", "type prometheus"),

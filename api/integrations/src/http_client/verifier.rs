@@ -9,7 +9,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
-    crypto::{self, WebPkiSupportedAlgorithms, ring},
+    crypto::{self, WebPkiSupportedAlgorithms},
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::ParsedCertificate,
 };
@@ -25,7 +25,7 @@ pub(super) fn client_config(trusted: &RootCerts) -> Result<ClientConfig, Error> 
         roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
         Arc::default()
     };
-    let provider = ring::default_provider();
+    let provider = jindou_net::tls_provider();
     let algorithms = provider.signature_verification_algorithms;
     Ok(ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()?

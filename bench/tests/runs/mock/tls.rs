@@ -22,6 +22,7 @@ impl TlsProxy {
         let mut certificate = tempfile::NamedTempFile::new().unwrap();
         certificate.write_all(signed.cert.pem().as_bytes()).unwrap();
         let key = PrivateKeyDer::try_from(signed.signing_key.serialize_der()).unwrap();
+        #[expect(deprecated, reason = "the server uses ring too")]
         let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()

@@ -96,8 +96,7 @@ impl<'a> NodeMonitor<'a> {
         let (alone_in, removed, knows_others, format) = self.client.metadata().read(|metadata| {
             let knows_others = metadata.nodes.keys().any(|node| *node != own);
             let alone_in = if metadata.is_stored {
-                Some(metadata.cluster_id)
-                    .filter(|_| !knows_others && !self.record.state.is_admitting())
+                (!knows_others && !self.record.state.is_admitting()).then_some(metadata.cluster_id)
             } else {
                 was_alone_in
             };

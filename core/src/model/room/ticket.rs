@@ -1,7 +1,7 @@
 //! Tickets: `EXPIRY.MAC`, where MAC is the lower-case hex HMAC-SHA256 of the room ID, uid and
 //! expiry, joined by newlines.
 
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 
 use crate::util::{secret::constant_time_eq, units::is_subsecond_time};
@@ -50,7 +50,7 @@ impl TicketKey {
     fn mac(&self, room: &str, uid: &str, expiry: &str) -> String {
         let mut mac = self.0.clone();
         [room, "\n", uid, "\n", expiry].iter().for_each(|part| mac.update(part.as_bytes()));
-        format!("{:x}", mac.finalize().into_bytes())
+        base16ct::lower::encode_string(&mac.finalize().into_bytes())
     }
 }
 

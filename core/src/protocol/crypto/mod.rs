@@ -17,7 +17,7 @@ use core::fmt;
 
 use aes::{
     Aes128Dec, Aes128Enc,
-    cipher::{BlockDecryptMut, BlockEncryptMut, InnerIvInit, KeyInit, inout::InOutBuf},
+    cipher::{BlockModeDecrypt, BlockModeEncrypt, InnerIvInit, KeyInit, inout::InOutBuf},
 };
 use base64_simd::{Out, STANDARD};
 use md5::{Digest, Md5};
@@ -125,7 +125,7 @@ impl Cipher {
         let schedule = Aes128Dec::new(&self.key.into());
         let mut chain = cbc::Decryptor::inner_iv_init(&schedule, &self.iv.into());
         // Unlike CBC encryption, decryption can process blocks in parallel.
-        chain.decrypt_blocks_inout_mut(blocks);
+        chain.decrypt_blocks_inout(blocks);
         let last = out.last_chunk::<BLOCK>().copied().unwrap_or_default();
         let pad = last.last().copied().unwrap_or_default();
         let filler = last.iter().rev().take(usize::from(pad));
@@ -308,7 +308,7 @@ impl<'a, T: Base64Sink> ChunkEncryptor<'a, T> {
         };
         let (blocks, _) = chunk.as_chunks_mut::<BLOCK>();
         for block in blocks {
-            self.chain.encrypt_block_mut(block.into());
+            self.chain.encrypt_block(block.into());
         }
         let mut text = [0; CHUNK / 3 * 4];
         self.sink.put(STANDARD.encode(chunk, Out::from_slice(&mut text)));

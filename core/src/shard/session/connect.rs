@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rand_core::RngCore as _;
+use rand_core::Rng as _;
 
 use super::{
     ConnState, Jwt, Keys, Live, LocalSession, PendingLogin, ReadAction, Session, Sessions,

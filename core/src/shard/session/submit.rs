@@ -34,7 +34,7 @@ use crate::{
     },
 };
 
-use rand_core::RngCore as _;
+use rand_core::Rng as _;
 
 /// The maximum number of SENDs verified in one batch.
 const SENDS_MAX: usize = 64;

@@ -133,7 +133,7 @@ mod tests {
         effect::{Inbox, Port},
         model::id::ShardId,
     };
-    use rustls::{ClientConfig, ClientConnection, RootCertStore, crypto::ring};
+    use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
     use super::*;
     use crate::{
@@ -168,7 +168,7 @@ mod tests {
     }
 
     fn hello() -> Vec<u8> {
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(Arc::new(crate::tls_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(RootCertStore::empty())

@@ -213,7 +213,7 @@ impl World {
             1 => Operation::Delete { ids: vec![id], for_all: false },
             2 => Operation::Clear { through: seq },
             3 => Operation::Trim { through: 1 + self.below(seq), dry_run: false },
-            4 => Operation::SetPolicy(Some(self.policy()).filter(|_| self.below(3) > 0)),
+            4 => Operation::SetPolicy((self.below(3) > 0).then(|| self.policy())),
             5 => Operation::Erase { keep_messages: false, after: 0 },
             _ => Operation::Maintain { cluster: self.policy(), through: u64::MAX },
         };

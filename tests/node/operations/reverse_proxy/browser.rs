@@ -27,8 +27,7 @@ fn first_app_uses_the_client_api() {
 
 #[test]
 fn first_app_sync_client_survives_failovers() {
-    let mut command = script("sync_client.js");
-    run_behind_nginx(command.env("NODE_OPTIONS", "--experimental-websocket"), SYNC_CLIENT_STEPS);
+    run_behind_nginx(&mut script("sync_client.js"), SYNC_CLIENT_STEPS);
 }
 
 fn run_behind_nginx(command: &mut Command, steps: usize) {

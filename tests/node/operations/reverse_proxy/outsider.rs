@@ -9,7 +9,7 @@ use jindou_testkit::{
 
 #[test]
 fn npm_g19_stranger_reaches_no_real_data_as_root() {
-    let mut outsider = Command::new("/usr/bin/python3");
+    let mut outsider = Command::new("python3");
     outsider.arg("-B").arg(repository("tests/guide/outsider.py"));
     run_checked(outsider.arg(server_binary()));
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Instant};
 
 use jiff::{SignedDuration, Timestamp, civil::DateTime, tz::Offset};
 use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore as _, SeedableRng as _};
+use rand_core::{Rng as _, SeedableRng as _};
 
 use crate::{
     ACCESS_KEY_ID, BUCKET, Fault, Faults, Interceptor, Provider, Request, provider::Refusal,

@@ -1,0 +1,2 @@
+// The bundler loads style sheets.
+declare module '*.css';
