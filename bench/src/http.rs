@@ -80,7 +80,7 @@ impl Api {
             .uri(format!("{}{path}", self.base))
             .header("Content-Type", "application/json");
         if let Some(token) = &self.token {
-            request = request.header("token", token);
+            request = request.header("token", token.as_bytes());
         }
         let mut response = match body {
             "" => self.agent.run(request.body(())?)?,

@@ -13,7 +13,7 @@ if [ ! -e "$prefix/complete" ]; then
   RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Clinker=$linker -Zforce-unstable-if-unmarked -Cembed-bitcode=yes" \
     cargo build --locked --release --target "$triple" --target-dir "$prefix/build" \
     --manifest-path "$prefix/lib/rustlib/src/rust/library/sysroot/Cargo.toml" --features backtrace,panic-unwind
-  install -D -m 644 -t "$prefix/lib/rustlib/$triple/lib" "$prefix/build/$triple"/release/deps/*.rlib
+  install -D -m 644 -t "$prefix/lib/rustlib/$triple/lib" "$prefix/build/$triple"/release/build/*/*/out/*.rlib
   rm -r "$prefix/build"
   touch "$prefix/complete"
 fi >&2

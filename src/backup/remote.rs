@@ -157,7 +157,7 @@ impl HttpTransport {
             let request = self.agent.post(format!("{url}{path}")).content_type("application/json");
             let request = request.config().timeout_connect(Some(CONNECT_TIMEOUT)).build();
             let request = match &self.token {
-                Some(token) => request.header("token", token),
+                Some(token) => request.header("token", token.as_bytes()),
                 None => request.header(OperatorCredential::HEADER, credential),
             };
             request.send(body.to_string())

@@ -80,7 +80,7 @@ impl ApiClient {
                 .uri(format!("{base}{path}"))
                 .header("Content-Type", "application/json");
             request = match &self.token {
-                Some(token) => request.header("token", token),
+                Some(token) => request.header("token", token.as_bytes()),
                 None => request.header(OperatorCredential::HEADER, credential),
             };
             if let Some(login) = &self.login {

@@ -215,7 +215,7 @@ impl ApiError {
         }
         // Backends compare the message, so the cause goes in a header.
         if matches!(self, Self::WithCause { .. } | Self::Rejected(_))
-            && let Ok(cause) = HeaderValue::try_from(self.cause())
+            && let Ok(cause) = HeaderValue::from_bytes(self.cause().as_bytes())
         {
             response.headers.insert(CAUSE, cause);
         }

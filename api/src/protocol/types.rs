@@ -71,7 +71,7 @@ impl HttpResponse {
     /// A redirect to a path of this server.
     pub(crate) fn redirect(status: StatusCode, location: &str) -> Self {
         let mut response = Self::empty(status);
-        if let Ok(value) = HeaderValue::try_from(location) {
+        if let Ok(value) = HeaderValue::from_bytes(location.as_bytes()) {
             response.headers.insert(LOCATION, value);
         }
         response

@@ -24,7 +24,9 @@ const SIZE_MAX: usize = 512;
 const STACK_SIZE_MAX: usize = 256 << 10;
 /// mimalloc takes larger blocks from pages of 512 KiB or 4 MiB.
 const SMALL_PAGE_BLOCK_SIZE_MAX: usize = 10 << 10;
-const COLLECTION_INTERVAL: Duration = Duration::from_millis(100);
+const COLLECTION_INTERVAL: Duration = Duration::from_millis(50);
+/// mimalloc frees an empty page after this many collections.
+const PAGE_COLLECTIONS: u32 = 8;
 
 thread_local! {
     /// Has no destructor, so it stays usable for as long as the thread allocates.
@@ -44,7 +46,7 @@ fn count_allocation() {
     ALLOCATION_COUNT.set(ALLOCATION_COUNT.get().wrapping_add(1));
 }
 
-/// A thread keeps an empty page of each block size for four collections. mimalloc starts those by
+/// A thread keeps an empty page of each block size for some collections. mimalloc starts those by
 /// allocation count, so a quiet thread would keep tens of megabytes for hours.
 #[inline]
 fn collect_if_due(size: usize) {
@@ -57,7 +59,7 @@ fn collect_if_due(size: usize) {
 fn collect_by_time() {
     let now = Instant::now();
     let elapsed = LAST_COLLECTION.get().map_or(COLLECTION_INTERVAL, |last| now - last);
-    for _ in (1..=4).take_while(|count| COLLECTION_INTERVAL * *count <= elapsed) {
+    for _ in (1..=PAGE_COLLECTIONS).take_while(|count| COLLECTION_INTERVAL * *count <= elapsed) {
         LAST_COLLECTION.set(Some(now));
         // SAFETY: takes no pointers, and may be called by any thread at any time.
         unsafe { libmimalloc_sys::mi_collect(false) };

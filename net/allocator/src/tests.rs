@@ -121,7 +121,7 @@ fn quiet_thread_gives_up_its_empty_pages() {
         u64::from_ne_bytes(entry) >> 62 != 0
     };
     assert!(is_resident(), "mimalloc no longer keeps empty pages");
-    LAST_COLLECTION.set(Instant::now().checked_sub(4 * COLLECTION_INTERVAL));
+    LAST_COLLECTION.set(Instant::now().checked_sub(PAGE_COLLECTIONS * COLLECTION_INTERVAL));
     drop(Block::of_size(20_000));
     assert!(!is_resident());
 }

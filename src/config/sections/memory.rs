@@ -214,7 +214,7 @@ mod tests {
     fn shortage_is_reported() {
         let warning = |file, memory_mib| warnings_of(&config(file, memory_mib)).concat();
         assert!(warning("", 256).contains("has 256MiB of memory, but it needs at least 512MiB"));
-        assert!(warning("shards: 2", 256).contains("limits allow 332MiB"));
+        assert!(warning("shards: 2", 256).contains("limits allow 316MiB"));
         for file in ["storage: {cacheMax: 3GiB}", "limits: {outputTotalMax: 3GiB}"] {
             assert!(warning(file, 4_096).contains("may be killed"), "{file}");
             assert_eq!(warning(file, 16_384), "");

@@ -121,7 +121,8 @@ pub fn env_number(name: &str) -> Option<u64> {
 
 /// The directory of the running test's build profile, such as `target/debug`.
 fn profile_dir() -> PathBuf {
-    std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
+    // The test is `build/PACKAGE/HASH/out/NAME` in it.
+    std::env::current_exe().unwrap().ancestors().nth(5).unwrap().to_owned()
 }
 
 /// Cargo's scratch directory for tests, `target/tmp`.

@@ -266,7 +266,9 @@ async fn forward(api: &Api, own: &str, params: ForwardReq) -> Result<HttpRespons
     let request = params.request.ok_or_else(|| failed("missing request"))?;
     let mut headers = HeaderMap::new();
     for (name, value) in &request.headers {
-        if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
+        if let (Ok(name), Ok(value)) =
+            (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes()))
+        {
             headers.insert(name, value);
         }
     }

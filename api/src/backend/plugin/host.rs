@@ -293,7 +293,7 @@ pub(crate) async fn try_forward(
             let named = headers.into_iter().filter_map(|(name, value)| {
                 let name =
                     HeaderName::try_from(name).ok().filter(|name| !is_connection_header(name))?;
-                Some((name, HeaderValue::try_from(value).ok()?))
+                Some((name, HeaderValue::try_from(value.into_bytes()).ok()?))
             });
             HttpResponse { status, headers: named.collect(), body }
         }
@@ -316,7 +316,7 @@ pub(crate) async fn handle_peer_request(
         return api.node.plugins(plugin_request).await;
     };
     let named = headers.into_iter().filter_map(|(name, value)| {
-        Some((HeaderName::try_from(name).ok()?, HeaderValue::try_from(value).ok()?))
+        Some((HeaderName::try_from(name).ok()?, HeaderValue::try_from(value.into_bytes()).ok()?))
     });
     let req = PluginHttpRequest {
         method: Method::try_from(method.as_str()).map_err(|error| error.to_string())?,

@@ -25,7 +25,9 @@ fn fixture(configure: impl FnOnce(&mut ApiSettings)) -> Fixture {
 
 fn call(fixture: &Fixture, peer: &str, line: &str, pairs: Headers<'_>) -> HttpResponse {
     let (method, target) = line.split_once(' ').unwrap();
-    let pair = |&(name, value): &(_, &str)| (HeaderName::from_static(name), value.parse().unwrap());
+    let pair = |&(name, value): &(_, &str)| {
+        (HeaderName::from_static(name), value.as_bytes().try_into().unwrap())
+    };
     let mut request = request(method, target, "[]", pairs.iter().map(pair).collect());
     request.peer = SocketAddr::new(peer.parse().unwrap(), 4711);
     fixture.serve(Port::Api, request)

@@ -431,6 +431,11 @@ fn cut_off_node_waits_for_a_reachable_leader_until_its_probes_fail() {
             let raft_group = nodes.raft_group_of("g");
             fail_probes(&mut nodes, 0, |other| *other == raft_group);
             nodes.advance(600);
+            if matches!(request, Request::WriteChannel { .. }) {
+                // The leader may accept it until its deadline, and so undo the caller's next write.
+                assert_eq!(nodes.take_reply(token), None);
+                nodes.advance(3_000);
+            }
             // The outcome is unknown, so the failure must not be a rejection (G5).
             assert_eq!(nodes.take_reply(token), Some(Reply::Failed(Failure::Timeout)));
         }
