@@ -67,3 +67,24 @@ fn each_device_gets_each_command_once() {
         );
     }
 }
+
+#[test]
+fn g4_retried_sends_to_several_users_are_delivered_once() {
+    let node = Node::start();
+    let mut clients =
+        ["bob", "kim"].map(|uid| Client::login(&node, &Login::new(uid, Transport::Tcp)).unwrap());
+    for (path, sync_once) in [("/message/sendbatch", 0), ("/message/send", 1)] {
+        // The same payload is sent twice under one number, and then under another.
+        for (number, payload) in [("a", "b25l"), ("a", "b25l"), ("b", "b25l"), ("", "dHdv")] {
+            let body = json!({"header": {"sync_once": sync_once}, "from_uid": "ann", "payload": payload,
+                              "subscribers": ["bob", "kim"], "client_msg_no": number});
+            node.api().post(path, &body);
+        }
+        let [bob, kim] = clients.each_mut().map(|client| [(); 3].map(|()| client.receive()));
+        for received in [&bob, &kim] {
+            assert_eq!(received.each_ref().map(|it| &it.payload[..]), [b"one", b"one", b"two"]);
+        }
+        let is_one_message = sync_once == 1;
+        assert_eq!(bob[0].client_msg_no == kim[0].client_msg_no, is_one_message, "{path}");
+    }
+}

@@ -21,6 +21,7 @@ use jindou_core::{
 };
 use schemars::JsonSchema;
 use serde::Serialize;
+use sha2::{Digest as _, Sha256};
 
 use crate::{
     backend::{
@@ -99,8 +100,7 @@ fn invalid_send(cause: &str) -> ApiError {
 const NO_SENDER: &str = "offline users will miss person messages without from_uid; set it or enable conversation.systemOn";
 
 // Backends of v2 pass these values, so they cannot be rejected.
-const LIST_IGNORES_FIELDS: &str =
-    "a send to subscribers ignores client_msg_no and is_stream, so a retry is delivered again";
+const LIST_IGNORES_STREAM: &str = "a send to subscribers ignores is_stream";
 const SETTING_IGNORED: &str = "an HTTP send ignores all bits of setting except receipt (0x80)";
 
 /// The only bit of `setting` that a backend can set.
@@ -204,8 +204,8 @@ async fn send_to_list(api: &Messaging, req: &ApiRequest, body: &SendBody, from: 
     if recipients.is_empty() {
         return Err(invalid_send("all subscribers are blank"));
     }
-    if !is_blank(&body.client_msg_no) || body.is_stream == 1 {
-        api.warn_rate_limited(LIST_IGNORES_FIELDS);
+    if body.is_stream == 1 {
+        api.warn_rate_limited(LIST_IGNORES_STREAM);
     }
     let channel = if body.header.no_persist == 1 {
         ChannelId::new(ONLINE_COMMAND_CHANNEL, kind::TEMP)
@@ -216,7 +216,7 @@ async fn send_to_list(api: &Messaging, req: &ApiRequest, body: &SendBody, from: 
         channel,
         display_channel_id: None,
         from: from.into(),
-        client_msg_no: generate_client_msg_no(api),
+        client_msg_no: derive_client_msg_no(api, &body.client_msg_no, &recipients),
         flags: body.header.flags(),
         setting: receipt_bit(api, body.setting),
         expire: body.expire,
@@ -232,6 +232,20 @@ async fn send_to_list(api: &Messaging, req: &ApiRequest, body: &SendBody, from: 
 /// The default client message number: 32 random hex digits and a 0.
 fn generate_client_msg_no(api: &Messaging) -> Name {
     format!("{:032x}0", api.node.random()).into()
+}
+
+/// The client message number for some of a request's recipients, in the default form. It is the same
+/// in a retry (G4), but differs between recipients, because SDKs key a sender's messages by it.
+fn derive_client_msg_no(api: &Messaging, given: &str, recipients: &[Name]) -> Name {
+    if is_blank(given) {
+        return generate_client_msg_no(api);
+    }
+    // 0xff occurs in no string, so it separates them.
+    let digest = recipients.iter().fold(Sha256::new().chain_update(given), |digest, uid| {
+        digest.chain_update([0xff]).chain_update(uid.as_bytes())
+    });
+    let number = digest.finalize().first_chunk().copied().map_or(0, u128::from_be_bytes);
+    format!("{number:032x}0").into()
 }
 
 /// Rejects a message that would not fit in a RECV frame.
@@ -282,6 +296,7 @@ body! {
     /// POST /message/sendbatch.
     SendBatchBody {
         header: HeaderBody,
+        client_msg_no: String,
         from_uid: String,
         subscribers: Vec<String>,
         payload: Bytes,
@@ -354,7 +369,7 @@ async fn send_to_person(
         display_channel_id: channel.command_base().map(|_| uid.into()),
         channel,
         from: body.from_uid.as_str().into(),
-        client_msg_no: generate_client_msg_no(api),
+        client_msg_no: derive_client_msg_no(api, &body.client_msg_no, &[uid.into()]),
         flags: body.header.flags(),
         setting: receipt_bit(api, body.setting),
         expire: body.expire,

@@ -111,10 +111,9 @@ fn every_send_route_takes_expire_and_the_receipt_bit() {
         assert_eq!(logged, warnings);
     }
     let fixture = sending();
-    let numbered = r#"{"subscribers":["b"],"header":{"sync_once":1},"client_msg_no":"n",
-        "payload":"aGk="}"#;
-    assert_eq!(fixture.post("/message/send", numbered), success());
-    assert_eq!(test_log::lines("WARN"), [LIST_IGNORES_FIELDS]);
+    let stream = r#"{"subscribers":["b"],"header":{"sync_once":1},"is_stream":1,"payload":"aGk="}"#;
+    assert_eq!(fixture.post("/message/send", stream), success());
+    assert_eq!(test_log::lines("WARN"), [LIST_IGNORES_STREAM]);
 }
 
 #[test]
