@@ -22,9 +22,6 @@ use jindou_storage::data_dir::DataDir;
 static ALLOCATOR: jindou_allocator::Allocator = jindou_allocator::Allocator;
 
 fn main() -> ExitCode {
-    // A transparent huge page counts as resident once touched, which costs a fresh node 150 MB.
-    // Kernels that do not support this call are left as they are.
-    let _ = nix::sys::prctl::set_thp_disable(true);
     // zstd uses glibc's allocator, which would keep a freed context in each of its eight arenas per CPU.
     #[cfg(target_env = "gnu")]
     #[expect(unsafe_code, reason = "mallopt has no safe wrapper")]

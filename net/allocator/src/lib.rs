@@ -22,7 +22,7 @@ const ALIGN: usize = 16;
 const SIZE_MAX: usize = 512;
 /// Maximum cached bytes per size class and thread.
 const STACK_SIZE_MAX: usize = 256 << 10;
-/// mimalloc takes larger blocks from pages of 512 KiB or 4 MiB.
+/// mimalloc takes larger blocks from pages of 512 KiB, and keeps no page for those above 80 KiB.
 const SMALL_PAGE_BLOCK_SIZE_MAX: usize = 10 << 10;
 const COLLECTION_INTERVAL: Duration = Duration::from_millis(50);
 /// mimalloc frees an empty page after this many collections.
@@ -47,7 +47,7 @@ fn count_allocation() {
 }
 
 /// A thread keeps an empty page of each block size for some collections. mimalloc starts those by
-/// allocation count, so a quiet thread would keep tens of megabytes for hours.
+/// allocation count, so a quiet thread would keep several megabytes for hours.
 #[inline]
 fn collect_if_due(size: usize) {
     if size > SMALL_PAGE_BLOCK_SIZE_MAX && !HAS_CACHE.get() {

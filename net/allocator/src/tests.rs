@@ -111,7 +111,7 @@ fn quiet_thread_gives_up_its_empty_pages() {
     let page_size = Command::new("getconf").arg("PAGESIZE").output().unwrap().stdout;
     let page_size: usize = str::from_utf8(&page_size).unwrap().trim().parse().unwrap();
     let _in_use = Block::of_size(20_000);
-    let freed_page = (Block::of_size(400_000).ptr.addr() + 200_000) / page_size;
+    let freed_page = (Block::of_size(60_000).ptr.addr() + 30_000) / page_size;
     let is_resident = || {
         // As a shard does periodically.
         let _shard = thread::spawn(|| (Block::of_size(1), release_unused())).join().unwrap();
@@ -178,4 +178,12 @@ proptest! {
             }
         }
     }
+}
+
+#[test]
+fn huge_pages_are_disabled() {
+    drop(Block::of_size(1));
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    // Kernels before 5.0 have no such line.
+    assert!(!status.contains("THP_enabled:\t1"), "{status}");
 }

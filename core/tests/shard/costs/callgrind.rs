@@ -3,7 +3,7 @@
 use std::{fs, path::Path, process::Command};
 
 /// The function to measure, and the marker function that delimits phases.
-const STEP: &str = "jindou_core::shard::Shard::step";
+const STEP: &str = "<jindou_core::shard::Shard>::step";
 const PART: &str = "*::costs::trace::counted";
 /// The fixed cost charged per C library call, whose real instruction count depends on the library
 /// version.
