@@ -100,6 +100,8 @@ pub struct Settings {
     /// Entries are pipelined while the average commit latency is at most this share of the minimum.
     /// Below 100, they never are.
     pub pipeline_latency_percent_max: u64,
+    /// See [`Self::capped`].
+    pub count_cap: usize,
     /// The approximate size limit of a shard's channel and user cache.
     pub cache_size_max: usize,
     /// Bytes queued for the storage thread at which the shard stops proposing.
@@ -153,6 +155,13 @@ impl Settings {
     /// its own channels.
     pub(crate) fn is_visitor(&self, uid: &str) -> bool {
         !self.visitor_suffix.is_empty() && uid.ends_with(&*self.visitor_suffix)
+    }
+
+    /// The count limit of a batch, cache or queue. Only the simulator lowers these, because its workload
+    /// would never reach them.
+    #[inline]
+    pub(crate) fn capped(&self, count_max: usize) -> usize {
+        count_max.min(self.count_cap)
     }
 
     /// The age below which no deduplication record is evicted. A node retransmits a send or request
@@ -221,6 +230,7 @@ impl Default for Settings {
             connection_window_max: 1_024,
             entry_size_target: 64 << 10,
             pipeline_latency_percent_max: 150,
+            count_cap: usize::MAX,
             cache_size_max: 128 << 20,
             state_queue_size_max: 64 << 20,
             sends_per_second_max: 0,

@@ -283,7 +283,7 @@ fn announce(ctx: &mut Context, sessions: &Sessions, raft_groups: &Set<RaftGroupI
         let mut first = true;
         let term = ctx.routing.term_of(raft_group);
         loop {
-            let rest = sessions.split_off(sessions.len().min(ANNOUNCED_MAX));
+            let rest = sessions.split_off(sessions.len().min(ctx.settings.capped(ANNOUNCED_MAX)));
             let last = rest.is_empty();
             let piece = Envelope::Announce { from, raft_group, term, first, last, sessions };
             ctx.send_to_leader(raft_group, piece);

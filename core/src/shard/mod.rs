@@ -165,10 +165,10 @@ impl Shard {
     /// inlined condition.
     pub fn step(&mut self, now: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> StepOutcome {
         self.ctx.now = now;
-        self.delivery.begin_step();
+        self.delivery.begin_step(&self.ctx);
         self.send_gate.begin_step();
         std::mem::swap(&mut self.ctx.out, outbox);
-        self.replicas.begin_step();
+        self.replicas.begin_step(&self.ctx);
         self.replicas.process_deferred_rows(&mut self.ctx, &mut self.cache);
         while let Some(raft_group) = self.replicas.next_deferred() {
             self.replicas.apply_ready(&mut self.ctx, &mut self.cache, raft_group);

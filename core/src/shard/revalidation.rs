@@ -155,7 +155,7 @@ impl GroupQueue {
         };
         let mut budget = SizeBudget::new(READ_SIZE_MAX);
         let fits = |check: &&Check| budget.take(check.message.size() + check.recipients.size());
-        let batch = checks.values().take(READ_COUNT_MAX).take_while(fits);
+        let batch = checks.values().take(ctx.settings.capped(READ_COUNT_MAX)).take_while(fits);
         let selectors: Vec<_> =
             batch.map(|check| MessageSelector::Seq(check.message.seq)).collect();
         (self.requested_count, self.requested_ms) = (selectors.len(), ctx.now.mono_ms);

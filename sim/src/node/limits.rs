@@ -59,6 +59,7 @@ impl Limits {
             settings.dedupe_size_target = 0;
             settings.channel_window_max = self.channel_window_min.max(*rng.pick(&[1, 2, 4, 16]));
             settings.connection_window_max = *rng.pick(&[1, 2, 4, 64, 64]);
+            settings.count_cap = *rng.pick(&[2, 3, 8, usize::MAX]);
         } else if self.has_bounded_links {
             settings.link_window = LINK_WINDOW;
         }

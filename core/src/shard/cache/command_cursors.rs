@@ -2,7 +2,7 @@
 //! [`crate::shard::channel`]).
 
 use super::channel::Channel;
-use crate::{model::id::Name, util::map::Set};
+use crate::{model::id::Name, settings::Settings, util::map::Set};
 
 /// Limits on the cursors created by one command: their number, and the bytes of their uids.
 const OPENED_COUNT_MAX: usize = 4_000;
@@ -50,7 +50,7 @@ pub(crate) struct NeededCursors {
 impl Channel {
     /// The cursors needed for a command message from `sender`, sorted and limited to one entry's
     /// worth.
-    pub(crate) fn needed_cursors(&mut self, sender: &Name) -> NeededCursors {
+    pub(crate) fn needed_cursors(&mut self, settings: &Settings, sender: &Name) -> NeededCursors {
         let cursors = if let Some(cursors) = &mut self.missing_cursors {
             cursors
         } else {
@@ -62,7 +62,7 @@ impl Channel {
             cursors.missing.contains(sender) && cursors.deferred.insert(sender.clone());
         let missing =
             cursors.missing.iter().filter(|uid| !(creates_sender_cursor && *uid == sender));
-        NeededCursors { uids: next_batch(missing), creates_sender_cursor }
+        NeededCursors { uids: next_batch(settings, missing), creates_sender_cursor }
     }
 
     /// Marks these users' cursors as being created.
@@ -93,11 +93,11 @@ impl Channel {
 
 impl MissingCursors {
     /// The users that became recipients during cursor creation, limited to one entry's worth.
-    pub(crate) fn late(&self) -> Vec<Name> {
+    pub(crate) fn late(&self, settings: &Settings) -> Vec<Name> {
         if self.missing.len() <= self.deferred.len() {
             return Vec::new();
         }
-        next_batch(self.missing.iter().filter(|uid| !self.deferred.contains(*uid)))
+        next_batch(settings, self.missing.iter().filter(|uid| !self.deferred.contains(*uid)))
     }
 
     /// Lets a replayed lookup defer the sender's cursor to the entry again.
@@ -107,9 +107,9 @@ impl MissingCursors {
 }
 
 /// As many uids as fit in one entry, sorted.
-fn next_batch<'a>(uids: impl Iterator<Item = &'a Name>) -> Vec<Name> {
+fn next_batch<'a>(settings: &Settings, uids: impl Iterator<Item = &'a Name>) -> Vec<Name> {
     let mut size = 0;
-    let fitting = uids.take(OPENED_COUNT_MAX).take_while(|uid| {
+    let fitting = uids.take(settings.capped(OPENED_COUNT_MAX)).take_while(|uid| {
         size += uid.len();
         size <= OPENED_SIZE_MAX.max(uid.len())
     });
@@ -126,6 +126,6 @@ mod tests {
     fn cursors_of_late_members_are_limited_in_bytes() {
         let mut cursors = MissingCursors::default();
         (0..200).for_each(|n| cursors.join(format!("{n:4096}").into()));
-        assert_eq!(cursors.late().len(), OPENED_SIZE_MAX / 4_096);
+        assert_eq!(cursors.late(&Settings::default()).len(), OPENED_SIZE_MAX / 4_096);
     }
 }

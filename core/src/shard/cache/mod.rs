@@ -235,7 +235,7 @@ impl StateCache {
                 to_load.push(uid.clone());
             }
         }
-        for part in to_load.chunks(USERS_PER_READ_MAX) {
+        for part in to_load.chunks(ctx.settings.capped(USERS_PER_READ_MAX)) {
             self.reads.load(ctx, ReadPurpose::Users(raft_group, part.to_vec()));
         }
         missing

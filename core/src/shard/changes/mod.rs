@@ -223,7 +223,7 @@ impl Changes {
         };
         queue.expire(ctx, &mut self.load);
         let mut room = ctx.flow.notification_room(channel, ctx.now.mono_ms);
-        while batch.len() < BATCH_COUNT_MAX
+        while batch.len() < ctx.settings.capped(BATCH_COUNT_MAX)
             && let Some(pending) =
                 queue.pop_if(|next| room > 0 || notifications::count_of(&next.change) == 0)
         {

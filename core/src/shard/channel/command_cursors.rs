@@ -70,7 +70,8 @@ impl Cursors {
             waiting.push((caller, request.clone()));
             return;
         }
-        let needed = cache.change_channel(base, |channel| channel.needed_cursors(sender));
+        let needed =
+            cache.change_channel(base, |channel| channel.needed_cursors(&ctx.settings, sender));
         let Some(NeededCursors { uids, creates_sender_cursor }) = needed else {
             return;
         };
@@ -128,7 +129,7 @@ impl Cursors {
         // Cursors are not tracked before a channel's first lookup on this shard; the next command
         // message triggers one.
         let missing = cache.loaded_channel(base).and_then(|c| c.missing_cursors.as_ref());
-        let uids = missing.map(|missing| missing.late()).unwrap_or_default();
+        let uids = missing.map(|missing| missing.late(&ctx.settings)).unwrap_or_default();
         if uids.is_empty() {
             return;
         }

@@ -48,7 +48,7 @@ use crate::{
 };
 
 /// The maximum number of sends waiting for one channel to load, or at its gate. Further sends are
-/// rejected (code 15).
+/// returned to their shard, which retries them.
 const WAITING_SENDS_MAX: usize = 8_192;
 
 /// Orders and authorizes the sends addressed to this shard's channels. Has no access to sockets.

@@ -111,8 +111,8 @@ pub(crate) struct Delivery {
 }
 
 impl Delivery {
-    pub(crate) fn begin_step(&mut self) {
-        self.recipients_left = lookup::RECIPIENTS_PER_STEP_MAX;
+    pub(crate) fn begin_step(&mut self, ctx: &Context) {
+        self.recipients_left = ctx.settings.capped(lookup::RECIPIENTS_PER_STEP_MAX);
     }
 
     /// Whether messages wait for a session lookup.
@@ -134,7 +134,8 @@ impl Delivery {
 
     /// Whether the backlog is large enough to apply backpressure to senders.
     pub(crate) fn is_overloaded(&self, ctx: &Context) -> bool {
-        self.jobs.direct_count() + self.untracked_pushes > JOBS_MAX || ctx.memory.direct.is_full()
+        self.jobs.direct_count() + self.untracked_pushes > ctx.settings.capped(JOBS_MAX)
+            || ctx.memory.direct.is_full()
     }
 
     #[inline]

@@ -119,7 +119,8 @@ impl Routes {
     ) -> Option<Paths> {
         let current = route.and_then(|route| route.paths.as_ref());
         let may_start = route.is_none_or(|route| {
-            route.numbers.len() <= REPEATS_MAX && route.unnumbered < UNNUMBERED_REPEATS_MAX
+            route.numbers.len() <= ctx.settings.capped(REPEATS_MAX)
+                && route.unnumbered < UNNUMBERED_REPEATS_MAX
         });
         let takes_multicast = |node: NodeId| {
             let continues = current.is_some_and(|paths| paths.multicast.contains(&node));

@@ -13,6 +13,7 @@ use crate::{
         message::{Message, SharedMessage},
     },
     peer::envelope::{BatchContent, Envelope, Epoch, Except, Part, Receipt, Uids},
+    settings::Settings,
     shard::{
         context::Context,
         invariants::Audit,
@@ -90,14 +91,14 @@ impl UnroutedQueue {
         self.0.len()
     }
 
-    fn is_full(&self) -> bool {
-        self.0.len() > COUNT_MAX || self.0.size() > SIZE_MAX
+    fn is_full(&self, settings: &Settings) -> bool {
+        self.0.len() > settings.capped(COUNT_MAX) || self.0.size() > SIZE_MAX
     }
 
     /// Whether the oldest delivery has timed out, or the queue exceeds its own limit by more than the
     /// budget.
-    fn should_drop(&self, now_ms: u64) -> bool {
-        let timeout_ms = if self.is_full() { FAILOVER_MS } else { RETENTION_MS };
+    fn should_drop(&self, settings: &Settings, now_ms: u64) -> bool {
+        let timeout_ms = if self.is_full(settings) { FAILOVER_MS } else { RETENTION_MS };
         // What replaced an earlier queue holds nothing back, and never expires.
         let mut expiring = self
             .0
@@ -331,7 +332,8 @@ impl Delivery {
     ) {
         // A leaderless Raft group must not close the window of every channel that has a member in
         // it.
-        let completion = if self.unrouted.get(&raft_group).is_some_and(UnroutedQueue::is_full) {
+        let queue = self.unrouted.get(&raft_group);
+        let completion = if queue.is_some_and(|queue| queue.is_full(&ctx.settings)) {
             completion
         } else {
             self.completions.outside_window(ctx, &message, completion)
@@ -351,7 +353,11 @@ impl Delivery {
     /// Drops a queue that has overflowed or timed out. The affected sessions are closed, so that
     /// their clients resync.
     fn expire_unrouted(&mut self, ctx: &mut Context, raft_group: RaftGroupId) {
-        if !self.unrouted.get(&raft_group).is_some_and(|queue| queue.should_drop(ctx.now.mono_ms)) {
+        if !self
+            .unrouted
+            .get(&raft_group)
+            .is_some_and(|queue| queue.should_drop(&ctx.settings, ctx.now.mono_ms))
+        {
             return;
         }
         // The rest is for the same sessions. Dropping it too closes them once rather than once per message.
@@ -438,7 +444,7 @@ mod tests {
                     since_ms: 0,
                     size: 0,
                 });
-                if queue.should_drop(FAILOVER_MS) {
+                if queue.should_drop(&Settings::default(), FAILOVER_MS) {
                     return queue.len() - 1;
                 }
             }

@@ -145,7 +145,7 @@ impl Replicas {
     /// Processes the incoming rows deferred by earlier turns.
     #[inline]
     pub(crate) fn process_deferred_rows(&mut self, ctx: &mut Context, cache: &mut StateCache) {
-        self.deferred_rows.users_left = USERS_PER_STEP_MAX;
+        self.deferred_rows.users_left = ctx.settings.capped(USERS_PER_STEP_MAX);
         while self.deferred_rows.users_left > 0
             && let Some(row) = self.deferred_rows.rows.pop_front()
         {

@@ -102,7 +102,7 @@ impl Replicas {
         let mut offered = Vec::with_capacity(commands.len() + 2);
         // Without peers, requests are never lost or retransmitted.
         if ctx.routing.has_peers() {
-            match self.reply_cache.begin(caller, ctx.now.mono_ms, ctx.settings.request_ms) {
+            match self.reply_cache.begin(caller, ctx.now.mono_ms, &ctx.settings) {
                 Next::Execute => {}
                 Next::Wait => return,
                 Next::Reply(reply) => return ctx.reply(caller, reply),

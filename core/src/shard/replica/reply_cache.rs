@@ -11,7 +11,7 @@
 
 use std::collections::VecDeque;
 
-use crate::{request::Reply, shard::routing::Caller, util::map::Map};
+use crate::{request::Reply, settings::Settings, shard::routing::Caller, util::map::Map};
 
 /// The lifetime of an entry, as a multiple of the request timeout.
 const RETENTION_FACTOR: u64 = 3;
@@ -38,15 +38,20 @@ pub(crate) enum Next {
 }
 
 impl ReplyCache {
-    /// Registers a write request, which its caller may retry for `request_ms`.
-    pub(crate) fn begin(&mut self, caller: Caller, now_ms: u64, request_ms: u64) -> Next {
+    /// Registers a write request, which its caller may retry until its timeout.
+    pub(crate) fn begin(&mut self, caller: Caller, now_ms: u64, settings: &Settings) -> Next {
         self.expire(now_ms);
+        if self.expiries.len() > settings.capped(COUNT_MAX)
+            && let Some((_, oldest)) = self.expiries.pop_front()
+        {
+            self.known.swap_remove(&oldest);
+        }
         match self.known.get(&caller) {
             Some(Some(reply)) => Next::Reply(reply.clone()),
             Some(None) => Next::Wait,
             None => {
                 self.known.insert(caller, None);
-                self.expiries.push_back((now_ms + RETENTION_FACTOR * request_ms, caller));
+                self.expiries.push_back((now_ms + RETENTION_FACTOR * settings.request_ms, caller));
                 Next::Execute
             }
         }
@@ -61,10 +66,10 @@ impl ReplyCache {
         }
     }
 
-    /// Removes expired and excess entries.
+    /// Removes expired entries.
     pub(crate) fn expire(&mut self, now_ms: u64) {
         while let Some((due_ms, caller)) = self.expiries.front()
-            && (*due_ms <= now_ms || self.expiries.len() > COUNT_MAX)
+            && *due_ms <= now_ms
         {
             self.known.swap_remove(caller);
             self.expiries.pop_front();
@@ -83,15 +88,16 @@ mod tests {
     #[test]
     fn write_executes_once_unless_it_fails() {
         let mut changes = ReplyCache::default();
+        let settings = Settings { request_ms: 100, ..Settings::default() };
         let from = ShardAddr { node: NodeId(1), shard: ShardId(0) };
         let (one, two) = (Caller { from, id: 1 }, Caller { from, id: 2 });
-        assert_eq!(changes.begin(one, 0, 100), Next::Execute);
-        assert_eq!(changes.begin(one, 10, 100), Next::Wait);
+        assert_eq!(changes.begin(one, 0, &settings), Next::Execute);
+        assert_eq!(changes.begin(one, 10, &settings), Next::Wait);
         changes.end(one, &Reply::Failed(Failure::NoLeader));
-        assert_eq!(changes.begin(one, 20, 100), Next::Execute);
+        assert_eq!(changes.begin(one, 20, &settings), Next::Execute);
         changes.end(one, &Reply::Done);
-        assert_eq!(changes.begin(two, 299, 100), Next::Execute);
-        assert_eq!(changes.begin(one, 299, 100), Next::Reply(Reply::Done));
+        assert_eq!(changes.begin(two, 299, &settings), Next::Execute);
+        assert_eq!(changes.begin(one, 299, &settings), Next::Reply(Reply::Done));
         changes.expire(1_000);
         assert!(changes.known.is_empty() && changes.expiries.is_empty());
     }

@@ -323,7 +323,7 @@ impl Feed {
             return;
         }
         let (mut joiners, mut request_count, mut size) = (Vec::new(), 0, 0);
-        for waiting in self.joins.waiting.iter().take(BATCH_COUNT_MAX) {
+        for waiting in self.joins.waiting.iter().take(out.ctx.settings.capped(BATCH_COUNT_MAX)) {
             if let ViewerRequest::Intent { conn, intent: Intent::Join { ticket, .. }, .. } =
                 &waiting.request
             {

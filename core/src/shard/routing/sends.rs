@@ -301,7 +301,9 @@ impl Context {
 
     /// Updates the sender's cached unread total. The send does not wait for the sender's Raft group.
     fn report_own_message(&mut self, Message { from, channel, .. }: &Message, seq: u64) {
-        if &**from != SYSTEM_UID && self.routing.request_count() < REPORTING_REQUESTS_MAX {
+        if &**from != SYSTEM_UID
+            && self.routing.request_count() < self.settings.capped(REPORTING_REQUESTS_MAX)
+        {
             let request = Request::OwnMessage { uid: from.clone(), channel: channel.clone(), seq };
             let to = Destination::RaftGroup(self.raft_group_of(from));
             self.request(ShardRequest::Api(request), to, Requester::Detached);

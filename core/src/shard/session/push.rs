@@ -97,7 +97,7 @@ impl Sessions {
             // Another node or leader may already have pushed this message or newer ones.
             if let Some(order) = &order {
                 let history = live.history.get_or_insert_default();
-                match history.push(&live.uid, message, order, ctx.now.mono_ms) {
+                match history.push(&live.uid, message, order, (&ctx.settings, ctx.now.mono_ms)) {
                     Order::Next => {}
                     Order::Skip | Order::BeforeFirst => continue,
                     Order::Late => {

@@ -12,6 +12,7 @@ use crate::{
         id::{ChannelId, Name},
         message::Message,
     },
+    settings::Settings,
     shard::{message_id::ms_between, routing::RETENTION_MS},
     util::map::Map,
 };
@@ -112,7 +113,7 @@ impl PushHistory {
         uid: &Name,
         message: &Message,
         order: &ChannelId,
-        now_ms: u64,
+        (settings, now_ms): (&Settings, u64),
     ) -> Order {
         self.last_ms = now_ms;
         let own = message.from == *uid && self.has_sent(message.id);
@@ -129,8 +130,8 @@ impl PushHistory {
                 return Order::Skip;
             }
             self.is_live_member |= order.kind == kind::LIVE;
-            if self.channels.len() >= CHANNELS_MAX {
-                self.channels.drain(..CHANNELS_MAX / 2);
+            if self.channels.len() >= settings.capped(CHANNELS_MAX) {
+                self.channels.drain(..self.channels.len() / 2);
             }
             self.channels.insert(order.clone(), Pushed::new(seq));
             return Order::Next;
@@ -155,13 +156,18 @@ impl PushHistory {
 
     /// Whether a message for a room's viewers is in order with those for its members. Records it if so.
     #[inline]
-    pub(super) fn broadcast(&mut self, uid: &Name, message: &Message, now_ms: u64) -> bool {
+    pub(super) fn broadcast(
+        &mut self,
+        uid: &Name,
+        message: &Message,
+        at: (&Settings, u64),
+    ) -> bool {
         if !self.is_live_member || message.seq == 0 || message.is_notification() {
             // After a failover, the new leader does not know which session sent a message.
             return !self.has_sent(message.id);
         }
         let order = ordering_key(message);
-        let is_next = self.push(uid, message, &order, now_ms) == Order::Next;
+        let is_next = self.push(uid, message, &order, at) == Order::Next;
         // It may have overtaken a push that the session is owed.
         if let Some(pushed) = self.channels.get_mut(&*order) {
             pushed.first = 0;
@@ -231,7 +237,7 @@ mod tests {
 
     fn push(history: &mut PushHistory, channel: &str, seq: u64) -> Order {
         let message = message(channel, seq, i64::try_from(seq).unwrap());
-        history.push(&"b".into(), &message, &ordering_key(&message), 0)
+        history.push(&"b".into(), &message, &ordering_key(&message), (&Settings::default(), 0))
     }
 
     #[test]
@@ -249,7 +255,7 @@ mod tests {
         history.mark_sent(7, 0);
         let own = |history: &mut PushHistory, seq, id| {
             let message = message("g", seq, id);
-            history.push(&"a".into(), &message, &ordering_key(&message), 0)
+            history.push(&"a".into(), &message, &ordering_key(&message), (&Settings::default(), 0))
         };
         assert_eq!(own(&mut history, 4, 7), Order::Skip);
         assert_eq!(own(&mut history, 0, 8), Order::Next);

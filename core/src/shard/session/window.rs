@@ -109,7 +109,7 @@ impl Sessions {
 
     /// Processes the buffered frames of connections that have room again, then resumes their sockets.
     pub(crate) fn resume(&mut self, ctx: &mut Context) {
-        for _ in 0..RESUMED_PER_STEP_MAX {
+        for _ in 0..ctx.settings.capped(RESUMED_PER_STEP_MAX) {
             let Some(conn) = self.window.resumable.pop_front() else {
                 return;
             };

@@ -104,8 +104,8 @@ struct InFlight {
 }
 
 impl Feed {
-    fn has_room(&self) -> bool {
-        self.open_count < WINDOW_COUNT_MAX && self.size < WINDOW_SIZE_MAX
+    fn has_room(&self, ctx: &Context) -> bool {
+        self.open_count < ctx.settings.capped(WINDOW_COUNT_MAX) && self.size < WINDOW_SIZE_MAX
     }
 
     fn find(&mut self, number: u64) -> Option<&mut InFlight> {
@@ -199,7 +199,9 @@ impl Webhook {
             let Some(feed) = self.0.get(&raft_group) else {
                 return;
             };
-            if feed.next != stored.number || !feed.has_room() || ctx.routing.is_request_queue_full()
+            if feed.next != stored.number
+                || !feed.has_room(ctx)
+                || ctx.routing.is_request_queue_full()
             {
                 return self.feed(ctx, sources, raft_group);
             }
@@ -218,15 +220,16 @@ impl Webhook {
         feed.next = feed.next.max(head.first);
         let lags = feed.next < head.next;
         let is_full = ctx.routing.is_request_queue_full();
-        if !lags || !has_subscribers(ctx) || feed.is_reading || is_full || !feed.has_room() {
+        if !lags || !has_subscribers(ctx) || feed.is_reading || is_full || !feed.has_room(ctx) {
             return;
         }
         // Refill half a window at a time, rather than after each acknowledgement.
-        if feed.open_count > WINDOW_COUNT_MAX / 2 {
+        let window = ctx.settings.capped(WINDOW_COUNT_MAX);
+        if feed.open_count > window / 2 {
             return;
         }
         feed.is_reading = true;
-        let count_max = WINDOW_COUNT_MAX - feed.open_count;
+        let count_max = window - feed.open_count;
         let read = Read::Webhooks { first: feed.next, count_max, with_messages: true };
         sources.cache.read(
             ctx,
@@ -256,7 +259,7 @@ impl Webhook {
         for stored in stored {
             let is_next = self
                 .feed_of(raft_group, incarnation)
-                .is_some_and(|feed| feed.next == stored.number && feed.has_room());
+                .is_some_and(|feed| feed.next == stored.number && feed.has_room(ctx));
             if !is_next {
                 break;
             }
@@ -418,7 +421,7 @@ impl Webhook {
             feed.next_age_check_ms = now + AGE_CHECK_MS;
             let waiting = head.next.saturating_sub(feed.next);
             let previous_next = if is_time { feed.seen_next.replace(feed.next) } else { None };
-            if waiting > 0 && !feed.has_room() && previous_next == Some(feed.next) {
+            if waiting > 0 && !feed.has_room(ctx) && previous_next == Some(feed.next) {
                 let open_count = feed.open_count;
                 ctx.warn_throttled("webhooks are stuck", || {
                     Warning::new(

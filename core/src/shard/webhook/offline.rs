@@ -414,7 +414,7 @@ fn revalidate_unacked(ctx: &mut Context, uid: &Name, messages: &[SharedMessage])
 /// Dispatches the offline events for a message that these users did not acknowledge.
 pub(crate) fn dispatch_unacked(ctx: &mut Context, message: &SharedMessage, uids: &[Name]) {
     let raft_group = message.channel.raft_group(ctx.settings.raft_group_count);
-    for uids in uids.chunks(UNACKED_USERS_MAX) {
+    for uids in uids.chunks(ctx.settings.capped(UNACKED_USERS_MAX)) {
         let event = WebhookEvent::Offline { message: message.clone(), uids: uids.to_vec() };
         // The event has no row, so its acknowledgement is ignored.
         dispatch(ctx, Dispatch { raft_group, incarnation: 0, number: TRANSIENT_BASE, event });

@@ -71,7 +71,7 @@ impl Webhook {
                 && !state.is_recorded_online(session.device_flag, uid)
         });
         let commands: Vec<(Command, Waiter)> = unknown
-            .take(DEVICES_PER_SCAN_MAX)
+            .take(ctx.settings.capped(DEVICES_PER_SCAN_MAX))
             .map(|(uid, session)| {
                 let change = (session.device_flag, session.session.conn.0, true);
                 let StatusChange { uid, device_flag, item, conn, .. } =
@@ -119,10 +119,10 @@ impl Webhook {
         };
         let keys: Vec<(String, Bytes)> = state
             .device_keys(from)
-            .take(DEVICES_PER_SCAN_MAX)
+            .take(ctx.settings.capped(DEVICES_PER_SCAN_MAX))
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect();
-        let is_last = keys.len() < DEVICES_PER_SCAN_MAX;
+        let is_last = keys.len() < ctx.settings.capped(DEVICES_PER_SCAN_MAX);
         let mut next = None;
         for (key, value) in keys {
             let is_done = parse_device_key(&key, &value)

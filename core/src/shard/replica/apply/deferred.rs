@@ -3,7 +3,11 @@
 
 use std::collections::VecDeque;
 
-use crate::{entry::Command, model::id::RaftGroupId, shard::replica::Replicas};
+use crate::{
+    entry::Command,
+    model::id::RaftGroupId,
+    shard::{context::Context, replica::Replicas},
+};
 
 /// Once a turn has changed this many users, further large entries are deferred.
 const CHANGES_PER_STEP_MAX: usize = 16;
@@ -51,8 +55,8 @@ impl DeferredEntries {
 
 impl Replicas {
     /// Resets the budget at the start of a turn.
-    pub(crate) fn begin_step(&mut self) {
-        self.deferred_entries.changes_left = CHANGES_PER_STEP_MAX;
+    pub(crate) fn begin_step(&mut self, ctx: &Context) {
+        self.deferred_entries.changes_left = ctx.settings.capped(CHANGES_PER_STEP_MAX);
     }
 
     /// The next Raft group with a deferred entry, while budget remains.
