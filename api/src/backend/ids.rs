@@ -93,6 +93,14 @@ pub(crate) fn read_channel(uid: &str, id: &str, channel_kind: u8) -> ChannelId {
     }
 }
 
+/// Rejects an omitted type. A channel of type 0 has no members, so a write to it would reach nobody.
+pub(crate) fn require_type(channel_kind: u8) -> Result<(), ApiError> {
+    if channel_kind != 0 {
+        return Ok(());
+    }
+    Err(ApiError::Coded(ErrorCode::InvalidRequest, "channel_type is required".to_owned()))
+}
+
 /// Rejects an agent's uid without a user. No message or send concerns that channel.
 pub(crate) fn check_resolved(channel: &ChannelId) -> Result<(), ApiError> {
     if channel.kind != kind::AGENT || channel.id.contains('@') {

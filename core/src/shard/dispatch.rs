@@ -112,6 +112,9 @@ impl Shard {
                 }
                 self.delivery.completions.release(ctx, completion);
             }
+            Task::AppendEvent { caller, event, surrogates } => {
+                self.append_event(caller, *event, surrogates);
+            }
             Task::RowForApply { raft_group } => {
                 self.replicas.on_row_for_apply(ctx, &mut self.cache, raft_group);
             }

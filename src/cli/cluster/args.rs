@@ -129,6 +129,7 @@ pub enum ClusterCommand {
     },
     /// Resume what a restore or a migration has paused; `status` lists it
     ///
+    /// `logins` admits users again, once you have repeated recent removals and revocations.
     /// `retention` lets the policies trim at once. `integrations` ends a drill: every node restarts and applies all its
     /// settings. `clients` serves before the restored erasures are done. `writes` abandons `jindou import --follow`.
     /// `conversion` serves the result of a conversion that has reported missing data.

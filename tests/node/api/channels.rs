@@ -211,3 +211,59 @@ fn peers_uid_names_the_person_channel_or_is_rejected() {
     assert_eq!(synced[0]["messages"][0]["client_msg_no"], "n", "{synced}");
     assert_eq!(api.try_post("/conversation/syncMessages", &sync("")).unwrap().status, 400);
 }
+
+#[test]
+fn closed_channel_takes_no_stream_content_but_lets_the_stream_end() {
+    let node = Node::start();
+    let api = node.api();
+    for (flag, reason) in [("ban", BANNED), ("disband", DISBANDED)] {
+        let group = api.group(flag, &["ann"]);
+        let event = |id: &str, kind: &str, payload: Value| {
+            let fields = json!({"client_msg_no": flag, "event_id": id, "event_type": kind, "payload": payload});
+            let reply = api.try_post("/message/event", &about(&group, fields)).unwrap();
+            (reply.status, reply.json()["reason"].as_u64())
+        };
+        let delta = json!({"kind": "text", "delta": "x"});
+        assert_eq!(event("1", "stream.delta", delta.clone()), (200, None));
+        api.post("/channel/info", &about(&group, json!({flag: 1})));
+        let rejected = (400, Some(reason.into()));
+        assert_eq!(event("2", "stream.delta", delta), rejected);
+        let snapshot = json!({"snapshot": {"kind": "text", "text": "y"}});
+        assert_eq!(event("3", "stream.close", snapshot), rejected);
+        assert_eq!(event("4", "stream.cancel", json!({})), (200, None));
+    }
+}
+
+#[test]
+fn omitted_type_names_a_group_or_is_an_error() {
+    let node = Node::start();
+    let api = node.api();
+    let members = |uids: &[&str]| json!({"channel_id": "g", "subscribers": uids});
+    api.post("/channel/subscriber_add", &members(&["ann", "bob"]));
+    api.post("/channel/subscriber_remove", &members(&["bob"]));
+    let read = |uid| {
+        let body = json!({"login_uid": uid, "channel_id": "g", "channel_type": 2});
+        api.try_post("/channel/messagesync", &body).unwrap().status
+    };
+    assert_eq!([read("ann"), read("bob")], [200, 403]);
+
+    let body = json!({"channel_id": "g", "ban": 1, "payload": "eA==", "client_msg_no": "n",
+                      "event_id": "1", "event_type": "stream.delta"});
+    for path in ["/channel/info", "/message/send", "/message/event"] {
+        let reply = api.try_post(path, &body).unwrap();
+        assert_eq!((reply.status, &reply.json()["msg"]), (400, &json!("channel_type is required")));
+    }
+}
+
+#[test]
+fn added_member_inherits_no_disbanded_channel() {
+    let node = Node::start();
+    let api = node.api();
+    let group = api.group("g", &["ann"]);
+    let add = about(&group, json!({"subscribers": ["bob"]}));
+    api.post("/channel/delete", &about(&group, json!({})));
+    assert_eq!(api.try_post("/channel/subscriber_add", &add).unwrap().status, 400);
+    api.post("/channel/delete", &about(&group, json!({"erase": 1})));
+    api.post("/channel/subscriber_add", &add);
+    assert_eq!(rejection(&api, &group), None);
+}

@@ -54,7 +54,7 @@ const CREATING: &[&str] = &[
 ];
 
 /// These go last, because other operations fail after them.
-const ENDING: &[&str] = &["/manager/logout", "/message/offset", "/user/erase"];
+const ENDING: &[&str] = &["/channel/delete", "/manager/logout", "/message/offset", "/user/erase"];
 
 #[derive(Clone, Copy, PartialEq)]
 enum Phase {
@@ -70,7 +70,6 @@ fn phase_of(method: &str, path: &str, operation: &Value) -> Phase {
         "POST" if CREATING.contains(&path) => Phase::Create,
         "POST" if ENDING.contains(&path) => Phase::End,
         "POST" if schema["$ref"] == "#/components/schemas/Status" => Phase::Change,
-        "POST" if path == "/channel/delete" => Phase::Change,
         _ => Phase::Read,
     }
 }

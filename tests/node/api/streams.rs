@@ -221,8 +221,9 @@ fn private_substream_is_only_returned_on_request() {
         });
         api.post("/message/event", &body);
     };
-    event("thoughts", "secret-1", "stream.delta", "private");
+    event("thoughts", "secret-1", "stream.delta", "Private");
     event("thoughts", "secret-2", "stream.delta", "");
+    event("thoughts", "secret-too", "stream.delta", "public");
     event("main", "hello", "stream.delta", "");
     assert_eq!(delta(&mut ann).1, "hello");
     assert!(!read(&api).to_string().contains("secret"));

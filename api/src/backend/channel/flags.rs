@@ -13,6 +13,7 @@ use jindou_core::{
 use crate::state::ApiState;
 
 /// The flags of a request body, where only 1 is true.
+#[derive(Default)]
 pub(super) struct Flags(Vec<(Flag, bool)>);
 
 impl Flags {

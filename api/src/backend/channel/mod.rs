@@ -9,7 +9,7 @@ pub(crate) mod routes;
 use jindou_core::{
     model::{
         channel_info::{Flag, kind},
-        id::ChannelId,
+        id::{ChannelId, Name},
     },
     request::{Request, Target},
 };
@@ -18,7 +18,7 @@ use serde::Serialize;
 
 use self::flags::Flags;
 use crate::{
-    backend::ids::{check_chars, check_resolved, is_blank, without_blanks},
+    backend::ids::{check_chars, check_resolved, is_blank, require_type, without_blanks},
     json::{body, is_zero},
     manager::audit,
     protocol::response::{ApiError, ApiResult, json_response, ok, write_result},
@@ -87,8 +87,8 @@ macro_rules! flags_of {
 }
 
 const DISBANDED: ApiError = ApiError::Static(
-    "the channel is disbanded: set disband to 0 to restore it with its members and history, or \
-     call /channel/delete with erase 1 to free its ID",
+    "the channel is disbanded: call /channel with disband 0 to restore it with its members and \
+     history, or /channel/delete with erase 1 to free its ID",
 );
 
 /// POST /channel: creates or updates a channel, with members.
@@ -107,12 +107,25 @@ pub(crate) async fn create(api: &ApiState, req: &ApiRequest) -> ApiResult {
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     api.settings.check_uids("subscriber", &body.subscribers)?;
     api.settings.pauses.admit_write()?;
-    let (mut flags, error) = (flags_of!(body), "创建或更新频道失败");
-    let failed = |failure| ApiError::from_failure(failure, error);
+    let flags = flags_of!(body);
     let channel = ChannelId::new(body.channel_id, body.channel_type);
     if flags.closes() {
         check_resolved(&channel)?;
     }
+    let members = (body.reset == 1, without_blanks(&body.subscribers));
+    write(api, channel, flags, members, "创建或更新频道失败").await
+}
+
+/// Creates or updates a channel, and adds `members` or resets to them. They never inherit a disbanded channel
+/// unless the flags say so.
+async fn write(
+    api: &ApiState,
+    channel: ChannelId,
+    mut flags: Flags,
+    members: (bool, Vec<Name>),
+    error: &'static str,
+) -> ApiResult {
+    let failed = |failure| ApiError::from_failure(failure, error);
     let current = flags::read(api, &channel).await.map_err(failed)?;
     let is_disbanded = current.is_some_and(|info| info.disband) && channel.kind != kind::PERSON;
     if is_disbanded && !flags.reuse_id(api, &channel).await.map_err(failed)? {
@@ -120,7 +133,6 @@ pub(crate) async fn create(api: &ApiState, req: &ApiRequest) -> ApiResult {
     }
     // In this order, no member can send who could neither before nor afterwards.
     flags.write(api, &channel, current, true).await.map_err(failed)?;
-    let members = (body.reset == 1, without_blanks(&body.subscribers));
     let repeated = is_disbanded.then(|| members.clone());
     let reply = chunked_update::write_channel(api, &channel, members).await;
     let response = write_result(&reply, error)?;
@@ -133,6 +145,7 @@ pub(crate) async fn create(api: &ApiState, req: &ApiRequest) -> ApiResult {
 /// POST /channel/info: creates or updates only the flags. Accepts any ID, even an empty one.
 pub(crate) async fn info(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let body: InfoBody = req.parse_body().map_err(ApiError::bad_body)?;
+    require_type(body.channel_type)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     api.settings.pauses.admit_write()?;
     let (flags, error) = (flags_of!(body), "添加或更新频道信息失败！");

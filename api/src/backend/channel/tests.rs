@@ -76,12 +76,12 @@ fn new_channel_gets_its_true_flags_before_its_members() {
 #[test]
 fn info_accepts_any_id_and_preserves_members() {
     let fixture = Fixture::succeeding();
-    let body = r#"{"channel_id":"","ban":1,"allow_stranger":1,"reset":1,"subscribers":7}"#;
+    let body = r#"{"channel_id":"","channel_type":2,"ban":1,"allow_stranger":1,"reset":1,"subscribers":7}"#;
     assert_eq!(fixture.post("/channel/info", body), success());
     assert_eq!(flags_set(&fixture), ["Ban, value: true }", "AllowStranger, value: true }"]);
     assert_eq!(
         fixture.last_request().1,
-        r#"WriteChannel { channel: ChannelId { id: "", kind: 0 }, info: None, reset: false, members: [] }"#
+        r#"WriteChannel { channel: ChannelId { id: "", kind: 2 }, info: None, reset: false, members: [] }"#
     );
 }
 

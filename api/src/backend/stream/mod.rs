@@ -25,7 +25,7 @@ use serde::Serialize;
 use self::json::StoredSubstreamJson;
 use crate::{
     backend::{
-        ids::{check_size, is_blank, read_channel, send_channel},
+        ids::{check_size, is_blank, read_channel, require_type, send_channel},
         message::lookup::{NO_CHANNEL, find},
         read_access::check_reader,
     },
@@ -99,6 +99,9 @@ pub(crate) async fn event(api: &Messaging, req: &ApiRequest) -> ApiResult {
     if let Reply::StreamRejected(error) = reply {
         return Err(ApiError::Other(error.to_string()));
     }
+    if let Reply::Rejected(code) = reply {
+        return Err(ApiError::SendRejected(code));
+    }
     let Reply::Event(position) = reply else {
         return Err(ApiError::from_send_reply(&reply));
     };
@@ -138,7 +141,7 @@ fn check_event(api: &Messaging, body: &EventBody) -> Result<(), ApiError> {
     if body.payload.0.len() > PAYLOAD_SIZE_MAX {
         return Err(ApiError::TooLong { what: "payload", max: PAYLOAD_SIZE_MAX });
     }
-    Ok(())
+    require_type(body.channel_type)
 }
 
 /// The event's sender; `None` if the body omits it and the channel ID does not depend on it. For
@@ -196,12 +199,18 @@ fn event_of(body: &EventBody, channel: ChannelId, from: Name) -> StreamEvent {
         event_id: body.event_id.trim().into(),
         kind: body.event_type.as_str().into(),
         substream: substream.into(),
-        visibility: body.visibility.trim().into(),
+        visibility: visibility_of(&body.visibility),
         occurred_ms: body.occurred_at,
         payload: payload.clone(),
         action,
         claimed: false,
     }
+}
+
+/// Any label, in which only the private ones ignore case.
+fn visibility_of(label: &str) -> Name {
+    let lowercase = label.trim().to_lowercase();
+    if is_private(&lowercase) { lowercase.into() } else { label.trim().into() }
 }
 
 fn end(status: SubstreamStatus, payload: &[u8]) -> EventAction {

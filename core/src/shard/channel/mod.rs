@@ -11,10 +11,10 @@ mod visitors;
 
 use std::sync::Arc;
 
-pub(super) use self::permissions::for_channel_type;
+pub(super) use self::permissions::{check_open, for_channel_type};
 use self::{
     command_cursors::Cursors,
-    permissions::{addressee, bypasses_lists, check_lists, check_member, check_open, check_person},
+    permissions::{addressee, bypasses_lists, check_lists, check_member, check_person},
     rejections::Unconfirmed,
     room_limits::RoomLimits,
 };

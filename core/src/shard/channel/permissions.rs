@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Whether the channel accepts messages at all (docs/concepts/messages.md#channel-flags).
-pub(super) fn check_open(channel: &Channel) -> Code {
+pub(crate) fn check_open(channel: &Channel) -> Code {
     match channel.info() {
         ChannelInfo { ban: true, .. } => Code::Ban,
         ChannelInfo { disband: true, .. } => Code::Disband,

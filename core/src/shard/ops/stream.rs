@@ -14,12 +14,15 @@ use crate::{
         message::{Message, SharedMessage, flag},
         row::Read,
         stream::{
-            STREAMS_PER_READ_MAX, StreamAppend, StreamDelta, StreamError, StreamEvent, StreamHead,
-            StreamKey, Surrogates, is_private,
+            EventAction, STREAMS_PER_READ_MAX, StreamAppend, StreamDelta, StreamError, StreamEvent,
+            StreamHead, StreamKey, Surrogates, is_private,
         },
     },
     peer::envelope::Except,
-    protocol::event::{EventData, encode_event_data},
+    protocol::{
+        event::{EventData, encode_event_data},
+        reason_code::Code,
+    },
     release::format,
     request::{Failure, Reply},
     shard::{
@@ -28,12 +31,14 @@ use crate::{
             StateCache,
             stream::{Applied, PushMode, Stream},
         },
+        channel::check_open,
         context::Context,
         replica::{
             ApplyContext, ApplyOutput, EntryPosition, Outcome, PendingDelivery, Replica, RowKey,
             Waiter, digest_of_request, event_of,
         },
         routing::Caller,
+        task::Task,
     },
 };
 
@@ -42,13 +47,13 @@ requests! {
         format: format::INITIAL,
         size: event.size(),
         adds_data: true,
-        serve: |shard, incoming| shard.append_event(incoming, *event, Surrogates::default()),
+        serve: |shard, incoming| shard.admit_event(incoming, *event, Surrogates::default()),
     }
     SplitDelta(delta) => {
         format: format::RELEASE_0_6,
         size: delta.append.size(),
         adds_data: true,
-        serve: |shard, incoming| shard.append_event(incoming, delta.append.event, delta.surrogates),
+        serve: |shard, incoming| shard.admit_event(incoming, delta.append.event, delta.surrogates),
     }
     ClaimStream(claim) => {
         format: format::INITIAL,
@@ -104,11 +109,32 @@ commands! {
 }
 
 impl Shard {
-    /// Appends an event to a stream. The first event is rejected until the caller has claimed the
-    /// client message number.
-    fn append_event(
+    /// Appends an event if its channel accepts it. A closed channel's open streams can still end.
+    fn admit_event(
         &mut self,
         (caller, request): Incoming<'_>,
+        event: StreamEvent,
+        surrogates: Surrogates,
+    ) {
+        let (ctx, id) = (&mut self.ctx, &event.stream.channel);
+        let raft_group = id.raft_group(ctx.settings.raft_group_count);
+        if !ctx.leads(raft_group) {
+            return ctx.reject_not_leader(caller, raft_group);
+        }
+        let Some(channel) = self.cache.channel(ctx, id, || caller.replay(request)) else { return };
+        let code = check_open(channel);
+        if code != Code::Success && !matches!(event.action, EventAction::End { snapshot: None, .. })
+        {
+            return ctx.reply(caller, Reply::Rejected(code));
+        }
+        self.append_event(caller, event, surrogates);
+    }
+
+    /// Appends an event to a stream. The first event is rejected until the caller has claimed the
+    /// client message number.
+    pub(in crate::shard) fn append_event(
+        &mut self,
+        caller: Caller,
         mut event: StreamEvent,
         surrogates: Surrogates,
     ) {
@@ -117,9 +143,9 @@ impl Shard {
         if !ctx.leads(raft_group) {
             return ctx.reject_not_leader(caller, raft_group);
         }
-        let Some(stream) = self.cache.stream(ctx, &event.stream, || caller.replay(request)) else {
-            return;
-        };
+        // Replaying the request would need both rows, which a full cache can evict in turn.
+        let resume = || Task::AppendEvent { caller, event: Box::new(event.clone()), surrogates };
+        let Some(stream) = self.cache.stream(ctx, &event.stream, resume) else { return };
         if !(stream.head.claimed_ms != 0 || event.claimed || stream.head.is_removed()) {
             return ctx.reply(caller, Reply::StreamRejected(StreamError::Unclaimed));
         }

@@ -12,7 +12,7 @@ use crate::{
     },
     peer::envelope::{BatchContent, Envelope, Epoch, ShardRequest, ShardResponse},
     protocol::reason_code::Code,
-    request::{Failure, Reply, RequestToken},
+    request::{Failure, Reply, Request, RequestToken},
     shard::{
         memory::{Account, Charge, Memory},
         schedule::Status,
@@ -195,6 +195,18 @@ impl Routing {
     }
 }
 
+/// Whether the response tells the caller that its write has changed nothing.
+fn promises_no_change(request: &ShardRequest, response: &ShardResponse) -> bool {
+    if matches!(response, ShardResponse::Reply(Reply::Rejected(_))) {
+        return matches!(
+            request,
+            ShardRequest::Api(Request::StreamEvent(_) | Request::SplitDelta(_))
+        );
+    }
+    matches!(response, ShardResponse::Reply(Reply::Failed(Failure::Busy)))
+        && !matches!(request, ShardRequest::Api(request) if request.is_queued_read())
+}
+
 impl Context {
     /// Sends a request, retrying until it gets a response or `request_ms` has elapsed. Returns its
     /// ID.
@@ -324,11 +336,8 @@ impl Context {
             }
             return Ok(None);
         }
-        // "Busy" promises that nothing changed, but an earlier transmission may have taken effect.
-        if open.transmissions > 1
-            && matches!(response, ShardResponse::Reply(Reply::Failed(Failure::Busy)))
-            && !matches!(&*open.request, ShardRequest::Api(request) if request.is_queued_read())
-        {
+        // An earlier transmission may have taken effect.
+        if open.transmissions > 1 && promises_no_change(&open.request, &response) {
             response = ShardResponse::Reply(Reply::Failed(Failure::Timeout));
         }
         let open = self.routing.requests.open.swap_remove(&id);

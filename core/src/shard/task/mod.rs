@@ -20,6 +20,7 @@ use crate::{
         id::{ChannelId, ConnId, Name, RaftGroupId, ShardAddr},
         message::SharedMessage,
         row::Device,
+        stream::{StreamEvent, Surrogates},
         webhook_event::QueuedWebhook,
     },
     peer::envelope::{
@@ -70,6 +71,12 @@ pub(crate) enum Task {
     CommandDelivered {
         base: ChannelId,
         seq: u64,
+    },
+    /// The stream of an admitted event has been loaded.
+    AppendEvent {
+        caller: Caller,
+        event: Box<StreamEvent>,
+        surrogates: Surrogates,
     },
     /// A row needed by the entry being applied has been loaded.
     RowForApply {

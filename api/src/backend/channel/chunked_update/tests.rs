@@ -85,7 +85,7 @@ fn replacing_a_personal_allow_list_opens_no_conversations() {
 #[test]
 fn failure_after_first_chunk_reports_unknown_outcome() {
     for failure in [Failure::Timeout, Failure::Busy, Failure::NoLeader] {
-        let fixture = Fixture::replies([Reply::Done, Reply::Failed(failure)]);
+        let fixture = Fixture::replies([Reply::Info(None), Reply::Done, Reply::Failed(failure)]);
         let response = fixture.post("/channel/subscriber_add", &body(3_000, 0));
         assert_eq!(response, err("context deadline exceeded"));
     }

@@ -11,7 +11,7 @@ use jindou_core::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::chunked_update::{change_list, write_channel};
+use super::{Flags, chunked_update::change_list};
 use crate::{
     backend::ids::{check_chars, is_blank, without_blanks},
     json::{RowId, body},
@@ -70,7 +70,10 @@ pub(crate) async fn set_recipients(api: &ApiState, req: &ApiRequest) -> ApiResul
 
 /// Parses the body of subscriber_add and subscriber_remove, and returns it with its non-blank uids.
 fn subscribers(api: &ApiState, req: &ApiRequest) -> Result<(SubscriberBody, Vec<Name>), ApiError> {
-    let body: SubscriberBody = req.parse_body().map_err(ApiError::Format)?;
+    let mut body: SubscriberBody = req.parse_body().map_err(ApiError::Format)?;
+    if body.channel_type == 0 {
+        body.channel_type = kind::GROUP;
+    }
     if is_blank(&body.channel_id) {
         return Err(ApiError::Static("频道ID不能为空！"));
     }
@@ -95,13 +98,12 @@ pub(crate) async fn subscriber_add(api: &ApiState, req: &ApiRequest) -> ApiResul
     if body.temp_subscriber == 1 {
         return Err(ApiError::Static("新版本临时订阅者已不支持！"));
     }
-    let channel_kind = if body.channel_type == 0 { kind::GROUP } else { body.channel_type };
-    let channel = ChannelId::new(body.channel_id, channel_kind);
+    let channel = ChannelId::new(body.channel_id, body.channel_type);
     if let Some(response) = dry_run_action(req) {
         return response;
     }
     let members = (body.reset == 1, members);
-    write_result(&write_channel(api, &channel, members).await, "添加频道失败！")
+    super::write(api, channel, Flags::default(), members, "添加频道失败！").await
 }
 
 /// POST /channel/subscriber_remove.

@@ -54,11 +54,10 @@ fn members_are_added_and_removed() {
         r#"{"channel_id":"g","reset":1,"subscribers":["a","","b"]}"#,
         r#"WriteChannel { channel: ChannelId { id: "g", kind: 2 }, info: None, reset: true, members: ["a", "b"] }"#,
     );
-    // Channel type 0 does not default to 2 here.
     check(
         "/channel/subscriber_remove",
         r#"{"channel_id":"g","temp_subscriber":1,"subscribers":["a",""]}"#,
-        r#"ChangeList { channel: ChannelId { id: "g", kind: 0 }, list: Members, change: Remove, uids: ["a"] }"#,
+        r#"ChangeList { channel: ChannelId { id: "g", kind: 2 }, list: Members, change: Remove, uids: ["a"] }"#,
     );
     check(
         "/channel/subscriber_remove_all",

@@ -25,7 +25,10 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{
     backend::{
-        ids::{check_chars, check_size, is_blank, list_channel, send_channel, without_blanks},
+        ids::{
+            check_chars, check_size, is_blank, list_channel, require_type, send_channel,
+            without_blanks,
+        },
         stream,
     },
     json::{Quoted, body},
@@ -136,6 +139,7 @@ pub(crate) async fn send(api: &Messaging, req: &ApiRequest) -> ApiResult {
         return send_to_list(api, req, &body, from).await;
     }
     check_chars("channel_id", &body.channel_id, BAD_CHANNEL)?;
+    require_type(body.channel_type)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
     let has_number = !is_blank(&body.client_msg_no);
     let client_msg_no =

@@ -69,8 +69,7 @@ pub(crate) async fn device_quit(api: &ApiState, req: &ApiRequest) -> ApiResult {
         // Every possible flag; v2 covers only three.
         (-1, _) => (0..=u8::MAX).collect(),
         (_, Ok(flag)) => vec![flag],
-        // No device has such a flag.
-        (_, Err(_)) => return Ok(ok()),
+        (_, Err(_)) => return Err(ApiError::Static("device_flag must be -1, or from 0 to 255")),
     };
     let uid = Name::from(body.uid);
     let request = Request::QuitDevices { uid: uid.clone(), device_flags };

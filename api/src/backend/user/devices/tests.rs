@@ -76,8 +76,10 @@ fn devices_are_logged_out_by_flag() {
         assert_eq!(fixture.last_request(), (Target::Id("a".into()), requests));
     }
     let silent = Fixture::no_requests();
-    assert_eq!(silent.post("/user/device_quit", r#"{"uid":"a","device_flag":300}"#), success());
-    assert_eq!(silent.post("/user/device_quit", r#"{"uid":"a","device_flag":-2}"#), success());
+    for body in [r#"{"uid":"a","device_flag":300}"#, r#"{"uid":"a","device_flag":-2}"#] {
+        let refusal = err("device_flag must be -1, or from 0 to 255");
+        assert_eq!(silent.post("/user/device_quit", body), refusal);
+    }
     assert_eq!(silent.post("/user/device_quit", "{}"), err("uid不能为空！"));
 }
 

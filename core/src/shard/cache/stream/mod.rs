@@ -193,10 +193,10 @@ impl Stream {
         Ok(applied)
     }
 
-    /// Makes an event without a visibility private if its substream is. A note that reveals no
-    /// content stays public.
+    /// Makes a delta, or an event without a visibility, private if its substream is. A note that
+    /// reveals no content stays public.
     pub(crate) fn inherit_visibility(&self, event: &mut StreamEvent) {
-        if event.visibility.is_empty()
+        if (event.visibility.is_empty() || event.action.is_delta())
             && let Some(SubstreamState { substream, .. }) = self.substreams.get(&event.substream)
             && is_private(&substream.visibility)
             && (event.action != EventAction::Note
