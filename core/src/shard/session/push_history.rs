@@ -17,8 +17,11 @@ use crate::{
     util::map::Map,
 };
 
-/// The maximum number of channels tracked per session.
-const CHANNELS_MAX: usize = 256;
+/// The number of channels tracked regardless of age. Further ones are tracked while their messages
+/// may be redelivered.
+const CHANNELS_MIN: usize = 256;
+/// A session is closed if half as many are recent, because forgetting one could reorder it (G6).
+const CHANNELS_MAX: usize = 131_072;
 /// The maximum number of IDs tracked for messages without a seq.
 const IDS_MAX: usize = 256;
 /// The number of the session's own messages tracked regardless of age. Further ones are tracked
@@ -35,7 +38,8 @@ pub(super) enum Order {
     /// It precedes the first push of its channel. Every path repeats undelivered messages before it
     /// carries later ones, so this is a repeat for other sessions.
     BeforeFirst,
-    /// A newer message of its channel has been pushed, and there is no record of this one.
+    /// A newer message of its channel has been pushed, and there is no record of this one. Or the
+    /// history is full.
     Late,
 }
 
@@ -53,11 +57,13 @@ struct Pushed {
     last: u128,
     /// The blocks before it, the newest at the end.
     older: VecDeque<u128>,
+    /// When `highest` was pushed (`Now::mono_ms`).
+    last_ms: u64,
 }
 
 impl Pushed {
-    fn new(seq: u64) -> Self {
-        Self { first: seq, highest: seq, last: 1 << (seq % BLOCK), older: VecDeque::new() }
+    fn new(seq: u64, last_ms: u64) -> Self {
+        Self { first: seq, highest: seq, last: 1 << (seq % BLOCK), older: VecDeque::new(), last_ms }
     }
 
     /// Whether `seq`, which must not exceed `highest`, was pushed.
@@ -71,7 +77,7 @@ impl Pushed {
     }
 
     /// Records a `seq` greater than `highest`.
-    fn add(&mut self, seq: u64) {
+    fn add(&mut self, seq: u64, now_ms: u64) {
         let ahead = usize::try_from(seq / BLOCK - self.highest / BLOCK).unwrap_or(usize::MAX);
         if ahead > OLDER_MAX {
             self.older.clear();
@@ -85,15 +91,16 @@ impl Pushed {
             }
         }
         self.last |= 1 << (seq % BLOCK);
-        self.highest = seq;
+        (self.highest, self.last_ms) = (seq, now_ms);
     }
 }
 
 /// The recent messages of one session.
 #[derive(Debug, Default)]
 pub(super) struct PushHistory {
-    /// Roughly ordered from oldest to newest.
     channels: Map<ChannelId, Pushed>,
+    /// The number of channels that were left when old ones were last forgotten.
+    retained_count: usize,
     /// IDs of seen messages that no bitmap covers.
     known: VecDeque<i64>,
     /// IDs of this session's recent sends, ascending. A redelivery may not identify the sending
@@ -130,10 +137,10 @@ impl PushHistory {
                 return Order::Skip;
             }
             self.is_live_member |= order.kind == kind::LIVE;
-            if self.channels.len() >= settings.capped(CHANNELS_MAX) {
-                self.channels.drain(..self.channels.len() / 2);
+            if !self.make_room(settings, now_ms) {
+                return Order::Late;
             }
-            self.channels.insert(order.clone(), Pushed::new(seq));
+            self.channels.insert(order.clone(), Pushed::new(seq, now_ms));
             return Order::Next;
         };
         if seq <= pushed.highest {
@@ -145,8 +152,21 @@ impl PushHistory {
                 Order::Late
             };
         }
-        pushed.add(seq);
+        pushed.add(seq, now_ms);
         Order::Next
+    }
+
+    /// Forgets old channels whenever their number has doubled. Returns whether another one fits.
+    fn make_room(&mut self, settings: &Settings, now_ms: u64) -> bool {
+        let due_count =
+            (2 * self.retained_count).clamp(settings.capped(CHANNELS_MIN), CHANNELS_MAX);
+        if self.channels.len() >= due_count {
+            self.channels.retain(|_, pushed| now_ms <= pushed.last_ms + RETENTION_MS);
+            self.retained_count = self.channels.len();
+            // Near the limit, every further channel would need another scan.
+            return self.retained_count < CHANNELS_MAX / 2;
+        }
+        true
     }
 
     /// Records that the session has changed from a room's member to its viewer.
@@ -274,13 +294,27 @@ mod tests {
     }
 
     #[test]
-    fn tracked_channels_are_bounded() {
+    fn channels_are_tracked_while_redeliverable() {
         let mut history = PushHistory::default();
-        for n in 0..10_000 {
-            assert_eq!(push(&mut history, &format!("g{n}"), 5), Order::Next);
-            assert!(history.channels.len() <= CHANNELS_MAX);
+        let mut push_at = |number: usize, now_ms| {
+            let message = message(&format!("g{number}"), 5, 5);
+            let at = (&Settings::default(), now_ms);
+            (history.push(&"b".into(), &message, &message.channel, at), history.channels.len())
+        };
+        for number in 0..10_000 {
+            assert_eq!(push_at(number, 0).0, Order::Next);
         }
-        assert_eq!(push(&mut history, "g9999", 5), Order::Skip);
+        assert_eq!(push_at(0, RETENTION_MS), (Order::Skip, 10_000));
+        let later = (10_000..20_000).map(|number| push_at(number, RETENTION_MS + 1));
+        assert_eq!(later.collect::<Vec<_>>().last(), Some(&(Order::Next, 10_000)));
+    }
+
+    #[test]
+    fn full_history_forgets_nothing() {
+        let mut history = PushHistory::default();
+        let is_next = |number: &usize| push(&mut history, &format!("g{number}"), 5) == Order::Next;
+        assert_eq!((0..=CHANNELS_MAX).take_while(is_next).count(), CHANNELS_MAX / 2);
+        assert_eq!(push(&mut history, "g0", 5), Order::Skip);
     }
 
     proptest! {
