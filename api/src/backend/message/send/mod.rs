@@ -331,6 +331,8 @@ pub(crate) async fn send_batch(api: &Messaging, req: &ApiRequest) -> ApiResult {
     }
     api.settings.check_uid("from_uid", &body.from_uid)?;
     api.settings.check_count("subscribers", body.subscribers.len())?;
+    // It is hashed once per recipient.
+    check_size("client_msg_no", &body.client_msg_no, CLIENT_NO_SIZE_MAX)?;
     let mut failed = BatchJson::default();
     let (mut rejection, mut are_all_rejected) = (None, true);
     for window in body.subscribers.chunks(BATCH_WINDOW) {

@@ -254,6 +254,11 @@ fn batch_fields_are_validated_in_order() {
     check(r#"{"from_uid":"a","subscribers":[]}"#, "subscribers不能为空！");
     check(r#"{"from_uid":"a","subscribers":["b"]}"#, "payload不能为空！");
     check(r#"{"payload":"?"}"#, "illegal base64 data at input byte 0");
+    let long = "x".repeat(CLIENT_NO_SIZE_MAX + 1);
+    check(
+        &BATCH.replace("\"payload\"", &format!(r#""client_msg_no":"{long}","payload""#)),
+        "client_msg_no is longer than 4096 bytes",
+    );
 }
 
 #[test]
