@@ -6,12 +6,15 @@ use super::{rows, streams::Event};
 use crate::{
     model::{Channel, List},
     reader::Reader,
-    wukongim::replay::commands::{
-        Command, ConversationArgs, Edit, InChannel, SetDevice, SetFlags, SetLeader,
+    wukongim::replay::{
+        ID_TIME_SHIFT,
+        commands::{Command, ConversationArgs, Edit, InChannel, SetDevice, SetFlags, SetLeader},
     },
 };
 
 pub(super) const NS_PER_MS: i64 = 1_000_000;
+/// When the timestamps in entry IDs start.
+const ID_EPOCH_MS: i64 = 1_288_834_974_657;
 
 pub(super) enum Body {
     Command(Command),
@@ -22,7 +25,8 @@ pub(super) enum Body {
 
 pub(crate) struct Entry {
     pub(super) id: u64,
-    /// The newest timestamp of the rows that it writes, or else when it was logged.
+    /// The newest timestamp of the rows that it writes, or else when it was proposed. The time
+    /// at which a node stored it is no substitute: a node can fetch its log again.
     pub(super) time_ms: i64,
     pub(super) has_timestamps: bool,
     pub(super) body: Body,
@@ -36,7 +40,8 @@ pub(super) fn split(stored: &[u8]) -> Option<(u64, &[u8], i64)> {
 }
 
 pub(crate) fn decode(stored: &[u8]) -> Option<Entry> {
-    let (id, command, logged_ms) = split(stored)?;
+    let (id, command, _) = split(stored)?;
+    let proposed_ms = (id >> ID_TIME_SHIFT).cast_signed() + ID_EPOCH_MS;
     let mut decoder = Decoder { r: Reader(command), newest_ms: None };
     let (version, kind) = (decoder.r.be(2)?, decoder.r.be(2)?);
     let body = match kind {
@@ -47,7 +52,7 @@ pub(crate) fn decode(stored: &[u8]) -> Option<Entry> {
         _ => Body::Command(decoder.command(version, kind)?),
     };
     let (time_ms, has_timestamps) =
-        (decoder.newest_ms.unwrap_or(logged_ms), decoder.newest_ms.is_some());
+        (decoder.newest_ms.unwrap_or(proposed_ms), decoder.newest_ms.is_some());
     Some(Entry { id, time_ms, has_timestamps, body })
 }
 

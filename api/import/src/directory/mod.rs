@@ -12,6 +12,8 @@ mod replicas;
 mod rows;
 mod slots;
 mod streams;
+#[cfg(test)]
+mod synthetic;
 mod tables;
 #[cfg(test)]
 pub(crate) mod tests;

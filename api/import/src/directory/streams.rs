@@ -109,9 +109,9 @@ impl Streams {
     }
 
     /// Takes the logged events in order.
-    pub(super) fn add(&mut self, mut event: Event, logged_ms: i64) {
+    pub(super) fn add(&mut self, mut event: Event, proposed_ms: i64) {
         if event.occurred_at == 0 {
-            event.occurred_at = logged_ms;
+            event.occurred_at = proposed_ms;
         }
         let Stream { stored, unapplied } = self.0.entry(event.stream()).or_default();
         match stored.iter().find(|it| it.key == hash(event.key())).map(|it| it.event_id) {

@@ -4,7 +4,10 @@ use std::sync::Mutex;
 
 use serde::Deserialize;
 
-use super::{Server, Slot, replay::Replay};
+use super::{
+    Server, Slot,
+    replay::{ID_TIME_SHIFT, Replay},
+};
 use crate::{
     client::{ImportError, Result, with_smaller_pages},
     parallel::{Workers, lock},
@@ -12,8 +15,6 @@ use crate::{
 };
 
 const ENTRIES_PER_PAGE: u64 = 1000;
-/// The position of the milliseconds in a snowflake ID.
-const TIME_SHIFT: u32 = 22;
 
 #[derive(Deserialize)]
 struct Page {
@@ -120,7 +121,7 @@ pub(super) fn ids(
         let entries = pages.after(done + found.ids.len() as u64, last)?;
         found.ids.extend(entries.is_empty().then_some(0));
         for Entry { id, index, time_format, .. } in entries {
-            let proposed_ms = *found.ids.push_mut(id.parse().unwrap_or(0)) >> TIME_SHIFT;
+            let proposed_ms = *found.ids.push_mut(id.parse().unwrap_or(0)) >> ID_TIME_SHIFT;
             // Clock skew can reverse the first time, and the end of summer time the second.
             if proposed_ms + CLOCK_STEP_MS_MAX < previous.0 && time_format < previous.1 {
                 found.reversals.push(index);

@@ -22,7 +22,7 @@ use crate::{
 const UID_SIZE_MAX: usize = 4096;
 const CHANNEL_ID_SIZE_MAX: usize = 8192;
 /// The bits of a snowflake ID below its timestamp.
-const ID_TIME_SHIFT: u32 = 22;
+pub(crate) const ID_TIME_SHIFT: u32 = 22;
 
 #[derive(Default)]
 pub(crate) struct Replay {
