@@ -89,7 +89,7 @@ pub(super) struct Device {
     pub(super) token: String,
 }
 
-#[derive(Clone, Copy, Debug, Default, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Conversation {
     pub(super) read_to: u64,
     pub(super) deleted_to: u64,

@@ -5,6 +5,7 @@
 //! the choice among their replicas is kept.
 
 pub(crate) mod commands;
+mod conversations;
 mod messages;
 pub(crate) mod nodes;
 mod removals;

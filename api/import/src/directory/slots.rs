@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     commands::{self, Body, Entry},
+    conversations::Conversations,
     nodes::Nodes,
     replicas::{Layout, Log, Reach, Run, describe_losses},
     rows::hash,
@@ -36,6 +37,7 @@ const DEFAULT_COUNTS: (u32, usize) = (64, 3);
 pub(super) struct Metadata {
     pub(super) replay: Replay,
     pub(super) versions: Versions,
+    pub(super) conversations: Conversations,
     pub(super) streams: Streams,
     /// The channels that have been placed on nodes.
     pub(super) replica_counts: BTreeMap<Channel, usize>,
@@ -57,6 +59,9 @@ impl Metadata {
         if let Command::SetLeader(placement) = &command {
             self.replica_counts.insert(placement.channel.clone(), placement.args.replicas.len());
             self.node_ids.extend(&placement.args.replicas);
+        }
+        if let Command::HideMessages(uid, channel, seq) = &command {
+            self.conversations.hidden.insert((uid.clone(), channel.clone()), *seq);
         }
         self.replay.execute(entry_id.cast_signed(), command);
     }
@@ -131,17 +136,19 @@ impl Metadata {
             self.outdated.extend((reach.last < log.last).then_some(node_of(shard)));
         }
         self.findings.missing.extend(log.reversals.iter().map(|index| overwritten(slot, *index)));
-        let (mut clock_ms, mut chosen) = (0, BTreeSet::new());
+        let (mut clock_ms, mut decoded_count, mut chosen) = (0, 0, BTreeSet::new());
         for_each_entry(nodes, slot, &log.runs, |index, entry| {
             let Some(Entry { id, time_ms, has_timestamps, body }) = entry else {
                 return self.findings.miss(format!("{name}: log entry {index} cannot be decoded"));
             };
+            decoded_count += 1;
             self.replay.positions.insert(slot, (index, id.to_string()));
             clock_ms = clock_ms.max(if has_timestamps { time_ms } else { 0 });
             chosen.extend((!log.left_out.is_empty()).then_some(id));
             match body {
                 Body::Command(command) => {
-                    self.versions.record(&command, time_ms, slot, Position { clock_ms, index });
+                    let position = Position { clock_ms, index };
+                    self.versions.record(&command, time_ms, slot, position, decoded_count == index);
                     self.apply(id, command);
                 }
                 Body::Event(event) => self.streams.add(event, time_ms),

@@ -4,6 +4,7 @@
 
 use std::fs;
 
+use proptest::{collection::vec, prelude::*};
 use serde_json::json;
 
 use self::Change::{Add, Hide, Join, Leave, Lost, Place, Put, Remove};
@@ -162,6 +163,16 @@ fn conversation(nodes: &[Node]) -> Option<Stored> {
     Some([created, updated, row.read_to, row.deleted_to])
 }
 
+/// Gives each row to one node, in both orders.
+#[track_caller]
+fn assert_merges(log: &[Change], rows: &[Stored], expected: Option<Stored>) {
+    let mut nodes =
+        Vec::from_iter(rows.iter().map(|row| Node::default().log(0, log, 0).conversation(*row)));
+    assert_eq!(conversation(&nodes), expected);
+    nodes.reverse();
+    assert_eq!(conversation(&nodes), expected, "reversed");
+}
+
 #[test]
 fn removal_that_a_node_fetched_late_hides_no_later_row() {
     let log = [Put(1, 0), Join(2), Remove(3), Leave(4), Put(5, 1)];
@@ -172,4 +183,107 @@ fn removal_that_a_node_fetched_late_hides_no_later_row() {
     assert!(
         read(&nodes).snapshot.channels.values().any(|it| it.list(List::Subscribers).len() == 1)
     );
+}
+
+#[test]
+fn creation_without_effect_hides_no_lost_read_position() {
+    assert_merges(&[Put(1, 0), Lost, Add(3)], &[[1, 2, 5, 0]], Some([1, 2, 5, 0]));
+}
+
+#[test]
+fn row_that_precedes_the_log_keeps_its_read_position() {
+    assert_merges(&[Lost, Lost, Add(3)], &[[1, 2, 5, 0]], Some([1, 3, 5, 0]));
+    assert_merges(&[Remove(1), Lost, Lost, Add(4)], &[[2, 3, 5, 1]], Some([2, 4, 5, 1]));
+}
+
+#[test]
+fn logged_deletion_applies_to_a_row_whose_creation_is_lost() {
+    assert_merges(&[Lost, Hide(2, 3)], &[[1, 1, 0, 0]], Some([1, 1, 0, 3]));
+    assert_merges(&[Lost, Hide(2, 3)], &[[4, 4, 0, 0]], Some([4, 4, 0, 0]));
+}
+
+#[test]
+fn removed_row_leaves_nothing_in_its_successor() {
+    let (old, new) = ([1000, 2000, 5, 3], [4000, 4000, 2, 0]);
+    assert_merges(&[], &[old, new], Some(new));
+    assert_merges(&[Put(1000, 5), Hide(2000, 3), Lost, Put(4000, 2)], &[new], Some(new));
+}
+
+#[test]
+fn write_that_a_batch_applied_late_loses_to_a_peer() {
+    // The batch had a read position of time 2, a removal and a creation.
+    assert_merges(&[], &[[4, 2, 1, 0], [4, 4, 5, 0]], Some([4, 4, 5, 0]));
+}
+
+#[test]
+fn highest_read_position_of_a_millisecond_wins() {
+    assert_merges(&[Put(1, 2)], &[[1, 1, 2, 0], [1, 1, 5, 0]], Some([1, 1, 5, 0]));
+}
+
+#[test]
+fn log_without_gaps_wins_over_reordered_tables() {
+    assert_merges(&[Add(1), Hide(2, 3), Put(3, 4)], &[[3, 3, 4, 0]], Some([1, 3, 4, 3]));
+    assert_merges(&[Put(1, 5), Remove(2)], &[[1, 1, 5, 0]], None);
+    assert_merges(&[Put(1, 5), Remove(2), Put(3, 0)], &[[3, 1, 5, 0]], Some([3, 3, 0, 0]));
+    // The clock of the second writer is behind.
+    assert_merges(&[Put(2, 0), Put(1, 5)], &[[2, 2, 0, 0]], Some([2, 1, 5, 0]));
+}
+
+/// The row after v2.2.5 has applied these changes.
+fn applied<'a>(changes: impl IntoIterator<Item = &'a Change>) -> Option<Stored> {
+    changes.into_iter().fold(None, |row, change| match (*change, row) {
+        (Put(ms, read_to), None) => Some([ms, ms, read_to, 0]),
+        (Put(ms, read_to), Some([created, .., seq])) => Some([created, ms, read_to, seq]),
+        (Add(ms), None) => Some([ms, ms, 0, 0]),
+        (Hide(_, seq), Some([created, updated, read_to, _])) => {
+            Some([created, updated, read_to, seq])
+        }
+        (Remove(_), _) => None,
+        _ => row,
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(std::env::var("JINDOU_CASES").map_or(64, |it| it.parse().unwrap())))]
+
+    /// Each change is a kind, whether its entry is lost, and whether a batch defers it if it is a `Put`.
+    /// Each table is the number of changes that it has applied, and where its last batch starts.
+    #[test]
+    fn surviving_positions_never_go_back(
+        kinds in vec((0..6, any::<bool>(), any::<bool>()), 1..9),
+        tables in vec((0..9_usize, 0..9_usize), 1..4),
+    ) {
+        // Each position equals its time.
+        let changes = Vec::from_iter((1..).zip(&kinds).map(|(ms, (kind, ..))| match kind {
+            0 => Add(ms),
+            1 | 2 => Hide(ms, ms),
+            3 => Remove(ms),
+            _ => Put(ms, ms),
+        }));
+        let all = || changes.iter().zip(&kinds);
+        let log = Vec::from_iter(all().map(|(it, (_, is_lost, _))| if *is_lost { Lost } else { *it }));
+        let rows = Vec::from_iter(tables.iter().map(|&(count, start)| {
+            let mut order = Vec::from_iter(all().take(count).enumerate());
+            order.sort_by_key(|(n, (change, (.., is_deferred)))| {
+                let is_late = *n >= start;
+                (is_late && matches!(change, Add(_)), is_late && *is_deferred && matches!(change, Put(..)))
+            });
+            applied(order.into_iter().map(|(_, (change, _))| change))
+        }));
+        let logged = Node::default().log(0, &log, 0);
+        let nodes = rows.iter().map(|row| row.iter().fold(logged.clone(), |it, row| it.conversation(*row)));
+        let found = conversation(&Vec::from_iter(nodes));
+        if let Some([created, .., deleted_to]) = applied(&changes) {
+            let stored = || rows.iter().flatten();
+            let [.., found_read_to, found_deleted_to] = found.unwrap_or_default();
+            let puts = log.iter().filter_map(|it| if let Put(ms, _) = it { Some(*ms) } else { None });
+            let newest = puts.chain(stored().map(|[.., read_to, _]| *read_to)).filter(|ms| *ms >= created).max();
+            prop_assert!(newest.is_none_or(|it| it == found_read_to), "{found:?} from {log:?} {rows:?}");
+            // A deferred creation leaves the same row as a lost removal.
+            let seems_removed = stored().any(|[ms, ..]| *ms > created);
+            if deleted_to > 0 && !seems_removed && stored().any(|[.., seq]| *seq == deleted_to) {
+                prop_assert_eq!(found_deleted_to, deleted_to, "from {:?} {:?}", log, rows);
+            }
+        }
+    }
 }

@@ -6,6 +6,7 @@ use jindou_core::model::{channel_info::kind, id::COMMAND_SUFFIX};
 
 use super::{
     commands::{NS_PER_MS, flags_time},
+    conversations,
     nodes::Nodes,
     removals,
     rows::{self, Row, channel_hash, table},
@@ -14,7 +15,7 @@ use super::{
 };
 use crate::{
     diff::Owner,
-    model::{Channel, List},
+    model::{Channel, Conversation, List},
     pebble::Span,
     wukongim::replay::commands::{
         Command, ConversationArgs, Edit, InChannel, SetDevice, SetFlags, SetLeader,
@@ -81,7 +82,8 @@ pub(super) fn recover(nodes: &Nodes, metadata: &mut Metadata) -> BTreeMap<u64, C
     if recovery.metadata.versions.admit_continuations() {
         recovery.named_rows();
     }
-    let Metadata { replay, replica_counts, .. } = &*recovery.metadata;
+    let Metadata { replay, versions, conversations, replica_counts, .. } = &mut *recovery.metadata;
+    std::mem::take(conversations).merge_into(&mut replay.snapshot, versions);
     let users = &replay.snapshot.users;
     let personal = users.keys().map(|uid| Channel { id: uid.clone(), kind: kind::PERSON });
     let joined = BTreeSet::from_iter(users.values().flat_map(|user| user.conversations.keys()));
@@ -128,7 +130,7 @@ impl Recovery<'_> {
         if is_newer {
             let slot = slot_of(self.nodes, key, &command);
             let position = Position { clock_ms: slot.map_or(0, |_| time_ms), index: u64::MAX };
-            versions.record(&command, time_ms, slot.unwrap_or(u32::MAX), position);
+            versions.record(&command, time_ms, slot.unwrap_or(u32::MAX), position, false);
         }
         versions.observe(self.node, key, time_ms);
         if is_newer {
@@ -170,36 +172,27 @@ impl Recovery<'_> {
 
     fn conversation(&mut self, row: &Row) -> Option<()> {
         let (uid, channel, read_to) = (row.text(1)?, row.channel(2)?, row.number(6)?);
-        let [created_ms, updated_ms] = times(row, 7);
-        let mut time_ms = newest([created_ms, updated_ms]);
+        let [created_ms, mut updated_ms] = times(row, 7);
+        let Metadata { replay, versions, conversations, .. } = &mut *self.metadata;
         if channel.id.ends_with(COMMAND_SUFFIX) {
             // Acknowledgements set the update time without logging it. Up to v2.2.2, they logged nothing.
-            time_ms = created_ms.unwrap_or(0);
-            self.metadata.replay.acknowledge(uid.clone(), channel.clone(), read_to);
+            updated_ms = created_ms;
+            replay.acknowledge(uid.clone(), channel.clone(), read_to);
         }
-        let args =
-            ConversationArgs { uid: uid.clone(), read_to, deleted_to: 0, created_ms, updated_ms };
-        self.offer(
-            Command::PutConversations(vec![InChannel { channel: channel.clone(), args }]),
-            time_ms,
-        );
-        let version = self.metadata.versions.get(Key::Conversation(&uid, &channel))?;
-        let known = self.metadata.replay.snapshot.conversation_mut(&uid, &channel)?;
-        if version.last.index == u64::MAX
-            && time_ms == version.time_ms
-            && let Some(created_ms) = created_ms.filter(|ms| *ms > known.created_ms)
-        {
-            // The log has lost the removal of an earlier row.
-            (known.created_ms, known.deleted_to) = (created_ms, 0);
+        let stored = Conversation {
+            read_to,
+            deleted_to: row.number(9).unwrap_or(0),
+            created_ms: created_ms.unwrap_or(0),
+            updated_ms: updated_ms.unwrap_or(0),
+        };
+        let (key, time_ms) = (Key::Conversation(&uid, &channel), conversations::time_ms(&stored));
+        if !versions.is_left_out(self.node, key, time_ms) {
+            let replayed = replay.snapshot.conversation(&uid, &channel).copied();
+            let version = versions.get(key).unwrap_or_default();
+            conversations.add((uid.clone(), channel.clone()), stored, replayed, &version);
         }
-        if !version.was_removed || time_ms >= version.time_ms {
-            known.deleted_to = known.deleted_to.max(row.number(9).unwrap_or(0));
-            if let Some(created_ms) = created_ms.filter(|ms| ms / 1000 < known.created_ms / 1000) {
-                // The row is older than the log, which only seems to create it.
-                (known.created_ms, known.read_to) = (created_ms, known.read_to.max(read_to));
-            }
-        }
-        Some(())
+        let args = ConversationArgs { uid, read_to, deleted_to: 0, created_ms, updated_ms };
+        self.offer(Command::PutConversations(vec![InChannel { channel, args }]), time_ms)
     }
 
     fn lists(&mut self, names: &BTreeMap<u64, Channel>) {

@@ -37,7 +37,10 @@ pub(super) struct Position {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Version {
     pub(super) time_ms: i64,
-    pub(super) was_removed: bool,
+    /// The value of `time_ms` after the last logged removal; 0 if there is none.
+    pub(super) removed_ms: i64,
+    /// The value of `time_ms` before the first entry that the log has lost.
+    pub(super) explained_ms: i64,
     /// Whether it is of a kind that WuKongIM does not remove.
     pub(super) is_permanent: bool,
     pub(super) slot: u32,
@@ -67,12 +70,14 @@ impl Versions {
         self.by_hash.values()
     }
 
+    /// `is_contiguous` tells whether the log has this change and all earlier ones.
     pub(super) fn record(
         &mut self,
         command: &Command,
         time_ms: i64,
         slot: u32,
         position: Position,
+        is_contiguous: bool,
     ) {
         for key in keys(command) {
             let version = self.by_hash.entry(self.hasher.hash_one(key)).or_default();
@@ -80,8 +85,13 @@ impl Versions {
                 (version.time_ms, version.stamped) = (time_ms, position);
             }
             (version.slot, version.last) = (slot, position);
-            version.was_removed |= command.is_removal();
-            version.is_permanent = !version.was_removed
+            if command.is_removal() {
+                version.removed_ms = version.time_ms;
+            }
+            if is_contiguous {
+                version.explained_ms = version.time_ms;
+            }
+            version.is_permanent = version.removed_ms == 0
                 && matches!(key, Key::Device(..) | Key::Flags(_) | Key::Placement(_));
         }
     }
@@ -89,6 +99,10 @@ impl Versions {
     /// Keeps a node's tables from bringing this write back.
     pub(super) fn leave_out(&mut self, node: usize, slot: u32, key: Key<'_>, time_ms: i64) {
         self.left_out.insert((node, self.hasher.hash_one(key), time_ms), slot);
+    }
+
+    pub(super) fn is_left_out(&self, node: usize, key: Key<'_>, time_ms: i64) -> bool {
+        self.left_out.contains_key(&(node, self.hasher.hash_one(key), time_ms))
     }
 
     /// Admits those writes of a node whose tables have all of the slot's permanent rows. Its log was
@@ -109,7 +123,7 @@ impl Versions {
         let list =
             if let Key::Listed(hash, list, _) = key { Key::Listed(hash, list, None) } else { key };
         [key, list].into_iter().filter_map(|key| self.get(key)).all(|it| time_ms > it.time_ms)
-            && !self.left_out.contains_key(&(node, self.hasher.hash_one(key), time_ms))
+            && !self.is_left_out(node, key, time_ms)
     }
 
     /// Notes a row of a node's tables.
