@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jindou_core::model::message::flag;
 
 use super::{
-    nodes::{Nodes, Shard},
+    nodes::{Nodes, Shard, shard_count},
     replicas::{Layout, Log, describe_losses},
     rows::{self, Row, channel_hash, hash},
     slots::Metadata,
@@ -41,7 +41,7 @@ impl Messages {
         workers: &Workers,
     ) -> Result<Self> {
         let mut found = Self::default();
-        let Metadata { replay, replica_counts, findings, .. } = metadata;
+        let Metadata { replay, placements, findings, .. } = metadata;
         for (hash, log) in LAYOUT.survey(&nodes.tables, workers)? {
             let channel =
                 names.get(&hash).cloned().or_else(|| stored_name(&nodes.tables, hash, &log));
@@ -61,7 +61,7 @@ impl Messages {
                 "messages",
                 &channel.to_string(),
             ));
-            if !replica_counts.contains_key(&channel) {
+            if !placements.contains_key(&channel) {
                 findings
                     .miss(format!("{channel}: it has messages, but its slot's log has lost it"));
             }
@@ -89,17 +89,18 @@ impl Messages {
             }
         }
         // Reads also place a channel, so one without messages proves no loss.
-        for (channel, count) in
-            metadata.replica_counts.iter().filter(|(it, _)| !found.0.contains_key(it))
+        let count = shard_count(&nodes.tables) as u64;
+        for (channel, replicas) in
+            metadata.placements.iter().filter(|(it, _)| !found.0.contains_key(it))
         {
-            if metadata.may_hide(
-                nodes,
-                *count,
-                LAYOUT.unreadable_count(&nodes.tables, channel_hash(channel)),
-            ) {
-                metadata
-                    .findings
-                    .miss(format!("{channel}: it may have messages, but no replica was found"));
+            let hash = channel_hash(channel);
+            let number = usize::try_from(hash % count).unwrap_or(0);
+            let mut lacking = LAYOUT.lacking(&nodes.tables, number, hash);
+            lacking.retain(|node| !metadata.predates(*node, channel));
+            if metadata.may_hide(nodes, replicas, lacking) {
+                metadata.findings.miss(format!(
+                    "{channel}: it may have messages, but no directory is known to be an intact, current replica (nodes {replicas:?})"
+                ));
             }
         }
         Ok(found)

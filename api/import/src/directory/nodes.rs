@@ -46,6 +46,11 @@ pub(super) struct Nodes {
     pub(super) clean_count: usize,
 }
 
+/// The number of databases per node.
+pub(super) fn shard_count(shards: &[Shard]) -> usize {
+    shards.iter().map(|shard| shard.number + 1).fold(1, usize::max)
+}
+
 pub(crate) fn is_data_dir(dir: &Path) -> bool {
     DB_DIRS.iter().any(|name| dir.join(name).is_dir())
 }

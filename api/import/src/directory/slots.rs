@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     commands::{self, Body, Entry},
     conversations::Conversations,
-    nodes::Nodes,
+    nodes::{Nodes, shard_count},
     replicas::{Layout, Log, Reach, Run, describe_losses},
     rows::hash,
     streams::Streams,
@@ -17,7 +17,10 @@ use crate::{
     model::Channel,
     parallel::Workers,
     source::{Findings, overwritten},
-    wukongim::replay::{Replay, commands::Command},
+    wukongim::{
+        Cluster,
+        replay::{Replay, commands::Command},
+    },
 };
 
 pub(super) const LAYOUT: Layout = Layout {
@@ -39,14 +42,18 @@ pub(super) struct Metadata {
     pub(super) versions: Versions,
     pub(super) conversations: Conversations,
     pub(super) streams: Streams,
-    /// The channels that have been placed on nodes.
-    pub(super) replica_counts: BTreeMap<Channel, usize>,
+    /// The IDs of the nodes on which each channel has been placed.
+    pub(super) placements: BTreeMap<Channel, Vec<u64>>,
     /// The nodes that placements name.
     pub(super) node_ids: BTreeSet<u64>,
     /// The logs without a conflict, by node and slot.
     pub(super) reached: BTreeMap<(usize, u32), Reach>,
-    /// The nodes with a log that lags or conflicts.
-    outdated: BTreeSet<usize>,
+    /// The nodes with a log that lags.
+    lagging: BTreeSet<usize>,
+    /// The nodes with a log that conflicts.
+    conflicting: BTreeSet<usize>,
+    /// The time of the newest entry that ends one of a node's logs.
+    newest_ms: BTreeMap<usize, i64>,
     pub(super) findings: Findings,
 }
 
@@ -57,7 +64,7 @@ pub(super) fn slot_hash(slot: u32) -> u64 {
 impl Metadata {
     pub(super) fn apply(&mut self, entry_id: u64, command: Command) {
         if let Command::SetLeader(placement) = &command {
-            self.replica_counts.insert(placement.channel.clone(), placement.args.replicas.len());
+            self.placements.insert(placement.channel.clone(), placement.args.replicas.clone());
             self.node_ids.extend(&placement.args.replicas);
         }
         if let Command::HideMessages(uid, channel, seq) = &command {
@@ -71,12 +78,41 @@ impl Metadata {
         self.node_ids.len().max(nodes.topology.nodes.len()).saturating_sub(nodes.count)
     }
 
-    /// Whether all of these replicas may be on nodes that cannot show them.
-    pub(super) fn may_hide(&self, nodes: &Nodes, replicas: usize, unreadable: usize) -> bool {
+    /// Whether a log may exist on these replicas, although the nodes in `lacking` do not have it.
+    pub(super) fn may_hide(
+        &self,
+        nodes: &Nodes,
+        replicas: &[u64],
+        mut lacking: BTreeSet<usize>,
+    ) -> bool {
+        // These may have been emptied.
+        lacking.retain(|node| !self.conflicting.contains(node));
         let absent = self.absent_count(nodes);
-        // Directories do not name their nodes, so an outdated one may be a second copy of one.
-        let is_ambiguous = absent > 0 && nodes.count + absent > replicas;
-        absent + unreadable + if is_ambiguous { self.outdated.len() } else { 0 } >= replicas.max(1)
+        // A lagging directory may be a second copy of a node.
+        let distinct = lacking.iter().filter(|node| absent == 0 || !self.lagging.contains(node));
+        let count = distinct.count().max(usize::from(!lacking.is_empty()));
+        count + replicas.len().max(1) <= nodes.count + absent
+            && !lacking.iter().any(|node| self.is_among(nodes, *node, replicas))
+    }
+
+    /// Directories do not name their nodes, but a node is a replica of each slot whose log it has.
+    fn is_among(&self, nodes: &Nodes, node: usize, replicas: &[u64]) -> bool {
+        let Cluster { nodes: members, slots, .. } = &nodes.topology;
+        let mut ids = BTreeSet::from_iter(members.iter().map(|it| it.id));
+        let is_current = self.node_ids.is_subset(&ids);
+        for slot in slots.iter().filter(|slot| self.reached.contains_key(&(node, slot.id))) {
+            ids.retain(|id| slot.replicas.contains(id));
+        }
+        is_current && !ids.is_empty() && ids.iter().all(|id| replicas.contains(id))
+    }
+
+    /// Whether a node's directory may be a copy from before a channel was placed.
+    pub(super) fn predates(&self, node: usize, channel: &Channel) -> bool {
+        let placement = self.versions.get(Key::Placement(channel)).unwrap_or_default();
+        let newest_ms = self.newest_ms.get(&node).copied().unwrap_or(0);
+        self.lagging.contains(&node)
+            && placement.holders >> node & 1 == 0
+            && !(1..newest_ms).contains(&placement.time_ms)
     }
 
     /// A committed entry is only certain to be on one of the given nodes if the absent ones are no
@@ -110,15 +146,16 @@ impl Metadata {
         }
         let absent = self.absent_count(nodes);
         let mut slots =
-            Vec::from_iter(nodes.topology.slots.iter().map(|it| (it.id, it.replicas.len())));
+            Vec::from_iter(nodes.topology.slots.iter().map(|it| (it.id, &*it.replicas)));
+        let unknown = vec![0; DEFAULT_COUNTS.1.min(nodes.count + absent)];
         if slots.is_empty() {
-            slots.extend(
-                (0..DEFAULT_COUNTS.0).map(|id| (id, DEFAULT_COUNTS.1.min(nodes.count + absent))),
-            );
+            slots.extend((0..DEFAULT_COUNTS.0).map(|id| (id, &*unknown)));
         }
-        for (slot, count) in slots.into_iter().filter(|(id, _)| !logs.contains_key(&slot_hash(*id)))
+        for (slot, replicas) in
+            slots.into_iter().filter(|(id, _)| !logs.contains_key(&slot_hash(*id)))
         {
-            if self.may_hide(nodes, count, LAYOUT.unreadable_count(&nodes.logs, slot_hash(slot))) {
+            let lacking = |number| LAYOUT.lacking(&nodes.logs, number, slot_hash(slot));
+            if (0..shard_count(&nodes.logs)).any(|it| self.may_hide(nodes, replicas, lacking(it))) {
                 self.findings.miss(format!("slot {slot}: no replica of its log was found"));
             }
         }
@@ -133,7 +170,7 @@ impl Metadata {
             // A gap hides changes just as a lost end does.
             let knows_end = reach.knows_end && log.gaps().is_empty();
             self.reached.insert((node_of(shard), slot), Reach { knows_end, ..reach });
-            self.outdated.extend((reach.last < log.last).then_some(node_of(shard)));
+            self.lagging.extend((reach.last < log.last).then_some(node_of(shard)));
         }
         self.findings.missing.extend(log.reversals.iter().map(|index| overwritten(slot, *index)));
         let (mut clock_ms, mut decoded_count, mut chosen) = (0, 0, BTreeSet::new());
@@ -143,6 +180,10 @@ impl Metadata {
             };
             decoded_count += 1;
             self.replay.positions.insert(slot, (index, id.to_string()));
+            for (shard, _) in log.reached.iter().filter(|(_, reach)| reach.last == index) {
+                let newest_ms = self.newest_ms.entry(node_of(*shard)).or_default();
+                *newest_ms = time_ms.max(*newest_ms);
+            }
             clock_ms = clock_ms.max(if has_timestamps { time_ms } else { 0 });
             chosen.extend((!log.left_out.is_empty()).then_some(id));
             match body {
@@ -160,7 +201,7 @@ impl Metadata {
             }
         })?;
         log.left_out.iter().try_for_each(|run| {
-            self.outdated.insert(node_of(run.shard));
+            self.conflicting.insert(node_of(run.shard));
             for_each_entry(nodes, slot, &[*run], |_, entry| {
                 // An emptied leader overwrites the start of a follower's log, and the rest may remain.
                 let entry = entry.filter(|entry| !chosen.contains(&entry.id));

@@ -287,3 +287,48 @@ proptest! {
         }
     }
 }
+
+/// A node's logs up to a time. The group is placed on nodes 2, 3 and 4 at time 20.
+fn node(id: u32, until_ms: u64) -> Node {
+    (0..4).filter(|slot| slot + 1 != id).fold(Node::default(), |node, slot| {
+        let second = if slot == 3 { Place(20, [2, 3, 4]) } else { Hide(20, 0) };
+        let log = [Hide(10, 0), second, Hide(30, 0), Hide(40, 0)];
+        let log = Vec::from_iter(log.into_iter().take(usize::try_from(until_ms / 10).unwrap()));
+        node.log(slot, &log, 0)
+    })
+}
+
+fn corrupt(node: Node, hash: u64) -> Node {
+    Node { corrupt: Some(hash % 2), ..node }
+}
+
+fn missing(nodes: &[Node]) -> String {
+    Vec::from_iter(read(nodes).findings.missing).join("\n")
+}
+
+#[test]
+fn lagging_replica_shows_that_a_channel_is_empty() {
+    assert_eq!(missing(&[node(1, 40), node(2, 30), node(3, 30)]), "");
+    let lagging = corrupt(node(2, 30), channel_hash(&group()));
+    assert_eq!(missing(&[node(1, 40), lagging, node(3, 40)]), "");
+}
+
+#[test]
+fn corruption_of_another_database_hides_no_messages() {
+    let other = |id| corrupt(node(id, 40), channel_hash(&group()) ^ 1);
+    assert_eq!(missing(&[node(1, 40), other(2), other(3)]), "");
+}
+
+#[test]
+fn channel_without_an_intact_current_replica_is_reported() {
+    let unreadable = |id| corrupt(node(id, 40), channel_hash(&group()));
+    for nodes in [
+        &[node(1, 40), unreadable(2), unreadable(3)][..],
+        &[node(1, 40), node(1, 30), unreadable(3)],
+        &[node(1, 40), node(2, 10), node(3, 10)],
+        &[node(1, 40), node(2, 10), node(3, 10), node(4, 10)],
+    ] {
+        let line = r#"channel "g" (type 2): it may have messages, but no directory is known to be an intact, current replica (nodes [2, 3, 4])"#;
+        assert_eq!(missing(nodes), line);
+    }
+}

@@ -82,12 +82,12 @@ pub(super) fn recover(nodes: &Nodes, metadata: &mut Metadata) -> BTreeMap<u64, C
     if recovery.metadata.versions.admit_continuations() {
         recovery.named_rows();
     }
-    let Metadata { replay, versions, conversations, replica_counts, .. } = &mut *recovery.metadata;
+    let Metadata { replay, versions, conversations, placements, .. } = &mut *recovery.metadata;
     std::mem::take(conversations).merge_into(&mut replay.snapshot, versions);
     let users = &replay.snapshot.users;
     let personal = users.keys().map(|uid| Channel { id: uid.clone(), kind: kind::PERSON });
     let joined = BTreeSet::from_iter(users.values().flat_map(|user| user.conversations.keys()));
-    let known = replay.snapshot.channels.keys().chain(replica_counts.keys()).chain(joined).cloned();
+    let known = replay.snapshot.channels.keys().chain(placements.keys()).chain(joined).cloned();
     let names = known.chain(personal).map(|it| (channel_hash(&it), it)).collect();
     recovery.lists(&names);
 

@@ -188,7 +188,7 @@ fn logs_replace_lost_tables_and_reveal_lost_messages() {
             [&healthy, &found].map(|it| Vec::from_iter(it.texts.range("stream".to_owned()..)));
         assert!(!before.is_empty());
         assert_eq!(before, after);
-        let reason = if lost == "1/db" { "no replica was found" } else { "the tables have lost" };
+        let reason = if lost == "1/db" { "it may have messages" } else { "the tables have lost" };
         assert!(found.missing().contains(reason), "{}", found.missing());
     }
 }

@@ -6,7 +6,10 @@
 #[cfg(test)]
 mod tests;
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use super::{
     nodes::Shard,
@@ -247,14 +250,10 @@ impl Layout {
             || (self.records_last && db.is_intact(&rows::span(self.reached, &[hash], &[hash])))
     }
 
-    /// The number of nodes on which corruption may hide a log that the survey did not find.
-    pub(super) fn unreadable_count(&self, shards: &[Shard], hash: u64) -> usize {
-        // A log has the same shard number on all nodes.
-        let mut counts = BTreeMap::new();
-        for shard in shards.iter().filter(|shard| !self.knows_end(&shard.db, hash, 0)) {
-            *counts.entry(shard.number).or_insert(0) += 1;
-        }
-        counts.into_values().max().unwrap_or(0)
+    /// The nodes whose database with this number cannot hide a log that the survey did not find.
+    pub(super) fn lacking(&self, shards: &[Shard], number: usize, hash: u64) -> BTreeSet<usize> {
+        let lacks = |shard: &&Shard| shard.number == number && self.knows_end(&shard.db, hash, 0);
+        shards.iter().filter(lacks).map(|shard| shard.node).collect()
     }
 
     pub(super) fn read<'a>(&self, shards: &'a [Shard], hash: u64, run: Run) -> Option<Rows<'a>> {
