@@ -75,7 +75,29 @@ class Scenario:
         self.steps: list[str] = []
         # All directories of the newest stage among the disks.
         self.everything: list[Path] = []
-        (self.lose_removals if seed % 10 == 9 else self.break_nodes)(top, random.Random(seed), work)
+        special = {3: self.lose_log, 6: self.omit_replica, 9: self.lose_removals}
+        special.get(seed % 10, self.break_nodes)(top, random.Random(seed), work)
+
+    def copy_nodes(self, recording: Path, stages: dict[int, str], work: Path) -> None:
+        self.disks = [Disk(recording / f"{stage}-{node}", work / str(i)) for i, (node, stage) in enumerate(stages.items())]
+        self.paths, self.steps = [disk.path for disk in self.disks], [recording.name, *(disk.original.name for disk in self.disks)]
+        newest = max(stages.values(), key=[*TRUNK, *CLUSTERS[recording.name][1]].index)
+        self.everything = sorted(recording.glob(f"{newest}-?"))
+
+    def lose_log(self, top: Path, rng: random.Random, work: Path) -> None:
+        """Damages all replicas of one slot's log, so that its rows come from tables of different ages."""
+        name = rng.choice(("three", "three", "four", "levels"))
+        count, branches, _ = CLUSTERS[name]
+        stage, nodes = rng.choice(["healthy", *branches]), rng.sample(range(1, count + 1), rng.randint(2, count))
+        self.copy_nodes(top / name, {node: rng.choice((stage, stage, *TRUNK[:2])) for node in nodes}, work)
+        database = slot_database(rng.randrange(SLOTS))
+        self.steps += [disk.damage(rng, database + rng.choice(("", "/*.log", "/*.sst"))) for disk in self.disks]
+
+    def omit_replica(self, top: Path, rng: random.Random, work: Path) -> None:
+        """Omits one of four nodes, so that a channel without messages has at most two replicas to show it."""
+        stage = rng.choice(("healthy", "crashed"))
+        self.copy_nodes(top / "four", {node: rng.choice((stage, stage, "older")) for node in rng.sample(range(1, 5), 3)}, work)
+        self.steps += [disk.damage(rng, "db/wukongimdb/*/*.sst") for disk in self.disks if rng.random() < 0.2]
 
     def lose_removals(self, top: Path, rng: random.Random, work: Path) -> None:
         """Leaves removals in one node's tables only, where no new row reveals that the logs are outdated."""
@@ -119,13 +141,16 @@ async def run_seed(args: argparse.Namespace, seed: int, totals: Counter[str]) ->
         status = await import_directories(args, given, target, log)
         rows = target_rows(await read_all(target), TOKENS)
     output, is_complete = log.read_text(errors="replace"), oracle.is_complete(scenario.everything)
-    is_named = bool(re.search(r"^missing from the source.*:\n- ", output, re.MULTILINE))
     is_minority = "the newest changes, such as removals, may be only on" in output
+    # Each of these channels may be named as unknown, and nothing else.
+    undecided = oracle.undecided_channels(len(scenario.everything))
+    losses = "".join(re.findall(r"^missing from the source.*:\n((?:- .*\n)+)", output, re.MULTILINE)).splitlines()
+    is_undecided = 0 < len(losses) <= len(undecided) and all("it may have messages" in line for line in losses)
     checks = {
         "the importer crashed": status not in (0, 1) or "panicked" in output,
         "the source's files changed": before != read_files(work / "nodes"),
-        "exit 1 despite an undamaged copy of everything": status and is_complete and not is_minority,
-        "the exit status contradicts the report": rows and bool(status) != is_named,
+        "exit 1 despite an undamaged copy of everything": status and is_complete and not (is_minority or is_undecided),
+        "the exit status contradicts the report": rows and bool(status) != bool(losses),
     }
     problems = [problem for problem, is_found in checks.items() if is_found] + list(oracle.violations(rows, status))
     totals[f"exit {status} from {'complete' if is_complete else 'other'} sources"] += 1

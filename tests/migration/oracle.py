@@ -5,7 +5,7 @@ import json
 import struct
 from collections import defaultdict
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,8 @@ from workload import DESK, FLAGS
 LISTS = {"Subscriber": "subscribers", "Denylist": "denylist", "Allowlist": "allowlist"}
 MESSAGE_FIELDS = ("client_msg_no", "message_id", "from_uid", "setting", "expire", "topic", "timestamp", "payload")
 UNDERFLOW = 2**64 - 1
+# v2.2.5 applies these after the other commands of a batch.
+DEFERRED = ("CMDAddOrUpdateUserConversations", "CMDAddOrUpdateConversationsBatchIfNotExist")
 
 # By the kind of row, followed by its identity. None means absent.
 Key = tuple[Any, ...]
@@ -31,7 +33,7 @@ def channel_of(row: dict[str, Any]) -> tuple[str, int]:
 def message_row(channel: tuple[str, int], message: dict[str, Any]) -> Rows:
     # v2.2.5 zeroes the first header of a page.
     header = sorted(message["header"].items()) if message["message_seq"] > 1 else []
-    return {("message", channel, message["message_seq"]): (*(message.get(field) or None for field in MESSAGE_FIELDS), *header)}
+    return {("message", channel, message["message_seq"]): (*(message.get(name) or None for name in MESSAGE_FIELDS), *header)}
 
 
 def effect(command: str, data: Any, rows: Rows) -> Rows:
@@ -103,6 +105,8 @@ class Replica:
     ids: list[bytes]
     # Each row's successive values, with the number of entries after which it has them.
     values: dict[Key, list[tuple[int, Any]]]
+    # Earlier values that the tables hold, or may hold, instead of the last.
+    outdated: dict[Key, set[Any]] = field(default_factory=dict)
 
     def values_from(self, key: Key, count: int) -> set[Any]:
         values = [(0, None), *self.values.get(key, [])]
@@ -122,6 +126,34 @@ def slot_database(slot: int) -> str:
     return f"cluster/logdb/shard00{(0x811C9DC5 * 0x01000193 ^ ord(str(slot))) % 8}"
 
 
+def was_emptied(directory: Path) -> bool:
+    """The stage `emptied` empties the last node."""
+    return directory == max(directory.parent.glob("emptied-?"), default=None)
+
+
+def outdated_values(values: dict[Key, list[tuple[int, Any]]], entries: list[Any], stored: dict[Key, set[Any]]) -> dict[Key, set[Any]]:
+    """The conversations in tables need not be the result of their log, because v2.2.5 reorders a batch."""
+    found = {}
+    for key, changes in values.items():
+        history = [None, *(value for _, value in changes)]
+        if key[0] == "read":
+            held = [n for n, value in enumerate(history) if value in stored.get(key, {None})]
+            found[key] = set(history[held[-1] :] if held else [])
+            # v2.2.5 does not list deletion positions. It drops one that it applies before the row's creation.
+            absences = zip(history, changes, strict=False)
+            if any(before is None and entries[n - 1]["cmd"] in DEFERRED for before, (n, _) in absences):
+                found["deleted", *key[1:]] = {None}
+    return found
+
+
+@functools.cache
+def placements(directory: Path) -> tuple[dict[tuple[str, int], tuple[int, list[int]]], int]:
+    """Each channel's last placement in a node's logs, as an entry ID and node IDs, and the ID of the newest entry. IDs start with a time."""
+    entries = [entry for log in json.loads(directory.with_suffix(".json").read_text())["logs"] for entry in log]
+    placed = ((int(entry["id"]), json.loads(entry["data"])) for entry in entries if entry["cmd"] == "CMDChannelClusterConfigSave")
+    return {channel_of(data): (number, data["replicas"]) for number, data in placed}, max(int(entry["id"]) for entry in entries)
+
+
 @functools.cache
 def replicas(directory: Path) -> list[Replica]:
     contents, found = json.loads(directory.with_suffix(".json").read_text()), []
@@ -129,6 +161,9 @@ def replicas(directory: Path) -> list[Replica]:
         values = {key: [(n, value)] for n, m in enumerate(messages, 1) for key, value in message_row((name, number), m).items()}
         ids = [struct.pack(">Q", message["message_id"]) for message in messages]
         found.append(Replica("history", (name, number), directory, channel_database(name, number), ids, values))
+    stored: dict[Key, set[Any]] = defaultdict(set)
+    for row in contents["conversations"]:
+        stored["read", row["uid"], channel_of(row)].add(row["readed_to_msg_seq"])
     for kind in ("logs", "tables"):
         for slot, entries in enumerate(contents[kind]):
             rows: Rows = {}
@@ -138,7 +173,10 @@ def replicas(directory: Path) -> list[Replica]:
                     rows[key] = value
                     values.setdefault(key, []).append((n, value))
             ids = [struct.pack(">QQ", int(entry["id"]), entry["index"]) for entry in entries]
-            found.append(Replica(kind, slot, directory, slot_database(slot) if kind == "logs" else "db", ids, values))
+            if kind == "logs":
+                found.append(Replica(kind, slot, directory, slot_database(slot), ids, values))
+            else:
+                found.append(Replica(kind, slot, directory, "db", ids, values, outdated_values(values, entries, stored)))
     return [replica for replica in found if replica.ids]
 
 
@@ -169,6 +207,22 @@ class Oracle:
             and all(any(b in intact and b.ids[: len(a.ids)] == a.ids for b in self.peers[a.subject]) for a in wanted)
         )
 
+    def undecided_channels(self, count: int) -> set[tuple[str, int]]:
+        """The placed channels of which the files cannot show that they have no messages, in a cluster of this size.
+
+        That takes an undamaged database of one of the channel's replicas, from after the placement.
+        Unless every node is a replica, it also takes that node's logs, because nothing else identifies a directory.
+        """
+        disks = set(self.disks.values())
+        placed = sorted((item for disk in disks for item in placements(disk.original)[0].items()), key=lambda item: item[1])
+
+        def shows_empty(disk: Disk, channel: tuple[str, int], entry: int, nodes: list[int]) -> bool:
+            is_replica = int(disk.original.name.rpartition("-")[2]) in nodes and (len(nodes) == count or disk.is_intact("cluster"))
+            return is_replica and disk.is_intact(channel_database(*channel)) and placements(disk.original)[1] >= entry
+
+        empty = {channel: placement for channel, placement in placed if not self.peers[channel]}
+        return {channel for channel, placement in empty.items() if not any(shows_empty(disk, channel, *placement) for disk in disks)}
+
     def required(self, replica: Replica, status: int) -> Iterator[tuple[Key, set[Any]]]:
         """The values that this replica permits for its rows: its own, or later ones."""
         disk, peers = self.disks[replica], self.peers[replica.subject]
@@ -189,12 +243,21 @@ class Oracle:
             return
         else:
             count = next((n for n, fate in enumerate(fates) if fate < Fate.SAFE), len(fates))
-        later = [peer for peer in peers if peer.ids[:count] == replica.ids[:count]]
         # A log that was deleted or overwritten contradicts its own node's tables, which are what that node served.
         own = [p for p in peers if p.directory == replica.directory and p.conflicts_with(replica) and (status or p.kind == "tables")]
+        # Tables record no removals, and those of an emptied node also lack rows that were never removed.
+        hides_removals = status and replica.kind == "tables" and was_emptied(replica.directory)
         for key, values in replica.values.items():
-            if values[0][0] <= count:
-                permitted = {value for peer in later for value in peer.values_from(key, count)}
+            if hides_removals and values[-1][1] is None and key[0] != "flags":
+                continue
+            # A change of a conversation also counts after a gap.
+            last = max([count, *(n for n, _ in values if key[0] in ("read", "deleted") and fates[n - 1] == Fate.SAFE)])
+            if values[0][0] <= last:
+                later = [peer for peer in peers if peer.ids[:last] == replica.ids[:last]]
+                permitted = {value for peer in later for value in peer.values_from(key, last)} | replica.outdated.get(key, set())
+                if last > count and key[0] == "read" and (lowest := min(permitted - {None}, default=None)) is not None:
+                    # The gap may hide the removal that let this entry lower the position.
+                    permitted |= {seq for seq in self.known[key] - {None} if seq > lowest}
                 yield key, permitted | {peer.values[key][-1][1] for peer in own if key in peer.values}
 
     def matches(self, key: Key, permitted: set[Any], rows: Rows) -> bool:
@@ -211,6 +274,9 @@ class Oracle:
                 is_inferred = value == 0 and (is_new_chat or name.endswith(COMMAND_SUFFIX))
                 is_acknowledged = value in self.known["acknowledged", uid, (name, kind)] and value >= min(seq or 0 for seq in permitted)
                 return UNDERFLOW in permitted or is_acknowledged or (is_inferred and None in permitted)
+            case "deleted", uid, channel if value is None:
+                # Whether the row itself must survive depends on its read position.
+                return ("read", uid, channel) not in rows
             case "substream", channel, number, _ if value is None:
                 # A stream is reachable only through its message.
                 return not any(other[:2] == ("message", channel) and row[0] == number for other, row in rows.items())

@@ -44,6 +44,20 @@ def revocations() -> Iterator[Call]:
         yield path, address((name, GROUP)) | {"subscribers": [name], "uid": name}
 
 
+def reorderings() -> Iterator[Call]:
+    """Changes of conversations that have another result if v2.2.5 applies them in one batch."""
+    join, send, read = "/channel/subscriber_add", "/message/send", "/conversations/clearUnread"
+    for uid in PROBES:
+        for name, paths in {
+            "rejoined": (join, send, read, send, join),
+            "left": (join, send, read, "/channel/subscriber_remove"),
+            "hidden": ("/channel/blacklist_remove", send, "/conversations/delete"),
+        }.items():
+            for path in paths:
+                fields: dict[str, Any] = {"payload": "eA=="} if path == send else {"uid": uid, "uids": [uid], "subscribers": [uid]}
+                yield path, address((f"{name} {uid}", GROUP)) | fields
+
+
 async def crash(recorder: Recorder) -> None:
     """Kills one node after another under load, the first last."""
 
@@ -77,6 +91,8 @@ async def record(args: argparse.Namespace, name: str, out: Path) -> None:
             recorder.workload.tokens.clear()
         recorder.workload.open_streams.clear()
         recorder.start()
+        if stage == "healthy":
+            await recorder.workload.apply(reorderings())
         if stage in TRUNK:
             await recorder.round(stage, 100)
         if stage == "healthy":
@@ -120,6 +136,7 @@ async def record(args: argparse.Namespace, name: str, out: Path) -> None:
             recorder.start_alone(node)
             histories = [(await recorder.source.call(*history_request(channel), node - 1))[0]["messages"] or [] for channel in channels]
             contents = {"logs": await slot_logs(recorder, node), "tables": tables, "histories": list(zip(channels, histories, strict=True))}
-            (out / f"{stage}-{node}.json").write_text(json.dumps(contents))
+            stored = await recorder.source.call(f"/cluster/conversations?node_id={node}&limit={HISTORY_MAX}", None, node - 1)
+            (out / f"{stage}-{node}.json").write_text(json.dumps(contents | {"conversations": stored["data"]}))
             recorder.stop(kill=True)
     (out / "live.json").write_text(json.dumps(live))
