@@ -218,8 +218,7 @@ impl Context {
             memory: _,
             limits,
             hooks,
-            // Each of its queues has a request in `routing`.
-            revalidation: _,
+            revalidation,
             acks: _,
             tasks: _,
             out: _,
@@ -229,6 +228,7 @@ impl Context {
         flow.report(status);
         limits.report(status);
         hooks.report(status);
+        revalidation.report(status);
     }
 
     /// This shard's address.

@@ -3,7 +3,7 @@
 //!
 //! A shard's copy of a message is not updated when the message changes. Before such a copy leaves
 //! the server, the shard reads the message from its channel's leader. Each Raft group has one read
-//! in flight, for one channel, and all recipients of a message share it.
+//! in flight, for one channel, and all recipients of a message share it. A failed read is repeated.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -12,6 +12,7 @@ use super::{
     context::Context,
     memory::{BudgetQueue, Budgeted, Charge, Memory},
     routing::{Destination, Requester},
+    schedule::Status,
     webhook::{self, OfflineEvent},
 };
 use crate::{
@@ -22,7 +23,10 @@ use crate::{
     },
     peer::envelope::{ShardRequest, ShardResponse},
     request::{Reply, Request},
-    util::map::{Map, Set},
+    util::{
+        map::{Map, Set},
+        warning::Warning,
+    },
 };
 
 /// How long a copy counts as current. Half of the second in which a removal must take effect.
@@ -59,6 +63,8 @@ impl Budgeted for Recipient {
 #[derive(Debug, Default)]
 pub(crate) struct Revalidation {
     queues: Map<RaftGroupId, GroupQueue>,
+    /// Offline events whose read has failed. They wait for housekeeping.
+    failed: Vec<Check>,
     /// The message bytes of all [`Recipient::Session`]s.
     retransmissions_size: usize,
     confirmed: Confirmed,
@@ -207,17 +213,25 @@ impl Revalidation {
         now_ms < *until_ms && versions.contains(&(copy.id, copy.seq, copy.version()))
     }
 
+    /// Each queue has a request in `routing`, which reports it.
+    #[inline]
+    pub(crate) fn report(&self, status: &mut Status) {
+        status.needs_housekeeping_if(|| !self.failed.is_empty());
+        status.delays_shutdown_if(|| !self.failed.is_empty());
+    }
+
     pub(crate) fn check_invariants(&self, memory: &Memory) {
-        let (mut size, mut retransmissions_size) = (0, 0);
         for queue in self.queues.values() {
             assert!(queue.requested_count > 0, "messages await a read that was not requested");
             assert_eq!(queue.turns.len(), queue.checks.len(), "channels that await revalidation");
-            for check in queue.checks.values().flat_map(Map::values) {
-                size += check.charge.size() + check.recipients.audit();
-                let is_session = |one: &&Recipient| matches!(one, Recipient::Session(_));
-                let count = check.recipients.iter().filter(is_session).count();
-                retransmissions_size += count * check.message.size();
-            }
+        }
+        let (mut size, mut retransmissions_size) = (0, 0);
+        let queued = self.queues.values().flat_map(|queue| queue.checks.values());
+        for check in queued.flat_map(Map::values).chain(&self.failed) {
+            size += check.charge.size() + check.recipients.audit();
+            let is_session = |one: &&Recipient| matches!(one, Recipient::Session(_));
+            let count = check.recipients.iter().filter(is_session).count();
+            retransmissions_size += count * check.message.size();
         }
         assert_eq!(memory.revalidation.used(), size, "bytes that await revalidation");
         assert_eq!(self.retransmissions_size, retransmissions_size, "bytes of retransmissions");
@@ -253,6 +267,37 @@ impl Context {
         }
     }
 
+    /// Queues the offline events again whose read has failed.
+    pub(crate) fn retry_revalidation(&mut self) {
+        for mut check in std::mem::take(&mut self.revalidation.failed) {
+            while let Some(recipient) = check.recipients.pop_front() {
+                self.revalidate(&check.message, recipient);
+            }
+        }
+    }
+
+    /// Handles a failed read. A retransmission waits for its next attempt. An offline event has
+    /// none, so it is retained, unless the node is stopping and can expect no leader.
+    fn postpone(&mut self, mut check: Check) {
+        let count = check.recipients.len();
+        check.recipients.retain(|recipient| !matches!(recipient, Recipient::Session(_)));
+        let session_count = count - check.recipients.len();
+        self.revalidation.retransmissions_size -= session_count * check.message.size();
+        if check.recipients.is_empty() {
+            return;
+        }
+        if !self.is_draining_in_minority() {
+            return self.revalidation.failed.push(check);
+        }
+        // The next leader repeats those of the webhook queue.
+        if check.recipients.iter().any(|recipient| matches!(recipient, Recipient::User(_))) {
+            self.metrics.webhooks_dropped += 1;
+            self.warn_throttled("unverified offline events", || {
+                Warning::new("dropped webhook events").reason("stopping without a quorum")
+            });
+        }
+    }
+
     /// Starts a Raft group's next read, or drops its empty queue.
     fn continue_revalidation(&mut self, raft_group: RaftGroupId) {
         if let Some(mut queue) = self.revalidation.queues.swap_remove(&raft_group)
@@ -273,41 +318,38 @@ impl Shard {
         let settled = queue.settle(response);
         self.ctx.continue_revalidation(raft_group);
         for (check, verdict) in settled {
-            if let Verdict::Current(message) = &verdict {
-                self.ctx.revalidation.confirmed.insert(message, until_ms, now_ms);
+            match verdict {
+                Verdict::Current(message) => {
+                    self.ctx.revalidation.confirmed.insert(&message, until_ms, now_ms);
+                    self.serve_recipients(check, Some(&message));
+                }
+                Verdict::Removed => self.serve_recipients(check, None),
+                Verdict::Unknown => self.ctx.postpone(check),
             }
-            self.serve_recipients(check, &verdict);
         }
     }
 
-    /// Without a verdict, a retransmission waits for its next attempt. An offline event has none,
-    /// so it uses the copy.
-    fn serve_recipients(&mut self, check: Check, verdict: &Verdict) {
+    /// `current` is `None` if the message was removed.
+    fn serve_recipients(&mut self, check: Check, current: Option<&SharedMessage>) {
         let Check { message: copy, mut recipients, charge: _ } = check;
         let ctx = &mut self.ctx;
-        let reported = match verdict {
-            Verdict::Current(message) => Some(message),
-            Verdict::Removed => None,
-            Verdict::Unknown => (!ctx.shows_removal(&copy)).then_some(&copy),
-        };
         let mut uids = Set::default();
         while let Some(recipient) = recipients.pop_front() {
             match recipient {
                 Recipient::Session(conn) => {
                     ctx.revalidation.retransmissions_size -= copy.size();
-                    match verdict {
-                        Verdict::Current(message) => self.sessions.retransmit(ctx, conn, message),
-                        Verdict::Removed => self.sessions.forget_push(conn, copy.id),
-                        Verdict::Unknown => {}
+                    match current {
+                        Some(message) => self.sessions.retransmit(ctx, conn, message),
+                        None => self.sessions.forget_push(conn, copy.id),
                     }
                 }
                 Recipient::User(uid) => {
                     uids.insert(uid);
                 }
-                Recipient::Event(event) => self.webhook.finish_offline(ctx, *event, reported),
+                Recipient::Event(event) => self.webhook.finish_offline(ctx, *event, current),
             }
         }
-        if let Some(message) = reported {
+        if let Some(message) = current {
             webhook::dispatch_unacked(ctx, message, &Vec::from_iter(uids));
         }
     }

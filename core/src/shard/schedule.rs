@@ -152,6 +152,7 @@ impl Shard {
         replicas.expire_waiters(ctx);
         ctx.expire_sends();
         ctx.expire_cut_off_requests();
+        ctx.retry_revalidation();
         changes.expire(ctx);
         cache.expire_reads(ctx);
         changes.sync_commands.flush(ctx, cache, delivery);

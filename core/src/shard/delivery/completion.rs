@@ -1,7 +1,7 @@
 //! Completion tracking: counts the outstanding work of each delivery, and notifies its owner when
 //! none is left.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
 use super::{
     batches::{exclude_newer_sessions, is_bulk},
@@ -203,21 +203,29 @@ impl Completions {
     }
 
     /// After delivery to the known sessions of a Raft group's users, keeps the message incomplete
-    /// until the unknown sessions are closed.
+    /// until the unknown sessions are closed. Beyond the budget for that, it slows the senders.
     pub(super) fn await_closes(&mut self, ctx: &mut Context, job: &Job, part: &Part) {
         let Job { message, except, completion, .. } = job;
         if self.pending_closes.awaited_by(part.raft_group).next().is_none() {
             return;
         }
-        let completion = &self.outside_window(ctx, message, *completion);
+        let is_stalled = !ctx.memory.stalled.is_full();
+        let completion =
+            if is_stalled { self.outside_window(ctx, message, *completion) } else { *completion };
+        let account = if is_stalled { &ctx.memory.stalled } else { &ctx.memory.direct };
         let except = exclude_newer_sessions(*except, ctx.now.clock_ms());
         let mut count = 0;
         for missed in self.pending_closes.awaited_by(part.raft_group) {
-            let (message, part, completion) = (message.clone(), part.clone(), *completion);
-            missed.push(MissedMessage { message, part, except, completion });
+            // All closes, and the parts of one job, share the message.
+            let is_shared =
+                count > 0 || missed.last().is_some_and(|last| Arc::ptr_eq(&last.message, message));
+            let message_size = if is_shared { 0 } else { message.size() };
+            let charge = account.charge(size_of::<MissedMessage>() + message_size);
+            let (message, part) = (message.clone(), part.clone());
+            missed.push(MissedMessage { message, part, except, completion, charge, is_stalled });
             count += 1;
         }
-        (0..count).for_each(|_| self.hold(*completion));
+        (0..count).for_each(|_| self.hold(completion));
     }
 
     fn release_batch(&mut self, receipt: &Receipt, now_ms: u64) {
@@ -411,7 +419,7 @@ impl Completions {
     /// Compares the reference counts with the holds in `audit`. Those of callers and
     /// batches may be lower, because a snapshot or a new epoch discards them.
     pub(super) fn check_invariants(&self, audit: &mut Audit) {
-        audit.holds.extend(self.pending_closes.holds());
+        audit.holds.extend(self.pending_closes.messages().map(|missed| missed.completion));
         audit.holds.extend(self.messages.values().map(|windowed| windowed.parent));
         self.routes.check_invariants(&mut audit.holds);
         let mut holds: Map<Completion, u32> = Map::default();
@@ -496,8 +504,6 @@ impl Undelivered {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::{model::id::ShardId, settings::Settings};
 

@@ -28,6 +28,9 @@ impl Delivery {
                 audit.holds.push(retained.completion);
             }
         }
+        for missed in self.completions.pending_closes.messages() {
+            *if missed.is_stalled { &mut stalled } else { &mut direct } += missed.charge.size();
+        }
         assert_eq!(self.retained_count, count, "retained batches");
         assert_eq!(memory.direct.used(), direct, "bytes of direct batches");
         assert_eq!(memory.stalled.used(), stalled, "bytes of stalled batches");

@@ -8,13 +8,9 @@ use crate::{
         message::SharedMessage,
     },
     peer::envelope::{Except, Part},
-    shard::task::Completion,
+    shard::{memory::Charge, task::Completion},
     util::map::Map,
 };
-
-/// The maximum number of messages waiting for one shard, which responds within seconds or is
-/// declared dead.
-const COUNT_MAX: usize = 16_384;
 
 /// A message that was delivered to all known sessions.
 #[derive(Debug)]
@@ -23,6 +19,9 @@ pub(super) struct MissedMessage {
     pub(super) part: Part,
     pub(super) except: Except,
     pub(super) completion: Completion,
+    pub(super) charge: Charge,
+    /// Whether it is outside its channel's window, and charged to the budget for that.
+    pub(super) is_stalled: bool,
 }
 
 /// In-flight requests to close sessions on other shards, by number.
@@ -61,15 +60,15 @@ impl PendingCloses {
         &mut self,
         raft_group: RaftGroupId,
     ) -> impl Iterator<Item = &mut Vec<MissedMessage>> {
-        let awaited = self.in_flight.values_mut().filter(move |close| {
-            close.raft_groups.contains(&raft_group) && close.missed.len() < COUNT_MAX
-        });
+        let awaited = self
+            .in_flight
+            .values_mut()
+            .filter(move |close| close.raft_groups.contains(&raft_group));
         awaited.map(|close| &mut close.missed)
     }
 
-    /// The completions that the waiting messages hold.
-    pub(super) fn holds(&self) -> impl Iterator<Item = Completion> {
-        self.in_flight.values().flat_map(|close| &close.missed).map(|missed| missed.completion)
+    pub(super) fn messages(&self) -> impl Iterator<Item = &MissedMessage> {
+        self.in_flight.values().flat_map(|close| &close.missed)
     }
 
     /// Completes a request: the sessions are closed or unreachable.

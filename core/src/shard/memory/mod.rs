@@ -21,9 +21,9 @@ pub(crate) struct Memory {
     /// API reads that wait for their turn in storage.
     pub(crate) reads: Account,
     pub(crate) admission: Account,
-    /// Retained delivery batches, except bulk ones, which channel windows limit.
+    /// Retained deliveries, except bulk ones, which channel windows limit.
     pub(crate) direct: Account,
-    /// Delivery batches that wait for an unreachable node outside their channel windows.
+    /// Deliveries that wait for an unreachable node or a close outside their channel windows.
     pub(crate) stalled: Account,
     /// Deliveries to Raft groups with no known leader.
     pub(crate) unrouted: Account,
@@ -32,6 +32,8 @@ pub(crate) struct Memory {
     pub(crate) unacked: Account,
     /// Retransmissions and offline events that wait for a message's current content.
     pub(crate) revalidation: Account,
+    /// The channels that sessions track beyond their reserve.
+    pub(crate) push_history: Account,
     pub(crate) room_backlogs: Account,
     /// Messages that wait to be written to viewers.
     pub(crate) room_output: Account,
@@ -60,6 +62,7 @@ impl Memory {
             redelivery: account(Queue::Redelivery, 1),
             unacked: account(Queue::Unacked, 1),
             revalidation: account(Queue::Unacked, 1),
+            push_history: account(Queue::Unacked, 2),
             room_backlogs: account(Queue::Rooms, 2),
             room_output: account(Queue::Rooms, 2),
             room_viewers: account(Queue::Rooms, 1),
@@ -82,6 +85,7 @@ impl Memory {
             redelivery,
             unacked,
             revalidation,
+            push_history,
             room_backlogs,
             room_output,
             room_viewers,
@@ -101,6 +105,7 @@ impl Memory {
             redelivery,
             unacked,
             revalidation,
+            push_history,
             room_backlogs,
             room_output,
             room_viewers,

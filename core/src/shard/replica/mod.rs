@@ -357,6 +357,9 @@ impl Replicas {
         if let Some(old) = self.by_id.get_mut(&raft_group) {
             // Earlier proposals may still commit, so their numbers must not be reused.
             opened.next_proposal = old.next_proposal;
+            for waiter in old.applying.take().into_iter().flat_map(|entry| entry.batch.waiters) {
+                complete(ctx, raft_group, waiter, Outcome::Failed(Failure::NoLeader));
+            }
             // A replica that was removed and added again may soon lead (G8). After a snapshot, the
             // buffer could hold content that has been removed since.
             if opened.applied == old.applied {

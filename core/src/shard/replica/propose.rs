@@ -62,7 +62,10 @@ impl Replicas {
                 matches!(command, Command::Once { .. } | Command::Patch { .. })
             })
             && !commands.as_ref().iter().any(|(command, _)| controls_access(command));
-        if full || store_is_behind || lacks_records || ctx.is_overloaded {
+        // An outbox row adds no delivery, and dropping it would stall its source until it is resent.
+        let is_overloaded =
+            ctx.is_overloaded && !matches!(commands.as_ref(), [(Command::FromOutbox { .. }, _)]);
+        if full || store_is_behind || lacks_records || is_overloaded {
             ctx.metrics.shed += 1;
             return false;
         }
@@ -102,7 +105,7 @@ impl Replicas {
         let mut offered = Vec::with_capacity(commands.len() + 2);
         // Without peers, requests are never lost or retransmitted.
         if ctx.routing.has_peers() {
-            match self.reply_cache.begin(caller, ctx.now.mono_ms, &ctx.settings) {
+            match self.reply_cache.begin(caller) {
                 Next::Execute => {}
                 Next::Wait => return,
                 Next::Reply(reply) => return ctx.reply(caller, reply),
@@ -128,7 +131,7 @@ impl Replicas {
 
     /// Replies to a write request and caches the reply.
     pub(crate) fn reply_to_write(&mut self, ctx: &mut Context, caller: Caller, reply: Reply) {
-        self.reply_cache.end(caller, &reply);
+        self.reply_cache.end(caller, &reply, ctx.now.mono_ms, &ctx.settings);
         ctx.reply(caller, reply);
     }
 

@@ -1,28 +1,36 @@
-//! Caches the replies to recent write requests.
+//! Answers the retransmissions of write requests without another entry.
 //!
-//! A requester retries until it gets a reply, and a link may delay a request for seconds:
+//! A requester retransmits until it gets a reply, and a link may delay a request for seconds:
 //!
 //! ```text
 //! add ann ─┬─► added, replied
 //!  (retry) │   remove ann ──► removed, replied
 //!          └───────────────────────────────────► arrives late; must not add ann again
 //! ```
-//! A retry of a completed write therefore gets the cached reply and is not executed again.
+//! A new leader has no replies, so it is `Command::Once` that makes such a request harmless, and a
+//! reply may be evicted at any time. A write in progress is never forgotten: its retransmission
+//! could be answered before the original has updated all sessions.
 
 use std::collections::VecDeque;
 
-use crate::{request::Reply, settings::Settings, shard::routing::Caller, util::map::Map};
+use crate::{
+    request::Reply,
+    settings::Settings,
+    shard::routing::Caller,
+    util::map::{Map, Set},
+};
 
-/// The lifetime of an entry, as a multiple of the request timeout.
+/// The lifetime of a reply, as a multiple of the request timeout.
 const RETENTION_FACTOR: u64 = 3;
-/// The maximum number of cached requests.
+/// The maximum number of cached replies.
 const COUNT_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]
 pub(crate) struct ReplyCache {
-    /// `None` while the write is in progress.
-    known: Map<Caller, Option<Reply>>,
-    /// The expiry time of each entry, in order.
+    /// Each has a waiter, which completes or times out.
+    in_progress: Set<Caller>,
+    replies: Map<Caller, Reply>,
+    /// The expiry time of each reply, in order.
     expiries: VecDeque<(u64, Caller)>,
 }
 
@@ -39,40 +47,32 @@ pub(crate) enum Next {
 
 impl ReplyCache {
     /// Registers a write request, which its caller may retry until its timeout.
-    pub(crate) fn begin(&mut self, caller: Caller, now_ms: u64, settings: &Settings) -> Next {
-        self.expire(now_ms);
-        if self.expiries.len() > settings.capped(COUNT_MAX)
-            && let Some((_, oldest)) = self.expiries.pop_front()
-        {
-            self.known.swap_remove(&oldest);
-        }
-        match self.known.get(&caller) {
-            Some(Some(reply)) => Next::Reply(reply.clone()),
-            Some(None) => Next::Wait,
-            None => {
-                self.known.insert(caller, None);
-                self.expiries.push_back((now_ms + RETENTION_FACTOR * settings.request_ms, caller));
-                Next::Execute
-            }
+    pub(crate) fn begin(&mut self, caller: Caller) -> Next {
+        match self.replies.get(&caller) {
+            Some(reply) => Next::Reply(reply.clone()),
+            None if self.in_progress.insert(caller) => Next::Execute,
+            None => Next::Wait,
         }
     }
 
     /// Records the reply. Failures are not cached, so that they can be retried.
-    pub(crate) fn end(&mut self, caller: Caller, reply: &Reply) {
-        if let Reply::Failed(_) = reply {
-            self.known.swap_remove(&caller);
-        } else if let Some(known) = self.known.get_mut(&caller) {
-            *known = Some(reply.clone());
+    pub(crate) fn end(&mut self, caller: Caller, reply: &Reply, now_ms: u64, settings: &Settings) {
+        if !self.in_progress.swap_remove(&caller) || matches!(reply, Reply::Failed(_)) {
+            return;
         }
+        if self.expiries.len() >= settings.capped(COUNT_MAX)
+            && let Some((_, oldest)) = self.expiries.pop_front()
+        {
+            self.replies.swap_remove(&oldest);
+        }
+        self.replies.insert(caller, reply.clone());
+        self.expiries.push_back((now_ms + RETENTION_FACTOR * settings.request_ms, caller));
     }
 
-    /// Removes expired entries.
+    /// Removes expired replies.
     pub(crate) fn expire(&mut self, now_ms: u64) {
-        while let Some((due_ms, caller)) = self.expiries.front()
-            && *due_ms <= now_ms
-        {
-            self.known.swap_remove(caller);
-            self.expiries.pop_front();
+        while let Some((_, caller)) = self.expiries.pop_front_if(|(due_ms, _)| *due_ms <= now_ms) {
+            self.replies.swap_remove(&caller);
         }
     }
 }
@@ -87,18 +87,17 @@ mod tests {
 
     #[test]
     fn write_executes_once_unless_it_fails() {
-        let mut changes = ReplyCache::default();
+        let mut cache = ReplyCache::default();
         let settings = Settings { request_ms: 100, ..Settings::default() };
-        let from = ShardAddr { node: NodeId(1), shard: ShardId(0) };
-        let (one, two) = (Caller { from, id: 1 }, Caller { from, id: 2 });
-        assert_eq!(changes.begin(one, 0, &settings), Next::Execute);
-        assert_eq!(changes.begin(one, 10, &settings), Next::Wait);
-        changes.end(one, &Reply::Failed(Failure::NoLeader));
-        assert_eq!(changes.begin(one, 20, &settings), Next::Execute);
-        changes.end(one, &Reply::Done);
-        assert_eq!(changes.begin(two, 299, &settings), Next::Execute);
-        assert_eq!(changes.begin(one, 299, &settings), Next::Reply(Reply::Done));
-        changes.expire(1_000);
-        assert!(changes.known.is_empty() && changes.expiries.is_empty());
+        let caller = Caller { from: ShardAddr { node: NodeId(1), shard: ShardId(0) }, id: 1 };
+        assert_eq!(cache.begin(caller), Next::Execute);
+        assert_eq!(cache.begin(caller), Next::Wait);
+        cache.end(caller, &Reply::Failed(Failure::NoLeader), 10, &settings);
+        assert_eq!(cache.begin(caller), Next::Execute);
+        cache.end(caller, &Reply::Done, 20, &settings);
+        cache.expire(319);
+        assert_eq!(cache.begin(caller), Next::Reply(Reply::Done));
+        cache.expire(320);
+        assert!(cache.replies.is_empty() && cache.expiries.is_empty());
     }
 }

@@ -170,9 +170,7 @@ impl Sessions {
         let start = ctx.out.bytes.len();
         for broadcast in messages {
             let history = live.history.as_mut().filter(|_| !broadcast.is_replay);
-            if history.is_some_and(|it| {
-                !it.broadcast(&live.uid, &broadcast.message, (&ctx.settings, ctx.now.mono_ms))
-            }) {
+            if history.is_some_and(|it| !it.broadcast(&live.uid, &broadcast.message, ctx)) {
                 continue;
             }
             let is_event = broadcast.message.is_event();

@@ -232,9 +232,12 @@ impl Live {
         self.history.get_or_insert_default()
     }
 
-    /// Frees the push history of a session that has been inactive for long enough.
-    fn expire_history(&mut self, now_ms: u64) {
-        self.history.take_if(|memory| memory.is_expired(now_ms));
+    /// Frees what the push history no longer needs.
+    fn expire_history(&mut self, ctx: &Context) {
+        self.history.take_if(|history| history.is_expired(ctx.now.mono_ms));
+        if let Some(history) = &mut self.history {
+            history.forget_old_channels(ctx);
+        }
     }
 }
 

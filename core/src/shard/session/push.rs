@@ -22,6 +22,7 @@ use crate::{
         outbound::Framing,
     },
     shard::{context::Context, message_id, task::Task},
+    util::warning::Warning,
 };
 
 /// The first protocol version that supports EVENT (docs/reference/client-protocol.md#event).
@@ -30,6 +31,9 @@ pub(super) const EVENT_VERSION_MIN: u8 = 5;
 /// While the shard is over its budget for unacknowledged RECVs, each connection shrinks towards these limits.
 const RESERVED_COUNT: usize = 64;
 const RESERVED_SIZE: usize = 256 << 10;
+
+const HISTORY_FULL: &str =
+    "push history memory is full; closing a session with many active channels";
 
 /// The last packet written, reused for the next recipient of the same message. A plaintext packet
 /// is shared in the outbox. An encrypted one is copied before encryption, so the batch must not be
@@ -97,10 +101,15 @@ impl Sessions {
             // Another node or leader may already have pushed this message or newer ones.
             if let Some(order) = &order {
                 let history = live.history.get_or_insert_default();
-                match history.push(&live.uid, message, order, (&ctx.settings, ctx.now.mono_ms)) {
+                match history.push(&live.uid, message, order, ctx) {
                     Order::Next => {}
                     Order::Skip | Order::BeforeFirst => continue,
                     Order::Late => {
+                        late.push(*conn);
+                        continue;
+                    }
+                    Order::Full => {
+                        ctx.warn_throttled(HISTORY_FULL, || Warning::new(HISTORY_FULL));
                         late.push(*conn);
                         continue;
                     }

@@ -12,16 +12,15 @@ use crate::{
         id::{ChannelId, Name},
         message::Message,
     },
-    settings::Settings,
-    shard::{message_id::ms_between, routing::RETENTION_MS},
+    shard::{context::Context, memory::Charge, message_id::ms_between, routing::RETENTION_MS},
     util::map::Map,
 };
 
-/// The number of channels tracked regardless of age. Further ones are tracked while their messages
-/// may be redelivered.
+/// The number of channels tracked regardless of age and memory. Further ones are tracked while their
+/// messages may be redelivered, and count against the memory budget.
 const CHANNELS_MIN: usize = 256;
-/// A session is closed if half as many are recent, because forgetting one could reorder it (G6).
-const CHANNELS_MAX: usize = 131_072;
+/// The bytes charged for a channel in addition to its ID, including spare capacity.
+const CHANNEL_OVERHEAD: usize = 256;
 /// The maximum number of IDs tracked for messages without a seq.
 const IDS_MAX: usize = 256;
 /// The number of the session's own messages tracked regardless of age. Further ones are tracked
@@ -38,9 +37,10 @@ pub(super) enum Order {
     /// It precedes the first push of its channel. Every path repeats undelivered messages before it
     /// carries later ones, so this is a repeat for other sessions.
     BeforeFirst,
-    /// A newer message of its channel has been pushed, and there is no record of this one. Or the
-    /// history is full.
+    /// A newer message of its channel has been pushed, and there is no record of this one.
     Late,
+    /// There is no memory to track its channel, and forgetting another could reorder that (G6).
+    Full,
 }
 
 /// The number of seqs per bitmap block.
@@ -99,8 +99,8 @@ impl Pushed {
 #[derive(Debug, Default)]
 pub(super) struct PushHistory {
     channels: Map<ChannelId, Pushed>,
-    /// The number of channels that were left when old ones were last forgotten.
-    retained_count: usize,
+    /// The bytes of the channels beyond [`CHANNELS_MIN`].
+    charge: Option<Charge>,
     /// IDs of seen messages that no bitmap covers.
     known: VecDeque<i64>,
     /// IDs of this session's recent sends, ascending. A redelivery may not identify the sending
@@ -120,8 +120,9 @@ impl PushHistory {
         uid: &Name,
         message: &Message,
         order: &ChannelId,
-        (settings, now_ms): (&Settings, u64),
+        ctx: &Context,
     ) -> Order {
+        let now_ms = ctx.now.mono_ms;
         self.last_ms = now_ms;
         let own = message.from == *uid && self.has_sent(message.id);
         if own || self.known.contains(&message.id) {
@@ -137,8 +138,8 @@ impl PushHistory {
                 return Order::Skip;
             }
             self.is_live_member |= order.kind == kind::LIVE;
-            if !self.make_room(settings, now_ms) {
-                return Order::Late;
+            if !self.make_room(order, ctx) {
+                return Order::Full;
             }
             self.channels.insert(order.clone(), Pushed::new(seq, now_ms));
             return Order::Next;
@@ -156,17 +157,38 @@ impl PushHistory {
         Order::Next
     }
 
-    /// Forgets old channels whenever their number has doubled. Returns whether another one fits.
-    fn make_room(&mut self, settings: &Settings, now_ms: u64) -> bool {
-        let due_count =
-            (2 * self.retained_count).clamp(settings.capped(CHANNELS_MIN), CHANNELS_MAX);
-        if self.channels.len() >= due_count {
-            self.channels.retain(|_, pushed| now_ms <= pushed.last_ms + RETENTION_MS);
-            self.retained_count = self.channels.len();
-            // Near the limit, every further channel would need another scan.
-            return self.retained_count < CHANNELS_MAX / 2;
+    /// Returns whether another channel fits, and charges for it if it is beyond the reserve.
+    fn make_room(&mut self, channel: &ChannelId, ctx: &Context) -> bool {
+        let account = &ctx.memory.push_history;
+        if self.charge.is_none() && account.is_full() {
+            self.forget_old_channels(ctx);
         }
+        if self.channels.len() < ctx.settings.capped(CHANNELS_MIN) {
+            return true;
+        }
+        if account.is_full() {
+            return false;
+        }
+        self.charge = Some(account.charge(self.charged_size() + size_of_channel(channel)));
         true
+    }
+
+    /// Forgets the channels whose messages are too old to be redelivered, if there are many.
+    pub(super) fn forget_old_channels(&mut self, ctx: &Context) {
+        let reserve = ctx.settings.capped(CHANNELS_MIN);
+        if self.channels.len() < reserve {
+            return;
+        }
+        self.channels.retain(|_, pushed| ctx.now.mono_ms <= pushed.last_ms + RETENTION_MS);
+        self.channels.shrink_to(2 * self.channels.len());
+        let charged = self.channels.keys().skip(reserve);
+        let size: usize = charged.map(size_of_channel).sum();
+        self.charge = (size > 0).then(|| ctx.memory.push_history.charge(size));
+    }
+
+    /// The bytes that it has charged to the budget.
+    pub(super) fn charged_size(&self) -> usize {
+        self.charge.as_ref().map_or(0, Charge::size)
     }
 
     /// Records that the session has changed from a room's member to its viewer.
@@ -176,18 +198,13 @@ impl PushHistory {
 
     /// Whether a message for a room's viewers is in order with those for its members. Records it if so.
     #[inline]
-    pub(super) fn broadcast(
-        &mut self,
-        uid: &Name,
-        message: &Message,
-        at: (&Settings, u64),
-    ) -> bool {
+    pub(super) fn broadcast(&mut self, uid: &Name, message: &Message, ctx: &Context) -> bool {
         if !self.is_live_member || message.seq == 0 || message.is_notification() {
             // After a failover, the new leader does not know which session sent a message.
             return !self.has_sent(message.id);
         }
         let order = ordering_key(message);
-        let is_next = self.push(uid, message, &order, at) == Order::Next;
+        let is_next = self.push(uid, message, &order, ctx) == Order::Next;
         // It may have overtaken a push that the session is owed.
         if let Some(pushed) = self.channels.get_mut(&*order) {
             pushed.first = 0;
@@ -228,6 +245,10 @@ impl PushHistory {
     }
 }
 
+fn size_of_channel(channel: &ChannelId) -> usize {
+    CHANNEL_OVERHEAD + channel.id.len()
+}
+
 /// The key under which a message's order is tracked, identical for all recipients. It is the
 /// channel, except that each stream orders its events separately, under an ID that no channel can
 /// have.
@@ -245,43 +266,59 @@ pub(super) fn ordering_key(message: &Message) -> Cow<'_, ChannelId> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use std::collections::BTreeSet;
+    use std::{collections::BTreeSet, sync::Arc};
 
     use proptest::prelude::*;
 
     use super::*;
+    use crate::{memory_budget::Budget, model::id::ShardId, settings::Settings};
+
+    /// A history with its shard's context.
+    struct Fixture {
+        history: PushHistory,
+        ctx: Context,
+    }
+
+    impl Fixture {
+        fn new(budget: Budget) -> Self {
+            let settings = Arc::new(Settings { budget, ..Settings::default() });
+            Self {
+                history: PushHistory::default(),
+                ctx: Context::new(ShardId(0), settings, [0; 32]),
+            }
+        }
+
+        fn push_as(&mut self, uid: &str, message: &Message) -> Order {
+            self.history.push(&uid.into(), message, &ordering_key(message), &self.ctx)
+        }
+
+        fn push(&mut self, channel: &str, seq: u64) -> Order {
+            self.push_as("b", &message(channel, seq, i64::try_from(seq).unwrap()))
+        }
+    }
 
     fn message(channel: &str, seq: u64, id: i64) -> Message {
         Message { id, seq, channel: ChannelId::new(channel, 2), ..Message::example() }
     }
 
-    fn push(history: &mut PushHistory, channel: &str, seq: u64) -> Order {
-        let message = message(channel, seq, i64::try_from(seq).unwrap());
-        history.push(&"b".into(), &message, &ordering_key(&message), (&Settings::default(), 0))
-    }
-
     #[test]
     fn channels_are_independent() {
-        let mut history = PushHistory::default();
-        assert_eq!(push(&mut history, "g", 9), Order::Next);
-        assert_eq!(push(&mut history, "h", 3), Order::Next);
-        assert_eq!(push(&mut history, "g", 8), Order::BeforeFirst);
-        assert_eq!(push(&mut history, "h", 3), Order::Skip);
+        let mut fixture = Fixture::new(Budget::default());
+        assert_eq!(fixture.push("g", 9), Order::Next);
+        assert_eq!(fixture.push("h", 3), Order::Next);
+        assert_eq!(fixture.push("g", 8), Order::BeforeFirst);
+        assert_eq!(fixture.push("h", 3), Order::Skip);
     }
 
     #[test]
     fn own_and_unstored_messages_dedupe_by_id() {
-        let mut history = PushHistory::default();
-        history.mark_sent(7, 0);
-        let own = |history: &mut PushHistory, seq, id| {
-            let message = message("g", seq, id);
-            history.push(&"a".into(), &message, &ordering_key(&message), (&Settings::default(), 0))
-        };
-        assert_eq!(own(&mut history, 4, 7), Order::Skip);
-        assert_eq!(own(&mut history, 0, 8), Order::Next);
-        assert_eq!(own(&mut history, 0, 8), Order::Skip);
-        history.mark_seen(9, 0);
-        assert_eq!(own(&mut history, 5, 9), Order::Skip);
+        let mut fixture = Fixture::new(Budget::default());
+        fixture.history.mark_sent(7, 0);
+        assert_eq!(fixture.push_as("a", &message("g", 4, 7)), Order::Skip);
+        assert_eq!(fixture.push_as("a", &message("g", 0, 8)), Order::Next);
+        assert_eq!(fixture.push_as("a", &message("g", 0, 8)), Order::Skip);
+        fixture.history.mark_seen(9, 0);
+        assert_eq!(fixture.push_as("a", &message("g", 5, 9)), Order::Skip);
     }
 
     #[test]
@@ -295,26 +332,34 @@ mod tests {
 
     #[test]
     fn channels_are_tracked_while_redeliverable() {
-        let mut history = PushHistory::default();
-        let mut push_at = |number: usize, now_ms| {
-            let message = message(&format!("g{number}"), 5, 5);
-            let at = (&Settings::default(), now_ms);
-            (history.push(&"b".into(), &message, &message.channel, at), history.channels.len())
-        };
+        let mut fixture = Fixture::new(Budget::default());
         for number in 0..10_000 {
-            assert_eq!(push_at(number, 0).0, Order::Next);
+            assert_eq!(fixture.push(&format!("g{number}"), 5), Order::Next);
         }
-        assert_eq!(push_at(0, RETENTION_MS), (Order::Skip, 10_000));
-        let later = (10_000..20_000).map(|number| push_at(number, RETENTION_MS + 1));
-        assert_eq!(later.collect::<Vec<_>>().last(), Some(&(Order::Next, 10_000)));
+        fixture.ctx.now.mono_ms += RETENTION_MS;
+        fixture.history.forget_old_channels(&fixture.ctx);
+        assert_eq!([fixture.push("g0", 5), fixture.push("g1", 6)], [Order::Skip, Order::Next]);
+        fixture.ctx.now.mono_ms += 1;
+        fixture.history.forget_old_channels(&fixture.ctx);
+        assert_eq!(fixture.history.channels.len(), 1);
+        assert_eq!(fixture.ctx.memory.push_history.used(), 0);
     }
 
     #[test]
-    fn full_history_forgets_nothing() {
-        let mut history = PushHistory::default();
-        let is_next = |number: &usize| push(&mut history, &format!("g{number}"), 5) == Order::Next;
-        assert_eq!((0..=CHANNELS_MAX).take_while(is_next).count(), CHANNELS_MAX / 2);
-        assert_eq!(push(&mut history, "g0", 5), Order::Skip);
+    fn g18_full_history_forgets_nothing_and_leaves_others_their_reserve() {
+        let mut fixture = Fixture::new(Budget(1 << 20));
+        let fill = |fixture: &mut Fixture| {
+            (0..).take_while(|number| fixture.push(&format!("g{number}"), 5) == Order::Next).count()
+        };
+        let count_max = CHANNELS_MIN + fixture.ctx.memory.push_history.limit() / CHANNEL_OVERHEAD;
+        assert!((CHANNELS_MIN + 1..=count_max).contains(&fill(&mut fixture)));
+        assert_eq!([fixture.push("g0", 5), fixture.push("h", 5)], [Order::Skip, Order::Full]);
+        let full = std::mem::take(&mut fixture.history);
+        assert_eq!(fill(&mut fixture), CHANNELS_MIN);
+        fixture.ctx.now.mono_ms += RETENTION_MS + 1;
+        assert_eq!(fixture.push("h", 5), Order::Next, "old channels take no place in the reserve");
+        drop(full);
+        assert_eq!(fixture.ctx.memory.push_history.used(), 0);
     }
 
     proptest! {
@@ -322,11 +367,11 @@ mod tests {
         /// back.
         #[test]
         fn pushes_leave_in_seq_order(seqs in prop::collection::vec(1_u64..4_000, 0..400)) {
-            let mut history = PushHistory::default();
+            let mut fixture = Fixture::new(Budget::default());
             let mut out = BTreeSet::new();
             for seq in seqs {
                 let highest = out.last().copied().unwrap_or(0);
-                match push(&mut history, "g", seq) {
+                match fixture.push("g", seq) {
                     Order::Next => prop_assert!(seq > highest),
                     Order::Skip => prop_assert!(out.contains(&seq)),
                     Order::BeforeFirst => {
@@ -338,6 +383,7 @@ mod tests {
                         prop_assert!(!out.contains(&seq) || highest - seq >= 13 * BLOCK);
                         continue;
                     }
+                    Order::Full => prop_assert!(false, "one channel needs no budget"),
                 }
                 out.insert(seq);
             }

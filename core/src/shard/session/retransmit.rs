@@ -61,7 +61,7 @@ impl ConnState {
         let due_ms =
             now.saturating_sub(ctx.settings.retry_ms.max(1)).min(self.retransmit_cutoff_ms(now));
         if let Some(live) = self.session.live_mut() {
-            live.expire_history(now);
+            live.expire_history(ctx);
         }
         while *left > 0
             && let Some(live) = self.session.live_mut()

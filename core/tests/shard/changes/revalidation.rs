@@ -191,9 +191,54 @@ fn unavailable_leader_postpones_retransmissions_and_loses_no_offline_event() {
     nodes.lease(raft_group, 0);
     nodes.disconnect(bob);
     nodes.run();
-    assert!(!nodes.is_idle(EDGE), "a shutdown must wait for the event");
     nodes.advance(6_000);
+    assert!(!nodes.is_idle(EDGE), "a shutdown must wait for the event");
+    nodes.lease(raft_group, u64::MAX);
+    nodes.advance(1_000);
     assert_eq!(reported(nodes), ["kept"]);
+    assert!(nodes.is_idle(EDGE));
+}
+
+#[test]
+fn g8_offline_event_waits_for_the_current_content() {
+    for (removal, has_leader) in REMOVALS.into_iter().zip([false, true].into_iter().cycle()) {
+        let nodes = &mut three_roles();
+        let (bob, raft_group) = (phone(nodes, "bob"), nodes.raft_group_of("g"));
+        remove_and_edit(nodes, removal, |_| {});
+        if has_leader {
+            // The leader has neither the messages nor a working disk.
+            nodes.open_raft_group(1, raft_group);
+            nodes.lead(raft_group, 1);
+            nodes.advance(100);
+            (nodes.failing_reads, nodes.rejects_warnings) = (usize::MAX, false);
+        } else {
+            nodes.lease(raft_group, 0);
+        }
+        nodes.dispatched.clear();
+        nodes.disconnect(bob);
+        nodes.advance(30_000);
+        assert_eq!(reported(nodes), [""; 0]);
+        nodes.failing_reads = 0;
+        nodes.lease(raft_group, u64::MAX);
+        nodes.advance(6_000);
+        assert_eq!(reported(nodes), CURRENT);
+    }
+}
+
+#[test]
+fn g20_shutdown_without_a_quorum_reports_the_events_that_it_drops() {
+    let nodes = &mut three_roles();
+    phone(nodes, "bob");
+    from_eve(nodes, "secret");
+    nodes.advance(100);
+    nodes.rejects_warnings = false;
+    (0..EDGE).for_each(|node| nodes.kill(node));
+    nodes.drain(EDGE);
+    nodes.advance(5_000);
+    assert!(nodes.is_idle(EDGE));
+    assert_eq!(reported(nodes), [""; 0]);
+    let warnings = &nodes.warnings;
+    assert!(warnings.iter().any(|text| text.contains("dropped webhook events")), "{warnings:?}");
 }
 
 #[test]

@@ -1,11 +1,14 @@
 //! Partitions and node failures must not lose, duplicate or block messages.
 
+use std::collections::BTreeSet;
+
 use crate::{
     nodes::{Client, Nodes, node_id},
     world::api_message,
 };
 use jindou_core::{
     effect::{Event, ProbeResult},
+    memory_budget::Budget,
     model::{
         channel_info::ChannelInfo,
         id::{ChannelId, RaftGroupId, ShardId, person_channel},
@@ -279,6 +282,34 @@ fn unannounced_sessions_get_message_from_next_owner() {
         assert_eq!(seqs(&nodes.receive(kim).1), [1, 2], "led by {leader}");
         assert!(!nodes.closed.contains(&kim));
     }
+}
+
+/// However many messages wait for the close, the next owner must not skip one.
+#[test]
+fn g8_long_wait_for_a_close_loses_no_push() {
+    const COUNT: u64 = 17_000;
+    let (mut nodes, ann, kim, group) = partitioned();
+    let owner = nodes.raft_group_of("kim");
+    nodes.heal_all();
+    nodes.lead(owner, 1);
+    nodes.lead(nodes.raft_group_of(&group), 0);
+    nodes.advance(1_000);
+    nodes.stall(0, 3);
+    nodes.lead(owner, 0);
+    nodes.advance(1_200);
+    nodes.skips_invariants = true;
+    for number in 1..=COUNT {
+        assert_eq!(nodes.send_wait(ann, &group, 2, &number.to_string()), (1, number));
+    }
+    nodes.skips_invariants = false;
+    nodes.advance(10);
+    nodes.skips_invariants = true;
+    nodes.lead(owner, 1);
+    nodes.advance(100);
+    nodes.send_wait(ann, &group, 2, "last");
+    nodes.advance(100);
+    let received = seqs(&nodes.receive(kim).1);
+    assert!(received.iter().copied().eq(1..=COUNT + 1), "{} pushes", received.len());
 }
 
 #[test]
@@ -625,6 +656,33 @@ fn first_message_ack_waits_for_conversations() {
     let request = Request::Conversations { uid: "ann".into() };
     let Reply::Conversations(rows) = nodes.request_wait(0, "ann", request) else { panic!() };
     assert_eq!(rows.len(), 1);
+}
+
+/// Kim's leader has a backlog of pushes, and must still open a conversation for another group.
+#[test]
+fn g13_delivery_backlog_does_not_stall_an_outbox() {
+    let mut nodes = Nodes::with(&[1; 4], 3, 8, |settings| settings.budget = Budget(1 << 20));
+    let chat = person_channel("ann", "kim");
+    let leaders_with = |group: &str| ["kim", group, &chat].map(|id| nodes.raft_group_of(id));
+    let is_apart = |group: &String| BTreeSet::from(leaders_with(group)).len() == 3;
+    let group = (0..20).map(|n| format!("g{n}")).find(is_apart).unwrap();
+    let leaders = leaders_with(&group);
+    leaders.into_iter().zip(0..).for_each(|(raft_group, node)| nodes.lead(raft_group, node));
+    nodes.advance(2_000);
+    nodes.connect(3, "kim");
+    nodes.stall(0, 3);
+    let channel = ChannelId::new(chat, 1);
+    // Together they exceed the budget of the backlog.
+    for number in 0..3 {
+        let message = api_message(channel.clone(), "ann", &*number.to_string(), "x".repeat(12_000));
+        nodes.request(2, Target::Id(channel.id.clone()), Request::Send(message.into()));
+    }
+    nodes.run();
+    let write = Request::Disband { channel: ChannelId::new("kim", 2) };
+    assert_eq!(nodes.request_wait(1, "kim", write), Reply::Failed(Failure::Busy));
+    let (channel, members) = (ChannelId::new(&*group, 2), vec!["kim".into()]);
+    let create = Request::WriteChannel { channel, info: None, reset: false, members };
+    assert_eq!(nodes.request_wait(1, &group, create), Reply::Done);
 }
 
 /// A leaderless Raft group has a limited backlog and does not block other groups (G12, G18).

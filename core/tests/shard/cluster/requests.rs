@@ -4,7 +4,7 @@ use super::failover::four_nodes;
 use crate::nodes::{Nodes, node_id};
 use jindou_core::{
     model::{
-        channel_info::{List, ListChange},
+        channel_info::{Flag, List, ListChange},
         id::{ChannelId, ShardId},
     },
     request::{ClusterWrite, Failure, Reply, Request, Target},
@@ -62,6 +62,31 @@ fn write_retried_on_new_leader_applies_once() {
     nodes.advance(1_000);
     assert!(matches!(nodes.take_reply(removal), Some(Reply::Done)));
     assert_eq!(members(&mut nodes), 2);
+}
+
+/// Other requests fill the reply cache while a ban waits for the user's session, and the ban is
+/// then retransmitted.
+#[test]
+fn retransmitted_write_is_not_answered_before_the_original() {
+    let mut nodes = Nodes::with(&[1; 4], 3, 1, |settings| settings.count_cap = 2);
+    nodes.lead(nodes.raft_group_of("kim"), 0);
+    nodes.advance(2_000);
+    nodes.connect(3, "kim");
+    nodes.stall(0, 3);
+    let (channel, flag) = (ChannelId::new("kim", 1), Flag::SendBan);
+    let ban =
+        nodes.request(1, Target::Id("kim".into()), Request::SetFlag { channel, flag, value: true });
+    nodes.run();
+    for id in ["a", "b", "c", "d"] {
+        nodes.create_group(id, &[]);
+    }
+    nodes.cut(0, 1);
+    nodes.heal(0, 1);
+    nodes.advance(100);
+    assert_eq!(nodes.take_reply(ban), None);
+    nodes.resume(0, 3);
+    nodes.advance(100);
+    assert_eq!(nodes.take_reply(ban), Some(Reply::Done));
 }
 
 #[test]

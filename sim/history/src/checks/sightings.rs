@@ -56,14 +56,10 @@ impl Sighting {
     }
 
     /// Whether a fault allows it to be outdated. A node reads the current content before it pushes
-    /// late. That response can be delayed, and only an offline event is sent without one.
+    /// late, but that response can be delayed.
     pub fn is_excused(&self, faults: &[Fault], limits: &Limits) -> bool {
         let excuses = |fault: &Fault| match fault.kind {
-            Kind::Join => false,
-            Kind::Kill | Kind::Vanish | Kind::Stop | Kind::Wipe => {
-                let end = fault.end.saturating_add(limits.failover.as_nanos() as u64);
-                self.source == Source::OfflineEvent && (fault.start..=end).contains(&self.at)
-            }
+            Kind::Join | Kind::Kill | Kind::Vanish | Kind::Stop | Kind::Wipe => false,
             Kind::Pause | Kind::Cut | Kind::Flap | Kind::DiskFull | Kind::Slow => {
                 fault.overlaps(self.at, self.at, limits)
             }

@@ -148,7 +148,7 @@ fn outdated_content_ends_at_once_in_reads_and_after_a_second_in_pushes() {
 }
 
 #[test]
-fn crash_excuses_only_offline_events_and_partition_only_pushes() {
+fn crash_excuses_nothing_and_partition_only_pushes() {
     let is_excused = |kind, ms, source| {
         let fault = Fault { kind, nodes: vec![1], start: 0, end: 5 * SECOND, quorum: true };
         let add = |log: &mut ChangeLog| log.sightings.push(sighting(source, ms, 3, "c"));
@@ -156,9 +156,8 @@ fn crash_excuses_only_offline_events_and_partition_only_pushes() {
     };
     let sources = [Source::Lookup, Source::Retransmission, Source::OfflineEvent];
     for (kind, ms, expected) in [
-        (Kind::Kill, 7_000, [false, false, true]),
-        (Kind::Kill, 9_000, [false; 3]),
-        (Kind::Vanish, 7_000, [false, false, true]),
+        (Kind::Kill, 7_000, [false; 3]),
+        (Kind::Vanish, 7_000, [false; 3]),
         (Kind::Join, 7_000, [false; 3]),
         (Kind::Cut, 9_000, [false, true, true]),
         (Kind::Cut, 16_000, [false; 3]),

@@ -147,7 +147,7 @@ pub struct Nodes {
 
     pub warnings: Vec<String>,
     /// Whether a warning that faults do not explain fails the test.
-    rejects_warnings: bool,
+    pub rejects_warnings: bool,
     pub dispatched: Vec<Dispatch>,
     pub keys: BTreeMap<(usize, String), Bytes>,
     /// The number of datasource queries.
