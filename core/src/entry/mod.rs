@@ -362,6 +362,8 @@ pub enum Command {
         #[rkyv(with = AsStrList)]
         uids: Vec<Name>,
     },
+    /// Like [`Self::AppendEvent`], but the event's seq is above the Raft group's seq offset.
+    AppendEventAfterGap(Box<StreamAppend>),
 }
 
 /// A channel's claim on a `client_msg_no`.

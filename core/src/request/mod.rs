@@ -398,6 +398,13 @@ pub enum Request {
         channel: ChannelId,
         seq: u64,
     },
+    /// Like [`Self::WriteChannel`] without flags → [`Failure::Conflict`] if the channel is disbanded.
+    WriteOpenChannel {
+        channel: ChannelId,
+        reset: bool,
+        #[rkyv(with = AsStrList)]
+        members: Vec<Name>,
+    },
 }
 
 impl Request {
@@ -412,6 +419,7 @@ impl Request {
         matches!(
             self,
             Self::WriteChannel { .. }
+                | Self::WriteOpenChannel { .. }
                 | Self::SetFlag { .. }
                 | Self::Disband { .. }
                 | Self::ChangeList { .. }

@@ -26,6 +26,10 @@ impl Flags {
         self.0.iter().any(|change| matches!(change, (Flag::Ban | Flag::Disband, true)))
     }
 
+    pub(super) fn disbands(&self) -> bool {
+        self.0.contains(&(Flag::Disband, true))
+    }
+
     /// Unless they name `disband`, lets them reopen a disbanded channel that has nothing to
     /// inherit. Returns false if it has.
     pub(super) async fn reuse_id(

@@ -11,12 +11,12 @@ use jindou_core::{
         channel_info::{Flag, kind},
         id::{ChannelId, Name},
     },
-    request::{Request, Target},
+    request::{Failure, Reply, Request, Target},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use self::flags::Flags;
+use self::{chunked_update::Condition, flags::Flags};
 use crate::{
     backend::ids::{check_chars, check_resolved, is_blank, require_type, without_blanks},
     json::{body, is_zero},
@@ -131,15 +131,25 @@ async fn write(
     if is_disbanded && !flags.reuse_id(api, &channel).await.map_err(failed)? {
         return Err(DISBANDED);
     }
+    let write_members = async |members, condition| {
+        let reply = chunked_update::write_channel(api, &channel, members, condition).await;
+        if reply == Reply::Failed(Failure::Conflict) {
+            Err(DISBANDED)
+        } else {
+            write_result(&reply, error)
+        }
+    };
+    // Members must not outlast a concurrent erasure.
+    let condition = if flags.disbands() { Condition::Any } else { Condition::Open };
     // In this order, no member can send who could neither before nor afterwards.
     flags.write(api, &channel, current, true).await.map_err(failed)?;
     let repeated = is_disbanded.then(|| members.clone());
-    let reply = chunked_update::write_channel(api, &channel, members).await;
-    let response = write_result(&reply, error)?;
+    let first_condition = if is_disbanded { Condition::Any } else { condition };
+    let response = write_members(members, first_condition).await?;
     flags.write(api, &channel, current, false).await.map_err(failed)?;
     let Some(members) = repeated else { return Ok(response) };
     // Until the channel reopened, an erasure could still remove them.
-    write_result(&chunked_update::write_channel(api, &channel, members).await, error)
+    write_members(members, condition).await
 }
 
 /// POST /channel/info: creates or updates only the flags. Accepts any ID, even an empty one.
@@ -161,7 +171,8 @@ pub(crate) async fn info(api: &ApiState, req: &ApiRequest) -> ApiResult {
     if current.is_some() {
         return Ok(ok());
     }
-    let reply = chunked_update::write_channel(api, &channel, (false, Vec::new())).await;
+    let reply =
+        chunked_update::write_channel(api, &channel, (false, Vec::new()), Condition::Any).await;
     write_result(&reply, error)
 }
 

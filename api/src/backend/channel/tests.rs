@@ -1,7 +1,7 @@
 use jindou_core::request::{Failure, Reply};
 
 use super::*;
-use crate::testing::{Fixture, err, success};
+use crate::testing::{Fixture, err, succeed, success};
 
 #[test]
 fn channel_errors_match_v2() {
@@ -66,7 +66,7 @@ fn new_channel_gets_its_true_flags_before_its_members() {
         fixture.last_request(),
         (
             Target::Id("群 组".into()),
-            r#"WriteChannel { channel: ChannelId { id: "群 组", kind: 200 }, info: None, reset: true, members: ["a", "b"] }"#.to_owned()
+            r#"WriteOpenChannel { channel: ChannelId { id: "群 组", kind: 200 }, reset: true, members: ["a", "b"] }"#.to_owned()
         )
     );
     let personal = r#"{"channel_id":"u","channel_type":1,"subscribers":null}"#;
@@ -83,6 +83,24 @@ fn info_accepts_any_id_and_preserves_members() {
         fixture.last_request().1,
         r#"WriteChannel { channel: ChannelId { id: "", kind: 2 }, info: None, reset: false, members: [] }"#
     );
+}
+
+#[test]
+fn addition_fails_if_the_channel_is_disbanded_meanwhile() {
+    for route in ["/channel", "/channel/subscriber_add"] {
+        let post = |failure| {
+            let fixture = Fixture::with_responder(move |target, request| {
+                let is_checked = matches!(request, Request::WriteOpenChannel { .. });
+                if is_checked { Reply::Failed(failure) } else { succeed(target, request) }
+            });
+            let body = r#"{"channel_id":"g","channel_type":2,"subscribers":["a"]}"#;
+            (fixture.post(route, body), fixture.last_request().1)
+        };
+        let ((status, text), _) = post(Failure::Conflict);
+        assert!(status == 400 && text.contains("the channel is disbanded"), "{text}");
+        let (response, last) = post(Failure::Unsupported);
+        assert!(response == success() && last.starts_with("WriteChannel"), "{last}");
+    }
 }
 
 #[test]

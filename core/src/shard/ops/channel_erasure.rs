@@ -1,8 +1,10 @@
 //! Confines a channel's erasure to the time in which the channel is disbanded
 //! (docs/operate/retention.md#erasing-a-channel). The leader never has a step and a reopening in
-//! flight together, so the later one sees the result of the earlier.
+//! flight together, so the later one sees the result of the earlier. Additions of members are confined
+//! to the remaining time, so that none follows the step that clears the list.
 
 use super::{
+    check_lease,
     table::{Incoming, requests},
     uids_size,
 };
@@ -11,10 +13,10 @@ use crate::{
     model::{
         change::Operation,
         channel_info::{ChannelInfo, Flag},
-        id::ChannelId,
+        id::{ChannelId, Name},
     },
     release::format,
-    request::{ChannelErasureStep, Failure, Removal, Reply},
+    request::{ChannelErasureStep, Failure, Removal, Reply, Request},
     shard::Shard,
 };
 
@@ -28,6 +30,12 @@ requests! {
         },
         adds_data: false,
         serve: |shard, incoming| shard.erase_if_disbanded(incoming, *step),
+    }
+    WriteOpenChannel { channel, reset, members } => {
+        format: format::RELEASE_0_6,
+        size: uids_size(members),
+        adds_data: !members.is_empty(),
+        serve: |shard, incoming| shard.write_if_open(incoming, channel, reset, members),
     }
 }
 
@@ -61,6 +69,28 @@ impl Shard {
             return ctx.reply(caller, Reply::Failed(Failure::Conflict));
         }
         step.into_request().serve(self, (caller, request));
+    }
+
+    /// A disbanding that is in flight does not matter: an erasure proposes its steps afterwards.
+    fn write_if_open(
+        &mut self,
+        (caller, request): Incoming<'_>,
+        channel: ChannelId,
+        reset: bool,
+        members: Vec<Name>,
+    ) {
+        let ctx = &mut self.ctx;
+        if !check_lease(ctx, caller, ctx.raft_group_of(&channel.id)) {
+            return;
+        }
+        let Some(loaded) = self.cache.channel(ctx, &channel, || caller.replay(request)) else {
+            return;
+        };
+        if loaded.info.is_some_and(|info| info.disband) {
+            return ctx.reply(caller, Reply::Failed(Failure::Conflict));
+        }
+        Request::WriteChannel { channel, info: None, reset, members }
+            .serve(self, (caller, request));
     }
 
     /// Whether a command would reopen a channel whose history is still being erased.

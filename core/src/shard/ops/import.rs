@@ -87,6 +87,7 @@ commands! {
 pub(super) fn is_spoiled_by(request: &Request) -> bool {
     match request {
         Request::Send(_)
+        | Request::WriteOpenChannel { .. }
         | Request::Disband { .. }
         | Request::SetFlag { .. }
         | Request::ChangeList { .. }

@@ -94,6 +94,15 @@ commands! {
             apply_event(state, &append.event, |stream| stream.append(&append, time_ms))
         },
     }
+    AppendEventAfterGap(append) => {
+        format: format::RELEASE_0_6,
+        size: append.size(),
+        reads: |need| need_stream(&append.event.stream, need),
+        apply: |state| {
+            let (offset, time_ms) = (state.replica.seq_offset, state.position.time_ms);
+            apply_event(state, &append.event, |stream| stream.append_above(offset, &append, time_ms))
+        },
+    }
     AppendDelta(delta) => {
         format: format::RELEASE_0_6,
         size: delta.append.size(),
@@ -162,13 +171,17 @@ impl Shard {
             event.visibility = private_visibility(pending, &event).unwrap_or_default();
         }
         stream.inherit_visibility(&mut event);
-        let makes_private = is_private(&event.visibility)
-            && event.action.is_delta()
-            && ctx.format >= format::RELEASE_0_6;
+        let (is_delta, has_format) = (event.action.is_delta(), ctx.format >= format::RELEASE_0_6);
+        let makes_private = is_delta && has_format && is_private(&event.visibility);
+        let offset = self.replicas.get(raft_group).map_or(0, |replica| replica.seq_offset);
+        let skips_seqs = !is_delta && has_format && stream.head.seq < offset.max(ctx.seq_offset);
         let append = StreamAppend::new(event, number);
-        let command = match makes_private || surrogates != Surrogates::default() {
-            true => Command::AppendDelta(Box::new(StreamDelta { append, surrogates })),
-            false => Command::AppendEvent(Box::new(append)),
+        let command = if makes_private || surrogates != Surrogates::default() {
+            Command::AppendDelta(Box::new(StreamDelta { append, surrogates }))
+        } else if skips_seqs {
+            Command::AppendEventAfterGap(Box::new(append))
+        } else {
+            Command::AppendEvent(Box::new(append))
         };
         if !self.replicas.offer(ctx, raft_group, [(command, Waiter::Api(caller))]) {
             ctx.reply(caller, Reply::Failed(Failure::Busy));

@@ -205,7 +205,7 @@ table! {
         // seq_gap.rs
         RaiseSeqOffset,
         // stream.rs
-        StreamEvent, AppendEvent, AppendDelta, ClaimStream,
+        StreamEvent, AppendEvent, AppendEventAfterGap, AppendDelta, ClaimStream,
         // stream_cleanup.rs
         ReleaseClaims,
         // token_digests.rs
@@ -227,7 +227,7 @@ table! {
         // channel.rs
         WriteChannel, SetFlag, Disband, ChangeList, ReadInfo, ReadList, ReadRecipients,
         // channel_erasure.rs
-        EraseChannel,
+        EraseChannel, WriteOpenChannel,
         // command_cursor.rs
         CommandConversations, MarkFetched, AckFetched, AckCommand, AckNextCommand,
         CommandPositions, ChangeDevice,

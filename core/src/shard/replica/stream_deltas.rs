@@ -43,7 +43,7 @@ pub(super) fn is_delta(command: &Command) -> bool {
 
 /// The stream event in a command, if it has one.
 pub(crate) fn event_of(command: &Command) -> Option<&StreamEvent> {
-    if let Command::AppendEvent(append) = command {
+    if let Command::AppendEvent(append) | Command::AppendEventAfterGap(append) = command {
         Some(&append.event)
     } else if let Command::AppendDelta(delta) = command {
         Some(&delta.append.event)

@@ -203,6 +203,9 @@ fn promises_no_change(request: &ShardRequest, response: &ShardResponse) -> bool 
             ShardRequest::Api(Request::StreamEvent(_) | Request::SplitDelta(_))
         );
     }
+    if matches!(response, ShardResponse::Reply(Reply::Failed(Failure::Conflict))) {
+        return matches!(request, ShardRequest::Api(Request::WriteOpenChannel { .. }));
+    }
     matches!(response, ShardResponse::Reply(Reply::Failed(Failure::Busy)))
         && !matches!(request, ShardRequest::Api(request) if request.is_queued_read())
 }

@@ -119,3 +119,24 @@ fn reopening_waits_for_a_queued_trim() {
     assert!(matches!(nodes.take_reply(trim), Some(Reply::Changed(_))));
     assert_eq!(nodes.take_reply(reopen), Some(Reply::Done));
 }
+
+#[test]
+fn addition_does_not_pass_an_erasure() {
+    let mut nodes = nodes_with_group();
+    let add = |uid: &str| Request::WriteOpenChannel {
+        channel: group(),
+        reset: false,
+        members: vec![uid.into()],
+    };
+    assert_eq!(nodes.request_wait(1, "g", add("bob")), Reply::Done);
+    assert_eq!(members(&mut nodes), ["ann", "bob"]);
+    nodes.stall(1, 0);
+    let addition = nodes.request(1, Target::Id("g".into()), add("eve"));
+    nodes.run();
+    assert_eq!(nodes.request_wait(0, "g", Request::Disband { channel: group() }), Reply::Done);
+    assert_eq!(nodes.request_wait(0, "g", clear_members()), Reply::Done);
+    nodes.resume(1, 0);
+    nodes.run();
+    assert_eq!(nodes.take_reply(addition), Some(Reply::Failed(Failure::Conflict)));
+    assert!(members(&mut nodes).is_empty());
+}

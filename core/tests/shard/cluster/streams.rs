@@ -6,15 +6,17 @@ use crate::{
     world::api_message,
 };
 use jindou_core::{
+    effect::Event,
     entry::StreamClaim,
     model::{
         change::{Change, Operation, Policy},
         channel_info::{List, ListChange},
+        content_epoch::{next_epoch, seq_offset},
         id::{ChannelId, Name, RaftGroupId, person_channel},
         message::setting,
         stream::{EventAction, StreamError, StreamEvent, StreamKey, StreamView, SubstreamStatus},
     },
-    request::{ApiSend, Reply, Request, RequestToken, Target},
+    request::{ApiSend, Failure, Reply, Request, RequestToken, Target},
 };
 use serde_json::Value;
 
@@ -235,6 +237,47 @@ fn new_leader_pushes_committed_deltas() {
     assert!(is_done(Some(nodes.request_wait(0, "g", delta(&group(), "2")))));
     assert_eq!(pushed_text(&mut nodes, kim), "");
     assert_eq!(text(&mut nodes, &group()), "1 2 ");
+}
+
+/// The first transmission is stored, and the channel is disbanded before the second arrives.
+#[test]
+fn g5_retransmitted_event_is_not_reported_as_rejected() {
+    let mut nodes = four_nodes();
+    nodes.create_group("g", &["kim"]);
+    nodes.lead(nodes.raft_group_of("g"), 0);
+    nodes.advance(1_000);
+    anchor(&mut nodes, &group());
+    nodes.hold_commits = true;
+    let token = nodes.request(3, Target::Id("g".into()), delta(&group(), "1"));
+    nodes.advance(10);
+    nodes.cut(0, 3);
+    nodes.release_commits();
+    assert_eq!(nodes.request_wait(0, "g", Request::Disband { channel: group() }), Reply::Done);
+    nodes.heal(0, 3);
+    nodes.advance(1_000);
+    assert_eq!(text(&mut nodes, &group()), "1 ");
+    assert_eq!(nodes.take_reply(token), Some(Reply::Failed(Failure::Timeout)));
+}
+
+/// A client may have seen events that the loss took with it.
+#[test]
+fn g2_event_seqs_skip_after_a_loss_of_history() {
+    let mut nodes = four_nodes();
+    nodes.create_group("g", &["kim"]);
+    anchor(&mut nodes, &group());
+    let append = |nodes: &mut Nodes, id, action| {
+        let reply = nodes.request_wait(3, "g", event(&group(), id, action));
+        let Reply::Event(ack) = reply else { panic!("{reply:?}") };
+        ack.seq
+    };
+    assert_eq!(append(&mut nodes, "1", EventAction::Note), 1);
+    let epoch = next_epoch(0, 0);
+    (0..4).for_each(|node| nodes.broadcast(node, || Event::ContentEpoch(epoch)));
+    let offset = seq_offset(epoch);
+    assert_eq!(append(&mut nodes, "2", EventAction::Note), offset + 1);
+    assert_eq!(append(&mut nodes, "3", close()), offset + 2);
+    nodes.advance(1_000);
+    assert!(nodes.replicas_agree());
 }
 
 #[test]

@@ -21,7 +21,7 @@ use crate::fuzz::{
 };
 
 /// The number of variants that [`command`] generates.
-const KINDS: u8 = 43;
+const KINDS: u8 = 44;
 
 pub(crate) fn command(input: &mut Input<'_>) -> Command {
     match input.byte() % KINDS {
@@ -137,6 +137,7 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
             device_flag: input.bit().then(|| input.byte()),
         },
         42 => Command::DigestTokens { uids: input.names() },
+        43 => Command::AppendEventAfterGap(Box::new(StreamAppend::new(event(input), 0))),
         _ => Command::Once {
             key: std::array::from_fn(|_| input.byte()),
             count: u32::from(input.byte()),

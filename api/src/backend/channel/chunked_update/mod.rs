@@ -18,17 +18,27 @@ use crate::state::ApiState;
 /// Uids that one entry adds or removes.
 const CHUNK_MAX: usize = 1_000;
 
+/// The state that the channel must have throughout an update, which otherwise stops with
+/// [`Failure::Conflict`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Condition {
+    Any,
+    Open,
+    Disbanded,
+}
+
 /// Creates the channel if necessary, and adds members. With `reset`, all other members are removed
 /// afterwards.
 pub(super) async fn write_channel(
     api: &ApiState,
     channel: &ChannelId,
     (reset, members): (bool, Vec<Name>),
+    condition: Condition,
 ) -> Reply {
     if api.settings.pauses.admit_write().is_err() {
         return Reply::Failed(Failure::WritesPaused);
     }
-    let mut update = Update::new(api, channel, List::Members);
+    let mut update = Update { condition, ..Update::new(api, channel, List::Members) };
     let request = |reset, members| Request::WriteChannel {
         channel: channel.clone(),
         info: None,
@@ -55,7 +65,7 @@ pub(super) async fn change_list(
 
 /// Clears a list while its channel stays disbanded.
 pub(super) async fn erase_list(api: &ApiState, channel: &ChannelId, list: List) -> Reply {
-    let update = Update { is_erasure: true, ..Update::new(api, channel, list) };
+    let update = Update { condition: Condition::Disbanded, ..Update::new(api, channel, list) };
     run(update, ListChange::Clear, Vec::new()).await
 }
 
@@ -83,13 +93,13 @@ struct Update<'a> {
     api: &'a ApiState,
     channel: &'a ChannelId,
     list: List,
-    is_erasure: bool,
+    condition: Condition,
     has_written: bool,
 }
 
 impl<'a> Update<'a> {
     fn new(api: &'a ApiState, channel: &'a ChannelId, list: List) -> Self {
-        Self { api, channel, list, is_erasure: false, has_written: false }
+        Self { api, channel, list, condition: Condition::Any, has_written: false }
     }
 
     /// Makes `uids` the whole list. `request(true, _)` replaces the list in one entry, `request(false, _)` adds to
@@ -160,20 +170,36 @@ impl<'a> Update<'a> {
     }
 
     async fn request(&self, request: Request) -> Result<Reply, Failure> {
-        // Each waits for its whole timeout, because only then can it no longer take effect.
-        let reply = if self.is_erasure
-            && let Request::ChangeList { list, change, uids, .. } = request
-        {
-            erase::remove(self.api, self.channel, Removal::List { list, change, uids }).await
-        } else {
-            self.api.node.request(Target::Id(self.channel.id.clone()), request).await
-        };
+        let reply = self.request_on_condition(request).await;
         let Reply::Failed(failure) = reply else { return Ok(reply) };
         let claims_no_change = matches!(
             failure,
             Failure::Busy | Failure::NoLeader | Failure::DiskFull | Failure::WritesPaused
         );
         Err(if claims_no_change && self.has_written { Failure::Timeout } else { failure })
+    }
+
+    /// Each request waits for its whole timeout, because only then can it no longer take effect.
+    async fn request_on_condition(&self, request: Request) -> Reply {
+        let send = |request| self.api.node.request(Target::Id(self.channel.id.clone()), request);
+        if self.condition == Condition::Disbanded
+            && let Request::ChangeList { list, change, uids, .. } = request
+        {
+            return erase::remove(self.api, self.channel, Removal::List { list, change, uids })
+                .await;
+        }
+        if self.condition == Condition::Open
+            && let Request::WriteChannel { reset, members, .. } = &request
+            && !members.is_empty()
+        {
+            let (channel, reset, members) = (self.channel.clone(), *reset, members.clone());
+            let reply = send(Request::WriteOpenChannel { channel, reset, members }).await;
+            // Until an upgrade from 0.5.0 has finished, leaders cannot check the channel.
+            if reply != Reply::Failed(Failure::Unsupported) {
+                return reply;
+            }
+        }
+        send(request).await
     }
 }
 

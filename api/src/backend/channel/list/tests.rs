@@ -52,7 +52,7 @@ fn members_are_added_and_removed() {
     check(
         "/channel/subscriber_add",
         r#"{"channel_id":"g","reset":1,"subscribers":["a","","b"]}"#,
-        r#"WriteChannel { channel: ChannelId { id: "g", kind: 2 }, info: None, reset: true, members: ["a", "b"] }"#,
+        r#"WriteOpenChannel { channel: ChannelId { id: "g", kind: 2 }, reset: true, members: ["a", "b"] }"#,
     );
     check(
         "/channel/subscriber_remove",

@@ -165,6 +165,23 @@ impl Stream {
         self.apply_event((&append.event, digest(&append.event)), Some(append), time_ms)
     }
 
+    /// Like [`Self::append`], but skips the seqs up to `offset`, which a lost event may have had (G2).
+    pub(crate) fn append_above(
+        &mut self,
+        offset: u64,
+        append: &StreamAppend,
+        time_ms: i64,
+    ) -> Result<Applied, StreamError> {
+        let (stored, raised) = (self.head.seq, self.head.seq.max(offset));
+        self.head.seq = raised;
+        let applied = self.append(append, time_ms);
+        // An event that takes no seq may not write the head either.
+        if self.head.seq == raised {
+            self.head.seq = stored;
+        }
+        applied
+    }
+
     /// See [`StreamDelta::joined`].
     pub(crate) fn join(&self, delta: &StreamDelta) -> StreamAppend {
         let state = self.substreams.get(&delta.append.event.substream);

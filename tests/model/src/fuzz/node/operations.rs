@@ -317,7 +317,10 @@ fn request(node: &Node, input: &mut Input<'_>) -> (Target, Request) {
         0 | 1 => {
             let info = input.bit().then(|| values::info(input));
             let (reset, members) = (input.bit(), input.names());
-            (by_channel, Request::WriteChannel { channel, info, reset, members })
+            match info.is_none() && input.bit() {
+                true => (by_channel, Request::WriteOpenChannel { channel, reset, members }),
+                false => (by_channel, Request::WriteChannel { channel, info, reset, members }),
+            }
         }
         2 => (by_channel, Request::Disband { channel }),
         3 | 4 => {
