@@ -267,6 +267,37 @@ fn offline_event_outlasts_server_errors_and_blocks_no_other() {
 }
 
 #[test]
+fn offline_events_outlast_server_errors_and_a_restart() {
+    let receiver = Receiver::start();
+    receiver.set_status(500);
+    let mut node = Node::start_with(&[
+        ("WK_WEBHOOK_HTTPADDR", &receiver.url()),
+        ("WK_WEBHOOK_FOCUSEVENTS", "msg.offline"),
+    ]);
+    let await_all = || {
+        let mut numbers = BTreeSet::new();
+        let all = receiver.requests().follow(TEST_TIMEOUT, |request| {
+            numbers.insert(client_msg_no(&request.body).to_owned());
+            (numbers.len() == MANY).then_some(())
+        });
+        assert!(all.is_some(), "{} of {MANY} events", numbers.len());
+    };
+    let group = node.api().group("g", &["ann", "bob"]);
+    for n in 0..MANY {
+        node.api().send("ann", &group, &format!("n-{n}"), b"hi");
+    }
+    // The failures block no later event.
+    await_all();
+    node.terminate();
+    receiver.requests().take();
+    receiver.set_status(200);
+    node.launch();
+    node.wait_ready();
+    await_all();
+    eventually("an empty queue", || (node.metric("jindou_notices") == 0).then_some(()));
+}
+
+#[test]
 fn offline_only_receiver_gets_all_messages() {
     deliver_all("msg.offline", &[("msg.notify", 400)]);
 }

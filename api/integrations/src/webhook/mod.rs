@@ -70,6 +70,8 @@ const OFFLINE_THREAD_COUNT: usize = 16;
 
 /// How long shutdown waits for volatile events, which no other node can resend.
 const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// A receiver that has accepted a request this recently fails only on particular events.
+const OUTAGE_MIN: Duration = Duration::from_secs(1);
 /// Acknowledgements passed to a shard per turn.
 const ACKS_PER_TURN_MAX: usize = 4_096;
 
@@ -149,6 +151,8 @@ struct ReceiverState {
     last_notify_success: AtomicU64,
     /// The same for msg.changed.
     last_changed_success: AtomicU64,
+    /// When the last request succeeded, in ms since [`DeliveryTracker::started`]; 0 if none has.
+    last_success_ms: AtomicU64,
     /// Rate-limits warnings about this receiver.
     log_throttle: Mutex<RejectionLog>,
 }
@@ -211,6 +215,10 @@ impl DeliveryTracker {
     ) -> Result<(), DeliveryError> {
         let number = self.receiver.requests.fetch_add(1, Ordering::Relaxed) + 1;
         let result = transport.post(event, body);
+        if result.is_ok() {
+            let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+            self.receiver.last_success_ms.fetch_max(now_ms.max(1), Ordering::Relaxed);
+        }
         match &result {
             Ok(()) if event == NOTIFY => {
                 self.receiver.last_notify_success.fetch_max(number, Ordering::Relaxed);
@@ -224,6 +232,12 @@ impl DeliveryTracker {
             Err(error) => self.count_failure(event, error),
         }
         result
+    }
+
+    /// Whether the receiver has accepted nothing since shortly before an event's first attempt.
+    fn is_outage_since(&self, first_attempt: Instant) -> bool {
+        let last_ms = self.receiver.last_success_ms.load(Ordering::Relaxed);
+        last_ms == 0 || self.started + Duration::from_millis(last_ms) + OUTAGE_MIN < first_attempt
     }
 
     /// Drops events whose retry timeout has expired.
@@ -248,11 +262,10 @@ impl DeliveryTracker {
         self.acknowledge(events);
     }
 
-    /// Drops a volatile event because the memory limit is reached.
-    fn drop_overflow(&self, event: EventId) {
-        self.warn_throttled("the in-memory msg.offline queue is full; dropping new events");
+    /// Records that an event was dropped because a memory limit is reached.
+    fn drop_overflow(&self) {
+        self.warn_throttled("the in-memory msg.offline queue is full; dropping events");
         self.count_dropped(1);
-        self.acknowledge(std::iter::once(event));
     }
 
     fn count_dropped(&self, count: usize) {
@@ -371,7 +384,8 @@ impl Webhooks {
             },
         };
         if !dispatch.is_durable() && !self.tracker.volatile.add(&dispatch) {
-            return self.tracker.drop_overflow((&dispatch).into());
+            self.tracker.drop_overflow();
+            return self.tracker.acknowledge(std::iter::once((&dispatch).into()));
         }
         // The workers live as long as the process.
         let _ = queue.send(dispatch);

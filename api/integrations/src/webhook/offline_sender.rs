@@ -1,8 +1,8 @@
 //! Delivers msg.offline with one request per message, concurrently and unordered
 //! (docs/develop/webhooks.md#msgoffline).
 //!
-//! Most receivers send a push notification even if they then return an error. A rejected event is
-//! therefore acknowledged at once, so that it blocks nothing, and retried from memory.
+//! A rejected event is retried from memory, and acknowledged at once so that it blocks nothing. In an
+//! outage some stay unacknowledged, which keeps all later ones in the stored queue too.
 
 use std::{sync::atomic::Ordering, thread, time::Instant};
 
@@ -73,8 +73,13 @@ impl OfflineSender {
                 return self.tracker.on_delivered(acks);
             };
             if !matches!(error, DeliveryError::Unavailable(_) | DeliveryError::ConnectionReset(_)) {
-                self.tracker.acknowledge(acks);
-                let rejected = RejectedEvent { body, attempts: 0, backoff, started, due: started };
+                let (id, due) = (EventId::from(dispatch), started);
+                self.forget_superseded(id);
+                let unacked = (dispatch.is_durable() && self.must_keep(id, &body)).then_some(id);
+                if unacked.is_none() {
+                    self.tracker.acknowledge(acks);
+                }
+                let rejected = RejectedEvent { body, unacked, attempts: 0, backoff, started, due };
                 return self.schedule_retry(rejected, &error);
             }
             if started.elapsed() >= self.tracker.retry_timeout {
@@ -86,5 +91,74 @@ impl OfflineSender {
 
     pub(super) fn post(&mut self, body: &Bytes) -> Result<(), DeliveryError> {
         self.tracker.send(&mut *self.transport, OFFLINE, body)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use std::sync::Arc;
+
+    use jindou_core::model::id::ShardId;
+
+    use super::{
+        super::testing::{MockTransport, event, message_of, tracker},
+        *,
+    };
+
+    /// Each body has about an eighth of the memory for rejected events.
+    const PAYLOAD_SIZE: usize = 90 << 10;
+
+    /// A receiver that answers 500 to large events, and accepts the others.
+    fn sender() -> OfflineSender {
+        let respond = |body: &Bytes| match body.len() < PAYLOAD_SIZE {
+            true => Ok(()),
+            false => Err(DeliveryError::ServerError("500".to_owned())),
+        };
+        OfflineSender {
+            queue: flume::unbounded().1,
+            transport: Box::new(MockTransport(respond)),
+            tracker: tracker(5),
+            compress_above: None,
+            node: NodeId(1),
+            unread: None,
+            rejected: Vec::new(),
+        }
+    }
+
+    fn deliver(sender: &mut OfflineSender, number: u64, size: usize) {
+        let (message, uids) = (Arc::new(message_of(1, size)), vec!["u".into()]);
+        sender.deliver(&event(number, WebhookEvent::Offline { message, uids }));
+    }
+
+    #[test]
+    fn outage_loses_no_event_and_a_success_ends_the_blocking() {
+        let mut sender = sender();
+        let acks = sender.tracker.acks.receiver(ShardId(0)).unwrap();
+        let acked = || Vec::from_iter(acks.try_iter().map(|id| id.number));
+        (1..=12).for_each(|number| deliver(&mut sender, number, PAYLOAD_SIZE));
+        assert_eq!(acked(), Vec::from_iter(2..=9));
+        assert_eq!((sender.rejected.len(), sender.tracker.counters.read().dropped), (12, 0));
+
+        let full_at = Instant::now();
+        deliver(&mut sender, u64::MAX, PAYLOAD_SIZE);
+        assert_eq!(acked(), [u64::MAX]);
+        let stored = sender.rejected.iter().filter(|rejected| rejected.started < full_at);
+        assert_eq!(stored.count(), 12, "a volatile event displaces none");
+
+        deliver(&mut sender, 13, 1);
+        sender.rejected.iter_mut().for_each(|rejected| rejected.due = rejected.started);
+        (1..=12).for_each(|_| sender.retry_due());
+        assert_eq!(acked(), [13, 1, 10, 11, 12]);
+    }
+
+    #[test]
+    fn new_leadership_replaces_the_kept_events() {
+        let mut sender = sender();
+        let (message, uids) = (Arc::new(message_of(1, PAYLOAD_SIZE)), vec!["u".into()]);
+        let first = event(1, WebhookEvent::Offline { message, uids });
+        (1..=3).for_each(|incarnation| sender.deliver(&Dispatch { incarnation, ..first.clone() }));
+        assert_eq!(sender.rejected.len(), 1);
     }
 }

@@ -12,7 +12,7 @@ use crate::backoff::Backoff;
 
 /// Retry interval for an individually rejected event.
 const DEFERRED_RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// Bytes of rejected events that a worker retains for retry; beyond it the oldest are dropped.
+/// Bytes of acknowledged events that a worker retains for retry; beyond it the oldest are dropped.
 const REJECTED_SIZE_MAX: usize = 1 << 20;
 
 /// A rejected event that is retried separately, so that it does not block others.
@@ -69,6 +69,8 @@ impl BatchSender {
 /// A rejected offline event awaiting retry.
 pub(super) struct RejectedEvent {
     pub(super) body: Bytes,
+    /// Set while it is in its Raft group's window, which limits the memory of such events.
+    pub(super) unacked: Option<EventId>,
     pub(super) attempts: u32,
     pub(super) backoff: Backoff,
     pub(super) started: Instant,
@@ -76,30 +78,63 @@ pub(super) struct RejectedEvent {
 }
 
 impl OfflineSender {
+    /// Whether an outage must keep this event unacknowledged. The stored queue loses only a prefix, so
+    /// a Raft group's first event keeps its later ones. Once the memory is full, all are kept, and
+    /// further events wait on disk.
+    pub(super) fn must_keep(&self, id: EventId, body: &Bytes) -> bool {
+        let precedes = |kept: EventId| {
+            (kept.raft_group, kept.incarnation) == (id.raft_group, id.incarnation)
+                && kept.number < id.number
+        };
+        !self.rejected.iter().any(|other| other.unacked.is_some_and(precedes))
+            || self.acked_size() + body.len() > REJECTED_SIZE_MAX
+    }
+
+    /// Forgets the unacknowledged events of a Raft group's earlier leaderships, which are dispatched again.
+    pub(super) fn forget_superseded(&mut self, id: EventId) {
+        let is_older =
+            |kept: EventId| kept.raft_group == id.raft_group && kept.incarnation < id.incarnation;
+        let older = self.rejected.extract_if(.., |other| other.unacked.is_some_and(is_older));
+        self.tracker.acknowledge(older.filter_map(|rejected| rejected.unacked));
+    }
+
     /// Schedules a retry after this error, or drops the event. One that the receiver has refused gets
     /// few attempts, and one that met an outage gets the whole retry timeout.
     pub(super) fn schedule_retry(&mut self, mut rejected: RejectedEvent, error: &DeliveryError) {
         rejected.attempts += 1;
         let may_be_outage =
-            matches!(error, DeliveryError::ServerError(_) | DeliveryError::Unavailable(_));
+            matches!(error, DeliveryError::ServerError(_) | DeliveryError::Unavailable(_))
+                && rejected.started.elapsed() < self.tracker.retry_timeout;
+        let is_outage = may_be_outage && self.tracker.is_outage_since(rejected.started);
+        if !is_outage {
+            self.tracker.acknowledge(rejected.unacked.take().into_iter());
+        }
         if rejected.attempts < self.tracker.attempts_max {
             rejected.due = Instant::now() + rejected.backoff.next_delay();
-        } else if may_be_outage && rejected.started.elapsed() < self.tracker.retry_timeout {
+        } else if may_be_outage {
             // Less often as it ages, because the receiver may fail on it for ever.
             let delay = (rejected.started.elapsed() / 2).min(DEFERRED_RETRY_INTERVAL);
             rejected.due = Instant::now() + delay.max(rejected.backoff.next_delay());
         } else {
             return self.tracker.count_dropped(1);
         }
-        self.rejected.push(rejected);
-        while self.rejected.len() > 1 && self.rejected_size() > REJECTED_SIZE_MAX {
-            self.rejected.remove(0);
-            self.tracker.count_dropped(1);
+        while rejected.unacked.is_none()
+            && self.acked_size() + rejected.body.len() > REJECTED_SIZE_MAX
+            && let Some(oldest) = self.rejected.iter().position(|other| other.unacked.is_none())
+        {
+            self.tracker.drop_overflow();
+            if is_outage {
+                // This event is volatile, and must not displace a stored one.
+                return;
+            }
+            self.rejected.remove(oldest);
         }
+        self.rejected.push(rejected);
     }
 
-    fn rejected_size(&self) -> usize {
-        self.rejected.iter().map(|rejected| rejected.body.len()).sum()
+    fn acked_size(&self) -> usize {
+        let acked = self.rejected.iter().filter(|rejected| rejected.unacked.is_none());
+        acked.map(|rejected| rejected.body.len()).sum()
     }
 
     /// Retries one event that is due.
@@ -110,7 +145,10 @@ impl OfflineSender {
         };
         let rejected = self.rejected.remove(index);
         match self.post(&rejected.body) {
-            Ok(()) => self.tracker.count_delivered(1),
+            Ok(()) => {
+                self.tracker.count_delivered(1);
+                self.tracker.acknowledge(rejected.unacked.into_iter());
+            }
             Err(error) => self.schedule_retry(rejected, &error),
         }
     }
