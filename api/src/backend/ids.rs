@@ -143,7 +143,7 @@ pub(crate) fn send_channel(from: &str, id: &str, channel_kind: u8, is_command: b
 }
 
 /// The channel that stores a command message sent to a list of uids (docs/reference/http-api.md#send).
-pub(crate) fn list_channel(uids: &[String]) -> ChannelId {
+pub(crate) fn list_channel(uids: &[impl std::borrow::Borrow<str>]) -> ChannelId {
     let hash = fnv1a_64(uids.join(",").as_bytes());
     ChannelId::new(format!("{hash}{COMMAND_SUFFIX}"), kind::TEMP)
 }

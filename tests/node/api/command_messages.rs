@@ -75,9 +75,11 @@ fn g4_retried_sends_to_several_users_are_delivered_once() {
         ["bob", "kim"].map(|uid| Client::login(&node, &Login::new(uid, Transport::Tcp)).unwrap());
     for (path, sync_once) in [("/message/sendbatch", 0), ("/message/send", 1)] {
         // The same payload is sent twice under one number, and then under another.
+        let mut subscribers = ["bob", "kim"];
         for (number, payload) in [("a", "b25l"), ("a", "b25l"), ("b", "b25l"), ("", "dHdv")] {
+            subscribers.reverse();
             let body = json!({"header": {"sync_once": sync_once}, "from_uid": "ann", "payload": payload,
-                              "subscribers": ["bob", "kim"], "client_msg_no": number});
+                              "subscribers": subscribers, "client_msg_no": number});
             node.api().post(path, &body);
         }
         let [bob, kim] = clients.each_mut().map(|client| [(); 3].map(|()| client.receive()));

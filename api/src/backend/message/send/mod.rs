@@ -211,16 +211,20 @@ async fn send_to_list(api: &Messaging, req: &ApiRequest, body: &SendBody, from: 
     if body.is_stream == 1 {
         api.warn_rate_limited(LIST_IGNORES_STREAM);
     }
+    // A retry may list them in another order (G4).
+    let sorted = Vec::from_iter(seen);
     let channel = if body.header.no_persist == 1 {
         ChannelId::new(ONLINE_COMMAND_CHANNEL, kind::TEMP)
-    } else {
+    } else if is_blank(&body.client_msg_no) {
         list_channel(&body.subscribers)
+    } else {
+        list_channel(&sorted)
     };
     let send = ApiSend {
         channel,
         display_channel_id: None,
         from: from.into(),
-        client_msg_no: derive_client_msg_no(api, &body.client_msg_no, &recipients),
+        client_msg_no: derive_client_msg_no(api, &body.client_msg_no, &sorted),
         flags: body.header.flags(),
         setting: receipt_bit(api, body.setting),
         expire: body.expire,
