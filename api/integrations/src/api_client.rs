@@ -155,6 +155,13 @@ mod tests {
     }
 
     #[test]
+    fn token_may_have_any_characters() {
+        let client = |address: &str| ApiClient::new(TlsConfig::default(), address, Some("密钥"));
+        let (request, _) = exchange(client, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n");
+        assert!(request.contains("\r\ntoken: 密钥\r\n"), "{request}");
+    }
+
+    #[test]
     fn truncated_response_is_returned() {
         let cut = "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{\"a\"";
         assert_eq!(

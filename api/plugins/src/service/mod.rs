@@ -213,7 +213,7 @@ fn go_headers(headers: &HeaderMap) -> HashMap<String, String> {
     let names = headers.keys().filter(|name| **name != HOST);
     names
         .filter_map(|name| {
-            let value = headers.get(name)?.to_str().ok()?;
+            let value = str::from_utf8(headers.get(name)?.as_bytes()).ok()?;
             let mut is_first = true;
             let letters = name.as_str().chars().map(|c| {
                 let letter = if is_first { c.to_ascii_uppercase() } else { c };

@@ -348,10 +348,9 @@ impl ApiState {
         if is_local_node(self, node.0) {
             return self.node.call_plugin(no, req).await;
         }
-        let texts = req
-            .headers
-            .iter()
-            .filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())));
+        let texts = req.headers.iter().filter_map(|(name, value)| {
+            Some((name.to_string(), str::from_utf8(value.as_bytes()).ok()?.to_owned()))
+        });
         let request = PluginRequest::Call {
             no,
             method: req.method.to_string(),

@@ -21,7 +21,7 @@ fn install_configure_request_and_uninstall() {
     let (address, target) = (node.api_address(), "/plugins/wk.test/a/b?q=1&q=2");
     let reply = eventually("the new settings", || {
         let request = format!(
-            "PUT {target} HTTP/1.1\r\nHost: x\r\nX-Im-Key: k\r\nContent-Length: 1\r\nConnection: close\r\n\r\nx"
+            "PUT {target} HTTP/1.1\r\nHost: x\r\nX-Im-Key: 键\r\nContent-Length: 1\r\nConnection: close\r\n\r\nx"
         );
         let reply = http::exchange(TEST_TIMEOUT, &address, request.as_bytes()).unwrap();
         (reply.json()["config"]["key"] == "hush").then_some(reply)
@@ -33,8 +33,9 @@ fn install_configure_request_and_uninstall() {
     );
     assert_eq!(
         (&response["q"], &response["key"], &response["body"]),
-        (&json!("1"), &json!("k"), &json!("x"))
+        (&json!("1"), &json!("键"), &json!("x"))
     );
+    assert_eq!(reply.header("x-from"), Some("插件"));
     let logs = node.api().get("/pluginlogs/wk.test?limit=50");
     let entries = logs["entries"].as_array().unwrap();
     assert!(entries.iter().any(|entry| entry["message"] == "it runs"), "{logs}");

@@ -217,7 +217,7 @@ impl Plugin {
 
     /// Proxies paths below `/ask` to the server and echoes all other requests.
     fn route(&mut self, request: HttpRequest) -> HttpResponse {
-        let headers = HashMap::from([("X-From".to_owned(), "plugin".to_owned())]);
+        let headers = HashMap::from([("X-From".to_owned(), "插件".to_owned())]);
         if let Some(path) = request.path.strip_prefix("/ask") {
             let (status, body) = match self.request(path, request.body) {
                 Ok(body) => (200, body),
