@@ -156,16 +156,28 @@ impl AdminClient {
                 )?;
                 Ok(())
             }
-            ClusterCommand::Unpause { what } => {
-                self.request("POST", &format!("/cluster/unpause/{what}"), "{}")?;
-                writeln!(out, "{what} resumed")?;
-                Ok(())
-            }
+            ClusterCommand::Unpause { what } => self.unpause(what, out),
             ClusterCommand::Verify { slot } => self.verify(*slot, out, interval),
             ClusterCommand::Confirm { node } => self.confirm(*node, out),
             ClusterCommand::ResolveFork { keep } => self.resolve_fork(*keep, out, interval),
             ClusterCommand::Recover(args) => self.recover(args, out),
         }
+    }
+
+    /// Ends a pause, also if the contacted node has yet to learn of it, and lists the others.
+    fn unpause(&self, what: &str, out: &mut dyn Write) -> anyhow::Result<()> {
+        let paused = self.cluster_info()?.paused;
+        self.request("POST", &format!("/cluster/unpause/{what}"), "{}")?;
+        if paused.iter().any(|name| name == what) {
+            writeln!(out, "{what} resumed")?;
+        } else {
+            writeln!(out, "this node had not paused {what}")?;
+        }
+        let others = paused.iter().filter(|name| *name != what);
+        for pause in others.filter_map(|name| jindou_api::Pause::from_name(name)) {
+            writeln!(out, "PAUSED: {}", pause.advice())?;
+        }
+        Ok(())
     }
 
     fn status(&self, json: bool, out: &mut dyn Write, interval: Duration) -> anyhow::Result<()> {

@@ -25,7 +25,7 @@ pub(super) struct ClusterInfo {
     missing: Option<String>,
     /// The members on the other side of a history fork.
     pub(super) diverged: Vec<u16>,
-    paused: Vec<String>,
+    pub(super) paused: Vec<String>,
     /// Absent without a quorum, and on earlier releases.
     tolerates: Option<Tolerance>,
     relabelling: bool,

@@ -110,6 +110,22 @@ NODE  ADDRESS         ONLINE  STATUS   SLOTS  LEADS  VERSION
 }
 
 #[test]
+fn unpause_reports_what_it_changed_and_what_remains() {
+    let unpause = |what: &str| {
+        let paused = info(Some(3), LED).1.replacen('{', r#"{"paused":["logins"],"#, 1);
+        let responses = [(200, paused), (200, "{}".to_owned())];
+        let command = ClusterCommand::Unpause { what: what.to_owned() };
+        let (out, outcome, requests) = run_command(&command, responses);
+        assert_eq!(outcome, Ok(()));
+        assert!(requests[1].starts_with(&format!("POST /cluster/unpause/{what} ")));
+        out
+    };
+    assert_eq!(unpause("logins"), "logins resumed\n");
+    let out = unpause("writes");
+    assert!(out.starts_with("this node had not paused writes\nPAUSED: users cannot log"), "{out}");
+}
+
+#[test]
 fn status_lists_peers_awaited_by_new_node() {
     let health = (500, r#"{"message":"no slots: waiting for node 2","status":"error"}"#.to_owned());
     let responses = [rejected("this node belongs to no cluster yet"), health];
