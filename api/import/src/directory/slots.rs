@@ -154,7 +154,13 @@ impl Metadata {
         for (slot, replicas) in
             slots.into_iter().filter(|(id, _)| !logs.contains_key(&slot_hash(*id)))
         {
-            let lacking = |number| LAYOUT.lacking(&nodes.logs, number, slot_hash(slot));
+            let is_ambiguous = absent > 0 && nodes.count + absent > replicas.len();
+            let lacking = |number| {
+                let mut lacking = LAYOUT.lacking(&nodes.logs, number, slot_hash(slot));
+                // An outdated copy may predate the slot's first entry, which an absent node has.
+                lacking.retain(|node| !is_ambiguous || !self.lagging.contains(node));
+                lacking
+            };
             if (0..shard_count(&nodes.logs)).any(|it| self.may_hide(nodes, replicas, lacking(it))) {
                 self.findings.miss(format!("slot {slot}: no replica of its log was found"));
             }
