@@ -23,5 +23,6 @@ jobs:
       - uses: actions/setup-node@v5
         with: { node-version: 26 }
       - uses: mamba-org/setup-micromamba@v2
-        with: { init-shell: none }
+        with: { init-shell: none, environment-name: gcc, create-args: gcc=16 }
+      - run: echo "$MAMBA_ROOT_PREFIX/envs/gcc/bin" >> "$GITHUB_PATH"
       - run: .ci/run

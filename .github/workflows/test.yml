@@ -20,6 +20,9 @@ jobs:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
       - uses: actions/setup-python@v6
+      - uses: mamba-org/setup-micromamba@v2
+        with: { init-shell: none, environment-name: gcc, create-args: gcc=16 }
+      - run: echo "$MAMBA_ROOT_PREFIX/envs/gcc/bin" >> "$GITHUB_PATH"
       - uses: actions/cache@v4
         with:
           path: |
