@@ -99,7 +99,7 @@ impl AddressCheck {
             return Err(AddressError::NoCluster);
         }
         let addr = metadata.current_addr(node, advertised.to_owned());
-        let now = self.client.host().now().unix_ms / 1_000;
+        let now = now_seconds(&self.client);
         let is_invited = metadata.invitations.get(&node).is_some_and(|it| it.admits(&addr, now));
         // A seed does not count: it stays in the settings after its node has been removed.
         let listed = &self.client.settings().members;
@@ -116,6 +116,11 @@ impl AddressCheck {
     }
 }
 
+/// One member stores an invitation and another may check it, so neither uses its own clock.
+fn now_seconds(client: &Client) -> i64 {
+    client.shared().clocks.median_ms(client.host().now()) / 1_000
+}
+
 /// Lets a new node join at this address. Any member can store the invitation, so this also works
 /// while the metadata leader runs the previous release.
 pub(super) async fn invite(
@@ -129,6 +134,6 @@ pub(super) async fn invite(
     if client.metadata().read(|metadata| metadata.nodes.contains_key(&node)) {
         return Ok(());
     }
-    let expires_at = client.host().now().unix_ms / 1_000 + INVITATION_SECONDS;
+    let expires_at = now_seconds(client) + INVITATION_SECONDS;
     client.write(vec![invitation_entry(node, Some(Invitation { addr, expires_at }))], false).await
 }

@@ -54,6 +54,14 @@ impl SharedClocks {
         Some(self.lock().as_ref()?.iter().map(lead).collect())
     }
 
+    /// The lower median of all members' clocks, or the local one until the others are known.
+    pub(super) fn median_ms(&self, now: Now) -> i64 {
+        let mut leads_ms = self.leads_ms(now).unwrap_or_default();
+        leads_ms.push(0);
+        leads_ms.sort_unstable();
+        now.unix_ms.saturating_sub(leads_ms.get(leads_ms.len() / 2).copied().unwrap_or(0))
+    }
+
     /// How far the local clock is ahead of the nearest clocks that form a majority with it.
     pub fn skew_ms(&self, now: Now) -> Option<i64> {
         let mut leads_ms = self.leads_ms(now)?;

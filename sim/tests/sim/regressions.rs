@@ -407,6 +407,19 @@ fn grown_node_adopts_the_cluster_time() {
     });
 }
 
+/// G14: `jindou cluster add` on another member must not have expired for a seed whose clock is ahead.
+#[test]
+fn node_joins_through_a_member_with_a_wrong_clock() {
+    assert_reaches(nodes(3), async |c| {
+        let (seed, outage) = (c.cluster.nodes()[0], c.begin_outage());
+        c.jump_clock(seed, 2 * 3_600_000);
+        c.cluster.launch(c.cluster.add_node(seed));
+        c.within("the node has joined", c.cluster.await_fully_replicated()).await?;
+        c.heal(outage).await?;
+        Ok(true)
+    });
+}
+
 /// G13: a sleeping device has received nothing for a while, but its session lasts as long as its node.
 #[test]
 fn silent_session_ends_with_its_node() {
