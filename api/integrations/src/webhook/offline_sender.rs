@@ -36,7 +36,7 @@ impl OfflineSender {
     /// Delivers events until the process exits.
     pub(super) fn run(mut self) {
         loop {
-            let next = match self.rejected.iter().map(|rejected| rejected.due).min() {
+            let next = match self.next_check() {
                 Some(due) => self.queue.recv_deadline(due),
                 None => self.queue.recv().map_err(|_| flume::RecvTimeoutError::Disconnected),
             };
@@ -148,7 +148,7 @@ mod tests {
         assert_eq!(stored.count(), 12, "a volatile event displaces none");
 
         deliver(&mut sender, 13, 1);
-        sender.rejected.iter_mut().for_each(|rejected| rejected.due = rejected.started);
+        assert!(sender.next_check().is_some_and(|due| due <= Instant::now()));
         (1..=12).for_each(|_| sender.retry_due());
         assert_eq!(acked(), [13, 1, 10, 11, 12]);
     }

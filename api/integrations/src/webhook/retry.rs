@@ -6,7 +6,8 @@ use bytes::Bytes;
 use jindou_core::model::webhook_event::Dispatch;
 
 use super::{
-    EventId, batch_sender::BatchSender, offline_sender::OfflineSender, transport::DeliveryError,
+    EventId, OUTAGE_MIN, batch_sender::BatchSender, offline_sender::OfflineSender,
+    transport::DeliveryError,
 };
 use crate::backoff::Backoff;
 
@@ -137,10 +138,29 @@ impl OfflineSender {
         acked.map(|rejected| rejected.body.len()).sum()
     }
 
+    /// An unacknowledged event is due as soon as the outage ends, because a restart would repeat all
+    /// events after it.
+    fn is_due(&self, rejected: &RejectedEvent, now: Instant) -> bool {
+        rejected.due <= now
+            || (rejected.unacked.is_some() && !self.tracker.is_outage_since(rejected.started))
+    }
+
+    /// When an event may next be due.
+    pub(super) fn next_check(&self) -> Option<Instant> {
+        let now = Instant::now();
+        let check = |rejected: &RejectedEvent| match rejected.unacked {
+            _ if self.is_due(rejected, now) => now,
+            Some(_) => rejected.due.min(now + OUTAGE_MIN),
+            None => rejected.due,
+        };
+        self.rejected.iter().map(check).min()
+    }
+
     /// Retries one event that is due.
     pub(super) fn retry_due(&mut self) {
         let now = Instant::now();
-        let Some(index) = self.rejected.iter().position(|rejected| rejected.due <= now) else {
+        let Some(index) = self.rejected.iter().position(|rejected| self.is_due(rejected, now))
+        else {
             return;
         };
         let rejected = self.rejected.remove(index);
