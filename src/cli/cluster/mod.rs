@@ -171,7 +171,7 @@ impl AdminClient {
         if paused.iter().any(|name| name == what) {
             writeln!(out, "{what} resumed")?;
         } else {
-            writeln!(out, "this node had not paused {what}")?;
+            writeln!(out, "no pause of {what} was active")?;
         }
         let others = paused.iter().filter(|name| *name != what);
         for pause in others.filter_map(|name| jindou_api::Pause::from_name(name)) {

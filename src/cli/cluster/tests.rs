@@ -122,7 +122,7 @@ fn unpause_reports_what_it_changed_and_what_remains() {
     };
     assert_eq!(unpause("logins"), "logins resumed\n");
     let out = unpause("writes");
-    assert!(out.starts_with("this node had not paused writes\nPAUSED: users cannot log"), "{out}");
+    assert!(out.starts_with("no pause of writes was active\nPAUSED: users cannot log"), "{out}");
 }
 
 #[test]
