@@ -1,5 +1,4 @@
-//! The node's listening sockets. They are bound first, so that a port conflict fails startup
-//! immediately.
+//! The node's listening sockets.
 
 use std::{
     io,
@@ -52,11 +51,33 @@ impl Listeners {
         })
     }
 
+    fn by_setting(&self) -> [(&'static str, &[Sockets]); 9] {
+        let Self { tcp, ws, wss, http, client_api, manager, metrics, demo, cluster } = self;
+        [
+            ("addr", tcp),
+            ("wsAddr", ws),
+            ("wssAddr", wss),
+            ("httpAddr", http),
+            ("clientApi.addr", client_api),
+            ("manager.addr", manager),
+            ("metrics.addr", metrics),
+            ("demo.addr", demo),
+            ("cluster.addr", cluster),
+        ]
+    }
+
+    pub(super) fn log(&self) {
+        for (setting, listener) in self.by_setting() {
+            for address in listener.iter().filter_map(|sockets| sockets.first()?.local_addr().ok())
+            {
+                tracing::info!(setting, %address, "listening");
+            }
+        }
+    }
+
     /// The total number of sockets.
     pub(super) fn count(&self) -> usize {
-        let Self { tcp, ws, wss, http, client_api, manager, metrics, demo, cluster } = self;
-        let listeners = [tcp, ws, wss, http, client_api, manager, metrics, demo, cluster];
-        listeners.into_iter().flatten().map(Vec::len).sum()
+        self.by_setting().into_iter().flat_map(|(_, listener)| listener).map(Vec::len).sum()
     }
 
     /// The number of HTTP sockets with a reserve. The client API and the demo have none.
@@ -94,7 +115,6 @@ fn bind_all(key: &str, address: &ListenAddr, shard_count: u16) -> anyhow::Result
         match bind(at, shard_count) {
             Ok(sockets) => {
                 port = sockets.first().map_or(Ok(at), TcpListener::local_addr)?.port();
-                tracing::info!(setting = key, address = %SocketAddr::new(at.ip(), port), "listening");
                 bound.push(sockets);
                 if address.is_wildcard() {
                     break;

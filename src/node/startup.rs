@@ -72,15 +72,17 @@ pub(super) fn start(
     let certificates = Certificates::read(config)?;
     let trust_roots = trust_roots::tls(config.integrations.ca_file.as_deref())?;
     // Bind first, so that a port conflict fails before storage is opened.
-    let listeners = Arc::new(Listeners::bind(&config.listen, shard_count)?);
+    let listeners = Listeners::bind(&config.listen, shard_count)?;
+    let (socket_count, http_socket_count) = (listeners.count(), listeners.http_count());
+    // Recovery can take long. Callers must fail over meanwhile, and not wait in a listen backlog.
+    drop(listeners);
     let watchdog = ShutdownWatchdog::start(config.limits.drain_time_max)?;
 
     let is_converting = conversion::begin(config)?;
     let layout = super::layout::at_startup(config, DataDir::read_layout(&config.data_dir)?);
     let peers = config.cluster.init_nodes.len().saturating_sub(1);
-    let fd_budget =
-        FdBudget::new(file_max, shard_count, listeners.count(), peers, layout.group_count)
-            .with_http_reserve(listeners.http_count());
+    let fd_budget = FdBudget::new(file_max, shard_count, socket_count, peers, layout.group_count)
+        .with_http_reserve(http_socket_count);
     let core = Arc::new(settings::core(config, layout));
     let cluster =
         ClusterSettings::from_config(config, shard_count, layout, certificates.cluster())?;
@@ -104,6 +106,8 @@ pub(super) fn start(
         &running,
     )?;
     let storage = Arc::new(storage);
+    let listeners = Arc::new(Listeners::bind(&config.listen, shard_count)?);
+    listeners.log();
     let operator = operator_file::renew(config, listeners.api_address()?)?;
     let fd_budget = fd_budget.with_partitions(storage.partition_count());
     fd_budget.log_capacity(config.limits.connection_max);

@@ -2,7 +2,7 @@
 //! every fsync while a file exists. It cannot intercept io_uring writes, which are tested in
 //! `cluster/src/adapter/wal.rs`.
 
-use std::{fs, sync::mpsc, thread, time::Duration};
+use std::{fs, io::ErrorKind, net::TcpStream, sync::mpsc, thread, time::Duration};
 
 use jindou_testkit::{
     TEST_TIMEOUT,
@@ -82,4 +82,24 @@ fn g1_no_ack_before_fsync() {
             other => panic!("{other:?} instead of RECV"),
         }
     }
+}
+
+/// A connection in the listen backlog would wait for the whole recovery.
+#[test]
+fn g13_node_refuses_connections_while_it_opens_its_storage() {
+    let mut node = Node::start();
+    node.kill();
+    let (hold, count) = (node.dir().join("hold"), node.dir().join("count"));
+    fs::write(&hold, "").unwrap();
+    node.set("LD_PRELOAD", shim::library("hold").to_str().unwrap());
+    node.set("JINDOU_SHIM_HOLD", hold.to_str().unwrap());
+    node.set("JINDOU_SHIM_COUNT", count.to_str().unwrap());
+    node.launch();
+    eventually("the first fsync", || count.exists().then_some(()));
+    for address in [node.api_address(), node.tcp(), node.ws()] {
+        let error = TcpStream::connect(&address).expect_err(&address);
+        assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+    }
+    fs::remove_file(&hold).unwrap();
+    node.wait_ready();
 }
