@@ -559,10 +559,9 @@ limits:
   # (64KiB to 1GiB)
   #connectionOutputMax: 4MiB
 
-  # maximum unsent bytes of all connections, split evenly among shards; above half of it, group
-  # fan-out waits and stalled readers are disconnected, largest backlog first; above the limit, a
-  # client is disconnected once 64KiB queue behind an unfinished write; 0: a quarter of
-  # queueMemoryMax
+  # maximum unsent bytes of all connections, split evenly among shards; above half of it, channels
+  # whose readers are mostly behind wait while their output keeps leaving; above the limit, the
+  # connections that have waited longest are closed; 0: a quarter of queueMemoryMax
   # (1MiB to 1024GiB)
   #outputTotalMax: 0
 

@@ -35,6 +35,15 @@ pub const TERMS_SKIPPED: u64 = 1 << 20;
 /// The queued output in bytes above which a connection is [`Event::Backlogged`].
 pub const BACKLOGGED_SIZE: usize = 64 << 10;
 
+/// How a connection that has fallen behind is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lag {
+    /// It reads slowly or not at all, or is only a little behind.
+    Slow,
+    /// It reads quickly, but is on its way to the output limit all the same.
+    Draining,
+}
+
 /// The current time, supplied by the driver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
@@ -135,9 +144,9 @@ pub enum Event {
     /// The socket was closed by the peer, failed, or exceeded its output limit. This is the
     /// connection's last event.
     Closed { conn: ConnId },
-    /// The output that waits for a connection rose above [`BACKLOGGED_SIZE`], or fell to it. The threshold is
-    /// lower while the shard has much output.
-    Backlogged { conn: ConnId, is_backlogged: bool },
+    /// The output that waits for a connection rose above [`BACKLOGGED_SIZE`], changed its kind, or fell to that
+    /// size (`None`). The threshold is lower while the shard has much output.
+    Backlogged { conn: ConnId, lag: Option<Lag> },
     /// From another shard of this node.
     Envelope(Envelope),
     /// From this shard's API.
@@ -337,7 +346,7 @@ pub struct Inbox {
     pub events: Vec<Event>,
     /// The bytes that [`Event::Bytes`] points at.
     pub bytes: Vec<u8>,
-    /// Set by the driver while client output is above its watermark: fan-out and retransmission should wait.
+    /// Set by the driver while much client output waits, and waiting would reduce it.
     pub is_output_congested: bool,
 }
 

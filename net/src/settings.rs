@@ -13,8 +13,6 @@ pub struct NetSettings {
     pub output_size_max: usize,
     /// Maximum queued output across a shard's connections.
     pub output_total_size_max: usize,
-    /// Output allowed per connection even when the shard's limit is reached.
-    pub output_fair_size: usize,
     /// Bytes read per turn across all connections.
     pub inbox_size_max: usize,
     /// Concurrent accepts per listener on io_uring; each yields a descriptor. On epoll one task
@@ -46,7 +44,6 @@ impl Default for NetSettings {
             budget: Budget::default(),
             output_size_max: 4 << 20,
             output_total_size_max: 256 << 20,
-            output_fair_size: 64 << 10,
             inbox_size_max: 512 << 10,
             accept_count: 16,
             close_ms: 3_000,

@@ -79,12 +79,6 @@ fn tcp_info(socket: &impl AsRawFd) -> [u8; 128] {
     info
 }
 
-/// The bytes that the peer has acknowledged on this connection; 0 if the kernel does not report them.
-pub(crate) fn acked_size(socket: &impl AsRawFd) -> u64 {
-    // `tcpi_bytes_acked`.
-    tcp_info(socket).last_chunk().copied().map_or(0, u64::from_ne_bytes)
-}
-
 /// What happened to a connection in the listen backlog.
 #[derive(Default)]
 pub(crate) struct Queued {

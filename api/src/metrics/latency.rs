@@ -29,6 +29,11 @@ pub(super) fn families(
             vec![merged(shards.iter().map(|shard| &shard.acks), EXPONENTS)],
         ),
         family(
+            "jindou_read_wait_seconds",
+            "Time that client input waited for a busy shard or a full send window. Excludes reads that did not wait.",
+            vec![merged(io.iter().map(|shard| &shard.read_waits), EXPONENTS)],
+        ),
+        family(
             "jindou_delivery_seconds",
             "Time from a message's arrival at any node to queuing each of its RECVs on this node.",
             vec![merged(shards.iter().map(|shard| &shard.deliveries), DELIVERY_EXPONENTS)],

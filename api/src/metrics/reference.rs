@@ -20,7 +20,7 @@ See [Monitoring](../operate/monitoring.md) for Prometheus setup, alerts and labe
 
 /// Headings, each with the prefixes that follow `jindou_` in its metrics. The first match wins.
 const SECTIONS: &[(&str, &str)] = &[
-    ("Latency", "commit_ delivery_ http_request_ log_fsync_ send_ack_ shard_turn_"),
+    ("Latency", "commit_ delivery_ http_request_ log_fsync_ read_wait_ send_ack_ shard_turn_"),
     (
         "Clients",
         "accept bytes closed connect frames online output protocol refus sends_limited sessions tls",

@@ -65,7 +65,7 @@ use self::{
     changes::Changes,
     channel::{Authorizer, SendGate},
     context::Context,
-    delivery::Delivery,
+    delivery::{ClientOutput, Delivery},
     ops::EarlySends,
     presence::Presence,
     replica::Replicas,
@@ -207,8 +207,9 @@ impl Shard {
         }
         self.run_tasks();
         let is_congested = inbox.is_output_congested;
-        if !is_congested && self.delivery.has_pushes() {
-            self.delivery.write_slices(&mut self.ctx, &mut self.sessions, &self.rooms.backlogged);
+        if self.delivery.has_pushes() {
+            let output = ClientOutput { lagging: &self.rooms.lagging, is_congested };
+            self.delivery.write_slices(&mut self.ctx, &mut self.sessions, output);
         }
         if !is_congested && self.sessions.is_scanning_unacked() {
             self.sessions.retransmit_unacked(&mut self.ctx);
@@ -280,8 +281,9 @@ impl Shard {
             // Handled by `step`, which has the bytes.
             Event::Bytes { .. } => {}
             Event::Closed { conn } => self.sessions.on_closed(ctx, conn),
-            Event::Backlogged { conn, is_backlogged } => {
-                self.rooms.on_backlogged(&self.sessions, conn, is_backlogged);
+            Event::Backlogged { conn, lag } => {
+                self.rooms.on_backlogged(&self.sessions, conn, lag);
+                self.delivery.end_pacing();
             }
             Event::Envelope(envelope) | Event::Remote(envelope) => self.on_envelope(envelope),
             Event::Request { token, to, request } => self.on_request(token, to, request),

@@ -182,7 +182,7 @@ fn burst_is_delivered_in_order_within_link_window() {
 fn g18_a_flooded_channel_rejects_only_its_own_senders() {
     let mut group = Group::new(300, |all| all.channel_window_max = 8);
     let (ann, bob) = (group.nodes.connect(2, "ann"), group.nodes.connect(EDGE, "bob"));
-    group.nodes.congested = Some(EDGE);
+    group.nodes.set_congested(Some(EDGE));
     group.send(100);
     group.spin(500);
     group.nodes.send(ann, "bob", 1, "1");
@@ -195,7 +195,7 @@ fn g18_a_flooded_channel_rejects_only_its_own_senders() {
     assert_eq!((flow.channels_throttled, flow.rejected_by_channel), (1, 92));
     assert!(flow.backlog_age_ms > 2_000);
 
-    group.nodes.congested = None;
+    group.nodes.set_congested(None);
     group.send(1);
     group.nodes.advance(500);
     assert_eq!(group.stored()[7..], ["8", "101"], "G5: rejected sends are not stored");
@@ -217,13 +217,13 @@ fn throttled_channel_is_fair_to_senders() {
 #[test]
 fn g12_stream_events_do_not_starve_sends() {
     let mut group = Group::new(300, |all| all.channel_window_max = 2);
-    group.nodes.congested = Some(EDGE);
+    group.nodes.set_congested(Some(EDGE));
     assert_eq!([1, 2, 3, 4, 5].map(|id| group.append_event(id)), [true, true, true, true, false]);
     group.send(3);
     group.spin(500);
     assert_eq!(group.reasons(group.writer), [1; 2]);
 
-    group.nodes.congested = None;
+    group.nodes.set_congested(None);
     group.nodes.advance(500);
     assert_eq!(group.reasons(group.writer), [1]);
     assert!(group.append_event(5));
@@ -237,7 +237,7 @@ fn g6_a_lost_rejection_does_not_reorder_sends() {
     // Deliveries must not depend on the link that will stall.
     group.nodes.transfer_leadership_from(2);
     group.nodes.advance(2_000);
-    group.nodes.congested = Some(EDGE);
+    group.nodes.set_congested(Some(EDGE));
     group.send(2);
     group.spin(1_500);
     group.send(1);
@@ -245,7 +245,7 @@ fn g6_a_lost_rejection_does_not_reorder_sends() {
     group.nodes.stall(0, 2);
     group.spin(400);
     assert_eq!(group.flow(0).rejected_by_channel, 1);
-    group.nodes.congested = None;
+    group.nodes.set_congested(None);
     group.spin(200);
     group.nodes.heal_all();
     group.nodes.advance(1_000);
@@ -255,7 +255,7 @@ fn g6_a_lost_rejection_does_not_reorder_sends() {
 #[test]
 fn g5_a_retransmitted_send_is_never_reported_as_rejected() {
     let mut group = Group::new(300, |all| all.channel_window_max = 1);
-    group.nodes.congested = Some(EDGE);
+    group.nodes.set_congested(Some(EDGE));
     group.nodes.hold_commits = true;
     group.send(1);
     group.spin(50);
@@ -272,7 +272,7 @@ fn g5_a_retransmitted_send_is_never_reported_as_rejected() {
 fn g8_g9_queued_messages_keep_their_membership_through_failover() {
     let mut group = Group::new(300, |_| {});
     let (leaver, joiner) = (group.readers.remove(0), group.nodes.connect(EDGE, "joiner"));
-    group.nodes.congested = Some(EDGE);
+    group.nodes.set_congested(Some(EDGE));
     for (change, uid) in [(ListChange::Remove, &*member(0)), (ListChange::Add, "joiner")] {
         group.send(2);
         group.spin(50);
@@ -283,7 +283,7 @@ fn g8_g9_queued_messages_keep_their_membership_through_failover() {
     group.spin(50);
     group.nodes.kill(0);
     group.nodes.transfer_leadership_from(0);
-    group.nodes.congested = None;
+    group.nodes.set_congested(None);
     group.send(1);
     group.nodes.advance(3_000);
     assert_eq!((group.seqs(leaver), group.seqs(joiner)), (vec![1, 2], vec![5, 6, 7]));
@@ -441,7 +441,7 @@ fn msg_offline_names_exactly_the_members_without_a_master_session() {
     assert_eq!(group.seqs(masters[0]), [1]);
     login(&mut group, 10);
     group.change(ListChange::Add, &member(300));
-    group.nodes.congested = Some(EDGE);
+    group.nodes.set_congested(Some(EDGE));
     group.send(1);
     group.spin(200);
     assert_eq!(offline(&mut group), (11..=300).map(member).collect());

@@ -2,10 +2,11 @@
 //! that instance.
 //!
 //! An idle connection therefore needs neither a task nor a pending ring operation, and a burst is
-//! read in batches.
+//! read in batches. If that takes several, they follow the [fair order](crate::client::read_quota).
 
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeMap,
     io, mem,
     os::fd::{AsRawFd, RawFd},
     time::Duration,
@@ -24,6 +25,8 @@ use crate::{
 
 /// Events per epoll call, and so reads per batch. Each needs a buffer.
 const EVENT_COUNT: usize = 64;
+/// Epoll calls before each batch. The kernel's own queue is in arrival order, so it is kept short.
+const POLL_COUNT_MAX: usize = 16;
 
 /// A connection that may have input.
 pub(crate) struct Readable {
@@ -31,6 +34,8 @@ pub(crate) struct Readable {
     pub(crate) half: ReadHalf,
     /// A short read may leave data, because reads stop at this peer's urgent bytes.
     pub(crate) has_urgent: bool,
+    /// When it first had to wait for this read.
+    pub(crate) waiting_since_us: Option<u64>,
 }
 
 impl AsRawFd for Readable {
@@ -108,8 +113,8 @@ impl Readiness {
         None
     }
 
-    /// Adds parked connections that have become readable to `batch`.
-    fn poll_events(&self, events: &mut Events, batch: &mut Vec<Readable>) {
+    /// Adds parked connections that have become readable to `batch`. Returns whether there may be more.
+    fn poll_events(&self, events: &mut Events, batch: &mut Vec<Readable>) -> bool {
         // The call does not block, so signals cannot interrupt it.
         let _ = self.epoll.borrow_mut().poll(events, Some(Duration::ZERO));
         let mut entries = self.registrations.borrow_mut();
@@ -119,12 +124,16 @@ impl Readiness {
             entry.has_ended |= event.is_read_closed();
             entry.has_urgent |= event.is_priority();
             match entry.half.take() {
-                Some(half) => {
-                    batch.push(Readable { conn: entry.conn, half, has_urgent: entry.has_urgent })
-                }
+                Some(half) => batch.push(Readable {
+                    conn: entry.conn,
+                    half,
+                    has_urgent: entry.has_urgent,
+                    waiting_since_us: None,
+                }),
                 None => entry.is_ready = true,
             }
         }
+        events.iter().count() == EVENT_COUNT
     }
 }
 
@@ -144,8 +153,26 @@ async fn poll_loop(handle: Handle, epoll: EventStream, read: ReadBatch) {
     let Some(readiness) = &handle.0.readiness else { return };
     let mut events = Events::with_capacity(EVENT_COUNT);
     let mut batch = Vec::new();
-    while epoll.readable().await.is_ok() {
-        readiness.poll_events(&mut events, &mut batch);
+    // By rank, and then by arrival.
+    let (mut waiting, mut arrivals) = (BTreeMap::new(), 0_u64..);
+    loop {
+        if !waiting.is_empty() {
+            handle.yield_turn().await;
+        } else if epoll.readable().await.is_err() {
+            break;
+        }
+        let polls =
+            (0..POLL_COUNT_MAX).take_while(|_| readiness.poll_events(&mut events, &mut batch));
+        if polls.count() > 0 || !waiting.is_empty() {
+            let now_us = handle.now().mono_us;
+            for (mut readable, arrival) in batch.drain(..).zip(&mut arrivals) {
+                readable.waiting_since_us = Some(now_us);
+                let rank = handle.0.read_quota.rank(handle.read_end(readable.conn));
+                waiting.insert((rank, arrival), readable);
+            }
+            let first = std::iter::from_fn(|| waiting.pop_first()).take(EVENT_COUNT);
+            batch.extend(first.map(|(_, readable)| readable));
+        }
         read(&handle, &mut batch);
     }
     // The epoll instance cannot fail. If it did, no client would be read again.

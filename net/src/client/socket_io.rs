@@ -10,6 +10,7 @@ use std::{
     pin::pin,
     slice,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use jindou_core::{effect::Event, model::id::ConnId};
@@ -89,12 +90,15 @@ impl Reader {
         loop {
             self.handle.wait_for_handshake_quota(self.conn).await;
             let Some(buffer) = &self.handle.0.shared_buffer else { return ReadEnd::Broken };
+            let mut since_us = None;
             let result = {
                 let (mut read, mut ticket) =
                     (pin!(self.half.read_shared(buffer)), Ticket::default());
                 // Checked at every wake-up: the socket is read only while `read` is polled.
                 poll_fn(|context| {
-                    ready!(self.handle.poll_may_read(self.conn, &mut ticket, context));
+                    let wait = (&mut ticket, &mut since_us);
+                    ready!(self.handle.poll_may_read(self.conn, wait, context));
+                    self.handle.record_wait(&mut since_us);
                     read.as_mut().poll(context)
                 })
                 .await
@@ -126,13 +130,14 @@ struct Undrained {
 /// On io_uring: drains a socket, then returns the connection to [`crate::client::readiness`].
 async fn read_until_drained(handle: Handle, first: Undrained) {
     let mut next = Some(first);
-    while let Some(Undrained { readable, must_yield }) = next {
+    while let Some(Undrained { mut readable, must_yield }) = next {
         if must_yield {
             handle.yield_turn().await;
         }
         let (conn, mut ticket) = (readable.conn, Ticket::default());
         handle.wait_for_handshake_quota(conn).await;
-        poll_fn(|context| handle.poll_may_read(conn, &mut ticket, context)).await;
+        let since_us = &mut readable.waiting_since_us;
+        poll_fn(|context| handle.poll_may_read(conn, (&mut ticket, since_us), context)).await;
         handle.0.read_quota.charge(1);
         next = handle.read_once(readable);
     }
@@ -157,10 +162,11 @@ impl Handle {
     /// On io_uring: handles a read, and parks the connection if it is drained, which a short read shows.
     fn finish_read(
         &self,
-        readable: Readable,
+        mut readable: Readable,
         result: &std::io::Result<usize>,
         bytes: &[u8],
     ) -> Option<Undrained> {
+        self.record_wait(&mut readable.waiting_since_us);
         let conn = readable.conn;
         if let Some(end) = self.on_read(conn, result, bytes) {
             drop(readable);
@@ -187,7 +193,7 @@ impl Handle {
     pub(crate) async fn wait_for_quota(&self, quota: &ReadQuota) {
         let mut ticket = Ticket::default();
         poll_fn(|context| {
-            let poll = quota.poll(&mut ticket, true, context);
+            let poll = quota.poll(&mut ticket, (0, true), context);
             if poll.is_pending() {
                 self.0.notify.notify();
             }
@@ -216,19 +222,42 @@ impl Handle {
         }
     }
 
+    /// See [`ReadQuota::rank`].
+    pub(crate) fn read_end(&self, conn: ConnId) -> u64 {
+        self.0.conns.borrow_mut().read_end(conn).map_or(0, |read_end| *read_end)
+    }
+
     fn has_room(&self) -> bool {
         !self.0.gate.is_closed()
             && self.0.inbox.borrow().bytes.len() <= self.0.settings.inbox_size_max
     }
 
     /// Ready when the connection is not paused and the next step has room for another read.
-    fn poll_may_read(&self, conn: ConnId, ticket: &mut Ticket, context: &Context<'_>) -> Poll<()> {
-        ready!(self.0.conns.borrow_mut().poll_resumed(conn, context));
-        let poll = self.0.read_quota.poll(ticket, self.has_room(), context);
+    fn poll_may_read(
+        &self,
+        conn: ConnId,
+        (ticket, since_us): (&mut Ticket, &mut Option<u64>),
+        context: &Context<'_>,
+    ) -> Poll<()> {
+        let mut poll = self.0.conns.borrow_mut().poll_resumed(conn, context);
+        if poll.is_ready() {
+            poll = self.0.read_quota.poll(ticket, (self.read_end(conn), self.has_room()), context);
+            if poll.is_pending() {
+                self.0.notify.notify();
+            }
+        }
         if poll.is_pending() {
-            self.0.notify.notify();
+            since_us.get_or_insert_with(|| self.now().mono_us);
         }
         poll
+    }
+
+    /// Ends the wait for a read, if there was one.
+    fn record_wait(&self, since_us: &mut Option<u64>) {
+        if let Some(since_us) = since_us.take() {
+            let waited_us = self.now().mono_us.saturating_sub(since_us);
+            self.0.counters.read_waits.record(Duration::from_micros(waited_us));
+        }
     }
 
     /// Handles the end of a connection's input.
@@ -251,6 +280,9 @@ impl Handle {
         let mut conns = self.0.conns.borrow_mut();
         if conns.phase(conn) != Phase::Open {
             return None;
+        }
+        if let Some(read_end) = conns.read_end(conn) {
+            self.0.read_quota.on_read(read_end, bytes.len());
         }
         let now_ms = || self.now().mono_ms;
         let taken = conns.receive(conn, bytes, &mut self.0.inbox.borrow_mut(), now_ms);
@@ -304,7 +336,7 @@ impl Handle {
     }
 
     pub(crate) fn report_backlog(&self, conn: ConnId) {
-        let change = self.0.conns.borrow_mut().backlog_change(conn);
+        let change = self.0.conns.borrow_mut().lag_change(conn, || self.now().mono_us);
         if let Some(event) = change {
             self.push(event);
         }
@@ -337,8 +369,15 @@ impl Handle {
 
 /// Sends a buffer, then any further output, until the queue is empty.
 async fn write(handle: Handle, mut send: PendingSend) {
+    // The kernel takes some bytes even for a client that reads nothing.
+    let (conn, mut has_waited) = (send.conn, false);
     loop {
-        let count = |size| handle.count_send(size);
+        let count = |size| {
+            handle.count_send(size);
+            if std::mem::replace(&mut has_waited, true) {
+                handle.0.conns.borrow_mut().on_progress(conn, size, handle.now().mono_us);
+            }
+        };
         let (outcome, buffer) = send.write.write_all(send.buffer, count).await;
         match handle.on_sent(send.conn, send.write, buffer, outcome.is_ok()) {
             Some(more) => send = more,

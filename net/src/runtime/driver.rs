@@ -200,8 +200,8 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         }
         let late = shared.conns.borrow_mut().sweep(now.mono_ms);
         shared.counters.closed_late.add(late);
-        for conn in shared.conns.borrow_mut().evict_stalled(now.mono_ms) {
-            self.handle.push(Event::Closed { conn });
+        for event in shared.conns.borrow_mut().check_readers(now.mono_us) {
+            self.handle.push(event);
         }
 
         let is_due = self.stepped.wake_at_ms.is_some_and(|deadline| deadline <= now.mono_ms);
@@ -210,7 +210,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
             std::mem::swap(&mut self.inbox, &mut *shared.inbox.borrow_mut());
             shared.counters.steps.add(1);
             shrink_after_burst(&mut self.inbox.events);
-            self.inbox.is_output_congested = shared.conns.borrow().is_congested();
+            self.inbox.is_output_congested = shared.conns.borrow().is_congested(now.mono_us);
             self.stepped = self.machine.step(now, &mut self.inbox, &mut self.outbox);
             self.inbox.clear();
             shrink(&mut self.inbox.bytes);

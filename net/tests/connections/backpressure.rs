@@ -32,6 +32,7 @@ fn paused_connection_is_read_only_after_resume() {
         check_echo(&mut control, b"resume");
         assert_eq!(read(&mut paused, 6), b"unread");
         assert!(node.sum(|counters| counters.turn_durations.count()) > 0);
+        assert_eq!(node.sum(|counters| counters.read_waits.snapshot().total()), 1, "{driver:?}");
     }
 }
 
@@ -74,19 +75,18 @@ fn many_readable_sockets_are_spread_over_turns() {
     }
 }
 
-/// The first recipients never read, and fill the budget's watermark. The message fits in a default kernel send buffer,
+/// The first recipients never read, and fill over half of the budget. The message fits in a default kernel send buffer,
 /// so this also depends on the limit for unsent bytes.
 #[test]
-fn fan_out_waits_for_healthy_readers_and_evicts_stalled_ones() {
+fn g18_stalled_readers_delay_nobody_and_are_closed_first() {
     const SIZE: usize = 1 << 20;
     for driver in drivers() {
         let mut plan = NodeBuilder::new(driver, 1);
         plan.net.output_total_size_max = 8 * SIZE;
         let (sender, closed) = mpsc::channel();
-        let node = plan.start(move |handle| {
-            let (counters, mut recipients) = (Arc::clone(handle.counters()), Vec::new());
+        let node = plan.start(move |_| {
+            let mut recipients = Vec::new();
             move |now: Now, inbox: &mut Inbox, outbox: &mut Outbox| {
-                assert!(counters.output_size.get() <= 5 * SIZE as u64);
                 for event in inbox.events.drain(..) {
                     match event {
                         Event::Opened { conn, .. } => recipients.insert(0, conn),
@@ -103,16 +103,19 @@ fn fan_out_waits_for_healthy_readers_and_evicts_stalled_ones() {
         // The listener has its socket options once the driver runs.
         read(&mut node.connect(), SIZE);
         closed.recv_timeout(TIMEOUT).unwrap();
-        let _stalled = [(); 5].map(|()| node.connect());
-        node.wait_for(5 * SIZE as u64, |counters| counters.output_size.get());
-        let mut healthy = [(); 20].map(|()| node.connect());
-        std::thread::scope(|scope| {
-            for stream in &mut healthy {
-                scope.spawn(|| read(stream, SIZE));
-            }
-        });
+        let mut stalled = Vec::from([(); 7].map(|()| node.connect()));
+        node.wait_for(7 * SIZE as u64, |counters| counters.output_size.get());
+        let mut healthy = node.connect();
+        read(&mut healthy, SIZE);
+        assert_eq!(node.sum(|counters| counters.closed_slow.get()), 0);
+
+        stalled.push(node.connect());
+        node.wait_for(8 * SIZE as u64, |counters| counters.output_size.get());
+        let mut healthy = node.connect();
         closed.recv_timeout(TIMEOUT).unwrap();
-        assert!((1..=5).contains(&node.sum(|counters| counters.closed_slow.get())));
+        read(&mut healthy, SIZE);
+        node.wait_for(2, |counters| counters.closed_slow.get());
+        read(&mut stalled[2], SIZE);
     }
 }
 

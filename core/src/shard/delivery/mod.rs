@@ -28,6 +28,7 @@ mod missed;
 mod multicast;
 mod online_index;
 mod outgoing;
+mod pacing;
 mod pending_close;
 mod pushes;
 mod receipts;
@@ -37,7 +38,6 @@ mod unrouted;
 
 use std::{collections::VecDeque, sync::Arc};
 
-pub(crate) use self::completion::Completions;
 use self::{
     batches::exclude_newer_sessions,
     clearance::Clearances,
@@ -47,9 +47,11 @@ use self::{
     multicast::Arrival,
     online_index::OnlineIndexes,
     outgoing::Outgoing,
-    pushes::{Pacing, Push},
+    pacing::Pacing,
+    pushes::Push,
     unrouted::{DeliveryTarget, UnroutedQueue},
 };
+pub(crate) use self::{completion::Completions, pacing::ClientOutput};
 use super::{
     cache::StateCache,
     context::Context,
@@ -167,7 +169,7 @@ impl Delivery {
         if pacing.resume_ms > ctx.now.mono_ms {
             status.wake_at(Some(pacing.resume_ms));
         } else {
-            status.has_output |= !pushes.is_empty();
+            status.has_work |= !pushes.is_empty();
         }
         status.wake_at(self.receipts_due_ms());
         status.needs_housekeeping_if(|| *retained_count > 0 || !unrouted.is_empty());

@@ -1,20 +1,16 @@
 //! The last hop of a large fan-out: messages for many connections of this shard are written in slices, and their
 //! channels take turns. Consecutive messages advance through the connections together, so that each connection gets
 //! them in one write even if their recipients differ.
-//!
-//! A few backlogged recipients are slow consumers. If most are, the channel exceeds the capacity of the network or of
-//! its audience. It is then *paced*, which slows its senders and no other channel.
 
 use std::{collections::VecDeque, sync::Arc};
 
-use super::Delivery;
+use super::{ClientOutput, Delivery, Pacing};
 use crate::{
     model::{
         id::{ConnId, ONLINE_COMMAND_CHANNEL, ShardAddr},
         message::SharedMessage,
     },
     shard::{context::Context, flow::WRITE_BATCH, session::Sessions, task::Completion},
-    util::map::Set,
 };
 
 /// The work of one turn: a RECV counts 1 plus 1 per KiB, and a socket write [`WRITE_COST`]. It
@@ -25,20 +21,8 @@ const WRITE_COST: usize = 4;
 const BATCH_COST_MAX: usize = 64;
 /// How far a channel's queue is searched to form a batch.
 const LOOKAHEAD: usize = 1_024;
-/// A channel is paced if at least half of a sample of its recipients are backlogged, and at least this many.
-const BACKLOGGED_COUNT_MIN: usize = 8;
-const SAMPLE_COUNT_MAX: usize = 32;
-/// The longest wait of a batch, so that recipients who never read cannot stop their channel.
-const PACING_MS_MAX: u64 = 500;
-const PACING_CHECK_MS: u64 = 10;
-
-/// Lets the shard sleep while all channels are paced.
-#[derive(Debug, Default)]
-pub(super) struct Pacing {
-    /// How many channels in a row have passed up their turn.
-    count: usize,
-    pub(super) resume_ms: u64,
-}
+/// In the middle of a batch, this many of the connections written last decide whether it waits.
+const RECENT_COUNT_MAX: usize = 64;
 
 /// A message for connections of this shard.
 #[derive(Debug)]
@@ -49,7 +33,6 @@ pub(super) struct Push {
     written: usize,
     /// Part of the batch at the front of its queue.
     is_batched: bool,
-    paced_until_ms: Option<u64>,
     pub(super) completion: Completion,
 }
 
@@ -67,20 +50,20 @@ impl Push {
     }
 
     /// Whether the batch that starts with this push waits for its recipients.
-    fn is_paced(&mut self, ctx: &Context, backlogged: &Set<ConnId>) -> bool {
-        if 2 * backlogged.len() < self.conns.len()
-            || self.is_batched
-            || self.source().is_none()
-            || ctx.draining
-            // Unrelated commands share this channel.
-            || &*self.message.channel.id == ONLINE_COMMAND_CHANNEL
-        {
-            return false;
+    fn is_paced(&self, ctx: &Context, sessions: &Sessions, output: ClientOutput<'_>) -> bool {
+        if output.is_congested {
+            // One batch can exceed the memory, and only those written to show how fast it leaves.
+            let recent =
+                self.conns.get(self.written.saturating_sub(RECENT_COUNT_MAX)..self.written);
+            let conns = recent.filter(|conns| !conns.is_empty()).unwrap_or(&self.conns);
+            return output.are_most_behind(sessions, conns);
         }
-        let sample = self.conns.iter().step_by(self.conns.len().div_ceil(SAMPLE_COUNT_MAX).max(1));
-        let count_min = BACKLOGGED_COUNT_MIN.max(sample.len().div_ceil(2));
-        sample.filter(|conn| backlogged.contains(*conn)).count() >= count_min
-            && ctx.now.mono_ms < *self.paced_until_ms.get_or_insert(ctx.now.mono_ms + PACING_MS_MAX)
+        !self.is_batched
+            && output.are_all_outpaced(sessions, &self.conns)
+            && self.source().is_some()
+            && !ctx.draining
+            // Unrelated commands share this channel.
+            && &*self.message.channel.id != ONLINE_COMMAND_CHANNEL
     }
 
     /// The shard that retains it until it is written.
@@ -116,19 +99,15 @@ impl Delivery {
         }
         self.completions.hold(completion);
         self.untracked_pushes += usize::from(!matches!(completion, Completion::Batch(_)));
-        self.pacing = Pacing::default();
+        self.end_pacing();
         let channel = message.channel.clone();
-        self.pushes.push(
-            channel,
-            Push {
-                message,
-                conns,
-                written: 0,
-                is_batched: false,
-                paced_until_ms: None,
-                completion,
-            },
-        );
+        self.pushes
+            .push(channel, Push { message, conns, written: 0, is_batched: false, completion });
+    }
+
+    /// Gives every channel another turn at once.
+    pub(crate) fn end_pacing(&mut self) {
+        self.pacing = Pacing::default();
     }
 
     /// Writes the next slices of the channels whose turn it is.
@@ -136,17 +115,16 @@ impl Delivery {
         &mut self,
         ctx: &mut Context,
         sessions: &mut Sessions,
-        backlogged: &Set<ConnId>,
+        output: ClientOutput<'_>,
     ) {
-        let mut left = STEP_COST;
+        let (mut left, mut is_paced) = (STEP_COST, false);
         while left >= WRITE_COST + WRITE_BATCH
             && self.pacing.resume_ms <= ctx.now.mono_ms
             && let Some(cost) = self.pushes.serve(|queue| {
-                if queue.front_mut().is_some_and(|push| push.is_paced(ctx, backlogged)) {
-                    self.pacing.count += 1;
+                is_paced = queue.front().is_some_and(|push| push.is_paced(ctx, sessions, output));
+                if is_paced {
                     return WRITE_COST;
                 }
-                self.pacing.count = 0;
                 let (cost, finished) = write_slice(ctx, sessions, queue, left);
                 for push in queue.drain(..finished) {
                     self.untracked_pushes -= usize::from(push.source().is_none());
@@ -156,9 +134,7 @@ impl Delivery {
             })
         {
             left = left.saturating_sub(cost);
-            if self.pacing.count >= self.pushes.key_count().max(1) {
-                self.pacing = Pacing { count: 0, resume_ms: ctx.now.mono_ms + PACING_CHECK_MS };
-            }
+            self.pacing.on_turn(is_paced, self.pushes.key_count(), ctx.now.mono_ms);
         }
     }
 

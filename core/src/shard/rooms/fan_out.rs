@@ -8,6 +8,7 @@ use super::{
     viewers::{Viewer, Viewers},
 };
 use crate::{
+    effect::Lag,
     model::{
         id::{ChannelId, ConnId, SYSTEM_UID},
         message::{Message, SharedMessage, flag},
@@ -22,7 +23,7 @@ use crate::{
         session::{Broadcast, Sessions},
         task::Completion,
     },
-    util::map::{Map, Set},
+    util::map::Map,
 };
 
 /// The cost of a socket write, in the units of [`Broadcast::cost`].
@@ -50,7 +51,7 @@ pub(super) struct Output<'a> {
     pub(super) sessions: &'a mut Sessions,
     pub(super) completions: &'a mut Completions,
     /// Connections whose sockets are not keeping up.
-    pub(super) backlogged: &'a Set<ConnId>,
+    pub(super) lagging: &'a Map<ConnId, Lag>,
 }
 
 #[derive(Debug)]
@@ -152,7 +153,7 @@ fn write_to<'a>(
     messages: impl Iterator<Item = &'a mut Queued>,
     count: Option<&'a mut Broadcast>,
 ) {
-    let is_backlogged = !out.backlogged.is_empty() && out.backlogged.contains(&conn);
+    let is_backlogged = !out.lagging.is_empty() && out.lagging.contains_key(&conn);
     let mut skipped = 0;
     let messages = messages.filter(|queued| {
         let is_due = !viewer.is_member

@@ -36,6 +36,7 @@ use super::{
     task::{Completion, ViewerRequest},
 };
 use crate::{
+    effect::Lag,
     model::{
         demo,
         id::{ChannelId, ConnId, Name, RaftGroupId, ShardAddr},
@@ -55,7 +56,7 @@ pub(crate) struct Rooms {
     /// By room ID.
     feeds: Map<Name, Feed>,
     connections: Connections,
-    pub(crate) backlogged: Set<ConnId>,
+    pub(crate) lagging: Map<ConnId, Lag>,
     /// The feeds with output, by due time and then in turns. An entry is stale unless it matches
     /// [`Feed::scheduled_ms`].
     schedule: BinaryHeap<Reverse<(u64, u64, Name)>>,
@@ -68,8 +69,8 @@ pub(crate) struct Rooms {
 /// The other components that rooms use.
 pub(crate) type Parts<'a> = (&'a mut Context, &'a mut Sessions, &'a mut Delivery);
 
-fn output<'a>((ctx, sessions, delivery): Parts<'a>, backlogged: &'a Set<ConnId>) -> Output<'a> {
-    Output { ctx, sessions, completions: &mut delivery.completions, backlogged }
+fn output<'a>((ctx, sessions, delivery): Parts<'a>, lagging: &'a Map<ConnId, Lag>) -> Output<'a> {
+    Output { ctx, sessions, completions: &mut delivery.completions, lagging }
 }
 
 impl Rooms {
@@ -101,7 +102,7 @@ impl Rooms {
             audiences: _,
             feeds: _,
             connections,
-            backlogged: _,
+            lagging: _,
             schedule: _,
             last_turn: _,
             touched,
@@ -123,7 +124,7 @@ impl Rooms {
         channel: ChannelId,
         request: ViewerRequest,
     ) {
-        let out = &mut output((ctx, sessions, delivery), &self.backlogged);
+        let out = &mut output((ctx, sessions, delivery), &self.lagging);
         let is_new = !self.feeds.contains_key(&channel.id);
         let is_send = matches!(request, ViewerRequest::Send(..));
         // Decided here, so that the response does not reveal whether the room exists.
@@ -150,7 +151,7 @@ impl Rooms {
     }
 
     pub(crate) fn on_disconnected(&mut self, conn: ConnId) {
-        self.backlogged.swap_remove(&conn);
+        self.lagging.swap_remove(&conn);
         for room in self.connections.watched.take(conn) {
             if let Some(feed) = self.feeds.get_mut(&room) {
                 feed.fan_out.remove(conn);
@@ -158,11 +159,11 @@ impl Rooms {
         }
     }
 
-    pub(crate) fn on_backlogged(&mut self, sessions: &Sessions, conn: ConnId, is_backlogged: bool) {
-        if is_backlogged && sessions.uid_of(conn).is_some() {
-            self.backlogged.insert(conn);
+    pub(crate) fn on_backlogged(&mut self, sessions: &Sessions, conn: ConnId, lag: Option<Lag>) {
+        if let Some(lag) = lag.filter(|_| sessions.uid_of(conn).is_some()) {
+            self.lagging.insert(conn, lag);
         } else {
-            self.backlogged.swap_remove(&conn);
+            self.lagging.swap_remove(&conn);
         }
     }
 
@@ -179,7 +180,7 @@ impl Rooms {
         if batch.shards.contains(&me.shard)
             && let Some(feed) = self.feeds.get_mut(&batch.channel.id)
         {
-            let out = &mut output((ctx, sessions, delivery), &self.backlogged);
+            let out = &mut output((ctx, sessions, delivery), &self.lagging);
             feed.on_event((out, &mut self.connections), (batch.position, &batch.event), completion);
             self.touched.insert(batch.channel.id.clone());
         }
@@ -212,7 +213,7 @@ impl Rooms {
         let mut touched = std::mem::take(&mut self.touched);
         for room in touched.drain(..) {
             if let Some(feed) = self.feeds.get_mut(&room) {
-                let out = &mut output((ctx, sessions, delivery), &self.backlogged);
+                let out = &mut output((ctx, sessions, delivery), &self.lagging);
                 feed.advance_joins((out, &mut self.connections));
             }
             self.release(&ctx.memory, &room);
@@ -267,7 +268,7 @@ impl Rooms {
                 continue;
             };
             feed.scheduled_ms = None;
-            let out = &mut output((ctx, sessions, delivery), &self.backlogged);
+            let out = &mut output((ctx, sessions, delivery), &self.lagging);
             let on_removed = |conn| self.connections.watched.remove(conn, &room);
             let cost = feed.fan_out.write(out, (&feed.channel, left), on_removed);
             left = left.saturating_sub(cost.max(1));

@@ -192,7 +192,7 @@ fn backlog_of_large_group_delays_changes_but_not_sends() {
     nodes.advance(100);
     nodes.take_output(bob);
     let link_bytes = nodes.link_bytes;
-    nodes.congested = Some(EDGE);
+    nodes.set_congested(Some(EDGE));
     let submit = |nodes: &mut Nodes, requests: Vec<Request>| {
         let to = Target::Id("g".into());
         let mut tokens: Vec<_> =
@@ -206,7 +206,7 @@ fn backlog_of_large_group_delays_changes_but_not_sends() {
     let delayed = submit(nodes, ids.iter().map(|id| change(revoke(*id))).collect());
     assert!((40..60).contains(&delayed.len()), "{}", delayed.len());
     assert_eq!(submit(nodes, vec![send(message("last"))]), []);
-    nodes.congested = None;
+    nodes.set_congested(None);
     nodes.advance(500);
     for token in delayed {
         assert_eq!(result_of(nodes.take_reply(token).unwrap()), Ok(Changed::Done));
@@ -223,7 +223,7 @@ fn sync_commands_leave_room_for_sends() {
     let id = nodes.store_message("1");
     let bob = nodes.connect(EDGE, "bob");
     nodes.advance(100);
-    nodes.congested = Some(EDGE);
+    nodes.set_congested(Some(EDGE));
     let reactions = (0..8).map(|n| change(Operation::React { id, emoji: n.to_string() }));
     for request in reactions.chain([send(message("2"))]) {
         let token = nodes.request(1, Target::Id("g".into()), request);
@@ -236,7 +236,7 @@ fn sync_commands_leave_room_for_sends() {
             Some(Reply::Changed(_) | Reply::Sent { seq: 2, .. })
         ));
     }
-    nodes.congested = None;
+    nodes.set_congested(None);
     nodes.advance(1_000);
     let sync = "syncMessageReaction";
     assert_eq!(names(&nodes.take_output(bob)), [sync, sync, "message", sync]);

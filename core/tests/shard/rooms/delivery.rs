@@ -1,7 +1,7 @@
 //! What viewers receive, and what that costs.
 
 use jindou_core::{
-    effect::Event,
+    effect::{Event, Lag},
     model::{
         change::{Change, Operation},
         message::flag,
@@ -126,8 +126,8 @@ fn commands_and_notifications_reach_viewers_under_their_rules() {
 fn backlogged_connection_skips_only_viewers_messages() {
     let mut nodes = cluster(RoomUpdate::default());
     let [ann, bob, cat] = ["ann", "bob", "cat"].map(|uid| nodes.viewer(2, uid));
-    for (is_backlogged, number) in [(true, "a"), (false, "b")] {
-        nodes.event(2, 0, Event::Backlogged { conn: bob.conn, is_backlogged });
+    for (lag, number) in [(Some(Lag::Slow), "a"), (None, "b")] {
+        nodes.event(2, 0, Event::Backlogged { conn: bob.conn, lag });
         nodes.say(ann, number);
         nodes.post(post(number));
     }
@@ -146,7 +146,7 @@ fn overloaded_node_skips_viewers_messages_and_slows_exempt_senders() {
             (0..3).for_each(|_| _ = nodes.turn(usize::MAX));
         }
     };
-    nodes.congested = Some(2);
+    nodes.set_congested(Some(2));
     (0..200).for_each(|n| nodes.send(ann, ROOM, kind::LIVE, &format!("v{n}")));
     wait(&mut nodes, 500);
     assert_eq!(nodes.stored(&room()).len(), 200);
@@ -156,7 +156,7 @@ fn overloaded_node_skips_viewers_messages_and_slows_exempt_senders() {
     }
     wait(&mut nodes, 500);
     assert!(nodes.stored(&room()).len() < 300, "G18");
-    nodes.congested = None;
+    nodes.set_congested(None);
     nodes.advance(500);
     assert_eq!(nodes.seen(bob), (201..=400).map(|seq| seq.to_string()).collect::<Vec<_>>());
     assert_eq!(nodes.room_metrics(bob).skipped, 200);

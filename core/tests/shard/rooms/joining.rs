@@ -206,12 +206,12 @@ fn kick_removes_viewers_before_its_reply_and_bars_them() {
 fn closing_delivers_earlier_messages_and_removes_viewers() {
     let mut nodes = cluster(RoomUpdate::default());
     let ann = nodes.viewer(1, "ann");
-    nodes.congested = Some(1);
+    nodes.set_congested(Some(1));
     nodes.request(EDGE, Target::Id(ROOM.into()), Request::Send(Box::new(post("last"))));
     let token = nodes.request(EDGE, Target::Id(ROOM.into()), Request::Disband { channel: room() });
     (0..20).for_each(|_| _ = nodes.turn(usize::MAX));
     assert_eq!(nodes.take_reply(token), None, "G9");
-    nodes.congested = None;
+    nodes.set_congested(None);
     assert_eq!(nodes.seen(ann), ["1", "roomLeft 24"]);
     assert_eq!(nodes.take_reply(token), Some(Reply::Done));
     assert_eq!(nodes.join(ann, Value::Null), ["=24"]);

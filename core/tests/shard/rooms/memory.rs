@@ -98,7 +98,7 @@ fn g18_queued_output_skips_viewers_messages_first_and_spares_members() {
     }
     nodes.advance(5_000);
     let of_state = used(&mut nodes, VIEWING);
-    nodes.congested = Some(VIEWING);
+    nodes.set_congested(Some(VIEWING));
     for (room, _) in &rooms {
         (0..50).for_each(|number| nodes.send(ann, room, kind::LIVE, &number.to_string()));
         settle(&mut nodes);
@@ -116,7 +116,7 @@ fn g18_queued_output_skips_viewers_messages_first_and_spares_members() {
     post_to(&mut nodes, &first, "skipped", 15_000);
     settle(&mut nodes);
 
-    nodes.congested = None;
+    nodes.set_congested(None);
     nodes.advance(500);
     assert_eq!(nodes.seen(bob), seqs(1..=52), "G8");
     assert_eq!(nodes.seen(first_viewer), seqs(1..=51));

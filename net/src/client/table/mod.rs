@@ -20,6 +20,7 @@ mod tls;
 use std::{collections::VecDeque, sync::Arc, task::Waker};
 
 use jindou_core::{
+    effect::Lag,
     model::id::{ConnId, ShardId},
     util::map::Map,
 };
@@ -72,8 +73,12 @@ struct Conn {
     output: Vec<u8>,
     /// Bytes in flight, or 0.
     sending_size: usize,
-    /// Whether the state machine was last told that the output is backlogged.
-    is_backlogged: bool,
+    /// Orders the sends in flight by their start.
+    send_number: u64,
+    /// What the state machine was last told about its output.
+    lag: Option<Lag>,
+    /// See [`crate::client::read_quota::ReadQuota::rank`].
+    read_end: u64,
     /// `None` for plaintext.
     tls: Option<Box<ConnTls>>,
     /// Counts against the connection limits.
@@ -136,6 +141,7 @@ pub(crate) struct ConnTable {
     watchlist: Watchlist,
     pool: Vec<Vec<u8>>,
     output_size: usize,
+    send_count: u64,
     open_count: usize,
     settings: NetSettings,
     counters: Arc<Counters>,
@@ -155,6 +161,7 @@ impl ConnTable {
             watchlist: Watchlist::default(),
             pool: Vec::new(),
             output_size: 0,
+            send_count: 0,
             open_count: 0,
             settings,
             counters,
@@ -200,7 +207,9 @@ impl ConnTable {
             reading: true,
             output: Vec::new(),
             sending_size: 0,
-            is_backlogged: false,
+            send_number: 0,
+            lag: None,
+            read_end: 0,
             tls: tls.map(Box::new),
             permit,
         }));
@@ -229,6 +238,11 @@ impl ConnTable {
         self.get(id).map_or(Phase::Dead, |conn| conn.phase)
     }
 
+    /// Where a connection's last read ended in the order of reads.
+    pub(crate) fn read_end(&mut self, id: ConnId) -> Option<&mut u64> {
+        self.get(id).map(|conn| &mut conn.read_end)
+    }
+
     fn mark_dirty(&mut self, id: ConnId) {
         if let Some(conn) = self.get(id)
             && !conn.dirty
@@ -243,7 +257,7 @@ impl ConnTable {
         let written = match find(&mut self.slab, self.shard, id) {
             None => WriteOutcome::Gone,
             Some(conn) if !conn.is_writable => WriteOutcome::Gone,
-            Some(conn) if !conn.accepts(bytes.len(), self.output_size, &self.settings) => {
+            Some(conn) if conn.backlog_size() + bytes.len() > self.settings.output_size_max => {
                 WriteOutcome::TooSlow
             }
             Some(conn) => {
@@ -335,14 +349,15 @@ impl ConnTable {
         if ok {
             self.encrypt_output(id);
         }
-        let Some(conn) = self.get(id) else {
+        let Some(conn) = find(&mut self.slab, self.shard, id) else {
             self.recycle(buffer);
             return SendOutcome::Done;
         };
         let done = std::mem::take(&mut conn.sending_size);
         if ok && conn.phase != Phase::Dead && !conn.output.is_empty() {
             std::mem::swap(&mut conn.output, &mut buffer);
-            conn.sending_size = buffer.len();
+            self.send_count += 1;
+            (conn.sending_size, conn.send_number) = (buffer.len(), self.send_count);
             self.count_output(self.output_size - done);
             return SendOutcome::Again(write, buffer);
         }
@@ -374,7 +389,7 @@ impl ConnTable {
             if self.get(id).is_some_and(|conn| conn.tls.is_some() && conn.write.is_some()) {
                 self.encrypt_output(id);
             }
-            let Some(conn) = self.get(id) else {
+            let Some(conn) = find(&mut self.slab, self.shard, id) else {
                 continue;
             };
             conn.dirty = false;
@@ -382,7 +397,8 @@ impl ConnTable {
                 && let Some(write) = conn.write.take()
             {
                 let buffer = std::mem::take(&mut conn.output);
-                conn.sending_size = buffer.len();
+                self.send_count += 1;
+                (conn.sending_size, conn.send_number) = (buffer.len(), self.send_count);
                 start(PendingSend { conn: id, write, buffer });
             } else {
                 self.advance_close(id);
@@ -416,7 +432,7 @@ impl ConnTable {
     /// When [`ConnTable::sweep`] is next due.
     pub(crate) fn deadline(&self) -> Option<u64> {
         let closing = self.closing.front().map(|&(deadline, _)| deadline);
-        [closing, self.handshake_deadline(), self.eviction_deadline()].into_iter().flatten().min()
+        [closing, self.handshake_deadline(), self.readers_deadline()].into_iter().flatten().min()
     }
 
     /// Aborts connections whose close or handshake has timed out. Returns the number of close

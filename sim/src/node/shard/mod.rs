@@ -14,7 +14,7 @@ use std::{
 
 use jindou_cluster::{Groups, METADATA_GROUP, Options, Router, Setup, control::Control};
 use jindou_core::{
-    effect::{Committed, Effect, Event, Inbox, Outbox, ReadId, StepOutcome},
+    effect::{Committed, Effect, Event, Inbox, Lag, Outbox, ReadId, StepOutcome},
     entry::Entry,
     model::{
         hook::{ModerationRequest, Verdict},
@@ -199,6 +199,7 @@ impl ShardLoop {
     async fn run(mut self) {
         let (mut inbox, mut outbox) = (Inbox::default(), Outbox::default());
         let mut stepped = StepOutcome { more: false, wake_at_ms: None };
+        let mut was_congested = false;
         loop {
             self.poll_sources();
             let now = self.mailbox.now();
@@ -222,8 +223,15 @@ impl ShardLoop {
                 let stored = self.common.stores.format.load(Ordering::Relaxed);
                 assert_supported(event, self.common.format.min(stored));
             }
-            inbox.is_output_congested =
-                self.common.has_congestion && is_output_congested(now.mono_ms);
+            let is_congested = self.common.has_congestion && is_output_congested(now.mono_ms);
+            inbox.is_output_congested = is_congested;
+            if std::mem::replace(&mut was_congested, is_congested) != is_congested {
+                // Some channels then wait, and others overtake them.
+                let sockets = self.mailbox.sockets.borrow();
+                let behind = sockets.keys().filter(|conn| conn.index() % 4 != 0);
+                let lag = is_congested.then_some(Lag::Slow);
+                inbox.events.splice(..0, behind.map(|&conn| Event::Backlogged { conn, lag }));
+            }
             stepped = self.shard.step(now, &mut inbox, &mut outbox);
             self.shard.check_invariants();
             inbox.clear();

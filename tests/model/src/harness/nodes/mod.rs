@@ -15,7 +15,9 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::{
-    effect::{Committed, Effect, Event, Inbox, Now, Outbox, PeerState, Port, ReadId, RemoteTarget},
+    effect::{
+        Committed, Effect, Event, Inbox, Lag, Now, Outbox, PeerState, Port, ReadId, RemoteTarget,
+    },
     entry,
     model::{
         channel_info::ChannelInfo,
@@ -133,7 +135,7 @@ pub struct Nodes {
     /// Connections whose reads are paused.
     pub paused: BTreeSet<Client>,
     /// A node whose client sockets take no fan-out.
-    pub congested: Option<usize>,
+    congested: Option<usize>,
     /// The bytes that each client has received and the test has not taken.
     pub outputs: BTreeMap<Client, Vec<u8>>,
     /// The addresses that proxied connections were attributed to.
@@ -248,6 +250,17 @@ impl Nodes {
     /// Queues an event for every shard of a node.
     pub fn broadcast(&mut self, node: usize, event: impl Fn() -> Event) {
         self.nodes[node].inboxes.iter_mut().for_each(|inbox| inbox.events.push(event()));
+    }
+
+    /// Makes one node short of output memory, with all its clients behind, or ends that.
+    pub fn set_congested(&mut self, congested: Option<usize>) {
+        let before = std::mem::replace(&mut self.congested, congested);
+        for Client { node, conn } in self.clients.clone() {
+            if [before, congested].contains(&Some(node)) {
+                let lag = (congested == Some(node)).then_some(Lag::Slow);
+                self.event(node, conn.shard().0, Event::Backlogged { conn, lag });
+            }
+        }
     }
 
     /// Whether any shard of a node is congested.
