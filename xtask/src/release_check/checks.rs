@@ -35,8 +35,10 @@ pub(super) fn all(commit: &str, parameters: &Parameters) -> Result<Vec<Step>> {
     // Commits with different prefixes share no seed.
     let first_seed = u64::from_str_radix(prefix, 16)? * SEED_COUNT;
     let list = |parameters| {
-        let others =
-            [server, upgrade, faults, soak, overload, goodput, sdk, clients, platforms, packages];
+        let others = [
+            server, upgrade, faults, soak, overload, readers, goodput, sdk, clients, platforms,
+            packages,
+        ];
         let others = others.into_iter().flat_map(move |steps| steps(parameters));
         [deny()].into_iter().chain(seeds(parameters, first_seed)).chain(others)
     };
@@ -171,6 +173,12 @@ fn overload(parameters: &Parameters) -> Vec<Step> {
     }
     let tools = [PYTHON, ROOT, NAMESPACES, IPROUTE];
     (1..=PARTS).map(|part| step(part, &format!("all --part {part}/{PARTS}"), &tools)).collect()
+}
+
+fn readers(parameters: &Parameters) -> Vec<Step> {
+    let script = "bench/slow_readers.py \"$SERVER/jindou\" all --shards 1,4 --transports tcp,wss";
+    let step = Step::new("readers", script, |log| line_with(log, "slow readers delayed nobody "));
+    Vec::from_iter((!parameters.is_short).then(|| step.needs(&["server"], &[PYTHON])))
 }
 
 fn goodput(parameters: &Parameters) -> Vec<Step> {

@@ -288,9 +288,13 @@ fn options_mark_the_checks_that_they_reduce() -> Result<()> {
         names.dedup();
         Ok(names.join(" "))
     };
-    let server = "server upgrade faults soak overload goodput sdk clients pack packages guide";
+    let server =
+        "server upgrade faults soak overload readers goodput sdk clients pack packages guide";
     assert_eq!(reduced(&["--again", "--soak", "600"])?, "");
-    assert_eq!(reduced(&["--short"])?, format!("seeds large {server}").replace(" goodput", ""));
+    assert_eq!(
+        reduced(&["--short"])?,
+        format!("seeds large {server}").replace(" readers goodput", "")
+    );
     assert_eq!(reduced(&["--dev"])?, format!("sim seeds large {server}"));
     assert_eq!(reduced(&["--binary", "/bin/sh"])?, server);
     assert_eq!(reduced(&["--previous", "/bin/sh"])?, "previous upgrade");
