@@ -9,7 +9,14 @@ use std::{
 };
 
 use futures::channel::oneshot;
-use jindou_cluster::{GroupStatus, METADATA_GROUP, control::metadata::Metadata, placement};
+use jindou_cluster::{
+    GroupStatus, METADATA_GROUP,
+    control::{
+        message::{ControlRequest, NodeChange},
+        metadata::Metadata,
+    },
+    placement,
+};
 use jindou_core::{
     model::{
         id::{NodeId, RaftGroupId, ShardAddr},
@@ -343,6 +350,7 @@ impl Cluster {
         let cluster = self.clone();
         Executor::current().enter(WORLD, || {
             spawn(self.clone().invite_when_asked(process.clone()));
+            spawn(self.clone().replace_when_asked(process.clone()));
             spawn(async move {
                 fatal.wait().await;
                 cluster.restart_after_failure(&process).await;
@@ -362,6 +370,24 @@ impl Cluster {
                 let result = self.run_at(&member, invite).await;
                 self.trace.record(|| format!("addition of node {}: {result:?}", node.0));
             }
+        }
+    }
+
+    /// The operator runs `jindou cluster replace` whenever a node prints that command. A node does so
+    /// if it moved after it was registered, but before it had finished joining.
+    async fn replace_when_asked(self: Rc<Self>, joiner: Rc<Process>) {
+        let node = joiner.node;
+        loop {
+            joiner.common.registered_elsewhere.wait().await;
+            let Some(member) = self.processes().into_iter().find(|other| other.is_ready()) else {
+                continue;
+            };
+            let change =
+                NodeChange::Replace { addr: self.machines.borrow()[&node].address.clone() };
+            let request = ControlRequest::Node { node: node.0, change, hops: 0 };
+            let control = member.threads[0].control.clone();
+            let response = self.run_at(&member, async move { control.handle(request).await }).await;
+            self.trace.record(|| format!("replacement of node {}: {response:?}", node.0));
         }
     }
 

@@ -211,6 +211,9 @@ impl Host for SimHost {
         if text.as_ref().is_some_and(|text| text.contains("jindou cluster add")) {
             self.common.uninvited.notify();
         }
+        if text.as_ref().is_some_and(|text| text.contains("jindou cluster replace")) {
+            self.common.registered_elsewhere.notify();
+        }
         self.trace(text);
     }
 

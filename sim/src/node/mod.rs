@@ -203,6 +203,7 @@ impl Process {
             injected_bug,
             fatal,
             uninvited: Notify::default(),
+            registered_elsewhere: Notify::default(),
         });
         let (listener, shards) =
             (Rc::new(Listener::new(network, address)), Rc::new(RefCell::default()));

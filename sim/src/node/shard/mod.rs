@@ -70,6 +70,8 @@ pub struct NodeShared {
     pub fatal: Arc<Notify>,
     /// Notified when the node asks for `jindou cluster add`.
     pub uninvited: Notify,
+    /// Notified when the node asks for `jindou cluster replace`.
+    pub registered_elsewhere: Notify,
 }
 
 /// A shard with everything that belongs to its thread.
