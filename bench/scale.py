@@ -13,7 +13,6 @@ import json
 import os
 import pathlib
 import shlex
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -42,15 +41,13 @@ class Row(NamedTuple):
     kills_node: bool = False
     slow_webhook: bool = False
     slow_links: bool = False
-    # Measures the peak on a cluster of its own. Both runs then start with an empty store, which is faster.
-    peak: str = ""
 
 
 ROWS = {
     "burst": Row(f"{LARGE} --online 99 --burst 200", 5),
     "traffic": Row(f"{LARGE} --online 99 --rate 10"),
-    "overload-2": Row(f"overload {SENDERS} --factor 2", peak=f"send {SENDERS}"),
-    "overload-5": Row(f"overload {SENDERS} --factor 5", peak=f"send {SENDERS}"),
+    "overload-2": Row(f"overload {SENDERS} --factor 2"),
+    "overload-5": Row(f"overload {SENDERS} --factor 5"),
     "flood": Row("group --members 10000 --online 10000 --channel-type 9 --rate 3000 --burst 30", 40),
     "churn": Row(f"{LARGE} --online 3000 --rate 50 --churn 50", 40),
     # Retransmission starts after 60 to 90 s.
@@ -129,12 +126,6 @@ def supervise(row: Row, generator: subprocess.Popen[bytes], nodes: list[subproce
 
 def run(row: Row, label: str, options: argparse.Namespace) -> dict[str, Any]:
     """Runs a row once and returns the generator's report."""
-    # `send` lacks some options that --extra may give.
-    if row.peak and not options.extra:
-        peak = run(Row(row.peak, row.seconds), f"{label}.peak", options)
-        if peak["failures"]:
-            raise RuntimeError(f"at the peak: {'; '.join(peak['failures'])}")
-        row = row._replace(arguments=f"{row.arguments} --peak {peak['acked_per_s']}")
     start = launch.prepare(launch.Server([options.program]), options.nodes)
 
     def addresses(setting: str, form: str) -> list[str]:
@@ -200,15 +191,6 @@ def summarize(report: dict[str, Any]) -> Iterator[str]:
            f"peak {nodes['peak_resident'] / 1e6:.0f} MB (+{nodes['added_resident'] / 1e6:.0f})")
 
 
-def check_goodput(name: str, percents: list[float], minimum: float) -> bool:
-    """Prints the median of a row's rounds, and returns whether it reaches the minimum."""
-    median = statistics.median(percents)
-    print(f"{name}: median goodput {median:.1f}% of the peak ({min(percents):.0f}-{max(percents):.0f}%) in {len(percents)} rounds")
-    if median < minimum:
-        print(f"  FAILED     below {minimum:g}%")
-    return median >= minimum
-
-
 def part(text: str) -> slice:
     number, count = map(int, text.split("/"))
     if not 1 <= number <= count:
@@ -226,8 +208,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, help="length of the load (default: depends on the row)")
     parser.add_argument("--part", type=part, default="1/1", metavar="I/N", help="run every Nth of the rows, from the Ith")
     parser.add_argument("--rounds", type=int, default=1)
-    parser.add_argument("--goodput-min", type=float, default=0, metavar="PERCENT", help="fail if an overload row's median is lower")
-    parser.add_argument("--extra", default="", help="generator arguments that override the row's; an overload row then uses one cluster")
+    parser.add_argument("--extra", default="", help="generator arguments that override the row's")
     parser.add_argument("--output", type=pathlib.Path, help="keep logs and JSON reports in this directory")
     options = parser.parse_args()
     if not (names := list(ROWS if "all" in options.rows else options.rows)[options.part]):
@@ -235,19 +216,14 @@ def main() -> None:
     has_failed = False
     for name in names:
         row = ROWS[name]._replace(seconds=options.seconds or ROWS[name].seconds)
-        goodputs: list[float] = []
         for number in range(1, options.rounds + 1):
             try:
                 report = run(row, f"{name}.{number}", options)
                 lines, failures = list(summarize(report)), report["failures"]
-                if "goodput_percent" in report:
-                    goodputs.append(report["goodput_percent"])
             except (RuntimeError, launch.NotServing) as error:
                 lines, failures = [], [str(error)]
             has_failed |= bool(failures)
             print(f"{name}, round {number}", *lines, *(f"FAILED     {text}" for text in failures), sep="\n  ", flush=True)
-        if goodputs:
-            has_failed |= not check_goodput(name, goodputs, options.goodput_min)
     sys.exit(int(has_failed))
 
 

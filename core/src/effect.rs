@@ -140,6 +140,8 @@ pub enum Event {
         conn: ConnId,
         /// The range in the inbox.
         range: Range<usize>,
+        /// How long the socket was readable before the driver could read it.
+        unread_us: u32,
     },
     /// The socket was closed by the peer, failed, or exceeded its output limit. This is the
     /// connection's last event.
@@ -241,6 +243,8 @@ pub enum Event {
         incarnation: u64,
         /// [`Dispatch::number`].
         number: u64,
+        /// [`Dispatch::is_offline`]. A message's two events have the same number.
+        is_offline: bool,
     },
     /// The datasource was queried for system accounts, at startup or after
     /// [`Effect::FetchSystemAccounts`].
@@ -351,11 +355,11 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// Appends bytes received on a connection.
-    pub fn push_bytes(&mut self, conn: ConnId, bytes: &[u8]) {
+    /// Appends an [`Event::Bytes`].
+    pub fn push_bytes(&mut self, conn: ConnId, bytes: &[u8], unread_us: u32) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(bytes);
-        self.events.push(Event::Bytes { conn, range: start..self.bytes.len() });
+        self.events.push(Event::Bytes { conn, range: start..self.bytes.len(), unread_us });
     }
 
     /// Empties the inbox and keeps its capacity.

@@ -121,8 +121,6 @@ pub struct Counters {
     pub envelopes_in: Counter,
     /// Turns in which a ring was full, so that envelopes stayed with their sender.
     pub ring_full: Counter,
-    /// The waits of client reads that could not be made at once.
-    pub read_waits: AtomicHistogram,
     pub http_accepted: Counter,
     /// Gauge: HTTP connections open.
     pub http_open: Counter,

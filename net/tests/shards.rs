@@ -273,7 +273,7 @@ fn step_runs_at_requested_time() {
             let mut waiting = Vec::new();
             move |now: Now, inbox: &mut Inbox, outbox: &mut Outbox| {
                 for event in inbox.events.drain(..) {
-                    if let Event::Bytes { conn, range } = event {
+                    if let Event::Bytes { conn, range, .. } = event {
                         let delay_ms = DELAYS_MS[usize::from(inbox.bytes[range.start])];
                         waiting.push((now.mono_ms + delay_ms, conn));
                     }

@@ -157,7 +157,7 @@ fn counting(
                 Event::Closed { .. } => {
                     closed.fetch_add(1, Ordering::Relaxed);
                 }
-                Event::Bytes { conn, range } => write(outbox, conn, &inbox.bytes[range]),
+                Event::Bytes { conn, range, .. } => write(outbox, conn, &inbox.bytes[range]),
                 _ => {}
             }
         }

@@ -28,7 +28,7 @@ const BY_SHARD: &[(&str, Kind, ShardGetter, &str)] = &[
         "jindou_flow_read_pauses_total",
         Counter,
         |v| v.flow.read_pauses,
-        "Times that backpressure paused reading a connection.",
+        "Times that a connection had to wait for the send window.",
     ),
     (
         "jindou_flow_credit_waits_total",
@@ -62,6 +62,7 @@ pub(super) fn put(
     for (by, count) in [
         ("channel", shards.iter().map(|stats| stats.flow.rejected_by_channel).sum()),
         ("budget", shards.iter().map(|stats| stats.flow.rejected_by_budget).sum()),
+        ("wait", shards.iter().map(|stats| stats.flow.rejected_by_wait).sum()),
         ("reads", shards.iter().map(|stats| stats.flow.reads_rejected).sum()),
         ("http", settings.admission_timeouts.load(Ordering::Relaxed)),
     ] {

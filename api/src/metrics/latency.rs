@@ -25,13 +25,13 @@ pub(super) fn families(
     let mut families = vec![
         family(
             "jindou_send_ack_seconds",
-            "Time from accepting a client or API send to its result or timeout. Excludes hooks.",
+            "Time from the arrival of a client or API send to its result or timeout. Includes the wait for a read; excludes hooks.",
             vec![merged(shards.iter().map(|shard| &shard.acks), EXPONENTS)],
         ),
         family(
             "jindou_read_wait_seconds",
             "Time that client input waited for a busy shard or a full send window. Excludes reads that did not wait.",
-            vec![merged(io.iter().map(|shard| &shard.read_waits), EXPONENTS)],
+            vec![merged(shards.iter().map(|shard| &shard.read_waits), EXPONENTS)],
         ),
         family(
             "jindou_delivery_seconds",

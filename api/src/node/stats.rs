@@ -129,8 +129,6 @@ pub struct IoStats {
     pub envelopes: u64,
     /// Turns in which a ring to another shard was full.
     pub ring_full: u64,
-    /// The waits of client reads that could not be made at once.
-    pub read_waits: LatencyHistogram,
     pub http_accepted: u64,
     /// Gauge: HTTP connections open.
     pub http_open: u64,

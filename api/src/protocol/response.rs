@@ -314,6 +314,7 @@ pub(crate) fn write_result(reply: &Reply, storage_error: &'static str) -> ApiRes
         | Reply::CommandPositions(_)
         | Reply::Busiest(_)
         | Reply::Throttled(_)
+        | Reply::Overload(_)
         | Reply::Unread(_)
         | Reply::PendingWebhooks { .. }
         | Reply::DeviceDigests(_)

@@ -518,6 +518,9 @@ impl Sink for Traffic {
                 self.counts.unknown += 1;
             } else {
                 *self.counts.refused.entry(response.reason).or_default() += 1;
+                if self.window.contains(intended) {
+                    self.counts.rejection_latency.record(self.now.saturating_sub(intended));
+                }
             }
             self.counts.series.failed(self.now);
             let receivers = self.receivers(conn_id, response.client_seq);

@@ -146,6 +146,8 @@ pub(crate) fn messaging(
     let (acks, recvs) = (counts.ack_latency.summary(), counts.recv_latency.summary());
     let late = counts.lateness.summary();
     let mut rows = vec![("SENDACK", acks), ("RECV", recvs)];
+    let rejections = counts.rejection_latency.summary();
+    rows.extend((rejections.count > 0).then_some(("rejected", rejections)));
     rows.extend(load.rate.map(|_| ("send lag", late)));
     lines.extend(table(&rows));
     let Costs { server, generator, processes, disk, own: mut own_json } =
@@ -182,6 +184,7 @@ pub(crate) fn messaging(
         "delivered_per_s": per_second(counts.window_delivered),
         "sendack": acks.json(),
         "recv": recvs.json(),
+        "rejection": rejections.json(),
         "unit": unit.name,
         "processes": processes,
         "disk": disk,

@@ -50,6 +50,8 @@ pub(crate) struct Counts {
     pub(crate) window_delivered: u64,
     /// Scheduled time to SENDACK, for messages scheduled within the window.
     pub(crate) ack_latency: Latency,
+    /// The same for rejected sends.
+    pub(crate) rejection_latency: Latency,
     /// SENDACK latency of direct and of group messages, in mixed workloads.
     pub(crate) kinds: [Latency; 2],
     /// Scheduled time to RECV.
@@ -99,6 +101,7 @@ impl Counts {
             window_acked: 0,
             window_delivered: 0,
             ack_latency: Latency::new()?,
+            rejection_latency: Latency::new()?,
             kinds: [Latency::new()?, Latency::new()?],
             recv_latency: Latency::new()?,
             last_latency: Latency::new()?,
@@ -148,6 +151,7 @@ impl Counts {
         for (own, other) in self.kinds.iter_mut().zip(&other.kinds) {
             own.merge(other)?;
         }
+        self.rejection_latency.merge(&other.rejection_latency)?;
         self.recv_latency.merge(&other.recv_latency)?;
         self.last_latency.merge(&other.last_latency)?;
         self.lateness.merge(&other.lateness)?;

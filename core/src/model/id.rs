@@ -12,7 +12,7 @@ use crate::{entry::AsStr, model::channel_info::kind};
 pub const MESSAGE_EPOCH_MS: i64 = 1_288_834_974_657;
 
 /// The timestamp in a message ID, in Unix ms. The lower 22 bits are the node and a counter.
-pub(crate) fn message_time_ms(id: i64) -> i64 {
+pub fn message_time_ms(id: i64) -> i64 {
     (id >> 22) + MESSAGE_EPOCH_MS
 }
 

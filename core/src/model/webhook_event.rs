@@ -224,6 +224,11 @@ pub struct Dispatch {
 }
 
 impl Dispatch {
+    /// Whether the event is a msg.offline.
+    pub const fn is_offline(&self) -> bool {
+        matches!(self.event, WebhookEvent::Offline { .. })
+    }
+
     /// Whether the event is persisted until the endpoint accepts it.
     pub fn is_durable(&self) -> bool {
         self.number < TRANSIENT_BASE

@@ -111,7 +111,7 @@ fn reply_format(reply: &Reply) -> u8 {
         }
         Reply::Room(_) => format::ROOMS,
         Reply::Extended(_) | Reply::Authenticated { .. } | Reply::Denied(_) => format::RELEASE_0_4,
-        Reply::Throttled(_) | Reply::Moderated(_) => format::NODE_LOCAL,
+        Reply::Throttled(_) | Reply::Overload(_) | Reply::Moderated(_) => format::NODE_LOCAL,
         Reply::Failed(failure) => match failure {
             Failure::Timeout
             | Failure::NoLeader

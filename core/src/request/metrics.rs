@@ -119,9 +119,11 @@ pub struct FlowMetrics {
     pub rejected_by_channel: u64,
     /// Sends rejected because the shard's budget was exhausted.
     pub rejected_by_budget: u64,
+    /// Sends rejected because they had waited too long for the send window.
+    pub rejected_by_wait: u64,
     /// API reads that were not executed, because they expired or their queue was full.
     pub reads_rejected: u64,
-    /// How often a connection's reads were paused.
+    /// How often a connection was throttled.
     pub read_pauses: u64,
     /// Delivery batches that had to wait for link credit.
     pub credit_waits: u64,
@@ -256,7 +258,10 @@ pub struct ShardMetrics {
     /// Messages trimmed as a leader.
     #[rkyv(with = Skip)]
     pub messages_trimmed: u64,
-    /// Latency from routing a send to its result or timeout.
+    /// How long client input waited to be decoded, if at all.
+    #[rkyv(with = Skip)]
+    pub read_waits: LatencyHistogram,
+    /// Latency from a send's arrival to its result or timeout, without moderation.
     #[rkyv(with = Skip)]
     pub acks: LatencyHistogram,
     /// Latency from proposing an entry to applying it locally.

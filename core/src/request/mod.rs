@@ -34,7 +34,7 @@ pub use self::{
         CodeCounts, ConnectionInfo, FlowMetrics, HookMetrics, RateLimitMetrics, RoomMetrics,
         ShardMetrics, Traffic,
     },
-    reply::{Failure, OnlineItem, Reply},
+    reply::{Failure, OnlineItem, Overload, Reply},
 };
 
 /// Identifies a pending API request on this shard.
@@ -405,6 +405,8 @@ pub enum Request {
         #[rkyv(with = AsStrList)]
         members: Vec<Name>,
     },
+    /// Each shard of this node → [`Reply::Overload`].
+    Overload,
 }
 
 impl Request {

@@ -22,6 +22,15 @@ use crate::{
     protocol::reason_code::Code,
 };
 
+/// Sends have been waiting for a shard's window.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Overload {
+    pub wait_ms: u64,
+    /// The connections that compete for it, and the uids of the busiest, in that order.
+    pub busy_count: u64,
+    pub senders: Vec<String>,
+}
+
 /// One connection of a user (docs/reference/http-api.md#devices-and-presence).
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct OnlineItem {
@@ -150,4 +159,6 @@ pub enum Reply {
         send_ban: bool,
     },
     Denied(Denial),
+    /// `None` if the shard has not been overloaded lately.
+    Overload(Option<Box<Overload>>),
 }

@@ -151,7 +151,8 @@ impl Shard {
                 self.webhook.feed_new(ctx, sources!(self), raft_group, events);
             }
             Task::Dispatched { raft_group, incarnation, number } => {
-                self.webhook.on_dispatched(ctx, sources!(self), (raft_group, incarnation, number));
+                let event = (raft_group, incarnation, number);
+                self.webhook.on_dispatched(ctx, sources!(self), event, true);
             }
         }
     }

@@ -78,7 +78,7 @@ use self::{
 use crate::{
     effect::{Event, Inbox, Now, Outbox, StepOutcome},
     model::{
-        id::{Name, RaftGroupId, SessionAddr, ShardId},
+        id::{ConnId, Name, RaftGroupId, SessionAddr, ShardId},
         webhook_event::webhook_flag,
     },
     peer::envelope::{Envelope, Rewrite},
@@ -177,9 +177,9 @@ impl Shard {
         let Inbox { events, bytes, .. } = inbox;
         let checks_busy = events.is_empty() || now.mono_ms >= self.next_housekeeping_ms;
         for event in events.drain(..) {
-            if let Event::Bytes { conn, range } = event {
+            if let Event::Bytes { conn, range, unread_us } = event {
                 if let Some(bytes) = bytes.get_mut(range) {
-                    self.sessions.read(&mut self.ctx, conn, bytes);
+                    self.sessions.read(&mut self.ctx, conn, bytes, unread_us);
                 }
             } else {
                 self.submit_sends();
@@ -187,8 +187,8 @@ impl Shard {
             }
             self.run_tasks();
         }
-        if self.sessions.has_resumable() {
-            self.sessions.resume(&mut self.ctx);
+        if self.sessions.has_backlogs(&self.ctx) {
+            self.sessions.serve_backlogs(&mut self.ctx);
         }
         self.submit_sends();
         self.run_timers();
@@ -234,6 +234,11 @@ impl Shard {
         self.sessions.seal(&mut self.ctx);
         std::mem::swap(&mut self.ctx.out, outbox);
         self.outcome(checks_busy, is_congested)
+    }
+
+    /// The connections whose input waits for the send window. A send's timeout starts after that wait.
+    pub fn throttled_connections(&self) -> impl Iterator<Item = ConnId> {
+        self.sessions.throttled()
     }
 
     /// Unregisters a session. Queued messages will not reach it, although their `msg.offline` lookup
@@ -342,8 +347,9 @@ impl Shard {
                 self.system_accounts.update_exemptions(ctx);
             }
             Event::TokenChecked { check, outcome } => self.on_token_checked(*check, outcome),
-            Event::Dispatched { raft_group, incarnation, number } => {
-                self.webhook.on_dispatched(ctx, sources!(self), (raft_group, incarnation, number));
+            Event::Dispatched { raft_group, incarnation, number, is_offline } => {
+                let event = (raft_group, incarnation, number);
+                self.webhook.on_dispatched(ctx, sources!(self), event, is_offline);
             }
             Event::ClusterTime(time) => self.replicas.on_cluster_time(ctx, time),
             Event::DiskSpace(status) => ctx.disk = status,

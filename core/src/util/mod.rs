@@ -1,9 +1,10 @@
-//! Small utilities: deterministic maps, histograms, prefetching, log throttling, timer alignment,
-//! secret comparison and the syntax of sizes and durations.
+//! Small utilities: deterministic maps, histograms, prefetching, decaying counts, log throttling,
+//! timer alignment, secret comparison and the syntax of sizes and durations.
 
 pub mod histogram;
 pub mod map;
 pub(crate) mod prefetch;
+pub mod recent_usage;
 pub mod rejection_log;
 pub mod secret;
 pub mod timer_alignment;

@@ -11,7 +11,7 @@ use jindou_core::{
         stream::{EventAction, StreamEvent, StreamKey},
         webhook_event::{WebhookEvent, webhook_flag},
     },
-    request::{FlowMetrics, Reply, Request, Target},
+    request::{FlowMetrics, Reply, Request, ShardMetrics, Target},
     settings::Settings,
 };
 
@@ -112,12 +112,16 @@ impl Group {
     }
 
     fn flow(&mut self, node: usize) -> FlowMetrics {
+        self.metrics(node).flow
+    }
+
+    fn metrics(&mut self, node: usize) -> ShardMetrics {
         let token = self.nodes.request(node, Target::Shard(ShardId(0)), Request::Metrics);
         self.nodes.turn(0);
         let Some(Reply::Metrics(metrics)) = self.nodes.take_reply(token) else {
             panic!("no metrics")
         };
-        metrics.flow
+        *metrics
     }
 
     fn assert_queues_empty(&mut self) {
@@ -459,38 +463,15 @@ fn g18_a_connection_beyond_its_share_is_paused_and_loses_nothing() {
         group.nodes.hold_commits = true;
         group.send(50);
         group.nodes.run();
-        assert_eq!(group.nodes.paused, [group.writer].into());
-        assert!(group.flow(2).usage.get(Queue::Sends) < 11 * 170);
+        let ShardMetrics { sends_waiting, flow, .. } = group.metrics(2);
+        assert_eq!((sends_waiting, flow.read_pauses), (10, 1));
         if closes {
             group.nodes.disconnect(group.writer);
         }
         group.nodes.release_commits();
         group.nodes.advance(500);
-        assert!(closes || group.nodes.paused.is_empty());
+        assert_eq!(group.flow(2).usage.get(Queue::Sends), 0);
         assert_eq!(group.stored(), (1..=50).map(|n| n.to_string()).collect::<Vec<_>>());
-    }
-}
-
-#[test]
-fn g18_up_to_four_shards_divide_the_smallest_send_window() {
-    // With its overhead, a send takes 4 KiB of the window.
-    const PAYLOAD_SIZE: usize = 4_096 - 256;
-    for (shards, window_kib) in [(1, 1_024), (2, 512), (4, 256), (8, 256)] {
-        let mut nodes = Nodes::with(&[shards; 3], 3, 8, |_| {});
-        nodes.create_group("g", &["writer"]);
-        let writer = nodes.connect(0, "writer");
-        nodes.hold_commits = true;
-        let numbers: Vec<String> = (0..window_kib / 4).map(|n: usize| n.to_string()).collect();
-        for number in &numbers {
-            assert!(nodes.paused.is_empty(), "{shards} shards: paused after {number} sends");
-            nodes.send_large(writer, "g", number, PAYLOAD_SIZE);
-            nodes.turn(usize::MAX);
-        }
-        assert_eq!(nodes.paused, [writer].into(), "{shards} shards");
-        nodes.release_commits();
-        nodes.advance(500);
-        assert!(nodes.paused.is_empty(), "{shards} shards");
-        assert_eq!(nodes.stored(&ChannelId::new("g", 2)), numbers);
     }
 }
 

@@ -27,6 +27,7 @@ mod integrations;
 mod jsonrpc_dialects;
 mod latency_metrics;
 mod old_formats;
+mod overload;
 mod pacing;
 mod read_queue;
 mod regressions;

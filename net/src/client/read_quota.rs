@@ -1,8 +1,8 @@
 //! Limits the client reads of one turn, so that thousands of readable sockets make many short turns instead of one long
 //! one.
 //!
-//! Readers over the quota wait in the order of start-time fair queueing: a connection is ranked behind the bytes that
-//! it has just been served. One that sends less than its share therefore goes first, however many others are busy.
+//! Readers over the quota wait in the order of their recent usage, so a calm connection goes first however many others
+//! are busy. Usage decays, so a busy one is not starved.
 
 use std::{
     cell::{Cell, RefCell},
@@ -10,16 +10,24 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
+use jindou_core::util::recent_usage::RecentUsage;
+
 /// Reads per turn. Each may hold a CONNECT, which costs a key agreement.
 const READ_COUNT_MAX: usize = 128;
 /// Reads per turn that continue a TLS handshake. An RSA signature takes almost a millisecond.
 const HANDSHAKE_COUNT_MAX: usize = 8;
 
-/// The cost of a read beyond its bytes.
-const READ_OVERHEAD: u64 = 256;
+/// The cost of a read beyond its bytes, and the most that one read counts: one large message makes nobody busy.
+const READ_OVERHEAD: usize = 256;
+const READ_USAGE_MAX: usize = 1_536;
 
-/// A reader's rank, and then its order of arrival.
-type Position = (u64, u64);
+/// What a read of `size` bytes adds to its connection's usage, if it had to wait.
+pub(crate) fn usage_of(size: usize) -> usize {
+    READ_USAGE_MAX.min(READ_OVERHEAD + size)
+}
+
+/// A reader's [rank](RecentUsage::rank), and then its order of arrival.
+type Position = (RecentUsage, u64);
 
 /// A reader's position in the queue; empty while it is not waiting.
 #[derive(Default)]
@@ -33,8 +41,6 @@ pub(crate) struct ReadQuota {
     /// Whether this turn began by waking readers. They have left the queue, but may not have run yet.
     has_woken: Cell<bool>,
     next_ticket: Cell<u64>,
-    /// The rank of the latest read, which is the queue's virtual time.
-    served: Cell<u64>,
     waiting: RefCell<BTreeMap<Position, Waker>>,
 }
 
@@ -47,22 +53,12 @@ impl ReadQuota {
         Self { count_max: HANDSHAKE_COUNT_MAX, ..Self::default() }
     }
 
-    /// The rank of a connection whose last read ended at `read_end`. The lowest is read first.
-    pub(crate) fn rank(&self, read_end: u64) -> u64 {
-        read_end.max(self.served.get())
-    }
-
-    /// Moves a connection back by the bytes that it has been served.
-    pub(crate) fn on_read(&self, read_end: &mut u64, size: usize) {
-        self.served.set(self.rank(*read_end));
-        *read_end = self.served.get() + size as u64 + READ_OVERHEAD;
-    }
-
     /// Ready if the reader may read now. `has_room`: whether the inbox takes more.
     pub(crate) fn poll(
         &self,
         ticket: &mut Ticket,
-        (read_end, has_room): (u64, bool),
+        rank: impl FnOnce() -> RecentUsage,
+        has_room: bool,
         context: &Context<'_>,
     ) -> Poll<()> {
         let mut waiting = self.waiting.borrow_mut();
@@ -71,7 +67,7 @@ impl ReadQuota {
             ticket.0 = None;
             return Poll::Ready(());
         }
-        let next = || (self.rank(read_end), self.next_ticket.replace(self.next_ticket.get() + 1));
+        let next = || (rank(), self.next_ticket.replace(self.next_ticket.get() + 1));
         waiting.insert(*ticket.0.get_or_insert_with(next), context.waker().clone());
         Poll::Pending
     }
@@ -118,21 +114,22 @@ mod tests {
     #[test]
     fn calm_reader_overtakes_the_busy_ones() {
         let (quota, context) = (ReadQuota::for_reads(), Context::from_waker(Waker::noop()));
-        let wait = |read_end| {
+        let wait = |usage| {
             let mut ticket = Ticket::default();
-            assert!(quota.poll(&mut ticket, (read_end, false), &context).is_pending());
+            assert!(quota.poll(&mut ticket, || usage, false, &context).is_pending());
             ticket
         };
         let after_read = |size| {
-            let mut read_end = 0;
-            quota.on_read(&mut read_end, size);
-            read_end
+            let mut usage = RecentUsage::default();
+            usage.add(size, 0);
+            usage
         };
         let mut busy = Vec::from_iter((0..10 * READ_COUNT_MAX).map(|_| wait(after_read(2_000))));
         let mut calm = wait(after_read(200));
         quota.refill();
-        assert!(quota.poll(&mut calm, (0, true), &context).is_ready());
-        let mut is_ready = |at: usize| quota.poll(&mut busy[at], (0, true), &context).is_ready();
+        assert!(quota.poll(&mut calm, RecentUsage::default, true, &context).is_ready());
+        let mut is_ready =
+            |at: usize| quota.poll(&mut busy[at], RecentUsage::default, true, &context).is_ready();
         assert_eq!([is_ready(0), is_ready(READ_COUNT_MAX)], [true, false]);
     }
 
@@ -142,11 +139,11 @@ mod tests {
         let (mut ticket, context) = (Ticket::default(), Context::from_waker(Waker::noop()));
         assert!((0..READ_COUNT_MAX).all(|_| quota.try_charge()) && !quota.try_charge());
         quota.refill();
-        assert!(quota.poll(&mut ticket, (0, false), &context).is_pending());
+        assert!(quota.poll(&mut ticket, RecentUsage::default, false, &context).is_pending());
         assert!(!quota.try_charge());
         quota.refill();
         assert!(!quota.try_charge(), "the woken reader has not run yet");
-        assert!(quota.poll(&mut ticket, (0, true), &context).is_ready());
+        assert!(quota.poll(&mut ticket, RecentUsage::default, true, &context).is_ready());
         quota.refill();
         assert!(quota.try_charge());
     }

@@ -167,8 +167,7 @@ async fn poll_loop(handle: Handle, epoll: EventStream, read: ReadBatch) {
             let now_us = handle.now().mono_us;
             for (mut readable, arrival) in batch.drain(..).zip(&mut arrivals) {
                 readable.waiting_since_us = Some(now_us);
-                let rank = handle.0.read_quota.rank(handle.read_end(readable.conn));
-                waiting.insert((rank, arrival), readable);
+                waiting.insert((handle.rank(readable.conn, now_us), arrival), readable);
             }
             let first = std::iter::from_fn(|| waiting.pop_first()).take(EVENT_COUNT);
             batch.extend(first.map(|(_, readable)| readable));

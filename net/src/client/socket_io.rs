@@ -10,15 +10,14 @@ use std::{
     pin::pin,
     slice,
     task::{Context, Poll, ready},
-    time::Duration,
 };
 
-use jindou_core::{effect::Event, model::id::ConnId};
+use jindou_core::{effect::Event, model::id::ConnId, util::recent_usage::RecentUsage};
 
 use crate::{
     client::{
         batch_io::{DIRECT_COUNT_MAX, READ_SIZE},
-        read_quota::{ReadQuota, Ticket},
+        read_quota::{ReadQuota, Ticket, usage_of},
         readiness::Readable,
         table::{PendingSend, Phase, ReceiveOutcome, SendOutcome},
     },
@@ -90,22 +89,27 @@ impl Reader {
         loop {
             self.handle.wait_for_handshake_quota(self.conn).await;
             let Some(buffer) = &self.handle.0.shared_buffer else { return ReadEnd::Broken };
-            let mut since_us = None;
+            let (mut since_us, mut unread_us) = (None, 0);
             let result = {
                 let (mut read, mut ticket) =
                     (pin!(self.half.read_shared(buffer)), Ticket::default());
                 // Checked at every wake-up: the socket is read only while `read` is polled.
                 poll_fn(|context| {
-                    let wait = (&mut ticket, &mut since_us);
-                    ready!(self.handle.poll_may_read(self.conn, wait, context));
-                    self.handle.record_wait(&mut since_us);
+                    ready!(self.handle.poll_may_read(
+                        self.conn,
+                        &mut ticket,
+                        &mut since_us,
+                        context
+                    ));
+                    unread_us = self.handle.end_wait(&mut since_us);
                     read.as_mut().poll(context)
                 })
                 .await
             };
             self.handle.0.read_quota.charge(1);
             let size = *result.as_ref().unwrap_or(&0);
-            let end = buffer.with(size, |bytes| self.handle.on_read(self.conn, &result, bytes));
+            let end = buffer
+                .with(size, |bytes| self.handle.on_read(self.conn, &result, bytes, unread_us));
             if let Some(end) = end {
                 return end;
             }
@@ -137,7 +141,7 @@ async fn read_until_drained(handle: Handle, first: Undrained) {
         let (conn, mut ticket) = (readable.conn, Ticket::default());
         handle.wait_for_handshake_quota(conn).await;
         let since_us = &mut readable.waiting_since_us;
-        poll_fn(|context| handle.poll_may_read(conn, (&mut ticket, since_us), context)).await;
+        poll_fn(|context| handle.poll_may_read(conn, &mut ticket, since_us, context)).await;
         handle.0.read_quota.charge(1);
         next = handle.read_once(readable);
     }
@@ -166,9 +170,9 @@ impl Handle {
         result: &std::io::Result<usize>,
         bytes: &[u8],
     ) -> Option<Undrained> {
-        self.record_wait(&mut readable.waiting_since_us);
+        let unread_us = self.end_wait(&mut readable.waiting_since_us);
         let conn = readable.conn;
-        if let Some(end) = self.on_read(conn, result, bytes) {
+        if let Some(end) = self.on_read(conn, result, bytes, unread_us) {
             drop(readable);
             self.read_ended(conn, &end);
             return None;
@@ -193,7 +197,7 @@ impl Handle {
     pub(crate) async fn wait_for_quota(&self, quota: &ReadQuota) {
         let mut ticket = Ticket::default();
         poll_fn(|context| {
-            let poll = quota.poll(&mut ticket, (0, true), context);
+            let poll = quota.poll(&mut ticket, RecentUsage::default, true, context);
             if poll.is_pending() {
                 self.0.notify.notify();
             }
@@ -207,24 +211,25 @@ impl Handle {
         self.0.has_tls.get() && self.0.conns.borrow_mut().is_handshaking(conn)
     }
 
-    /// Handles the result of a read that received `bytes`.
+    /// Handles the result of a read that received `bytes` after waiting `unread_us`.
     fn on_read(
         &self,
         conn: ConnId,
         result: &std::io::Result<usize>,
         bytes: &[u8],
+        unread_us: u32,
     ) -> Option<ReadEnd> {
         match result {
             Ok(0) => Some(ReadEnd::Clean),
-            Ok(_) => self.on_bytes(conn, bytes),
+            Ok(_) => self.on_bytes(conn, bytes, unread_us),
             Err(error) if is_transient(error) => None,
             Err(_) => Some(ReadEnd::Broken),
         }
     }
 
-    /// See [`ReadQuota::rank`].
-    pub(crate) fn read_end(&self, conn: ConnId) -> u64 {
-        self.0.conns.borrow_mut().read_end(conn).map_or(0, |read_end| *read_end)
+    /// A connection's place in the order of reads.
+    pub(crate) fn rank(&self, conn: ConnId, now_us: u64) -> RecentUsage {
+        self.0.conns.borrow_mut().usage(conn).copied().unwrap_or_default().rank(now_us)
     }
 
     fn has_room(&self) -> bool {
@@ -236,12 +241,14 @@ impl Handle {
     fn poll_may_read(
         &self,
         conn: ConnId,
-        (ticket, since_us): (&mut Ticket, &mut Option<u64>),
+        ticket: &mut Ticket,
+        since_us: &mut Option<u64>,
         context: &Context<'_>,
     ) -> Poll<()> {
         let mut poll = self.0.conns.borrow_mut().poll_resumed(conn, context);
         if poll.is_ready() {
-            poll = self.0.read_quota.poll(ticket, (self.read_end(conn), self.has_room()), context);
+            let rank = || self.rank(conn, self.now().mono_us);
+            poll = self.0.read_quota.poll(ticket, rank, self.has_room(), context);
             if poll.is_pending() {
                 self.0.notify.notify();
             }
@@ -252,12 +259,10 @@ impl Handle {
         poll
     }
 
-    /// Ends the wait for a read, if there was one.
-    fn record_wait(&self, since_us: &mut Option<u64>) {
-        if let Some(since_us) = since_us.take() {
-            let waited_us = self.now().mono_us.saturating_sub(since_us);
-            self.0.counters.read_waits.record(Duration::from_micros(waited_us));
-        }
+    /// Ends the wait for a read, if there was one, and returns its length in µs.
+    fn end_wait(&self, since_us: &mut Option<u64>) -> u32 {
+        let waited_us = since_us.take().map_or(0, |since_us| self.now().mono_us - since_us);
+        u32::try_from(waited_us).unwrap_or(u32::MAX)
     }
 
     /// Handles the end of a connection's input.
@@ -274,18 +279,20 @@ impl Handle {
     }
 
     /// Passes bytes to the state machine, or discards them if the connection is closing.
-    fn on_bytes(&self, conn: ConnId, bytes: &[u8]) -> Option<ReadEnd> {
+    fn on_bytes(&self, conn: ConnId, bytes: &[u8], unread_us: u32) -> Option<ReadEnd> {
         self.0.counters.reads.add(1);
         self.0.counters.bytes_in.add(bytes.len() as u64);
         let mut conns = self.0.conns.borrow_mut();
         if conns.phase(conn) != Phase::Open {
             return None;
         }
-        if let Some(read_end) = conns.read_end(conn) {
-            self.0.read_quota.on_read(read_end, bytes.len());
+        if unread_us > 0
+            && let Some(usage) = conns.usage(conn)
+        {
+            usage.add(usage_of(bytes.len()), self.now().mono_us);
         }
         let now_ms = || self.now().mono_ms;
-        let taken = conns.receive(conn, bytes, &mut self.0.inbox.borrow_mut(), now_ms);
+        let taken = conns.receive(conn, bytes, unread_us, &mut self.0.inbox.borrow_mut(), now_ms);
         self.0.notify.notify();
         match taken {
             ReceiveOutcome::Accepted => {}

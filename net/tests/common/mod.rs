@@ -46,7 +46,7 @@ pub fn write(outbox: &mut Outbox, conn: ConnId, bytes: &[u8]) {
 pub fn echo(_: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> StepOutcome {
     for event in inbox.events.drain(..) {
         match event {
-            Event::Bytes { conn, range } => write(outbox, conn, &inbox.bytes[range]),
+            Event::Bytes { conn, range, .. } => write(outbox, conn, &inbox.bytes[range]),
             Event::Request { token, .. } => {
                 outbox.effects.push(Effect::Reply { token, reply: Reply::Done });
             }
@@ -61,7 +61,7 @@ pub fn pausing() -> impl Machine {
     let mut conn = ConnId(0);
     move |now: Now, inbox: &mut Inbox, outbox: &mut Outbox| {
         for event in &inbox.events {
-            let Event::Bytes { conn: sender, range } = event else { continue };
+            let Event::Bytes { conn: sender, range, .. } = event else { continue };
             match &inbox.bytes[range.clone()] {
                 b"pause" => {
                     conn = *sender;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use jindou_core::effect::{Event, Inbox, Now, Outbox, StepOutcome};
-use jindou_net::DriverKind;
+use jindou_net::{DriverKind, Machine as _};
 
 use crate::common::{
     IDLE, Node, NodeBuilder, TIMEOUT, check_echo, drivers, echo, pausing, read, write,
@@ -32,7 +32,32 @@ fn paused_connection_is_read_only_after_resume() {
         check_echo(&mut control, b"resume");
         assert_eq!(read(&mut paused, 6), b"unread");
         assert!(node.sum(|counters| counters.turn_durations.count()) > 0);
-        assert_eq!(node.sum(|counters| counters.read_waits.snapshot().total()), 1, "{driver:?}");
+    }
+}
+
+#[test]
+fn input_reports_how_long_it_was_left_unread() {
+    for driver in drivers() {
+        let (sender, waits) = mpsc::channel();
+        let node = NodeBuilder::new(driver, 1).start(move |_| {
+            let mut machine = pausing();
+            move |now: Now, inbox: &mut Inbox, outbox: &mut Outbox| {
+                for event in &inbox.events {
+                    if let Event::Bytes { range, unread_us, .. } = event {
+                        sender.send((inbox.bytes[range.clone()].to_vec(), *unread_us)).unwrap();
+                    }
+                }
+                machine.step(now, inbox, outbox)
+            }
+        });
+        let (mut paused, mut control) = (node.connect(), node.connect());
+        check_echo(&mut paused, b"pause");
+        paused.write_all(b"unread").unwrap();
+        (0..3).for_each(|_| check_echo(&mut control, b"."));
+        check_echo(&mut control, b"resume");
+        read(&mut paused, 6);
+        let delayed = waits.try_iter().filter(|(_, unread_us)| *unread_us > 0);
+        assert_eq!(Vec::from_iter(delayed.map(|(bytes, _)| bytes)), [b"unread"], "{driver:?}");
     }
 }
 

@@ -107,7 +107,7 @@ fn flooding_clients_share_full_inbox_fairly() {
             move |_: Now, inbox: &mut Inbox, _: &mut Outbox| {
                 drop(hold.lock());
                 for event in inbox.events.drain(..) {
-                    if let Event::Bytes { conn, range } = event {
+                    if let Event::Bytes { conn, range, .. } = event {
                         reads.send((conn, range.len())).unwrap();
                     }
                 }
@@ -230,7 +230,7 @@ fn half_closed_socket_receives_responses_and_fin() {
 /// Responds to `n` bytes with `n` KiB, then closes.
 fn respond_and_close(_: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> StepOutcome {
     for event in inbox.events.drain(..) {
-        if let Event::Bytes { conn, range } = event {
+        if let Event::Bytes { conn, range, .. } = event {
             for _ in range {
                 write(outbox, conn, &[b'a'; 1024]);
             }

@@ -159,6 +159,14 @@ impl Connection for Client {
         self.withholds_acks = true;
     }
 
+    fn limit_output(&mut self, size_max: Option<usize>) {
+        self.socket.limit_output(size_max);
+    }
+
+    fn has_overflowed(&self) -> bool {
+        self.socket.has_overflowed()
+    }
+
     fn next(&mut self, wait: Duration) -> LocalBoxFuture<'_, Option<Event>> {
         Box::pin(async move { timeout(wait, self.next_event()).await.ok() })
     }

@@ -6,7 +6,7 @@ use std::{
     rc::Rc,
 };
 
-use jindou_core::model::id::ConnId;
+use jindou_core::{effect::Lag, model::id::ConnId};
 
 use crate::{
     node::shard::Mailbox,
@@ -14,6 +14,8 @@ use crate::{
 };
 
 const MICROSECOND: u64 = 1_000;
+/// A client whose output is limited is behind once it has left this many bytes unread.
+const BEHIND_SIZE: usize = 256;
 
 /// Input received by one end of a socket.
 #[derive(Debug)]
@@ -37,8 +39,12 @@ pub struct Socket {
     to_client_ns: Cell<u64>,
     /// Input buffered while the node has paused reading.
     unread: RefCell<Option<Vec<SocketEvent>>>,
-    /// When the node last resumed reading.
-    resumed_ns: Cell<u64>,
+    /// When its input last waited for the send window; `u64::MAX` while it does.
+    throttled_ns: Cell<u64>,
+    /// See [`jindou_workload::Connection::limit_output`].
+    output_size_max: Cell<Option<usize>>,
+    is_behind: Cell<bool>,
+    has_overflowed: Cell<bool>,
 }
 
 impl Socket {
@@ -53,7 +59,10 @@ impl Socket {
             to_node_ns: Cell::new(0),
             to_client_ns: Cell::new(0),
             unread: RefCell::default(),
-            resumed_ns: Cell::new(0),
+            throttled_ns: Cell::new(0),
+            output_size_max: Cell::new(None),
+            is_behind: Cell::new(false),
+            has_overflowed: Cell::new(false),
         });
         let (accepted, mailbox) = (socket.clone(), mailbox.clone());
         socket.send(move || {
@@ -113,14 +122,52 @@ impl Socket {
         if is_paused {
             self.unread.borrow_mut().get_or_insert_default();
         } else {
-            self.resumed_ns.set(Executor::current().now_ns());
             self.unread.take().into_iter().flatten().for_each(|input| self.reach_node(input));
         }
     }
 
-    /// Whether reading was paused at any time since then.
+    pub(crate) fn set_throttled(&self, is_throttled: bool) {
+        self.throttled_ns.set(if is_throttled { u64::MAX } else { Executor::current().now_ns() });
+    }
+
+    /// Whether its input waited for the send window at any time since then.
     pub fn was_paused_since(&self, since_ns: u64) -> bool {
-        self.unread.borrow().is_some() || self.resumed_ns.get() > since_ns
+        self.throttled_ns.get() > since_ns
+    }
+
+    pub fn limit_output(self: &Rc<Self>, size_max: Option<usize>) {
+        self.output_size_max.set(size_max);
+        self.check_output();
+    }
+
+    pub fn has_overflowed(&self) -> bool {
+        self.has_overflowed.get()
+    }
+
+    /// Does what a node's driver does about output that a client leaves unread.
+    fn check_output(self: &Rc<Self>) {
+        let size_of = |(event, _): &(SocketEvent, u64)| match event {
+            SocketEvent::Bytes(bytes) => bytes.len(),
+            SocketEvent::Closed => 0,
+        };
+        let size_max = self.output_size_max.get();
+        let size: usize = size_max.map_or(0, |_| self.received.borrow().iter().map(size_of).sum());
+        let (socket, is_behind) = (self.clone(), size > BEHIND_SIZE);
+        if size_max.is_some_and(|size_max| size > size_max) {
+            self.send(move || {
+                if let Some((mailbox, conn)) = socket.mailbox.take() {
+                    socket.has_overflowed.set(true);
+                    mailbox.closed(conn);
+                    socket.close_from_node();
+                }
+            });
+        } else if self.is_behind.replace(is_behind) != is_behind {
+            self.send(move || {
+                if let Some((mailbox, conn)) = &*socket.mailbox.borrow() {
+                    mailbox.report_lag(*conn, is_behind.then_some(Lag::Slow));
+                }
+            });
+        }
     }
 
     /// Waits for the client's next input and its arrival time.
@@ -151,6 +198,7 @@ impl Socket {
         Executor::current().after(WORLD, delay_ns, move || {
             socket.received.borrow_mut().push_back((event, Executor::current().now_ns()));
             socket.notify.notify();
+            socket.check_output();
         });
     }
 }

@@ -88,6 +88,13 @@ pub trait Connection {
     /// Leaves all further messages unacknowledged, if the client supports that.
     fn withhold_acks(&mut self);
 
+    /// Makes the node see the output that the client has not taken, and close the connection once that exceeds
+    /// `size_max` bytes. `None` ends this. A real socket needs no such call.
+    fn limit_output(&mut self, size_max: Option<usize>);
+
+    /// Whether the connection was closed for that reason.
+    fn has_overflowed(&self) -> bool;
+
     /// Returns the next event within `wait`. Messages are acknowledged.
     fn next(&mut self, wait: Duration) -> LocalBoxFuture<'_, Option<Event>>;
 

@@ -22,7 +22,7 @@ pub enum WorkloadFeature {
     ReusedMsgNo,
     /// Readers mark read or delete up to a given message. So does an outsider.
     ReadMarks,
-    /// Devices sleep, and wake up on the same connection.
+    /// Devices sleep or read slowly. They continue on the same connection, unless their output has overflowed.
     Sleep,
     /// Clients use the binary protocol, and some payloads exceed the frame limit.
     Large,

@@ -41,6 +41,11 @@ struct Reader {
 /// The delay before a device reconnects after losing connectivity.
 const RECONNECT_DELAY: Duration = Duration::from_secs(3);
 
+/// A slow device takes one packet in this time.
+const SLOW_READ_INTERVAL: Duration = Duration::from_millis(200);
+/// The unread bytes at which a sleeping or slow device is closed. Most never reach the largest.
+const OUTPUT_SIZES_MAX: [usize; 3] = [2 << 10, 16 << 10, 4 << 20];
+
 /// The plan's readers, and a second device for the first writer of each protocol.
 pub(crate) fn listeners(plan: &WorkloadPlan) -> Vec<ReaderPlan> {
     let readers = plan.readers.iter().map(|it| (&it.uid, it.devices.clone(), &it.channels));
@@ -71,7 +76,14 @@ pub(crate) async fn run(workload: Rc<Workload>, at: usize, flag: u8) {
         workload.listening.update(|count| count + 1);
         let is_lost = reader.listen(&mut conn, &open).await;
         workload.listening.update(|count| count - 1);
-        if workload.phase() == Phase::Finished && conn.client.is_node_alive() {
+        if conn.client.has_overflowed() {
+            // The device is the cause, as when it loses connectivity.
+            let (connection, at) = (open.connection, workload.now());
+            workload.trace(|| format!("{uid} was closed as a slow reader"));
+            workload.record(|h| {
+                h.unacked.push(Unacked { uid: uid.clone(), connection, at, ids: Vec::new() })
+            });
+        } else if workload.phase() == Phase::Finished && conn.client.is_node_alive() {
             workload.record(|h| h.sessions.push(open));
             return;
         }
@@ -89,13 +101,23 @@ impl Reader {
     /// Receives until the session ends. Returns whether the device caused the disconnect.
     async fn listen(&mut self, conn: &mut session::Session, session: &Session) -> bool {
         let workload = self.route.workload.clone();
-        let mut offline_at = self.next_offline_at();
+        let (mut offline_at, mut slow_until) = (self.next_offline_at(), None);
         while workload.phase() < Phase::Finished {
-            if workload.phase() == Phase::Running && workload.now() >= offline_at {
-                if self.go_offline(conn, session).await {
+            let is_running = workload.phase() == Phase::Running;
+            if is_running && workload.now() >= offline_at {
+                if self.sleeps() && self.route.rng.chance(30) {
+                    conn.client.limit_output(Some(*self.route.rng.pick(&OUTPUT_SIZES_MAX)));
+                    slow_until =
+                        Some(workload.now() + self.route.rng.between(1, 8) * 1_000_000_000);
+                } else if self.go_offline(conn, session).await {
                     return true;
                 }
                 offline_at = self.next_offline_at();
+            }
+            if slow_until.take_if(|until| !is_running || workload.now() >= *until).is_some() {
+                conn.client.limit_output(None);
+            } else if slow_until.is_some() {
+                conn.sleep(SLOW_READ_INTERVAL).await;
             }
             match conn.next(Duration::from_millis(250)).await {
                 Some(Event::Recv { channel, message, at }) => {
@@ -136,7 +158,9 @@ impl Reader {
         let (min_ms, max_ms) = if is_tunnel { (500, 4_000) } else { (6_000, 12_000) };
         let time = Duration::from_millis(self.route.rng.between(min_ms, max_ms));
         workload.listening.update(|count| count - 1);
+        conn.client.limit_output((!is_tunnel).then(|| *self.route.rng.pick(&OUTPUT_SIZES_MAX)));
         conn.sleep(time).await;
+        conn.client.limit_output(None);
         workload.listening.update(|count| count + 1);
         if is_tunnel {
             let (uid, connection) = (session.uid.clone(), session.connection);

@@ -302,7 +302,6 @@ fn io(counters: &Counters) -> IoStats {
         wakeups: counters.wakeups.get(),
         envelopes: counters.envelopes_out.get(),
         ring_full: counters.ring_full.get(),
-        read_waits: counters.read_waits.snapshot(),
         http_accepted: counters.http_accepted.get(),
         http_open: counters.http_open.get(),
         client_api_open: counters.public_http_open.get(),

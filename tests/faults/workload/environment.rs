@@ -192,6 +192,13 @@ impl Connection for Socket {
     /// The test kit acknowledges every message on arrival.
     fn withhold_acks(&mut self) {}
 
+    fn limit_output(&mut self, _: Option<usize>) {}
+
+    /// The test kit reads everything on arrival.
+    fn has_overflowed(&self) -> bool {
+        false
+    }
+
     fn next(&mut self, wait: Duration) -> LocalBoxFuture<'_, Option<Event>> {
         Box::pin(async move {
             if self.is_broken {

@@ -15,9 +15,6 @@ const PREVIOUS_RELEASE: &str = "75ee1c40";
 const SEED_COUNT: u64 = 10_000;
 const SEED_PARTS: u64 = 10;
 const LARGE_SEED_COUNT: u64 = 3_000;
-/// G18, in percent of the peak. Single runs vary by ten points, so their median must reach it.
-const GOODPUT_MIN: u32 = 90;
-const GOODPUT_ROUNDS: u32 = 25;
 /// The parts of the fault campaign, and of the overload workloads.
 const PARTS: u64 = 4;
 
@@ -36,8 +33,8 @@ pub(super) fn all(commit: &str, parameters: &Parameters) -> Result<Vec<Step>> {
     let first_seed = u64::from_str_radix(prefix, 16)? * SEED_COUNT;
     let list = |parameters| {
         let others = [
-            server, upgrade, faults, soak, overload, readers, goodput, sdk, clients, platforms,
-            packages,
+            server, upgrade, faults, soak, overload, readers, badges, goodput, sdk, clients,
+            platforms, packages,
         ];
         let others = others.into_iter().flat_map(move |steps| steps(parameters));
         [deny()].into_iter().chain(seeds(parameters, first_seed)).chain(others)
@@ -175,18 +172,31 @@ fn overload(parameters: &Parameters) -> Vec<Step> {
     (1..=PARTS).map(|part| step(part, &format!("all --part {part}/{PARTS}"), &tools)).collect()
 }
 
+/// A benchmark of G18 with one and four shards, over TCP and WSS.
+fn isolation(
+    parameters: &Parameters,
+    name: &str,
+    script: &str,
+    figure: fn(&str) -> Option<String>,
+) -> Vec<Step> {
+    let script = format!("{script} --shards 1,4 --transports tcp,wss");
+    let step = Step::new(name, &script, figure).needs(&["server"], &[PYTHON]);
+    Vec::from_iter((!parameters.is_short).then_some(step))
+}
+
 fn readers(parameters: &Parameters) -> Vec<Step> {
-    let script = "bench/slow_readers.py \"$SERVER/jindou\" all --shards 1,4 --transports tcp,wss";
-    let step = Step::new("readers", script, |log| line_with(log, "slow readers delayed nobody "));
-    Vec::from_iter((!parameters.is_short).then(|| step.needs(&["server"], &[PYTHON])))
+    let figure = |log: &str| line_with(log, "slow readers delayed nobody ");
+    isolation(parameters, "readers", "bench/slow_readers.py \"$SERVER/jindou\" all", figure)
+}
+
+fn badges(parameters: &Parameters) -> Vec<Step> {
+    let figure = |log: &str| line_with(log, "strangers' pushes were on time ");
+    isolation(parameters, "badges", "bench/badges.py \"$SERVER/jindou\"", figure)
 }
 
 fn goodput(parameters: &Parameters) -> Vec<Step> {
-    let script = format!(
-        "bench/scale.py \"$SERVER/jindou\" overload-2 --rounds {GOODPUT_ROUNDS} --goodput-min {GOODPUT_MIN}"
-    );
-    let step = Step::new("goodput", &script, |log| line_with(log, "median goodput "));
-    Vec::from_iter((!parameters.is_short).then(|| step.needs(&["server"], &[PYTHON])))
+    let figure = |log: &str| line_with(log, "median goodput ");
+    isolation(parameters, "goodput", "bench/overload.py \"$SERVER/jindou\" all", figure)
 }
 
 fn sdk(_: &Parameters) -> Vec<Step> {

@@ -288,12 +288,11 @@ fn options_mark_the_checks_that_they_reduce() -> Result<()> {
         names.dedup();
         Ok(names.join(" "))
     };
-    let server =
-        "server upgrade faults soak overload readers goodput sdk clients pack packages guide";
+    let server = "server upgrade faults soak overload readers badges goodput sdk clients pack packages guide";
     assert_eq!(reduced(&["--again", "--soak", "600"])?, "");
     assert_eq!(
         reduced(&["--short"])?,
-        format!("seeds large {server}").replace(" readers goodput", "")
+        format!("seeds large {server}").replace(" readers badges goodput", "")
     );
     assert_eq!(reduced(&["--dev"])?, format!("sim seeds large {server}"));
     assert_eq!(reduced(&["--binary", "/bin/sh"])?, server);

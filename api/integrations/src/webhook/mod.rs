@@ -81,12 +81,13 @@ struct EventId {
     raft_group: RaftGroupId,
     incarnation: u64,
     number: u64,
+    is_offline: bool,
 }
 
 impl From<&Dispatch> for EventId {
     fn from(dispatch: &Dispatch) -> Self {
         let Dispatch { raft_group, incarnation, number, .. } = *dispatch;
-        Self { raft_group, incarnation, number }
+        Self { raft_group, incarnation, number, is_offline: dispatch.is_offline() }
     }
 }
 
@@ -402,10 +403,10 @@ impl Webhooks {
             return;
         };
         handle.add_source(move |handle| {
-            for EventId { raft_group, incarnation, number } in
+            for EventId { raft_group, incarnation, number, is_offline } in
                 acks.try_iter().take(ACKS_PER_TURN_MAX)
             {
-                handle.push(Event::Dispatched { raft_group, incarnation, number });
+                handle.push(Event::Dispatched { raft_group, incarnation, number, is_offline });
             }
             !acks.is_empty()
         });

@@ -57,9 +57,10 @@ mod tests {
             raft_group: RaftGroupId(1),
             incarnation: 1,
             number,
+            is_offline: false,
         });
         acks.add(event(1));
-        // Both events of a message that is dispatched twice have the same number.
+        // An event that is dispatched twice has the same ID.
         acks.add(event(1));
         let ends: Vec<bool> = (0..4).map(|_| acks.acknowledge(&event(1))).collect();
         assert_eq!((ends, acks.acknowledge(&event(2))), (vec![false, false, true, true], true));

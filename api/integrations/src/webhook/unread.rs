@@ -1,14 +1,19 @@
 //! Unread totals in msg.offline, for app icon badges (`webhook.unreadOn`). Workers cannot read
 //! conversations, so they query the message's shard, which counts like the API.
 
-use std::{rc::Rc, time::Duration};
+use std::{
+    rc::Rc,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
 
-use futures::{StreamExt as _, stream};
+use flume::RecvTimeoutError;
+use futures::{StreamExt as _, future::ready, stream};
 use jindou_api::Api;
 use jindou_cluster::{AsyncRuntime as _, Runtime};
 use jindou_core::model::{
-    id::{Name, RaftGroupId, ShardId},
-    message::SharedMessage,
+    id::{Name, RaftGroupId, ShardId, message_time_ms},
+    message::{Message, SharedMessage},
 };
 use jindou_net::Handle;
 
@@ -20,6 +25,12 @@ pub(super) const UID_COUNT_MAX: usize = 1_000;
 const CONCURRENCY: usize = 16;
 /// After this timeout, the event is sent without totals.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Counting costs several times as much as the rest of an event, so a busy group could occupy all workers and delay
+/// everybody's events. Of the events with more recipients than one round of counting, only one at a time is therefore
+/// counted beyond this age.
+const LATE_MS: u128 = 250;
+/// How often the age is checked while counting.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One total per recipient; `None` if unavailable.
 pub(super) type Totals = Vec<Option<u64>>;
@@ -34,11 +45,13 @@ struct CountRequest {
 #[derive(Clone)]
 pub(super) struct UnreadCounter {
     shards: ShardQueues<CountRequest>,
+    /// Held while a late event is counted. See [`LATE_MS`].
+    late_permit: Arc<Mutex<()>>,
 }
 
 impl UnreadCounter {
     pub(super) fn new(shards: &Shards) -> Self {
-        Self { shards: shards.queues() }
+        Self { shards: shards.queues(), late_permit: Arc::default() }
     }
 
     /// Blocks for the totals of a message's recipients; empty if unavailable.
@@ -48,13 +61,26 @@ impl UnreadCounter {
         message: &SharedMessage,
         uids: &[Name],
     ) -> Totals {
-        if uids.len() > UID_COUNT_MAX {
+        let (started, mut permit) = (Instant::now(), None);
+        let mut may_count = || {
+            if permit.is_none() && uids.len() > CONCURRENCY && is_late(message) {
+                permit = self.late_permit.try_lock().ok();
+                return permit.is_some();
+            }
+            started.elapsed() < TIMEOUT
+        };
+        if uids.len() > UID_COUNT_MAX || !may_count() {
             return Totals::new();
         }
         let (reply, response_rx) = flume::bounded(1);
         let request = CountRequest { message: message.clone(), uids: uids.to_vec(), reply };
         self.shards.send(self.shards.shard_of(raft_group), request);
-        response_rx.recv_timeout(TIMEOUT).unwrap_or_default()
+        loop {
+            match response_rx.recv_timeout(CHECK_INTERVAL) {
+                Err(RecvTimeoutError::Timeout) if may_count() => {}
+                result => return result.unwrap_or_default(),
+            }
+        }
     }
 
     /// Makes a shard serve count requests.
@@ -72,12 +98,52 @@ impl UnreadCounter {
     }
 }
 
+fn is_late(message: &Message) -> bool {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    // The ID has milliseconds, but is from another node's clock, and is ahead of it after a restart.
+    let second_ms = message.timestamp.saturating_mul(1_000);
+    let stored_ms = message_time_ms(message.id).clamp(second_ms, second_ms.saturating_add(999));
+    now.as_millis() >= u128::from(stored_ms.unsigned_abs()) + LATE_MS
+}
+
 async fn count(api: Rc<Api>, request: CountRequest) {
     let CountRequest { message, uids, reply } = request;
-    let totals =
-        stream::iter(&uids).map(|uid| api.unread_total(uid, &message)).buffered(CONCURRENCY);
-    // Once the requester has timed out, further reads would only add to an overload.
-    if let Ok(totals) = Runtime::timeout(TIMEOUT, totals.collect()).await {
-        let _ = reply.send(totals);
+    // Once the requester has given up, further reads would only add to an overload.
+    let wanted = stream::iter(&uids).take_while(|_| ready(!reply.is_disconnected()));
+    let totals = wanted.map(|uid| api.unread_total(uid, &message)).buffered(CONCURRENCY);
+    let _ = reply.send(totals.collect().await);
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use std::thread;
+
+    use super::{super::testing::message_of, *};
+
+    #[test]
+    fn only_one_late_large_event_is_counted_at_a_time() {
+        let counter = UnreadCounter::new(&Shards::new(1));
+        let requests = counter.shards.receiver(ShardId(0)).unwrap();
+        let totals = |timestamp, uid_count| {
+            let message = Arc::new(Message { timestamp, ..message_of(1, 0) });
+            counter.totals(RaftGroupId(0), &message, &vec![Name::from("u"); uid_count])
+        };
+        let (late, fresh, large) = (0, i64::from(u32::MAX), CONCURRENCY + 1);
+        thread::scope(|scope| {
+            let is_counted = |timestamp, uid_count| {
+                let counting = scope.spawn(move || totals(timestamp, uid_count));
+                requests.recv().unwrap().reply.send(vec![Some(1)]).unwrap();
+                counting.join().unwrap() == [Some(1)]
+            };
+            let first = scope.spawn(|| totals(late, large));
+            let unanswered = requests.recv().unwrap();
+            assert!(totals(late, large).is_empty() && requests.is_empty());
+            assert!(is_counted(fresh, large) && is_counted(late, CONCURRENCY));
+            drop(unanswered);
+            first.join().unwrap();
+            assert!(is_counted(late, large));
+        });
     }
 }

@@ -14,7 +14,7 @@ use jindou_core::model::id::NodeId;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use self::status::{Disk, HotChannel, Throttled};
+use self::status::{Disk, HotChannel, Overloaded, Throttled};
 use crate::{
     cluster::{
         peer_query::{NodeError, PeerQuery},
@@ -61,6 +61,7 @@ pub(crate) struct OverviewJson<'a> {
     failures: Vec<WarningJson>,
     hot: Vec<HotChannel>,
     throttled: Vec<&'a Throttled>,
+    overloaded: Vec<Overloaded>,
     /// Recent admin actions; `None` for a guest, or if the metadata group did not respond.
     changes: Option<Vec<EntryJson>>,
     errors: Vec<NodeError>,
@@ -172,11 +173,14 @@ pub(crate) async fn overview(api: &ApiState, req: &ApiRequest) -> ApiResult {
         failures: Vec::new(),
         hot: Vec::new(),
         throttled: Vec::new(),
+        overloaded: all.values().filter_map(|status| status.overload.clone()).collect(),
         changes: None,
         errors,
     };
     // These name users, channels, client addresses and insecure settings.
-    if !req.caller.is_guest() {
+    if req.caller.is_guest() {
+        overview.overloaded.iter_mut().for_each(|node| node.users.clear());
+    } else {
         overview.advice = advice(&all, api.node.layout().group_count);
         overview.failures = failures(&all);
         overview.hot = hot(&all);

@@ -1,6 +1,8 @@
 //! A node's status report for the manager overview.
 
-use futures::future::{join, join_all};
+use std::collections::HashSet;
+
+use futures::future::{join_all, join3};
 use jindou_core::{
     model::id::{NodeId, ShardId},
     request::{Reply, Request, Target},
@@ -46,6 +48,7 @@ pub(crate) struct StatusReport {
     pub(super) failures: Vec<Warning>,
     pub(super) hot: Vec<HotChannel>,
     pub(super) throttled: Vec<Throttled>,
+    pub(super) overload: Option<Overloaded>,
     pub(super) alarms: Vec<Alarm>,
     pub(super) advice: Vec<Advice>,
     pub(super) shards: u16,
@@ -108,6 +111,22 @@ pub(super) struct Throttled {
     pub(super) node_id: String,
 }
 
+/// A node on which clients' sends wait or are rejected.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "OverloadedNode")]
+pub(super) struct Overloaded {
+    pub(super) node_id: String,
+    /// How long sends have recently waited on its worst shard.
+    pub(super) wait_ms: u64,
+    /// The connections that compete on its overloaded shards.
+    pub(super) busy_connections: u64,
+    /// The busiest senders of each of those shards. Empty for a guest.
+    pub(super) users: Vec<String>,
+}
+
+/// The senders that an overloaded node names.
+const USERS_MAX: usize = 10;
+
 /// Seconds over which the shards count the messages of channels.
 const HOT_WINDOW_S: f64 = 10.0;
 
@@ -115,7 +134,8 @@ impl ApiState {
     /// Builds this node's status report.
     pub(crate) async fn local_status(&self) -> Result<StatusReport, String> {
         let stats = self.node.cluster_stats().await?;
-        let (hot, throttled) = join(self.hot_channels(), self.throttled_channels()).await;
+        let (hot, throttled, overload) =
+            join3(self.hot_channels(), self.throttled_channels(), self.overload()).await;
         let reserve = self.disk_reserve().await;
         let (groups, process) = (&stats.groups, self.node.process());
         let (samples, now) = (&self.settings.samples, self.node.now());
@@ -169,6 +189,7 @@ impl ApiState {
             failures: self.node.recent_warnings(),
             hot,
             throttled,
+            overload,
             alarms: self.settings.alarms.list(),
             advice: self.settings.config.advice.clone(),
             shards: self.node.shards(),
@@ -194,6 +215,27 @@ impl ApiState {
             node_id: self.settings.node.0.to_string(),
         });
         throttled.collect()
+    }
+
+    async fn overload(&self) -> Option<Overloaded> {
+        let requests = (0..self.node.shards())
+            .map(|shard| self.node.request(Target::Shard(ShardId(shard)), Request::Overload));
+        let replies = join_all(requests).await;
+        let overloads = || {
+            replies.iter().filter_map(|reply| {
+                if let Reply::Overload(overload) = reply { overload.as_deref() } else { None }
+            })
+        };
+        // The busiest sender of each shard, then the second of each, and so on.
+        let ranked = (0..USERS_MAX)
+            .flat_map(|rank| overloads().filter_map(move |shard| shard.senders.get(rank)));
+        let mut seen = HashSet::new();
+        Some(Overloaded {
+            node_id: self.settings.node.0.to_string(),
+            wait_ms: overloads().map(|shard| shard.wait_ms).max()?,
+            busy_connections: overloads().map(|shard| shard.busy_count).sum(),
+            users: ranked.filter(|uid| seen.insert(*uid)).take(USERS_MAX).cloned().collect(),
+        })
     }
 
     /// The busiest channels that this node leads.

@@ -5,14 +5,17 @@
     reason = "tests"
 )]
 
+use http::{HeaderMap, header::AUTHORIZATION};
 use jindou_core::{
     model::id::{ChannelId, NodeId, RaftGroupId},
-    request::{Failure, Reply, Request},
+    request::{Failure, Overload, Reply, Request},
 };
 use serde_json::{Value, json};
 
 use super::{StatusReport, status::PeerStatus};
 use crate::{
+    Secret,
+    auth::{ManagerUser, testing::admin},
     cluster::{
         ClusterView,
         tests::{raft_group_view, three_nodes},
@@ -34,6 +37,11 @@ fn fixture(configure: impl FnOnce(&mut StatusReport)) -> Fixture {
         |_, request| match request {
             Request::Busiest => Reply::Busiest(vec![(ChannelId::new("g", 2), 50)]),
             Request::Throttled => Reply::Throttled(vec![(ChannelId::new("g", 2), 300)]),
+            Request::Overload => Reply::Overload(Some(Box::new(Overload {
+                wait_ms: 900,
+                busy_count: 3,
+                senders: ["bot", "ann", "bot"].map(str::to_owned).into(),
+            }))),
             Request::ReadClusterKeys { .. } => Reply::ClusterKeys(Vec::new()),
             _ => Reply::Done,
         },
@@ -162,6 +170,28 @@ fn throttled_channels_of_all_nodes_are_listed_by_backlog_age() {
         status.throttled = vec![serde_json::from_value(remote.clone()).unwrap()]
     }));
     assert_eq!([&response["throttled"][0], &response["throttled"][1]], [&remote, &local]);
+}
+
+#[test]
+fn overloaded_nodes_name_their_busiest_senders_except_to_a_guest() {
+    let remote =
+        json!({"node_id": "1002", "wait_ms": 700, "busy_connections": 1, "users": ["eve"]});
+    let mut fixture =
+        fixture(|status| status.overload = serde_json::from_value(remote.clone()).unwrap());
+    let busy = 3 * fixture.api.state.node.shards();
+    let local = json!({"node_id": "1001", "wait_ms": 900, "busy_connections": busy, "users": ["bot", "ann"]});
+    assert_eq!(overview(&fixture)["overloaded"], json!([local, remote]));
+
+    let guest = ManagerUser { name: "guest".into(), password: Secret::new("guest"), ..admin() };
+    fixture.api.state.settings.login.users = vec![guest];
+    let credentials = r#"{"username": "guest", "password": "guest"}"#;
+    let login = fixture.call_manager_with("POST", "/manager/login", credentials, HeaderMap::new());
+    let login: Value = serde_json::from_slice(&login.body).unwrap();
+    let token = login["token"].as_str().unwrap().parse().unwrap();
+    let headers = HeaderMap::from_iter([(AUTHORIZATION, token)]);
+    let response = fixture.call_manager_with("GET", "/manager/overview", "", headers);
+    let nodes = &serde_json::from_slice::<Value>(&response.body).unwrap()["overloaded"];
+    assert_eq!([&nodes[0]["users"], &nodes[1]["users"]], [&json!([]); 2]);
 }
 
 #[test]

@@ -56,6 +56,7 @@ export type NodeRow = Partial<Own> & {
 export type Failure = { node_id: string; time: number; level: 'warn' | 'error'; text: string; count: number };
 export type Hot = { channel_id: string; channel_type: number; messages_per_s: number; node_id: string };
 export type Throttled = { channel_id: string; channel_type: number; backlog_age_ms: number; node_id: string };
+export type Overloaded = { node_id: string; wait_ms: number; busy_connections: number; users: string[] };
 
 export type Overview = {
   time: number;
@@ -64,8 +65,9 @@ export type Overview = {
   nodes: NodeRow[];
   failures: Failure[];
   hot: Hot[];
-  /** These three are absent when a node of an older release responds. */
+  /** These four are absent when a node of an older release responds. */
   throttled?: Throttled[];
+  overloaded?: Overloaded[];
   alarms?: Alarm[];
   advice?: Advice[];
   /** Absent without a quorum. */

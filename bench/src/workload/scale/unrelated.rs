@@ -108,6 +108,7 @@ pub(super) fn report(
     for (name, span) in [
         ("before", baseline_start..load.start),
         ("during", load.clone()),
+        ("settled", load.start.midpoint(load.end)..load.end),
         ("after", load.end..u64::MAX),
     ] {
         let records = records.iter().filter(|record| span.contains(&record.due));

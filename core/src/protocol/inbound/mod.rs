@@ -231,6 +231,12 @@ impl Inbound {
             && matches!(&self.transport, TransportState::Ws(reader) if reader.is_pong(bytes))
     }
 
+    /// Whether input is buffered that has not been examined.
+    #[must_use]
+    pub(crate) const fn has_unread(&self) -> bool {
+        !self.raw.is_empty()
+    }
+
     /// Heap bytes used for incomplete or unread input.
     #[must_use]
     pub fn buffered_size(&self) -> usize {

@@ -64,6 +64,8 @@ struct AwaitingVerdict {
     /// The deadline for the verdict.
     due_ms: u64,
     since_us: u64,
+    /// How long it waited to be decoded.
+    waited_us: u32,
     verdict: Option<Verdict>,
 }
 
@@ -90,6 +92,11 @@ impl Hooks {
 
     pub(crate) fn count(&self) -> usize {
         self.count
+    }
+
+    /// The bytes of the sends that wait.
+    pub(crate) fn size(&self) -> usize {
+        self.size
     }
 
     /// Connections with a send under moderation.
@@ -152,10 +159,11 @@ pub(crate) fn moderate(
     message: Message,
     origin: Origin,
     session: SenderSession,
+    waited_us: u32,
 ) {
     if ctx.draining && !ctx.routing.has_peers() && origin.session().is_some() {
-        // `queue_send` rejects it during a drain.
-        return ctx.queue_send(message, None, false, origin);
+        // It is rejected during a drain.
+        return ctx.queue_client_send(message, origin, waited_us);
     }
     let hooks = &ctx.hooks;
     let has_room = hooks.count < COUNT_MAX && hooks.size + message.size() <= SIZE_MAX;
@@ -176,7 +184,7 @@ pub(crate) fn moderate(
             ctx.metrics.hooks.unknown_rejected += 1;
             reject(ctx, origin, message.id, Reason::Code(Code::SystemError));
         }
-        Some(verdict) if !waits => apply_verdict(ctx, message, origin, verdict),
+        Some(verdict) if !waits => apply_verdict(ctx, message, origin, verdict, waited_us),
         verdict => {
             let message = Arc::new(message);
             let needs_verdict = verdict.is_none();
@@ -185,6 +193,7 @@ pub(crate) fn moderate(
                 origin,
                 due_ms: ctx.now.mono_ms + ctx.settings.hook_ms,
                 since_us: ctx.now.mono_us,
+                waited_us,
                 verdict,
             });
             if needs_verdict {
@@ -202,7 +211,7 @@ pub(crate) fn moderate_for_api(ctx: &mut Context, token: RequestToken, message: 
     }
     let device_id = ctx.empty_name();
     let session = SenderSession { conn: ConnId(0), device_id, device_flag: 0, device_level: 0 };
-    moderate(ctx, message, Origin::Api { token }, session);
+    moderate(ctx, message, Origin::Api { token }, session, 0);
 }
 
 /// Handles a hook's verdict. A late verdict is ignored.
@@ -228,11 +237,18 @@ pub(crate) fn expire_moderation(ctx: &mut Context) {
 fn release_decided(ctx: &mut Context, key: &OrderingKey) {
     while let Some((waiting, verdict)) = ctx.hooks.take_decided(key) {
         ctx.metrics.hooks.waited_us += ctx.now.mono_us.saturating_sub(waiting.since_us);
-        apply_verdict(ctx, Arc::unwrap_or_clone(waiting.message), waiting.origin, verdict);
+        let message = Arc::unwrap_or_clone(waiting.message);
+        apply_verdict(ctx, message, waiting.origin, verdict, waiting.waited_us);
     }
 }
 
-fn apply_verdict(ctx: &mut Context, mut message: Message, origin: Origin, verdict: Verdict) {
+fn apply_verdict(
+    ctx: &mut Context,
+    mut message: Message,
+    origin: Origin,
+    verdict: Verdict,
+    waited_us: u32,
+) {
     let counts = &mut ctx.metrics.hooks;
     let fails_open = ctx.settings.hook_fail_open.contains(message.channel.kind);
     let payload = match verdict {
@@ -274,7 +290,7 @@ fn apply_verdict(ctx: &mut Context, mut message: Message, origin: Origin, verdic
         }
     }
     match origin {
-        Origin::Session { .. } => ctx.queue_moderated(message, original, origin),
+        Origin::Session { .. } => ctx.queue_moderated(message, original, origin, waited_us),
         Origin::Api { token } => ctx.reply_local(token, Reply::Moderated(Ok(message.payload))),
     }
 }

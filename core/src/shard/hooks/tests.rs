@@ -16,7 +16,7 @@ fn send(ctx: &mut Context, (conn, group): (u32, u8), id: i64) -> Option<u64> {
     let origin = Origin::Session { session: ctx.session(conn), client_seq: 0, flags: 0, rpc: 0 };
     let channel = ChannelId::new(format!("g{group}"), 2);
     let session = SenderSession { conn, device_id: "d".into(), device_flag: 0, device_level: 1 };
-    moderate(ctx, Message { id, channel, ..Message::example() }, origin, session);
+    moderate(ctx, Message { id, channel, ..Message::example() }, origin, session, 0);
     match ctx.out.effects.pop() {
         Some(Effect::Moderate(candidate)) => Some(candidate.number),
         _ => None,

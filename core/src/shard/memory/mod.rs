@@ -13,6 +13,8 @@ use crate::memory_budget::{Budget, Queue, Usage};
 #[derive(Debug)]
 pub(crate) struct Memory {
     pub(crate) sends: Account,
+    /// The input of throttled connections.
+    pub(crate) input: Account,
     pub(crate) requests: Account,
     /// Joins and leaves that wait for a room's leader, and the SENDs behind them.
     pub(crate) joins: Account,
@@ -51,6 +53,7 @@ impl Memory {
         };
         Self {
             sends: account(Queue::Sends, 1),
+            input: account(Queue::Sends, 2),
             requests: account(Queue::Requests, 1),
             joins: account(Queue::Requests, 2),
             changes: account(Queue::Requests, 2),
@@ -74,6 +77,7 @@ impl Memory {
     pub(crate) fn usage(&self) -> Usage {
         let Self {
             sends,
+            input,
             requests,
             joins,
             changes,
@@ -94,6 +98,7 @@ impl Memory {
         let mut usage = Usage::default();
         for account in [
             sends,
+            input,
             requests,
             joins,
             changes,

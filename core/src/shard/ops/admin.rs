@@ -53,6 +53,15 @@ requests! {
             shard.ctx.reply(caller, Reply::Throttled(throttled));
         },
     }
+    Overload {} => {
+        format: format::INITIAL,
+        size: 0,
+        adds_data: false,
+        serve: |shard, (caller, _)| {
+            let overload = shard.sessions.overload(&shard.ctx).map(Box::new);
+            shard.ctx.reply(caller, Reply::Overload(overload));
+        },
+    }
     Busiest {} => {
         format: format::DEVICES,
         size: 0,

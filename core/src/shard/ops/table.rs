@@ -217,7 +217,7 @@ table! {
     }
     requests {
         // admin.rs
-        Leaders, Connections, CloseConnection, Metrics, Throttled, Busiest,
+        Leaders, Connections, CloseConnection, Metrics, Throttled, Overload, Busiest,
         // authenticate.rs
         Authenticate,
         // authorized.rs

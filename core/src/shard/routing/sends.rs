@@ -48,8 +48,27 @@ struct PendingSend {
     deadline_ms: u64,
     /// The arrival time (`Now::mono_us`).
     since_us: u64,
+    /// How long it had waited to be decoded by then.
+    waited_us: u32,
     transmissions: u32,
     _charge: Charge,
+}
+
+impl PendingSend {
+    fn latency_us(&self, now: Now) -> u64 {
+        now.mono_us.saturating_sub(self.since_us) + u64::from(self.waited_us)
+    }
+}
+
+/// What a send has beyond its message and origin.
+#[derive(Default)]
+struct SendDetails {
+    recipients: Option<Vec<Name>>,
+    trusted: bool,
+    /// See [`Context::queue_moderated`].
+    original: Option<u128>,
+    /// How long it waited to be decoded.
+    waited_us: u32,
 }
 
 /// The pending sends to one Raft group.
@@ -167,10 +186,12 @@ impl Context {
         trusted: bool,
         origin: Origin,
     ) {
-        if self.draining && !self.routing.has_peers() {
-            return fail_send(self, origin, message.id, Failure::Busy);
-        }
-        self.enqueue(message, None, (recipients, trusted), origin);
+        self.admit(message, origin, SendDetails { recipients, trusted, ..SendDetails::default() });
+    }
+
+    /// Queues a client's message, which waited `waited_us` to be decoded.
+    pub(crate) fn queue_client_send(&mut self, message: Message, origin: Origin, waited_us: u32) {
+        self.admit(message, origin, SendDetails { waited_us, ..SendDetails::default() });
     }
 
     /// Queues a message that has passed moderation. If the hook changed the payload, `original` is
@@ -180,17 +201,24 @@ impl Context {
         message: Message,
         original: Option<u128>,
         origin: Origin,
+        waited_us: u32,
     ) {
-        self.enqueue(message, original, (None, false), origin);
+        self.enqueue(
+            message,
+            origin,
+            SendDetails { original, waited_us, ..SendDetails::default() },
+        );
     }
 
-    fn enqueue(
-        &mut self,
-        message: Message,
-        original: Option<u128>,
-        (recipients, trusted): (Option<Vec<Name>>, bool),
-        origin: Origin,
-    ) {
+    fn admit(&mut self, message: Message, origin: Origin, details: SendDetails) {
+        if self.draining && !self.routing.has_peers() {
+            return fail_send(self, origin, message.id, Failure::Busy);
+        }
+        self.enqueue(message, origin, details);
+    }
+
+    fn enqueue(&mut self, message: Message, origin: Origin, details: SendDetails) {
+        let SendDetails { recipients, trusted, original, waited_us } = details;
         // API sends were already checked as requests.
         if self.are_writes_paused {
             return self.reply_to_sender(origin, message.id, 0, Code::WritesPaused);
@@ -232,6 +260,7 @@ impl Context {
             task: task.clone(),
             deadline_ms,
             since_us: self.now.mono_us,
+            waited_us,
             transmissions: u32::from(reachable && state.due_ms.is_none()),
             _charge: self.memory.sends.charge(size),
         }));
@@ -278,7 +307,7 @@ impl Context {
                         self.report_own_message(&pending.task.message, seq);
                     }
                 }
-                self.metrics.acks.record(self.now.mono_us.saturating_sub(pending.since_us));
+                self.metrics.acks.record(pending.latency_us(self.now));
                 // A rejection must be definite (G5), but another transmission may have been stored.
                 if code == Code::RateLimit && pending.transmissions > 1 {
                     return fail_send(self, pending.task.origin, message_id, Failure::Timeout);
@@ -391,7 +420,7 @@ impl Context {
         }
         for pending in overdue {
             self.routing.sends.forget(&pending);
-            self.metrics.acks.record(self.now.mono_us.saturating_sub(pending.since_us));
+            self.metrics.acks.record(pending.latency_us(self.now));
             fail_send(self, pending.task.origin, pending.task.message.id, Failure::Timeout);
         }
     }

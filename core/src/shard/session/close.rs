@@ -125,7 +125,8 @@ impl Sessions {
                 if let Some(users) = &mut self.users {
                     users.remove(&live.uid, conn);
                 }
-                self.window.on_session_end(live);
+                live.sender.iter().for_each(|sender| self.window.remove(sender));
+                self.backlogs.remove(conn);
                 // SENDs that arrived with the close still come from a viewer.
                 self.submit_sends(ctx);
                 ctx.queue_room_task(RoomTask::Disconnected(conn));

@@ -248,13 +248,11 @@ impl Sessions {
             unacked: UnackedQueue::new(&ctx.memory.unacked),
             rpc_sends: None,
             waiting: 0,
-            waiting_size: 0,
-            send_second: 0,
-            sends: 0,
+            sender: None,
         }));
         self.session_count += 1;
         entry.link.active_mono_ms = ctx.now.mono_ms;
-        self.read_frames(ctx, entry, &mut []);
+        self.read_frames(ctx, entry, &mut [], 0);
         self.submit_sends(ctx);
     }
 

@@ -49,7 +49,7 @@ impl Sessions {
             self.close_all(ctx);
         } else {
             let waiting = ctx.routing.conns_with_pending_sends().chain(ctx.hooks.conns());
-            let waiting: Set<ConnId> = waiting.collect();
+            let waiting: Set<ConnId> = waiting.chain(self.throttled()).collect();
             let share = usize::try_from(share).unwrap_or(usize::MAX);
             let conns = self.conns.iter().flatten().map(|entry| entry.link.conn);
             let free = conns.filter(|conn| !waiting.contains(conn)).take(share);

@@ -11,6 +11,7 @@
 //! ([`crate::effect::Effect::Close`]). CONNECT is handled in `connect`, SEND in `submit`, RECV in
 //! `push` and `retransmit`, and disconnection in `close`.
 
+mod backlog;
 mod broadcast;
 mod close;
 mod connect;
@@ -32,18 +33,19 @@ mod window;
 
 use std::{cmp::Reverse, collections::BinaryHeap, net::SocketAddr, ops::Range, sync::Arc};
 
-pub(crate) use self::{
-    broadcast::Broadcast,
-    user_index::{LocalSession, UserIndex},
-};
 use self::{
+    backlog::Backlogs,
     departed::Departed,
     drain::Drain,
     push_history::PushHistory,
     read::ReadAction,
     submit::{RpcSends, Unchecked},
     unacked::UnackedQueue,
-    window::{Reading, SendWindow},
+    window::{Reading, SendWindow, Sender},
+};
+pub(crate) use self::{
+    broadcast::Broadcast,
+    user_index::{LocalSession, UserIndex},
 };
 use super::{context::Context, memory::Memory, schedule::Status};
 use crate::{
@@ -81,6 +83,7 @@ pub(crate) struct Sessions {
     /// The next index in `conns` for the retransmission scan in progress.
     retry_cursor: Option<usize>,
     window: SendWindow,
+    backlogs: Backlogs,
     /// SENDs whose message keys are verified as a batch.
     unchecked: Unchecked,
     /// RECVs that are encrypted as a batch.
@@ -193,11 +196,7 @@ struct Live {
     rpc_sends: Option<Box<RpcSends>>,
     /// The number of unacknowledged sends.
     waiting: u32,
-    /// Their bytes in the send window.
-    waiting_size: u32,
-    /// The current second of the per-connection rate limit, and the sends counted in it.
-    send_second: u32,
-    sends: u32,
+    sender: Option<Box<Sender>>,
 }
 
 impl Session {
@@ -273,6 +272,7 @@ impl Sessions {
             next_retry_scan_ms: 0,
             retry_cursor: None,
             window: SendWindow::default(),
+            backlogs: Backlogs::default(),
             unchecked: Unchecked::default(),
             batch: SealBatch::default(),
         }
@@ -366,10 +366,12 @@ impl Sessions {
             next_retry_scan_ms,
             retry_cursor,
             window,
+            backlogs,
             unchecked: _,
             batch: _,
         } = self;
-        status.has_work |= !window.resumable.is_empty();
+        status.has_work |= window.has_turn(ctx);
+        backlogs.report(status);
         status.has_output |= retry_cursor.is_some() && ctx.revalidation.accepts_retransmissions();
         status.wake_at(idle_timers.peek().map(|Reverse((due_ms, _))| *due_ms));
         status.wake_at(drain.as_ref().map(Drain::due_ms));

@@ -3,14 +3,16 @@
 use super::{
     Conn, ConnState, Live, Session, Sessions,
     recvack::on_recvack,
-    submit::{reject_oversized, submit, submit_rpc},
+    submit::{expired_ack, reject_oversized, submit, submit_rpc},
+    subscribe::may_be_intent,
+    window::Reading,
 };
 use crate::{
     effect::Effect,
     model::id::ConnId,
     protocol::{
         forwarded::Forwarded,
-        frame::{self, Frame, FrameError, Sub},
+        frame::{self, Flags, Frame, FrameError, Sub},
         inbound::{Incoming, WireError},
         jsonrpc::{self, RpcCall, RpcRequest, RpcSub},
         notification::decode_opt_in,
@@ -38,8 +40,14 @@ pub(super) enum ReadAction {
 }
 
 impl Sessions {
-    /// Processes bytes received on a connection.
-    pub(crate) fn read(&mut self, ctx: &mut Context, conn: ConnId, bytes: &mut [u8]) {
+    /// Processes bytes that waited `unread_us` in a connection's socket.
+    pub(crate) fn read(
+        &mut self,
+        ctx: &mut Context,
+        conn: ConnId,
+        bytes: &mut [u8],
+        unread_us: u32,
+    ) {
         let Some(mut entry) = self.take_conn(conn) else {
             return;
         };
@@ -57,7 +65,7 @@ impl Sessions {
             bytes.len()
         };
         let (first, rest) = bytes.split_at_mut(room.min(bytes.len()));
-        self.read_frames(ctx, entry, first);
+        self.on_input(ctx, entry, first, unread_us);
         if rest.is_empty() {
             return;
         }
@@ -69,16 +77,18 @@ impl Sessions {
             log_rejected_connection(ctx, &entry.link, &reason);
             self.disconnect(ctx, entry, CloseCode::TooBig);
         } else {
-            self.read_frames(ctx, entry, rest);
+            self.on_input(ctx, entry, rest, unread_us);
         }
     }
 
-    /// Reads frames until no complete one remains, or the connection pauses or closes.
+    /// Reads frames until no complete one remains, or the connection pauses or closes. `waited_us`: how long
+    /// ago they arrived.
     pub(super) fn read_frames(
         &mut self,
         ctx: &mut Context,
         mut entry: Box<Conn>,
         bytes: &mut [u8],
+        waited_us: u32,
     ) {
         let Conn { inbound, link } = &mut *entry;
         let mut feed = inbound.feed(bytes);
@@ -87,7 +97,7 @@ impl Sessions {
             if matches!(link.session, Session::Authenticating(_)) {
                 break ReadAction::Pause;
             }
-            if link.is_paused() {
+            if link.is_throttled() {
                 break ReadAction::Next;
             }
             let written = ctx.out.bytes.len();
@@ -102,8 +112,8 @@ impl Sessions {
                     link.resolve_client_address(ctx, Some(&forwarded));
                     ReadAction::Next
                 }
-                Ok(Some(Incoming::Frame(frame))) => self.on_frame(ctx, link, frame),
-                Ok(Some(Incoming::Rpc(Ok(request)))) => self.on_rpc(ctx, link, request),
+                Ok(Some(Incoming::Frame(frame))) => self.on_frame(ctx, link, frame, waited_us),
+                Ok(Some(Incoming::Rpc(Ok(request)))) => self.on_rpc(ctx, link, request, waited_us),
                 Ok(Some(Incoming::Rpc(Err(error)))) => {
                     link.write(ctx, true, |out| {
                         jsonrpc::encode_error(out, error.id.as_ref(), 0, &error.message);
@@ -139,6 +149,10 @@ impl Sessions {
             }
         };
         drop(feed);
+        if link.is_throttled() {
+            let arrived_us = ctx.now.mono_us - u64::from(waited_us);
+            self.backlogs.on_paused(ctx, link.conn, inbound.has_unread().then_some(arrived_us));
+        }
         match flow {
             ReadAction::Pause if inbound.buffered_size() > WAITING_SIZE_MAX => {
                 self.disconnect(ctx, entry, CloseCode::TooBig);
@@ -161,6 +175,7 @@ impl Sessions {
         ctx: &mut Context,
         link: &mut ConnState,
         frame: Frame<'_>,
+        waited_us: u32,
     ) -> ReadAction {
         link.traffic.frames_in += 1;
         ctx.metrics.traffic.frames_in += 1;
@@ -177,9 +192,16 @@ impl Sessions {
                 ReadAction::Close(CloseCode::Policy)
             }
             (Session::Authenticating(_), _) => ReadAction::Pause,
+            (Session::Live(_), Frame::Send(send))
+                if has_expired(link.reading, send.channel_type, send.flags) =>
+            {
+                let ack = expired_ack(ctx, link, send.flags, send.client_seq, waited_us);
+                link.write_ack(ctx, ack, None);
+                ReadAction::Next
+            }
             (Session::Live(_), Frame::Send(send)) => {
-                submit(ctx, link, &send, &mut self.unchecked);
-                self.window.on_send(ctx, link, send.payload.len());
+                submit(ctx, link, &send, waited_us, &mut self.unchecked);
+                self.window.on_send(ctx, link, send.payload.len(), waited_us);
                 if self.unchecked.is_full() {
                     self.submit_sends(ctx);
                 }
@@ -224,6 +246,7 @@ impl Sessions {
         ctx: &mut Context,
         link: &mut ConnState,
         request: RpcRequest<'_>,
+        waited_us: u32,
     ) -> ReadAction {
         link.traffic.frames_in += 1;
         ctx.metrics.traffic.frames_in += 1;
@@ -239,10 +262,17 @@ impl Sessions {
                 ReadAction::Close(CloseCode::Policy)
             }
             (Session::Authenticating(_), _) => ReadAction::Pause,
+            (Session::Live(_), RpcCall::Send(send))
+                if has_expired(link.reading, send.channel_type, send.flags) =>
+            {
+                let ack = expired_ack(ctx, link, send.flags, 0, waited_us);
+                link.write_ack(ctx, ack, Some(&id));
+                ReadAction::Next
+            }
             (Session::Live(_), RpcCall::Send(send)) => {
                 let size = send.payload.len();
-                submit_rpc(ctx, link, (send, id.into_owned()));
-                self.window.on_send(ctx, link, size);
+                submit_rpc(ctx, link, (send, id.into_owned()), waited_us);
+                self.window.on_send(ctx, link, size, waited_us);
                 ReadAction::Next
             }
             (Session::Live(_), RpcCall::Recvack(ack)) => {
@@ -289,6 +319,11 @@ impl ConnState {
             ctx.out.effects.push(Effect::ClientAddress { conn: self.conn, client: self.peer.ip() });
         }
     }
+}
+
+/// Whether a SEND is rejected for having waited too long.
+fn has_expired(reading: Reading, channel_type: u8, flags: Flags) -> bool {
+    reading == Reading::Rejecting && !may_be_intent(channel_type, flags.to_bits())
 }
 
 /// Logs the rejection of an unauthenticated connection.

@@ -73,6 +73,7 @@ struct DecodedSend {
     message: Message,
     origin: Origin,
     code: Code,
+    waited_us: u32,
     /// Whether its message key is queued for verification.
     is_signed: bool,
     /// The sender's session, if hooks are active.
@@ -101,6 +102,7 @@ pub(super) fn submit(
     ctx: &mut Context,
     link: &mut ConnState,
     send: &Send<'_>,
+    waited_us: u32,
     unchecked: &mut Unchecked,
 ) {
     let id = ctx.ids.next(ctx.now.unix_ms);
@@ -148,7 +150,7 @@ pub(super) fn submit(
         payload: payload.into(),
     };
     let hook_session = live.hook_session(ctx, link.conn);
-    unchecked.sends.push(DecodedSend { message, origin, code, is_signed, hook_session });
+    unchecked.sends.push(DecodedSend { message, origin, code, waited_us, is_signed, hook_session });
 }
 
 /// A SEND over JSON-RPC.
@@ -156,6 +158,7 @@ pub(super) fn submit_rpc(
     ctx: &mut Context,
     link: &mut ConnState,
     (send, rpc_id): (RpcSend<'_>, RpcId<'static>),
+    waited_us: u32,
 ) {
     let id = ctx.ids.next(ctx.now.unix_ms);
     count_message_in(ctx, link, send.payload.len());
@@ -194,7 +197,7 @@ pub(super) fn submit_rpc(
         payload: send.payload.into(),
     };
     let hook_session = live.hook_session(ctx, link.conn);
-    dispatch(ctx, ClientSend { message, origin, code, hook_session });
+    dispatch(ctx, ClientSend { message, origin, code, waited_us, hook_session });
 }
 
 /// Rejects a SEND that exceeds the frame size limit; only its client seq was decoded. Without a
@@ -208,6 +211,29 @@ pub(super) fn reject_oversized(ctx: &mut Context, link: &mut ConnState, client_s
     let id = ctx.ids.next(ctx.now.unix_ms);
     let origin = Origin::Session { session, client_seq, flags: 0, rpc: 0 };
     ctx.reply_to_sender(origin, id, 0, Code::NotAllowSend);
+}
+
+/// The rejection of a SEND that has waited too long. It is not routed and takes no part in the window.
+pub(super) fn expired_ack(
+    ctx: &mut Context,
+    link: &ConnState,
+    flags: Flags,
+    client_seq: u32,
+    waited_us: u32,
+) -> Sendack {
+    ctx.metrics.flow.rejected_by_wait += 1;
+    ctx.metrics.acks.record(waited_us.into());
+    if let Some(live) = link.session.live() {
+        count_rejection(ctx, live, Reason::Code(Code::RateLimit));
+    }
+    let message_id = ctx.ids.next(ctx.now.unix_ms);
+    Sendack { flags, message_id, client_seq, message_seq: 0, reason: Code::RateLimit.into() }
+}
+
+fn count_rejection(ctx: &mut Context, live: &Live, reason: Reason) {
+    ctx.metrics.sends_rejected += 1;
+    ctx.metrics.sends_rejected_by_code.increment(reason);
+    ctx.log_rejection(Rejected::Send, &live.uid, reason.cause());
 }
 
 fn count_message_in(ctx: &mut Context, link: &mut ConnState, size: usize) {
@@ -250,7 +276,7 @@ fn dispatch(ctx: &mut Context, send: ClientSend) {
 /// Routes a message to its channel's Raft group, through moderation if hooks are active, or rejects
 /// it.
 pub(super) fn route(ctx: &mut Context, send: ClientSend) {
-    let ClientSend { message, origin, mut code, hook_session } = send;
+    let ClientSend { message, origin, mut code, waited_us, hook_session } = send;
     if !message.fits_in_frame(!ctx.settings.encryption_off) {
         code = Code::NotAllowSend;
     }
@@ -270,8 +296,8 @@ pub(super) fn route(ctx: &mut Context, send: ClientSend) {
         ctx.out.effects.push(Effect::Trace(step.into()));
     }
     match hook_session {
-        None => ctx.queue_send(message, None, false, origin),
-        Some(session) => hooks::moderate(ctx, message, origin, *session),
+        None => ctx.queue_client_send(message, origin, waited_us),
+        Some(session) => hooks::moderate(ctx, message, origin, *session, waited_us),
     }
 }
 
@@ -289,14 +315,15 @@ impl Sessions {
         }
         let mut verdicts = self.unchecked.keys.verify().into_iter();
         for send in self.unchecked.sends.drain(..) {
-            let DecodedSend { mut message, origin, mut code, is_signed, hook_session } = send;
+            let DecodedSend { mut message, origin, mut code, waited_us, is_signed, hook_session } =
+                send;
             if is_signed && verdicts.next() != Some(true) {
                 message.payload = Bytes::new();
                 if code == Code::Success {
                     code = Code::PayloadDecodeError;
                 }
             }
-            dispatch(ctx, ClientSend { message, origin, code, hook_session });
+            dispatch(ctx, ClientSend { message, origin, code, waited_us, hook_session });
         }
     }
 
@@ -320,35 +347,45 @@ impl Sessions {
             message_seq: u32::try_from(seq).unwrap_or(u32::MAX),
             reason: reason.into(),
         };
-        ctx.metrics.sendacks += 1;
-        ctx.metrics.sends_rejected += u64::from(!reason.is_success());
-        let written = ctx.metrics.traffic.bytes_out;
-        self.window.on_acknowledged(ctx, &mut entry.link);
+        self.window.on_acknowledged(ctx, &mut entry.link, reason.is_success());
         let mut rpc_id = None;
         if let Some(live) = entry.link.session.live_mut() {
             if !reason.is_success() {
-                ctx.metrics.sends_rejected_by_code.increment(reason);
-                ctx.log_rejection(Rejected::Send, &live.uid, reason.cause());
+                count_rejection(ctx, live, reason);
             }
             // This may be a retry of a send from another connection, so the client already has the
             // message.
             if ctx.routing.has_peers() && seq > 0 && !live.history_mut().has_sent(message_id) {
                 live.history_mut().mark_seen(message_id, ctx.now.mono_ms);
             }
-            rpc_id = live.rpc_sends.as_mut().and_then(|sends| sends.take(rpc)).zip(live.json);
+            rpc_id = live.rpc_sends.as_mut().and_then(|sends| sends.take(rpc));
         }
-        match rpc_id {
-            Some((id, dialect)) => entry.link.write(ctx, true, |out| {
-                jsonrpc::encode_send_result(out, dialect, &id, &ack);
-            }),
-            None => entry.link.write_frame(ctx, &Frame::Sendack(ack)),
-        }
-        ctx.metrics.sendack_bytes += ctx.metrics.traffic.bytes_out - written;
+        entry.link.write_ack(ctx, ack, rpc_id.as_ref());
         let is_over = !entry.link.session.live().is_some_and(Live::has_pending_sends);
         match entry.link.closing.filter(|_| is_over) {
             Some(code) => self.disconnect(ctx, entry, code),
             None => self.put_conn(entry),
         }
+    }
+}
+
+impl ConnState {
+    /// Writes a SENDACK, or the result of the JSON-RPC request with this ID.
+    pub(super) fn write_ack(
+        &mut self,
+        ctx: &mut Context,
+        ack: Sendack,
+        rpc_id: Option<&RpcId<'_>>,
+    ) {
+        let written = ctx.metrics.traffic.bytes_out;
+        match rpc_id.zip(self.session.live().and_then(|live| live.json)) {
+            Some((id, dialect)) => self.write(ctx, true, |out| {
+                jsonrpc::encode_send_result(out, dialect, id, &ack);
+            }),
+            None => self.write_frame(ctx, &Frame::Sendack(ack)),
+        }
+        ctx.metrics.sendacks += 1;
+        ctx.metrics.sendack_bytes += ctx.metrics.traffic.bytes_out - written;
     }
 }
 
@@ -383,11 +420,12 @@ impl Live {
         };
         if per_second_max > 0 {
             let second = u32::try_from(now_ms / 1000).unwrap_or(u32::MAX);
-            if second != self.send_second {
-                (self.send_second, self.sends) = (second, 0);
+            let sender = self.sender.get_or_insert_default();
+            if second != sender.second {
+                (sender.second, sender.count_in_second) = (second, 0);
             }
-            self.sends = self.sends.saturating_add(1);
-            if self.sends > per_second_max {
+            sender.count_in_second = sender.count_in_second.saturating_add(1);
+            if sender.count_in_second > per_second_max {
                 ctx.metrics.sends_limited.connection += 1;
                 return Code::RateLimit;
             }

@@ -69,6 +69,8 @@ pub(crate) struct ClientSend {
     pub(crate) origin: Origin,
     /// The result of the session's checks.
     pub(crate) code: Code,
+    /// How long it waited to be decoded.
+    pub(crate) waited_us: u32,
     pub(crate) hook_session: Option<Box<SenderSession>>,
 }
 

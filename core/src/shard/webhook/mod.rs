@@ -101,6 +101,8 @@ struct InFlight {
     /// The number of notifications still outstanding for this event.
     left: u8,
     size: usize,
+    /// The part of `size` that its offline recipients take.
+    recipients_size: usize,
 }
 
 impl Feed {
@@ -301,7 +303,7 @@ impl Webhook {
         feed.next = number + 1;
         feed.size += size;
         feed.open_count += 1;
-        feed.window.push_back(InFlight { number, total, left, size });
+        feed.window.push_back(InFlight { number, total, left, size, recipients_size: 0 });
         let incarnation = feed.incarnation;
         if left == 0 {
             let done = feed.close(size);
@@ -349,6 +351,7 @@ impl Webhook {
         ctx: &mut Context,
         sources: &mut Sources<'_>,
         (raft_group, incarnation, number): (RaftGroupId, u64, u64),
+        is_offline: bool,
     ) {
         let Some(feed) = self.feed_of(raft_group, incarnation) else {
             return;
@@ -367,6 +370,12 @@ impl Webhook {
             let size = in_flight.size;
             let done = feed.close(size);
             sources.replicas.ack_webhooks(raft_group, done);
+            self.feed(ctx, sources, raft_group);
+        } else if is_offline {
+            // The msg.notify may still wait for its batch, and the recipients would fill the window meanwhile.
+            let size = std::mem::take(&mut in_flight.recipients_size);
+            in_flight.size -= size;
+            feed.size -= size;
             self.feed(ctx, sources, raft_group);
         }
     }

@@ -98,7 +98,8 @@ impl Webhook {
         let number = TRANSIENT_BASE | feed.next_without_row;
         feed.next_without_row += 1;
         let size = size_of(Some(&message), 0);
-        feed.without_row.insert(number, InFlight { number, total: 0, left: 1, size });
+        feed.without_row
+            .insert(number, InFlight { number, total: 0, left: 1, size, recipients_size: 0 });
         let subject = (message, ctx.now.mono_ms, recipients);
         self.find_offline(ctx, sources, (raft_group, number), subject);
     }
@@ -208,6 +209,7 @@ impl Webhook {
         let channel = lookup.message.channel.clone();
         if let Some(in_flight) = feed.find(number) {
             in_flight.size += more;
+            in_flight.recipients_size += more;
         }
         if number < TRANSIENT_BASE {
             feed.size += more;

@@ -164,7 +164,24 @@ fn connection_flooding_hook_is_paused() {
     }
     world.send(bob, "g", 2, "b");
     world.run();
-    assert_eq!((acked(&mut world, ann).len(), world.moderation_queue.len()), (0, 1_025));
+    // 1,017 of these sends fill the smallest window.
+    assert_eq!((acked(&mut world, ann).len(), world.moderation_queue.len()), (0, 1_017 + 1));
+}
+
+#[test]
+fn slow_hook_does_not_fill_the_window_of_busy_connections() {
+    const SENDER_COUNT: usize = 1_500;
+    let (mut world, ..) = world(ChannelTypeSet::ALL);
+    world.skips_invariants = true;
+    let senders = Vec::from_iter((0..SENDER_COUNT).map(|n| world.connect(&format!("u{n}"))));
+    for round in 0..8 {
+        senders.iter().for_each(|conn| world.send(*conn, "bob", 1, &round.to_string()));
+        world.run();
+        assert_eq!(world.moderation_queue.len(), SENDER_COUNT, "round {round}");
+        world.advance(100);
+        (0..SENDER_COUNT).for_each(|_| world.moderate(0, Verdict::Pass));
+        world.advance(100);
+    }
 }
 
 #[test]

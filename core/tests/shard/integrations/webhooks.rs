@@ -165,6 +165,26 @@ fn window_limits_in_flight_events_without_loss() {
 }
 
 #[test]
+fn offline_events_of_a_large_group_do_not_wait_for_notify_batches() {
+    let mut world = world(|settings| settings.status_webhook_on = false);
+    let members = Vec::from_iter((0..1_000).map(|n| format!("u{n}")));
+    world.create_group("g", &Vec::from_iter(members.iter().map(String::as_str)));
+    let sender = world.connect("u0");
+    for n in 0..100 {
+        world.send_wait(sender, "g", 2, &n.to_string());
+    }
+    let mut count = 0;
+    while count < 100 {
+        let (mut dispatches, _) = take_dispatched(&mut world);
+        dispatches.retain(Dispatch::is_offline);
+        assert!((1..=25).contains(&dispatches.len()), "{} after {count}", dispatches.len());
+        count += dispatches.len();
+        acknowledge(&mut world, &dispatches);
+        world.run();
+    }
+}
+
+#[test]
 fn stuck_event_does_not_block_others() {
     let mut world = world(|settings| {
         (settings.webhook_flags, settings.status_webhook_on) = (webhook_flag::STORED, false);

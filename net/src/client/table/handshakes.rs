@@ -200,7 +200,7 @@ mod tests {
         fn read(&mut self, (id, _): &Client, now_ms: u64) {
             let mut bytes = Vec::with_capacity(4096);
             sys::receive(&self.conns.get(*id).unwrap().socket, &mut bytes).unwrap();
-            self.conns.receive(*id, &bytes, &mut Inbox::default(), || now_ms);
+            self.conns.receive(*id, &bytes, 0, &mut Inbox::default(), || now_ms);
         }
 
         fn has_room<const N: usize>(&mut self, times_ms: [u64; N]) -> [bool; N] {

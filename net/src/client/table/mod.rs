@@ -22,7 +22,7 @@ use std::{collections::VecDeque, sync::Arc, task::Waker};
 use jindou_core::{
     effect::Lag,
     model::id::{ConnId, ShardId},
-    util::map::Map,
+    util::{map::Map, recent_usage::RecentUsage},
 };
 
 pub(crate) use self::tls::{ConnTls, ReceiveOutcome};
@@ -77,8 +77,8 @@ struct Conn {
     send_number: u64,
     /// What the state machine was last told about its output.
     lag: Option<Lag>,
-    /// See [`crate::client::read_quota::ReadQuota::rank`].
-    read_end: u64,
+    /// The bytes read while reads had to wait. See [`crate::client::read_quota`].
+    usage: RecentUsage,
     /// `None` for plaintext.
     tls: Option<Box<ConnTls>>,
     /// Counts against the connection limits.
@@ -209,7 +209,7 @@ impl ConnTable {
             sending_size: 0,
             send_number: 0,
             lag: None,
-            read_end: 0,
+            usage: RecentUsage::default(),
             tls: tls.map(Box::new),
             permit,
         }));
@@ -238,9 +238,9 @@ impl ConnTable {
         self.get(id).map_or(Phase::Dead, |conn| conn.phase)
     }
 
-    /// Where a connection's last read ended in the order of reads.
-    pub(crate) fn read_end(&mut self, id: ConnId) -> Option<&mut u64> {
-        self.get(id).map(|conn| &mut conn.read_end)
+    /// What a connection has recently been served while reads had to wait.
+    pub(crate) fn usage(&mut self, id: ConnId) -> Option<&mut RecentUsage> {
+        self.get(id).map(|conn| &mut conn.usage)
     }
 
     fn mark_dirty(&mut self, id: ConnId) {

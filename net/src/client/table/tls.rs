@@ -31,7 +31,7 @@ impl PendingOpen {
     fn announce(self, conn: ConnId, inbox: &mut Inbox) {
         inbox.events.push(Event::Opened { conn, port: self.port, peer: self.peer });
         if !self.header.bytes.is_empty() {
-            inbox.push_bytes(conn, &self.header.bytes);
+            inbox.push_bytes(conn, &self.header.bytes, 0);
         }
     }
 }
@@ -78,12 +78,13 @@ impl ConnTable {
         &mut self,
         id: ConnId,
         bytes: &[u8],
+        unread_us: u32,
         inbox: &mut Inbox,
         now_ms: impl FnOnce() -> u64,
     ) -> ReceiveOutcome {
         let Some(tls) = find(&mut self.slab, self.shard, id).and_then(|conn| conn.tls.as_mut())
         else {
-            inbox.push_bytes(id, bytes);
+            inbox.push_bytes(id, bytes, unread_us);
             return ReceiveOutcome::Accepted;
         };
         let now_ms = now_ms();
@@ -102,7 +103,7 @@ impl ConnTable {
             if let Some(open) = opens.take() {
                 open.announce(id, inbox);
             }
-            inbox.push_bytes(id, plain);
+            inbox.push_bytes(id, plain, unread_us);
         });
         if !tls.session.is_handshaking()
             && opened.is_ok()

@@ -9,7 +9,7 @@ use std::{
 
 use futures::channel::oneshot;
 use jindou_core::{
-    effect::{Event, Inbox, Now, Port},
+    effect::{Event, Inbox, Lag, Now, Port},
     model::id::{ConnId, LogId, RaftGroupId, ShardId},
     request::{Failure, Reply, Request, RequestToken, Target},
 };
@@ -102,8 +102,22 @@ impl Mailbox {
     /// A client's bytes.
     pub fn bytes(&self, conn: ConnId, bytes: &[u8]) {
         if self.sockets.borrow().contains_key(&conn) {
-            self.inbox.borrow_mut().push_bytes(conn, bytes);
+            self.inbox.borrow_mut().push_bytes(conn, bytes, 0);
             self.notify.notify();
+        }
+    }
+
+    /// Tells clients whether their input waits for the send window.
+    pub fn set_throttled(&self, conns: &[ConnId], is_throttled: bool) {
+        let sockets = self.sockets.borrow();
+        let open = conns.iter().filter_map(|conn| sockets.get(conn));
+        open.for_each(|socket| socket.set_throttled(is_throttled));
+    }
+
+    /// A client has fallen behind or caught up.
+    pub fn report_lag(&self, conn: ConnId, lag: Option<Lag>) {
+        if self.sockets.borrow().contains_key(&conn) {
+            self.push(Event::Backlogged { conn, lag });
         }
     }
 

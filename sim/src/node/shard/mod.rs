@@ -201,7 +201,7 @@ impl ShardLoop {
     async fn run(mut self) {
         let (mut inbox, mut outbox) = (Inbox::default(), Outbox::default());
         let mut stepped = StepOutcome { more: false, wake_at_ms: None };
-        let mut was_congested = false;
+        let (mut was_congested, mut throttled) = (false, Vec::new());
         loop {
             self.poll_sources();
             let now = self.mailbox.now();
@@ -236,6 +236,9 @@ impl ShardLoop {
             }
             stepped = self.shard.step(now, &mut inbox, &mut outbox);
             self.shard.check_invariants();
+            self.mailbox.set_throttled(&throttled, false);
+            throttled = self.shard.throttled_connections().collect();
+            self.mailbox.set_throttled(&throttled, true);
             inbox.clear();
             self.perform(&mut outbox);
             // Let the tasks woken by the effects run first.
@@ -285,10 +288,10 @@ impl ShardLoop {
     fn dispatch_webhook(&self, dispatch: &Dispatch) {
         self.common.receiver.receive(dispatch);
         let Dispatch { raft_group, incarnation, number, .. } = *dispatch;
-        let mailbox = self.mailbox.clone();
+        let (mailbox, is_offline) = (self.mailbox.clone(), dispatch.is_offline());
         spawn(async move {
             sleep(WEBHOOK_LATENCY).await;
-            mailbox.push(Event::Dispatched { raft_group, incarnation, number });
+            mailbox.push(Event::Dispatched { raft_group, incarnation, number, is_offline });
         });
     }
 

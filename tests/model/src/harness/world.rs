@@ -112,7 +112,12 @@ impl World {
     /// Simulates the webhook endpoint accepting an event.
     pub fn ack_dispatch(&mut self, dispatch: &Dispatch) {
         let Dispatch { raft_group, incarnation, number, .. } = *dispatch;
-        let event = Event::Dispatched { raft_group, incarnation, number };
+        let event = Event::Dispatched {
+            raft_group,
+            incarnation,
+            number,
+            is_offline: dispatch.is_offline(),
+        };
         self.raft_group_event(NODE, raft_group, event);
     }
 

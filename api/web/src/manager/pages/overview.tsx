@@ -4,7 +4,7 @@ import type { ComponentChildren } from 'preact';
 import { useMemo } from 'preact/hooks';
 import { isGuest } from '../api';
 import { isPartial, useAsk } from '../ask';
-import { type Hot, type NodeRow, type Overview, type Throttled, useOverview } from '../overview';
+import { type Hot, type NodeRow, type Overloaded, type Overview, type Throttled, useOverview } from '../overview';
 import { bytes, count, microseconds, moment, NONE, percent, span } from '../format';
 import { nodes } from '../nodes';
 import { at } from '../router';
@@ -13,7 +13,7 @@ import { Alarms, describeAlarm } from '../ui/alarms';
 import { Audited } from '../ui/audit';
 import { Spark, type Samples } from '../ui/chart';
 import { LoginCommand } from '../ui/guest';
-import { Empty, Gaps, NodeMark, Page, State, Trouble } from '../ui/parts';
+import { Empty, Gaps, NodeMark, Page, State, Trouble, User } from '../ui/parts';
 import { whyNot } from '../ui/plan';
 import { describeHealing, describeTolerance, Risks } from '../ui/resilience';
 import { SlotMap } from '../ui/slot-map';
@@ -28,7 +28,7 @@ const FREE_MIN = 0.1;
 type Finding = { is: 'bad' | 'busy'; text: ComponentChildren };
 
 /** What is not as it should be, the worst first. */
-function findings({ slots, nodes, throttled, alarms = [] }: Overview): Finding[] {
+function findings({ slots, nodes, throttled, overloaded = [], alarms = [] }: Overview): Finding[] {
   const found: Finding[] = [];
   const add = (is: Finding['is'], text: ComponentChildren) => found.push({ is, text });
   const unled = slots.count - slots.led;
@@ -48,6 +48,9 @@ function findings({ slots, nodes, throttled, alarms = [] }: Overview): Finding[]
     if (!disk?.size) continue;
     if (disk.full_in_s !== null && disk.full_in_s < FULL_SOON_S) add('bad', t('The disk of node {0} will be full in {1}.', id, span(disk.full_in_s)));
     else if (disk.free / disk.size < FREE_MIN) add('busy', t('Node {0} has {1} of disk space left.', id, bytes(disk.free)));
+  }
+  for (const { node_id, wait_ms } of overloaded) {
+    add('busy', t('Node {0} is overloaded: sends of busy connections wait {1} or are rejected.', node_id, microseconds(wait_ms * 1000)));
   }
   if (throttled?.[0]) add('busy', t('Channel {0} is throttled: its senders are slowed or rejected.', throttled[0].channel_id));
   if (slots.moving > 0) add('busy', t('{0} slots are moving.', slots.moving));
@@ -179,6 +182,22 @@ function ThrottledChannels({ channels }: { channels: Throttled[] }) {
   );
 }
 
+function BusiestSenders({ overloaded }: { overloaded: Overloaded[] }) {
+  return (
+    <section class="block">
+      <h2>{t('Busiest senders')}</h2>
+      <ol class="throttled">
+        {overloaded.map(({ node_id, busy_connections, users }) => (
+          <li key={node_id}>
+            {users.map((uid) => <User key={uid} uid={uid} />)}
+            <span class="muted">{t('of {0} busy connections on node {1}', count(busy_connections), node_id)}</span>
+          </li>
+        ))}
+      </ol>
+    </section>
+  );
+}
+
 function Hottest({ hot, hasGaps }: { hot: Hot[]; hasGaps: boolean }) {
   const most = Math.max(...hot.map(({ messages_per_s }) => messages_per_s), 0.001);
   return (
@@ -204,6 +223,7 @@ export function OverviewPage() {
   const isAway = (error: unknown) => data?.nodes.some(({ id, online }) => !online && id === (error as { node_id?: string }).node_id);
   const hasZones = !!data?.nodes.some(({ zone }) => zone);
   const hasGaps = isPartial(problem, data?.errors);
+  const senders = data?.overloaded?.filter(({ users }) => users.length > 0) ?? [];
   const shown = useMemo(() => columns(hasZones).filter(({ isOld }) => isOld || !isOlder), [nodes.value, isOlder, hasZones]);
   return (
     <Page title={t('Overview')}>
@@ -219,6 +239,7 @@ export function OverviewPage() {
             {isOlder && <p class="muted">{t('This node runs an older release that does not report latency, disk usage, failures or admin actions.')}</p>}
             {data.alarms && <Alarms alarms={data.alarms} now={data.time} isPartial={hasGaps} />}
             {!!data.throttled?.length && <ThrottledChannels channels={data.throttled} />}
+            {senders.length > 0 && <BusiestSenders overloaded={senders} />}
             <Figures nodes={data.nodes} isOlder={isOlder} />
             <section class="block">
               <h2>{t('Nodes')}</h2>

@@ -66,7 +66,7 @@ impl Nodes {
     pub fn write_bytes(&mut self, client: Client, bytes: &[u8]) {
         let shard = usize::from(client.conn.shard().0);
         if let Some(inbox) = self.nodes[client.node].inboxes.get_mut(shard) {
-            inbox.push_bytes(client.conn, bytes);
+            inbox.push_bytes(client.conn, bytes, 0);
         }
     }
 

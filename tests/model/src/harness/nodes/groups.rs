@@ -193,6 +193,13 @@ impl Nodes {
         self.append(raft_group, Committed::Entry(entry));
     }
 
+    /// Commits the held entries of one Raft group.
+    pub fn commit_held(&mut self, raft_group: RaftGroupId) {
+        while self.held.iter().any(|held| held.1 == raft_group) {
+            self.commit_oldest(raft_group);
+        }
+    }
+
     /// Commits the held proposals and stops holding new ones, without stepping the shards.
     pub fn release_commits(&mut self) {
         self.hold_commits = false;

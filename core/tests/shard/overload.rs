@@ -1,0 +1,213 @@
+//! Sends under overload: who waits, for how long, and who is rejected (G6, G18).
+
+use std::collections::BTreeMap;
+
+use jindou_core::{
+    model::id::{ChannelId, RaftGroupId, ShardId},
+    request::{Overload, Reply, Request, ShardMetrics, Target},
+};
+use serde_json::json;
+
+use crate::nodes::{Client, Nodes};
+
+const SUCCESS: u64 = 1;
+const RATE_LIMIT: u64 = 22;
+/// Each Raft group commits once in this time, at its own moment. The window therefore does not grow, and the smallest
+/// one is the shard's capacity.
+const ROUND_MS: u64 = 200;
+const RAFT_GROUP_COUNT: u16 = 4;
+/// With its overhead, a send takes 4 KiB, and 64 of them fill the smallest window.
+const PAYLOAD_SIZE: usize = 4_096 - 256;
+const WINDOW_COUNT: usize = 64;
+
+/// A user who sends to a group of their own.
+struct Sender {
+    uid: String,
+    client: Client,
+    sent_count: usize,
+    /// The round in which each unanswered request was written.
+    pending: BTreeMap<String, u64>,
+    accepted: Vec<String>,
+    rejected_count: usize,
+    longest_wait_ms: u64,
+}
+
+struct Shard {
+    nodes: Nodes,
+    senders: Vec<Sender>,
+    round: u64,
+}
+
+impl Shard {
+    fn new(sender_count: usize) -> Self {
+        let mut nodes = Nodes::new(&[1], 1, RAFT_GROUP_COUNT);
+        let sender = |number| {
+            let uid = format!("u{number}");
+            nodes.create_group(&format!("of-{uid}"), &[&uid]);
+            Sender {
+                client: nodes.connect(0, &uid),
+                uid,
+                sent_count: 0,
+                pending: BTreeMap::new(),
+                accepted: Vec::new(),
+                rejected_count: 0,
+                longest_wait_ms: 0,
+            }
+        };
+        let senders = (0..sender_count).map(sender).collect();
+        nodes.hold_commits = true;
+        Self { nodes, senders, round: 0 }
+    }
+
+    fn send(&mut self, index: usize, size: usize) {
+        let sender = &mut self.senders[index];
+        sender.sent_count += 1;
+        let number = sender.sent_count.to_string();
+        self.nodes.send_large(sender.client, &format!("of-{}", sender.uid), &number, size);
+        sender.pending.insert(number, self.round);
+    }
+
+    fn ping(&mut self, index: usize) {
+        let sender = &mut self.senders[index];
+        self.nodes.write(sender.client, &json!({"method": "ping", "id": "ping"}));
+        sender.pending.insert("ping".to_owned(), self.round);
+    }
+
+    /// Lets a round pass, and reads the responses.
+    fn finish_round(&mut self) {
+        self.nodes.run();
+        for raft_group in 0..RAFT_GROUP_COUNT {
+            self.nodes.tick(ROUND_MS / u64::from(RAFT_GROUP_COUNT));
+            self.nodes.commit_held(RaftGroupId(raft_group));
+            self.nodes.run();
+        }
+        self.round += 1;
+        for sender in &mut self.senders {
+            for response in self.nodes.take_output(sender.client) {
+                let id = response["id"].as_str().unwrap();
+                let waited_ms = (self.round - sender.pending.remove(id).unwrap()) * ROUND_MS;
+                sender.longest_wait_ms = sender.longest_wait_ms.max(waited_ms);
+                match response["result"]["reasonCode"].as_u64() {
+                    Some(SUCCESS) => sender.accepted.push(id.to_owned()),
+                    Some(RATE_LIMIT) => sender.rejected_count += 1,
+                    _ => assert_eq!(id, "ping", "{response}"),
+                }
+            }
+        }
+    }
+
+    /// Waits for all responses, and checks that exactly the accepted sends are stored, in order.
+    fn drain(&mut self) {
+        let end = self.round + 100;
+        while self.senders.iter().any(|sender| !sender.pending.is_empty()) {
+            assert!(self.round < end, "a request was never answered");
+            self.finish_round();
+        }
+        for Sender { uid, accepted, .. } in &self.senders {
+            assert_eq!(self.nodes.stored(&ChannelId::new(format!("of-{uid}"), 2)), *accepted);
+            assert!(accepted.is_sorted_by_key(|number| number.parse::<usize>().unwrap()), "{uid}");
+        }
+    }
+
+    fn ask(&mut self, request: Request) -> Reply {
+        let token = self.nodes.request(0, Target::Shard(ShardId(0)), request);
+        self.nodes.turn(0);
+        self.nodes.take_reply(token).unwrap()
+    }
+
+    fn metrics(&mut self) -> ShardMetrics {
+        let Reply::Metrics(metrics) = self.ask(Request::Metrics) else { panic!("no metrics") };
+        *metrics
+    }
+
+    fn overload(&mut self) -> Option<Box<Overload>> {
+        let Reply::Overload(overload) = self.ask(Request::Overload) else { panic!("no report") };
+        overload
+    }
+}
+
+#[test]
+fn g18_busy_senders_take_turns_and_hear_back_in_time_while_a_calm_one_never_waits() {
+    const BUSY_COUNT: usize = 3 * WINDOW_COUNT;
+    const ROUND_COUNT: u64 = 30;
+    const CALM: usize = BUSY_COUNT;
+    let mut shard = Shard::new(BUSY_COUNT + 1);
+    for round in 0..ROUND_COUNT {
+        (0..BUSY_COUNT).for_each(|index| shard.send(index, PAYLOAD_SIZE));
+        if round % 10 == 9 {
+            shard.send(CALM, PAYLOAD_SIZE);
+        }
+        if round == 15 {
+            (0..BUSY_COUNT).for_each(|index| shard.ping(index));
+        }
+        shard.finish_round();
+        let in_flight = shard.metrics().sends_waiting;
+        assert!(round < 10 || in_flight <= WINDOW_COUNT as u64 + 1, "{in_flight} in round {round}");
+    }
+    let overload = shard.overload().unwrap();
+    assert_eq!((overload.busy_count, overload.senders.len()), (BUSY_COUNT as u64, 10));
+    assert!(overload.wait_ms >= 500 && !overload.senders.contains(&shard.senders[CALM].uid));
+    shard.drain();
+
+    let metrics = shard.metrics();
+    let (busy, calm) = (&shard.senders[..BUSY_COUNT], &shard.senders[CALM]);
+    // A send waits for the entry that its Raft group has in flight, and then for its own.
+    assert_eq!((calm.accepted.len(), calm.longest_wait_ms), (3, 2 * ROUND_MS));
+    for Sender { uid, accepted, rejected_count, longest_wait_ms, .. } in busy {
+        assert!(accepted.len() >= 10 && *rejected_count > 0, "{uid}: {accepted:?}");
+        assert!(*longest_wait_ms <= 2_000, "{uid} waited {longest_wait_ms} ms");
+    }
+    let rejected_count: usize = busy.iter().map(|sender| sender.rejected_count).sum();
+    assert_eq!([metrics.flow.rejected_by_wait, metrics.sends_rejected], [rejected_count as u64; 2]);
+    assert_eq!(metrics.acks.total(), ROUND_COUNT * BUSY_COUNT as u64 + 3);
+    assert!(metrics.acks.sum_us() / metrics.acks.total() > 800_000, "the wait is not included");
+    shard.nodes.advance(5_000);
+    assert_eq!(shard.overload(), None);
+}
+
+#[test]
+fn g18_a_sender_without_competitors_is_slowed_and_never_rejected() {
+    let mut shard = Shard::new(1);
+    (0..15 * WINDOW_COUNT).for_each(|_| shard.send(0, PAYLOAD_SIZE));
+    shard.nodes.run();
+    assert_eq!(shard.nodes.paused, [shard.senders[0].client].into());
+    shard.drain();
+    assert!(shard.senders[0].longest_wait_ms > 2_000 && shard.nodes.paused.is_empty());
+    assert_eq!((shard.senders[0].rejected_count, shard.overload()), (0, None));
+}
+
+#[test]
+fn sends_that_wait_for_an_outage_to_end_are_not_rejected() {
+    let mut shard = Shard::new(WINDOW_COUNT);
+    (0..3 * WINDOW_COUNT).for_each(|index| shard.send(index % WINDOW_COUNT, PAYLOAD_SIZE));
+    shard.nodes.advance(3_000);
+    assert!(shard.metrics().sends_waiting < 2 * WINDOW_COUNT as u64);
+    shard.drain();
+    assert!(shard.senders.iter().all(|sender| sender.accepted.len() == 3));
+}
+
+#[test]
+fn timeouts_of_a_long_outage_are_not_overload() {
+    let mut shard = Shard::new(WINDOW_COUNT);
+    for index in 0..WINDOW_COUNT {
+        (0..WINDOW_COUNT + 4).for_each(|_| shard.send(index, PAYLOAD_SIZE));
+        shard.nodes.advance(ROUND_MS);
+    }
+    let metrics = shard.metrics();
+    assert!(metrics.sends_rejected > 0, "no send has timed out");
+    assert_eq!((metrics.flow.rejected_by_wait, shard.overload()), (0, None));
+}
+
+#[test]
+fn g18_closing_a_connection_overtakes_nobody() {
+    const BUSY_COUNT: usize = 3 * WINDOW_COUNT;
+    let mut shard = Shard::new(BUSY_COUNT);
+    for _ in 0..10 {
+        (0..BUSY_COUNT).for_each(|index| shard.send(index, PAYLOAD_SIZE));
+        shard.finish_round();
+    }
+    let in_flight = shard.metrics().sends_waiting;
+    (0..50).for_each(|_| shard.send(0, PAYLOAD_SIZE));
+    shard.nodes.disconnect(shard.senders[0].client);
+    assert!(shard.metrics().sends_waiting <= in_flight + 1);
+}
