@@ -51,7 +51,7 @@ pub const fn cause(code: Code) -> &'static str {
         Code::SendBan => "user is banned from sending",
         Code::DiskFull => "insufficient disk space",
         Code::WritesPaused => "an import has paused writes",
-        Code::RateLimit => "rate limit exceeded",
+        Code::RateLimit => "overload, or rate limit exceeded",
         Code::NotAllowSend => {
             "message exceeds the 1 MiB frame limit after encryption and base64 encoding, or \
              clientCommands, a room, a hook or the demo (32 KiB, no streams) forbids it"
