@@ -79,11 +79,14 @@ impl PauseStore {
         Ok(store)
     }
 
-    /// Tells a shard whenever writes or logins are paused or resumed.
-    pub(super) fn attach(&self, handle: &Handle) {
+    /// Tells a shard whenever writes or logins are paused or resumed. Logins count as paused until the node has loaded
+    /// its record, because an unfinished forced recovery pauses them only then.
+    pub(super) fn attach(&self, handle: &Handle, cluster: Arc<ControlShared>) {
         let (active, mut told) = (self.active.clone(), (false, false));
         handle.add_source(move |handle| {
-            let paused = (active.contains(Pause::Writes), active.contains(Pause::Logins));
+            // In this order, so that a pause that loading has just begun is seen.
+            let logins = !cluster.is_loaded() || active.contains(Pause::Logins);
+            let paused = (active.contains(Pause::Writes), logins);
             if paused != told {
                 told = paused;
                 handle.push(Event::WritesPaused(paused.0));

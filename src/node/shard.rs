@@ -225,7 +225,7 @@ async fn try_run(
         proposals: Vec::new(),
     };
     disk_space::attach(&handle, &parts, &control, host.clone());
-    parts.pauses.attach(&handle);
+    parts.pauses.attach(&handle, parts.cluster.common.clone());
     parts.webhooks.attach(&handle, id);
     parts.hooks.attach(&handle, id);
     parts.datasource.attach(&handle, id);

@@ -137,6 +137,12 @@ impl ControlShared {
         Self { settings, metadata, clocks, bootstrap, offer, link_outages, restarts, fork_epoch }
     }
 
+    /// Whether startup has resumed what the node record left unfinished, such as a forced recovery. A group that this
+    /// node alone holds can have a leader before that.
+    pub fn is_loaded(&self) -> bool {
+        self.bootstrap.is_loaded()
+    }
+
     /// Records that a cluster member dialled this empty node as a peer, which means that this node
     /// lost its disk.
     pub fn set_claimed_by(&self, node: NodeId, cluster_id: u64) {

@@ -265,9 +265,10 @@ pub(super) async fn run(
     loop {
         let start_ms = client.host().now().mono_ms;
         let (replies, observed) = join(probe_all(client, &uids), client.observe_cluster()).await;
+        let is_loaded = client.shared().is_loaded();
         let failed = all_groups(group_count)
             .zip(replies)
-            .filter(|(raft_group, reply)| !is_served(reply, *raft_group, &observed))
+            .filter(|(raft_group, reply)| !is_loaded || !is_served(reply, *raft_group, &observed))
             .map(|(raft_group, _)| raft_group)
             .collect();
         let peers = observed.nodes.iter().filter(|(node, _)| **node != own);
