@@ -22,8 +22,8 @@ from typing import Any, NamedTuple
 import launch
 
 GOODPUT_MIN = 90
-# Each sends about once a second, at random times.
-CALM_USERS = "--unrelated-pairs 128 --unrelated-rate 200"
+# Each sends every five seconds on average. On a slow machine, a busy connection is served only about once a second.
+CALM_USERS = "--unrelated-pairs 512 --unrelated-rate 200"
 # A phase spans at least one memtable flush.
 PEAK_PHASE = "--warmup 2s --duration 6s"
 OVERLOAD_PHASE = "--warmup 4s --duration 6s --before 0s --after 3s"
@@ -55,10 +55,11 @@ class Round(NamedTuple):
     calm_onset_p99_ms: float
     # Until the acknowledgement or the rejection, whichever is slower.
     busy_p99_ms: float
+    calm_failed: float
 
     def __str__(self) -> str:
         return (f"peak {self.peak:,.0f}/s, goodput {self.goodput_percent:.0f}%, calm p50/p99 {self.calm_p50_ms:.0f}/{self.calm_p99_ms:.0f} ms "
-                f"(p99 {self.calm_onset_p99_ms:.0f} with the onset), busy p99 {self.busy_p99_ms:,.0f} ms")
+                f"(p99 {self.calm_onset_p99_ms:.0f} with the onset), busy p99 {self.busy_p99_ms:,.0f} ms, calm sends failed {self.calm_failed:.0f}")
 
 
 def phase(start: launch.Start, row: Row, generator: str, arguments: str) -> dict[str, Any]:
@@ -87,8 +88,6 @@ def measure(start: launch.Start, row: Row, generator: str, round_count: int) -> 
         after = peak()
         mean = (before + after) / 2
         settled, during = (report["unrelated"][name] for name in ("settled", "during"))
-        if during["failed"]:
-            raise RuntimeError(f"{during['failed']} sends of calm users failed")
         rounds.append(Round(
             peak=mean,
             goodput_percent=100 * report["acked_per_s"] / mean,
@@ -96,6 +95,7 @@ def measure(start: launch.Start, row: Row, generator: str, round_count: int) -> 
             calm_p99_ms=settled["latency"]["p99_us"] / 1e3,
             calm_onset_p99_ms=during["latency"]["p99_us"] / 1e3,
             busy_p99_ms=max(report[name]["p99_us"] for name in ("sendack", "rejection")) / 1e3,
+            calm_failed=during["failed"],
         ))
         print(f"  round {number}: {rounds[-1]}", flush=True)
         before = after
@@ -131,7 +131,7 @@ def main() -> None:
             median = Round(*(statistics.median(figures) for figures in zip(*rounds, strict=True)))
             print(f"{name}, median of {len(rounds)} rounds: {median}", flush=True)
             goodputs.append(f"{name} {median.goodput_percent:.0f}%")
-            has_failed |= median.goodput_percent < GOODPUT_MIN
+            has_failed |= median.goodput_percent < GOODPUT_MIN or any(one.calm_failed for one in rounds)
     print(f"median goodput of the peak: {', '.join(goodputs)}")
     sys.exit(int(has_failed))
 

@@ -187,7 +187,7 @@ impl Shard {
             }
             self.run_tasks();
         }
-        if self.sessions.has_backlogs(&self.ctx) {
+        if self.sessions.has_backlogs() {
             self.sessions.serve_backlogs(&mut self.ctx);
         }
         self.submit_sends();

@@ -63,6 +63,6 @@ mod tests {
     fn heavy_users_are_ranked_by_arrival_and_behind_light_ones() {
         let rank = |size, now_us| RecentUsage::of(size, now_us).rank(now_us);
         assert!([rank(1_000, 2_000_000), rank(1 << 30, 0), rank(10_000, 1)].is_sorted());
-        assert!(rank(1 << 30, 0) < rank(1_000, 6_000_000), "they starve");
+        assert!(rank(1 << 30, 0) < rank(1_000, 6_000_000), "a place does not age");
     }
 }

@@ -12,13 +12,13 @@ use crate::nodes::{Client, Nodes};
 
 const SUCCESS: u64 = 1;
 const RATE_LIMIT: u64 = 22;
-/// Each Raft group commits once in this time, at its own moment. The window therefore does not grow, and the smallest
-/// one is the shard's capacity.
+/// Each Raft group commits once in this time, at its own moment. Together they store the smallest window.
 const ROUND_MS: u64 = 200;
 const RAFT_GROUP_COUNT: u16 = 4;
 /// With its overhead, a send takes 4 KiB, and 64 of them fill the smallest window.
 const PAYLOAD_SIZE: usize = 4_096 - 256;
 const WINDOW_COUNT: usize = 64;
+const COMMIT_SIZE: usize = WINDOW_COUNT * 4_096 / RAFT_GROUP_COUNT as usize;
 
 /// A user who sends to a group of their own.
 struct Sender {
@@ -36,6 +36,10 @@ struct Shard {
     nodes: Nodes,
     senders: Vec<Sender>,
     round: u64,
+    /// A Raft group that commits nothing.
+    stalled: Option<RaftGroupId>,
+    /// The bytes that each Raft group may still commit.
+    credits: BTreeMap<RaftGroupId, usize>,
 }
 
 impl Shard {
@@ -56,7 +60,7 @@ impl Shard {
         };
         let senders = (0..sender_count).map(sender).collect();
         nodes.hold_commits = true;
-        Self { nodes, senders, round: 0 }
+        Self { nodes, senders, round: 0, stalled: None, credits: BTreeMap::new() }
     }
 
     fn send(&mut self, index: usize, size: usize) {
@@ -73,12 +77,27 @@ impl Shard {
         sender.pending.insert("ping".to_owned(), self.round);
     }
 
+    /// Commits what a Raft group can in one round. A large entry takes several.
+    fn commit(&mut self, raft_group: RaftGroupId) {
+        let mut credit = self.credits.remove(&raft_group).unwrap_or(0) + COMMIT_SIZE;
+        while let Some(size) = self.nodes.oldest_held_size(raft_group) {
+            if size > credit {
+                self.credits.insert(raft_group, credit);
+                return;
+            }
+            credit -= size;
+            self.nodes.commit_oldest(raft_group);
+        }
+    }
+
     /// Lets a round pass, and reads the responses.
     fn finish_round(&mut self) {
         self.nodes.run();
-        for raft_group in 0..RAFT_GROUP_COUNT {
+        for raft_group in (0..RAFT_GROUP_COUNT).map(RaftGroupId) {
             self.nodes.tick(ROUND_MS / u64::from(RAFT_GROUP_COUNT));
-            self.nodes.commit_held(RaftGroupId(raft_group));
+            if self.stalled != Some(raft_group) {
+                self.commit(raft_group);
+            }
             self.nodes.run();
         }
         self.round += 1;
@@ -94,6 +113,18 @@ impl Shard {
                 }
             }
         }
+    }
+
+    /// The first `count` senders send once in each round.
+    fn load(&mut self, count: usize, round_count: usize) {
+        for _ in 0..round_count {
+            (0..count).for_each(|index| self.send(index, PAYLOAD_SIZE));
+            self.finish_round();
+        }
+    }
+
+    fn accepted_count(&self) -> usize {
+        self.senders.iter().map(|sender| sender.accepted.len()).sum()
     }
 
     /// Waits for all responses, and checks that exactly the accepted sends are stored, in order.
@@ -142,7 +173,7 @@ fn g18_busy_senders_take_turns_and_hear_back_in_time_while_a_calm_one_never_wait
         }
         shard.finish_round();
         let in_flight = shard.metrics().sends_waiting;
-        assert!(round < 10 || in_flight <= WINDOW_COUNT as u64 + 1, "{in_flight} in round {round}");
+        assert!(round < 10 || in_flight <= 2 * WINDOW_COUNT as u64, "{in_flight} in round {round}");
     }
     let overload = shard.overload().unwrap();
     assert_eq!((overload.busy_count, overload.senders.len()), (BUSY_COUNT as u64, 10));
@@ -154,7 +185,8 @@ fn g18_busy_senders_take_turns_and_hear_back_in_time_while_a_calm_one_never_wait
     // A send waits for the entry that its Raft group has in flight, and then for its own.
     assert_eq!((calm.accepted.len(), calm.longest_wait_ms), (3, 2 * ROUND_MS));
     for Sender { uid, accepted, rejected_count, longest_wait_ms, .. } in busy {
-        assert!(accepted.len() >= 10 && *rejected_count > 0, "{uid}: {accepted:?}");
+        // A fair share is a third of its sends.
+        assert!(accepted.len() >= 7 && *rejected_count > 0, "{uid}: {accepted:?}");
         assert!(*longest_wait_ms <= 2_000, "{uid} waited {longest_wait_ms} ms");
     }
     let rejected_count: usize = busy.iter().map(|sender| sender.rejected_count).sum();
@@ -199,15 +231,85 @@ fn timeouts_of_a_long_outage_are_not_overload() {
 }
 
 #[test]
-fn g18_closing_a_connection_overtakes_nobody() {
+fn g18_closing_a_connection_overtakes_nobody_and_loses_only_sends() {
     const BUSY_COUNT: usize = 3 * WINDOW_COUNT;
     let mut shard = Shard::new(BUSY_COUNT);
-    for _ in 0..10 {
-        (0..BUSY_COUNT).for_each(|index| shard.send(index, PAYLOAD_SIZE));
+    shard.load(BUSY_COUNT, 10);
+    let before = shard.metrics();
+    (0..50).for_each(|_| shard.send(0, PAYLOAD_SIZE));
+    shard.ping(0);
+    shard.nodes.disconnect(shard.senders[0].client);
+    let after = shard.metrics();
+    assert!(after.sends_waiting <= before.sends_waiting + 1);
+    assert_eq!(after.pings, before.pings + 1);
+}
+
+/// Each busy connection is served less often than the calm one sends.
+#[test]
+fn g18_rejected_senders_stay_behind_a_user_who_sends_once_a_second() {
+    const BUSY_COUNT: usize = 20 * WINDOW_COUNT;
+    const CALM: usize = BUSY_COUNT;
+    let mut shard = Shard::new(BUSY_COUNT + 1);
+    shard.load(BUSY_COUNT, 40);
+    for _ in 0..8 {
+        shard.send(CALM, PAYLOAD_SIZE);
+        shard.load(BUSY_COUNT, 5);
+    }
+    let calm = &shard.senders[CALM];
+    assert_eq!((calm.accepted.len(), calm.rejected_count), (8, 0));
+    assert!(calm.longest_wait_ms <= 3 * ROUND_MS, "{} ms", calm.longest_wait_ms);
+}
+
+#[test]
+fn g18_stuck_sends_do_not_hold_up_other_busy_senders() {
+    const BUSY_COUNT: usize = 8 * WINDOW_COUNT;
+    let mut shard = Shard::new(BUSY_COUNT);
+    shard.load(BUSY_COUNT, 30);
+    shard.stalled = Some(RaftGroupId(0));
+    shard.load(BUSY_COUNT, 12);
+    let before = shard.accepted_count();
+    shard.load(BUSY_COUNT, 6);
+    let accepted = shard.accepted_count() - before;
+    assert!(accepted >= 2 * WINDOW_COUNT, "{accepted} sends");
+}
+
+/// Twice the capacity, from connections that send too rarely to be busy.
+#[test]
+fn g18_a_crowd_of_calm_senders_does_not_time_out() {
+    const ROUNDS_PER_SEND: usize = 20;
+    const SENDER_COUNT: usize = 2 * WINDOW_COUNT * ROUNDS_PER_SEND;
+    let mut shard = Shard::new(SENDER_COUNT);
+    for round in 0..4 * ROUNDS_PER_SEND {
+        let due = (round % ROUNDS_PER_SEND..SENDER_COUNT).step_by(ROUNDS_PER_SEND);
+        due.for_each(|index| shard.send(index, PAYLOAD_SIZE));
         shard.finish_round();
     }
     let in_flight = shard.metrics().sends_waiting;
-    (0..50).for_each(|_| shard.send(0, PAYLOAD_SIZE));
-    shard.nodes.disconnect(shard.senders[0].client);
-    assert!(shard.metrics().sends_waiting <= in_flight + 1);
+    assert!(in_flight <= 3 * WINDOW_COUNT as u64, "{in_flight} sends");
+    assert!(shard.accepted_count() >= 3 * SENDER_COUNT / 2, "{} sends", shard.accepted_count());
+    shard.drain();
+}
+
+#[test]
+fn g18_a_window_of_stuck_sends_is_noticed_without_other_traffic() {
+    let mut shard = Shard::new(8 * WINDOW_COUNT);
+    let group_of = |sender: &Sender| shard.nodes.raft_group_of(&format!("of-{}", sender.uid));
+    let (stuck, healthy): (Vec<usize>, Vec<usize>) = (0..shard.senders.len())
+        .partition(|index| group_of(&shard.senders[*index]) == RaftGroupId(0));
+    for _ in 0..7 {
+        stuck
+            .iter()
+            .take(WINDOW_COUNT + 8)
+            .chain(&healthy[..1])
+            .for_each(|index| shard.send(*index, 3));
+        shard.send(healthy[0], 3);
+        shard.finish_round();
+    }
+    shard.drain();
+    shard.stalled = Some(RaftGroupId(0));
+    stuck.iter().take(WINDOW_COUNT + 8).for_each(|index| shard.send(*index, PAYLOAD_SIZE));
+    shard.send(healthy[0], 3);
+    let before = shard.senders[healthy[0]].accepted.len();
+    (0..8).for_each(|_| shard.finish_round());
+    assert_eq!(shard.senders[healthy[0]].accepted.len(), before + 1);
 }

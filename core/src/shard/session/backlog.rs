@@ -1,25 +1,22 @@
 //! The input of connections that the [window](super::window) throttles.
 //!
 //! In a socket, the age of a send is unknown and its wait unbounded. So a throttled connection is still read, and its
-//! input waits here with the time of its arrival. Under sustained overload, sends that have waited too long are rejected
-//! without being decrypted, before their clients time out. The other frames are processed as usual, so heartbeats do not
+//! input waits here with the time of its arrival. Under sustained overload, a backlog that has waited too long expires: its
+//! sends are rejected without being decrypted, before their clients time out. The other frames are processed as usual, so heartbeats do not
 //! wait longer either. Only a connection whose backlog is full is left to TCP's backpressure.
 
-use std::{cmp::Reverse, collections::VecDeque, mem};
+use std::{collections::VecDeque, mem};
 
 use super::{Conn, ConnState, Sessions, window::Reading};
 use crate::{
     effect::Effect,
     model::id::ConnId,
-    request::Overload,
     shard::{context::Context, memory::Charge, schedule::Status},
     util::map::Map,
 };
 
 /// The longest wait of a send under overload. Its acknowledgement can then still arrive within 2 s.
 const WAIT_US_MAX: u64 = 1_400_000;
-/// When a send expires, so do those of its connection that are this old. The rejections then share a write.
-const BATCH_WAIT_US: u64 = 900_000;
 /// How often backlogs are checked for expired input.
 const SCAN_INTERVAL_MS: u64 = 100;
 /// The bytes of a backlog at which its socket is paused. A connection that is served more than this within the longest
@@ -31,10 +28,6 @@ const READ_OVERHEAD: usize = 64;
 /// apply to connections whose input expires.
 const CONNECTIONS_PER_STEP_MAX: usize = 64;
 const SIZE_PER_STEP_MAX: usize = 256 << 10;
-/// A shard whose sends wait this long is reported as overloaded, for `REPORT_MS` and with so many senders.
-const OVERLOAD_WAIT_US: u64 = 500_000;
-const REPORT_MS: u64 = 5_000;
-const REPORT_COUNT_MAX: usize = 10;
 
 /// The backlogs of all throttled connections.
 #[derive(Debug, Default)]
@@ -43,15 +36,12 @@ pub(super) struct Backlogs {
     /// Connections in which the last scan found expired input.
     expired: Vec<ConnId>,
     next_scan_ms: u64,
-    /// The latest wait that indicated overload, and until when it is reported.
-    overload_wait_us: u64,
-    overloaded_until_ms: u64,
 }
 
 #[derive(Debug, Default)]
 struct Backlog {
-    /// The read that was being decoded when the connection was paused. The decoder holds its remainder.
-    remainder: Option<Input>,
+    /// When the input arrived that the decoder still holds, because the connection was paused within it.
+    remainder_us: Option<u64>,
     inputs: VecDeque<Input>,
     size: usize,
     is_socket_paused: bool,
@@ -62,18 +52,22 @@ struct Backlog {
 struct Input {
     bytes: Vec<u8>,
     arrived_us: u64,
-    charge: Option<Charge>,
+    charge: Charge,
 }
 
 impl Backlog {
     fn oldest_us(&self) -> Option<u64> {
-        self.remainder.as_ref().or(self.inputs.front()).map(|input| input.arrived_us)
+        self.remainder_us.or_else(|| Some(self.inputs.front()?.arrived_us))
     }
 
-    fn pop(&mut self) -> Option<Input> {
-        let input = self.remainder.take().or_else(|| self.inputs.pop_front())?;
-        self.size -= input.charge.as_ref().map_or(0, Charge::size);
-        Some(input)
+    /// The oldest bytes to decode, and when they arrived. The decoder's remainder needs none.
+    fn pop(&mut self) -> Option<(Vec<u8>, u64)> {
+        if let Some(arrived_us) = self.remainder_us.take() {
+            return Some((Vec::new(), arrived_us));
+        }
+        let Input { bytes, arrived_us, charge } = self.inputs.pop_front()?;
+        self.size -= charge.size();
+        Some((bytes, arrived_us))
     }
 
     fn set_socket_paused(&mut self, ctx: &mut Context, conn: ConnId, is_paused: bool) {
@@ -96,7 +90,7 @@ impl Backlogs {
         let backlog = self.of(ctx, conn);
         let charge = ctx.memory.input.charge(READ_OVERHEAD + bytes.len());
         backlog.size += charge.size();
-        backlog.inputs.push_back(Input { bytes: bytes.to_vec(), arrived_us, charge: Some(charge) });
+        backlog.inputs.push_back(Input { bytes: bytes.to_vec(), arrived_us, charge });
         if backlog.size >= SIZE_MAX || ctx.memory.input.is_full() {
             backlog.set_socket_paused(ctx, conn, true);
         }
@@ -104,8 +98,7 @@ impl Backlogs {
 
     /// Notes that a connection was paused. `remainder_us`: when the input that its decoder still holds arrived.
     pub(super) fn on_paused(&mut self, ctx: &mut Context, conn: ConnId, remainder_us: Option<u64>) {
-        let remainder = |arrived_us| Input { bytes: Vec::new(), arrived_us, charge: None };
-        self.of(ctx, conn).remainder = remainder_us.map(remainder);
+        self.of(ctx, conn).remainder_us = remainder_us;
     }
 
     pub(super) fn remove(&mut self, conn: ConnId) {
@@ -157,8 +150,19 @@ impl Sessions {
             self.put_conn(entry);
         } else if unread_us == 0 {
             self.read_frames(ctx, entry, bytes, 0);
+        } else if self.has_expired(conn, arrived_us, now_us) {
+            entry.link.reading = Reading::Rejecting;
+            self.read_delayed(ctx, entry, bytes, arrived_us);
+            self.set_reading(conn, Reading::Active);
         } else {
-            self.read_delayed(ctx, entry, bytes, arrived_us, WAIT_US_MAX);
+            self.read_delayed(ctx, entry, bytes, arrived_us);
+        }
+    }
+
+    /// Does nothing if the connection has closed.
+    fn set_reading(&mut self, conn: ConnId, reading: Reading) {
+        if let Some(link) = Self::find_mut(&mut self.conns, conn) {
+            link.reading = reading;
         }
     }
 
@@ -171,41 +175,33 @@ impl Sessions {
         (now_us - arrived_us).min(self.window.pressure.age_us(now_us))
     }
 
-    /// Processes input that has waited. Its sends are rejected if that was for `wait_us_max` of overload.
+    fn has_expired(&self, conn: ConnId, arrived_us: u64, now_us: u64) -> bool {
+        self.overload_wait_us(conn, arrived_us, now_us) >= WAIT_US_MAX
+    }
+
+    /// Processes input that has waited.
     fn read_delayed(
         &mut self,
         ctx: &mut Context,
-        mut entry: Box<Conn>,
+        entry: Box<Conn>,
         bytes: &mut [u8],
         arrived_us: u64,
-        wait_us_max: u64,
     ) {
-        let (conn, waited_us) = (entry.link.conn, ctx.now.mono_us - arrived_us);
+        let waited_us = ctx.now.mono_us - arrived_us;
         if waited_us > 0 {
             ctx.metrics.read_waits.record(waited_us);
         }
-        let overload_wait_us = self.overload_wait_us(conn, arrived_us, ctx.now.mono_us);
-        if overload_wait_us >= OVERLOAD_WAIT_US {
-            self.backlogs.overload_wait_us = overload_wait_us;
-            self.backlogs.overloaded_until_ms = ctx.now.mono_ms + REPORT_MS;
-        }
-        let waited_us = u32::try_from(waited_us).unwrap_or(u32::MAX);
-        if overload_wait_us < wait_us_max {
-            return self.read_frames(ctx, entry, bytes, waited_us);
-        }
-        let before = mem::replace(&mut entry.link.reading, Reading::Rejecting);
-        self.read_frames(ctx, entry, bytes, waited_us);
-        if let Some(link) = Self::find_mut(&mut self.conns, conn) {
-            link.reading = before;
-        }
+        let overload_wait_us = self.overload_wait_us(entry.link.conn, arrived_us, ctx.now.mono_us);
+        self.recent_overload.on_wait(overload_wait_us / 1_000, ctx.now.mono_ms);
+        self.read_frames(ctx, entry, bytes, u32::try_from(waited_us).unwrap_or(u32::MAX));
     }
 
     /// Processes the oldest input of a connection. Returns false if it has none, or has closed.
-    fn read_oldest(&mut self, ctx: &mut Context, conn: ConnId, wait_us_max: u64) -> bool {
+    fn read_oldest(&mut self, ctx: &mut Context, conn: ConnId) -> bool {
         let Some(backlog) = self.backlogs.by_conn.get_mut(&conn) else {
             return false;
         };
-        let Some(Input { mut bytes, arrived_us, .. }) = backlog.pop() else {
+        let Some((mut bytes, arrived_us)) = backlog.pop() else {
             return false;
         };
         if backlog.size <= SIZE_MAX / 2 && !ctx.memory.input.is_full() {
@@ -214,16 +210,14 @@ impl Sessions {
         let Some(entry) = self.take_conn(conn) else {
             return false;
         };
-        self.read_delayed(ctx, entry, &mut bytes, arrived_us, wait_us_max);
+        self.read_delayed(ctx, entry, &mut bytes, arrived_us);
         true
     }
 
     /// Whether [`Self::serve_backlogs`] may have work.
     #[inline]
-    pub(crate) fn has_backlogs(&self, ctx: &Context) -> bool {
-        !self.backlogs.by_conn.is_empty()
-            || !self.backlogs.expired.is_empty()
-            || self.window.has_turn(ctx)
+    pub(crate) fn has_backlogs(&self) -> bool {
+        !self.backlogs.by_conn.is_empty() || !self.backlogs.expired.is_empty()
     }
 
     /// Gives queued connections their turns, and rejects the sends that have waited too long.
@@ -232,8 +226,7 @@ impl Sessions {
         if self.backlogs.expired.is_empty() && ctx.now.mono_ms >= self.backlogs.next_scan_ms {
             self.backlogs.next_scan_ms = ctx.now.mono_ms + SCAN_INTERVAL_MS;
             let all = self.backlogs.by_conn.iter();
-            let expired =
-                all.filter(|(conn, backlog)| self.has_waited(ctx, **conn, backlog, WAIT_US_MAX));
+            let expired = all.filter(|(conn, backlog)| self.is_expired(ctx, **conn, backlog));
             self.backlogs.expired = expired.map(|(conn, _)| *conn).collect();
         }
         self.serve_some(ctx, |sessions, _| sessions.backlogs.expired.pop(), Self::expire);
@@ -256,74 +249,76 @@ impl Sessions {
         }
     }
 
-    fn has_waited(&self, ctx: &Context, conn: ConnId, backlog: &Backlog, wait_us: u64) -> bool {
-        let waited_us = |arrived_us| self.overload_wait_us(conn, arrived_us, ctx.now.mono_us);
-        backlog.oldest_us().is_some_and(|arrived_us| waited_us(arrived_us) >= wait_us)
+    fn is_expired(&self, ctx: &Context, conn: ConnId, backlog: &Backlog) -> bool {
+        backlog
+            .oldest_us()
+            .is_some_and(|since_us| self.has_expired(conn, since_us, ctx.now.mono_us))
     }
 
     /// Processes a connection's backlog until it is empty or the connection has used its share.
     fn resume(&mut self, ctx: &mut Context, conn: ConnId) {
-        let Some(link) = Self::find_mut(&mut self.conns, conn) else {
-            return;
-        };
-        link.reading = Reading::Resuming;
-        link.mark_active(ctx.now.mono_ms);
-        while self.read_oldest(ctx, conn, WAIT_US_MAX) {
+        if let Some(link) = Self::find_mut(&mut self.conns, conn) {
+            link.reading = Reading::Resuming;
+            link.mark_active(ctx.now.mono_ms);
+        }
+        while self.read_oldest(ctx, conn) {
             if self.find(conn).is_none_or(ConnState::is_throttled) {
                 return;
             }
         }
-        if let Some(link) = Self::find_mut(&mut self.conns, conn) {
-            link.reading = Reading::Active;
-        }
+        self.end_throttling(ctx, conn);
+    }
+
+    /// Makes a connection whose backlog is empty active again.
+    fn end_throttling(&mut self, ctx: &mut Context, conn: ConnId) {
+        self.set_reading(conn, Reading::Active);
         if let Some(mut backlog) = self.backlogs.by_conn.swap_remove(&conn) {
             backlog.set_socket_paused(ctx, conn, false);
         }
     }
 
-    /// Rejects a connection's old sends. It keeps its place in the queue.
+    /// Rejects all waiting sends of a connection, in one write. It also loses its place in the queue, which would
+    /// otherwise age until it is ahead of calm connections.
     fn expire(&mut self, ctx: &mut Context, conn: ConnId) {
-        while let Some(backlog) = self.backlogs.by_conn.get(&conn)
-            && self.has_waited(ctx, conn, backlog, BATCH_WAIT_US)
-        {
-            self.read_oldest(ctx, conn, BATCH_WAIT_US);
+        // It may have had its turn since the scan.
+        let backlog = self.backlogs.by_conn.get(&conn);
+        if !backlog.is_some_and(|backlog| self.is_expired(ctx, conn, backlog)) {
+            return;
+        }
+        let Some(link) = Self::find_mut(&mut self.conns, conn) else {
+            return;
+        };
+        self.window.dequeue(link);
+        let before = mem::replace(&mut link.reading, Reading::Rejecting);
+        while self.read_oldest(ctx, conn) {}
+        if before == Reading::Paused {
+            self.set_reading(conn, before);
+        } else {
+            self.end_throttling(ctx, conn);
         }
     }
 
-    /// A client may close without waiting for acknowledgements. What it sent before still counts, unless closing would
-    /// let it overtake waiting connections or take the memory of others.
+    /// A client may close without waiting for acknowledgements, and what it sent before still counts. Only its sends
+    /// are rejected, if closing would let them overtake waiting connections or take the memory of others.
     pub(super) fn read_final_frames(&mut self, ctx: &mut Context, conn: ConnId) {
         let Some(link) = Self::find_mut(&mut self.conns, conn).filter(|link| link.is_throttled())
         else {
             return;
         };
-        let own_count = usize::from(link.reading == Reading::Queued);
-        if self.window.queue_len() > own_count {
-            return;
+        self.window.dequeue(link);
+        let would_overtake = self.window.would_overtake(ctx, link);
+        loop {
+            let has_room = ctx.memory.sends.used() < ctx.memory.sends.limit() / 2;
+            let may_send = has_room && !would_overtake;
+            self.set_reading(conn, if may_send { Reading::Final } else { Reading::Rejecting });
+            if !self.read_oldest(ctx, conn) {
+                return self.submit_sends(ctx);
+            }
         }
-        link.reading = Reading::Final;
-        while ctx.memory.sends.used() < ctx.memory.sends.limit() / 2
-            && self.read_oldest(ctx, conn, WAIT_US_MAX)
-        {}
-        self.submit_sends(ctx);
     }
 
     /// The connections whose input waits.
     pub(crate) fn throttled(&self) -> impl Iterator<Item = ConnId> {
         self.backlogs.conns()
-    }
-
-    /// The recent overload of this shard, if any.
-    pub(crate) fn overload(&self, ctx: &Context) -> Option<Overload> {
-        if ctx.now.mono_ms >= self.backlogs.overloaded_until_ms {
-            return None;
-        }
-        let sessions = self.conns.iter().flatten().filter_map(|entry| entry.link.session.live());
-        let busy = sessions.filter_map(|live| Some((Reverse(live.busy_usage(ctx)?), &live.uid)));
-        let mut busy = Vec::from_iter(busy);
-        busy.sort_unstable();
-        let senders = busy.iter().take(REPORT_COUNT_MAX).map(|(_, uid)| uid.to_string()).collect();
-        let wait_ms = self.backlogs.overload_wait_us / 1_000;
-        Some(Overload { wait_ms, busy_count: busy.len() as u64, senders })
     }
 }

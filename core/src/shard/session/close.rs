@@ -125,7 +125,7 @@ impl Sessions {
                 if let Some(users) = &mut self.users {
                     users.remove(&live.uid, conn);
                 }
-                live.sender.iter().for_each(|sender| self.window.remove(sender));
+                self.window.on_closed(&entry.link);
                 self.backlogs.remove(conn);
                 // SENDs that arrived with the close still come from a viewer.
                 self.submit_sends(ctx);

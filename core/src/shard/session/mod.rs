@@ -18,8 +18,10 @@ mod connect;
 mod departed;
 mod drain;
 mod idle_timeout;
+mod in_flight;
 mod invariants;
 mod notifications;
+mod overload;
 mod push;
 mod push_history;
 mod read;
@@ -37,6 +39,7 @@ use self::{
     backlog::Backlogs,
     departed::Departed,
     drain::Drain,
+    overload::RecentOverload,
     push_history::PushHistory,
     read::ReadAction,
     submit::{RpcSends, Unchecked},
@@ -84,6 +87,7 @@ pub(crate) struct Sessions {
     retry_cursor: Option<usize>,
     window: SendWindow,
     backlogs: Backlogs,
+    recent_overload: RecentOverload,
     /// SENDs whose message keys are verified as a batch.
     unchecked: Unchecked,
     /// RECVs that are encrypted as a batch.
@@ -273,6 +277,7 @@ impl Sessions {
             retry_cursor: None,
             window: SendWindow::default(),
             backlogs: Backlogs::default(),
+            recent_overload: RecentOverload::default(),
             unchecked: Unchecked::default(),
             batch: SealBatch::default(),
         }
@@ -367,6 +372,7 @@ impl Sessions {
             retry_cursor,
             window,
             backlogs,
+            recent_overload: _,
             unchecked: _,
             batch: _,
         } = self;

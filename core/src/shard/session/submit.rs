@@ -216,14 +216,15 @@ pub(super) fn reject_oversized(ctx: &mut Context, link: &mut ConnState, client_s
 /// The rejection of a SEND that has waited too long. It is not routed and takes no part in the window.
 pub(super) fn expired_ack(
     ctx: &mut Context,
-    link: &ConnState,
+    link: &mut ConnState,
     flags: Flags,
     client_seq: u32,
     waited_us: u32,
 ) -> Sendack {
     ctx.metrics.flow.rejected_by_wait += 1;
     ctx.metrics.acks.record(waited_us.into());
-    if let Some(live) = link.session.live() {
+    if let Some(live) = link.session.live_mut() {
+        live.on_expired(ctx);
         count_rejection(ctx, live, Reason::Code(Code::RateLimit));
     }
     let message_id = ctx.ids.next(ctx.now.unix_ms);

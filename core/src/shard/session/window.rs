@@ -1,26 +1,30 @@
 //! Decides which connections may send (docs/operate/flow-control.md#connections).
 //!
 //! Every send that a shard admits delays the ones behind it, so what is in flight is limited to a *window*, which is
-//! about what the shard completes in [`LATENCY_MS`]. Two rules apply it:
+//! about what the shard stores in [`LATENCY_MS`]. Three rules apply it:
 //!
 //! - The connections that have unacknowledged sends share the window equally.
 //! - A share is at least a few sends, so thousands of connections could still exceed the window many times. *Busy*
-//!   connections, which have lately had many slow acknowledgements, therefore have one window together, and take turns
-//!   with the least busy first. Other connections never wait for that, even if stuck sends fill the window.
+//!   connections, which have lately had many slow acknowledgements or expired sends, therefore have one window together.
+//! - Enough calm connections can overload a shard too. While sends are slow, those that have just sent wait once the
+//!   shard has more in flight than it stores in [`CROWD_LATENCY_MS`].
+//!
+//! Connections that the last two rules hold back take turns, with the least busy first.
 //!
 //! The input of a connection that may not send waits in its [backlog](super::backlog).
 
-use std::{cmp::Reverse, collections::BinaryHeap};
+use std::collections::BTreeSet;
 
-use super::{ConnState, Live};
+use super::{ConnState, Live, in_flight::InFlight};
 use crate::{
     model::id::ConnId,
     shard::{context::Context, flow::Meter},
     util::recent_usage::RecentUsage,
 };
 
-/// The acknowledgement latency that an overloaded shard settles at.
+/// The acknowledgement latency that a shard settles at if busy connections overload it, and if calm ones do.
 const LATENCY_MS: u64 = 50;
+const CROWD_LATENCY_MS: u64 = 200;
 /// An acknowledgement that takes longer has waited in a queue.
 const SLOW_US: u64 = 25_000;
 /// The smallest window, which covers slow disks and distant peers.
@@ -29,10 +33,18 @@ const WINDOW_MIN: usize = 256 << 10;
 /// however large: about one every 1.5 s.
 const BUSY_USAGE: usize = 1 << 10;
 const SEND_USAGE_MAX: usize = 384;
+/// An expired send counts less than a stored one, so that equal senders take turns at being rejected.
+const EXPIRED_USAGE: usize = SEND_USAGE_MAX / 2;
+/// The usage that remains of one stored send after some seconds. Input of a connection with less is rarely a send.
+const RECENT_USAGE: usize = 64;
 /// The smallest share of a window. That of a busy connection can be larger, because their total is limited, and then
 /// more of its acknowledgements share a write.
 const SHARE_MIN: usize = 1 << 10;
 const BUSY_SHARE_MIN: usize = 4 << 10;
+/// The most that a calm connection counts, so that a few large payloads hold back nobody.
+const CALM_SIZE_MAX: usize = 4 << 10;
+/// A full window still admits one connection after this time without a send. Only that shows whether its sends are stuck.
+const PROBE_INTERVAL_US: u64 = 100_000;
 /// The window bytes charged per send in addition to its payload.
 const SEND_OVERHEAD: usize = 256;
 
@@ -52,26 +64,50 @@ pub(super) enum Reading {
     Final,
 }
 
+/// Which totals a connection's unacknowledged sends count in. That is decided at each send.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Class {
+    /// Sends were not slow, so an unloaded shard keeps no totals.
+    #[default]
+    Uncounted,
+    Calm,
+    Busy,
+}
+
 /// The state of a session that has sent. Most have not, and so do without it.
 #[derive(Debug, Default)]
 pub(super) struct Sender {
     /// The bytes of its unacknowledged sends.
     size: u32,
-    /// Whether they count against the window of busy connections.
-    is_busy: bool,
-    /// The average time at which they arrived.
-    since_us: u64,
-    /// Its sends that were stored slowly.
+    class: Class,
+    /// The average times at which those sends arrived, and at which they were admitted.
+    arrived_us: u64,
+    admitted_us: u64,
+    /// Its sends that were stored slowly or expired.
     usage: RecentUsage,
+    /// Its key in the queue, while it is [`Reading::Queued`].
+    rank: RecentUsage,
     /// The current second of the per-connection rate limit, and the sends counted in it.
     pub(super) second: u32,
     pub(super) count_in_second: u32,
 }
 
 impl Sender {
-    fn busy_size(&self) -> usize {
-        if self.is_busy { self.size as usize } else { 0 }
+    /// Its bytes in the total of its class.
+    fn counted_size(&self) -> usize {
+        let size = self.size as usize;
+        if self.class == Class::Calm { size.min(CALM_SIZE_MAX) } else { size }
     }
+
+    fn add_usage(&mut self, size: usize, now_us: u64) {
+        self.usage.add(size.min(SEND_USAGE_MAX), now_us);
+    }
+}
+
+/// Includes `time_us` in the average of `count` times.
+fn add_to_average(average_us: &mut u64, time_us: u64, count: u32) {
+    let step_us = time_us.wrapping_sub(*average_us).cast_signed() / i64::from(count.max(1));
+    *average_us = average_us.saturating_add_signed(step_us);
 }
 
 impl Live {
@@ -79,6 +115,11 @@ impl Live {
     #[inline]
     pub(super) fn busy_usage(&self, ctx: &Context) -> Option<RecentUsage> {
         self.sender.as_ref().map(|sender| sender.usage).filter(|usage| is_busy(ctx, *usage))
+    }
+
+    /// A send has expired. It counts as usage, or a connection would become calm by being rejected.
+    pub(super) fn on_expired(&mut self, ctx: &Context) {
+        self.sender.get_or_insert_default().add_usage(EXPIRED_USAGE, ctx.now.mono_us);
     }
 
     fn unacknowledged_size(&self) -> usize {
@@ -90,10 +131,14 @@ impl Live {
 pub(super) struct SendWindow {
     /// Connections with unacknowledged sends.
     pub(super) senders: usize,
-    /// The unacknowledged bytes of connections that were busy at their last send.
-    busy_size: usize,
-    acknowledged: Meter<LATENCY_MS>,
-    queue: BinaryHeap<Reverse<(RecentUsage, ConnId)>>,
+    calm: InFlight,
+    busy: InFlight,
+    /// The latest admission time of any send, and of one that has been stored.
+    admitted_until_us: u64,
+    stored_until_us: u64,
+    stored: Meter<LATENCY_MS>,
+    crowd_stored: Meter<CROWD_LATENCY_MS>,
+    queue: BTreeSet<(RecentUsage, ConnId)>,
     pub(super) pressure: Pressure,
 }
 
@@ -112,7 +157,7 @@ impl Pressure {
     pub(super) fn on_delay(&mut self, delay_us: u64, now_us: u64) -> bool {
         let is_slow = delay_us >= SLOW_US;
         if is_slow {
-            if now_us >= self.end_us {
+            if !self.is_on(now_us) {
                 self.start_us = now_us;
             }
             self.end_us = now_us + Self::GAP_US;
@@ -120,9 +165,13 @@ impl Pressure {
         is_slow
     }
 
+    fn is_on(&self, now_us: u64) -> bool {
+        now_us < self.end_us
+    }
+
     /// How long it has lasted; 0 if it has ended.
     pub(super) fn age_us(&self, now_us: u64) -> u64 {
-        if now_us < self.end_us { now_us - self.start_us } else { 0 }
+        if self.is_on(now_us) { now_us - self.start_us } else { 0 }
     }
 }
 
@@ -130,44 +179,81 @@ fn is_busy(ctx: &Context, usage: RecentUsage) -> bool {
     usage.reaches(BUSY_USAGE, ctx.now.mono_us)
 }
 
+/// The window for the bytes that were recently stored.
+fn window_size(ctx: &Context, stored_size: usize) -> usize {
+    stored_size.max(WINDOW_MIN).min(ctx.memory.sends.limit() / 4)
+}
+
 impl SendWindow {
     fn size(&self, ctx: &Context) -> usize {
-        let measured = self.acknowledged.recent(ctx.now.mono_ms);
-        measured.max(WINDOW_MIN).min(ctx.memory.sends.limit() / 4)
+        window_size(ctx, self.stored.recent(ctx.now.mono_ms))
     }
 
-    /// Whether busy connections have filled their window. Sends that wait for a hook take nothing from the cluster.
-    fn is_full(&self, ctx: &Context) -> bool {
+    /// Whether there is room for the sends of a connection with this usage.
+    fn has_room(&self, ctx: &Context, usage: RecentUsage) -> bool {
+        if ctx.now.mono_us >= self.admitted_until_us + PROBE_INTERVAL_US {
+            return true;
+        }
+        // Sends that wait for a hook delay no others.
         let moderated = ctx.hooks.size() + ctx.hooks.count() * SEND_OVERHEAD;
-        self.busy_size >= self.size(ctx) + moderated
+        let (busy_size, busy_size_max) = (self.busy.size(self.stored_until_us), self.size(ctx));
+        if is_busy(ctx, usage) && busy_size >= busy_size_max + moderated {
+            return false;
+        }
+        // Busy connections alone never fill the window of all.
+        let size = busy_size.min(busy_size_max) + self.calm.size(self.stored_until_us);
+        let stored_size = self.crowd_stored.recent(ctx.now.mono_ms);
+        let size_max = window_size(ctx, stored_size).max(busy_size_max + WINDOW_MIN / 2);
+        !self.pressure.is_on(ctx.now.mono_us) || size < size_max + moderated
     }
 
-    /// The connections that wait for their turn.
-    pub(super) fn queue_len(&self) -> usize {
-        self.queue.len()
+    /// Whether the sends of a connection with this usage would exceed a window or overtake lighter ones.
+    fn must_wait(&self, ctx: &Context, usage: RecentUsage) -> bool {
+        let is_behind = |(first, _): &(RecentUsage, ConnId)| *first < usage.rank(ctx.now.mono_us);
+        self.queue.first().is_some_and(is_behind) || !self.has_room(ctx, usage)
+    }
+
+    /// Whether a connection that is not queued would get ahead of those that are, if its sends were admitted now.
+    pub(super) fn would_overtake(&self, ctx: &Context, link: &ConnState) -> bool {
+        let sender = link.session.live().and_then(|live| live.sender.as_ref());
+        !self.queue.is_empty() && sender.is_some_and(|sender| self.must_wait(ctx, sender.usage))
     }
 
     /// Whether a connection uses at least `1 / divisor` of its share.
     fn uses_share(&self, ctx: &Context, live: &Live, divisor: usize) -> bool {
         let size = live.unacknowledged_size() * divisor;
-        let is_busy = live.sender.as_ref().is_some_and(|sender| sender.is_busy);
+        let is_busy = live.sender.as_ref().is_some_and(|sender| sender.class == Class::Busy);
         let share_min = if is_busy { BUSY_SHARE_MIN } else { SHARE_MIN };
         live.waiting as usize * divisor >= ctx.settings.connection_window_max
             || (size >= share_min && size * (self.senders + self.queue.len()) >= self.size(ctx))
     }
 
-    fn enqueue(&mut self, ctx: &Context, link: &mut ConnState, usage: RecentUsage) {
-        self.queue.push(Reverse((usage.rank(ctx.now.mono_us), link.conn)));
-        link.reading = Reading::Queued;
+    fn enqueue(&mut self, ctx: &Context, link: &mut ConnState) {
+        if let Some(live) = link.session.live_mut() {
+            let sender = live.sender.get_or_insert_default();
+            sender.rank = sender.usage.rank(ctx.now.mono_us);
+            self.queue.insert((sender.rank, link.conn));
+            link.reading = Reading::Queued;
+        }
     }
 
-    /// Queues an active connection that has new input, if it is busy and would overtake others or exceed the window.
+    /// Takes a connection out of the queue, if it is there.
+    pub(super) fn dequeue(&mut self, link: &ConnState) {
+        if let Some(sender) = link.session.live().and_then(|live| live.sender.as_ref()) {
+            self.queue.remove(&(sender.rank, link.conn));
+        }
+    }
+
+    /// Queues an active connection that has new input, if it has lately sent under load and must wait.
     #[inline]
     pub(super) fn on_input(&mut self, ctx: &Context, link: &mut ConnState) {
-        if let Some(usage) = link.session.live().and_then(|live| live.busy_usage(ctx))
-            && (!self.queue.is_empty() || self.is_full(ctx))
-        {
-            self.enqueue(ctx, link, usage);
+        let Some(sender) = link.session.live().and_then(|live| live.sender.as_ref()) else {
+            return;
+        };
+        let is_counted = sender.size > 0 && sender.class != Class::Uncounted;
+        let has_sent = is_counted || sender.usage.reaches(RECENT_USAGE, ctx.now.mono_us);
+        if has_sent && self.must_wait(ctx, sender.usage) {
+            self.enqueue(ctx, link);
         }
     }
 
@@ -186,12 +272,19 @@ impl SendWindow {
         };
         let sender = live.sender.get_or_insert_default();
         self.remove(sender);
-        let lead_us = (ctx.now.mono_us - u64::from(unread_us)).wrapping_sub(sender.since_us);
-        let step_us = lead_us.cast_signed() / i64::from(live.waiting.max(1));
-        sender.since_us = sender.since_us.saturating_add_signed(step_us);
+        let now_us = ctx.now.mono_us;
+        add_to_average(&mut sender.arrived_us, now_us - u64::from(unread_us), live.waiting);
+        add_to_average(&mut sender.admitted_us, now_us, live.waiting);
+        self.admitted_until_us = now_us;
         let size = u32::try_from(SEND_OVERHEAD + payload_size).unwrap_or(u32::MAX);
         sender.size = sender.size.saturating_add(size);
-        sender.is_busy = is_busy(ctx, sender.usage);
+        sender.class = if is_busy(ctx, sender.usage) {
+            Class::Busy
+        } else if self.pressure.is_on(now_us) {
+            Class::Calm
+        } else {
+            Class::Uncounted
+        };
         self.add(sender);
         let may_pause = matches!(link.reading, Reading::Active | Reading::Resuming);
         if may_pause && self.uses_share(ctx, live, 1) {
@@ -217,38 +310,56 @@ impl SendWindow {
         self.add(sender);
         live.waiting = live.waiting.saturating_sub(1);
         if is_success {
-            self.acknowledged.add(size as usize, ctx.now.mono_ms);
-            if self.pressure.on_delay(now_us.saturating_sub(sender.since_us), now_us) {
-                sender.usage.add(SEND_USAGE_MAX.min(size as usize), now_us);
+            self.stored.add(size as usize, ctx.now.mono_ms);
+            self.crowd_stored.add(size as usize, ctx.now.mono_ms);
+            self.stored_until_us = self.stored_until_us.max(sender.admitted_us);
+            if self.pressure.on_delay(now_us.saturating_sub(sender.arrived_us), now_us) {
+                sender.add_usage(size as usize, now_us);
             }
         }
-        let usage = sender.usage;
         if link.reading == Reading::Paused && !self.uses_share(ctx, live, 2) {
-            self.enqueue(ctx, link, usage);
+            self.enqueue(ctx, link);
+        }
+    }
+
+    fn total_of(&mut self, class: Class) -> Option<&mut InFlight> {
+        match class {
+            Class::Uncounted => None,
+            Class::Calm => Some(&mut self.calm),
+            Class::Busy => Some(&mut self.busy),
         }
     }
 
     fn add(&mut self, sender: &Sender) {
         self.senders += usize::from(sender.size > 0);
-        self.busy_size += sender.busy_size();
+        if let Some(total) = self.total_of(sender.class) {
+            total.add(sender.counted_size(), sender.admitted_us);
+        }
     }
 
-    /// Takes a session out of the totals.
-    pub(super) fn remove(&mut self, sender: &Sender) {
+    fn remove(&mut self, sender: &Sender) {
         self.senders -= usize::from(sender.size > 0);
-        self.busy_size -= sender.busy_size();
+        if let Some(total) = self.total_of(sender.class) {
+            total.remove(sender.counted_size(), sender.admitted_us);
+        }
+    }
+
+    pub(super) fn on_closed(&mut self, link: &ConnState) {
+        self.dequeue(link);
+        if let Some(sender) = link.session.live().and_then(|live| live.sender.as_ref()) {
+            self.remove(sender);
+        }
     }
 
     /// Whether it is the turn of a queued connection.
     #[inline]
     pub(super) fn has_turn(&self, ctx: &Context) -> bool {
-        let next = self.queue.peek();
-        next.is_some_and(|Reverse((rank, _))| !self.is_full(ctx) || !is_busy(ctx, *rank))
+        self.queue.first().is_some_and(|(rank, _)| self.has_room(ctx, *rank))
     }
 
-    /// The connection whose turn it is. It may have closed.
+    /// Takes the connection whose turn it is out of the queue.
     pub(super) fn next_turn(&mut self, ctx: &Context) -> Option<ConnId> {
-        let Reverse((_, conn)) = self.has_turn(ctx).then(|| self.queue.pop())??;
+        let (_, conn) = self.has_turn(ctx).then(|| self.queue.pop_first())??;
         Some(conn)
     }
 
@@ -262,16 +373,18 @@ impl SendWindow {
                 live.waiting > 0 || live.unacknowledged_size() == 0,
                 "send window of an idle connection"
             );
-            let will_be_read = match link.reading {
-                Reading::Active => true,
-                Reading::Paused => live.waiting > 0,
-                Reading::Queued => self.queue.iter().any(|Reverse((_, conn))| *conn == link.conn),
-                Reading::Resuming | Reading::Rejecting | Reading::Final => false,
-            };
-            assert!(will_be_read, "a connection is stuck in {:?}", link.reading);
+            match (link.reading, &live.sender) {
+                (Reading::Active, _) => {}
+                (Reading::Paused, _) if live.waiting > 0 => {}
+                (Reading::Queued, Some(sender)) => {
+                    _ = totals.queue.insert((sender.rank, link.conn))
+                }
+                (reading, _) => unreachable!("a connection is stuck in {reading:?}"),
+            }
         }
         assert_eq!(self.senders, totals.senders, "connections that share the send window");
-        assert_eq!(self.busy_size, totals.busy_size, "bytes of busy connections");
+        assert_eq!([&self.calm, &self.busy], [&totals.calm, &totals.busy], "bytes in flight");
+        assert_eq!(self.queue, totals.queue, "connections that wait for their turn");
     }
 }
 

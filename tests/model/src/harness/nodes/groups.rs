@@ -193,11 +193,9 @@ impl Nodes {
         self.append(raft_group, Committed::Entry(entry));
     }
 
-    /// Commits the held entries of one Raft group.
-    pub fn commit_held(&mut self, raft_group: RaftGroupId) {
-        while self.held.iter().any(|held| held.1 == raft_group) {
-            self.commit_oldest(raft_group);
-        }
+    /// The bytes of the oldest held entry of a Raft group.
+    pub fn oldest_held_size(&self, raft_group: RaftGroupId) -> Option<usize> {
+        self.held.iter().find(|held| held.1 == raft_group).map(|(.., entry)| entry.len())
     }
 
     /// Commits the held proposals and stops holding new ones, without stepping the shards.
