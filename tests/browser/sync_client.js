@@ -40,7 +40,7 @@ class Device {
   drops = () => false;
   delays = new Map();
 
-  constructor(uid, saved) {
+  constructor(uid, saved, receipts = false) {
     const headers = { Authorization: 'Bearer secret', 'X-WK-Uid': uid, 'X-WK-Device-Flag': '1' };
     const api = async (path, body, signal) => {
       this.requests.push(path);
@@ -54,13 +54,13 @@ class Device {
     };
     this.uid = uid;
     this.client = new sync.SyncClient({
-      uid, token: 'secret', deviceFlag: 1, ws: `${ws}/?device=${devices.push(this) - 1}`, api, saved,
+      uid, token: 'secret', deviceFlag: 1, ws: `${ws}/?device=${devices.push(this) - 1}`, api, saved, receipts,
       onChange() {}, onMessage: (recv) => this.received.push(sync.payloadOf(recv).content), onEnd: (reason) => (this.endReason = reason),
     });
   }
 
-  static async synced(uid, saved) {
-    const device = new Device(uid, saved);
+  static async synced(...options) {
+    const device = new Device(...options);
     await device.sync();
     return device;
   }
@@ -115,7 +115,7 @@ class Device {
     const view = {};
     for (const chat of this.client.list()) {
       while (sync.hasOlder(chat)) await this.client.loadOlder(chat);
-      const { cursor, first_seq, ...fields } = chat;
+      const { cursor, change_counter, first_seq, ...fields } = chat;
       view[sync.keyOf(chat)] = structuredClone(fields);
     }
     return view;
@@ -173,6 +173,7 @@ async function pushes(bob) {
   await bob.sync();
   const response = bob.delay('/sync');
   await recall(channel, 0);
+  void bob.client.sync();
   const release = await response;
   await send(channel, 'four');
   await bob.reads(channel, ['one', 'recalled', 'three', 'four']);
@@ -239,6 +240,63 @@ async function outbox() {
   say('held: a rejected message blocks nothing, and can be retried');
 }
 
+/** Resolves once the devices have no sync in flight, and forgets their requests. */
+async function settle(users) {
+  for (const user of users) await user.sync();
+  for (const user of users) user.requests = [];
+}
+
+async function changes() {
+  const uids = ['author', 'reader', 'watcher'];
+  for (const uid of uids) await insist('/user/token', { uid, token: 'secret', device_flag: 1, device_level: 0 });
+  const channel = await group('changes', ['start'], uids);
+  await holds('the chat is listed', async () => {
+    for (const uid of uids) assert.equal((await insist('/sync', { uid })).chats.length, 1);
+  });
+  const users = await Promise.all(uids.map((uid) => Device.synced(uid, undefined, true)));
+  const [author, reader, watcher] = users;
+  // The hundredth message causes a sync.
+  for (const user of users) user.client.syncPhase = 0;
+  const last = (user) => user.chat(channel).messages.at(-1);
+  const httpRequests = (user) => user.requests.filter((request) => request.startsWith('/'));
+  await settle(users);
+  author.client.send(channel, { content: 'first' });
+  for (const user of users) await user.reads(channel, ['start', 'first']);
+  assert.deepEqual([author.client.outbox, author.chat(channel).unread, users.flatMap(httpRequests)], [[], 0, []]);
+
+  const message_id = last(author).message_idstr;
+  const post = (user, path, fields) => user.client.post(path, { ...channel, ...fields });
+  await post(reader, '/message/readed', { message_ids: [message_id] });
+  await holds('the receipt', () => assert.equal(last(author).readed_count, 1));
+  await post(reader, '/reactions', { message_id, emoji: '👍' });
+  for (const user of users) await holds('the reaction', () => assert.deepEqual(last(user).reactions, [{ emoji: '👍', count: 1, mine: user === reader }]));
+  assert.equal(last(watcher).readed_count, undefined);
+  await insist('/message/pinned', { ...channel, login_uid: 'author', message_id, is_pinned: 1, notify: 1 });
+  await holds('the pin', () => assert.equal(last(watcher).is_pinned, 1));
+  const unedited = last(watcher);
+  await post(author, '/message/update', { message_id, payload: payload('edited'), request_id: '1', expected_version: '0', expected_content_epoch: author.client.epoch });
+  await watcher.reads(channel, ['start', 'edited']);
+  assert.equal(sync.payloadOf(unedited).content, 'first', 'a change replaces the object');
+  await post(author, '/message/revoke', { message_ids: [message_id] });
+  for (const user of users) await user.reads(channel, ['start', 'recalled']);
+  assert.deepEqual([last(watcher).reactions, last(watcher).is_pinned], [undefined, undefined]);
+  assert.deepEqual(users.map(httpRequests), [['/message/update', '/message/revoke'], ['/message/readed', '/reactions', '/sync'], []]);
+  say('held: a send, receipt, reaction, pin, edit or recall makes no other member sync');
+
+  author.client.send(channel, { content: 'second' });
+  for (const user of users) await user.reads(channel, ['start', 'recalled', 'second']);
+  const lost = watcher.lose(({ params }) => params?.type === 'message_changes');
+  const second = { message_id: last(author).message_idstr };
+  await post(author, '/message/update', { ...second, payload: payload('missed'), request_id: '2', expected_version: '0', expected_content_epoch: author.client.epoch });
+  const edit = await lost;
+  await post(reader, '/reactions', { ...second, emoji: '🎉' });
+  await watcher.reads(channel, ['start', 'recalled', 'missed']);
+  watcher.deliver(edit);
+  await watcher.client.inOrder(async () => assert.equal(last(watcher).reactions[0].count, 1));
+  for (const user of users) user.client.close();
+  say('held: the next event reveals a lost edit, and a late event changes nothing');
+}
+
 async function invalidChannels(user) {
   const channels = [['', 1], [' \u0085', 2], ['\ud800', 2], [7, 2], ['g', 0], ['g', 256], ['g', 1.5], ['g', '2']];
   for (const [channel_id, channel_type] of channels) {
@@ -262,7 +320,7 @@ async function follows(user, chat, address) {
   await insist('/message/event', { ...stream, event_id: '1', event_type: 'stream.delta', payload: { kind: 'text', delta: 'text' } });
   user.deliver(await delta);
   assert.deepEqual(user.texts(chat), ['text']);
-  const updated = user.lose(({ params }) => params?.type === 'message_updated');
+  const updated = user.lose(({ params }) => params?.type === 'message_changes');
   await insist('/message/revoke', { ...chat, login_uid: user.uid, message_ids: [user.chat(chat).messages[0].message_idstr] });
   user.deliver(await updated);
   await user.client.inOrder(async () => assert.deepEqual(user.texts(chat), ['recalled']));
@@ -392,11 +450,15 @@ async function unavailableChats(user) {
   await holds('the chat is listed', () => assert.equal(user.chat(channel).state, 'listed'));
   await user.sync();
   [user.fakeSync, user.syncs] = [{ chats: [{ ...channel, state: 'unavailable' }], more: false }, []];
+  // After a lost message, the client cannot append its own.
+  const lost = user.lose(({ method }) => method === 'recv');
+  await send(channel, 'lost');
+  await lost;
   user.client.send(channel, { content: 'two' });
   await holds('the sync is retried', () => assert.ok(user.syncs.length >= 2));
   assert.deepEqual([user.client.error.code, user.texts(channel), user.client.outbox.map((item) => item.state)], ['unavailable', ['one'], ['sent']]);
   user.fakeSync = undefined;
-  await user.reads(channel, ['one', 'two']);
+  await user.reads(channel, ['one', 'lost', 'two']);
   assert.deepEqual([user.client.error, user.client.outbox], [undefined, []]);
   say('held: an unavailable chat is kept and retried');
 }
@@ -434,14 +496,23 @@ async function failovers() {
   const channels = await Promise.all(['a', 'b', 'c', 'd:|', 'e', 'f'].map((id) => group(id, ['start'])));
   const users = await Promise.all(USERS.map((uid) => Device.synced(uid)));
   const sent = [];
-  // Some connections break between a commit and its acknowledgement.
-  for (const user of users) user.drops = ({ result }) => result?.messageSeq % 16 === 0 && (user.client.reconnect(), true);
+  const events = [];
+  for (const user of users) {
+    user.drops = (packet) => {
+      // Change events are lost, repeated and reordered.
+      if (packet.params?.type === 'message_changes') return events.push({ user, packet }) % 3 === 0;
+      // Some connections break between a commit and its acknowledgement.
+      return packet.result?.messageSeq % 16 === 0 && (user.client.reconnect(), true);
+    };
+  }
+  const repeat = ({ user, packet }) => user.socket.onmessage && user.deliver(packet);
   for (const fault of ['kill', 'start', 'kill', 'start']) {
     const pending = [];
     for (let step = 0; step < 60; step += 1) {
       const [user, channel] = [pick(users), pick(channels)];
       sent.push({ user, channel, item: user.client.send(channel, { content: `message ${sent.length}` }) });
       pending.push(act(pick(users), pick(channels)));
+      if (events.length) repeat(pick(events));
       if (step === 30) pending.push(ask(fault));
       // Paces the load, so that the fault falls inside it.
       await sleep(random(80));
@@ -458,7 +529,11 @@ async function failovers() {
   }
   say('held: every message is stored once and in order');
 
+  assert.ok(events.filter(({ packet }) => JSON.parse(packet.params.data).messages).length > 10);
   for (const user of users) {
+    await user.sync();
+    events.filter((event) => event.user === user).reverse().forEach(repeat);
+    await user.client.inOrder(async () => {});
     await user.sync();
     assert.deepEqual(await user.view(), await (await Device.synced(user.uid)).view());
   }
@@ -483,6 +558,7 @@ async function main() {
   await streams(bob);
   bob.client.close();
   await outbox();
+  await changes();
   const tests = [invalidChannels, agents, systemAccount, otherTypes, commands, unmergedDeltas, hiddenChats, largeChats, endlessMore, unavailableChats];
   for (const test of tests) await withUser(test);
   await failovers();

@@ -83,6 +83,8 @@ fn check_client_api(nodes: &[Node]) {
         for path in ["/channel/messagesync", "/conversation/sync"] {
             eventually(path, || api.try_post_json(path, &body).ok());
         }
+        let named = json!({"named_only": true, "chats": [body]});
+        eventually("a sync of one chat", || api.try_post_json("/sync", &named).ok());
     }
 }
 

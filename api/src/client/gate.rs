@@ -124,6 +124,7 @@ impl Grant {
         match (self.rule, request) {
             (_, Request::Leaders) => true,
             (Rule::Conversations | Rule::Search, Request::Conversations { uid })
+            | (Rule::Conversations, Request::NamedConversations { uid, .. })
             | (
                 Rule::Mark,
                 Request::ReadPosition { uid, .. }

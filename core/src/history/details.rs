@@ -1,16 +1,14 @@
 //! The reactions, pin and read count of messages, as one user sees them.
 
-use std::collections::BTreeMap;
-
 use super::{
     StoreResult,
     feeds::Reader,
     keys::{self, Part},
     limits::{PAGE_SIZE_FULL, RECEIPT_USERS_MAX, WORK_MAX},
-    values::{Meta, Reaction, User, Value as _},
+    values::{Meta, User, Value as _},
 };
 use crate::model::{
-    change::{Details, ReactionCount},
+    change::Details,
     message::{Message, setting},
 };
 
@@ -35,22 +33,12 @@ impl Reader<'_> {
             return Ok(Details::default());
         }
         let meta: Meta = view.get(&Part::Meta.key(seq))?.unwrap_or_default();
-        let mut counts = BTreeMap::<String, (u64, bool)>::new();
-        for row in
-            view.numbered(Part::Reaction(0).key(seq), Part::Reaction(meta.slot_count).key(seq))
-        {
-            if let (_, Reaction { is_deleted: false, uid, emoji, .. }) = row? {
-                let (count, is_own) = counts.entry(emoji).or_default();
-                (*count, *is_own) = (*count + 1, *is_own || uid == self.uid);
-            }
-        }
+        let reactions = view.reaction_counts(seq, &meta, self.uid)?;
         let mut read_count = 0;
         if message.setting & setting::RECEIPT != 0 {
             let readers = self.receipts()?.partition_point(|receipt| *receipt >= seq) as u64;
             read_count = readers.saturating_sub((view.user(&message.from)?.receipt >= seq).into());
         }
-        let reaction = |(emoji, (count, is_own))| ReactionCount { emoji, count, is_own };
-        let reactions = counts.into_iter().map(reaction).collect();
         Ok(Details { reactions, is_pinned: meta.is_pinned, read_count })
     }
 

@@ -11,7 +11,7 @@ use super::{
     view::View,
 };
 use crate::model::{
-    change::{Change, ChangeEvent, ChangeKind, HistoryState, Patch},
+    change::{Change, ChangeBatch, ChangeEvent, ChangeKind, HistoryState, Patch},
     id::Name,
     message::Message,
 };
@@ -20,7 +20,11 @@ pub(super) struct Draft<'a> {
     pub(super) view: View<'a>,
     pub(super) closed_streams: BTreeSet<(Name, i64)>,
     pub(super) deleted_streams: BTreeSet<(Name, i64)>,
-    /// [`crate::model::change::ChangeBatch::counter_base`].
+    /// [`ChangeBatch::allows_receipts`].
+    pub(super) allows_receipts: bool,
+    /// [`ChangeBatch::creates_reaction_counts`].
+    pub(super) creates_reaction_counts: bool,
+    /// [`ChangeBatch::counter_base`].
     counter_base: u64,
     stored_state: HistoryState,
     stored_head: Head,
@@ -32,9 +36,11 @@ pub(super) struct Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
-    pub(super) fn new(view: View<'a>, counter_base: u64) -> Self {
+    pub(super) fn new(view: View<'a>, batch: &ChangeBatch) -> Self {
         Self {
-            counter_base,
+            allows_receipts: batch.allows_receipts,
+            creates_reaction_counts: batch.creates_reaction_counts,
+            counter_base: batch.counter_base,
             stored_state: view.state,
             stored_head: view.head.clone(),
             view,

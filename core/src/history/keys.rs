@@ -12,6 +12,7 @@
 //! | `M` seq 1 slot | `Reaction` | one user's reaction; slots count from 0 |
 //! | `M` seq 2 uid | counter | deleted for this user |
 //! | `M` seq 3 request | `PastEdit` | the result of a superseded edit |
+//! | `M` seq 4 | `ReactionCounts` | the reactions per emoji |
 //! | `U`, `X`, `P` counter | seq | the updates, extras and pins feeds |
 //! | `R` counter | `ReactionRef` | the reactions feed |
 //! | `N` seq | time | an expiring message that has no timer yet; written by its send |
@@ -92,6 +93,7 @@ pub(super) enum Part<'a> {
     Reaction(u64),
     Hidden(&'a str),
     PastEdit(u64),
+    ReactionCounts,
 }
 
 impl<'a> Part<'a> {
@@ -102,6 +104,7 @@ impl<'a> Part<'a> {
             Self::Reaction(slot) => key(const { Tag::of(RowKind::Reaction) }, 1).number(slot),
             Self::Hidden(uid) => key(const { Tag::of(RowKind::HiddenMark) }, 2).bytes(clamp(uid)),
             Self::PastEdit(request) => key(const { Tag::of(RowKind::PastEdit) }, 3).number(request),
+            Self::ReactionCounts => key(const { Tag::of(RowKind::ReactionCounts) }, 4),
         }
     }
 
@@ -111,6 +114,7 @@ impl<'a> Part<'a> {
             Some([1, slot @ ..]) => last_number(slot).map(Self::Reaction),
             Some([2, uid @ ..]) => str::from_utf8(uid).map(Self::Hidden).map_err(|_| corrupt()),
             Some([3, request @ ..]) => last_number(request).map(Self::PastEdit),
+            Some([4]) => Ok(Self::ReactionCounts),
             _ => Err(corrupt()),
         }
     }

@@ -31,6 +31,8 @@ pub const ACTOR_SIZE_MAX: usize = 1 << 10;
 pub(super) const RECEIPT_SCAN_MAX: usize = 10_000;
 /// A sync omits the read counts of a channel in which more users have a position.
 pub(super) const RECEIPT_USERS_MAX: usize = 10_000;
+/// Distinct emojis whose counts a message stores. With more, readers count its reactions.
+pub(super) const COUNTED_EMOJIS_MAX: usize = 256;
 /// Message IDs that one batch looks up.
 pub(super) const BATCH_IDS_MAX: usize = 256;
 /// Messages per change, including the copies of an ID that was imported more than once.

@@ -17,6 +17,8 @@ mod keys;
 pub mod limits;
 mod orphan_streams;
 mod pins;
+mod push;
+mod reaction_counts;
 mod reactions;
 mod read_viewed;
 mod receipts;
@@ -101,7 +103,7 @@ pub fn plan(store: &dyn Store, batch: &ChangeBatch) -> StoreResult<Plan> {
     let found = if ids.is_empty() { Vec::new() } else { store.find(&batch.channel, &ids)? };
     let found = found.into_iter().flatten().map(|message| (message.id, message)).collect();
 
-    let mut draft = Draft::new(View::open(store, &batch.channel, batch.time)?, batch.counter_base);
+    let mut draft = Draft::new(View::open(store, &batch.channel, batch.time)?, batch);
     let (mut results, mut denials) = (Vec::with_capacity(count), Vec::new());
     for (position, change) in batch.changes.iter().take(count).enumerate() {
         let floor = draft.view.state.floor;
@@ -305,6 +307,9 @@ pub fn query(
         Query::Details(query) => {
             let reader = feeds::Reader::new(store, (&query.channel, &query.reader), 0, time)?;
             Page::Details(reader.details_page(&query.seqs)?)
+        }
+        Query::Push { channel, after } => {
+            Page::Push(Box::new(push::read(store, channel, *after, time)?))
         }
         Query::Channels(scan) => {
             let count = limits::SCAN_CHANNELS_MAX;

@@ -3,11 +3,14 @@
 //! Removing a message rewrites none of its reactions. It reserves a counter per slot and writes one
 //! feed row, which readers expand.
 
+use std::mem;
+
 use super::{
     Abort, StoreResult,
     draft::Draft,
     keys::{Index, Part, UserIndex},
     limits::REACTIONS_MAX,
+    reaction_counts::Replacement,
     values::{Meta, Reaction, ReactionRef},
 };
 use crate::model::{
@@ -32,14 +35,16 @@ impl Draft<'_> {
             is_deleted: true,
             ..Reaction::default()
         });
-        let current = if reaction.is_deleted { "" } else { &reaction.emoji };
-        if current == emoji {
+        let (old, new) = (reaction.current(), Some(emoji).filter(|emoji| !emoji.is_empty()));
+        if old == new {
             return Ok(());
         }
         if reaction.is_deleted && meta.reaction_count >= REACTIONS_MAX {
             return Err(ChangeError::Exhausted.into());
         }
 
+        self.create_counts(seq, &meta)?;
+        self.update_counts(seq, &meta, Replacement { old, new })?;
         let slot = slot.unwrap_or(meta.slot_count);
         if slot == meta.slot_count {
             meta.slot_count = slot.saturating_add(1);
@@ -74,8 +79,9 @@ impl Draft<'_> {
     }
 
     /// Removes all reactions to a message. The caller stores `meta`.
-    pub(super) fn remove_reactions(&mut self, seq: u64, meta: &mut Meta) {
+    pub(super) fn remove_reactions(&mut self, seq: u64, meta: &mut Meta) -> StoreResult<()> {
         if meta.reaction_count > 0 {
+            self.delete_counts(seq)?;
             meta.reaction_count = 0;
             self.reserve(meta.slot_count);
             self.publish(
@@ -84,6 +90,7 @@ impl Draft<'_> {
                 &ReactionRef { seq, slot: 0 },
             );
         }
+        Ok(())
     }
 
     /// Removes an erased user's reaction, including its emoji.
@@ -94,10 +101,11 @@ impl Draft<'_> {
             && let Some(meta) = self.view.get::<Meta>(&Part::Meta.key(seq))?
             && let Some(mut reaction) = self.view.get::<Reaction>(&key)?
         {
-            reaction.emoji.clear();
+            let emoji = mem::take(&mut reaction.emoji);
             if reaction.is_deleted || meta.removal_counter != 0 {
                 self.put(key, &reaction);
             } else {
+                self.update_counts(seq, &meta, Replacement { old: Some(&emoji), new: None })?;
                 self.publish_reaction(&ReactionRef { seq, slot }, meta, reaction, true);
             }
         }

@@ -124,7 +124,9 @@ impl Draft<'_> {
     ) -> Result<(), Abort> {
         let (view, uid) = (&self.view, &change.actor);
         let last = named.last().ok_or(ChangeError::NotFound)?;
-        view.members()?.ok_or(ChangeError::Exhausted)?;
+        if !self.allows_receipts {
+            view.members()?.ok_or(ChangeError::Exhausted)?;
+        }
         let user = view.user(uid)?;
         let after = user.receipt.max(view.state.floor);
         let (mut outdated, unsearched) = view.newest_passed(uid, (after, last.seq))?;

@@ -67,7 +67,7 @@ impl Draft<'_> {
         let mut meta = self.view.meta(message)?;
         if !message.is_tombstone() {
             self.close_stream(message)?;
-            self.remove_reactions(message.seq, &mut meta);
+            self.remove_reactions(message.seq, &mut meta)?;
             if meta.is_pinned {
                 self.set_pin(message.seq, &mut meta, false)?;
             }

@@ -105,6 +105,7 @@ impl Draft<'_> {
                 Part::PastEdit(request) => {
                     self.delete_timer(PastEdit::decode(&value)?.forget_at, seq, request);
                 }
+                Part::ReactionCounts => {}
             }
             self.delete(Key::stored(key));
         }

@@ -215,6 +215,10 @@ impl Chat<'_> {
     }
 }
 
+/// The encodings of [`SyncCursor::is_listed`] and [`SyncCursor::is_displaced`].
+const LISTED: u64 = 1;
+const DISPLACED: u64 = 2;
+
 /// The content epoch, the reader and the chat for which a cursor is valid.
 type Scope<'a> = (u64, &'a str, &'a ChannelId);
 
@@ -230,9 +234,13 @@ fn checksum(bytes: &[u8], (epoch, reader, channel): Scope<'_>) -> [u8; 8] {
 
 impl SyncCursor {
     pub fn to_bytes(&self, scope: Scope<'_>) -> Vec<u8> {
-        let Self { seq, counter, floor, own_seq, ref streams, read_to, is_listed } = *self;
-        let (fixed, mut bytes) =
-            ([seq, counter, floor, own_seq, read_to, is_listed.into()], Vec::new());
+        let Self { seq, counter, floor, own_seq, ref streams, read_to, .. } = *self;
+        let listing = match self {
+            Self { is_listed: true, .. } => LISTED,
+            Self { is_displaced: true, .. } => DISPLACED,
+            _ => 0,
+        };
+        let (fixed, mut bytes) = ([seq, counter, floor, own_seq, read_to, listing], Vec::new());
         let streams = streams.iter().flat_map(|(at, version)| [seq.wrapping_sub(*at), *version]);
         fixed.into_iter().chain(streams).for_each(|number| number.write(&mut bytes));
         bytes.extend(checksum(&bytes, scope));
@@ -245,7 +253,7 @@ impl SyncCursor {
         let is_intact = checksum(rest, scope) == *sum;
         let mut next = || u64::read(&mut rest);
         let (seq, counter, floor, own_seq) = (next()?, next()?, next()?, next()?);
-        let (read_to, is_listed, mut streams) = (next()?, next()? == 1, Vec::new());
+        let (read_to, listing, mut streams) = (next()?, next()?, Vec::new());
         while (streams.len() as u64) < SYNC_COUNT_MAX
             && let Some(distance) = next()
         {
@@ -258,7 +266,8 @@ impl SyncCursor {
             own_seq,
             streams,
             read_to,
-            is_listed,
+            is_listed: listing == LISTED,
+            is_displaced: listing == DISPLACED,
         })
     }
 }

@@ -3,6 +3,8 @@
 //! Numbers and flags are LEB128. Strings and lists are preceded by their length. Changing a
 //! released value needs a new version and entry format. No value holds a payload.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::{StoreError, StoreResult, keys::Index};
@@ -106,6 +108,21 @@ impl Value for Vec<u64> {
     }
 }
 
+impl Value for BTreeMap<String, u64> {
+    fn write(&self, out: &mut Vec<u8>) {
+        (self.len() as u64).write(out);
+        for (text, number) in self {
+            text.write(out);
+            number.write(out);
+        }
+    }
+
+    fn read(input: &mut &[u8]) -> Option<Self> {
+        let count = u64::read(input)?;
+        (0..count).map(|_| Some((String::read(input)?, u64::read(input)?))).collect()
+    }
+}
+
 /// A list of each gap's two bounds.
 impl Value for SeqGaps {
     fn write(&self, out: &mut Vec<u8>) {
@@ -187,6 +204,11 @@ values! {
         emoji: String,
     }
 
+    /// Valid only if they add up to [`Meta::reaction_count`].
+    ReactionCounts {
+        by_emoji: BTreeMap<String, u64>,
+    }
+
     /// The row at [`Meta::removal_counter`] stands for all slots.
     ReactionRef {
         seq: u64,
@@ -226,6 +248,13 @@ values! {
     }
 }
 
+impl Reaction {
+    /// The emoji, unless the user has removed it.
+    pub(super) fn current(&self) -> Option<&str> {
+        (!self.is_deleted).then_some(&self.emoji)
+    }
+}
+
 impl Head {
     pub(super) fn start(&self, index: Index) -> u64 {
         *self.clone().start_mut(index)
@@ -259,6 +288,7 @@ pub fn fuzz_row(key: &[u8], value: &[u8]) {
     check::<Pins>(value);
     check::<Meta>(value);
     check::<Reaction>(value);
+    check::<ReactionCounts>(value);
     check::<ReactionRef>(value);
     check::<PastEdit>(value);
     check::<User>(value);

@@ -12,7 +12,7 @@ use crate::{
         channel_info::kind,
         id::{ChannelId, Name, OptionalName, SYSTEM_UID, person_peer},
     },
-    protocol::frame::RecvHead,
+    protocol::{frame::RecvHead, notification::CHANGES},
 };
 
 pub use crate::protocol::frame::setting;
@@ -221,6 +221,11 @@ impl Message {
     /// Whether it is a change notification.
     pub(crate) fn is_notification(&self) -> bool {
         self.flags & flag::NOTIFICATION != 0
+    }
+
+    /// Whether it is the notification `message_changes`.
+    pub(crate) fn is_change_event(&self) -> bool {
+        self.is_notification() && self.is_event() && &*self.topic == CHANGES
     }
 
     /// The channel ID as the sender specified it.

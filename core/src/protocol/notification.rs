@@ -1,21 +1,39 @@
 //! The JSON of change notifications and their opt-in
 //! (docs/reference/client-protocol.md#change-notifications).
 
+use bytes::Bytes;
+
 use super::jsonrpc::encode::{number, put, string};
+use crate::model::id::Name;
 
 /// The EVENT type with which a client opts in or out.
 const ENABLE: &str = "message_updates.enable";
 /// The EVENT type of the response.
 pub(crate) const READY: &str = "message_updates.ready";
 /// The EVENT type of [`Notification::Updated`].
-pub(crate) const UPDATED: &str = "message_updated";
+const UPDATED: &str = "message_updated";
+/// The EVENT type of [`Notification::Changes`] and [`SyncFeed::Chat`].
+pub(crate) const CHANGES: &str = "message_changes";
 
 /// The size limit in bytes for the data of an opt-in.
 const OPT_IN_SIZE_MAX: usize = 1 << 10;
 
-/// `Updated` is an EVENT; the others are command messages.
+/// The notifications that a session gets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Updates {
+    /// Only commands.
+    #[default]
+    Off,
+    /// Commands and `message_updated`.
+    Versions,
+    /// Only `message_changes`.
+    Changes,
+}
+
+/// Those without an [event type](Self::event_type) are command messages.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Notification {
+pub(crate) enum Notification<'a> {
+    Changes(ChangeData<'a>),
     Updated { message_id: i64, seq: u64, version: u64 },
     Revoke { message_id: i64 },
     Sync(SyncFeed),
@@ -27,12 +45,40 @@ pub(crate) enum SyncFeed {
     Extras,
     Reactions,
     Pins,
+    /// The whole chat: a change event without messages.
+    Chat,
 }
 
-impl Notification {
-    /// Encodes the EVENT's data or the command's payload.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChangeData<'a> {
+    pub(crate) counter: u64,
+    /// A JSON array.
+    pub(crate) messages: &'a str,
+    /// The recipients who must not get it. Sorted.
+    pub(crate) excluded: &'a [Name],
+}
+
+impl Notification<'_> {
+    pub(crate) fn event_type(self) -> Option<&'static str> {
+        match self {
+            Self::Changes(_) | Self::Sync(SyncFeed::Chat) => Some(CHANGES),
+            Self::Updated { .. } => Some(UPDATED),
+            Self::Revoke { .. } | Self::Sync(_) | Self::Erase { .. } => None,
+        }
+    }
+
+    pub(crate) fn is_change_event(self) -> bool {
+        self.event_type() == Some(CHANGES)
+    }
+
+    /// Encodes the EVENT's data or the command's payload. Excluded users precede the data, one JSON
+    /// string per line, for [`split_excluded`].
     pub(crate) fn encode(self, channel_id: &str, channel_type: u8) -> Vec<u8> {
         let (command, fields) = match self {
+            Self::Changes(ChangeData { counter, messages, .. }) => {
+                (None, format!(r#","change_counter":{counter},"messages":{messages}"#))
+            }
+            Self::Sync(SyncFeed::Chat) => (None, String::new()),
             Self::Updated { message_id, seq, version } => (
                 None,
                 format!(
@@ -49,6 +95,12 @@ impl Notification {
             Self::Erase { .. } => (Some("messageEerase"), r#","erase_type":"all""#.to_owned()),
         };
         let mut out = Vec::with_capacity(96 + channel_id.len() + fields.len());
+        if let Self::Changes(ChangeData { excluded, .. }) = self {
+            for uid in excluded {
+                string(&mut out, uid);
+                put(&mut out, "\n");
+            }
+        }
         if let Some(command) = command {
             put(&mut out, r#"{"type":99,"cmd":"#);
             string(&mut out, command);
@@ -64,10 +116,25 @@ impl Notification {
     }
 }
 
-/// Whether a client's EVENT enables or disables [`UPDATED`]; `None` for any other or invalid one.
-pub(crate) fn decode_opt_in(kind: &str, data: &[u8]) -> Option<bool> {
+/// Separates a change event's data from the sorted uids that must not get it. `None` if it is
+/// malformed.
+pub(crate) fn split_excluded(payload: &Bytes) -> Option<(Vec<String>, Bytes)> {
+    let mut lines = payload.split(|byte| *byte == b'\n');
+    let data = payload.slice_ref(lines.next_back()?);
+    let uids = lines.map(|line| serde_json::from_slice(line).ok()).collect::<Option<_>>()?;
+    Some((uids, data))
+}
+
+/// What a client's EVENT asks for; `None` for any other or invalid one.
+pub(crate) fn decode_opt_in(kind: &str, data: &[u8]) -> Option<Updates> {
     if kind != ENABLE || data.len() > OPT_IN_SIZE_MAX {
         return None;
     }
-    serde_json::from_slice::<serde_json::Value>(data).ok()?.get("enabled")?.as_bool()
+    let data: serde_json::Value = serde_json::from_slice(data).ok()?;
+    let wants_changes = data.get("changes").is_some_and(|changes| changes == true);
+    Some(match data.get("enabled")?.as_bool()? {
+        false => Updates::Off,
+        true if wants_changes => Updates::Changes,
+        true => Updates::Versions,
+    })
 }

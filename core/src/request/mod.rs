@@ -407,6 +407,12 @@ pub enum Request {
     },
     /// Each shard of this node → [`Reply::Overload`].
     Overload,
+    /// Like [`Self::Conversations`], but only those with these channels.
+    NamedConversations {
+        #[rkyv(with = AsStr)]
+        uid: Name,
+        channels: Vec<ChannelId>,
+    },
 }
 
 impl Request {
@@ -437,6 +443,7 @@ impl Request {
         matches!(
             self,
             Self::Conversations { .. }
+                | Self::NamedConversations { .. }
                 | Self::Summaries { .. }
                 | Self::LastSeq { .. }
                 | Self::Messages { .. }

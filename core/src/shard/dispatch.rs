@@ -39,8 +39,8 @@ impl Shard {
             Task::Send(task, epoch) => {
                 self.send_gate.process_send(ctx, authorizer!(self), task, epoch)
             }
-            Task::Conversations { caller, uid } => {
-                self.cache.reply_conversations(ctx, caller, &uid);
+            Task::Conversations { caller, query } => {
+                self.cache.reply_conversations(ctx, caller, &query);
             }
             Task::AccessChecked { caller, request, may_read } => {
                 self.on_access_checked((caller, &request), may_read);
@@ -69,6 +69,9 @@ impl Shard {
                 let plan = recipients.map(|uids| Part::plan(uids, ctx.settings.raft_group_count));
                 let subject = (message, plan);
                 self.delivery.deliver(ctx, &mut self.cache, subject, (except, Completion::None));
+            }
+            Task::PushChanges(channel, counters) => {
+                self.changes.pushes.on_changed(ctx, &mut self.cache, channel, counters);
             }
             Task::SyncCommand(command) => {
                 self.changes.sync_commands.send(ctx, &mut self.cache, &mut self.delivery, command);

@@ -185,6 +185,10 @@ impl Shard {
                 let sources = super::rooms::Sources { cache, delivery, is_system };
                 self.rooms.audiences.on_views(ctx, sources, (&room, number), rows);
             }
+            (ReadPurpose::Push(channel), rows) => {
+                let targets = (&mut self.cache, &mut self.delivery);
+                self.changes.pushes.on_read(ctx, targets, &channel, rows);
+            }
             (ReadPurpose::Plan(number), rows) => {
                 self.changes.on_planned(ctx, &mut self.replicas, number, rows);
             }

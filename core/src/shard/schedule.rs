@@ -156,6 +156,7 @@ impl Shard {
         changes.expire(ctx);
         cache.expire_reads(ctx);
         changes.sync_commands.flush(ctx, cache, delivery);
+        changes.pushes.flush(ctx, cache);
         ctx.flow.forget_idle(now_ms);
         send_gate.room_limits.expire(ctx);
         delivery.housekeeping(ctx, presence);

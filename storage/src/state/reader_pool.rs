@@ -231,6 +231,8 @@ mod tests {
                 time: ChangeTime { now_ms: 1, quorum_ms: 1 },
                 retry_window_ms: 1,
                 counter_base: 0,
+                allows_receipts: false,
+                creates_reaction_counts: true,
             };
             ReadJob::priority(Some(&Read::Plan(batch.into())))
         };

@@ -239,3 +239,37 @@ fn sync_keeps_its_limits_and_read_rules() {
         }
     }
 }
+
+#[test]
+fn named_sync_keeps_a_displaced_chat_hidden_until_its_next_message() {
+    let node = Node::start_with(SETTINGS);
+    let api = node.api();
+    for id in ["g0", "g1", "g2", "g3"] {
+        api.send("bob", &api.group(id, &["ann", "bob"]), "first", b"text");
+    }
+    let mut ann = Device { uid: "ann", ..Device::default() };
+    ann.sync(&api);
+    let is_displaced = |id: &&str| !ann.chats.contains_key(&((*id).into(), 2));
+    let id = ["g0", "g1", "g2", "g3"].into_iter().find(is_displaced).unwrap();
+    let sync = |named_only: bool, old: &Value| {
+        let chat = json!({"channel_id": id, "channel_type": 2, "cursor": old["cursor"]});
+        let request = json!({"uid": "ann", "named_only": named_only, "chats": [chat]});
+        let chats = list(&api.post("/sync", &request)["chats"]);
+        chats.into_iter().find(|it| it["channel_id"] == id).unwrap_or_default()
+    };
+    let opened = sync(true, &Value::Null);
+    assert_eq!(opened["state"], "listed");
+    let ranked = sync(false, &opened);
+    assert_eq!(ranked["state"], "hidden");
+    assert_eq!(sync(true, &ranked), Value::Null);
+
+    let reaction = json!({"login_uid": "bob", "channel_id": id, "channel_type": 2, "emoji": "x",
+        "message_id": opened["messages"][0]["message_idstr"]});
+    api.post("/reactions", &reaction);
+    let reacted = sync(true, &ranked);
+    assert_eq!(reacted["state"], "hidden");
+    assert_eq!(reacted["messages"][0]["reactions"][0]["count"], 1);
+
+    api.send("bob", &Channel::group(id), "second", b"text");
+    assert_eq!(sync(true, &reacted)["state"], "listed");
+}

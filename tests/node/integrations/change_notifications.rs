@@ -11,7 +11,11 @@ use jindou_testkit::{
 use serde_json::{Value, json};
 
 fn opt_in(client: &Client, transport: Transport) {
-    let (kind, data) = ("message_updates.enable", r#"{"enabled":true}"#);
+    opt_in_with(client, transport, r#"{"enabled":true}"#);
+}
+
+fn opt_in_with(client: &Client, transport: Transport, data: &str) {
+    let kind = "message_updates.enable";
     let mut packet = Vec::new();
     if matches!(transport, Transport::Json | Transport::JsonTcp) {
         let object = json!({"method": "event", "params": {"type": kind, "data": data}});
@@ -102,4 +106,16 @@ fn recall_reaches_clients_and_webhook() {
         request.body.as_array()?.iter().find(|item| item["kind"] == "delete")?["change"].as_u64()
     });
     assert!(deleted > Some(change), "{deleted:?}");
+}
+
+#[test]
+fn encrypted_session_gets_no_change_events() {
+    let node = Node::start();
+    for transport in Transport::ALL {
+        let mut client = Client::connect(&node, "ann", transport);
+        opt_in_with(&client, transport, r#"{"enabled":true,"changes":true}"#);
+        let is_plain = matches!(transport, Transport::Json | Transport::JsonTcp);
+        let ready = event_data(&mut client, "message_updates.ready");
+        assert_eq!(ready["changes"] == true, is_plain, "{transport:?}");
+    }
 }

@@ -26,7 +26,7 @@ use jindou_core::{
         id::{ChannelId, Name, SYSTEM_UID},
         row::{Conversation, Summary, SummaryQuery},
     },
-    request::{Reply, Request, Target},
+    request::{Failure, Reply, Request, Target},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -340,6 +340,24 @@ pub(super) async fn stored_rows(
 ) -> Result<Vec<(ChannelId, Conversation)>, ApiError> {
     let request = Request::Conversations { uid: uid.clone() };
     let reply = api.node.request(Target::Id(uid.clone()), request).await;
+    let Reply::Conversations(rows) = reply else {
+        return Err(ApiError::from_reply(&reply, CONVERSATIONS_ERROR));
+    };
+    Ok(rows)
+}
+
+/// Like [`stored_rows`], for these channels. It may return others too.
+pub(super) async fn named_rows(
+    api: &Messaging,
+    uid: &Name,
+    channels: Vec<ChannelId>,
+) -> Result<Vec<(ChannelId, Conversation)>, ApiError> {
+    let request = Request::NamedConversations { uid: uid.clone(), channels };
+    let reply = api.node.request(Target::Id(uid.clone()), request).await;
+    if reply == Reply::Failed(Failure::Unsupported) {
+        // The upgrade from 0.5.0 has not finished.
+        return stored_rows(api, uid).await;
+    }
     let Reply::Conversations(rows) = reply else {
         return Err(ApiError::from_reply(&reply, CONVERSATIONS_ERROR));
     };

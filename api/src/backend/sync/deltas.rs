@@ -76,6 +76,8 @@ struct ChatJson<'a> {
 struct ContentJson<'a> {
     /// Opaque; send it with the next call.
     cursor: String,
+    /// Ignore the change events of this chat whose `change_counter` is not higher.
+    change_counter: u64,
     /// Whether to discard the cached messages first.
     reset: bool,
     last_msg_seq: u64,
@@ -201,6 +203,7 @@ impl<'a> Response<'a> {
             delta;
         (cursor.read_to, cursor.is_listed) =
             (chat.read_to(&cursor), chat.is_listed(last_seq, cursor.floor));
+        cursor.is_displaced = !cursor.is_listed && chat.is_candidate(last_seq, cursor.floor);
         if (chat.cursor.as_ref() == Some(&cursor) && !is_reset) || self.cuts() {
             return Ok(());
         }
@@ -221,6 +224,7 @@ impl<'a> Response<'a> {
         let messages = messages.iter().zip(&details);
         let content = ContentJson {
             cursor: BASE64_URL_SAFE_NO_PAD.encode(cursor.to_bytes((self.epoch, self.uid, id))),
+            change_counter: cursor.counter,
             reset: is_reset,
             last_msg_seq: last_seq,
             offset_msg_seq: cursor.floor,

@@ -5,6 +5,8 @@
 
 mod deltas;
 pub(crate) mod details;
+#[cfg(test)]
+mod tests;
 
 use std::{cmp::Reverse, collections::HashMap};
 
@@ -65,11 +67,18 @@ struct Chat {
     row: Conversation,
     /// Whether it is listed once it has a visible message.
     may_be_listed: bool,
+    /// Its last seq at a time when newer chats filled the list. A later message lists it again.
+    displaced_at: Option<u64>,
 }
 
 impl Chat {
-    fn is_listed(&self, last_seq: u64, floor: u64) -> bool {
+    /// Whether it is listed, unless the list is full.
+    fn is_candidate(&self, last_seq: u64, floor: u64) -> bool {
         self.may_be_listed && last_seq > floor.max(self.row.deleted_to)
+    }
+
+    fn is_listed(&self, last_seq: u64, floor: u64) -> bool {
+        self.is_candidate(last_seq, floor) && self.displaced_at.is_none_or(|seq| last_seq > seq)
     }
 
     fn read_to(&self, cursor: &SyncCursor) -> u64 {
@@ -128,10 +137,15 @@ pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
             api.node.yield_now().await;
         }
     }
-    for ((id, chat), summary) in summarize(api, &uid, chats, named_only).await? {
+    let chats = if named_only {
+        summarize_named(api, &uid, chats).await?
+    } else {
+        summarize_all(api, &uid, chats).await?
+    };
+    for ((id, chat), summary) in chats {
         let is_listed = |it: &Summary| chat.is_listed(it.last_seq, it.floor);
         match summary {
-            _ if !chat.is_named && (named_only || !summary.as_ref().is_none_or(is_listed)) => {}
+            _ if !chat.is_named && !summary.as_ref().is_none_or(is_listed) => {}
             None => response.push(&id, State::Unavailable),
             Some(summary) if summary.is_outsider => response.push(&id, State::Gone),
             Some(summary) => differing.extend(chat.may_differ(&summary).then_some((id, chat))),
@@ -140,30 +154,72 @@ pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
     response.finish(differing, reset_count).await
 }
 
-/// Adds the user's conversations to the named chats, and fetches the summaries.
-async fn summarize(
+/// Chats with their summaries, which are `None` while a Raft group is unavailable.
+type Summarized = Vec<((ChannelId, Chat), Option<Summary>)>;
+
+fn may_be_listed(api: &Messaging, uid: &Name, id: &ChannelId, row: &Conversation) -> bool {
+    id.command_base().is_none()
+        && !row.is_hidden()
+        && conversation::is_listed(api, uid, id)
+        && is_valid(api, display_id(uid, id), id.kind)
+}
+
+/// Reads nothing about the user's other chats, so only a cursor can show that one is displaced.
+async fn summarize_named(
     api: &Messaging,
     uid: &Name,
     mut chats: HashMap<ChannelId, Chat>,
-    named_only: bool,
-) -> Result<Vec<((ChannelId, Chat), Option<Summary>)>, ApiError> {
+) -> Result<Summarized, ApiError> {
+    let rows = conversation::named_rows(api, uid, chats.keys().cloned().collect()).await;
+    for (id, row) in rows.map_err(|it| unavailable(it.cause()))? {
+        if let Some(chat) = chats.get_mut(&id) {
+            (chat.row, chat.may_be_listed) = (row, may_be_listed(api, uid, &id, &row));
+            chat.displaced_at = chat.cursor.as_ref().filter(|it| it.is_displaced).map(|it| it.seq);
+        }
+    }
+    Ok(summarize(api, uid, chats, false).await)
+}
+
+/// Adds the user's conversations to the named chats. Only the newest are listed.
+async fn summarize_all(
+    api: &Messaging,
+    uid: &Name,
+    mut chats: HashMap<ChannelId, Chat>,
+) -> Result<Summarized, ApiError> {
     let rows = conversation::stored_rows(api, uid).await.map_err(|it| unavailable(it.cause()))?;
-    let may_be_listed = |(id, row): &(ChannelId, Conversation)| {
-        id.command_base().is_none()
-            && !row.is_hidden()
-            && conversation::is_listed(api, uid, id)
-            && is_valid(api, display_id(uid, id), id.kind)
-    };
-    let count_max = api.settings.conversation_count_max;
-    // Only the newest chats are listed, so even one chat's state depends on all others.
-    let is_truncated = rows.iter().filter(|row| may_be_listed(row)).count() > count_max;
-    for row in rows {
-        let (may_be_listed, (id, row)) = (may_be_listed(&row), row);
-        if (may_be_listed && (is_truncated || !named_only)) || chats.contains_key(&id) {
+    for (id, row) in rows {
+        let may_be_listed = may_be_listed(api, uid, &id, &row);
+        if may_be_listed || chats.contains_key(&id) {
             let chat = chats.entry(id).or_default();
             (chat.row, chat.may_be_listed) = (row, may_be_listed);
         }
     }
+    let count_max = api.settings.conversation_count_max;
+    let is_truncated = chats.values().filter(|chat| chat.may_be_listed).count() > count_max;
+    let mut chats = summarize(api, uid, chats, is_truncated).await;
+    if is_truncated {
+        chats.sort_by_cached_key(|((_, chat), summary)| {
+            let listed = summary.as_ref().filter(|it| chat.is_candidate(it.last_seq, it.floor));
+            let keeps_place =
+                summary.is_none() && chat.cursor.as_ref().is_some_and(|it| it.is_listed);
+            Reverse((
+                keeps_place,
+                listed.and_then(|it| it.recents.first()).map(|it| (it.timestamp, it.id)),
+            ))
+        });
+        for ((_, chat), summary) in chats.iter_mut().skip(count_max) {
+            chat.displaced_at = summary.as_ref().map(|it| it.last_seq);
+        }
+    }
+    Ok(chats)
+}
+
+async fn summarize(
+    api: &Messaging,
+    uid: &Name,
+    chats: HashMap<ChannelId, Chat>,
+    with_last_message: bool,
+) -> Summarized {
     let mut chats = Vec::from_iter(chats);
     if chats.len() > CHATS_PER_TURN {
         // Then few parts wait for an unavailable Raft group.
@@ -171,7 +227,7 @@ async fn summarize(
     }
     let query = |(id, chat): &(ChannelId, Chat)| {
         let query = SummaryQuery::without_messages(id.clone());
-        if is_truncated && chat.may_be_listed {
+        if with_last_message && chat.may_be_listed {
             return SummaryQuery { after: chat.row.deleted_to, count_max: 1, ..query };
         }
         query
@@ -183,18 +239,5 @@ async fn summarize(
             available_summaries(api, uid, part.iter().map(query).collect(), deadline_ms).await,
         );
     }
-    let mut chats = Vec::from_iter(chats.into_iter().zip(summaries));
-    if is_truncated {
-        chats.sort_by_cached_key(|((_, chat), summary)| {
-            let listed = summary.as_ref().filter(|it| chat.is_listed(it.last_seq, it.floor));
-            let keeps_place =
-                summary.is_none() && chat.cursor.as_ref().is_some_and(|it| it.is_listed);
-            Reverse((
-                keeps_place,
-                listed.and_then(|it| it.recents.first()).map(|it| (it.timestamp, it.id)),
-            ))
-        });
-        chats.iter_mut().skip(count_max).for_each(|((_, chat), _)| chat.may_be_listed = false);
-    }
-    Ok(chats)
+    chats.into_iter().zip(summaries).collect()
 }

@@ -23,7 +23,7 @@ const THROTTLE_MS = 3000;
 const FULL_SYNC_MS = 300_000;
 /** A new chat reaches the user's list shortly after its first message, so a hidden one is checked again. */
 const RELIST_MS = [300, 2000, 10_000];
-/** Pushed messages need no sync, but a cursor that is 200 messages behind would reset its chat. */
+/** Pushes need no sync, but a cursor that is 200 new or changed messages behind would reset its chat. */
 const PUSHES_PER_SYNC = 100;
 const sleep = (ms) => new Promise((wake) => setTimeout(wake, ms));
 const backoff = (failures) => Math.min(250 * 2 ** failures, 5000) * (1 + Math.random());
@@ -46,6 +46,29 @@ export function payloadOf(message) {
     catch {
         return {};
     }
+}
+/** The message after a change. `undefined` if its content has changed, but is not in the event. */
+function withChange(old, change) {
+    const age = Number(old.version ?? 0) - Number(change.version);
+    if (old.is_deleted || age > 0)
+        return old;
+    const { version, payload, setting, updated_at_ms, revoke, revoker, is_deleted, is_pinned = 0, readed_count = old.readed_count } = change;
+    const mine = old.reactions?.find((reaction) => reaction.mine)?.emoji;
+    const reactions = change.reactions?.length && change.reactions.map((reaction) => ({ ...reaction, mine: reaction.emoji === mine }));
+    const message = Object.assign({ ...old }, { reactions, is_pinned, readed_count });
+    if (age < 0) {
+        if (payload === undefined)
+            return undefined;
+        Object.assign(message, { version, payload, setting, updated_at_ms, revoke, revoker, is_deleted });
+        if (revoke || is_deleted)
+            for (const name of ['stream_data', 'event_meta', 'end', 'readed_count'])
+                delete message[name];
+    }
+    // As in a response of `/sync`.
+    for (const name of ['reactions', 'is_pinned', 'readed_count'])
+        if (!message[name])
+            delete message[name];
+    return message;
 }
 /** A failed request. `status` is 0 if there was no response, and `reason` is the SENDACK code of `send_rejected`. */
 export class RequestError extends Error {
@@ -88,6 +111,14 @@ export class SyncClient {
     reads = Promise.resolve();
     /** Pushes that arrived during a sync. Its response may be older, so they are applied again after it. */
     replay;
+    /** The counter of the last change event that was applied to a message. */
+    changeCounters = new WeakMap();
+    /** The messages of each chat that have changed since its cursor. */
+    changedSeqs = new WeakMap();
+    /** Keeps the members of a group from all syncing after the same message. */
+    syncPhase = Math.floor(Math.random() * PUSHES_PER_SYNC);
+    /** The server's clock minus ours, in ms. */
+    timeDiff = 0;
     constructor(options) {
         this.options = options;
         for (const chat of options.saved?.chats ?? [])
@@ -248,6 +279,7 @@ export class SyncClient {
                 setTimeout(() => chat.state === 'hidden' && this.sync(chat), ms);
         }
         Object.assign(chat, fields);
+        this.changedSeqs.delete(chat);
         if (reset)
             [chat.messages, chat.first_seq] = [[], messages[0]?.message_seq ?? chat.last_msg_seq + 1];
         const bySeq = new Map([...chat.messages, ...messages].map((message) => [message.message_seq, message]));
@@ -304,15 +336,61 @@ export class SyncClient {
             return;
         // While a sync has `more`, the messages end before `last_msg_seq`.
         const last = chat.messages.at(-1)?.message_seq ?? chat.last_msg_seq;
-        if (seq > last + 1 || chat.state !== 'listed' || fromUid === this.options.uid)
+        if (seq > last + 1 || chat.state !== 'listed')
             return void this.sync(chat);
         const setting = (recv.setting?.receipt ? RECEIPT : 0) | (recv.setting?.stream ? STREAM : 0);
         chat.messages.push({ message_idstr: recv.messageId, message_seq: seq, client_msg_no: clientMsgNo, from_uid: fromUid, timestamp, expire, setting, payload });
         Object.assign(chat, { last_msg_seq: seq, unread: chat.unread + 1, timestamp });
-        if (seq % PUSHES_PER_SYNC === 0)
+        if (fromUid === this.options.uid) {
+            Object.assign(chat, { readed_to_msg_seq: seq, unread: 0 });
+            this.outbox = this.outbox.filter((item) => item.client_msg_no !== clientMsgNo);
+        }
+        if (seq % PUSHES_PER_SYNC === this.syncPhase)
             void this.sync(chat);
     }
+    /** Runs between reads, because the response of one in flight may be older than the event. */
+    applyChanges({ change_counter: counter = 0, messages: changes, ...channel }) {
+        const chat = this.chats.get(keyOf(channel));
+        if (!chat)
+            return;
+        if (!changes || !chat.cursor)
+            return void this.sync(chat);
+        if (counter <= (chat.change_counter ?? 0))
+            return;
+        const messages = [];
+        const changedSeqs = this.changedSeqs.get(chat) ?? new Set();
+        this.changedSeqs.set(chat, changedSeqs);
+        for (const change of changes) {
+            changedSeqs.add(change.message_seq);
+            const index = chat.messages.findLastIndex((cached) => cached.message_idstr === change.message_idstr && cached.message_seq === change.message_seq);
+            const old = chat.messages[index];
+            if (!old) {
+                // An older message has its current state when it is loaded, but the app may keep a copy.
+                if (change.message_seq >= chat.first_seq || this.options.onUpdate)
+                    void this.sync(chat);
+                continue;
+            }
+            if (counter < (this.changeCounters.get(old) ?? 0))
+                continue;
+            const message = withChange(old, change);
+            if (!message) {
+                void this.sync(chat);
+                continue;
+            }
+            this.changeCounters.set(message, counter);
+            chat.messages[index] = message;
+            messages.push(message);
+        }
+        if (changedSeqs.size > (PUSHES_PER_SYNC + this.syncPhase) / 2)
+            void this.sync(chat);
+        if (messages.length)
+            queueMicrotask(() => this.options.onUpdate?.({ ...chat, messages }));
+        this.changed();
+    }
     onEvent(type, event) {
+        if (type === 'message_changes')
+            return void this.inOrder(async () => this.applyChanges(event));
+        // Sent instead while the cluster is being upgraded from 0.5.0.
         if (type === 'message_updated')
             return this.applyPush(() => this.syncCached(event));
         // In a person channel, a stream event names the recipient.
@@ -370,38 +448,54 @@ export class SyncClient {
             const item = this.outbox.find((queued) => queued.state === 'sending' && keyOf(queued) === key);
             if (!item)
                 break;
-            const reason = await this.transmit(item);
+            const isFirstTry = this.untried.has(item);
+            const { reasonCode: reason, messageId, messageSeq } = await this.transmit(item);
             if (TEMPORARY.includes(reason)) {
                 await sleep(backoff(failures++));
                 continue;
             }
             Object.assign(item, { state: reason === SUCCESS ? 'sent' : 'failed', reason });
             this.changed();
-            void this.sync(item);
+            // An earlier attempt may have stored the message, and it may have changed since.
+            if (reason === SUCCESS && isFirstTry && messageId && messageSeq)
+                this.appendSent(item, messageId, messageSeq);
+            else
+                void this.sync(item);
         }
         this.flushing.delete(key);
     }
+    /** Adds a stored message to its chat, as if it had been pushed. */
+    appendSent(item, messageId, messageSeq) {
+        const recv = {
+            channelId: this.addressOf(item), channelType: item.channel_type, messageId, messageSeq, clientMsgNo: item.client_msg_no, fromUid: this.options.uid,
+            timestamp: Math.floor((Date.now() + this.timeDiff) / 1000), payload: encodePayload(item.payload), setting: { receipt: this.options.receipts },
+        };
+        this.applyPush(() => this.appendMessage(recv));
+        // It was not the next message, so only a sync takes it out of the outbox.
+        if (this.outbox.includes(item))
+            void this.sync(item);
+    }
     async transmit(item) {
         if (!isValid(item))
-            return INVALID_CHANNEL;
+            return { reasonCode: INVALID_CHANNEL };
         const { channel_type: channelType, client_msg_no: clientMsgNo } = item;
         const payload = encodePayload(item.payload);
         if (payload.length > PAYLOAD_MAX)
-            return NOT_ALLOWED;
+            return { reasonCode: NOT_ALLOWED };
         // The server deduplicates only for a limited time, so look for an earlier attempt first.
         if (!this.untried.delete(item)) {
             try {
                 const { messages } = await this.post('/messages', { ...channelOf(item), client_msg_nos: [clientMsgNo] });
                 if (messages?.some((message) => message.from_uid === this.options.uid))
-                    return SUCCESS;
+                    return { reasonCode: SUCCESS };
             }
             catch (error) {
                 if (error instanceof RequestError && error.isTemporary)
-                    return SYSTEM_ERROR;
+                    return { reasonCode: SYSTEM_ERROR };
             }
         }
         if (this.status !== 'online')
-            return SYSTEM_ERROR;
+            return { reasonCode: SYSTEM_ERROR };
         return this.call('send', { channelId: this.addressOf(item), channelType, clientMsgNo, payload, header: { redDot: true }, setting: { receipt: this.options.receipts } });
     }
     // The connection: JSON-RPC over WebSocket
@@ -427,10 +521,11 @@ export class SyncClient {
         socket.onopen = async () => {
             clearTimeout(deadline);
             this.socket = socket;
-            const reason = await this.call('connect', { uid, token, deviceId, deviceFlag });
+            const { reasonCode: reason, timeDiff = 0 } = await this.call('connect', { uid, token, deviceId, deviceFlag, clientTimestamp: Date.now() });
             if (reason !== SUCCESS)
                 return TEMPORARY.includes(reason) ? this.disconnect() : this.end(reason);
-            this.notify('event', { type: 'message_updates.enable', data: { enabled: true } });
+            this.timeDiff = timeDiff;
+            this.notify('event', { type: 'message_updates.enable', data: { enabled: true, changes: true } });
             this.setStatus('online');
             void this.sync();
             for (const item of this.outbox)
@@ -445,7 +540,7 @@ export class SyncClient {
             else if (method === 'disconnect')
                 this.end(params.reasonCode);
             else
-                this.calls.get(id)?.(error ? error.code : result?.reasonCode);
+                this.calls.get(id)?.(error ? { reasonCode: error.code } : { ...result });
         };
         // A dead connection can take minutes to report its close, so `disconnect` does not wait for that.
         await new Promise((ended) => (this.disconnect = socket.onclose = socket.onerror = () => ended()));
@@ -454,18 +549,18 @@ export class SyncClient {
         socket.close();
         this.socket = undefined;
         for (const settle of this.calls.values())
-            settle(SYSTEM_ERROR);
+            settle({ reasonCode: SYSTEM_ERROR });
     }
-    /** Resolves to the response's reason code. A timeout ends the connection. */
+    /** Resolves to the result, or to an error's code. A timeout ends the connection. */
     call(method, params) {
         return new Promise((resolve) => {
             if (!this.socket)
-                return resolve(SYSTEM_ERROR);
+                return resolve({ reasonCode: SYSTEM_ERROR });
             const [id, timeout] = [randomId(), setTimeout(this.disconnect, TIMEOUT_MS)];
-            this.calls.set(id, (reason) => {
+            this.calls.set(id, (result) => {
                 clearTimeout(timeout);
                 this.calls.delete(id);
-                resolve(reason);
+                resolve(result);
             });
             this.socket.send(JSON.stringify({ id, method, params }));
         });

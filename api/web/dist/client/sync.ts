@@ -8,14 +8,14 @@ export type Channel = { channel_id: string; channel_type: number };
 export type Message = {
   message_idstr: string; message_seq: number; client_msg_no: string; from_uid: string;
   timestamp: number; expire: number; setting: number; payload: string;
-  version?: string; revoke?: number; is_deleted?: number; is_pinned?: number; readed_count?: number;
+  version?: string; updated_at_ms?: number; revoke?: number; revoker?: string; is_deleted?: number; is_pinned?: number; readed_count?: number;
   reactions?: { emoji: string; count: number; mine?: boolean }[];
   stream_data?: string; end?: number; event_meta?: { completed?: boolean; events?: { event_key: string; last_msg_event_seq?: number }[] };
 };
 
 /** `messages` is ascending, and has every message from `first_seq` on. A chat has no cursor until its first sync. */
 export type Chat = Channel & {
-  state: 'listed' | 'hidden'; cursor?: string; messages: Message[]; first_seq: number;
+  state: 'listed' | 'hidden'; cursor?: string; change_counter?: number; messages: Message[]; first_seq: number;
   last_msg_seq: number; offset_msg_seq: number; readed_to_msg_seq: number; unread: number; timestamp: number;
 };
 
@@ -38,6 +38,15 @@ type StreamEvent = Channel & {
   client_msg_no: string; from_uid: string; event_key: string; msg_event_seq: number; text_offset: number;
   payload?: { kind?: string; delta?: unknown };
 };
+
+/** The current state of a changed message. It has a `payload` only if that has just changed, and is small. */
+type Change = Pick<Message, 'message_idstr' | 'message_seq' | 'version' | 'reactions' | 'is_pinned'> & Partial<Message>;
+
+/** Without `messages`, it asks for a sync. */
+type ChangeEvent = Channel & { change_counter?: number; messages?: Change[] };
+
+/** The result of a call, with the fields that this client reads. */
+type Result = { reasonCode: number; timeDiff?: number; messageId?: string; messageSeq?: number };
 
 export type Saved = { chats: Chat[]; outbox: Outgoing[] };
 
@@ -83,7 +92,7 @@ const THROTTLE_MS = 3000;
 const FULL_SYNC_MS = 300_000;
 /** A new chat reaches the user's list shortly after its first message, so a hidden one is checked again. */
 const RELIST_MS = [300, 2000, 10_000];
-/** Pushed messages need no sync, but a cursor that is 200 messages behind would reset its chat. */
+/** Pushes need no sync, but a cursor that is 200 new or changed messages behind would reset its chat. */
 const PUSHES_PER_SYNC = 100;
 
 const sleep = (ms: number) => new Promise<void>((wake) => setTimeout(wake, ms));
@@ -111,6 +120,24 @@ export function payloadOf(message: { payload: string }): Record<string, unknown>
   }
 }
 
+/** The message after a change. `undefined` if its content has changed, but is not in the event. */
+function withChange(old: Message, change: Change): Message | undefined {
+  const age = Number(old.version ?? 0) - Number(change.version);
+  if (old.is_deleted || age > 0) return old;
+  const { version, payload, setting, updated_at_ms, revoke, revoker, is_deleted, is_pinned = 0, readed_count = old.readed_count } = change;
+  const mine = old.reactions?.find((reaction) => reaction.mine)?.emoji;
+  const reactions = change.reactions?.length && change.reactions.map((reaction) => ({ ...reaction, mine: reaction.emoji === mine }));
+  const message: Message = Object.assign({ ...old }, { reactions, is_pinned, readed_count });
+  if (age < 0) {
+    if (payload === undefined) return undefined;
+    Object.assign(message, { version, payload, setting, updated_at_ms, revoke, revoker, is_deleted });
+    if (revoke || is_deleted) for (const name of ['stream_data', 'event_meta', 'end', 'readed_count'] as const) delete message[name];
+  }
+  // As in a response of `/sync`.
+  for (const name of ['reactions', 'is_pinned', 'readed_count'] as const) if (!message[name]) delete message[name];
+  return message;
+}
+
 /** A failed request. `status` is 0 if there was no response, and `reason` is the SENDACK code of `send_rejected`. */
 export class RequestError extends Error {
   constructor(readonly status: number, readonly code: string, message = code, readonly reason = 0) {
@@ -134,7 +161,7 @@ export class SyncClient {
 
   private socket: WebSocket | undefined;
   private disconnect = () => {};
-  private readonly calls = new Map<string, (reason: number) => void>();
+  private readonly calls = new Map<string, (result: Result) => void>();
   private readonly timers: ReturnType<typeof setInterval>[];
   /** Chats whose outbox is being sent, and messages that the server cannot have yet. */
   private readonly flushing = new Set<string>();
@@ -148,6 +175,14 @@ export class SyncClient {
   private reads: Promise<unknown> = Promise.resolve();
   /** Pushes that arrived during a sync. Its response may be older, so they are applied again after it. */
   private replay: (() => void)[] | undefined;
+  /** The counter of the last change event that was applied to a message. */
+  private readonly changeCounters = new WeakMap<Message, number>();
+  /** The messages of each chat that have changed since its cursor. */
+  private readonly changedSeqs = new WeakMap<Chat, Set<number>>();
+  /** Keeps the members of a group from all syncing after the same message. */
+  private readonly syncPhase = Math.floor(Math.random() * PUSHES_PER_SYNC);
+  /** The server's clock minus ours, in ms. */
+  private timeDiff = 0;
 
   constructor(private readonly options: Options) {
     for (const chat of options.saved?.chats ?? []) this.chats.set(keyOf(chat), chat);
@@ -303,6 +338,7 @@ export class SyncClient {
       for (const ms of RELIST_MS) setTimeout(() => chat.state === 'hidden' && this.sync(chat), ms);
     }
     Object.assign(chat, fields);
+    this.changedSeqs.delete(chat);
     if (reset) [chat.messages, chat.first_seq] = [[], messages[0]?.message_seq ?? chat.last_msg_seq + 1];
     const bySeq = new Map([...chat.messages, ...messages].map((message) => [message.message_seq, message]));
     chat.messages = [...bySeq.values()]
@@ -356,14 +392,53 @@ export class SyncClient {
     if (seq <= chat.last_msg_seq) return;
     // While a sync has `more`, the messages end before `last_msg_seq`.
     const last = chat.messages.at(-1)?.message_seq ?? chat.last_msg_seq;
-    if (seq > last + 1 || chat.state !== 'listed' || fromUid === this.options.uid) return void this.sync(chat);
+    if (seq > last + 1 || chat.state !== 'listed') return void this.sync(chat);
     const setting = (recv.setting?.receipt ? RECEIPT : 0) | (recv.setting?.stream ? STREAM : 0);
     chat.messages.push({ message_idstr: recv.messageId, message_seq: seq, client_msg_no: clientMsgNo, from_uid: fromUid, timestamp, expire, setting, payload });
     Object.assign(chat, { last_msg_seq: seq, unread: chat.unread + 1, timestamp });
-    if (seq % PUSHES_PER_SYNC === 0) void this.sync(chat);
+    if (fromUid === this.options.uid) {
+      Object.assign(chat, { readed_to_msg_seq: seq, unread: 0 });
+      this.outbox = this.outbox.filter((item) => item.client_msg_no !== clientMsgNo);
+    }
+    if (seq % PUSHES_PER_SYNC === this.syncPhase) void this.sync(chat);
+  }
+
+  /** Runs between reads, because the response of one in flight may be older than the event. */
+  private applyChanges({ change_counter: counter = 0, messages: changes, ...channel }: ChangeEvent): void {
+    const chat = this.chats.get(keyOf(channel));
+    if (!chat) return;
+    if (!changes || !chat.cursor) return void this.sync(chat);
+    if (counter <= (chat.change_counter ?? 0)) return;
+    const messages: Message[] = [];
+    const changedSeqs = this.changedSeqs.get(chat) ?? new Set();
+    this.changedSeqs.set(chat, changedSeqs);
+    for (const change of changes) {
+      changedSeqs.add(change.message_seq);
+      const index = chat.messages.findLastIndex((cached) => cached.message_idstr === change.message_idstr && cached.message_seq === change.message_seq);
+      const old = chat.messages[index];
+      if (!old) {
+        // An older message has its current state when it is loaded, but the app may keep a copy.
+        if (change.message_seq >= chat.first_seq || this.options.onUpdate) void this.sync(chat);
+        continue;
+      }
+      if (counter < (this.changeCounters.get(old) ?? 0)) continue;
+      const message = withChange(old, change);
+      if (!message) {
+        void this.sync(chat);
+        continue;
+      }
+      this.changeCounters.set(message, counter);
+      chat.messages[index] = message;
+      messages.push(message);
+    }
+    if (changedSeqs.size > (PUSHES_PER_SYNC + this.syncPhase) / 2) void this.sync(chat);
+    if (messages.length) queueMicrotask(() => this.options.onUpdate?.({ ...chat, messages }));
+    this.changed();
   }
 
   private onEvent(type: string, event: StreamEvent): void {
+    if (type === 'message_changes') return void this.inOrder(async () => this.applyChanges(event));
+    // Sent instead while the cluster is being upgraded from 0.5.0.
     if (type === 'message_updated') return this.applyPush(() => this.syncCached(event));
     // In a person channel, a stream event names the recipient.
     const isToUser = event.channel_type === PERSON && event.channel_id === this.options.uid;
@@ -416,33 +491,47 @@ export class SyncClient {
     for (let failures = 0; this.status === 'online'; ) {
       const item = this.outbox.find((queued) => queued.state === 'sending' && keyOf(queued) === key);
       if (!item) break;
-      const reason = await this.transmit(item);
+      const isFirstTry = this.untried.has(item);
+      const { reasonCode: reason, messageId, messageSeq } = await this.transmit(item);
       if (TEMPORARY.includes(reason)) {
         await sleep(backoff(failures++));
         continue;
       }
       Object.assign(item, { state: reason === SUCCESS ? 'sent' : 'failed', reason });
       this.changed();
-      void this.sync(item);
+      // An earlier attempt may have stored the message, and it may have changed since.
+      if (reason === SUCCESS && isFirstTry && messageId && messageSeq) this.appendSent(item, messageId, messageSeq);
+      else void this.sync(item);
     }
     this.flushing.delete(key);
   }
 
-  private async transmit(item: Outgoing): Promise<number> {
-    if (!isValid(item)) return INVALID_CHANNEL;
+  /** Adds a stored message to its chat, as if it had been pushed. */
+  private appendSent(item: Outgoing, messageId: string, messageSeq: number): void {
+    const recv: Recv = {
+      channelId: this.addressOf(item), channelType: item.channel_type, messageId, messageSeq, clientMsgNo: item.client_msg_no, fromUid: this.options.uid,
+      timestamp: Math.floor((Date.now() + this.timeDiff) / 1000), payload: encodePayload(item.payload), setting: { receipt: this.options.receipts },
+    };
+    this.applyPush(() => this.appendMessage(recv));
+    // It was not the next message, so only a sync takes it out of the outbox.
+    if (this.outbox.includes(item)) void this.sync(item);
+  }
+
+  private async transmit(item: Outgoing): Promise<Result> {
+    if (!isValid(item)) return { reasonCode: INVALID_CHANNEL };
     const { channel_type: channelType, client_msg_no: clientMsgNo } = item;
     const payload = encodePayload(item.payload);
-    if (payload.length > PAYLOAD_MAX) return NOT_ALLOWED;
+    if (payload.length > PAYLOAD_MAX) return { reasonCode: NOT_ALLOWED };
     // The server deduplicates only for a limited time, so look for an earlier attempt first.
     if (!this.untried.delete(item)) {
       try {
         const { messages } = await this.post<{ messages?: Message[] }>('/messages', { ...channelOf(item), client_msg_nos: [clientMsgNo] });
-        if (messages?.some((message) => message.from_uid === this.options.uid)) return SUCCESS;
+        if (messages?.some((message) => message.from_uid === this.options.uid)) return { reasonCode: SUCCESS };
       } catch (error) {
-        if (error instanceof RequestError && error.isTemporary) return SYSTEM_ERROR;
+        if (error instanceof RequestError && error.isTemporary) return { reasonCode: SYSTEM_ERROR };
       }
     }
-    if (this.status !== 'online') return SYSTEM_ERROR;
+    if (this.status !== 'online') return { reasonCode: SYSTEM_ERROR };
     return this.call('send', { channelId: this.addressOf(item), channelType, clientMsgNo, payload, header: { redDot: true }, setting: { receipt: this.options.receipts } });
   }
 
@@ -468,9 +557,10 @@ export class SyncClient {
     socket.onopen = async () => {
       clearTimeout(deadline);
       this.socket = socket;
-      const reason = await this.call('connect', { uid, token, deviceId, deviceFlag });
+      const { reasonCode: reason, timeDiff = 0 } = await this.call('connect', { uid, token, deviceId, deviceFlag, clientTimestamp: Date.now() });
       if (reason !== SUCCESS) return TEMPORARY.includes(reason) ? this.disconnect() : this.end(reason);
-      this.notify('event', { type: 'message_updates.enable', data: { enabled: true } });
+      this.timeDiff = timeDiff;
+      this.notify('event', { type: 'message_updates.enable', data: { enabled: true, changes: true } });
       this.setStatus('online');
       void this.sync();
       for (const item of this.outbox) void this.flush(keyOf(item));
@@ -480,7 +570,7 @@ export class SyncClient {
       if (method === 'recv') this.onRecv(params);
       else if (method === 'event') this.onEvent(params.type, JSON.parse(params.data));
       else if (method === 'disconnect') this.end(params.reasonCode);
-      else this.calls.get(id)?.(error ? error.code : result?.reasonCode);
+      else this.calls.get(id)?.(error ? { reasonCode: error.code } : { ...result });
     };
     // A dead connection can take minutes to report its close, so `disconnect` does not wait for that.
     await new Promise<void>((ended) => (this.disconnect = socket.onclose = socket.onerror = () => ended()));
@@ -488,18 +578,18 @@ export class SyncClient {
     socket.onopen = socket.onmessage = null;
     socket.close();
     this.socket = undefined;
-    for (const settle of this.calls.values()) settle(SYSTEM_ERROR);
+    for (const settle of this.calls.values()) settle({ reasonCode: SYSTEM_ERROR });
   }
 
-  /** Resolves to the response's reason code. A timeout ends the connection. */
-  private call(method: string, params: object): Promise<number> {
+  /** Resolves to the result, or to an error's code. A timeout ends the connection. */
+  private call(method: string, params: object): Promise<Result> {
     return new Promise((resolve) => {
-      if (!this.socket) return resolve(SYSTEM_ERROR);
+      if (!this.socket) return resolve({ reasonCode: SYSTEM_ERROR });
       const [id, timeout] = [randomId(), setTimeout(this.disconnect, TIMEOUT_MS)];
-      this.calls.set(id, (reason) => {
+      this.calls.set(id, (result) => {
         clearTimeout(timeout);
         this.calls.delete(id);
-        resolve(reason);
+        resolve(result);
       });
       this.socket.send(JSON.stringify({ id, method, params }));
     });

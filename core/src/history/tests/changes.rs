@@ -157,7 +157,7 @@ fn recall_at_the_reaction_limit_is_small_and_reports_every_reaction() {
     assert_eq!(store.run_all(&changes), [EXHAUSTED, DONE, DONE, DONE]);
 
     let mut cursor = store.state.counter;
-    assert_eq!(store.plan(&[("a", revoke([1]))]).unwrap().patch.unwrap().extras.len(), 5);
+    assert_eq!(store.plan(&[("a", revoke([1]))]).unwrap().patch.unwrap().extras.len(), 6);
     assert_eq!(store.run("a", revoke([1])), DONE);
     store.scanned.take();
     let removed = store.sync_reactions("a", &mut cursor, 1_000);

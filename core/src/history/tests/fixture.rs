@@ -40,6 +40,8 @@ pub(super) struct Fixture {
     pub(super) scanned: Cell<usize>,
     pub(super) sent: BTreeMap<Name, u64>,
     pub(super) is_overdue: bool,
+    /// Whether the upgrade from 0.5.0 is held.
+    pub(super) has_previous_format: bool,
 }
 
 impl Store for Fixture {
@@ -207,6 +209,8 @@ impl Fixture {
                 time: self.time(),
                 retry_window_ms,
                 counter_base: 0,
+                allows_receipts: false,
+                creates_reaction_counts: !self.has_previous_format,
             },
         )
     }

@@ -6,8 +6,9 @@ use super::*;
 use crate::history::values::{Reaction, Skipped, Value};
 
 /// A channel with every kind of row that two messages can have.
-fn sample() -> Fixture {
+fn sample(has_previous_format: bool) -> Fixture {
     let mut store = Fixture::with(2, |message| expire_in(message, 100));
+    store.has_previous_format = has_previous_format;
     let changes = [
         edit(1, "one", "r1", 0),
         edit(1, "two", "r2", 1),
@@ -26,12 +27,15 @@ fn sample() -> Fixture {
 #[test]
 fn encoding_is_stable() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let rows = sample().extras.into_iter().map(|(key, value)| {
+    let rows = sample(true).extras.into_iter().map(|(key, value)| {
         format!("{}{}\t{}\n", char::from(key[0]), hex(&key[1..]), hex(&value.unwrap()))
     });
     assert_eq!(rows.collect::<String>(), include_str!("rows.tsv"));
     let skipped = Skipped { after: 2, through: 3, counter: 4 }.encode();
     assert_eq!([hex(&keys::skipped_receipts("b")), hex(&skipped)], ["7362", "01020304"]);
+    let key = keys::Part::ReactionCounts.key(1);
+    let counts = sample(false).extras[&*key].clone().unwrap();
+    assert_eq!([hex(&key), hex(&counts)], ["4d000000000000000104", "0101017801"]);
 }
 
 /// Reads every row, and returns the first error.
@@ -66,7 +70,8 @@ proptest! {
         number in prop_oneof![0..4_u64, Just(u64::MAX), any::<u64>()],
         is_in_key: bool,
     ) {
-        let mut store = sample();
+        let mut store = sample(false);
+        store.extras.retain(|_, value| value.is_some());
         let mut key = store.extras.keys().nth(row.index(store.extras.len())).unwrap().clone();
         let mut value = store.extras.remove(&key).unwrap().unwrap().to_vec();
         let bytes = if is_in_key { &mut key } else { &mut value };

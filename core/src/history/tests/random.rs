@@ -215,7 +215,9 @@ fn run(seed: u64) {
     store.members.extend(USERS[..3].iter().copied().map(Name::from));
     let mut clients = BTreeMap::<&str, Client>::new();
     let mut devices = BTreeMap::<&str, sync::Device>::new();
-    for _ in 0..60 {
+    let upgrade_step = rng.below(40);
+    for step in 0..60 {
+        store.has_previous_format = step < upgrade_step;
         store.elapsed_ms += rng.below(1_500).cast_signed();
         model.set_time(store.time().now_ms);
         (0..rng.below(2)).for_each(|_| send(&mut rng, &mut store, &mut model));

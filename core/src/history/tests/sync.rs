@@ -91,13 +91,72 @@ fn too_many_unfinished_streams_reset_the_chat_once() {
     assert_eq!(device.sync(&store, "b", 20), [(false, 0)]);
 }
 
+/// The reactions of the first message, and the rows that a new device's sync passes.
+fn sync_reactions(store: &Fixture) -> (Vec<ReactionCount>, usize) {
+    let (mut device, before) = (Device::default(), store.scanned.get());
+    device.sync(store, "b", 20);
+    (device.messages[&1].1.reactions.clone(), store.scanned.get() - before)
+}
+
+#[test]
+fn sync_reads_as_much_for_2000_reactions_as_for_one() {
+    let (mut store, _) = chat(1, |_| {});
+    let count = |emoji: &str, count, is_own| ReactionCount { emoji: emoji.into(), count, is_own };
+    store.run("b", react(1, "x")).unwrap();
+    let (reactions, row_count) = sync_reactions(&store);
+    assert_eq!(reactions, [count("x", 1, true)]);
+    for number in 1..2_000 {
+        store.run(&number.to_string(), react(1, ["x", "y"][number % 2])).unwrap();
+    }
+    let expected = vec![count("x", 1_000, true), count("y", 1_000, false)];
+    assert_eq!(sync_reactions(&store), (expected, row_count));
+}
+
+#[test]
+fn reactions_stay_exact_beyond_the_counted_emojis() {
+    let (mut store, _) = chat(1, |_| {});
+    let uids = Vec::from_iter((0..COUNTED_EMOJIS_MAX + 2).map(|number| format!("{number:03}")));
+    let emojis = |store: &Fixture| {
+        let reactions = sync_reactions(store).0;
+        assert!(reactions.iter().all(|it| it.count == 1));
+        Vec::from_iter(reactions.into_iter().map(|it| it.emoji))
+    };
+    for (index, uid) in uids.iter().enumerate() {
+        store.run(uid, react(1, uid)).unwrap();
+        assert_eq!(emojis(&store), uids[..=index]);
+    }
+    for (index, uid) in uids.iter().enumerate() {
+        let before = store.scanned.get();
+        store.run(uid, react(1, "")).unwrap();
+        assert!(store.scanned.get() - before < 10, "the change counted the reactions");
+        assert_eq!(emojis(&store), uids[index + 1..]);
+    }
+}
+
+#[test]
+fn erasure_leaves_no_emoji_in_the_counts() {
+    let (mut store, _) = chat(3, |message| expire_in(message, (message.seq == 3).into()));
+    for id in 1..=3 {
+        store.run("b", react(id, "secret")).unwrap();
+    }
+    store.run("a", revoke([2])).unwrap();
+    store.elapsed_ms += 2_000;
+    store.maintain(UNLIMITED);
+    store.erase("b", true);
+    let mut values = store.extras.values().flatten();
+    assert!(!values.any(|value| String::from_utf8_lossy(value).contains("secret")));
+}
+
 proptest! {
     #[test]
     fn cursor_is_valid_only_unchanged_and_in_its_scope(
         [seq, counter, floor, own_seq, read_to] in any::<[u64; 5]>(),
         (streams, is_listed, at) in any::<(Vec<(u64, u64)>, bool, prop::sample::Index)>(),
+        is_displaced: bool,
     ) {
-        let cursor = SyncCursor { seq, counter, floor, own_seq, streams, read_to, is_listed };
+        let is_displaced = is_displaced && !is_listed;
+        let cursor =
+            SyncCursor { seq, counter, floor, own_seq, streams, read_to, is_listed, is_displaced };
         let mut bytes = cursor.to_bytes((1, "ab", &ChannelId::new("g", 2)));
         let decode = |bytes: &[u8], (epoch, uid, id, kind): (u64, &str, &str, u8)| {
             SyncCursor::from_bytes(bytes, (epoch, uid, &ChannelId::new(id, kind)))

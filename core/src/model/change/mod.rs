@@ -5,8 +5,9 @@
 
 mod operation;
 mod patch;
+mod push;
 mod query;
 mod state;
 mod sync;
 
-pub use self::{operation::*, patch::*, query::*, state::*, sync::*};
+pub use self::{operation::*, patch::*, push::*, query::*, state::*, sync::*};

@@ -25,6 +25,11 @@ pub struct ChangeBatch {
     pub retry_window_ms: u64,
     /// New counters and versions are above it, and so above those of any lost history.
     pub counter_base: u64,
+    /// Whether the leader's cache shows that the channel is small enough for receipts. Otherwise
+    /// its members are counted in storage.
+    pub allows_receipts: bool,
+    /// Whether the entry format has the row of a message's reaction counts.
+    pub creates_reaction_counts: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{ChatDelta, Details, DetailsQuery, HistoryState, Policy, RevisedMessage, SyncQuery};
+use super::{
+    ChangePush, ChatDelta, Details, DetailsQuery, HistoryState, Policy, RevisedMessage, SyncQuery,
+};
 use crate::{
     entry::{AsStr, AsStrList},
     model::{
@@ -56,6 +58,11 @@ pub enum Query {
     Search(Box<Search>),
     Sync(Box<SyncQuery>),
     Details(Box<DetailsQuery>),
+    /// What has changed since this exclusive counter. Only the channel's leader reads it.
+    Push {
+        channel: ChannelId,
+        after: u64,
+    },
 }
 
 impl Query {
@@ -74,7 +81,9 @@ impl Query {
 
     /// The first entry format that has it.
     pub(crate) fn format(&self) -> u8 {
-        if matches!(self, Self::Sync(_) | Self::Details(_)) {
+        if let Self::Push { .. } = self {
+            format::NODE_LOCAL
+        } else if matches!(self, Self::Sync(_) | Self::Details(_)) {
             format::RELEASE_0_5
         } else {
             format::RELEASE_0_4
@@ -99,6 +108,7 @@ impl Query {
         match self {
             Self::State(channel)
             | Self::Receipt { channel, .. }
+            | Self::Push { channel, .. }
             | Self::Preview { channel, .. } => Ok(channel),
             Self::Updates(feed) | Self::Extras(feed) | Self::Reactions(feed) | Self::Pins(feed) => {
                 Ok(&feed.channel)
@@ -169,6 +179,7 @@ pub enum Page {
     /// `None` for a chat that the reader may not read.
     Sync(Vec<Option<ChatDelta>>),
     Details(Vec<Details>),
+    Push(Box<ChangePush>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! What a device lacks of its chats (docs/reference/sync.md).
 
-use rkyv::{Archive, Deserialize, Serialize};
+use rkyv::{Archive, Deserialize, Serialize, with::Skip};
 
 use super::RevisedMessage;
 use crate::{
@@ -33,9 +33,12 @@ pub struct SyncCursor {
     pub own_seq: u64,
     /// The seq and version of each unfinished stream, ascending.
     pub streams: Vec<(u64, u64)>,
-    /// The API sets these two from the user's conversation.
+    /// The API sets these three from the user's conversations.
     pub read_to: u64,
     pub is_listed: bool,
+    /// Whether it would be listed but for `conversation.userMaxCount`.
+    #[rkyv(with = Skip)]
+    pub is_displaced: bool,
 }
 
 /// The difference between a chat and a cursor.

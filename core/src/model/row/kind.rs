@@ -166,6 +166,7 @@ row_kinds! {
     Reaction, Extra(b'M')           => Redacts,   Deletes,   Starts,  Copies, Moves,      Copies;
     HiddenMark, Extra(b'M')         => Deletes,   Deletes,   Starts,  Copies, Moves,      Copies;
     PastEdit, Extra(b'M')           => Anonymous, Deletes,   Starts,  Copies, Moves,      Copies;
+    ReactionCounts, Extra(b'M')     => Redacts,   Deletes,   Starts,  Copies, Moves,      Copies;
     UpdatesFeed, Extra(b'U')        => Anonymous, Deletes,   Starts,  Copies, Moves,      Copies;
     ExtrasFeed, Extra(b'X')         => Anonymous, Deletes,   Starts,  Copies, Moves,      Copies;
     PinsFeed, Extra(b'P')           => Anonymous, Keeps,     Starts,  Copies, Moves,      Copies;
@@ -289,7 +290,13 @@ impl RowKind {
         let first = Self::ALL.iter().copied().find(|kind| kind.place() == place)?;
         if first == Self::MessageMeta {
             // The number of the part follows the tag and the seq.
-            let parts = [Self::MessageMeta, Self::Reaction, Self::HiddenMark, Self::PastEdit];
+            let parts = [
+                Self::MessageMeta,
+                Self::Reaction,
+                Self::HiddenMark,
+                Self::PastEdit,
+                Self::ReactionCounts,
+            ];
             return parts.get(usize::from(*key.get(9)?)).copied();
         }
         Some(if first == Self::RoomSettings && key.len() > 1 { Self::RoomBar } else { first })
@@ -322,7 +329,7 @@ mod tests {
         for &kind in RowKind::ALL {
             match kind.place() {
                 Place::Extra(tag) => {
-                    let keys = (0..4).map(|part| [[tag; 9].as_slice(), &[part]].concat());
+                    let keys = (0..5).map(|part| [[tag; 9].as_slice(), &[part]].concat());
                     let mut found = keys.chain([vec![tag]]).map(|key| RowKind::of_extra(&key));
                     assert!(found.any(|found| found == Some(kind)), "{kind:?}");
                 }

@@ -72,7 +72,7 @@ pub enum RpcCall<'a> {
     Recvack(Recvack),
     Ping,
     /// The `message_updates.enable` event.
-    EnableUpdates(bool),
+    EnableUpdates(super::notification::Updates),
     /// The subscribe and unsubscribe requests.
     Sub(RpcSub<'a>),
     /// The disconnect request, which has no response or effect in v2.2.5.

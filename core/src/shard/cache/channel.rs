@@ -1,13 +1,13 @@
 //! A channel in memory: flags, lists and last seq.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, convert::Infallible, sync::Arc};
 
 use indexmap::map::Entry;
 
 use super::{command_cursors::MissingCursors, permits::Permits};
 use crate::{
     model::{
-        access::visitor,
+        access::{may_read, visitor},
         change::HistoryState,
         channel_info::{ChannelInfo, List, ListChange, kind},
         id::{
@@ -365,6 +365,13 @@ impl Channel {
     /// Whether a user is one of [`Self::recipients`] of a channel with members.
     pub(crate) fn has_recipient(&self, uid: &str) -> bool {
         self.has(List::Members, uid) || visitor(&self.id) == Some(uid)
+    }
+
+    /// See [`may_read`].
+    pub(crate) fn is_reader(&self, uid: &str) -> bool {
+        let Ok(is_reader) =
+            may_read(&self.id, uid, |list| Ok::<_, Infallible>(self.has(list, uid)));
+        is_reader
     }
 
     /// The approximate number of recipients, without listing them.

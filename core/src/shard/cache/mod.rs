@@ -47,6 +47,7 @@ pub(crate) use self::{
     command_cursors::NeededCursors,
     history_reads::SummaryUse,
     history_replies::reply_scanned,
+    read_queue::ConversationQuery,
     tail::SeqRange,
 };
 
@@ -99,6 +100,8 @@ pub(crate) enum ReadPurpose {
     Summaries(SummariesRead),
     /// The plan for a batch of changes, by number.
     Plan(u64),
+    /// The changes to push to a channel's members.
+    Push(ChannelId),
     /// A Raft group's next webhook events, for one period of leadership.
     WebhookEvents(RaftGroupId, u64),
     /// A Raft group's oldest webhook events, for expiry.
@@ -130,6 +133,7 @@ impl ReadPurpose {
             | Self::Users(..)
             | Self::Stream(_)
             | Self::Plan(_)
+            | Self::Push(_)
             | Self::RoomBacklog(..)
             | Self::RoomViews(..)
             | Self::WebhookEvents(..)
@@ -169,6 +173,7 @@ impl Reads {
             | ReadPurpose::Messages(_)
             | ReadPurpose::Summaries(_)
             | ReadPurpose::Plan(_)
+            | ReadPurpose::Push(_)
             | ReadPurpose::RoomBacklog(..)
             | ReadPurpose::RoomViews(..)
             | ReadPurpose::WebhookEvents(..)
@@ -408,6 +413,7 @@ impl StateCache {
                     | ReadPurpose::Messages(_)
                     | ReadPurpose::Summaries(_)
                     | ReadPurpose::Plan(_)
+                    | ReadPurpose::Push(_)
                     | ReadPurpose::RoomBacklog(..)
                     | ReadPurpose::RoomViews(..)
                     | ReadPurpose::WebhookEvents(..)
@@ -489,6 +495,7 @@ impl StateCache {
             | ReadPurpose::Messages(_)
             | ReadPurpose::Summaries(_)
             | ReadPurpose::Plan(_)
+            | ReadPurpose::Push(_)
             | ReadPurpose::RoomBacklog(..)
             | ReadPurpose::RoomViews(..)
             | ReadPurpose::WebhookEvents(..)

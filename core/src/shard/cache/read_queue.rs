@@ -46,9 +46,23 @@ pub(super) enum Work {
     Read(Read, ReadPurpose),
     /// A user's conversations: the first request of a sync. It waits even if the user is cached,
     /// and expires sooner, so that overload rejects syncs before they fan out.
-    Conversations(Name),
+    Conversations(ConversationQuery),
     /// Loads a channel, then replays the request.
     Channel(ChannelId, Arc<ShardRequest>),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct ConversationQuery {
+    pub(crate) uid: Name,
+    /// The channels to return, or `None` for all.
+    pub(crate) only: Option<Arc<[ChannelId]>>,
+}
+
+impl ConversationQuery {
+    fn heap_size(&self) -> usize {
+        let channels = self.only.as_deref().unwrap_or_default().iter();
+        self.uid.len() + channels.map(|id| size_of_val(id) + id.id.len()).sum::<usize>()
+    }
 }
 
 impl ReadQueue {
@@ -83,7 +97,7 @@ impl StateCache {
         let (size, wait_ms) = match &work {
             Work::Read(read, _) => (heap_size(read), ctx.settings.request_ms * 4 / 5),
             Work::Channel(id, _) => (id.id.len(), ctx.settings.request_ms * 4 / 5),
-            Work::Conversations(uid) => (uid.len(), ctx.settings.request_ms * 2 / 5),
+            Work::Conversations(query) => (query.heap_size(), ctx.settings.request_ms * 2 / 5),
         };
         let charge = ctx.memory.reads.charge(size_of::<Waiting>() + size);
         let deadline_ms = ctx.now.mono_ms + wait_ms;
@@ -96,9 +110,14 @@ impl StateCache {
     }
 
     /// Serves a request for a user's conversations.
-    pub(crate) fn read_conversations(&mut self, ctx: &mut Context, caller: Caller, uid: Name) {
-        let raft_group = ctx.raft_group_of(&uid);
-        self.submit(ctx, caller, raft_group, Work::Conversations(uid));
+    pub(crate) fn read_conversations(
+        &mut self,
+        ctx: &mut Context,
+        caller: Caller,
+        query: ConversationQuery,
+    ) {
+        let raft_group = ctx.raft_group_of(&query.uid);
+        self.submit(ctx, caller, raft_group, Work::Conversations(query));
     }
 
     /// Replays an API request once its channel is loaded.
@@ -113,21 +132,30 @@ impl StateCache {
     }
 
     /// Replies to an admitted request for a user's conversations, once the user is loaded.
-    pub(crate) fn reply_conversations(&mut self, ctx: &mut Context, caller: Caller, uid: &Name) {
-        let raft_group = ctx.raft_group_of(uid);
+    pub(crate) fn reply_conversations(
+        &mut self,
+        ctx: &mut Context,
+        caller: Caller,
+        query: &ConversationQuery,
+    ) {
+        let raft_group = ctx.raft_group_of(&query.uid);
         if !ctx.has_lease(raft_group) {
             return ctx.reject_not_leader(caller, raft_group);
         }
-        let waiting = || Task::Conversations { caller, uid: uid.clone() };
-        if let Some(user) = self.user(ctx, uid, waiting) {
-            ctx.reply(caller, Reply::Conversations(user.conversations()));
+        let waiting = || Task::Conversations { caller, query: query.clone() };
+        if let Some(user) = self.user(ctx, &query.uid, waiting) {
+            let rows = match &query.only {
+                Some(channels) => user.conversations_with(channels),
+                None => user.conversations(),
+            };
+            ctx.reply(caller, Reply::Conversations(rows));
         }
     }
 
     fn start(&mut self, ctx: &mut Context, caller: Caller, raft_group: RaftGroupId, work: Work) {
         let before = self.reads.last;
         match work {
-            Work::Conversations(uid) => self.reply_conversations(ctx, caller, &uid),
+            Work::Conversations(query) => self.reply_conversations(ctx, caller, &query),
             // While the read waited, the replica may have lost its lease, and then its rows.
             Work::Read(..) | Work::Channel(..) if !ctx.has_lease(raft_group) => {
                 ctx.reject_not_leader(caller, raft_group);

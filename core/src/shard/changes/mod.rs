@@ -9,13 +9,14 @@
 //! lease, so results are linearizable even without a patch (G7).
 
 pub(super) mod notifications;
+mod pushes;
 pub(super) mod results;
 
 use std::collections::VecDeque;
 
-use self::notifications::SyncCommands;
+use self::{notifications::SyncCommands, pushes::Pushes};
 use super::{
-    cache::{ReadPurpose, StateCache, failure_of},
+    cache::{Channel, ReadPurpose, StateCache, failure_of},
     context::Context,
     memory::{Charge, Memory},
     replica::{Outcome, Replica, Replicas, Waiter},
@@ -24,6 +25,7 @@ use super::{
 };
 use crate::{
     entry::{COMMAND_SIZE_MAX, Command},
+    history::limits::RECEIPT_MEMBERS_MAX,
     model::{
         change::{Change, ChangeBatch, ChangeResult, Patch, Plan},
         content_epoch::counter_base,
@@ -32,6 +34,7 @@ use crate::{
         row::{Read, Rows},
         stream::StreamKey,
     },
+    release::format,
     request::{Failure, Reply, Rule},
     util::{
         map::{Map, Set},
@@ -56,6 +59,7 @@ pub(crate) struct Changes {
     batches: Map<u64, Batch>,
     load: Load,
     pub(super) sync_commands: SyncCommands,
+    pub(super) pushes: Pushes,
 }
 
 #[derive(Debug, Default)]
@@ -191,6 +195,8 @@ impl Changes {
             }
             let raft_group = ctx.raft_group_of(&channel.id);
             let stored = replicas.get(raft_group).map_or(0, |replica| replica.seq_offset);
+            // The estimate omits a visitor.
+            let is_small = |it: &mut Channel| it.recipient_estimate() < RECEIPT_MEMBERS_MAX;
             let read = Read::Plan(Box::new(ChangeBatch {
                 channel: channel.clone(),
                 changes: changes.iter().map(|pending| pending.change.clone()).collect(),
@@ -198,6 +204,8 @@ impl Changes {
                 time: ctx.change_time(),
                 retry_window_ms: ctx.settings.dedupe_ms,
                 counter_base: counter_base(ctx.seq_offset.max(stored)),
+                allows_receipts: cache.loaded_channel(&channel).is_some_and(is_small),
+                creates_reaction_counts: ctx.format >= format::RELEASE_0_6,
             }));
             let number = ctx.next_number();
             self.batches.insert(number, Batch { channel, changes, results: Vec::new() });
@@ -344,8 +352,10 @@ impl Changes {
 
     pub(crate) fn report(&self, status: &mut Status) {
         // A ready channel waits for its window, which only an event can open.
-        let Self { queues, ready: _, batches: _, load: _, sync_commands } = self;
-        status.needs_housekeeping_if(|| !queues.is_empty() || !sync_commands.is_empty());
+        let Self { queues, ready: _, batches: _, load: _, sync_commands, pushes } = self;
+        status.needs_housekeeping_if(|| {
+            !queues.is_empty() || !sync_commands.is_empty() || !pushes.is_empty()
+        });
     }
 
     pub(crate) fn check_invariants(&self, memory: &Memory) {

@@ -14,7 +14,8 @@ use crate::{
         message::{Message, flag},
     },
     peer::envelope::{Except, Part},
-    protocol::notification::{Notification, SyncFeed, UPDATED},
+    protocol::notification::{Notification, SyncFeed},
+    release::format,
     shard::{
         cache::{Channel, StateCache},
         context::Context,
@@ -27,13 +28,13 @@ use crate::{
 
 /// The recipients of a notification.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Audience {
-    channel: ChannelId,
+pub(super) struct Audience {
+    pub(super) channel: ChannelId,
     /// `None`: all recipients of the channel.
-    user: Option<Name>,
+    pub(super) user: Option<Name>,
 }
 
-/// A command that makes clients read a feed.
+/// A notification that makes clients read a feed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct SyncCommand(Audience, SyncFeed);
 
@@ -63,8 +64,58 @@ pub(super) fn count_of(change: &Change) -> usize {
     }
 }
 
-/// Queues the notifications of an event that the leader is applying.
+/// Queues the notifications of a patch that the leader is applying. It has moved the channel's
+/// counter from `old_counter`.
 pub(in crate::shard) fn notify(
+    ctx: &mut Context,
+    channel: &mut Channel,
+    (old_counter, events): (u64, &[ChangeEvent]),
+    deliveries: &mut Vec<PendingDelivery>,
+) {
+    for event in events {
+        notify_feed_readers(ctx, channel, event, deliveries);
+    }
+    if ctx.format >= format::RELEASE_0_6 {
+        notify_change_sessions(ctx, channel, old_counter, events);
+    }
+}
+
+/// For the sessions that have opted in to change events.
+fn notify_change_sessions(
+    ctx: &mut Context,
+    channel: &Channel,
+    old_counter: u64,
+    events: &[ChangeEvent],
+) {
+    let mut needs_push = false;
+    for event in events {
+        let mut ask_to_sync = |user: Option<&Name>| {
+            if user.is_none_or(|uid| channel.is_reader(uid)) {
+                let audience = Audience { channel: channel.id.clone(), user: user.cloned() };
+                ctx.tasks.push_back(Task::SyncCommand(SyncCommand(audience, SyncFeed::Chat)));
+            }
+        };
+        match event.kind {
+            ChangeKind::Edit | ChangeKind::Revoke | ChangeKind::Delete => needs_push = true,
+            _ if !event.notify => {}
+            ChangeKind::Pin | ChangeKind::Receipt => needs_push = true,
+            ChangeKind::Reaction => {
+                needs_push = true;
+                // The event is the same for all, so it cannot say which reaction is the user's.
+                ask_to_sync(Some(&event.actor));
+            }
+            ChangeKind::DeleteForUser | ChangeKind::ClearForUser => ask_to_sync(Some(&event.actor)),
+            ChangeKind::Trim => ask_to_sync(None),
+        }
+    }
+    if needs_push {
+        let counters = (old_counter, channel.history().counter);
+        ctx.tasks.push_back(Task::PushChanges(channel.id.clone(), counters));
+    }
+}
+
+/// For all other sessions.
+fn notify_feed_readers(
     ctx: &mut Context,
     channel: &mut Channel,
     event: &ChangeEvent,
@@ -104,8 +155,26 @@ pub(in crate::shard) fn notify(
 }
 
 impl Audience {
-    /// One delivery for each view of the channel. Also notifies the viewers of a room.
-    fn deliveries(&self, ctx: &mut Context, notification: Notification) -> Vec<PendingDelivery> {
+    /// Delivers to the current recipients.
+    pub(super) fn deliver(
+        &self,
+        ctx: &mut Context,
+        cache: &mut StateCache,
+        delivery: &mut Delivery,
+        notification: Notification<'_>,
+    ) {
+        for PendingDelivery { message, recipients, except } in self.deliveries(ctx, notification) {
+            delivery.deliver(ctx, cache, (message, recipients), (except, Completion::None));
+        }
+    }
+
+    /// One delivery for each view of the channel. Also notifies the viewers of a room, who get no
+    /// change events.
+    fn deliveries(
+        &self,
+        ctx: &mut Context,
+        notification: Notification<'_>,
+    ) -> Vec<PendingDelivery> {
         let users = match &self.user {
             None if self.channel.kind == kind::PERSON => {
                 pair_of(&self.channel.id).into_iter().map(Some).collect()
@@ -118,7 +187,9 @@ impl Audience {
             except: Except::None,
         };
         let deliveries: Vec<PendingDelivery> = users.into_iter().map(delivery).collect();
-        for delivery in deliveries.iter().filter(|delivery| delivery.recipients.is_none()) {
+        let is_for_viewers =
+            |it: &&PendingDelivery| it.recipients.is_none() && !notification.is_change_event();
+        for delivery in deliveries.iter().filter(is_for_viewers) {
             ctx.publish_to_viewers(&delivery.message, None);
         }
         deliveries
@@ -130,7 +201,7 @@ fn message_of(
     ctx: &mut Context,
     channel: &ChannelId,
     user: Option<&Name>,
-    notification: Notification,
+    notification: Notification<'_>,
 ) -> Message {
     let person = user.filter(|_| channel.kind == kind::PERSON);
     let peer: Option<Name> = person.map(|uid| person_peer(&channel.id, uid).into());
@@ -145,11 +216,16 @@ fn message_of(
         display_channel_id: peer,
         ..Message::new(channel.clone(), from, id.to_string())
     };
-    message.payload = notification.encode(message.sender_channel_id(), channel.kind).into();
-    if let Notification::Updated { .. } = notification {
+    // A change event names the chat as a sync does.
+    let name = match &message.display_channel_id {
+        None if notification.is_change_event() => &channel.id,
+        _ => message.sender_channel_id(),
+    };
+    message.payload = notification.encode(name, channel.kind).into();
+    if let Some(event_type) = notification.event_type() {
         message.flags |= flag::EVENT;
         message.timestamp = ctx.now.unix_ms;
-        message.topic = UPDATED.into();
+        message.topic = event_type.into();
         message.stream_no = message.client_msg_no.clone().into();
     }
     message
@@ -164,11 +240,7 @@ impl SyncCommand {
         {
             return false;
         }
-        for PendingDelivery { message, recipients, except } in
-            audience.deliveries(ctx, Notification::Sync(*feed))
-        {
-            delivery.deliver(ctx, cache, (message, recipients), (except, Completion::None));
-        }
+        audience.deliver(ctx, cache, delivery, Notification::Sync(*feed));
         true
     }
 }

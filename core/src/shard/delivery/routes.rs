@@ -178,7 +178,9 @@ impl Delivery {
         plan: &DeliveryPlan,
         (except, inside): (Except, Completion),
     ) {
-        if ctx.settings.shard_count == 1 || !is_routed(message) {
+        // A change event needs no order, so one for a single user need not follow a multicast.
+        let is_private = message.is_change_event() && Part::count(plan) == 1;
+        if ctx.settings.shard_count == 1 || !is_routed(message) || is_private {
             return self.deliver_to_owners(ctx, message, plan, (except, inside));
         }
         let routes = &self.completions.routes;

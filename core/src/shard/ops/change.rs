@@ -140,7 +140,7 @@ fn apply_patch(state: &mut ApplyContext<'_>, patch: Patch) {
     for (number, _) in patch.deleted_streams {
         reset_stream(state, StreamKey::new(channel.clone(), number), |_| Stream::default());
     }
-    report(state, &channel, patch.events, patch.has_webhook);
+    report(state, &channel, (old.counter, patch.events), patch.has_webhook);
 }
 
 /// Schedules a purge for an entry that stores nothing but may repeat removed content, which would
@@ -155,7 +155,7 @@ pub(super) fn schedule_purge(cache: &mut StateCache, channel: &ChannelId, rows: 
 fn report(
     state: &mut ApplyContext<'_>,
     channel: &ChannelId,
-    events: Vec<ChangeEvent>,
+    (old_counter, events): (u64, Vec<ChangeEvent>),
     has_webhook: bool,
 ) {
     let ApplyContext { ctx, cache, position, output, .. } = state;
@@ -164,9 +164,7 @@ fn report(
         && channel.command_base().is_none()
         && let Some(channel) = cache.loaded_channel(channel)
     {
-        for event in &events {
-            notify(ctx, channel, event, &mut output.deliveries);
-        }
+        notify(ctx, channel, (old_counter, &events), &mut output.deliveries);
     }
     if has_webhook {
         let records =

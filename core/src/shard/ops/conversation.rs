@@ -1,5 +1,7 @@
 //! Conversations and unread counts (docs/reference/http-api.md#conversations).
 
+use std::sync::Arc;
+
 use super::{
     check_lease, outbox,
     table::{Incoming, commands, requests},
@@ -14,7 +16,7 @@ use crate::{
     request::Reply,
     shard::{
         Shard,
-        cache::{SummaryUse, user::UnreadStamp},
+        cache::{ConversationQuery, SummaryUse, user::UnreadStamp},
         presence::UserSession,
         replica::ApplyContext,
         routing::Caller,
@@ -26,7 +28,13 @@ requests! {
         format: format::INITIAL,
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| shard.read_conversations(caller, uid),
+        serve: |shard, (caller, _)| shard.read_conversations(caller, uid, None),
+    }
+    NamedConversations { uid, channels } => {
+        format: format::RELEASE_0_6,
+        size: channels.iter().map(|channel| 12 + channel.id.len()).sum(),
+        adds_data: false,
+        serve: |shard, (caller, _)| shard.read_conversations(caller, uid, Some(channels.into())),
     }
     Summaries { uid, items } => {
         format: format::INITIAL,
@@ -114,10 +122,10 @@ commands! {
 }
 
 impl Shard {
-    fn read_conversations(&mut self, caller: Caller, uid: Name) {
+    fn read_conversations(&mut self, caller: Caller, uid: Name, only: Option<Arc<[ChannelId]>>) {
         let raft_group = self.ctx.raft_group_of(&uid);
         if check_lease(&mut self.ctx, caller, raft_group) {
-            self.cache.read_conversations(&mut self.ctx, caller, uid);
+            self.cache.read_conversations(&mut self.ctx, caller, ConversationQuery { uid, only });
         }
     }
 

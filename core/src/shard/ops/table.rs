@@ -232,6 +232,7 @@ table! {
         CommandConversations, MarkFetched, AckFetched, AckCommand, AckNextCommand,
         CommandPositions, ChangeDevice,
         // conversation.rs
+        NamedConversations,
         Conversations, Summaries, CachedSummaries, ReadTo, DeleteConversation, Unread, CacheUnread,
         InvalidateUnread, OwnMessage, ReadPosition,
         // erasure/

@@ -16,6 +16,7 @@ use crate::{
         crypto::{Cipher, SealTemplate},
         frame::{Flags, Frame, encode, encode_recv, encode_unsealed_recv},
         jsonrpc::{self, Dialect},
+        notification::Updates,
         outbound::Framing,
     },
     shard::{
@@ -137,7 +138,7 @@ impl Live {
             is_encrypted: self.cipher.is_some() && self.json.is_none(),
             version: self.version,
             framing: self.framing,
-            has_updates_enabled: self.has_updates_enabled,
+            has_updates_enabled: self.updates != Updates::Off,
         }
     }
 }

@@ -64,6 +64,7 @@ use crate::{
         frame::{self, Frame, encode},
         inbound::{Inbound, Transport},
         jsonrpc::{Dialect, RpcId},
+        notification::Updates,
         outbound::Framing,
         websocket::CloseCode,
     },
@@ -184,8 +185,7 @@ struct Live {
     framing: Framing,
     cipher: Option<Cipher>,
     send_ban: bool,
-    /// Whether it has opted in to `message_updated` events.
-    has_updates_enabled: bool,
+    updates: Updates,
     /// The term in which the user's leader reported that this device has no command cursors of its
     /// own.
     no_cursors_term: Option<u64>,

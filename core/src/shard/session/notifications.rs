@@ -11,8 +11,9 @@ use crate::{
     protocol::{
         frame::{Event, Frame},
         jsonrpc,
-        notification::READY,
+        notification::{READY, Updates, split_excluded},
     },
+    release::format,
     shard::context::Context,
 };
 
@@ -28,14 +29,20 @@ impl Sessions {
         if message.is_resync() {
             return self.close_for_resync(ctx, conns.to_vec(), &[]);
         }
-        let wants = |conn: &ConnId| {
-            let live = self.find(*conn).and_then(|link| link.session.live());
-            live.is_some_and(|live| live.wants(message))
-        };
-        let conns: Vec<ConnId> = conns.iter().copied().filter(wants).collect();
+        let live = |conn: &ConnId| self.find(*conn).and_then(|link| link.session.live());
+        let wants = |conn: &ConnId| live(conn).is_some_and(|live| live.wants(message));
+        let mut conns: Vec<ConnId> = conns.iter().copied().filter(wants).collect();
+        let mut payload = message.payload.clone();
+        if message.is_change_event() && !conns.is_empty() {
+            let Some((excluded, data)) = split_excluded(&payload) else { return };
+            let is_excluded =
+                |uid: &str| excluded.binary_search_by(|it| it.as_str().cmp(uid)).is_ok();
+            conns.retain(|conn| live(conn).is_some_and(|live| !is_excluded(&live.uid)));
+            payload = data;
+        }
         if !conns.is_empty() {
             let flags = message.flags & !flag::NOTIFICATION;
-            let message = Arc::new(Message { flags, seq: 0, ..message.clone() });
+            let message = Arc::new(Message { flags, seq: 0, payload, ..message.clone() });
             self.push(ctx, &message, &conns, conns.len());
         }
     }
@@ -43,8 +50,11 @@ impl Sessions {
 
 impl Live {
     fn wants(&self, notification: &Message) -> bool {
+        if self.updates == Updates::Changes {
+            return notification.is_change_event();
+        }
         if notification.is_event() {
-            return self.has_updates_enabled;
+            return self.updates == Updates::Versions && !notification.is_change_event();
         }
         // A former leader's command to erase the history must not erase later messages.
         let Message { channel, seq, .. } = notification;
@@ -53,15 +63,26 @@ impl Live {
 }
 
 impl ConnState {
-    /// Enables or disables `message_updated` events, and confirms it.
-    pub(super) fn enable_updates(&mut self, ctx: &mut Context, is_enabled: bool) {
+    /// Chooses the session's notifications, and confirms it.
+    pub(super) fn enable_updates(&mut self, ctx: &mut Context, updates: Updates) {
         let has_events =
             |live: &&mut Live| live.json.is_some() || live.version >= EVENT_VERSION_MIN;
         let Some(live) = self.session.live_mut().filter(has_events) else {
             return;
         };
-        live.has_updates_enabled = is_enabled;
-        let (timestamp, data) = (ctx.now.unix_ms, format!(r#"{{"enabled":{is_enabled}}}"#));
+        live.updates = match updates {
+            // A leader may still run 0.5.0, which sends no change events.
+            Updates::Changes if ctx.format < format::RELEASE_0_6 => Updates::Versions,
+            // An EVENT frame is never encrypted, and these would carry payloads.
+            Updates::Changes if live.cipher.is_some() && live.json.is_none() => Updates::Versions,
+            Updates::Off | Updates::Versions | Updates::Changes => updates,
+        };
+        let data = match live.updates {
+            Updates::Off => r#"{"enabled":false}"#,
+            Updates::Versions => r#"{"enabled":true}"#,
+            Updates::Changes => r#"{"enabled":true,"changes":true}"#,
+        };
+        let timestamp = ctx.now.unix_ms;
         let id = format!("{timestamp}-{}", self.traffic.frames_in);
         let event = Event { id: &id, kind: READY, timestamp, data: data.as_bytes() };
         if live.json.is_some() {

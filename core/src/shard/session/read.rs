@@ -221,8 +221,8 @@ impl Sessions {
                 ReadAction::Next
             }
             (Session::Live(_), Frame::Event(event)) => {
-                if let Some(is_enabled) = decode_opt_in(event.kind, event.data) {
-                    link.enable_updates(ctx, is_enabled);
+                if let Some(updates) = decode_opt_in(event.kind, event.data) {
+                    link.enable_updates(ctx, updates);
                 }
                 ReadAction::Next
             }
@@ -279,8 +279,8 @@ impl Sessions {
                 on_recvack(ctx, link, (ack.flags, ack.message_id));
                 ReadAction::Next
             }
-            (Session::Live(_), RpcCall::EnableUpdates(is_enabled)) => {
-                link.enable_updates(ctx, is_enabled);
+            (Session::Live(_), RpcCall::EnableUpdates(updates)) => {
+                link.enable_updates(ctx, updates);
                 ReadAction::Next
             }
             (Session::Live(_), RpcCall::Sub(call)) => {

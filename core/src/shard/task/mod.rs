@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 pub(crate) use self::room::{ClientSend, Eviction, IntentReply, RoomTask, ViewerRequest};
 use super::{
+    cache::ConversationQuery,
     changes::notifications::SyncCommand,
     ops::banned_user,
     presence::StatusChange,
@@ -38,7 +39,7 @@ pub(crate) enum Task {
     /// A user whose conversations an API caller has requested is loaded.
     Conversations {
         caller: Caller,
-        uid: Name,
+        query: ConversationQuery,
     },
     /// The read access of an authorized request has been looked up.
     AccessChecked {
@@ -67,6 +68,8 @@ pub(crate) enum Task {
     },
     /// Send a command that makes clients read a feed, or merge it with an identical one.
     SyncCommand(SyncCommand),
+    /// Push the changes that moved a channel's counter from the first value to the second.
+    PushChanges(ChannelId, (u64, u64)),
     /// A command message of this base channel has been delivered.
     CommandDelivered {
         base: ChannelId,

@@ -1,5 +1,6 @@
 //! The write path of message changes (decision 0024).
 
+mod events;
 mod failover;
 mod notifications;
 mod patches;

@@ -239,5 +239,6 @@ fn sync_commands_leave_room_for_sends() {
     nodes.set_congested(None);
     nodes.advance(1_000);
     let sync = "syncMessageReaction";
-    assert_eq!(names(&nodes.take_output(bob)), [sync, sync, "message", sync]);
+    // The first reaction's change event takes the other half of the notifications' share.
+    assert_eq!(names(&nodes.take_output(bob)), [sync, "message", sync]);
 }

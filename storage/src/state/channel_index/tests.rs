@@ -190,6 +190,8 @@ impl World {
             time,
             retry_window_ms: 90_000,
             counter_base: 0,
+            allows_receipts: false,
+            creates_reaction_counts: true,
         };
         let Rows::Plan(plan) = self.expected(Read::Plan(batch.into())) else { panic!() };
         let Some(Patch { channel, state, extras, deleted_streams, .. }) = plan.patch else {

@@ -285,6 +285,8 @@ pub(super) fn requests(
                     time: TIME,
                     retry_window_ms: 1,
                     counter_base: 0,
+                    allows_receipts: false,
+                    creates_reaction_counts: true,
                 }
                 .into(),
             );

@@ -144,6 +144,8 @@ fn removal_finds_the_copies_of_an_id_in_every_partition() {
         time: ChangeTime { now_ms: 1, quorum_ms: 1 },
         retry_window_ms: 1,
         counter_base: 0,
+        allows_receipts: false,
+        creates_reaction_counts: true,
     };
     disk.read(RAFT_GROUP, Read::Plan(batch.into()), client.done());
     let Rows::Plan(plan) = rows(&client) else { panic!("no plan") };

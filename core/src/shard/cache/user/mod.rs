@@ -61,6 +61,15 @@ impl User {
         active.map(|(c, row)| (c.clone(), *row)).collect()
     }
 
+    /// Those of [`Self::conversations`] that have one of these channels.
+    pub(crate) fn conversations_with(
+        &self,
+        channels: &[ChannelId],
+    ) -> Vec<(ChannelId, Conversation)> {
+        let rows = channels.iter().filter_map(|id| self.conversations.get_key_value(id));
+        rows.filter(|(_, row)| !row.has_left()).map(|(id, row)| (id.clone(), *row)).collect()
+    }
+
     /// Conversations of command channels, by channel.
     pub(crate) fn command_conversations(&self) -> Vec<(ChannelId, Conversation)> {
         let commands = self.conversations.iter().filter(|(id, _)| id.id.ends_with(COMMAND_SUFFIX));

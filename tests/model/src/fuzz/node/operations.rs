@@ -264,7 +264,11 @@ fn change(node: &mut Node, input: &mut Input<'_>) {
 
 fn opt_in(node: &mut Node, index: usize, input: &mut Input<'_>) {
     let kind = "message_updates.enable";
-    let data = if input.bit() { br#"{"enabled":true}"# } else { input.bytes() };
+    let data: &[u8] = match input.byte() % 3 {
+        0 => br#"{"enabled":true}"#,
+        1 => br#"{"enabled":true,"changes":true}"#,
+        _ => input.bytes(),
+    };
     let quoted = escaped(&String::from_utf8_lossy(data));
     let text = format!(r#"{{"method":"event","params":{{"type":"{kind}","data":"{quoted}"}}}}"#);
     let event = Frame::Event(frame::Event { id: "", kind, timestamp: 0, data });
@@ -383,7 +387,11 @@ fn request(node: &Node, input: &mut Input<'_>) -> (Target, Request) {
             };
             (by_uid, request)
         }
-        16 => (by_uid, Request::Conversations { uid }),
+        16 if input.bit() => (by_uid, Request::Conversations { uid }),
+        16 => {
+            let channels = values::some(input, |input| input.channel());
+            (by_uid, Request::NamedConversations { uid, channels })
+        }
         17 => (by_uid, Request::CommandConversations { uid }),
         18 => {
             let positions = values::some(input, |input| (input.channel(), input.number()));
