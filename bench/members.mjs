@@ -86,7 +86,8 @@ async function measure(operation, idleUsPerMs) {
 }
 
 await allShow(Boolean);
-await sleep(READ_TIME_MS);
+// Warms the caches, and outlasts the work that follows the logins.
+for (const operation of Object.values(operations)) await measure(operation, 0);
 const results = Object.fromEntries(Object.keys(operations).map((name) => [name, []]));
 for (let round = 0; round < rounds; round += 1) {
   const idle = await measure(() => {}, 0);
