@@ -388,7 +388,8 @@ export class SyncClient {
         this.changed();
     }
     onEvent(type, event) {
-        if (type === 'message_changes')
+        // A stream event can have any type.
+        if (type === 'message_changes' && event.client_msg_no === undefined)
             return void this.inOrder(async () => this.applyChanges(event));
         // Sent instead while the cluster is being upgraded from 0.5.0.
         if (type === 'message_updated')

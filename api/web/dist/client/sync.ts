@@ -437,7 +437,8 @@ export class SyncClient {
   }
 
   private onEvent(type: string, event: StreamEvent): void {
-    if (type === 'message_changes') return void this.inOrder(async () => this.applyChanges(event));
+    // A stream event can have any type.
+    if (type === 'message_changes' && event.client_msg_no === undefined) return void this.inOrder(async () => this.applyChanges(event));
     // Sent instead while the cluster is being upgraded from 0.5.0.
     if (type === 'message_updated') return this.applyPush(() => this.syncCached(event));
     // In a person channel, a stream event names the recipient.
