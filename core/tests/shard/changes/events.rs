@@ -89,7 +89,7 @@ fn event_has_the_current_state_and_replaces_all_other_notifications() {
 }
 
 #[test]
-fn burst_is_merged_and_skips_a_removed_member() {
+fn g9_burst_is_merged_and_skips_a_removed_member() {
     let mut world = world(|_| {});
     world.create_group("g", &["cat"]);
     let id = world.store_message("1");
@@ -119,7 +119,7 @@ fn only_the_user_who_reacts_must_sync() {
 }
 
 #[test]
-fn receipt_goes_only_to_an_author_who_is_a_member() {
+fn g9_receipt_goes_only_to_an_author_who_is_a_member() {
     let mut world = world(|_| {});
     world.create_group("g", &["cat"]);
     let id = id_of(&world.call(send(ApiSend { setting: 0x80, ..message("1") })));
