@@ -3,7 +3,7 @@
 use super::{
     StoreResult,
     feeds::Reader,
-    keys::{self, Part},
+    keys::Part,
     limits::{PAGE_SIZE_FULL, RECEIPT_USERS_MAX, WORK_MAX},
     values::{Meta, User, Value as _},
 };
@@ -48,8 +48,7 @@ impl Reader<'_> {
         if let Some(receipts) = self.receipts.get() {
             return Ok(receipts);
         }
-        // No uid has this byte.
-        let rows = self.view.scan(keys::user(""), keys::user("").bytes(&[0xff]));
+        let rows = self.view.all_users();
         let rows = rows.take(RECEIPT_USERS_MAX + 1).map(|row| Ok(User::decode(&row?.1)?.receipt));
         let mut receipts: Vec<u64> = rows.collect::<StoreResult<_>>()?;
         if receipts.len() > RECEIPT_USERS_MAX {

@@ -18,9 +18,10 @@ use super::{
     view::View,
 };
 use crate::model::{
+    access::is_party,
     change::{ChangePush, ChangeTime, Details, PushAudience, PushedEvent},
     channel_info::kind,
-    id::{ChannelId, Name},
+    id::{ChannelId, Name, pair_of},
     message::{Message, setting},
 };
 
@@ -115,8 +116,9 @@ pub(super) fn read(
 ) -> StoreResult<ChangePush> {
     // No user has the empty uid, so this reader sees every message above the channel's floor.
     let reader = Reader::new(store, (channel, ""), after, time)?;
-    // The recipients of a pair whose ID has a second `@` may not read it.
-    let has_readers = !kind::is_pair(channel.kind) || channel.id.matches('@').count() == 1;
+    let is_reader = |uid: &Name| is_party(&channel.id, uid);
+    // The recipients of a pair with an ambiguous ID may not read it.
+    let has_readers = !kind::is_pair(channel.kind) || pair_of(&channel.id).iter().all(is_reader);
     let items = if has_readers { items_by_audience(&reader, after)? } else { None };
     let event = |(audience, items): (PushAudience, Vec<Item>)| {
         Some(PushedEvent { audience, messages: serde_json::to_string(&items).ok()? })
@@ -127,15 +129,30 @@ pub(super) fn read(
 
 type Events = BTreeMap<PushAudience, Vec<Item>>;
 
+/// The messages in the feeds since the counter.
+#[derive(Default)]
+struct ChangedSeqs {
+    all: BTreeSet<u64>,
+    /// Those with a changed reaction.
+    reacted: BTreeSet<u64>,
+}
+
+/// A changed message that all members are told about.
+struct SharedChange {
+    seq: u64,
+    /// Whether it was edited or removed.
+    is_revised: bool,
+}
+
 /// `None` if a limit is exceeded.
 fn items_by_audience(reader: &Reader<'_>, after: u64) -> StoreResult<Option<Events>> {
     let Some(changed) = changed_seqs(reader)? else { return Ok(None) };
     let (mut shared, mut read) = (Vec::new(), Vec::new());
-    for (seq, has_new_reaction) in changed {
+    for seq in changed.all {
         let meta: Meta = reader.view.get(&Part::Meta.key(seq))?.unwrap_or_default();
         let is_revised = meta.update_counter > after;
-        if is_revised || has_new_reaction || meta.pin_counter > after {
-            shared.push((seq, is_revised));
+        if is_revised || changed.reacted.contains(&seq) || meta.pin_counter > after {
+            shared.push(SharedChange { seq, is_revised });
         }
         if meta.extra_counter > after {
             read.push(seq);
@@ -146,8 +163,8 @@ fn items_by_audience(reader: &Reader<'_>, after: u64) -> StoreResult<Option<Even
     Ok(Some(events))
 }
 
-/// The events for all members. `changed` has each seq, and whether its content has changed.
-fn shared_events(reader: &Reader<'_>, changed: &[(u64, bool)]) -> StoreResult<Option<Events>> {
+/// The events for all members.
+fn shared_events(reader: &Reader<'_>, changed: &[SharedChange]) -> StoreResult<Option<Events>> {
     let (view, mut events) = (&reader.view, Events::new());
     if changed.is_empty() {
         return Ok(Some(events));
@@ -157,7 +174,7 @@ fn shared_events(reader: &Reader<'_>, changed: &[(u64, bool)]) -> StoreResult<Op
     }
     let Some(floors) = user_floors(view)? else { return Ok(None) };
     let (mut size, mut payloads_size) = (0, 0);
-    for &(seq, is_revised) in changed {
+    for &SharedChange { seq, is_revised } in changed {
         let Some(message) = reader.message(seq)? else { continue };
         let Some(excluded) = excluded_users(view, seq, &floors)? else { return Ok(None) };
         let mut item = Item::new(&message, reader.details(&message)?);
@@ -200,19 +217,20 @@ fn add_receipts(reader: &Reader<'_>, seqs: &[u64], events: &mut Events) -> Store
     Ok(())
 }
 
-/// The changed messages, and whether each has a changed reaction.
-fn changed_seqs(reader: &Reader<'_>) -> StoreResult<Option<BTreeMap<u64, bool>>> {
-    let extras = reader.rows::<u64>(Index::Extras).map(|row| row.map(|(_, seq)| (seq, false)));
-    let reactions = reader.rows::<ReactionRef>(Index::Reactions);
-    let mut changed = BTreeMap::new();
-    for row in extras.chain(reactions.map(|row| row.map(|(_, at)| (at.seq, true)))) {
-        let (seq, is_reaction) = row?;
-        changed.insert(seq, is_reaction);
-        if reader.view.work() > WORK_MAX {
-            return Ok(None);
-        }
+/// `None` if the feeds have too many rows.
+fn changed_seqs(reader: &Reader<'_>) -> StoreResult<Option<ChangedSeqs>> {
+    let has_budget = || reader.view.work() <= WORK_MAX;
+    let mut changed = ChangedSeqs::default();
+    for row in reader.rows::<u64>(Index::Extras).take_while(|_| has_budget()) {
+        let (_, seq) = row?;
+        changed.all.insert(seq);
     }
-    Ok(Some(changed))
+    for row in reader.rows::<ReactionRef>(Index::Reactions).take_while(|_| has_budget()) {
+        let (_, ReactionRef { seq, .. }) = row?;
+        changed.all.insert(seq);
+        changed.reacted.insert(seq);
+    }
+    Ok(has_budget().then_some(changed))
 }
 
 /// The users who have cleared the chat, with their floors.
@@ -221,8 +239,7 @@ fn user_floors(view: &View<'_>) -> StoreResult<Option<Vec<(Name, u64)>>> {
     if !view.state.has_user_views {
         return Ok(Some(floors));
     }
-    // No uid has this byte.
-    for (count, row) in view.scan(keys::user(""), keys::user("").bytes(&[0xff])).enumerate() {
+    for (count, row) in view.all_users().enumerate() {
         if count == RECEIPT_USERS_MAX {
             return Ok(None);
         }

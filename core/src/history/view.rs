@@ -155,6 +155,12 @@ impl<'a> View<'a> {
         Ok(self.get(&keys::user(uid))?.unwrap_or_default())
     }
 
+    /// The `u` rows of all users.
+    pub(super) fn all_users(&self) -> impl Iterator<Item = StoreResult<(Bytes, Bytes)>> {
+        // No uid has this byte.
+        self.scan(keys::user(""), keys::user("").bytes(&[0xff]))
+    }
+
     /// The rows with `from <= key < to`.
     pub(super) fn scan(
         &self,

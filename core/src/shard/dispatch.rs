@@ -70,8 +70,8 @@ impl Shard {
                 let subject = (message, plan);
                 self.delivery.deliver(ctx, &mut self.cache, subject, (except, Completion::None));
             }
-            Task::PushChanges(channel, counters) => {
-                self.changes.pushes.on_changed(ctx, &mut self.cache, channel, counters);
+            Task::PushChanges { channel, after, through } => {
+                self.changes.pushes.on_changed(ctx, &mut self.cache, channel, after, through);
             }
             Task::SyncCommand(command) => {
                 self.changes.sync_commands.send(ctx, &mut self.cache, &mut self.delivery, command);

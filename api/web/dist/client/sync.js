@@ -25,6 +25,8 @@ const FULL_SYNC_MS = 300_000;
 const RELIST_MS = [300, 2000, 10_000];
 /** Pushes need no sync, but a cursor that is 200 new or changed messages behind would reset its chat. */
 const PUSHES_PER_SYNC = 100;
+/** Further change events are dropped, and a sync fetches their changes. */
+const QUEUED_EVENTS_MAX = 1000;
 const sleep = (ms) => new Promise((wake) => setTimeout(wake, ms));
 const backoff = (failures) => Math.min(250 * 2 ** failures, 5000) * (1 + Math.random());
 const toBytes = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join('');
@@ -111,6 +113,7 @@ export class SyncClient {
     reads = Promise.resolve();
     /** Pushes that arrived during a sync. Its response may be older, so they are applied again after it. */
     replay;
+    queuedEventCount = 0;
     /** The counter of the last change event that was applied to a message. */
     changeCounters = new WeakMap();
     /** The messages of each chat that have changed since its cursor. */
@@ -348,7 +351,16 @@ export class SyncClient {
         if (seq % PUSHES_PER_SYNC === this.syncPhase)
             void this.sync(chat);
     }
-    /** Runs between reads, because the response of one in flight may be older than the event. */
+    /** An event waits for the reads in flight, because their responses may be older. */
+    queueChanges(event) {
+        if (this.queuedEventCount >= QUEUED_EVENTS_MAX)
+            return this.syncThrottled();
+        this.queuedEventCount += 1;
+        void this.inOrder(async () => {
+            this.queuedEventCount -= 1;
+            this.applyChanges(event);
+        });
+    }
     applyChanges({ change_counter: counter = 0, messages: changes, ...channel }) {
         const chat = this.chats.get(keyOf(channel));
         if (!chat)
@@ -390,7 +402,7 @@ export class SyncClient {
     onEvent(type, event) {
         // A stream event can have any type.
         if (type === 'message_changes' && event.client_msg_no === undefined)
-            return void this.inOrder(async () => this.applyChanges(event));
+            return this.queueChanges(event);
         // Sent instead while the cluster is being upgraded from 0.5.0.
         if (type === 'message_updated')
             return this.applyPush(() => this.syncCached(event));

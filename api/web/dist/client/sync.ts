@@ -94,6 +94,8 @@ const FULL_SYNC_MS = 300_000;
 const RELIST_MS = [300, 2000, 10_000];
 /** Pushes need no sync, but a cursor that is 200 new or changed messages behind would reset its chat. */
 const PUSHES_PER_SYNC = 100;
+/** Further change events are dropped, and a sync fetches their changes. */
+const QUEUED_EVENTS_MAX = 1000;
 
 const sleep = (ms: number) => new Promise<void>((wake) => setTimeout(wake, ms));
 const backoff = (failures: number) => Math.min(250 * 2 ** failures, 5000) * (1 + Math.random());
@@ -175,6 +177,7 @@ export class SyncClient {
   private reads: Promise<unknown> = Promise.resolve();
   /** Pushes that arrived during a sync. Its response may be older, so they are applied again after it. */
   private replay: (() => void)[] | undefined;
+  private queuedEventCount = 0;
   /** The counter of the last change event that was applied to a message. */
   private readonly changeCounters = new WeakMap<Message, number>();
   /** The messages of each chat that have changed since its cursor. */
@@ -403,7 +406,16 @@ export class SyncClient {
     if (seq % PUSHES_PER_SYNC === this.syncPhase) void this.sync(chat);
   }
 
-  /** Runs between reads, because the response of one in flight may be older than the event. */
+  /** An event waits for the reads in flight, because their responses may be older. */
+  private queueChanges(event: ChangeEvent): void {
+    if (this.queuedEventCount >= QUEUED_EVENTS_MAX) return this.syncThrottled();
+    this.queuedEventCount += 1;
+    void this.inOrder(async () => {
+      this.queuedEventCount -= 1;
+      this.applyChanges(event);
+    });
+  }
+
   private applyChanges({ change_counter: counter = 0, messages: changes, ...channel }: ChangeEvent): void {
     const chat = this.chats.get(keyOf(channel));
     if (!chat) return;
@@ -438,7 +450,7 @@ export class SyncClient {
 
   private onEvent(type: string, event: StreamEvent): void {
     // A stream event can have any type.
-    if (type === 'message_changes' && event.client_msg_no === undefined) return void this.inOrder(async () => this.applyChanges(event));
+    if (type === 'message_changes' && event.client_msg_no === undefined) return this.queueChanges(event);
     // Sent instead while the cluster is being upgraded from 0.5.0.
     if (type === 'message_updated') return this.applyPush(() => this.syncCached(event));
     // In a person channel, a stream event names the recipient.

@@ -109,8 +109,8 @@ fn notify_change_sessions(
         }
     }
     if needs_push {
-        let counters = (old_counter, channel.history().counter);
-        ctx.tasks.push_back(Task::PushChanges(channel.id.clone(), counters));
+        let (channel, through) = (channel.id.clone(), channel.history().counter);
+        ctx.tasks.push_back(Task::PushChanges { channel, after: old_counter, through });
     }
 }
 

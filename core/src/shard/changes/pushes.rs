@@ -4,6 +4,9 @@
 //! A burst of changes must not become a burst of events for every member. So the leader notes only
 //! how far a channel's counter has moved, and reads the result from storage: immediately for the
 //! first change, and then at most once per housekeeping pass.
+//!
+//! These reads need no window. Each follows a plan, and storage lets later plans overtake it only
+//! briefly, so a backlog of them fills the bounded queues of changes.
 
 use super::notifications::Audience;
 use crate::{
@@ -14,11 +17,11 @@ use crate::{
     },
     protocol::notification::{ChangeData, Notification, SyncFeed},
     shard::{
-        cache::{ReadPurpose, StateCache},
+        cache::{ReadPurpose, StateCache, failure_of},
         context::Context,
         delivery::Delivery,
     },
-    util::map::Map,
+    util::{map::Map, warning::Warning},
 };
 
 /// The channels that had a change or a push since the last housekeeping pass.
@@ -55,7 +58,8 @@ impl Pushes {
         ctx: &mut Context,
         cache: &mut StateCache,
         channel: ChannelId,
-        (after, through): (u64, u64),
+        after: u64,
+        through: u64,
     ) {
         if let Some(progress) = self.0.get_mut(&channel) {
             progress.latest = through;
@@ -89,11 +93,18 @@ impl Pushes {
         let is_leader = ctx.leads(ctx.raft_group_of(&channel.id));
         let Some(progress) = self.0.get_mut(channel) else { return };
         progress.is_reading = false;
-        if !is_leader {
+        // An expired read is repeated in the next pass. Syncs would add to storage's overload.
+        if !is_leader || matches!(rows, Rows::Expired) {
             return;
         }
         let everyone = Audience { channel: channel.clone(), user: None };
-        let page = if let Rows::Page(page) = rows { (*page).ok() } else { None };
+        let page = if let Rows::Page(page) = rows {
+            (*page).ok()
+        } else {
+            let warning = Warning::new("state store read failed").channel(channel);
+            ctx.warn(warning.reason(failure_of(&rows)));
+            None
+        };
         let push = if let Some(Page::Push(push)) = page { Some(push) } else { None };
         progress.pushed = push.as_ref().map_or(progress.latest, |push| push.counter);
         let Some(events) = push.and_then(|push| push.events) else {

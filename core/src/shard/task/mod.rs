@@ -68,8 +68,12 @@ pub(crate) enum Task {
     },
     /// Send a command that makes clients read a feed, or merge it with an identical one.
     SyncCommand(SyncCommand),
-    /// Push the changes that moved a channel's counter from the first value to the second.
-    PushChanges(ChannelId, (u64, u64)),
+    /// Push the changes that moved a channel's counter from `after` to `through`.
+    PushChanges {
+        channel: ChannelId,
+        after: u64,
+        through: u64,
+    },
     /// A command message of this base channel has been delivered.
     CommandDelivered {
         base: ChannelId,

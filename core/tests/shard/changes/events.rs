@@ -169,6 +169,30 @@ fn members_sync_if_too_many_have_cleared_the_message() {
 }
 
 #[test]
+fn members_sync_if_the_changes_cannot_be_read() {
+    let mut world = world(|_| {});
+    let id = world.store_message("1");
+    let bob = subscribe(&mut world, "bob");
+    world.apply(pin(id, true));
+    world.apply(pin(id, false));
+    (world.failing_reads, world.rejects_warnings) = (1, false);
+    let [first, merged] = events(&mut world, bob).try_into().unwrap();
+    assert_eq!((&first["messages"][0]["is_pinned"], merged), (&json!(1), sync_request()));
+    assert!(world.warnings.concat().contains("state store read failed"));
+}
+
+#[test]
+fn pair_with_an_ambiguous_id_gets_no_content() {
+    let (mut world, channel) = (world(|_| {}), ChannelId::new("ann@bob@eve", 11));
+    let id = id_of(&world.api_send("ann", channel.clone(), "1"));
+    let clients = ["ann", "bob", "eve"].map(|uid| subscribe(&mut world, uid));
+    let (actor, operation) = ("ann".into(), edit(id, 0));
+    let change = Change { channel: channel.clone(), actor, notify: false, operation };
+    result_of(world.request_wait(&channel.id, Request::Change(Box::new(change)))).unwrap();
+    assert_eq!(clients.map(|conn| messages(&mut world, conn).len()), [0; 3]);
+}
+
+#[test]
 fn large_edit_is_announced_without_its_payload() {
     let mut world = world(|_| {});
     let id = world.store_message("1");
