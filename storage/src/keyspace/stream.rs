@@ -158,11 +158,23 @@ pub(crate) fn encode(part: &StreamPart) -> Vec<u8> {
 }
 
 /// The key suffix that identifies a stream part.
-enum PartKey {
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum PartKey {
     Head,
     Substream(Name),
     Text(Name, u32),
     Content(Name, bool),
+}
+
+impl PartKey {
+    pub(crate) fn of(part: &StreamPart) -> Self {
+        match part {
+            StreamPart::Head(_) => Self::Head,
+            StreamPart::Substream { key, .. } => Self::Substream(key.clone()),
+            StreamPart::Text { key, number, .. } => Self::Text(key.clone(), *number),
+            StreamPart::Content { key, is_live, .. } => Self::Content(key.clone(), *is_live),
+        }
+    }
 }
 
 fn parse_key(key: &[u8]) -> Result<(RaftGroupId, StreamKey, PartKey), StorageError> {

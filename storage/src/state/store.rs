@@ -226,7 +226,7 @@ impl StateStore {
         for raft_group in pending.applied().keys() {
             self.index_group(*raft_group, &mut update);
         }
-        for row in pending.into_changes() {
+        for row in pending.into_changes()? {
             rows_size += row.size();
             self.channel_index.observe(&row, &mut update);
             let keyspace = self.tables.get(row.table);

@@ -2,6 +2,7 @@
 
 mod histories;
 mod rewrites;
+mod streams;
 
 use std::{collections::BTreeMap, mem};
 
@@ -19,6 +20,7 @@ use smallvec::SmallVec;
 use self::{
     histories::{Appended, Histories, messages_of},
     rewrites::Rewrites,
+    streams::Streams,
 };
 use super::store::Tables;
 use crate::{
@@ -54,6 +56,11 @@ impl PreparedRows {
         Self { raft_group, applied, time_ms, appended, index_entries, others: rows }
     }
 
+    /// The size of the stream rows, which [`Pending`] merges.
+    pub(super) fn stream_size(&self) -> usize {
+        self.others.iter().filter(|row| matches!(row, Row::Stream { .. })).map(Row::size).sum()
+    }
+
     /// Encodes the entry for the change feed, in the order in which [`Pending`] adds its rows.
     pub(super) fn feed_entry(&self) -> Result<Vec<u8>, StorageError> {
         feed::encode_entry(self.applied.index, self.time_ms, self.appended.records()?, &self.others)
@@ -85,6 +92,7 @@ impl From<RawRow> for Change {
 pub(super) struct Pending {
     histories: Histories,
     rewrites: Rewrites,
+    streams: Streams,
     /// All other rows, in write order.
     changes: Vec<Change>,
     index_entries: Vec<IndexEntry>,
@@ -102,8 +110,18 @@ impl Pending {
         self.histories.add(raft_group, appended, &mut self.owners)?;
         self.index_entries.extend(index_entries);
         for row in others {
-            if self.rewrites.add(raft_group, &row, self.changes.len())? {
-                self.size += row.size() as u64;
+            let size = row.size();
+            if let Row::Stream { stream, part } = row {
+                self.size += size as u64;
+                self.owners.insert(stream.channel.id.clone());
+                self.streams.add(raft_group, stream, part);
+                continue;
+            }
+            if let Row::DeleteStream(stream) = &row {
+                self.streams.remove(raft_group, stream);
+            }
+            if self.rewrites.add(raft_group, &row)? {
+                self.size += size as u64;
             } else {
                 let change = Change::from(keyspace::encode(raft_group, &row)?);
                 self.size += change.size();
@@ -175,14 +193,16 @@ impl Pending {
 
     /// The last change to each row, including positions. Sorted by key within each table for
     /// memtable locality.
-    pub(super) fn into_changes(self) -> impl Iterator<Item = Change> {
+    pub(super) fn into_changes(self) -> Result<impl Iterator<Item = Change>, StorageError> {
         let mut changes = self.changes;
+        // They follow the deletions of their streams.
+        self.streams.encode(&mut changes)?;
         let applied = self.applied.into_iter();
         changes.extend(
             applied.map(|(raft_group, at)| Change::from(keyspace::encode_applied(raft_group, at))),
         );
         keep_last(&mut changes);
-        self.histories.into_changes().chain(changes)
+        Ok(self.histories.into_changes().chain(changes))
     }
 }
 
@@ -303,7 +323,7 @@ mod tests {
             Row::Message(message::decode(&ChannelId::new(id, 2), seq, &value).unwrap())
         };
         let entries = [[("g", 1), ("h", 1), ("g", 2)], [("g", 3), ("g", 4), ("h", 2)]];
-        let changes = pending(&entries.map(|entry| entry.map(row).into())).into_changes();
+        let changes = pending(&entries.map(|entry| entry.map(row).into())).into_changes().unwrap();
         let rows = changes.filter(|change| change.table == Table::Message).map(|change| {
             let (_, channel, seq) = message::parse_key(&change.key).unwrap();
             let run = run::decode(&change.key, &change.value.unwrap()).unwrap();
@@ -322,7 +342,7 @@ mod tests {
             let applied = persist(entries.len() as u64, Vec::new()).applied;
             let rows = rows.chain([keyspace::encode_applied(RAFT_GROUP, applied)]);
             let last: BTreeMap<_, _> = rows.map(|raw| ((raw.table, raw.key), raw.value)).collect();
-            let left = pending(&entries).into_changes().flat_map(expand);
+            let left = pending(&entries).into_changes().unwrap().flat_map(expand);
             let left = left.map(|raw| ((raw.table, raw.key), raw.value));
             prop_assert_eq!(left.collect::<Vec<_>>(), Vec::from_iter(last));
         }

@@ -2,8 +2,8 @@
 //! per commit, so a run is rewritten once however many of its messages changed.
 
 use std::{
-    collections::BTreeMap,
-    ops::Bound::{Excluded, Included, Unbounded},
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound::{Excluded, Included},
 };
 
 use fjall::{Guard, Keyspace, Readable as _, Snapshot};
@@ -32,8 +32,8 @@ const PART_COUNT_MAX: usize = 8;
 #[derive(Default)]
 pub(super) struct Rewrites {
     channels: BTreeMap<(RaftGroupId, ChannelId), ChannelRewrite>,
-    /// By key prefix: the number of pending changes that precede the stream's last deletion.
-    streams: BTreeMap<Vec<u8>, usize>,
+    /// The key prefixes of deleted streams.
+    streams: BTreeSet<Vec<u8>>,
 }
 
 #[derive(Default)]
@@ -49,13 +49,8 @@ impl Rewrites {
         self.channels.is_empty() && self.streams.is_empty()
     }
 
-    /// Records a row that follows `change_count` pending changes. Returns `false` for other kinds.
-    pub(super) fn add(
-        &mut self,
-        raft_group: RaftGroupId,
-        row: &Row,
-        change_count: usize,
-    ) -> Result<bool> {
+    /// Records a replacement or range deletion. Returns `false` for other rows.
+    pub(super) fn add(&mut self, raft_group: RaftGroupId, row: &Row) -> Result<bool> {
         if let Row::ReplaceMessage(new) = row {
             let rewrite = self.channels.entry((raft_group, new.channel.clone())).or_default();
             rewrite.replaced.insert((new.seq, new.id), message::encode(new));
@@ -66,7 +61,7 @@ impl Rewrites {
                 rewrite.deleted = Some((low.min(*after), high.max(*through)));
             }
         } else if let Row::DeleteStream(key) = row {
-            self.streams.insert(stream::prefix(raft_group, key)?, change_count);
+            self.streams.insert(stream::prefix(raft_group, key)?);
         } else {
             return Ok(false);
         }
@@ -87,21 +82,12 @@ impl Rewrites {
             let prefix = message::prefix(owner.0, &owner.1)?;
             rewrite.resolve(view, tables.get(Table::Message), &prefix, &mut resolved)?;
         }
-        for prefix in self.streams.keys() {
+        for prefix in &self.streams {
             delete(Table::Stream, view.prefix(tables.get(Table::Stream), prefix), &mut resolved)?;
         }
-        // Pending stream parts come last, so that they override the deletions.
-        let kept = changes.drain(..).enumerate().filter(|(at, row)| !self.supersedes(*at, row));
-        resolved.extend(kept.map(|(_, change)| change));
+        resolved.append(changes);
         *changes = resolved;
         Ok(())
-    }
-
-    /// Whether a pending change is a part of a stream that was deleted afterwards.
-    fn supersedes(&self, position: usize, Change { table, key, .. }: &Change) -> bool {
-        let nearest = || self.streams.range::<[u8], _>((Unbounded, Included(&**key))).next_back();
-        *table == Table::Stream
-            && nearest().is_some_and(|(prefix, count)| key.starts_with(prefix) && position < *count)
     }
 }
 

@@ -86,6 +86,9 @@ pub(super) struct StateWriter {
     pending: Pending,
     commit_at: Option<Instant>,
     reports: Vec<(CompletionSender, usize)>,
+    /// This turn's stream rows. Most replace a pending row, so they leave the queue before the
+    /// commit, and only [`BATCH_SIZE_MAX`] limits them.
+    merged: Vec<(CompletionSender, usize)>,
     /// The snapshot shared by this turn's reads.
     view: Option<Arc<Reader>>,
     /// Committed but unsynced positions, and the sync deadline.
@@ -148,6 +151,7 @@ impl StateWriter {
             pending: Pending::default(),
             commit_at: None,
             reports: Vec::new(),
+            merged: Vec::new(),
             view: None,
             unsynced: BTreeMap::new(),
             sync_at: None,
@@ -183,6 +187,9 @@ impl StateWriter {
             }
             next = self.inbox.requests.try_recv().ok();
         }
+        let merged = mem::take(&mut self.merged);
+        self.dequeue(&merged);
+        self.report(merged);
         if self.remaining_batch_delay().is_none() {
             self.commit();
         }
@@ -267,7 +274,9 @@ impl StateWriter {
                 if let Some(removal) = removed {
                     self.record_removal(|removals| removals.record(removal));
                 }
-                self.reports.push((from, size));
+                let stream_size = rows.stream_size().min(size);
+                self.merged.extend((stream_size > 0).then(|| (from.clone(), stream_size)));
+                self.reports.push((from, size - stream_size));
                 self.commit_at.get_or_insert_with(|| Instant::now() + BATCH_DELAY);
                 self.add_to_feed(&rows);
                 if let Err(e) = self.pending.add(rows) {
@@ -413,9 +422,9 @@ impl StateWriter {
     fn commit(&mut self) {
         (self.commit_at, self.view) = (None, None);
         let pending = mem::take(&mut self.pending);
-        let reports = mem::take(&mut self.reports);
-        let size: usize = reports.iter().map(|(_, size)| size).sum();
-        self.inbox.size.fetch_sub(size, Ordering::Relaxed);
+        let mut reports = mem::take(&mut self.reports);
+        reports.append(&mut self.merged);
+        self.dequeue(&reports);
         if pending.is_empty() || self.failure.is_some() {
             return;
         }
@@ -427,6 +436,16 @@ impl StateWriter {
         if self.sync_at.is_none() {
             self.sync_at = Instant::now().checked_add(self.sync_interval);
         }
+        self.report(reports);
+    }
+
+    fn dequeue(&self, reports: &[(CompletionSender, usize)]) {
+        let size: usize = reports.iter().map(|(_, size)| size).sum();
+        self.inbox.size.fetch_sub(size, Ordering::Relaxed);
+    }
+
+    /// Tells each shard how many of its bytes have left the queue.
+    fn report(&mut self, reports: Vec<(CompletionSender, usize)>) {
         let mut by_shard: Vec<(CompletionSender, usize)> = Vec::new();
         for (from, size) in reports {
             match by_shard.iter_mut().find(|(known, _)| known.is_same(&from)) {

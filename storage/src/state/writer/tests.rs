@@ -7,6 +7,7 @@ use jindou_core::model::{
     id::{ChannelId, ShardId},
     row::{Conversation, Persist, Read, Row, Rows},
     search::{Search, SearchFilter, SearchRange},
+    stream::{StreamKey, StreamPart},
 };
 
 use rustix::process::{Pid, getpriority_process};
@@ -186,6 +187,35 @@ fn early_fsync_is_skipped_under_backlog() {
         assert_eq!(harness.writer.store.dirty_size() >= 1 << 20, stays_dirty);
         assert!(!harness.writer.unsynced.is_empty(), "the log must retain the entries");
     }
+}
+
+#[test]
+fn rewritten_stream_rows_share_a_commit() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut harness = Harness::open(dir.path());
+    // Independent of machine speed.
+    harness.writer.sync_interval = Duration::from_hours(1);
+    harness.writer.commit_at = Some(Instant::now() + Duration::from_hours(1));
+    let (stream, text) = (StreamKey::new(ChannelId::new("g", 2), "answer"), "x".repeat(1 << 10));
+    let part = StreamPart::Text { key: "main".into(), number: 0, events: Vec::new(), text };
+    let rows = vec![Row::Stream { stream, part }; 2_000];
+    let size = rows.iter().map(Row::size).sum();
+    assert!(size > COMMIT_TRIGGER_SIZE);
+    harness.writer.inbox.size.store(size, Ordering::Relaxed);
+    let rows = PreparedRows::new(Persist { raft_group: OTHER, applied: at(1), time_ms: 0, rows });
+    let from = harness.sender.clone();
+    harness.queue.send(Request::Persist { rows, removed: None, size, from }).unwrap();
+    assert!(harness.writer.turn());
+    assert!(!harness.writer.pending.is_empty(), "they must wait for later versions");
+    // Otherwise the shard would reject sends meanwhile.
+    let report = harness.responses.try_recv();
+    assert!(
+        matches!(report, Ok(Completion::Persisted { size: freed }) if freed == size),
+        "{report:?}"
+    );
+    assert_eq!(harness.writer.inbox.size.load(Ordering::Relaxed), 0);
+    harness.writer.commit();
+    assert!((1 << 10..4 << 10).contains(&harness.writer.store.dirty_size()));
 }
 
 /// The log retains them uncompressed until a sync.

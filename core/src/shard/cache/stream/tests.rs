@@ -181,6 +181,20 @@ fn long_text_is_not_held_in_memory() {
 }
 
 #[test]
+fn rows_of_a_delta_do_not_grow_with_the_text() {
+    let size_per_delta = |count: usize| {
+        let mut stream = Stream::default();
+        let sizes = (0..count).map(|n| {
+            stream.apply(&append(&n.to_string(), "8 bytes "), NOW).unwrap();
+            stream.take_rows().iter().map(StreamPart::size).sum::<usize>()
+        });
+        sizes.sum::<usize>() / count
+    };
+    let (short, long) = (size_per_delta(200), size_per_delta(20_000));
+    assert!(long * 100 <= short * 105, "{long} bytes, against {short}");
+}
+
+#[test]
 fn client_msg_no_has_one_owner() {
     let (g, h): (ChannelId, ChannelId) = (ChannelId::new("g", 2), ChannelId::new("h", 2));
     let mut claim = Stream::default();
