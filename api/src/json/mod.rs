@@ -91,7 +91,8 @@ pub(crate) fn unknown_key<T: Field>(body: &[u8]) -> Option<String> {
     let known = schema.get("properties")?.as_object()?;
     let text = first_value(strip_bom(body), usize::MAX).ok()?;
     let Value::Object(mut members) = Value::of(text) else { return None };
-    members.find(|(key, _)| !known.keys().any(|name| key.is(name))).map(|(key, _)| key.decode())
+    let is_known = |key: &[u8]| known.keys().any(|name| key.eq_ignore_ascii_case(name.as_bytes()));
+    members.find(|(key, _)| !is_known(&key.folded())).map(|(key, _)| key.decode())
 }
 
 fn strip_bom(body: &[u8]) -> &[u8] {
@@ -128,7 +129,8 @@ macro_rules! body {
 
             fn read(&mut self, value: $crate::json::Value<'_>, faults: &mut $crate::json::FieldErrors) {
                 for (key, value) in faults.members(value, Self::KIND) {
-                    $(if key.is(stringify!($field)) {
+                    let key = key.folded();
+                    $(if key.eq_ignore_ascii_case(stringify!($field).as_bytes()) {
                         faults.within(stringify!($field), |faults| {
                             $crate::json::Field::read(&mut self.$field, value, faults);
                         });

@@ -226,7 +226,7 @@ impl<'a> Text<'a> {
     }
 
     /// Like [`Self::decode`], but borrows if possible.
-    pub(super) fn unescape(&self) -> Cow<'a, str> {
+    pub(crate) fn unescape(&self) -> Cow<'a, str> {
         if memchr(b'\\', self.0).is_none()
             && let Ok(text) = str::from_utf8(self.0)
         {
@@ -266,18 +266,13 @@ impl<'a> Text<'a> {
         !self.0.is_empty() && self.0.iter().all(u8::is_ascii_digit)
     }
 
-    /// Whether this key matches `name`, ignoring ASCII case. As in Go, the two characters that
-    /// Unicode folds to `s` and `k` also match.
-    pub(crate) fn is(&self, name: &str) -> bool {
-        // Names are ASCII, so escapes and those two characters make a matching key longer than the
-        // name.
-        if self.0.len() <= name.len() {
-            return self.0.eq_ignore_ascii_case(name.as_bytes());
-        }
+    /// This key in the form in which it matches a field's name, ignoring ASCII case. As in Go, the
+    /// two characters that Unicode folds to `s` and `k` also match.
+    pub(crate) fn folded(&self) -> Cow<'a, [u8]> {
         if self.0.iter().all(|byte| byte.is_ascii() && *byte != b'\\') {
-            return false;
+            return self.0.into();
         }
-        self.unescape().chars().map(fold).eq(name.chars().map(fold))
+        self.unescape().chars().map(fold).collect::<String>().into_bytes().into()
     }
 }
 

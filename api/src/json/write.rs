@@ -176,9 +176,12 @@ impl Compound<'_> {
     /// The name of a field, which is an identifier.
     fn name(&mut self, name: &'static str) {
         debug_assert!(!name.bytes().any(is_special), "{name:?} would need escapes");
-        self.out.extend_from_slice(if self.is_first() { b"\"" } else { b",\"" });
+        // Pushing single bytes costs less than copying short slices.
+        self.next();
+        self.out.push(b'"');
         self.out.extend_from_slice(name.as_bytes());
-        self.out.extend_from_slice(b"\":");
+        self.out.push(b'"');
+        self.out.push(b':');
     }
 
     fn item<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
+use http::StatusCode;
 use jindou_core::{
     entry::{DeviceAction, DeviceChange},
     model::{
@@ -29,8 +30,11 @@ use crate::{
         stream::{Detail, renderer::MessageRenderer},
     },
     client::PAGE_COUNT_MAX,
-    json::body,
-    protocol::response::{ApiError, ApiResult, json_response, ok, write_result},
+    json::{body, to_json_with_capacity},
+    protocol::{
+        response::{ApiError, ApiResult, json_response, ok, write_result},
+        types::HttpResponse,
+    },
     request::ApiRequest,
     state::Messaging,
 };
@@ -173,8 +177,8 @@ pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
             return Err(ApiError::from_reply(&reply, CONVERSATIONS_ERROR));
         }
     }
-    let shown = messages.iter().map(|message| streams.render(message, Detail::Full));
-    Ok(json_response(&shown.collect::<Vec<_>>()))
+    let shown = streams.render_all(&messages, Detail::Full);
+    Ok(HttpResponse::json(StatusCode::OK, to_json_with_capacity(&shown, shown.size())))
 }
 
 /// POST /message/syncack: acknowledges the commands of the last sync. A no-op without one.

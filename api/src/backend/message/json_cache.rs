@@ -4,7 +4,13 @@
 
 use std::{cell::RefCell, rc::Rc, sync::Arc};
 
-use jindou_core::{model::message::SharedMessage, util::map::Map};
+use jindou_core::{
+    model::{
+        channel_info::kind,
+        message::{SharedMessage, flag},
+    },
+    util::map::Map,
+};
 
 use crate::{
     backend::message::object::{self, MessageJson},
@@ -37,9 +43,12 @@ struct Entry {
 }
 
 impl MessageJsonCache {
-    /// The serialized [`MessageJson::for_peer`] of a message, or `None` if it is too large to cache.
+    /// The serialized [`MessageJson::for_peer`] of a message, or `None` if caching it does not pay.
     pub(crate) fn get_or_insert(&self, message: &SharedMessage, reader: &str) -> Option<Rc<str>> {
-        if message.payload.len() > PAYLOAD_SIZE_MAX {
+        // Only one user fetches a direct chat's command, so it would evict others for nothing.
+        let is_read_once =
+            message.channel.kind == kind::PERSON && message.flags & flag::SYNC_ONCE != 0;
+        if is_read_once || message.payload.len() > PAYLOAD_SIZE_MAX {
             return None;
         }
         let peer = object::peer_id(message, reader);
@@ -103,6 +112,16 @@ mod tests {
         let other = cache.get_or_insert(&other.into(), "").unwrap();
         assert_ne!(text, other);
         assert_eq!(cache.0.borrow().entries.len(), 1);
+    }
+
+    #[test]
+    fn commands_are_cached_only_if_several_users_fetch_them() {
+        for (id, channel_type, is_cached) in [("g____cmd", 2, true), ("a@b____cmd", 1, false)] {
+            let mut command = message(1, id, channel_type);
+            command.flags |= flag::SYNC_ONCE;
+            let text = MessageJsonCache::default().get_or_insert(&command.into(), "");
+            assert_eq!(text.is_some(), is_cached, "{id}");
+        }
     }
 
     #[test]

@@ -93,9 +93,8 @@ pub(crate) async fn event(api: &Messaging, req: &ApiRequest) -> ApiResult {
         false,
     );
     let _permit = api.admit(req, &channel, req.body.len()).await?;
-    let event = event_of(&body, channel, from.unwrap_or_else(|| "".into()));
-    let substream = event.substream.clone();
-    let reply = append(api, event).await?;
+    let from = from.unwrap_or_else(|| "".into());
+    let reply = append(api, || event_of(&body, channel.clone(), from.clone())).await?;
     if let Reply::StreamRejected(error) = reply {
         return Err(ApiError::Other(error.to_string()));
     }
@@ -107,7 +106,7 @@ pub(crate) async fn event(api: &Messaging, req: &ApiRequest) -> ApiResult {
     };
     Ok(ok_data(AppendedJson {
         client_msg_no: &body.client_msg_no,
-        event_key: &substream,
+        event_key: substream_of(&body),
         event_id: body.event_id.trim(),
         msg_event_seq: position.seq,
         stream_status: &position.status,
@@ -166,11 +165,6 @@ async fn sender(api: &Messaging, body: &EventBody) -> Result<Option<Name>, ApiEr
 fn event_of(body: &EventBody, channel: ChannelId, from: Name) -> StreamEvent {
     let kind = body.event_type.trim().to_lowercase();
     let payload = &body.payload.0;
-    let substream = match body.event_key.trim() {
-        _ if kind == "stream.finish" => FINISH_SUBSTREAM,
-        "" => MAIN_SUBSTREAM,
-        key => key,
-    };
     let action = match kind.as_str() {
         "stream.delta" => match Payload::read(payload) {
             Payload { kind, delta, .. } if kind == "text" && !delta.is_empty() => {
@@ -198,12 +192,21 @@ fn event_of(body: &EventBody, channel: ChannelId, from: Name) -> StreamEvent {
         message_id: body.message_id.0,
         event_id: body.event_id.trim().into(),
         kind: body.event_type.as_str().into(),
-        substream: substream.into(),
+        substream: substream_of(body).into(),
         visibility: visibility_of(&body.visibility),
         occurred_ms: body.occurred_at,
         payload: payload.clone(),
         action,
         claimed: false,
+    }
+}
+
+fn substream_of(body: &EventBody) -> &str {
+    let kind = body.event_type.trim().chars().flat_map(char::to_lowercase);
+    match body.event_key.trim() {
+        _ if kind.eq("stream.finish".chars()) => FINISH_SUBSTREAM,
+        "" => MAIN_SUBSTREAM,
+        key => key,
     }
 }
 
@@ -240,7 +243,7 @@ impl Payload {
             return payload;
         };
         for (key, value) in members {
-            match (key.decode().as_str(), value) {
+            match (&*key.unescape(), value) {
                 ("kind", Value::Text(text)) => payload.kind = text.decode(),
                 ("delta", Value::Text(text)) => payload.delta = text.decode(),
                 ("error", Value::Text(text)) => payload.error = text.decode(),
@@ -265,8 +268,8 @@ fn parse_u8(digits: &str) -> u8 {
 }
 
 /// Appends through the channel's Raft group. A stream's first event also claims its client message
-/// number.
-async fn append(api: &Messaging, event: StreamEvent) -> Result<Reply, ApiError> {
+/// number, and is then built again.
+async fn append(api: &Messaging, build: impl Fn() -> StreamEvent) -> Result<Reply, ApiError> {
     let send = async |event: StreamEvent| {
         let target = Target::Id(event.stream.channel.id.clone());
         if let Some(delta) = split_delta::split(&event) {
@@ -279,10 +282,11 @@ async fn append(api: &Messaging, event: StreamEvent) -> Result<Reply, ApiError> 
         }
         api.node.request(target, Request::StreamEvent(Box::new(event))).await
     };
-    let reply = send(event.clone()).await;
+    let reply = send(build()).await;
     if reply != Reply::StreamRejected(StreamError::Unclaimed) {
         return Ok(reply);
     }
+    let event = build();
     let StreamKey { channel, client_msg_no } = &event.stream;
     let head = claim(api, client_msg_no, channel, &event.from, false).await?;
     if head.owner != *channel {
