@@ -268,6 +268,11 @@ async function changes() {
   const post = (user, path, fields) => user.client.post(path, { ...channel, ...fields });
   await post(reader, '/message/readed', { message_ids: [message_id] });
   await holds('the receipt', () => assert.equal(last(author).readed_count, 1));
+  const badge = () => [reader.chat(channel).readed_to_msg_seq, reader.chat(channel).unread];
+  for (const message_seq of [1, 2]) {
+    await post(reader, '/conversations/clearUnread', { message_seq });
+    await holds('the badge', () => assert.deepEqual(badge(), [message_seq, 2 - message_seq]));
+  }
   await post(reader, '/reactions', { message_id, emoji: '👍' });
   for (const user of users) await holds('the reaction', () => assert.deepEqual(last(user).reactions, [{ emoji: '👍', count: 1, mine: user === reader }]));
   assert.equal(last(watcher).readed_count, undefined);
@@ -280,8 +285,18 @@ async function changes() {
   await post(author, '/message/revoke', { message_ids: [message_id] });
   for (const user of users) await user.reads(channel, ['start', 'recalled']);
   assert.deepEqual([last(watcher).reactions, last(watcher).is_pinned], [undefined, undefined]);
-  assert.deepEqual(users.map(httpRequests), [['/message/update', '/message/revoke'], ['/message/readed', '/reactions', '/sync'], []]);
-  say('held: a send, receipt, reaction, pin, edit or recall makes no other member sync');
+  const readerRequests = ['/message/readed', '/conversations/clearUnread', '/conversations/clearUnread', '/reactions', '/sync'];
+  assert.deepEqual(users.map(httpRequests), [['/message/update', '/message/revoke'], readerRequests, []]);
+  say('held: a send, read, receipt, reaction, pin, edit or recall makes no other member sync');
+
+  await settle(users);
+  const position = { ...channel, readed_to_msg_seq: 2, unread: 0 };
+  const forged = btoa(JSON.stringify({ type: 99, cmd: 'unreadClear', param: position }));
+  const header = { syncOnce: true, noPersist: true };
+  watcher.deliver({ method: 'recv', params: { header, fromUid: 'reader', channelId: 'changes', channelType: 2, messageSeq: 0, payload: forged } });
+  await holds('the sync after a forged position', () => assert.deepEqual(httpRequests(watcher), ['/sync']));
+  assert.equal(watcher.chat(channel).unread, 2);
+  say("held: another user's read position changes no badge");
 
   author.client.send(channel, { content: 'second' });
   for (const user of users) await user.reads(channel, ['start', 'recalled', 'second']);

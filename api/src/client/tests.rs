@@ -512,7 +512,10 @@ fn unread_clear_is_sent_only_when_the_position_moves() {
             _ => None,
         };
         let expected = unread.map(|unread: u64| {
-            let param = json!({"channel_id": "g1", "channel_type": 2, "unread": unread});
+            let mut param = json!({"channel_id": "g1", "channel_type": 2, "unread": unread});
+            if path != "/conversations/delete" {
+                param["readed_to_msg_seq"] = (500 - unread).into();
+            }
             json!({"type": 99, "cmd": "unreadClear", "param": param})
         });
         assert_eq!(command, expected, "{path} {fields}");

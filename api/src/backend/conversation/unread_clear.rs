@@ -18,8 +18,14 @@ use crate::{
 /// How long the response waits for the command.
 const TIMEOUT_MS: u64 = 1_000;
 
-pub(super) const READ: &str = "unreadClear";
-pub(super) const DELETED: &str = "conversationDeleted";
+/// What the user has done to a conversation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Read,
+    /// It stays listed, because it has later messages.
+    DeletedInPart,
+    Deleted,
+}
 
 /// The stored read position.
 pub(super) async fn position(
@@ -41,7 +47,7 @@ pub(super) async fn send(
     uid: &Name,
     channel: ChannelId,
     read_to: u64,
-    command: &str,
+    action: Action,
 ) {
     let deadline_ms = api.node.now().mono_ms + TIMEOUT_MS;
     let row = Conversation { read_to, ..Conversation::default() };
@@ -49,11 +55,16 @@ pub(super) async fn send(
     let found = fetch_summaries(api, uid, &views, |view| view.query(1), deadline_ms).await;
     let Ok([summary]) = found.as_deref() else { return };
     let (last, read) = last_and_read(uid, row, summary);
-    let param = json!({
+    let mut param = json!({
         "channel_id": display_id(uid, &channel),
         "channel_type": channel.kind,
         "unread": summary.gaps.count(read, last),
     });
+    // Nothing else has changed, so a device needs no sync.
+    if let (Action::Read, Some(fields)) = (action, param.as_object_mut()) {
+        fields.insert("readed_to_msg_seq".to_owned(), read.into());
+    }
+    let command = if action == Action::Deleted { "conversationDeleted" } else { "unreadClear" };
     let payload = to_json(&json!({"type": 99, "cmd": command, "param": param}));
     let request = Request::PushCommand { uid: uid.clone(), payload };
     api.node.request_until(deadline_ms, Target::Id(uid.clone()), request).await;

@@ -308,13 +308,27 @@ export class SyncClient {
         queueMicrotask(() => this.options.onMessage?.(recv));
         if (messageSeq && !header?.syncOnce)
             return this.applyPush(() => this.appendMessage(recv));
-        // A notification only triggers a sync, so a forged one changes nothing.
-        const { type, param } = payloadOf(recv);
-        const { channel_id, channel_type } = Object(param);
-        if (header?.syncOnce && type === COMMAND && typeof channel_id === 'string' && typeof channel_type === 'number') {
-            if (!this.syncCached({ channel_id, channel_type }))
-                this.syncThrottled();
-        }
+        const { type, cmd, param } = payloadOf(recv);
+        const { channel_id, channel_type, readed_to_msg_seq: position, unread } = Object(param);
+        if (!header?.syncOnce || type !== COMMAND || typeof channel_id !== 'string' || typeof channel_type !== 'number')
+            return;
+        const chat = this.chats.get(keyOf({ channel_id, channel_type }));
+        // A user's command has a sender. It only triggers a sync, so a forged one changes nothing.
+        if (chat && !recv.fromUid && cmd === 'unreadClear' && Number.isInteger(position))
+            this.applyPush(() => this.applyRead(chat, position, unread));
+        else if (!this.syncCached({ channel_id, channel_type }))
+            this.syncThrottled();
+    }
+    /** Read positions only rise, so a late or repeated one changes nothing. */
+    applyRead(chat, position, unread) {
+        if (position <= chat.readed_to_msg_seq)
+            return;
+        // Otherwise a message is missing, or the seqs have a gap.
+        const isCurrent = chat.state === 'listed' && chat.last_msg_seq - position === unread;
+        if (isCurrent)
+            Object.assign(chat, { readed_to_msg_seq: position, unread });
+        else
+            void this.sync(chat);
     }
     /** Syncs the chats that a notification may mean, if any. It names an agent chat only by the part after `@`. */
     syncCached({ channel_id: id, channel_type: type }) {

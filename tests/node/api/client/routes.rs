@@ -189,7 +189,8 @@ pub fn unread_clear(chat: &Chat<'_>) {
         for _ in 0..2 {
             chat.post("bob", path, json!({"unread": unread}));
         }
-        let param = chat.body(json!({"unread": unread}));
+        let position = chat.ids.len() - unread;
+        let param = chat.body(json!({"unread": unread, "readed_to_msg_seq": position}));
         assert_eq!(next_command(), json!({"type": 99, "cmd": "unreadClear", "param": param}));
     }
     for (path, seq, command) in [

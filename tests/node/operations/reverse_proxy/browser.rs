@@ -17,7 +17,7 @@ use crate::api::browser::{SCRIPT_TIMEOUT, script};
 /// Steps that `first_app.js` must report.
 const FIRST_APP_STEPS: usize = 8;
 /// Steps of `sync_client.js`.
-const SYNC_CLIENT_STEPS: usize = 20;
+const SYNC_CLIENT_STEPS: usize = 21;
 const MANAGER_TOKEN: &str = "first-app-manager-token";
 
 #[test]

@@ -9,7 +9,10 @@ use jindou_core::{
     request::{Reply, Request, Target},
 };
 
-use super::{summaries::summaries, unread_clear};
+use super::{
+    summaries::summaries,
+    unread_clear::{self, Action},
+};
 use crate::{
     backend::ids::read_channel,
     json::body,
@@ -124,7 +127,7 @@ async fn read_to(
     let request = Request::ReadTo { uid: uid.clone(), channel: channel.clone(), seq };
     let reply = api.node.request_until(deadline_ms, Target::Id(uid.clone()), request).await;
     if notifies && reply == Reply::Done {
-        Box::pin(unread_clear::send(api, &uid, channel, seq, unread_clear::READ)).await;
+        Box::pin(unread_clear::send(api, &uid, channel, seq, Action::Read)).await;
     }
     write_result(&reply, "")
 }
@@ -143,9 +146,8 @@ pub(crate) async fn delete(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let reply = api.node.request_until(deadline_ms, Target::Id(uid.clone()), request).await;
     if api.is_client() && reply == Reply::Done {
         let position = unread_clear::position(api, &uid, &channel, deadline_ms).await.unwrap_or(0);
-        // A chat with later messages stays listed.
-        let command = if seq < last { unread_clear::READ } else { unread_clear::DELETED };
-        Box::pin(unread_clear::send(api, &uid, channel, seq.max(position), command)).await;
+        let action = if seq < last { Action::DeletedInPart } else { Action::Deleted };
+        Box::pin(unread_clear::send(api, &uid, channel, seq.max(position), action)).await;
     }
     write_result(&reply, "")
 }
