@@ -123,6 +123,12 @@ pub(crate) fn authority_of(base: &str) -> anyhow::Result<String> {
     Ok(rest.to_owned())
 }
 
+/// The host of `HOST[:PORT]`, with the brackets of an IPv6 address.
+pub(crate) fn host_of(authority: &str) -> &str {
+    let split = authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
+    split.map_or(authority, |(host, _)| host)
+}
+
 /// Reads, retrying on `EINTR`: signals interrupt reads on sockets that have a timeout.
 pub(crate) fn read(from: &mut impl io::Read, room: &mut [u8]) -> io::Result<usize> {
     loop {
@@ -135,7 +141,7 @@ pub(crate) fn read(from: &mut impl io::Read, room: &mut [u8]) -> io::Result<usiz
 
 /// Connects to the first reachable address of `host:port`.
 pub(crate) fn connect(authority: &str) -> anyhow::Result<TcpStream> {
-    let has_port = authority.rsplit_once(']').map_or(authority, |(_, tail)| tail).contains(':');
+    let has_port = host_of(authority) != authority;
     let host = if has_port { authority.to_owned() } else { format!("{authority}:80") };
     let mut last = None;
     for peer in host.to_socket_addrs().with_context(|| format!("resolve {host}"))? {

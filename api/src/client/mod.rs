@@ -47,6 +47,9 @@ const CLIENT_RESPONSE_SIZE_MAX: usize = 8 << 20;
 /// The `clientApi` settings.
 #[derive(Clone, Debug)]
 pub struct ClientApiSettings {
+    /// The listener's port, and whether it uses TLS.
+    pub port: u16,
+    pub is_tls: bool,
     /// The device flags whose credentials are accepted; `None` accepts all.
     pub device_flags: Option<Vec<u8>>,
     /// How long after sending a message may be edited; 0 disables edits.
@@ -63,6 +66,8 @@ impl Default for ClientApiSettings {
     /// Accepts no device flag.
     fn default() -> Self {
         Self {
+            port: 0,
+            is_tls: false,
             device_flags: Some(Vec::new()),
             edit_time_ms: 15 * 60_000,
             recall_time_ms: 2 * 60_000,

@@ -52,7 +52,7 @@ pub(crate) struct CommonArgs {
     pub(crate) protocol: u8,
 
     /// HTTP API URL, used to create groups and users and to read history. Given several nodes
-    /// (http://HOST:PORT,HOST:PORT), `day`, `requests`, `populate` and `reads` use all and other workloads
+    /// (http://HOST:PORT,HOST:PORT), `day`, `requests`, `streams`, `populate` and `reads` use all and other workloads
     /// the first [default: http://127.0.0.1:5001]
     #[arg(long, value_name = "URL")]
     http: Option<String>,
@@ -74,6 +74,10 @@ pub(crate) struct CommonArgs {
     /// Whether the token is a random one of this process
     #[arg(skip)]
     pub(crate) is_token_generated: bool,
+
+    /// The device flag of every user
+    #[arg(skip)]
+    pub(crate) device_flag: u8,
 
     /// Wait up to this long for GET /health to return 200 before starting
     #[arg(long, value_parser = duration, value_name = "TIME")]

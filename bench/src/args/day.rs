@@ -23,6 +23,15 @@ pub(crate) struct DayArgs {
     #[arg(long, default_value_t = 1.0, value_parser = rate, value_name = "N")]
     pub(crate) speed: f64,
 
+    /// Client API through which users act like the sync client (http:// or https://HOST:PORT,HOST:PORT)
+    /// [default: that of each node of --http, if it is on]
+    #[arg(long, value_name = "URL")]
+    pub(crate) client_api: Option<String>,
+
+    /// Read through the backend, without receipts, reactions, edits and streams
+    #[arg(long, conflicts_with = "client_api")]
+    pub(crate) no_client_api: bool,
+
     /// Warm-up duration
     #[arg(long, default_value = "5s", value_parser = duration, value_name = "TIME")]
     pub(crate) warmup: Duration,

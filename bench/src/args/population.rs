@@ -50,7 +50,7 @@ pub(crate) struct ReadsArgs {
     #[arg(long, default_value = "20s", value_parser = duration, value_name = "TIME")]
     pub(crate) duration: Duration,
 
-    /// Read through the client API at this URL (http://HOST:PORT,HOST:PORT for several nodes), as
+    /// Read through the client API at this URL (http:// or https://HOST:PORT,HOST:PORT), as
     /// each user with --token and device flag 0
     #[arg(long, value_name = "URL")]
     pub(crate) client_api: Option<String>,

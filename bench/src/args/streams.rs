@@ -35,10 +35,3 @@ pub(crate) struct StreamsArgs {
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub(crate) drain: Duration,
 }
-
-impl StreamsArgs {
-    /// Requests per stream: the message, its deltas, `stream.close` and `stream.finish`.
-    pub(crate) fn steps(&self) -> u64 {
-        self.deltas + 3
-    }
-}

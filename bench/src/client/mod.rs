@@ -11,7 +11,7 @@ use base64_simd::STANDARD;
 use jindou_core::model::channel_info::kind;
 use jindou_core::protocol::{
     crypto::{Cipher, ClientKey},
-    frame::{self, Connect, Flags, Frame, Recv, Recvack, Send, Sub},
+    frame::{self, Connect, Flags, Frame, Recv, Recvack, Send, Sub, setting},
     inbound::{Inbound, Incoming, Transport},
     jsonrpc::{self, RpcRecv, RpcReply},
     websocket::{Opcode, client_request, message_end_masked, message_start},
@@ -30,6 +30,8 @@ use crate::{
 pub(crate) const SUCCESS: u8 = 1;
 /// Reason code of a send that may or may not have been stored.
 pub(crate) const OUTCOME_UNKNOWN: u8 = 15;
+/// Opts in to change events.
+const ENABLE_CHANGES: &[u8] = br#"{"method":"event","params":{"type":"message_updates.enable","data":{"enabled":true,"changes":true}}}"#;
 
 /// Configuration shared by all clients of a run.
 pub(crate) struct Profile {
@@ -47,6 +49,7 @@ pub(crate) struct Profile {
     pub(crate) host: String,
     pub(crate) path: String,
     pub(crate) token: String,
+    pub(crate) device_flag: u8,
     /// Key pairs, shared round-robin because generating one costs as much as a key agreement.
     pub(crate) keys: Vec<ClientKey>,
     /// The payload sizes in bytes.
@@ -63,6 +66,8 @@ pub(crate) struct Profile {
     pub(crate) no_ack_count: usize,
     /// Binary clients report a RECV's payload in place of its `client_msg_no`, which `/message/sendbatch` cannot set.
     pub(crate) identifies_by_payload: bool,
+    /// JSON-RPC clients opt in to change events, request receipts, and report each [`Push`].
+    pub(crate) is_sync_client: bool,
 }
 
 impl Profile {
@@ -91,6 +96,24 @@ pub(crate) trait Sink {
     fn on_confirmed(&mut self, _conn_id: usize, _time: u64) {}
     /// EVENT of a stream.
     fn on_event(&mut self, _conn_id: usize, _id: &str) {}
+    /// Only with [`Profile::is_sync_client`].
+    fn on_push(&mut self, _conn_id: usize, _push: Push<'_>) {}
+}
+
+/// A frame that the sync client applies to its cache.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Push<'a> {
+    Recv(&'a RpcRecv),
+    /// A successful SENDACK.
+    Sent {
+        result: SendResult,
+        message_id: &'a str,
+    },
+    /// `data` is JSON.
+    Event {
+        event_type: &'a str,
+        data: &'a str,
+    },
 }
 
 /// The contents of a SENDACK.
@@ -202,6 +225,7 @@ impl Client {
         }
         let mut send = Send {
             flags: Flags { red_dot: true, sync_once: profile.sync_once, ..Flags::default() },
+            setting: if profile.is_sync_client { setting::RECEIPT } else { 0 },
             client_seq,
             client_msg_no,
             channel_id,
@@ -259,7 +283,7 @@ impl Session {
         let device = format!("d{}", self.state.conn_id);
         let connect = Connect {
             version: profile.protocol,
-            device_flag: 0,
+            device_flag: profile.device_flag,
             device_id: &device,
             uid,
             token: &profile.token,
@@ -403,8 +427,12 @@ impl Session {
             }
             (Some("event"), _) => {
                 let event: serde_json::Value = read(reply.params)?;
-                let id = event.get("id").and_then(serde_json::Value::as_str);
-                sink.on_event(self.state.conn_id, id.unwrap_or(""));
+                let text = |name| event.get(name).and_then(serde_json::Value::as_str).unwrap_or("");
+                sink.on_event(self.state.conn_id, text("id"));
+                if profile.is_sync_client {
+                    let push = Push::Event { event_type: text("type"), data: text("data") };
+                    sink.on_push(self.state.conn_id, push);
+                }
             }
             (Some("disconnect"), _) => return Err(CloseReason::Kicked(reason(reply.params))),
             (Some(_), _) => {}
@@ -414,7 +442,12 @@ impl Session {
             }
             (None, "p") => self.pong(sink),
             (None, "c") => match reason(reply.result) {
-                SUCCESS => self.join(profile, sink),
+                SUCCESS => {
+                    if profile.is_sync_client {
+                        self.packet(profile, |out| out.extend_from_slice(ENABLE_CHANGES));
+                    }
+                    self.join(profile, sink);
+                }
                 other => return Err(CloseReason::Rejected(other)),
             },
             (None, id) => {
@@ -423,11 +456,15 @@ impl Session {
                         read(reply.result.or(reply.error)).unwrap_or_default();
                     let seq = result.get("messageSeq").and_then(serde_json::Value::as_u64);
                     let message_seq = seq.and_then(|seq| u32::try_from(seq).ok()).unwrap_or(0);
-                    let reason = reason_of(&result);
-                    sink.on_sendack(
-                        self.state.conn_id,
-                        SendResult { client_seq, reason, message_seq },
-                    );
+                    let sent = SendResult { client_seq, reason: reason_of(&result), message_seq };
+                    sink.on_sendack(self.state.conn_id, sent);
+                    let message_id = result.get("messageId").and_then(serde_json::Value::as_str);
+                    if profile.is_sync_client
+                        && sent.reason == SUCCESS
+                        && let Some(message_id) = message_id
+                    {
+                        sink.on_push(self.state.conn_id, Push::Sent { result: sent, message_id });
+                    }
                 }
             }
         }
@@ -445,8 +482,16 @@ impl Session {
             message_id: recv.message_id.parse().unwrap_or(0),
             message_seq: recv.message_seq,
         };
-        if self.state.conn_id >= profile.no_ack_count {
+        let is_notification = profile.is_sync_client && recv.header.no_persist;
+        if self.state.conn_id >= profile.no_ack_count && !is_notification {
             self.packet(profile, |out| jsonrpc::encode_recvack(out, &ack));
+        }
+        if profile.is_sync_client {
+            sink.on_push(self.state.conn_id, Push::Recv(recv));
+            // No client has sent these.
+            if is_notification || recv.setting.stream {
+                return;
+            }
         }
         self.state.receive(profile, || {
             let payload = STANDARD.decode_to_vec(recv.payload.as_deref().unwrap_or(""));

@@ -34,6 +34,11 @@ pub(crate) fn generate(client_msg_no: &str, size: usize) -> Vec<u8> {
     payload
 }
 
+/// The payload after an edit, which cannot be empty.
+pub(crate) fn edited(client_msg_no: &str, size: usize) -> Vec<u8> {
+    generate(&format!("{client_msg_no}-edited"), size.max(1))
+}
+
 /// `size` bytes of text, determined by `key`.
 pub(crate) fn text(key: &str, size: usize) -> String {
     let mut text = Vec::new();

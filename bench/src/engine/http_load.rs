@@ -3,16 +3,17 @@
 
 use std::{
     borrow::Cow,
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, ensure};
 use memchr::memmem;
+use rustls::ClientConfig;
 
 use crate::{
     args::CommonArgs,
-    engine::{nanos, schedule::Schedule},
+    engine::{nanos, schedule::Schedule, socket::tls},
     http::authority_of,
     report::RequestStats,
     workload::{requests::Connection, setup::run_parallel},
@@ -49,10 +50,25 @@ pub(crate) struct ApiClient<'a> {
     /// Index of the node in use, modulo their number.
     node: usize,
     token: Option<&'a str>,
+    /// For `https://`.
+    tls: Option<Arc<ClientConfig>>,
+    device_flag: u8,
     /// The header lines with a user's credentials, for the client API.
     credentials: String,
-    connection: Option<Connection>,
+    /// With the time of its last response.
+    connection: Option<(Connection, Instant)>,
 }
+
+/// The client API of one or more nodes.
+pub(crate) struct UsersApi {
+    authorities: Vec<String>,
+    tls: Option<Arc<ClientConfig>>,
+    device_flag: u8,
+}
+
+/// Makes the requests with this index, which are due at this time in ns. `None` if there were none.
+pub(crate) type Action<'a> =
+    dyn Fn(&mut ApiClient<'_>, u64, u64) -> anyhow::Result<Option<Response>> + Sync + 'a;
 
 /// Arrival time and size of a response.
 pub(crate) struct Response {
@@ -75,33 +91,33 @@ impl HttpLoad {
         common: &CommonArgs,
         write: &(dyn Fn(u64) -> ApiRequest<'a> + Sync),
     ) -> anyhow::Result<RequestStats> {
-        let HttpLoad { clock, schedule, end, connection_count, uses_all_nodes, item } = self;
+        let item = self.item;
+        self.perform(common, &|node| ApiClient::on_node(common, node), &|client, number, _| {
+            client.request(&write(number), item).map(Some)
+        })
+    }
+
+    /// Like [`Self::run`], with any clients and requests. `connect` is given a node.
+    pub(crate) fn perform<'a>(
+        self,
+        common: &CommonArgs,
+        connect: &(dyn Fn(usize) -> anyhow::Result<ApiClient<'a>> + Sync),
+        act: &Action<'_>,
+    ) -> anyhow::Result<RequestStats> {
+        let HttpLoad { clock, schedule, end, connection_count, uses_all_nodes, .. } = self;
         let turns = Mutex::new(SharedSchedule { schedule, number: 0 });
         let parts = run_parallel(&vec![(); connection_count], |index, ()| {
-            let mut caller = ApiClient::on_node(common, if uses_all_nodes { index } else { 0 })?;
+            let mut caller = connect(if uses_all_nodes { index } else { 0 })?;
             let mut stats = RequestStats::new()?;
             while let Some((due, number)) = SharedSchedule::take(&turns) {
-                stats.planned += 1;
-                let call = write(number);
-                let now = nanos(clock.elapsed());
-                if now >= end {
-                    continue; // too late
-                }
-                if due.saturating_sub(now) > nanos(IDLE_MAX) {
-                    caller.connection = None;
+                if nanos(clock.elapsed()) >= end {
+                    stats.planned += 1; // too late
+                    continue;
                 }
                 sleep_until(common, clock, due)?;
-                match caller.request(&call, item) {
-                    Ok(response) => {
-                        let came = nanos(response.received_at.saturating_duration_since(clock));
-                        stats.latency.record(came.saturating_sub(due));
-                        stats.bytes += u64::try_from(response.bytes).unwrap_or(0);
-                        stats.items += u64::try_from(response.items).unwrap_or(0);
-                    }
-                    Err(error) => {
-                        stats.failed += 1;
-                        stats.first_error.get_or_insert_with(|| format!("{error:#}"));
-                    }
+                if let Some(result) = act(&mut caller, number, due).transpose() {
+                    stats.planned += 1;
+                    stats.record(result, clock, due);
                 }
             }
             Ok(stats)
@@ -135,6 +151,33 @@ impl SharedSchedule {
     }
 }
 
+impl UsersApi {
+    /// `urls` has one per node, separated by commas. The first one's scheme applies to all.
+    pub(crate) fn new(common: &CommonArgs, urls: &str) -> anyhow::Result<Self> {
+        let is_tls = urls.starts_with("https://");
+        let plain =
+            |url| authority_of(if is_tls { str::trim_start_matches(url, "https://") } else { url });
+        Ok(Self {
+            authorities: urls.split(',').map(plain).collect::<Result<_, _>>()?,
+            tls: is_tls.then(|| tls(common.ca.as_ref())).transpose()?,
+            device_flag: common.device_flag,
+        })
+    }
+
+    /// A client of this node, modulo their number.
+    pub(crate) fn client(&self, node: usize) -> ApiClient<'static> {
+        ApiClient {
+            authorities: self.authorities.clone(),
+            node,
+            token: None,
+            tls: self.tls.clone(),
+            device_flag: self.device_flag,
+            credentials: String::new(),
+            connection: None,
+        }
+    }
+}
+
 impl<'a> ApiClient<'a> {
     pub(crate) fn new(common: &'a CommonArgs) -> anyhow::Result<ApiClient<'a>> {
         ApiClient::on_node(common, 0)
@@ -143,25 +186,28 @@ impl<'a> ApiClient<'a> {
     pub(crate) fn on_node(common: &'a CommonArgs, node: usize) -> anyhow::Result<ApiClient<'a>> {
         let authorities = common.all_http().map(authority_of).collect::<Result<_, _>>()?;
         let token = common.manager_token.as_deref();
-        Ok(ApiClient { authorities, node, token, credentials: String::new(), connection: None })
+        Ok(ApiClient {
+            authorities,
+            node,
+            token,
+            tls: None,
+            device_flag: common.device_flag,
+            credentials: String::new(),
+            connection: None,
+        })
     }
 
-    /// A client of the client API. `urls` has one per node, separated by commas.
-    pub(crate) fn for_users(urls: &str, node: usize) -> anyhow::Result<ApiClient<'a>> {
-        let authorities = urls.split(',').map(authority_of).collect::<Result<_, _>>()?;
-        let credentials = String::new();
-        Ok(ApiClient { authorities, node, token: None, credentials, connection: None })
-    }
-
-    /// Sends the following requests as this user, with device flag 0.
+    /// Sends the following requests as this user.
     pub(crate) fn set_user(&mut self, uid: &str, token: &str) {
         let encode = |byte: u8| match byte {
             b'0'..=b'9' | b'a'..=b'z' | b'-' => char::from(byte).to_string(),
             _ => format!("%{byte:02X}"),
         };
         let uid: String = uid.bytes().map(encode).collect();
-        self.credentials =
-            format!("Authorization: Bearer {token}\r\nX-WK-Uid: {uid}\r\nX-WK-Device-Flag: 0\r\n");
+        let flag = self.device_flag;
+        self.credentials = format!(
+            "Authorization: Bearer {token}\r\nX-WK-Uid: {uid}\r\nX-WK-Device-Flag: {flag}\r\n"
+        );
     }
 
     pub(crate) fn use_next_node(&mut self) {
@@ -170,7 +216,11 @@ impl<'a> ApiClient<'a> {
 
     pub(crate) fn open(&self) -> anyhow::Result<Connection> {
         let authority = self.authorities.get(self.node % self.authorities.len());
-        Connection::open(authority.context("no API address")?, self.token)
+        let authority = authority.context("no API address")?;
+        match &self.tls {
+            Some(config) => Connection::open_tls(authority, config),
+            None => Connection::open(authority, self.token),
+        }
     }
 
     /// Sends one request, and counts the occurrences of `item` in the response.
@@ -198,11 +248,11 @@ impl<'a> ApiClient<'a> {
         read: impl FnOnce(&[u8]) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let mut connection = match self.connection.take() {
-            Some(connection) => connection,
-            None => self.open()?,
+            Some((connection, used_at)) if used_at.elapsed() < IDLE_MAX => connection,
+            Some(_) | None => self.open()?,
         };
         let result = read(connection.request_with(&self.credentials, path, body)?)?;
-        self.connection = Some(connection);
+        self.connection = Some((connection, Instant::now()));
         Ok(result)
     }
 }

@@ -2,6 +2,7 @@
 //! and batches each socket's output into one write. The generator must cost less than the server it
 //! measures.
 
+pub(crate) mod apps;
 pub(crate) mod backpressure;
 mod cert_cache;
 pub(crate) mod connections;

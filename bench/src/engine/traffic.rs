@@ -3,14 +3,16 @@
 
 use std::{
     collections::{HashMap, VecDeque},
+    sync::Arc,
     time::Duration,
 };
 
 use crate::{
     args::Until,
-    client::{CloseReason, SendResult, Sink},
+    client::{CloseReason, Push, SendResult, Sink},
     content::{mix, msg_no::MsgNo},
     engine::{
+        apps::{Apps, ChatId, OwnMessage},
         backpressure::{BACKLOG_MAX, Deferred, WAIT_MAX},
         connections::{Connections, OutgoingMessage},
         layout::{Layout, Members, Routes},
@@ -86,6 +88,8 @@ pub(crate) struct Traffic {
     pub(crate) counts: Counts,
     pub(crate) reconnects: Reconnects,
     pub(crate) shared: SharedGroups,
+    /// If the users run the sync client.
+    pub(crate) apps: Option<Arc<Apps>>,
 }
 
 impl Traffic {
@@ -118,6 +122,7 @@ impl Traffic {
             counts: Counts::for_window(window)?,
             reconnects: Reconnects::default(),
             shared: SharedGroups::default(),
+            apps: None,
             layout,
             pace,
         })
@@ -473,6 +478,23 @@ impl Sink for Traffic {
         if let Some(Some(dialled)) = self.reconnects.away.remove(&conn_id) {
             self.reconnects.online_since.insert(conn_id, self.now);
             self.counts.reconnects.record(self.now.saturating_sub(dialled));
+        }
+    }
+
+    fn on_push(&mut self, conn_id: usize, push: Push<'_>) {
+        let Some(apps) = &self.apps else { return };
+        match push {
+            Push::Recv(recv) => apps.on_recv(conn_id, recv, self.now),
+            Push::Event { event_type, data } => apps.on_event(conn_id, event_type, data, self.now),
+            Push::Sent { result, message_id } => {
+                let Sample { channel_id, channel_type, client_msg_no, payload, .. } =
+                    self.sample(conn_id, result);
+                let (chat, message_id) =
+                    (ChatId { channel_id, channel_type }, message_id.to_owned());
+                let own =
+                    OwnMessage { chat, message_id, client_msg_no, payload, sent_at: self.now };
+                apps.on_sent(conn_id, own, result.message_seq);
+            }
         }
     }
 

@@ -1,6 +1,6 @@
 //! The report of the `neighbours` workload.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use super::{
 use crate::{
     args::NeighboursArgs,
     client::ClientStats,
-    engine::DialStats,
+    engine::{DialStats, http_load::Response, nanos},
     stats::{
         counts::Counts,
         latency::{Latency, Summary},
@@ -65,6 +65,22 @@ impl RequestStats {
     pub(crate) fn new() -> anyhow::Result<RequestStats> {
         let latency = Latency::new()?;
         Ok(RequestStats { latency, planned: 0, failed: 0, first_error: None, bytes: 0, items: 0 })
+    }
+
+    /// Records the result of a request that was due `due` ns after `clock`.
+    pub(crate) fn record(&mut self, result: anyhow::Result<Response>, clock: Instant, due: u64) {
+        match result {
+            Ok(response) => {
+                let came = nanos(response.received_at.saturating_duration_since(clock));
+                self.latency.record(came.saturating_sub(due));
+                self.bytes += u64::try_from(response.bytes).unwrap_or(0);
+                self.items += u64::try_from(response.items).unwrap_or(0);
+            }
+            Err(error) => {
+                self.failed += 1;
+                self.first_error.get_or_insert_with(|| format!("{error:#}"));
+            }
+        }
     }
 
     /// Merges the statistics of another connection.

@@ -179,7 +179,9 @@ pub(crate) fn check_history(
         let response: Value = serde_json::from_str(&response).unwrap_or_default();
         checked += 1;
         let size = sizes.get(sample.payload).copied().unwrap_or(0);
-        let payload = STANDARD.encode_to_string(payload::generate(&sample.client_msg_no, size));
+        let is_edited = response.pointer("/messages/0/version").is_some_and(|it| it == "1");
+        let generate = if is_edited { payload::edited } else { payload::generate };
+        let payload = STANDARD.encode_to_string(generate(&sample.client_msg_no, size));
         if let Some(found) = mismatch(sample, &payload, &response) {
             missing.push(format!(
                 "{} of {} in {}: {found}",

@@ -47,6 +47,12 @@ pub(crate) struct Mix {
     reconnects: Option<Action>,
     /// Additions and removals of offline group members.
     membership: Option<Action>,
+    /// The remaining actions need the client API. They are added to those that `think` paces, so
+    /// that a mix sends as many messages without it.
+    receipts: Option<Action>,
+    reactions: Option<Action>,
+    edits: Option<Action>,
+    streams: Option<Action>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -83,6 +89,10 @@ pub(crate) struct Rates {
     pub(crate) conversations: f64,
     pub(crate) reconnects: f64,
     pub(crate) membership: f64,
+    pub(crate) receipts: f64,
+    pub(crate) reactions: f64,
+    pub(crate) edits: f64,
+    pub(crate) streams: f64,
 }
 
 /// One part's users and groups.
@@ -179,13 +189,41 @@ impl Mix {
 
     /// The mix's rates, multiplied by `speed`.
     pub(crate) fn rates(&self, speed: f64) -> anyhow::Result<Rates> {
-        let others = [self.history, self.conversations, self.reconnects, self.membership];
-        let others = others.map(|action| action.map_or(0.0, |action| f64::from(action.share)));
+        let share_of = |action: Option<Action>| action.map_or(0.0, |it| f64::from(it.share));
+        let others =
+            [self.history, self.conversations, self.reconnects, self.membership].map(share_of);
         let messages = self.message_share() as f64;
         let all = self.users as f64 * speed / self.think()?.as_secs_f64();
         let rate = |share| all * share / (messages + others.iter().sum::<f64>());
         let [history, conversations, reconnects, membership] = others.map(rate);
-        Ok(Rates { messages: rate(messages), history, conversations, reconnects, membership })
+        let [receipts, reactions, edits, streams] =
+            [self.receipts, self.reactions, self.edits, self.streams].map(share_of).map(rate);
+        let messages = rate(messages);
+        Ok(Rates {
+            messages,
+            history,
+            conversations,
+            reconnects,
+            membership,
+            receipts,
+            reactions,
+            edits,
+            streams,
+        })
+    }
+
+    /// Each group's kind, its rank within that, and its size.
+    fn all_groups(&self) -> impl Iterator<Item = (&Groups, usize, usize)> {
+        self.groups.iter().flat_map(|kind| {
+            let size = |rank: usize| kind.members.max(kind.largest.unwrap_or(0) / (rank + 1));
+            (0..kind.count).map(move |rank| (kind, rank, size(rank)))
+        })
+    }
+
+    /// The IDs of the groups with more than `size_max` members.
+    pub(crate) fn groups_above(&self, name: &str, size_max: usize) -> HashSet<String> {
+        let large = self.all_groups().enumerate().filter(|(_, (.., size))| *size > size_max);
+        large.map(|(number, _)| self.group_id(name, number)).collect()
     }
 
     /// The ID of a group, by its number modulo the number of groups.
@@ -214,9 +252,7 @@ impl Mix {
         // The sum of the weights before each group, and its writers in this part.
         let mut choices = Vec::new();
         let (mut groups, mut shared) = (Vec::new(), HashSet::new());
-        let all = self.groups.iter().flat_map(|kind| (0..kind.count).map(move |rank| (kind, rank)));
-        for (number, (kind, rank)) in all.enumerate() {
-            let size = kind.members.max(kind.largest.unwrap_or(0) / (rank + 1));
+        for (number, (kind, rank, size)) in self.all_groups().enumerate() {
             let (is_shared, owner) = (size > self.users / parts, number % parts);
             if !is_shared && owner != part {
                 continue;
@@ -347,7 +383,7 @@ mod tests {
     fn rates_follow_weights_and_speed() {
         let mix: Mix = toml::from_str(
             "users = 100\nthink = '10s'\n[persons]\nshare = 6\ncontacts = 2\n[history]\nshare = 3\n\
-             [conversations]\nshare = 1",
+             [conversations]\nshare = 1\n[receipts]\nshare = 5",
         )
         .unwrap();
         mix.check().unwrap();
@@ -359,7 +395,11 @@ mod tests {
                 history: 6.0,
                 conversations: 2.0,
                 reconnects: 0.0,
-                membership: 0.0
+                membership: 0.0,
+                receipts: 10.0,
+                reactions: 0.0,
+                edits: 0.0,
+                streams: 0.0,
             }
         );
     }

@@ -1,14 +1,15 @@
 //! The `requests` workload: closed-loop HTTP API requests, one in flight per connection.
 
 use std::{
-    io::Write,
+    io::{Read, Write},
     net::TcpStream,
-    sync::{Barrier, OnceLock},
+    sync::{Arc, Barrier, OnceLock},
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, ensure};
 use memchr::memmem;
+use rustls::{ClientConfig, ClientConnection, StreamOwned, pki_types::ServerName};
 use serde_json::{Value, json};
 
 use crate::{
@@ -16,7 +17,7 @@ use crate::{
     content::payload,
     distributed::{Fleet, Part},
     engine::{nanos, schedule::Window},
-    http::{Api, READ_TIMEOUT, authority_of},
+    http::{Api, READ_TIMEOUT, authority_of, host_of},
     report::{
         self, Report, RequestsMeasurement,
         progress::{Progress, ProgressLine},
@@ -33,10 +34,18 @@ const READ_SIZE: usize = 64 << 10;
 const HISTORY_COUNT: usize = 60;
 /// Messages per page.
 const PAGE_COUNT: usize = 50;
+/// How long sent messages may take to appear in a page.
+const STORE_TIME_MAX: Duration = Duration::from_secs(10);
+const STORE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A blocking socket, with or without TLS.
+trait Socket: Read + Write + Send {}
+
+impl<T: Read + Write + Send> Socket for T {}
 
 /// A keep-alive HTTP connection with reusable buffers.
 pub(crate) struct Connection {
-    socket: TcpStream,
+    socket: Box<dyn Socket>,
     /// Headers sent with every request.
     headers: String,
     request: Vec<u8>,
@@ -213,17 +222,16 @@ fn histories(
 ) -> anyhow::Result<Vec<RequestTemplate>> {
     let api = api(common);
     let template = |i: usize| {
-        let (group, mut expected) = (format!("{}-h{run:x}-{i}", common.prefix), String::new());
+        let group = format!("{}-h{run:x}-{i}", common.prefix);
         let reader = format!("{group}-reader");
         create_group(&api, &group, std::slice::from_ref(&reader))?;
         for _ in 0..HISTORY_COUNT {
-            expected = send(&api, (&group, 2), size)?;
+            send(&api, (&group, 2), size)?;
         }
         let head = format!(
             r#"{{"login_uid":"{reader}","channel_id":"{group}","channel_type":2,"limit":{PAGE_COUNT},"x":""#
         );
-        let body = vec![head, r#""}"#.to_owned()];
-        Ok(RequestTemplate { path: "/channel/messagesync", body, expected })
+        page_template(&api, "/channel/messagesync", head)
     };
     (0..connections).map(template).collect()
 }
@@ -267,23 +275,38 @@ fn commands(
 ) -> anyhow::Result<Vec<RequestTemplate>> {
     let api = api(common);
     let template = |i: usize| {
-        let (uid, mut expected) = (format!("{}-m{run:x}-{i}", common.prefix), String::new());
-        for count in 1..=HISTORY_COUNT {
-            let number = send_with(&api, &json!({ "sync_once": 1 }), (&uid, 1), size)?;
-            if count == PAGE_COUNT {
-                expected = number;
-            }
+        let uid = format!("{}-m{run:x}-{i}", common.prefix);
+        for _ in 0..HISTORY_COUNT {
+            send_with(&api, &json!({ "sync_once": 1 }), (&uid, 1), size)?;
         }
         let head = format!(r#"{{"uid":"{uid}","limit":{PAGE_COUNT},"x":""#);
-        let body = vec![head, r#""}"#.to_owned()];
-        Ok(RequestTemplate { path: "/message/sync", body, expected })
+        page_template(&api, "/message/sync", head)
     };
     (0..connections).map(template).collect()
 }
 
-/// Stores a message in the channel with this ID and type, and returns its `client_msg_no`. Its seq
-/// is unknown, because channels of a restored cluster do not start at 1.
-fn send(api: &Api, channel: (&str, u8), size: usize) -> anyhow::Result<String> {
+/// A read of a full page, whose last message every response must have. That is found by reading,
+/// because a cluster of v2.2.5 stores messages after its response, and not always in order.
+fn page_template(api: &Api, path: &'static str, head: String) -> anyhow::Result<RequestTemplate> {
+    let (body, began) = (vec![head, r#""}"#.to_owned()], Instant::now());
+    loop {
+        let (_, text) = api.request("POST", path, &body.concat())?;
+        let response: Value = serde_json::from_str(&text).unwrap_or_default();
+        let messages = response.get("messages").unwrap_or(&response);
+        let last = messages.get(PAGE_COUNT - 1).and_then(|last| last.get("client_msg_no"));
+        if let Some(expected) = last.and_then(Value::as_str) {
+            return Ok(RequestTemplate { path, body, expected: expected.to_owned() });
+        }
+        ensure!(
+            began.elapsed() < STORE_TIME_MAX,
+            "{path} returns fewer than {PAGE_COUNT} messages"
+        );
+        std::thread::sleep(STORE_POLL_INTERVAL);
+    }
+}
+
+/// Stores a message in the channel with this ID and type.
+fn send(api: &Api, channel: (&str, u8), size: usize) -> anyhow::Result<()> {
     send_with(api, &json!({ "red_dot": 1 }), channel, size)
 }
 
@@ -292,7 +315,7 @@ fn send_with(
     header: &Value,
     (channel_id, channel_type): (&str, u8),
     size: usize,
-) -> anyhow::Result<String> {
+) -> anyhow::Result<()> {
     let (number, payload) = payload::for_http(size);
     let body: Value = json!({
         "header": header,
@@ -302,8 +325,7 @@ fn send_with(
         "client_msg_no": number.as_str(),
         "payload": payload,
     });
-    api.post("/message/send", &body).context("store a message")?;
-    Ok(number.as_str().to_owned())
+    api.post("/message/send", &body).context("store a message")
 }
 
 /// Adds a new `client_msg_no` and payload to a non-empty JSON object.
@@ -316,22 +338,36 @@ pub(crate) fn with_content(object: &str, size: usize) -> String {
 impl Connection {
     pub(crate) fn open(authority: &str, token: Option<&str>) -> anyhow::Result<Self> {
         let auth_header = token.map(|token| format!("token: {token}\r\n")).unwrap_or_default();
-        Self::with_auth(authority, &auth_header)
+        Ok(Self::new(connect(authority)?, authority, &auth_header))
     }
 
     /// Opens a connection that uses a manager's bearer token.
     pub(crate) fn open_manager(authority: &str, login: &str) -> anyhow::Result<Self> {
-        Self::with_auth(authority, &format!("Authorization: Bearer {login}\r\n"))
+        Ok(Self::new(connect(authority)?, authority, &format!("Authorization: Bearer {login}\r\n")))
+    }
+
+    /// Opens an HTTPS connection, by default to port 443.
+    pub(crate) fn open_tls(authority: &str, config: &Arc<ClientConfig>) -> anyhow::Result<Self> {
+        let host = host_of(authority);
+        let address = if host == authority { format!("{host}:443") } else { authority.to_owned() };
+        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
+            .with_context(|| format!("invalid TLS server name {host}"))?;
+        let session = ClientConnection::new(Arc::clone(config), name)?;
+        Ok(Self::new(StreamOwned::new(session, connect(&address)?), authority, ""))
     }
 
     /// `auth_header` is a complete header line, or empty.
-    fn with_auth(authority: &str, auth_header: &str) -> anyhow::Result<Self> {
-        let socket = crate::http::connect(authority)?;
-        socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(READ_TIMEOUT))?;
+    fn new(socket: impl Socket + 'static, authority: &str, auth_header: &str) -> Self {
         let headers =
             format!("Host: {authority}\r\nContent-Type: application/json\r\n{auth_header}");
-        Ok(Self { socket, headers, request: Vec::new(), received: vec![0; READ_SIZE] })
+        let (socket, received) = (Box::new(socket), vec![0; READ_SIZE]);
+        Self { socket, headers, request: Vec::new(), received }
+    }
+
+    /// A header of the last response.
+    pub(crate) fn header(&self, name: &str) -> Option<String> {
+        let end = memmem::find(&self.received, b"\r\n\r\n")?;
+        field(&String::from_utf8_lossy(self.received.get(..end)?), name).map(str::to_owned)
     }
 
     /// Sends a GET, or a POST if `body` is not empty. Returns the body of a 200 response.
@@ -394,6 +430,19 @@ impl Connection {
     }
 }
 
+fn connect(authority: &str) -> anyhow::Result<TcpStream> {
+    let socket = crate::http::connect(authority)?;
+    socket.set_nodelay(true)?;
+    socket.set_read_timeout(Some(READ_TIMEOUT))?;
+    Ok(socket)
+}
+
+/// The value of a header in a response's head.
+fn field<'a>(head: &'a str, name: &str) -> Option<&'a str> {
+    let mut fields = head.lines().filter_map(|line| line.split_once(':'));
+    fields.find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
+}
+
 /// The terminator of a chunked response. It cannot occur in JSON.
 const LAST_CHUNK: &[u8] = b"\r\n0\r\n\r\n";
 
@@ -405,13 +454,8 @@ fn parse_head(received: &[u8]) -> anyhow::Result<Option<(u16, usize, Option<usiz
     };
     let head = String::from_utf8_lossy(received.get(..index).unwrap_or_default());
     let status = head.split_whitespace().nth(1).and_then(|status| status.parse().ok());
-    let field = |expected: &str| {
-        let fields = head.lines().filter_map(|line| line.split_once(':'));
-        let mut found = fields.filter(|(name, _)| name.eq_ignore_ascii_case(expected));
-        found.next().map(|(_, value)| value.trim())
-    };
-    let size: Option<usize> = field("content-length").and_then(|size| size.parse().ok());
-    let is_chunked = field("transfer-encoding").is_some_and(|how| how == "chunked");
+    let size: Option<usize> = field(&head, "content-length").and_then(|size| size.parse().ok());
+    let is_chunked = field(&head, "transfer-encoding").is_some_and(|how| how == "chunked");
     ensure!(size.is_some() || is_chunked, "response has no Content-Length");
     ensure!(
         size.is_none_or(|size| size <= RESPONSE_SIZE_MAX),

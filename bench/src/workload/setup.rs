@@ -102,7 +102,8 @@ pub(crate) fn register(common: &CommonArgs, uids: &[String]) -> anyhow::Result<(
 }
 
 fn register_one(common: &CommonArgs, api: &Api, uid: &str) -> anyhow::Result<()> {
-    let body = json!({ "uid": uid, "token": common.token(), "device_flag": 0, "device_level": 0 });
+    let (token, flag) = (common.token(), common.device_flag);
+    let body = json!({ "uid": uid, "token": token, "device_flag": flag, "device_level": 0 });
     // A new or busy cluster rejects some requests.
     for _ in 1..common.tries {
         match api.request("POST", "/user/token", &body.to_string()) {
@@ -138,6 +139,7 @@ pub(crate) fn profile(
         host: common.target.authorities.first().cloned().unwrap_or_default(),
         path: common.target.path.clone(),
         token: common.token().to_owned(),
+        device_flag: common.device_flag,
         keys,
         sizes: sizes.all().collect(),
         tls: common.target.tls.then(|| tls(common.ca.as_ref())).transpose()?,
@@ -146,6 +148,7 @@ pub(crate) fn profile(
         sync_once: false,
         no_ack_count: 0,
         identifies_by_payload: false,
+        is_sync_client: false,
     })
 }
 

@@ -228,43 +228,35 @@ fn reader(args: &StreamsArgs, run: u64, index: usize) -> String {
     format!("{}-t{run:x}-{index}", args.common.prefix)
 }
 
-/// The text of a delta, which differs by author, stream and step.
-fn delta_text(args: &StreamsArgs, index: usize, stream: u64, step: u64) -> String {
-    payload::text(&format!("{index}-{stream}-{step}"), args.size)
+/// One streamed message from a user's own author.
+pub(super) struct Stream<'a> {
+    pub(super) reader: &'a str,
+    pub(super) client_msg_no: String,
+    pub(super) delta_count: u64,
+    /// In bytes.
+    pub(super) delta_size: usize,
 }
 
-/// Writes consecutive streams, each consisting of the message, its deltas, `stream.close` and
-/// `stream.finish`.
-fn write(
-    args: &StreamsArgs,
-    run: u64,
-    index: usize,
-    clock: Instant,
-    window: Window,
-) -> anyhow::Result<WriterStats> {
-    let mut caller = ApiClient::new(&args.common)?;
-    let mut written = WriterStats {
-        latency: Latency::new()?,
-        events: 0,
-        failed: 0,
-        first_error: None,
-        last: None,
-    };
-    let reader = reader(args, run, index);
-    let steps = args.steps();
-    for number in 0.. {
-        let (stream, step) = (number / steps, number % steps);
-        let due = due_time(args, window, index, number);
-        // Do not start a stream that cannot finish within the window.
-        if step == 0 && due + nanos(args.every) * steps > window.end {
-            break;
-        }
-        sleep_until(&args.common, clock, due)?;
+impl<'a> Stream<'a> {
+    fn new(args: &StreamsArgs, reader: &'a str, client_msg_no: String) -> Self {
+        Self { reader, client_msg_no, delta_count: args.deltas, delta_size: args.size }
+    }
+
+    /// Its requests: the message, the deltas, `stream.close` and `stream.finish`.
+    pub(super) fn step_count(&self) -> u64 {
+        self.delta_count + 3
+    }
+
+    fn delta(&self, step: u64) -> String {
+        payload::text(&format!("{}-{step}", self.client_msg_no), self.delta_size)
+    }
+
+    pub(super) fn request(&self, step: u64, event_id: u64) -> ApiRequest<'static> {
         let mut body = json!({
-            "channel_id": reader,
+            "channel_id": self.reader,
             "channel_type": 1,
-            "from_uid": format!("{reader}-author"),
-            "client_msg_no": message_no(run, index, stream),
+            "from_uid": format!("{}-author", self.reader),
+            "client_msg_no": self.client_msg_no,
         });
         let mut add = |name: &str, value: Value| {
             if let Some(members) = body.as_object_mut() {
@@ -277,20 +269,49 @@ fn write(
             add("payload", "e30=".into());
             "/message/send"
         } else {
-            let (kind, payload) = match steps - step {
+            let (kind, payload) = match self.step_count() - step {
                 1 => ("stream.finish", json!({})),
                 2 => ("stream.close", json!({ "end_reason": 0 })),
-                _ => {
-                    let delta = delta_text(args, index, stream, step);
-                    ("stream.delta", json!({ "kind": "text", "delta": delta }))
-                }
+                _ => ("stream.delta", json!({ "kind": "text", "delta": self.delta(step) })),
             };
-            add("event_id", number.to_string().into());
+            add("event_id", event_id.to_string().into());
             add("event_type", kind.into());
             add("payload", payload);
             "/message/event"
         };
-        match caller.request(&ApiRequest { path, body: body.to_string().into() }, "") {
+        ApiRequest { path, body: body.to_string().into() }
+    }
+}
+
+/// Writes consecutive streams.
+fn write(
+    args: &StreamsArgs,
+    run: u64,
+    index: usize,
+    clock: Instant,
+    window: Window,
+) -> anyhow::Result<WriterStats> {
+    let mut caller = ApiClient::on_node(&args.common, index)?;
+    let mut written = WriterStats {
+        latency: Latency::new()?,
+        events: 0,
+        failed: 0,
+        first_error: None,
+        last: None,
+    };
+    let reader = reader(args, run, index);
+    let steps = Stream::new(args, &reader, String::new()).step_count();
+    for number in 0.. {
+        let (stream, step) = (number / steps, number % steps);
+        let due = due_time(args, window, index, number);
+        // Do not start a stream that cannot finish within the window.
+        if step == 0 && due + nanos(args.every) * steps > window.end {
+            break;
+        }
+        sleep_until(&args.common, clock, due)?;
+        let request =
+            Stream::new(args, &reader, message_no(run, index, stream)).request(step, number);
+        match caller.request(&request, "") {
             Ok(_) if step == 0 => {}
             Ok(response) => {
                 written.events += 1;
@@ -311,7 +332,7 @@ fn write(
     Ok(written)
 }
 
-fn message_no(run: u64, index: usize, stream: u64) -> String {
+pub(super) fn message_no(run: u64, index: usize, stream: u64) -> String {
     MsgNo::new(run, ((index as u64) << 32) | stream).as_str().to_owned()
 }
 
@@ -342,12 +363,12 @@ fn is_stored(args: &StreamsArgs, run: u64, index: usize, stream: u64) -> anyhow:
     // Channels of a restored cluster do not start at seq 1.
     let first = read(1)?.pointer("/messages/0/message_seq").and_then(Value::as_u64).unwrap_or(1);
     let history = read(first.saturating_add(stream))?;
-    let expected: String =
-        (1..=args.deltas).map(|step| delta_text(args, index, stream, step)).collect();
+    let stream = Stream::new(args, &reader, message_no(run, index, stream));
+    let expected: String = (1..=args.deltas).map(|step| stream.delta(step)).collect();
     let is = |name: &str, expected: &str| {
         history.pointer(&format!("/messages/0/{name}")).and_then(Value::as_str) == Some(expected)
     };
-    Ok(is("client_msg_no", &message_no(run, index, stream))
+    Ok(is("client_msg_no", &stream.client_msg_no)
         && is("stream_data", &STANDARD.encode_to_string(expected)))
 }
 

@@ -23,7 +23,7 @@ pub(in crate::config) fn read(
         rate_max: reader.number_u32(&keys::CLIENT_API_RATE),
         ..ClientApiSettings::default()
     };
-    listen.client_api.as_ref()?;
+    let (port, is_tls) = (listen.client_api.as_ref()?.port, listen.is_client_api_tls);
     let requirements = [
         (admission.token_auth, "tokenAuthOn: true"),
         (
@@ -36,7 +36,7 @@ pub(in crate::config) fn read(
     if !missing.is_empty() {
         reader.fatal.get_or_insert(ConfigError::ClientApi { missing });
     }
-    Some(settings)
+    Some(ClientApiSettings { port, is_tls, ..settings })
 }
 
 /// Returns `None` for `*`.

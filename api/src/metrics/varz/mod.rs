@@ -144,6 +144,20 @@ pub(crate) struct SettingJson {
     logger: LoggerJson,
     prometheus_on: u8,
     stress_on: u8,
+    /// Absent if the client API is off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    client_api: Option<ClientApiJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ClientApiFeatures")]
+struct ClientApiJson {
+    /// The port that it listens on, which a proxy may change.
+    port: u16,
+    /// 1 if it listens for HTTPS.
+    tls_on: u8,
+    /// The lowest device flag that it accepts.
+    device_flag: u8,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -153,13 +167,18 @@ struct LoggerJson {
     loki_on: u8,
 }
 
-/// GET /varz/setting: which pages of the manager have data.
+/// GET /varz/setting: which pages of the manager have data, and where the client API listens.
 pub(crate) fn setting(api: &ApiState) -> ApiResult {
     let settings = &api.settings;
     Ok(json_response(&SettingJson {
         logger: LoggerJson { trace_on: settings.trace_on.into(), loki_on: settings.loki_on.into() },
         prometheus_on: settings.prometheus_on.into(),
         stress_on: settings.stress_on.into(),
+        client_api: settings.client.as_ref().map(|client| ClientApiJson {
+            port: client.port,
+            tls_on: client.is_tls.into(),
+            device_flag: client.device_flags.iter().flatten().copied().min().unwrap_or(0),
+        }),
     }))
 }
 

@@ -107,3 +107,17 @@ fn setting_reports_enabled_features() {
     let body = r#"{"logger":{"trace_on":0,"loki_on":0},"prometheus_on":0,"stress_on":0}"#;
     assert_eq!(node().get("/varz/setting"), (200, body.to_owned()));
 }
+
+#[test]
+fn setting_locates_the_client_api() {
+    let node = Fixture::configured(
+        |_, request| unreachable!("{request:?}"),
+        |_, settings| {
+            let (port, is_tls, device_flags) = (5002, true, Some(vec![100, 2]));
+            settings.client =
+                Some(crate::ClientApiSettings { port, is_tls, device_flags, ..Default::default() });
+        },
+    );
+    let (_, body) = node.get("/varz/setting");
+    assert!(body.ends_with(r#""client_api":{"port":5002,"tls_on":1,"device_flag":2}}"#), "{body}");
+}

@@ -20,7 +20,10 @@ use super::{Applied, observe, observe_users};
 use crate::{
     args::{Observation, PopulationArgs, ReadKind, ReadsArgs},
     distributed::{Fleet, Part},
-    engine::{http_load::ApiClient, nanos},
+    engine::{
+        http_load::{ApiClient, UsersApi},
+        nanos,
+    },
     report::{self, Report, RequestStats, RequestsMeasurement, thousands},
     workload::{
         population::{MESSAGE, Population, Request, SYNC_MESSAGES},
@@ -179,11 +182,12 @@ pub(crate) fn generate(args: &ReadsArgs, part: &Part) -> anyhow::Result<()> {
     };
     let tally = Mutex::new(Tally { stats: RequestStats::new()?, rejected: BTreeMap::new() });
     let next = AtomicUsize::new(part.index);
+    let users = args.client_api.as_ref().map(|urls| UsersApi::new(common, urls)).transpose()?;
     part.mark();
     let (offset, start) = (part.recv::<usize>()?, Instant::now());
     run_parallel(&Vec::from_iter(part.share(*connections)), |_, &index| {
-        let mut client = match &args.client_api {
-            Some(urls) => ApiClient::for_users(urls, index)?,
+        let mut client = match &users {
+            Some(users) => users.client(index),
             None => ApiClient::on_node(common, index)?,
         };
         let mut retry = None;

@@ -524,6 +524,7 @@ fn handle_request(head: &str, body: &str, shared: &Shared, fault: Fault) -> Stri
             json!(online).to_string()
         }
         "/varz" => r#"{"version":"1.2.3","commit":"c0ffee"}"#.to_owned(),
+        "/varz/setting" => "{}".to_owned(),
         "/manager/login" => {
             assert_eq!((&json["username"], &json["password"]), (&"guest".into(), &"guest".into()));
             r#"{"token":"jwt"}"#.to_owned()

@@ -1,10 +1,13 @@
 //! The client API over HTTPS.
 
-use std::io::{Read as _, Write as _};
+use std::{
+    io::{Read as _, Write as _},
+    process::Command,
+};
 
-use jindou_testkit::{eventually, http, node::Node};
+use jindou_testkit::{eventually, http, node::Node, server_binary};
 use nix::sys::signal::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Chat, HISTORY};
 use crate::security::tls::{TlsFiles, connect};
@@ -59,4 +62,51 @@ fn https_serves_requests_and_reloads_its_certificate() {
     });
     let _unfinished_handshake = connect(&address, b"\x16\x03");
     assert!(node.terminate().0.success());
+}
+
+#[test]
+fn bench_day_finds_the_client_api_and_acts_like_the_sync_client() {
+    let files = TlsFiles::new();
+    let mut node = Node::prepare(&[
+        ("WK_WSSCONFIG_CERTFILE", files.path("node.crt").to_str().unwrap()),
+        ("WK_WSSCONFIG_KEYFILE", files.path("node.key").to_str().unwrap()),
+        ("WK_CLIENTAPI_RATEMAX", "0"),
+    ]);
+    node.enable_client_api("2");
+    let url = format!("https://{}", node.client_api());
+    node.set("WK_CLIENTAPI_ADDR", &url);
+    node.restart();
+    let (mix, report) = (files.path("mix.toml"), files.path("report.json"));
+    let actions = ["history", "conversations", "receipts", "reactions", "edits", "streams"];
+    let text = "users = 6\nthink = '250ms'\npersons = { share = 2, contacts = 1 }\n\
+                groups = [{ share = 2, count = 1, members = 4 }]\n";
+    let shares = actions.map(|action| format!("{action}.share = 1\n")).concat();
+    std::fs::write(&mix, format!("{text}{shares}")).unwrap();
+    let day = |options: &str| {
+        let mut command = Command::new(server_binary());
+        command.args(["bench", "day"]).arg(&mix).args(options.split(' '));
+        command.args(["--warmup", "0s", "--target", &node.tcp(), "--http", &node.api_address()]);
+        command.arg("--ca").arg(files.ca()).arg("--json").arg(&report).output().unwrap()
+    };
+    let succeed = |options: &str| {
+        let output = day(options);
+        assert!(output.status.success(), "{output:?}");
+        serde_json::from_slice::<Value>(&std::fs::read(&report).unwrap()).unwrap()
+    };
+
+    let apps = succeed("--duration 3s --verify 1");
+    assert_eq!(apps["settings"]["client_api"], url);
+    for call in actions.into_iter().chain(["syncs"]) {
+        assert!(apps["calls"][call]["count"].as_u64() > Some(0), "{call}: {apps:#}");
+    }
+    assert!(apps["change_events"].as_u64() > Some(0), "{apps:#}");
+    assert_eq!(apps["check"]["foreign"], 0, "{apps:#}");
+
+    let backend = succeed("--duration 200ms --no-client-api");
+    let calls = Vec::from_iter(backend["calls"].as_object().unwrap().keys());
+    assert_eq!(calls.len(), 2, "{calls:?}");
+
+    let output = day(&format!("--client-api http://{}", node.wss()));
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("--no-client-api"), "{output:?}");
 }
