@@ -58,7 +58,8 @@ impl ClientApi {
         }
         let users = UsersApi::new(common, &urls)?;
         for (node, url) in urls.split(',').enumerate() {
-            users.client(node).call("/health", "", |_| Ok(())).with_context(|| {
+            // Unlike `/health`, this route does not exist on the backend's port.
+            users.client(node).call("/sync.js", "", |_| Ok(())).with_context(|| {
                 format!("cannot use the client API at {url} (set --client-api, or --no-client-api)")
             })?;
         }

@@ -106,7 +106,9 @@ fn bench_day_finds_the_client_api_and_acts_like_the_sync_client() {
     let calls = Vec::from_iter(backend["calls"].as_object().unwrap().keys());
     assert_eq!(calls.len(), 2, "{calls:?}");
 
-    let output = day(&format!("--client-api http://{}", node.wss()));
-    let error = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && error.contains("--no-client-api"), "{output:?}");
+    for wrong in [node.wss(), node.api_address()] {
+        let output = day(&format!("--duration 200ms --client-api {wrong}"));
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("--no-client-api"), "{output:?}");
+    }
 }
