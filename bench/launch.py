@@ -42,6 +42,8 @@ SETTINGS = {
     "CENTRIFUGO_CHANNEL_WITHOUT_NAMESPACE_ALLOW_PUBLISH_FOR_CLIENT": "true",
     "CENTRIFUGO_USAGE_STATS_DISABLED": "true",
 }
+# The one that the client API accepts.
+DEVICE_FLAG = 1
 START_TIME_MAX = 60
 # Seconds per node. v2.2.5 rejects channels for a second or two after it reports healthy, and a new cluster's own work
 # must not count as load.
@@ -137,9 +139,11 @@ def prepare(
     transport: str = "tcp",
     round_trip_ms: float = 0,
     first_port: int = 0,
+    has_client_api: bool = False,
 ) -> Start:
-    """With a round trip, nodes advertise the relay's ports to each other. Clients connect directly."""
-    names = [*LISTENERS, "relay", *(["wss"] if transport == "wss" else [])]
+    """With a round trip, nodes advertise the relay's ports to each other. Clients connect directly.
+    The client API uses TLS if the transport does."""
+    names = [*LISTENERS, "relay", *(["wss"] if transport == "wss" else []), *(["client"] if has_client_api else [])]
     count = len(names) * node_count
     free = iter(range(first_port, first_port + count) if first_port else free_ports(count))
     ports = [{name: next(free) for name in names} for _ in range(node_count)]
@@ -163,7 +167,10 @@ def prepare(
         words += ["--ca", certificate]
         for node, own in zip(nodes, addresses, strict=True):
             node.settings.update(WK_WSSADDR=f"wss://{own['wss']}", WK_WSSCONFIG_CERTFILE=certificate, WK_WSSCONFIG_KEYFILE=key)
-    for node in nodes:
+    for node, own in zip(nodes, addresses, strict=True):
+        if has_client_api:
+            url = f"{'https' if transport == 'wss' else 'http'}://{own['client']}"
+            node.settings.update(WK_CLIENTAPI_ADDR=url, WK_CLIENTAPI_DEVICEFLAGS=str(DEVICE_FLAG))
         node.settings.update(settings or {})
     return Start(server.command, nodes, words, round_trip_ms, {own["relay"]: own["cluster"] for own in ports})
 

@@ -70,7 +70,7 @@ const operations = {
       await member.post('/message/readed', { ...group, message_ids });
       await member.post('/conversations/clearUnread', group);
     }));
-    await until(() => last(author).readed_count === others.length);
+    await until(() => last(author).readed_count === others.length && others.every((member) => !member.chats.get(keyOf(group)).unread));
   },
 };
 
@@ -86,13 +86,18 @@ async function measure(operation, idleUsPerMs) {
 }
 
 await allShow(Boolean);
-// Warms the caches, and outlasts the work that follows the logins.
-for (const operation of Object.values(operations)) await measure(operation, 0);
+// Many connections close some seconds after `read`, which must not count as idle work, so it comes last.
+const { read, ...changes } = operations;
 const results = Object.fromEntries(Object.keys(operations).map((name) => [name, []]));
+// Warms the caches, and outlasts the work that follows the logins.
+for (const operation of Object.values(changes)) await measure(operation, 0);
+let idleUsPerMs = 0;
 for (let round = 0; round < rounds; round += 1) {
   const idle = await measure(() => {}, 0);
-  const idleUsPerMs = (idle.cpu_us * members.length) / idle.elapsed_ms;
-  for (const [name, operation] of Object.entries(operations)) results[name].push(await measure(operation, idleUsPerMs));
+  idleUsPerMs = (idle.cpu_us * members.length) / idle.elapsed_ms;
+  for (const [name, operation] of Object.entries(changes)) results[name].push(await measure(operation, idleUsPerMs));
 }
+await measure(read, 0);
+for (let round = 0; round < rounds; round += 1) results.read.push(await measure(read, idleUsPerMs));
 console.log(JSON.stringify(results));
 process.exit(0);

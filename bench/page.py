@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
 """Measures one build, and writes docs/benchmarks.md with its data and chart.
 
-    bench/page.py target/release/jindou --fresh --wukongim2 PATH --wukongim3 PATH --nats PATH
+    bench/page.py target/release/jindou --fresh --wukongim2 PATH --wukongim3 PATH --nats PATH --centrifugo PATH
 
-Takes about 45 minutes with all peers, on an otherwise idle machine. The faults section needs root. Every run is saved, and
+Takes about an hour with all peers, on an otherwise idle machine. The faults section needs root. Every run is saved, and
 without --fresh the command continues where it stopped. The exit status is 1 if a run of Jindou failed or a server did not start.
 
-The sections shards and reads record their own build and machine, so --section with --repeat can update them alone.
+The sections shards, reads, features, streams, apps, fanout and nodes record their own build and machine, so --section with --repeat
+can update them alone.
 
 This script only starts servers and `jindou bench`. The text and the tables' rows are in bench/benchmarks.md.in.
 """
@@ -34,6 +35,7 @@ from typing import Any, NamedTuple
 import backpressure
 import launch
 import machine
+import members
 import shard_cost
 import turns
 from launch import Running
@@ -60,18 +62,28 @@ IDLE_TIME = 1
 IDLE_DELAY = 0.4
 # The fewest messages in a complete response.
 READ_SIZES = {"reads-sync": 200, "reads-sync-again": 200, "reads-history": 2, "reads-hall": 20}
+# Each group gets a fresh cluster, because writes leave v2.2.5 with a backlog.
+FEATURES = (
+    ("http-history", "http-history-large", "http-commands", "http-commands-large", "http-list", "http-list-large"),
+    ("storm", "http-send", "http-first"),
+)
+# The operations of members.py, and the size of its group.
+CHANGES = ("message", "reaction", "pin", "edit", "recall", "read")
+MEMBER_COUNT = 1000
 # By default, v2.2.5 writes only one small batch of new conversations per minute.
 V2_FILL_SETTINGS = {"WK_CONVERSATION_SYNCINTERVAL": "1s", "WK_CONVERSATION_SYNCONCE": "400"}
 # The figures of a run: where a report can have each, and a divisor.
 FIGURES = {
     "rate": (["settings.rate"], 1),
-    "per_s": (["acked_per_s", "per_s"], 1),
-    "p50_ms": (["sendack.p50_us", "latency.p50_us"], 1e3),
-    "p99_ms": (["sendack.p99_us", "latency.p99_us"], 1e3),
+    "per_s": (["acked_per_s", "events_per_s", "per_s"], 1),
+    "p50_ms": (["sendack.p50_us", "latency.p50_us", "http.p50_us", "synced.p50_us"], 1e3),
+    "p99_ms": (["sendack.p99_us", "latency.p99_us", "http.p99_us", "synced.p99_us"], 1e3),
     "max_ms": (["sendack.max_us"], 1e3),
-    "recv_p50_ms": (["recv.p50_us"], 1e3),
-    "recv_p99_ms": (["recv.p99_us"], 1e3),
+    "recv_p50_ms": (["recv.p50_us", "event.p50_us"], 1e3),
+    "recv_p99_ms": (["recv.p99_us", "event.p99_us"], 1e3),
     "cpu_us": (["processes.cpu_us_per_unit", "server.cpu_us_per_unit"], 1),
+    "disk_bytes": (["disk.written_per_unit"], 1),
+    **{f"{call}_p99_ms": ([f"calls.{call}.p99_us"], 1e3) for call in ("history", "conversations", "receipts", "reactions", "edits", "syncs")},
     "memory_mb": (["processes.resident", "server.resident", "processes.resident_end"], 1e6),
     "idle_percent": (["processes.idle_cores"], 0.01),
     "connects_per_s": (["connect.per_s"], 1),
@@ -106,6 +118,9 @@ class Server(NamedTuple):
     # Between nodes.
     round_trip_ms: float = 0
     transport: str = "tcp"
+    has_client_api: bool = False
+    # 0 for the default.
+    replica_count: int = 0
 
     @property
     def digest(self) -> str:
@@ -114,13 +129,16 @@ class Server(NamedTuple):
 
     @property
     def is_wukongim(self) -> bool:
-        return self.role == "peer" and self.kind != "jetstream"
+        return self.role == "peer" and self.kind in ("im", "wukongim3")
 
     def prepare(self, node_count: int) -> launch.Start:
         settings = {"WK_SHARDS": str(self.shards), "WK_PINNING": "never", "WK_DRIVER": self.driver}
+        if self.replica_count:
+            settings["WK_CLUSTER_SLOTREPLICACOUNT"] = str(self.replica_count)
         if self.role == "peer":
             settings = {"GOMAXPROCS": str(self.go_threads)}
-        return launch.prepare(launch.Server(self.command, self.kind), node_count, settings, self.transport, self.round_trip_ms)
+        server = launch.Server(self.command, self.kind)
+        return launch.prepare(server, node_count, settings, self.transport, self.round_trip_ms, has_client_api=self.has_client_api)
 
 
 Fleet = list[tuple[Server, Running]]
@@ -147,6 +165,7 @@ def workloads(is_quick: bool, users: int) -> dict[str, str]:
         "wss-send": f"send -n 200 -k 1 {lasting(1, 0.5)}",
         "wss-group-saturated": f"{shard_cost.LOADS['group-saturated']} {lasting(1.5, 0.5)}",
     }
+    requests = lasting(1.5, 0.5)
     return {
         "capacity": f"{many_chats} -k 1 --arrivals poisson {lasting(3)}",
         "steady": f"{steady} {lasting(4)}",
@@ -180,6 +199,27 @@ def workloads(is_quick: bool, users: int) -> dict[str, str]:
         "reads-hall": f"reads hall -n 16 {shared_reads}",
         "room": f"room --viewers {size(10_000)} --rate 20 --duration {1 if is_quick else 4}s --before 0.2s --after 1s "
         "--unrelated-pairs 1 --unrelated-rate 2 --normal 2s",
+        "http-send": f"requests send -n 48 {lasting(1.5)}",
+        "http-first": f"requests first -n 48 {requests}",
+        "http-history": f"requests history -n 6 {requests}",
+        "http-history-large": f"requests history -n 6 --size 4000 {requests}",
+        "http-list": f"requests sync -n 6 --channels 10 {requests}",
+        "http-list-large": f"requests sync -n 6 --channels {size(200)} {requests}",
+        "http-commands": f"requests commands -n 6 {requests}",
+        "http-commands-large": f"requests commands -n 6 --size 4000 {requests}",
+        "storm": f"storm -n {size(500)}",
+        # The durations fit one stream per writer. At one delta per ms, each waits only for the previous response.
+        "stream": f"streams -n 50 --deltas {size(100)} --every 33ms --duration {33 * size(100) + 150}ms",
+        "stream-saturated": f"streams -n {size(200)} --deltas 100 --every 1ms --duration 110ms",
+        **{f"change-{name}": f"members.py --members {size(MEMBER_COUNT)} --nodes 3" for name in CHANGES},
+        "day": f"day office --users {size(300)} --speed 20 {lasting(8, 12)}",
+        "fanout-1": f"fanout -g {size(1000)} -k 1 {lasting(3)}",
+        "fanout-32": f"fanout -g {size(1000)} -k 32 {lasting(3)}",
+        "fanout-room": f"room --viewers {size(3000)} --rate 20 --duration {1 if is_quick else 3}s --before 0.2s --after 0.5s "
+        "--unrelated-pairs 1 --unrelated-rate 2 --normal 2s",
+        # With 100 connections per node, and in the first 200 sends/s per node.
+        "nodes": f"send --arrivals poisson {lasting(3)}",
+        "nodes-saturated": f"send -k 4 {lasting(2)}",
     }
 
 
@@ -203,7 +243,7 @@ def read_figures(report: Json) -> Json:
         figures["failed"] = sum(check["refused"].values()) + sum(unsuccessful)
         figures["slower_p99_ms"] = max(figures["p99_ms"], figures["recv_p99_ms"])
         figures["generator_is_limit"] = report["generator"]["is_limit"]
-    if figures.get("responses"):
+    if figures.get("responses") and "messages" in report:
         figures["response_messages"] = round(report["messages"] / figures["responses"], 3)
     return figures | {"failures": report["failures"]}
 
@@ -297,6 +337,13 @@ def metrics_urls(running: Running) -> str:
     return ",".join(f"http://{node.settings['WK_MANAGER_ADDR']}/metrics" for node in running.start.nodes)
 
 
+def on_all_nodes(running: Running) -> Running:
+    """Spreads the generator's HTTP requests over the nodes."""
+    words = list(running.start.words)
+    words[words.index("--http") + 1] = "http://" + ",".join(node.settings["WK_HTTPADDR"] for node in running.start.nodes)
+    return running._replace(start=running.start._replace(words=words))
+
+
 @contextlib.contextmanager
 def paused(fleet: Fleet) -> Iterator[None]:
     """Stops single nodes of WuKongIM, which use much CPU while idle."""
@@ -347,7 +394,10 @@ class Sections:
     """Each method in SECTIONS measures what the results lack."""
 
     def __init__(self, results: Results, servers: list[Server], bench: str, stores: pathlib.Path) -> None:
-        self.results, self.servers, self.bench, self.stores = results, servers, bench, stores
+        self.results, self.bench, self.stores = results, bench, stores
+        # These store nothing, and run only the fan-out.
+        self.brokers = [server for server in servers if server.kind in ("nats", "centrifugo")]
+        self.servers = [server for server in servers if server not in self.brokers]
         self.jindou = servers[0]
         self.v2 = [server for server in servers if server.is_wukongim and server.kind == "im"]
         self.rounds: Json = results.header["rounds"]
@@ -357,14 +407,13 @@ class Sections:
         self, workload: str, server: Server, running: Running, extra: str = "", cpus: Sequence[int] = (), read: Callable[[Json], Json] = read_figures
     ) -> Json:
         words = f"{self.workloads[workload]} {extra}"
-        if server.is_wukongim and workload not in SECTIONS["reads"]:
+        if server.is_wukongim and workload not in SECTIONS["reads"] + SECTIONS["features"] + SECTIONS["streams"]:
             # Only Jindou is checked for order and history.
             words += " --unordered --prove 0"
         return turns.put_on(self.bench, running, words, cpus, read)
 
-    def preload(self, workload: str, server: Server, running: Running) -> None:
-        """Creates the chats, which costs more than a send. A new cluster may reject the first attempt."""
-        words = self.workloads[workload]
+    def preload(self, words: str, server: Server, running: Running) -> None:
+        """Creates a load's chats, which costs more than a send. A new cluster may reject the first attempt."""
         senders, partners = (int(match[1]) if (match := re.search(f" {flag} (\\d+)", words)) else 1 for flag in ("-n", "--partners"))
         words = f"send -n {senders} --partners {partners} -k 1 --messages {senders * partners} --warmup 0s --duration 2m --unordered --prove 0"
         for _ in range(TRIES):
@@ -385,7 +434,7 @@ class Sections:
                     serving = launch.serving(server.prepare(node_count), settle=SETTLE_TIME / node_count, timeout=timeout)
                     running = attempt.enter_context(serving)
                     if workload:
-                        self.preload(workload, server, running)
+                        self.preload(self.workloads[workload], server, running)
                     stack.push(attempt.pop_all())
                     return running
             except launch.NotServing as error:
@@ -495,7 +544,7 @@ class Sections:
                 with launch.serving(server.prepare(3), settle=SETTLE_TIME / 3, on_volumes=True) as running:
                     flag, targets, *words = running.start.words
                     healthy = running._replace(start=running.start._replace(words=[flag, targets.rpartition(",")[0], *words]))
-                    self.preload(workload, server, healthy)
+                    self.preload(self.workloads[workload], server, healthy)
                     times: Json = {}
                     with signalled(running, SIGNALS[workload], times) if workload in SIGNALS else launch.stalling_disk(running, 2):
                         figures = self.run(workload, server, healthy)
@@ -535,7 +584,7 @@ class Sections:
             with serving(empty) as new, serving(large) as running:
                 fleet = [(empty, new), (large, running)]
                 for server, node in fleet:
-                    self.preload("store-steady", server, node)
+                    self.preload(self.workloads["store-steady"], server, node)
                 self.interleave("store-steady", fleet)
                 self.interleave("store-saturated", fleet)
 
@@ -583,6 +632,73 @@ class Sections:
                         raise launch.NotServing(f"{server.name} returned incomplete responses in {workload}: {figures}")
                     self.results.add(workload, server, number, figures)
 
+    def features(self) -> None:
+        """Three nodes, with clients on WSS. One cluster at a time, as in `cluster`."""
+        self.results.open_standalone("features", [self.jindou, *self.v2])
+        servers = [self.jindou._replace(name="Jindou, 1 shard"), *(server._replace(name="v2.2.5, GOMAXPROCS=1") for server in self.v2)]
+        self.results.add_columns(servers)
+        for group in FEATURES:
+            for number, server in itertools.product(self.missing(group[-1], servers), servers):
+                with self.started([server._replace(transport="wss")], 3, "serial") as [(_, running)]:
+                    for workload in group:
+                        self.results.add(workload, server, number, self.run(workload, server, on_all_nodes(running), cpus=CPUS))
+
+    def streams(self) -> None:
+        """v2.2.5 runs only on one node, because its cluster panics under this load."""
+        self.results.open_standalone("streams", [self.jindou, *self.v2])
+        clusters = [
+            (self.jindou._replace(name="Jindou, 1 shard"), 1),
+            *((server._replace(name="v2.2.5, GOMAXPROCS=1"), 1) for server in self.v2),
+            (self.jindou._replace(name="Jindou, 3 nodes"), 3),
+        ]
+        columns = [server for server, _ in clusters]
+        self.results.add_columns(columns)
+        for number, (server, count) in itertools.product(self.missing("stream-saturated", columns), clusters):
+            with self.started([server._replace(transport="wss")], count, "serial") as [(_, running)]:
+                for workload in SECTIONS["streams"]:
+                    self.results.add(workload, server, number, self.run(workload, server, on_all_nodes(running), cpus=CPUS if count > 1 else ()))
+
+    def apps(self) -> None:
+        """Three nodes over TLS, whose users run the sync client. `day` also runs without the client API."""
+        self.results.open_standalone("apps", [self.jindou])
+        servers = [self.jindou._replace(name="Sync client", has_client_api=True), self.jindou._replace(name="No client API")]
+        self.results.add_columns(servers)
+        if self.missing(f"change-{CHANGES[-1]}", servers[:1]):
+            member_count = int(self.workloads["change-read"].split()[2])
+            for name, rounds in members.measure(self.jindou.command[0], member_count, 3, 1, self.round_count("day")).items():
+                for number, figures in enumerate(rounds, 1):
+                    self.results.add(f"change-{name}", servers[0], number, {key: round(value, 2) for key, value in figures.items()} | {"failures": []})
+        for number, server in itertools.product(self.missing("day", servers), servers):
+            with self.started([server._replace(transport="wss")], 3) as [(_, running)]:
+                self.results.add("day", server, number, self.run("day", server, on_all_nodes(running), cpus=CPUS))
+
+    def fanout(self) -> None:
+        """The node has one core, and the generator the other."""
+        self.results.open_standalone("fanout", [self.jindou, *self.brokers])
+        servers = [self.jindou._replace(name="Jindou, 1 shard"), *self.brokers]
+        self.results.add_columns(servers)
+        for workload in SECTIONS["fanout"]:
+            if self.missing(workload, servers):
+                with self.started(servers, 1) as fleet:
+                    self.interleave(workload, fleet)
+
+    def nodes(self) -> None:
+        """The same load per node on clusters of two sizes."""
+        self.results.open_standalone("nodes", [self.jindou])
+        clusters = [
+            (self.jindou._replace(name=f"{count} nodes, {replicas} replicas", replica_count=replicas), count)
+            for count, replicas in ((3, 3), (6, 3), (6, 5))
+        ]
+        columns = [server for server, _ in clusters]
+        self.results.add_columns(columns)
+        for number, (server, count) in itertools.product(self.missing("nodes-saturated", columns), clusters):
+            with self.started([server], count) as [(_, running)]:
+                users = f"-n {100 * count}"
+                self.preload(f"send {users}", server, running)
+                read = functools.partial(read_net_figures, shard_cost.idle_cores(running, IDLE_TIME))
+                for workload, extra in (("nodes", f"{users} --rate {200 * count}"), ("nodes-saturated", users)):
+                    self.results.add(workload, server, number, self.run(workload, server, running, extra, CPUS, read))
+
     def connections(self) -> None:
         for workload, transport in (("idle", "tcp"), ("room", "ws")):
             for number in self.missing(workload, [self.jindou]):
@@ -604,9 +720,14 @@ SECTIONS = {
     "store": ["populate", "sync", "history", "store-steady", "store-saturated"],
     "reads": ["reads-populate", *READ_SIZES],
     "connections": ["idle", "room"],
+    "features": [*itertools.chain(*FEATURES)],
+    "streams": ["stream", "stream-saturated"],
+    "apps": [*(f"change-{name}" for name in CHANGES), "day"],
+    "fanout": ["fanout-1", "fanout-32", "fanout-room"],
+    "nodes": ["nodes", "nodes-saturated"],
 }
 # The sections that may come from another build and machine than the rest of the page.
-STANDALONE = ("shards", "reads")
+STANDALONE = ("shards", "reads", "features", "streams", "apps", "fanout", "nodes")
 
 
 def list_servers(options: argparse.Namespace) -> list[Server]:
@@ -617,6 +738,8 @@ def list_servers(options: argparse.Namespace) -> list[Server]:
         Server("WuKongIM v2.2.5", "peer", [options.wukongim2, "--config=none.yaml", "--ignoreMissingConfig=true"]),
         Server("WuKongIM v3", "peer", [options.wukongim3], "wukongim3"),
         Server("JetStream", "peer", [options.nats], "jetstream"),
+        Server("NATS", "peer", [options.nats], "nats"),
+        Server("Centrifugo", "peer", [options.centrifugo], "centrifugo"),
     ]
     return servers + [peer for peer in peers if peer.command[0]]
 
@@ -646,7 +769,7 @@ def measure(options: argparse.Namespace, path: pathlib.Path, stores: pathlib.Pat
     if "faults" in names and os.geteuid():
         sys.exit("the faults section mounts file systems, which needs root; select the others with --section")
     if any(name not in STANDALONE for name in names):
-        results.open_common(servers)
+        results.open_common(sections.servers)
     if options.repeat:
         results.discard(lambda run: any(run["workload"] in SECTIONS[name] for name in names))
     results.save()
@@ -667,7 +790,8 @@ def main() -> None:
     parser.add_argument("program", type=launch.found, help="a release build of Jindou")
     parser.add_argument("--wukongim2", type=launch.found, metavar="PATH", help="WuKongIM v2.2.5")
     parser.add_argument("--wukongim3", type=launch.found, metavar="PATH", help="WuKongIM v3")
-    parser.add_argument("--nats", type=launch.found, metavar="PATH", help="nats-server, for JetStream")
+    parser.add_argument("--nats", type=launch.found, metavar="PATH", help="nats-server, also for JetStream")
+    parser.add_argument("--centrifugo", type=launch.found, metavar="PATH", help="Centrifugo")
     parser.add_argument("--build", action="append", default=[], metavar="NAME=PATH", help="another Jindou, for 1,000 sends/s and faults")
     parser.add_argument("--note", default="", help="text for the page's method, such as a peer's commit")
     parser.add_argument("--bench", type=launch.found, metavar="PATH", help="the Jindou that runs `bench` (default: the measured one)")
