@@ -111,6 +111,9 @@ async function likeAndRead(ann, bob) {
   await bob.page.getByRole('button', { name: 'Mark as read' }).click();
   await reads(ann, ['ann: meet in 北京 at <b>noon</b> [edited] [read by 1] [👍 1]', 'ann: (recalled)', 'ann: ']);
   await shows(bob, '#chats li', ['ann (1)', 'team (0)']);
+  // Only the author is sent the count.
+  await bob.page.evaluate(async () => (await import('/app.js')).client.sync());
+  await reads(bob, ['ann: meet in 北京 at <b>noon</b> [edited] [read by 1] [👍 1]', 'ann: (recalled)', 'ann: ']);
   await ann.page.evaluate(async () => (await import('/app.js')).client.send({ channel_id: 'bob', channel_type: 3 }, {}));
   await holds('another channel type is rejected', async () =>
     assert.deepEqual(await ann.page.evaluate(async () => (await import('/app.js')).client.outbox.map(({ reason }) => reason)), [23]));

@@ -171,8 +171,11 @@ async function pushes(bob) {
   assert.deepEqual(bob.texts(channel), ['one', 'recalled', 'three']);
 
   await bob.sync();
-  const response = bob.delay('/sync');
+  // Only the delayed response may bring the recall.
+  const event = bob.lose(({ params }) => params?.type === 'message_changes');
   await recall(channel, 0);
+  await event;
+  const response = bob.delay('/sync');
   void bob.client.sync();
   const release = await response;
   await send(channel, 'four');
