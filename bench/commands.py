@@ -3,7 +3,7 @@
 
     bench/commands.py Jindou=target/release/jindou "v2.2.5=wukongim --config=none.yaml --ignoreMissingConfig=true"
 
-`jindou bench requests commands` repeats one sync instead, which caches serve. Each run has a fresh server, and the servers are
+`jindou bench requests commands` repeats one sync instead, and never acknowledges it. Each run has a fresh server, and the servers are
 interleaved. The first must be Jindou, which also sends the requests. Figures are per user, and include 0.3 s of idle CPU time per run.
 """
 import argparse
@@ -31,7 +31,7 @@ def run(server: launch.Server, bench: str, options: argparse.Namespace) -> tuple
     start = launch.prepare(server, options.nodes, {"WK_SHARDS": "1", "WK_PINNING": "never"})
     with launch.serving(start) as served:
         running = served._replace(start=start._replace(command=[bench]))
-        command = {"header": {"sync_once": 1}, "from_uid": "somebody", "channel_type": 1}
+        command = {"header": {"sync_once": 1}, "from_uid": "sender", "channel_type": 1}
         sends = (request("/message/send", channel_id=uid, payload=payload(options.size), **command) for _ in range(PAGE) for uid in uids)
         replay(running, sends, CONNECTIONS)
         time.sleep(STORE_TIME)

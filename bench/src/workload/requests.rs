@@ -225,13 +225,14 @@ fn histories(
         let group = format!("{}-h{run:x}-{i}", common.prefix);
         let reader = format!("{group}-reader");
         create_group(&api, &group, std::slice::from_ref(&reader))?;
+        let mut newest = String::new();
         for _ in 0..HISTORY_COUNT {
-            send(&api, (&group, 2), size)?;
+            newest = send(&api, (&group, 2), size)?;
         }
         let head = format!(
             r#"{{"login_uid":"{reader}","channel_id":"{group}","channel_type":2,"limit":{PAGE_COUNT},"x":""#
         );
-        page_template(&api, "/channel/messagesync", head)
+        page_template(&api, "/channel/messagesync", head, &newest)
     };
     (0..connections).map(template).collect()
 }
@@ -276,37 +277,47 @@ fn commands(
     let api = api(common);
     let template = |i: usize| {
         let uid = format!("{}-m{run:x}-{i}", common.prefix);
-        for _ in 0..HISTORY_COUNT {
-            send_with(&api, &json!({ "sync_once": 1 }), (&uid, 1), size)?;
+        let send = || send_with(&api, &json!({ "sync_once": 1 }), (&uid, 1), size);
+        let oldest = send()?;
+        for _ in 1..HISTORY_COUNT {
+            send()?;
         }
         let head = format!(r#"{{"uid":"{uid}","limit":{PAGE_COUNT},"x":""#);
-        page_template(&api, "/message/sync", head)
+        page_template(&api, "/message/sync", head, &oldest)
     };
     (0..connections).map(template).collect()
 }
 
-/// A read of a full page, whose last message every response must have. That is found by reading,
-/// because a cluster of v2.2.5 stores messages after its response, and not always in order.
-fn page_template(api: &Api, path: &'static str, head: String) -> anyhow::Result<RequestTemplate> {
+/// Waits for a full page with the message `required`, and returns a read that must keep returning
+/// that page's last message. A cluster of v2.2.5 stores messages after its response, and not always
+/// in order.
+fn page_template(
+    api: &Api,
+    path: &'static str,
+    head: String,
+    required: &str,
+) -> anyhow::Result<RequestTemplate> {
     let (body, began) = (vec![head, r#""}"#.to_owned()], Instant::now());
     loop {
         let (_, text) = api.request("POST", path, &body.concat())?;
         let response: Value = serde_json::from_str(&text).unwrap_or_default();
         let messages = response.get("messages").unwrap_or(&response);
         let last = messages.get(PAGE_COUNT - 1).and_then(|last| last.get("client_msg_no"));
-        if let Some(expected) = last.and_then(Value::as_str) {
+        if let Some(expected) = last.and_then(Value::as_str)
+            && text.contains(required)
+        {
             return Ok(RequestTemplate { path, body, expected: expected.to_owned() });
         }
         ensure!(
             began.elapsed() < STORE_TIME_MAX,
-            "{path} returns fewer than {PAGE_COUNT} messages"
+            "{path} returns fewer than {PAGE_COUNT} messages, or lacks {required}"
         );
         std::thread::sleep(STORE_POLL_INTERVAL);
     }
 }
 
-/// Stores a message in the channel with this ID and type.
-fn send(api: &Api, channel: (&str, u8), size: usize) -> anyhow::Result<()> {
+/// Stores a message in the channel with this ID and type, and returns its `client_msg_no`.
+fn send(api: &Api, channel: (&str, u8), size: usize) -> anyhow::Result<String> {
     send_with(api, &json!({ "red_dot": 1 }), channel, size)
 }
 
@@ -315,7 +326,7 @@ fn send_with(
     header: &Value,
     (channel_id, channel_type): (&str, u8),
     size: usize,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<String> {
     let (number, payload) = payload::for_http(size);
     let body: Value = json!({
         "header": header,
@@ -325,7 +336,8 @@ fn send_with(
         "client_msg_no": number.as_str(),
         "payload": payload,
     });
-    api.post("/message/send", &body).context("store a message")
+    api.post("/message/send", &body).context("store a message")?;
+    Ok(number.as_str().to_owned())
 }
 
 /// Adds a new `client_msg_no` and payload to a non-empty JSON object.
