@@ -60,6 +60,9 @@ jobs:
         with: { persist-credentials: false }
       - uses: actions/download-artifact@v5
         with: { path: packages, merge-multiple: true }
+      - uses: actions/setup-node@v5
+        with: { node-version: 26 }
+      - run: JINDOU_PACKAGES=packages deploy/package/client.sh
       - env:
           REGISTRY_USER: ${{ github.actor }}
           REGISTRY_PASSWORD: ${{ github.token }}

@@ -1,11 +1,10 @@
 // Builds dist/ from src/, a folder for each page. `node build.js --check` only compares: CI runs it, so what is
 // committed and embedded in the binary is what the sources give.
 import { build } from 'esbuild';
-import { execFileSync } from 'node:child_process';
 import fs from 'node:fs';
-import os from 'node:os';
 import path from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { clientFiles } from './build_client.js';
 
 process.chdir(path.dirname(fileURLToPath(import.meta.url)));
 
@@ -62,16 +61,7 @@ async function files(page) {
   return [...made].map(([name, bytes]) => [path.join(page, name), bytes]);
 }
 
-/** The sync client that apps download from the client API: its source, and JavaScript that keeps the comments. */
-function client() {
-  const source = 'src/client/sync.ts';
-  using output = fs.mkdtempDisposableSync(path.join(os.tmpdir(), 'jindou-web-'));
-  const options = ['--ignoreConfig', '--noCheck', '--target', 'es2022', '--module', 'es2022', '--outDir', output.path];
-  execFileSync('node_modules/.bin/tsc', [...options, source], { stdio: 'inherit' });
-  return [['client/sync.ts', fs.readFileSync(source)], ['client/sync.js', fs.readFileSync(path.join(output.path, 'sync.js'))]];
-}
-
-const made = new Map([...(await Promise.all(PAGES.map(files))).flat(), ...client()]);
+const made = new Map([...(await Promise.all(PAGES.map(files))).flat(), ...clientFiles()]);
 
 if (process.argv.includes('--check')) {
   const there = fs.readdirSync('dist', { recursive: true }).filter((name) => fs.statSync(path.join('dist', name)).isFile());

@@ -1,39 +1,51 @@
 // Runs the code of docs/develop/first-app.md, changing only its ports; see README.md here.
 'use strict';
 const assert = require('node:assert/strict');
-const { spawn } = require('node:child_process');
+const { execFileSync, execSync } = require('node:child_process');
 const { randomUUID } = require('node:crypto');
-const { once } = require('node:events');
-const fs = require('node:fs');
 const path = require('node:path');
+const { DatabaseSync } = require('node:sqlite');
+const { codeOf, folder, repository, save, startServer } = require('./manual.js');
 const { ask, holds, insist, payload, Person, run, say } = require('./person.js');
 
-const { JINDOU_API: api, JINDOU_CLIENT_API: clientApi, JINDOU_WS: ws, JINDOU_DEMO: app, JINDOU_FOLDER: folder, JINDOU_MANUAL: manual } = process.env;
-const TEAM = { channel_id: 'team', channel_type: 2 };
+const { JINDOU_API: api, JINDOU_CLIENT_API: clientApi, JINDOU_WS: ws, JINDOU_DEMO: app } = process.env;
+/** The group that Ann creates in the app. */
+const TEAM = { channel_id: '', channel_type: 2 };
 /** Bob's other chats and their unread counts after he was offline. */
-const CHATS = ['ann (1)', 'busy (210)', 'cat (1)', 'cleared (1)', 'joined (1)', 'read (0)', 'trimmed (1)'];
+const CHATS = ['ann (1)', 'busy (210) [muted]', 'cat (1)', 'cleared (1)', 'empty (0)', 'joined (1)', 'read (0)', 'trimmed (1) [pinned]'];
 
-/** Saves the manual's three files, downloads the sync client and starts the backend. */
+/** Installs the packed client, saves the manual's three files and starts the backend. Resolves to its push notifications. */
 async function startBackend() {
-  const ports = { 3000: app, 5001: api, 5002: clientApi, 5200: ws };
-  const blocks = [...fs.readFileSync(manual, 'utf8').matchAll(/^```(?:js|html)\n(.*?)^```$/gms)].map(([, code]) => code);
-  for (const name of ['backend.mjs', 'index.html', 'app.js']) {
-    const code = blocks.find((block) => block.includes(`// ${name}\n`) || block.includes(`<!-- ${name} -->`));
-    assert.ok(code, `the manual has no ${name}`);
-    fs.writeFileSync(path.join(folder, name), code.replace(/\b(3000|5001|5002|5200)\b/g, (port) => new URL(ports[port]).port));
-  }
-  fs.writeFileSync(path.join(folder, 'sync.js'), await (await fetch(`${clientApi}/sync.js`)).text());
-  const backend = spawn(process.execPath, ['backend.mjs'], { cwd: folder, stdio: ['ignore', 'pipe', 'inherit'] });
-  process.on('exit', () => backend.kill());
-  await Promise.race([once(backend.stdout, 'data'), once(backend, 'exit')]);
-  assert.equal(backend.exitCode, null, 'the backend has exited');
-  for (const target of ['//', '/login?uid=ann']) assert.equal((await fetch(app + target)).status, 404);
+  execFileSync(path.join(repository, 'deploy/package/client.sh'), { env: { ...process.env, JINDOU_PACKAGES: folder } });
+  const [install] = codeOf('first-app.md', 'npm install').split('\n');
+  execSync(`${install} --offline --no-audit`, { cwd: folder });
+  const backend = codeOf('first-app.md', '// backend.mjs');
+  assert.ok(backend.trimEnd().split('\n').length <= 100, 'the backend is too long');
+  save('backend.mjs', backend);
+  save('index.html', codeOf('first-app.md', '<!-- index.html -->'));
+  save('app.js', codeOf('first-app.md', '// app.js'));
+  return startServer('backend.mjs');
 }
 
-async function logIn({ page, uid }) {
-  await page.goto(`${app}/?uid=${uid}`);
+/** The status of a request to the backend. */
+async function backendStatus(login, route, body, type = 'application/json') {
+  const headers = { Authorization: `Basic ${btoa(login)}`, 'Content-Type': type };
+  return (await fetch(app + route, { method: 'POST', headers, body: JSON.stringify(body) })).status;
+}
+
+const newDevice = (browser, uid) => Person.come(browser, uid, { httpCredentials: { username: uid, password: 'password' } });
+
+async function newTab({ page, uid }) {
+  return { uid, page: await page.context().newPage() };
+}
+
+async function logIn({ page }) {
+  await page.goto(`${app}/`);
   await page.locator('#status').getByText('online').waitFor();
 }
+
+const openChat = ({ page }, name) => page.locator('#chats').getByRole('button', { name }).dispatchEvent('click');
+const press = ({ page }, name) => page.getByRole('button', { name, exact: true }).click();
 
 /** Compares in alphabetical order, because the order across channels depends on their leaders' clocks. */
 const shows = ({ page, uid }, selector, expected) =>
@@ -42,7 +54,7 @@ const reads = ({ page, uid }, expected) =>
   holds(`${uid} reads`, async () => assert.deepEqual(await page.locator('#messages span').allTextContents(), expected));
 
 async function submit({ page }, label, text) {
-  await page.getByRole('textbox', { name: label }).fill(text);
+  await page.getByRole('textbox', { name: label, exact: true }).fill(text);
   await page.keyboard.press('Enter');
 }
 
@@ -71,22 +83,114 @@ async function send(from_uid, channel, text, fields = {}) {
 
 async function sync(ann, bob) {
   await logIn(ann);
+  await submit(ann, 'Group name', 'team');
+  await shows(ann, '#chats li', ['team (0)']);
+  TEAM.channel_id = await ann.page.evaluate(async () => (await import('/app.js')).client.list()[0].channel_id);
+  await submit(ann, 'New member', 'bob');
+  await shows(ann, '#name', ['team [members: 2]']);
+  await shows(ann, '#people span', ['ann [online]', 'bob']);
   const lines = [];
   for (const text of ['see you in 北京', 'a mistake']) {
     await submit(ann, 'Message', text);
     lines.push(`ann: ${text}`);
     await reads(ann, lines);
   }
-  await ann.page.evaluate(async (bob) => (await import('/app.js')).client.send(bob, { type: 1, content: '北京 in private' }), direct('bob'));
+  await submit(ann, 'Person', 'bob');
+  await submit(ann, 'Message', '北京 in private');
   await shows(ann, '#chats li', ['bob (0)', 'team (0)']);
+  await openChat(ann, 'team');
   await logIn(bob);
   await shows(bob, '#chats li', ['ann (1)', 'team (2)']);
-  await reads(bob, lines);
-  await click(bob, 'ann', 'ann');
+  await openChat(bob, 'ann');
   await reads(bob, ['ann: 北京 in private']);
-  await click(bob, 'team', 'team');
+  await shows(bob, '#people span', ['ann [online]']);
+  await openChat(bob, 'team');
   await reads(bob, lines);
-  say('held: conversations and history');
+  await shows(bob, '#people span', ['ann [online]', 'bob [online]']);
+  await holds('Ann sees Bob typing', async () => {
+    await bob.page.getByRole('textbox', { name: 'Message' }).press('a');
+    assert.equal(await ann.page.locator('#typing').textContent(), 'bob is typing');
+  });
+  say('held: conversations, history, members, presence and typing');
+}
+
+async function backendChecks() {
+  const invitation = { id: TEAM.channel_id, member: 'eve' };
+  assert.equal(await backendStatus('ann:wrong', '/login', {}), 401);
+  assert.equal(await backendStatus('bob:password', '/groups/add', invitation), 403);
+  assert.equal(await backendStatus('bob:password', '/groups/remove', { ...invitation, member: 'ann' }), 403);
+  assert.equal(await backendStatus('ann:password', '/groups/add', invitation, 'text/plain'), 404);
+  assert.equal(await backendStatus('ann:password', '/hook?event=msg.offline', { header: {}, to_uids: ['bob'] }), 401);
+  using database = new DatabaseSync(path.join(folder, 'app.db'), { readOnly: true });
+  const tables = database.prepare("SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY name").all();
+  assert.deepEqual(tables.map(({ name }) => name), ['accounts', 'groups', 'push_tokens']);
+  say('held: the backend checks passwords, owners and signatures, and has three tables');
+}
+
+/** Carol gets a push from Dan's chat, but none from Mia's, which she has muted. */
+async function muteAndPush(carol, notifications) {
+  await logIn(carol);
+  await Promise.all([carol.page.waitForResponse('**/push-token'), submit(carol, 'Push token', 'phone')]);
+  await submit(carol, 'Person', 'mia');
+  for (const name of ['Mute', 'Pin']) {
+    await press(carol, name);
+    await carol.page.getByRole('button', { name, exact: true, pressed: true }).waitFor();
+  }
+  for (const from of ['mia', 'dan']) await send(from, direct('carol'), 'hello');
+  await holds('the list', async () => assert.deepEqual(await carol.page.locator('#chats li').allTextContents(), ['mia (1) [pinned] [muted]', 'dan (1)']));
+  await carol.title('First app (1)');
+  await holds('the push', () => assert.deepEqual(notifications.map(({ token, from }) => [token, from]), [['phone', 'dan']]));
+  say('held: mute, pin and push');
+}
+
+/** The page loads, but cannot connect. */
+async function reloads(carol) {
+  const { page } = carol;
+  await page.addInitScript(() => {
+    if (sessionStorage.isOffline) globalThis.WebSocket = undefined;
+  });
+  const reload = async (expected) => {
+    await page.reload();
+    await openChat(carol, 'dan');
+    await reads(carol, ['dan: hello', ...expected]);
+  };
+  await page.evaluate(async () => {
+    sessionStorage.isOffline = 'yes';
+    const { client } = await import('/app.js');
+    client.close();
+    // Resolves after the writes of `close`.
+    await (await import('/sync.js')).browserStorage().getAllKeys();
+    addEventListener('pagehide', () => client.send({ channel_id: 'dan', channel_type: 1 }, { content: 'while unloading' }));
+  });
+  const queued = ['carol: while unloading [sending]'];
+  await reload(queued);
+
+  await page.evaluate(() => {
+    for (let size = 1 << 23; size >= 1; size /= 2) {
+      try {
+        localStorage.setItem(size, 'x'.repeat(size));
+      } catch {
+        // A smaller one may fit.
+      }
+    }
+  });
+  const tab = await newTab(carol);
+  await tab.page.addInitScript(() => (globalThis.WebSocket = undefined));
+  await tab.page.goto(`${app}/`);
+  await openChat(tab, 'dan');
+  await submit(carol, 'Message', 'storage full');
+  queued.push('carol: storage full [sending]');
+  await reads(tab, ['dan: hello', ...queued]);
+  await tab.page.close();
+  await reload(queued);
+
+  await page.evaluate(() => (IDBObjectStore.prototype.put = undefined));
+  await submit(carol, 'Message', 'nowhere');
+  await reads(carol, ['dan: hello', ...queued, 'carol: nowhere [sending] [not saved]']);
+  await page.evaluate(() => sessionStorage.clear());
+  await reload(['carol: while unloading', 'carol: storage full']);
+  await page.goto('about:blank');
+  say('held: queued messages survive a reload and a full localStorage, or are marked');
 }
 
 async function change(ann, bob) {
@@ -122,12 +226,25 @@ async function likeAndRead(ann, bob) {
 
 /** Opens a chat, pages back to its start and compares all of it. */
 async function hasHistory(person, name, expected) {
-  await person.page.locator('#chats').getByRole('button', { name }).dispatchEvent('click');
+  await openChat(person, name);
   await holds(`the start of ${name}`, async () => assert.ok(await person.page.locator('#older').evaluate((older) => (older.click(), older.disabled))));
   await reads(person, expected);
 }
 
-async function offline(ann, bob) {
+const stateOf = ({ page }) => page.evaluate(async () => {
+  const { client } = await import('/app.js');
+  const chats = client.list().map(({ channel_id, unread, muted, pinned, data, member_count }) => ({ channel_id, unread, muted, pinned, data, member_count }));
+  return { chats, badge: client.badge(), outbox: client.outbox };
+});
+
+/** Bob has two tabs and a second device, which are all offline. */
+async function offline(ann, [bob, tab, device]) {
+  const bobs = [bob, tab, device];
+  const setOffline = (isOffline) => Promise.all([bob, device].map(({ page }) => page.context().setOffline(isOffline)));
+  for (const other of [tab, device]) {
+    await logIn(other);
+    await openChat(other, 'team');
+  }
   const groups = ['busy', 'cleared', 'deleted', 'erased', 'left', 'read', 'trimmed'];
   for (const name of groups) {
     await insist('/channel', { ...group(name), subscribers: ['ann', 'bob'] });
@@ -147,12 +264,20 @@ async function offline(ann, bob) {
   const earlier = ['ann: meet in 北京 at <b>noon</b> [edited] [read by 1] [👍 1]', 'ann: (recalled)', 'ann: '];
   const before = [...earlier, 'ann: edit', 'ann: recall', 'ann: delete', 'ann: hide', 'ann: pin', 'ann: react', 'ann: undo [pinned] [🎉 1]',
     'eve: erase', 'bob: receipt', 'ann: 答案'];
-  await reads(bob, before);
-  await shows(bob, '#chats li', ['ann (1)', 'team (1)', ...groups.map((name) => `${name} (2)`)].sort());
+  const setSettings = (name, settings) => insist('/conversations/settings', { ...group(name), uid: 'bob', ...settings });
+  await setSettings('read', { muted: true, pinned: true, data: 'old draft' });
+  const listed = ['ann (1)', 'team (1)', ...groups.map((name) => `${name} (2)${name === 'read' ? ' [pinned] [muted]' : ''}`)].sort();
+  for (const person of bobs) {
+    await reads(person, before);
+    await shows(person, '#chats li', listed);
+  }
 
-  await bob.page.context().setOffline(true);
-  await shows(bob, '#status', ['offline']);
-  for (const text of ['queued 1', 'queued 2']) await submit(bob, 'Message', text);
+  await setOffline(true);
+  for (const person of bobs) await shows(person, '#status', ['offline']);
+  const queued = ['bob: queued 1 [sending]', 'bob: queued 2 [sending]'];
+  await submit(bob, 'Message', 'queued 1');
+  await reads(tab, [...before, queued[0]]);
+  await submit(tab, 'Message', 'queued 2');
   const edit = { payload: payload('new text'), request_id: 'edit', expected_version: '0', expected_content_epoch: '0' };
   await inTeam('/message/update', 'ann', { message_id: ids.edit, ...edit });
   await inTeam('/message/revoke', 'ann', { message_ids: [ids.recall] });
@@ -185,34 +310,53 @@ async function offline(ann, bob) {
   await insist('/channel', { ...group('joined'), subscribers: ['ann', 'bob'] });
   await send('ann', group('joined'), 'welcome');
   await send('cat', direct('bob'), 'hello');
+  await insist('/channel', { ...group('empty'), subscribers: ['ann', 'bob'] });
+  await insist('/channel/subscriber_add', { ...TEAM, subscribers: ['fay', 'gus'] });
+  await setSettings('read', { muted: false, pinned: false, data: '' });
+  await setSettings('busy', { muted: true });
+  await setSettings('trimmed', { pinned: true, data: 'new draft' });
   await holds('the new chats are listed', async () => {
     const listed = (await insist('/conversation/sync', { uid: 'bob', msg_count: 1 })).map((chat) => chat.channel_id);
     assert.ok(listed.includes('cat') && listed.includes('joined'));
   });
-  await reads(bob, [...before, 'bob: queued 1 [sending]', 'bob: queued 2 [sending]']);
+  for (const person of [bob, tab]) await reads(person, [...before, ...queued]);
 
-  await bob.page.context().setOffline(false);
+  await setOffline(false);
   const byAnn = (texts) => texts.map((text) => `ann: ${text}`);
   const team = (answer) => [...earlier, 'ann: new text [edited]', 'ann: (recalled)', '(deleted)', '(deleted)', 'ann: pin [pinned]', 'ann: react [👍 2]',
     'ann: undo', '(deleted)', 'bob: receipt [read by 1]', `ann: ${answer}`, '(deleted)', ...byAnn(missed), 'bob: queued 1', 'bob: queued 2'];
-  await reads(bob, team('答案 is'));
+  for (const person of bobs) {
+    await reads(person, team('答案 is'));
+    await holds('the open member list', async () => assert.deepEqual(
+      (await person.page.locator('#people span').allTextContents()).map((text) => text.split(' ')[0]), ['ann', 'bob', 'fay', 'gus']));
+  }
   await append(' 42');
-  const isExact = async () => {
-    await shows(bob, '#chats li', [...CHATS, 'team (0)'].sort());
-    await hasHistory(bob, 'busy', byAnn(['one', 'two', ...flood]));
-    for (const name of ['cleared', 'trimmed']) await hasHistory(bob, name, ['ann: two']);
-    await hasHistory(bob, 'joined', ['ann: welcome']);
-    await hasHistory(bob, 'cat', ['cat: hello']);
-    await hasHistory(bob, 'team', team('答案 is 42'));
+  const isExact = async (person) => {
+    await shows(person, '#chats li', [...CHATS, 'team (0)'].sort());
+    await hasHistory(person, 'busy', byAnn(['one', 'two', ...flood]));
+    for (const name of ['cleared', 'trimmed']) await hasHistory(person, name, ['ann: two']);
+    await hasHistory(person, 'joined', ['ann: welcome']);
+    await hasHistory(person, 'cat', ['cat: hello']);
+    await hasHistory(person, 'team', team('答案 is 42'));
+    await shows(person, '#name', ['team [members: 4]']);
   };
-  await isExact();
+  for (const person of bobs) await isExact(person);
+  const state = await stateOf(bob);
+  assert.deepEqual([state.chats[0].data, state.badge, state.outbox], ['new draft', 5, []]);
+  for (const person of [tab, device]) assert.deepEqual(await stateOf(person), state);
   await reads(ann, team('答案 is 42').with(before.indexOf('ann: hide'), 'ann: hide'));
-  say('held: the exact state after being offline through every change and a failover');
+  say('held: two tabs and a second device agree after being offline through every change and a failover');
 
   await ask('start');
-  await logIn(bob);
-  await isExact();
-  say('held: a new device shows the same');
+  await tab.page.close();
+  await device.page.evaluate(async () => (await import('/app.js')).client.logOut());
+  for (const person of [bob, device]) {
+    await logIn(person);
+    await isExact(person);
+    assert.deepEqual(await stateOf(person), state);
+  }
+  await device.page.goto('about:blank');
+  say('held: a reloaded tab and a new login show the same');
 }
 
 async function removal(ann, bob) {
@@ -220,32 +364,35 @@ async function removal(ann, bob) {
   const id = (await send('ann', TEAM, 'not by Bob')).message_idstr;
   assert.deepEqual(await attempt(bob, '/message/revoke', { ...TEAM, login_uid: 'ann', message_ids: [id] }), [403, 'forbidden']);
   const body = JSON.stringify({ ...TEAM, subscribers: ['bob'] });
-  const remove = (headers) => fetch(`${api}/channel/subscriber_remove`, { method: 'POST', headers, body });
-  assert.equal((await remove({})).status, 401);
-  assert.equal((await remove({ token: process.env.WK_MANAGERTOKEN })).status, 200);
+  assert.equal((await fetch(`${api}/channel/subscriber_remove`, { method: 'POST', body })).status, 401);
+  await Promise.all([ann.page.waitForResponse('**/groups/remove'), click(ann, 'bob', 'Remove')]);
   // nginx passes consecutive requests to different nodes.
   for (let node = 0; node < 3; node += 1) assert.deepEqual(await attempt(bob, '/channel/messagesync', history), [403, 'forbidden']);
   assert.equal((await attempt(ann, '/channel/messagesync', history))[0], 200);
 
-  await bob.page.reload();
   await shows(bob, '#chats li', CHATS);
-  await reads(bob, []);
+  assert.ok(await bob.page.locator('#chat').isHidden());
+  await shows(ann, '#name', ['team [members: 3]']);
   await finds(bob, '北京', ['ann: 北京 in private']);
   say('held: a removed member is denied');
 }
 
 async function main(browser, people) {
-  await startBackend();
-  people.push(await Person.come(browser, 'ann'), await Person.come(browser, 'bob'));
-  const [ann, bob] = people;
+  const notifications = await startBackend();
+  for (const uid of ['ann', 'bob', 'bob', 'carol']) people.push(await newDevice(browser, uid));
+  const [ann, bob, device, carol] = people;
+  await muteAndPush(carol, notifications);
+  await reloads(carol);
   await sync(ann, bob);
+  await backendChecks();
   await change(ann, bob);
   await likeAndRead(ann, bob);
-  await offline(ann, bob);
-  for (const person of people) await shows(person, '#status, #error', ['', 'online']);
+  await offline(ann, [bob, await newTab(bob), device]);
+  for (const person of [ann, bob]) await shows(person, '#status, #error', ['', 'online']);
   await removal(ann, bob);
   const hosts = [app, clientApi, ws].map((url) => new URL(url).host);
   for (const person of people) assert.deepEqual([...person.hosts].sort(), hosts.sort());
+  assert.ok(notifications.every(({ from }) => from === 'dan'), 'a muted chat was pushed');
   say('held: the page never calls the API port');
 }
 

@@ -3,134 +3,15 @@
 const assert = require('node:assert/strict');
 const { randomUUID } = require('node:crypto');
 const { ask, holds, insist, payload, say } = require('./person.js');
+const { Device, devices, download, group, history, prepare, register, send, sync, USERS, withUser } = require('./sync_device.js');
 
-const { JINDOU_CLIENT_API: clientApi, JINDOU_WS: ws, JINDOU_SEED: seed = '1' } = process.env;
-const USERS = ['ann', 'bob', 'cat'];
-/** The module under test. */
-let sync;
+const { JINDOU_SEED: seed = '1' } = process.env;
 
 let state = Number(seed);
 const random = (limit) => (state = (state * 48271) % 2147483647) % limit;
 const pick = (list) => list[random(list.length)];
 const sleep = (ms) => new Promise((wake) => setTimeout(wake, ms));
 const numbered = (length) => Array.from({ length }, (_, n) => `message ${n}`);
-
-/** Lets each device observe its requests and drop incoming packets. */
-const devices = [];
-globalThis.WebSocket = class extends WebSocket {
-  constructor(url) {
-    super(url);
-    this.device = devices[new URL(url).searchParams.get('device')];
-    this.device.socket = this;
-    this.addEventListener('message', (event) => this.device.drops(JSON.parse(event.data)) && event.stopImmediatePropagation());
-  }
-
-  send(text) {
-    this.device.requests.push(JSON.parse(text).method);
-    super.send(text);
-  }
-};
-
-class Device {
-  requests = [];
-  /** The bodies of `/sync`, and a response that replaces the server's. */
-  syncs = [];
-  fakeSync;
-  received = [];
-  drops = () => false;
-  delays = new Map();
-
-  constructor(uid, saved, receipts = false) {
-    const headers = { Authorization: 'Bearer secret', 'X-WK-Uid': uid, 'X-WK-Device-Flag': '1' };
-    const api = async (path, body, signal) => {
-      this.requests.push(path);
-      if (path === '/sync') this.syncs.push(body);
-      if (path === '/sync' && this.fakeSync) return Response.json(this.fakeSync);
-      const delay = this.delays.get(path);
-      this.delays.delete(path);
-      const response = await fetch(clientApi + path, { method: 'POST', headers, body: JSON.stringify(body), signal });
-      await delay?.();
-      return response;
-    };
-    this.uid = uid;
-    this.client = new sync.SyncClient({
-      uid, token: 'secret', deviceFlag: 1, ws: `${ws}/?device=${devices.push(this) - 1}`, api, saved, receipts,
-      onChange() {}, onMessage: (recv) => this.received.push(sync.payloadOf(recv).content), onEnd: (reason) => (this.endReason = reason),
-    });
-  }
-
-  static async synced(...options) {
-    const device = new Device(...options);
-    await device.sync();
-    return device;
-  }
-
-  sync() {
-    return holds(`${this.uid} syncs`, async () => {
-      assert.equal(this.client.status, 'online');
-      await this.client.sync();
-      assert.deepEqual([this.client.status, this.client.error], ['online', undefined]);
-    });
-  }
-
-  chat(channel) {
-    return this.client.chats.get(sync.keyOf(channel));
-  }
-
-  texts(channel) {
-    return this.chat(channel).messages.map((message) => (message.revoke ? 'recalled' : sync.streamTextOf(message) || sync.payloadOf(message).content));
-  }
-
-  reads(channel, texts) {
-    return holds(`${this.uid} reads ${channel.channel_id}`, () => assert.deepEqual(this.texts(channel), texts));
-  }
-
-  receives(text) {
-    return holds(`${this.uid} receives ${text}`, () => assert.ok(this.received.includes(text)));
-  }
-
-  /** Holds the route's next response back. Resolves, once it has arrived, to the function that releases it. */
-  delay(path) {
-    return new Promise((arrived) => this.delays.set(path, () => new Promise(arrived)));
-  }
-
-  /** Drops the next matching packet, and resolves to it. */
-  lose(matches) {
-    return new Promise((lost) => {
-      this.drops = (packet) => {
-        if (!matches(packet)) return false;
-        this.drops = () => false;
-        lost(packet);
-        return true;
-      };
-    });
-  }
-
-  deliver(packet) {
-    this.socket.onmessage({ data: JSON.stringify(packet) });
-  }
-
-  /** Everything that the listed chats show, paged back to their start. */
-  async view() {
-    const view = {};
-    for (const chat of this.client.list()) {
-      while (sync.hasOlder(chat)) await this.client.loadOlder(chat);
-      const { cursor, change_counter, first_seq, ...fields } = chat;
-      view[sync.keyOf(chat)] = structuredClone(fields);
-    }
-    return view;
-  }
-}
-
-const send = (channel, text, fields) => insist('/message/send', { ...channel, from_uid: 'ann', client_msg_no: randomUUID(), payload: payload(text), ...fields });
-const history = async (channel) => (await insist('/channel/messagesync', { ...channel, login_uid: channel.channel_type === 1 ? 'auditor' : '', limit: 10_000 })).messages;
-
-async function group(channel_id, texts = [], subscribers = USERS) {
-  const channel = { channel_id, channel_type: 2 };
-  await insist('/channel', { ...channel, subscribers });
-  for (const text of texts) await send(channel, text);
-  return channel;
-}
 
 async function recall(channel, index) {
   await insist('/message/revoke', { ...channel, login_uid: 'ann', message_ids: [(await history(channel))[index].message_idstr] });
@@ -160,8 +41,7 @@ async function paging() {
 }
 
 async function pushes(bob) {
-  const channel = await group('pushes', ['one']);
-  await holds('the chat is listed', () => assert.equal(bob.chat(channel).state, 'listed'));
+  const channel = await bob.joins('pushes', ['one'], ['ann', 'cat']);
   const lost = bob.lose(({ method }) => method === 'recv');
   for (const text of ['two', 'three']) await send(channel, text);
   await bob.reads(channel, ['one', 'two', 'three']);
@@ -223,7 +103,7 @@ async function outbox() {
   first.client.close();
   // A sync no longer returns the unacknowledged message.
   for (const text of numbered(30)) await send(channel, text);
-  const ann = await Device.synced('ann', JSON.parse(saved));
+  const ann = await Device.synced('ann', { saved: JSON.parse(saved) });
   await holds('the outbox is empty', () => assert.deepEqual(ann.client.outbox, []));
   assert.deepEqual((await history(channel)).map((message) => sync.payloadOf(message).content), ['one', ...numbered(30), 'two']);
   assert.equal(ann.requests.filter((method) => method === 'send').length, 1);
@@ -251,15 +131,15 @@ async function settle(users) {
 
 async function changes() {
   const uids = ['author', 'reader', 'watcher'];
-  for (const uid of uids) await insist('/user/token', { uid, token: 'secret', device_flag: 1, device_level: 0 });
+  for (const uid of uids) await register(uid);
   const channel = await group('changes', ['start'], uids);
   await holds('the chat is listed', async () => {
     for (const uid of uids) assert.equal((await insist('/sync', { uid })).chats.length, 1);
   });
-  const users = await Promise.all(uids.map((uid) => Device.synced(uid, undefined, true)));
+  const users = await Promise.all(uids.map((uid) => Device.synced(uid, { receipts: true })));
   const [author, reader, watcher] = users;
   // The hundredth message causes a sync.
-  for (const user of users) user.client.syncPhase = 0;
+  for (const user of users) user.client.syncer.phase = 0;
   const last = (user) => user.chat(channel).messages.at(-1);
   const httpRequests = (user) => user.requests.filter((request) => request.startsWith('/'));
   await settle(users);
@@ -316,7 +196,7 @@ async function changes() {
 }
 
 async function invalidChannels(user) {
-  const channels = [['', 1], [' \u0085', 2], ['\ud800', 2], [7, 2], ['g', 0], ['g', 256], ['g', 1.5], ['g', '2']];
+  const channels = [['', 1], [' \u0085', 2], ['\ud800', 2], [7, 2], ['g', 0], ['g', 256], ['g', 1.5], ['g', '2'], [7, 11], ['g'.repeat(1 << 20), 2]];
   for (const [channel_id, channel_type] of channels) {
     await user.client.sync({ channel_id, channel_type });
     user.client.send({ channel_id, channel_type }, {});
@@ -375,7 +255,7 @@ async function otherTypes(user) {
   await insist('/channel/subscriber_remove', { ...left, subscribers: [uid] });
   user.deliver(await late);
   await user.sync();
-  assert.equal(user.chat(left), undefined);
+  await holds('the chat is dropped', () => assert.equal(user.chat(left), undefined));
   await user.receives('goodbye');
   say('held: messages of other types, and of an unreadable chat');
 }
@@ -391,7 +271,7 @@ async function isThrottled(user, push) {
 }
 
 async function commands(user) {
-  const channel = await group('commands', [], [user.uid]);
+  const channel = await user.joins('commands');
   const command = (type) => async (n) => {
     const fields = { type, content: `${type} ${n}`, param: { channel_id: `unknown ${n}`, channel_type: 2 } };
     await send(channel, '', { header: { sync_once: 1, no_persist: 1 }, payload: sync.encodePayload(fields) });
@@ -403,9 +283,9 @@ async function commands(user) {
 }
 
 async function unmergedDeltas(user) {
-  const channel = await group('deltas', [], [user.uid]);
+  const channel = await user.joins('deltas');
   await send(channel, '', { client_msg_no: 'tools', is_stream: 1 });
-  await holds('the chat is listed', () => assert.equal(user.chat(channel).state, 'listed'));
+  await user.reads(channel, ['']);
   const delta = { ...channel, from_uid: 'ann', client_msg_no: 'tools', event_type: 'stream.delta', payload: { kind: 'text', delta: 'x' } };
   for (const fields of [{ payload: { kind: 'json' } }, { client_msg_no: 'uncached' }, { event_key: 'tool' }]) {
     await isThrottled(user, () => insist('/message/event', { ...delta, event_id: randomUUID(), ...fields }));
@@ -416,8 +296,7 @@ async function unmergedDeltas(user) {
 }
 
 async function hiddenChats(user) {
-  const channel = await group('kept', ['one'], [user.uid]);
-  await holds('the chat is listed', () => assert.equal(user.chat(channel).state, 'listed'));
+  await user.joins('kept', ['one']);
   const peers = Array.from({ length: 10_001 }, (_, n) => `peer${n}`);
   for (const channel_id of peers) void user.client.sync({ channel_id, channel_type: 1 });
   await user.sync();
@@ -426,8 +305,7 @@ async function hiddenChats(user) {
 }
 
 async function largeChats(user) {
-  const channel = await group('large', ['start'], [user.uid]);
-  await holds('the chat is listed', () => assert.equal(user.chat(channel).state, 'listed'));
+  const channel = await user.joins('large', ['start']);
   const texts = ['start', ...numbered(10)];
   user.drops = ({ method }) => method === 'recv';
   for (const content of texts.slice(1)) await send(channel, '', { payload: btoa(JSON.stringify({ content, padding: 'x'.repeat(500_000) })) });
@@ -464,9 +342,7 @@ async function endlessMore(user) {
 }
 
 async function unavailableChats(user) {
-  const channel = await group('unavailable', ['one'], [user.uid]);
-  await holds('the chat is listed', () => assert.equal(user.chat(channel).state, 'listed'));
-  await user.sync();
+  const channel = await user.joins('unavailable', ['one']);
   [user.fakeSync, user.syncs] = [{ chats: [{ ...channel, state: 'unavailable' }], more: false }, []];
   // After a lost message, the client cannot append its own.
   const lost = user.lose(({ method }) => method === 'recv');
@@ -479,14 +355,6 @@ async function unavailableChats(user) {
   await user.reads(channel, ['one', 'lost', 'two']);
   assert.deepEqual([user.client.error, user.client.outbox], [undefined, []]);
   say('held: an unavailable chat is kept and retried');
-}
-
-/** Runs a test with a user of its own. */
-async function withUser(test) {
-  await insist('/user/token', { uid: test.name, token: 'secret', device_flag: 1, device_level: 0 });
-  const user = await Device.synced(test.name);
-  await test(user);
-  user.client.close();
 }
 
 /** A random action of a device. */
@@ -504,6 +372,7 @@ function act(device, channel) {
     () => post('/message/offset', { message_seq: Math.ceil(message_seq / 4) }),
     () => post('/conversations/clearUnread', { message_seq }),
     () => post('/conversations/delete'),
+    () => client.setSettings(channel, { [pick(['muted', 'pinned'])]: pick([true, false]) }),
     () => client.evict(chat, 3),
     () => client.loadOlder(chat),
     async () => client.reconnect(),
@@ -567,10 +436,8 @@ async function endings() {
 }
 
 async function main() {
-  const download = async (name) => (await fetch(`${clientApi}/${name}`)).text();
   assert.match(await download('sync.ts'), /export type Chat /);
-  sync = await import(`data:text/javascript,${encodeURIComponent(await download('sync.js'))}`);
-  for (const uid of USERS) await insist('/user/token', { uid, token: 'secret', device_flag: 1, device_level: 0 });
+  await prepare();
   const bob = await paging();
   await pushes(bob);
   await streams(bob);

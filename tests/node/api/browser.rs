@@ -7,6 +7,7 @@ use jindou_testkit::{
     copy_dir,
     external_clients::{npm, repository, run_checked, run_client, tool},
     node::Node,
+    ports::Ports,
     server_binary,
 };
 
@@ -26,9 +27,14 @@ const MANAGER_STEPS: usize = 9;
 const MANAGER_PAGES_STEPS: usize = 14;
 /// Steps of `plugins.js`.
 const PLUGIN_STEPS: usize = 6;
+/// Steps of `sync_features.js`.
+const SYNC_FEATURES_STEPS: usize = 8;
+/// Steps of `sync_recovery.js`.
+const SYNC_RECOVERY_STEPS: usize = 7;
 const MANAGER_TOKEN: &str = "demo-manager-token";
+const WEBHOOK_SECRET: &str = "manual-webhook-secret";
 /// The scripts and their package files.
-const SCRIPT_FILES: [&str; 14] = [
+const SCRIPT_FILES: [&str; 18] = [
     "package.json",
     "package-lock.json",
     ".npmrc",
@@ -37,12 +43,16 @@ const SCRIPT_FILES: [&str; 14] = [
     "main.js",
     "manager.js",
     "manager_pages.js",
+    "manual.js",
     "monitoring.js",
     "operators.js",
     "person.js",
     "plugins.js",
     "room.js",
     "sync_client.js",
+    "sync_device.js",
+    "sync_features.js",
+    "sync_recovery.js",
 ];
 
 /// A command that runs a script of `tests/browser`.
@@ -53,6 +63,63 @@ pub(crate) fn script(name: &str) -> Command {
         .current_dir(npm("browser", &repository("tests/browser"), &SCRIPT_FILES))
         .env("JINDOU_CHROMIUM", tool("chromium"));
     command
+}
+
+/// The address of a backend from the manual, which a script runs and which receives `msg.offline`.
+pub(crate) struct ManualBackend {
+    ports: Ports,
+    webhook_url: String,
+}
+
+impl ManualBackend {
+    pub(crate) fn reserve() -> Self {
+        let ports = Ports::reserve();
+        let webhook_url = format!("http://{}/hook", ports.address(0));
+        Self { ports, webhook_url }
+    }
+
+    /// The settings of the nodes.
+    pub(crate) fn settings(&self) -> [(&str, &str); 4] {
+        [
+            ("WK_WEBHOOK_HTTPADDR", self.webhook_url.as_str()),
+            ("WK_WEBHOOK_SECRET", WEBHOOK_SECRET),
+            ("WK_WEBHOOK_FOCUSEVENTS", "msg.offline"),
+            ("WK_WEBHOOK_UNREADON", "true"),
+        ]
+    }
+
+    pub(crate) fn configure(&self, script: &mut Command) {
+        script
+            .env("JINDOU_DEMO", format!("http://{}", self.ports.address(0)))
+            .env("JINDOU_REPOSITORY", repository(""))
+            .env("WK_WEBHOOK_SECRET", WEBHOOK_SECRET);
+    }
+}
+
+#[test]
+fn sync_client_has_messenger_features() {
+    let backend = ManualBackend::reserve();
+    let mut command = script("sync_features.js");
+    backend.configure(&mut command);
+    run_sync_script(&mut command, SYNC_FEATURES_STEPS, &backend.settings());
+}
+
+#[test]
+fn sync_client_recovers_from_app_and_storage_faults() {
+    run_sync_script(&mut script("sync_recovery.js"), SYNC_RECOVERY_STEPS, &[]);
+}
+
+fn run_sync_script(command: &mut Command, steps: usize, settings: &[(&str, &str)]) {
+    let mut node = Node::prepare(settings);
+    node.set("WK_CLIENTCOMMANDS", "none");
+    node.enable_client_api("1");
+    node.restart();
+    command
+        .env("JINDOU_API", format!("http://{}", node.api_address()))
+        .env("JINDOU_CLIENT_API", format!("http://{}", node.client_api()))
+        .env("JINDOU_WS", format!("ws://{}", node.ws()))
+        .env("JINDOU_FOLDER", node.dir());
+    run_client(&mut node, command, steps, SCRIPT_TIMEOUT);
 }
 
 #[test]
@@ -147,7 +214,7 @@ fn manager_administers_plugins() {
 fn committed_assets_match_sources() {
     let dir = repository("api/web");
     let target = npm("pages", &dir, &["package.json", "package-lock.json", ".npmrc"]);
-    for name in ["build.js", "tsconfig.json"] {
+    for name in ["build.js", "build_client.js", "tsconfig.json"] {
         fs::copy(dir.join(name), target.join(name)).unwrap();
     }
     for name in ["src", "dist"] {

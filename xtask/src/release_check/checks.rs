@@ -245,7 +245,11 @@ fn platforms(parameters: &Parameters) -> Vec<Step> {
 /// The tarballs contain the manual, and `install.py` runs its commands.
 fn packages(parameters: &Parameters) -> Vec<Step> {
     let command = "JINDOU_PACKAGES=$OUT deploy/package/build.sh";
-    let pack = |script: String| Step::new("pack", &script, |log| line_with(log, "packed jindou "));
+    let pack = |script: String| {
+        let script = format!("JINDOU_PACKAGES=$OUT deploy/package/client.sh\n{script}");
+        Step::new("pack", &script, |log| line_with(log, "packed jindou "))
+    };
+    let npm = ("npm", "type npm node");
     let pack = if is_published(parameters) {
         pack(format!("{command} \"$ARM64/jindou\"\n{command} \"$SERVER/jindou\""))
             .needs(&["arm64"], &[QEMU])
@@ -260,10 +264,10 @@ fn packages(parameters: &Parameters) -> Vec<Step> {
         ("libnginx-mod-stream", "[ -e /usr/lib/nginx/modules/ngx_stream_module.so ]"),
         ("prometheus", "type prometheus"),
         ("chromium", "type chromium"),
-        ("npm", "type npm node"),
+        npm,
     ];
     let steps = [
-        pack.needs(&["server"], &[BINUTILS, ("buildah", "type buildah")]),
+        pack.needs(&["server"], &[BINUTILS, ("buildah", "type buildah"), npm]),
         Step::new("packages", install, |log| steps_through(log, "held: removed"))
             .needs(&["pack"], &[("mmdebstrap", "type mmdebstrap")]),
         Step::new("guide", walk, |log| steps_through(log, "held: the loss of a node"))

@@ -1,66 +1,220 @@
 // Jindou's sync client: keeps a user's chats up to date, reconnects, and sends each message once.
-// Copy this file into your app. It needs only `fetch` and `WebSocket`. Manual: docs/develop/reconnection.md.
+// It has no dependencies. Manual: docs/develop/reconnection.md.
 // SPDX-License-Identifier: Apache-2.0
+
+// The data that the client shares with the app.
 
 export type Channel = { channel_id: string; channel_type: number };
 
 /** A message as in the history. Read its base64 fields with `payloadOf` and `streamTextOf`. */
 export type Message = {
-  message_idstr: string; message_seq: number; client_msg_no: string; from_uid: string;
-  timestamp: number; expire: number; setting: number; payload: string;
-  version?: string; updated_at_ms?: number; revoke?: number; revoker?: string; is_deleted?: number; is_pinned?: number; readed_count?: number;
+  message_idstr: string;
+  message_seq: number;
+  client_msg_no: string;
+  from_uid: string;
+  timestamp: number;
+  expire: number;
+  setting: number;
+  payload: string;
+  version?: string;
+  updated_at_ms?: number;
+  revoke?: number;
+  revoker?: string;
+  is_deleted?: number;
+  is_pinned?: number;
+  readed_count?: number;
   reactions?: { emoji: string; count: number; mine?: boolean }[];
-  stream_data?: string; end?: number; event_meta?: { completed?: boolean; events?: { event_key: string; last_msg_event_seq?: number }[] };
+  stream_data?: string;
+  end?: number;
+  /** 1 while an unfinished stream has had no event for ten minutes. */
+  stalled?: number;
+  event_meta?: { completed?: boolean; events?: { event_key: string; last_msg_event_seq?: number }[] };
 };
 
-/** `messages` is ascending, and has every message from `first_seq` on. A chat has no cursor until its first sync. */
-export type Chat = Channel & {
-  state: 'listed' | 'hidden'; cursor?: string; change_counter?: number; messages: Message[]; first_seq: number;
-  last_msg_seq: number; offset_msg_seq: number; readed_to_msg_seq: number; unread: number; timestamp: number;
+/** The user's settings for a chat. `data` belongs to the app, and holds up to 1,024 bytes. */
+export type Settings = { muted: boolean; pinned: boolean; data: string };
+
+/** What the cache and a response of `/sync` both have. */
+type ChatFields = Channel & {
+  state: 'listed' | 'hidden';
+  /** Missing until the chat's first sync. */
+  cursor?: string;
+  change_counter?: number;
+  last_msg_seq: number;
+  offset_msg_seq: number;
+  readed_to_msg_seq: number;
+  unread: number;
+  timestamp: number;
+  /** Only for a group. */
+  member_count?: number;
+  /** Rises with every change of a group's members. */
+  members_version?: number;
 };
+
+export type Chat = ChatFields & Settings & {
+  /** Ascending, with every message from `first_seq` on. */
+  messages: Message[];
+  first_seq: number;
+  /** Orders chats with the same `timestamp`, also after `evict`. */
+  last_message_id: string;
+};
+
+type ChatUpdate = ChatFields & Partial<Settings> & { reset?: boolean; messages?: Message[] };
 
 /** A chat in a response of `/sync`. */
-export type Update = Channel & ({ state: 'gone' } | { state: 'unavailable' }
-  | (Omit<Chat, 'messages' | 'first_seq'> & { reset?: boolean; messages?: Message[] }));
+export type Update = (Channel & { state: 'gone' }) | (Channel & { state: 'unavailable' }) | ChatUpdate;
 
-/** `sent`: stored, but not yet in its chat. `failed`: rejected with the SENDACK code in `reason`. */
 export type Outgoing = Channel & {
-  client_msg_no: string; payload: object; timestamp: number; state: 'sending' | 'sent' | 'failed'; reason?: number;
+  client_msg_no: string;
+  payload: object;
+  timestamp: number;
+  /** `sent`: stored by the server, but not yet in its chat. `failed`: rejected with the SENDACK code in `reason`. */
+  state: 'sending' | 'sent' | 'failed';
+  reason?: number;
+  /** The storage has rejected the message, so a reload would lose it. It is still sent. */
+  unsaved?: boolean;
 };
 
+/** A pushed message. */
 export type Recv = {
-  channelId: string; channelType: number; messageId: string; messageSeq: number; clientMsgNo?: string; fromUid?: string;
-  timestamp: number; expire?: number; payload: string; header?: { syncOnce?: boolean; noPersist?: boolean };
+  channelId: string;
+  channelType: number;
+  messageId: string;
+  messageSeq: number;
+  clientMsgNo?: string;
+  fromUid?: string;
+  timestamp: number;
+  expire?: number;
+  payload: string;
+  header?: { syncOnce?: boolean; noPersist?: boolean };
   setting?: { receipt?: boolean; stream?: boolean };
 };
 
-type StreamEvent = Channel & {
-  client_msg_no: string; from_uid: string; event_key: string; msg_event_seq: number; text_offset: number;
-  payload?: { kind?: string; delta?: unknown };
-};
+export type Member = { uid: string; online: boolean };
 
-/** The current state of a changed message. It has a `payload` only if that has just changed, and is small. */
-type Change = Pick<Message, 'message_idstr' | 'message_seq' | 'version' | 'reactions' | 'is_pinned'> & Partial<Message>;
+export type MemberPage = { total: number; members: Member[]; more: boolean };
 
-/** Without `messages`, it asks for a sync. */
-type ChangeEvent = Channel & { change_counter?: number; messages?: Change[] };
-
-/** The result of a call, with the fields that this client reads. */
-type Result = { reasonCode: number; timeDiff?: number; messageId?: string; messageSeq?: number };
+/** `last_seen` is in Unix seconds. It is missing while the user is online, or if it is unknown. */
+export type Presence = { uid: string; online: boolean; last_seen?: number };
 
 export type Saved = { chats: Chat[]; outbox: Outgoing[] };
 
+export type Status = 'connecting' | 'online' | 'offline' | 'closed';
+
+// The storage that the app supplies, and the client's keys in it.
+
+/** Strings that survive a restart. React Native's `AsyncStorage` has these methods. */
+export type ClientStorage = {
+  getAllKeys(): Promise<readonly string[]>;
+  getItem(key: string): Promise<string | null>;
+  /** Must reject if it did not store the value. */
+  setItem(key: string, value: string): Promise<void>;
+  removeItem(key: string): Promise<void>;
+  /** Reports the keys that other tabs change, until the returned function is called. */
+  subscribe?(listener: (key: string) => void): () => void;
+};
+
+const OUTBOX_PREFIX = 'jindou-outbox/';
+const CHAT_PREFIX = 'jindou-chat/';
+
+/** One user's records of one kind. Each has its own key, so that tabs never overwrite each other's. */
+class Records<T> {
+  private readonly storage: ClientStorage;
+  private readonly prefix: string;
+  /** The last unfinished write of each key. */
+  private readonly writes = new Map<string, Promise<boolean>>();
+  private writeCount = 0;
+  private isErased = false;
+
+  constructor(storage: ClientStorage, kind: string, uid: string) {
+    this.storage = storage;
+    this.prefix = `${kind}${encodeURIComponent(uid)}/`;
+  }
+
+  /** Reads all records, and repeats that until no write of this client has interfered. */
+  async read(use: (records: T[]) => void): Promise<void> {
+    for (;;) {
+      const writeCount = this.writeCount;
+      await Promise.all(this.writes.values());
+      const texts = await Promise.all((await this.keys()).map((key) => this.storage.getItem(key)));
+      if (writeCount === this.writeCount) return use(texts.flatMap((text) => this.parse(text)));
+    }
+  }
+
+  /** Resolves to whether the record was stored. */
+  set(id: string, record: T): Promise<boolean> {
+    return this.isErased ? Promise.resolve(false) : this.write(this.prefix + id, (key) => this.storage.setItem(key, JSON.stringify(record)));
+  }
+
+  remove(id: string): void {
+    void this.write(this.prefix + id, (key) => this.storage.removeItem(key));
+  }
+
+  /** Removes all records, and stores no more. */
+  async erase(): Promise<void> {
+    this.isErased = true;
+    await Promise.all(this.writes.values());
+    await Promise.all((await this.keys()).map((key) => this.storage.removeItem(key)));
+  }
+
+  subscribe(listener: () => void): (() => void) | undefined {
+    return this.storage.subscribe?.((key) => key.startsWith(this.prefix) && listener());
+  }
+
+  private async keys(): Promise<string[]> {
+    return (await this.storage.getAllKeys()).filter((key) => key.startsWith(this.prefix));
+  }
+
+  /** A corrupt record must not hide the others. */
+  private parse(text: string | null): T[] {
+    try {
+      const record = JSON.parse(text ?? 'null');
+      return record ? [record] : [];
+    } catch {
+      return [];
+    }
+  }
+
+  /** Starts at once, because the page may be about to unload, unless the key has an unfinished write. */
+  private write(key: string, change: (key: string) => Promise<void>): Promise<boolean> {
+    const attempt = async () => {
+      try {
+        await change(key);
+        return true;
+      } catch {
+        return false;
+      }
+    };
+    const write = this.writes.get(key)?.then(attempt) ?? attempt();
+    this.writeCount += 1;
+    this.writes.set(key, write);
+    void write.then(() => this.writes.get(key) === write && this.writes.delete(key));
+    return write;
+  }
+}
+
+// What the app gives the client.
+
 export type Options = {
-  uid: string; token: string; deviceFlag: number; deviceId?: string;
+  uid: string;
+  /**
+   * A token, or a function that is called at the start and after each rejection. If it throws or takes 15 s, it is called
+   * again later. If it returns no token, the client stops.
+   */
+  token: string | (() => Promise<string | undefined>);
+  deviceFlag: number;
+  deviceId?: string | undefined;
   /** The WebSocket URL, or a function that is called before each attempt to connect. */
   ws: string | (() => Promise<string>);
   /** The client API's URL, or a function that forwards a request through your backend. */
   api: string | ((path: string, body: object, signal: AbortSignal) => Promise<Response>);
+  /** Keeps the outbox and the chats across restarts: `browserStorage()`, or React Native's `AsyncStorage`. */
+  storage?: ClientStorage | undefined;
   /** An earlier result of `save` for the same user. */
-  saved?: Saved;
+  saved?: Saved | undefined;
   /** Whether sent messages request read receipts. */
-  receipts?: boolean;
-  /** `status`, `error`, `chats` or `outbox` may have changed. */
+  receipts?: boolean | undefined;
+  /** `status`, `error`, `chats`, `outbox` or `typing` may have changed. */
   onChange(): void;
   /** The client has stopped, with a reason code: 2 for an invalid token, 12 if kicked, 19 if banned. */
   onEnd(reason: number): void;
@@ -68,82 +222,268 @@ export type Options = {
   onMessage?(message: Recv): void;
   /** For apps that keep messages outside the cache, such as search results. */
   onUpdate?(update: Update): void;
+  /** A group's members may have changed, even if their count has not. */
+  onMembers?(group: Channel): void;
 };
 
-const [PERSON, AGENT] = [1, 11];
-const [SYSTEM_UID, COMMAND] = ['____system', 99];
-/** Bits of a message's `setting`. */
-const [STREAM, RECEIPT] = [0x02, 0x80];
-const [SUCCESS, AUTH_FAILED, NOT_ALLOWED, SYSTEM_ERROR, INVALID_CHANNEL] = [1, 2, 11, 15, 16];
-/** The reason codes for a system error, a rate limit, a full disk and paused writes. */
-const TEMPORARY = [SYSTEM_ERROR, 22, 31, 32];
-const PAGE = 30;
-/** `/sync` accepts 10,000 chats, including the listed ones. */
-const HIDDEN_MAX = 1000;
-/** In base64. The server closes the connection at 1 MiB, so a larger message would be retried forever. */
-const PAYLOAD_MAX = 1_000_000;
-const HTTP_RETRIES = 3;
-const TIMEOUT_MS = 15_000;
-const PING_MS = 25_000;
-/** The least time between two syncs, which batches notifications and stays below the rate limit. */
-const SYNC_GAP_MS = 200;
-const THROTTLE_MS = 3000;
-/** Some changes, such as a removal from a group, send no notification. */
-const FULL_SYNC_MS = 300_000;
-/** A new chat reaches the user's list shortly after its first message, so a hidden one is checked again. */
-const RELIST_MS = [300, 2000, 10_000];
-/** Pushes need no sync, but a cursor that is 200 new or changed messages behind would reset its chat. */
-const PUSHES_PER_SYNC = 100;
-/** Further change events are dropped, and a sync fetches their changes. */
-const QUEUED_EVENTS_MAX = 1000;
+// The names of chats. `/sync`, pushes and SEND each have their own.
 
-const sleep = (ms: number) => new Promise<void>((wake) => setTimeout(wake, ms));
-const backoff = (failures: number) => Math.min(250 * 2 ** failures, 5000) * (1 + Math.random());
-const toBytes = (text: string) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join('');
-const fromBytes = (bytes: string) => new TextDecoder().decode(new Uint8Array(bytes.length).map((_, at) => bytes.charCodeAt(at)));
-/** One invalid channel would fail a whole sync. */
-const isValid = ({ channel_id: id, channel_type: type }: Channel) =>
-  typeof id === 'string' && /\P{White_Space}/u.test(id) && !/\p{Surrogate}/u.test(id) && Number.isInteger(type) && type >= 1 && type <= 255;
+const PERSON = 1;
+const GROUP = 2;
+const AGENT = 11;
+const SYSTEM_UID = '____system';
+/** The longest string of the binary protocol. A much longer ID would exceed the size of a request. */
+const ID_LENGTH_MAX = 32_767;
 
-export const keyOf = (channel: Channel) => `${channel.channel_type}/${channel.channel_id}`;
+export const keyOf = (channel: Channel): string => `${channel.channel_type}/${channel.channel_id}`;
+
 export const channelOf = ({ channel_id, channel_type }: Channel): Channel => ({ channel_id, channel_type });
-export const randomId = () => Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, '0')).join('');
-export const encodePayload = (payload: object) => btoa(toBytes(JSON.stringify(payload)));
-export const streamTextOf = (message: Message) => fromBytes(atob(message.stream_data ?? ''));
-export const isExpired = ({ timestamp, expire }: Message) => expire > 0 && timestamp + expire <= Date.now() / 1000;
-export const hasOlder = (chat: Chat) => chat.first_seq > chat.offset_msg_seq + 1;
 
-/** The payload's fields, or none if it is not JSON. A sender can put anything in them. */
-export function payloadOf(message: { payload: string }): Record<string, unknown> {
+/** One invalid channel would fail a whole sync. */
+function isValidChannel({ channel_id: id, channel_type: type }: Channel): boolean {
+  const isValidId = typeof id === 'string' && id.length <= ID_LENGTH_MAX && /\P{White_Space}/u.test(id) && !/\p{Surrogate}/u.test(id);
+  return isValidId && Number.isInteger(type) && type >= 1 && type <= 255;
+}
+
+/** The chat of a RECV or stream event, which omits an agent chat's sender, and the system account. */
+function chatOfPush({ channel_id: id, channel_type }: Channel, sender = ''): Channel {
+  if (channel_type === PERSON) return { channel_id: id || SYSTEM_UID, channel_type };
+  return { channel_id: channel_type === AGENT ? `${sender || SYSTEM_UID}@${id}` : id, channel_type };
+}
+
+const chatOfRecv = ({ channelId = '', channelType, fromUid }: Recv): Channel =>
+  chatOfPush({ channel_id: channelId, channel_type: channelType }, fromUid);
+
+/** SEND names an agent chat by the other party: for Ann, `ann@bot` and `bot@ann` are both `bot`. */
+function sendAddress({ channel_id: id, channel_type }: Channel, uid: string): string {
+  const parties = channel_type === AGENT ? id.split('@') : [];
+  return (parties.length === 2 && parties[1 - parties.indexOf(uid)]) || id;
+}
+
+/** The chat that will hold what the user sends to a channel. */
+function chatOfSend(channel: Channel, uid: string): Channel {
+  if (channel.channel_type !== AGENT || !isValidChannel(channel)) return channelOf(channel);
+  return { channel_id: `${uid}@${sendAddress(channel, uid)}`, channel_type: AGENT };
+}
+
+// Payloads and IDs. "Bytes" are strings with one character per byte, as `atob` returns them.
+
+const toHex = (byte: number) => byte.toString(16).padStart(2, '0');
+
+const toBytes = (text: string): string => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join('');
+
+function fromBytes(bytes: string): string {
+  if (typeof TextDecoder !== 'undefined') return new TextDecoder().decode(new Uint8Array(bytes.length).map((_, at) => bytes.charCodeAt(at)));
+  // React Native has no `TextDecoder`.
+  return bytes.replace(/[\x80-\xff]+/g, (run) => {
+    try {
+      return decodeURIComponent(Array.from(run, (byte) => `%${toHex(byte.charCodeAt(0))}`).join(''));
+    } catch {
+      return '\ufffd';
+    }
+  });
+}
+
+/** 128 random bits. They need not be secret, so React Native can do without `crypto`. */
+export function randomId(): string {
+  const bytes = new Uint8Array(16);
+  const random = typeof crypto === 'undefined' ? bytes.map(() => Math.random() * 256) : crypto.getRandomValues(bytes);
+  return Array.from(random, toHex).join('');
+}
+
+export const encodePayload = (payload: object): string => btoa(toBytes(JSON.stringify(payload)));
+
+/** The fields of a JSON text, or none if it is invalid. */
+function fieldsOf<T>(json: string): Partial<T> {
   try {
-    return Object(JSON.parse(fromBytes(atob(message.payload))));
+    return Object(JSON.parse(json));
   } catch {
     return {};
   }
 }
 
-/** The message after a change. `undefined` if its content has changed, but is not in the event. */
-function withChange(old: Message, change: Change): Message | undefined {
-  const age = Number(old.version ?? 0) - Number(change.version);
-  if (old.is_deleted || age > 0) return old;
-  const { version, payload, setting, updated_at_ms, revoke, revoker, is_deleted, is_pinned = 0, readed_count = old.readed_count } = change;
-  const mine = old.reactions?.find((reaction) => reaction.mine)?.emoji;
-  const reactions = change.reactions?.length && change.reactions.map((reaction) => ({ ...reaction, mine: reaction.emoji === mine }));
-  const message: Message = Object.assign({ ...old }, { reactions, is_pinned, readed_count });
-  if (age < 0) {
-    if (payload === undefined) return undefined;
-    Object.assign(message, { version, payload, setting, updated_at_ms, revoke, revoker, is_deleted });
-    if (revoke || is_deleted) for (const name of ['stream_data', 'event_meta', 'end', 'readed_count'] as const) delete message[name];
+/** The payload's fields, or none if it is not JSON. A sender can put anything in them. */
+export function payloadOf(message: { payload: string }): Record<string, unknown> {
+  try {
+    return fieldsOf(fromBytes(atob(message.payload)));
+  } catch {
+    return {};
   }
-  // As in a response of `/sync`.
-  for (const name of ['reactions', 'is_pinned', 'readed_count'] as const) if (!message[name]) delete message[name];
-  return message;
 }
+
+export const streamTextOf = (message: Message): string => fromBytes(atob(message.stream_data ?? ''));
+
+// Cached messages.
+
+/** Bits of a message's `setting`. */
+const STREAM_BIT = 0x02;
+const RECEIPT_BIT = 0x80;
+/** Messages in a page of history, a reset or a stored chat. */
+const PAGE_SIZE = 30;
+
+export const isExpired = ({ timestamp, expire }: Message): boolean => expire > 0 && timestamp + expire <= Date.now() / 1000;
+
+export const hasOlder = (chat: Chat): boolean => chat.first_seq > chat.offset_msg_seq + 1;
+
+/** iOS 15.0 has no `at`. */
+const lastOf = (messages: Message[]): Message | undefined => messages[messages.length - 1];
+
+/** The index of the newest match, or -1. iOS 15.0 has no `findLastIndex`. */
+function newestIndex(messages: Message[], matches: (message: Message) => boolean): number {
+  let index = messages.length - 1;
+  while (index >= 0 && !matches(messages[index]!)) index -= 1;
+  return index;
+}
+
+/** The fields of a chat that has only its newest messages. */
+function newestOf({ messages, first_seq }: Chat, count: number): Pick<Chat, 'messages' | 'first_seq'> {
+  const start = Math.max(messages.length - count, 0);
+  const lastDropped = messages[start - 1];
+  return { messages: messages.slice(start), first_seq: lastDropped ? lastDropped.message_seq + 1 : first_seq };
+}
+
+function messageOfRecv({ messageId, messageSeq, clientMsgNo = '', fromUid = '', timestamp, expire = 0, setting, payload }: Recv): Message {
+  return {
+    message_idstr: messageId,
+    message_seq: messageSeq,
+    client_msg_no: clientMsgNo,
+    from_uid: fromUid,
+    timestamp,
+    expire,
+    setting: (setting?.receipt ? RECEIPT_BIT : 0) | (setting?.stream ? STREAM_BIT : 0),
+    payload,
+  };
+}
+
+// Delays, timeouts and timers.
+
+const TIMEOUT_MS = 15_000;
+
+const sleep = (ms: number): Promise<void> => new Promise((wake) => setTimeout(wake, ms));
+
+const backoff = (failures: number): number => Math.min(250 * 2 ** failures, 5000) * (1 + Math.random());
+
+/** Rejects if `work` throws or takes too long. iOS 15 and React Native have no `AbortSignal.timeout`. */
+async function withTimeout<T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+  const controller = new AbortController();
+  let timer: ReturnType<typeof setTimeout> | undefined;
+  const timeout = new Promise<never>((_, reject) => {
+    timer = setTimeout(() => {
+      reject(new Error('timed out'));
+      controller.abort();
+    }, TIMEOUT_MS);
+  });
+  try {
+    return await Promise.race([work(controller.signal), timeout]);
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+/** Named timers, which all stop with the client. */
+class Timers {
+  private readonly pending = new Map<string, ReturnType<typeof setTimeout>>();
+  private isStopped = false;
+
+  has(name: string): boolean {
+    return this.pending.has(name);
+  }
+
+  /** Replaces any timer of that name. */
+  set(name: string, ms: number, action = () => {}): void {
+    this.clear(name);
+    if (this.isStopped) return;
+    const fire = () => {
+      this.pending.delete(name);
+      action();
+    };
+    this.pending.set(name, setTimeout(fire, ms));
+  }
+
+  repeat(name: string, ms: number, action: () => void): void {
+    this.set(name, ms, () => {
+      this.repeat(name, ms, action);
+      action();
+    });
+  }
+
+  clear(name: string): void {
+    clearTimeout(this.pending.get(name));
+    this.pending.delete(name);
+  }
+
+  stop(): void {
+    this.isStopped = true;
+    this.pending.forEach((timer) => clearTimeout(timer));
+    this.pending.clear();
+  }
+}
+
+// The user's token, and its renewal.
+
+/** Another tab's login can replace a new token before its first use, so one rejection is not final. */
+const RENEWALS_MAX = 3;
+
+class Credentials {
+  private readonly source: Options['token'];
+  private readonly onInvalid: () => void;
+  private token: string | undefined;
+  private renewal: Promise<string | undefined> | undefined;
+  /** Since a token was last accepted. */
+  private rejections = 0;
+
+  /** `onInvalid`: there will be no valid token. */
+  constructor(source: Options['token'], onInvalid: () => void) {
+    this.source = source;
+    this.onInvalid = onInvalid;
+  }
+
+  /** Resolves to nothing if the app cannot supply a token now. Concurrent callers share one renewal. */
+  async get(): Promise<string | undefined> {
+    if (typeof this.source !== 'function') return this.source;
+    if (this.token) return this.token;
+    this.renewal ??= this.renew(this.source).finally(() => (this.renewal = undefined));
+    return this.renewal;
+  }
+
+  accepted(): void {
+    this.rejections = 0;
+  }
+
+  rejected(token: string): void {
+    if (typeof this.source !== 'function') return this.onInvalid();
+    if (token !== this.token) return;
+    this.token = undefined;
+    this.rejections += 1;
+    if (this.rejections > RENEWALS_MAX) this.onInvalid();
+  }
+
+  private async renew(source: () => Promise<string | undefined>): Promise<string | undefined> {
+    try {
+      this.token = await withTimeout(() => source());
+    } catch {
+      return undefined;
+    }
+    if (!this.token) this.onInvalid();
+    return this.token || undefined;
+  }
+}
+
+// Requests to the client API.
+
+const HTTP_RETRIES = 3;
 
 /** A failed request. `status` is 0 if there was no response, and `reason` is the SENDACK code of `send_rejected`. */
 export class RequestError extends Error {
-  constructor(readonly status: number, readonly code: string, message = code, readonly reason = 0) {
+  readonly status: number;
+  readonly code: string;
+  readonly reason: number;
+
+  constructor(status: number, code: string, message = code, reason = 0) {
     super(message);
+    this.status = status;
+    this.code = code;
+    this.reason = reason;
   }
 
   get isTemporary(): boolean {
@@ -151,464 +491,332 @@ export class RequestError extends Error {
   }
 }
 
-export class SyncClient {
-  status: 'connecting' | 'online' | 'offline' | 'closed' = 'connecting';
-  /** Why the chats may be outdated. The sync is being retried. */
-  error: unknown;
-  /** By `keyOf`. */
-  readonly chats = new Map<string, Chat>();
-  outbox: Outgoing[];
-  /** For `expected_content_epoch` in an edit. */
+/** Whether a later attempt may succeed, possibly with a new token. */
+const isRetryable = (error: unknown): boolean => error instanceof RequestError && (error.isTemporary || error.status === 401);
+
+type HttpReply = { response?: Response; json?: { code?: string; msg?: string; reason?: number } };
+
+class Http {
+  /** The content epoch of the last response. */
   epoch = '0';
+  private readonly options: Options;
+  private readonly credentials: Credentials;
+  private isClosed = false;
 
-  private socket: WebSocket | undefined;
-  private disconnect = () => {};
-  private readonly calls = new Map<string, (result: Result) => void>();
-  private readonly timers: ReturnType<typeof setInterval>[];
-  /** Chats whose outbox is being sent, and messages that the server cannot have yet. */
-  private readonly flushing = new Set<string>();
-  private readonly untried = new WeakSet<Outgoing>();
-  /** What the next sync covers. */
-  private stale = { all: false, keys: new Set<string>() };
-  private nextSync: Promise<void> | undefined;
-  private syncGap = Promise.resolve();
-  /** Whether another sync is due when a throttle ends. */
-  private readonly throttles = new Map<string, boolean>();
-  private reads: Promise<unknown> = Promise.resolve();
-  /** Pushes that arrived during a sync. Its response may be older, so they are applied again after it. */
-  private replay: (() => void)[] | undefined;
-  private queuedEventCount = 0;
-  /** The counter of the last change event that was applied to a message. */
-  private readonly changeCounters = new WeakMap<Message, number>();
-  /** The messages of each chat that have changed since its cursor. */
-  private readonly changedSeqs = new WeakMap<Chat, Set<number>>();
-  /** Keeps the members of a group from all syncing after the same message. */
-  private readonly syncPhase = Math.floor(Math.random() * PUSHES_PER_SYNC);
-  /** The server's clock minus ours, in ms. */
-  private timeDiff = 0;
-
-  constructor(private readonly options: Options) {
-    for (const chat of options.saved?.chats ?? []) this.chats.set(keyOf(chat), chat);
-    this.outbox = options.saved?.outbox ?? [];
-    this.timers = [setInterval(() => this.call('ping', {}), PING_MS), setInterval(() => this.sync(), FULL_SYNC_MS)];
-    void this.stayConnected();
+  constructor(options: Options, credentials: Credentials) {
+    this.options = options;
+    this.credentials = credentials;
   }
 
-  /** The conversation list, newest first. */
-  list(): Chat[] {
-    return [...this.chats.values()].filter((chat) => chat.state === 'listed').sort((a, b) => b.timestamp - a.timestamp);
-  }
-
-  /** The state to store as JSON, for `Options.saved`. */
-  save(): Saved {
-    return { chats: [...this.chats.values()], outbox: this.outbox };
-  }
-
-  /** Drops the connection and opens another, for example after a network change. */
-  reconnect(): void {
-    this.disconnect();
-  }
-
+  /** Ends the retries. */
   close(): void {
-    this.timers.forEach(clearInterval);
-    this.setStatus('closed');
-    this.disconnect();
+    this.isClosed = true;
   }
 
-  /** Calls a route of the client API. All are idempotent, so temporary failures are retried a few times. */
-  async post<T>(path: string, body: object): Promise<T> {
-    const { api, uid, token, deviceFlag } = this.options;
-    const headers = { Authorization: `Bearer ${toBytes(token)}`, 'X-WK-Uid': encodeURIComponent(uid), 'X-WK-Device-Flag': `${deviceFlag}` };
+  async post<T>(path: string, body: object, retries = HTTP_RETRIES): Promise<T> {
+    // The app may change its object before a retry.
+    const text = JSON.stringify(body);
     for (let failures = 0; ; failures += 1) {
-      const signal = AbortSignal.timeout(TIMEOUT_MS);
-      const request = typeof api === 'string' ? fetch(api + path, { method: 'POST', headers, body: JSON.stringify(body), signal }) : api(path, body, signal);
-      const response = await request.catch(() => undefined);
-      const json = await response?.json().catch(() => undefined);
+      const { response, json } = await this.attempt(path, text);
       if (response?.ok && json) {
         this.epoch = response.headers.get('X-WK-Content-Epoch') ?? this.epoch;
-        return json;
+        return json as T;
       }
       const error = new RequestError(response?.status ?? 0, json ? (json.code ?? 'invalid_request') : 'unavailable', json?.msg, json?.reason);
-      if (error.status === 401) this.end(AUTH_FAILED);
-      if (!error.isTemporary || failures === HTTP_RETRIES || this.status === 'closed') throw error;
+      if (!isRetryable(error) || failures === retries || this.isClosed) throw error;
       await sleep(1000 * (Number(response?.headers.get('Retry-After')) || 0) + backoff(failures));
     }
   }
 
-  // Reading
-
-  /** Syncs one chat, listed or not, or all. Resolves after one attempt; a failed one sets `error` and is retried. */
-  sync(channel?: Channel): Promise<void> {
-    if (channel && !isValid(channel)) return Promise.resolve();
-    if (channel) this.stale.keys.add(keyOf(this.ensureChat(channel)));
-    else this.stale.all = true;
-    return (this.nextSync ??= this.inOrder(async () => {
-      await this.syncGap;
-      const { all, keys } = this.stale;
-      this.stale = { all: false, keys: new Set() };
-      this.nextSync = undefined;
-      try {
-        await this.fetchUpdates(all, keys);
-      } catch (error) {
-        this.error = error;
-        this.syncThrottled();
-      }
-      const pushes = this.replay;
-      this.replay = undefined;
-      pushes?.forEach((push) => push());
-      this.changed();
-    }));
+  private async attempt(path: string, body: string): Promise<HttpReply> {
+    const token = await this.credentials.get();
+    if (token === undefined) return {};
+    const reply = await withTimeout<HttpReply>(async (signal) => {
+      const response = await this.request(path, body, token, signal);
+      return { response, json: await response.json().catch(() => undefined) };
+    }).catch((): HttpReply => ({}));
+    if (reply.response?.ok) this.credentials.accepted();
+    if (reply.response?.status === 401) this.credentials.rejected(token);
+    return reply;
   }
 
-  /** Syncs now, and then at most once in 3 to 6 seconds. */
-  private syncThrottled(chat?: Chat): void {
-    const key = chat ? keyOf(chat) : 'all';
-    if (this.throttles.has(key)) return void this.throttles.set(key, true);
-    this.throttles.set(key, false);
-    void this.sync(chat).then(() => sleep(THROTTLE_MS * (1 + Math.random()))).then(() => {
-      const isDue = this.throttles.get(key);
-      this.throttles.delete(key);
-      if (isDue) this.syncThrottled(chat);
-    });
+  private request(path: string, body: string, token: string, signal: AbortSignal): Promise<Response> {
+    const { api, uid, deviceFlag } = this.options;
+    if (typeof api === 'function') return api(path, JSON.parse(body), signal);
+    const headers = { Authorization: `Bearer ${toBytes(token)}`, 'X-WK-Uid': encodeURIComponent(uid), 'X-WK-Device-Flag': `${deviceFlag}` };
+    return fetch(api + path, { method: 'POST', headers, body, signal });
+  }
+}
+
+// The cached chats.
+
+/** `/sync` accepts 10,000 chats, including the listed ones. */
+const HIDDEN_MAX = 1000;
+
+const emptyChat = (channel: Channel): Chat => ({
+  ...channelOf(channel),
+  state: 'hidden',
+  messages: [],
+  first_seq: 0,
+  last_msg_seq: 0,
+  last_message_id: '0',
+  offset_msg_seq: 0,
+  readed_to_msg_seq: 0,
+  unread: 0,
+  timestamp: 0,
+  muted: false,
+  pinned: false,
+  data: '',
+});
+
+/** Message IDs are decimal, and too large for a number. */
+const compareIds = (a: string, b: string) => a.length - b.length || Number(a > b) - Number(a < b);
+
+const compareChats = (a: Chat, b: Chat) =>
+  Number(b.pinned) - Number(a.pinned) || b.timestamp - a.timestamp || compareIds(b.last_message_id, a.last_message_id) || compareIds(keyOf(a), keyOf(b));
+
+function noteLastMessage(chat: Chat): void {
+  const last = lastOf(chat.messages);
+  if (last?.message_seq === chat.last_msg_seq) chat.last_message_id = last.message_idstr;
+}
+
+class ChatCache {
+  /** By `keyOf`. */
+  readonly chats = new Map<string, Chat>();
+  /** To be called after every change to a chat. */
+  readonly changed: (chat: Channel) => void;
+
+  constructor(changed: (chat: Channel) => void) {
+    this.changed = changed;
   }
 
-  /** Adds a page of older messages to a chat, if it `hasOlder`. */
-  loadOlder(chat: Chat): Promise<void> {
-    return this.inOrder(async () => {
-      if (!hasOlder(chat)) return;
-      const range = { start_message_seq: chat.first_seq - 1, pull_mode: 0, limit: PAGE, details: 1 };
-      const { messages } = await this.post<{ messages?: Message[] }>('/channel/messagesync', { ...channelOf(chat), ...range });
-      chat.messages = [...(messages ?? []), ...chat.messages];
-      chat.first_seq = messages?.[0]?.message_seq ?? 0;
-      this.changed();
-    });
+  get(channel: Channel): Chat | undefined {
+    return this.chats.get(keyOf(channel));
   }
 
-  /** Frees all but a chat's newest messages. `loadOlder` brings them back. */
-  evict(chat: Chat, keep: number): Promise<void> {
-    return this.inOrder(async () => {
-      const last = chat.messages.splice(0, chat.messages.length - keep).at(-1);
-      if (last) chat.first_seq = last.message_seq + 1;
-    });
+  all(): Chat[] {
+    return [...this.chats.values()];
   }
 
-  /** Runs a read between syncs. A sync that overtook a page would move the cursor past changes that the page lacks. */
-  inOrder<T>(read: () => Promise<T>): Promise<T> {
-    const result = this.reads.then(read);
-    this.reads = result.catch(() => undefined);
-    return result;
+  listed(): Chat[] {
+    return this.all().filter((chat) => chat.state === 'listed').sort(compareChats);
   }
 
-  private ensureChat(channel: Channel): Chat {
-    const positions = { first_seq: 0, last_msg_seq: 0, offset_msg_seq: 0, readed_to_msg_seq: 0, unread: 0, timestamp: 0 };
-    const chat = this.chats.get(keyOf(channel)) ?? { ...channelOf(channel), ...positions, state: 'hidden', messages: [] };
+  ensure(channel: Channel): Chat {
+    const chat = this.get(channel) ?? emptyChat(channel);
     this.chats.set(keyOf(chat), chat);
     return chat;
   }
 
-  private async fetchUpdates(all: boolean, keys: Set<string>): Promise<void> {
-    const unavailable = new Set<string>();
-    const isCovered = (channel: Channel) => all || keys.has(keyOf(channel));
-    const sent = new Set(this.outbox.filter((item) => item.state === 'sent' && isCovered(item)));
-    this.replay = [];
-    for (let more = true; more; ) {
-      await this.syncGap;
-      // Every connection starts with a full sync.
-      if (this.status !== 'online') return;
-      this.syncGap = sleep(SYNC_GAP_MS);
-      const hidden = [...this.chats.values()].filter((chat) => chat.state === 'hidden');
-      for (const chat of hidden.slice(0, -HIDDEN_MAX)) this.chats.delete(keyOf(chat));
-      const chats = [...this.chats.values()].filter(isCovered).map((chat) => ({ ...channelOf(chat), cursor: chat.cursor }));
-      const response = await this.post<{ chats: Update[]; more: boolean }>('/sync', { chats, msg_count: PAGE, named_only: !all });
-      for (const update of response.chats) {
-        if (update.state === 'unavailable') unavailable.add(keyOf(update));
-        this.apply(update);
-        this.options.onUpdate?.(update);
-      }
-      more = response.more;
-    }
-    this.outbox = this.outbox.filter((item) => !sent.has(item) || unavailable.has(keyOf(item)));
-    if (unavailable.size) throw new RequestError(503, 'unavailable', `unavailable chats: ${[...unavailable].join(', ')}`);
-    if (all) this.error = undefined;
+  /** Adds a chat of an earlier client, unless it has been synced since. */
+  restore(saved: Chat): void {
+    const chat = this.ensure(saved);
+    if (!chat.cursor) noteLastMessage(Object.assign(chat, saved));
   }
 
-  private apply(update: Update): void {
-    if (update.state === 'unavailable') return;
-    if (update.state === 'gone') return void this.chats.delete(keyOf(update));
-    const { reset, messages = [], ...fields } = update;
-    const chat = this.ensureChat(update);
-    if (update.state === 'hidden' && update.last_msg_seq > chat.last_msg_seq) {
-      for (const ms of RELIST_MS) setTimeout(() => chat.state === 'hidden' && this.sync(chat), ms);
-    }
-    Object.assign(chat, fields);
-    this.changedSeqs.delete(chat);
-    if (reset) [chat.messages, chat.first_seq] = [[], messages[0]?.message_seq ?? chat.last_msg_seq + 1];
+  drop(channel: Channel): void {
+    if (this.chats.delete(keyOf(channel))) this.changed(channel);
+  }
+
+  dropOldestHidden(): void {
+    const hidden = this.all().filter((chat) => chat.state === 'hidden');
+    for (const chat of hidden.slice(0, -HIDDEN_MAX)) this.drop(chat);
+  }
+
+  /** Applies a response of `/sync`, which omits these fields if they have their defaults. */
+  update({ reset, messages = [], muted = false, pinned = false, data = '', members_version = 0, ...fields }: ChatUpdate): void {
+    const chat = Object.assign(this.ensure(fields), fields, { muted, pinned, data, members_version });
+    if (reset) Object.assign(chat, { messages: [], first_seq: messages[0]?.message_seq ?? chat.last_msg_seq + 1, last_message_id: '0' });
     const bySeq = new Map([...chat.messages, ...messages].map((message) => [message.message_seq, message]));
     chat.messages = [...bySeq.values()]
       .filter(({ message_seq: seq }) => seq >= chat.first_seq && seq > chat.offset_msg_seq && seq <= chat.last_msg_seq)
       .sort((a, b) => a.message_seq - b.message_seq);
-    const own = new Set(messages.filter((message) => message.from_uid === this.options.uid).map((message) => message.client_msg_no));
-    this.outbox = this.outbox.filter((item) => !own.has(item.client_msg_no));
+    noteLastMessage(chat);
+    this.changed(chat);
   }
 
-  // Pushes
+  /** Adds the next message. As on the server, the user's own marks the chat as read. */
+  append(chat: Chat, message: Message, isOwn: boolean): void {
+    chat.messages.push(message);
+    chat.last_msg_seq = message.message_seq;
+    chat.last_message_id = message.message_idstr;
+    chat.timestamp = message.timestamp;
+    chat.unread = isOwn ? 0 : chat.unread + 1;
+    if (isOwn) chat.readed_to_msg_seq = message.message_seq;
+    this.changed(chat);
+  }
+}
 
-  /** A RECV or stream event omits an agent chat's sender, and the system account. */
-  private chatOf({ channel_id: id, channel_type }: Channel, sender = ''): Channel {
-    if (channel_type === PERSON) id ||= SYSTEM_UID;
-    if (channel_type === AGENT) id = `${sender || SYSTEM_UID}@${id}`;
-    return { channel_id: id, channel_type };
+// Calls the app without letting it interrupt the client.
+
+/** Logs an exception or a rejection. Left uncaught, either would end a Node.js process. */
+async function guarded(callback: () => unknown): Promise<void> {
+  try {
+    await callback();
+  } catch (error) {
+    console.error(error);
+  }
+}
+
+/** Runs a callback once the client's state is consistent again. */
+const deferred = (callback: () => unknown): void => queueMicrotask(() => void guarded(callback));
+
+class Callbacks {
+  private readonly options: Options;
+  private isChangeDue = false;
+
+  constructor(options: Options) {
+    this.options = options;
   }
 
-  private onRecv(recv: Recv): void {
-    const { header, messageId, messageSeq } = recv;
-    if (!header?.noPersist) this.notify('recvack', { header, messageId, messageSeq });
-    queueMicrotask(() => this.options.onMessage?.(recv));
-    if (messageSeq && !header?.syncOnce) return this.applyPush(() => this.appendMessage(recv));
-    const { type, cmd, param } = payloadOf(recv);
-    const { channel_id, channel_type, readed_to_msg_seq: position, unread } = Object(param);
-    if (!header?.syncOnce || type !== COMMAND || typeof channel_id !== 'string' || typeof channel_type !== 'number') return;
-    const chat = this.chats.get(keyOf({ channel_id, channel_type }));
-    // A user's command has a sender. It only triggers a sync, so a forged one changes nothing.
-    if (chat && !recv.fromUid && cmd === 'unreadClear' && Number.isInteger(position)) this.applyPush(() => this.applyRead(chat, position, unread));
-    else if (!this.syncCached({ channel_id, channel_type })) this.syncThrottled();
+  get wantsUpdates(): boolean {
+    return this.options.onUpdate !== undefined;
   }
 
-  /** Read positions only rise, so a late or repeated one changes nothing. */
-  private applyRead(chat: Chat, position: number, unread: number): void {
-    if (position <= chat.readed_to_msg_seq) return;
-    // Otherwise a message is missing, or the seqs have a gap.
-    const isCurrent = chat.state === 'listed' && chat.last_msg_seq - position === unread;
-    if (isCurrent) Object.assign(chat, { readed_to_msg_seq: position, unread });
-    else void this.sync(chat);
-  }
-
-  /** Syncs the chats that a notification may mean, if any. It names an agent chat only by the part after `@`. */
-  private syncCached({ channel_id: id, channel_type: type }: Channel): boolean {
-    const chats = [...this.chats.values()]
-      .filter((chat) => chat.channel_type === type && (chat.channel_id === id || (type === AGENT && chat.channel_id.endsWith(`@${id}`))));
-    for (const chat of chats) void this.sync(chat);
-    return chats.length > 0;
-  }
-
-  private applyPush(push: () => void): void {
-    push();
-    this.replay?.push(push);
-    this.changed();
-  }
-
-  private appendMessage(recv: Recv): void {
-    const { channelId = '', channelType, messageSeq: seq, clientMsgNo = '', fromUid = '', timestamp, expire = 0, payload } = recv;
-    const channel = this.chatOf({ channel_id: channelId, channel_type: channelType }, fromUid);
-    const chat = this.chats.get(keyOf(channel));
-    if (!chat) return void this.sync(channel);
-    if (seq <= chat.last_msg_seq) return;
-    // While a sync has `more`, the messages end before `last_msg_seq`.
-    const last = chat.messages.at(-1)?.message_seq ?? chat.last_msg_seq;
-    if (seq > last + 1 || chat.state !== 'listed') return void this.sync(chat);
-    const setting = (recv.setting?.receipt ? RECEIPT : 0) | (recv.setting?.stream ? STREAM : 0);
-    chat.messages.push({ message_idstr: recv.messageId, message_seq: seq, client_msg_no: clientMsgNo, from_uid: fromUid, timestamp, expire, setting, payload });
-    Object.assign(chat, { last_msg_seq: seq, unread: chat.unread + 1, timestamp });
-    if (fromUid === this.options.uid) {
-      Object.assign(chat, { readed_to_msg_seq: seq, unread: 0 });
-      this.outbox = this.outbox.filter((item) => item.client_msg_no !== clientMsgNo);
-    }
-    if (seq % PUSHES_PER_SYNC === this.syncPhase) void this.sync(chat);
-  }
-
-  /** An event waits for the reads in flight, because their responses may be older. */
-  private queueChanges(event: ChangeEvent): void {
-    if (this.queuedEventCount >= QUEUED_EVENTS_MAX) return this.syncThrottled();
-    this.queuedEventCount += 1;
-    void this.inOrder(async () => {
-      this.queuedEventCount -= 1;
-      this.applyChanges(event);
+  changed(): void {
+    if (this.isChangeDue) return;
+    this.isChangeDue = true;
+    deferred(() => {
+      this.isChangeDue = false;
+      return this.options.onChange();
     });
   }
 
-  private applyChanges({ change_counter: counter = 0, messages: changes, ...channel }: ChangeEvent): void {
-    const chat = this.chats.get(keyOf(channel));
-    if (!chat) return;
-    if (!changes || !chat.cursor) return void this.sync(chat);
-    if (counter <= (chat.change_counter ?? 0)) return;
-    const messages: Message[] = [];
-    const changedSeqs = this.changedSeqs.get(chat) ?? new Set();
-    this.changedSeqs.set(chat, changedSeqs);
-    for (const change of changes) {
-      changedSeqs.add(change.message_seq);
-      const index = chat.messages.findLastIndex((cached) => cached.message_idstr === change.message_idstr && cached.message_seq === change.message_seq);
-      const old = chat.messages[index];
-      if (!old) {
-        // An older message has its current state when it is loaded, but the app may keep a copy.
-        if (change.message_seq >= chat.first_seq || this.options.onUpdate) void this.sync(chat);
-        continue;
-      }
-      if (counter < (this.changeCounters.get(old) ?? 0)) continue;
-      const message = withChange(old, change);
-      if (!message) {
-        void this.sync(chat);
-        continue;
-      }
-      this.changeCounters.set(message, counter);
-      chat.messages[index] = message;
-      messages.push(message);
-    }
-    if (changedSeqs.size > (PUSHES_PER_SYNC + this.syncPhase) / 2) void this.sync(chat);
-    if (messages.length) queueMicrotask(() => this.options.onUpdate?.({ ...chat, messages }));
-    this.changed();
+  ended(reason: number): void {
+    deferred(() => this.options.onEnd(reason));
   }
 
-  private onEvent(type: string, event: StreamEvent): void {
-    // A stream event can have any type.
-    if (type === 'message_changes' && event.client_msg_no === undefined) return this.queueChanges(event);
-    // Sent instead while the cluster is being upgraded from 0.5.0.
-    if (type === 'message_updated') return this.applyPush(() => this.syncCached(event));
-    // In a person channel, a stream event names the recipient.
-    const isToUser = event.channel_type === PERSON && event.channel_id === this.options.uid;
-    const chat = this.chats.get(keyOf(this.chatOf(isToUser ? { ...event, channel_id: event.from_uid } : event, event.from_uid)));
-    // The sync in flight may bring this chat.
-    if (!chat) return void this.replay?.push(() => this.onEvent(type, event));
-    if (type === 'stream.finish') return void this.sync(chat);
-    const delta = type === 'stream.delta' && event.event_key === 'main' && event.payload?.kind === 'text' && event.payload.delta;
-    if (typeof delta !== 'string') return this.syncThrottled(chat);
-    this.applyPush(() => {
-      const message = chat.messages.findLast((cached) => cached.setting & STREAM && cached.client_msg_no === event.client_msg_no);
-      if (!message || message.revoke || message.is_deleted) return this.syncThrottled(chat);
-      const bytes = atob(message.stream_data ?? '');
-      const seq = message.event_meta?.events?.find(({ event_key }) => event_key === 'main')?.last_msg_event_seq ?? 0;
-      // Below 0, the cache already has this delta. Above 0, an earlier event was lost.
-      const gap = event.msg_event_seq - seq || event.text_offset - bytes.length;
-      if (gap === 0) message.stream_data = btoa(bytes + toBytes(delta));
-      else if (gap > 0) this.syncThrottled(chat);
-    });
+  received(recv: Recv): void {
+    deferred(() => this.options.onMessage?.(recv));
   }
 
-  // Sending
-
-  /** Queues a message. It stays in `outbox` until it is in its chat. Each chat's messages are sent in order. */
-  send(channel: Channel, payload: object): Outgoing {
-    const item: Outgoing = { ...channelOf(channel), client_msg_no: randomId(), payload, timestamp: Math.floor(Date.now() / 1000), state: 'sending' };
-    if (item.channel_type === AGENT) item.channel_id = `${this.options.uid}@${this.addressOf(item)}`;
-    this.outbox.push(item);
-    this.untried.add(item);
-    this.retry(item);
-    return item;
+  /** Not deferred, so that the app has the update before the `onChange` that shows it. */
+  updated(update: Update): void {
+    void guarded(() => this.options.onUpdate?.(update));
   }
 
-  /** Queues a failed message again. */
-  retry(item: Outgoing): void {
-    item.state = 'sending';
-    this.changed();
-    void this.flush(keyOf(item));
+  membersChanged(group: Channel): void {
+    deferred(() => this.options.onMembers?.(channelOf(group)));
+  }
+}
+
+// A login silently closes the session with the same device ID, so two tabs that share one would replace each other for ever.
+
+/** Browsers delay the timers of a background tab, and so its next login, by up to a minute. */
+const SHORT_SESSION_MS = 90_000;
+/** A failover also closes sessions, but seldom this many in a row. */
+const SHORT_SESSIONS_MAX = 3;
+
+class DeviceId {
+  private readonly preferred: string;
+  private readonly fallback = randomId();
+  private shortSessions = 0;
+
+  constructor(preferred = randomId()) {
+    this.preferred = preferred;
   }
 
-  /** SEND names an agent chat by the other party: for Ann, `ann@bot` and `bot@ann` are both `bot`. */
-  private addressOf({ channel_id: id, channel_type }: Channel): string {
-    const parties = channel_type === AGENT ? id.split('@') : [];
-    return (parties.length === 2 && parties[1 - parties.indexOf(this.options.uid)]) || id;
+  /** The ID for the next login. After a long session, the client tries the app's ID again. */
+  get current(): string {
+    return this.shortSessions < SHORT_SESSIONS_MAX ? this.preferred : this.fallback;
   }
 
-  private async flush(key: string): Promise<void> {
-    if (this.flushing.has(key)) return;
-    this.flushing.add(key);
-    for (let failures = 0; this.status === 'online'; ) {
-      const item = this.outbox.find((queued) => queued.state === 'sending' && keyOf(queued) === key);
-      if (!item) break;
-      const isFirstTry = this.untried.has(item);
-      const { reasonCode: reason, messageId, messageSeq } = await this.transmit(item);
-      if (TEMPORARY.includes(reason)) {
-        await sleep(backoff(failures++));
-        continue;
-      }
-      Object.assign(item, { state: reason === SUCCESS ? 'sent' : 'failed', reason });
-      this.changed();
-      // An earlier attempt may have stored the message, and it may have changed since.
-      if (reason === SUCCESS && isFirstTry && messageId && messageSeq) this.appendSent(item, messageId, messageSeq);
-      else void this.sync(item);
-    }
-    this.flushing.delete(key);
+  sessionEnded(durationMs: number, isClosedByServer: boolean): void {
+    if (durationMs >= SHORT_SESSION_MS) this.shortSessions = 0;
+    else if (isClosedByServer) this.shortSessions += 1;
+  }
+}
+
+// The protocol's reason codes that the client handles or reports.
+
+const SUCCESS = 1;
+const AUTH_FAILED = 2;
+const INVALID_PAYLOAD = 9;
+const NOT_ALLOWED = 11;
+const SYSTEM_ERROR = 15;
+const INVALID_CHANNEL = 16;
+const RATE_LIMITED = 22;
+const DISK_FULL = 31;
+const WRITES_PAUSED = 32;
+
+const isTemporaryReason = (reason: number): boolean => [SYSTEM_ERROR, RATE_LIMITED, DISK_FULL, WRITES_PAUSED].includes(reason);
+
+// JSON-RPC over a WebSocket, which is reopened until the client closes.
+
+const PING_MS = 25_000;
+
+/** The result of a call, with the fields that this client reads. */
+type CallResult = { reasonCode: number; timeDiff?: number; messageId?: string; messageSeq?: number };
+
+type Packet =
+  | { method: 'recv'; params: Recv }
+  | { method: 'event'; params: { type: string; data: string } }
+  | { method: 'disconnect'; params: { reasonCode: number } }
+  | { method: undefined; id: string; result?: CallResult; error?: { code: number } };
+
+type ConnectionListener = {
+  onStatus(status: Status): void;
+  onRecv(recv: Recv): void;
+  onEvent(type: string, data: object): void;
+  /** The WebSocket's URL is invalid, or the browser forbids it. */
+  onInvalidUrl(error: unknown): void;
+  /** The server has ended the session for good. */
+  onEnd(reason: number): void;
+};
+
+class Connection {
+  status: Status = 'connecting';
+  /** The server's clock minus ours, in ms. */
+  timeDiff = 0;
+  private readonly options: Options;
+  private readonly credentials: Credentials;
+  private readonly listener: ConnectionListener;
+  private readonly deviceId: DeviceId;
+  private readonly calls = new Map<string, (result: CallResult) => void>();
+  private socket: WebSocket | undefined;
+  private onlineSince = 0;
+  private endAttempt = () => {};
+
+  constructor(options: Options, credentials: Credentials, listener: ConnectionListener) {
+    this.options = options;
+    this.credentials = credentials;
+    this.listener = listener;
+    this.deviceId = new DeviceId(options.deviceId);
   }
 
-  /** Adds a stored message to its chat, as if it had been pushed. */
-  private appendSent(item: Outgoing, messageId: string, messageSeq: number): void {
-    const recv: Recv = {
-      channelId: this.addressOf(item), channelType: item.channel_type, messageId, messageSeq, clientMsgNo: item.client_msg_no, fromUid: this.options.uid,
-      timestamp: Math.floor((Date.now() + this.timeDiff) / 1000), payload: encodePayload(item.payload), setting: { receipt: this.options.receipts },
-    };
-    this.applyPush(() => this.appendMessage(recv));
-    // It was not the next message, so only a sync takes it out of the outbox.
-    if (this.outbox.includes(item)) void this.sync(item);
+  get isOnline(): boolean {
+    return this.status === 'online';
   }
 
-  private async transmit(item: Outgoing): Promise<Result> {
-    if (!isValid(item)) return { reasonCode: INVALID_CHANNEL };
-    const { channel_type: channelType, client_msg_no: clientMsgNo } = item;
-    const payload = encodePayload(item.payload);
-    if (payload.length > PAYLOAD_MAX) return { reasonCode: NOT_ALLOWED };
-    // The server deduplicates only for a limited time, so look for an earlier attempt first.
-    if (!this.untried.delete(item)) {
-      try {
-        const { messages } = await this.post<{ messages?: Message[] }>('/messages', { ...channelOf(item), client_msg_nos: [clientMsgNo] });
-        if (messages?.some((message) => message.from_uid === this.options.uid)) return { reasonCode: SUCCESS };
-      } catch (error) {
-        if (error instanceof RequestError && error.isTemporary) return { reasonCode: SYSTEM_ERROR };
-      }
-    }
-    if (this.status !== 'online') return { reasonCode: SYSTEM_ERROR };
-    return this.call('send', { channelId: this.addressOf(item), channelType, clientMsgNo, payload, header: { redDot: true }, setting: { receipt: this.options.receipts } });
-  }
-
-  // The connection: JSON-RPC over WebSocket
-
-  private async stayConnected(): Promise<void> {
-    const { ws, deviceId = randomId() } = this.options;
+  async stayConnected(): Promise<void> {
+    const { ws } = this.options;
     for (let failures = 0; this.status !== 'closed'; failures += 1) {
-      const url = await (typeof ws === 'string' ? ws : ws().catch(() => ''));
-      if (url) await this.runConnection(url, deviceId);
-      if (this.status === 'online') failures = 0;
+      const token = await this.credentials.get();
+      const url = typeof ws === 'function' ? await withTimeout(() => ws()).catch(() => '') : ws;
+      const socket = url && token !== undefined && this.open(url);
+      if (socket) await this.run(socket, token);
+      if (this.isOnline) failures = 0;
       this.setStatus('offline');
       await sleep(backoff(failures));
     }
   }
 
-  /** Resolves when the connection has ended. */
-  private async runConnection(url: string, deviceId: string): Promise<void> {
-    if (this.status === 'closed') return;
-    const { uid, token, deviceFlag } = this.options;
-    const socket = new WebSocket(`${url}${url.includes('?') ? '&' : '?'}jsonrpcDialect=v2`);
-    const deadline = setTimeout(() => this.disconnect(), TIMEOUT_MS);
-    socket.onopen = async () => {
-      clearTimeout(deadline);
-      this.socket = socket;
-      const { reasonCode: reason, timeDiff = 0 } = await this.call('connect', { uid, token, deviceId, deviceFlag, clientTimestamp: Date.now() });
-      if (reason !== SUCCESS) return TEMPORARY.includes(reason) ? this.disconnect() : this.end(reason);
-      this.timeDiff = timeDiff;
-      this.notify('event', { type: 'message_updates.enable', data: { enabled: true, changes: true } });
-      this.setStatus('online');
-      void this.sync();
-      for (const item of this.outbox) void this.flush(keyOf(item));
-    };
-    socket.onmessage = ({ data }) => {
-      const { id, result, error, method, params } = JSON.parse(data);
-      if (method === 'recv') this.onRecv(params);
-      else if (method === 'event') this.onEvent(params.type, JSON.parse(params.data));
-      else if (method === 'disconnect') this.end(params.reasonCode);
-      else this.calls.get(id)?.(error ? { reasonCode: error.code } : { ...result });
-    };
-    // A dead connection can take minutes to report its close, so `disconnect` does not wait for that.
-    await new Promise<void>((ended) => (this.disconnect = socket.onclose = socket.onerror = () => ended()));
-    clearTimeout(deadline);
-    socket.onopen = socket.onmessage = null;
-    socket.close();
-    this.socket = undefined;
-    for (const settle of this.calls.values()) settle({ reasonCode: SYSTEM_ERROR });
+  /** A dead connection can take minutes to report its close, so this does not wait for that. */
+  drop(): void {
+    this.endAttempt();
+  }
+
+  close(): void {
+    this.setStatus('closed');
+    this.drop();
   }
 
   /** Resolves to the result, or to an error's code. A timeout ends the connection. */
-  private call(method: string, params: object): Promise<Result> {
+  call(method: string, params: object): Promise<CallResult> {
     return new Promise((resolve) => {
       if (!this.socket) return resolve({ reasonCode: SYSTEM_ERROR });
-      const [id, timeout] = [randomId(), setTimeout(this.disconnect, TIMEOUT_MS)];
+      const id = randomId();
+      const timeout = setTimeout(this.endAttempt, TIMEOUT_MS);
       this.calls.set(id, (result) => {
         clearTimeout(timeout);
         this.calls.delete(id);
@@ -622,19 +830,1133 @@ export class SyncClient {
     this.socket?.send(JSON.stringify({ method, params }));
   }
 
-  private end(reason: number): void {
-    if (this.status === 'closed') return;
-    this.close();
-    queueMicrotask(() => this.options.onEnd(reason));
+  private open(url: string): WebSocket | undefined {
+    if (this.status === 'closed') return undefined;
+    try {
+      return new WebSocket(`${url}${url.includes('?') ? '&' : '?'}jsonrpcDialect=v2`);
+    } catch (error) {
+      this.listener.onInvalidUrl(error);
+      return undefined;
+    }
   }
 
-  private setStatus(status: SyncClient['status']): void {
-    if (this.status !== 'closed') this.status = status;
+  /** Resolves when the connection has ended. */
+  private async run(socket: WebSocket, token: string): Promise<void> {
+    const deadline = setTimeout(() => this.drop(), TIMEOUT_MS);
+    const pings = setInterval(() => void this.call('ping', {}), PING_MS);
+    socket.onopen = () => {
+      clearTimeout(deadline);
+      this.socket = socket;
+      void this.logIn(token);
+    };
+    socket.onmessage = ({ data }) => this.receive(JSON.parse(data));
+    const isClosedByServer = await new Promise<boolean>((ended) => {
+      this.endAttempt = () => ended(false);
+      socket.onclose = socket.onerror = () => ended(true);
+    });
+    clearTimeout(deadline);
+    clearInterval(pings);
+    socket.onopen = socket.onmessage = null;
+    socket.close();
+    this.socket = undefined;
+    if (this.isOnline) this.deviceId.sessionEnded(Date.now() - this.onlineSince, isClosedByServer);
+    this.calls.forEach((settle) => settle({ reasonCode: SYSTEM_ERROR }));
+  }
+
+  private async logIn(token: string): Promise<void> {
+    const { uid, deviceFlag } = this.options;
+    const login = { uid, token, deviceId: this.deviceId.current, deviceFlag, clientTimestamp: Date.now() };
+    const { reasonCode: reason, timeDiff = 0 } = await this.call('connect', login);
+    if (reason === SUCCESS) {
+      this.credentials.accepted();
+      this.timeDiff = timeDiff;
+      this.onlineSince = Date.now();
+      this.notify('event', { type: 'message_updates.enable', data: { enabled: true, changes: true } });
+      return this.setStatus('online');
+    }
+    if (reason === AUTH_FAILED) this.credentials.rejected(token);
+    else if (!isTemporaryReason(reason)) this.listener.onEnd(reason);
+    this.drop();
+  }
+
+  private receive(packet: Packet): void {
+    switch (packet.method) {
+      case 'recv': {
+        const { header, messageId, messageSeq } = packet.params;
+        if (!header?.noPersist) this.notify('recvack', { header, messageId, messageSeq });
+        return this.listener.onRecv(packet.params);
+      }
+      case 'event':
+        // A backend can send events whose data is not JSON.
+        return this.listener.onEvent(packet.params.type, fieldsOf(packet.params.data));
+      case 'disconnect':
+        return this.listener.onEnd(packet.params.reasonCode);
+      default:
+        this.calls.get(packet.id)?.(packet.error ? { reasonCode: packet.error.code } : { reasonCode: SUCCESS, ...packet.result });
+    }
+  }
+
+  private setStatus(status: Status): void {
+    if (this.status === 'closed') return;
+    this.status = status;
+    this.listener.onStatus(status);
+  }
+}
+
+// The queued messages. With a storage, they survive a restart, and all tabs share them.
+
+/** `position` orders the messages of all tabs. */
+type OutboxRecord = { item: Outgoing; position: number };
+
+/** What the app cannot change. `payload` is the copy that is sent. `isOwn`: this client has queued the message. */
+type OutboxEntry = { payload: object; position: number; isStored: boolean; isOwn: boolean };
+
+/** A copy as the recipients will read it, or nothing if it cannot be encoded. */
+function copyOf(payload: object): object | undefined {
+  try {
+    return JSON.parse(JSON.stringify(payload)) ?? undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+class Outbox {
+  /** The app may remove items, or replace the array. */
+  items: Outgoing[] = [];
+  private readonly records: Records<OutboxRecord> | undefined;
+  private readonly changed: () => void;
+  private readonly entries = new WeakMap<Outgoing, OutboxEntry>();
+  private lastPosition = 0;
+
+  constructor(storage: ClientStorage | undefined, uid: string, changed: () => void) {
+    this.records = storage && new Records(storage, OUTBOX_PREFIX, uid);
+    this.changed = changed;
+  }
+
+  add(channel: Channel, payload: object): Outgoing {
+    const copy = copyOf(payload);
+    const item: Outgoing = { ...channelOf(channel), client_msg_no: randomId(), payload: copy ?? {}, timestamp: Math.floor(Date.now() / 1000), state: 'sending' };
+    if (copy === undefined) Object.assign(item, { state: 'failed', reason: INVALID_PAYLOAD });
+    this.restore(item);
+    return item;
+  }
+
+  restore(item: Outgoing): void {
+    this.items.push(item);
+    this.store(item);
+  }
+
+  /** Also for a copy or a proxy of an item, as UI frameworks make them. */
+  find({ client_msg_no }: Outgoing): Outgoing | undefined {
+    return this.items.find((item) => item.client_msg_no === client_msg_no);
+  }
+
+  payloadToSend(item: Outgoing): object {
+    return this.entryOf(item).payload;
+  }
+
+  /** Queues a failed message again, with the payload that it has now. */
+  requeue(item: Outgoing): void {
+    const payload = copyOf(item.payload);
+    if (item.state !== 'failed' || item.reason === INVALID_PAYLOAD || payload === undefined) return;
+    this.entryOf(item).payload = payload;
+    item.state = 'sending';
+    delete item.reason;
+    this.store(item);
+  }
+
+  /** Records the server's final response. */
+  settle(item: Outgoing, reason: number): void {
+    item.state = reason === SUCCESS ? 'sent' : 'failed';
+    item.reason = reason;
+    if (this.items.includes(item)) this.store(item);
+  }
+
+  remove(matches: (item: Outgoing) => boolean): void {
+    const removed = this.items.filter(matches);
+    if (!removed.length) return;
+    this.items = this.items.filter((item) => !matches(item));
+    for (const item of removed) if (item.state !== 'sent') this.records?.remove(item.client_msg_no);
     this.changed();
   }
 
-  /** Deferred, so that an exception in the app cannot interrupt the client. */
-  private changed(): void {
-    queueMicrotask(() => this.options.onChange());
+  /** Merges what earlier clients and other tabs have stored. */
+  async load(): Promise<void> {
+    await this.records?.read((records) => {
+      const valid = records.filter((record) => typeof record.item?.client_msg_no === 'string');
+      const stored = new Set(valid.map(({ item }) => item.client_msg_no));
+      this.items = this.items.filter((item) => stored.has(item.client_msg_no) || this.outlivesRecord(item));
+      for (const record of valid) this.merge(record);
+      this.items.sort((a, b) => this.entryOf(a).position - this.entryOf(b).position);
+      this.changed();
+    });
   }
+
+  subscribe(listener: () => void): (() => void) | undefined {
+    return this.records?.subscribe(listener);
+  }
+
+  async erase(): Promise<void> {
+    this.items = [];
+    await this.records?.erase();
+  }
+
+  /** Another tab removes a record when it has sent or discarded the message. But the app may also have cleared a full storage. */
+  private outlivesRecord(item: Outgoing): boolean {
+    const { isStored, isOwn } = this.entryOf(item);
+    return !isStored || item.state === 'sent' || (isOwn && item.state === 'sending');
+  }
+
+  private merge({ item: stored, position }: OutboxRecord): void {
+    const known = this.find(stored);
+    if (known && (known.state === 'sent' || known.state === stored.state || known.unsaved)) return;
+    if (known) delete known.reason;
+    else this.items.push(stored);
+    const item = Object.assign(known ?? stored, stored);
+    this.entries.set(item, { payload: copyOf(item.payload) ?? {}, position, isStored: true, isOwn: false });
+    this.lastPosition = Math.max(this.lastPosition, position);
+  }
+
+  private entryOf(item: Outgoing): OutboxEntry {
+    let entry = this.entries.get(item);
+    if (!entry) {
+      this.lastPosition = Math.max(this.lastPosition + 1, Date.now());
+      entry = { payload: copyOf(item.payload) ?? {}, position: this.lastPosition, isStored: false, isOwn: true };
+      this.entries.set(item, entry);
+    }
+    return entry;
+  }
+
+  /** Writes an item's state to the storage, which keeps only what the server does not have. */
+  private store(item: Outgoing): void {
+    const entry = this.entryOf(item);
+    delete item.unsaved;
+    this.changed();
+    if (item.state === 'sent') return this.records?.remove(item.client_msg_no);
+    void this.records?.set(item.client_msg_no, { item: { ...item, payload: entry.payload }, position: entry.position }).then((isStored) => {
+      entry.isStored = isStored;
+      if (isStored || item.state === 'sent') delete item.unsaved;
+      else item.unsaved = true;
+      this.changed();
+    });
+  }
+}
+
+// Schedules the calls of `/sync`, and the other reads that must not overlap with them.
+
+/** The least time between two syncs, which batches notifications and stays below the rate limit. */
+const SYNC_GAP_MS = 200;
+const THROTTLE_MS = 3000;
+/** Some changes, such as retention, send no notification. */
+const FULL_SYNC_MS = 300_000;
+/** A new chat reaches the user's list shortly after its first message, so a hidden one is checked again. */
+const RELIST_MS = [300, 2000, 10_000];
+/** Pushes need no sync, but a cursor that is 200 new or changed messages behind would reset its chat. */
+const PUSHES_PER_SYNC = 100;
+
+/** The parts of the client that several others use. */
+type Parts = { uid: string; app: Callbacks; cache: ChatCache; connection: Connection; http: Http; outbox: Outbox; timers: Timers };
+
+class Syncer {
+  /** Why the chats may be outdated. */
+  error: unknown;
+  /** Keeps the members of a group from all syncing after the same push. */
+  readonly phase = Math.floor(Math.random() * PUSHES_PER_SYNC);
+  private readonly parts: Parts;
+  /** What the next sync covers. */
+  private stale = { all: false, keys: new Set<string>() };
+  private nextSync: Promise<void> | undefined;
+  private gap = Promise.resolve();
+  /** Whether another sync is due when a throttle ends. */
+  private readonly throttles = new Map<string, boolean>();
+  private reads: Promise<unknown> = Promise.resolve();
+  /** The pushes that arrived during the sync in flight. */
+  private replays: (() => void)[] | undefined;
+
+  constructor(parts: Parts) {
+    this.parts = parts;
+    parts.timers.repeat('full sync', FULL_SYNC_MS, () => void this.sync());
+  }
+
+  sync(channel?: Channel): Promise<void> {
+    if (channel && !isValidChannel(channel)) return Promise.resolve();
+    if (channel) this.stale.keys.add(keyOf(this.parts.cache.ensure(channel)));
+    else this.stale.all = true;
+    return (this.nextSync ??= this.inOrder(() => this.syncStale()));
+  }
+
+  /** Syncs now, and then at most once in 3 to 6 seconds. */
+  syncThrottled(chat?: Chat): void {
+    const key = chat ? keyOf(chat) : 'all';
+    if (this.throttles.has(key)) return void this.throttles.set(key, true);
+    this.throttles.set(key, false);
+    const release = () => {
+      const isDue = this.throttles.get(key);
+      this.throttles.delete(key);
+      if (isDue) this.syncThrottled(chat);
+    };
+    void this.sync(chat).then(() => this.parts.timers.set(`throttle ${key}`, THROTTLE_MS * (1 + Math.random()), release));
+  }
+
+  /** Syncs the chats that a notification may mean, if any. It names an agent chat only by the part after `@`. */
+  syncCached({ channel_id: id, channel_type: type }: Channel): boolean {
+    const isMeant = (chat: Chat) => chat.channel_type === type && (chat.channel_id === id || (type === AGENT && chat.channel_id.endsWith(`@${id}`)));
+    const chats = this.parts.cache.all().filter(isMeant);
+    for (const chat of chats) void this.sync(chat);
+    return chats.length > 0;
+  }
+
+  inOrder<T>(read: () => Promise<T>): Promise<T> {
+    const result = this.reads.then(read);
+    this.reads = result.catch(() => undefined);
+    return result;
+  }
+
+  /** Applies a push now, and again after the sync in flight, whose response may be older. */
+  applyPush(push: () => void): void {
+    push();
+    this.afterSync(push);
+  }
+
+  /** Does nothing unless a sync is in flight. */
+  afterSync(push: () => void): void {
+    this.replays?.push(push);
+  }
+
+  loadOlder(chat: Chat): Promise<void> {
+    return this.inOrder(async () => {
+      if (!hasOlder(chat)) return;
+      const range = { start_message_seq: chat.first_seq - 1, pull_mode: 0, limit: PAGE_SIZE, details: 1 };
+      const { messages } = await this.parts.http.post<{ messages?: Message[] }>('/channel/messagesync', { ...channelOf(chat), ...range });
+      // The history also has the messages from before the user deleted the chat.
+      chat.messages = [...(messages ?? []).filter((message) => message.message_seq > chat.offset_msg_seq), ...chat.messages];
+      chat.first_seq = messages?.[0]?.message_seq ?? 0;
+      this.parts.cache.changed(chat);
+    });
+  }
+
+  private async syncStale(): Promise<void> {
+    await this.gap;
+    const { all, keys } = this.stale;
+    this.stale = { all: false, keys: new Set() };
+    this.nextSync = undefined;
+    const replays: (() => void)[] = [];
+    this.replays = replays;
+    try {
+      await this.fetchUpdates(all, keys);
+    } catch (error) {
+      this.error = error;
+      this.syncThrottled();
+    }
+    this.replays = undefined;
+    for (const push of replays) push();
+    this.parts.app.changed();
+  }
+
+  private async fetchUpdates(all: boolean, keys: Set<string>): Promise<void> {
+    const { app, cache, connection, http, outbox } = this.parts;
+    const unavailable = new Set<string>();
+    const isCovered = (channel: Channel) => all || keys.has(keyOf(channel));
+    const sent = new Set(outbox.items.filter((item) => item.state === 'sent' && isCovered(item)));
+    for (let more = true; more; ) {
+      await this.gap;
+      // Every connection starts with a full sync.
+      if (!connection.isOnline) return;
+      this.gap = sleep(SYNC_GAP_MS);
+      cache.dropOldestHidden();
+      const chats = cache.all().filter(isCovered).map((chat) => ({ ...channelOf(chat), cursor: chat.cursor }));
+      const response = await http.post<{ chats: Update[]; more: boolean }>('/sync', { chats, msg_count: PAGE_SIZE, named_only: !all });
+      for (const update of response.chats) {
+        if (update.state === 'unavailable') unavailable.add(keyOf(update));
+        else if (update.state === 'gone') cache.drop(update);
+        else this.apply(update);
+        app.updated(update);
+      }
+      more = response.more;
+    }
+    outbox.remove((item) => sent.has(item) && !unavailable.has(keyOf(item)));
+    if (unavailable.size) throw new RequestError(503, 'unavailable', `unavailable chats: ${[...unavailable].join(', ')}`);
+    if (all) this.error = undefined;
+  }
+
+  private apply(update: ChatUpdate): void {
+    const { uid, app, cache, outbox, timers } = this.parts;
+    const chat = cache.ensure(update);
+    if (update.state === 'hidden' && update.last_msg_seq > chat.last_msg_seq) {
+      for (const ms of RELIST_MS) timers.set(`relist ${ms} ${keyOf(chat)}`, ms, () => chat.state === 'hidden' && void this.sync(chat));
+    }
+    if (update.member_count !== undefined || (update.members_version ?? 0) > (chat.members_version ?? 0)) app.membersChanged(chat);
+    cache.update(update);
+    const own = new Set(update.messages?.filter((message) => message.from_uid === uid).map((message) => message.client_msg_no));
+    outbox.remove((item) => own.has(item.client_msg_no));
+  }
+}
+
+// Applies the events `message_changes` and `members_changed` to the cache.
+
+/** Further change events are dropped, and a sync fetches their changes. */
+const QUEUED_EVENTS_MAX = 1000;
+/** What a change replaces if it has a higher version. */
+const VERSIONED_FIELDS = ['version', 'payload', 'setting', 'updated_at_ms', 'revoke', 'revoker', 'is_deleted'] as const;
+/** What a recalled or deleted message loses. */
+const CONTENT_FIELDS = ['stream_data', 'event_meta', 'end', 'stalled', 'readed_count'] as const;
+
+/** The current state of a changed message. It has a `payload` only if that has just changed, and is small. */
+type Change = Pick<Message, 'message_idstr' | 'message_seq'> & Partial<Message>;
+
+/** Without `messages`, it asks for a sync. */
+type ChangeEvent = Channel & { change_counter?: number; messages?: Change[] };
+
+type MembersEvent = Channel & { member_count: number; members_version: number };
+
+/** The message after a change. `undefined` if its content has changed, but is not in the event. */
+function withChange(old: Message, change: Change): Message | undefined {
+  const age = Number(old.version ?? 0) - Number(change.version);
+  if (old.is_deleted || age > 0) return old;
+  const mine = old.reactions?.find((reaction) => reaction.mine)?.emoji;
+  const message: Message = {
+    ...old,
+    reactions: (change.reactions ?? []).map((reaction) => ({ ...reaction, mine: reaction.emoji === mine })),
+    is_pinned: change.is_pinned ?? 0,
+    readed_count: change.readed_count ?? old.readed_count ?? 0,
+  };
+  if (age < 0) {
+    if (change.payload === undefined) return undefined;
+    for (const name of VERSIONED_FIELDS) Object.assign(message, { [name]: change[name] });
+    if (change.revoke || change.is_deleted) for (const name of CONTENT_FIELDS) delete message[name];
+  }
+  // As in a response of `/sync`.
+  if (!message.reactions?.length) delete message.reactions;
+  if (!message.is_pinned) delete message.is_pinned;
+  if (!message.readed_count) delete message.readed_count;
+  return message;
+}
+
+class Changes {
+  private readonly parts: Parts;
+  private readonly syncer: Syncer;
+  private queuedCount = 0;
+  /** The counter of the last event that was applied to a message. */
+  private readonly counters = new WeakMap<Message, number>();
+  /** The messages that have changed since each chat got its cursor. */
+  private readonly changedSeqs = new WeakMap<Chat, { cursor: string; seqs: Set<number> }>();
+
+  constructor(parts: Parts, syncer: Syncer) {
+    this.parts = parts;
+    this.syncer = syncer;
+  }
+
+  /** An event waits for the reads in flight, because their responses may be older. */
+  receive(event: ChangeEvent): void {
+    if (this.queuedCount >= QUEUED_EVENTS_MAX) return this.syncer.syncThrottled();
+    this.queuedCount += 1;
+    void this.syncer.inOrder(async () => {
+      this.queuedCount -= 1;
+      this.apply(event);
+    });
+  }
+
+  receiveMembers(event: MembersEvent): void {
+    const { app, cache } = this.parts;
+    this.syncer.applyPush(() => {
+      const chat = cache.get(event);
+      if (!chat || event.members_version <= (chat.members_version ?? 0)) return;
+      chat.member_count = event.member_count;
+      chat.members_version = event.members_version;
+      app.membersChanged(chat);
+      cache.changed(chat);
+    });
+  }
+
+  private apply({ change_counter: counter = 0, messages: changes, ...channel }: ChangeEvent): void {
+    const { app, cache } = this.parts;
+    // Also for a chat that is not cached, such as a group that the user has just joined.
+    if (!changes) return void this.syncer.sync(channel);
+    const chat = cache.get(channel);
+    if (!chat) return;
+    if (!chat.cursor) return void this.syncer.sync(chat);
+    if (counter <= (chat.change_counter ?? 0)) return;
+    const messages = changes.flatMap((change) => this.applyToMessage(chat, change, counter) ?? []);
+    const seqs = this.seqsChangedSince(chat, chat.cursor);
+    for (const change of changes) seqs.add(change.message_seq);
+    if (seqs.size > (PUSHES_PER_SYNC + this.syncer.phase) / 2) void this.syncer.sync(chat);
+    if (messages.length) app.updated({ ...chat, messages });
+    cache.changed(chat);
+  }
+
+  private seqsChangedSince(chat: Chat, cursor: string): Set<number> {
+    const known = this.changedSeqs.get(chat);
+    const seqs = known?.cursor === cursor ? known.seqs : new Set<number>();
+    this.changedSeqs.set(chat, { cursor, seqs });
+    return seqs;
+  }
+
+  /** Returns the message, if the change could be applied. */
+  private applyToMessage(chat: Chat, change: Change, counter: number): Message | undefined {
+    const index = newestIndex(chat.messages, (cached) => cached.message_idstr === change.message_idstr && cached.message_seq === change.message_seq);
+    const old = chat.messages[index];
+    if (!old) {
+      // An older message has its current state when it is loaded, but the app may keep a copy.
+      if (change.message_seq >= chat.first_seq || this.parts.app.wantsUpdates) void this.syncer.sync(chat);
+      return undefined;
+    }
+    if (counter < (this.counters.get(old) ?? 0)) return undefined;
+    const message = withChange(old, change);
+    if (message) {
+      this.counters.set(message, counter);
+      chat.messages[index] = message;
+    } else {
+      void this.syncer.sync(chat);
+    }
+    return message;
+  }
+}
+
+// Applies pushed messages and commands to the cache.
+
+/** The `type` of a command's payload. */
+const COMMAND = 99;
+
+class Pushes {
+  private readonly parts: Parts;
+  private readonly syncer: Syncer;
+
+  constructor(parts: Parts, syncer: Syncer) {
+    this.parts = parts;
+    this.syncer = syncer;
+  }
+
+  receive(recv: Recv): void {
+    if (recv.header?.syncOnce) this.receiveCommand(recv);
+    else if (recv.messageSeq) this.syncer.applyPush(() => this.append(recv));
+  }
+
+  private append(recv: Recv): void {
+    const { uid, cache, outbox } = this.parts;
+    const channel = chatOfRecv(recv);
+    const chat = cache.get(channel);
+    const seq = recv.messageSeq;
+    if (!chat) return void this.syncer.sync(channel);
+    if (seq <= chat.last_msg_seq) return;
+    // While a sync has `more`, the messages end before `last_msg_seq`.
+    const last = lastOf(chat.messages)?.message_seq ?? chat.last_msg_seq;
+    if (seq > last + 1 || chat.state !== 'listed') return void this.syncer.sync(chat);
+    const isOwn = recv.fromUid === uid;
+    cache.append(chat, messageOfRecv(recv), isOwn);
+    if (isOwn) outbox.remove((item) => item.client_msg_no === recv.clientMsgNo);
+    if (seq % PUSHES_PER_SYNC === this.syncer.phase) void this.syncer.sync(chat);
+  }
+
+  private receiveCommand(recv: Recv): void {
+    const { type, cmd, param } = payloadOf(recv);
+    const { channel_id, channel_type, readed_to_msg_seq: position, unread } = Object(param);
+    if (type !== COMMAND || typeof channel_id !== 'string' || typeof channel_type !== 'number') return;
+    const channel = { channel_id, channel_type };
+    const chat = this.parts.cache.get(channel);
+    // A user's command has a sender. It only triggers a sync, so a forged one changes nothing.
+    const isReadPosition = !recv.fromUid && cmd === 'unreadClear' && Number.isInteger(position);
+    if (chat && isReadPosition) this.syncer.applyPush(() => this.applyRead(chat, position, unread));
+    else if (!this.syncer.syncCached(channel)) this.syncer.syncThrottled();
+  }
+
+  /** Read positions only rise, so a late or repeated one changes nothing. */
+  private applyRead(chat: Chat, position: number, unread: number): void {
+    if (position <= chat.readed_to_msg_seq) return;
+    // Otherwise a message is missing, or the seqs have a gap.
+    const isCurrent = chat.state === 'listed' && chat.last_msg_seq - position === unread;
+    if (!isCurrent) return void this.syncer.sync(chat);
+    chat.readed_to_msg_seq = position;
+    chat.unread = unread;
+    this.parts.cache.changed(chat);
+  }
+}
+
+// Sends the outbox: each message once, and each chat's in order.
+
+/** In base64. The server closes the connection at 1 MiB, so a larger message would be retried forever. */
+const PAYLOAD_MAX = 1_000_000;
+/** Within the server's shortest deduplication window. Another tab may have sent an older message long ago. */
+const FRESH_MS = 60_000;
+/** How long another tab has to send its message, before this one does. */
+const TAKEOVER_MS = 3000;
+
+class Sender {
+  private readonly parts: Parts;
+  private readonly syncer: Syncer;
+  private readonly pushes: Pushes;
+  private readonly receipt: boolean;
+  /** The chats whose messages are being sent. */
+  private readonly flushing = new Set<string>();
+  /** When each message was queued, until its first attempt. */
+  private readonly untried = new WeakMap<Outgoing, number>();
+
+  constructor(parts: Parts, syncer: Syncer, pushes: Pushes, receipt: boolean) {
+    this.parts = parts;
+    this.syncer = syncer;
+    this.pushes = pushes;
+    this.receipt = receipt;
+  }
+
+  send(channel: Channel, payload: object): Outgoing {
+    const item = this.parts.outbox.add(chatOfSend(channel, this.parts.uid), payload);
+    this.untried.set(item, Date.now());
+    void this.flush(keyOf(item));
+    return item;
+  }
+
+  flushAll(): void {
+    for (const item of this.parts.outbox.items) void this.flush(keyOf(item));
+  }
+
+  /** Shows the messages of other tabs, and sends those that remain. The server deduplicates them. */
+  async takeOver(): Promise<void> {
+    const { outbox, timers } = this.parts;
+    await outbox.load().catch(() => undefined);
+    if (!timers.has('takeover')) timers.set('takeover', TAKEOVER_MS, () => this.flushAll());
+  }
+
+  private async flush(key: string): Promise<void> {
+    const { connection, outbox } = this.parts;
+    if (this.flushing.has(key)) return;
+    this.flushing.add(key);
+    for (let failures = 0; connection.isOnline; ) {
+      const item = outbox.items.find((queued) => queued.state === 'sending' && keyOf(queued) === key);
+      if (!item) break;
+      const isFresh = Date.now() - (this.untried.get(item) ?? -Infinity) < FRESH_MS;
+      this.untried.delete(item);
+      const payload = encodePayload(outbox.payloadToSend(item));
+      const result = await this.transmit(item, payload, isFresh);
+      if (isTemporaryReason(result.reasonCode)) {
+        await sleep(backoff(failures++));
+        continue;
+      }
+      outbox.settle(item, result.reasonCode);
+      // An earlier attempt may have stored the message, and it may have changed since.
+      if (isFresh && result.reasonCode === SUCCESS) this.appendSent(item, payload, result);
+      // Unless it was the chat's next message, only a sync takes it out of the outbox.
+      if (outbox.items.includes(item)) void this.syncer.sync(item);
+    }
+    this.flushing.delete(key);
+  }
+
+  private async transmit(item: Outgoing, payload: string, isFresh: boolean): Promise<CallResult> {
+    const { connection } = this.parts;
+    if (!isValidChannel(item)) return { reasonCode: INVALID_CHANNEL };
+    if (payload.length > PAYLOAD_MAX) return { reasonCode: NOT_ALLOWED };
+    // The server deduplicates only for a limited time, so look for an earlier attempt first.
+    try {
+      if (!isFresh && (await this.isInHistory(item))) return { reasonCode: SUCCESS };
+    } catch (error) {
+      if (isRetryable(error)) return { reasonCode: SYSTEM_ERROR };
+    }
+    if (!connection.isOnline) return { reasonCode: SYSTEM_ERROR };
+    return connection.call('send', { ...this.packetOf(item, payload), header: { redDot: true } });
+  }
+
+  private async isInHistory(item: Outgoing): Promise<boolean> {
+    const { uid, http } = this.parts;
+    const { messages } = await http.post<{ messages?: Message[] }>('/messages', { ...channelOf(item), client_msg_nos: [item.client_msg_no] });
+    return messages?.some((message) => message.from_uid === uid) ?? false;
+  }
+
+  /** Adds a stored message to its chat, as if it had been pushed. */
+  private appendSent(item: Outgoing, payload: string, { messageId, messageSeq }: CallResult): void {
+    const { uid, connection } = this.parts;
+    const timestamp = Math.floor((Date.now() + connection.timeDiff) / 1000);
+    if (messageId && messageSeq) this.pushes.receive({ ...this.packetOf(item, payload), messageId, messageSeq, fromUid: uid, timestamp });
+  }
+
+  /** The fields that SEND and RECV share. */
+  private packetOf(item: Outgoing, payload: string) {
+    const channelId = sendAddress(item, this.parts.uid);
+    return { channelId, channelType: item.channel_type, clientMsgNo: item.client_msg_no, payload, setting: { receipt: this.receipt } };
+  }
+}
+
+// Keeps each chat's newest messages in the storage, for a start without a connection. A sync repairs whatever it misses.
+
+const STORE_DELAY_MS = 1000;
+
+class StoredChats {
+  private readonly records: Records<Chat>;
+  private readonly cache: ChatCache;
+  private readonly timers: Timers;
+  private readonly changedKeys = new Set<string>();
+
+  constructor(storage: ClientStorage, uid: string, cache: ChatCache, timers: Timers) {
+    this.records = new Records(storage, CHAT_PREFIX, uid);
+    this.cache = cache;
+    this.timers = timers;
+  }
+
+  load(): Promise<void> {
+    return this.records.read((chats) => {
+      for (const chat of chats) if (isValidChannel(chat) && Array.isArray(chat.messages)) this.cache.restore(chat);
+    });
+  }
+
+  changed(chat: Channel): void {
+    this.changedKeys.add(keyOf(chat));
+    if (!this.timers.has('store chats')) this.timers.set('store chats', STORE_DELAY_MS, () => this.store());
+  }
+
+  store(): void {
+    for (const key of this.changedKeys) {
+      const chat = this.cache.chats.get(key);
+      if (chat) void this.records.set(key, { ...chat, ...newestOf(chat, PAGE_SIZE) });
+      else this.records.remove(key);
+    }
+    this.changedKeys.clear();
+  }
+
+  erase(): Promise<void> {
+    return this.records.erase();
+  }
+}
+
+// Applies the events of streamed messages to the cache.
+
+/** The server reports a stream as stalled after ten minutes. The rest allows for the nodes' clocks. */
+const STALL_MS = 605_000;
+
+type StreamEvent = Channel & {
+  client_msg_no: string;
+  from_uid: string;
+  event_key: string;
+  msg_event_seq: number;
+  text_offset: number;
+  payload?: { kind?: string; delta?: unknown };
+};
+
+const stallTimer = (channel: Channel, clientMsgNo: string) => `stall ${keyOf(channel)} ${clientMsgNo}`;
+
+class Streams {
+  private readonly parts: Parts;
+  private readonly syncer: Syncer;
+
+  constructor(parts: Parts, syncer: Syncer) {
+    this.parts = parts;
+    this.syncer = syncer;
+  }
+
+  started(recv: Recv): void {
+    this.watchForStall(chatOfRecv(recv), recv.clientMsgNo ?? '');
+  }
+
+  receive(type: string, event: StreamEvent): void {
+    const { uid, cache, timers } = this.parts;
+    // In a person channel, a stream event names the recipient.
+    const isToUser = event.channel_type === PERSON && event.channel_id === uid;
+    const chat = cache.get(chatOfPush(isToUser ? { ...event, channel_id: event.from_uid } : event, event.from_uid));
+    // The sync in flight may bring this chat.
+    if (!chat) return this.syncer.afterSync(() => this.receive(type, event));
+    if (type === 'stream.finish') {
+      timers.clear(stallTimer(chat, event.client_msg_no));
+      return void this.syncer.sync(chat);
+    }
+    this.watchForStall(chat, event.client_msg_no);
+    const delta = type === 'stream.delta' && event.event_key === 'main' && event.payload?.kind === 'text' && event.payload.delta;
+    if (typeof delta === 'string') this.syncer.applyPush(() => this.appendDelta(chat, event, delta));
+    else this.syncer.syncThrottled(chat);
+  }
+
+  /** No event announces a stall. The periodic sync finds that of a stream whose last event this client missed. */
+  private watchForStall(channel: Channel, clientMsgNo: string): void {
+    this.parts.timers.set(stallTimer(channel, clientMsgNo), STALL_MS, () => this.syncer.syncCached(channel));
+  }
+
+  private appendDelta(chat: Chat, event: StreamEvent, delta: string): void {
+    const index = newestIndex(chat.messages, (cached) => (cached.setting & STREAM_BIT) !== 0 && cached.client_msg_no === event.client_msg_no);
+    const message = chat.messages[index];
+    if (!message || message.revoke || message.is_deleted) return this.syncer.syncThrottled(chat);
+    const bytes = atob(message.stream_data ?? '');
+    const seq = message.event_meta?.events?.find(({ event_key }) => event_key === 'main')?.last_msg_event_seq ?? 0;
+    // Below 0, the cache already has this delta. Above 0, an earlier event was lost.
+    const gap = event.msg_event_seq - seq || event.text_offset - bytes.length;
+    if (gap > 0) this.syncer.syncThrottled(chat);
+    if (gap !== 0) return;
+    message.stream_data = btoa(bytes + toBytes(delta));
+    delete message.stalled;
+    this.parts.cache.changed(chat);
+  }
+}
+
+// Typing indicators. They are never stored, and no event ends one.
+
+const TYPING_SEND_MS = 3000;
+const TYPING_SHOW_MS = 6000;
+
+type TypingEvent = Channel & { uid: string };
+
+class Typing {
+  private readonly parts: Parts;
+  /** By `keyOf`, in the order in which they started. */
+  private readonly typists = new Map<string, string[]>();
+
+  constructor(parts: Parts) {
+    this.parts = parts;
+  }
+
+  uids(channel: Channel): string[] {
+    return this.parts.connection.isOnline ? (this.typists.get(keyOf(channel)) ?? []) : [];
+  }
+
+  send(channel: Channel): void {
+    const { connection, http, timers } = this.parts;
+    if (!connection.isOnline || !isValidChannel(channel) || ![PERSON, GROUP].includes(channel.channel_type)) return;
+    const throttle = `sent typing ${keyOf(channel)}`;
+    if (timers.has(throttle)) return;
+    timers.set(throttle, TYPING_SEND_MS);
+    // A retry would arrive after the message.
+    http.post('/channel/typing', channelOf(channel), 0).catch(() => undefined);
+  }
+
+  started(event: TypingEvent): void {
+    const { uid } = event;
+    this.parts.timers.set(`typing ${keyOf(event)} ${uid}`, TYPING_SHOW_MS, () => this.stopped(event, uid));
+    const uids = this.typists.get(keyOf(event)) ?? [];
+    if (!uids.includes(uid)) this.show(event, [...uids, uid]);
+  }
+
+  stopped(channel: Channel, uid: string): void {
+    const uids = this.typists.get(keyOf(channel));
+    if (uids?.includes(uid)) this.show(channel, uids.filter((other) => other !== uid));
+  }
+
+  private show(channel: Channel, uids: string[]): void {
+    if (uids.length) this.typists.set(keyOf(channel), uids);
+    else this.typists.delete(keyOf(channel));
+    this.parts.app.changed();
+  }
+}
+
+// The app's interface to the client. It connects the other parts.
+
+export class SyncClient {
+  private readonly parts: Parts;
+  private readonly storedChats: StoredChats | undefined;
+  private readonly syncer: Syncer;
+  private readonly pushes: Pushes;
+  private readonly changes: Changes;
+  private readonly streams: Streams;
+  private readonly typists: Typing;
+  private readonly sender: Sender;
+  private readonly unsubscribe: (() => void) | undefined;
+
+  constructor(options: Options) {
+    const { uid, storage, saved } = options;
+    const app = new Callbacks(options);
+    const timers = new Timers();
+    const credentials = new Credentials(options.token, () => this.end(AUTH_FAILED));
+    const cache = new ChatCache((chat) => {
+      this.storedChats?.changed(chat);
+      app.changed();
+    });
+    const outbox = new Outbox(storage, uid, () => app.changed());
+    const connection = new Connection(options, credentials, {
+      onStatus: (status) => this.onStatus(status),
+      onRecv: (recv) => this.onRecv(recv),
+      onEvent: (type, data) => this.onEvent(type, data),
+      onInvalidUrl: (error) => (this.syncer.error = error),
+      onEnd: (reason) => this.end(reason),
+    });
+    this.parts = { uid, app, cache, connection, http: new Http(options, credentials), outbox, timers };
+    this.storedChats = storage && new StoredChats(storage, uid, cache, timers);
+    this.syncer = new Syncer(this.parts);
+    this.pushes = new Pushes(this.parts, this.syncer);
+    this.changes = new Changes(this.parts, this.syncer);
+    this.streams = new Streams(this.parts, this.syncer);
+    this.typists = new Typing(this.parts);
+    this.sender = new Sender(this.parts, this.syncer, this.pushes, options.receipts ?? false);
+    for (const chat of saved?.chats ?? []) cache.restore(chat);
+    for (const item of saved?.outbox ?? []) outbox.restore(item);
+    this.unsubscribe = outbox.subscribe(() => void this.sender.takeOver());
+    void this.start();
+  }
+
+  get status(): Status {
+    return this.parts.connection.status;
+  }
+
+  /** Why the chats may be outdated. The client keeps trying. */
+  get error(): unknown {
+    return this.syncer.error;
+  }
+
+  /** For `expected_content_epoch` in an edit. */
+  get epoch(): string {
+    return this.parts.http.epoch;
+  }
+
+  /** All cached chats, by `keyOf`. */
+  get chats(): Map<string, Chat> {
+    return this.parts.cache.chats;
+  }
+
+  /** The messages that are not yet in their chats. */
+  get outbox(): Outgoing[] {
+    return this.parts.outbox.items;
+  }
+
+  set outbox(items: Outgoing[]) {
+    this.parts.outbox.items = items;
+  }
+
+  /** The conversation list: pinned chats first, then newest first. */
+  list(): Chat[] {
+    return this.parts.cache.listed();
+  }
+
+  /** The unread messages of the listed chats that are not muted. */
+  badge(): number {
+    return this.list().reduce((sum, chat) => sum + (chat.muted ? 0 : chat.unread), 0);
+  }
+
+  /** Syncs one chat, listed or not, or all. Resolves after one attempt; a failed one sets `error` and is retried. */
+  sync(channel?: Channel): Promise<void> {
+    return this.syncer.sync(channel);
+  }
+
+  /** Adds a page of older messages to a chat, if it `hasOlder`. */
+  loadOlder(chat: Chat): Promise<void> {
+    return this.syncer.loadOlder(chat);
+  }
+
+  /** Frees all but a chat's newest messages. `loadOlder` brings them back. */
+  evict(chat: Chat, keep: number): Promise<void> {
+    return this.inOrder(async () => void Object.assign(chat, newestOf(chat, keep)));
+  }
+
+  /** Runs a read between syncs. A sync that overtook a page would move the cursor past changes that the page lacks. */
+  inOrder<T>(read: () => Promise<T>): Promise<T> {
+    return this.syncer.inOrder(read);
+  }
+
+  /** Queues a copy of the payload. It stays in `outbox` until it is in its chat. Each chat's messages are sent in order. */
+  send(channel: Channel, payload: object): Outgoing {
+    return this.sender.send(channel, payload);
+  }
+
+  /** Queues a failed message again. */
+  retry(item: Outgoing): void {
+    const queued = this.parts.outbox.find(item);
+    if (queued) this.parts.outbox.requeue(queued);
+    this.sender.flushAll();
+  }
+
+  /** Deletes a failed message. The server may already have any other. */
+  discard(item: Outgoing): void {
+    this.parts.outbox.remove((queued) => queued.client_msg_no === item.client_msg_no && queued.state === 'failed');
+  }
+
+  /** Changes the given settings on all of the user's devices, and then syncs the chat. */
+  async setSettings(channel: Channel, settings: Partial<Settings>): Promise<void> {
+    const chat = channelOf(channel);
+    await this.post('/conversations/settings', { ...settings, ...chat });
+    await this.sync(chat);
+  }
+
+  /** A page of a group's members, sorted by uid. */
+  members(group: Channel, page: { after?: string | undefined; limit?: number | undefined } = {}): Promise<MemberPage> {
+    return this.post('/channel/members', { ...page, ...channelOf(group) });
+  }
+
+  /** Whether up to 100 users are online. It omits those who have not written to this user directly, or have blocked them. */
+  async presence(uids: string[]): Promise<Presence[]> {
+    return uids.length ? (await this.post<{ users: Presence[] }>('/user/presence', { uids })).users : [];
+  }
+
+  /** Call it on every keystroke. It notifies the chat at most once in 3 seconds, and never fails. */
+  sendTyping(channel: Channel): void {
+    this.typists.send(channel);
+  }
+
+  /** The other users who are typing in a chat. */
+  typing(channel: Channel): string[] {
+    return this.typists.uids(channel);
+  }
+
+  /** Calls a route of the client API. All are idempotent, so temporary failures are retried a few times. */
+  post<T>(path: string, body: object): Promise<T> {
+    return this.parts.http.post(path, body);
+  }
+
+  /** The state as JSON, for `Options.saved`. */
+  save(): Saved {
+    return { chats: this.parts.cache.all(), outbox: this.outbox };
+  }
+
+  /** Drops the connection and opens another, for example after a network change. */
+  reconnect(): void {
+    this.parts.connection.drop();
+  }
+
+  close(): void {
+    const { connection, http, timers } = this.parts;
+    this.unsubscribe?.();
+    this.storedChats?.store();
+    timers.stop();
+    http.close();
+    connection.close();
+  }
+
+  /** Closes the client, and deletes the user's chats and unsent messages from the storage. */
+  async logOut(): Promise<void> {
+    this.close();
+    await Promise.all([this.parts.outbox.erase(), this.storedChats?.erase()]);
+  }
+
+  /** Stored messages go first, but a broken storage must not keep the client offline. */
+  private async start(): Promise<void> {
+    const { app, connection, outbox } = this.parts;
+    await withTimeout(() => Promise.allSettled([outbox.load(), this.storedChats?.load()])).catch(() => undefined);
+    app.changed();
+    await connection.stayConnected();
+  }
+
+  private onStatus(status: Status): void {
+    this.parts.app.changed();
+    if (status !== 'online') return;
+    void this.sync();
+    this.sender.flushAll();
+    void this.sender.takeOver();
+  }
+
+  private onRecv(recv: Recv): void {
+    this.parts.app.received(recv);
+    if (!recv.header?.syncOnce) this.typists.stopped(chatOfRecv(recv), recv.fromUid ?? '');
+    if (recv.setting?.stream) this.streams.started(recv);
+    this.pushes.receive(recv);
+  }
+
+  private onEvent(type: string, data: object): void {
+    // A stream event can have any type.
+    if ('client_msg_no' in data && type !== 'message_updated') this.streams.receive(type, data as StreamEvent);
+    else if (type === 'message_changes') this.changes.receive(data as ChangeEvent);
+    else if (type === 'members_changed') this.changes.receiveMembers(data as MembersEvent);
+    else if (type === 'typing') this.typists.started(data as TypingEvent);
+    // Sent instead of `message_changes` while the cluster is being upgraded from 0.5.0.
+    else if (type === 'message_updated') this.syncer.applyPush(() => this.syncer.syncCached(data as Channel));
+  }
+
+  private end(reason: number): void {
+    if (this.status === 'closed') return;
+    this.close();
+    this.parts.app.ended(reason);
+  }
+}
+
+// `ClientStorage` for browsers.
+
+const OBJECT_STORE = 'records';
+
+/** Strings in IndexedDB. */
+class IndexedStrings {
+  private readonly name: string;
+  private database: Promise<IDBDatabase> | undefined;
+
+  constructor(name: string) {
+    this.name = name;
+  }
+
+  /** Resolves once the transaction has committed. */
+  async run<T>(mode: IDBTransactionMode, operation: (store: IDBObjectStore) => IDBRequest<T>): Promise<T> {
+    const transaction = await this.begin(mode);
+    const request = operation(transaction.objectStore(OBJECT_STORE));
+    // A reload aborts a transaction that waits to commit by itself.
+    transaction.commit();
+    return new Promise((resolve, reject) => {
+      transaction.oncomplete = () => resolve(request.result);
+      transaction.onabort = () => reject(transaction.error);
+    });
+  }
+
+  private async begin(mode: IDBTransactionMode): Promise<IDBTransaction> {
+    try {
+      return (await (this.database ??= this.open())).transaction(OBJECT_STORE, mode);
+    } catch {
+      // The browser can close a connection at any time.
+      return (await (this.database = this.open())).transaction(OBJECT_STORE, mode);
+    }
+  }
+
+  private open(): Promise<IDBDatabase> {
+    return new Promise((resolve, reject) => {
+      const request = indexedDB.open(this.name);
+      request.onupgradeneeded = () => request.result.createObjectStore(OBJECT_STORE);
+      request.onerror = () => reject(request.error);
+      request.onsuccess = () => {
+        request.result.onversionchange = () => request.result.close();
+        resolve(request.result);
+      };
+    });
+  }
+}
+
+/** Returns nothing if `localStorage` is full or forbidden. */
+function tryLocal<T>(operation: (local: Storage) => T): T | undefined {
+  try {
+    return operation(localStorage);
+  } catch {
+    return undefined;
+  }
+}
+
+/**
+ * Keeps queued messages in `localStorage`, because only its writes finish before a reload. Those that do not fit, and the chats,
+ * go to IndexedDB. Clients with the same `name` and user share their outbox.
+ */
+export function browserStorage(name = 'jindou'): ClientStorage {
+  const indexed = new IndexedStrings(name);
+  const localPrefix = `${name}:`;
+  // iOS has it from 15.4 on. Without it, a tab learns of a message in IndexedDB when it next connects.
+  const openChannel = () => (typeof BroadcastChannel === 'undefined' ? undefined : new BroadcastChannel(localPrefix));
+
+  /** `localStorage` notifies the other tabs by itself. */
+  async function writeIndexed(key: string, operation: (store: IDBObjectStore) => IDBRequest): Promise<void> {
+    await indexed.run('readwrite', operation);
+    if (!key.startsWith(OUTBOX_PREFIX)) return;
+    const channel = openChannel();
+    channel?.postMessage(key);
+    channel?.close();
+  }
+
+  return {
+    async getAllKeys() {
+      const localKeys = (tryLocal(Object.keys) ?? []).filter((key) => key.startsWith(localPrefix)).map((key) => key.slice(localPrefix.length));
+      const indexedKeys = await indexed.run('readonly', (store) => store.getAllKeys()).catch(() => []);
+      return [...new Set([...localKeys, ...indexedKeys.map(String)])];
+    },
+
+    async getItem(key) {
+      const value = tryLocal((local) => local.getItem(localPrefix + key)) ?? (await indexed.run('readonly', (store) => store.get(key)).catch(() => null));
+      return value ?? null;
+    },
+
+    async setItem(key, value) {
+      const isStored = key.startsWith(OUTBOX_PREFIX) && tryLocal((local) => {
+        local.setItem(localPrefix + key, value);
+        return true;
+      });
+      if (isStored) return;
+      await writeIndexed(key, (store) => store.put(value, key));
+      tryLocal((local) => local.removeItem(localPrefix + key));
+    },
+
+    async removeItem(key) {
+      tryLocal((local) => local.removeItem(localPrefix + key));
+      await writeIndexed(key, (store) => store.delete(key));
+    },
+
+    subscribe(listener) {
+      const onStorage = ({ key }: StorageEvent) => key?.startsWith(localPrefix) && listener(key.slice(localPrefix.length));
+      const channel = openChannel();
+      channel?.addEventListener('message', ({ data }) => listener(String(data)));
+      addEventListener('storage', onStorage);
+      return () => {
+        channel?.close();
+        removeEventListener('storage', onStorage);
+      };
+    },
+  };
 }

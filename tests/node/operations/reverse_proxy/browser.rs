@@ -3,34 +3,32 @@
 
 use std::process::Command;
 
-use jindou_testkit::{
-    cluster::TestCluster,
-    eventually,
-    external_clients::{repository, run_client},
-    ports::Ports,
-};
+use jindou_testkit::{cluster::TestCluster, eventually, external_clients::run_client};
 use serde_json::json;
 
 use super::ReverseProxy;
-use crate::api::browser::{SCRIPT_TIMEOUT, script};
+use crate::api::browser::{ManualBackend, SCRIPT_TIMEOUT, script};
 
 /// Steps that `first_app.js` must report.
-const FIRST_APP_STEPS: usize = 8;
+const FIRST_APP_STEPS: usize = 11;
 /// Steps of `sync_client.js`.
 const SYNC_CLIENT_STEPS: usize = 21;
 const MANAGER_TOKEN: &str = "first-app-manager-token";
 
 #[test]
 fn first_app_uses_the_client_api() {
-    run_behind_nginx(&mut script("first_app.js"), FIRST_APP_STEPS);
+    let backend = ManualBackend::reserve();
+    let mut command = script("first_app.js");
+    backend.configure(&mut command);
+    run_behind_nginx(&mut command, FIRST_APP_STEPS, &backend.settings());
 }
 
 #[test]
 fn first_app_sync_client_survives_failovers() {
-    run_behind_nginx(&mut script("sync_client.js"), SYNC_CLIENT_STEPS);
+    run_behind_nginx(&mut script("sync_client.js"), SYNC_CLIENT_STEPS, &[]);
 }
 
-fn run_behind_nginx(command: &mut Command, steps: usize) {
+fn run_behind_nginx(command: &mut Command, steps: usize, settings: &[(&str, &str)]) {
     let environment = [
         ("WK_PROFILE", "closed"),
         ("WK_CLIENTTLS", "gateway"),
@@ -38,7 +36,7 @@ fn run_behind_nginx(command: &mut Command, steps: usize) {
         ("WK_CLUSTER_SECRET", "hush"),
         ("WK_MANAGERTOKEN", MANAGER_TOKEN),
     ];
-    let mut cluster = TestCluster::prepare(3, &environment);
+    let mut cluster = TestCluster::prepare(3, &[environment.as_slice(), settings].concat());
     for node in cluster.iter_mut() {
         node.enable_client_api("1");
     }
@@ -53,13 +51,10 @@ fn run_behind_nginx(command: &mut Command, steps: usize) {
         });
     }
     let proxy = ReverseProxy::start_for([&cluster[0], &cluster[1], &cluster[2]]);
-    let backend = Ports::reserve();
     command
         .env("JINDOU_API", format!("http://{}", proxy.api()))
         .env("JINDOU_CLIENT_API", format!("http://{}", proxy.client_api()))
         .env("JINDOU_WS", format!("ws://{}", proxy.ws()))
-        .env("JINDOU_DEMO", format!("http://{}", backend.address(0)))
-        .env("JINDOU_MANUAL", repository("docs/develop/first-app.md"))
         .env("JINDOU_FOLDER", cluster[0].dir())
         .env("WK_MANAGERTOKEN", MANAGER_TOKEN);
     run_client(&mut cluster[0], command, steps, SCRIPT_TIMEOUT);
