@@ -1,7 +1,7 @@
 // Two people chat through the demo page, each in a browser context of their own; see README.md here.
 'use strict';
 const assert = require('node:assert/strict');
-const { ask, complainedOnlyOf, demoId, holds, insist, payload, Person, post, run, say } = require('./person.js');
+const { ask, complainedOnlyOf, demoId, holds, insist, payload, Person, PHONE, post, run, say } = require('./person.js');
 
 const GROUP = 'club';
 const [ANN, BOB, GROUP_ID] = ['user1', 'user2', 'group2'].map(demoId);
@@ -49,7 +49,7 @@ async function persons(ann, bob) {
 
 async function group(ann, bob) {
   await bob.begin(GROUP, 'Create group', 'does not exist yet');
-  await ann.begin(GROUP, 'Join group', '1 member');
+  await ann.begin(GROUP, 'Join group', 'anyone can join');
   await ann.send('hello all');
   await bob.reads(['hello all']);
   await bob.send('hello from Bob');
@@ -58,7 +58,7 @@ async function group(ann, bob) {
   await ann.page.getByRole('button', { name: '2 members' }).click();
   await ann.page.getByLabel('Add a member').fill('cat');
   await ann.page.getByLabel('Add a member').press('Enter');
-  await holds('the members are listed, those online first', async () => {
+  await holds('the members are listed', async () => {
     assert.deepEqual(await ann.page.locator('#members .name').allTextContents(), ['ann', 'bob', 'cat']);
     assert.equal(await ann.page.locator('#members .dot').count(), 2);
   });
@@ -180,8 +180,10 @@ async function manyLines(bob) {
   const many = Array.from({ length: 75 }, (_, n) => `line ${n}`);
   await sendByApi(many);
   await bob.unread(GROUP, 75);
-  await bob.page.reload();
-  await bob.is('online');
+  // Logging out deletes the cache, from which a sync could bring every line.
+  await bob.page.getByRole('button', { name: 'Log out' }).click();
+  await bob.page.getByLabel('Your name').waitFor();
+  await bob.logIn("bob's secret");
   await bob.unread(GROUP, 75);
   await bob.choose(GROUP);
   await holds('the newest page is shown', async () => {
@@ -319,7 +321,7 @@ async function onlyOwnHosts(people) {
 
 async function main(browser, people) {
   const [ann, bob] = [await Person.come(browser, 'ann'), await Person.come(browser, 'bob')];
-  const phone = await Person.come(browser, 'bob', { locale: 'zh-CN', colorScheme: 'dark', viewport: { width: 360, height: 640 } });
+  const phone = await Person.come(browser, 'bob', { locale: 'zh-CN', ...PHONE });
   people.push(ann, bob, phone);
   const chat = await persons(ann, bob);
   await group(ann, bob);

@@ -31,6 +31,9 @@ async function holds(what, probe) {
   }
 }
 
+/** The smallest device that the pages support. */
+const PHONE = { colorScheme: 'dark', viewport: { width: 360, height: 640 } };
+
 /** A person in front of a browser. */
 class Person {
   /** `device`: what Playwright's contexts take, such as a language or the size of a phone. */
@@ -141,6 +144,16 @@ class Person {
     });
   }
 
+  /** Waits until the elements that match have exactly these texts. */
+  sees(selector, texts) {
+    return holds(`${this.uid} sees ${selector}`, async () => assert.deepEqual(await this.page.locator(selector).allTextContents(), texts));
+  }
+
+  /** Waits until a field has this text. */
+  hasTyped(selector, text) {
+    return holds(`${this.uid} has typed in ${selector}`, async () => assert.equal(await this.page.locator(selector).inputValue(), text));
+  }
+
   title(text) {
     return holds(`the title of ${this.uid}`, async () => assert.equal(await this.page.title(), text));
   }
@@ -202,4 +215,4 @@ const run = (main) => inBrowser(main).then(() => process.exit(0), (error) => {
   process.exit(1);
 });
 
-module.exports = { ask, complainedOnlyOf, demoId, holds, insist, payload, Person, post, run, say };
+module.exports = { ask, complainedOnlyOf, demoId, holds, insist, payload, Person, PHONE, post, run, say };

@@ -1,7 +1,7 @@
 // Two viewers watch a room in the demo page, which joins through the unmodified wukongimjssdk; see README.md here.
 'use strict';
 const assert = require('node:assert/strict');
-const { ask, complainedOnlyOf, demoId, holds, payload, Person, post, run, say } = require('./person.js');
+const { ask, complainedOnlyOf, demoId, holds, payload, Person, PHONE, post, run, say } = require('./person.js');
 
 const [ANN, BOB] = ['user1', 'user2'].map(demoId);
 const ROOM = { channel_id: demoId('room1'), channel_type: 9 };
@@ -137,7 +137,7 @@ async function removal(ann, bob) {
 
 run(async (browser, people) => {
   const ann = await Person.come(browser, 'ann');
-  const bob = await Person.come(browser, 'bob', { locale: 'zh-CN', colorScheme: 'dark', viewport: { width: 360, height: 640 } });
+  const bob = await Person.come(browser, 'bob', { locale: 'zh-CN', ...PHONE });
   people.push(ann, bob);
   const texts = await joining(ann, bob);
   await rejections(ann, bob, texts);

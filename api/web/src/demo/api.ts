@@ -21,7 +21,7 @@ export type Address = { id: string; type: number };
 export type Edit = { id: string; seq: number; text: string; version: string; epoch: string };
 
 /** A search result. The highlighted fields of its payload are HTML. */
-export type Found = Pick<Message, 'message_idstr' | 'message_seq' | 'from_uid' | 'timestamp' | 'payload'> & { channel_id: string; channel_type: number };
+export type Found = Message & Channel;
 
 export const named = ({ id, type }: Address): Channel => ({ channel_id: id, channel_type: type });
 export const addressOf = (channel: Channel): Address => ({ id: channel.channel_id, type: channel.channel_type });
@@ -65,6 +65,11 @@ export class Api {
   /** Counts a chat as read up to a message. */
   read(chat: Address, seq: number): Promise<void> {
     return this.change('/conversations/clearUnread', chat, { message_seq: seq });
+  }
+
+  /** Removes a chat and its messages for this user. A new message lists it again. */
+  delete(chat: Address): Promise<void> {
+    return this.change('/conversations/delete', chat, {});
   }
 
   /** Reads a message's text together with its version. Returns nothing if it no longer has text. */

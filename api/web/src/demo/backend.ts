@@ -4,8 +4,8 @@
 import { type Address, DEVICE_FLAG, GROUP, named } from './api';
 import { request } from './http';
 
-/** What a name stands for: the user who has claimed it, and the members of the group that has it. */
-export type Lookup = { uid: string | null; members: string[] };
+/** What a name stands for: the user who has claimed it, and the group and the room that have it. */
+export type Lookup = { uid: string | null; group_id: string | null; room_id: string | null };
 type SessionBody = { ws_addr: string; wss_addr: string; names: Record<string, string> };
 
 export class Backend {
@@ -33,11 +33,6 @@ export class Backend {
 
   lookUp(name: string): Promise<Lookup> {
     return this.call('/lookup', { name });
-  }
-
-  /** Those of the uids who are connected. */
-  async online(uids: string[]): Promise<Set<string>> {
-    return new Set(uids.length ? await this.call<string[]>('/online', { uids }) : []);
   }
 
   /** Creates a channel if necessary, which a send requires. For a group, it also adds the user and `member`. */

@@ -1,4 +1,4 @@
-// The sync client's chats as the views show them, with what only this page knows, such as drafts.
+// The sync client's chats as the views show them, with what only this page knows, such as what it has shown.
 
 import { type Chat as Synced, hasOlder, keyOf as syncKeyOf, type Message, type Outgoing, type SyncClient } from '../client/sync';
 import { type Address, addressOf, LIVE, named } from './api';
@@ -18,8 +18,8 @@ export type Line = {
   /** A line has one of these. */
   message?: Message;
   outgoing?: Outgoing;
-  /** More text may follow. */
-  isStreaming?: boolean;
+  /** Set while more text may follow. */
+  stream?: 'active' | 'stalled';
 };
 
 export const keyOf = ({ id, type }: Address): string => `${type}/${encodeURIComponent(id)}`;
@@ -28,15 +28,14 @@ export function lineOf(message: Message): Line {
   const { message_seq: seq, message_idstr: id, client_msg_no: clientNo, timestamp: time } = message;
   // An evicted user's messages are deleted, and the uid may have a new owner.
   const from = message.is_deleted ? '' : message.from_uid;
-  const isStreaming = isStream(message) && !message.end && !message.event_meta?.completed;
-  return { seq, id, clientNo, from, time, content: storedContent(message), state: 'sent', message, isStreaming };
+  const isUnfinished = isStream(message) && !message.end && !message.event_meta?.completed;
+  const stream = !isUnfinished ? undefined : message.stalled ? 'stalled' : 'active';
+  return { seq, id, clientNo, from, time, content: storedContent(message), state: 'sent', message, stream };
 }
 
 export class Chat {
   /** The first message that was unread when the chat was opened. */
   firstUnread = 0;
-  /** What is typed and not sent. */
-  draft = '';
   /** The last messages that this page has marked as read, and sent a receipt for. */
   seen: Message | undefined;
   receiptId = '';
@@ -67,8 +66,12 @@ export class Chat {
     return isSeen ? 0 : (this.synced?.unread ?? 0);
   }
 
+  get outbox(): Outgoing[] {
+    return this.client.outbox.filter((item) => keyOf(addressOf(item)) === keyOf(this));
+  }
+
   private pending(): Line[] {
-    return this.client.outbox.filter((item) => keyOf(addressOf(item)) === keyOf(this)).map((outgoing) => ({
+    return this.outbox.map((outgoing) => ({
       seq: 0, id: '', clientNo: outgoing.client_msg_no, from: this.uid, content: contentOf(outgoing.payload), time: outgoing.timestamp,
       state: outgoing.state === 'failed' ? 'failed' : 'sending', outgoing,
     }));
@@ -87,13 +90,15 @@ export class Chats {
     return chat;
   }
 
-  /** Those with unsent messages, then the listed ones. The rooms that the user hosts are left out. */
+  /** The pinned ones, those with unsent messages, then the other listed ones. The rooms that the user hosts are left out. */
   sorted(): Chat[] {
-    const channels = [...this.client.outbox, ...this.client.list()].filter(({ channel_type }) => channel_type !== LIVE);
+    const listed = this.client.list();
+    const channels = [...listed.filter(({ pinned }) => pinned), ...this.client.outbox, ...listed].filter(({ channel_type }) => channel_type !== LIVE);
     return [...new Set(channels.map((channel) => this.of(addressOf(channel))))];
   }
 
+  /** Unlike the client's `badge`, this omits rooms and what the page has just shown. */
   unread(): number {
-    return this.sorted().reduce((sum, chat) => sum + chat.unread, 0);
+    return this.sorted().reduce((sum, chat) => sum + (chat.synced?.muted ? 0 : chat.unread), 0);
   }
 }

@@ -5,7 +5,7 @@ import { language } from '../shared/language';
 import { Backend } from './backend';
 import { explain } from './errors';
 import { ApiError } from './http';
-import { isName } from './names';
+import { checkName, checkPassword } from './limits';
 import { Session } from './session';
 import { App } from './view/app';
 import { Login } from './view/login';
@@ -19,7 +19,11 @@ const FAREWELL = 'jindou-demo-farewell';
 const page = document.getElementById('page') ?? document.body;
 
 function showLogin(error: string, isBusy = false): void {
-  const logIn = (name: string, password: string) => (isName(name) ? void enter(Backend.logIn(name, password), words.taken) : showLogin(words.badName));
+  const logIn = (name: string, password: string) => {
+    const problem = checkName(name) || checkPassword(password);
+    if (problem) showLogin(problem);
+    else void enter(Backend.logIn(name, password), words.taken);
+  };
   render(h(Login, { error, isBusy, logIn }), page);
 }
 
@@ -50,7 +54,7 @@ function begin(backend: Backend, address: string): void {
     isDue = false;
     const unread = session.chats.unread();
     document.title = unread ? `(${unread}) ${words.title}` : words.title;
-    render(h(App, { session, leave: () => leave('') }), page);
+    render(h(App, { session, leave: () => void session.client.logOut().finally(() => leave('')) }), page);
   };
   // Many changes are drawn at once. A hidden page draws, too: its title has the number of unread messages.
   const changed = () => {

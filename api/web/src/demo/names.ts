@@ -3,12 +3,8 @@
 import type { Backend } from './backend';
 
 const SUFFIX = '____demo';
-/** The server's limit for a name, in bytes. */
-const SIZE_MAX = 64;
 /** Names that are older are loaded again when they are shown, because an ID may have a new owner. */
 const AGE_MS_MAX = 3000;
-
-export const isName = (name: string): boolean => !/\p{Cc}/u.test(name) && new TextEncoder().encode(name).length <= SIZE_MAX;
 
 export class Names {
   /** An evicted user or channel keeps its last name. */

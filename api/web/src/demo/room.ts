@@ -3,6 +3,7 @@
 import { LIVE } from './api';
 import type { Backend } from './backend';
 import { explain } from './errors';
+import { checkRoomText } from './limits';
 import { RoomConnection, type RoomMessage } from './room_connection';
 import { words } from './words';
 
@@ -40,7 +41,7 @@ export class Room {
   }
 
   send(): void {
-    if (this.status !== 'online' || !this.draft.trim()) return;
+    if (this.status !== 'online' || !this.draft.trim() || checkRoomText(this.draft)) return;
     void this.connection?.send(this.draft);
     this.update({ draft: '', error: '' });
   }
@@ -59,7 +60,7 @@ export class Room {
       received: (message) => this.add(message),
       sendRejected: (text, reason) => {
         const why = words.roomReasons[reason] ?? words.reasons[reason] ?? reason;
-        this.update({ error: words.notSent(why), draft: this.draft || text });
+        this.update({ error: words.notSent(why), draft: this.draft ? `${text} ${this.draft}` : text });
       },
     });
   }

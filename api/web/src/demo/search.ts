@@ -1,9 +1,10 @@
 // Message search (docs/develop/search.md): the query, its results and the cursor to older ones.
 
-import { payloadOf } from '../client/sync';
+import { payloadOf, streamTextOf } from '../client/sync';
 import { type Address, type Api, type Found, LIVE } from './api';
 import { textOf } from './content';
 import { explain } from './errors';
+import { checkQuery } from './limits';
 import { Tasks } from './tasks';
 
 /** The delay between the last keystroke and the request. */
@@ -20,14 +21,23 @@ export type Result = { id: string; chat: Address; seq: number; from: string; tim
 /** Splits highlighted HTML into plain text, so that nothing from the server is ever parsed as markup. */
 function partsOf(html: string): string[] {
   const unescape = (part: string) => part.replace(/&(#?\w+);/g, (entity, name: string) => (Object.hasOwn(ENTITIES, name) && ENTITIES[name]) || entity);
-  const [lead = '', ...rest] = html.split(/<\/?mark>/).map(unescape);
+  return html.split(/<\/?mark>/).map(unescape);
+}
+
+/** The server does not highlight a stream's text, so it is split at the query's terms. */
+function streamPartsOf(text: string, query: string): string[] {
+  const terms = query.trim().split(/\s+/).map((term) => term.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&'));
+  return text.split(new RegExp(`(${terms.join('|')})`, 'iu'));
+}
+
+function shortenLead([lead = '', ...rest]: string[]): string[] {
   const characters = [...lead];
   return [rest.length && characters.length > LEAD_MAX ? `…${characters.slice(-LEAD_MAX).join('')}` : lead, ...rest];
 }
 
-function resultOf(found: Found): Result {
+function resultOf(found: Found, query: string): Result {
   const { message_idstr: id, message_seq: seq, from_uid: from, timestamp: time } = found;
-  const parts = partsOf(textOf(payloadOf(found).content));
+  const parts = shortenLead(found.stream_data ? streamPartsOf(streamTextOf(found), query) : partsOf(textOf(payloadOf(found).content)));
   return { id, chat: { id: found.channel_id, type: found.channel_type }, seq, from, time, parts };
 }
 
@@ -61,7 +71,8 @@ export class Search {
 
   type(query: string): void {
     clearTimeout(this.timer);
-    Object.assign(this, { query, results: [], cursor: '', error: '', isBusy: query.trim() !== '', generation: this.generation + 1 });
+    const isBusy = query.trim() !== '' && !checkQuery(query);
+    Object.assign(this, { query, results: [], cursor: '', error: '', isBusy, generation: this.generation + 1 });
     this.timer = window.setTimeout(() => void this.tasks.run('search', () => this.load()), TYPING_MS);
     this.changed();
   }
@@ -88,7 +99,7 @@ export class Search {
         const { messages, next_cursor } = await this.api.search(query, this.cursor);
         if (generation !== this.generation) return;
         // A room has no history view.
-        this.results.push(...messages.filter(({ channel_type }) => channel_type !== LIVE).map(resultOf));
+        this.results.push(...messages.filter(({ channel_type }) => channel_type !== LIVE).map((found) => resultOf(found, query)));
         this.cursor = next_cursor;
         if (!next_cursor || this.results.length > count) break;
       }

@@ -1,23 +1,25 @@
 // What a user who has logged in does. The sync client (../client/sync.ts) keeps the chats up to date.
 
-import { hasOlder, type Outgoing, RequestError, SyncClient, type Update } from '../client/sync';
-import { type Address, addressOf, Api, DEVICE_FLAG, type Edit, LIVE, named, PERSON } from './api';
+import { browserStorage, hasOlder, type Outgoing, RequestError, SyncClient, type Update } from '../client/sync';
+import { type Address, addressOf, Api, DEVICE_FLAG, type Edit, GROUP, LIVE, PERSON } from './api';
 import type { Backend } from './backend';
 import { type Chat, Chats, keyOf } from './chats';
-import { type Content, payloadOf } from './content';
+import { Composer } from './composer';
+import { Drafts } from './drafts';
 import { explain } from './errors';
 import { Excerpt } from './excerpt';
 import { ApiError, BASE } from './http';
-import { isName, Names } from './names';
-import { pictureOf } from './picture';
-import { People } from './people';
+import { Loader } from './loader';
+import { Members } from './members';
+import { Names } from './names';
+import { Partner } from './partner';
 import { Room } from './room';
 import { Search } from './search';
 import { Tasks } from './tasks';
 import { words } from './words';
 
-/** How often who is online is asked, while the page is seen. */
-const PRESENCE_MS = 15_000;
+/** How often presence is polled while the page is visible. */
+const PRESENCE_MS = 5000;
 /** How often the account and the open chat are marked as in use, so that the demo evicts others first. */
 const KEEP_ALIVE_MS = 15_000;
 /** Messages that a chat keeps while nobody looks at older ones. */
@@ -38,20 +40,22 @@ export class Session {
   readonly api: Api;
   readonly chats: Chats;
   readonly names: Names;
-  readonly people: People;
+  readonly drafts: Drafts;
+  readonly composer: Composer;
   readonly search: Search;
-  error = '';
   open: Chat | undefined;
+  /** The other user of the open chat, or its member list if that is shown. */
+  partner: Partner | undefined;
+  members: Members | undefined;
   room: Room | undefined;
   editing: Edit | undefined;
   /** The search result at which the chat was opened. */
   excerpt: Excerpt | undefined;
-  /** The name of the chat for which a message was written. */
-  private readonly recipients = new WeakMap<Outgoing, string>();
+  private error = '';
   private isSeeingEnd = true;
-  private wasOffline = false;
-  /** The chat state for which older messages were last requested. Every render would otherwise repeat a failed request. */
-  private loadingAt = '';
+  private wasOnline = false;
+  /** Loads the open chat's older messages. */
+  private history: Loader;
   private readonly tasks: Tasks;
 
   /** `changed`: there is something new to show. `ended`: the user has to log in again. */
@@ -67,23 +71,29 @@ export class Session {
       // Another node may serve by the next attempt.
       ws: async () => (address = await backend.session().catch(() => address)),
       api: BASE,
+      // The demo reuses uids, but the next owner has another token.
+      storage: browserStorage(`jindou-demo-${token.slice(0, 8)}`),
       onChange: () => this.onChange(),
       onUpdate: (update) => this.onUpdate(update),
+      onMembers: (group) => group.channel_id === this.members?.group.id && this.members.refresh(),
       onEnd: (reason) => ended({ 2: words.expired, 12: words.kicked }[reason] ?? `${words.refused} ${reason}`),
     });
     this.api = new Api(uid, this.client);
     this.chats = new Chats(this.client, uid);
     this.tasks = new Tasks(changed);
     this.names = new Names(backend, changed);
-    this.people = new People(backend);
+    this.drafts = new Drafts(this.client, changed);
+    this.composer = new Composer(this.client, backend, this.names, this.drafts);
+    this.history = new Loader(changed);
     this.search = new Search(this.api, changed);
     for (const event of ['online', 'offline']) addEventListener(event, () => this.client.reconnect());
     addEventListener('hashchange', () => this.enter());
     document.addEventListener('visibilitychange', () => {
-      if (!document.hidden) void this.client.sync();
-      void this.refreshPeople();
+      if (document.hidden) this.drafts.flush();
+      else void this.client.sync();
+      this.refreshPeople();
     });
-    setInterval(() => void this.refreshPeople(), PRESENCE_MS);
+    setInterval(() => this.refreshPeople(), PRESENCE_MS);
     setInterval(() => void this.keepAlive(), KEEP_ALIVE_MS);
     this.enter();
   }
@@ -92,10 +102,24 @@ export class Session {
     return this.client.status === 'closed' ? 'offline' : this.client.status;
   }
 
-  /** The failure of the last action, or why the chats cannot be shown. */
+  private get loader(): Loader {
+    return this.excerpt?.isDetached ? this.excerpt.loader : this.history;
+  }
+
+  /** The failure of the last action or load, which the user can dismiss. */
+  get failure(): string {
+    return this.error || this.loader.error;
+  }
+
+  /** That failure, or why the room or the chats cannot be shown. */
   get problem(): string {
     if (this.open && this.open.type !== PERSON && !this.open.synced) return explain(new RequestError(403, 'forbidden'));
-    return this.error || (this.client.error ? explain(this.client.error) : '');
+    return this.failure || this.room?.error || (this.client.error ? explain(this.client.error) : '');
+  }
+
+  dismissFailure(): void {
+    this.error = this.loader.error = '';
+    this.changed();
   }
 
   /** Opens a chat or a room, or goes back to the list. */
@@ -105,7 +129,7 @@ export class Session {
 
   /** Opens a chat at one of its messages. */
   reveal(address: Address, seq: number): void {
-    this.excerpt = new Excerpt(this.api, this.chats.of(address), seq, (work) => void this.attempt(work));
+    this.excerpt = new Excerpt(this.api, this.chats.of(address), seq, new Loader(this.changed), () => (this.error = words.gone));
     this.choose(address);
     this.changed();
   }
@@ -127,13 +151,21 @@ export class Session {
     this.editing = undefined;
     this.error = '';
     this.isSeeingEnd = !this.excerpt;
-    this.loadingAt = '';
-    this.people.forget();
+    this.history = new Loader(this.changed);
+    this.members = undefined;
+    this.partner = chat?.type === PERSON ? new Partner(this.client, this.backend, chat.id, this.changed) : undefined;
+    this.drafts.flush();
     if (chat) {
       chat.firstUnread = chat.synced && chat.unread ? chat.synced.last_msg_seq - chat.unread + 1 : 0;
       void this.api.sync(chat);
-      void this.attempt(() => this.people.load(chat));
+      // The partner's name arrives with the response.
+      void this.keepAlive().then(() => this.refreshPeople());
     }
+    this.changed();
+  }
+
+  toggleMembers(): void {
+    this.members = this.open && !this.members ? new Members(this.client, this.open, this.changed) : undefined;
     this.changed();
   }
 
@@ -150,21 +182,27 @@ export class Session {
     void this.room?.join();
   }
 
-  /** Shows a failure of the API; the page goes on. */
-  async attempt(work: () => Promise<unknown>): Promise<void> {
+  /** Shows a failure, and returns whether the work has succeeded. */
+  async attempt(work: () => unknown): Promise<boolean> {
+    this.error = '';
     try {
       await work();
-      this.error = '';
+      return true;
     } catch (error) {
       this.error = explain(error);
+      return false;
+    } finally {
+      this.changed();
     }
-    this.changed();
   }
 
   private onChange(): void {
-    const { open, status } = this;
-    if (open && this.wasOffline && status === 'online') void this.attempt(() => this.people.load(open));
-    this.wasOffline = status === 'offline';
+    const isOnline = this.status === 'online';
+    if (isOnline && !this.wasOnline) {
+      this.refreshPeople();
+      this.drafts.flush();
+    }
+    this.wasOnline = isOnline;
     for (const chat of this.client.chats.values()) {
       if (chat.messages.length > LINES_MAX && (this.isSeeingEnd || chat !== this.open?.synced)) void this.client.evict(chat, LINES_MAX);
     }
@@ -185,16 +223,9 @@ export class Session {
     else this.excerpt.update(messages, floor);
   }
 
-  async loadOlder(): Promise<void> {
+  loadOlder(): void {
     const chat = this.open?.synced;
-    if (!chat || !hasOlder(chat)) return;
-    const state = `${this.status} ${chat.first_seq}`;
-    if (this.loadingAt === state) return;
-    this.loadingAt = state;
-    await this.attempt(async () => {
-      await this.client.loadOlder(chat);
-      this.loadingAt = '';
-    });
+    if (chat && hasOlder(chat)) void this.history.run(() => this.client.loadOlder(chat));
   }
 
   /** The page shows the end of the chat, or has left it. */
@@ -219,13 +250,24 @@ export class Session {
     this.changed();
   }
 
-  private async refreshPeople(): Promise<void> {
-    if (!this.open || document.hidden || this.status !== 'online') return;
-    if (await this.people.refresh().catch(() => false)) this.changed();
+  private refreshPeople(): void {
+    if (document.hidden || this.status !== 'online') return;
+    this.partner?.refresh();
+    this.members?.refresh();
   }
 
-  write(text: string): void {
-    if (text.trim()) this.send({ kind: 'text', text });
+  /** Sends with the composer, and shows the end of the chat. */
+  write(send: () => void | Promise<void>): void {
+    this.closeExcerpt();
+    void this.attempt(send);
+  }
+
+  sendPictures(chat: Chat, files: FileList | null | undefined): void {
+    for (const file of files ?? []) this.write(() => this.composer.sendPicture(chat, file));
+  }
+
+  retry(outgoing: Outgoing): Promise<boolean> {
+    return this.attempt(async () => this.choose(await this.composer.retry(outgoing)));
   }
 
   async beginEdit(chat: Chat, seq: number): Promise<void> {
@@ -253,55 +295,42 @@ export class Session {
     if (this.editing === edit) this.endEdit();
   }
 
-  async sendPicture(file: Blob): Promise<void> {
-    const picture = await pictureOf(file);
-    if (picture) this.send({ kind: 'picture', ...picture });
-    else this.error = words.noPicture;
-    this.changed();
-  }
-
-  /** Writes as models answer: word by word. */
-  writeSlowly(text: string): void {
-    const chat = this.open;
-    if (!chat || !text.trim()) return;
-    this.closeExcerpt();
-    void this.attempt(() => this.backend.writeStream(chat, text));
-  }
-
-  private send(content: Content): void {
-    const chat = this.open;
-    if (!chat) return;
-    this.closeExcerpt();
-    this.recipients.set(this.client.send(named(chat), payloadOf(content)), this.names.of(chat.id));
-  }
-
-  /** The chat may have been evicted, and its ID may belong to someone else by now. */
-  async retry(chat: Chat, outgoing: Outgoing): Promise<void> {
-    await this.attempt(async () => {
-      const address = await this.backend.open(this.recipients.get(outgoing) ?? '', chat.type);
-      this.client.retry(Object.assign(outgoing, named(address)));
-      this.choose(address);
-    });
-  }
-
   /** Opens a person chat or a room, or joins a group. It is created if necessary. */
-  async start(name: string, type: number): Promise<void> {
-    await this.attempt(async () => this.choose(await this.backend.open(name, type)));
+  start(name: string, type?: number): Promise<boolean> {
+    return this.attempt(async () => this.choose(await this.backend.open(name, type ?? (await this.typeOf(name)))));
   }
 
-  async invite(chat: Chat, name: string): Promise<void> {
-    await this.attempt(async () => {
-      if (!isName(name)) throw new ApiError('refused', words.badName);
-      await this.backend.open(this.names.of(chat.id), chat.type, name);
-      await this.people.load(chat);
+  /** What a name most likely means: a chat in the list, then an existing user, group or room, then a future user. */
+  private async typeOf(name: string): Promise<number> {
+    const listed = this.chats.sorted().find((chat) => this.names.of(chat.id) === name);
+    if (listed) return listed.type;
+    const { uid, group_id, room_id } = await this.backend.lookUp(name);
+    if (!uid && group_id) return GROUP;
+    return !uid && room_id ? LIVE : PERSON;
+  }
+
+  invite(group: Chat, name: string): Promise<boolean> {
+    return this.attempt(() => this.backend.open(this.names.of(group.id), GROUP, name));
+  }
+
+  leave(group: Chat): Promise<boolean> {
+    return this.attempt(async () => {
+      await this.backend.leave(group.id);
+      this.close(group);
+      await this.api.sync(group);
     });
   }
 
-  async leave(chat: Chat): Promise<void> {
-    await this.attempt(async () => {
-      await this.backend.leave(chat.id);
-      this.choose(undefined);
-      await this.api.sync(chat);
-    });
+  async delete(chat: Chat): Promise<void> {
+    // A group from which the user was removed is listed only for its rejected messages.
+    if (chat.synced) await this.api.delete(chat);
+    this.drafts.set(chat, '');
+    this.close(chat);
+  }
+
+  /** Returns to the list, where rejected messages would keep the chat. */
+  private close(chat: Chat): void {
+    for (const outgoing of chat.outbox) if (outgoing.state === 'failed') this.client.discard(outgoing);
+    if (chat === this.open) this.choose(undefined);
   }
 }

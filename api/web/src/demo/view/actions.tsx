@@ -1,11 +1,10 @@
 // The reactions to a message, and the buttons that react to it, edit it or recall it.
 
-import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import type { Chat, Line } from '../chats';
 import { isStream } from '../content';
 import type { Session } from '../session';
 import { words } from '../words';
-import { Icon } from './parts';
+import { Menu, type MenuItem } from './menu';
 
 const EMOJIS = ['👍', '❤️', '😂', '😮', '🎉'];
 
@@ -32,40 +31,11 @@ export function Reactions({ session, chat, line }: Props) {
 
 /** Only the author may edit or recall a message. The client API enforces this, and the time limits. */
 export function Actions({ session, chat, line }: Props) {
-  const [isOpen, setOpen] = useState(false);
-  const opener = useRef<HTMLButtonElement>(null);
-  const menu = useRef<HTMLDivElement>(null);
-  useLayoutEffect(() => {
-    if (!isOpen) return undefined;
-    menu.current?.querySelector('button')?.focus();
-    const closeIfOutside = ({ target }: Event) => {
-      if (![menu, opener].some(({ current }) => current?.contains(target as Node))) setOpen(false);
-    };
-    addEventListener('click', closeIfOutside);
-    return () => removeEventListener('click', closeIfOutside);
-  }, [isOpen]);
-  const close = () => {
-    setOpen(false);
-    opener.current?.focus();
-  };
-  const item = (label: string, action: () => Promise<void>, kind = '') => (
-    <button key={label} type="button" class={kind} onClick={() => {
-      close();
-      void session.attempt(action);
-    }}>{label}</button>
-  );
-  const isOwn = line.from === session.api.uid;
-  return (
-    <>
-      <button ref={opener} type="button" class="sign more" aria-label={words.actions} title={words.actions} aria-expanded={isOpen}
-        onClick={() => setOpen(!isOpen)}><Icon name="more" /></button>
-      {isOpen && (
-        <div ref={menu} class="actions" role="group" aria-label={words.actions} onKeyDown={({ key }) => key === 'Escape' && close()}>
-          {EMOJIS.map((emoji) => item(emoji, () => react({ session, chat, line }, emoji)))}
-          {isOwn && line.content.kind === 'text' && line.message && !isStream(line.message) && item(words.edit, () => session.beginEdit(chat, line.seq))}
-          {isOwn && item(words.recall, () => session.api.recall(chat, line.id), 'recall')}
-        </div>
-      )}
-    </>
-  );
+  const items: MenuItem[] = EMOJIS.map((emoji) => ({ label: emoji, action: () => react({ session, chat, line }, emoji) }));
+  if (line.from === session.api.uid) {
+    const isEditable = line.content.kind === 'text' && line.message && !isStream(line.message);
+    if (isEditable) items.push({ label: words.edit, action: () => session.beginEdit(chat, line.seq) });
+    items.push({ label: words.recall, action: () => session.api.recall(chat, line.id), isDestructive: true });
+  }
+  return <Menu session={session} label={words.actions} items={items} />;
 }

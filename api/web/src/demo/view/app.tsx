@@ -7,10 +7,6 @@ import { List } from './list';
 import { RoomView } from './room';
 import { Talk } from './talk';
 
-function Nothing({ text }: { text: string }) {
-  return <div id="nothing-open"><img src="icon.svg" alt="" width="72" height="72" /><p>{text}</p></div>;
-}
-
 export function App({ session, leave }: { session: Session; leave: () => void }) {
   const { open, room } = session;
   return (
@@ -18,7 +14,7 @@ export function App({ session, leave }: { session: Session; leave: () => void })
       <List session={session} leave={leave} />
       {open && <Talk key={keyOf(open)} session={session} chat={open} />}
       {room && <RoomView key={room.id} session={session} room={room} />}
-      {!open && !room && <Nothing text={session.problem || words.nothingOpen} />}
+      {!open && !room && <div id="nothing-open"><img src="icon.svg" alt="" width="72" height="72" /><p>{words.nothingOpen}</p></div>}
     </div>
   );
 }

@@ -33,7 +33,7 @@ function Body({ line, enlarge }: { line: Line; enlarge: (url: string) => void })
   }
   if (content.kind === 'removed') return <p class="text removed">{content.isRecalled ? words.recalled : words.deleted}</p>;
   const text = content.kind === 'text' ? content.text : words.other(content.type);
-  return <p class="text">{text}{line.isStreaming && <span class="caret" aria-label={words.writing} />}</p>;
+  return <p class="text">{text}{line.stream === 'active' && <span class="caret" aria-label={words.writing} />}</p>;
 }
 
 export function Bubble(props: { session: Session; chat: Chat; line: Line; readers: number; isFirst: boolean; enlarge: (url: string) => void }) {
@@ -53,6 +53,7 @@ export function Bubble(props: { session: Session; chat: Chat; line: Line; reader
         <span class="foot">
           {!!message?.is_pinned && !isRemoved && <span class="pinned">{words.pinned}</span>}
           {message?.version && !isRemoved && <span class="edited">{words.edited}</span>}
+          {line.stream === 'stalled' && !isRemoved && <span class="stalled">{words.stalled}</span>}
           <time>{timeOf(line.time)}</time>
           {isOwn && line.state !== 'failed' && !isRemoved && <Progress chat={chat} line={line} readers={readers} />}
         </span>
@@ -61,9 +62,12 @@ export function Bubble(props: { session: Session; chat: Chat; line: Line; reader
       </div>
       {outgoing?.state === 'failed' && (
         <p class="failure">
-          {words.failed}: {why} <button type="button" onClick={() => void session.retry(chat, outgoing)}>{words.retry}</button>
+          {words.failed}: {why}
+          <button type="button" onClick={() => void session.retry(outgoing)}>{words.retry}</button>
+          <button type="button" class="discard" onClick={() => session.client.discard(outgoing)}>{words.discard}</button>
         </p>
       )}
+      {outgoing?.unsaved && outgoing.state === 'sending' && <p class="failure">{words.unsaved}</p>}
     </li>
   );
 }

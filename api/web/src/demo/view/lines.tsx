@@ -44,7 +44,7 @@ function usePlace(session: Session, chat: Chat, lines: Line[], excerpt: Excerpt 
       if (element.scrollTop < NEAR_TOP) excerpt.loadOlder();
       if (below - element.clientHeight < NEAR_TOP) excerpt.loadNewer();
     } else if (element.scrollTop < NEAR_TOP) {
-      void session.loadOlder();
+      session.loadOlder();
     }
   };
 
@@ -92,7 +92,7 @@ export function Lines({ session, chat }: { session: Session; chat: Chat }) {
   };
   const readers = readCounts(excerpt?.isDetached ? [...lines, ...chat.lines] : lines, session.api.uid);
   const { unread } = chat;
-  const empty = session.people.isStranger ? words.strangerNotice(session.names.of(chat.id)) : words.noLines;
+  const empty = session.partner?.isStranger ? words.strangerNotice(session.names.of(chat.id)) : words.noLines;
   const beginning = lines.length ? words.begin : empty;
   const toEnd = () => (excerpt ? session.closeExcerpt() : scroll.current?.scrollTo({ top: scroll.current.scrollHeight }));
   return (

@@ -17,11 +17,11 @@ export function Login({ error, isBusy, logIn }: Props) {
         <p>{words.slogan}</p>
         <label>
           {words.uid}
-          <input name="uid" required maxLength={64} autocomplete="username" autocapitalize="none" spellcheck={false} autofocus />
+          <input name="uid" required autocomplete="username" autocapitalize="none" spellcheck={false} autofocus />
         </label>
         <label>
           {words.token}
-          <input name="token" type="password" maxLength={200} autocomplete="current-password" />
+          <input name="token" type="password" autocomplete="current-password" />
         </label>
         <button disabled={isBusy}>{words.logIn}</button>
         {error && <p role="alert">{error}</p>}

@@ -1,44 +1,48 @@
 // Who belongs to a group.
 
 import { PERSON } from '../api';
-import type { Chat } from '../chats';
+import type { Members } from '../members';
 import type { Session } from '../session';
 import { words } from '../words';
+import { NameField, useName } from './name_field';
 import { Face, Sign } from './parts';
+import { Problem } from './problem';
 
-export function Members({ session, chat, close }: { session: Session; chat: Chat; close: () => void }) {
-  const { members, online } = session.people;
+export function MembersView({ session, members }: { session: Session; members: Members }) {
+  const { group, list, total, hasMore, error } = members;
   const me = session.api.uid;
-  // Who is there stands first.
-  const sorted = [...members].sort((a, b) => Number(online.has(b)) - Number(online.has(a)) || session.names.of(a).localeCompare(session.names.of(b)));
+  const field = useName();
   return (
-    <aside id="members" aria-label={words.members(members.length)}>
+    <aside id="members" aria-label={words.memberList}>
       <header>
-        <h2>{words.members(members.length)}</h2>
-        <Sign icon="close" label={words.close} onClick={close} />
+        <h2>{total === undefined ? words.memberList : words.members(total)}</h2>
+        <Sign icon="close" label={words.close} onClick={() => session.toggleMembers()} />
       </header>
       <form onSubmit={(event) => {
         event.preventDefault();
-        const field = event.currentTarget.elements.namedItem('uid') as HTMLInputElement;
-        const uid = field.value.trim();
-        field.value = '';
-        if (uid) void session.invite(chat, uid);
+        void field.submit((name) => session.invite(group, name));
       }}>
-        <input name="uid" maxLength={200} placeholder={words.invite} aria-label={words.invite} autocapitalize="none" autocomplete="off" spellcheck={false} />
-        <button>{words.add}</button>
+        <NameField field={field} placeholder={words.invite} aria-label={words.invite} />
+        <button disabled={!field.isValid}>{words.add}</button>
+        {field.problem && <p role="alert">{field.problem}</p>}
       </form>
-      <ul>
-        {sorted.map((uid) => (
-          <li key={uid}>
-            <button type="button" class="entry" disabled={uid === me} onClick={() => void session.start(session.names.of(uid), PERSON)}>
-              <Face name={session.names.of(uid)} type={PERSON} isOnline={online.has(uid)} />
-              <span class="name">{session.names.of(uid)}</span>
-              <span class="digest">{uid === me ? words.you : online.has(uid) ? words.isOnline : ''}</span>
-            </button>
-          </li>
-        ))}
-      </ul>
-      <button type="button" class="leave" onClick={() => void session.leave(chat)}>{words.leave}</button>
+      <Problem session={session} />
+      <div class="chats">
+        {error && error !== session.problem && <p class="notice" role="alert">{error}</p>}
+        <ul>
+          {list.map(({ uid, online }) => (
+            <li key={uid}>
+              <button type="button" class="entry" disabled={uid === me} onClick={() => void session.start(session.names.of(uid), PERSON)}>
+                <Face name={session.names.of(uid)} type={PERSON} isOnline={online} />
+                <span class="name">{session.names.of(uid)}</span>
+                <span class="digest">{uid === me ? words.you : online ? words.isOnline : ''}</span>
+              </button>
+            </li>
+          ))}
+        </ul>
+        {hasMore && <button type="button" id="more-members" onClick={() => members.showMore()}>{words.moreMembers}</button>}
+      </div>
+      <button type="button" class="leave" onClick={() => void session.leave(group)}>{words.leave}</button>
     </aside>
   );
 }

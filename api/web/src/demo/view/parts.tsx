@@ -1,5 +1,6 @@
 // Small parts that several views show.
 
+import type { Presence } from '../../client/sync';
 import { PERSON } from '../api';
 import { language } from '../../shared/language';
 import { words } from '../words';
@@ -31,14 +32,21 @@ export function shortTime(seconds: number): string {
   return (ago < 7 ? weekday : date).format(seconds * 1000);
 }
 
+export function presenceText({ online, last_seen: seconds }: Presence): string {
+  if (online) return words.isOnline;
+  return seconds ? words.lastSeen(dayOf(seconds), timeOf(seconds)) : words.isAway;
+}
+
 const PATHS = {
   back: 'M15 5l-7 7 7 7',
   close: 'M6 6l12 12M18 6L6 18',
   down: 'M12 5v14M6 13l6 6 6-6',
   leave: 'M14 4h5v16h-5M4 12h11M11 8l4 4-4 4',
   more: 'M5 12h1M11.5 12h1M18 12h1',
+  muted: 'M6 17v-6a6 6 0 0 1 .6-2.6M9.5 5.5A6 6 0 0 1 18 11v3M4 17h13M10 20h4M4 4l16 16',
   people: 'M9 11a3.5 3.5 0 1 0 0-7 3.5 3.5 0 0 0 0 7zM2.5 20a6.5 6.5 0 0 1 13 0M16 4.5a3.5 3.5 0 0 1 0 6.5M18 14a6.5 6.5 0 0 1 3.5 6',
   picture: 'M4 5h16v14H4zM4 16l5-5 4 4 3-3 4 4M15.5 9.5h.01',
+  pinned: 'M8 4h8M9.5 4v6L6 15h12l-3.5-5V4M12 15v6',
   save: 'M5 13l4 4L19 7',
   search: 'M11 17.5a6.5 6.5 0 1 0 0-13 6.5 6.5 0 0 0 0 13zM16 16l4 4',
   send: 'M5 12h14M13 6l6 6-6 6',
@@ -52,6 +60,11 @@ export function Icon({ name }: { name: keyof typeof PATHS }) {
 /** A button that shows a sign only. */
 export function Sign({ icon, label, onClick }: { icon: keyof typeof PATHS; label: string; onClick: () => void }) {
   return <button type="button" class="sign" aria-label={label} title={label} onClick={onClick}><Icon name={icon} /></button>;
+}
+
+/** An icon that shows a state. */
+export function Flag({ icon, label }: { icon: keyof typeof PATHS; label: string }) {
+  return <span class="flag" role="img" aria-label={label} title={label}><Icon name={icon} /></span>;
 }
 
 /** A name always has the same colour. */

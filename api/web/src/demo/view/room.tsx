@@ -2,15 +2,14 @@
 
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { LIVE } from '../api';
+import { checkRoomText } from '../limits';
 import type { Room } from '../room';
 import type { Session } from '../session';
 import { words } from '../words';
 import { NEAR_END } from './lines';
 import { summaryOf } from './list';
 import { Face, Icon, Sign, timeOf } from './parts';
-
-/** Keeps a payload within a viewer's 4 KiB, at three bytes per character. */
-const TEXT_MAX = 1000;
+import { Problem } from './problem';
 
 /** Follows new messages unless the user has scrolled up. */
 function Messages({ session, room }: { session: Session; room: Room }) {
@@ -42,14 +41,16 @@ function Messages({ session, room }: { session: Session; room: Room }) {
 }
 
 function Writer({ room }: { room: Room }) {
+  const problem = checkRoomText(room.draft);
   return (
     <form id="writer" onSubmit={(event) => {
       event.preventDefault();
       room.send();
     }}>
-      <input id="text" value={room.draft} maxLength={TEXT_MAX} autocomplete="off" aria-label={words.message} placeholder={words.message}
+      {problem && <p role="alert">{problem}</p>}
+      <input id="text" value={room.draft} autocomplete="off" aria-label={words.message} aria-invalid={problem !== ''} placeholder={words.message}
         onInput={(event) => room.type(event.currentTarget.value)} />
-      <button class="sign send" disabled={room.status !== 'online'} aria-label={words.send} title={words.send}><Icon name="send" /></button>
+      <button class="sign send" disabled={room.status !== 'online' || problem !== ''} aria-label={words.send} title={words.send}><Icon name="send" /></button>
     </form>
   );
 }
@@ -60,7 +61,6 @@ function subtitleOf({ status, viewers }: Room): string {
 }
 
 export function RoomView({ session, room }: { session: Session; room: Room }) {
-  const error = session.error || room.error;
   return (
     <section id="talk" class="room" aria-labelledby="peer" data-status={room.status}>
       <header>
@@ -73,7 +73,7 @@ export function RoomView({ session, room }: { session: Session; room: Room }) {
         <Sign icon="close" label={words.leaveRoom} onClick={() => session.choose(undefined)} />
       </header>
       <Messages session={session} room={room} />
-      {error && <p id="error" role="alert">{error}</p>}
+      <Problem session={session} />
       {room.status === 'left'
         ? <div id="writer"><button type="button" onClick={() => void room.join()}>{words.rejoin}</button></div>
         : <Writer room={room} />}

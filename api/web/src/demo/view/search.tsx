@@ -1,13 +1,11 @@
 // The search field and its results, which replace the list of chats. The arrow keys move through them.
 
 import { useLayoutEffect, useRef } from 'preact/hooks';
+import { checkQuery } from '../limits';
 import type { Result } from '../search';
 import type { Session } from '../session';
 import { words } from '../words';
 import { Face, shortTime, Sign } from './parts';
-
-/** The server's limit for a query. */
-const QUERY_MAX = 256;
 
 function Entry({ session, result }: { session: Session; result: Result }) {
   const { chat, seq, from, time, parts } = result;
@@ -30,6 +28,7 @@ function Entry({ session, result }: { session: Session; result: Result }) {
 export function SearchView({ session, close }: { session: Session; close: () => void }) {
   const { search } = session;
   const { query, results, cursor, isBusy, error } = search;
+  const problem = checkQuery(query);
   const field = useRef<HTMLInputElement>(null);
   useLayoutEffect(() => field.current?.focus(), []);
   const onKeyDown = (event: KeyboardEvent) => {
@@ -46,14 +45,14 @@ export function SearchView({ session, close }: { session: Session; close: () => 
   return (
     <div id="search" role="search" onKeyDown={onKeyDown}>
       <div class="field">
-        <input ref={field} id="query" type="search" value={query} maxLength={QUERY_MAX} placeholder={words.search} aria-label={words.search}
+        <input ref={field} id="query" type="search" value={query} placeholder={words.search} aria-label={words.search}
           enterKeyHint="search" autocapitalize="none" autocomplete="off" spellcheck={false} onInput={(event) => search.type(event.currentTarget.value)} />
         <Sign icon="close" label={words.closeSearch} onClick={close} />
       </div>
       <div class="chats">
         <ul id="results">{results.map((result) => <Entry key={result.id} session={session} result={result} />)}</ul>
-        {error ? <p class="notice" role="alert">{error}</p> : <p class="notice" role="status">{status}</p>}
-        {(cursor || error) && <button type="button" id="more-results" onClick={() => search.more()}>{error ? words.searchAgain : words.moreResults}</button>}
+        {problem || error ? <p class="notice" role="alert">{problem || error}</p> : <p class="notice" role="status">{status}</p>}
+        {(cursor || error) && !problem && <button type="button" id="more-results" onClick={() => search.more()}>{error ? words.searchAgain : words.moreResults}</button>}
       </div>
     </div>
   );
