@@ -41,6 +41,8 @@ mod state;
 #[cfg(test)]
 mod test_log;
 #[cfg(test)]
+mod test_node;
+#[cfg(test)]
 mod testing;
 
 pub use self::{

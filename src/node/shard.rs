@@ -424,7 +424,7 @@ fn serve(
     }
     spawn_jobs(id, api.clone());
     parts.converter.iter().for_each(|converter| converter.attach(id, &api));
-    parts.webhooks.attach_unread_counter(handle, id, &api);
+    parts.webhooks.attach_recipient_lookups(handle, id, &api);
     parts.plugins.attach(handle, id, &api);
     let listeners = &parts.listeners;
     let http_listeners = [

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use jindou_core::model::{
-    change::{HistoryState, Policy, Revision},
+    change::{HistoryState, MemberSummary, Policy, Revision},
     channel_info::{ChannelInfo, List},
     command_position::CommandPosition,
     id::{ChannelId, Name, RaftGroupId},
@@ -63,14 +63,15 @@ fn any_revision() -> impl Strategy<Value = Box<Revision>> {
 
 fn any_history_state() -> impl Strategy<Value = HistoryState> {
     let policy = any::<[u64; 2]>().prop_map(|[max_age, max_count]| Policy { max_age, max_count });
-    (any::<(u64, bool, bool)>(), 0u64..20, option::of(policy)).prop_map(
-        |((counter, has_user_views, has_gaps), floor, policy)| HistoryState {
+    (any::<(u64, bool, bool)>(), 0u64..20, option::of(policy), 0u64..3).prop_map(
+        |((counter, has_user_views, has_gaps), floor, policy, version)| HistoryState {
             counter,
             floor,
             swept: floor / 2,
             policy,
             has_user_views,
             has_gaps,
+            members: MemberSummary { version, count: version * floor },
         },
     )
 }
@@ -263,9 +264,18 @@ pub(crate) fn any_stream_part() -> impl Strategy<Value = StreamPart> {
         SnapshotSource::Live,
         SnapshotSource::Stored,
     ];
-    let head = (any_name(), any::<(i64, u64, u64, u64, i64)>(), any_channel()).prop_map(
-        |(from, (message_id, seq, version, size, claimed_ms), owner)| {
-            StreamPart::Head(StreamHead { from, message_id, seq, version, size, claimed_ms, owner })
+    let head = (any_name(), any::<(i64, u64, u64, u64, i64)>(), any_channel(), 0i64..3).prop_map(
+        |(from, (message_id, seq, version, size, claimed_ms), owner, updated_ms)| {
+            StreamPart::Head(StreamHead {
+                from,
+                message_id,
+                seq,
+                version,
+                size,
+                claimed_ms,
+                owner,
+                updated_ms,
+            })
         },
     );
     let substream = (

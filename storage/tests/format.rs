@@ -11,7 +11,7 @@ use bytes::Bytes;
 use jindou_core::{
     history::gaps_row,
     model::{
-        change::{HistoryState, Policy, Revision},
+        change::{HistoryState, MemberSummary, Policy, Revision},
         channel_info::{ChannelInfo, List},
         id::{ChannelId, LogId, NodeId, RaftGroupId, ShardId, SlotLayout},
         message::Message,
@@ -172,6 +172,7 @@ const HISTORY: HistoryState = HistoryState {
     policy: Some(Policy { max_age: 60, max_count: 100 }),
     has_user_views: true,
     has_gaps: false,
+    members: MemberSummary { version: 0, count: 0 },
 };
 
 const LAST: u64 = 30;

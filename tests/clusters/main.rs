@@ -20,6 +20,7 @@ mod drain;
 mod health;
 mod large_group;
 mod layout;
+mod messenger;
 mod node_loss;
 mod purge;
 mod removal;

@@ -10,6 +10,7 @@ pub(crate) mod ids;
 pub(crate) mod import;
 pub(crate) mod message;
 pub(crate) mod plugin;
+pub(crate) mod presence;
 pub(crate) mod read_access;
 pub(crate) mod room;
 pub(crate) mod stream;

@@ -1,6 +1,6 @@
 //! The bodies of webhooks (docs/develop/webhooks.md).
 
-use std::{collections::BTreeMap, io::Write as _};
+use std::{collections::BTreeMap, io::Write as _, ops::Not};
 
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
@@ -70,6 +70,12 @@ pub(crate) struct OfflineJson<'a> {
     source_id: u64,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     unread: BTreeMap<&'a str, u64>,
+    /// The recipients who have muted the chat.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    muted_uids: Vec<&'a str>,
+    /// Whether `muted_uids` is missing because it could not be read.
+    #[serde(skip_serializing_if = "Not::not")]
+    muted_unknown: bool,
 }
 
 /// msg.offline.
@@ -79,6 +85,8 @@ pub struct OfflineEvent<'a> {
     pub message: &'a Message,
     /// The recipients without a master session.
     pub uids: &'a [Name],
+    /// Whether each recipient has muted the chat; `None` if that is unknown.
+    pub muted: Option<&'a [bool]>,
     /// Each recipient's total unread count; empty if not computed.
     pub unread: &'a [Option<u64>],
     /// The node that emits the event.
@@ -88,13 +96,15 @@ pub struct OfflineEvent<'a> {
 impl OfflineEvent<'_> {
     /// The request body. More than `compress_above` uids are sent as one gzip member.
     pub fn body(self, compress_above: Option<usize>) -> Bytes {
-        let Self { message, unread, source, .. } = self;
+        let Self { message, muted, unread, source, .. } = self;
         let uids: Vec<&str> = self.uids.iter().map(|uid| &**uid).collect();
         let compressed = match compress_above {
             Some(count) if uids.len() > count => gzip(&to_json(&uids)),
             Some(_) | None => None,
         };
         let counted = uids.iter().zip(unread).filter_map(|(uid, unread)| Some((*uid, (*unread)?)));
+        let muted_uids = uids.iter().zip(muted.unwrap_or_default());
+        let muted_uids = muted_uids.filter_map(|(uid, is_muted)| is_muted.then_some(*uid));
         to_json(&OfflineJson {
             message: MessageJson::as_sent(message),
             to_uids: if compressed.is_some() { &[] } else { &uids },
@@ -102,6 +112,8 @@ impl OfflineEvent<'_> {
             compress_to_uids: compressed.as_deref().map(Base64),
             source_id: source.0,
             unread: counted.collect(),
+            muted_uids: muted_uids.collect(),
+            muted_unknown: muted.is_none(),
         })
     }
 }
@@ -129,7 +141,14 @@ mod tests {
     fn offline(message: &Message, uids: &[&str], source: u64) -> Bytes {
         let uids: Vec<Name> = uids.iter().map(|uid| (*uid).into()).collect();
         let unread = [Some(7), None];
-        OfflineEvent { message, uids: &uids, unread: &unread, source: NodeId(source) }.body(Some(1))
+        OfflineEvent {
+            message,
+            uids: &uids,
+            muted: Some(&[false, true]),
+            unread: &unread,
+            source: NodeId(source),
+        }
+        .body(Some(1))
     }
 
     fn parsed(body: &Bytes) -> Value {
@@ -159,6 +178,7 @@ mod tests {
         let body = parsed(&body);
         assert_eq!((&body["to_uids"], &body["compress"]), (&serde_json::json!([]), &"gzip".into()));
         assert_eq!(body["unread"], serde_json::json!({"x": 7}), "the count for y is unknown");
+        assert_eq!(body["muted_uids"], serde_json::json!(["y"]));
         let compressed = STANDARD.decode(body["compress_to_uids"].as_str().unwrap()).unwrap();
         let mut text = String::new();
         GzDecoder::new(compressed.as_slice()).read_to_string(&mut text).unwrap();

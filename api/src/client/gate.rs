@@ -103,14 +103,19 @@ impl Grant {
             }
             change.notify = true;
         }
+        if matches!(request, Request::Typing { .. }) && self.rule != Rule::Typing {
+            return None;
+        }
         self.principal.authorize(request)
     }
 
     fn allows(&self, operation: &Operation) -> bool {
         matches!(
             (self.rule, operation),
-            (Rule::Mark, Operation::MarkRead { .. } | Operation::Clear { .. })
-                | (Rule::React, Operation::React { .. })
+            (
+                Rule::Mark,
+                Operation::MarkRead { .. } | Operation::Clear { .. } | Operation::Configure(_)
+            ) | (Rule::React, Operation::React { .. })
                 | (Rule::Edit, Operation::Edit { .. } | Operation::RewrittenEdit(_))
                 | (Rule::Remove, Operation::Revoke { .. } | Operation::Delete { .. })
         )
@@ -152,9 +157,16 @@ impl Grant {
                 streams.iter().all(|key| has_commands(&key.channel))
             }
             (Rule::Edit, Request::Moderate(message)) => is_own(&message.from),
+            // The handler asks only about the users whom a leader has just returned.
+            (Rule::Members, Request::Online { .. }) => true,
+            (Rule::Presence, Request::LastSeen { reader, .. }) => is_own(reader),
             // These check each channel themselves.
             (Rule::Conversations, Request::Query(query)) => {
                 matches!(&**query, Query::Sync(sync) if is_own(&sync.reader))
+                    || matches!(&**query, Query::Flags(chats) if is_own(&chats.reader))
+            }
+            (Rule::Presence, Request::Query(query)) => {
+                matches!(&**query, Query::Written(chats) if is_own(&chats.reader))
             }
             (Rule::Search, Request::Query(query)) => {
                 matches!(&**query, Query::Search(search) if is_own(&search.reader))

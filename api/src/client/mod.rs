@@ -19,12 +19,15 @@ pub(crate) mod routes;
 
 use std::{fmt::Debug, sync::Arc};
 
-use jindou_core::model::{
-    channel_info::kind,
-    id::{COMMAND_SUFFIX, Name, has_special_char},
+use jindou_core::{
+    model::{
+        channel_info::kind,
+        id::{COMMAND_SUFFIX, Name, has_special_char},
+    },
+    request::Principal,
 };
 
-use self::limits::ClientLimits;
+use self::{gate::Grant, limits::ClientLimits, routes::Rule};
 use crate::{
     backend::{
         change::{error::invalid, input::missing},
@@ -92,6 +95,18 @@ impl Messaging {
 
     pub(crate) fn is_client(&self) -> bool {
         self.client_uid().is_some()
+    }
+
+    /// Applies a route's client rule to the user whom a backend names. A client keeps its own.
+    pub(crate) fn as_user(&self, uid: &Name, rule: Rule) -> Self {
+        let named = || Principal {
+            uid: uid.clone(),
+            send_ban: false,
+            edit_window_ms: 0,
+            recall_window_ms: 0,
+        };
+        let principal = self.node.grant().map_or_else(named, |grant| grant.principal.clone());
+        self.for_client(Grant { principal, rule })
     }
 
     /// The user that a request acts for. Only a backend can name one.

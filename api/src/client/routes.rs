@@ -1,7 +1,7 @@
 //! The routes of the client API, each with its authorization rule.
 
 use crate::{
-    backend::{change, conversation, message, sync},
+    backend::{change, conversation, message, presence, sync},
     route_spec::{Handler, RouteSpec, post, routes},
     search::{self, SearchBody, SearchResponse},
     state::Messaging,
@@ -21,6 +21,12 @@ pub(crate) enum Rule {
     Read,
     /// Read access. Changes only the user's own view of the channel.
     Mark,
+    /// Membership of a group. Shows whether its members are online.
+    Members,
+    /// Shows the presence of those who have written to the user.
+    Presence,
+    /// Read and send access.
+    Typing,
     /// Read and send access.
     React,
     /// Read and send access, authorship, `editTime` and moderation.
@@ -32,7 +38,7 @@ pub(crate) enum Rule {
 impl Rule {
     /// Whether the body names one channel. Otherwise the request reads many.
     pub(crate) fn has_channel(self) -> bool {
-        !matches!(self, Self::Conversations | Self::Commands | Self::Search)
+        !matches!(self, Self::Conversations | Self::Commands | Self::Search | Self::Presence)
     }
 }
 
@@ -53,7 +59,9 @@ impl ClientRoute {
 }
 
 pub(crate) static TABLE: &[ClientRoute] = {
-    use Rule::{Commands, Conversations, Edit, Mark, React, Read, Remove, Search};
+    use Rule::{
+        Commands, Conversations, Edit, Mark, Members, Presence, React, Read, Remove, Search, Typing,
+    };
     &[
         route(sync::PATH, Conversations),
         route("/conversation/sync", Conversations),
@@ -70,8 +78,12 @@ pub(crate) static TABLE: &[ClientRoute] = {
         route("/conversations/clearUnread", Mark),
         route("/conversations/setUnread", Mark),
         route("/conversations/delete", Mark),
+        route(conversation::settings::PATH, Mark),
         route("/message/readed", Mark),
         route("/message/offset", Mark),
+        route("/channel/members", Members),
+        route("/user/presence", Presence),
+        route("/channel/typing", Typing),
         route("/reactions", React),
         route("/message/update", Edit),
         route("/message/revoke", Remove),
@@ -90,8 +102,13 @@ routes! { messaging |api, req|
 
 /// Looks up a route's declaration at compile time.
 const fn route(path: &str, rule: Rule) -> ClientRoute {
-    let mut groups: &[&'static [RouteSpec]] =
-        &[ROUTES, message::routes::ROUTES, change::routes::ROUTES, conversation::routes::ROUTES];
+    let mut groups: &[&'static [RouteSpec]] = &[
+        ROUTES,
+        message::routes::ROUTES,
+        change::routes::ROUTES,
+        conversation::routes::ROUTES,
+        presence::routes::ROUTES,
+    ];
     while let [group, other_groups @ ..] = groups {
         let mut specs: &'static [RouteSpec] = group;
         while let [spec, other_specs @ ..] = specs {

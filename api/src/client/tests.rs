@@ -12,7 +12,7 @@ use futures::{FutureExt as _, executor::block_on};
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use jindou_core::{
     model::{
-        change::{Change, Changed, FeedPage, HistoryState, Operation, Page, Query},
+        change::{Change, Changed, FeedPage, HistoryState, MemberPage, Operation, Page, Query},
         id::ChannelId,
         message::{Message, SharedMessage, setting},
         row::{Conversation, Summary, SummaryQuery},
@@ -129,8 +129,16 @@ fn serve(request: &Request) -> Reply {
                 let nothing = || Searched { matches: Vec::new(), next: 0, count: 0, size: 0 };
                 Page::Search(search.ranges.iter().map(|_| nothing()).collect())
             }
+            Query::Members(_) => Page::Members(Box::new(MemberPage {
+                uids: vec!["bob".into()],
+                has_more: false,
+                total: 1,
+            })),
+            Query::Written(chats) => Page::Written(vec![true; chats.channels.len()]),
             _ => Page::State(HistoryState::default()),
         }),
+        Request::Online { .. } => Reply::Online(Vec::new()),
+        Request::LastSeen { uids, .. } => page(Page::LastSeen(vec![None; uids.len()])),
         _ => Reply::Done,
     }
 }

@@ -3,12 +3,8 @@
 use std::{collections::BTreeSet, num::NonZeroU32};
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use futures::future::try_join_all;
 use jindou_core::{
-    model::{
-        channel_info::kind,
-        id::{ChannelId, Name},
-    },
+    model::{channel_info::kind, id::ChannelId},
     protocol::cidr::client_prefix,
     request::{Principal, Reply, Request, Target},
     util::secret::constant_time_eq,
@@ -20,16 +16,17 @@ use sha2::{Digest as _, Sha256};
 use super::{
     channels,
     ids::{self, Account},
-    limits::{ACCOUNTS_MAX, DEVICE_FLAG},
+    limits::DEVICE_FLAG,
     registry::{self, Record, Subject, Verifier},
 };
 use crate::{
     backend::{
         change::{
-            error::{from_reply, invalid, unavailable},
+            error::{from_reply, unavailable},
             input::parse,
         },
         conversation::ChannelBody,
+        presence::online_among,
     },
     json::body,
     protocol::{
@@ -46,11 +43,6 @@ const ITERATIONS: NonZeroU32 = NonZeroU32::MIN.saturating_add(1_999);
 body! {
     /// POST /demo/login.
     LoginBody { name: String, password: String, }
-}
-
-body! {
-    /// POST /demo/online.
-    OnlineBody { uids: Vec<String>, }
 }
 
 /// The token depends only on the password and the salt, so all of a user's devices get the same.
@@ -138,32 +130,13 @@ pub(super) async fn session(api: &ApiState, user: &Principal, req: &ApiRequest) 
     Ok(json_response(&json!({"ws_addr": own.ws, "wss_addr": own.wss, "names": names})))
 }
 
-/// POST /demo/online: those of the uids that are connected.
-pub(super) async fn online(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    let OnlineBody { uids } = parse(req)?;
-    if uids.len() > ACCOUNTS_MAX.into() {
-        return Err(invalid(format_args!("uids has more than {ACCOUNTS_MAX} items")));
-    }
-    let accounts = uids.iter().map(|uid| Account::parse(uid)).collect::<Result<Vec<_>, _>>()?;
-    let online = connected(api, accounts).await?;
-    Ok(json_response(&Vec::from_iter(online.into_iter().map(Account::uid))))
-}
-
 /// Those of the accounts that have a session.
 pub(super) async fn connected(
     api: &ApiState,
     accounts: impl IntoIterator<Item = Account>,
 ) -> Result<BTreeSet<Account>, ApiError> {
-    let mut uids: Vec<Name> = accounts.into_iter().map(Account::uid).collect();
-    let group_of = |uid: &Name| api.node.raft_group_of(uid);
-    uids.sort_by_cached_key(group_of);
-    let read = async |uids: &[Name]| {
-        let target = Target::Id(uids.first().cloned().unwrap_or_default());
-        let reply = api.node.request(target, Request::Online { uids: uids.to_vec() }).await;
-        if let Reply::Online(items) = reply { Ok(items) } else { Err(from_reply(&reply)) }
-    };
-    let found = try_join_all(uids.chunk_by(|a, b| group_of(a) == group_of(b)).map(read)).await?;
-    found.iter().flatten().map(|item| Account::parse(&item.uid)).collect()
+    let online = online_among(api, accounts.into_iter().map(Account::uid).collect()).await?;
+    online.iter().map(|uid| Account::parse(uid)).collect()
 }
 
 #[cfg(test)]

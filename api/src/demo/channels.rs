@@ -7,7 +7,7 @@ use jindou_core::{
         id::{ChannelId, Name},
         room::{BACKLOG_MAX, RoomChange, RoomCommand, RoomRequest, RoomUpdate},
     },
-    request::{Principal, Reply, Request, Target},
+    request::{Denial, Principal, Reply, Request, Target},
 };
 use serde_json::json;
 
@@ -44,9 +44,13 @@ pub(super) async fn write(api: &ApiState, id: &Name, request: Request) -> Result
     if reply == Reply::Done { Ok(()) } else { Err(from_reply(&reply)) }
 }
 
-async fn change(api: &ApiState, channel: &ChannelId, operation: Operation) -> Result<(), ApiError> {
+async fn change(
+    api: &ApiState,
+    channel: &ChannelId,
+    operation: Operation,
+) -> Result<Changed, ApiError> {
     let change = Change { channel: channel.clone(), actor: "".into(), notify: false, operation };
-    submit(api, change).await.map(drop)
+    submit(api, change).await
 }
 
 async fn change_members(
@@ -64,27 +68,26 @@ async fn clear_flag(api: &ApiState, channel: &ChannelId, flag: Flag) -> Result<(
     write(api, &channel.id, Request::SetFlag { channel: channel.clone(), flag, value: false }).await
 }
 
-async fn members(api: &ApiState, group: ChannelId) -> Result<Vec<Name>, ApiError> {
-    let target = Target::Id(group.id.clone());
-    let request = Request::ReadList { channel: group, list: List::Members };
-    let reply = api.node.request(target, request).await;
-    let Reply::List(members) = reply else { return Err(from_reply(&reply)) };
-    Ok(members.into_iter().map(|(uid, _)| uid).collect())
-}
-
-/// POST /demo/lookup: the user who has claimed a name, and the members of the group with that name.
+/// POST /demo/lookup: the user who has claimed a name, and the group and the room with that name.
 pub(super) async fn look_up(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let name = registry::name(parse::<LookupBody>(req)?.name)?;
-    let subjects = [Subject::Account(name.clone()), Subject::Group(name)];
-    let [account, group] =
+    let subjects =
+        [Subject::Account(name.clone()), Subject::Group(name.clone()), Subject::Room(name)];
+    let [account, group, room] =
         registry::update(api, |slots| subjects.each_ref().map(|it| slots.find(it).cloned()))
             .await?;
     let uid = account.filter(|it| it.verifier.is_some()).map(|it| Account(it.number).uid());
-    let members = match group {
-        Some(group) => members(api, group.channel()).await?,
-        None => Vec::new(),
-    };
-    Ok(json_response(&json!({"uid": uid, "members": members})))
+    let [group_id, room_id] = [group, room].map(|record| Some(record?.channel().id));
+    Ok(json_response(&json!({"uid": uid, "group_id": group_id, "room_id": room_id})))
+}
+
+/// Rejects a person chat that has no slot, because no eviction would delete its settings.
+pub(super) async fn require_slot(api: &ApiState, channel: &ChannelId) -> Result<(), ApiError> {
+    let Some((first, second)) = channel.id.split_once('@') else { return Ok(()) };
+    let (first, second) = (Account::parse(first)?, Account::parse(second)?);
+    let chat = Subject::Chat(first.min(second), first.max(second));
+    let has_slot = registry::update(api, |slots| slots.find(&chat).is_some()).await?;
+    if has_slot { Ok(()) } else { Err(Denial::Forbidden.into()) }
 }
 
 /// POST /demo/open: lets sessions send to a channel, and returns its ID. For a group, it also adds
@@ -176,11 +179,22 @@ pub(super) async fn close(api: &ApiState, channel: &ChannelId) -> Result<(), Api
         // Its users may reopen it meanwhile, so it keeps its retention policy.
         write(api, &channel.id, Request::Disband { channel: channel.clone() }).await?;
         change(api, channel, Operation::Trim { through: u64::MAX, dry_run: false }).await?;
+        erase_streams_and_settings(api, channel).await?;
         api.sweep_soon(channel.clone(), 0);
     } else {
         Box::pin(erase(api, channel.clone())).await?;
     }
     lift_bans(api, channel).await
+}
+
+async fn erase_streams_and_settings(api: &ApiState, channel: &ChannelId) -> Result<(), ApiError> {
+    let mut resumes = false;
+    while let Changed::Step { next: Some(_) } =
+        change(api, channel, Operation::EraseStreams { resumes }).await?
+    {
+        resumes = true;
+    }
+    Ok(())
 }
 
 /// An operator's bans were meant for the evicted owner of the ID.

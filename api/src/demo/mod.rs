@@ -28,7 +28,10 @@ use self::routes::{Action, DemoRoute};
 use crate::{
     Api,
     auth::Caller,
-    backend::change::{error::unavailable, input::parse},
+    backend::{
+        change::{error::unavailable, input::parse},
+        conversation::settings,
+    },
     client::{
         authenticate::{Audience, check_credentials},
         call::ClientCall,
@@ -110,7 +113,10 @@ async fn call(api: &ApiState, route: &DemoRoute, request: HttpRequest) -> ApiRes
             let (principal, permit) = admit().await?;
             let route = client_routes::find(route.path).ok_or(ApiError::Internal)?;
             if route.rule.has_channel() {
-                ids::channel(&principal.uid, &parse(req)?)?;
+                let channel = ids::channel(&principal.uid, &parse(req)?)?;
+                if route.spec.path == settings::PATH {
+                    channels::require_slot(api, &channel).await?;
+                }
             }
             ClientCall { route, principal, permit }.run(api, req).await
         }

@@ -5,7 +5,12 @@ use jindou_core::request::Principal;
 
 use super::{accounts, channels, limits::EDIT_BODY_SIZE_MAX, stream};
 use crate::{
-    Api, backend::sync, protocol::response::ApiResult, request::ApiRequest, search, state::ApiState,
+    Api,
+    backend::{conversation::settings, sync},
+    protocol::response::ApiResult,
+    request::ApiRequest,
+    search,
+    state::ApiState,
 };
 
 /// The start of every route's path.
@@ -42,7 +47,6 @@ static TABLE: &[DemoRoute] = {
     &[
         DemoRoute { body_size_max: 1 << 10, ..route("/login", 0, Login) },
         route("/session", 2, Backend(|api, user, req| Box::pin(accounts::session(api, user, req)))),
-        route("/online", 0, Backend(|api, _, req| Box::pin(accounts::online(api, req)))),
         route("/lookup", 0, Backend(|api, _, req| Box::pin(channels::look_up(api, req)))),
         route("/open", 4, Backend(|api, user, req| Box::pin(channels::open(api, user, req)))),
         route("/leave", 2, Backend(|api, user, req| Box::pin(channels::leave(api, user, req)))),
@@ -52,6 +56,11 @@ static TABLE: &[DemoRoute] = {
         route("/messages", 0, Client),
         route(search::PATH, 1, Client),
         route("/conversations/clearUnread", 0, Client),
+        route("/conversations/delete", 0, Client),
+        route(settings::PATH, 2, Client),
+        route("/channel/members", 0, Client),
+        route("/channel/typing", 0, Client),
+        route("/user/presence", 0, Client),
         route("/message/readed", 0, Client),
         route("/reactions", 2, Client),
         route("/message/revoke", 2, Client),

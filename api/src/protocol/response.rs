@@ -310,6 +310,7 @@ pub(crate) fn write_result(reply: &Reply, storage_error: &'static str) -> ApiRes
         | Reply::StreamRejected(_)
         | Reply::StreamClaim(_)
         | Reply::Streams(_)
+        | Reply::TimedStreams(_)
         | Reply::Scanned(_)
         | Reply::CommandPositions(_)
         | Reply::Busiest(_)

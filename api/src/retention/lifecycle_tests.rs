@@ -3,27 +3,20 @@
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
 use std::{
-    cell::RefCell,
     collections::BTreeSet,
     mem,
-    rc::Rc,
     task::{Context, Poll, Waker},
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures::future::{LocalBoxFuture, poll_fn};
-use jindou_core::{
-    model::{
-        id::{ShardId, person_channel},
-        row::{OnErasure, OnRetention, Row, RowKind},
-    },
-    request::Request,
-    settings::Settings,
+use jindou_core::model::{
+    id::{ShardId, person_channel},
+    row::{OnErasure, OnRetention, Row, RowKind},
 };
-use jindou_model::harness::world::World;
 use serde_json::{Value, json};
 
-use crate::testing::{Fixture, succeed};
+use crate::test_node::Node;
 
 const UID: &str = "ann-uid";
 /// In everything that the user writes.
@@ -31,48 +24,7 @@ const CONTENT: &str = "ann-text";
 /// The steps after which the jobs are idle.
 const JOB_STEPS: usize = 2_000;
 
-struct Node {
-    world: Rc<RefCell<World>>,
-    api: Fixture,
-}
-
 impl Node {
-    fn new() -> Self {
-        let (shard_count, raft_group_count, expire_on) = (1, 64, true);
-        let settings = Settings { shard_count, raft_group_count, expire_on, ..Settings::default() };
-        let world = Rc::new(RefCell::new(World::with(settings)));
-        let shared = world.clone();
-        let api = Fixture::configured(
-            move |to, request| {
-                // The model has no scans. Only the replacement of a list, which is empty, needs one.
-                if matches!(request, Request::Scan(_)) {
-                    return succeed(to, request);
-                }
-                let mut world = shared.borrow_mut();
-                let token = world.request_at((0, ShardId(0)), to.clone(), request.clone());
-                world.run();
-                // A stream delta waits for a timer.
-                let reply = (0..20).find_map(|_| {
-                    world.take_reply(token).or_else(|| {
-                        world.advance(50);
-                        None
-                    })
-                });
-                reply.unwrap_or_else(|| panic!("no reply to {request:?}"))
-            },
-            |node, _| (node.shards, node.scripts_audit_log) = (1, true),
-        );
-        Self { world, api }
-    }
-
-    /// Merges the objects into one body.
-    fn post(&self, path: &str, parts: &[&Value]) -> Value {
-        let fields = parts.iter().flat_map(|part| part.as_object().unwrap().clone());
-        let (status, body) = self.api.post(path, &Value::Object(fields.collect()).to_string());
-        assert_eq!(status, 200, "{path}: {body}");
-        serde_json::from_str(&body).unwrap()
-    }
-
     /// Returns the message's ID.
     fn send(&self, channel: &Value, from: &str, options: &Value) -> Value {
         let payload = STANDARD.encode(if from == UID { CONTENT } else { "other" });
@@ -84,10 +36,6 @@ impl Node {
         let event = json!({"client_msg_no": number, "from_uid": from, "event_id": "1",
             "event_type": "stream.delta", "payload": {"kind": "text", "delta": text}});
         self.post("/message/event", &[channel, &event]);
-    }
-
-    fn wait(&self, seconds: i64) {
-        self.world.borrow_mut().now.unix_ms += 1_000 * seconds;
     }
 
     /// Runs the erasures and one retention pass.
@@ -111,9 +59,11 @@ impl Node {
 
     /// The kinds of the rows that contain a text, other than in the ID of a direct chat.
     fn kinds_with(&self, text: &str) -> BTreeSet<RowKind> {
-        let chat = person_channel(UID, "bob");
+        let [first, second] = ["bob", "cat"].map(|peer| person_channel(UID, peer));
         let mut rows = self.rows();
-        rows.retain(|row| format!("{row:?}").replace(&chat, "").contains(text));
+        rows.retain(|row| {
+            format!("{row:?}").replace(&first, "").replace(&second, "").contains(text)
+        });
         rows.iter().map(|row| RowKind::of(row).unwrap_or_else(|| panic!("{row:?}"))).collect()
     }
 }
@@ -132,6 +82,9 @@ fn populated() -> Node {
     let (group, room, chat) = (channel("group", 2), channel("room", 9), channel("bob", 1));
     let (as_user, uids) = (json!({"login_uid": UID}), json!({"uids": [UID]}));
     node.post("/user/token", &[&json!({"uid": UID, "token": CONTENT})]);
+    // The erasure ends this session, and must not store that.
+    node.world.borrow_mut().connect(UID);
+    node.pass_housekeeping();
     node.post("/user/systemuids_add", &[&uids]);
     node.post("/user/update_plugin_no", &[&json!({"uid": UID, "plugin_no": "p"})]);
     node.post("/channel", &[&group, &json!({"subscribers": [UID, "bob"]})]);
@@ -166,6 +119,13 @@ fn populated() -> Node {
     node.post("/message/readed", &[&group, &as_user, &last]);
     node.post("/message/delete", &[&group, &as_user, &last]);
     node.send(&room, "bob", &none);
+    // The second chat has nothing else of the user.
+    for to in [&group, &channel("cat", 1)] {
+        node.post(
+            "/conversations/settings",
+            &[to, &json!({"uid": UID, "muted": true, "data": CONTENT})],
+        );
+    }
 
     let device = json!({"uid": UID, "device_id": "phone"});
     node.post("/message/sync", &[&device]);
@@ -186,6 +146,7 @@ fn erasure_follows_the_table() {
     node.post("/user/erase", &[&json!({"uid": UID})]);
     node.run_jobs();
     assert_eq!(node.api.get(&format!("/user/erase?uid={UID}")).1, r#"{"state":"done"}"#);
+    node.pass_housekeeping();
     let after = node.kinds_with(UID);
     assert_eq!(&after - &with(&[Keeps, Redacts, Transient]), [].into(), "not deleted");
     assert_eq!(&(&before & &with(&[Keeps])) - &after, [].into(), "not kept");

@@ -78,9 +78,15 @@ impl Api {
         self.state.plugin_users().await
     }
 
-    /// The user's total unread count, as shown on an app's badge. `new` was just sent and may start
-    /// a conversation that is not listed yet. Returns `None` if the count is unavailable.
-    pub async fn unread_total(&self, uid: &Name, new: &Message) -> Option<u64> {
+    /// Whether each of these recipients has muted the message's chat. `None` if that is unavailable.
+    pub async fn muted_among(&self, message: &Message, uids: &[Name]) -> Option<Vec<bool>> {
+        self.state.muted_among(message, uids).await
+    }
+
+    /// The user's total unread count in chats that are not muted, as shown on an app's badge. `new`
+    /// was just sent to such a chat, and may start a conversation that is not listed yet. Returns
+    /// `None` if the count is unavailable.
+    pub async fn unread_total(&self, uid: &Name, new: Option<&Message>) -> Option<u64> {
         self.state.unread_total(uid, new).await
     }
 }

@@ -79,7 +79,7 @@ async fn run(api: &Messaging, input: &Input) -> Result<SearchResponse, ApiError>
     let mut ranking = Ranking::new(input.page * input.limit);
     let cost = scan::run(api, input, &mut chats, &mut ranking).await?;
     let is_unfinished = unstarted.is_some() || chats.iter().any(scope::Chat::is_open);
-    let messages = response::render(api, input, &mut chats, &mut ranking).await;
+    let messages = response::render(api, input, &mut chats, &mut ranking).await?;
     let positions = chats.iter().filter_map(scope::Chat::position).collect();
     Ok(SearchResponse {
         total: chats.iter().map(|chat| chat.found).sum(),
@@ -102,7 +102,7 @@ pub(crate) fn fuzz(bytes: &[u8]) {
     let Ok(body) = json::read(body, 1_000) else { return };
     let Ok(input) = Input::new(&ApiSettings::default(), body, Some(&"u".into())) else { return };
     let matcher = Matcher::new(&input.filter);
-    if matcher.matches(payload, &mut 0) {
+    if matcher.matches(payload, None, &mut 0) {
         let marked = matcher.highlight(&String::from_utf8_lossy(payload), &input.highlights);
         let is_json = serde_json::from_str::<serde::de::IgnoredAny>(&marked).is_ok();
         assert!(is_json, "highlighting broke a payload");

@@ -1,7 +1,10 @@
 //! The response, in the shape of the public search plugin's.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use jindou_core::{model::message::Message, protocol::search::Matcher};
+use jindou_core::{
+    model::message::{Message, SharedMessage},
+    protocol::search::Matcher,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -10,7 +13,15 @@ use super::{
     ranking::{Ranking, SIZE_MAX},
     scope::Chat,
 };
-use crate::{backend::ids::display_id, json::to_json, state::Messaging};
+use crate::{
+    backend::{
+        ids::display_id,
+        stream::{Detail, renderer::MessageRenderer},
+    },
+    json::to_json,
+    protocol::response::ApiError,
+    state::Messaging,
+};
 
 /// The bytes that are rendered between yields.
 const SIZE_PER_TURN: usize = 64 << 10;
@@ -49,6 +60,9 @@ pub(super) struct SearchMatch {
     payload: String,
     /// The stored payload, which is not escaped.
     payload_json: String,
+    /// Base64 of a stream's text, which is neither escaped nor highlighted.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    stream_data: String,
 }
 
 impl SearchMatch {
@@ -66,6 +80,7 @@ impl SearchMatch {
             topic: Some(String::from(&*message.topic)).filter(|topic| !topic.is_empty()),
             payload: BASE64_STANDARD.encode(matcher.highlight(&payload_json, &input.highlights)),
             payload_json,
+            stream_data: String::new(),
         }
     }
 }
@@ -76,12 +91,12 @@ pub(super) async fn render(
     input: &Input,
     chats: &mut [Chat],
     ranking: &mut Ranking,
-) -> Vec<SearchMatch> {
+) -> Result<Vec<SearchMatch>, ApiError> {
     for _ in 0..(input.page - 1) * input.limit {
         ranking.pop();
     }
     let matcher = Matcher::new(&input.filter);
-    let (mut page, mut size) = (Vec::new(), 0);
+    let (mut page, mut streams, mut size) = (Vec::new(), Vec::new(), 0);
     while let Some((rank, message)) = ranking.pop() {
         if size >= SIZE_MAX {
             ranking.is_shortened = true;
@@ -90,10 +105,17 @@ pub(super) async fn render(
         }
         let (item, before) = (SearchMatch::new(input, &matcher, &message), size);
         size += to_json(&item).len();
+        streams.push(message.is_stream().then(|| SharedMessage::new(message)));
         page.push(item);
         if size / SIZE_PER_TURN > before / SIZE_PER_TURN {
             api.node.yield_now().await;
         }
     }
-    page
+    let renderer = MessageRenderer::load(api, streams.iter().flatten()).await?;
+    for (item, message) in page.iter_mut().zip(&streams) {
+        if let Some(message) = message {
+            item.stream_data = renderer.render(message, Detail::Basic).stream_data;
+        }
+    }
+    Ok(page)
 }

@@ -11,6 +11,7 @@ use rkyv::{Archive, Deserialize, Serialize, rancor};
 use crate::model::{
     change::{ChangeResult, Patch},
     channel_info::{ChannelInfo, Flag, List, ListChange},
+    connection::ConnectionsRow,
     erasure::ErasureCommand,
     id::{ChannelId, Name, OptionalName},
     import::{Import, ImportUpdate},
@@ -364,6 +365,13 @@ pub enum Command {
     },
     /// Like [`Self::AppendEvent`], but the event's seq is above the Raft group's seq offset.
     AppendEventAfterGap(Box<StreamAppend>),
+    /// From now on, the stream's events record their time.
+    TimeStream(Box<StreamKey>),
+    /// From now on, changes of the group's members update its
+    /// [`MemberSummary`](crate::model::change::MemberSummary).
+    TrackMembers(Box<ChannelId>),
+    /// Overwrites the rows without loading their users.
+    PutConnections(Vec<ConnectionsRow>),
 }
 
 /// A channel's claim on a `client_msg_no`.

@@ -11,7 +11,7 @@ use super::{
     view::View,
 };
 use crate::model::{
-    change::{Change, ChangeBatch, ChangeEvent, ChangeKind, HistoryState, Patch},
+    change::{Change, ChangeBatch, ChangeEvent, ChangeKind, HistoryState, MemberSummary, Patch},
     id::Name,
     message::Message,
 };
@@ -147,6 +147,11 @@ impl<'a> Draft<'a> {
         self.events.push(event);
     }
 
+    pub(super) fn report_settings(&mut self, change: &Change) {
+        let event = self.event(change, ChangeKind::Settings, 0);
+        self.events.push(event);
+    }
+
     fn event(&mut self, change: &Change, kind: ChangeKind, seq: u64) -> ChangeEvent {
         self.size += change.actor.len();
         let (actor, counter) = (change.actor.clone(), self.view.state.counter);
@@ -178,7 +183,7 @@ impl<'a> Draft<'a> {
         Ok(Some(Patch {
             channel: channel.clone(),
             expected_counter,
-            state: HistoryState { has_gaps: false, ..state },
+            state: HistoryState { has_gaps: false, members: MemberSummary::default(), ..state },
             messages: messages.map(|message| Arc::unwrap_or_clone(message).into()).collect(),
             extras: written.into_iter().map(|(key, value)| (key.into(), value)).collect(),
             closed_streams: self

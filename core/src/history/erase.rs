@@ -11,7 +11,7 @@ use super::{
     view::View,
 };
 use crate::model::{
-    change::{ChangeError, ChangeTime, ChannelScan, Page, Trace},
+    change::{ChangeError, ChangeTime, ChannelScan, ChatSettings, Page, Trace},
     channel_info::List,
     id::Name,
     room::Room,
@@ -69,6 +69,7 @@ impl View<'_> {
         Ok(self.store.last_sent(self.channel, uid)? > self.state.swept
             || self.floor_of_next_owner(uid)? > 0
             || (self.state.counter > 0 && self.user(uid)? != User::default())
+            || self.settings(uid)? != ChatSettings::default()
             || Room::has_stored_bar(self.store, self.channel, uid)?
             || (self.head.reactions > 0 && first_reaction().transpose()?.is_some()))
     }
@@ -127,6 +128,7 @@ impl Draft<'_> {
         if self.view.get::<Skipped>(&keys::skipped_receipts(uid))?.is_some() {
             self.delete(keys::skipped_receipts(uid));
         }
+        self.erase_settings(uid)?;
         self.erase_streams(uid, keep_messages, None)
     }
 

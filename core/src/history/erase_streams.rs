@@ -81,7 +81,9 @@ impl View<'_> {
 impl Draft<'_> {
     pub(super) fn erase_all_streams(&mut self, resumes: bool) -> StoreResult<Option<u64>> {
         let cursor = self.view.get::<String>(&keys::stream_cursor(EVERYONE))?;
-        self.erase_streams(EVERYONE, false, cursor.filter(|_| resumes).map(Name::from))
+        let next =
+            self.erase_streams(EVERYONE, false, cursor.filter(|_| resumes).map(Name::from))?;
+        Ok(if next.is_none() && self.erase_all_settings()? { Some(IN_STREAMS) } else { next })
     }
 
     /// Deletes the user's streams that were not closed with a message. If messages are kept, so are

@@ -23,6 +23,9 @@
 //! | `r` uid seq | slot | the user's reactions |
 //! | `h` uid seq | counter | the messages deleted for the user |
 //! | `x` uid counter | seq | the user's own part of the extras feed |
+//! | `c` uid | `ChatFlags` | whether the user has muted or pinned the chat |
+//! | `d` uid | text | the data that the user's app keeps for the chat |
+//! | `i` | [`Connection`](crate::model::connection::Connection)s | in a personal channel: its user's latest connections |
 //! | `e` hash of uid | `client_msg_no` | the last stream that a running erasure has examined |
 //! | `W` | Unix seconds | when retention last began to walk the streams |
 //! | `w` | `client_msg_no` | the last stream that this walk has examined, until it ends |
@@ -43,6 +46,7 @@ pub(super) const STREAM_FLOOR: Tag = Tag::of(RowKind::StreamFloor);
 pub(super) const HEAD: Tag = Tag::of(RowKind::IndexStarts);
 pub(super) const GAPS: Tag = Tag::of(RowKind::SeqGaps);
 pub(super) const PINS: Tag = Tag::of(RowKind::PinList);
+pub(super) const CONNECTIONS: Tag = Tag::of(RowKind::Connections);
 
 /// Rows in the order of a non-zero position: a counter, or a timer's Unix time in seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,6 +128,14 @@ pub(super) fn user(uid: &str) -> Key {
     Key::new(const { Tag::of(RowKind::UserPositions) }).bytes(clamp(uid))
 }
 
+pub(super) fn chat_flags(uid: &str) -> Key {
+    Key::new(const { Tag::of(RowKind::ChatFlags) }).bytes(clamp(uid))
+}
+
+pub(super) fn chat_data(uid: &str) -> Key {
+    Key::new(const { Tag::of(RowKind::ChatData) }).bytes(clamp(uid))
+}
+
 pub(super) fn skipped_receipts(uid: &str) -> Key {
     Key::new(const { Tag::of(RowKind::SkippedReceipts) }).bytes(clamp(uid))
 }
@@ -140,7 +152,11 @@ pub fn uid_of_extra(key: &[u8]) -> Option<&[u8]> {
     if kind == RowKind::UserReaction {
         return rest.get(8..rest.len().checked_sub(8)?);
     }
-    matches!(kind, RowKind::UserPositions | RowKind::RoomBar).then_some(rest)
+    let ends_in_uid = matches!(
+        kind,
+        RowKind::UserPositions | RowKind::ChatFlags | RowKind::ChatData | RowKind::RoomBar
+    );
+    ends_in_uid.then_some(rest)
 }
 
 /// The uid is hashed because erasure accepts any length.

@@ -22,6 +22,12 @@ pub const FEED_LIMIT_DEFAULT: u32 = 100;
 pub const FEED_LIMIT_MAX: u32 = 200;
 /// A sync resets a chat with more new and changed messages, or with more unfinished streams.
 pub const SYNC_COUNT_MAX: u64 = 200;
+/// Bytes in [`crate::model::change::ChatSettings::data`].
+pub const CHAT_DATA_SIZE_MAX: usize = 1 << 10;
+/// Members per page.
+pub const MEMBER_PAGE_MAX: u32 = 200;
+/// Channels per [`crate::model::change::ReaderChats`].
+pub const READER_CHATS_MAX: usize = 1_000;
 /// Users per [`crate::model::change::Query::Traces`].
 pub const TRACE_USERS_MAX: usize = 100;
 /// Bytes in the uid of a change's actor, which is part of keys. Erasure accepts any length.

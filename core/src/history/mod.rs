@@ -15,8 +15,10 @@ mod import;
 mod key;
 mod keys;
 pub mod limits;
+mod members;
 mod orphan_streams;
 mod pins;
+mod presence;
 mod push;
 mod reaction_counts;
 mod reactions;
@@ -25,6 +27,7 @@ mod receipts;
 mod remove;
 mod retention;
 mod search;
+mod settings;
 mod store;
 mod sweep;
 mod sync;
@@ -38,6 +41,7 @@ mod view;
 
 use std::collections::BTreeMap;
 
+pub(crate) use self::presence::connections_row;
 #[cfg(any(test, fuzzing))]
 pub use self::values::fuzz_row;
 use self::{draft::Draft, values::User, view::View};
@@ -139,6 +143,9 @@ fn is_valid(Change { actor, operation, .. }: &Change) -> bool {
         }
         Operation::React { emoji, .. } => has_actor && emoji.len() <= limits::EMOJI_SIZE_MAX,
         Operation::Clear { through } => has_actor && *through > 0,
+        Operation::Configure(update) => {
+            has_actor && update.data.as_deref().map_or(0, str::len) <= limits::CHAT_DATA_SIZE_MAX
+        }
         Operation::Trim { through, .. } => *through > 0,
         Operation::Pin { .. }
         | Operation::SetPolicy(_)
@@ -260,6 +267,7 @@ fn evaluate(
         Operation::MarkRead { .. } => draft.mark_read(change, &messages)?,
         Operation::Clear { through } => draft.clear(change, *through)?,
         Operation::Trim { through, dry_run } => return Ok(draft.trim(change, *through, *dry_run)?),
+        Operation::Configure(update) => draft.configure(change, update)?,
         Operation::Import(imported) => draft.import(imported)?,
         Operation::SetPolicy(policy) => draft.view.state.policy = *policy,
         Operation::Maintain { cluster, through } => {
@@ -303,7 +311,15 @@ pub fn query(
             return split(erase_streams::claims(store, uids, after.clone()));
         }
         Query::Search(search) => Page::Search(search::step(store, search, time)?),
-        Query::Sync(query) => Page::Sync(sync::page(store, query, time)?),
+        Query::Sync(query) => Page::Chats(sync::page(store, query, time)?),
+        Query::Flags(chats) => return split(settings::flags(store, chats)),
+        Query::Muted(query) => settings::muted(store, query)?,
+        Query::Members(query) => Page::Members(Box::new(members::page(store, query)?)),
+        Query::Written(chats) => return split(presence::written(store, chats)),
+        Query::LastSeen(query) => Page::LastSeen(presence::last_seen(store, query, time.now_ms)?),
+        Query::Connections(query) => {
+            Page::Connections(presence::updated_rows(store, query, time.now_ms)?)
+        }
         Query::Details(query) => {
             let reader = feeds::Reader::new(store, (&query.channel, &query.reader), 0, time)?;
             Page::Details(reader.details_page(&query.seqs)?)

@@ -50,7 +50,8 @@ impl View<'_> {
             pair_of(id).into_iter().collect()
         } else {
             // One to exceed the limit, and two that are dropped below.
-            let listed = self.store.list(self.channel, List::Members).take(RECEIPT_MEMBERS_MAX + 3);
+            let listed =
+                self.store.list(self.channel, List::Members, "").take(RECEIPT_MEMBERS_MAX + 3);
             listed.collect::<StoreResult<_>>()?
         };
         uids.extend(match self.channel.kind {

@@ -85,7 +85,7 @@ impl Step<'_> {
                 break;
             }
             let mut extra_size = 0;
-            let is_match = self.matches(&message, &mut extra_size);
+            let is_match = self.matches(&message, &mut extra_size)?;
             result.count += 1;
             result.size += (message.payload.len() + extra_size) as u64;
             self.work += 1 + (message.size() + extra_size) / WORK_UNIT_SIZE;
@@ -97,16 +97,25 @@ impl Step<'_> {
         Ok(result)
     }
 
-    fn matches(&self, message: &Message, extra_size: &mut usize) -> bool {
+    fn matches(&self, message: &Message, extra_size: &mut usize) -> StoreResult<bool> {
         let SearchFilter { from, topic, start_time, end_time, .. } = &self.search.filter;
-        !message.is_tombstone()
+        let is_candidate = !message.is_tombstone()
             && !message.is_expired(self.time.quorum_ms)
             && message.flags & flag::SYNC_ONCE == 0
             && message.setting & setting::SIGNAL == 0
             && (from.is_empty() || **from == *message.from)
             && (topic.is_empty() || **topic == *message.topic)
             && (*start_time == 0 || message.timestamp >= *start_time)
-            && (*end_time == 0 || message.timestamp <= *end_time)
-            && self.matcher.matches(&message.payload, extra_size)
+            && (*end_time == 0 || message.timestamp <= *end_time);
+        if !is_candidate {
+            return Ok(false);
+        }
+        let mut text = None;
+        if message.is_stream() && self.matcher.searches_stream_text() {
+            let stream = self.store.stream_view(&message.channel, &message.client_msg_no)?;
+            *extra_size += stream.size();
+            text = stream.final_text();
+        }
+        Ok(self.matcher.matches(&message.payload, text.as_deref(), extra_size))
     }
 }

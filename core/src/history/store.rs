@@ -10,7 +10,7 @@ use crate::model::{
     channel_info::List,
     id::{ChannelId, Name},
     message::SharedMessage,
-    stream::StreamHead,
+    stream::{StreamHead, StreamView},
 };
 
 /// A read failed, or a row is corrupt.
@@ -45,11 +45,14 @@ pub trait Store {
     fn extra(&self, channel: &ChannelId, key: &[u8]) -> StoreResult<Option<Bytes>>;
     /// The extra rows with `from <= key < to`.
     fn extras(&self, channel: &ChannelId, from: &[u8], to: &[u8]) -> StoreIter<'_, (Bytes, Bytes)>;
-    fn list(&self, channel: &ChannelId, list: List) -> StoreIter<'_, Name>;
+    /// The uids above `after`, ascending.
+    fn list(&self, channel: &ChannelId, list: List, after: &str) -> StoreIter<'_, Name>;
     fn is_listed(&self, channel: &ChannelId, list: List, uid: &str) -> StoreResult<bool>;
     /// The last seq that a user sent, or 0.
     fn last_sent(&self, channel: &ChannelId, uid: &str) -> StoreResult<u64>;
     fn stream_head(&self, channel: &ChannelId, number: &Name) -> StoreResult<Option<StreamHead>>;
+    /// A stream with its text. A missing one has no substreams.
+    fn stream_view(&self, channel: &ChannelId, number: &Name) -> StoreResult<StreamView>;
     fn is_stream_finished(&self, channel: &ChannelId, number: &Name) -> StoreResult<bool>;
     /// The `client_msg_no` and head of the channel's next stream in storage order.
     fn next_stream(

@@ -14,11 +14,13 @@ use super::{
     feeds::Reader,
     keys::{self, Index},
     limits::{PAGE_SIZE_FULL, SYNC_COUNT_MAX, WORK_MAX},
+    members,
     values::{ReactionRef, Skipped, Value as _},
 };
 use crate::model::{
     access::may_read,
-    change::{ChangeTime, ChatDelta, Details, SyncCursor, SyncQuery},
+    change::{ChangeTime, ChatDelta, ChatExtras, Details, SyncCursor, SyncQuery},
+    channel_info::kind,
     id::ChannelId,
     message::Message,
     stream::StreamHead,
@@ -32,7 +34,7 @@ pub(super) fn page(
     store: &dyn Store,
     query: &SyncQuery,
     time: ChangeTime,
-) -> StoreResult<Vec<Option<ChatDelta>>> {
+) -> StoreResult<Vec<Option<(ChatDelta, ChatExtras)>>> {
     let (mut deltas, mut size, mut work, uid) = (Vec::new(), 0, 0, &*query.reader);
     for (channel, cursor) in &query.chats {
         if !may_read(channel, uid, |list| store.is_listed(channel, list, uid))? {
@@ -48,8 +50,18 @@ pub(super) fn page(
             size: 0,
             has_more: false,
         };
-        deltas.push(Some(chat.delta(cursor.as_ref(), query.reset_count)?));
-        (size, work) = (size + chat.size, work + reader.view.work());
+        let delta = chat.delta(cursor.as_ref(), query.reset_count)?;
+        let members = reader.view.state.members;
+        let has_count = channel.kind == kind::GROUP && (members.is_tracked() || delta.is_reset);
+        let extras = ChatExtras {
+            settings: reader.view.settings(uid)?,
+            members_version: members.version,
+            member_count: has_count.then(|| members::count(store, channel)).transpose()?,
+        };
+        let counted = extras.member_count.filter(|_| !members.is_tracked()).unwrap_or(0);
+        size += chat.size + extras.settings.data.len();
+        work += reader.view.work() + usize::try_from(counted).unwrap_or(WORK_MAX);
+        deltas.push(Some((delta, extras)));
         if size >= PAGE_SIZE_FULL / 4 || work >= WORK_MAX {
             break;
         }
@@ -203,7 +215,9 @@ impl Chat<'_> {
         let is_finished = view.store.is_stream_finished(view.channel, &message.client_msg_no)?;
         // An import changes a stream without raising its version.
         let state = [head.version, head.seq, head.size].map(u64::to_le_bytes);
-        Ok((!is_finished).then(|| crc32fast::hash(state.as_flattened()).into()))
+        let is_idle = head.is_idle(message, view.time.now_ms);
+        let version = crc32fast::hash(state.as_flattened()) ^ u32::from(is_idle);
+        Ok((!is_finished).then_some(version.into()))
     }
 
     fn stream(&self, message: &Message) -> StoreResult<Option<StreamHead>> {
@@ -218,6 +232,9 @@ impl Chat<'_> {
 /// The encodings of [`SyncCursor::is_listed`] and [`SyncCursor::is_displaced`].
 const LISTED: u64 = 1;
 const DISPLACED: u64 = 2;
+/// Added to those if the members' version and the settings' digest follow. They are 0 as long as a
+/// node may run 0.5.0, which knows neither.
+const EXTENDED: u64 = 4;
 
 /// The content epoch, the reader and the chat for which a cursor is valid.
 type Scope<'a> = (u64, &'a str, &'a ChannelId);
@@ -240,9 +257,14 @@ impl SyncCursor {
             Self { is_displaced: true, .. } => DISPLACED,
             _ => 0,
         };
-        let (fixed, mut bytes) = ([seq, counter, floor, own_seq, read_to, listing], Vec::new());
+        let extension =
+            Some([self.members_version, self.settings_digest]).filter(|it| *it != [0; 2]);
+        let flags = listing | extension.map_or(0, |_| EXTENDED);
+        let fixed = [seq, counter, floor, own_seq, read_to, flags];
+        let (fixed, mut bytes) =
+            (fixed.into_iter().chain(extension.into_iter().flatten()), Vec::new());
         let streams = streams.iter().flat_map(|(at, version)| [seq.wrapping_sub(*at), *version]);
-        fixed.into_iter().chain(streams).for_each(|number| number.write(&mut bytes));
+        fixed.chain(streams).for_each(|number| number.write(&mut bytes));
         bytes.extend(checksum(&bytes, scope));
         bytes
     }
@@ -253,7 +275,10 @@ impl SyncCursor {
         let is_intact = checksum(rest, scope) == *sum;
         let mut next = || u64::read(&mut rest);
         let (seq, counter, floor, own_seq) = (next()?, next()?, next()?, next()?);
-        let (read_to, listing, mut streams) = (next()?, next()?, Vec::new());
+        let (read_to, flags, mut streams) = (next()?, next()?, Vec::new());
+        let (members_version, settings_digest) =
+            if flags & EXTENDED == 0 { (0, 0) } else { (next()?, next()?) };
+        let listing = flags & !EXTENDED;
         while (streams.len() as u64) < SYNC_COUNT_MAX
             && let Some(distance) = next()
         {
@@ -268,6 +293,8 @@ impl SyncCursor {
             read_to,
             is_listed: listing == LISTED,
             is_displaced: listing == DISPLACED,
+            members_version,
+            settings_digest,
         })
     }
 }

@@ -8,7 +8,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{StoreError, StoreResult, keys::Index};
-use crate::model::seq_gaps::SeqGaps;
+use crate::model::{
+    change::ChatFlags,
+    connection::{Connection, End},
+    seq_gaps::SeqGaps,
+};
 
 const VERSION: u8 = 1;
 
@@ -96,15 +100,15 @@ impl Value for String {
     }
 }
 
-impl Value for Vec<u64> {
+impl<T: Value> Value for Vec<T> {
     fn write(&self, out: &mut Vec<u8>) {
         (self.len() as u64).write(out);
-        self.iter().for_each(|number| number.write(out));
+        self.iter().for_each(|item| item.write(out));
     }
 
     fn read(input: &mut &[u8]) -> Option<Self> {
         let count = u64::read(input).filter(|count| *count <= input.len() as u64)?;
-        (0..count).map(|_| u64::read(input)).collect()
+        (0..count).map(|_| T::read(input)).collect()
     }
 }
 
@@ -134,6 +138,47 @@ impl Value for SeqGaps {
         let bounds = Vec::<u64>::read(input)?;
         let (pairs, []) = bounds.as_chunks::<2>() else { return None };
         Self::new(pairs.iter().map(|&[after, through]| (after, through)).collect())
+    }
+}
+
+impl Value for ChatFlags {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.is_muted.write(out);
+        self.is_pinned.write(out);
+    }
+
+    fn read(input: &mut &[u8]) -> Option<Self> {
+        Some(Self { is_muted: bool::read(input)?, is_pinned: bool::read(input)? })
+    }
+}
+
+/// The kinds of [`End`]. The last two are followed by their distance from the start.
+const OPEN: u64 = 0;
+const ENDED_AT: u64 = 1;
+const ENDED_BEFORE: u64 = 2;
+
+impl Value for Connection {
+    fn write(&self, out: &mut Vec<u8>) {
+        u64::from(self.device_flag).write(out);
+        self.start_ms.write(out);
+        let (kind, end_ms) = match self.end {
+            End::Open => return OPEN.write(out),
+            End::At(ms) => (ENDED_AT, ms),
+            End::Before(ms) => (ENDED_BEFORE, ms),
+        };
+        kind.write(out);
+        end_ms.wrapping_sub(self.start_ms).write(out);
+    }
+
+    fn read(input: &mut &[u8]) -> Option<Self> {
+        let (device_flag, start_ms) = (u64::read(input)?.try_into().ok()?, i64::read(input)?);
+        let end = match u64::read(input)? {
+            OPEN => End::Open,
+            ENDED_AT => End::At(start_ms.wrapping_add(i64::read(input)?)),
+            ENDED_BEFORE => End::Before(start_ms.wrapping_add(i64::read(input)?)),
+            _ => return None,
+        };
+        Some(Self { device_flag, start_ms, end })
     }
 }
 
@@ -295,6 +340,8 @@ pub fn fuzz_row(key: &[u8], value: &[u8]) {
     check::<Skipped>(value);
     check::<StreamFloor>(value);
     check::<SeqGaps>(value);
+    check::<ChatFlags>(value);
+    check::<Vec<Connection>>(value);
     if let Ok(part) = Part::parse(key) {
         assert_eq!(part.key(0).get(9), key.get(9));
     }

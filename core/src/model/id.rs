@@ -269,7 +269,7 @@ pub fn command_channel(base: &ChannelId) -> ChannelId {
 }
 
 /// The other user in a person channel, or `sender` in a note to self.
-pub(crate) fn person_peer<'a>(stored: &'a str, sender: &str) -> &'a str {
+pub fn person_peer<'a>(stored: &'a str, sender: &str) -> &'a str {
     if let Some(peer) = stored.strip_prefix(sender).and_then(|rest| rest.strip_prefix('@')) {
         return peer;
     }

@@ -12,7 +12,7 @@ use crate::{
         channel_info::kind,
         id::{ChannelId, Name, OptionalName, SYSTEM_UID, person_peer},
     },
-    protocol::{frame::RecvHead, notification::CHANGES},
+    protocol::{frame::RecvHead, notification},
 };
 
 pub use crate::protocol::frame::setting;
@@ -225,7 +225,7 @@ impl Message {
 
     /// Whether it is the notification `message_changes`.
     pub(crate) fn is_change_event(&self) -> bool {
-        self.is_notification() && self.is_event() && &*self.topic == CHANGES
+        self.is_notification() && self.is_event() && notification::is_change_event(&self.topic)
     }
 
     /// The channel ID as the sender specified it.

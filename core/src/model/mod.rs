@@ -6,6 +6,7 @@ pub mod change;
 pub mod channel_info;
 pub mod cluster_time;
 pub mod command_position;
+pub mod connection;
 pub mod content_epoch;
 pub mod demo;
 pub mod erasure;

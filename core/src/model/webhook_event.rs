@@ -70,7 +70,8 @@ impl ChangeRecord {
             ChangeKind::DeleteForUser
             | ChangeKind::Receipt
             | ChangeKind::ClearForUser
-            | ChangeKind::Trim => None,
+            | ChangeKind::Trim
+            | ChangeKind::Settings => None,
         }
     }
 }

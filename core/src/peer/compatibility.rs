@@ -4,7 +4,7 @@
 //! enabled its entry format. The simulator checks that against [`required_format`].
 
 use crate::{
-    model::stream::StreamError,
+    model::{change::Page, stream::StreamError},
     peer::envelope::{
         BatchContent, Envelope, Except, RemoteLookup, RoomEvent, SendOutcome, ShardRequest,
         ShardResponse,
@@ -106,9 +106,11 @@ fn reply_format(reply: &Reply) -> u8 {
         | Reply::Unread(_)
         | Reply::PendingWebhooks { .. } => format::DEVICES,
         Reply::DeviceDigests(_) => format::ATOMIC_UPDATES,
+        Reply::Page(page) if matches!(**page, Ok(Page::Chats(_))) => format::RELEASE_0_6,
         Reply::Changed(_) | Reply::Page(_) | Reply::Revised(_) | Reply::Erasure(_) => {
             format::CHANGES
         }
+        Reply::TimedStreams(_) => format::RELEASE_0_6,
         Reply::Room(_) => format::ROOMS,
         Reply::Extended(_) | Reply::Authenticated { .. } | Reply::Denied(_) => format::RELEASE_0_4,
         Reply::Throttled(_) | Reply::Overload(_) | Reply::Moderated(_) => format::NODE_LOCAL,

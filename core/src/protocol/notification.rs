@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::jsonrpc::encode::{number, put, string};
-use crate::model::id::Name;
+use crate::model::{change::MemberSummary, id::Name};
 
 /// The EVENT type with which a client opts in or out.
 const ENABLE: &str = "message_updates.enable";
@@ -13,7 +13,11 @@ pub(crate) const READY: &str = "message_updates.ready";
 /// The EVENT type of [`Notification::Updated`].
 const UPDATED: &str = "message_updated";
 /// The EVENT type of [`Notification::Changes`] and [`SyncFeed::Chat`].
-pub(crate) const CHANGES: &str = "message_changes";
+const CHANGES: &str = "message_changes";
+/// The EVENT type of [`Notification::Members`].
+const MEMBERS: &str = "members_changed";
+/// The EVENT type of [`Notification::Typing`].
+const TYPING: &str = "typing";
 
 /// The size limit in bytes for the data of an opt-in.
 const OPT_IN_SIZE_MAX: usize = 1 << 10;
@@ -26,7 +30,7 @@ pub enum Updates {
     Off,
     /// Commands and `message_updated`.
     Versions,
-    /// Only `message_changes`.
+    /// Only the events of [`is_change_event`].
     Changes,
 }
 
@@ -34,10 +38,26 @@ pub enum Updates {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Notification<'a> {
     Changes(ChangeData<'a>),
-    Updated { message_id: i64, seq: u64, version: u64 },
-    Revoke { message_id: i64 },
+    Updated {
+        message_id: i64,
+        seq: u64,
+        version: u64,
+    },
+    Revoke {
+        message_id: i64,
+    },
     Sync(SyncFeed),
-    Erase { floor: u64 },
+    Erase {
+        floor: u64,
+    },
+    Members(MemberSummary),
+    /// The typing user does not get it.
+    Typing(&'a Name),
+}
+
+/// Whether a notification with this EVENT type is for [`Updates::Changes`].
+pub(crate) fn is_change_event(event_type: &str) -> bool {
+    matches!(event_type, CHANGES | MEMBERS | TYPING)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -45,6 +65,7 @@ pub(crate) enum SyncFeed {
     Extras,
     Reactions,
     Pins,
+    Settings,
     /// The whole chat: a change event without messages.
     Chat,
 }
@@ -63,12 +84,26 @@ impl Notification<'_> {
         match self {
             Self::Changes(_) | Self::Sync(SyncFeed::Chat) => Some(CHANGES),
             Self::Updated { .. } => Some(UPDATED),
+            Self::Members(_) => Some(MEMBERS),
+            Self::Typing(_) => Some(TYPING),
             Self::Revoke { .. } | Self::Sync(_) | Self::Erase { .. } => None,
         }
     }
 
     pub(crate) fn is_change_event(self) -> bool {
-        self.event_type() == Some(CHANGES)
+        self.event_type().is_some_and(is_change_event)
+    }
+
+    fn excluded(&self) -> &[Name] {
+        match self {
+            Self::Changes(data) => data.excluded,
+            Self::Typing(uid) => std::slice::from_ref(uid),
+            Self::Updated { .. }
+            | Self::Revoke { .. }
+            | Self::Sync(_)
+            | Self::Erase { .. }
+            | Self::Members(_) => &[],
+        }
     }
 
     /// Encodes the EVENT's data or the command's payload. Excluded users precede the data, one JSON
@@ -91,15 +126,18 @@ impl Notification<'_> {
             Self::Sync(SyncFeed::Extras) => (Some("syncMessageExtra"), String::new()),
             Self::Sync(SyncFeed::Reactions) => (Some("syncMessageReaction"), String::new()),
             Self::Sync(SyncFeed::Pins) => (Some("syncPinnedMessage"), String::new()),
+            Self::Sync(SyncFeed::Settings) => (Some("syncConversationSettings"), String::new()),
+            Self::Members(MemberSummary { version, count }) => {
+                (None, format!(r#","member_count":{count},"members_version":{version}"#))
+            }
+            Self::Typing(uid) => (None, format!(r#","uid":{}"#, serde_json::Value::from(&**uid))),
             // The SDKs spell it this way.
             Self::Erase { .. } => (Some("messageEerase"), r#","erase_type":"all""#.to_owned()),
         };
         let mut out = Vec::with_capacity(96 + channel_id.len() + fields.len());
-        if let Self::Changes(ChangeData { excluded, .. }) = self {
-            for uid in excluded {
-                string(&mut out, uid);
-                put(&mut out, "\n");
-            }
+        for uid in self.excluded() {
+            string(&mut out, uid);
+            put(&mut out, "\n");
         }
         if let Some(command) = command {
             put(&mut out, r#"{"type":99,"cmd":"#);

@@ -8,6 +8,7 @@ use crate::{
     entry::AsStr,
     model::{
         change::{Change, Operation, Query},
+        channel_info::kind,
         id::{ChannelId, Name},
         row::SummaryQuery,
         stream::StreamKey,
@@ -88,6 +89,7 @@ pub enum ChannelRequest {
     Streams(Vec<StreamKey>),
     Query(Query),
     Change(Change),
+    Typing(ChannelId),
 }
 
 /// What a request requires besides read access.
@@ -118,6 +120,7 @@ impl Principal {
             Request::Streams { streams } => ChannelRequest::Streams(streams),
             Request::Query(query) => ChannelRequest::Query(*query),
             Request::Change(change) => ChannelRequest::Change(*change),
+            Request::Typing { channel, .. } => ChannelRequest::Typing(channel),
             _ => return None,
         };
         let authorized = Authorized { principal: self.clone(), request };
@@ -152,6 +155,7 @@ impl Authorized {
             ChannelRequest::Change(change) => {
                 Request::Change(Box::new(Change { actor: uid, ..change }))
             }
+            ChannelRequest::Typing(channel) => Request::Typing { channel, uid },
         }
     }
 
@@ -173,10 +177,15 @@ impl Authorized {
                 | Query::Details(_)
                 | Query::Receipt { .. },
             ) => Some(Rule::default()),
+            ChannelRequest::Query(Query::Members(members)) => {
+                (members.channel.kind == kind::GROUP).then(Rule::default)
+            }
             ChannelRequest::Query(_) => None,
+            ChannelRequest::Typing(_) => Some(Rule { sends: true, author_window_ms: None }),
             ChannelRequest::Change(change) => match change.operation {
                 Operation::MarkRead { .. }
                 | Operation::Clear { .. }
+                | Operation::Configure(_)
                 | Operation::Delete { for_all: false, .. } => Some(Rule::default()),
                 Operation::React { .. } => Some(Rule { sends: true, author_window_ms: None }),
                 Operation::Edit { .. } | Operation::RewrittenEdit(_) => {
@@ -200,13 +209,24 @@ impl Authorized {
 impl ChannelRequest {
     /// The first entry format that has it.
     pub(crate) fn format(&self) -> u8 {
-        if let Self::Query(query) = self { query.format() } else { format::RELEASE_0_4 }
+        match self {
+            Self::LastSeq(_)
+            | Self::Read(..)
+            | Self::Summaries(_)
+            | Self::CachedSummaries(_)
+            | Self::Streams(_) => format::RELEASE_0_4,
+            Self::Query(query) => query.format(),
+            Self::Change(change) => change.operation.format(),
+            Self::Typing(_) => format::RELEASE_0_6,
+        }
     }
 
     /// The channels that it names, without consecutive repetitions.
     pub(crate) fn channels(&self) -> Vec<&ChannelId> {
         let mut channels: Vec<&ChannelId> = match self {
-            Self::LastSeq(channel) | Self::Read(channel, _) => vec![channel],
+            Self::LastSeq(channel) | Self::Read(channel, _) | Self::Typing(channel) => {
+                vec![channel]
+            }
             Self::Summaries(items) | Self::CachedSummaries(items) => {
                 items.iter().map(|item| &item.channel).collect()
             }

@@ -164,12 +164,15 @@ impl Reply {
         Self::Extended(Box::new(ExtendedReply { revised, summaries }))
     }
 
-    /// Reverses [`Self::pack`]. Every reader of messages or summaries must call it.
+    /// Reverses [`Self::pack`]. Every reader of messages, summaries or streams must call it.
     pub fn unpack(self) -> (Self, Visibility) {
-        #[expect(clippy::wildcard_enum_match_arm, reason = "`pack` wraps in only these two")]
+        #[expect(clippy::wildcard_enum_match_arm, reason = "only these wrap another reply")]
         let (revised, extensions) = match self {
             Self::Revised(revised) => (*revised, Vec::new()),
             Self::Extended(extended) => (extended.revised, extended.summaries),
+            Self::TimedStreams(timed) => {
+                return (Self::Streams(timed.into_views()), Visibility::default());
+            }
             other => return (other, Visibility::default()),
         };
         let RevisedReply { mut content, visibility, revisions, summaries } = revised;

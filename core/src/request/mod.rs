@@ -413,6 +413,19 @@ pub enum Request {
         uid: Name,
         channels: Vec<ChannelId>,
     },
+    /// Tells the chat's other recipients that the user is typing → [`Reply::Done`], even if it is dropped.
+    Typing {
+        channel: ChannelId,
+        #[rkyv(with = AsStr)]
+        uid: Name,
+    },
+    /// To the Raft group of `uids` → [`Page::LastSeen`](crate::model::change::Page::LastSeen).
+    LastSeen {
+        #[rkyv(with = AsStr)]
+        reader: Name,
+        #[rkyv(with = AsStrList)]
+        uids: Vec<Name>,
+    },
 }
 
 impl Request {
@@ -451,6 +464,7 @@ impl Request {
                 | Self::ReadAs(_)
                 | Self::Streams { .. }
                 | Self::Query(_)
+                | Self::LastSeen { .. }
                 | Self::Scan(_)
                 | Self::PendingWebhooks { .. }
                 | Self::Authenticate(_)

@@ -17,7 +17,7 @@ use crate::{
         room::RoomReply,
         row::{Conversation, Summary},
         scan::ScanPage,
-        stream::{EventAck, StreamError, StreamHead, StreamView},
+        stream::{EventAck, StreamError, StreamHead, StreamView, TimedStreams},
     },
     protocol::reason_code::Code,
 };
@@ -161,4 +161,6 @@ pub enum Reply {
     Denied(Denial),
     /// `None` if the shard has not been overloaded lately.
     Overload(Option<Box<Overload>>),
+    /// See [`Self::unpack`].
+    TimedStreams(Box<TimedStreams>),
 }

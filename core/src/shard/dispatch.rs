@@ -2,6 +2,7 @@
 
 use super::{
     Shard, authorizer,
+    changes::notifications::notify_member,
     channel::Authorizer,
     routing::Caller,
     sources, system_accounts,
@@ -75,6 +76,13 @@ impl Shard {
             }
             Task::SyncCommand(command) => {
                 self.changes.sync_commands.send(ctx, &mut self.cache, &mut self.delivery, command);
+            }
+            Task::NotifyMember { uid, channel } => {
+                let users = self.presence.users_of(ctx.raft_group_of(&uid));
+                // A new leader may not know the user's sessions yet.
+                if users.is_some_and(|it| !it.is_open() || !it.sessions_of(&uid).is_empty()) {
+                    notify_member(ctx, &mut self.cache, &mut self.delivery, uid, &channel);
+                }
             }
             Task::CommandDelivered { base, seq } => {
                 let parts = (&mut self.cache, &mut self.replicas);
@@ -150,6 +158,9 @@ impl Shard {
             }
             Task::Room(task) => self.on_room_task(*task),
             Task::Status(change) => webhook::on_status(ctx, &mut self.replicas, *change),
+            Task::LogConnection { uid, connection } => {
+                self.connection_log.push(ctx, &self.replicas, uid, connection);
+            }
             Task::NewWebhookEvents { raft_group, events } => {
                 self.webhook.feed_new(ctx, sources!(self), raft_group, events);
             }

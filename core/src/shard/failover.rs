@@ -133,6 +133,7 @@ impl Shard {
         self.rooms.audiences.forget_raft_group(ctx, raft_group);
         self.replicas.resign(ctx, raft_group);
         self.presence.end(raft_group);
+        self.connection_log.resign(raft_group);
         self.delivery.resigned_ms.insert(raft_group, ctx.now.clock_ms());
         self.delivery.leave_raft_group(ctx, raft_group);
     }

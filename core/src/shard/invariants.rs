@@ -29,6 +29,7 @@ impl Shard {
             ctx,
             sessions,
             presence,
+            connection_log: _,
             send_gate,
             changes,
             replicas,

@@ -10,7 +10,7 @@
 //! | `routing` | leaders and peers; sends and requests that await a response |
 //! | `session` | connections: logins, sends, pushes, acknowledgements |
 //! | `hooks` | sends that await external moderation |
-//! | `presence` | the location of each user's sessions |
+//! | `presence` | the location of each user's sessions; their unwritten starts and ends |
 //! | `channel` | send authorization; command cursors |
 //! | `changes` | queued changes to stored messages; merged notifications |
 //! | `flow` | channel windows, and the sends that wait for them |
@@ -67,7 +67,7 @@ use self::{
     context::Context,
     delivery::{ClientOutput, Delivery},
     ops::EarlySends,
-    presence::Presence,
+    presence::{Presence, connection_log::ConnectionLog},
     replica::Replicas,
     rooms::Rooms,
     session::Sessions,
@@ -97,6 +97,7 @@ pub struct Shard {
     ctx: Context,
     sessions: Sessions,
     presence: Presence,
+    connection_log: ConnectionLog,
     send_gate: SendGate,
     changes: Changes,
     replicas: Replicas,
@@ -143,6 +144,7 @@ impl Shard {
             sessions: Sessions::new(&ctx.memory),
             ctx,
             presence: Presence::default(),
+            connection_log: ConnectionLog::default(),
             send_gate: SendGate::default(),
             changes: Changes::default(),
             replicas: Replicas::new(proposer),

@@ -12,9 +12,10 @@ use super::{
     webhook::{self, Sources},
 };
 use crate::{
-    model::{id::RaftGroupId, row::Rows},
+    model::{change::Page, id::RaftGroupId, row::Rows},
     peer::envelope::{Envelope, Epoch, SendOutcome, SendTask, ShardResponse},
     protocol::reason_code::Code,
+    release::format,
     request::{Failure, Reply},
     util::warning::Warning,
 };
@@ -28,6 +29,11 @@ impl Shard {
             Waiter::Send(task, epoch) => self.complete_send(raft_group, (&task, epoch), &outcome),
             Waiter::Api(caller) => self.replicas.reply_to_write(ctx, caller, outcome.into_reply()),
             Waiter::Changes(number) => self.changes.finish(ctx, number, &outcome),
+            Waiter::Connections(number) => {
+                let sources = (&mut self.cache, &self.presence);
+                let is_applied = !matches!(outcome, Outcome::Failed(_));
+                self.connection_log.finish(ctx, sources, (raft_group, number), is_applied);
+            }
             Waiter::Outbox { source, target, index } => {
                 // On failure, the source retransmits the row.
                 if !matches!(outcome, Outcome::Failed(_)) {
@@ -189,6 +195,9 @@ impl Shard {
                 let targets = (&mut self.cache, &mut self.delivery);
                 self.changes.pushes.on_read(ctx, targets, &channel, rows);
             }
+            (ReadPurpose::Connections(raft_group, number), rows) => {
+                self.connection_log.on_read(ctx, &mut self.replicas, (raft_group, number), rows);
+            }
             (ReadPurpose::Plan(number), rows) => {
                 self.changes.on_planned(ctx, &mut self.replicas, number, rows);
             }
@@ -208,6 +217,9 @@ impl Shard {
                     return;
                 };
                 let reply = match rows {
+                    Rows::Page(page) if ctx.format < format::RELEASE_0_6 => {
+                        Reply::Page(Box::new(page.map(Page::for_previous_release)))
+                    }
                     Rows::Page(page) => Reply::Page(page),
                     Rows::Scanned(page) => return reply_scanned(ctx, caller, page),
                     Rows::Webhooks(stored) => {

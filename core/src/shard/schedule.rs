@@ -64,6 +64,7 @@ impl Shard {
             sessions,
             // Announcement deadlines use the retry timer of `routing`.
             presence: _,
+            connection_log,
             // Its sends wait in `flow` and `cache`.
             send_gate,
             changes,
@@ -84,6 +85,7 @@ impl Shard {
         replicas.report(ctx, next_housekeeping_ms.saturating_sub(HOUSEKEEPING_MS), status);
         cache.report(status);
         changes.report(status);
+        connection_log.report(ctx, status);
         status.needs_housekeeping_if(|| webhook.is_busy(replicas));
         status.needs_housekeeping_if(|| !send_gate.room_limits.is_empty());
     }
@@ -135,6 +137,7 @@ impl Shard {
             ctx,
             sessions: _,
             presence,
+            connection_log,
             send_gate,
             changes,
             replicas,
@@ -157,6 +160,7 @@ impl Shard {
         cache.expire_reads(ctx);
         changes.sync_commands.flush(ctx, cache, delivery);
         changes.pushes.flush(ctx, cache);
+        connection_log.flush(ctx, cache, presence);
         ctx.flow.forget_idle(now_ms);
         send_gate.room_limits.expire(ctx);
         delivery.housekeeping(ctx, presence);

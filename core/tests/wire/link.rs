@@ -428,7 +428,7 @@ impl Sample {
             Reply::Event(Box::new(index)),
             Reply::StreamRejected(StreamError::Closed),
             Reply::StreamClaim(Box::new(head.clone())),
-            Reply::Streams(vec![StreamView { head, substreams: vec![substream] }]),
+            Reply::Streams(vec![StreamView { head, substreams: vec![substream], read_ms: 0 }]),
         ]
     }
 

@@ -14,7 +14,11 @@ const TOKEN: &str = "token-of-app";
 const DEVICE_FLAG: u8 = 1;
 /// The SENDACK code for a sender who is not a member.
 const NOT_A_MEMBER: u8 = 3;
-const PATHS: [&str; 6] = [
+const SETTINGS: &str = "/conversations/settings";
+const PATHS: [&str; 9] = [
+    "/channel/members",
+    "/channel/typing",
+    SETTINGS,
     "/channel/messagesync",
     "/message/extra/sync",
     "/conversations/clearUnread",
@@ -48,6 +52,7 @@ async fn play_round(backend: &mut Backend, group: &Channel, round: u64) -> Optio
     let sent = workload.post(backend.route.random_node(), "/message/send", &message).await?;
     let target = (group, sent["data"]["message_id"].as_i64().expect("a message ID"));
     call_all_nodes(backend, target).await;
+    let is_settled = check_settings(backend, group, round).await;
 
     let nodes = [backend.route.random_node(), backend.route.random_node()];
     let remove = async {
@@ -61,7 +66,26 @@ async fn play_round(backend: &mut Backend, group: &Channel, round: u64) -> Optio
     call_all_nodes(backend, target).await;
     backend.idle(3).await;
     call_all_nodes(backend, target).await;
-    first
+    first.and(is_settled)
+}
+
+/// An acknowledged setting, and the member count, are in the next sync on any node (G7). `None` if
+/// the write failed, and so may overwrite a later one.
+async fn check_settings(backend: &mut Backend, group: &Channel, round: u64) -> Option<()> {
+    let Backend { workload, route } = backend;
+    let data = format!("draft {round}");
+    let body =
+        json!({"uid": UID, "channel_id": group.id, "channel_type": group.kind, "data": data});
+    workload.post(route.random_node(), SETTINGS, &body).await?;
+    let chats = [json!({"channel_id": group.id, "channel_type": group.kind})];
+    let body = json!({"uid": UID, "named_only": true, "chats": chats});
+    if let Some(response) = workload.post(route.random_node(), "/sync", &body).await
+        && let chat = &response["chats"][0]
+        && chat["state"] != "unavailable"
+    {
+        assert!(chat["data"] == data && chat["member_count"] == 1, "round {round}: {chat}");
+    }
+    Some(())
 }
 
 async fn change_membership(
@@ -109,7 +133,7 @@ async fn read_through_backend(workload: &Workload, node: u16, group: &Channel) {
 async fn call(workload: &Workload, node: u16, path: &str, (group, id): (&Channel, i64)) {
     let body = json!({
         "channel_id": group.id, "channel_type": group.kind, "limit": 10, "message_id": id,
-        "message_ids": [id], "emoji": "+",
+        "message_ids": [id], "emoji": "+", "pinned": true,
     });
     let timeout = workload.plan.tuning.request_timeout;
     let login = Login { uid: UID, device: UID, flag: DEVICE_FLAG, token: TOKEN, timeout };

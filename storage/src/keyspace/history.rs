@@ -3,17 +3,19 @@
 //! ```text
 //! key    raft group u16 | kind u8 | id length u16 | id | extra key (remainder; empty for the state)
 //! value  state: version u8 = 128 | counter u64 | floor u64 | swept u64 | flags u8
-//!               | max age u64 | max count u64                  the last two only with a policy
+//!               | max age u64 | max count u64                  only with a policy
+//!               | version u64 | count u64                      only with tracked members
 //!        extra: version u8 = 128 | value (remainder)
-//! flags  1 has user views, 2 has a policy, 4 has seq gaps
+//! flags  1 has user views, 2 has a policy, 4 has seq gaps, 8 has tracked members
 //! ```
 //!
-//! The state is written by every patch and gap. It is never deleted: its floor is the last seq of a
+//! The state is written by every patch, gap and change of tracked members.
+//! It is never deleted: its floor is the last seq of a
 //! fully trimmed channel. It sorts first, so a seek to a channel never meets deleted rows.
 
 use bytes::Bytes;
 use jindou_core::model::{
-    change::{HistoryState, Policy},
+    change::{HistoryState, MemberSummary, Policy},
     id::{ChannelId, RaftGroupId},
     row::Row,
 };
@@ -29,6 +31,7 @@ const VERSION: u8 = 128;
 const HAS_USER_VIEWS: u8 = 1;
 const HAS_POLICY: u8 = 2;
 const HAS_GAPS: u8 = 4;
+const HAS_MEMBERS: u8 = 8;
 const EXTRA_KEY_SIZE_MAX: usize = 2 * NAME_SIZE_MAX;
 
 /// An empty `extra` gives the state's key, which is also the prefix of the channel's rows.
@@ -44,27 +47,39 @@ pub(crate) fn key(
 }
 
 pub(crate) fn encode_state(state: &HistoryState) -> Vec<u8> {
-    let HistoryState { counter, floor, swept, policy, has_user_views, has_gaps } = *state;
-    let value = Writer::with_capacity(42).u8(VERSION).u64(counter).u64(floor).u64(swept);
-    let flags = (u8::from(has_user_views) * HAS_USER_VIEWS) | (u8::from(has_gaps) * HAS_GAPS);
-    match policy {
-        Some(policy) => value.u8(flags | HAS_POLICY).u64(policy.max_age).u64(policy.max_count),
-        None => value.u8(flags),
+    let HistoryState { counter, floor, swept, policy, has_user_views, has_gaps, members } = *state;
+    let has_members = members != MemberSummary::default();
+    let flags = (u8::from(has_user_views) * HAS_USER_VIEWS)
+        | (u8::from(policy.is_some()) * HAS_POLICY)
+        | (u8::from(has_gaps) * HAS_GAPS)
+        | (u8::from(has_members) * HAS_MEMBERS);
+    let mut value =
+        Writer::with_capacity(58).u8(VERSION).u64(counter).u64(floor).u64(swept).u8(flags);
+    if let Some(policy) = policy {
+        value = value.u64(policy.max_age).u64(policy.max_count);
     }
-    .finish()
+    if has_members {
+        value = value.u64(members.version).u64(members.count);
+    }
+    value.finish()
 }
 
 pub(crate) fn decode_state(value: &[u8]) -> Result<HistoryState, StorageError> {
     parse_exact(NAME, "state", value, |value| {
         let (counter, floor, swept) = (value.version(VERSION)?.u64()?, value.u64()?, value.u64()?);
-        let flags =
-            value.u8().filter(|flags| flags & !(HAS_USER_VIEWS | HAS_POLICY | HAS_GAPS) == 0)?;
+        let flags = value
+            .u8()
+            .filter(|flags| flags & !(HAS_USER_VIEWS | HAS_POLICY | HAS_GAPS | HAS_MEMBERS) == 0)?;
         let policy = match flags & HAS_POLICY {
             0 => None,
             _ => Some(Policy { max_age: value.u64()?, max_count: value.u64()? }),
         };
+        let members = match flags & HAS_MEMBERS {
+            0 => MemberSummary::default(),
+            _ => MemberSummary { version: value.u64()?, count: value.u64()? },
+        };
         let (has_user_views, has_gaps) = (flags & HAS_USER_VIEWS != 0, flags & HAS_GAPS != 0);
-        Some(HistoryState { counter, floor, swept, policy, has_user_views, has_gaps })
+        Some(HistoryState { counter, floor, swept, policy, has_user_views, has_gaps, members })
     })
 }
 

@@ -10,6 +10,7 @@
 //! value  version u8 = 1, then
 //!        0: from | message id i64 | seq u64 | version u64 | size u64
 //!           | claimed i64, Unix ms | owner: kind u8, id
+//!           | last event i64, Unix ms                only if it is timed
 //!        1: status u8 | seq u64 | event id | event type | visibility
 //!           | occurred i64, Unix ms | snapshot u8 | text size u64 | part count u32
 //!           | live size u64 | stored size u64 | end reason u8 | error
@@ -111,15 +112,18 @@ pub(crate) fn key(
 pub(crate) fn encode(part: &StreamPart) -> Vec<u8> {
     let writer = Writer::with_capacity(part.size() + 32).u8(VERSION);
     match part {
-        StreamPart::Head(head) => writer
-            .string(&head.from)
-            .i64(head.message_id)
-            .u64(head.seq)
-            .u64(head.version)
-            .u64(head.size)
-            .i64(head.claimed_ms)
-            .u8(head.owner.kind)
-            .string(&head.owner.id),
+        StreamPart::Head(head) => {
+            let writer = writer
+                .string(&head.from)
+                .i64(head.message_id)
+                .u64(head.seq)
+                .u64(head.version)
+                .u64(head.size)
+                .i64(head.claimed_ms)
+                .u8(head.owner.kind)
+                .string(&head.owner.id);
+            if head.updated_ms == 0 { writer } else { writer.i64(head.updated_ms) }
+        }
         StreamPart::Substream { substream, .. } => writer
             .u8(match substream.status {
                 SubstreamStatus::Open => 0,
@@ -244,6 +248,10 @@ fn decode_head(value: &mut Cursor<'_>) -> Option<StreamHead> {
         owner: {
             let kind = value.u8()?;
             ChannelId::new(value.string()?, kind)
+        },
+        updated_ms: match value.rest() {
+            [] => 0,
+            time => i64::from_be_bytes(time.try_into().ok()?),
         },
     })
 }

@@ -156,8 +156,16 @@ fn stream_rows() -> Vec<Row> {
         },
     };
     let (from, owner, events) = ("u".into(), channel(), vec![EventDigest { id: 2, content: 3 }]);
-    let head =
-        StreamHead { from, message_id: 1, seq: 2, version: 3, size: 4, claimed_ms: 5, owner };
+    let head = StreamHead {
+        from,
+        message_id: 1,
+        seq: 2,
+        version: 3,
+        size: 4,
+        claimed_ms: 5,
+        owner,
+        updated_ms: 0,
+    };
     let parts = [
         StreamPart::Head(head),
         substream(SubstreamStatus::Open, SnapshotSource::Stored),

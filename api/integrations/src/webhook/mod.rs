@@ -14,13 +14,13 @@ mod batch_sender;
 mod grpc;
 mod http;
 mod offline_sender;
+mod recipients;
 mod retry;
 mod settings;
 mod shared_acks;
 #[cfg(test)]
 mod testing;
 mod transport;
-mod unread;
 mod volatile;
 
 use std::{
@@ -51,9 +51,9 @@ use self::{
     batch_sender::{Acceptance, BatchSender},
     http::HttpTransport,
     offline_sender::OfflineSender,
+    recipients::Recipients,
     shared_acks::SharedAcks,
     transport::{DeliveryError, Endpoint, WebhookTransport},
-    unread::UnreadCounter,
 };
 pub use self::{
     settings::{CHANGED, NOTIFY, OFFLINE, STATUS, Subscriptions, WebhookSettings},
@@ -127,8 +127,7 @@ pub struct Webhooks {
     /// The plugin feed, which consumes the same events.
     feed: Arc<OnceLock<Arc<dyn EventFeed>>>,
     tracker: DeliveryTracker,
-    /// Set if offline events include unread counts.
-    unread: Option<UnreadCounter>,
+    recipients: Recipients,
 }
 
 struct Queues {
@@ -324,14 +323,12 @@ impl Webhooks {
         };
         let subscriptions = Subscriptions::new(settings.clone());
         let is_on = subscriptions.kinds != 0 || subscriptions.status || subscriptions.changes;
-        let unread = settings.includes_unread.then(|| UnreadCounter::new(shards));
+        let recipients = Recipients::new(shards);
         let pools = (0..shards.pool_count())
             .filter_map(|_| is_on.then(|| default_endpoint(settings, tls)).flatten())
-            .map(|endpoint| {
-                start_threads(settings, node, &tracker, &endpoint, tls, unread.as_ref())
-            })
+            .map(|endpoint| start_threads(settings, node, &tracker, &endpoint, tls, &recipients))
             .collect::<Result<_, _>>()?;
-        Ok(Self { pools, subscriptions, feed: Arc::default(), tracker, unread })
+        Ok(Self { pools, subscriptions, feed: Arc::default(), tracker, recipients })
     }
 
     /// Registers the plugin feed as a second consumer.
@@ -412,11 +409,9 @@ impl Webhooks {
         });
     }
 
-    /// Makes a shard serve unread counts, if enabled.
-    pub fn attach_unread_counter(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
-        if let Some(unread) = &self.unread {
-            unread.serve(handle, shard, api);
-        }
+    /// Makes a shard serve the mutes and unread totals of offline events.
+    pub fn attach_recipient_lookups(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
+        self.recipients.serve(handle, shard, api);
     }
 }
 
@@ -435,18 +430,28 @@ fn start_threads(
     tracker: &DeliveryTracker,
     endpoint: &Endpoint,
     tls: &TlsConfig,
-    unread: Option<&UnreadCounter>,
+    recipients: &Recipients,
 ) -> Result<Queues, StartError> {
     let (notify, notify_queue) = flume::unbounded();
     let (offline, offline_queue) = flume::unbounded();
     let (status, status_queue) = flume::unbounded();
     for n in 0..OFFLINE_THREAD_COUNT {
         let (queue, endpoint, tracker) = (offline_queue.clone(), endpoint.clone(), tracker.clone());
-        let (compress_above, unread) = (settings.compress_above, unread.cloned());
+        let (compress_above, includes_unread) = (settings.compress_above, settings.includes_unread);
+        let recipients = recipients.clone();
         spawn_small(format!("offline-{n}"), move || {
             let (transport, rejected) = (endpoint.open(), Vec::new());
-            OfflineSender { queue, transport, tracker, compress_above, node, unread, rejected }
-                .run();
+            OfflineSender {
+                queue,
+                transport,
+                tracker,
+                compress_above,
+                node,
+                recipients,
+                includes_unread,
+                rejected,
+            }
+            .run();
         })?;
     }
     let batches =

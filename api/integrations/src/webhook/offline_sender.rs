@@ -15,9 +15,9 @@ use jindou_core::model::{
 
 use super::{
     DeliveryTracker, EventId, OFFLINE,
+    recipients::Recipients,
     retry::RejectedEvent,
     transport::{DeliveryError, WebhookTransport},
-    unread::UnreadCounter,
 };
 use crate::backoff::Backoff;
 
@@ -28,7 +28,8 @@ pub(super) struct OfflineSender {
     pub(super) tracker: DeliveryTracker,
     pub(super) compress_above: Option<usize>,
     pub(super) node: NodeId,
-    pub(super) unread: Option<UnreadCounter>,
+    pub(super) recipients: Recipients,
+    pub(super) includes_unread: bool,
     pub(super) rejected: Vec<RejectedEvent>,
 }
 
@@ -59,12 +60,14 @@ impl OfflineSender {
         let WebhookEvent::Offline { message, uids } = &dispatch.event else {
             return self.tracker.acknowledge(acks);
         };
-        // Draining shards no longer serve unread counts.
-        let unread =
-            self.unread.as_ref().filter(|_| !self.tracker.is_draining.load(Ordering::Acquire));
-        let unread = unread.map(|unread| unread.totals(dispatch.raft_group, message, uids));
-        let unread = unread.unwrap_or_default();
-        let offline = OfflineEvent { message, uids, unread: &unread, source: self.node };
+        let (subject, is_draining) = ((dispatch.raft_group, message), &self.tracker.is_draining);
+        let muted = self.recipients.muted(subject, uids, is_draining);
+        // Counting would delay a shutdown.
+        let counts = self.includes_unread && !is_draining.load(Ordering::Acquire);
+        let unread = muted.as_ref().filter(|_| counts);
+        let unread = unread.map(|muted| self.recipients.totals(subject, uids, muted));
+        let (muted, unread) = (muted.as_deref(), &unread.unwrap_or_default());
+        let offline = OfflineEvent { message, uids, muted, unread, source: self.node };
         let body = offline.body(self.compress_above);
         let started = Instant::now();
         let mut backoff = Backoff::default();
@@ -122,7 +125,8 @@ mod tests {
             tracker: tracker(5),
             compress_above: None,
             node: NodeId(1),
-            unread: None,
+            recipients: Recipients::without_shards(),
+            includes_unread: false,
             rejected: Vec::new(),
         }
     }

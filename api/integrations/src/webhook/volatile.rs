@@ -91,7 +91,7 @@ mod tests {
                 },
                 feed: Arc::default(),
                 tracker: tracker(1),
-                unread: None,
+                recipients: crate::webhook::Recipients::without_shards(),
             },
             queue,
         )

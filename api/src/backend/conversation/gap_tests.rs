@@ -137,7 +137,7 @@ proptest! {
         let list = post(&fixture, "/conversation/sync", json!({"msg_count": 1}));
         prop_assert_eq!(&list[0]["unread"], &json!(unread));
         let newest = message(seqs[seqs.len() - 1], "g", 2);
-        let total = fixture.api.unread_total(&"b".into(), &newest).now_or_never();
+        let total = fixture.api.unread_total(&"b".into(), Some(&newest)).now_or_never();
         prop_assert_eq!(total, Some(Some(unread as u64)));
     }
 

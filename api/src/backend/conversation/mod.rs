@@ -7,7 +7,9 @@
 //! A row grants nothing: each summary says whether the user is an outsider.
 
 pub(crate) mod read_position;
+pub(crate) mod reader_chats;
 pub(crate) mod routes;
+pub(crate) mod settings;
 pub(crate) mod summaries;
 mod unread;
 mod unread_clear;

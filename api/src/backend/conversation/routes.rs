@@ -5,6 +5,7 @@ use crate::{
         conversation::{
             self, ByChannelsBody, ChannelJson, ItemJson, SyncBody, UidBody,
             read_position::{self, ReadBody},
+            settings::{self, SettingsBody},
         },
         message::sync_messages::{self, SyncMessagesBody},
         sync::{self, SyncChatsBody},
@@ -63,4 +64,10 @@ routes! { messaging |api, req|
         .requires(&["uid", "channel_id", "channel_type"])
         .returns::<Status>("deleteConversation")
         => read_position::delete(api, req).await.map_err(ApiError::for_read),
+    post(settings::PATH, "Mute or pin a user's chat, or store the app's data for it")
+        .with_error_codes()
+        .with_body::<SettingsBody>(r#"{"uid":"u1","channel_id":"g1","channel_type":2,"muted":true}"#)
+        .requires(&["uid", "channel_id", "channel_type"])
+        .returns::<Status>("setConversationSettings")
+        => settings::set(api, req).await,
 }

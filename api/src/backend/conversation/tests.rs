@@ -40,12 +40,18 @@ fn responder(
         Request::Conversations { .. } => Reply::Conversations(rows.clone()),
         Request::Unread { .. } => Reply::Unread(None),
         Request::CacheUnread { .. } => Reply::Done,
+        Request::Query(_) => no_flags(),
         Request::Summaries { uid, items } => {
             assert!(matches!(target, Target::RaftGroup(_)));
             Reply::Summaries(items.iter().map(|query| summary(&logs, uid, query)).collect())
         }
         other => unreachable!("{other:?}"),
     }
+}
+
+/// The reply to a query of the chats' flags, if none is set.
+pub(super) fn no_flags() -> Reply {
+    Reply::Page(Box::new(Ok(jindou_core::model::change::Page::Flags(Vec::new()))))
 }
 
 fn summary(logs: &Logs, uid: &Name, query: &SummaryQuery) -> Summary {
@@ -331,7 +337,7 @@ fn rows_of_an_outsider_expose_nothing() {
     }
     let (_, channels) = fixture.post("/conversation/channels", r#"{"uid":"b"}"#);
     assert_eq!(channels, r#"[{"channel_id":"g","channel_type":2}]"#);
-    assert_eq!(block_on(fixture.api.unread_total(&"b".into(), &message(2, "g", 2))), Some(1));
+    assert_eq!(block_on(fixture.api.unread_total(&"b".into(), Some(&message(2, "g", 2)))), Some(1));
 }
 
 #[test]
@@ -533,7 +539,7 @@ fn conversation_with_truncated_messages_is_listed_and_counted() {
     let listed = [item_of("large", 4, 4, 0, &[]), item_of("small", 2, 3, 1, &[])];
     assert_eq!(synced(&fixture, r#"{"uid":"b","msg_count":1}"#), listed);
     let (uid, new) = ("b".into(), message(0, "small", 2));
-    assert_eq!(block_on(fixture.api.unread_total(&uid, &new)), Some(6));
+    assert_eq!(block_on(fixture.api.unread_total(&uid, Some(&new))), Some(6));
 }
 
 #[test]
@@ -569,7 +575,7 @@ fn floor_counts_as_read_in_the_total() {
         }
         reply.pack(Visibility::default())
     });
-    assert_eq!(block_on(fixture.api.unread_total(&"b".into(), &message(9, "g", 2))), Some(3));
+    assert_eq!(block_on(fixture.api.unread_total(&"b".into(), Some(&message(9, "g", 2)))), Some(3));
     assert!(fixture.last_request().1.contains("last_seq: 9, read_to: 6"));
 }
 

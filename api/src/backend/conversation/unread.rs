@@ -9,7 +9,7 @@ use jindou_core::{
     request::{Reply, Request, Target},
 };
 
-use super::{ConversationView, fetch_summaries, is_listed};
+use super::{ConversationView, fetch_summaries, is_listed, settings::chats_with};
 use crate::{backend::message::history::may_have_gaps, state::Messaging};
 
 /// A conversation's last seq and effective read position. The last message itself may have been
@@ -25,10 +25,10 @@ pub(super) fn last_and_read(uid: &str, row: Conversation, summary: &Summary) -> 
 
 impl Messaging {
     /// Implements [`crate::Api::unread_total`].
-    pub(crate) async fn unread_total(&self, uid: &Name, new: &Message) -> Option<u64> {
+    pub(crate) async fn unread_total(&self, uid: &Name, new: Option<&Message>) -> Option<u64> {
         let is_counted = |id: &ChannelId| id.command_base().is_none() && is_listed(self, uid, id);
-        let new = Some(&new.channel).filter(|id| new.seq > 0 && is_counted(id)).zip(Some(new.seq));
-        let new = new.map(|(channel, seq)| (channel.clone(), seq));
+        let new = new.filter(|new| new.seq > 0 && is_counted(&new.channel));
+        let new = new.map(|new| (new.channel.clone(), new.seq));
         let request = Request::Unread { uid: uid.clone(), new: new.clone() };
         let reply = self.node.request(Target::Id(uid.clone()), request).await;
         if let Reply::Unread(Some(total)) = reply {
@@ -37,7 +37,7 @@ impl Messaging {
         self.count_unread(uid, new).await
     }
 
-    /// Drops a user's cached total after their floor has risen. If that fails, the total still
+    /// Drops a user's cached total after their floor or a mute has changed. If that fails, the total still
     /// expires shortly.
     pub(crate) async fn invalidate_unread(&self, uid: &Name) {
         let request = Request::InvalidateUnread { uid: uid.clone() };
@@ -68,6 +68,12 @@ impl Messaging {
             UnreadRange { channel: view.channel, last_seq, read_to }
         };
         let mut ends: Vec<UnreadRange> = views.into_iter().zip(&summaries).map(end).collect();
+        let with_unread = ends.iter().filter(|end| end.last_seq > end.read_to);
+        let muted = chats_with(self, uid, with_unread.map(|end| &end.channel), |it| it.is_muted);
+        let muted = muted.await.ok()?;
+        for end in ends.iter_mut().filter(|end| muted.contains(&end.channel)) {
+            end.read_to = end.last_seq;
+        }
         let unread = ends.iter().map(|end| end.last_seq.saturating_sub(end.read_to)).sum::<u64>()
             + u64::from(new_conversation.is_some());
         // The new conversation counts as soon as its row exists.
@@ -105,7 +111,7 @@ mod tests {
         fixture.api.state.settings.system_conversations_on = false;
         let total = |id: &str, seq| {
             let new = message(seq, id, 2);
-            fixture.api.unread_total(&"b".into(), &new).now_or_never().unwrap()
+            fixture.api.unread_total(&"b".into(), Some(&new)).now_or_never().unwrap()
         };
         // Two group messages after the reader's own, and one message after the deletion.
         assert_eq!(total("g", 5), Some(3));
@@ -132,7 +138,7 @@ mod tests {
             assert_eq!(&*channel.id, "g");
             Reply::Unread(Some(7))
         });
-        let total = fixture.api.unread_total(&"b".into(), &message(5, "g", 2)).now_or_never();
+        let total = fixture.api.unread_total(&"b".into(), Some(&message(5, "g", 2))).now_or_never();
         assert_eq!(total, Some(Some(7)));
     }
 }

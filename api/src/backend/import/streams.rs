@@ -110,6 +110,7 @@ pub(super) async fn read(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let stream = stream_of(api, &body.channel_id, body.channel_type, &body.client_msg_no)?;
     let target = Target::Id(stream.channel.id.clone());
     let reply = api.node.request(target, Request::Streams { streams: vec![stream] }).await;
+    let (reply, _) = reply.unpack();
     let Reply::Streams(views) = reply else { return Err(ApiError::from_reply(&reply, "")) };
     let substreams = views.iter().flat_map(|view| &view.substreams).map(render);
     Ok(json_response(&Vec::from_iter(substreams)))

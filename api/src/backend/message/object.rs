@@ -38,6 +38,9 @@ pub(crate) struct MessageJson<'a> {
     pub(crate) end_reason: u8,
     #[serde(skip_serializing_if = "str::is_empty")]
     pub(crate) error: &'a str,
+    /// 1 if the message's stream has not ended, and has had no event for ten minutes.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) stalled: u8,
     /// Base64.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) stream_data: String,
@@ -205,6 +208,7 @@ impl<'a> MessageJson<'a> {
             end: 0,
             end_reason: 0,
             error: "",
+            stalled: 0,
             stream_data: String::new(),
             event_meta: None,
             event_sync_hint: None,

@@ -95,6 +95,7 @@ pub(crate) fn render_with_stream<'a>(
     detail: Detail,
 ) -> MessageJson<'a> {
     let mut json = MessageJson::new(message);
+    json.stalled = view.is_stalled(message).into();
     let visible = || view.substreams.iter().filter(|it| !is_private(&it.state.visibility));
     if visible().next().is_none() {
         return json;

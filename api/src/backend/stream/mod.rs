@@ -366,6 +366,7 @@ pub(crate) async fn event_sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
     check_reader(api, &body.login_uid, &key.channel).await?;
     let target = Target::RaftGroup(api.node.raft_group_of(&key.channel.id));
     let reply = api.node.request(target, Request::Streams { streams: vec![key.clone()] }).await;
+    let (reply, _) = reply.unpack();
     let Reply::Streams(mut views) = reply else {
         return Err(ApiError::from_reply(&reply, ""));
     };

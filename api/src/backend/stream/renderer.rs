@@ -183,6 +183,7 @@ pub(super) async fn read_all(
             .node
             .request(Target::RaftGroup(raft_group), Request::Streams { streams: part })
             .await;
+        let (reply, _) = reply.unpack();
         let Reply::Streams(views) = reply else {
             return Err(ApiError::from_reply(&reply, ""));
         };

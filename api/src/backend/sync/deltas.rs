@@ -4,6 +4,7 @@ use std::{
     cell::{Cell, RefCell},
     cmp::Reverse,
     collections::BTreeMap,
+    ops::Not,
 };
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
@@ -12,7 +13,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::StatusCode;
 use jindou_core::{
     model::{
-        change::{ChatDelta, Page, Query, SyncCursor, SyncQuery},
+        change::{ChatDelta, ChatExtras, Page, Query, SyncCursor, SyncQuery},
         id::{ChannelId, Name, RaftGroupId},
         message::SharedMessage,
     },
@@ -21,7 +22,7 @@ use jindou_core::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::Chat;
+use super::chat::Chat;
 use crate::{
     backend::{
         change::error::from_reply,
@@ -29,7 +30,7 @@ use crate::{
         message::object::MessageJson,
         stream::{Detail, renderer::MessageRenderer},
     },
-    json::{ListWriter, Verbatim, to_json},
+    json::{ListWriter, Verbatim, is_zero, to_json},
     protocol::{
         response::{ApiError, ApiResult},
         types::HttpResponse,
@@ -85,6 +86,21 @@ struct ContentJson<'a> {
     readed_to_msg_seq: u64,
     unread: u64,
     timestamp: i64,
+    /// Whether the user has muted the chat.
+    #[serde(skip_serializing_if = "Not::not")]
+    muted: bool,
+    /// Whether the user has pinned the chat.
+    #[serde(skip_serializing_if = "Not::not")]
+    pinned: bool,
+    /// The text that the user's app keeps for the chat.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    data: &'a str,
+    /// A group's number of members. If it is omitted, keep the earlier value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    member_count: Option<u64>,
+    /// Rises whenever a group's members change.
+    #[serde(skip_serializing_if = "is_zero")]
+    members_version: u64,
     /// The current form of each new or changed message, ascending.
     messages: Vec<MessageJson<'a>>,
 }
@@ -166,7 +182,7 @@ impl<'a> Response<'a> {
                 return Ok(());
             }
             let chats = rest.iter().take(CHATS_PER_QUERY);
-            let chats = chats.map(|(id, chat)| (id.clone(), chat.cursor.clone())).collect();
+            let chats = chats.map(|(id, chat)| (id.clone(), chat.cursor_for_leader())).collect();
             let query = SyncQuery { raft_group, reader: self.uid.clone(), reset_count, chats };
             let request = Request::Query(Box::new(Query::Sync(Box::new(query))));
             let reply = self
@@ -178,7 +194,7 @@ impl<'a> Response<'a> {
                 return Err(from_reply(&reply));
             }
             let Reply::Page(page) = reply else { break };
-            let Ok(Page::Sync(deltas)) = *page else { break };
+            let Some(deltas) = page.ok().and_then(Page::into_chats) else { break };
             for ((id, chat), delta) in rest.iter().zip(deltas) {
                 if let Some(delta) = delta {
                     let Ok(()) = self.push_delta(id, chat, delta).await else { break 'pages };
@@ -197,20 +213,33 @@ impl<'a> Response<'a> {
         &self,
         id: &ChannelId,
         chat: &Chat,
-        delta: ChatDelta,
+        (delta, extras): (ChatDelta, ChatExtras),
     ) -> Result<(), ApiError> {
-        let ChatDelta { mut cursor, is_reset, has_more, last_seq, gaps, timestamp, messages } =
+        let ChatDelta { mut cursor, is_reset, has_more, last_seq, gaps, timestamp, mut messages } =
             delta;
-        (cursor.read_to, cursor.is_listed) =
-            (chat.read_to(&cursor), chat.is_listed(last_seq, cursor.floor));
-        cursor.is_displaced = !cursor.is_listed && chat.is_candidate(last_seq, cursor.floor);
+        let ChatExtras { settings, members_version, member_count } = extras;
+        cursor.floor = chat.floor(cursor.floor);
+        messages.retain(|(message, _)| message.seq() > cursor.floor);
+        let is_candidate = chat.is_candidate(last_seq, cursor.floor);
+        cursor.is_listed =
+            chat.is_listed(last_seq, cursor.floor) || (is_candidate && settings.flags.is_pinned);
+        cursor.is_displaced = is_candidate && !cursor.is_listed;
+        cursor.read_to = chat.read_to(&cursor);
+        (cursor.members_version, cursor.settings_digest) = (members_version, settings.digest());
         if (chat.cursor.as_ref() == Some(&cursor) && !is_reset) || self.cuts() {
             return Ok(());
         }
-        let visible = |it: &SyncCursor| (it.floor, it.read_to, it.is_listed);
+        let visible = |it: &SyncCursor| {
+            (it.floor, it.read_to, it.is_listed, it.members_version, it.settings_digest)
+        };
         let is_news = is_reset
             || !messages.is_empty()
             || chat.cursor.as_ref().map(visible) != Some(visible(&cursor));
+        let timestamp = match last_seq > cursor.floor {
+            true => timestamp,
+            false if is_candidate => chat.joined_at(),
+            false => 0,
+        };
         let (messages, details): (Vec<_>, Vec<_>) = messages
             .into_iter()
             .map(|(it, details)| (SharedMessage::new(it.into()), details))
@@ -231,6 +260,11 @@ impl<'a> Response<'a> {
             readed_to_msg_seq: cursor.read_to,
             unread: gaps.count(cursor.read_to, last_seq),
             timestamp,
+            muted: settings.flags.is_muted,
+            pinned: settings.flags.is_pinned,
+            data: &settings.data,
+            member_count,
+            members_version,
             messages: messages
                 .map(|(it, details)| renderer.render(it, Detail::Full).with_details(details))
                 .collect(),

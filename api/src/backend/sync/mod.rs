@@ -3,8 +3,11 @@
 //! Summaries, which leaders usually have cached, show which chats may differ from their cursors.
 //! Only those are read from storage ([`deltas`]).
 
+mod chat;
 mod deltas;
 pub(crate) mod details;
+#[cfg(test)]
+mod state_tests;
 #[cfg(test)]
 mod tests;
 
@@ -18,21 +21,23 @@ use jindou_core::{
         id::{ChannelId, Name},
         row::{Conversation, Summary, SummaryQuery},
     },
-    request::Principal,
 };
 
 pub(crate) use self::deltas::ResponseJson;
-use self::deltas::{Response, State};
+use self::{
+    chat::Chat,
+    deltas::{Response, State},
+};
 use super::{
     change::{
         error::{invalid, unavailable},
         input::parse,
     },
-    conversation::{self, CHANNEL_COUNT_MAX, summaries::available_summaries},
+    conversation::{self, CHANNEL_COUNT_MAX, settings::chats_with, summaries::available_summaries},
     ids::{display_id, is_blank, read_channel},
 };
 use crate::{
-    client::{gate::Grant, routes::Rule},
+    client::routes::Rule,
     json::body,
     protocol::response::{ApiError, ApiResult},
     request::ApiRequest,
@@ -60,42 +65,6 @@ body! {
     SyncChatsBody { uid: String, chats: Vec<CachedChat>, msg_count: u64, named_only: bool, }
 }
 
-#[derive(Default)]
-struct Chat {
-    is_named: bool,
-    cursor: Option<SyncCursor>,
-    row: Conversation,
-    /// Whether it is listed once it has a visible message.
-    may_be_listed: bool,
-    /// Its last seq at a time when newer chats filled the list. A later message lists it again.
-    displaced_at: Option<u64>,
-}
-
-impl Chat {
-    /// Whether it is listed, unless the list is full.
-    fn is_candidate(&self, last_seq: u64, floor: u64) -> bool {
-        self.may_be_listed && last_seq > floor.max(self.row.deleted_to)
-    }
-
-    fn is_listed(&self, last_seq: u64, floor: u64) -> bool {
-        self.is_candidate(last_seq, floor) && self.displaced_at.is_none_or(|seq| last_seq > seq)
-    }
-
-    fn read_to(&self, cursor: &SyncCursor) -> u64 {
-        self.row.read_position().max(cursor.own_seq).max(cursor.floor)
-    }
-
-    fn may_differ(&self, summary: &Summary) -> bool {
-        let is_listed = self.is_listed(summary.last_seq, summary.floor);
-        self.cursor.as_ref().is_none_or(|old| {
-            (old.seq, old.counter, old.floor)
-                != (summary.last_seq, summary.change_counter(), summary.floor)
-                || (old.read_to, old.is_listed) != (self.read_to(old), is_listed)
-                || !old.streams.is_empty()
-        })
-    }
-}
-
 pub(crate) fn decode_cursor(text: &str, scope: (u64, &str, &ChannelId)) -> Option<SyncCursor> {
     let text = Some(text).filter(|text| text.len() <= CURSOR_SIZE_MAX)?;
     SyncCursor::from_bytes(&BASE64_URL_SAFE_NO_PAD.decode(text).ok()?, scope)
@@ -117,9 +86,7 @@ pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
         _ => return Err(invalid(format_args!("msg_count must be 1 to {SYNC_COUNT_MAX}"))),
     };
     // A backend gets what the user would.
-    let principal =
-        Principal { uid: uid.clone(), send_ban: true, edit_window_ms: 0, recall_window_ms: 0 };
-    let api = &api.for_client(Grant { principal, rule: Rule::Conversations });
+    let api = &api.as_user(&uid, Rule::Conversations);
     // Read first, so that no cursor has a later epoch than its content.
     let epoch = api.node.content_epoch();
     let (response, mut differing) = (Response::new(api, &uid, epoch), Vec::new());
@@ -132,7 +99,7 @@ pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
             continue;
         }
         let cursor = decode_cursor(&cursor, (epoch, &uid, &id));
-        chats.insert(id, Chat { is_named: true, cursor, ..Chat::default() });
+        chats.insert(id, Chat::named(cursor));
         if count % CHATS_PER_TURN == 0 {
             api.node.yield_now().await;
         }
@@ -159,7 +126,7 @@ type Summarized = Vec<((ChannelId, Chat), Option<Summary>)>;
 
 fn may_be_listed(api: &Messaging, uid: &Name, id: &ChannelId, row: &Conversation) -> bool {
     id.command_base().is_none()
-        && !row.is_hidden()
+        && !row.has_left()
         && conversation::is_listed(api, uid, id)
         && is_valid(api, display_id(uid, id), id.kind)
 }
@@ -173,14 +140,14 @@ async fn summarize_named(
     let rows = conversation::named_rows(api, uid, chats.keys().cloned().collect()).await;
     for (id, row) in rows.map_err(|it| unavailable(it.cause()))? {
         if let Some(chat) = chats.get_mut(&id) {
-            (chat.row, chat.may_be_listed) = (row, may_be_listed(api, uid, &id, &row));
+            chat.set_row(&id, row, may_be_listed(api, uid, &id, &row));
             chat.displaced_at = chat.cursor.as_ref().filter(|it| it.is_displaced).map(|it| it.seq);
         }
     }
     Ok(summarize(api, uid, chats, false).await)
 }
 
-/// Adds the user's conversations to the named chats. Only the newest are listed.
+/// Adds the user's conversations to the named chats. Only the pinned and the newest are listed.
 async fn summarize_all(
     api: &Messaging,
     uid: &Name,
@@ -190,28 +157,39 @@ async fn summarize_all(
     for (id, row) in rows {
         let may_be_listed = may_be_listed(api, uid, &id, &row);
         if may_be_listed || chats.contains_key(&id) {
-            let chat = chats.entry(id).or_default();
-            (chat.row, chat.may_be_listed) = (row, may_be_listed);
+            chats.entry(id.clone()).or_default().set_row(&id, row, may_be_listed);
         }
     }
     let count_max = api.settings.conversation_count_max;
     let is_truncated = chats.values().filter(|chat| chat.may_be_listed).count() > count_max;
     let mut chats = summarize(api, uid, chats, is_truncated).await;
     if is_truncated {
-        chats.sort_by_cached_key(|((_, chat), summary)| {
-            let listed = summary.as_ref().filter(|it| chat.is_candidate(it.last_seq, it.floor));
-            let keeps_place =
-                summary.is_none() && chat.cursor.as_ref().is_some_and(|it| it.is_listed);
-            Reverse((
-                keeps_place,
-                listed.and_then(|it| it.recents.first()).map(|it| (it.timestamp, it.id)),
-            ))
-        });
-        for ((_, chat), summary) in chats.iter_mut().skip(count_max) {
-            chat.displaced_at = summary.as_ref().map(|it| it.last_seq);
-        }
+        displace_oldest(api, uid, &mut chats).await?;
     }
     Ok(chats)
+}
+
+/// Unlists the chats beyond `conversation.userMaxCount`.
+async fn displace_oldest(
+    api: &Messaging,
+    uid: &Name,
+    chats: &mut Summarized,
+) -> Result<(), ApiError> {
+    let available = chats.iter().filter(|(_, summary)| summary.is_some());
+    let pinned = chats_with(api, uid, available.map(|((id, _), _)| id), |it| it.is_pinned).await?;
+    chats.sort_by_cached_key(|((id, chat), summary)| {
+        let keeps_place = summary.is_none() && chat.cursor.as_ref().is_some_and(|it| it.is_listed);
+        let listed = summary.as_ref().filter(|it| chat.is_candidate(it.last_seq, it.floor));
+        let rank = listed.map(|summary| {
+            let newest = summary.recents.first().map(|it| (it.timestamp, it.id));
+            (pinned.contains(id), newest.unwrap_or((chat.joined_at(), 0)))
+        });
+        Reverse((keeps_place, rank))
+    });
+    for ((_, chat), summary) in chats.iter_mut().skip(api.settings.conversation_count_max) {
+        chat.displaced_at = summary.as_ref().map(|it| it.last_seq);
+    }
+    Ok(())
 }
 
 async fn summarize(

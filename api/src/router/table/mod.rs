@@ -20,6 +20,7 @@ pub(crate) static GROUPS: &[RouteGroup] = &[
     ("Message changes", backend::change::routes::ROUTES),
     ("Retention and erasure", retention::routes::ROUTES),
     ("Conversations", backend::conversation::routes::ROUTES),
+    ("Members and presence", backend::presence::routes::ROUTES),
     ("Tags and plugins", backend::plugin::routes::ROUTES),
     ("Import", backend::import::routes::ROUTES),
     ("Cluster", cluster::routes::ROUTES),

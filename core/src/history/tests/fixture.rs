@@ -9,7 +9,11 @@ use std::{
 use bytes::Bytes;
 
 use super::*;
-use crate::model::{channel_info::List, id::RaftGroupId, stream::StreamHead};
+use crate::model::{
+    channel_info::List,
+    id::RaftGroupId,
+    stream::{StreamHead, StreamView},
+};
 
 pub(super) const START_MS: i64 = 1_800_000_000_000;
 pub(super) const WINDOW_MS: i64 = 900_000;
@@ -82,8 +86,9 @@ impl Store for Fixture {
         Box::new(rows.filter_map(|(key, value)| Some(Ok((key.clone().into(), value.clone()?)))))
     }
 
-    fn list(&self, _: &ChannelId, list: List) -> StoreIter<'_, Name> {
-        Box::new(self.members.iter().filter(move |_| list == List::Members).cloned().map(Ok))
+    fn list(&self, _: &ChannelId, list: List, after: &str) -> StoreIter<'_, Name> {
+        let members = self.members.iter().filter(|uid| list == List::Members && ***uid > *after);
+        Box::new(Vec::from_iter(members.cloned()).into_iter().map(Ok))
     }
 
     fn is_listed(&self, _: &ChannelId, list: List, uid: &str) -> StoreResult<bool> {
@@ -100,6 +105,10 @@ impl Store for Fixture {
             let size = if is_closed { StreamHead::REMOVED } else { 0 };
             StreamHead { from, message_id, size, claimed_ms, ..StreamHead::default() }
         }))
+    }
+
+    fn stream_view(&self, _: &ChannelId, _: &Name) -> StoreResult<StreamView> {
+        Ok(StreamView::default())
     }
 
     fn is_stream_finished(&self, _: &ChannelId, _: &Name) -> StoreResult<bool> {

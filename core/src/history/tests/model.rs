@@ -164,7 +164,10 @@ impl Model {
                 }
                 return Ok(Changed::Trimmed { floor, has_advanced });
             }
-            Operation::Import(_) | Operation::RewrittenEdit(_) | Operation::EraseStreams { .. } => {
+            Operation::Import(_)
+            | Operation::RewrittenEdit(_)
+            | Operation::EraseStreams { .. }
+            | Operation::Configure(_) => {
                 unreachable!("not generated")
             }
             Operation::SetPolicy(policy) => self.policy = *policy,

@@ -32,10 +32,10 @@ impl Device {
         let chats = vec![(store.id(), self.cursor.clone())];
         let query =
             SyncQuery { raft_group: RaftGroupId(0), reader: uid.into(), reset_count, chats };
-        let Ok(Page::Sync(mut deltas)) = store.query(&Query::Sync(Box::new(query))) else {
+        let Ok(Page::Chats(mut deltas)) = store.query(&Query::Sync(Box::new(query))) else {
             panic!()
         };
-        deltas.remove(0)
+        deltas.remove(0).map(|(delta, _)| delta)
     }
 }
 
@@ -152,11 +152,11 @@ proptest! {
     fn cursor_is_valid_only_unchanged_and_in_its_scope(
         [seq, counter, floor, own_seq, read_to] in any::<[u64; 5]>(),
         (streams, is_listed, at) in any::<(Vec<(u64, u64)>, bool, prop::sample::Index)>(),
-        is_displaced: bool,
+        (is_displaced, members_version, settings_digest) in (any::<bool>(), 0..2u64, 0..2u64),
     ) {
         let is_displaced = is_displaced && !is_listed;
         let cursor =
-            SyncCursor { seq, counter, floor, own_seq, streams, read_to, is_listed, is_displaced };
+            SyncCursor { seq, counter, floor, own_seq, streams, read_to, is_listed, is_displaced, members_version, settings_digest };
         let mut bytes = cursor.to_bytes((1, "ab", &ChannelId::new("g", 2)));
         let decode = |bytes: &[u8], (epoch, uid, id, kind): (u64, &str, &str, u8)| {
             SyncCursor::from_bytes(bytes, (epoch, uid, &ChannelId::new(id, kind)))

@@ -3,6 +3,7 @@
 //! A channel's leader evaluates [`Change`]s against a storage snapshot ([`crate::history`]) and
 //! replicates the resulting [`Patch`] (decision 0024).
 
+mod chat;
 mod operation;
 mod patch;
 mod push;
@@ -10,4 +11,4 @@ mod query;
 mod state;
 mod sync;
 
-pub use self::{operation::*, patch::*, push::*, query::*, state::*, sync::*};
+pub use self::{chat::*, operation::*, patch::*, push::*, query::*, state::*, sync::*};

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{Policy, Revision};
+use super::{Policy, Revision, SettingsUpdate};
 use crate::{
     entry::AsStr,
     model::id::{ChannelId, Name},
@@ -77,10 +77,13 @@ pub enum Operation {
     Import(Box<ImportedChange>),
     /// → [`Changed::Edited`].
     RewrittenEdit(Box<RewrittenEdit>),
-    /// One step of deleting all streams, including those without a message → [`Changed::Step`].
+    /// One step of deleting all streams, including those without a message, and all users'
+    /// settings → [`Changed::Step`].
     EraseStreams {
         resumes: bool,
     },
+    /// Changes the actor's settings for the chat.
+    Configure(Box<SettingsUpdate>),
 }
 
 /// An edit whose payload a hook has replaced.
@@ -106,7 +109,13 @@ pub enum ImportedChange {
 impl Operation {
     /// The entry format that it requires.
     pub(crate) fn format(&self) -> u8 {
-        if let Self::EraseStreams { .. } = self { format::RELEASE_0_5 } else { format::RELEASE_0_4 }
+        if let Self::Configure(_) = self {
+            format::RELEASE_0_6
+        } else if let Self::EraseStreams { .. } = self {
+            format::RELEASE_0_5
+        } else {
+            format::RELEASE_0_4
+        }
     }
 
     /// The approximate size in bytes.
@@ -117,6 +126,7 @@ impl Operation {
                 edit.payload.len() + edit.request_id.len() + edit.submitted.len()
             }
             Self::React { emoji, .. } => emoji.len(),
+            Self::Configure(update) => update.data.as_deref().map_or(0, str::len),
             Self::Import(change) => match &**change {
                 ImportedChange::Floor(_) => 0,
                 ImportedChange::Version { payload, revision, .. } => {
@@ -143,6 +153,7 @@ impl Operation {
             self,
             Self::Edit { .. } | Self::RewrittenEdit(_) | Self::Pin { is_pinned: true, .. }
         ) || matches!(self, Self::React { emoji, .. } if !emoji.is_empty())
+            || matches!(self, Self::Configure(update) if update.data.as_ref().is_some_and(|it| !it.is_empty()))
             || matches!(self, Self::Import(change) if matches!(&**change,
                 ImportedChange::Version { revision, .. } if !revision.is_removal()))
     }
@@ -166,6 +177,7 @@ impl Operation {
             | Self::Maintain { .. }
             | Self::Erase { .. }
             | Self::EraseStreams { .. }
+            | Self::Configure(_)
             | Self::Import(_) => &[],
         }
     }

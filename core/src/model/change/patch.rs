@@ -150,4 +150,5 @@ pub enum ChangeKind {
     Receipt,
     ClearForUser,
     Trim,
+    Settings,
 }

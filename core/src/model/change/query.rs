@@ -4,11 +4,13 @@ use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::{
-    ChangePush, ChatDelta, Details, DetailsQuery, HistoryState, Policy, RevisedMessage, SyncQuery,
+    ChangePush, ChatDelta, ChatExtras, ChatFlags, Details, DetailsQuery, HistoryState, MemberPage,
+    MembersQuery, MutedQuery, Policy, ReaderChats, RevisedMessage, SyncQuery,
 };
 use crate::{
     entry::{AsStr, AsStrList},
     model::{
+        connection::{ConnectionsQuery, LastSeenQuery, Seen},
         id::{ChannelId, Name, RaftGroupId, names_size},
         search::{Search, Searched},
     },
@@ -56,6 +58,7 @@ pub enum Query {
     },
     /// One step of a user's search.
     Search(Box<Search>),
+    /// Yields [`Page::Chats`], or [`Page::Sync`] until an upgrade from 0.5.0 has finished.
     Sync(Box<SyncQuery>),
     Details(Box<DetailsQuery>),
     /// What has changed since this exclusive counter. Only the channel's leader reads it.
@@ -63,6 +66,14 @@ pub enum Query {
         channel: ChannelId,
         after: u64,
     },
+    Flags(Box<ReaderChats>),
+    Muted(Box<MutedQuery>),
+    Members(Box<MembersQuery>),
+    /// Whether the reader's partners have written in these direct chats.
+    Written(Box<ReaderChats>),
+    /// Only the users' presence owner reads it, as it does the next.
+    LastSeen(Box<LastSeenQuery>),
+    Connections(Box<ConnectionsQuery>),
 }
 
 impl Query {
@@ -81,12 +92,24 @@ impl Query {
 
     /// The first entry format that has it.
     pub(crate) fn format(&self) -> u8 {
-        if let Self::Push { .. } = self {
-            format::NODE_LOCAL
-        } else if matches!(self, Self::Sync(_) | Self::Details(_)) {
-            format::RELEASE_0_5
-        } else {
-            format::RELEASE_0_4
+        match self {
+            Self::State(_)
+            | Self::Updates(_)
+            | Self::Extras(_)
+            | Self::Reactions(_)
+            | Self::Pins(_)
+            | Self::Receipt { .. }
+            | Self::Due { .. }
+            | Self::Preview { .. }
+            | Self::Traces { .. }
+            | Self::Channels(_)
+            | Self::Claims { .. }
+            | Self::Search(_) => format::RELEASE_0_4,
+            Self::Sync(_) | Self::Details(_) => format::RELEASE_0_5,
+            Self::Flags(_) | Self::Muted(_) | Self::Members(_) | Self::Written(_) => {
+                format::RELEASE_0_6
+            }
+            Self::Push { .. } | Self::LastSeen(_) | Self::Connections(_) => format::NODE_LOCAL,
         }
     }
 
@@ -100,6 +123,9 @@ impl Query {
                 size + 96 + channel.id.len() + cursor.as_ref().map_or(0, |it| 16 * it.streams.len())
             }),
             Self::Details(details) => 8 * details.seqs.len(),
+            Self::Flags(chats) | Self::Written(chats) => {
+                chats.channels.iter().map(|channel| 12 + channel.id.len()).sum()
+            }
             _ => 0,
         }
     }
@@ -120,6 +146,11 @@ impl Query {
             Self::Search(search) => Err(search.raft_group),
             Self::Sync(sync) => Err(sync.raft_group),
             Self::Details(details) => Ok(&details.channel),
+            Self::Flags(chats) | Self::Written(chats) => Err(chats.raft_group),
+            Self::Muted(muted) => Ok(&muted.channel),
+            Self::Members(members) => Ok(&members.channel),
+            Self::LastSeen(query) => Err(query.users.raft_group),
+            Self::Connections(query) => Err(query.raft_group),
         }
     }
 }
@@ -180,6 +211,41 @@ pub enum Page {
     Sync(Vec<Option<ChatDelta>>),
     Details(Vec<Details>),
     Push(Box<ChangePush>),
+    /// Like [`Self::Sync`], with what its encoding has no room for.
+    Chats(Vec<Option<(ChatDelta, ChatExtras)>>),
+    /// In request order, as are `Written`, `LastSeen` and `Connections`.
+    Flags(Vec<ChatFlags>),
+    Muted {
+        #[rkyv(with = AsStrList)]
+        uids: Vec<Name>,
+        /// The next page's [`MutedQuery::first`].
+        #[rkyv(with = rkyv::with::Map<AsStr>)]
+        next: Option<Name>,
+    },
+    Members(Box<MemberPage>),
+    Written(Vec<bool>),
+    /// `None` for a user who has blocked the reader.
+    LastSeen(Vec<Option<Seen>>),
+    /// The new value of each user's row.
+    Connections(Vec<Bytes>),
+}
+
+impl Page {
+    /// The reply to a [`Query::Sync`] in either form.
+    pub fn into_chats(self) -> Option<Vec<Option<(ChatDelta, ChatExtras)>>> {
+        if let Self::Sync(deltas) = self {
+            let with_extras = |delta| (delta, ChatExtras::default());
+            return Some(deltas.into_iter().map(|chat| chat.map(with_extras)).collect());
+        }
+        let Self::Chats(chats) = self else { return None };
+        Some(chats)
+    }
+
+    /// The form that 0.5.0 can decode.
+    pub(crate) fn for_previous_release(self) -> Self {
+        let Self::Chats(chats) = self else { return self };
+        Self::Sync(chats.into_iter().map(|chat| chat.map(|(delta, _)| delta)).collect())
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]

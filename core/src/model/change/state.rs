@@ -2,6 +2,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize, with};
 
+use super::MemberSummary;
 use crate::{entry::AsStr, model::id::Name};
 
 /// How a message differs from what was sent.
@@ -50,7 +51,7 @@ impl Policy {
     }
 }
 
-/// A channel's change state. A channel without patches or gaps has the default and no row.
+/// A channel's change state. A channel without patches, gaps or tracked members has the default and no row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct HistoryState {
     /// Increases with every patch and every changed feed row.
@@ -67,4 +68,14 @@ pub struct HistoryState {
     /// patches keep it.
     #[rkyv(with = with::Skip)]
     pub has_gaps: bool,
+    /// Changes of the members set it, and patches keep it.
+    #[rkyv(with = with::Skip)]
+    pub members: MemberSummary,
+}
+
+impl HistoryState {
+    /// Rises whenever a sync may find a change other than a new message.
+    pub(crate) fn sync_stamp(&self) -> u64 {
+        self.counter.wrapping_add(self.members.version)
+    }
 }

@@ -2,7 +2,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize, with::Skip};
 
-use super::RevisedMessage;
+use super::{ChatSettings, RevisedMessage};
 use crate::{
     entry::AsStr,
     model::{
@@ -39,6 +39,28 @@ pub struct SyncCursor {
     /// Whether it would be listed but for `conversation.userMaxCount`.
     #[rkyv(with = Skip)]
     pub is_displaced: bool,
+    /// The API sets these two from [`ChatExtras`].
+    #[rkyv(with = Skip)]
+    pub members_version: u64,
+    #[rkyv(with = Skip)]
+    pub settings_digest: u64,
+}
+
+impl SyncCursor {
+    /// The [`Summary::sync_stamp`](crate::model::row::Summary::sync_stamp) of an unchanged chat.
+    pub fn sync_stamp(&self) -> u64 {
+        self.counter.wrapping_add(self.members_version)
+    }
+}
+
+/// The state of a chat besides its messages, in the snapshot of a [`ChatDelta`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ChatExtras {
+    pub settings: ChatSettings,
+    /// [`super::MemberSummary::version`].
+    pub members_version: u64,
+    /// Only for a group. Untracked members are counted only for a reset.
+    pub member_count: Option<u64>,
 }
 
 /// The difference between a chat and a cursor.

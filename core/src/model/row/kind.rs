@@ -179,6 +179,10 @@ row_kinds! {
     UserReaction, Extra(b'r')       => Deletes,   Deletes,   Starts,  Copies, Moves,      Copies;
     UserHidden, Extra(b'h')         => Deletes,   Deletes,   Starts,  Copies, Moves,      Copies;
     UserExtrasFeed, Extra(b'x')     => Deletes,   Deletes,   Starts,  Copies, Moves,      Copies;
+    /// Clearing a draft is too frequent to start a purge.
+    ChatFlags, Extra(b'c')          => Deletes,   Keeps,     Follows, Copies, Moves,      Copies;
+    ChatData, Extra(b'd')           => Deletes,   Keeps,     Follows, Copies, Moves,      Copies;
+    Connections, Extra(b'i')        => Deletes,   Keeps,     Follows, Copies, Moves,      Copies;
     ErasureCursor, Extra(b'e')      => Transient, Transient, Follows, Copies, Moves,      Copies;
     StreamWalkTime, Extra(b'W')     => Anonymous, Transient, Follows, Copies, Moves,      Copies;
     StreamWalkCursor, Extra(b'w')   => Anonymous, Transient, Follows, Copies, Moves,      Copies;

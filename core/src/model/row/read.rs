@@ -155,9 +155,10 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// The channel's change counter, in the reply to an authorized, metadata-only query. That has no
-    /// [`Self::own_seq`], and the released encoding has no room for another field. 0.4.0 sends 0.
-    pub fn change_counter(&self) -> u64 {
+    /// The sum of the channel's change counter and the version of its members, in the reply to an
+    /// authorized, metadata-only query. That has no [`Self::own_seq`], and the released encoding has
+    /// no room for another field.
+    pub fn sync_stamp(&self) -> u64 {
         self.own_seq
     }
 

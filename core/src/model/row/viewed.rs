@@ -43,8 +43,8 @@ pub struct ChannelView {
     pub(crate) channel_floor: u64,
     /// Whether a stored message may have a revision.
     pub(crate) is_changed: bool,
-    /// [`HistoryState::counter`].
-    pub(crate) counter: u64,
+    /// [`HistoryState::sync_stamp`].
+    pub(crate) sync_stamp: u64,
     pub(crate) has_user_views: bool,
     /// The seqs of the result that the reader has deleted, ascending.
     pub(crate) hidden: Vec<u64>,
@@ -60,7 +60,7 @@ impl ChannelView {
             floor: state.floor,
             channel_floor: state.floor,
             is_changed: state.counter > 0,
-            counter: state.counter,
+            sync_stamp: state.sync_stamp(),
             has_user_views: state.has_user_views,
             hidden: Vec::new(),
             gaps,

@@ -21,7 +21,7 @@ pub use self::{
         EventAck, EventAction, StreamAppend, StreamDelta, StreamError, StreamEvent, Surrogates,
         is_private,
     },
-    view::{Snapshot, StreamView, SubstreamView},
+    view::{Snapshot, StreamView, SubstreamView, TimedStreams},
 };
 use crate::{
     entry::AsStr,
@@ -45,6 +45,8 @@ pub(crate) const SUBSTREAM_COUNT_MAX: usize = 256;
 pub const CLIENT_NO_SIZE_MAX: usize = 4 << 10;
 /// The age after which another channel may take over a claim.
 pub(crate) const CLAIM_TTL_MS: i64 = 24 * 60 * 60 * 1_000;
+/// The time without an event after which an unfinished stream counts as stalled.
+const STALLED_MS: i64 = 10 * 60 * 1_000;
 /// Event IDs are deduplicated within this many of the most recent text parts.
 pub const DEDUPE_PARTS: usize = 4;
 /// The maximum number of streams in one [`crate::request::Request::Streams`].
@@ -125,6 +127,10 @@ pub struct StreamHead {
     pub claimed_ms: i64,
     /// The channel that owns the `client_msg_no`. Claims only.
     pub owner: ChannelId,
+    /// Unix ms of the last event. It is 0 until [`crate::entry::Command::TimeStream`], so for a
+    /// stream whose events came from an import or from 0.5.0.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub updated_ms: i64,
 }
 
 impl StreamHead {
@@ -146,6 +152,12 @@ impl StreamHead {
         }
     }
 
+    /// Whether the stream of this message has had no event for [`STALLED_MS`].
+    pub(crate) fn is_idle(&self, message: &Message, now_ms: i64) -> bool {
+        let last_ms = self.updated_ms.max(message.timestamp.saturating_mul(1000));
+        now_ms.saturating_sub(last_ms) >= STALLED_MS
+    }
+
     /// Within a second, the ID decides, unless it is ahead of the clock, as it is after a restart.
     fn began_before(&self, message: &Message) -> bool {
         let second = self.claimed_ms / 1000;
@@ -164,6 +176,7 @@ impl Default for StreamHead {
             size: 0,
             claimed_ms: 0,
             owner: ChannelId::new("", 0),
+            updated_ms: 0,
         }
     }
 }

@@ -3,7 +3,11 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{SnapshotSource, StreamHead, StreamPart, Substream};
+use super::{
+    FINISH_SUBSTREAM, MAIN_SUBSTREAM, SnapshotSource, StreamHead, StreamPart, Substream,
+    is_private, text_of,
+};
+use crate::model::{id::Name, message::Message};
 
 /// A complete stream, assembled from its rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -11,6 +15,35 @@ pub struct StreamView {
     pub head: StreamHead,
     /// Sorted by key.
     pub substreams: Vec<SubstreamView>,
+    /// When its leader read it, in Unix ms; 0 if that leader does not time events yet.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub read_ms: i64,
+}
+
+/// Streams with the times that their released encoding omits.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct TimedStreams {
+    /// Each with its [`StreamHead::updated_ms`].
+    views: Vec<(StreamView, i64)>,
+    read_ms: i64,
+}
+
+impl TimedStreams {
+    pub fn new(views: Vec<StreamView>, read_ms: i64) -> Self {
+        let with_time = |mut view: StreamView| {
+            let updated_ms = std::mem::take(&mut view.head.updated_ms);
+            (view, updated_ms)
+        };
+        Self { views: views.into_iter().map(with_time).collect(), read_ms }
+    }
+
+    pub(crate) fn into_views(self) -> Vec<StreamView> {
+        let restore = |(mut view, updated_ms): (StreamView, i64)| {
+            (view.head.updated_ms, view.read_ms) = (updated_ms, self.read_ms);
+            view
+        };
+        self.views.into_iter().map(restore).collect()
+    }
 }
 
 /// A substream with its text and contents.
@@ -94,6 +127,36 @@ impl StreamView {
         };
         #[expect(clippy::indexing_slicing, reason = "the index was found or inserted above")]
         &mut self.substreams[index]
+    }
+
+    fn substream(&self, key: &str) -> Option<&SubstreamView> {
+        self.substreams.iter().find(|substream| substream.key == key)
+    }
+
+    /// Whether `stream.finish` has arrived, or the main substream has ended.
+    fn has_ended(&self) -> bool {
+        self.substream(FINISH_SUBSTREAM).is_some()
+            || self.substream(MAIN_SUBSTREAM).is_some_and(|main| main.state.status.is_terminal())
+    }
+
+    /// Whether readers of this message should stop waiting for its next event.
+    pub fn is_stalled(&self, message: &Message) -> bool {
+        self.read_ms > 0
+            && !message.is_tombstone()
+            && !self.has_ended()
+            && self.head.is_idle(message, self.read_ms)
+    }
+
+    /// The text that readers see once the stream has ended.
+    pub(crate) fn final_text(&self) -> Option<Name> {
+        let main = self.substream(MAIN_SUBSTREAM)?;
+        if !self.has_ended() || is_private(&main.state.visibility) {
+            return None;
+        }
+        match main.snapshot()? {
+            Snapshot::Text(text) => Some(text.into()),
+            Snapshot::Json(json) => text_of(json),
+        }
     }
 
     /// The approximate size in bytes.

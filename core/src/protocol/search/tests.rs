@@ -55,8 +55,11 @@ fn terms_match_as_normalized_substrings() {
         ("amp", "a&b", None),
         (" ", "<i>", Some("&lt;i&gt;")),
     ] {
-        let is_match =
-            matcher(&[("content", query)], &[]).matches(escaped_payload(text).as_bytes(), &mut 0);
+        let is_match = matcher(&[("content", query)], &[]).matches(
+            escaped_payload(text).as_bytes(),
+            None,
+            &mut 0,
+        );
         assert_eq!(is_match.then(|| highlighted(query, text)).as_deref(), expected, "{query}");
     }
 }
@@ -130,7 +133,7 @@ fn paths_reach_into_lists() {
     ] {
         let marked = format!(r#"{{"ops":{ops}}}"#);
         let (payload, mut extra_size) = (marked.replace('%', ""), 0);
-        assert_eq!(matcher.matches(payload.as_bytes(), &mut extra_size), is_match, "{ops}");
+        assert_eq!(matcher.matches(payload.as_bytes(), None, &mut extra_size), is_match, "{ops}");
         assert!(extra_size > payload.len());
         let html = matcher.highlight(&payload, &["ops.text".to_owned()]);
         assert_eq!(
@@ -139,7 +142,7 @@ fn paths_reach_into_lists() {
         );
     }
     let deep = format!(r#"{{"ops":{}{}}}"#, "[".repeat(100_000), "]".repeat(100_000));
-    assert!(!matcher.matches(deep.as_bytes(), &mut 0));
+    assert!(!matcher.matches(deep.as_bytes(), None, &mut 0));
 }
 
 #[test]
@@ -158,12 +161,12 @@ fn fields_types_and_commands() {
         (r#"["x"]"#, (false, false)),
     ] {
         let found = (
-            any_field.matches(payload.as_bytes(), &mut 0),
-            typed.matches(payload.as_bytes(), &mut 0),
+            any_field.matches(payload.as_bytes(), None, &mut 0),
+            typed.matches(payload.as_bytes(), None, &mut 0),
         );
         assert_eq!(found, expected, "{payload}");
     }
-    assert!(!any_field.matches(b"{\"content\":\"x\xff\"}", &mut 0));
+    assert!(!any_field.matches(b"{\"content\":\"x\xff\"}", None, &mut 0));
 }
 
 #[test]
@@ -205,7 +208,7 @@ proptest! {
             let is_match = terms.trim().is_empty() == query.trim().is_empty() && terms.split_whitespace().all(|term| folded.contains(term));
             let matcher = matcher(&[("content", query.as_str())], &[]);
             for payload in [escaped_payload(&text), json!({"content": text}).to_string()] {
-                prop_assert_eq!(matcher.matches(payload.as_bytes(), &mut 0), is_match);
+                prop_assert_eq!(matcher.matches(payload.as_bytes(), None, &mut 0), is_match);
             }
             let html = highlighted(&query, &text).replace("</mark>", "<mark>");
             let unescape = |part: &str| {

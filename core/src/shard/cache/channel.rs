@@ -8,7 +8,7 @@ use super::{command_cursors::MissingCursors, permits::Permits};
 use crate::{
     model::{
         access::{may_read, visitor},
-        change::HistoryState,
+        change::{HistoryState, MemberSummary},
         channel_info::{ChannelInfo, List, ListChange, kind},
         id::{
             COMMAND_SUFFIX, ChannelId, Name, RaftGroupId, SYSTEM_UID, pair_of, person_channel,
@@ -40,7 +40,7 @@ pub(crate) struct Channel {
     /// When the flags were set.
     times: Timestamps,
     pub(crate) last_seq: u64,
-    /// `None` until the channel is patched or has a gap.
+    /// `None` until the channel is patched, has a gap or tracks its members.
     history: Option<Box<(HistoryState, SeqGaps)>>,
     pub(crate) room: Option<Box<Room>>,
     lists: Option<Box<Lists>>,
@@ -144,8 +144,16 @@ impl Channel {
     /// Sets the change state of a patch and returns the previous one.
     pub(crate) fn replace_history(&mut self, state: HistoryState) -> HistoryState {
         let (old, _) = &mut **self.history.get_or_insert_default();
-        let has_gaps = old.has_gaps;
-        std::mem::replace(old, HistoryState { has_gaps, ..state })
+        let HistoryState { has_gaps, members, .. } = *old;
+        std::mem::replace(old, HistoryState { has_gaps, members, ..state })
+    }
+
+    /// Stores a new version of the [`MemberSummary`].
+    pub(crate) fn summarize_members(&mut self, rows: &mut Vec<Row>) {
+        let count = self.list(List::Members).map_or(0, Map::len) as u64;
+        let (state, _) = &mut **self.history.get_or_insert_default();
+        state.members = MemberSummary { version: state.members.version.saturating_add(1), count };
+        rows.push(Row::HistoryState { channel: self.id.clone(), state: *state });
     }
 
     /// Whether sends wait at the gate.

@@ -160,11 +160,11 @@ impl HistoryCache {
         self.channels.remove(channel);
     }
 
-    /// Records a patch, and invalidates the results of the channel's in-flight reads.
-    pub(crate) fn set_change_counter(&mut self, channel: &ChannelId, counter: u64) {
+    /// Records a patch or a change of members, and invalidates the results of the channel's in-flight reads.
+    pub(crate) fn set_sync_stamp(&mut self, channel: &ChannelId, stamp: u64) {
         self.advance_version(channel);
         if let Some(end) = self.channels.get(channel) {
-            end.view.counter = counter;
+            end.view.sync_stamp = stamp;
         }
     }
 

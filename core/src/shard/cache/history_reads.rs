@@ -110,8 +110,8 @@ impl StateCache {
         self.history.invalidate(channel);
     }
 
-    pub(crate) fn set_change_counter(&mut self, channel: &ChannelId, counter: u64) {
-        self.history.set_change_counter(channel, counter);
+    pub(crate) fn set_sync_stamp(&mut self, channel: &ChannelId, stamp: u64) {
+        self.history.set_sync_stamp(channel, stamp);
     }
 
     /// Drops one user's cached floor and deletions.

@@ -7,8 +7,9 @@ use crate::{
         message::SharedMessage,
         row::{ChannelView, Summary, SummaryQuery},
         scan::{ScanPage, ScanRows},
-        stream::StreamView,
+        stream::{StreamView, TimedStreams},
     },
+    release::format,
     request::{Reply, Visibility},
     shard::{context::Context, routing::Caller},
 };
@@ -103,7 +104,12 @@ pub(super) fn reply_streams(
             stream.substreams.clear();
         }
     }
-    ctx.reply(caller, Reply::Streams(streams));
+    let reply = if ctx.format >= format::RELEASE_0_6 {
+        Reply::TimedStreams(Box::new(TimedStreams::new(streams, ctx.now.unix_ms)))
+    } else {
+        Reply::Streams(streams)
+    };
+    ctx.reply(caller, reply);
 }
 
 /// A summary as its reader sees it. For a remote caller, omits the payloads of a position-only
@@ -129,7 +135,7 @@ pub(super) fn visible_summary(
     }
     if query.is_metadata_only() && matches!(usage, SummaryUse::Client) {
         // See `Summary::change_counter`.
-        summary.own_seq = view.counter;
+        summary.own_seq = view.sync_stamp;
     }
     summary.gaps = view.gaps;
     summary.is_outsider = view.is_unreadable;

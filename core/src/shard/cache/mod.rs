@@ -102,6 +102,8 @@ pub(crate) enum ReadPurpose {
     Plan(u64),
     /// The changes to push to a channel's members.
     Push(ChannelId),
+    /// The rows for a batch of the connection log, by number.
+    Connections(RaftGroupId, u64),
     /// A Raft group's next webhook events, for one period of leadership.
     WebhookEvents(RaftGroupId, u64),
     /// A Raft group's oldest webhook events, for expiry.
@@ -134,6 +136,7 @@ impl ReadPurpose {
             | Self::Stream(_)
             | Self::Plan(_)
             | Self::Push(_)
+            | Self::Connections(..)
             | Self::RoomBacklog(..)
             | Self::RoomViews(..)
             | Self::WebhookEvents(..)
@@ -174,6 +177,7 @@ impl Reads {
             | ReadPurpose::Summaries(_)
             | ReadPurpose::Plan(_)
             | ReadPurpose::Push(_)
+            | ReadPurpose::Connections(..)
             | ReadPurpose::RoomBacklog(..)
             | ReadPurpose::RoomViews(..)
             | ReadPurpose::WebhookEvents(..)
@@ -414,6 +418,7 @@ impl StateCache {
                     | ReadPurpose::Summaries(_)
                     | ReadPurpose::Plan(_)
                     | ReadPurpose::Push(_)
+                    | ReadPurpose::Connections(..)
                     | ReadPurpose::RoomBacklog(..)
                     | ReadPurpose::RoomViews(..)
                     | ReadPurpose::WebhookEvents(..)
@@ -496,6 +501,7 @@ impl StateCache {
             | ReadPurpose::Summaries(_)
             | ReadPurpose::Plan(_)
             | ReadPurpose::Push(_)
+            | ReadPurpose::Connections(..)
             | ReadPurpose::RoomBacklog(..)
             | ReadPurpose::RoomViews(..)
             | ReadPurpose::WebhookEvents(..)

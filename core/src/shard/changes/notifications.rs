@@ -10,7 +10,7 @@ use crate::{
     model::{
         change::{Change, ChangeEvent, ChangeKind, Operation},
         channel_info::kind,
-        id::{ChannelId, Name, SYSTEM_UID, pair_of, person_peer},
+        id::{ChannelId, Name, ONLINE_COMMAND_CHANNEL, SYSTEM_UID, pair_of, person_peer},
         message::{Message, flag},
     },
     peer::envelope::{Except, Part},
@@ -34,9 +34,17 @@ pub(super) struct Audience {
     pub(super) user: Option<Name>,
 }
 
-/// A notification that makes clients read a feed.
+/// A notification that stands for any number of changes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct SyncCommand(Audience, SyncFeed);
+pub(crate) struct SyncCommand(Audience, Subject);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Subject {
+    /// Clients read it.
+    Feed(SyncFeed),
+    /// Clients get the summary at the time of sending.
+    Members,
+}
 
 /// Merges identical sync commands. The first is sent immediately, and further ones at most once per
 /// housekeeping pass. The value is whether one is due.
@@ -60,6 +68,7 @@ pub(super) fn count_of(change: &Change) -> usize {
         | Operation::Maintain { .. }
         | Operation::Erase { .. }
         | Operation::EraseStreams { .. }
+        | Operation::Configure(_)
         | Operation::Import(_) => 0,
     }
 }
@@ -92,7 +101,10 @@ fn notify_change_sessions(
         let mut ask_to_sync = |user: Option<&Name>| {
             if user.is_none_or(|uid| channel.is_reader(uid)) {
                 let audience = Audience { channel: channel.id.clone(), user: user.cloned() };
-                ctx.tasks.push_back(Task::SyncCommand(SyncCommand(audience, SyncFeed::Chat)));
+                ctx.tasks.push_back(Task::SyncCommand(SyncCommand(
+                    audience,
+                    Subject::Feed(SyncFeed::Chat),
+                )));
             }
         };
         match event.kind {
@@ -104,7 +116,9 @@ fn notify_change_sessions(
                 // The event is the same for all, so it cannot say which reaction is the user's.
                 ask_to_sync(Some(&event.actor));
             }
-            ChangeKind::DeleteForUser | ChangeKind::ClearForUser => ask_to_sync(Some(&event.actor)),
+            ChangeKind::DeleteForUser | ChangeKind::ClearForUser | ChangeKind::Settings => {
+                ask_to_sync(Some(&event.actor));
+            }
             ChangeKind::Trim => ask_to_sync(None),
         }
     }
@@ -122,7 +136,8 @@ fn notify_feed_readers(
     deliveries: &mut Vec<PendingDelivery>,
 ) {
     let ChangeEvent { kind, message_id, seq, version, .. } = *event;
-    let is_private = matches!(kind, ChangeKind::DeleteForUser | ChangeKind::ClearForUser);
+    let is_private =
+        matches!(kind, ChangeKind::DeleteForUser | ChangeKind::ClearForUser | ChangeKind::Settings);
     let audience =
         Audience { channel: channel.id.clone(), user: is_private.then(|| event.actor.clone()) };
     let update = matches!(kind, ChangeKind::Edit | ChangeKind::Revoke | ChangeKind::Delete)
@@ -134,6 +149,7 @@ fn notify_feed_readers(
         }
         ChangeKind::Reaction => Some(Notification::Sync(SyncFeed::Reactions)),
         ChangeKind::Pin => Some(Notification::Sync(SyncFeed::Pins)),
+        ChangeKind::Settings => Some(Notification::Sync(SyncFeed::Settings)),
         ChangeKind::ClearForUser if seq < channel.last_seq => {
             Some(Notification::Sync(SyncFeed::Extras))
         }
@@ -144,13 +160,53 @@ fn notify_feed_readers(
     };
     for notification in update.into_iter().chain(command.filter(|_| event.notify)) {
         if let Notification::Sync(feed) = notification {
-            ctx.tasks.push_back(Task::SyncCommand(SyncCommand(audience.clone(), feed)));
+            ctx.tasks
+                .push_back(Task::SyncCommand(SyncCommand(audience.clone(), Subject::Feed(feed))));
             continue;
         }
         for mut delivery in audience.deliveries(ctx, notification) {
             delivery.recipients.get_or_insert_with(|| channel.plan(&ctx.settings));
             deliveries.push(delivery);
         }
+    }
+}
+
+/// Tells a group's members that they have changed.
+pub(in crate::shard) fn notify_members(ctx: &mut Context, channel: &ChannelId) {
+    let audience = Audience { channel: channel.clone(), user: None };
+    ctx.tasks.push_back(Task::SyncCommand(SyncCommand(audience, Subject::Members)));
+}
+
+/// Makes a user's devices sync a channel that they have joined or left. The user's leader sends
+/// this, so that the sync finds the changed conversation.
+pub(in crate::shard) fn notify_member(
+    ctx: &mut Context,
+    cache: &mut StateCache,
+    delivery: &mut Delivery,
+    uid: Name,
+    channel: &ChannelId,
+) {
+    let message = Message {
+        // Only a channel's own leader delivers in it.
+        channel: ChannelId::new(ONLINE_COMMAND_CHANNEL, kind::TEMP),
+        ..message_of(ctx, channel, Some(&uid), Notification::Sync(SyncFeed::Chat))
+    };
+    let plan = Part::plan(vec![uid], ctx.settings.raft_group_count);
+    delivery.deliver(ctx, cache, (Arc::new(message), Some(plan)), (Except::None, Completion::None));
+}
+
+/// Tells a chat's other recipients that a user is typing, unless that would delay messages.
+pub(in crate::shard) fn notify_typing(
+    ctx: &mut Context,
+    cache: &mut StateCache,
+    delivery: &mut Delivery,
+    channel: &ChannelId,
+    uid: &Name,
+) {
+    if !ctx.is_overloaded && ctx.flow.notification_room(channel, ctx.now.mono_ms) > 0 {
+        let user = (channel.kind == kind::PERSON).then(|| person_peer(&channel.id, uid).into());
+        let audience = Audience { channel: channel.clone(), user };
+        audience.deliver(ctx, cache, delivery, Notification::Typing(uid));
     }
 }
 
@@ -234,13 +290,20 @@ fn message_of(
 impl SyncCommand {
     /// Delivers it to the current recipients, unless their channel's backlog is too long.
     fn try_send(&self, ctx: &mut Context, cache: &mut StateCache, delivery: &mut Delivery) -> bool {
-        let Self(audience, feed) = self;
+        let Self(audience, subject) = self;
         if audience.user.is_none()
             && ctx.flow.notification_room(&audience.channel, ctx.now.mono_ms) == 0
         {
             return false;
         }
-        audience.deliver(ctx, cache, delivery, Notification::Sync(*feed));
+        let notification = match subject {
+            Subject::Feed(feed) => Notification::Sync(*feed),
+            Subject::Members => match cache.loaded_channel(&audience.channel) {
+                Some(channel) => Notification::Members(channel.history().members),
+                None => Notification::Sync(SyncFeed::Chat),
+            },
+        };
+        audience.deliver(ctx, cache, delivery, notification);
         true
     }
 }

@@ -43,7 +43,9 @@ requests! {
 
 fn size_of(request: &ChannelRequest) -> usize {
     match request {
-        ChannelRequest::LastSeq(_) | ChannelRequest::Read(_, Selection::Range { .. }) => 0,
+        ChannelRequest::LastSeq(_)
+        | ChannelRequest::Typing(_)
+        | ChannelRequest::Read(_, Selection::Range { .. }) => 0,
         ChannelRequest::Read(_, Selection::Find(selectors)) => {
             selectors.iter().map(MessageSelector::size).sum()
         }

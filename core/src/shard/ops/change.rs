@@ -109,7 +109,7 @@ fn apply_patch(state: &mut ApplyContext<'_>, patch: Patch) {
     let Some((old, new, gaps, stored)) = cache.change_channel(&channel, replace) else { return };
     let messages: Vec<SharedMessage> =
         patch.messages.into_iter().map(|message| Arc::new(message.into())).collect();
-    cache.set_change_counter(&channel, new.counter);
+    cache.set_sync_stamp(&channel, new.sync_stamp());
     if !messages.is_empty() || new.floor != old.floor || new.has_user_views != old.has_user_views {
         cache.invalidate_history(&channel);
     } else if new.has_user_views {

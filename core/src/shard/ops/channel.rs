@@ -12,13 +12,16 @@ use crate::{
     entry::{Command, ConversationAction, ConversationChange},
     model::{
         channel_info::{ChannelInfo, Flag, List, ListChange, kind},
+        erasure::{ErasureCommand, ErasureStep},
         id::{ChannelId, Name, person_channel},
+        row::Row,
     },
     release::format,
     request::{Failure, Reply},
     shard::{
         Shard,
         cache::StateCache,
+        changes::notifications::notify_members,
         context::Context,
         replica::{ApplyContext, Replica, RowKey},
         routing::Caller,
@@ -124,6 +127,16 @@ commands! {
         reads: |need| need(RowKey::Channel(channel)),
         apply: |state| change_list_v3(state, &channel, list, change, &uids),
     }
+    TrackMembers(channel) => {
+        format: format::RELEASE_0_6,
+        size: 96,
+        reads: |need| need(RowKey::Channel(channel)),
+        apply: |state| {
+            if !is_tracked(state.cache, &channel) {
+                summarize_members(state, &channel);
+            }
+        },
+    }
 }
 
 impl Shard {
@@ -136,6 +149,16 @@ impl Shard {
         let bans_user = commands.iter().any(|command| banned_user(command).is_some());
         if !bans_user || self.check_presence_complete(caller, id) {
             self.propose_for(caller, id, commands);
+        }
+    }
+
+    /// Starts to track a group's members, before a command changes them.
+    pub(super) fn track_members(&mut self, commands: &mut Vec<Command>) {
+        if self.ctx.format >= format::RELEASE_0_6
+            && let Some(group) = commands.iter().find_map(group_changed_by)
+            && !is_tracked(&mut self.cache, group)
+        {
+            commands.insert(0, Command::TrackMembers(Box::new(group.clone())));
         }
     }
 
@@ -172,6 +195,46 @@ fn list_command(channel: &ChannelId, list: List, change: ListChange, uids: Vec<N
         Command::ChangeListV3 { channel, list, change, uids }
     } else {
         Command::ChangeList { channel, list, change, uids }
+    }
+}
+
+/// The group whose members a command changes. An import is left out, because it changes millions.
+fn group_changed_by(command: &Command) -> Option<&ChannelId> {
+    let channel = if let Command::ChangeListV3 { channel, list: List::Members, .. } = command {
+        channel
+    } else if let Command::Erasure(erasure) = command
+        && let ErasureCommand::Step(_, step) = &**erasure
+        && let ErasureStep::Unlist { channel, list: List::Members, .. } = step
+    {
+        channel
+    } else {
+        return None;
+    };
+    (channel.kind == kind::GROUP && channel.command_base().is_none()).then_some(channel)
+}
+
+fn is_tracked(cache: &mut StateCache, channel: &ChannelId) -> bool {
+    cache.loaded_channel(channel).is_some_and(|channel| channel.history().members.is_tracked())
+}
+
+fn summarize_members(state: &mut ApplyContext<'_>, id: &ChannelId) {
+    let stamp = state.cache.change_channel(id, |channel| {
+        channel.summarize_members(&mut state.output.rows);
+        channel.history().sync_stamp()
+    });
+    state.cache.set_sync_stamp(id, stamp.unwrap_or_default());
+}
+
+/// Reports the members that have joined or left in the entry's rows from `first_row` on.
+pub(super) fn on_list_changed(state: &mut ApplyContext<'_>, channel: &ChannelId, first_row: usize) {
+    let rows = state.output.rows.get(first_row..).unwrap_or_default();
+    let has_changed =
+        rows.iter().any(|row| matches!(row, Row::ListItem { list: List::Members, .. }));
+    if has_changed && is_tracked(state.cache, channel) {
+        summarize_members(state, channel);
+        if state.ctx.leads(state.position.raft_group) {
+            notify_members(state.ctx, channel);
+        }
     }
 }
 
@@ -270,6 +333,7 @@ fn change_list_v3(
         }
     });
     ctx.report_room_members(channel, output.rows.get(first_row..).unwrap_or_default());
+    on_list_changed(state, channel, first_row);
     // The lists of a command channel are those of its base.
     let is_command = channel.command_base().is_some();
     if is_command || matches!(channel.kind, kind::PERSON | kind::LIVE) {
@@ -277,7 +341,7 @@ fn change_list_v3(
     }
     for (uid, action) in actions {
         let channel = channel.clone();
-        push_to_outbox(ctx, output, ConversationChange { uid, channel, action });
+        push_to_outbox(state.ctx, state.output, ConversationChange { uid, channel, action });
     }
 }
 

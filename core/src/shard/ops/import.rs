@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{
+    channel::on_list_changed,
     permit::revoke_permits,
     seq_gap::import_gap,
     stream::{anchor_stream, mark_changed, need_stream},
@@ -227,6 +228,7 @@ fn import_list(
         channel.change_list(list, change, uids, state.position.time_ms, &mut state.output.rows);
     });
     state.ctx.report_room_members(channel, state.output.rows.get(first_row..).unwrap_or_default());
+    on_list_changed(state, channel, first_row);
 }
 
 /// Appends the messages that continue the channel's sequence, and replies with its last seq. No seq

@@ -18,6 +18,7 @@ mod message;
 mod metadata;
 mod outbox;
 mod permit;
+mod presence;
 mod room;
 mod seq_gap;
 mod stream;
@@ -49,6 +50,7 @@ use crate::{
 };
 
 pub(super) use self::channel::banned_user;
+pub(super) use self::erasure::erased_until_ms;
 pub use self::erasure::records as erasure_records;
 pub(super) use self::message::EarlySends;
 use self::{
@@ -185,8 +187,9 @@ impl Shard {
     }
 
     /// Proposes a caller's commands. The outcome of the last one is the reply.
-    fn propose_for(&mut self, caller: Caller, id: &str, commands: Vec<Command>) {
+    fn propose_for(&mut self, caller: Caller, id: &str, mut commands: Vec<Command>) {
         let raft_group = self.ctx.raft_group_of(id);
+        self.track_members(&mut commands);
         self.replicas.propose_for(&mut self.ctx, caller, raft_group, commands);
     }
 

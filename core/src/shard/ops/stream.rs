@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use smallvec::{SmallVec, smallvec};
+
 use super::{
     change::schedule_purge,
     check_lease,
@@ -109,6 +111,17 @@ commands! {
         reads: |need| need_stream(&delta.append.event.stream, need),
         apply: |state| apply_delta(state, &delta),
     }
+    TimeStream(key) => {
+        format: format::RELEASE_0_6,
+        size: 96 + key.channel.id.len() + key.client_msg_no.len(),
+        reads: |need| need(RowKey::Stream(StreamKey::clone(key))),
+        apply: |state| {
+            let time_ms = state.position.time_ms;
+            if state.cache.loaded_stream(&key).is_some_and(|stream| stream.start_timing(time_ms)) {
+                mark_changed(&key, state.output);
+            }
+        },
+    }
     ClaimStream(claim) => {
         format: format::INITIAL,
         size: 96 + claim.client_msg_no.len() + claim.channel.id.len() + claim.from.len(),
@@ -175,6 +188,7 @@ impl Shard {
         let makes_private = is_delta && has_format && is_private(&event.visibility);
         let offset = self.replicas.get(raft_group).map_or(0, |replica| replica.seq_offset);
         let skips_seqs = !is_delta && has_format && stream.head.seq < offset.max(ctx.seq_offset);
+        let untimed = (has_format && stream.head.updated_ms == 0).then(|| event.stream.clone());
         let append = StreamAppend::new(event, number);
         let command = if makes_private || surrogates != Surrogates::default() {
             Command::AppendDelta(Box::new(StreamDelta { append, surrogates }))
@@ -183,7 +197,9 @@ impl Shard {
         } else {
             Command::AppendEvent(Box::new(append))
         };
-        if !self.replicas.offer(ctx, raft_group, [(command, Waiter::Api(caller))]) {
+        let mut commands: SmallVec<[_; 2]> = smallvec![(command, Waiter::Api(caller))];
+        commands.extend(untimed.map(|key| (Command::TimeStream(Box::new(key)), Waiter::Detached)));
+        if !self.replicas.offer(ctx, raft_group, commands) {
             ctx.reply(caller, Reply::Failed(Failure::Busy));
         }
     }

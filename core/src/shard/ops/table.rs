@@ -183,7 +183,7 @@ table! {
         // change.rs
         Patch,
         // channel.rs
-        SetInfo, SetFlag, Disband, ChangeList, ChangeListV3,
+        SetInfo, SetFlag, Disband, ChangeList, ChangeListV3, TrackMembers,
         // command_cursor.rs
         CreateCursors, CreateCursorsAfter, MarkFetched, AckFetched, AckNextCommand, Device,
         // conversation.rs
@@ -200,12 +200,14 @@ table! {
         SetClusterKey, WriteClusterKey, SwapClusterKeys, AppendClusterKey, ChangeSystemAccounts,
         // outbox.rs
         FromOutbox, OutboxDone,
+        // presence.rs
+        PutConnections,
         // room.rs
         Room,
         // seq_gap.rs
         RaiseSeqOffset,
         // stream.rs
-        StreamEvent, AppendEvent, AppendEventAfterGap, AppendDelta, ClaimStream,
+        StreamEvent, AppendEvent, AppendEventAfterGap, AppendDelta, TimeStream, ClaimStream,
         // stream_cleanup.rs
         ReleaseClaims,
         // token_digests.rs
@@ -246,6 +248,8 @@ table! {
         // metadata.rs
         ReadClusterKeys, WriteClusterKeys, SwapClusterKeys, AppendClusterKey, ChangeSystemAccounts,
         CacheSystemAccounts, CheckSystemAccount,
+        // presence.rs
+        LastSeen, Typing,
         // room.rs
         Room,
         // stream.rs

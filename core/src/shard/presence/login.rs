@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{DRIFT_MS, Presence, UserSession};
 use crate::{
-    model::{channel_info::kind, demo, id::ChannelId, row::Device},
+    model::{channel_info::kind, connection::End, demo, id::ChannelId, row::Device},
     peer::envelope::{JwtLogin, Login, ShardRequest, ShardResponse},
     protocol::reason_code::Code,
     settings::VISITOR_SUFFIX,
@@ -168,10 +168,9 @@ impl Presence {
         }
         // The latest login wins, regardless of node clocks.
         self.close_sessions(ctx, &login.uid, |old| new.replaces(old));
-        let change = new.change(true);
-        self.add(raft_group, login.uid.clone(), new);
+        self.add(raft_group, login.uid.clone(), new.clone());
         if known.is_none() {
-            self.report_status(ctx, raft_group, &login.uid, change);
+            self.report_session(ctx, &login.uid, &new, End::Open);
         }
         let (session, uid, send_ban) = (login.session, login.uid.clone(), info.send_ban);
         let response = ShardResponse::LoginAccepted { session, uid, level, send_ban };

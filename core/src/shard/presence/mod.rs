@@ -5,6 +5,7 @@
 //! from the announcements that shards send to a new leader. It holds deliveries until all shards
 //! have announced, for at most [`ANNOUNCE_TIMEOUT_MS`] (G8, G11).
 
+pub(super) mod connection_log;
 mod invariants;
 pub(super) mod login;
 
@@ -18,6 +19,7 @@ use super::{
 };
 use crate::{
     model::{
+        connection::End,
         demo,
         id::{ConnId, Name, NodeId, RaftGroupId, SessionAddr, ShardAddr},
         row::Device,
@@ -174,6 +176,13 @@ impl Presence {
         }
     }
 
+    /// Reports a session that started, or whose end is known.
+    fn report_session(&self, ctx: &mut Context, uid: &Name, session: &UserSession, end: End) {
+        let connection = session.connection(ctx, end);
+        ctx.tasks.push_back(Task::LogConnection { uid: uid.clone(), connection });
+        self.report_status(ctx, ctx.raft_group_of(uid), uid, session.change(end == End::Open));
+    }
+
     /// Builds the offline event for a device that did not reconnect after a leader change.
     pub(crate) fn offline_status(
         &self,
@@ -189,7 +198,7 @@ impl Presence {
         let raft_group = ctx.raft_group_of(uid);
         let removed = self.0.get_mut(&raft_group).and_then(|users| users.remove(session, uid));
         if let Some(removed) = removed {
-            self.report_status(ctx, raft_group, uid, removed.change(false));
+            self.report_session(ctx, uid, &removed, End::At(ctx.now.unix_ms));
         }
     }
 
@@ -247,7 +256,7 @@ impl Presence {
             let content = BatchContent::Kick { conn: old.session.conn, text };
             let to = old.session.shard();
             ctx.tasks.push_back(Task::SendBatch { to, content });
-            self.report_status(ctx, raft_group, uid, old.change(false));
+            self.report_session(ctx, uid, &old, End::At(ctx.now.unix_ms));
         }
     }
 

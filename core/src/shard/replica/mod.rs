@@ -90,6 +90,8 @@ pub(crate) enum Waiter {
     Cursors { base: ChannelId },
     /// A batch of changes, by number.
     Changes(u64),
+    /// A batch of the connection log, by number.
+    Connections(u64),
 }
 
 /// The result of a command.

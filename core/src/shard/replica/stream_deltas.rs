@@ -36,9 +36,10 @@ impl Replicas {
     }
 }
 
-/// Whether a command is a stream delta.
+/// Whether a command is a stream delta, or can wait with one.
 pub(super) fn is_delta(command: &Command) -> bool {
-    event_of(command).is_some_and(|event| event.action.is_delta())
+    matches!(command, Command::TimeStream(_))
+        || event_of(command).is_some_and(|event| event.action.is_delta())
 }
 
 /// The stream event in a command, if it has one.

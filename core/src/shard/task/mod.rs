@@ -17,6 +17,7 @@ use super::{
 use crate::{
     entry::Command,
     model::{
+        connection::Connection,
         erasure::ErasureCommand,
         id::{ChannelId, ConnId, Name, RaftGroupId, ShardAddr},
         message::SharedMessage,
@@ -68,6 +69,11 @@ pub(crate) enum Task {
     },
     /// Send a command that makes clients read a feed, or merge it with an identical one.
     SyncCommand(SyncCommand),
+    /// Tell a user's sessions that they have joined or left a channel.
+    NotifyMember {
+        uid: Name,
+        channel: ChannelId,
+    },
     /// Push the changes that moved a channel's counter from `after` to `through`.
     PushChanges {
         channel: ChannelId,
@@ -147,6 +153,11 @@ pub(crate) enum Task {
     Room(Box<RoomTask>),
     /// A session began or ended.
     Status(Box<StatusChange>),
+    /// The same, for the connection log.
+    LogConnection {
+        uid: Name,
+        connection: Connection,
+    },
     /// An entry has created webhook events.
     NewWebhookEvents {
         raft_group: RaftGroupId,

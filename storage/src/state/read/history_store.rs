@@ -16,7 +16,7 @@ use jindou_core::{
         channel_info::List,
         id::{ChannelId, Name, RaftGroupId},
         message::SharedMessage,
-        stream::{FINISH_SUBSTREAM, StreamHead, StreamKey, StreamPart},
+        stream::{FINISH_SUBSTREAM, StreamHead, StreamKey, StreamPart, StreamView},
     },
     util::map::Map,
 };
@@ -163,9 +163,9 @@ impl Store for HistoryStore<'_> {
         })
     }
 
-    fn list(&self, channel: &ChannelId, list: List) -> StoreIter<'_, Name> {
-        let bounds =
-            || Ok(KeyRange::with_prefix(&list::key(self.raft_group, channel, list, "")?).0);
+    fn list(&self, channel: &ChannelId, list: List, after: &str) -> StoreIter<'_, Name> {
+        let key = |uid| list::key(self.raft_group, channel, list, uid);
+        let bounds = || Ok((Excluded(key(after)?), KeyRange::with_prefix(&key("")?).0.1));
         self.iter(Table::List, bounds, |key, _| Ok(list::parse_key(key)?.3))
     }
 
@@ -190,6 +190,14 @@ impl Store for HistoryStore<'_> {
             self.reader.get(Table::Stream, &key, |value| stream::decode(&key, value))
         })?;
         Ok(if let Some((_, _, StreamPart::Head(head))) = head { Some(head) } else { None })
+    }
+
+    fn stream_view(&self, channel: &ChannelId, number: &Name) -> StoreResult<StreamView> {
+        let stream = StreamKey::new(channel.clone(), number.clone());
+        let bounds = || Ok(KeyRange::with_prefix(&stream::prefix(self.raft_group, &stream)?).0);
+        let parts =
+            self.iter(Table::Stream, bounds, |key, value| Ok(stream::decode(key, value)?.2));
+        Ok(StreamView::from_parts(parts.collect::<StoreResult<Vec<_>>>()?))
     }
 
     fn is_stream_finished(&self, channel: &ChannelId, number: &Name) -> StoreResult<bool> {

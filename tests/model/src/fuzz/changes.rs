@@ -4,8 +4,8 @@ use jindou_core::{
     entry::Command,
     model::{
         change::{
-            Change, ChangeError, ChangeEvent, ChangeKind, Changed, Feed, HistoryState, Operation,
-            Patch, Policy, Query,
+            Change, ChangeError, ChangeEvent, ChangeKind, Changed, Feed, HistoryState,
+            MembersQuery, MutedQuery, Operation, Patch, Policy, Query, SettingsUpdate,
         },
         id::ChannelId,
     },
@@ -21,7 +21,7 @@ fn policy(input: &mut Input<'_>) -> Policy {
 /// A change or query that concerns this message.
 pub(crate) fn request(input: &mut Input<'_>, channel: ChannelId, id: i64) -> Request {
     let (actor, ids) = (input.name(), vec![id]);
-    let operation = match input.byte() % 14 {
+    let operation = match input.byte() % 18 {
         0 => Operation::Edit {
             id,
             request_id: input.name().to_string(),
@@ -39,6 +39,20 @@ pub(crate) fn request(input: &mut Input<'_>, channel: ChannelId, id: i64) -> Req
         9 => Operation::Maintain { cluster: policy(input), through: input.number() },
         10 => Operation::Erase { keep_messages: input.bit(), after: input.number() % 2 },
         11 => return Request::Query(Box::new(Query::Receipt { channel, id })),
+        12 => Operation::Configure(Box::new(SettingsUpdate {
+            is_muted: input.bit().then(|| input.bit()),
+            is_pinned: input.bit().then(|| input.bit()),
+            data: input.bit().then(|| input.name().to_string()),
+        })),
+        13 => {
+            let query = MembersQuery { channel, after: actor, limit: input.byte().into() };
+            return Request::Query(Box::new(Query::Members(Box::new(query))));
+        }
+        14 => {
+            let query = MutedQuery { channel, first: actor, last: input.name() };
+            return Request::Query(Box::new(Query::Muted(Box::new(query))));
+        }
+        15 => return Request::Typing { channel, uid: actor },
         _ => {
             let (after, limit) = (input.number() % 4, input.byte().into());
             let feeds = [Query::Updates, Query::Extras, Query::Reactions, Query::Pins];

@@ -7,6 +7,7 @@ use jindou_core::{
     },
     model::{
         channel_info::Flag,
+        connection::ConnectionsRow,
         erasure::{ErasureCommand, ErasureStep, Fence},
         id::RaftGroupId,
         room::{Credential, RoomChange, RoomCommand, RoomUpdate},
@@ -21,7 +22,7 @@ use crate::fuzz::{
 };
 
 /// The number of variants that [`command`] generates.
-const KINDS: u8 = 44;
+const KINDS: u8 = 47;
 
 pub(crate) fn command(input: &mut Input<'_>) -> Command {
     match input.byte() % KINDS {
@@ -138,6 +139,12 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
         },
         42 => Command::DigestTokens { uids: input.names() },
         43 => Command::AppendEventAfterGap(Box::new(StreamAppend::new(event(input), 0))),
+        44 => Command::TimeStream(Box::new(StreamKey::new(input.channel(), input.name()))),
+        45 => Command::TrackMembers(Box::new(input.channel())),
+        46 => Command::PutConnections(some(input, |input| ConnectionsRow {
+            uid: input.name(),
+            value: input.bit().then(|| input.bytes().to_vec().into()),
+        })),
         _ => Command::Once {
             key: std::array::from_fn(|_| input.byte()),
             count: u32::from(input.byte()),

@@ -1,6 +1,12 @@
 //! The [`Store`] over typed rows. It is the model for the on-disk one.
 
-use std::{collections::BTreeMap, ops::RangeInclusive};
+use std::{
+    collections::BTreeMap,
+    ops::{
+        Bound::{Excluded, Unbounded},
+        RangeInclusive,
+    },
+};
 
 use bytes::Bytes;
 use jindou_core::{
@@ -10,7 +16,7 @@ use jindou_core::{
         channel_info::List,
         id::{ChannelId, Name},
         message::SharedMessage,
-        stream::{FINISH_SUBSTREAM, StreamHead, StreamKey, StreamPart},
+        stream::{FINISH_SUBSTREAM, StreamHead, StreamKey, StreamPart, StreamView},
     },
 };
 
@@ -60,9 +66,10 @@ impl Store for MemoryRows {
         Box::new(range.map(|((_, key), value)| Ok((key.clone(), value.clone()))))
     }
 
-    fn list(&self, channel: &ChannelId, list: List) -> StoreIter<'_, Name> {
+    fn list(&self, channel: &ChannelId, list: List, after: &str) -> StoreIter<'_, Name> {
         let items = self.lists.get(&(channel.clone(), list));
-        Box::new(items.into_iter().flat_map(BTreeMap::keys).cloned().map(Ok))
+        let uids = items.map(|items| items.range::<str, _>((Excluded(after), Unbounded)));
+        Box::new(uids.into_iter().flatten().map(|(uid, _)| Ok(uid.clone())))
     }
 
     fn is_listed(&self, channel: &ChannelId, list: List, uid: &str) -> StoreResult<bool> {
@@ -77,6 +84,10 @@ impl Store for MemoryRows {
         let stream = StreamKey::new(channel.clone(), number.clone());
         let first = self.streams.get(&stream).and_then(|parts| parts.values().next());
         Ok(if let Some(StreamPart::Head(head)) = first { Some(head.clone()) } else { None })
+    }
+
+    fn stream_view(&self, channel: &ChannelId, number: &Name) -> StoreResult<StreamView> {
+        Ok(self.stream(&StreamKey::new(channel.clone(), number.clone())))
     }
 
     fn is_stream_finished(&self, channel: &ChannelId, number: &Name) -> StoreResult<bool> {

@@ -2,6 +2,7 @@
 
 use jindou_core::{
     model::{
+        channel_info::kind,
         id::{ChannelId, Name},
         row::SummaryQuery,
         seq_gaps::SeqGaps,
@@ -138,7 +139,8 @@ pub(crate) async fn delete(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let deadline_ms = api.deadline_ms();
     let (last, _) = last_seq_and_gaps(api, &conversation, deadline_ms).await?;
     let seq = conversation.effective_seq(last);
-    if seq == 0 {
+    // A sync lists a group before its first message, until its row changes.
+    if seq == 0 && conversation.channel.kind != kind::GROUP {
         return Ok(ok());
     }
     let PositionRequest { uid, channel, .. } = conversation;

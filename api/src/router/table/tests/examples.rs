@@ -13,7 +13,8 @@ use http::{
 use jindou_core::{
     entry::CLUSTER_ID_KEY,
     model::{
-        change::{Changed, Due, FeedPage, Operation, Page, Query},
+        change::{Changed, Due, FeedPage, MemberPage, Operation, Page, Query},
+        connection::Seen,
         erasure::{ErasureReply, ErasureRequest},
         import::Import,
         room::{RoomReply, RoomRequest, RoomSettings, RoomStatus},
@@ -87,6 +88,12 @@ fn page(query: &Query) -> Page {
         Query::Preview { channel, .. } => {
             Page::Preview(Due { channel: channel.clone(), floor: 0, through: 0 })
         }
+        Query::Members(_) => Page::Members(Box::new(MemberPage {
+            uids: vec!["u1".into()],
+            has_more: false,
+            total: 1,
+        })),
+        Query::Written(_) => Page::Written(vec![true]),
         _ => Page::State(Default::default()),
     }
 }
@@ -163,6 +170,9 @@ fn reply(request: &Request) -> Reply {
         Request::Scan(scan) => scanned(scan),
         Request::Change(change) => Reply::Changed(Box::new(Ok(changed(&change.operation)))),
         Request::Query(query) => Reply::Page(Box::new(Ok(page(query)))),
+        Request::LastSeen { .. } => {
+            Reply::Page(Box::new(Ok(Page::LastSeen(vec![Some(Seen::At(1_000))]))))
+        }
         _ => Reply::Done,
     }
 }

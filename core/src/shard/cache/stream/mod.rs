@@ -105,6 +105,16 @@ impl Stream {
         self.head_changed = true;
     }
 
+    /// Records the time of the last event, now and for all later ones. Returns whether that is new.
+    pub(crate) fn start_timing(&mut self, time_ms: i64) -> bool {
+        let head = &mut self.head;
+        let starts = head.updated_ms == 0 && head.version > 0 && !head.is_removed();
+        if starts {
+            (head.updated_ms, self.head_changed) = (time_ms.max(1), true);
+        }
+        starts
+    }
+
     /// What remains after its message is removed. The counters continue if a new message takes over
     /// the client message number.
     pub(crate) fn to_removed(&self) -> Self {
@@ -268,6 +278,9 @@ impl Stream {
         }
         if event.claimed {
             head.claimed_ms = time_ms.max(1);
+        }
+        if head.updated_ms > 0 {
+            head.updated_ms = time_ms.max(1);
         }
         state.add_text(event, append, digest, &mut self.pending);
         state.add_content(event, append, &mut self.pending);

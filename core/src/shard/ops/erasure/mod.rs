@@ -13,6 +13,7 @@ use crate::{
     entry::Command,
     model::{
         change::{Change, Operation},
+        connection::ConnectionsRow,
         erasure::{Erasure, ErasureCommand, ErasureReply, ErasureRequest},
         id::RaftGroupId,
     },
@@ -51,6 +52,14 @@ commands! {
 
 pub(super) fn is_being_erased(replica: &Replica, uid: &str) -> bool {
     records::get(replica, RUNNING, uid).is_some()
+}
+
+/// The Unix ms up to which nothing may be stored about the user, if they are or were lately erased.
+pub(in crate::shard) fn erased_until_ms(replica: &Replica, uid: &str) -> Option<i64> {
+    if is_being_erased(replica, uid) {
+        return Some(i64::MAX);
+    }
+    records::get(replica, DONE, uid)?.finished_ms
 }
 
 /// Why an erasure rejects credentials: the user is being erased, or a JWT with this time of issue may
@@ -142,7 +151,15 @@ impl Shard {
         {
             return;
         }
-        let commands = vec![Command::Erasure(Box::new(command))];
+        let mut commands = Vec::new();
+        if let ErasureCommand::Finish { uid, .. } = &command
+            && self.ctx.format >= format::RELEASE_0_6
+        {
+            let row = ConnectionsRow { uid: uid.clone(), value: None };
+            commands.push(Command::PutConnections(vec![row]));
+        }
+        commands.push(Command::Erasure(Box::new(command)));
+        self.track_members(&mut commands);
         self.replicas.propose_for(&mut self.ctx, caller, group, commands);
     }
 

@@ -377,6 +377,7 @@ fn request(node: &Node, input: &mut Input<'_>) -> (Target, Request) {
             let device_flags = input.bytes().iter().map(|flag| flag % 4).take(4).collect();
             (by_uid, Request::QuitDevices { uid, device_flags })
         }
+        14 if input.bit() => (by_uid, Request::LastSeen { reader: input.name(), uids: vec![uid] }),
         14 => (by_shard, Request::Online { uids: input.names() }),
         15 => {
             let seq = input.number();

@@ -1,9 +1,12 @@
-//! Unread totals in msg.offline, for app icon badges (`webhook.unreadOn`). Workers cannot read
-//! conversations, so they query the message's shard, which counts like the API.
+//! What msg.offline says about its recipients: who has muted the chat, and their unread totals for app
+//! icon badges (`webhook.unreadOn`). Workers cannot read these, so they query the message's shard.
 
 use std::{
     rc::Rc,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
@@ -23,8 +26,10 @@ use crate::shards::{ShardQueues, Shards};
 pub(super) const UID_COUNT_MAX: usize = 1_000;
 /// Recipients counted concurrently.
 const CONCURRENCY: usize = 16;
-/// After this timeout, the event is sent without totals.
+/// After this timeout, the event is sent without the mutes, or without totals.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// A draining shard that does not answer within this time is assumed to have exited.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Counting costs several times as much as the rest of an event, so a busy group could occupy all workers and delay
 /// everybody's events. Of the events with more recipients than one round of counting, only one at a time is therefore
 /// counted beyond this age.
@@ -35,31 +40,67 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// One total per recipient; `None` if unavailable.
 pub(super) type Totals = Vec<Option<u64>>;
 
+enum Lookup {
+    Muted { message: SharedMessage, uids: Vec<Name>, reply: flume::Sender<Option<Vec<bool>>> },
+    Totals(CountRequest),
+}
+
 struct CountRequest {
     message: SharedMessage,
-    uids: Vec<Name>,
+    /// Each with whether they have muted the message's chat.
+    uids: Vec<(Name, bool)>,
     reply: flume::Sender<Totals>,
 }
 
-/// Requests unread totals from the shards. Cheap to clone.
+/// Asks the shards about recipients. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct UnreadCounter {
-    shards: ShardQueues<CountRequest>,
+pub(super) struct Recipients {
+    shards: ShardQueues<Lookup>,
     /// Held while a late event is counted. See [`LATE_MS`].
     late_permit: Arc<Mutex<()>>,
+    have_shards_exited: Arc<AtomicBool>,
 }
 
-impl UnreadCounter {
+impl Recipients {
     pub(super) fn new(shards: &Shards) -> Self {
-        Self { shards: shards.queues(), late_permit: Arc::default() }
+        Self {
+            shards: shards.queues(),
+            late_permit: Arc::default(),
+            have_shards_exited: Arc::default(),
+        }
+    }
+
+    /// Blocks to learn whether each recipient has muted the message's chat; `None` if unavailable.
+    pub(super) fn muted(
+        &self,
+        (raft_group, message): (RaftGroupId, &SharedMessage),
+        uids: &[Name],
+        is_draining: &AtomicBool,
+    ) -> Option<Vec<bool>> {
+        if self.have_shards_exited.load(Ordering::Relaxed) {
+            return None;
+        }
+        let (started, (reply, response_rx)) = (Instant::now(), flume::bounded(1));
+        let lookup = Lookup::Muted { message: message.clone(), uids: uids.to_vec(), reply };
+        self.shards.send(self.shards.shard_of(raft_group), lookup);
+        loop {
+            match response_rx.recv_timeout(DRAIN_TIMEOUT) {
+                Err(RecvTimeoutError::Timeout) if is_draining.load(Ordering::Acquire) => {
+                    self.have_shards_exited.store(true, Ordering::Relaxed);
+                    return None;
+                }
+                Err(RecvTimeoutError::Timeout) if started.elapsed() < TIMEOUT => {}
+                result => return result.ok().flatten(),
+            }
+        }
     }
 
     /// Blocks for the totals of a message's recipients; empty if unavailable.
     pub(super) fn totals(
         &self,
-        raft_group: RaftGroupId,
-        message: &SharedMessage,
+        (raft_group, message): (RaftGroupId, &SharedMessage),
         uids: &[Name],
+        muted: &[bool],
     ) -> Totals {
         let (started, mut permit) = (Instant::now(), None);
         let mut may_count = || {
@@ -73,8 +114,9 @@ impl UnreadCounter {
             return Totals::new();
         }
         let (reply, response_rx) = flume::bounded(1);
-        let request = CountRequest { message: message.clone(), uids: uids.to_vec(), reply };
-        self.shards.send(self.shards.shard_of(raft_group), request);
+        let uids = uids.iter().cloned().zip(muted.iter().copied()).collect();
+        let request = CountRequest { message: message.clone(), uids, reply };
+        self.shards.send(self.shards.shard_of(raft_group), Lookup::Totals(request));
         loop {
             match response_rx.recv_timeout(CHECK_INTERVAL) {
                 Err(RecvTimeoutError::Timeout) if may_count() => {}
@@ -83,15 +125,15 @@ impl UnreadCounter {
         }
     }
 
-    /// Makes a shard serve count requests.
+    /// Makes a shard serve lookups.
     pub(super) fn serve(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
         let Some(queue) = self.shards.receiver(shard) else {
             return;
         };
         let api = api.clone();
         handle.add_source(move |_| {
-            for request in queue.try_iter() {
-                drop(Runtime::spawn(count(api.clone(), request)));
+            for lookup in queue.try_iter() {
+                drop(Runtime::spawn(answer(api.clone(), lookup)));
             }
             false
         });
@@ -106,11 +148,22 @@ fn is_late(message: &Message) -> bool {
     now.as_millis() >= u128::from(stored_ms.unsigned_abs()) + LATE_MS
 }
 
-async fn count(api: Rc<Api>, request: CountRequest) {
+async fn answer(api: Rc<Api>, lookup: Lookup) {
+    match lookup {
+        Lookup::Muted { message, uids, reply } => {
+            let _ = reply.send(api.muted_among(&message, &uids).await);
+        }
+        Lookup::Totals(request) => count(&api, request).await,
+    }
+}
+
+async fn count(api: &Api, request: CountRequest) {
     let CountRequest { message, uids, reply } = request;
     // Once the requester has given up, further reads would only add to an overload.
     let wanted = stream::iter(&uids).take_while(|_| ready(!reply.is_disconnected()));
-    let totals = wanted.map(|uid| api.unread_total(uid, &message)).buffered(CONCURRENCY);
+    let totals = wanted
+        .map(|(uid, is_muted)| api.unread_total(uid, (!is_muted).then_some(&*message)))
+        .buffered(CONCURRENCY);
     let _ = reply.send(totals.collect().await);
 }
 
@@ -122,19 +175,30 @@ mod tests {
 
     use super::{super::testing::message_of, *};
 
+    impl Recipients {
+        pub(in crate::webhook) fn without_shards() -> Self {
+            Self { have_shards_exited: Arc::new(true.into()), ..Self::new(&Shards::new(1)) }
+        }
+    }
+
     #[test]
     fn only_one_late_large_event_is_counted_at_a_time() {
-        let counter = UnreadCounter::new(&Shards::new(1));
+        let counter = Recipients::new(&Shards::new(1));
         let requests = counter.shards.receiver(ShardId(0)).unwrap();
         let totals = |timestamp, uid_count| {
             let message = Arc::new(Message { timestamp, ..message_of(1, 0) });
-            counter.totals(RaftGroupId(0), &message, &vec![Name::from("u"); uid_count])
+            counter.totals(
+                (RaftGroupId(0), &message),
+                &vec![Name::from("u"); uid_count],
+                &vec![false; uid_count],
+            )
         };
         let (late, fresh, large) = (0, i64::from(u32::MAX), CONCURRENCY + 1);
         thread::scope(|scope| {
             let is_counted = |timestamp, uid_count| {
                 let counting = scope.spawn(move || totals(timestamp, uid_count));
-                requests.recv().unwrap().reply.send(vec![Some(1)]).unwrap();
+                let Ok(Lookup::Totals(request)) = requests.recv() else { return false };
+                request.reply.send(vec![Some(1)]).unwrap();
                 counting.join().unwrap() == [Some(1)]
             };
             let first = scope.spawn(|| totals(late, large));

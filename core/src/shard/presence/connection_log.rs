@@ -1,0 +1,210 @@
+//! Stores when users were connected ([`crate::model::connection`]).
+//!
+//! A login must not wait for storage, and a reconnect storm must not become a storm of commits. So
+//! the presence owner only notes whose sessions have changed. Each housekeeping pass then reads and
+//! rewrites those users' rows, with one batch in flight per Raft group. If it cannot, or loses the
+//! leadership first, the connections are missing or have an unknown end.
+
+use super::{Presence, UserSession};
+use crate::{
+    entry::Command,
+    model::{
+        change::{Page, Query},
+        connection::{
+            Connection, ConnectionsQuery, ConnectionsRow, End, PER_USER_MAX, UserSessions,
+        },
+        id::{Name, RaftGroupId},
+        row::{Read, Rows},
+    },
+    release::format,
+    shard::{
+        cache::{ReadPurpose, StateCache},
+        context::Context,
+        ops::erased_until_ms,
+        replica::{Replicas, Waiter},
+        schedule::Status,
+    },
+    util::map::Map,
+};
+
+const BATCH_USERS_MAX: usize = 1_024;
+/// The users who can wait in one Raft group.
+const WAITING_USERS_MAX: usize = 65_536;
+
+/// Only Raft groups with unwritten changes have an entry.
+#[derive(Debug, Default)]
+pub(crate) struct ConnectionLog(Map<RaftGroupId, Unwritten>);
+
+/// Users whose sessions have changed, each with those that have ended.
+type Users = Map<Name, Vec<Connection>>;
+
+#[derive(Debug, Default)]
+struct Unwritten {
+    waiting: Users,
+    batch: Option<Batch>,
+}
+
+#[derive(Debug)]
+struct Batch {
+    /// Any other number belongs to an earlier period of leadership.
+    number: u64,
+    /// Unix ms.
+    started_ms: i64,
+    users: Users,
+}
+
+impl Unwritten {
+    fn add(&mut self, uid: Name, ended: impl IntoIterator<Item = Connection>) {
+        if self.waiting.len() < WAITING_USERS_MAX || self.waiting.contains_key(&uid) {
+            let known = self.waiting.entry(uid).or_default();
+            known.extend(ended);
+            known.drain(..known.len().saturating_sub(PER_USER_MAX));
+        }
+    }
+}
+
+/// `None` unless this shard knows all of the user's sessions.
+fn with_live_sessions(
+    ctx: &Context,
+    presence: &Presence,
+    uid: &Name,
+    ended: impl Iterator<Item = Connection>,
+) -> Option<UserSessions> {
+    let live = presence.sessions_of(ctx, uid)?.iter().map(|it| it.connection(ctx, End::Open));
+    Some(UserSessions { uid: uid.clone(), connections: ended.chain(live).collect() })
+}
+
+impl UserSession {
+    pub(super) fn connection(&self, ctx: &Context, end: End) -> Connection {
+        let age_ms = ctx.now.clock_ms().saturating_sub(self.since_ms);
+        let start_ms = ctx.now.unix_ms.saturating_sub(age_ms);
+        Connection { device_flag: self.device_flag, start_ms, end }
+    }
+}
+
+impl ConnectionLog {
+    /// Notes that a session has started or ended.
+    pub(crate) fn push(&mut self, ctx: &Context, replicas: &Replicas, uid: Name, new: Connection) {
+        let raft_group = ctx.raft_group_of(&uid);
+        let Some(replica) = replicas.get(raft_group).filter(|_| ctx.leads(raft_group)) else {
+            return;
+        };
+        let ended = Some(new).filter(|it| it.end != End::Open);
+        let is_erased = |it: Connection| erased_until_ms(replica, &uid) >= Some(it.start_ms);
+        if ctx.format >= format::RELEASE_0_6 && !ended.is_some_and(is_erased) {
+            self.0.entry(raft_group).or_default().add(uid, ended);
+        }
+    }
+
+    /// What the stored row may lack. `None` unless this shard knows all of the user's sessions.
+    pub(crate) fn sessions_of(
+        &self,
+        ctx: &Context,
+        presence: &Presence,
+        uid: &Name,
+    ) -> Option<UserSessions> {
+        let unwritten = self.0.get(&ctx.raft_group_of(uid));
+        let in_batch = unwritten.and_then(|it| it.batch.as_ref()?.users.get(uid));
+        let waiting = unwritten.and_then(|it| it.waiting.get(uid));
+        let ended = in_batch.into_iter().chain(waiting).flatten().copied();
+        with_live_sessions(ctx, presence, uid, ended)
+    }
+
+    /// Starts a batch in each Raft group that has none in flight.
+    pub(crate) fn flush(&mut self, ctx: &mut Context, cache: &mut StateCache, presence: &Presence) {
+        for raft_group in Vec::from_iter(self.0.keys().copied()) {
+            self.start_batch(ctx, (cache, presence), raft_group);
+        }
+    }
+
+    fn start_batch(
+        &mut self,
+        ctx: &mut Context,
+        (cache, presence): (&mut StateCache, &Presence),
+        raft_group: RaftGroupId,
+    ) {
+        let Some(unwritten) = self.0.get_mut(&raft_group).filter(|it| it.batch.is_none()) else {
+            return;
+        };
+        if ctx.disk.rejects_writes {
+            return self.resign(raft_group);
+        }
+        // Taking the last users moves no others.
+        let first = unwritten.waiting.len().saturating_sub(ctx.settings.capped(BATCH_USERS_MAX));
+        let sessions_of = |(uid, ended): (&Name, &Vec<Connection>)| {
+            with_live_sessions(ctx, presence, uid, ended.iter().copied())
+        };
+        let Some(users) = unwritten.waiting.iter().skip(first).map(sessions_of).collect() else {
+            return;
+        };
+        let query = Query::Connections(Box::new(ConnectionsQuery { raft_group, users }));
+        let (number, users) = (ctx.next_number(), unwritten.waiting.drain(first..).collect());
+        unwritten.batch = Some(Batch { number, started_ms: ctx.now.unix_ms, users });
+        let read = Read::Query(Box::new(query), ctx.change_time());
+        cache.read(ctx, raft_group, read, ReadPurpose::Connections(raft_group, number));
+    }
+
+    /// Proposes the updated rows. If that fails, the users wait for the next pass.
+    pub(crate) fn on_read(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        (raft_group, number): (RaftGroupId, u64),
+        rows: Rows,
+    ) {
+        let batch = self.0.get(&raft_group).and_then(|it| it.batch.as_ref());
+        let Some(batch) = batch.filter(|batch| batch.number == number) else { return };
+        let (Rows::Page(page), Some(replica)) = (rows, replicas.get(raft_group)) else {
+            return self.requeue(raft_group);
+        };
+        let Ok(Page::Connections(values)) = *page else { return self.requeue(raft_group) };
+        let rows = std::iter::zip(batch.users.keys(), values)
+            .filter(|(uid, _)| erased_until_ms(replica, uid) < Some(batch.started_ms))
+            .map(|(uid, value)| ConnectionsRow { uid: uid.clone(), value: Some(value) });
+        let command = (Command::PutConnections(rows.collect()), Waiter::Connections(number));
+        if !replicas.offer(ctx, raft_group, [command]) {
+            self.requeue(raft_group);
+        }
+    }
+
+    fn requeue(&mut self, raft_group: RaftGroupId) {
+        let Some(unwritten) = self.0.get_mut(&raft_group) else { return };
+        for (uid, ended) in unwritten.batch.take().into_iter().flat_map(|batch| batch.users) {
+            unwritten.add(uid, ended);
+        }
+    }
+
+    /// Ends a batch. A full one follows at once.
+    pub(crate) fn finish(
+        &mut self,
+        ctx: &mut Context,
+        sources: (&mut StateCache, &Presence),
+        (raft_group, number): (RaftGroupId, u64),
+        is_applied: bool,
+    ) {
+        let Some(unwritten) = self.0.get_mut(&raft_group) else { return };
+        if unwritten.batch.as_ref().is_none_or(|batch| batch.number != number) {
+            return;
+        }
+        if !is_applied {
+            return self.requeue(raft_group);
+        }
+        unwritten.batch = None;
+        if unwritten.waiting.is_empty() {
+            self.0.swap_remove(&raft_group);
+        } else if unwritten.waiting.len() >= ctx.settings.capped(BATCH_USERS_MAX) {
+            self.start_batch(ctx, sources, raft_group);
+        }
+    }
+
+    pub(crate) fn resign(&mut self, raft_group: RaftGroupId) {
+        self.0.swap_remove(&raft_group);
+    }
+
+    #[inline]
+    pub(crate) fn report(&self, ctx: &Context, status: &mut Status) {
+        status.needs_housekeeping_if(|| !self.0.is_empty());
+        // Otherwise a restart would hide the last-seen time of everyone who was connected.
+        status.delays_shutdown_if(|| self.0.keys().any(|raft_group| ctx.has_lease(*raft_group)));
+    }
+}
