@@ -126,8 +126,13 @@ fn wiped_nodes_join_recovered_cluster_after_second_wipe() {
         node.wipe();
         node.launch();
     }
-    for index in [1, 2] {
-        cluster.await_readyz(index, "local replicas started empty");
+    for node in &cluster[1..] {
+        // Node 1 admits it only until it steps down for lack of a quorum, which a slow start misses.
+        let outcomes = ["local replicas started empty", "the cluster cannot accept changes"];
+        eventually("a join or its rejection", || {
+            let text = node.api().request("GET", "/readyz", b"").ok()?.text();
+            outcomes.iter().any(|outcome| text.contains(outcome)).then_some(())
+        });
     }
     cluster[1..].iter_mut().for_each(Node::kill);
     let output = cluster.run_cli(0, &["cluster", "recover", "1"]);

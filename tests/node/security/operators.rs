@@ -65,8 +65,12 @@ fn administration_needs_the_credential_of_the_current_start() {
     assert_eq!(operator.request("POST", RETENTION, body).unwrap().status, 403);
     let port = node.api_address().replace("127.0.0.1", "");
     let binary = server_binary();
-    let resume =
-        shell(&format!("{} cluster resume 1001 --server localhost{port}", binary.display()));
+    // The restart may have interrupted the bootstrap, which then ends after the node is ready.
+    let resume = eventually("the end of the bootstrap", || {
+        let output =
+            shell(&format!("{} cluster resume 1001 --server localhost{port}", binary.display()));
+        (!String::from_utf8_lossy(&output.stderr).contains("is bootstrapping")).then_some(output)
+    });
     assert!(resume.status.success(), "{resume:?}");
     assert!(!node.log().contains(value));
 }
