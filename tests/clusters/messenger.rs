@@ -97,9 +97,9 @@ fn members_and_typing_reach_sessions_on_other_nodes() {
         backend.post(MEMBERS, &in_group(json!({"limit": 1, "after": "bob"}))),
         json!({"total": 3, "members": [member("cat", false)], "more": false})
     );
-    let news = json!({"channel_id": "news", "channel_type": 6, "subscribers": ["bob"]});
+    let news = json!({"channel_id": "news", "channel_type": 6, "subscribers": ["cat"]});
     backend.post("/channel", &news);
-    assert_eq!(status(&as_bob, MEMBERS, &news), 403);
+    assert_eq!(status(&user(&cluster[0], "cat"), MEMBERS, &news), 403);
     for path in [MEMBERS, TYPING] {
         assert_eq!(status(&user(&cluster[0], "eve"), path, &bare), 403);
         assert_eq!(status(&backend, path, &in_group(json!({"uid": "eve"}))), 403);
@@ -203,6 +203,9 @@ fn members_of_a_held_upgrade_are_counted_and_then_tracked() {
     let node = &mut cluster[0];
     let group = node.api().group("g", &["ann", "bob"]);
     node.api().send("ann", &group, "1", b"hi");
+    let crowd: Vec<String> = (0..300).map(|number| number.to_string()).collect();
+    let crowd = json!({"channel_id": "crowd", "channel_type": 2, "subscribers": crowd});
+    node.api().post("/channel", &crowd);
     assert_eq!(synced_group(&user(node, "bob"))["unread"], 1);
     assert_eq!(status(&user(node, "bob"), SETTINGS, &in_group(json!({"muted": true}))), 503);
 
@@ -220,4 +223,11 @@ fn members_of_a_held_upgrade_are_counted_and_then_tracked() {
     node.api().post("/channel/subscriber_remove", &in_group(json!({"subscribers": ["ann"]})));
     let chats = [in_group(json!({"cursor": chat["cursor"]}))];
     assert_eq!(as_bob.post("/sync", &json!({"chats": chats}))["chats"][0]["member_count"], 1);
+
+    // A large group is counted only until a read has found that costly.
+    eventually("a tracked group", || {
+        let chat = node.api().post("/sync", &json!({"uid": "7"}))["chats"][0].take();
+        assert_eq!(chat["member_count"], 300);
+        chat["members_version"].as_u64()
+    });
 }

@@ -96,6 +96,9 @@ fn serve(request: &Request) -> Reply {
         Request::Change(change) if &*change.channel.id == "closed" => {
             Reply::Denied(Denial::Forbidden)
         }
+        Request::Typing { channel, .. } if &*channel.id == "closed" => {
+            Reply::Denied(Denial::Forbidden)
+        }
         Request::Query(query) if query.channel() == Some(&group("closed")) => {
             Reply::Denied(Denial::Forbidden)
         }
@@ -131,8 +134,7 @@ fn serve(request: &Request) -> Reply {
             }
             Query::Members(_) => Page::Members(Box::new(MemberPage {
                 uids: vec!["bob".into()],
-                has_more: false,
-                total: 1,
+                ..MemberPage::default()
             })),
             Query::Written(chats) => Page::Written(vec![true; chats.channels.len()]),
             _ => Page::State(HistoryState::default()),
@@ -290,7 +292,10 @@ fn every_route_acts_for_the_user_and_sends_no_unauthorized_channel_request() {
                 Request::Authorized(authorized) => &*authorized.principal.uid == "ann",
                 Request::ReadAs(_) | Request::Streams { .. } => text.contains("g1____cmd"),
                 Request::Summaries { .. } => text.contains("____cmd"),
-                Request::Query(query) => matches!(**query, Query::Search(_) | Query::Sync(_)),
+                Request::Query(query) => {
+                    matches!(**query, Query::Search(_) | Query::Sync(_) | Query::Written(_))
+                }
+                Request::Online { uids } => *uids == ["bob".into()],
                 Request::Conversations { .. }
                 | Request::CommandConversations { .. }
                 | Request::MarkFetched { .. }
@@ -298,6 +303,7 @@ fn every_route_acts_for_the_user_and_sends_no_unauthorized_channel_request() {
                 | Request::ReadTo { .. }
                 | Request::DeleteConversation { .. }
                 | Request::InvalidateUnread { .. }
+                | Request::LastSeen { .. }
                 | Request::Moderate(_)
                 | Request::ReadPosition { .. }
                 | Request::PushCommand { .. } => text.contains("\"ann\""),

@@ -1,6 +1,6 @@
 //! Checks the table of row kinds against the rows that the real routes, jobs and shards leave.
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
+#![expect(clippy::indexing_slicing, reason = "tests")]
 
 use std::{
     collections::BTreeSet,
@@ -83,7 +83,7 @@ fn populated() -> Node {
     let (as_user, uids) = (json!({"login_uid": UID}), json!({"uids": [UID]}));
     node.post("/user/token", &[&json!({"uid": UID, "token": CONTENT})]);
     // The erasure ends this session, and must not store that.
-    node.world.borrow_mut().connect(UID);
+    node.world.borrow_mut().try_connect(UID, "phone", 0, CONTENT);
     node.pass_housekeeping();
     node.post("/user/systemuids_add", &[&uids]);
     node.post("/user/update_plugin_no", &[&json!({"uid": UID, "plugin_no": "p"})]);

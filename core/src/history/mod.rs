@@ -57,8 +57,8 @@ pub use self::{
 use crate::{
     model::{
         change::{
-            Change, ChangeBatch, ChangeError, ChangeTime, Changed, ImportedChange, Operation, Page,
-            Plan, Query,
+            Change, ChangeBatch, ChangeError, ChangeTime, Changed, HistoryState, ImportedChange,
+            MemberSummary, Operation, Page, Plan, Query,
         },
         id::SYSTEM_UID,
         message::SharedMessage,
@@ -294,7 +294,10 @@ pub fn query(
 ) -> StoreResult<Result<Page, ChangeError>> {
     let reader = |feed| feeds::Reader::open(store, feed, time);
     Ok(Ok(match query {
-        Query::State(channel) => Page::State(store.state(channel)?),
+        // The encoding omits the members, so a requester on this node does not get them either.
+        Query::State(channel) => {
+            Page::State(HistoryState { members: MemberSummary::default(), ..store.state(channel)? })
+        }
         Query::Updates(feed) => Page::Updates(reader(feed)?.updates()?),
         Query::Extras(feed) => Page::Extras(reader(feed)?.extras()?),
         Query::Reactions(feed) => Page::Reactions(reader(feed)?.reactions()?),
@@ -311,7 +314,7 @@ pub fn query(
             return split(erase_streams::claims(store, uids, after.clone()));
         }
         Query::Search(search) => Page::Search(search::step(store, search, time)?),
-        Query::Sync(query) => Page::Chats(sync::page(store, query, time)?),
+        Query::Sync(query) => sync::page(store, query, time)?,
         Query::Flags(chats) => return split(settings::flags(store, chats)),
         Query::Muted(query) => settings::muted(store, query)?,
         Query::Members(query) => Page::Members(Box::new(members::page(store, query)?)),

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::model::{
     access::may_read,
-    change::{ChangeTime, ChatDelta, ChatExtras, Details, SyncCursor, SyncQuery},
+    change::{ChangeTime, ChatDelta, ChatExtras, Details, Page, SyncCursor, SyncQuery},
     channel_info::kind,
     id::ChannelId,
     message::Message,
@@ -30,11 +30,7 @@ use crate::model::{
 const CHAT_WORK_MAX: usize = 8 * WORK_MAX;
 
 /// The deltas of the first chats, and at least of one; `None` for an unreadable chat.
-pub(super) fn page(
-    store: &dyn Store,
-    query: &SyncQuery,
-    time: ChangeTime,
-) -> StoreResult<Vec<Option<(ChatDelta, ChatExtras)>>> {
+pub(super) fn page(store: &dyn Store, query: &SyncQuery, time: ChangeTime) -> StoreResult<Page> {
     let (mut deltas, mut size, mut work, uid) = (Vec::new(), 0, 0, &*query.reader);
     for (channel, cursor) in &query.chats {
         if !may_read(channel, uid, |list| store.is_listed(channel, list, uid))? {
@@ -49,16 +45,14 @@ pub(super) fn page(
             streams: BTreeMap::new(),
             size: 0,
             has_more: false,
+            reports_stalls: !query.is_for_previous_release,
         };
         let delta = chat.delta(cursor.as_ref(), query.reset_count)?;
-        let members = reader.view.state.members;
-        let has_count = channel.kind == kind::GROUP && (members.is_tracked() || delta.is_reset);
-        let extras = ChatExtras {
-            settings: reader.view.settings(uid)?,
-            members_version: members.version,
-            member_count: has_count.then(|| members::count(store, channel)).transpose()?,
-        };
-        let counted = extras.member_count.filter(|_| !members.is_tracked()).unwrap_or(0);
+        let mut extras = ChatExtras::default();
+        if !query.is_for_previous_release {
+            extras = chat.extras(delta.is_reset)?;
+        }
+        let counted = extras.member_count.filter(|_| extras.members_version == 0).unwrap_or(0);
         size += chat.size + extras.settings.data.len();
         work += reader.view.work() + usize::try_from(counted).unwrap_or(WORK_MAX);
         deltas.push(Some((delta, extras)));
@@ -66,7 +60,10 @@ pub(super) fn page(
             break;
         }
     }
-    Ok(deltas)
+    if query.is_for_previous_release {
+        return Ok(Page::Sync(deltas.into_iter().map(|it| it.map(|(delta, _)| delta)).collect()));
+    }
+    Ok(Page::Chats(deltas))
 }
 
 struct Chat<'a> {
@@ -76,9 +73,23 @@ struct Chat<'a> {
     streams: BTreeMap<u64, u64>,
     size: usize,
     has_more: bool,
+    reports_stalls: bool,
 }
 
 impl Chat<'_> {
+    fn extras(&self, is_reset: bool) -> StoreResult<ChatExtras> {
+        let view = &self.reader.view;
+        let members = view.state.members;
+        let has_count = view.channel.kind == kind::GROUP && (members.is_tracked() || is_reset);
+        let count = has_count.then(|| members::count(view.store, view.channel)).transpose()?;
+        Ok(ChatExtras {
+            settings: view.settings(self.reader.uid)?,
+            members_version: members.version,
+            member_count: count.as_ref().map(|count| count.total),
+            to_track: count.and_then(|count| count.to_track),
+        })
+    }
+
     fn delta(&mut self, old: Option<&SyncCursor>, reset_count: u64) -> StoreResult<ChatDelta> {
         let (reader, view, floor) = (self.reader, &self.reader.view, self.reader.floor);
         let last_seq = view.last_seq()?;
@@ -215,7 +226,7 @@ impl Chat<'_> {
         let is_finished = view.store.is_stream_finished(view.channel, &message.client_msg_no)?;
         // An import changes a stream without raising its version.
         let state = [head.version, head.seq, head.size].map(u64::to_le_bytes);
-        let is_idle = head.is_idle(message, view.time.now_ms);
+        let is_idle = self.reports_stalls && head.is_idle(message, view.time.now_ms);
         let version = crc32fast::hash(state.as_flattened()) ^ u32::from(is_idle);
         Ok((!is_finished).then_some(version.into()))
     }

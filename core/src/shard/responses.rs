@@ -12,10 +12,10 @@ use super::{
     webhook::{self, Sources},
 };
 use crate::{
+    entry::Command,
     model::{change::Page, id::RaftGroupId, row::Rows},
     peer::envelope::{Envelope, Epoch, SendOutcome, SendTask, ShardResponse},
     protocol::reason_code::Code,
-    release::format,
     request::{Failure, Reply},
     util::warning::Warning,
 };
@@ -217,10 +217,16 @@ impl Shard {
                     return;
                 };
                 let reply = match rows {
-                    Rows::Page(page) if ctx.format < format::RELEASE_0_6 => {
-                        Reply::Page(Box::new(page.map(Page::for_previous_release)))
+                    Rows::Page(page) => {
+                        for group in page.iter().flat_map(Page::groups_to_track) {
+                            let raft_group = ctx.raft_group_of(&group.id);
+                            let command =
+                                (Command::TrackMembers(Box::new(group)), Waiter::Detached);
+                            // If it is refused, the next count repeats it.
+                            self.replicas.offer(ctx, raft_group, [command]);
+                        }
+                        Reply::Page(page)
                     }
-                    Rows::Page(page) => Reply::Page(page),
                     Rows::Scanned(page) => return reply_scanned(ctx, caller, page),
                     Rows::Webhooks(stored) => {
                         self.webhook.pending_messages(ctx.settings.raft_group_count, stored)

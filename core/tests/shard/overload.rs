@@ -59,6 +59,8 @@ impl Shard {
             }
         };
         let senders = (0..sender_count).map(sender).collect();
+        // The logins are stored by entries of their own.
+        nodes.advance(1_000);
         nodes.hold_commits = true;
         Self { nodes, senders, round: 0, stalled: None, credits: BTreeMap::new() }
     }

@@ -211,6 +211,8 @@ fn proposals_are_not_confused_across_snapshot() {
 fn failed_read_is_retried_with_backoff() {
     let mut world = World::new(1);
     let ann = world.connect("ann");
+    // Storing the login needs a read too.
+    world.advance(1_000);
     let before = world.read_count;
     world.failing_reads = usize::MAX;
     // An entry needs to read its channel.

@@ -21,6 +21,10 @@ const STEPS: usize = 17;
 const CLIENT_API_STEPS: usize = 8;
 /// Steps of `room.js`.
 const ROOM_STEPS: usize = 8;
+/// Steps of `messenger.js`.
+const MESSENGER_STEPS: usize = 10;
+/// Steps of `first_visit.js`.
+const FIRST_VISIT_STEPS: usize = 7;
 /// Steps of `manager.js`.
 const MANAGER_STEPS: usize = 9;
 /// Steps of `manager_pages.js`.
@@ -34,15 +38,17 @@ const SYNC_RECOVERY_STEPS: usize = 7;
 const MANAGER_TOKEN: &str = "demo-manager-token";
 const WEBHOOK_SECRET: &str = "manual-webhook-secret";
 /// The scripts and their package files.
-const SCRIPT_FILES: [&str; 18] = [
+const SCRIPT_FILES: [&str; 20] = [
     "package.json",
     "package-lock.json",
     ".npmrc",
     "client_api.js",
     "first_app.js",
+    "first_visit.js",
     "main.js",
     "manager.js",
     "manager_pages.js",
+    "messenger.js",
     "manual.js",
     "monitoring.js",
     "operators.js",
@@ -144,6 +150,16 @@ fn demo_page_client_api() {
 #[test]
 fn demo_page_room() {
     run_demo_script(Node::start(), "room.js", ROOM_STEPS);
+}
+
+#[test]
+fn demo_page_messenger() {
+    run_demo_script(Node::start(), "messenger.js", MESSENGER_STEPS);
+}
+
+#[test]
+fn demo_page_first_visit() {
+    run_demo_script(Node::start(), "first_visit.js", FIRST_VISIT_STEPS);
 }
 
 fn run_demo_script(mut node: Node, name: &str, steps: usize) {

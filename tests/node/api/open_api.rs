@@ -68,6 +68,8 @@ fn phase_of(method: &str, path: &str, operation: &Value) -> Phase {
     let schema = &operation["responses"]["200"]["content"]["application/json"]["schema"];
     match method {
         "POST" if CREATING.contains(&path) => Phase::Create,
+        // Other changes remove the user from the group.
+        "POST" if ["/channel/typing", "/conversations/settings"].contains(&path) => Phase::Read,
         "POST" if ENDING.contains(&path) => Phase::End,
         "POST" if schema["$ref"] == "#/components/schemas/Status" => Phase::Change,
         _ => Phase::Read,

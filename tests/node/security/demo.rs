@@ -186,7 +186,8 @@ fn routes_reveal_and_change_nothing_real() {
             let body = about(channel, fields);
             let reply = eve.call(path, &body);
             // Only these read many channels, and only the user's own.
-            let is_served = path == "/demo/sync" || path.ends_with("usersearch");
+            let is_served = ["/demo/sync", "/demo/user/presence"].contains(&path)
+                || path.ends_with("usersearch");
             assert!(is_served || reply.status == 400, "{path}: {}", reply.text());
             assert!(!reply.text().contains("real-"), "{path}: {}", reply.text());
             let expected = if path == "/demo/login" { 400 } else { 401 };
@@ -198,7 +199,7 @@ fn routes_reveal_and_change_nothing_real() {
     let invite = json!({"name": "real-team", "channel_type": 2, "member": "real-ann"});
     assert_eq!(eve.post("/demo/open", &invite)["channel_id"], "group1____demo");
     let lookup = eve.post("/demo/lookup", &json!({"name": "real-team"}));
-    assert_eq!(lookup, json!({"uid": null, "members": ["user1____demo", "user2____demo"]}));
+    assert_eq!(lookup, json!({"uid": null, "group_id": "group1____demo", "room_id": null}));
     for path in ["/user/token", "/demo/user/token", "/demo/message/send", "/sync"] {
         assert_eq!(eve.call(path, &json!({})).status, 404, "{path}");
     }
@@ -320,6 +321,11 @@ fn next_owner_of_an_evicted_account_inherits_nothing() {
     let mut viewer = idle.connect(&node, Transport::Json);
     assert_eq!(viewer.join(&room, &json!({})), SUCCESS);
     assert_eq!(send(&mut viewer, &room, b"from the first owner"), SUCCESS);
+    let save_draft = |chat: &Channel| {
+        idle.call("/demo/conversations/settings", &about(chat, json!({"data": "draft"}))).status
+    };
+    let [opened, unopened] = [&*ann.uid, "user100____demo"].map(Channel::person);
+    assert_eq!([&club, &opened, &unopened].map(save_draft), [200, 200, 403]);
     let ban = json!({"send_ban": 1});
     node.api().post("/channel/info", &about(&to_idle, ban));
     // With everyone connected, the time of the last use decides.
@@ -344,6 +350,11 @@ fn next_owner_of_an_evicted_account_inherits_nothing() {
 
     let to_ann = next.open(Channel::person("ann"));
     assert_eq!(next.history(&to_ann), Vec::<Value>::new());
+    assert_eq!(next.post("/demo/user/presence", &json!({"uids": [ann.uid]}))["users"], json!([]));
+    next.open(Channel::group("club"));
+    let chats = [&club, &to_ann].map(|chat| about(chat, json!({})));
+    let synced = next.post("/demo/sync", &json!({"chats": chats}));
+    assert!(synced["chats"][1].is_object() && !synced.to_string().contains("draft"), "{synced}");
     assert_eq!(send(&mut next.connect(&node, Transport::Tcp), &to_ann, b"not muted"), SUCCESS);
     assert_eq!(ann.names()[&next.uid], "next@example.com");
 }

@@ -391,6 +391,7 @@ impl Webhooks {
 
     /// Waits briefly for volatile events after the shards have stopped.
     pub fn finish(&self) {
+        self.recipients.set_shards_exited();
         self.tracker.volatile.wait(SHUTDOWN_FLUSH_TIMEOUT);
     }
 

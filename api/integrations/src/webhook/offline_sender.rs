@@ -60,10 +60,10 @@ impl OfflineSender {
         let WebhookEvent::Offline { message, uids } = &dispatch.event else {
             return self.tracker.acknowledge(acks);
         };
-        let (subject, is_draining) = ((dispatch.raft_group, message), &self.tracker.is_draining);
-        let muted = self.recipients.muted(subject, uids, is_draining);
+        let subject = (dispatch.raft_group, message);
+        let muted = self.recipients.muted(subject, uids);
         // Counting would delay a shutdown.
-        let counts = self.includes_unread && !is_draining.load(Ordering::Acquire);
+        let counts = self.includes_unread && !self.tracker.is_draining.load(Ordering::Acquire);
         let unread = muted.as_ref().filter(|_| counts);
         let unread = unread.map(|muted| self.recipients.totals(subject, uids, muted));
         let (muted, unread) = (muted.as_deref(), &unread.unwrap_or_default());

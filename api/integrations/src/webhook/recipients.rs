@@ -7,6 +7,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
+    thread,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
@@ -28,13 +29,11 @@ pub(super) const UID_COUNT_MAX: usize = 1_000;
 const CONCURRENCY: usize = 16;
 /// After this timeout, the event is sent without the mutes, or without totals.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// A draining shard that does not answer within this time is assumed to have exited.
-const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Counting costs several times as much as the rest of an event, so a busy group could occupy all workers and delay
 /// everybody's events. Of the events with more recipients than one round of counting, only one at a time is therefore
 /// counted beyond this age.
 const LATE_MS: u128 = 250;
-/// How often the age is checked while counting.
+/// How often a waiting worker checks whether to give up, and repeats a failed lookup.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One total per recipient; `None` if unavailable.
@@ -70,29 +69,34 @@ impl Recipients {
         }
     }
 
+    pub(super) fn set_shards_exited(&self) {
+        self.have_shards_exited.store(true, Ordering::Relaxed);
+    }
+
     /// Blocks to learn whether each recipient has muted the message's chat; `None` if unavailable.
     pub(super) fn muted(
         &self,
         (raft_group, message): (RaftGroupId, &SharedMessage),
         uids: &[Name],
-        is_draining: &AtomicBool,
     ) -> Option<Vec<bool>> {
-        if self.have_shards_exited.load(Ordering::Relaxed) {
-            return None;
-        }
         let (started, (reply, response_rx)) = (Instant::now(), flume::bounded(1));
-        let lookup = Lookup::Muted { message: message.clone(), uids: uids.to_vec(), reply };
-        self.shards.send(self.shards.shard_of(raft_group), lookup);
-        loop {
-            match response_rx.recv_timeout(DRAIN_TIMEOUT) {
-                Err(RecvTimeoutError::Timeout) if is_draining.load(Ordering::Acquire) => {
-                    self.have_shards_exited.store(true, Ordering::Relaxed);
-                    return None;
+        let ask = || {
+            let (message, uids, reply) = (message.clone(), uids.to_vec(), reply.clone());
+            self.shards
+                .send(self.shards.shard_of(raft_group), Lookup::Muted { message, uids, reply });
+        };
+        ask();
+        while started.elapsed() < TIMEOUT && !self.have_shards_exited.load(Ordering::Relaxed) {
+            match response_rx.recv_timeout(CHECK_INTERVAL) {
+                Ok(Some(muted)) => return Some(muted),
+                Ok(None) => {
+                    thread::sleep(CHECK_INTERVAL);
+                    ask();
                 }
-                Err(RecvTimeoutError::Timeout) if started.elapsed() < TIMEOUT => {}
-                result => return result.ok().flatten(),
+                Err(_) => {}
             }
         }
+        None
     }
 
     /// Blocks for the totals of a message's recipients; empty if unavailable.
@@ -171,14 +175,28 @@ async fn count(api: &Api, request: CountRequest) {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use std::thread;
-
     use super::{super::testing::message_of, *};
 
     impl Recipients {
         pub(in crate::webhook) fn without_shards() -> Self {
             Self { have_shards_exited: Arc::new(true.into()), ..Self::new(&Shards::new(1)) }
         }
+    }
+
+    #[test]
+    fn failed_lookup_of_mutes_is_repeated() {
+        let recipients = Recipients::new(&Shards::new(1));
+        let requests = recipients.shards.receiver(ShardId(0)).unwrap();
+        let message = Arc::new(message_of(1, 0));
+        thread::scope(|scope| {
+            let muted = scope.spawn(|| recipients.muted((RaftGroupId(0), &message), &["u".into()]));
+            for answer in [None, Some(vec![true])] {
+                if let Lookup::Muted { reply, .. } = requests.recv().unwrap() {
+                    reply.send(answer).unwrap();
+                }
+            }
+            assert_eq!(muted.join().unwrap(), Some(vec![true]));
+        });
     }
 
     #[test]

@@ -94,6 +94,7 @@ fn fixture(seqs: Vec<u64>, gaps: SeqGaps) -> Fixture {
             let position = CommandPosition::at(0).acknowledge(seqs[0]).acknowledge(seqs[1]);
             Reply::CommandPositions(vec![(group("g____cmd"), position)])
         }
+        Request::Query(_) => super::tests::no_flags(),
         other => unreachable!("{other:?}"),
     });
     fixture.node.content_epoch.set(next_epoch(0, 0));

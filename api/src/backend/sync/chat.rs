@@ -40,6 +40,7 @@ impl Chat {
     /// The cursor for the channel's leader, which does not know of deleted conversations.
     pub(super) fn cursor_for_leader(&self) -> Option<SyncCursor> {
         let mut cursor = self.cursor.clone()?;
+        cursor.seq = cursor.seq.max(self.row.deleted_to);
         if cursor.floor <= self.row.deleted_to {
             cursor.floor = 0;
         }

@@ -183,7 +183,13 @@ impl<'a> Response<'a> {
             }
             let chats = rest.iter().take(CHATS_PER_QUERY);
             let chats = chats.map(|(id, chat)| (id.clone(), chat.cursor_for_leader())).collect();
-            let query = SyncQuery { raft_group, reader: self.uid.clone(), reset_count, chats };
+            let query = SyncQuery {
+                raft_group,
+                reader: self.uid.clone(),
+                reset_count,
+                chats,
+                is_for_previous_release: false,
+            };
             let request = Request::Query(Box::new(Query::Sync(Box::new(query))));
             let reply = self
                 .api
@@ -217,7 +223,7 @@ impl<'a> Response<'a> {
     ) -> Result<(), ApiError> {
         let ChatDelta { mut cursor, is_reset, has_more, last_seq, gaps, timestamp, mut messages } =
             delta;
-        let ChatExtras { settings, members_version, member_count } = extras;
+        let ChatExtras { settings, members_version, member_count, .. } = extras;
         cursor.floor = chat.floor(cursor.floor);
         messages.retain(|(message, _)| message.seq() > cursor.floor);
         let is_candidate = chat.is_candidate(last_seq, cursor.floor);
@@ -233,6 +239,7 @@ impl<'a> Response<'a> {
             (it.floor, it.read_to, it.is_listed, it.members_version, it.settings_digest)
         };
         let is_news = is_reset
+            || has_more
             || !messages.is_empty()
             || chat.cursor.as_ref().map(visible) != Some(visible(&cursor));
         let timestamp = match last_seq > cursor.floor {

@@ -164,32 +164,37 @@ async fn summarize_all(
     let is_truncated = chats.values().filter(|chat| chat.may_be_listed).count() > count_max;
     let mut chats = summarize(api, uid, chats, is_truncated).await;
     if is_truncated {
-        displace_oldest(api, uid, &mut chats).await?;
+        displace_oldest(api, uid, &mut chats).await;
     }
     Ok(chats)
 }
 
-/// Unlists the chats beyond `conversation.userMaxCount`.
-async fn displace_oldest(
-    api: &Messaging,
-    uid: &Name,
-    chats: &mut Summarized,
-) -> Result<(), ApiError> {
-    let available = chats.iter().filter(|(_, summary)| summary.is_some());
-    let pinned = chats_with(api, uid, available.map(|((id, _), _)| id), |it| it.is_pinned).await?;
-    chats.sort_by_cached_key(|((id, chat), summary)| {
+/// Unlists the chats beyond `conversation.userMaxCount`, unless they are pinned.
+async fn displace_oldest(api: &Messaging, uid: &Name, chats: &mut Summarized) {
+    chats.sort_by_cached_key(|((_, chat), summary)| {
         let keeps_place = summary.is_none() && chat.cursor.as_ref().is_some_and(|it| it.is_listed);
         let listed = summary.as_ref().filter(|it| chat.is_candidate(it.last_seq, it.floor));
-        let rank = listed.map(|summary| {
-            let newest = summary.recents.first().map(|it| (it.timestamp, it.id));
-            (pinned.contains(id), newest.unwrap_or((chat.joined_at(), 0)))
-        });
-        Reverse((keeps_place, rank))
+        let newest = |summary: &Summary| match summary.recents.first() {
+            Some(message) => (message.timestamp, message.id),
+            None => (chat.joined_at(), 0),
+        };
+        Reverse((keeps_place, listed.map(newest)))
     });
-    for ((_, chat), summary) in chats.iter_mut().skip(api.settings.conversation_count_max) {
-        chat.displaced_at = summary.as_ref().map(|it| it.last_seq);
+    let oldest = chats.get_mut(api.settings.conversation_count_max..).unwrap_or_default();
+    // Settings raise the stamp.
+    let changed =
+        oldest.iter().filter(|(_, summary)| summary.as_ref().is_some_and(|it| it.sync_stamp() > 0));
+    let pinned = chats_with(api, uid, changed.map(|((id, _), _)| id), |it| it.is_pinned).await;
+    for ((id, chat), summary) in oldest {
+        let is_pinned = match &pinned {
+            Ok(pinned) => pinned.contains(id),
+            // One busy Raft group must not fail the sync. The next one corrects this guess.
+            Err(_) => {
+                chat.cursor.as_ref().is_some_and(|it| it.is_listed && it.settings_digest != 0)
+            }
+        };
+        chat.displaced_at = summary.as_ref().filter(|_| !is_pinned).map(|it| it.last_seq);
     }
-    Ok(())
 }
 
 async fn summarize(

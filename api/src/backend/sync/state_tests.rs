@@ -110,7 +110,7 @@ fn pinned_chat_is_not_displaced() {
     }
     assert_eq!(listed(&node), ["c", "b"]);
     node.post(SETTINGS, &[&group("a"), &bob(), &json!({"pinned": true})]);
-    assert_eq!(listed(&node), ["c", "a"]);
+    assert_eq!(listed(&node), ["c", "b", "a"]);
 }
 
 #[test]
@@ -197,6 +197,19 @@ fn deleted_chat_returns_without_its_old_messages() {
     send(&node, "g", "newer", 0);
     let update = device.sync(&node);
     assert_eq!((numbers(&update), &update["reset"]), (vec!["newer"], &json!(false)));
+}
+
+#[test]
+fn large_deleted_backlog_hides_no_new_message() {
+    let (node, mut device) = (with_groups(&["g"]), Device::default());
+    device.sync(&node);
+    let payload = BASE64_STANDARD.encode(vec![b'x'; 700 << 10]);
+    for _ in 0..10 {
+        node.post("/message/send", &[&group("g"), &json!({"from_uid": "ann", "payload": payload})]);
+    }
+    node.post("/conversations/delete", &[&group("g"), &bob()]);
+    send(&node, "g", "new", 0);
+    assert_eq!(numbers(&device.sync(&node)), ["new"]);
 }
 
 #[test]

@@ -30,8 +30,13 @@ impl Device {
 
     fn fetch(&self, store: &Fixture, uid: &str, reset_count: u64) -> Option<ChatDelta> {
         let chats = vec![(store.id(), self.cursor.clone())];
-        let query =
-            SyncQuery { raft_group: RaftGroupId(0), reader: uid.into(), reset_count, chats };
+        let query = SyncQuery {
+            raft_group: RaftGroupId(0),
+            reader: uid.into(),
+            reset_count,
+            chats,
+            is_for_previous_release: false,
+        };
         let Ok(Page::Chats(mut deltas)) = store.query(&Query::Sync(Box::new(query))) else {
             panic!()
         };

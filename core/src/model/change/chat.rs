@@ -84,11 +84,14 @@ pub struct MembersQuery {
     pub limit: u32,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct MemberPage {
     /// Sorted.
     #[rkyv(with = AsStrList)]
     pub uids: Vec<Name>,
     pub has_more: bool,
     pub total: u64,
+    /// See [`super::Page::groups_to_track`].
+    #[rkyv(with = rkyv::with::Skip)]
+    pub to_track: Option<ChannelId>,
 }

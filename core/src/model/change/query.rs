@@ -241,10 +241,13 @@ impl Page {
         Some(chats)
     }
 
-    /// The form that 0.5.0 can decode.
-    pub(crate) fn for_previous_release(self) -> Self {
-        let Self::Chats(chats) = self else { return self };
-        Self::Sync(chats.into_iter().map(|chat| chat.map(|(delta, _)| delta)).collect())
+    /// The large groups whose members had to be counted. Their leader makes that unnecessary.
+    pub(crate) fn groups_to_track(&self) -> Vec<ChannelId> {
+        if let Self::Members(page) = self {
+            return Vec::from_iter(page.to_track.clone());
+        }
+        let Self::Chats(chats) = self else { return Vec::new() };
+        chats.iter().flatten().filter_map(|(_, extras)| extras.to_track.clone()).collect()
     }
 }
 

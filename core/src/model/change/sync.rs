@@ -20,6 +20,9 @@ pub struct SyncQuery {
     /// The messages that a reset returns.
     pub reset_count: u64,
     pub chats: Vec<(ChannelId, Option<SyncCursor>)>,
+    /// Whether the requester may run 0.5.0. The leader sets it.
+    #[rkyv(with = Skip)]
+    pub is_for_previous_release: bool,
 }
 
 /// What a device has of one chat. It comes from the device, so it is not trusted.
@@ -61,6 +64,9 @@ pub struct ChatExtras {
     pub members_version: u64,
     /// Only for a group. Untracked members are counted only for a reset.
     pub member_count: Option<u64>,
+    /// See [`super::Page::groups_to_track`].
+    #[rkyv(with = Skip)]
+    pub(crate) to_track: Option<ChannelId>,
 }
 
 /// The difference between a chat and a cursor.

@@ -29,7 +29,7 @@ pub struct TimedStreams {
 }
 
 impl TimedStreams {
-    pub fn new(views: Vec<StreamView>, read_ms: i64) -> Self {
+    pub(crate) fn new(views: Vec<StreamView>, read_ms: i64) -> Self {
         let with_time = |mut view: StreamView| {
             let updated_ms = std::mem::take(&mut view.head.updated_ms);
             (view, updated_ms)

@@ -105,7 +105,7 @@ pub(super) fn reply_streams(
         }
     }
     let reply = if ctx.format >= format::RELEASE_0_6 {
-        Reply::TimedStreams(Box::new(TimedStreams::new(streams, ctx.now.unix_ms)))
+        Reply::TimedStreams(Box::new(TimedStreams::new(streams, ctx.timestamp_ms())))
     } else {
         Reply::Streams(streams)
     };

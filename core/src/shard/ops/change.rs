@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     model::{
-        change::{ChangeEvent, ChangeResult, Patch},
+        change::{ChangeEvent, ChangeResult, Patch, Query},
         channel_info::kind,
         id::ChannelId,
         message::SharedMessage,
@@ -45,6 +45,10 @@ requests! {
         adds_data: false,
         serve: |shard, (caller, _)| {
             let raft_group = query.raft_group(shard.ctx.settings.raft_group_count);
+            let mut query = query;
+            if let Query::Sync(sync) = &mut *query {
+                sync.is_for_previous_release = shard.ctx.format < format::RELEASE_0_6;
+            }
             let read = Read::Query(query, shard.ctx.change_time());
             shard.read_for(caller, raft_group, read);
         },

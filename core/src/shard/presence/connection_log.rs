@@ -158,9 +158,13 @@ impl ConnectionLog {
             return self.requeue(raft_group);
         };
         let Ok(Page::Connections(values)) = *page else { return self.requeue(raft_group) };
-        let rows = std::iter::zip(batch.users.keys(), values)
-            .filter(|(uid, _)| erased_until_ms(replica, uid) < Some(batch.started_ms))
-            .map(|(uid, value)| ConnectionsRow { uid: uid.clone(), value: Some(value) });
+        let is_after_erasure = |uid: &Name, ended: &[Connection]| {
+            let oldest_ms = ended.iter().map(|it| it.start_ms).fold(batch.started_ms, i64::min);
+            erased_until_ms(replica, uid) < Some(oldest_ms)
+        };
+        let rows = std::iter::zip(&batch.users, values)
+            .filter(|((uid, ended), _)| is_after_erasure(uid, ended))
+            .map(|((uid, _), value)| ConnectionsRow { uid: uid.clone(), value: Some(value) });
         let command = (Command::PutConnections(rows.collect()), Waiter::Connections(number));
         if !replicas.offer(ctx, raft_group, [command]) {
             self.requeue(raft_group);
@@ -205,6 +209,8 @@ impl ConnectionLog {
     pub(crate) fn report(&self, ctx: &Context, status: &mut Status) {
         status.needs_housekeeping_if(|| !self.0.is_empty());
         // Otherwise a restart would hide the last-seen time of everyone who was connected.
-        status.delays_shutdown_if(|| self.0.keys().any(|raft_group| ctx.has_lease(*raft_group)));
+        let can_commit = |raft_group: &RaftGroupId| ctx.has_lease(*raft_group);
+        status
+            .delays_shutdown_if(|| !ctx.routing.is_in_minority() && self.0.keys().any(can_commit));
     }
 }

@@ -75,7 +75,7 @@ impl Routing {
     }
 
     /// Whether this node cannot reach a majority of the cluster.
-    pub(super) fn is_in_minority(&self) -> bool {
+    pub(crate) fn is_in_minority(&self) -> bool {
         self.down_count() > self.up_count()
     }
 

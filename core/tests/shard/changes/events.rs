@@ -22,6 +22,8 @@ fn data_of(event: &Value) -> Value {
 }
 
 fn subscribe(world: &mut World, uid: &str) -> Client {
+    // Earlier changes of the members have events too.
+    world.advance(1_000);
     let conn = world.connect(uid);
     world.write(conn, &opt_in());
     world.run();
@@ -30,10 +32,11 @@ fn subscribe(world: &mut World, uid: &str) -> Client {
     conn
 }
 
-/// The data of a connection's output, which must be change events.
+/// The data of a connection's output, which must be change events. Those of members are omitted.
 fn events(world: &mut World, conn: Client) -> Vec<Value> {
     world.advance(1_000);
-    let output = world.take_output(conn);
+    let mut output = world.take_output(conn);
+    output.retain(|it| it["params"]["type"] != "members_changed");
     assert!(output.iter().all(|it| it["params"]["type"] == "message_changes"), "{output:?}");
     output.iter().map(data_of).collect()
 }
@@ -130,7 +133,8 @@ fn g9_receipt_goes_only_to_an_author_who_is_a_member() {
     let (list, change, uids) = (List::Members, ListChange::Remove, vec!["ann".into()]);
     world.call(Request::ChangeList { channel: group(), list, change, uids });
     act(&mut world, "cat", Operation::MarkRead { ids: vec![id] });
-    assert_eq!([ann, bob, cat].map(|conn| events(&mut world, conn).len()), [0; 3]);
+    let events = [ann, bob, cat].map(|conn| events(&mut world, conn));
+    assert_eq!(events, [vec![sync_request()], vec![], vec![]], "Ann learns only of her removal");
 }
 
 #[test]

@@ -48,6 +48,8 @@ pub(super) fn request_clearance(nodes: &mut Nodes) {
 struct Group {
     nodes: Nodes,
     sent: u64,
+    /// The multicasts of the setup, which announced the members.
+    setup_multicasts: u64,
 }
 
 impl Group {
@@ -59,7 +61,9 @@ impl Group {
         if nodes.link_bytes > 0 {
             request_clearance(&mut nodes);
         }
-        Self { nodes, sent: 0 }
+        let mut group = Self { nodes, sent: 0, setup_multicasts: 0 };
+        group.setup_multicasts = group.paths().0;
+        group
     }
 
     /// Node 1 leads all other Raft groups, and Kim is on the edge node.
@@ -92,7 +96,7 @@ impl Group {
         let token = self.nodes.request(0, shard, Request::Metrics);
         self.nodes.run();
         let Some(Reply::Metrics(metrics)) = self.nodes.take_reply(token) else { panic!() };
-        (metrics.flow.multicasts, metrics.flow.detours)
+        (metrics.flow.multicasts - self.setup_multicasts, metrics.flow.detours)
     }
 }
 
@@ -156,7 +160,8 @@ fn g9_recipients_follow_logins_and_membership() {
         let received = [removed, added, outsider].map(|client| group.seqs(client));
         assert_eq!(received, [vec![1, 2], vec![3], vec![]]);
         assert!(stay.into_iter().all(|client| group.seqs(client) == [1, 2, 3]));
-        assert_eq!(group.paths(), (3 * shards.len() as u64, 0));
+        // Three messages, and the first of two merged events about the members.
+        assert_eq!(group.paths(), (4 * shards.len() as u64, 0));
     }
 }
 

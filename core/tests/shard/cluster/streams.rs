@@ -81,7 +81,9 @@ fn view(nodes: &mut Nodes, channel: &ChannelId) -> StreamView {
     let raft_group = nodes.raft_group_of(&channel.id);
     let token = nodes.request(3, Target::RaftGroup(raft_group), Request::Streams { streams });
     nodes.run();
-    let Some(Reply::Streams(views)) = nodes.take_reply(token) else { panic!("no streams") };
+    let Some(Reply::Streams(views)) = nodes.take_reply(token).map(|reply| reply.unpack().0) else {
+        panic!("no streams")
+    };
     views.into_iter().next().expect("one")
 }
 
@@ -416,7 +418,9 @@ fn client_takes_over_no_stream_of_another_sender_or_message() {
         let Reply::Messages(messages) = nodes.request_wait(0, "g", read) else { panic!() };
         assert_eq!(messages[0].is_stream(), takes_over, "{uid} after {from:?}");
         let streams = vec![StreamKey::new(group(), "c")];
-        let Reply::Streams(views) = nodes.request_wait(0, "g", Request::Streams { streams }) else {
+        let Reply::Streams(views) =
+            nodes.request_wait(0, "g", Request::Streams { streams }).unpack().0
+        else {
             panic!()
         };
         assert_eq!(views[0].head.message_id == messages[0].id, takes_over);

@@ -62,9 +62,18 @@ pub fn responses_equal_the_backends(chat: &Chat<'_>) {
     change("bob", "/conversations/clearUnread", json!({}));
     change("ann", "/conversations/delete", json!({}));
 
+    for (path, fields) in
+        [("/conversations/settings", json!({"data": "draft"})), ("/channel/typing", json!({}))]
+    {
+        assert_eq!(post("bob", path, &fields), chat.backend("bob", path, fields), "{path}");
+    }
+
     let direct = json!({"channel_id": chat.uid("ann"), "channel_type": 1, "limit": 10});
     for (path, fields, expected) in [
         ("/sync", json!({}), "\"mine\":true"),
+        ("/sync", json!({}), "\"data\":\"draft\""),
+        ("/channel/members", json!({}), "\"total\":2"),
+        ("/user/presence", json!({"uids": [chat.uid("ann")]}), "\"online\":false"),
         (HISTORY, json!({"limit": 10, "details": 1}), "\"is_pinned\":1"),
         ("/conversation/sync", json!({"msg_count": 2}), "\"m5\""),
         (HISTORY, json!({"limit": 10}), "\"m3\""),

@@ -70,7 +70,9 @@ impl PositionRequest {
 pub(crate) async fn clear_unread(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let conversation = PositionRequest::read(api, req, "uid cannot be empty")?;
     let deadline_ms = api.deadline_ms();
-    let (last, _) = last_seq_and_gaps(api, &conversation, deadline_ms).await?;
+    let Some((last, _)) = last_seq_and_gaps(api, &conversation, deadline_ms).await? else {
+        return Ok(ok());
+    };
     let seq = conversation.effective_seq(last);
     read_to(api, conversation, seq, deadline_ms).await
 }
@@ -80,27 +82,27 @@ pub(crate) async fn clear_unread(api: &Messaging, req: &ApiRequest) -> ApiResult
 pub(crate) async fn set_unread(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let conversation = PositionRequest::read(api, req, "UID cannot be empty")?;
     let deadline_ms = api.deadline_ms();
-    let (last, gaps) = last_seq_and_gaps(api, &conversation, deadline_ms).await?;
+    let Some((last, gaps)) = last_seq_and_gaps(api, &conversation, deadline_ms).await? else {
+        return Ok(ok());
+    };
     let seen = gaps.ordinal(conversation.effective_seq(last));
     let seq = gaps.seq_at(read_position(seen, conversation.unread));
     read_to(api, conversation, seq, deadline_ms).await
 }
 
-/// To an outsider the channel appears empty, so that the request changes nothing. A client is
-/// denied instead.
+/// `None` for an outsider, whose request changes nothing. A client is denied instead.
 async fn last_seq_and_gaps(
     api: &Messaging,
     PositionRequest { uid, channel, .. }: &PositionRequest,
     deadline_ms: u64,
-) -> Result<(u64, SeqGaps), ApiError> {
+) -> Result<Option<(u64, SeqGaps)>, ApiError> {
     let query = SummaryQuery::without_messages(channel.clone());
     let mut found = summaries(api, uid, vec![query], deadline_ms).await?;
     let summary = found.pop().filter(|summary| !summary.is_outsider);
     if summary.is_none() && api.is_client() {
         return Err(ApiError::forbidden());
     }
-    let summary = summary.unwrap_or_default();
-    Ok((summary.last_seq, summary.gaps))
+    Ok(summary.map(|summary| (summary.last_seq, summary.gaps)))
 }
 
 /// The read position that leaves `unread` messages unread, in ordinals. A negative or excessive
@@ -137,7 +139,9 @@ async fn read_to(
 pub(crate) async fn delete(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let conversation = PositionRequest::read(api, req, "Uid cannot be empty")?;
     let deadline_ms = api.deadline_ms();
-    let (last, _) = last_seq_and_gaps(api, &conversation, deadline_ms).await?;
+    let Some((last, _)) = last_seq_and_gaps(api, &conversation, deadline_ms).await? else {
+        return Ok(ok());
+    };
     let seq = conversation.effective_seq(last);
     // A sync lists a group before its first message, until its row changes.
     if seq == 0 && conversation.channel.kind != kind::GROUP {

@@ -69,10 +69,14 @@ fn read_positions_advance() {
 
     let count = fixture.requests().len();
     for route in ["clearUnread", "setUnread", "delete"] {
-        let empty = r#"{"uid":"u1","channel_id":"none","channel_type":2,"unread":3}"#;
+        let empty = r#"{"uid":"u1","channel_id":"none","channel_type":1,"unread":3}"#;
         assert_eq!(fixture.post(&format!("/conversations/{route}"), empty), success());
     }
-    assert_eq!(fixture.requests().len(), count + 3, "a channel without messages changes nothing");
+    assert_eq!(
+        fixture.requests().len(),
+        count + 3,
+        "a direct chat without messages changes nothing"
+    );
 }
 
 #[test]

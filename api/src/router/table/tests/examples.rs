@@ -88,11 +88,9 @@ fn page(query: &Query) -> Page {
         Query::Preview { channel, .. } => {
             Page::Preview(Due { channel: channel.clone(), floor: 0, through: 0 })
         }
-        Query::Members(_) => Page::Members(Box::new(MemberPage {
-            uids: vec!["u1".into()],
-            has_more: false,
-            total: 1,
-        })),
+        Query::Members(_) => {
+            Page::Members(Box::new(MemberPage { uids: vec!["u1".into()], ..MemberPage::default() }))
+        }
         Query::Written(_) => Page::Written(vec![true]),
         _ => Page::State(Default::default()),
     }
@@ -167,6 +165,7 @@ fn reply(request: &Request) -> Reply {
                 bars: 0,
             }),
         })),
+        Request::Authorized(authorized) => reply(&authorized.clone().into_request()),
         Request::Scan(scan) => scanned(scan),
         Request::Change(change) => Reply::Changed(Box::new(Ok(changed(&change.operation)))),
         Request::Query(query) => Reply::Page(Box::new(Ok(page(query)))),
