@@ -49,6 +49,7 @@ const COMPONENTS: &[(&str, &[&str])] = &[
     ("session", &[]),
     ("replica", &["cache"]),
     ("presence", &["cache"]),
+    ("connection_log", &["cache", "presence", "replica"]),
     ("delivery", &["cache", "presence", "session"]),
     ("system_accounts", &["replica", "delivery"]),
     ("channel", &["cache", "replica", "system_accounts"]),

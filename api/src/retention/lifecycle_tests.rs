@@ -206,7 +206,7 @@ fn retention_follows_the_table() {
     let after = node.kinds_with("");
     assert_eq!(&with(OnRetention::Deletes) & &after, [].into(), "not deleted");
     assert_eq!(&(&with(OnRetention::Keeps) & &before) - &after, [].into(), "not kept");
-    assert_eq!(node.kinds_with(CONTENT), [].into());
+    assert_eq!(node.kinds_with(CONTENT), [RowKind::ChatData].into(), "a draft is no message");
 }
 
 #[test]

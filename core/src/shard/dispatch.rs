@@ -4,6 +4,7 @@ use super::{
     Shard, authorizer,
     changes::notifications::notify_member,
     channel::Authorizer,
+    ops,
     routing::Caller,
     sources, system_accounts,
     task::{Completion, FanOut, RoomTask, Task},
@@ -159,7 +160,13 @@ impl Shard {
             Task::Room(task) => self.on_room_task(*task),
             Task::Status(change) => webhook::on_status(ctx, &mut self.replicas, *change),
             Task::LogConnection { uid, connection } => {
-                self.connection_log.push(ctx, &self.replicas, uid, connection);
+                self.connection_log.push(
+                    ctx,
+                    &self.replicas,
+                    ops::erased_until_ms,
+                    uid,
+                    connection,
+                );
             }
             Task::NewWebhookEvents { raft_group, events } => {
                 self.webhook.feed_new(ctx, sources!(self), raft_group, events);

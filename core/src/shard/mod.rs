@@ -10,7 +10,8 @@
 //! | `routing` | leaders and peers; sends and requests that await a response |
 //! | `session` | connections: logins, sends, pushes, acknowledgements |
 //! | `hooks` | sends that await external moderation |
-//! | `presence` | the location of each user's sessions; their unwritten starts and ends |
+//! | `presence` | the location of each user's sessions |
+//! | `connection_log` | the unwritten starts and ends of sessions |
 //! | `channel` | send authorization; command cursors |
 //! | `changes` | queued changes to stored messages; merged notifications |
 //! | `flow` | channel windows, and the sends that wait for them |
@@ -29,6 +30,7 @@
 mod cache;
 mod changes;
 mod channel;
+mod connection_log;
 mod context;
 mod delivery;
 mod dispatch;
@@ -64,10 +66,11 @@ use self::{
     cache::StateCache,
     changes::Changes,
     channel::{Authorizer, SendGate},
+    connection_log::ConnectionLog,
     context::Context,
     delivery::{ClientOutput, Delivery},
     ops::EarlySends,
-    presence::{Presence, connection_log::ConnectionLog},
+    presence::Presence,
     replica::Replicas,
     rooms::Rooms,
     session::Sessions,

@@ -5,6 +5,7 @@ use super::{
     Shard, authorizer,
     cache::{Loaded, ReadPurpose, reply_scanned},
     channel::Authorizer,
+    ops,
     replica::{Outcome, Waiter},
     routing::{FinishedRequest, Requester},
     sources,
@@ -196,7 +197,13 @@ impl Shard {
                 self.changes.pushes.on_read(ctx, targets, &channel, rows);
             }
             (ReadPurpose::Connections(raft_group, number), rows) => {
-                self.connection_log.on_read(ctx, &mut self.replicas, (raft_group, number), rows);
+                self.connection_log.on_read(
+                    ctx,
+                    &mut self.replicas,
+                    ops::erased_until_ms,
+                    (raft_group, number),
+                    rows,
+                );
             }
             (ReadPurpose::Plan(number), rows) => {
                 self.changes.on_planned(ctx, &mut self.replicas, number, rows);

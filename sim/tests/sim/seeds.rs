@@ -152,8 +152,8 @@ fn client_api_denies_removed_members_across_faults() {
     }
     assert_eq!(
         checked.len(),
-        14,
-        "each of six client routes and the backend's is allowed and denied: {checked:?}"
+        20,
+        "each of nine client routes and the backend's is allowed and denied: {checked:?}"
     );
 }
 

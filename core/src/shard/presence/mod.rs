@@ -5,7 +5,6 @@
 //! from the announcements that shards send to a new leader. It holds deliveries until all shards
 //! have announced, for at most [`ANNOUNCE_TIMEOUT_MS`] (G8, G11).
 
-pub(super) mod connection_log;
 mod invariants;
 pub(super) mod login;
 
@@ -19,7 +18,7 @@ use super::{
 };
 use crate::{
     model::{
-        connection::End,
+        connection::{Connection, End},
         demo,
         id::{ConnId, Name, NodeId, RaftGroupId, SessionAddr, ShardAddr},
         row::Device,
@@ -478,6 +477,13 @@ impl Presence {
 }
 
 impl UserSession {
+    /// The session as an interval in Unix ms.
+    pub(crate) fn connection(&self, ctx: &Context, end: End) -> Connection {
+        let age_ms = ctx.now.clock_ms().saturating_sub(self.since_ms);
+        let start_ms = ctx.now.unix_ms.saturating_sub(age_ms);
+        Connection { device_flag: self.device_flag, start_ms, end }
+    }
+
     /// Whether the session is known from an announcement rather than from a login on this leader.
     pub(crate) fn is_announced(&self) -> bool {
         self.uncertainty_ms == TRANSIT_MS

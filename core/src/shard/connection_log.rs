@@ -5,7 +5,6 @@
 //! rewrites those users' rows, with one batch in flight per Raft group. If it cannot, or loses the
 //! leadership first, the connections are missing or have an unknown end.
 
-use super::{Presence, UserSession};
 use crate::{
     entry::Command,
     model::{
@@ -20,8 +19,8 @@ use crate::{
     shard::{
         cache::{ReadPurpose, StateCache},
         context::Context,
-        ops::erased_until_ms,
-        replica::{Replicas, Waiter},
+        presence::Presence,
+        replica::{Replica, Replicas, Waiter},
         schedule::Status,
     },
     util::map::Map,
@@ -30,6 +29,9 @@ use crate::{
 const BATCH_USERS_MAX: usize = 1_024;
 /// The users who can wait in one Raft group.
 const WAITING_USERS_MAX: usize = 65_536;
+
+/// The Unix ms up to which an erasure forbids storing anything about a user.
+type ErasedUntil = fn(&Replica, &str) -> Option<i64>;
 
 /// Only Raft groups with unwritten changes have an entry.
 #[derive(Debug, Default)]
@@ -74,17 +76,16 @@ fn with_live_sessions(
     Some(UserSessions { uid: uid.clone(), connections: ended.chain(live).collect() })
 }
 
-impl UserSession {
-    pub(super) fn connection(&self, ctx: &Context, end: End) -> Connection {
-        let age_ms = ctx.now.clock_ms().saturating_sub(self.since_ms);
-        let start_ms = ctx.now.unix_ms.saturating_sub(age_ms);
-        Connection { device_flag: self.device_flag, start_ms, end }
-    }
-}
-
 impl ConnectionLog {
     /// Notes that a session has started or ended.
-    pub(crate) fn push(&mut self, ctx: &Context, replicas: &Replicas, uid: Name, new: Connection) {
+    pub(crate) fn push(
+        &mut self,
+        ctx: &Context,
+        replicas: &Replicas,
+        erased_until_ms: ErasedUntil,
+        uid: Name,
+        new: Connection,
+    ) {
         let raft_group = ctx.raft_group_of(&uid);
         let Some(replica) = replicas.get(raft_group).filter(|_| ctx.leads(raft_group)) else {
             return;
@@ -149,6 +150,7 @@ impl ConnectionLog {
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
+        erased_until_ms: ErasedUntil,
         (raft_group, number): (RaftGroupId, u64),
         rows: Rows,
     ) {
