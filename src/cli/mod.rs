@@ -109,7 +109,7 @@ pub enum Command {
     Health,
     /// Inspect and administer a running cluster
     Cluster(ClusterArgs),
-    /// Log in to the manager as an administrator
+    /// Log in to the manager as an administrator, or trace a message
     Manager(ManagerArgs),
     /// Create, list, verify and prune backups of a running cluster
     Backup(BackupArgs),

@@ -39,6 +39,7 @@ const UNRESTRICTED: &[&str] = &[
 const COMPONENTS: &[(&str, &[&str])] = &[
     ("context", &[]),
     ("top_channels", &[]),
+    ("recent_rejections", &[]),
     ("flow", &[]),
     ("hooks", &["replica"]),
     ("memory", &[]),

@@ -71,7 +71,7 @@ impl ApiState {
     pub(crate) async fn request_shards(
         &self,
         node: NodeId,
-        request: fn() -> Request,
+        request: impl Fn() -> Request,
     ) -> Result<Option<Vec<Reply>>, ApiError> {
         /// Part of the status report.
         #[derive(Deserialize)]

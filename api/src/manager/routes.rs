@@ -8,12 +8,15 @@ use crate::{
     },
     manager::{
         audit, config,
-        diagnostics::{message_status, send_check},
+        diagnostics::{send_check, trace},
         overview, web_ui,
     },
     metrics::{self, samples},
     protocol::response::{ApiError, Status},
-    route_spec::{Ports::Manager, RouteSpec, get, post_both, routes},
+    route_spec::{
+        Ports::{Both, Manager},
+        RouteSpec, get, post_both, routes,
+    },
 };
 
 /// The login body limit. It is small because the route is unauthenticated.
@@ -41,10 +44,10 @@ routes! { |api, req|
         .with("uid=u1&channel_id=g1&channel_type=2")
         .returns::<send_check::DiagnosisJson>("diagnoseSend")
         => send_check::diagnose(api, req).await.map_err(ApiError::for_read),
-    get(Manager, "/manager/message", "Delivery and read status of a message")
-        .with("client_msg_no=n1&message_id=0&channel_id=g1&channel_type=2")
-        .returns::<message_status::MessagesJson>("traceMessage")
-        => message_status::message(api, req).await.map_err(ApiError::for_read),
+    get(Both, "/manager/message", "Find a message, and what became of it for a recipient")
+        .with("from_uid=u1&channel_id=g1&channel_type=2&time=&client_msg_no=n1&message_id=0&uid=u2")
+        .returns::<trace::MessagesJson<'_>>("traceMessage")
+        => trace::message(api, req).await.map_err(ApiError::for_read),
     get(Manager, "/manager/samples", "Chart samples of all nodes").for_guests()
         .with("range=300&node_id=1001&names=connections,users")
         .returns::<samples::SamplesJson>("getChartSamples") => samples::samples(api, req).await,

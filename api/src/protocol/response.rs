@@ -316,6 +316,7 @@ pub(crate) fn write_result(reply: &Reply, storage_error: &'static str) -> ApiRes
         | Reply::Busiest(_)
         | Reply::Throttled(_)
         | Reply::Overload(_)
+        | Reply::Rejections(_)
         | Reply::Unread(_)
         | Reply::PendingWebhooks { .. }
         | Reply::DeviceDigests(_)

@@ -24,6 +24,7 @@ mod reaction_counts;
 mod reactions;
 mod read_viewed;
 mod receipts;
+mod recipients;
 mod remove;
 mod retention;
 mod search;
@@ -322,6 +323,10 @@ pub fn query(
         Query::LastSeen(query) => Page::LastSeen(presence::last_seen(store, query, time.now_ms)?),
         Query::Connections(query) => {
             Page::Connections(presence::updated_rows(store, query, time.now_ms)?)
+        }
+        Query::Intervals(query) => Page::Intervals(presence::intervals(store, query, time.now_ms)?),
+        Query::Recipients(query) => {
+            return split(View::open(store, &query.channel, time)?.recipients(query));
         }
         Query::Details(query) => {
             let reader = feeds::Reader::new(store, (&query.channel, &query.reader), 0, time)?;

@@ -37,6 +37,14 @@ pub(super) fn updated_rows(
     query.users.iter().map(|user| Ok(current(store, user, now_ms)?.encode())).collect()
 }
 
+pub(super) fn intervals(
+    store: &dyn Store,
+    query: &ConnectionsQuery,
+    now_ms: i64,
+) -> StoreResult<Vec<Vec<Connection>>> {
+    query.users.iter().map(|user| current(store, user, now_ms)).collect()
+}
+
 pub(super) fn last_seen(
     store: &dyn Store,
     query: &LastSeenQuery,

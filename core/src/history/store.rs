@@ -47,7 +47,11 @@ pub trait Store {
     fn extras(&self, channel: &ChannelId, from: &[u8], to: &[u8]) -> StoreIter<'_, (Bytes, Bytes)>;
     /// The uids above `after`, ascending.
     fn list(&self, channel: &ChannelId, list: List, after: &str) -> StoreIter<'_, Name>;
-    fn is_listed(&self, channel: &ChannelId, list: List, uid: &str) -> StoreResult<bool>;
+    /// When the user was added, in Unix ms.
+    fn listed_since(&self, channel: &ChannelId, list: List, uid: &str) -> StoreResult<Option<i64>>;
+    fn is_listed(&self, channel: &ChannelId, list: List, uid: &str) -> StoreResult<bool> {
+        Ok(self.listed_since(channel, list, uid)?.is_some())
+    }
     /// The last seq that a user sent, or 0.
     fn last_sent(&self, channel: &ChannelId, uid: &str) -> StoreResult<u64>;
     fn stream_head(&self, channel: &ChannelId, number: &Name) -> StoreResult<Option<StreamHead>>;

@@ -14,9 +14,9 @@ use crate::{
 };
 
 /// The connections that are kept for each device flag.
-pub(crate) const PER_DEVICE_MAX: usize = 16;
+pub const PER_DEVICE_MAX: usize = 16;
 /// The connections that are kept for a user.
-pub(crate) const PER_USER_MAX: usize = 8 * PER_DEVICE_MAX;
+pub const PER_USER_MAX: usize = 8 * PER_DEVICE_MAX;
 /// How far two leaders may disagree on the start of a session.
 const START_TOLERANCE_MS: u64 = 2_000;
 

@@ -16,6 +16,7 @@ pub mod import;
 pub mod jwt;
 pub mod member_set;
 pub mod message;
+pub mod rejection;
 pub mod room;
 pub mod row;
 pub mod scan;

@@ -34,7 +34,7 @@ pub enum ScanQuery {
     List { channel: ChannelId, list: List },
     /// Channels that have flags, by [`Timestamps::created_ns`] → [`ScanRows::Channels`].
     Channels { created: TimeRange, filter: ChannelFilter },
-    /// Channels with this ID that have flags, by type → [`ScanRows::Channels`].
+    /// Channels with this ID that have flags or messages, by type → [`ScanRows::Channels`].
     ChannelsOf {
         /// The stored ID.
         #[rkyv(with = AsStr)]

@@ -110,7 +110,7 @@ fn reply_format(reply: &Reply) -> u8 {
         Reply::Changed(_) | Reply::Page(_) | Reply::Revised(_) | Reply::Erasure(_) => {
             format::CHANGES
         }
-        Reply::TimedStreams(_) => format::RELEASE_0_6,
+        Reply::TimedStreams(_) | Reply::Rejections(_) => format::RELEASE_0_6,
         Reply::Room(_) => format::ROOMS,
         Reply::Extended(_) | Reply::Authenticated { .. } | Reply::Denied(_) => format::RELEASE_0_4,
         Reply::Throttled(_) | Reply::Overload(_) | Reply::Moderated(_) => format::NODE_LOCAL,

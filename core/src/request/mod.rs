@@ -19,6 +19,7 @@ use crate::{
         id::{ChannelId, ConnId, Name, NodeId, RaftGroupId, ShardId},
         import::{Import, ImportUpdate},
         message::Message,
+        rejection::RejectionFilter,
         room::RoomRequest,
         row::{MessageSelector, SummaryQuery, UnreadRange},
         scan::Scan,
@@ -426,6 +427,19 @@ pub enum Request {
         #[rkyv(with = AsStrList)]
         uids: Vec<Name>,
     },
+    /// Each shard → [`Reply::Rejections`].
+    Rejections(Box<RejectionFilter>),
+    /// By uid → [`Page::Intervals`](crate::model::change::Page::Intervals).
+    Intervals {
+        #[rkyv(with = AsStr)]
+        uid: Name,
+    },
+    /// By uid → [`Reply::Conversations`] with at most one row, which may be the tombstone of a departure.
+    StoredConversation {
+        #[rkyv(with = AsStr)]
+        uid: Name,
+        channel: ChannelId,
+    },
 }
 
 impl Request {
@@ -465,6 +479,7 @@ impl Request {
                 | Self::Streams { .. }
                 | Self::Query(_)
                 | Self::LastSeen { .. }
+                | Self::Intervals { .. }
                 | Self::Scan(_)
                 | Self::PendingWebhooks { .. }
                 | Self::Authenticate(_)

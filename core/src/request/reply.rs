@@ -14,6 +14,7 @@ use crate::{
         id::{ChannelId, Name, ShardAddr},
         import::DeviceDigest,
         message::SharedMessage,
+        rejection::RejectedSends,
         room::RoomReply,
         row::{Conversation, Summary},
         scan::ScanPage,
@@ -163,4 +164,5 @@ pub enum Reply {
     Overload(Option<Box<Overload>>),
     /// See [`Self::unpack`].
     TimedStreams(Box<TimedStreams>),
+    Rejections(Box<RejectedSends>),
 }

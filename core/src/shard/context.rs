@@ -8,8 +8,8 @@ use rand_core::{Rng as _, SeedableRng as _};
 
 use super::{
     flow::Flow, hooks::Hooks, memory::Memory, message_id::MessageIds, rate_limit::SendLimits,
-    revalidation::Revalidation, routing::Routing, schedule::Status, task::Task,
-    top_channels::TopChannels,
+    recent_rejections::RecentRejections, revalidation::Revalidation, routing::Routing,
+    schedule::Status, task::Task, top_channels::TopChannels,
 };
 use crate::{
     disk_space::DiskStatus,
@@ -20,6 +20,8 @@ use crate::{
         cluster_time::ClusterClock,
         content_epoch, demo,
         id::{ChannelId, ConnId, Name, RaftGroupId, SessionAddr, ShardAddr, ShardId},
+        message::Message,
+        rejection::RejectedSend,
         webhook_event::webhook_flag,
     },
     peer::envelope::{Envelope, Origin},
@@ -62,6 +64,7 @@ pub(crate) struct Context {
     /// Callers of this shard's API that wait for a reply.
     callers: Set<RequestToken>,
     rejection_log: RejectionLog,
+    pub(crate) recent_rejections: RecentRejections,
     empty: Name,
     /// Leaders, peers, and the sends and requests that await a response.
     pub(crate) routing: Routing,
@@ -173,6 +176,7 @@ impl Context {
             is_overloaded: false,
             callers: Set::default(),
             rejection_log: RejectionLog::default(),
+            recent_rejections: RecentRejections::default(),
             empty: "".into(),
             routing: Routing::new(&settings, &memory),
             metrics: ShardMetrics::default(),
@@ -210,6 +214,7 @@ impl Context {
             is_overloaded: _,
             callers,
             rejection_log: _,
+            recent_rejections: _,
             empty: _,
             routing,
             metrics: _,
@@ -366,9 +371,23 @@ impl Context {
         }
     }
 
-    /// Reports to a session that its message was rejected.
-    pub(crate) fn reject_send(&mut self, origin: Origin, message_id: i64, reason: Reason) {
-        self.acks.push_back((origin, (message_id, 0, reason)));
+    /// Records a rejected message, and reports that to its session.
+    pub(crate) fn reject_send(&mut self, origin: Origin, message: &Message, reason: Reason) {
+        self.record_rejection(message, reason);
+        self.acks.push_back((origin, (message.id, 0, reason)));
+    }
+
+    /// Keeps a rejection for the message trace.
+    pub(crate) fn record_rejection(&mut self, message: &Message, reason: Reason) {
+        self.recent_rejections.push(RejectedSend {
+            message_id: message.id,
+            from: message.from.clone(),
+            channel: Some(message.channel.clone()),
+            client_msg_no: message.client_msg_no.clone(),
+            reason: reason.into(),
+            is_from_hook: matches!(reason, Reason::Hook(_) | Reason::Unmoderated),
+            time_ms: self.now.unix_ms,
+        });
     }
 
     pub(crate) fn caller_count(&self) -> usize {

@@ -44,6 +44,7 @@ mod metrics;
 mod ops;
 mod presence;
 mod rate_limit;
+mod recent_rejections;
 mod replica;
 mod responses;
 mod revalidation;

@@ -71,8 +71,12 @@ fn summary(
         return Ok(None);
     }
     let row = page.source.value(Table::Channel, &channel::key(page.raft_group, &channel)?)?;
-    let Some(row) = row else { return Ok(None) };
-    let (info, times) = channel::decode(&row)?;
+    let (info, times) = match row {
+        Some(row) => channel::decode(&row)?,
+        // A direct chat, for one, has only messages.
+        None if last_message(page, &channel)?.0 > 0 => Default::default(),
+        None => return Ok(None),
+    };
     if filter.ban.is_some_and(|ban| ban != info.ban)
         || filter.disband.is_some_and(|disband| disband != info.disband)
     {

@@ -29,6 +29,8 @@ const FIRST_VISIT_STEPS: usize = 7;
 const MANAGER_STEPS: usize = 9;
 /// Steps of `manager_pages.js`.
 const MANAGER_PAGES_STEPS: usize = 14;
+/// Steps of `trace.js`.
+const TRACE_STEPS: usize = 5;
 /// Steps of `plugins.js`.
 const PLUGIN_STEPS: usize = 6;
 /// Steps of `sync_features.js`.
@@ -38,7 +40,7 @@ const SYNC_RECOVERY_STEPS: usize = 7;
 const MANAGER_TOKEN: &str = "demo-manager-token";
 const WEBHOOK_SECRET: &str = "manual-webhook-secret";
 /// The scripts and their package files.
-const SCRIPT_FILES: [&str; 20] = [
+const SCRIPT_FILES: [&str; 21] = [
     "package.json",
     "package-lock.json",
     ".npmrc",
@@ -59,6 +61,7 @@ const SCRIPT_FILES: [&str; 20] = [
     "sync_device.js",
     "sync_features.js",
     "sync_recovery.js",
+    "trace.js",
 ];
 
 /// A command that runs a script of `tests/browser`.
@@ -204,6 +207,20 @@ fn run_manager_script(name: &str, steps: usize) {
         .env("JINDOU_DYING", nodes.endpoints()[0].node.to_string())
         .env("JINDOU_FOLDER", nodes.node(1).dir());
     run_client(&mut nodes.node_mut(0), &mut command, steps, SCRIPT_TIMEOUT);
+}
+
+#[test]
+fn manager_traces_messages() {
+    let mut command = script("trace.js");
+    let nodes = Nodes::start(3, &[("WK_AUTH_USERS", "guest:guest:[*:r] op:op:*")]);
+    let addresses = [0, 1, 2].map(|index| format!("ws://{}", nodes.node(index).ws()));
+    command
+        .env("JINDOU_API", format!("http://{}", nodes.node(1).api_address()))
+        .env("JINDOU_MANAGER", format!("http://{}", nodes.node(1).manager()))
+        .env("JINDOU_WS", addresses.join(" "))
+        .env("JINDOU_BINARY", server_binary())
+        .env("JINDOU_FOLDER", nodes.node(1).dir());
+    run_client(&mut nodes.node_mut(0), &mut command, TRACE_STEPS, SCRIPT_TIMEOUT);
 }
 
 #[test]

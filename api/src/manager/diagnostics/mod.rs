@@ -1,4 +1,4 @@
-//! Troubleshooting routes: why a user cannot send, and the delivery status of a message.
+//! Troubleshooting routes: why a user cannot send, and what became of a message.
 
-pub(crate) mod message_status;
 pub(crate) mod send_check;
+pub(crate) mod trace;

@@ -1,16 +1,22 @@
 //! /cluster/channels and /cluster/nodes/:id/channels (docs/reference/manager-api.md#data-search).
 
+use std::collections::BTreeSet;
+
+use futures::future::try_join_all;
 use jindou_core::{
     model::{
+        channel_info::kind,
         id::{NodeId, RaftGroupId},
+        row::{Conversation, Timestamps},
         scan::{Bounds, ChannelFilter, ChannelSummary, Scan, ScanQuery, ScanRows},
     },
-    request::{Reply, Request},
+    request::{Reply, Request, Target},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
+    channel_names::direct_chat_id,
     format::{TimesJson, channel_row_id, kind_name, time},
     pagination::{self, Page, PageJson, TimePageQuery, Timestamped},
     scan,
@@ -113,21 +119,71 @@ async fn find_channels(
 ) -> Result<Page<ChannelSummary>, ApiError> {
     let id = req.query.text("channel_id").trim();
     let filter = filter(req);
+    let uid = req.query.text("uid").trim();
+    if id.is_empty() && !uid.is_empty() {
+        let mut page = direct_chats(api, uid, filter, TimePageQuery::read(req)).await?;
+        page.rows.retain(|row| raft_groups.contains(&api.node.raft_group_of(&row.channel.id)));
+        return Ok(page);
+    }
     if id.is_empty() {
         let kind = |created| ScanQuery::Channels { created, filter };
         return pagination::by_time(api, raft_groups, TimePageQuery::read(req), kind).await;
     }
     // A person channel's stored ID contains two uids.
     api.settings.check_channel(id, 0)?;
-    let raft_group = api.node.raft_group_of(id);
     let mut rows = Vec::new();
-    if raft_groups.contains(&raft_group) {
-        let query = ScanQuery::ChannelsOf { id: id.into(), filter };
-        let request = Scan { raft_group, query, after: None, count_max: 256 };
-        rows =
-            ChannelSummary::from_rows(scan(api, request).await?.rows).ok_or(ApiError::Internal)?;
+    let direct = direct_chat_id(id).filter(|_| filter.kind.is_none_or(|it| it == kind::PERSON));
+    for stored in BTreeSet::from_iter([id].into_iter().chain(direct.as_deref())) {
+        if raft_groups.contains(&api.node.raft_group_of(stored)) {
+            let kind = if stored == id { filter.kind } else { Some(kind::PERSON) };
+            rows.extend(with_id(api, stored, ChannelFilter { kind, ..filter }).await?);
+        }
     }
     Ok(Page { rows, more: false, errors: Vec::new() })
+}
+
+/// The matching channels that have this stored ID.
+pub(super) async fn with_id(
+    api: &ApiState,
+    id: &str,
+    filter: ChannelFilter,
+) -> Result<Vec<ChannelSummary>, ApiError> {
+    let query = ScanQuery::ChannelsOf { id: id.into(), filter };
+    let request =
+        Scan { raft_group: api.node.raft_group_of(id), query, after: None, count_max: 256 };
+    ChannelSummary::from_rows(scan(api, request).await?.rows).ok_or(ApiError::Internal)
+}
+
+/// A user's direct chats, by the time of their conversations. No index lists those of all users.
+async fn direct_chats(
+    api: &ApiState,
+    uid: &str,
+    filter: ChannelFilter,
+    requested: TimePageQuery,
+) -> Result<Page<ChannelSummary>, ApiError> {
+    api.settings.check_uid("uid", uid)?;
+    let request = Request::Conversations { uid: uid.into() };
+    let reply = api.node.request(Target::Id(uid.into()), request).await;
+    let Reply::Conversations(mut chats) = reply else {
+        return Err(ApiError::from_reply(&reply, ""));
+    };
+    chats.retain(|(channel, _)| {
+        channel.kind == kind::PERSON
+            && channel.command_base().is_none()
+            && filter.kind.is_none_or(|wanted| wanted == channel.kind)
+    });
+    let created_ns = |row: &Conversation| row.created_ms.saturating_mul(1_000_000);
+    let Page { rows: chats, more, errors } = requested.select(chats, |(_, row)| created_ns(row));
+    let filter = ChannelFilter { kind: Some(kind::PERSON), ..filter };
+    let mut rows = Vec::new();
+    for batch in chats.chunks(pagination::SCAN_CONCURRENCY) {
+        let scans = batch.iter().map(|(channel, _)| with_id(api, &channel.id, filter));
+        for ((_, row), found) in batch.iter().zip(try_join_all(scans).await?) {
+            let times = Timestamps { created_ns: created_ns(row), updated_ms: row.updated_ms };
+            rows.extend(found.into_iter().map(|summary| ChannelSummary { times, ..summary }));
+        }
+    }
+    Ok(Page { rows, more, errors })
 }
 
 /// GET /cluster/channels.

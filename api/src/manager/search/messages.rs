@@ -4,7 +4,7 @@
 //! without a channel scans every Raft group, and lists those it could not finish in time in
 //! `errors`.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, ops::RangeInclusive};
 
 use futures::future::join_all;
 use jindou_core::{
@@ -19,6 +19,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
+    channel_names::resolve,
     format::time,
     pagination::{self, Deadline, ScanErrors},
     scan,
@@ -92,33 +93,98 @@ pub(super) struct MessagesJson<'a> {
     errors: Vec<String>,
 }
 
-/// Returns the matching messages and any partial failures.
-pub(crate) async fn find(
+/// The messages of a search, newest first, and its partial failures.
+#[derive(Default)]
+pub(crate) struct Found {
+    pub(crate) messages: Vec<SharedMessage>,
+    pub(crate) errors: Vec<String>,
+}
+
+#[derive(Clone)]
+pub(crate) struct MessageQuery {
+    pub(crate) limit: usize,
+    pub(crate) newest_first: bool,
+    pub(crate) filter: MessageFilter,
+    /// Exclusive bounds on message IDs.
+    pub(crate) above: i64,
+    pub(crate) below: i64,
+}
+
+impl MessageQuery {
+    /// The newest messages that match.
+    pub(crate) fn newest(limit: usize, filter: MessageFilter) -> Self {
+        Self { limit, newest_first: true, filter, above: i64::MIN, below: i64::MAX }
+    }
+
+    fn has_offset(&self) -> bool {
+        (self.above, self.below) != (i64::MIN, i64::MAX)
+    }
+}
+
+/// The channels that the request names, or `None` for all.
+pub(crate) async fn named_channels(
     api: &ApiState,
     req: &ApiRequest,
-) -> Result<(Vec<SharedMessage>, Vec<String>), ApiError> {
-    let filter = filter(api, req)?;
-    if !filter.payload.is_empty() && !api.may_read_payloads(req) {
-        return Err(ApiError::Forbidden);
+    filter: &MessageFilter,
+) -> Result<Option<Vec<ChannelId>>, ApiError> {
+    let name = req.query.text("channel_id").trim();
+    if name.is_empty() {
+        return Ok(None);
     }
-    let id = req.query.text("channel_id").trim();
-    let query = MessageQuery {
-        limit: pagination::limit(req),
-        newest_first: !pagination::is_backward(req),
-        filter,
+    resolve(api, name, req.query.kind("channel_type"), filter.from.as_deref()).await.map(Some)
+}
+
+/// The page that the request's offsets and direction select.
+async fn find(api: &ApiState, req: &ApiRequest) -> Result<Found, ApiError> {
+    let mut query = MessageQuery::newest(pagination::limit(req), filter(api, req)?);
+    query.newest_first = !pagination::is_backward(req);
+    match (req.query.signed("offset_message_id"), query.newest_first) {
+        (..=0, _) => {}
+        (offset, true) => query.below = offset,
+        (offset, false) => query.above = offset,
+    }
+    let Some(channels) = named_channels(api, req, &query.filter).await? else {
+        return search_all(api, query).await;
     };
-    if id.is_empty() {
-        return search_all(api, req, query).await;
+    let seqs = match (req.query.unsigned("offset_message_seq"), query.newest_first) {
+        (0, _) => 1..=u64::MAX,
+        // A seq belongs to one channel, so several are paged by ID.
+        _ if query.has_offset() && count_with_messages(api, &channels).await? > 1 => 1..=u64::MAX,
+        (offset, true) => 1..=offset - 1,
+        (offset, false) => offset.saturating_add(1)..=u64::MAX,
+    };
+    let mut best = TopMessages::new(&query);
+    let mut errors = Vec::new();
+    for channel in &channels {
+        let found = search_channel(api, channel, seqs.clone(), &query).await?;
+        best.add(found.messages);
+        errors.extend(found.errors);
     }
-    // A person channel's stored ID contains two uids.
-    api.settings.check_channel(id, 0)?;
-    let channel = ChannelId::new(id, req.query.kind("channel_type"));
-    search_channel(api, req, channel, query).await
+    Ok(Found { messages: best.into_sorted(), errors })
+}
+
+async fn count_with_messages(api: &ApiState, channels: &[ChannelId]) -> Result<usize, ApiError> {
+    let mut count = 0;
+    for channel in channels {
+        count += usize::from(first_from(api, channel, 1).await?.is_some());
+    }
+    Ok(count)
+}
+
+/// The oldest stored message of a channel that has at least this seq.
+pub(crate) async fn first_from(
+    api: &ApiState,
+    channel: &ChannelId,
+    seq: u64,
+) -> Result<Option<SharedMessage>, ApiError> {
+    let query =
+        MessageQuery { newest_first: false, ..MessageQuery::newest(1, MessageFilter::default()) };
+    Ok(search_channel(api, channel, seq..=u64::MAX, &query).await?.messages.pop())
 }
 
 /// GET /cluster/messages.
 pub(crate) async fn search(api: &ApiState, req: &ApiRequest) -> ApiResult {
-    let (messages, errors) = find(api, req).await?;
+    let Found { messages, errors } = find(api, req).await?;
     let shows_contents = api.may_read_payloads(req);
     let zone = api.settings.zone;
     let shown = |message| {
@@ -129,14 +195,8 @@ pub(crate) async fn search(api: &ApiState, req: &ApiRequest) -> ApiResult {
     Ok(json_response(&MessagesJson { total: 0, data, errors }))
 }
 
-struct MessageQuery {
-    limit: usize,
-    newest_first: bool,
-    filter: MessageFilter,
-}
-
 /// Parses the filter. A zero or non-numeric message ID is ignored.
-fn filter(api: &ApiState, req: &ApiRequest) -> Result<MessageFilter, ApiError> {
+pub(crate) fn filter(api: &ApiState, req: &ApiRequest) -> Result<MessageFilter, ApiError> {
     let text = |name: &str| -> Option<Name> {
         let text = req.query.text(name).trim();
         (!text.is_empty()).then(|| text.into())
@@ -148,6 +208,9 @@ fn filter(api: &ApiState, req: &ApiRequest) -> Result<MessageFilter, ApiError> {
         decode_base64(req.query.text("payload").trim().as_bytes()).map_err(ParseError::Base64)?;
     if payload.len() > PATTERN_SIZE_MAX {
         return Err(ApiError::TooLong { what: "payload", max: PATTERN_SIZE_MAX });
+    }
+    if !payload.is_empty() && !api.may_read_payloads(req) {
+        return Err(ApiError::Forbidden);
     }
     let id = Some(req.query.signed("message_id")).filter(|id| *id != 0);
     Ok(MessageFilter { from, client_msg_no, id, payload: payload.into() })
@@ -166,6 +229,10 @@ struct TopMessages {
 }
 
 impl TopMessages {
+    fn new(query: &MessageQuery) -> Self {
+        Self { limit: query.limit, newest_first: query.newest_first, messages: Vec::new() }
+    }
+
     /// Merges messages, keeping those that fit on the page. Returns the lowest-ranked ID if the
     /// page is full.
     fn add(&mut self, found: Vec<SharedMessage>) -> Option<i64> {
@@ -195,25 +262,11 @@ impl TopMessages {
     }
 }
 
-/// The message ID from which the page continues, or 0 for the first page.
-fn offset(req: &ApiRequest) -> i64 {
-    req.query.signed("offset_message_id").max(0)
-}
-
 /// Searches all channels, by ID.
-async fn search_all(
-    api: &ApiState,
-    req: &ApiRequest,
-    query: MessageQuery,
-) -> Result<(Vec<SharedMessage>, Vec<String>), ApiError> {
-    let MessageQuery { limit, newest_first, filter } = query;
+pub(crate) async fn search_all(api: &ApiState, query: MessageQuery) -> Result<Found, ApiError> {
+    let mut best = TopMessages::new(&query);
+    let MessageQuery { newest_first, filter, mut above, mut below, .. } = query;
     let deadline = Deadline::new(api);
-    let (mut above, mut below) = match (offset(req), newest_first) {
-        (0, _) => (i64::MIN, i64::MAX),
-        (offset, true) => (i64::MIN, offset),
-        (offset, false) => (offset, i64::MAX),
-    };
-    let mut best = TopMessages { limit, newest_first, messages: Vec::new() };
     let (raft_groups, mut scan_errors) = (pagination::raft_groups(api), ScanErrors::default());
     for batch in raft_groups.chunks(pagination::SCAN_CONCURRENCY) {
         let mut open: Vec<(RaftGroupId, Option<bytes::Bytes>)> =
@@ -258,35 +311,28 @@ async fn search_all(
             }
             // IDs are unique, so the search is complete.
             if filter.id.is_some() && !best.messages.is_empty() {
-                return Ok((best.into_sorted(), Vec::new()));
+                return Ok(Found { messages: best.into_sorted(), errors: Vec::new() });
             }
         }
     }
-    Ok((best.into_sorted(), scan_errors.into_messages(api, raft_groups.len())?))
+    let errors = scan_errors.into_messages(api, raft_groups.len())?;
+    Ok(Found { messages: best.into_sorted(), errors })
 }
 
 /// Searches one channel, by seq.
-async fn search_channel(
+pub(crate) async fn search_channel(
     api: &ApiState,
-    req: &ApiRequest,
-    channel: ChannelId,
-    query: MessageQuery,
-) -> Result<(Vec<SharedMessage>, Vec<String>), ApiError> {
-    let MessageQuery { limit, newest_first, filter } = query;
+    channel: &ChannelId,
+    seqs: RangeInclusive<u64>,
+    query: &MessageQuery,
+) -> Result<Found, ApiError> {
+    let MessageQuery { newest_first, ref filter, above, below, .. } = *query;
     let deadline = Deadline::new(api);
     let raft_group = api.node.raft_group_of(&channel.id);
-    let (first, last) = match (req.query.unsigned("offset_message_seq"), newest_first) {
-        (0, _) => (1, u64::MAX),
-        (offset, true) => (1, offset - 1),
-        (offset, false) => (offset.saturating_add(1), u64::MAX),
-    };
-    let id_offset = offset(req);
-    let is_on_page = |message: &SharedMessage| match newest_first {
-        _ if id_offset == 0 => true,
-        true => message.id < id_offset,
-        false => message.id > id_offset,
-    };
-    let mut best = TopMessages { limit, newest_first, messages: Vec::new() };
+    let (first, last) = seqs.into_inner();
+    let is_on_page =
+        |message: &SharedMessage| !query.has_offset() || above < message.id && message.id < below;
+    let mut best = TopMessages::new(query);
     let (mut after, mut errors) = (None, Vec::new());
     while best.messages.len() < best.limit && first <= last {
         if deadline.is_expired(api) {
@@ -308,12 +354,12 @@ async fn search_channel(
             return Err(ApiError::Internal);
         };
         found.retain(is_on_page);
-        drop_expired_matches(&mut found, &filter);
+        drop_expired_matches(&mut found, filter);
         best.add(found);
         after = match next {
             Some(next) => Some(next),
             None => break,
         };
     }
-    Ok((best.into_sorted(), errors))
+    Ok(Found { messages: best.into_sorted(), errors })
 }

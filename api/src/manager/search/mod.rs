@@ -5,6 +5,7 @@
 //! [`jindou_core::model::scan`]) and keeps the top rows, so memory use depends on the page size, not on
 //! the data size. `node_id` is ignored unless a route documents it.
 
+pub(crate) mod channel_names;
 pub(crate) mod channels;
 pub(crate) mod conversations;
 mod format;

@@ -114,6 +114,21 @@ impl TimePageQuery {
         };
         Self { limit: limit(req), range }
     }
+
+    /// The requested page of rows that are all in memory.
+    pub(super) fn select<T>(self, mut rows: Vec<T>, created_ns: impl Fn(&T) -> i64) -> Page<T> {
+        let TimeRange { after_ns, before_ns, newest_first } = self.range;
+        rows.retain(|row| after_ns < created_ns(row) && created_ns(row) < before_ns);
+        rows.sort_by_key(&created_ns);
+        if newest_first {
+            rows.reverse();
+        }
+        let end = end_of_page(&rows, self.limit, &created_ns);
+        let more = rows.len() > end;
+        rows.truncate(end);
+        rows.sort_by_key(|row| Reverse(created_ns(row)));
+        Page { rows, more, errors: Vec::new() }
+    }
 }
 
 /// A row with a creation time.
@@ -159,7 +174,7 @@ pub(super) async fn by_time<T: Timestamped>(
             }
         }
         sort(&mut best, range.newest_first);
-        let end = end_of_page(&best, limit);
+        let end = end_of_page(&best, limit, T::created_ns);
         // An extra row indicates that another page exists.
         best.truncate(end + 1);
         if let Some(beyond) = best.get(end) {
@@ -170,7 +185,7 @@ pub(super) async fn by_time<T: Timestamped>(
             }
         }
     }
-    let end = end_of_page(&best, limit);
+    let end = end_of_page(&best, limit, T::created_ns);
     let more = best.len() > end;
     best.truncate(end);
     sort(&mut best, true);
@@ -187,14 +202,14 @@ fn sort<T: Timestamped>(rows: &mut [T], newest_first: bool) {
 
 /// The page length. Rows with equal timestamps stay together, because the next page starts after
 /// that timestamp.
-fn end_of_page<T: Timestamped>(rows: &[T], limit: usize) -> usize {
+fn end_of_page<T>(rows: &[T], limit: usize, created_ns: impl Fn(&T) -> i64) -> usize {
     let Some(last) = limit.checked_sub(1).and_then(|last| rows.get(last)) else {
         return rows.len();
     };
-    let time = last.created_ns();
+    let time = created_ns(last);
     rows.iter()
         .skip(limit)
-        .position(|row| row.created_ns() != time)
+        .position(|row| created_ns(row) != time)
         .map_or(rows.len(), |n| limit + n)
 }
 

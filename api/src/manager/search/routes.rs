@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Channel search parameters. Empty values do not filter.
-const CHANNELS: &str = "channel_id=&channel_type=0&ban=&disband=&subscriber_count_gte=0\
+const CHANNELS: &str = "channel_id=&uid=&channel_type=0&ban=&disband=&subscriber_count_gte=0\
     &subscriber_count_lte=&denylist_count_gte=0&denylist_count_lte=&allowlist_count_gte=0\
     &allowlist_count_lte=&offset_created_at=0&pre=0&limit=20";
 /// The same parameters for channels led by one node.

@@ -91,8 +91,8 @@ impl Store for Fixture {
         Box::new(Vec::from_iter(members.cloned()).into_iter().map(Ok))
     }
 
-    fn is_listed(&self, _: &ChannelId, list: List, uid: &str) -> StoreResult<bool> {
-        Ok(list != List::Recipients && self.members.contains(&uid.into()))
+    fn listed_since(&self, _: &ChannelId, list: List, uid: &str) -> StoreResult<Option<i64>> {
+        Ok((list != List::Recipients && self.members.contains(&uid.into())).then_some(0))
     }
 
     fn last_sent(&self, _: &ChannelId, uid: &str) -> StoreResult<u64> {

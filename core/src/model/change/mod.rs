@@ -8,7 +8,10 @@ mod operation;
 mod patch;
 mod push;
 mod query;
+mod recipient;
 mod state;
 mod sync;
 
-pub use self::{chat::*, operation::*, patch::*, push::*, query::*, state::*, sync::*};
+pub use self::{
+    chat::*, operation::*, patch::*, push::*, query::*, recipient::*, state::*, sync::*,
+};

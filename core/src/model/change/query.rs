@@ -5,12 +5,13 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::{
     ChangePush, ChatDelta, ChatExtras, ChatFlags, Details, DetailsQuery, HistoryState, MemberPage,
-    MembersQuery, MutedQuery, Policy, ReaderChats, RevisedMessage, SyncQuery,
+    MembersQuery, MutedQuery, Policy, ReaderChats, RecipientState, RecipientsQuery, RevisedMessage,
+    SyncQuery,
 };
 use crate::{
     entry::{AsStr, AsStrList},
     model::{
-        connection::{ConnectionsQuery, LastSeenQuery, Seen},
+        connection::{Connection, ConnectionsQuery, LastSeenQuery, Seen},
         id::{ChannelId, Name, RaftGroupId, names_size},
         search::{Search, Searched},
     },
@@ -71,9 +72,11 @@ pub enum Query {
     Members(Box<MembersQuery>),
     /// Whether the reader's partners have written in these direct chats.
     Written(Box<ReaderChats>),
-    /// Only the users' presence owner reads it, as it does the next.
+    /// Only the users' presence owner reads it, as it does the next two.
     LastSeen(Box<LastSeenQuery>),
     Connections(Box<ConnectionsQuery>),
+    Intervals(Box<ConnectionsQuery>),
+    Recipients(Box<RecipientsQuery>),
 }
 
 impl Query {
@@ -106,10 +109,14 @@ impl Query {
             | Self::Claims { .. }
             | Self::Search(_) => format::RELEASE_0_4,
             Self::Sync(_) | Self::Details(_) => format::RELEASE_0_5,
-            Self::Flags(_) | Self::Muted(_) | Self::Members(_) | Self::Written(_) => {
-                format::RELEASE_0_6
+            Self::Flags(_)
+            | Self::Muted(_)
+            | Self::Members(_)
+            | Self::Written(_)
+            | Self::Recipients(_) => format::RELEASE_0_6,
+            Self::Push { .. } | Self::LastSeen(_) | Self::Connections(_) | Self::Intervals(_) => {
+                format::NODE_LOCAL
             }
-            Self::Push { .. } | Self::LastSeen(_) | Self::Connections(_) => format::NODE_LOCAL,
         }
     }
 
@@ -119,6 +126,7 @@ impl Query {
         match self {
             Self::Traces { uids, .. } | Self::Claims { uids, .. } => names_size(uids),
             Self::Search(search) => search.size(),
+            Self::Recipients(query) => names_size(&query.uids),
             Self::Sync(sync) => sync.chats.iter().fold(0, |size, (channel, cursor)| {
                 size + 96 + channel.id.len() + cursor.as_ref().map_or(0, |it| 16 * it.streams.len())
             }),
@@ -150,7 +158,8 @@ impl Query {
             Self::Muted(muted) => Ok(&muted.channel),
             Self::Members(members) => Ok(&members.channel),
             Self::LastSeen(query) => Err(query.users.raft_group),
-            Self::Connections(query) => Err(query.raft_group),
+            Self::Connections(query) | Self::Intervals(query) => Err(query.raft_group),
+            Self::Recipients(query) => Ok(&query.channel),
         }
     }
 }
@@ -213,7 +222,7 @@ pub enum Page {
     Push(Box<ChangePush>),
     /// Like [`Self::Sync`], with what its encoding has no room for.
     Chats(Vec<Option<(ChatDelta, ChatExtras)>>),
-    /// In request order, as are `Written`, `LastSeen` and `Connections`.
+    /// In request order, as are `Written` and all that follow it.
     Flags(Vec<ChatFlags>),
     Muted {
         #[rkyv(with = AsStrList)]
@@ -228,6 +237,9 @@ pub enum Page {
     LastSeen(Vec<Option<Seen>>),
     /// The new value of each user's row.
     Connections(Vec<Bytes>),
+    /// Each user's connections, by their ends, newest first.
+    Intervals(Vec<Vec<Connection>>),
+    Recipients(Vec<RecipientState>),
 }
 
 impl Page {

@@ -28,6 +28,8 @@ impl Conversation {
     /// In [`Self::fetched_to`]: a tombstone for a user who left the channel. It keeps a late read
     /// update from recreating the conversation.
     pub const LEFT: u64 = u64::MAX - 1;
+    /// How long such a tombstone is kept, at least.
+    pub const TOMBSTONE_MS: i64 = 30 * 24 * 3_600_000;
 
     /// Orders a user's rows by update time and then creation time, newest first.
     pub fn by_recency((a_id, a): (&ChannelId, &Self), (b_id, b): (&ChannelId, &Self)) -> Ordering {

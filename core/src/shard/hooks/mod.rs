@@ -182,7 +182,7 @@ pub(crate) fn moderate(
         // It must not overtake earlier sends.
         Some(_) if waits && !has_room => {
             ctx.metrics.hooks.unknown_rejected += 1;
-            reject(ctx, origin, message.id, Reason::Code(Code::SystemError));
+            reject(ctx, origin, &message, Reason::Code(Code::SystemError));
         }
         Some(verdict) if !waits => apply_verdict(ctx, message, origin, verdict, waited_us),
         verdict => {
@@ -262,11 +262,11 @@ fn apply_verdict(
         }
         Verdict::Reject(reason) => {
             counts.rejected += 1;
-            return reject(ctx, origin, message.id, Reason::from_hook(reason));
+            return reject(ctx, origin, &message, Reason::from_hook(reason));
         }
         Verdict::Unknown | Verdict::Partial(_) if !fails_open => {
             counts.unknown_rejected += 1;
-            return reject(ctx, origin, message.id, Reason::Unmoderated);
+            return reject(ctx, origin, &message, Reason::Unmoderated);
         }
         Verdict::Unknown => {
             record_bypass(ctx, &message);
@@ -286,7 +286,7 @@ fn apply_verdict(
         }
         message.payload = payload;
         if !message.fits_in_frame(!ctx.settings.encryption_off) {
-            return reject(ctx, origin, message.id, Reason::Code(Code::NotAllowSend));
+            return reject(ctx, origin, &message, Reason::Code(Code::NotAllowSend));
         }
     }
     match origin {
@@ -295,9 +295,9 @@ fn apply_verdict(
     }
 }
 
-fn reject(ctx: &mut Context, origin: Origin, message_id: i64, reason: Reason) {
+fn reject(ctx: &mut Context, origin: Origin, message: &Message, reason: Reason) {
     match origin {
-        Origin::Session { .. } => ctx.reject_send(origin, message_id, reason),
+        Origin::Session { .. } => ctx.reject_send(origin, message, reason),
         Origin::Api { token } => ctx.reply_local(token, Reply::Moderated(Err(reason.into()))),
     }
 }

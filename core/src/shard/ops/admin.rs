@@ -71,6 +71,15 @@ requests! {
             shard.ctx.reply(caller, Reply::Busiest(top));
         },
     }
+    Rejections(filter) => {
+        format: format::RELEASE_0_6,
+        size: 0,
+        adds_data: false,
+        serve: |shard, (caller, _)| {
+            let found = shard.ctx.recent_rejections.find(&filter, shard.ctx.now.unix_ms);
+            shard.ctx.reply(caller, Reply::Rejections(Box::new(found)));
+        },
+    }
 }
 
 /// The leader shard of each Raft group, if known; the metadata group last.

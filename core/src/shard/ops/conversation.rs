@@ -37,6 +37,17 @@ requests! {
         adds_data: false,
         serve: |shard, (caller, _)| shard.read_conversations(caller, uid, Some(channels.into())),
     }
+    StoredConversation { uid, channel } => {
+        format: format::RELEASE_0_6,
+        size: 0,
+        adds_data: false,
+        serve: |shard, incoming| {
+            shard.reply_from_user(incoming, &uid, |user| {
+                let row = user.stored_conversation(&channel).map(|row| (channel.clone(), row));
+                Reply::Conversations(Vec::from_iter(row))
+            });
+        },
+    }
     Summaries { uid, items } => {
         format: format::INITIAL,
         size: items.iter().map(|item| 64 + item.channel.id.len()).sum(),

@@ -147,6 +147,7 @@ impl Shard {
     /// See [`crate::effect::Event::IdRangeReserved`].
     pub(in crate::shard) fn on_id_range_reserved(&mut self, after_ms: i64, until_ms: i64) {
         self.ctx.ids.set_times(after_ms, until_ms);
+        self.ctx.recent_rejections.begin(self.ctx.now.unix_ms);
         for (token, to, request) in std::mem::take(&mut self.early_sends).waiting {
             self.on_request(token, to, request);
         }

@@ -10,7 +10,7 @@ use crate::{
     model::{
         change::Query,
         connection::{ConnectionsQuery, ConnectionsRow, LastSeenQuery},
-        id::{ChannelId, Name},
+        id::{ChannelId, Name, RaftGroupId},
         row::Read,
     },
     release::format,
@@ -27,6 +27,15 @@ requests! {
         size: uids_size(uids),
         adds_data: false,
         serve: |shard, (caller, _)| shard.read_last_seen(caller, reader, &uids),
+    }
+    Intervals { uid } => {
+        format: format::RELEASE_0_6,
+        size: 0,
+        adds_data: false,
+        serve: |shard, (caller, _)| {
+            let raft_group = shard.ctx.raft_group_of(&uid);
+            shard.read_connections(caller, raft_group, &[uid], |users| Query::Intervals(Box::new(users)));
+        },
     }
     Typing { channel, uid } => {
         format: format::RELEASE_0_6,
@@ -51,14 +60,26 @@ fn size_of(row: &ConnectionsRow) -> usize {
 
 impl Shard {
     fn read_last_seen(&mut self, caller: Caller, reader: Name, uids: &[Name]) {
+        let raft_group = self.ctx.raft_group_of(uids.first().unwrap_or(&reader));
+        let query = |users| Query::LastSeen(Box::new(LastSeenQuery { reader, users }));
+        self.read_connections(caller, raft_group, uids, query);
+    }
+
+    /// Reads the users' stored connections, and corrects them with those in memory.
+    fn read_connections(
+        &mut self,
+        caller: Caller,
+        raft_group: RaftGroupId,
+        uids: &[Name],
+        query: impl FnOnce(ConnectionsQuery) -> Query,
+    ) {
         let ctx = &mut self.ctx;
-        let raft_group = ctx.raft_group_of(uids.first().unwrap_or(&reader));
         let sessions_of = |uid| self.connection_log.sessions_of(ctx, &self.presence, uid);
         let Some(users) = uids.iter().map(sessions_of).collect() else {
             return ctx.reject_not_leader(caller, raft_group);
         };
-        let query = LastSeenQuery { reader, users: ConnectionsQuery { raft_group, users } };
-        let read = Read::Query(Box::new(Query::LastSeen(Box::new(query))), ctx.change_time());
+        let query = query(ConnectionsQuery { raft_group, users });
+        let read = Read::Query(Box::new(query), ctx.change_time());
         self.read_for(caller, raft_group, read);
     }
 

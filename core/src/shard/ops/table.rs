@@ -219,7 +219,7 @@ table! {
     }
     requests {
         // admin.rs
-        Leaders, Connections, CloseConnection, Metrics, Throttled, Overload, Busiest,
+        Leaders, Connections, CloseConnection, Metrics, Throttled, Overload, Busiest, Rejections,
         // authenticate.rs
         Authenticate,
         // authorized.rs
@@ -234,7 +234,7 @@ table! {
         CommandConversations, MarkFetched, AckFetched, AckCommand, AckNextCommand,
         CommandPositions, ChangeDevice,
         // conversation.rs
-        NamedConversations,
+        NamedConversations, StoredConversation,
         Conversations, Summaries, CachedSummaries, ReadTo, DeleteConversation, Unread, CacheUnread,
         InvalidateUnread, OwnMessage, ReadPosition,
         // erasure/
@@ -249,7 +249,7 @@ table! {
         ReadClusterKeys, WriteClusterKeys, SwapClusterKeys, AppendClusterKey, ChangeSystemAccounts,
         CacheSystemAccounts, CheckSystemAccount,
         // presence.rs
-        LastSeen, Typing,
+        LastSeen, Intervals, Typing,
         // room.rs
         Room,
         // stream.rs

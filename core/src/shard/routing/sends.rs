@@ -19,6 +19,7 @@ use crate::{
     protocol::reason_code::Code,
     request::{Failure, Reply, Request},
     shard::{
+        context::Reason,
         flow::{Backoff, Meter, NumberedQueue, has_large_payload},
         memory::{Charge, Memory},
     },
@@ -212,7 +213,7 @@ impl Context {
 
     fn admit(&mut self, message: Message, origin: Origin, details: SendDetails) {
         if self.draining && !self.routing.has_peers() {
-            return fail_send(self, origin, message.id, Failure::Busy);
+            return fail_send(self, origin, &message, Failure::Busy);
         }
         self.enqueue(message, origin, details);
     }
@@ -221,11 +222,11 @@ impl Context {
         let SendDetails { recipients, trusted, original, waited_us } = details;
         // API sends were already checked as requests.
         if self.are_writes_paused {
-            return self.reply_to_sender(origin, message.id, 0, Code::WritesPaused);
+            return reject(self, origin, &message, Code::WritesPaused);
         }
         if self.disk.rejects_writes && message.is_stored() {
             self.metrics.rejected_by_disk += 1;
-            return self.reply_to_sender(origin, message.id, 0, Code::DiskFull);
+            return reject(self, origin, &message, Code::DiskFull);
         }
         let size = SendTask::size_of(&message, recipients.as_deref());
         let large_size = large_size_of(&message);
@@ -235,6 +236,7 @@ impl Context {
         {
             self.metrics.shed += 1;
             self.metrics.flow.rejected_by_budget += 1;
+            record(self, origin, &message, Code::RateLimit);
             return match origin {
                 Origin::Session { .. } => {
                     self.reply_to_sender(origin, message.id, 0, Code::RateLimit)
@@ -310,7 +312,15 @@ impl Context {
                 self.metrics.acks.record(pending.latency_us(self.now));
                 // A rejection must be definite (G5), but another transmission may have been stored.
                 if code == Code::RateLimit && pending.transmissions > 1 {
-                    return fail_send(self, pending.task.origin, message_id, Failure::Timeout);
+                    return fail_send(
+                        self,
+                        pending.task.origin,
+                        &pending.task.message,
+                        Failure::Timeout,
+                    );
+                }
+                if code != Code::Success {
+                    record(self, pending.task.origin, &pending.task.message, code);
                 }
                 self.reply_to_sender(pending.task.origin, message_id, seq, code);
             }
@@ -421,14 +431,29 @@ impl Context {
         for pending in overdue {
             self.routing.sends.forget(&pending);
             self.metrics.acks.record(pending.latency_us(self.now));
-            fail_send(self, pending.task.origin, pending.task.message.id, Failure::Timeout);
+            fail_send(self, pending.task.origin, &pending.task.message, Failure::Timeout);
         }
     }
 }
 
-fn fail_send(ctx: &mut Context, origin: Origin, message_id: i64, failure: Failure) {
+/// Keeps a rejection for the message trace, unless it is the result of the send check's dry run.
+fn record(ctx: &mut Context, origin: Origin, message: &Message, code: Code) {
+    // The API gives every real send a `client_msg_no`.
+    let is_dry_run = origin.session().is_none() && message.client_msg_no.is_empty();
+    if !is_dry_run {
+        ctx.record_rejection(message, Reason::Code(code));
+    }
+}
+
+fn reject(ctx: &mut Context, origin: Origin, message: &Message, code: Code) {
+    record(ctx, origin, message, code);
+    ctx.reply_to_sender(origin, message.id, 0, code);
+}
+
+fn fail_send(ctx: &mut Context, origin: Origin, message: &Message, failure: Failure) {
+    record(ctx, origin, message, Code::SystemError);
     match origin {
-        Origin::Session { .. } => ctx.reply_to_sender(origin, message_id, 0, Code::SystemError),
+        Origin::Session { .. } => ctx.reply_to_sender(origin, message.id, 0, Code::SystemError),
         Origin::Api { token } => ctx.reply_local(token, Reply::Failed(failure)),
     }
 }

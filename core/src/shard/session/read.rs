@@ -195,7 +195,8 @@ impl Sessions {
             (Session::Live(_), Frame::Send(send))
                 if has_expired(link.reading, send.channel_type, send.flags) =>
             {
-                let ack = expired_ack(ctx, link, send.flags, send.client_seq, waited_us);
+                let ack =
+                    expired_ack(ctx, link, (&send).into(), send.flags, send.client_seq, waited_us);
                 link.write_ack(ctx, ack, None);
                 ReadAction::Next
             }
@@ -265,7 +266,7 @@ impl Sessions {
             (Session::Live(_), RpcCall::Send(send))
                 if has_expired(link.reading, send.channel_type, send.flags) =>
             {
-                let ack = expired_ack(ctx, link, send.flags, 0, waited_us);
+                let ack = expired_ack(ctx, link, (&send).into(), send.flags, 0, waited_us);
                 link.write_ack(ctx, ack, Some(&id));
                 ReadAction::Next
             }

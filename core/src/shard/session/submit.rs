@@ -18,6 +18,7 @@ use crate::{
         hook::SenderSession,
         id::{ChannelId, ConnId, Name, has_special_char, person_channel, person_peer},
         message::Message,
+        rejection::RejectedSend,
         trace::{Action, TraceRecord},
     },
     peer::envelope::Origin,
@@ -210,24 +211,68 @@ pub(super) fn reject_oversized(ctx: &mut Context, link: &mut ConnState, client_s
     live.waiting += 1;
     let id = ctx.ids.next(ctx.now.unix_ms);
     let origin = Origin::Session { session, client_seq, flags: 0, rpc: 0 };
+    record_unrouted(ctx, live, id, None, Code::NotAllowSend);
     ctx.reply_to_sender(origin, id, 0, Code::NotAllowSend);
+}
+
+/// The fields of a SEND that identify it to an operator.
+#[derive(Clone, Copy)]
+pub(super) struct SendLabel<'a> {
+    channel_id: &'a str,
+    channel_type: u8,
+    client_msg_no: &'a str,
+}
+
+impl<'a> From<&'a Send<'_>> for SendLabel<'a> {
+    fn from(send: &'a Send<'_>) -> Self {
+        let Send { channel_id, channel_type, client_msg_no, .. } = *send;
+        Self { channel_id, channel_type, client_msg_no }
+    }
+}
+
+impl<'a> From<&'a RpcSend<'_>> for SendLabel<'a> {
+    fn from(send: &'a RpcSend<'_>) -> Self {
+        let RpcSend { channel_id, channel_type, client_msg_no, .. } = send;
+        Self { channel_id, channel_type: *channel_type, client_msg_no }
+    }
+}
+
+/// Keeps the rejection of a SEND that never became a message, for the message trace.
+fn record_unrouted(
+    ctx: &mut Context,
+    live: &Live,
+    message_id: i64,
+    label: Option<SendLabel<'_>>,
+    code: Code,
+) {
+    ctx.recent_rejections.push(RejectedSend {
+        message_id,
+        from: live.uid.clone(),
+        channel: label.map(|it| stored_channel(&live.uid, it.channel_id, it.channel_type)),
+        client_msg_no: label.map_or("", |it| it.client_msg_no).into(),
+        reason: code.into(),
+        is_from_hook: false,
+        time_ms: ctx.now.unix_ms,
+    });
 }
 
 /// The rejection of a SEND that has waited too long. It is not routed and takes no part in the window.
 pub(super) fn expired_ack(
     ctx: &mut Context,
     link: &mut ConnState,
+    label: SendLabel<'_>,
     flags: Flags,
     client_seq: u32,
     waited_us: u32,
 ) -> Sendack {
+    let message_id = ctx.ids.next(ctx.now.unix_ms);
     ctx.metrics.flow.rejected_by_wait += 1;
     ctx.metrics.acks.record(waited_us.into());
     if let Some(live) = link.session.live_mut() {
         live.on_expired(ctx);
         count_rejection(ctx, live, Reason::Code(Code::RateLimit));
+        record_unrouted(ctx, live, message_id, Some(label), Code::RateLimit);
     }
-    let message_id = ctx.ids.next(ctx.now.unix_ms);
     Sendack { flags, message_id, client_seq, message_seq: 0, reason: Code::RateLimit.into() }
 }
 
@@ -285,10 +330,10 @@ pub(super) fn route(ctx: &mut Context, send: ClientSend) {
         code = demo::check_send(&message);
     }
     if code != Code::Success {
-        return ctx.reply_to_sender(origin, message.id, 0, code);
+        return ctx.reject_send(origin, &message, Reason::Code(code));
     }
     if ctx.settings.is_visitor(&message.from) && visitor(&message.channel) != Some(&*message.from) {
-        return ctx.acks.push_back((origin, (message.id, 0, Reason::VisitorRestricted)));
+        return ctx.reject_send(origin, &message, Reason::VisitorRestricted);
     }
     if ctx.settings.traces
         && let Origin::Session { session, .. } = &origin

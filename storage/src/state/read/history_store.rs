@@ -169,10 +169,10 @@ impl Store for HistoryStore<'_> {
         self.iter(Table::List, bounds, |key, _| Ok(list::parse_key(key)?.3))
     }
 
-    fn is_listed(&self, channel: &ChannelId, list: List, uid: &str) -> StoreResult<bool> {
+    fn listed_since(&self, channel: &ChannelId, list: List, uid: &str) -> StoreResult<Option<i64>> {
         self.checked(|| {
             let key = list::key(self.raft_group, channel, list, uid)?;
-            Ok(self.reader.value(Table::List, &key)?.is_some())
+            self.reader.get(Table::List, &key, list::decode)
         })
     }
 

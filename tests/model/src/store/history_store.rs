@@ -72,8 +72,8 @@ impl Store for MemoryRows {
         Box::new(uids.into_iter().flatten().map(|(uid, _)| Ok(uid.clone())))
     }
 
-    fn is_listed(&self, channel: &ChannelId, list: List, uid: &str) -> StoreResult<bool> {
-        Ok(self.lists.get(&(channel.clone(), list)).is_some_and(|items| items.contains_key(uid)))
+    fn listed_since(&self, channel: &ChannelId, list: List, uid: &str) -> StoreResult<Option<i64>> {
+        Ok(self.lists.get(&(channel.clone(), list)).and_then(|items| items.get(uid).copied()))
     }
 
     fn last_sent(&self, channel: &ChannelId, uid: &str) -> StoreResult<u64> {

@@ -88,6 +88,7 @@ fn page(query: &Query) -> Page {
         Query::Preview { channel, .. } => {
             Page::Preview(Due { channel: channel.clone(), floor: 0, through: 0 })
         }
+        Query::Recipients(_) => Page::Recipients(Vec::new()),
         Query::Members(_) => {
             Page::Members(Box::new(MemberPage { uids: vec!["u1".into()], ..MemberPage::default() }))
         }
@@ -120,6 +121,7 @@ fn reply(request: &Request) -> Reply {
         }
         Request::CommandPositions { .. } => Reply::CommandPositions(Vec::new()),
         Request::TrySend { .. } => Reply::Sent { message_id: 1, seq: 0, code: Code::Success },
+        Request::Rejections(_) => Reply::Rejections(Box::default()),
         Request::Busiest => Reply::Busiest(Vec::new()),
         Request::Connections => Reply::Connections(Vec::new()),
         Request::Metrics => Reply::Metrics(Box::default()),

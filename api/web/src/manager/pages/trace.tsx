@@ -1,43 +1,58 @@
-// Where is this message? From what is stored, not from a log of traces: it works for any message, at any time.
+// Why did a user not get a message? The operator finds it, picks it, and names the recipient.
 
 import { withQuery } from '../api';
 import { useAsk } from '../ask';
-import { count, fullMoment } from '../format';
-import { at, param } from '../router';
-import { ChannelLink, channelTypes } from '../ui/channels';
+import { count, payloadText, timestamp, zonedMoment } from '../format';
+import { at, param, query, setParams } from '../router';
+import { type Answer, sentence, Verdict } from '../ui/answer';
+import { channelIds, ChannelLink, channelTypes } from '../ui/channels';
 import { Facts, Gaps, NodeMark, Page, Part, PickFilter, State, TextFilter, Trouble, User } from '../ui/parts';
 import { t } from '../words';
 
-/** What can't be told is null. */
+/** `null` is unknown. */
 type Reader = { uid: string; read: boolean | null; online: boolean | null };
 
-type Found = {
+/** A stored message or a rejected send. */
+type Attempt = {
   message_idstr: string;
   client_msg_no: string;
   channel_id: string;
   channel_type: number;
-  message_seq: number;
   from_uid: string;
   timestamp: number;
+  answer: Answer | null;
+  payload?: string;
+  removal?: 'recalled' | 'deleted' | 'expired' | null;
+};
+
+type Found = Attempt & {
+  message_seq: number;
   slot: number;
   leader_id: string;
   recipients: number;
   readers: Reader[];
-  /** A node of the release before does not tell. */
-  webhook?: 'none' | 'waiting' | 'told' | null;
+  webhook: 'none' | 'waiting' | 'told' | null;
 };
 
-function hasRead(read: Reader['read']) {
-  if (read === null) return <span class="muted">{t('unavailable')}</span>;
-  return <State is={read ? 'good' : 'off'}>{read ? t('read') : t('unread')}</State>;
+/** Behind a load balancer, a node that runs 0.5.0 may respond. It has only `found` and `errors`. */
+type Results = { summary?: Answer; found: Found[]; rejected?: Attempt[]; errors: unknown[] };
+
+/** The characters of a message that the list shows. */
+const PREVIEW_MAX = 140;
+
+/** This page, with some parameters changed. */
+const here = (changes: Record<string, string | number>) => at('/monitor/trace', { ...Object.fromEntries(query.value), ...changes });
+
+function readState(read: Reader['read']) {
+  if (read === null) return <span class="muted">{t('not known')}</span>;
+  return <State is={read ? 'good' : 'off'}>{read ? t('read') : t('not marked read')}</State>;
 }
 
-function isThere(online: Reader['online']): string {
+function presence(online: Reader['online']): string {
   if (online === null) return t('presence unknown');
   return online ? t('online now') : t('offline now');
 }
 
-/** Whether the back end knows of it. */
 function webhook(state: Found['webhook']) {
   switch (state) {
     case 'told':
@@ -46,11 +61,13 @@ function webhook(state: Found['webhook']) {
       return <State is="busy">{t('awaiting delivery')}</State>;
     case 'none':
       return t('not configured');
-    case null:
-      return t('unavailable');
     default:
-      return undefined;
+      return t('unavailable');
   }
+}
+
+function content({ removal, payload }: Attempt) {
+  return removal ? <State is="off">{t(removal)}</State> : payloadText(payload ?? '').slice(0, PREVIEW_MAX);
 }
 
 function Readers({ found }: { found: Found }) {
@@ -61,9 +78,9 @@ function Readers({ found }: { found: Found }) {
       <ul class="readers">
         {readers.map(({ uid, read, online }) => (
           <li key={uid}>
-            <User uid={uid} />
-            {hasRead(read)}
-            <span class="muted">{isThere(online)}</span>
+            <a href={here({ uid })}>{uid}</a>
+            {readState(read)}
+            <span class="muted">{presence(online)}</span>
           </li>
         ))}
       </ul>
@@ -72,66 +89,106 @@ function Readers({ found }: { found: Found }) {
   );
 }
 
+const commonFacts = (attempt: Attempt): Parameters<typeof Facts>[0]['of'] => [
+  [t('From'), <User uid={attempt.from_uid} />],
+  [t('Channel'), attempt.channel_id && <ChannelLink id={attempt.channel_id} type={attempt.channel_type} />],
+  [t('Sent'), zonedMoment(attempt.timestamp)],
+  [t('Content'), content(attempt)],
+  [t('Message ID'), <span class="code">{attempt.message_idstr}</span>],
+  [t('Client message number'), attempt.client_msg_no && <span class="code">{attempt.client_msg_no}</span>],
+];
+
 function Stored({ found }: { found: Found }) {
-  const readBy = found.readers.filter(({ read }) => read).length;
   return (
     <article class="found">
-      <section class="verdict good">
-        <h2>{t('Stored with sequence number {0}.', found.message_seq)}</h2>
-        <p>{t('Addressed to {0} recipients.', count(found.recipients))} {found.readers.length > 0 && t('Read by {0} of the {1} recipients shown.', readBy, found.readers.length)}</p>
-      </section>
+      {found.answer ? <Verdict answer={found.answer} /> : <p class="note">{t('Enter a recipient, or choose one below.')}</p>}
       <Facts of={[
-        [t('From'), <User uid={found.from_uid} />],
-        [t('Channel'), <ChannelLink id={found.channel_id} type={found.channel_type} />],
-        [t('Sent'), fullMoment(found.timestamp < 1e12 ? found.timestamp * 1000 : found.timestamp)],
-        [t('Message ID'), <span class="code">{found.message_idstr}</span>],
-        [t('Client message number'), <span class="code">{found.client_msg_no}</span>],
+        ...commonFacts(found),
+        [t('Seq'), found.message_seq],
         [t('Webhook'), webhook(found.webhook)],
         [t('Stored in'), <><a href={at('/cluster/slots', { open: found.slot })}>{t('Slot {0}', found.slot)}</a> <NodeMark id={found.leader_id} /></>],
       ]} />
-      <Part title={t('Recipients')}><Readers found={found} /></Part>
+      <Part title={t('Current members')}><Readers found={found} /></Part>
     </article>
   );
 }
 
-/** What is found by one set of numbers. */
-function Search({ path }: { path: string }) {
-  const { data, problem } = useAsk<{ found: Found[]; errors: unknown[] }>(path);
-  const isWhole = !data?.errors.length;
+function Rejected({ attempt }: { attempt: Attempt }) {
+  return (
+    <article class="found">
+      {attempt.answer && <Verdict answer={attempt.answer} />}
+      <Facts of={commonFacts(attempt)} />
+    </article>
+  );
+}
+
+/** The results of a search by sender, chat or time, to pick from. */
+function Candidates({ attempts }: { attempts: Attempt[] }) {
+  return (
+    <ul class="attempts" aria-label={t('Messages')}>
+      {attempts.toSorted((a, b) => b.timestamp - a.timestamp).map((attempt) => (
+        <li key={attempt.message_idstr}>
+          <a href={here({ message_id: attempt.message_idstr, channel_id: attempt.channel_id, channel_type: attempt.channel_type || '' })}>
+            <span class="muted">{zonedMoment(attempt.timestamp)} · {attempt.from_uid} · {channelIds(attempt).join(' ')}</span>
+            <span>{content(attempt)}</span>
+            {attempt.answer && <strong>{sentence(attempt.answer.sentence)}</strong>}
+          </a>
+        </li>
+      ))}
+    </ul>
+  );
+}
+
+function Search({ path, isExact }: { path: string; isExact: boolean }) {
+  const { data, problem } = useAsk<Results>(path);
+  if (problem) return <Trouble problem={problem} />;
+  if (!data) return <p class="empty">{t('Searching …')}</p>;
+  const { summary, found, rejected = [], errors } = data;
   return (
     <>
-      <Trouble problem={problem} />
-      {!data && !problem && <p class="empty">{t('Searching …')}</p>}
-      <Gaps errors={data?.errors} />
-      {data?.found.length === 0 && (
-        <section class={`verdict ${isWhole ? 'bad' : 'busy'}`}>
-          <h2>{isWhole ? t('Message not found.') : t('Not found, but the search was incomplete.')}</h2>
-          <p>{isWhole ? t('The message was never acknowledged, or it was sent with no_persist.') : t('The message may be in an unavailable slot. Retry when the slot has recovered.')}</p>
-        </section>
-      )}
-      {data?.found.map((found) => <Stored key={found.message_idstr} found={found} />)}
+      <Gaps errors={errors} />
+      {summary && !(isExact && summary.outcome === 'found') && <Verdict answer={summary} />}
+      {isExact && found.map((one) => <Stored key={`${one.message_idstr} ${one.message_seq}`} found={one} />)}
+      {isExact && rejected.map((attempt) => <Rejected key={attempt.message_idstr} attempt={attempt} />)}
+      {!isExact && <Candidates attempts={[...found, ...rejected]} />}
     </>
+  );
+}
+
+/** The address has Unix seconds, and the field shows the browser's local time. */
+function TimeFilter() {
+  const seconds = Number(param('time'));
+  const local = seconds > 0 && seconds < 2 ** 32 ? timestamp(seconds * 1000).slice(0, 'YYYY-MM-DDThh:mm'.length) : '';
+  const apply = (text: string) => setParams({ time: text && String(new Date(text).getTime() / 1000) });
+  return (
+    <label class="filter">
+      <span>{t('Around (your time)')}</span>
+      <input key={local} type="datetime-local" defaultValue={local} onBlur={(event) => apply(event.currentTarget.value)} onKeyDown={(event) => event.key === 'Enter' && apply(event.currentTarget.value)} />
+    </label>
   );
 }
 
 export function TracePage() {
   // v2's links write the first so.
   const client_msg_no = param('client_msg_no') || param('clientMsgNo');
-  const message_id = param('message_id');
-  const isAsked = Boolean(client_msg_no || message_id);
-  const path = withQuery('/manager/message', { client_msg_no, message_id, channel_id: param('channel_id'), channel_type: param('channel_type') });
+  const [message_id, from_uid, channel_id] = [param('message_id'), param('from_uid'), param('channel_id')];
+  const isExact = Boolean(client_msg_no || message_id);
+  const path = withQuery('/manager/message', { client_msg_no, message_id, from_uid, channel_id, channel_type: param('channel_type'), time: param('time'), uid: param('uid') });
   const filters = (
     <>
-      <TextFilter name="client_msg_no" label={t('Client message number')} wide />
-      <TextFilter name="message_id" label={t('or message ID')} wide />
-      <TextFilter name="channel_id" label={t('Channel (optional)')} />
+      <TextFilter name="from_uid" label={t('From')} />
+      <TextFilter name="channel_id" label={t('To (user or group)')} />
       <PickFilter name="channel_type" label={t('Type')} options={channelTypes()} />
+      <TimeFilter />
+      <TextFilter name="uid" label={t('Recipient')} />
+      <TextFilter name="client_msg_no" label={t('Client message number')} />
+      <TextFilter name="message_id" label={t('Message ID')} />
     </>
   );
   return (
-    <Page title={t('Message trace')} note={t('Shows whether a message is stored, its recipients and their read status.')} filters={filters}>
+    <Page title={t('Message trace')} note={t('Find a message, and see what became of it for one recipient.')} filters={filters}>
       <div class="flow">
-        {isAsked ? <Search key={path} path={path} /> : <p class="empty">{t('Enter a message ID or a client_msg_no, which you can find in the client log.')}</p>}
+        {isExact || from_uid || channel_id ? <Search key={path} path={path} isExact={isExact} /> : <p class="empty">{t('Enter the sender, the user or group that it was sent to, and roughly when.')}</p>}
       </div>
     </Page>
   );

@@ -18,10 +18,6 @@ use crate::{
     util::map::Map,
 };
 
-/// How long the tombstone of a left channel is retained, because a read-position update may be
-/// delayed while its client is offline.
-const TOMBSTONE_MS: i64 = 30 * 24 * 3_600_000;
-
 /// A user's cached state.
 #[derive(Debug)]
 pub(crate) struct User {
@@ -68,6 +64,11 @@ impl User {
     ) -> Vec<(ChannelId, Conversation)> {
         let rows = channels.iter().filter_map(|id| self.conversations.get_key_value(id));
         rows.filter(|(_, row)| !row.has_left()).map(|(id, row)| (id.clone(), *row)).collect()
+    }
+
+    /// A conversation, or the tombstone of one that the user has left.
+    pub(crate) fn stored_conversation(&self, channel: &ChannelId) -> Option<Conversation> {
+        self.conversations.get(channel).copied()
     }
 
     /// Conversations of command channels, by channel.
@@ -171,7 +172,7 @@ impl User {
     /// Deletes the expired tombstones of left channels.
     fn expire_tombstones(&mut self, time_ms: i64, rows: &mut Vec<Row>) {
         let is_over = |row: &Conversation| {
-            row.has_left() && row.updated_ms.saturating_add(TOMBSTONE_MS) < time_ms
+            row.has_left() && row.updated_ms.saturating_add(Conversation::TOMBSTONE_MS) < time_ms
         };
         let over = self.conversations.iter().filter(|(_, row)| is_over(row));
         for channel in over.map(|(channel, _)| channel.clone()).collect::<Vec<ChannelId>>() {
@@ -302,7 +303,9 @@ mod tests {
     fn leaving_expires_old_tombstones() {
         use ConversationAction::{Join, Leave};
         let mut user = User::new("u".into(), UserRows::default());
-        for (id, time_ms) in [("a", 1), ("b", 2 + TOMBSTONE_MS), ("c", 2 + TOMBSTONE_MS)] {
+        for (id, time_ms) in
+            [("a", 1), ("b", 2 + Conversation::TOMBSTONE_MS), ("c", 2 + Conversation::TOMBSTONE_MS)]
+        {
             let channel = ChannelId::new(id, 2);
             user.change(&channel, Join { read_to: 0 }, time_ms, &mut Vec::new());
             user.change(&channel, Leave, time_ms, &mut Vec::new());

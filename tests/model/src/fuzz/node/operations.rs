@@ -378,6 +378,8 @@ fn request(node: &Node, input: &mut Input<'_>) -> (Target, Request) {
             (by_uid, Request::QuitDevices { uid, device_flags })
         }
         14 if input.bit() => (by_uid, Request::LastSeen { reader: input.name(), uids: vec![uid] }),
+        14 if input.bit() => (by_uid, Request::Intervals { uid }),
+        14 if input.bit() => (by_shard, Request::Rejections(Box::default())),
         14 => (by_shard, Request::Online { uids: input.names() }),
         15 => {
             let seq = input.number();

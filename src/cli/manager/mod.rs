@@ -1,4 +1,6 @@
-//! `jindou manager`: access to the manager's web UI (docs/operate/manager.md#login).
+//! `jindou manager`: access to the manager's web UI and message trace (docs/operate/manager.md).
+
+mod trace;
 
 use std::{env, io::Write, path::Path};
 
@@ -6,13 +8,14 @@ use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 
+pub use self::trace::TraceArgs;
 use super::cluster::{AdminClient, local_url};
 use crate::config::{self, Config, Sources};
 
 /// Where a command without settings finds the API.
 const DEFAULT_URL: &str = "http://127.0.0.1:5001";
 
-/// Log in to the manager.
+/// Log in to the manager, or trace a message.
 #[derive(Args, Clone, Debug)]
 pub struct ManagerArgs {
     /// HTTP API URL of any node [default: httpAddr of the local configuration]
@@ -35,6 +38,10 @@ pub enum ManagerCommand {
     ///
     /// The link lasts five minutes and works at any manager address of the cluster. Run the command on a node, as root or the node's user, or pass the manager token.
     Login,
+    /// Find a message, and say what became of it for a recipient
+    ///
+    /// Prints the matching messages and rejected sends, each with one sentence and its evidence.
+    Trace(TraceArgs),
 }
 
 /// The response of POST /manager/link.
@@ -48,9 +55,15 @@ struct Link {
 /// # Errors
 /// The server is unreachable or rejects the request.
 pub fn run(args: &ManagerArgs, sources: &Sources, out: &mut dyn Write) -> anyhow::Result<()> {
-    let ManagerCommand::Login = args.command;
     let (url, token) = (args.server.as_deref(), args.token.as_deref());
     let server = AdminClient::resolve(url, token, || Ok(config::load(sources)?))?;
+    match &args.command {
+        ManagerCommand::Login => login(&server, out),
+        ManagerCommand::Trace(args) => trace::run(&server, args, out),
+    }
+}
+
+fn login(server: &AdminClient, out: &mut dyn Write) -> anyhow::Result<()> {
     let Link { url } = serde_json::from_str(&server.request("POST", "/manager/link", "{}")?)
         .context("POST /manager/link: invalid response")?;
     eprintln!(
