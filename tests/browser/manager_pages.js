@@ -91,11 +91,6 @@ async function main(browser, people) {
   await page.getByLabel('User', { exact: true }).press('Enter');
   await page.waitForURL(/uid=citizen-00001/);
   assert.equal(await mend.count(), 0);
-  // And what could not be searched is not called missing.
-  await page.route('**/manager/message*', (route) => route.fulfill({ json: { found: [], errors: ['slot 3: server is busy'] } }));
-  await page.goto(`${manager}/web/monitor/trace?client_msg_no=n1`);
-  await page.getByText('slot 3: server is busy').waitFor();
-  await page.getByRole('heading', { name: 'Not found, but the search was incomplete.' }).waitFor();
   say('held: answers are about what was asked, and say what they lack');
 
   // Each page in Chinese, on a phone, in the dark: nothing breaks, and nothing is wider than the screen.
@@ -132,6 +127,10 @@ async function main(browser, people) {
   await page.getByRole('link', { name: 'Connections' }).click();
   await page.getByText('Results are incomplete.').waitFor();
   await page.getByRole('status').getByText(`Node ${dying}`).waitFor();
+  // What could not be searched is not called missing.
+  await page.goto(`${manager}/web/monitor/trace?client_msg_no=n1`);
+  await page.getByRole('heading', { name: 'Not found, but the search was incomplete.' }).waitFor();
+  await page.getByRole('status').getByText(`rejected sends of node ${dying}`).waitFor();
   await page.goto(`${manager}/web/cluster/slots`);
   await page.getByRole('row').filter({ hasText: 'degraded' }).getByText(`${dying} out of sync`).first().waitFor();
   // The first page knows less of it, and says so.

@@ -80,7 +80,7 @@ async function stageConnections() {
   await first.close();
   await nextSecond();
   for (const chat of chatsOf('bob')) {
-    expect((await chat.send('offline')).search, 'offline', 'bob was offline when the message was sent.', '消息发送时 bob 不在线。', /Connected on app from .* Nothing is pushed/s);
+    expect((await chat.send('offline')).search, 'offline', 'bob was offline when the message was sent.', '消息发送时 bob 不在线。', /Connected on app from .*Nothing is pushed/s);
   }
   await nextSecond();
   const sessions = [await Session.open('bob', APP, 1), await Session.open('bob', WEB, 2)];
@@ -152,7 +152,7 @@ async function stageTrims() {
     await post('/messages/retention', { login_uid: 'ann', through_seq: 1, ...chat.to });
   }
   expect({ from_uid: 'ann', channel_id: 'kim' }, 'trimmed', 'All messages of this chat have been trimmed.', '这个会话的所有消息都已被裁剪。', /up to seq 1\./);
-  expect({ from_uid: 'ann', channel_id: 'town', time }, 'trimmed', 'The messages of that time have been trimmed.', '那个时间的消息已被裁剪。', /oldest remaining message/);
+  expect({ from_uid: 'ann', channel_id: 'town', time }, 'trimmed', 'No message of that time remains. If it was stored, it has been trimmed.', '那个时间的消息已不存在。如果它曾被存储，那么它已被裁剪。', /oldest remaining message/);
   const lost = { from_uid: 'ann', channel_id: 'town', client_msg_no: 'group kim trimmed' };
   expect(lost, 'unknown', 'No stored message or recorded rejection matches.', '没有匹配的已存储消息或拒绝记录。', /messages of town up to seq 1\./);
 }
@@ -165,9 +165,9 @@ async function stageMembers() {
   await post('/channel/subscriber_add', { subscribers: ['mia'], ...group });
   await post('/channel/subscriber_remove', { subscribers: ['ned'], ...group });
   expect({ ...search, uid: 'leo' }, 'not_member', 'leo had left before the message was sent.', 'leo 在消息发送之前已经退出。', /departure of leo/);
-  expect({ ...search, uid: 'mia' }, 'not_member', 'mia joined after the message was sent.', 'mia 在消息发送之后才加入。', /mia was added/);
+  expect({ ...search, uid: 'mia' }, 'not_member', 'mia last joined after the message was sent.', 'mia 最近一次加入是在消息发送之后。', /mia was added/);
   expect({ ...search, uid: 'ned' }, 'not_member', 'ned is no longer a member, and cannot read the message.', 'ned 已不是成员，无法读取这条消息。', /departure of ned/);
-  expect({ ...search, uid: 'zed' }, 'not_member', 'zed is not a member, and has not left since the message was sent.', 'zed 不是成员，消息发送之后也没有退出记录。', /not on the member list/);
+  expect({ ...search, uid: 'zed' }, 'not_member', 'zed is not a member, and no departure is recorded.', 'zed 不是成员，也没有退出记录。', /not on the member list/);
   expect({ ...search, uid: 'ann' }, 'sender', 'ann is the sender.', 'ann 是发送者。', /stored at/);
   const direct = (await send(directTo('leo'), 'parties')).search;
   expect({ ...direct, uid: 'zed' }, 'not_member', 'zed is not a party of this direct chat.', 'zed 不是这个单聊的参与者。', /stored at/);

@@ -96,7 +96,7 @@ pub mod kind {
     }
 
     /// Whether the channel ID names the recipients.
-    pub(crate) fn is_pair(kind: u8) -> bool {
+    pub fn is_pair(kind: u8) -> bool {
         matches!(kind, PERSON | AGENT)
     }
 

@@ -48,7 +48,10 @@ impl RejectionFilter {
         };
         self.message_id.is_none_or(|id| id == send.message_id)
             && self.from.as_ref().is_none_or(|from| *from == send.from)
-            && send.channel.as_ref().is_none_or(is_wanted)
+            && send
+                .channel
+                .as_ref()
+                .map_or(self.from.is_some() || self.channels.is_empty(), is_wanted)
             && self.client_msg_no.as_ref().is_none_or(|number| *number == send.client_msg_no)
             && self.period_ms.is_none_or(|(first, last)| (first..=last).contains(&send.time_ms))
     }

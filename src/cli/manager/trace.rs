@@ -110,8 +110,8 @@ impl Answer {
 impl Attempt {
     fn show(&self, out: &mut dyn Write) -> anyhow::Result<()> {
         let Self { message_idstr: id, client_msg_no: number, channel_id, from_uid, .. } = self;
-        let time = Timestamp::from_millisecond(self.timestamp)?.to_zoned(TimeZone::system());
-        let time = time.strftime("%Y-%m-%dT%H:%M:%S%:z");
+        let time = Timestamp::from_second(self.timestamp.div_euclid(1000))?;
+        let time = time.display_with_offset(TimeZone::system().to_offset(time));
         let removal = self.removal.as_ref().map(|state| format!(", {state}")).unwrap_or_default();
         let head = format!(
             "{time} from {from_uid} in {channel_id}: ID {id}, client_msg_no {number}{removal}"

@@ -33,6 +33,8 @@ const TO_CHINESE: Pattern[] = [
   [/^node (\d+) is unreachable$/, '无法连接节点 $1'],
   [/^request to node (\d+) timed out$/, '请求节点 $1 超时'],
   [/^shard (\d+) of this node is not responding$/, '该节点的分片 $1 没有响应'],
+  [/^rejected sends$/, '被拒绝的发送'],
+  [/^rejected sends of node (\d+)$/, '节点 $1 上被拒绝的发送'],
   [/^scan timed out after (\d+) s$/, '扫描在 $1 秒后超时'],
   [/^(\w+) is longer than (\d+) bytes$/, '$1 超过 $2 字节'],
   [/^(\w+) must be (\d+) to (\d+)$/, '$1 必须在 $2 到 $3 之间'],

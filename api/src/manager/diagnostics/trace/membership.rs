@@ -80,7 +80,10 @@ impl Membership {
         let unknown = Self::Unknown { listed_ms: Some(listed_ms) };
         if !JOIN_DELAY_MS.contains(&row.created_ms.saturating_sub(listed_ms)) {
             let is_older = (1..sent.earliest_ms).contains(&row.created_ms);
-            return if is_older { Self::Member } else { unknown };
+            // A join keeps an imported conversation, but moves its read position.
+            let may_be_join = row.read_to >= message.seq
+                && row.updated_ms.saturating_sub(listed_ms) >= *JOIN_DELAY_MS.start();
+            return if is_older && !may_be_join { Self::Member } else { unknown };
         }
         if listed_ms > sent.latest_ms {
             return Self::JoinedLater { listed_ms };
@@ -110,7 +113,8 @@ impl Membership {
         Some(match self {
             Self::Member => return None,
             Self::NoParty => answer(Outcome::NotMember, s::NO_PARTY),
-            Self::NoMember => answer(Outcome::NotMember, s::NO_MEMBER).with([not_listed]),
+            Self::NoMember => answer(Outcome::NotMember, s::NO_MEMBER)
+                .with([not_listed, say(s::UNRECORDED_DEPARTURES, [])]),
             Self::JoinedLater { listed_ms } => answer(Outcome::NotMember, s::JOINED_LATER)
                 .with([at(s::LISTED_AT, listed_ms), limit]),
             Self::LeftEarlier { left_ms } => {
@@ -173,7 +177,8 @@ mod tests {
         let of = |row| membership(kind::GROUP, Since(listed_ms), row, 10 * DAY);
         assert_eq!(of(Some(row(listed_ms + 5, listed_ms + DAY, 9))), JoinedLater { listed_ms });
         assert_eq!(of(Some(row(SECOND - DAY, SECOND, 9))), Member);
-        for row in [None, Some(row(0, 0, 9)), Some(row(SECOND + DAY, SECOND + DAY, 9))] {
+        let joined = Some(row(SECOND - DAY, listed_ms, 9));
+        for row in [None, joined, Some(row(0, 0, 9)), Some(row(SECOND + DAY, SECOND + DAY, 9))] {
             assert_eq!(of(row), Unknown { listed_ms: Some(listed_ms) }, "{row:?}");
         }
     }

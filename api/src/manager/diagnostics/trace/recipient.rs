@@ -37,15 +37,28 @@ pub(super) fn removal(message: &Message, now_ms: i64) -> Option<Answer> {
         (Some(uid), _) => {
             Answer::new(Outcome::Recalled, say(s::RECALLED_BY, [Value::text(uid)])).with(removed_at)
         }
-        (None, Some(ms)) => Answer::new(Outcome::Expired, say(s::EXPIRED, []))
-            .with([say(s::EXPIRED_AT, [Value::Time(ms)])]),
+        (None, Some(ms)) => {
+            let changed = say(s::CHANGED_BEFORE_EXPIRY, [Value::Time(revision.updated_ms)]);
+            let expired = Answer::new(Outcome::Expired, say(s::EXPIRED, []));
+            expired
+                .with([say(s::EXPIRED_AT, [Value::Time(ms)])])
+                .with((revision.version > 0).then_some(changed))
+        }
         (None, None) => Answer::new(Outcome::Deleted, say(s::DELETED, [])).with(removed_at),
     })
 }
 
 impl Recipient<'_> {
     fn membership(&self) -> Membership {
-        Membership::of(self.message, self.state.listing, self.conversation.as_ref(), self.now_ms)
+        let (message, row) = (self.message, self.conversation.as_ref());
+        let membership = Membership::of(message, self.state.listing, row, self.now_ms);
+        // An earlier message of the user reveals an earlier membership.
+        if let Membership::JoinedLater { listed_ms } = membership
+            && (1..message.seq).contains(&self.state.last_sent)
+        {
+            return Membership::Unknown { listed_ms: Some(listed_ms) };
+        }
+        membership
     }
 
     /// The positions belong to the chat, not to its command channel.
@@ -102,7 +115,10 @@ impl Recipient<'_> {
     pub(super) fn explain(&self, intervals: &[Connection]) -> Answer {
         let (user, hiding) = (|| Value::text(self.uid), self.hiding());
         if let Some(outsider) = self.membership().explain(self.uid, self.message.channel.kind) {
-            return outsider.with(hiding.into_iter().flat_map(|it| it.evidence));
+            let receipt = self.reached(s::RECEIPT, self.state.receipt);
+            let reply = self.reached(s::REPLY, self.state.last_sent);
+            let hiding = hiding.into_iter().flat_map(|it| it.evidence);
+            return outsider.with(hiding).with(receipt).with(reply);
         }
         if let Some(hiding) = hiding {
             return hiding.with(self.reached(s::RECEIPT, self.state.receipt));

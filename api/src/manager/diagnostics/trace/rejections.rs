@@ -9,7 +9,7 @@ use jindou_core::{
         rejection::{RejectedSend, RejectedSends, RejectionFilter},
     },
     protocol::reason_code::Code,
-    request::{Reply, Request},
+    request::{Failure, Reply, Request},
 };
 
 use super::{
@@ -56,6 +56,13 @@ async fn of_node(
     let replies =
         api.request_shards(node, request).await?.ok_or(ApiError::Static("node not found"))?;
     let of_shard = |reply: Reply| {
+        // Until an upgrade has finished, no record can be read.
+        if reply == Reply::Failed(Failure::Unsupported) {
+            return Ok(RejectedSends {
+                sends: Vec::new(),
+                complete_since_ms: api.node.now().unix_ms,
+            });
+        }
         let Reply::Rejections(found) = reply else { return Err(from_reply(&reply)) };
         Ok(*found)
     };
@@ -97,8 +104,10 @@ pub(super) fn explain(node: NodeId, send: &RejectedSend) -> Answer {
         let known = CAUSES.iter().find(|(code, _)| u8::from(*code) == send.reason);
         rejected(known.map_or(s::OTHER_REASON, |(_, cause)| cause))
     };
-    answer.with([say(
-        s::REJECTED_AT,
-        [Value::Time(send.time_ms), Value::text(node.0), Value::text(send.reason)],
-    )])
+    answer
+        .with([say(
+            s::REJECTED_AT,
+            [Value::Time(send.time_ms), Value::text(node.0), Value::text(send.reason)],
+        )])
+        .with(send.channel.is_none().then(|| say(s::DESTINATION_UNKNOWN, [])))
 }

@@ -6,7 +6,8 @@ use futures::future::join;
 use jindou_core::{
     model::{
         change::{Page, Query},
-        id::{ChannelId, MESSAGE_EPOCH_MS, NodeId, message_time_ms},
+        channel_info::kind,
+        id::{ChannelId, MESSAGE_EPOCH_MS, NodeId, command_channel, message_time_ms},
         message::SharedMessage,
         rejection::{RejectedSend, RejectionFilter},
         scan::MessageFilter,
@@ -114,7 +115,11 @@ impl Search {
                 text.parse::<u32>().map_err(|_| ApiError::Static("time must be Unix seconds"))?,
             ),
         };
-        let channels = named_channels(api, req, &filter).await?;
+        let mut channels = named_channels(api, req, &filter).await?;
+        if let Some(channels) = &mut channels {
+            let chats = channels.iter().filter(|channel| channel.command_base().is_none());
+            channels.extend(Vec::from_iter(chats.map(command_channel)));
+        }
         // An ID identifies the message, whatever the time.
         let time = time.map(i64::from).filter(|_| filter.id.is_none());
         Ok(Self { filter, channels, named, time })
@@ -215,7 +220,8 @@ impl Search {
     /// The named channels that have lost messages which the search could have matched.
     async fn trimmed(&self, api: &ApiState) -> Result<Vec<Trimmed>, ApiError> {
         let mut trimmed = Vec::new();
-        for channel in self.channels.iter().flatten() {
+        let is_named = |it: &&ChannelId| it.command_base().is_none() || it.id == self.named.id;
+        for channel in self.channels.iter().flatten().filter(is_named) {
             let request = Request::Query(Box::new(Query::State(channel.clone())));
             let Page::State(state) = Evidence::new(api).page(&channel.id, request).await? else {
                 return Err(unexpected());
@@ -293,9 +299,13 @@ impl Search {
                 .evidence
                 .push(say(s::REJECTIONS_SINCE, [Value::Time(rejections.complete_since_ms)]));
         }
-        if summary.outcome == Outcome::Unknown {
+        if summary.outcome != Outcome::Found {
             let unnamed = self.channels.is_none().then(|| say(s::MAY_BE_TRIMMED, []));
-            summary = summary.with(unnamed).with([say(s::NEVER_STORED, [])]);
+            let names_no_chat = self.channels.as_ref().is_some_and(|channels| {
+                channels.iter().all(|it| it.kind == kind::PERSON && !it.id.contains('@'))
+            });
+            let sender_needed = names_no_chat.then(|| say(s::SENDER_NEEDED, []));
+            summary = summary.with(unnamed).with(sender_needed).with([say(s::NEVER_STORED, [])]);
         }
         Ok(Results { messages, rejected, errors, summary })
     }

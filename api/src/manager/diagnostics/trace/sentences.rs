@@ -14,20 +14,22 @@ sentences! {
     FOUND = "Stored messages: {0}. Rejected sends: {1}.";
     NOT_FOUND = "No stored message or recorded rejection matches.";
     SEARCH_INCOMPLETE = "Not found, but the search was incomplete.";
-    TRIMMED = "The messages of that time have been trimmed.";
+    TRIMMED = "No message of that time remains. If it was stored, it has been trimmed.";
     ALL_TRIMMED = "All messages of this chat have been trimmed.";
     PERIOD = "Searched from {0} to {1}.";
     LIMITED = "There may be more. Enter a more exact time to see others.";
     FLOOR = "Retention or a trim request has deleted the messages of {0} up to seq {1}.";
     OLDEST = "Its oldest remaining message is from {0}.";
     MAY_BE_TRIMMED = "Trimmed messages leave no record. Name the chat to see whether it has been trimmed.";
-    NEVER_STORED = "The send may not have reached the server, or may have had no_persist. Set logger.traceOn to log every send.";
+    SENDER_NEEDED = "Name the sender to search the direct chat with this user.";
+    NEVER_STORED = "The send may never have arrived, may have had no_persist, may have failed in the HTTP API, or may have been lost in a restore. Set logger.traceOn to log accepted sends.";
     REJECTIONS_SINCE = "Rejections before {0} may be missing, because nodes keep only the latest, in memory.";
 
     // A rejected send.
     REJECTED = "The send was rejected: {0}.";
     FAILED = "The send failed, and the server does not know whether it was stored.";
     REJECTED_AT = "At {0}, node {1} reported reason {2} to the sender.";
+    DESTINATION_UNKNOWN = "The frame was too large to be decoded, so its channel is unknown.";
 
     // A removed message.
     RECALLED = "The message was recalled.";
@@ -36,12 +38,13 @@ sentences! {
     EXPIRED = "The message has expired.";
     REMOVED_AT = "Its tombstone is from {0}.";
     EXPIRED_AT = "It was sent with an expiry, which passed at {0}.";
+    CHANGED_BEFORE_EXPIRY = "Before that, at {0}, it was edited or deleted.";
 
     // Membership.
     SENDER = "{0} is the sender.";
     NO_PARTY = "{0} is not a party of this direct chat.";
-    NO_MEMBER = "{0} is not a member, and has not left since the message was sent.";
-    JOINED_LATER = "{0} joined after the message was sent.";
+    NO_MEMBER = "{0} is not a member, and no departure is recorded.";
+    JOINED_LATER = "{0} last joined after the message was sent.";
     LEFT_EARLIER = "{0} had left before the message was sent.";
     LEFT = "{0} is no longer a member, and cannot read the message.";
     MEMBERSHIP_UNKNOWN = "It is not known whether {0} was a member when the message was sent.";
@@ -49,6 +52,7 @@ sentences! {
     LISTED_AT = "{0} was added to the members, or imported, at {1}.";
     LEFT_AT = "The departure of {0} was recorded at {1}.";
     NOT_LISTED = "{0} is not on the member list.";
+    UNRECORDED_DEPARTURES = "A departure before an import, or of an erased user, leaves no record.";
     NO_MEMBER_HISTORY = "Only the latest join is stored, or for 30 days the latest departure. Log membership changes in your backend to know more.";
     NO_VIEWER_HISTORY = "Channels of this type keep no record of viewers or former recipients.";
 
@@ -62,7 +66,7 @@ sentences! {
     RECEIPT = "{0} has sent a read receipt for seq {1}, which also covers earlier messages.";
     READ_POSITION = "The read position of {0} is seq {1}.";
     REPLY = "{0} wrote in the chat afterwards, last with seq {1}.";
-    NOT_READ = "No receipt, read position or reply of {0} covers the message.";
+    NOT_READ = "No receipt, read position or later message of {0} in this channel covers the message.";
     MUTED = "{0} has muted the chat, and has not marked the message as read.";
     MUTED_SINCE_UNKNOWN = "The time at which it was muted is not stored.";
     UNREADABLE = "The evidence on {0} could not be read: {1}.";
@@ -79,7 +83,7 @@ sentences! {
     CONNECTIONS_DROPPED = "Only the last 16 connections per device flag are kept, and later ones have displaced those of that time.";
     SAME_SECOND = "A connection started or ended in the second in which the message was stored.";
     NO_ACKS = "Whether a device acknowledged the message is not stored, and a suspended app counts as connected until connIdleTime has passed.";
-    NOT_PUSHED = "Nothing is pushed to an offline device. The app gets the message when it syncs.";
+    NOT_PUSHED = "Nothing is pushed to an offline device, so the app has to sync.";
     RECORD_DELIVERY = "Set logger.traceOn to log acknowledgements, or store the msg.offline webhook.";
 
     // Terms: devices, and the causes of rejections.

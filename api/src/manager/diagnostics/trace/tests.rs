@@ -183,7 +183,7 @@ fn time_is_found_by_bisection() {
         response["found"].as_array().unwrap().iter().map(|it| it["message_seq"].as_u64().unwrap());
     assert_eq!(Vec::from_iter(seqs), Vec::from_iter((1_999_991..=2_000_010).rev()));
     assert_eq!(response["summary"]["evidence"][1]["template"], sentences::LIMITED);
-    assert!(fixture.node.requests.borrow().len() < 80);
+    assert!(fixture.requests().len() < 80);
 }
 
 #[test]

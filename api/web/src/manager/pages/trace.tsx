@@ -148,6 +148,7 @@ function Search({ path, isExact }: { path: string; isExact: boolean }) {
     <>
       <Gaps errors={errors} />
       {summary && !(isExact && summary.outcome === 'found') && <Verdict answer={summary} />}
+      {!summary && !found.length && <p class="empty">{t('No messages found.')}</p>}
       {isExact && found.map((one) => <Stored key={`${one.message_idstr} ${one.message_seq}`} found={one} />)}
       {isExact && rejected.map((attempt) => <Rejected key={attempt.message_idstr} attempt={attempt} />)}
       {!isExact && <Candidates attempts={[...found, ...rejected]} />}
