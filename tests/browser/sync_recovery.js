@@ -164,6 +164,16 @@ async function faultyApp() {
   // The last `onChange` is deferred.
   await new Promise(setImmediate);
   console.error = log;
+
+  let attempts = 0;
+  const waiting = new Device('bob', { api: `${process.env.JINDOU_CLIENT_API}/`, ws: async () => ((attempts += 1) < 3 ? '' : waiting.url) });
+  for (const expected of [1, 2, 3]) {
+    await new Promise(setImmediate);
+    assert.equal(attempts, expected, 'reconnect() ends the backoff');
+    if (expected < 3) waiting.client.reconnect();
+  }
+  await waiting.sync();
+  waiting.client.close();
   say('held: invalid addresses, exceptions and changed or invalid payloads stop nothing');
 }
 

@@ -94,7 +94,7 @@ fn members_and_typing_reach_sessions_on_other_nodes() {
         json!({"total": 3, "members": [member("ann", true), member("bob", true)], "more": true})
     );
     assert_eq!(
-        backend.post(MEMBERS, &in_group(json!({"limit": 1, "after": "bob"}))),
+        backend.post(MEMBERS, &in_group(json!({"uid": "ann", "limit": 1, "after": "bob"}))),
         json!({"total": 3, "members": [member("cat", false)], "more": false})
     );
     let news = json!({"channel_id": "news", "channel_type": 6, "subscribers": ["cat"]});
@@ -103,6 +103,7 @@ fn members_and_typing_reach_sessions_on_other_nodes() {
     for path in [MEMBERS, TYPING] {
         assert_eq!(status(&user(&cluster[0], "eve"), path, &bare), 403);
         assert_eq!(status(&backend, path, &in_group(json!({"uid": "eve"}))), 403);
+        assert_eq!(status(&backend, path, &in_group(json!({"login_uid": "eve"}))), 400);
     }
 
     // Events are ordered, so Ann's first one shows that she did not get her own.

@@ -12,10 +12,10 @@ use crate::{
     backend::{
         change::{
             error::{invalid, unexpected},
-            input::{channel, parse},
+            input::parse,
             query,
         },
-        ids::is_blank,
+        conversation::reader_chats::user_and_channel,
     },
     client::routes::Rule,
     json::body,
@@ -52,16 +52,14 @@ struct MemberJson<'a> {
 
 pub(super) async fn list(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let MembersBody { uid, channel_id, channel_type, after, limit } = parse(req)?;
-    let uid = api.acting_uid(&uid);
-    let channel = channel(api, uid, &channel_id, channel_type)?;
+    let (uid, channel) = user_and_channel(api, uid, &channel_id, channel_type)?;
     api.settings.check_uid("after", &after).map_err(invalid)?;
     let limit = match limit {
         0 => LIMIT_DEFAULT,
         1..=MEMBER_PAGE_MAX => limit,
         _ => return Err(invalid(format_args!("limit must be 1 to {MEMBER_PAGE_MAX}"))),
     };
-    let as_user = (!is_blank(uid)).then(|| api.as_user(&uid.into(), Rule::Members));
-    let api = as_user.as_ref().unwrap_or(api);
+    let api = &api.as_user(&uid, Rule::Members);
     let wanted = MembersQuery { channel: channel.clone(), after: after.into(), limit };
     let Page::Members(page) = query(api, &channel, Query::Members(Box::new(wanted))).await? else {
         return Err(unexpected());

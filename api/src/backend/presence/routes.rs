@@ -16,7 +16,7 @@ routes! { messaging |api, req|
     post("/channel/members", "A page of a group's members, and who is online")
         .with_error_codes()
         .with_body::<MembersBody>(CHAT)
-        .requires(&["channel_id", "channel_type"])
+        .requires(&["uid", "channel_id", "channel_type"])
         .returns::<MembersJson<'_>>("listMembers")
         => members::list(api, req).await,
     post("/channel/typing", "Tell a chat that a user is typing")

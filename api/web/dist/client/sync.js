@@ -343,7 +343,7 @@ class Http {
         if (typeof api === 'function')
             return api(path, JSON.parse(body), signal);
         const headers = { Authorization: `Bearer ${toBytes(token)}`, 'X-WK-Uid': encodeURIComponent(uid), 'X-WK-Device-Flag': `${deviceFlag}` };
-        return fetch(api + path, { method: 'POST', headers, body, signal });
+        return fetch(api.replace(/\/$/, '') + path, { method: 'POST', headers, body, signal });
     }
 }
 // The cached chats.
@@ -517,6 +517,7 @@ class Connection {
         this.calls = new Map();
         this.onlineSince = 0;
         this.endAttempt = () => { };
+        this.endBackoff = () => { };
         this.options = options;
         this.credentials = credentials;
         this.listener = listener;
@@ -536,12 +537,20 @@ class Connection {
             if (this.isOnline)
                 failures = 0;
             this.setStatus('offline');
-            await sleep(backoff(failures));
+            await new Promise((wake) => {
+                this.endBackoff = wake;
+                setTimeout(wake, backoff(failures));
+            });
         }
     }
     /** A dead connection can take minutes to report its close, so this does not wait for that. */
     drop() {
         this.endAttempt();
+    }
+    /** Drops the connection, or ends the wait for the next attempt. */
+    reconnect() {
+        this.endBackoff();
+        this.drop();
     }
     close() {
         this.setStatus('closed');
@@ -1448,7 +1457,7 @@ export class SyncClient {
     }
     /** Drops the connection and opens another, for example after a network change. */
     reconnect() {
-        this.parts.connection.drop();
+        this.parts.connection.reconnect();
     }
     close() {
         const { connection, http, timers } = this.parts;

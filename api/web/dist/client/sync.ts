@@ -544,7 +544,7 @@ class Http {
     const { api, uid, deviceFlag } = this.options;
     if (typeof api === 'function') return api(path, JSON.parse(body), signal);
     const headers = { Authorization: `Bearer ${toBytes(token)}`, 'X-WK-Uid': encodeURIComponent(uid), 'X-WK-Device-Flag': `${deviceFlag}` };
-    return fetch(api + path, { method: 'POST', headers, body, signal });
+    return fetch(api.replace(/\/$/, '') + path, { method: 'POST', headers, body, signal });
   }
 }
 
@@ -776,6 +776,7 @@ class Connection {
   private socket: WebSocket | undefined;
   private onlineSince = 0;
   private endAttempt = () => {};
+  private endBackoff = () => {};
 
   constructor(options: Options, credentials: Credentials, listener: ConnectionListener) {
     this.options = options;
@@ -797,13 +798,22 @@ class Connection {
       if (socket) await this.run(socket, token);
       if (this.isOnline) failures = 0;
       this.setStatus('offline');
-      await sleep(backoff(failures));
+      await new Promise<void>((wake) => {
+        this.endBackoff = wake;
+        setTimeout(wake, backoff(failures));
+      });
     }
   }
 
   /** A dead connection can take minutes to report its close, so this does not wait for that. */
   drop(): void {
     this.endAttempt();
+  }
+
+  /** Drops the connection, or ends the wait for the next attempt. */
+  reconnect(): void {
+    this.endBackoff();
+    this.drop();
   }
 
   close(): void {
@@ -1788,7 +1798,7 @@ export class SyncClient {
 
   /** Drops the connection and opens another, for example after a network change. */
   reconnect(): void {
-    this.parts.connection.drop();
+    this.parts.connection.reconnect();
   }
 
   close(): void {

@@ -176,7 +176,7 @@ export class SyncClient {
 
   /** Drops the connection and opens another, for example after a network change. */
   reconnect(): void {
-    this.parts.connection.drop();
+    this.parts.connection.reconnect();
   }
 
   close(): void {

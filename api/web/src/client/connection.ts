@@ -5,7 +5,7 @@ import { DeviceId } from './device_id';
 import { fieldsOf, randomId } from './encoding';
 import type { Options } from './options';
 import { AUTH_FAILED, isTemporaryReason, SUCCESS, SYSTEM_ERROR } from './reasons';
-import { backoff, sleep, TIMEOUT_MS, withTimeout } from './timing';
+import { backoff, TIMEOUT_MS, withTimeout } from './timing';
 import type { Recv, Status } from './types';
 
 const PING_MS = 25_000;
@@ -41,6 +41,7 @@ export class Connection {
   private socket: WebSocket | undefined;
   private onlineSince = 0;
   private endAttempt = () => {};
+  private endBackoff = () => {};
 
   constructor(options: Options, credentials: Credentials, listener: ConnectionListener) {
     this.options = options;
@@ -62,13 +63,22 @@ export class Connection {
       if (socket) await this.run(socket, token);
       if (this.isOnline) failures = 0;
       this.setStatus('offline');
-      await sleep(backoff(failures));
+      await new Promise<void>((wake) => {
+        this.endBackoff = wake;
+        setTimeout(wake, backoff(failures));
+      });
     }
   }
 
   /** A dead connection can take minutes to report its close, so this does not wait for that. */
   drop(): void {
     this.endAttempt();
+  }
+
+  /** Drops the connection, or ends the wait for the next attempt. */
+  reconnect(): void {
+    this.endBackoff();
+    this.drop();
   }
 
   close(): void {

@@ -78,6 +78,6 @@ export class Http {
     const { api, uid, deviceFlag } = this.options;
     if (typeof api === 'function') return api(path, JSON.parse(body), signal);
     const headers = { Authorization: `Bearer ${toBytes(token)}`, 'X-WK-Uid': encodeURIComponent(uid), 'X-WK-Device-Flag': `${deviceFlag}` };
-    return fetch(api + path, { method: 'POST', headers, body, signal });
+    return fetch(api.replace(/\/$/, '') + path, { method: 'POST', headers, body, signal });
   }
 }
