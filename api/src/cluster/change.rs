@@ -176,19 +176,45 @@ pub(crate) async fn remove(api: &ApiState, req: &ApiRequest) -> ApiResult {
 
 async fn validate_remove(api: &ApiState, req: &ApiRequest) -> ValidatedChange {
     let view = view(api).await?;
-    let node = find_node(&view, req.params.text("id"))?.id;
+    let removed = find_node(&view, req.params.text("id"))?;
+    let node = removed.id;
     let stays = |id, status| id != node && status == NodeStatus::Joined;
     if !view.nodes.iter().any(|other| other.can_vote && stays(other.id, other.status)) {
         return Err(ApiError::Static("no other node would be left to take its slots"));
     }
-    let held = view.raft_groups.iter().filter(|raft_group| raft_group.voters.contains(&node));
-    // Targets are chosen when the replicas move.
-    let moves = held.flat_map(|raft_group| {
-        let what = if raft_group.leader == Some(node) { "leader_moves" } else { "replica_moves" };
-        steps(&view, raft_group, &json!({"what": what, "from": id(node), "to": null}))
-    });
-    let leaves = json!({"what": "node_leaves", "node": id(node)});
-    Ok((ClusterChange::Remove { node }, moves.chain([leaves]).collect()))
+    let mut plan = Vec::new();
+    for raft_group in view.raft_groups.iter().filter(|group| group.voters.contains(&node)) {
+        let is_leader = raft_group.leader == Some(node);
+        let is_dropped = raft_group.voters.len() > removed.replicas_after_removal;
+        if is_leader || !is_dropped {
+            // Targets are chosen when the replicas move.
+            let what = if is_leader { "leader_moves" } else { "replica_moves" };
+            let step = json!({"what": what, "from": id(node), "to": null});
+            plan.extend(steps(&view, raft_group, &step));
+        }
+        if is_dropped {
+            let step = json!({"what": "replica_dropped", "from": id(node)});
+            plan.extend(steps(&view, raft_group, &step));
+        }
+    }
+    plan.extend(lost_redundancy(&view, removed));
+    plan.push(json!({"what": "node_leaves", "node": id(node)}));
+    Ok((ClusterChange::Remove { node }, plan))
+}
+
+/// The dry-run step for a removal that leaves each slot with fewer replicas.
+fn lost_redundancy(view: &ClusterView, removed: &NodeView) -> Option<Value> {
+    let others = || {
+        let stays = |node: &&NodeView| node.can_vote && node.status != NodeStatus::Leaving;
+        view.nodes.iter().filter(|node| node.id != removed.id).filter(stays)
+    };
+    let from = usize::from(view.replica_count).min(others().count() + 1);
+    let to = removed.replicas_after_removal;
+    let offline = others().filter(|node| !node.online && node.slot_count > 0).count();
+    let tolerates = (to.saturating_sub(1) / 2).saturating_sub(offline);
+    (to < from).then(
+        || json!({"what": "replica_count_falls", "from": from, "to": to, "tolerates": tolerates}),
+    )
 }
 
 /// POST /cluster/nodes/:id/keep: cancels a removal. Has no effect on a node that is not leaving.
@@ -228,9 +254,9 @@ async fn validate_drain(api: &ApiState, req: &ApiRequest) -> ValidatedChange {
     Ok((ClusterChange::Drain { node }, moves.chain([drained_step]).collect()))
 }
 
-/// Whether every Raft group keeps its quorum if `node` stops.
+/// Whether every Raft group, including the metadata group, keeps its quorum if `node` stops.
 fn has_quorum_without(view: &ClusterView, node: NodeId) -> bool {
-    view.raft_groups.iter().all(|raft_group| {
+    view.raft_groups.iter().chain([&view.metadata]).all(|raft_group| {
         let is_live = |voter: &&NodeId| {
             **voter != node && view.is_online(**voter) && !raft_group.empty.contains(*voter)
         };

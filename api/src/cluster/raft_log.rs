@@ -41,6 +41,9 @@ struct LogJson {
     cmd: String,
     data: String,
     time_format: String,
+    /// With `unix_time=1`: the proposal time in Unix ms, or 0 if the entry has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time_ms: Option<i64>,
 }
 
 /// GET /cluster/logs. `next` selects entries older than an index, `pre` newer ones.
@@ -71,10 +74,19 @@ pub(crate) async fn logs(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let up_ms = i64::try_from(node.uptime_s.unwrap_or(0)).unwrap_or(0).saturating_mul(1000);
     let known = page.entries.iter().map(|entry| entry.time_ms).find(|time_ms| *time_ms > 0);
     let mut near_ms = known.unwrap_or(now_ms.saturating_sub(up_ms));
-    for entry in &mut page.entries {
+    let wants_unix_time = query.unsigned("unix_time") == 1;
+    let logs = page.entries.iter().map(|entry| {
         near_ms = if entry.time_ms > 0 { entry.time_ms } else { near_ms };
-        entry.time_ms = near_ms;
-    }
+        LogJson {
+            id: entry.index.to_string(),
+            index: entry.index,
+            term: entry.term,
+            cmd: entry.kind.clone(),
+            data: format!("{} commands, {} bytes", entry.commands, entry.size),
+            time_format: seconds(near_ms, api.settings.zone),
+            time_ms: wants_unix_time.then_some(entry.time_ms),
+        }
+    });
     let (newest, oldest) = (page.entries.first(), page.entries.last());
     Ok(json_response(&LogsJson {
         next: oldest.map_or(0, |entry| entry.index),
@@ -86,17 +98,6 @@ pub(crate) async fn logs(api: &ApiState, req: &ApiRequest) -> ApiResult {
             Some(_) => newest.is_some_and(|entry| entry.index < page.last),
             None => oldest.is_some_and(|entry| entry.index > 1),
         }),
-        logs: page
-            .entries
-            .iter()
-            .map(|entry| LogJson {
-                id: entry.index.to_string(),
-                index: entry.index,
-                term: entry.term,
-                cmd: entry.kind.clone(),
-                data: format!("{} commands, {} bytes", entry.commands, entry.size),
-                time_format: seconds(entry.time_ms, api.settings.zone),
-            })
-            .collect(),
+        logs: logs.collect(),
     }))
 }

@@ -49,7 +49,7 @@ routes! { |api, req|
         .returns::<slots::LocalReplicaJson>("getLocalSlotReplica")
         => slots::local_replica(api, req).await,
     get(Both, "/cluster/logs", "Raft log entries, without their contents")
-        .with("node_id=1001&log_type=2&slot=1&next=0&pre=0&limit=20")
+        .with("node_id=1001&log_type=2&slot=1&next=0&pre=0&limit=20&unix_time=0")
         .returns::<raft_log::LogsJson>("listRaftLogEntries") => raft_log::logs(api, req).await,
     get(Manager, "/cluster/audit", "Audit log, newest first")
         .with("limit=50&before=0&source=operator")
@@ -71,7 +71,7 @@ routes! { |api, req|
         .with("id=1004")
         .with_body::<change::AddBody>(r#"{"addr":"10.0.0.4:11110"}"#)
         .returns::<Status>("addNode") => change::add(api, req).await,
-    post_both(NODES, "/cluster/nodes/{id}/remove", "Move a node's replicas and remove it")
+    post_both(NODES, "/cluster/nodes/{id}/remove", "Remove a node, moving or dropping its replicas")
         .audited("node_remove", audit::node)
         .with("id=1002")
         .returns::<Status>("removeNode") => change::remove(api, req).await,

@@ -19,6 +19,7 @@ fn node_view(id: u64) -> NodeView {
         uptime_s: Some(3_661),
         app_version: Some("0.1.0".to_owned()),
         can_vote: true,
+        replicas_after_removal: 2,
     }
 }
 
@@ -444,6 +445,41 @@ fn drain_reports_when_stopping_loses_quorum() {
 }
 
 #[test]
+fn drain_reports_when_stopping_loses_the_metadata_quorum() {
+    let mut view = three_nodes();
+    view.metadata.empty = vec![NodeId(1003)];
+    let plan = dry_run(&with_view(view), "nodes/1002/drain");
+    assert_eq!(plan["plan"].as_array().unwrap().last().unwrap()["may_stop"], false);
+}
+
+#[test]
+fn removal_without_a_spare_node_drops_replicas() {
+    let dropped =
+        |slot: u16| serde_json::json!({"what": "replica_dropped", "slot": slot, "from": "1002"});
+    assert_eq!(
+        dry_run(&with_view(three_nodes()), "nodes/1002/remove")["plan"],
+        serde_json::json!([
+            dropped(0),
+            {"what": "leader_moves", "slot": 1, "from": "1002", "to": null},
+            dropped(1),
+            dropped(2),
+            {"what": "replica_count_falls", "from": 3, "to": 2, "tolerates": 0},
+            {"what": "node_leaves", "node": "1002"},
+        ])
+    );
+}
+
+#[test]
+fn removal_with_a_spare_node_moves_replicas() {
+    let mut view = three_nodes();
+    view.nodes.push(node_view(1004));
+    view.nodes[2].replicas_after_removal = 3;
+    let plan = dry_run(&with_view(view), "nodes/1002/remove");
+    let kinds: Vec<_> = plan["plan"].as_array().unwrap().iter().map(|step| &step["what"]).collect();
+    assert_eq!(kinds, ["replica_moves", "leader_moves", "replica_moves", "node_leaves"]);
+}
+
+#[test]
 fn last_node_cannot_be_removed() {
     let rejected = err("no other node would be left to take its slots");
     assert_eq!(with_view(single_node()).post("/cluster/nodes/1001/remove", ""), rejected);
@@ -557,6 +593,9 @@ fn logs_are_paged_newest_first_without_contents() {
     // The first entry has no timestamp.
     let (_, body) = fixture.get("/cluster/logs?node_id=1002&log_type=1&limit=3");
     assert_eq!(body.matches("2025-01-01 00:00:00").count(), 3, "{body}");
+    let (_, body) = fixture.get("/cluster/logs?node_id=1002&log_type=1&limit=3&unix_time=1");
+    assert_eq!(body.matches(r#""time_ms":1735689600000"#).count(), 2, "{body}");
+    assert!(body.ends_with(r#""time_ms":0}]}"#), "{body}");
     let page = |query: &str| -> (u64, Vec<u64>) {
         let (_, body) = fixture.get(&format!("/cluster/logs?node_id=1002&{query}"));
         let json: serde_json::Value = serde_json::from_str(&body).unwrap();

@@ -100,6 +100,8 @@ pub struct NodeView {
     pub app_version: Option<String>,
     /// Whether it may hold replicas and vote. Otherwise it only serves connections.
     pub can_vote: bool,
+    /// The replicas that each Raft group has once this node is removed.
+    pub replicas_after_removal: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

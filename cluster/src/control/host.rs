@@ -81,9 +81,20 @@ impl Settings {
         self.wanted_replicas(metadata).min(metadata.data_nodes().len().max(1))
     }
 
-    /// The same, if there were enough nodes.
+    /// The same, once a node has been removed.
+    pub fn target_replicas_without(&self, metadata: &Metadata, removed: NodeId) -> usize {
+        let mut nodes = metadata.data_nodes();
+        nodes.retain(|node| *node != removed);
+        self.wanted_replicas_among(metadata, &nodes).min(nodes.len().max(1))
+    }
+
+    /// Replicas per Raft group, if there were enough nodes.
     pub fn wanted_replicas(&self, metadata: &Metadata) -> usize {
-        let living = metadata.data_nodes().into_iter().filter(|node| !metadata.is_vacated(*node));
+        self.wanted_replicas_among(metadata, &metadata.data_nodes())
+    }
+
+    fn wanted_replicas_among(&self, metadata: &Metadata, nodes: &[NodeId]) -> usize {
+        let living = nodes.iter().filter(|node| !metadata.is_vacated(**node));
         self.replica_count.unwrap_or_else(|| replica_count(living.count().max(3)))
     }
 
@@ -205,6 +216,23 @@ pub trait Host: 'static {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::control::metadata::{Member, MemberStatus};
+
+    #[test]
+    fn removal_can_lower_the_replica_count() {
+        let after_removal = |replica_count, node_count| {
+            let mut metadata = Metadata::default();
+            for node in (1..=node_count).map(NodeId) {
+                let (addr, api_url) = Default::default();
+                let member = Member { addr, api_url, status: MemberStatus::Joined, created_at: 0 };
+                metadata.nodes.insert(node, member);
+            }
+            let settings = Settings { replica_count, ..super::super::tests::settings(1) };
+            settings.target_replicas_without(&metadata, NodeId(1))
+        };
+        assert_eq!([2, 3, 4, 5, 6].map(|nodes| after_removal(None, nodes)), [1, 2, 3, 3, 5]);
+        assert_eq!(after_removal(Some(5), 5), 4);
+    }
 
     #[test]
     fn replica_count_is_configured_or_follows_node_count() {

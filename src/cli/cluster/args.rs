@@ -11,7 +11,7 @@ use crate::config::Member;
 /// Inspect and administer a running cluster.
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Any node can serve these commands. Peers that do not respond to it in time are shown as offline.\n\nChanges require the manager token (managerToken, WK_MANAGERTOKEN). If none is set, they are\naccepted only on the node's own machine, from root or the node's user.\n\nExamples:\n  jindou cluster status\n  jindou cluster status --server http://10.0.0.2:5001 --token SECRET\n  jindou cluster wait                     run between nodes during a rolling restart\n  jindou cluster move 17 1001 1004        move slot 17 from node 1001 to node 1004\n  jindou cluster drain 1002               transfer leadership so that node 1002 can stop\n  jindou cluster resume 1002              undo the drain\n  jindou cluster add 1004@10.0.0.4        let node 1004 join at that address\n  jindou cluster remove 1002              move all replicas off node 1002 and remove it\n  jindou cluster replace 1003 10.0.0.7:11110\n  jindou cluster recover 1001 --dry-run   plan a recovery from permanent quorum loss"
+    after_help = "Any node can serve these commands. Peers that do not respond to it in time are shown as offline.\n\nChanges require the manager token (managerToken, WK_MANAGERTOKEN). If none is set, they are\naccepted only on the node's own machine, from root or the node's user.\n\nExamples:\n  jindou cluster status\n  jindou cluster status --server http://10.0.0.2:5001 --token SECRET\n  jindou cluster wait                     run between nodes during a rolling restart\n  jindou cluster move 17 1001 1004        move slot 17 from node 1001 to node 1004\n  jindou cluster drain 1002               transfer leadership so that node 1002 can stop\n  jindou cluster resume 1002              undo the drain\n  jindou cluster add 1004@10.0.0.4        let node 1004 join at that address\n  jindou cluster remove 1002              remove node 1002 and its replicas\n  jindou cluster replace 1003 10.0.0.7:11110\n  jindou cluster recover 1001 --dry-run   plan a recovery from permanent quorum loss"
 )]
 pub struct ClusterArgs {
     /// HTTP API URL of any node [default: httpAddr of the local configuration]
@@ -84,7 +84,10 @@ pub enum ClusterCommand {
         #[arg(value_name = "ID@HOST[:PORT]", value_parser = Member::parse)]
         node: Member,
     },
-    /// Move a node's replicas to the other nodes and remove it from the cluster
+    /// Remove a node from the cluster
+    ///
+    /// Its replicas move to spare nodes. Without one they are dropped, and the command warns first. If the cluster would
+    /// then tolerate no failure, it asks for confirmation at a terminal.
     ///
     /// Waits for completion. The removal continues if this command is interrupted; `keep` cancels
     /// it.

@@ -6,11 +6,15 @@
 mod args;
 mod fork;
 mod recover;
+mod removal;
 mod status;
 mod verify;
 mod wait;
 
-use std::{io::Write, time::Duration};
+use std::{
+    io::{self, IsTerminal as _, Write},
+    time::Duration,
+};
 
 use anyhow::{Context, anyhow, bail, ensure};
 pub use args::{ClusterArgs, ClusterCommand};
@@ -34,6 +38,10 @@ const PROBE_POLLS_MAX: u32 = 5;
 pub fn run(args: &ClusterArgs, sources: &Sources, out: &mut dyn Write) -> anyhow::Result<()> {
     let (url, token) = (args.server.as_deref(), args.token.as_deref());
     let server = AdminClient::resolve(url, token, || Ok(config::load(sources)?))?;
+    if let ClusterCommand::Remove { node, .. } = args.command {
+        let is_interactive = io::stdin().is_terminal() && io::stdout().is_terminal();
+        server.confirm_removal(node, is_interactive.then(|| io::stdin().lock()), out)?;
+    }
     server.execute(&args.command, out, POLL_INTERVAL)
 }
 

@@ -406,6 +406,36 @@ fn no_other_node_may_stop_while_one_is_at_its_disk_reserve() {
     assert!(outcome.unwrap_err().contains("do not stop it"));
 }
 
+/// The output of the step before a removal, and whether the removal proceeds.
+fn confirm_removal(steps: &serde_json::Value, typed: Option<&str>) -> (String, bool) {
+    let (server, served) = mock_server(vec![(200, json!({"plan": steps}).to_string())]);
+    let mut out = Vec::new();
+    let outcome = server.confirm_removal(3, typed.map(str::as_bytes), &mut out);
+    assert!(served.join().unwrap()[0].starts_with("POST /manager/plan/cluster/nodes/3/remove "));
+    (String::from_utf8(out).unwrap(), outcome.is_ok())
+}
+
+#[test]
+fn remove_warns_before_dropping_replicas() {
+    let moves = json!({"what": "leader_moves", "slot": 1, "from": "3", "to": null});
+    assert_eq!(confirm_removal(&json!([moves]), Some("")), (String::new(), true));
+
+    let falls = |from: u8, to: u8, tolerates: u8| {
+        let step =
+            json!({"what": "replica_count_falls", "from": from, "to": to, "tolerates": tolerates});
+        json!([moves, step])
+    };
+    let (out, proceeds) = confirm_removal(&falls(5, 3, 1), Some(""));
+    assert!(proceeds && out.ends_with("5 to 3\nnode failures tolerated afterwards: 1\n"), "{out}");
+    for (typed, expected) in
+        [(None, true), (Some("Y\n"), true), (Some("\n"), false), (Some(""), false)]
+    {
+        let (out, proceeds) = confirm_removal(&falls(3, 2, 0), typed);
+        assert!(out.contains("tolerates no node failure"), "{out}");
+        assert_eq!((out.ends_with("[y/N] "), proceeds), (typed.is_some(), expected), "{typed:?}");
+    }
+}
+
 #[test]
 fn remove_waits_for_completion() {
     let command = ClusterCommand::Remove { node: 1002, no_wait: false };

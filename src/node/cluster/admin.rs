@@ -104,6 +104,12 @@ impl ClusterAdmin {
             count(raft_groups.iter().filter(|raft_group| which(raft_group)).count())
                 * u32::from(self.host.layout.slots_per_group())
         };
+        // The metadata leader places the replicas, so its setting applies.
+        let mut settings = self.control.settings().clone();
+        let leader = metadata_group.and_then(|group| observed.nodes.get(&NodeId(group.leader?)));
+        if let Some(leader) = leader {
+            settings.replica_count = leader.vitals.replica_count;
+        }
         let nodes = metadata
             .nodes
             .iter()
@@ -130,15 +136,10 @@ impl ClusterAdmin {
                     uptime_s: seen.map(|seen| seen.uptime_s),
                     app_version: seen.map(|seen| seen.version.clone()),
                     can_vote: true,
+                    replicas_after_removal: settings.target_replicas_without(&metadata, *id),
                 }
             })
             .collect();
-        // The metadata leader places the replicas, so its setting applies.
-        let mut settings = self.control.settings().clone();
-        let leader = metadata_group.and_then(|group| observed.nodes.get(&NodeId(group.leader?)));
-        if let Some(leader) = leader {
-            settings.replica_count = leader.vitals.replica_count;
-        }
         let replica_count = settings
             .wanted_replicas(&metadata)
             .min(metadata.nodes.len().max(DEFAULT_REPLICA_COUNT));
