@@ -74,7 +74,7 @@ pub enum UpgradeHold {
 pub struct Healing {
     /// `waiting`, `rebuilding`, `blocked`, `rebuilt` or `returned`.
     pub state: String,
-    /// When the outage began, in Unix seconds.
+    /// When the outage began, in Unix seconds. A brief return does not end it.
     pub since: i64,
     /// Whether it is offline, and has been for `cluster.healAfter`.
     pub dead: bool,
@@ -83,7 +83,7 @@ pub struct Healing {
     pub seconds: u64,
     /// The number of Raft groups in which it is still a voter.
     pub replicas: u64,
-    /// Why healing is blocked.
+    /// Why healing is blocked, or would be if the wait ended now.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
     /// The state in words.

@@ -71,7 +71,9 @@ fn hold_view(metadata: &Metadata, observed: &ClusterView) -> UpgradeHold {
 
 fn healing_view(healing: &control::Healing, was_declared_dead: bool, replicas: u64) -> Healing {
     let (seconds, reason) = match healing.state {
-        HealingState::Waiting { seconds_left } => (seconds_left, ""),
+        HealingState::Waiting { seconds_left, blocker } => {
+            (seconds_left, blocker.map_or("", control::HealingBlocker::name))
+        }
         HealingState::Blocked(blocker) => (0, blocker.name()),
         HealingState::Rebuilding { .. } | HealingState::Rebuilt | HealingState::Returned => (0, ""),
     };

@@ -219,7 +219,8 @@ fn nodes(
         node.id = id.to_string();
         node.resilience = cluster.node(NodeId(*id));
         if !node.online {
-            node.since = offline_since(all, *id);
+            let recorded_s = node.resilience.healing.as_ref().map(|healing| healing.since);
+            node.since = offline_since(all, *id, recorded_s);
         }
         node.stop = stop(*id, leaders, slots, behind.iter().any(|other| other != id));
     }
@@ -227,11 +228,12 @@ fn nodes(
 }
 
 /// When a node went offline, in Unix ms: the latest link loss. Peers that never reached it are only
-/// a fallback.
-fn offline_since(all: &Statuses, id: u64) -> Option<i64> {
+/// a fallback, as is the outage record, which may date from an earlier outage.
+fn offline_since(all: &Statuses, id: u64, recorded_s: Option<i64>) -> Option<i64> {
     let seen = || all.values().flat_map(|status| &status.peers).filter(|peer| peer.id == id);
     let lost = seen().filter(|peer| peer.was_up).filter_map(|peer| peer.away_since).max();
-    lost.or_else(|| seen().filter_map(|peer| peer.away_since).min())
+    let recorded = recorded_s.map(|seconds| seconds.saturating_mul(1000));
+    lost.or_else(|| seen().filter_map(|peer| peer.away_since).chain(recorded).min())
 }
 
 impl SelfReportJson {

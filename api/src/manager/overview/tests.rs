@@ -154,10 +154,14 @@ fn offline_time_is_latest_link_loss() {
         let peers = vec![PeerStatus { id: 3, was_up, away_since, ..PeerStatus::default() }];
         StatusReport { peers, ..StatusReport::default() }
     };
-    let away_since = |all: [StatusReport; 2]| super::offline_since(&(1..).zip(all).collect(), 3);
+    let away_since =
+        |all: [StatusReport; 2]| super::offline_since(&(1..).zip(all).collect(), 3, None);
     assert_eq!(away_since([seen(true, 10), seen(false, 12)]), Some(10), "one peer started later");
     assert_eq!(away_since([seen(true, 10), seen(true, 11)]), Some(11), "one lost its link before");
     assert_eq!(away_since([seen(false, 9), seen(false, 12)]), Some(9), "both peers started later");
+    let with_record = |status| super::offline_since(&[(1, status)].into(), 3, Some(2));
+    assert_eq!(with_record(seen(true, 9_000)), Some(9_000), "a second outage");
+    assert_eq!(with_record(seen(false, 9_000)), Some(2_000), "the peer has restarted");
 }
 
 #[test]

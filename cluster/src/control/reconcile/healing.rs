@@ -24,8 +24,8 @@ pub struct Healing {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HealingState {
-    /// It has been offline for less than `cluster.healAfter`.
-    Waiting { seconds_left: u64 },
+    /// It has been offline for less than `cluster.healAfter`. `blocker` would prevent healing now.
+    Waiting { seconds_left: u64, blocker: Option<HealingBlocker> },
     /// It is dead, and its replicas are being rebuilt on other nodes.
     Rebuilding { groups_left: usize },
     /// None of its remaining replicas can be rebuilt.
@@ -73,10 +73,13 @@ impl HealingBlocker {
 impl fmt::Display for HealingState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Waiting { seconds_left: seconds_left @ ..60 } => {
+            Self::Waiting { blocker: Some(blocker), .. } => {
+                write!(f, "offline; its replicas cannot be rebuilt: {blocker}")
+            }
+            Self::Waiting { seconds_left: seconds_left @ ..60, .. } => {
                 write!(f, "offline; it is declared dead in {seconds_left} s")
             }
-            Self::Waiting { seconds_left } => {
+            Self::Waiting { seconds_left, .. } => {
                 write!(f, "offline; it is declared dead in {} min", seconds_left.div_ceil(60))
             }
             Self::Rebuilding { groups_left } => {
@@ -118,8 +121,14 @@ pub(in crate::control) fn healing(
             progress(*node, settings.group_count, metadata, observed)
         } else {
             let seconds = settings.heal_after?.as_secs();
+            let outlook = progress(*node, settings.group_count, metadata, observed);
             HealingState::Waiting {
                 seconds_left: seconds.saturating_sub(outage.offline_ms / 1_000),
+                blocker: if let HealingState::Blocked(cause) = outlook {
+                    Some(cause)
+                } else {
+                    None
+                },
             }
         };
         Some((*node, Healing { offline_since: outage.since, state }))
@@ -174,7 +183,7 @@ pub(super) fn log_changes(
         let node = node.0;
         match state {
             _ if is_reported => {}
-            HealingState::Waiting { seconds_left } => {
+            HealingState::Waiting { seconds_left, .. } => {
                 tracing::info!(node, seconds_left, "node is offline; waiting before healing");
             }
             HealingState::Rebuilding { groups_left } => {

@@ -170,7 +170,7 @@ impl Model {
 fn replicas_are_rebuilt_after_the_delay_and_return_with_their_node() {
     let mut model = Model::new();
     model.run(HEAL_AFTER_S);
-    assert_eq!(model.state(), Some(HealingState::Waiting { seconds_left: 5 }));
+    assert_eq!(model.state(), Some(HealingState::Waiting { seconds_left: 5, blocker: None }));
     assert_eq!(model.changes(), []);
     model.run(1);
     assert_eq!(model.state(), Some(HealingState::Rebuilding { groups_left: 6 }));
@@ -330,4 +330,16 @@ fn status_names_what_blocks_healing() {
     assert_eq!(model.state(), blocked(HealingBlocker::NoSpareNode).0);
     model.groups[..8].iter_mut().for_each(|group| group.leader = None);
     assert_eq!((model.state(), model.copies()), blocked(HealingBlocker::NoQuorum));
+}
+
+#[test]
+fn status_promises_no_healing_without_a_spare_node() {
+    let mut model = Model::new();
+    model.groups.iter_mut().for_each(|group| group.voters = vec![1, 2, 3, 4]);
+    model.run(10);
+    let text = model.state().map(|state| state.to_string()).unwrap_or_default();
+    assert!(
+        text.starts_with("offline; its replicas cannot be rebuilt: there is no spare"),
+        "{text}"
+    );
 }
