@@ -4,6 +4,7 @@ mod backup;
 mod certificate;
 mod cluster;
 mod conversion;
+mod cpu_starvation;
 mod disk_space;
 mod disk_watchdog;
 mod executor;

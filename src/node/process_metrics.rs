@@ -9,7 +9,7 @@ use std::{
 use jindou_api::{PluginStats, ProcessStats};
 use jindou_core::util::histogram::LatencyHistogram;
 
-use super::health::NodeHealth;
+use super::{cpu_starvation, health::NodeHealth};
 
 /// Clock ticks per second of /proc (USER_HZ, fixed at 100 on Linux).
 const TICKS_PER_SECOND: u64 = 100;
@@ -29,6 +29,8 @@ pub(super) fn read(health: &NodeHealth) -> ProcessStats {
         allocated_size: resident_size,
         cpu_seconds,
         cpu_percent: cpu_percent(cpu_seconds),
+        cpu_throttled_us: cpu_starvation::throttled_us(),
+        cpu_wait_us: cpu_starvation::wait_us(),
         open_fds: open_files(reported_open_files(), health),
         fds_max: fds_max(),
         threads: status_number(&status, "Threads:"),

@@ -140,6 +140,7 @@ impl Machine for CoreMachine {
 
 /// Runs a shard until shutdown. An error stops the node.
 pub(super) async fn run(context: ShardContext, parts: ShardDeps) {
+    super::cpu_starvation::watch_this_thread();
     let (stop, health, watchdog) =
         (context.stop.clone(), parts.health.clone(), parts.watchdog.clone());
     let shard = context.shard.0;

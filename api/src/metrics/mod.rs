@@ -27,6 +27,8 @@ mod shard;
 mod v2;
 pub(crate) mod varz;
 
+use std::time::Duration;
+
 use http::{HeaderValue, StatusCode};
 use jindou_core::request::ShardMetrics;
 use prometheus::{Encoder as _, Opts, TextEncoder};
@@ -244,7 +246,7 @@ fn render(
     Ok(text)
 }
 
-/// Standard process metrics, and the Go runtime metrics that v2's dashboards use.
+/// Standard process metrics, CPU starvation, and the Go runtime metrics that v2's dashboards use.
 fn put_process_metrics(page: &Scrape, process: &ProcessStats) -> prometheus::Result<()> {
     let own = |name: &str, help: &str| Opts::new(name, help);
     let started = process.started_ms.max(0) / 1000;
@@ -269,6 +271,20 @@ fn put_process_metrics(page: &Scrape, process: &ProcessStats) -> prometheus::Res
     ];
     for (name, value, help) in gauges {
         page.put(own(name, help), Gauge, value)?;
+    }
+    for (name, value_us, help) in [
+        (
+            "jindou_cpu_throttled_seconds_total",
+            process.cpu_throttled_us,
+            "Time throttled by a cgroup CPU limit, summed over CPUs. 0 without a limit.",
+        ),
+        (
+            "jindou_cpu_wait_seconds_total",
+            process.cpu_wait_us,
+            "Run-queue delay: time that a runnable shard waited for a CPU, averaged over the shards.",
+        ),
+    ] {
+        page.put_float(own(name, help), Counter, Duration::from_micros(value_us).as_secs_f64())?;
     }
     page.put_float(
         own("process_cpu_seconds_total", "Total user and system CPU time spent in seconds."),

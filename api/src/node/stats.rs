@@ -27,6 +27,10 @@ pub struct ProcessStats {
     pub cpu_seconds: f64,
     /// Recent CPU usage as a percentage of one core.
     pub cpu_percent: f64,
+    /// The time for which a cgroup's CPU limit has stopped the process, summed over CPUs.
+    pub cpu_throttled_us: u64,
+    /// The time that a shard has waited for a CPU since the start, averaged over the shards.
+    pub cpu_wait_us: u64,
     /// Open file descriptors.
     pub open_fds: u64,
     /// The file descriptor limit.

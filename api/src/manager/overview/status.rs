@@ -172,7 +172,7 @@ impl ApiState {
             peers: peers.collect(),
             connections: latest("connections"),
             users: latest("users"),
-            sends_per_s: latest("send_packets"),
+            sends_per_s: latest("sends"),
             ack_p50_us: latest("ack_p50_us"),
             ack_p99_us: latest("ack_p99_us"),
             disk: Disk {

@@ -58,6 +58,7 @@ const METRICS: &[(&str, &str)] = &[
     ("refused_busy", "jindou_shed_total"),
     ("disk_free", "jindou_disk_free_bytes"),
     ("client_api_connections", "jindou_client_api_connections"),
+    ("sends", "jindou_send_ack_seconds_count"),
 ];
 
 /// A `/api/v1/query_range` query and its response parser. Parsing is slow, so run it off the shard

@@ -110,6 +110,9 @@ pub(super) const SERIES: &[(&str, Measure)] = &[
     ("client_api_limited", Rate(|c| c.client.limited)),
     ("client_api_unavailable", Rate(|c| c.client.unavailable)),
     ("client_api_p99_us", Percentile(|c| c.client.durations, 99)),
+    ("sends", Rate(|c| c.sum(|v| v.acks.total()))),
+    ("cpu_throttled_us", Rate(|c| c.process.cpu_throttled_us)),
+    ("cpu_wait_us", Rate(|c| c.process.cpu_wait_us)),
 ];
 
 fn rejected(counts: &Counts) -> u64 {

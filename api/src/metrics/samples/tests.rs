@@ -69,6 +69,37 @@ fn samples_cover_all_nodes_and_report_offline_ones() {
 }
 
 #[test]
+fn api_sends_and_cpu_starvation_are_sampled() {
+    let samples = std::sync::Arc::<crate::Samples>::default();
+    let after = |seconds: u32| {
+        // A send through the HTTP API is acknowledged, but is no client frame.
+        let mut stats = ShardMetrics::default();
+        for _ in 0..3 * seconds {
+            stats.acks.record(100);
+        }
+        let fixture = Fixture::configured(
+            move |_, _| Reply::Metrics(Box::new(stats)),
+            |node, settings| {
+                node.now_ms += i64::from(seconds) * 1_000;
+                node.mono_ms = u64::from(seconds) * 1_000;
+                node.process.cpu_throttled_us = u64::from(seconds) * 700;
+                node.process.cpu_wait_us = u64::from(seconds) * 200;
+                settings.samples = samples.clone();
+            },
+        );
+        block_on(fixture.api.take_sample());
+        fixture
+    };
+    after(0);
+    let fixture = after(5);
+    assert_eq!(get(&fixture, "/manager/overview")["nodes"][0]["sends_per_s"], 6);
+    for (name, value) in [("send_packets", 0), ("cpu_throttled_us", 700), ("cpu_wait_us", 200)] {
+        let response = get(&fixture, &format!("/manager/samples?range=5&names={name}"));
+        assert_eq!(response["series"][0]["values"], json!([value]), "{name}");
+    }
+}
+
+#[test]
 fn peer_query_returns_requested_samples() {
     let fixture = measured();
     let send = r#"{"samples":{"window":{"step_s":5,"from":1735689605,"count":1},"names":["connections"]}}"#;
