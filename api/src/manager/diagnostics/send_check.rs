@@ -100,6 +100,14 @@ impl SendAttempt<'_> {
         if code == Code::SystemError { Err(ApiError::Failed(Failure::Busy)) } else { Ok(code) }
     }
 
+    async fn channel_exists(&self, api: &ApiState) -> Result<bool, ApiError> {
+        let channel = ChannelId::new(self.channel_id, self.channel_type);
+        let target = Target::Id(channel.id.clone());
+        let reply = api.node.request(target, Request::ReadInfo { channel }).await;
+        let Reply::Info(info) = reply else { return Err(ApiError::from_reply(&reply, "")) };
+        Ok(info.is_some())
+    }
+
     /// The fix for a rejection code.
     fn fix(&self, code: Code) -> Option<Fix> {
         // An agent channel uses the deny list of the user whom the ID names.
@@ -153,6 +161,15 @@ fn adjust_for_viewer(checks: &mut Vec<CheckJson>, is_muted: bool) {
     checks.extend(is_muted.then(|| check("other", true, Code::NotAllowSend, None)));
 }
 
+/// Adding a member would create the channel, whose ID is probably mistyped.
+fn adjust_for_missing_channel(checks: &mut Vec<CheckJson>) {
+    let Some(at) = checks.iter().position(|check| check.rule == "member") else { return };
+    if let Some(member) = checks.get_mut(at) {
+        member.fix = None;
+    }
+    checks.insert(at, check("channel_exists", true, Code::SubscriberNotExist, None));
+}
+
 /// GET /manager/why.
 pub(crate) async fn diagnose(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let (uid, channel_id) = (req.query.text("uid"), req.query.text("channel_id"));
@@ -183,11 +200,14 @@ pub(crate) async fn diagnose(api: &ApiState, req: &ApiRequest) -> ApiResult {
         check("send_ban", own.send_ban, Code::SendBan, may_send),
     ];
     checks.extend(attempt.channel_checks(code));
-    if channel_type == kind::LIVE
-        && code == Code::SubscriberNotExist
-        && let Ok(room) = read_status(api, channel_id).await
-    {
-        adjust_for_viewer(&mut checks, room.settings.is_muted);
+    if code == Code::SubscriberNotExist {
+        if channel_type == kind::LIVE
+            && let Ok(room) = read_status(api, channel_id).await
+        {
+            adjust_for_viewer(&mut checks, room.settings.is_muted);
+        } else if !attempt.channel_exists(api).await? {
+            adjust_for_missing_channel(&mut checks);
+        }
     }
     let allowed = checks.iter().all(|check| check.ok != Some(false));
     Ok(json_response(&DiagnosisJson { allowed, checks }))
@@ -215,6 +235,9 @@ mod tests {
     fn diagnosis(code: Code, own: ChannelInfo, target: &str) -> Value {
         let fixture = Fixture::with_responder(move |_, request| match request {
             Request::Online { .. } => Reply::Online(Vec::new()),
+            Request::ReadInfo { channel } if channel.kind != kind::PERSON => {
+                Reply::Info((&*channel.id != "gruop").then(ChannelInfo::default))
+            }
             Request::ReadInfo { channel } => {
                 assert_eq!((&*channel.id, channel.kind), ("a", kind::PERSON));
                 Reply::Info(Some(own))
@@ -278,6 +301,17 @@ mod tests {
         }
         let other = diagnosis(Code::RateLimit, ChannelInfo::default(), group);
         assert_eq!(failed_checks(&other)[0]["rule"], "other");
+    }
+
+    #[test]
+    fn missing_channel_has_no_fix() {
+        let [missing, existing] = ["gruop", "group"].map(|id| {
+            let target = format!("channel_id={id}&channel_type=2");
+            diagnosis(Code::SubscriberNotExist, ChannelInfo::default(), &target)
+        });
+        let failed = |rule: &str| json!({"rule": rule, "ok": false, "reason": 3, "fix": null});
+        assert_eq!(failed_checks(&missing), [&failed("channel_exists"), &failed("member")]);
+        assert_eq!(failed_checks(&existing)[0]["fix"]["path"], "/manager/channel/subscriber_add");
     }
 
     #[test]
