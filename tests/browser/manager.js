@@ -50,8 +50,11 @@ async function moderateChannel(page) {
   await page.goto(`${manager}/web/why?uid=ann&channel_id=town&channel_type=2`);
   await page.getByRole('heading', { name: 'The channel is banned.' }).waitFor();
   await page.getByRole('button', { name: 'Fix …' }).click();
-  await agree(page, 'Allow ann to send to town', 'The channel will accept messages again.');
+  await agree(page, 'Allow ann to send to town', 'The channel will accept messages again, unless it is disbanded.');
   await page.getByRole('heading', { name: 'ann can send to town.' }).waitFor();
+  await page.goto(`${manager}/web/why?uid=ann&channel_id=twon&channel_type=2`);
+  await page.getByRole('heading', { name: 'The channel does not exist.' }).waitFor();
+  assert.equal(await page.getByRole('button', { name: 'Fix …' }).count(), 0);
   say('held: an operator bans a channel, and finds out why nobody can send');
 }
 
@@ -210,9 +213,9 @@ async function startErasure(page) {
   await page.getByLabel('Type writer to confirm').fill('write');
   assert.ok(await page.getByRole('button', { name: 'Erase', exact: true }).isDisabled());
   await page.getByLabel('Type writer to confirm').fill('writer');
-  await agree(page, 'Erase user writer', 'All their messages will be deleted for everyone.');
+  await agree(page, 'Erase user writer', 'All their messages will be deleted for everyone.', 'Started');
   await page.getByRole('link', { name: 'Audit log' }).click();
-  await page.getByText('erased a user: writer').waitFor();
+  await page.getByText('started the erasure of a user: writer').waitFor();
   await page.getByText('set the retention policy: the cluster').waitFor();
 }
 
@@ -230,12 +233,18 @@ async function drain(page) {
   await page.goto(`${manager}/web/cluster/nodes?open=${dying}`);
   await panel.getByRole('button', { name: 'Remove …' }).click();
   const removal = page.getByRole('dialog', { name: `Remove node ${dying}` });
-  await removal.getByText(`slot replicas move from node ${dying} to`).waitFor();
-  assert.equal(await removal.getByRole('listitem').count(), 2);
+  await removal.getByText(`on node ${dying} are dropped.`).waitFor();
+  await removal.getByText('Replicas per slot fall from 3 to 2.').waitFor();
+  await removal.getByText('The cluster then tolerates no node failure.').waitFor();
+  assert.doesNotMatch(await removal.innerText(), /replicas move/);
   await removal.getByRole('button', { name: 'Cancel' }).click();
   await panel.getByRole('button', { name: 'Drain …' }).click();
-  await agree(page, `Drain node ${dying}`, `Node ${dying} will lead no slots and can then be stopped.`);
+  await agree(page, `Drain node ${dying}`, `Node ${dying} will lead no slots and can then be stopped.`, 'Started');
   await panel.getByText('leads 0 of').waitFor();
+  await page.getByRole('link', { name: 'Overview' }).click();
+  await page.getByText(`Node ${dying} is drained`).waitFor();
+  await page.getByRole('row').filter({ hasText: dying }).getByText('drained').waitFor();
+  await page.goBack();
   await panel.getByRole('button', { name: 'Resume …' }).click();
   await agree(page, `Resume node ${dying}`, `rebalanced to include node ${dying}`);
   await panel.getByText(/leads [1-9]\d* of/).waitFor();
@@ -254,7 +263,7 @@ async function main(browser, people) {
   await own.getByRole('button', { name: 'Move …' }).click();
   const dialog = page.getByRole('dialog', { name: `Move slot ${slot.id} from node ${slot.leader_id} to node ${to}` });
   await dialog.getByRole('button', { name: 'Move', exact: true }).click();
-  await page.getByRole('status').getByText('Done:').waitFor();
+  await page.getByRole('status').getByText('Started:').waitFor();
   await own.locator('dd').first().getByText(to).waitFor();
   say('held: an operator moves a slot');
 

@@ -57,6 +57,9 @@ async function main(browser, people) {
   await guest.page.getByRole('button', { name: 'Log in' }).click();
   await guest.page.getByText('Invalid username or password.').waitFor();
   await guest.page.getByLabel('Password').fill('guest');
+  await guest.page.route('**/manager/login', (route) => route.fulfill({ status: 400, json: { msg: '没有配置jwt.secret' } }), { times: 1 });
+  await guest.page.getByRole('button', { name: 'Log in' }).click();
+  await guest.page.getByText('The node cannot get the key that signs logins.').waitFor();
   await guest.page.getByRole('button', { name: 'Log in' }).click();
   const panel = guest.page.getByRole('complementary');
   await panel.getByRole('heading', { name: 'Slot 3' }).waitFor();
@@ -113,6 +116,11 @@ async function main(browser, people) {
   say('held: every page on a phone');
   await monitoring.errorsAreTranslated(page, phone.page);
   await monitoring.partialResults(page);
+  await monitoring.overviewFollowsTheData(page);
+  await monitoring.failedRequests(page);
+  await monitoring.phoneKeepsTheEssentials(phone.page);
+  await monitoring.timesAreLocal(page);
+  await monitoring.differingSettings(page);
   await monitoring.settingsAndBackups(page);
   await monitoring.longIds(page, post);
 

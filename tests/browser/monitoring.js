@@ -1,4 +1,4 @@
-// Steps of manager_pages.js: alarms, advice, settings, backups, long IDs and language.
+// Steps of manager_pages.js: the overview, failed requests, settings, backups, phones, long IDs and language.
 'use strict';
 const assert = require('node:assert/strict');
 const { say } = require('./operators');
@@ -40,10 +40,10 @@ async function longIds(page, post) {
 }
 
 async function errorsAreTranslated(english, chinese) {
-  const errors = ['slots 3, 19: 获取频道所在节点失败！', 'slot 4: server is busy'];
+  const errors = ['slots 3, 19: 获取频道所在节点失败！', 'slot 4: server is busy', 'slot not found'];
   for (const [page, text] of [
-    [english, 'slots 3, 19: the slot has no leader · slot 4: server is busy'],
-    [chinese, '槽位 3, 19: 获取频道所在节点失败！ · 槽位 4: 服务器繁忙'],
+    [english, 'slots 3, 19: the slot has no leader · slot 4: server is busy · slot not found'],
+    [chinese, '槽位 3, 19: 获取频道所在节点失败！ · 槽位 4: 服务器繁忙 · 槽位不存在'],
   ]) {
     await page.route('**/cluster/devices*', (route) => route.fulfill({ json: { data: [], errors } }));
     await page.goto(`${manager}/web/data/device`);
@@ -82,6 +82,126 @@ async function partialResults(page) {
   say('held: missing data is unknown instead of empty, and a hung node delays no other');
 }
 
+/** Serves the real overview, as `change` has modified it. */
+const changeOverview = (page, change) => page.route('**/manager/overview', async (route) => {
+  const overview = await (await route.fetch()).json();
+  change(overview);
+  await route.fulfill({ json: overview });
+});
+
+async function overviewFollowsTheData(page) {
+  const verdict = page.locator('.verdict');
+  const show = async (nodes, fields, ...texts) => {
+    await changeOverview(page, (overview) => Object.assign(overview, {
+      slots: { count: 64, led: 64, replicated: 64, moving: 0 }, tolerates: { nodes: 0 }, alarms: [], overloaded: [], throttled: [], errors: [],
+      nodes: nodes.map((node, place) => ({ id: String(place + 1), online: true, since: null, stop: null, ...node })),
+    }, fields));
+    await page.goto(`${manager}/web/`);
+    for (const text of texts) await verdict.getByText(text).waitFor();
+    const shown = { text: await verdict.innerText(), classes: await verdict.getAttribute('class') };
+    await page.unrouteAll({ behavior: 'ignoreErrors' });
+    return shown;
+  };
+  assert.equal((await show([{}, {}], {}, 'but the cluster tolerates no node failure')).classes, 'verdict busy');
+
+  // The outage record dates from an earlier outage.
+  const healing = { state: 'waiting', since: Date.UTC(2020, 0, 15) / 1000, seconds: 1740, replicas: 17 };
+  const offline = { online: false, since: Date.UTC(2020, 5, 15), healing };
+  await show([{}, {}, offline], {}, /offline since 1\d Jun/, 'Healing starts in 29 min', 'Users are still served');
+  const alarms = [{ kind: 'writes_blocked', critical: true, node_id: null, start: 1, end: null, reported_by: ['1'] }];
+  assert.doesNotMatch((await show([{}, {}, offline], { alarms }, 'Node 3 has been offline')).text, /still served/);
+  const slots = { count: 64, led: 0, replicated: 0, moving: 0 };
+  const isolated = await show([{}, offline, offline], { slots, tolerates: undefined }, 'the others may still be serving');
+  assert.doesNotMatch(isolated.text, /still served|under-replicated/);
+  say('held: the overview promises only what its data shows');
+}
+
+async function failedRequests(page) {
+  await page.goto(`${manager}/web/`);
+  await page.getByRole('region', { name: 'Now' }).waitFor();
+  await page.route('**/manager/overview', (route) => route.abort());
+  await page.getByRole('heading', { name: 'The state of the cluster is unknown.' }).waitFor();
+  assert.equal(await page.locator('.state.good, .verdict.good, .figures').count(), 0);
+
+  await page.goto(`${manager}/web/cluster/nodes?open=${dying}`);
+  const dotColour = () => page.locator('.state.good').first().evaluate((state) => getComputedStyle(state, '::before').color);
+  const green = await dotColour();
+  await page.route('**/cluster/nodes', (route) => route.abort());
+  await page.getByRole('alert').filter({ hasText: 'Retrying. The data below is outdated.' }).waitFor();
+  assert.notEqual(await dotColour(), green);
+
+  const dialog = page.getByRole('dialog');
+  await page.route('**/drain', (route) => route.abort());
+  await page.getByRole('button', { name: 'Drain …' }).click();
+  await dialog.getByText('The node is not responding.', { exact: true }).waitFor();
+  await page.route('**/manager/plan/**', (route) => route.fulfill({ json: { plan: [], possible: true, why_not: null } }));
+  await dialog.getByRole('button', { name: 'Try again' }).click();
+  await dialog.getByRole('button', { name: 'Drain', exact: true }).click();
+  await dialog.getByText('The action may still have taken effect.').waitFor();
+  assert.doesNotMatch(await dialog.innerText(), /Retrying/);
+  await dialog.getByRole('button', { name: 'Cancel' }).click();
+
+  // A further page of a list is retried too.
+  const device = (uid) => ({ uid, device_flag: 0, device_level: 0, created_at: 1, updated_at: 1 });
+  await page.route('**/cluster/devices*', (route) => {
+    const isFirst = !route.request().url().includes('offset_created_at');
+    return route.fulfill({ json: { data: [device(isFirst ? 'first' : 'second')], more: Number(isFirst) } });
+  });
+  await page.route('**/cluster/devices*offset_created_at*', (route) => route.abort(), { times: 1 });
+  await open(page, 'Devices');
+  await page.getByRole('link', { name: 'second' }).waitFor();
+
+  await page.route('**/plugin/bind*', (route) => route.fulfill({ json: [{ uid: 'bot', plugin_no: 'echo' }] }));
+  await page.route('**/manager/plugins*', (route) => route.fulfill({ json: { data: [], errors: [{ node_id: dying }] } }));
+  await open(page, 'Plugin bindings');
+  await page.getByRole('row', { name: /^bot echo unknown/ }).waitFor();
+  await page.unrouteAll({ behavior: 'ignoreErrors' });
+  say('held: a failed request is retried where the page says so, and old data does not look current');
+}
+
+/** `page` is in Chinese. */
+async function phoneKeepsTheEssentials(page) {
+  const ban = { time: Date.now(), user: 'op', address: '', act: 'channel_ban', target: 'channel town (2)', detail: '', ok: false };
+  const data = [{ ...ban, id: '2', msg: 'server is busy' }, { ...ban, id: '1', msg: 'context deadline exceeded' }];
+  await page.route('**/cluster/audit*', (route) => route.fulfill({ json: { data } }));
+  await page.goto(`${manager}/web/audit`);
+  for (const name of [/^失败 封禁了频道/, /^结果未知 封禁了频道/]) await page.getByRole('cell', { name }).waitFor();
+
+  await page.goto(`${manager}/web/data/message?channel_id=town&channel_type=2`);
+  await page.getByRole('row', { name: /ann town .*\d\d:\d\d.*<img/ }).waitFor();
+
+  const connections = [{ id: 1, uid: 'ann', ip: '127.0.0.1', port: 1, uptime: '1s', idle: '1s', device: 'APP', in_msgs: 7, out_msgs: 9 }];
+  await page.route('**/connz*', (route) => route.fulfill({ json: { connections, total: 1 } }));
+  await page.goto(`${manager}/web/data/connection?open=${dying}-1`);
+  await page.locator('.facts div').filter({ hasText: /^上行消息7$/ }).waitFor();
+  await page.unrouteAll({ behavior: 'ignoreErrors' });
+  say('held: a phone shows failed actions, and the time and channel of a message');
+}
+
+async function timesAreLocal(page) {
+  const entry = { term: 1, cmd: 'entry', data: '1 commands, 9 bytes', time_format: '2001-02-03 04:05:06' };
+  // An older release sends only the text.
+  const logs = [{ ...entry, index: 2, time_ms: Date.UTC(2020, 5, 15) }, { ...entry, index: 1 }];
+  await page.route('**/cluster/logs*', (route) => route.fulfill({ json: { logs, applied: 2, more: 0 } }));
+  await page.goto(`${manager}/web/cluster/log`);
+  for (const name of [/^1\d Jun/, '2001-02-03 04:05:06 (node time)']) await page.getByRole('cell', { name }).waitFor();
+  await page.unrouteAll({ behavior: 'ignoreErrors' });
+  say('held: a time is local, or marked as the node\'s');
+}
+
+async function differingSettings(page) {
+  await changeOverview(page, (overview) => (overview.nodes[0].differing = ['auth.users']));
+  await page.route('**/cluster/info', (route) => route.fulfill({ json: { slotReplicaCount: 3, nodes: [{ status: 3 }] } }));
+  await page.goto(`${manager}/web/`);
+  await page.getByRole('link', { name: 'Compare settings' }).click();
+  const rows = page.getByRole('region', { name: 'Effective settings' }).getByRole('row');
+  await rows.filter({ hasText: /^auth\.users.*differs on node \d+/ }).waitFor();
+  assert.equal(await rows.count(), 2);
+  await page.locator('.facts div').filter({ hasText: /^Replicas per slot1$/ }).waitFor();
+  await page.unrouteAll({ behavior: 'ignoreErrors' });
+  say('held: the notice about differing settings leads to exactly those');
+}
+
 async function deadNode(page) {
   const [response] = await Promise.all([page.waitForResponse(/\/manager\/samples.*threads/), open(page, 'Machines')]);
   assert.ok((await response.json()).errors.some(({ node_id }) => node_id === dying));
@@ -89,7 +209,12 @@ async function deadNode(page) {
   await open(page, 'Overview');
   const alarms = page.getByRole('region', { name: 'Alarms' }).getByRole('listitem');
   await alarms.filter({ hasText: new RegExp(`Node ${dying} unreachable.*\\d\\d:\\d\\d – ongoing`) }).waitFor();
+  await page.getByText('Its replicas cannot be rebuilt: there is no spare node.').waitFor();
+  await page.getByText('Users are still served by the other nodes').waitFor();
   say('held: a dead node raises an alarm and stays in the charts');
 }
 
-module.exports = { deadNode, errorsAreTranslated, longIds, partialResults, settingsAndBackups };
+module.exports = {
+  deadNode, differingSettings, errorsAreTranslated, failedRequests, longIds, overviewFollowsTheData, partialResults, phoneKeepsTheEssentials,
+  settingsAndBackups, timesAreLocal,
+};

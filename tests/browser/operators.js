@@ -37,12 +37,12 @@ async function logIn(page, user, address = '/login') {
   await page.getByRole('navigation').getByText(user, { exact: true }).waitFor();
 }
 
-/** Agrees to what a button asks, which says what will happen. */
-async function agree(page, title, effect) {
+/** Agrees to what a button asks, which says what will happen. `outcome` is `Started` for an action that continues in the background. */
+async function agree(page, title, effect, outcome = 'Done') {
   const dialog = page.getByRole('dialog', { name: title, exact: true });
   await dialog.getByText(effect).waitFor();
   await dialog.getByRole('button').last().click();
-  await page.getByRole('status').getByText(`Done: ${title}`, { exact: true }).waitFor();
+  await page.getByRole('status').getByText(`${outcome}: ${title}`, { exact: true }).waitFor();
 }
 
 async function browse(main) {

@@ -28,7 +28,7 @@ const FIRST_VISIT_STEPS: usize = 7;
 /// Steps of `manager.js`.
 const MANAGER_STEPS: usize = 9;
 /// Steps of `manager_pages.js`.
-const MANAGER_PAGES_STEPS: usize = 14;
+const MANAGER_PAGES_STEPS: usize = 19;
 /// Steps of `trace.js`.
 const TRACE_STEPS: usize = 5;
 /// Steps of `plugins.js`.

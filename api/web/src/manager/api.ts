@@ -12,6 +12,11 @@ export type Login = { username: string; token: string; exp: number; permissions:
 
 /** A failed call. `status` is 0 without a response, and `code` is set by routes that have error codes. */
 export class Problem extends Error {
+  /** Set by a caller that repeats the call by itself. */
+  isRetried = false;
+  /** Set by a caller that still shows an earlier response. */
+  isStale = false;
+
   constructor(readonly status: number, message: string, readonly path: string, readonly code?: string) {
     super(message);
   }

@@ -22,6 +22,9 @@ export const acts = signal(0);
 const RETRY_MS = 5000;
 const isAway = (error: unknown) => (error as Problem).status === 0;
 
+/** Adds what the caller does about a failure, so that the page can say it. */
+export const handled = (error: unknown, how: Pick<Problem, 'isRetried' | 'isStale'>): Problem => Object.assign(error as Problem, how);
+
 /**
  * Runs `round` now and whenever `what` changes or somebody has acted, and again after as many ms as it gives, unless that is
  * 0. A hidden tab asks nothing: what was due meanwhile is done when somebody looks again.
@@ -79,8 +82,12 @@ export function useAsk<T>(path: string | null, everyMs = 0): Asked<T> {
       return everyMs;
     } catch (error) {
       if (signal.aborted) return 0;
-      setState((before) => ({ path, data: before.path === path ? before.data : fromBefore, problem: error as Problem, isBusy: false }));
-      return everyMs || (isAway(error) ? RETRY_MS : 0);
+      const wait = everyMs || (isAway(error) ? RETRY_MS : 0);
+      setState((before) => {
+        const data = before.path === path ? before.data : fromBefore;
+        return { path, data, problem: handled(error, { isRetried: wait > 0, isStale: data !== undefined }), isBusy: false };
+      });
+      return wait;
     }
   }, `${everyMs} ${path}`);
   // What was answered to another question never stands under this one.
@@ -126,7 +133,7 @@ export function usePages<Row>(next: (last: Row | undefined, count: number) => st
       return 0;
     } catch (error) {
       if (signal.aborted) return 0;
-      setState({ rows, errors, isBusy: false, hasMore: false, problem: error as Problem });
+      setState({ rows, errors, isBusy: false, hasMore: false, problem: handled(error, { isRetried: isAway(error), isStale: false }) });
       return isAway(error) ? RETRY_MS : 0;
     }
   };
@@ -134,10 +141,15 @@ export function usePages<Row>(next: (last: Row | undefined, count: number) => st
     ended.current = signal;
     return load(first, { rows: [], errors: [] }, signal);
   }, first);
+  const loadMore = async (signal: AbortSignal) => {
+    if (signal.aborted) return;
+    const wait = await load(next(state.rows.at(-1), state.rows.length), state, signal);
+    if (wait) setTimeout(() => void loadMore(signal), wait);
+  };
   return {
     ...state,
     more: () => {
-      if (!state.isBusy && state.hasMore && ended.current) void load(next(state.rows.at(-1), state.rows.length), state, ended.current);
+      if (!state.isBusy && state.hasMore && ended.current) void loadMore(ended.current);
     },
   };
 }

@@ -78,6 +78,12 @@ export function tick(ms: number, step: number): string {
 export const fullMoment = (ms: Number): string => (ms ? full.format(ms) : NONE);
 export const zonedMoment = (ms: Number): string => (ms ? zoned.format(ms) : NONE);
 
+/** A time in ms. Older releases send only `serverText`, which is in the node's time zone. */
+export function momentOr(ms: number | undefined, serverText: string | undefined): string {
+  if (ms !== undefined) return moment(ms);
+  return serverText ? t('{0} (node time)', serverText) : NONE;
+}
+
 /** RFC 3339 with milliseconds, in the browser's time zone. */
 export function timestamp(ms: number): string {
   const offset = -new Date(ms).getTimezoneOffset();

@@ -9,6 +9,9 @@ export const nodes = signal<string[]>([]);
 /** Those of them that answer. */
 export const online = signal<string[]>([]);
 
+/** Values of a node's `status`. */
+export const [LEAVING, DRAINED] = [4, 5];
+
 /** As many as app.css has: `--node-0` and on. */
 const COLOURS = 8;
 

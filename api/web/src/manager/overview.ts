@@ -2,7 +2,7 @@
 
 import { useState } from 'preact/hooks';
 import { call, type Problem } from './api';
-import { useAsk, useRounds } from './ask';
+import { handled, useAsk, useRounds } from './ask';
 import type { Advice } from './ui/advice';
 import type { Alarm } from './ui/alarms';
 import type { AuditRow } from './ui/audit';
@@ -145,7 +145,7 @@ export function useOverview(): { data: Overview | undefined; problem: Problem | 
       setGathered({ data: await gather(signal) });
     } catch (error) {
       if (signal.aborted) return 0;
-      setGathered((before) => ({ ...before, problem: error as Problem }));
+      setGathered((before) => ({ ...before, problem: handled(error, { isRetried: true, isStale: !!before.data }) }));
     }
     return EVERY_MS;
   }, String(isOlder));

@@ -7,6 +7,7 @@ const ENGLISH = new Map([
   ['没有权限', 'Permission denied.'],
   ['获取频道所在节点失败！', 'the slot has no leader'],
   ['数据格式有误！', 'malformed request'],
+  ['新版本临时订阅者已不支持！', 'temporary subscribers are not supported'],
   ['节点不存在！', 'node not found'],
   ['压测机器不存在！', 'load tester not found'],
   ['请求压测机失败！', 'load tester request failed'],
@@ -39,6 +40,13 @@ const TO_CHINESE: Pattern[] = [
   [/^(\w+) is longer than (\d+) bytes$/, '$1 超过 $2 字节'],
   [/^(\w+) must be (\d+) to (\d+)$/, '$1 必须在 $2 到 $3 之间'],
   [/^(".*") is not listed in stressTesters$/, '$1 不在 stressTesters 中'],
+  [/^(\w+) (?:is|are) required$/, '$1 不能为空'],
+  [/^too many (\w+) entries in one request \(limit (\d+)\)$/, '一次请求中的 $1 过多（上限 $2）'],
+  [/^at most (\d+) testers can be registered$/, '最多只能添加 $1 台压测机'],
+  [/^there is no node (\d+)$/, '节点 $1 不存在'],
+  [/^node (\d+) was removed from the cluster$/, '节点 $1 已被移出集群'],
+  [/^the disk of node (\d+) is stalled$/, '节点 $1 的磁盘无响应'],
+  [/^(\d+) commands, (\d+) bytes$/, '$1 条命令，$2 字节'],
 ];
 
 const [texts, patterns] = isChinese ? [new Map(Object.entries(refusals)), TO_CHINESE] : [ENGLISH, TO_ENGLISH];
@@ -50,6 +58,9 @@ function clause(text: string): string {
 
 /** An error message in the reader's language. Unknown parts are kept. */
 export const said = (message: string): string => texts.get(message) ?? message.split(': ').map(clause).join(': ');
+
+/** Whether a request timed out, which leaves its outcome open. */
+export const isTimeout = (message: string): boolean => /deadline exceeded|timed out/.test(message);
 
 /** The reader's half of a name such as `办公 · Office`. */
 export const localName = (name: string): string => name.split(' · ').at(isChinese ? 0 : -1) ?? name;

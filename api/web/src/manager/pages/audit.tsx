@@ -5,7 +5,7 @@ import { withQuery } from '../api';
 import { isPartial, usePages } from '../ask';
 import { fullMoment, moment } from '../format';
 import { param } from '../router';
-import { actName, type AuditRow, objectOf, Outcome } from '../ui/audit';
+import { actName, type AuditRow, FailureMark, objectOf, Outcome } from '../ui/audit';
 import { Gaps, Page, PickFilter, Trouble } from '../ui/parts';
 import { type Column, Table } from '../ui/table';
 import { t } from '../words';
@@ -15,7 +15,7 @@ const keyOf = ({ id }: AuditRow) => id;
 
 function Deed({ row }: { row: AuditRow }) {
   const [what, how] = objectOf(row);
-  return <>{actName(row.act)}: {what} <span class="muted">{how}</span></>;
+  return <><FailureMark row={row} />{actName(row.act)}: {what} <span class="muted">{how}</span></>;
 }
 
 const columns = (): Column<AuditRow>[] => [

@@ -2,7 +2,7 @@
 
 import { useMemo } from 'preact/hooks';
 import { withQuery } from '../api';
-import { useAsk } from '../ask';
+import { isPartial, useAsk } from '../ask';
 import { param } from '../router';
 import { ActButton } from '../ui/act';
 import { Page, PickFilter, State, TextFilter, Trouble, User } from '../ui/parts';
@@ -14,11 +14,11 @@ type Binding = { uid: string; plugin_no: string };
 
 const EVERY_MS = 10_000;
 
-/** `there`: the plugins that answer now; `undefined`: that is not known. */
-const columns = (there: Set<string> | undefined): Column<Binding>[] => [
+/** `there`: the plugins that answer now; `undefined`: that is not known. `hasGaps`: some node did not report its own. */
+const columns = (there: Set<string> | undefined, hasGaps: boolean): Column<Binding>[] => [
   { title: t('User'), ids: ({ uid }) => [uid], cell: ({ uid }) => <User uid={uid} /> },
   { title: t('Plugin'), cell: ({ plugin_no }) => plugin_no },
-  { title: t('State'), width: 110, from: 560, cell: ({ plugin_no }) => there && (there.has(plugin_no) ? <State is="good">{t('running')}</State> : <State is="bad">{t('stopped')}</State>) },
+  { title: t('State'), width: 110, from: 560, cell: ({ plugin_no }) => there && (there.has(plugin_no) ? <State is="good">{t('running')}</State> : hasGaps ? t('unknown') : <State is="bad">{t('stopped')}</State>) },
   {
     title: t('Actions'),
     width: 150,
@@ -38,9 +38,10 @@ const columns = (there: Set<string> | undefined): Column<Binding>[] => [
 export function BindingsPage() {
   const [uid, plugin_no] = [param('uid'), param('plugin_no')];
   const { data, problem, isBusy } = useAsk<Binding[]>(withQuery('/plugin/bind', { uid, plugin_no }));
-  const { data: plugins } = useAsk<Plugins>('/manager/plugins?type=ai', EVERY_MS);
+  const { data: plugins, problem: pluginsProblem } = useAsk<Plugins>('/manager/plugins?type=ai', EVERY_MS);
+  const hasGaps = isPartial(pluginsProblem, plugins?.errors);
   const running = plugins?.data.filter(({ status }) => status === 1).map(({ no }) => no).sort().join(' ');
-  const shown = useMemo(() => columns(running === undefined ? undefined : new Set(running.split(' '))), [running]);
+  const shown = useMemo(() => columns(running === undefined ? undefined : new Set(running.split(' ')), hasGaps), [running, hasGaps]);
   // One that is away may still have users.
   const known = new Set([...(plugins?.data ?? []).map(({ no }) => no), ...(data ?? []).map((binding) => binding.plugin_no), plugin_no]);
   const options = [...known].filter(Boolean).sort().map((no): [string, string] => [no, no]);

@@ -3,13 +3,13 @@
 import { useMemo } from 'preact/hooks';
 import { withQuery } from '../api';
 import { isPartial, usePages } from '../ask';
-import { count, fromNs, moment, NONE } from '../format';
+import { count, fromNs, moment, momentOr, NONE } from '../format';
 import { nodes } from '../nodes';
 import { at, param } from '../router';
 import { channelIds, channelType, channelTypes, PERSON } from '../ui/channels';
 import { Members } from '../ui/members';
 import { ChannelActs } from '../ui/moderation';
-import { Facts, Gaps, NodeMark, OneNodeFilter, Page, Panel, Part, PickFilter, State, TextFilter, theNode, Trouble } from '../ui/parts';
+import { Facts, Gaps, NodeMark, OneNodeFilter, Page, Panel, Part, PickFilter, State, TextFilter, theNode, Trouble, User } from '../ui/parts';
 import { Replicas } from '../ui/replicas';
 import { hasPolicy, Retention } from '../ui/retention';
 import { type Column, Table } from '../ui/table';
@@ -19,6 +19,7 @@ type Channel = {
   channel_id: string;
   channel_type: number;
   created_at: string;
+  last_msg_time?: number;
   /** Of /cluster/channels. */
   slot?: number;
   ban?: number;
@@ -27,7 +28,6 @@ type Channel = {
   denylist_count?: number;
   allowlist_count?: number;
   last_msg_seq?: number;
-  last_msg_time?: number;
   /** Of /cluster/nodes/:id/channels. */
   slot_id?: number;
   leader_id?: number;
@@ -54,10 +54,10 @@ const common = (): Column<Channel>[] => [
 const dataColumns = (): Column<Channel>[] => [
   ...common(),
   { title: t('State'), width: 110, from: 700, cell: stateOf },
-  { title: t('Members'), width: 90, from: 420, isNumber: true, cell: (one) => count(one.subscriber_count) },
+  { title: t('Members'), width: 90, from: 420, isNumber: true, cell: (one) => (one.channel_type === PERSON ? NONE : count(one.subscriber_count)) },
   { title: t('Denied'), width: 80, from: 900, isNumber: true, cell: (one) => count(one.denylist_count) },
   { title: t('Allowed'), width: 80, from: 900, isNumber: true, cell: (one) => count(one.allowlist_count) },
-  { title: t('Messages'), width: 96, isNumber: true, cell: (one) => count(one.last_msg_seq) },
+  { title: t('Last seq'), width: 96, isNumber: true, cell: (one) => count(one.last_msg_seq) },
   { title: t('Last message'), width: 130, from: 640, isNumber: true, cell: (one) => (one.last_msg_time ? moment(one.last_msg_time * 1000) : NONE) },
   { title: t('Slot'), width: 70, from: 980, isNumber: true, cell: ({ slot }) => slot },
 ];
@@ -66,8 +66,8 @@ const clusterColumns = (): Column<Channel>[] => [
   ...common(),
   { title: t('Leader'), width: 96, cell: (one) => <NodeMark id={one.leader_id ?? 0} /> },
   { title: t('Replicas'), width: 230, from: 820, cell: (one) => <span class="row-of">{one.replicas?.map((id) => <NodeMark key={id} id={id} />)}</span> },
-  { title: t('Messages'), width: 96, from: 420, isNumber: true, cell: (one) => count(one.last_message_seq) },
-  { title: t('Last message'), width: 150, from: 640, isNumber: true, cell: (one) => one.last_append_time || NONE },
+  { title: t('Last seq'), width: 96, from: 420, isNumber: true, cell: (one) => count(one.last_message_seq) },
+  { title: t('Last message'), width: 230, from: 640, isNumber: true, cell: (one) => momentOr(one.last_msg_time && one.last_msg_time * 1000, one.last_append_time) },
   { title: t('Slot'), width: 70, from: 560, isNumber: true, cell: (one) => one.slot_id },
 ];
 
@@ -75,6 +75,7 @@ function Details({ open, row }: { open: string; row: Channel | undefined }) {
   const cut = open.indexOf('/');
   const [type, id] = [Number(open.slice(0, cut)), open.slice(cut + 1)];
   const path = `/cluster/channels/${encodeURIComponent(id)}/${type}`;
+  const users = type === PERSON ? id.split('@') : [];
   const slot = row?.slot ?? row?.slot_id;
   return (
     <Panel title={name(id, type)}>
@@ -82,8 +83,9 @@ function Details({ open, row }: { open: string; row: Channel | undefined }) {
         [t('Type'), channelType(type)],
         [t('State'), row?.ban === undefined ? undefined : stateOf(row)],
         [t('Slot'), slot === undefined ? undefined : <a href={at('/cluster/slots', { open: slot })}>{slot}</a>],
-        [t('Messages'), row && count(row.last_msg_seq ?? row.last_message_seq)],
-        [t('Created'), row && moment(fromNs(row.created_at))],
+        [t('Last seq'), row && count(row.last_msg_seq ?? row.last_message_seq)],
+        [t('Created'), row && Number(row.created_at) > 0 ? moment(fromNs(row.created_at)) : undefined],
+        [t('Users'), users.length > 1 ? <span class="row-of">{users.map((uid) => <User key={uid} uid={uid} />)}</span> : undefined],
       ]} />
       <p class="links">
         <a href={at('/data/message', { channel_id: id, channel_type: type })}>{t('Messages')}</a>
@@ -123,7 +125,7 @@ function List({ path, title, note, columns }: { path: string; title: string; not
 
 export function ChannelsPage() {
   const columns = useMemo(dataColumns, []);
-  return <List path="/cluster/channels" title={t('Channels')} note={t('Person, group and all other channel types.')} columns={columns} />;
+  return <List path="/cluster/channels" title={t('Channels')} note={t('To find a direct chat, enter its users or select the type person.')} columns={columns} />;
 }
 
 export function LedChannelsPage() {

@@ -1,11 +1,12 @@
 // What the nodes have agreed on about their cluster, and the settings of each.
 
 import { useAsk } from '../ask';
+import { LEAVING } from '../nodes';
 import { Facts, Page, Part, Trouble } from '../ui/parts';
 import { EffectiveSettings } from '../ui/settings';
 import { t } from '../words';
 
-type Info = { version?: number; term?: number; slotCount?: number; slotReplicaCount?: number; nodes?: unknown[]; slots?: unknown[]; missing?: string };
+type Info = { version?: number; term?: number; slotCount?: number; slotReplicaCount?: number; nodes?: { status: number }[]; slots?: unknown[]; missing?: string };
 
 /** As it came, a row a line. */
 function Rows({ title, rows = [] }: { title: string; rows: unknown[] | undefined }) {
@@ -16,6 +17,9 @@ function Rows({ title, rows = [] }: { title: string; rows: unknown[] | undefined
     </details>
   );
 }
+
+/** Like WuKongIM, a cluster of fewer than three nodes reports 3. */
+const replicaCount = ({ slotReplicaCount = 0, nodes = [] }: Info) => Math.min(slotReplicaCount, nodes.filter(({ status }) => status !== LEAVING).length);
 
 export function ConfigPage() {
   const { data, problem } = useAsk<Info>('/cluster/info');
@@ -29,7 +33,7 @@ export function ConfigPage() {
             <Facts of={[
               [t('Nodes'), data.nodes?.length],
               [t('Slots'), data.slotCount],
-              [t('Replicas per slot'), data.slotReplicaCount],
+              [t('Replicas per slot'), replicaCount(data)],
               [t('Version'), data.version],
               [t('Term'), data.term],
             ]} />

@@ -3,25 +3,31 @@
 import { useMemo } from 'preact/hooks';
 import { withQuery } from '../api';
 import { useAsk } from '../ask';
-import { NONE } from '../format';
+import { momentOr } from '../format';
 import { param, setParams } from '../router';
+import { said } from '../server-text';
 import { OneNodeFilter, Page, PickFilter, State, TextFilter, theNode, Trouble } from '../ui/parts';
 import { type Column, Table } from '../ui/table';
 import { t } from '../words';
 
-type Entry = { id: string; index: number; term: number; cmd: string; data: string; time_format: string };
+type Entry = { id: string; index: number; term: number; cmd: string; data: string; time_format: string; time_ms?: number };
 type Answer = { next: number; pre: number; applied: number; last: number; more: number; logs: Entry[] };
 
 const SETTINGS = '1';
 const SLOT = '2';
 const LIMIT = 100;
 
+function kindOf(cmd: string): string {
+  const kinds: Record<string, string> = { blank: t('blank'), entry: t('commands'), members: t('membership') };
+  return kinds[cmd] ?? cmd;
+}
+
 const columns = (applied: number): Column<Entry>[] => [
   { title: t('Entry'), width: 100, cell: ({ index }) => index },
   { title: t('Term'), width: 76, from: 520, isNumber: true, cell: ({ term }) => term },
-  { title: t('Time'), width: 170, from: 420, cell: ({ time_format }) => time_format || NONE },
-  { title: t('Type'), width: 100, cell: ({ cmd }) => cmd },
-  { title: t('Size'), cell: ({ data }) => data },
+  { title: t('Time'), from: 420, cell: ({ time_ms, time_format }) => momentOr(time_ms, time_format) },
+  { title: t('Type'), width: 100, cell: ({ cmd }) => kindOf(cmd) },
+  { title: t('Size'), cell: ({ data }) => said(data) },
   { title: t('Applied'), width: 100, from: 640, cell: ({ index }) => (index <= applied ? <State is="good">{t('yes')}</State> : <State is="busy">{t('pending')}</State>) },
 ];
 
@@ -29,7 +35,7 @@ export function LogPage() {
   const type = param('log_type') || SETTINGS;
   const node_id = theNode();
   const slot = type === SLOT ? param('slot') || '0' : '';
-  const address = withQuery('/cluster/logs', { node_id, log_type: type, slot, next: param('next'), pre: param('pre'), limit: LIMIT });
+  const address = withQuery('/cluster/logs', { node_id, log_type: type, slot, next: param('next'), pre: param('pre'), limit: LIMIT, unix_time: 1 });
   const { data, problem, isBusy } = useAsk<Answer>(node_id ? address : null);
   const shown = useMemo(() => columns(data?.applied ?? 0), [data?.applied]);
   return (

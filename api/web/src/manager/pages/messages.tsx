@@ -41,12 +41,20 @@ function changeOf(one: Message) {
   return one.version && <State is="busy">{t('edited')}</State>;
 }
 
+const textOf = (one: Message) => <>{changeOf(one)} {!isRemoved(one) && payloadText(one.payload).slice(0, SHOWN_MAX)}</>;
+const channelOf = (one: Message) => <ChannelLink id={one.channel_id} type={one.channel_type} />;
+
 const columns = (): Column<Message>[] => [
-  { title: t('Sent'), width: 124, from: 420, cell: ({ timestamp }) => moment(timestamp * 1000) },
+  { title: t('Sent'), width: 124, cell: ({ timestamp }) => moment(timestamp * 1000) },
   { title: t('From'), ids: ({ from_uid }) => [from_uid], width: 124, cell: ({ from_uid }) => <User uid={from_uid} /> },
-  { title: t('Channel'), ids: channelIds, width: 190, from: 680, cell: (one) => <ChannelLink id={one.channel_id} type={one.channel_type} /> },
+  { title: t('Channel'), ids: channelIds, width: 190, cell: channelOf },
   { title: t('Seq'), width: 76, from: 560, isNumber: true, cell: ({ message_seq }) => message_seq },
-  { title: t('Text'), cell: (one) => <>{changeOf(one)} {!isRemoved(one) && payloadText(one.payload).slice(0, SHOWN_MAX)}</> },
+  { title: t('Text'), cell: textOf },
+];
+
+const narrowColumns = (): Column<Message>[] => [
+  { title: t('Sender and channel'), width: 150, cell: (one) => <div class="lines"><User uid={one.from_uid} />{channelOf(one)}</div> },
+  { title: t('Time and text'), cell: (one) => <div class="lines"><time class="muted">{moment(one.timestamp * 1000)}</time><span>{textOf(one)}</span></div> },
 ];
 
 function Details({ one }: { one: Message }) {
@@ -90,6 +98,7 @@ export function MessagesPage() {
   const next = (last?: Message) => withQuery('/cluster/messages', { ...filter, limit: LIMIT, offset_message_id: last?.message_id, offset_message_seq: last?.message_seq });
   const pages = usePages<Message>(next, keyOf, LIMIT);
   const shown = useMemo(columns, []);
+  const narrow = useMemo(narrowColumns, []);
   const open = pages.rows.find((row) => keyOf(row) === param('open'));
   const filters = (
     <>
@@ -105,7 +114,7 @@ export function MessagesPage() {
       <Trouble problem={pages.problem} />
       <Gaps errors={pages.errors} />
       <div class="split">
-        <Table label={t('Messages')} columns={shown} rows={pages.rows} keyOf={keyOf} opens scrolls onEnd={pages.more} isBusy={pages.isBusy} isPartial={isPartial(pages.problem, pages.errors)} empty={t('No messages found.')} />
+        <Table label={t('Messages')} columns={shown} narrowColumns={narrow} rows={pages.rows} keyOf={keyOf} opens scrolls onEnd={pages.more} isBusy={pages.isBusy} isPartial={isPartial(pages.problem, pages.errors)} empty={t('No messages found.')} />
         {open && <Details key={open.message_id} one={open} />}
       </div>
     </Page>

@@ -3,6 +3,7 @@
 import { useMemo } from 'preact/hooks';
 import { useAsk } from '../ask';
 import { duration, NONE } from '../format';
+import { DRAINED, LEAVING } from '../nodes';
 import { at, param } from '../router';
 import { type Act, ActButton } from '../ui/act';
 import { Facts, NodeMark, Page, Panel, Part, State, Trouble } from '../ui/parts';
@@ -18,8 +19,6 @@ type NodeInfo = {
   zone?: string;
   api_server_addr?: string;
   online?: number;
-  offline_count?: number;
-  last_offline?: string;
   allow_vote?: number;
   slot_count?: number;
   slot_leader_count?: number;
@@ -31,7 +30,6 @@ type NodeInfo = {
 
 const EVERY_MS = 5000;
 
-const [LEAVING, DRAINED] = [4, 5];
 /** What v2's routes say by a number. */
 const joining = (status = 0): string => ['', t('join pending'), t('joining'), t('joined'), t('being removed'), t('drained')][status] ?? String(status);
 
@@ -50,7 +48,7 @@ const columns = (): Column<NodeInfo>[] => [
 
 /** What may be done with a node as it is now. */
 function actsOn({ id, status }: NodeInfo): Act[] {
-  const act = (path: string, words: Pick<Act, 'title' | 'verb' | 'effect' | 'isHarsh'>): Act => (
+  const act = (path: string, words: Pick<Act, 'title' | 'verb' | 'effect' | 'isHarsh' | 'isGradual'>): Act => (
     { ...words, path: `/cluster/nodes/${id}/${path}`, right: 'nodeChange', isPlanned: true }
   );
   const keep = act('keep', {
@@ -65,13 +63,15 @@ function actsOn({ id, status }: NodeInfo): Act[] {
       : act('drain', {
         title: t('Drain node {0}', id),
         verb: t('Drain'),
+        isGradual: true,
         effect: t('Drain a node before maintenance. It keeps its replicas. Its clients reconnect to other nodes when it stops.'),
       }),
     act('remove', {
       title: t('Remove node {0}', id),
       verb: t('Remove'),
       isHarsh: true,
-      effect: t('The node transfers its slots to other nodes, then leaves the cluster. No messages are lost. You can cancel the removal while it is in progress.'),
+      isGradual: true,
+      effect: t('You can cancel the removal while it is in progress.'),
     }),
   ];
 }
@@ -93,7 +93,6 @@ function Details({ node }: { node: NodeInfo }) {
         [t('Voter'), node.allow_vote ? t('yes') : t('no')],
         [t('Term'), node.term],
         [t('Configuration version'), node.config_version],
-        [t('Outages'), node.offline_count ? t('{0} times, last {1}', node.offline_count, node.last_offline ?? '') : undefined],
       ]} />
       <Part title={t('Related pages')}>
         <p class="links">

@@ -1,21 +1,20 @@
 // The first page: what an operator asks, answered by the nodes themselves.
 
 import type { ComponentChildren } from 'preact';
-import { useMemo } from 'preact/hooks';
 import { isGuest } from '../api';
-import { isPartial, useAsk } from '../ask';
+import { useAsk } from '../ask';
 import { type Hot, type NodeRow, type Overloaded, type Overview, type Throttled, useOverview } from '../overview';
 import { bytes, count, microseconds, moment, NONE, percent, span } from '../format';
-import { nodes } from '../nodes';
+import { DRAINED, LEAVING } from '../nodes';
 import { at } from '../router';
 import { ConfigAdvice } from '../ui/advice';
 import { Alarms, describeAlarm } from '../ui/alarms';
 import { Audited } from '../ui/audit';
 import { Spark, type Samples } from '../ui/chart';
 import { LoginCommand } from '../ui/guest';
-import { Empty, Gaps, NodeMark, Page, State, Trouble, User } from '../ui/parts';
+import { Empty, explain, Gaps, NodeMark, Page, State, User } from '../ui/parts';
 import { whyNot } from '../ui/plan';
-import { describeHealing, describeTolerance, Risks } from '../ui/resilience';
+import { describeHealing, describeService, describeTolerance, Risks } from '../ui/resilience';
 import { SlotMap } from '../ui/slot-map';
 import { type Column, Table } from '../ui/table';
 import { t } from '../words';
@@ -26,20 +25,26 @@ const FULL_SOON_S = 7 * 86_400;
 const FREE_MIN = 0.1;
 
 type Finding = { is: 'bad' | 'busy'; text: ComponentChildren };
+/** The IDs of the nodes that an operator has drained, or is removing. */
+type Maintenance = { drained: string[]; leaving: string[] };
+
+function useMaintenance(): Maintenance {
+  const members = useAsk<{ data: { id: number; status: number }[] }>('/cluster/simpleNodes', EVERY_MS).data?.data ?? [];
+  const having = (wanted: number) => members.filter(({ status }) => status === wanted).map(({ id }) => String(id));
+  return { drained: having(DRAINED), leaving: having(LEAVING) };
+}
 
 /** What is not as it should be, the worst first. */
-function findings({ slots, nodes, throttled, overloaded = [], alarms = [] }: Overview): Finding[] {
+function findings({ slots, nodes, tolerates, throttled, overloaded = [], alarms = [] }: Overview, { drained, leaving }: Maintenance): Finding[] {
   const found: Finding[] = [];
   const add = (is: Finding['is'], text: ComponentChildren) => found.push({ is, text });
   const unled = slots.count - slots.led;
   if (unled > 0) add('bad', t('{0} of {1} slots have no leader: their channels and users are unavailable.', unled, slots.count));
   for (const { id, since, healing } of nodes.filter((node) => !node.online)) {
-    // Peers forget the time when they restart; the outage record does not.
-    const start = healing ? Math.min(healing.since * 1000, since ?? Infinity) : since;
-    const text = start ? t('Node {0} has been offline since {1}.', id, moment(start)) : t('Node {0} is offline.', id);
+    const text = since ? t('Node {0} has been offline since {1}.', id, moment(since)) : t('Node {0} is offline.', id);
     add(healing?.state === 'rebuilt' ? 'busy' : 'bad', <>{text} {healing && <span class="muted">{describeHealing(healing)}</span>}</>);
   }
-  const thin = slots.count - slots.replicated;
+  const thin = slots.led - slots.replicated;
   if (thin > 0) add(unled > 0 ? 'bad' : 'busy', t('{0} of {1} slots are under-replicated.', thin, slots.count));
   for (const { id, lag_entries, lag_since } of nodes.filter((node) => node.online && node.lag_since)) {
     add('busy', t('Node {0} is {1} entries behind and has been lagging since {2}.', id, count(lag_entries), moment(lag_since)));
@@ -54,11 +59,14 @@ function findings({ slots, nodes, throttled, overloaded = [], alarms = [] }: Ove
   }
   if (throttled?.[0]) add('busy', t('Channel {0} is throttled: its senders are slowed or rejected.', throttled[0].channel_id));
   if (slots.moving > 0) add('busy', t('{0} slots are moving.', slots.moving));
+  for (const id of leaving) add('busy', t('Node {0} is being removed.', id));
+  for (const id of drained) add('busy', t('Node {0} is drained: until it is resumed, it receives no leadership and is not healed.', id));
   // The alarms are listed below, so one is repeated only if the summary would otherwise understate it.
   const alarm = alarms.find(({ end }) => end === null);
   if (alarm && !found.some(({ is }) => is === 'bad' || !alarm.critical)) {
     found.unshift({ is: alarm.critical ? 'bad' : 'busy', text: describeAlarm(alarm)[0] });
   }
+  if (!found.length && nodes.length > 1 && tolerates?.nodes === 0) add('busy', t('All {0} slots have a leader, but the cluster tolerates no node failure.', slots.count));
   return found;
 }
 
@@ -72,15 +80,17 @@ function comfort(nodes: NodeRow[]): string {
   return isTold ? t('{0} nodes are responding and none is lagging.', nodes.length) : t('{0} nodes are responding.', nodes.length);
 }
 
-function Verdict({ overview }: { overview: Overview }) {
-  const found = findings(overview);
+function Verdict({ overview, maintenance }: { overview: Overview; maintenance: Maintenance }) {
+  const found = findings(overview, maintenance);
+  const service = describeService(overview);
   const worst = found.some(({ is }) => is === 'bad') ? 'bad' : found.length ? 'busy' : 'good';
   const { count } = overview.slots;
   const healthy = overview.nodes.length === 1 ? t('All {0} slots have a leader.', count) : t('All {0} slots have a leader and are fully replicated.', count);
   return (
     <section class={`verdict ${worst}`} aria-live="polite">
       <h1>{found[0]?.text ?? healthy}</h1>
-      {found.length > 1 && <ul>{found.slice(1, 6).map(({ text }, place) => <li key={place}>{text}</li>)}</ul>}
+      {service && <p><strong>{service}</strong></p>}
+      {found.length > 1 && <ul>{found.slice(1).map(({ text }, place) => <li key={place}>{text}</li>)}</ul>}
       {found.length === 0 && <p>{comfort(overview.nodes)}</p>}
       {overview.tolerates && overview.nodes.length > 1 && <p>{describeTolerance(overview.tolerates)}</p>}
     </section>
@@ -102,7 +112,7 @@ const worst = (values: number[]) => Math.max(...values);
 const told = (values: unknown[]) => values.filter((value) => typeof value === 'number');
 
 function Figures({ nodes, isOlder }: { nodes: NodeRow[]; isOlder: boolean }) {
-  const { data: samples } = useAsk<Samples>(isOlder ? null : '/manager/samples?range=300&names=users,connections,send_packets,ack_p99_us', EVERY_MS);
+  const { data: samples } = useAsk<Samples>(isOlder ? null : '/manager/samples?range=300&names=users,connections,sends,ack_p99_us', EVERY_MS);
   const total = (pick: (node: NodeRow) => unknown) => {
     const values = told(nodes.map(pick));
     return values.length ? sum(values) : null;
@@ -114,7 +124,7 @@ function Figures({ nodes, isOlder }: { nodes: NodeRow[]; isOlder: boolean }) {
   const figures: [string, string, string, (number | null)[], string][] = [
     [t('Users online'), count(total((node) => node.users)), '', joined(samples, 'users', sum), at('/data/connection')],
     [t('Connections'), count(total((node) => node.connections)), '', joined(samples, 'connections', sum), at('/data/connection')],
-    [t('Sends per second'), count(total((node) => node.sends_per_s)), '', joined(samples, 'send_packets', sum), at('/monitor/app')],
+    [t('Sends per second'), count(total((node) => node.sends_per_s)), '', joined(samples, 'sends', sum), at('/monitor/app')],
     [t('Ack latency'), microseconds(slowest((node) => node.ack_p99_us)), `p99 · p50 ${microseconds(slowest((node) => node.ack_p50_us))}`, joined(samples, 'ack_p99_us', worst), at('/monitor/cluster')],
   ];
   return (
@@ -146,9 +156,15 @@ function Disk({ disk }: { disk: NodeRow['disk'] }) {
 /** A node of the release before fills only some. */
 type NodeColumn = Column<NodeRow> & { isOld?: true };
 
-const columns = (hasZones: boolean): NodeColumn[] => [
+function stateOf({ id, online, since }: NodeRow, { drained, leaving }: Maintenance) {
+  if (!online) return <State is="bad">{since ? t('offline {0}', moment(since)) : t('offline')}</State>;
+  if (leaving.includes(id)) return <State is="busy">{t('being removed')}</State>;
+  return drained.includes(id) ? <State is="busy">{t('drained')}</State> : <State is="good">{t('online')}</State>;
+}
+
+const columns = (hasZones: boolean, maintenance: Maintenance): NodeColumn[] => [
   { isOld: true, title: t('Node'), width: 92, cell: ({ id }) => <a href={at('/cluster/nodes', { open: id })}><NodeMark id={id} /></a> },
-  { isOld: true, title: t('State'), width: 128, cell: ({ online, since }) => (online ? <State is="good">{t('online')}</State> : <State is="bad">{since ? t('offline {0}', moment(since)) : t('offline')}</State>) },
+  { isOld: true, title: t('State'), width: 128, cell: (node) => stateOf(node, maintenance) },
   ...(hasZones ? [{ title: t('Zone'), width: 130, from: 660, cell: ({ zone }: NodeRow) => zone ?? NONE }] : []),
   { isOld: true, title: t('Leads'), width: 84, from: 620, isNumber: true, cell: ({ leads, replicas }) => (leads === undefined ? NONE : <>{leads}<span class="muted"> / {replicas}</span></>) },
   { title: t('Lag'), width: 76, from: 940, isNumber: true, cell: ({ online, lag_entries }) => (online ? count(lag_entries) : NONE) },
@@ -218,22 +234,30 @@ function Hottest({ hot, hasGaps }: { hot: Hot[]; hasGaps: boolean }) {
 }
 
 export function OverviewPage() {
-  const { data, problem, isOlder } = useOverview();
+  const { data: latest, problem, isOlder } = useOverview();
+  // An earlier response says nothing about the cluster's health now.
+  const data = problem ? undefined : latest;
+  const maintenance = useMaintenance();
   // That a node is away stands above already; why one that is reached does not answer, only here.
   const isAway = (error: unknown) => data?.nodes.some(({ id, online }) => !online && id === (error as { node_id?: string }).node_id);
   const hasZones = !!data?.nodes.some(({ zone }) => zone);
-  const hasGaps = isPartial(problem, data?.errors);
+  const hasGaps = !!data?.errors.length;
   const senders = data?.overloaded?.filter(({ users }) => users.length > 0) ?? [];
-  const shown = useMemo(() => columns(hasZones).filter(({ isOld }) => isOld || !isOlder), [nodes.value, isOlder, hasZones]);
+  const shown = columns(hasZones, maintenance).filter(({ isOld }) => isOld || !isOlder);
   return (
     <Page title={t('Overview')}>
       <div class="flow overview">
-        <Trouble problem={problem} />
+        {problem && (
+          <section class="verdict bad" role="alert">
+            <h1>{t('The state of the cluster is unknown.')}</h1>
+            <p>{explain(problem)} {t('Retrying.')}</p>
+          </section>
+        )}
         {!data && !problem && <Empty isBusy />}
         {data?.removed && <section class="verdict bad" role="alert"><h1>{t('This node was removed from the cluster. Stop it, or start it on an empty directory to join again.')}</h1></section>}
         {data && !data.removed && (
           <>
-            <Verdict overview={data} />
+            <Verdict overview={data} maintenance={maintenance} />
             <Risks overview={data} />
             <Gaps errors={data.errors.filter((error) => !isAway(error))} />
             {isOlder && <p class="muted">{t('This node runs an older release that does not report latency, disk usage, failures or admin actions.')}</p>}

@@ -34,7 +34,7 @@ const columns = (): Column<Slot>[] => [
   { title: t('Leader'), width: 100, cell: ({ leader_id }) => <NodeMark id={leader_id} />, sort: ['leader', (slot) => slot.leader_id] },
   { title: t('State'), width: 110, cell: stateOf, sort: ['status', severity] },
   { title: t('Replicas'), from: 480, cell: replicasOf },
-  { title: t('Log entries'), width: 120, from: 560, isNumber: true, cell: ({ log_index }) => count(log_index), sort: ['log_index', (slot) => slot.log_index] },
+  { title: t('Log index'), width: 120, from: 560, isNumber: true, cell: ({ log_index }) => count(log_index), sort: ['log_index', (slot) => slot.log_index] },
   { title: t('Term'), width: 80, from: 720, isNumber: true, cell: ({ term }) => term },
 ];
 
@@ -62,6 +62,7 @@ function Migrate({ slot }: { slot: Slot }) {
         path: `/cluster/slots/${slot.id}/migrate`,
         body: { migrate_from: Number(from), migrate_to: Number(to) },
         right: 'slotMigrate',
+        isGradual: true,
         isPlanned: true,
         effect: isLead ? t('Node {0} already has a replica and becomes the leader. Sends to this slot are briefly delayed.', to) : t('Node {0} receives a replica, then replaces node {1}.', to, from),
       }}>{t('Move …')}</ActButton>
@@ -76,7 +77,7 @@ function Details({ slot }: { slot: Slot }) {
         [t('Leader'), <NodeMark id={slot.leader_id} />],
         [t('State'), stateOf(slot)],
         [t('Term'), slot.term],
-        [t('Log entries'), count(slot.log_index)],
+        [t('Log index'), count(slot.log_index)],
       ]} />
       <Part title={t('Replicas')}><Replicas path={`/cluster/slots/${slot.id}/replicas`} /></Part>
       <Part title={t('Related pages')}>
@@ -90,6 +91,7 @@ function Details({ slot }: { slot: Slot }) {
             verb: t('Elect'),
             path: `/cluster/slots/${slot.id}/election`,
             right: 'slotElection',
+            isGradual: true,
             isPlanned: true,
             effect: t('Another replica becomes the leader. Sends to this slot are briefly delayed.'),
           }}>{t('Elect new leader …')}</ActButton>

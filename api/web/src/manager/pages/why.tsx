@@ -25,9 +25,16 @@ function ruleText(rule: string): [string, string] {
     disbanded: [t('Is the channel active (not disbanded)?'), t('The channel has been disbanded.')],
     denylist: [t('Does the deny list permit the user?'), t('The user is on the deny list.')],
     allowlist: [t('Does the allow list permit the user?'), t('The user is not on the allow list.')],
-    member: [t('Is the user a member?'), t('The user is not a member of the channel.')],
+    member: [t('Does the membership rule permit the user?'), t('The user is not a member of the channel.')],
+    other: [t('Do all other rules permit the send?'), t('Another rule rejects the send.')],
   };
   return rules[rule] ?? [rule.replaceAll('_', ' '), t('Rejected by rule {0}.', rule)];
+}
+
+/** Being offline is not a failure, so the node reports it like a skipped check. */
+function resultText({ rule, ok }: Check): string {
+  if (ok === null) return rule === 'connected' ? t('offline') : t('not checked');
+  return ok ? t('yes') : t('no');
 }
 
 function Checks({ answer, uid, channel }: { answer: Answer; uid: string; channel: string }) {
@@ -37,6 +44,7 @@ function Checks({ answer, uid, channel }: { answer: Answer; uid: string; channel
     <section class={`verdict ${answer.allowed ? 'good' : 'bad'}`} aria-live="polite">
       <h2>{title}</h2>
       {answer.allowed && <p>{t('If messages still do not arrive, check the client or trace the message by its ID.')}</p>}
+      {refusing?.rule === 'channel_exists' && <p>{t('Check the channel ID and type. Channels are created by your backend.')}</p>}
       {refusing && <p>{refusing.rule === 'login_ban' ? t('The client receives reason code {0} when it connects.', refusing.reason) : t('The client receives reason code {0} in the SENDACK.', refusing.reason)}</p>}
       {refusing?.fix && (
         <p class="acts">
@@ -51,9 +59,9 @@ function Checks({ answer, uid, channel }: { answer: Answer; uid: string; channel
         </p>
       )}
       <ol class="checks">
-        {answer.checks.map(({ rule, ok }) => (
-          <li key={rule} class={ok === null ? 'off' : ok ? 'good' : 'bad'}>
-            {ruleText(rule)[0]} <span>{ok === null ? t('not applicable') : ok ? t('yes') : t('no')}</span>
+        {answer.checks.map((check) => (
+          <li key={check.rule} class={check.ok === null ? 'off' : check.ok ? 'good' : 'bad'}>
+            {ruleText(check.rule)[0]} <span>{resultText(check)}</span>
           </li>
         ))}
       </ol>

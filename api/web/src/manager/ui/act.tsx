@@ -5,9 +5,10 @@ import type { ComponentChildren } from 'preact';
 import { useEffect, useRef, useState } from 'preact/hooks';
 import { call, may, Problem, send } from '../api';
 import { acts } from '../ask';
+import { isTimeout } from '../server-text';
 import { t } from '../words';
 import { explain } from './parts';
-import { planLines, type PlanStep, whyNot } from './plan';
+import { planLines, type PlanStep, planWarning, whyNot } from './plan';
 
 export type Act = {
   /** What is done, as a sentence: the title of the dialog. */
@@ -27,6 +28,8 @@ export type Act = {
   /** Text that the operator must type to confirm. */
   confirmation?: string;
   isHarsh?: boolean;
+  /** The response only starts it. */
+  isGradual?: boolean;
   /** What is sent instead of a body. */
   file?: File;
   /** What follows on the page once it is done. */
@@ -94,13 +97,18 @@ function Asking({ act }: { act: Act }) {
   const [typed, setTyped] = useState('');
   const [problem, setProblem] = useState<Problem>();
   const [isUnderWay, setUnderWay] = useState(false);
+  const [isUncertain, setUncertain] = useState(false);
   const [sent, setSent] = useState(0);
   const ended = useRef(new AbortController());
   const close = () => (wanted.value = null);
-  useEffect(() => {
-    dialog.current?.showModal();
+  const dryRun = () => {
+    setProblem(undefined);
     planOf(act).then(setPlan, setProblem);
     act.preview?.().then(setPreview, setProblem);
+  };
+  useEffect(() => {
+    dialog.current?.showModal();
+    dryRun();
     return () => ended.current.abort();
   }, []);
   const carryOut = async () => {
@@ -109,17 +117,21 @@ function Asking({ act }: { act: Act }) {
     try {
       const answer = await (act.file ? send(act.path, act.file, setSent, ended.current.signal) : call(act.path, { body: act.body ?? {} }));
       close();
-      tell(t('Done: {0}', act.title));
+      tell(act.isGradual ? t('Started: {0}', act.title) : t('Done: {0}', act.title));
       act.onDone?.(answer);
       acts.value += 1;
     } catch (error) {
-      setProblem(error as Problem);
+      const failure = error as Problem;
+      setProblem(failure);
+      // A reverse proxy returns these statuses if it gets no response.
+      if ([0, 502, 504].includes(failure.status) || isTimeout(failure.message)) setUncertain(true);
       setUnderWay(false);
     }
   };
   const isKnown = plan !== undefined && (!act.preview || preview !== undefined);
   const isPossible = isKnown && (plan?.possible ?? true);
   const isReady = isPossible && !isUnderWay && typed === (act.confirmation ?? '');
+  const warning = plan && planWarning(plan.plan);
   return (
     <dialog ref={dialog} onClose={close} aria-labelledby="act-title">
       <h2 id="act-title">{act.title}</h2>
@@ -127,6 +139,7 @@ function Asking({ act }: { act: Act }) {
       {plan && !plan.possible && <p class="trouble">{t('Action unavailable: {0}', whyNot(plan.why_not))}</p>}
       {isPossible && act.effect && <p>{act.effect}</p>}
       {plan?.possible && <Steps lines={planLines(plan.plan)} />}
+      {warning && <p class="trouble">{warning}</p>}
       {preview}
       {act.confirmation && (
         <label class="confirmation">
@@ -142,8 +155,10 @@ function Asking({ act }: { act: Act }) {
         </label>
       )}
       {problem && <p class="trouble" role="alert">{explain(problem)}</p>}
+      {problem && isUncertain && <p>{t('The action may still have taken effect. Check before you repeat it.')}</p>}
       <footer>
         <button type="button" onClick={close}>{t('Cancel')}</button>
+        {problem && !isKnown && <button type="button" onClick={dryRun}>{t('Try again')}</button>}
         <button type="button" class={act.isHarsh ? 'main harsh' : 'main'} disabled={!isReady} onClick={carryOut}>{act.verb}</button>
       </footer>
     </dialog>

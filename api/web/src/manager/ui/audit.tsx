@@ -1,7 +1,7 @@
 // Acts, each with who, when, from where and what.
 
 import { fullMoment, moment, span } from '../format';
-import { said } from '../server-text';
+import { isTimeout, said } from '../server-text';
 import { t } from '../words';
 import { Empty, State } from './parts';
 
@@ -10,10 +10,10 @@ export type AuditRow = { id: string; time: number; user: string; address: string
 /** An act by its name in the list; the node may know more than this page. */
 export function actName(act: string): string {
   const names: Record<string, string> = {
-    slot_migrate: t('moved a slot'),
+    slot_migrate: t('started a slot move'),
     slot_election: t('triggered a leader election'),
     node_add: t('added a node'),
-    node_remove: t('removed a node'),
+    node_remove: t('started the removal of a node'),
     node_keep: t('cancelled a node removal'),
     node_drain: t('drained a node'),
     node_resume: t('resumed a node'),
@@ -41,7 +41,7 @@ export function actName(act: string): string {
     cluster_retention: t('set the retention policy'),
     room_update: t('configured a room'),
     room_kick: t('kicked users from a room'),
-    user_erase: t('erased a user'),
+    user_erase: t('started the erasure of a user'),
     user_ban: t('banned a user from logging in'),
     user_unban: t('unbanned a user'),
     user_mute: t('muted a user'),
@@ -100,6 +100,12 @@ export function objectOf({ act, target, detail }: AuditRow): [what: string, how:
 
 export const Outcome = ({ row }: { row: AuditRow }) => (row.ok ? <State is="good">{t('done')}</State> : <State is="bad">{said(row.msg) || t('failed')}</State>);
 
+/** Precedes the sentence of an action that did not succeed, which would otherwise read as done. */
+export function FailureMark({ row }: { row: AuditRow }) {
+  if (row.ok) return null;
+  return <>{isTimeout(row.msg) ? <State is="busy">{t('outcome unknown')}</State> : <State is="bad">{t('failed')}</State>} </>;
+}
+
 /** The newest few, as sentences. */
 export function Audited({ rows }: { rows: AuditRow[] | null }) {
   if (!rows?.length) return <Empty isPartial={!rows}>{t('No admin actions recorded.')}</Empty>;
@@ -107,7 +113,7 @@ export function Audited({ rows }: { rows: AuditRow[] | null }) {
     <ul class="changes">
       {rows.map((row) => (
         <li key={row.id}>
-          <p><strong>{row.user}</strong> {actName(row.act)}: {objectOf(row).filter(Boolean).join(', ')}</p>
+          <p><FailureMark row={row} /><strong>{row.user}</strong> {actName(row.act)}: {objectOf(row).filter(Boolean).join(', ')}</p>
           <small><time title={fullMoment(row.time)}>{moment(row.time)}</time> · {row.address}{!row.ok && <> · <Outcome row={row} /></>}</small>
         </li>
       ))}

@@ -5,6 +5,7 @@ import { t } from '../words';
 import type { Chart } from './chart';
 
 const rate = (value: number) => `${count(value)}/s`;
+const timeRate = (value: number) => `${microseconds(value)}/s`;
 const byteRate = (value: number) => `${bytes(value)}/s`;
 
 /** Packets and bytes of a kind and its answer. */
@@ -27,6 +28,7 @@ export const appCharts = (): Chart[] => [
   one(t('Connections'), 'connections', count),
   one(t('Users online'), 'users', count),
   one(t('Devices online'), 'devices', count),
+  one(t('Sends by clients and backends'), 'sends', rate),
   { title: t('Send latency'), lines: [['ack_p99_us', 'p99'], ['ack_p50_us', 'p50']], format: microseconds },
   ...traffic(t('Sent by clients'), [['send', 'SEND'], ['sendack', 'SENDACK']]),
   ...traffic(t('Delivered'), [['recv', 'RECV'], ['recvack', 'RECVACK']]),
@@ -67,6 +69,8 @@ export const clusterCharts = (): Chart[] => [
   one(t('… over 500 ms'), 'proposes_over_500ms', rate),
   one(t('Commit latency (p99)'), 'commit_p99_us', microseconds),
   one(t('Fsync latency (p99)'), 'fsync_p99_us', microseconds),
+  one(t('CPU throttling'), 'cpu_throttled_us', timeRate),
+  one(t('Run-queue delay'), 'cpu_wait_us', timeRate),
   one(t('Replication lag (entries)'), 'lag_entries', count),
   one(t('Queue depth'), 'queue_depth', count),
   one(t('Packets from other nodes'), 'cluster_in_packets', rate),

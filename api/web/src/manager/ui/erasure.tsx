@@ -31,6 +31,7 @@ export function EraseUser({ uid }: { uid: string }) {
     body: { uid, keep_messages: Number(keepsMessages) },
     right: 'userChange',
     isHarsh: true,
+    isGradual: true,
     effect: [
       t('The user will be logged out, and their devices, conversations, memberships and reactions deleted.'),
       keepsMessages ? t('Their messages are kept.') : t('All their messages will be deleted for everyone.'),

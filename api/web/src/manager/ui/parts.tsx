@@ -27,13 +27,23 @@ export function Page({ title, note, filters, children }: { title: string; note?:
 
 /** What went wrong, in words that say what to do. */
 export function explain(problem: Problem): string {
-  if (problem.status === 0) return t('The node is not responding. Retrying.');
+  if (problem.status === 0) return t('The node is not responding.');
   if (problem.status === 404 && !problem.code) return t('This node runs an older release that does not support {0}.', problem.path.split('?')[0] ?? '');
   if (problem.status === 403) return said(problem.message) || t('Permission denied.');
   return said(problem.message) || t('The node returned status {0}.', problem.status);
 }
 
-export const Trouble = ({ problem }: { problem: Problem | undefined }) => (problem ? <p class="trouble" role="alert">{explain(problem)}</p> : null);
+/** A failed read. What follows it is greyed out if it comes from an earlier response. */
+export function Trouble({ problem }: { problem: Problem | undefined }) {
+  if (!problem) return null;
+  return (
+    <p class={problem.isStale ? 'trouble stale' : 'trouble'} role="alert">
+      {explain(problem)}
+      {problem.isRetried && <span> {t('Retrying.')}</span>}
+      {problem.isStale && <span> {t('The data below is outdated.')}</span>}
+    </p>
+  );
+}
 
 /** What an answer lacks because a node or slot is away: the other rows stand below. */
 export function Gaps({ errors }: { errors: unknown[] | undefined }) {

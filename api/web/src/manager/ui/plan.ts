@@ -21,14 +21,14 @@ function personLine(what: string): string | undefined {
 function actLine(what: string): string | undefined {
   const lines: Record<string, string> = {
     channel_ban: t('All sends will be rejected, including those from backends. Members and messages are kept.'),
-    channel_unban: t('The channel will accept messages again.'),
+    channel_unban: t('The channel will accept messages again, unless it is disbanded.'),
     channel_disband: t('All sends will be rejected because the channel is disbanded. Members and messages are kept, and the channel can be restored.'),
     channel_restore: t('The channel will be restored with its members and messages.'),
-    channel_join: t('These users will receive new messages and can send to this channel.'),
+    channel_join: t('These users will receive new messages, and can send unless a list or ban blocks them. If the channel does not exist, it will be created.'),
     channel_leave: t('These users will no longer receive or send messages in this channel.'),
     channel_deny: t('These users will be blocked from sending to this channel.'),
     channel_pardon: t('The deny list will no longer block these users.'),
-    channel_allow: t('These users will be allowed to send. A non-empty allow list blocks all other users.'),
+    channel_allow: t('The allow list will admit these users. A non-empty allow list blocks all other users.'),
     channel_disallow: t('These users will be blocked from sending, unless the allow list becomes empty.'),
     room_update: t('The settings apply immediately. Current viewers stay in the room.'),
     room_kick: t('These users will be removed as viewers. Their connections stay open.'),
@@ -61,6 +61,8 @@ function planLine({ what, ...details }: PlanStep): string {
       return details.to ? t('Leadership of slot {0} moves from node {1} to node {2}.', slot, from, to) : t('Leadership of slot {0} moves to another node.', slot);
     case 'replica_moves':
       return details.to ? t('The replica of slot {0} moves from node {1} to node {2}.', slot, from, to) : t('The replica of slot {0} moves to another node.', slot);
+    case 'replica_count_falls':
+      return t('Replicas per slot fall from {0} to {1}.', from, to);
     case 'connection_ends':
       return t('A connection of {0} on node {1} will be closed.', uid, node);
     case 'node_leaves':
@@ -76,17 +78,37 @@ function planLine({ what, ...details }: PlanStep): string {
   }
 }
 
-/** A plan as sentences. Many slots for which the cluster will find nodes are one. */
-export function planLines(steps: PlanStep[]): string[] {
-  const isOpen = ({ what, from, to }: PlanStep) => (what === 'leader_moves' || what === 'replica_moves') && !to && from;
-  const open = steps.filter(isOpen);
-  if (open.length < 2) return steps.map(planLine);
+/** The steps for which the cluster will find nodes. Many are one sentence. */
+function openLines(open: PlanStep[], areReplicasMoved: boolean): string[] {
+  if (open.length < 2) return open.map(planLine);
   const led = open.filter(({ what }) => what === 'leader_moves').length;
   const node = text(open[0]?.from);
-  const moves = led === open.length
-    ? t('Leadership of {0} slots moves from node {1} to other nodes.', led, node)
-    : t('{0} slot replicas move from node {1} to other nodes. It leads {2} of these slots.', open.length, node, led);
-  return [moves, ...steps.filter((step) => !isOpen(step)).map(planLine)];
+  return [areReplicasMoved
+    ? t('{0} slot replicas move from node {1} to other nodes. It leads {2} of these slots.', open.length, node, led)
+    : t('Leadership of {0} slots moves from node {1} to other nodes.', led, node)];
+}
+
+/** A plan as sentences. */
+export function planLines(steps: PlanStep[]): string[] {
+  const isOpen = ({ what, from, to }: PlanStep) => (what === 'leader_moves' || what === 'replica_moves') && !to && from;
+  const isDropped = ({ what }: PlanStep) => what === 'replica_dropped';
+  const dropped = steps.filter(isDropped);
+  const isRemoval = steps.some(({ what }) => what === 'node_leaves');
+  const areReplicasMoved = steps.some(({ what }) => what === 'replica_moves') || (isRemoval && !dropped.length);
+  return [
+    ...openLines(steps.filter(isOpen), areReplicasMoved),
+    ...(dropped.length ? [t('The replicas of {0} slots on node {1} are dropped. No other node receives them.', dropped.length, text(dropped[0]?.from))] : []),
+    ...steps.filter((step) => !isOpen(step) && !isDropped(step)).map(planLine),
+  ];
+}
+
+/** The fault tolerance that is left after a plan that lowers it. */
+export function planWarning(steps: PlanStep[]): string | undefined {
+  const fall = steps.find(({ what }) => what === 'replica_count_falls');
+  if (!fall) return undefined;
+  return fall.tolerates
+    ? t('Node failures tolerated afterwards: {0}.', text(fall.tolerates))
+    : t('The cluster then tolerates no node failure. To avoid that, add a node first.');
 }
 
 /** Why something can't be done, or why a node must not stop now. */

@@ -23,6 +23,8 @@ export type Column<Row> = {
 type Props<Row> = {
   label: string;
   columns: Column<Row>[];
+  /** Replace `columns` where there is no room for those that a row needs to make sense. */
+  narrowColumns?: Column<Row>[];
   rows: Row[];
   keyOf: (row: Row) => string;
   /** Opens a row, whose key then is `open` in the address. */
@@ -41,6 +43,8 @@ type Props<Row> = {
 const SPARE = 8;
 /** So many rows before the end, more are asked for. */
 const NEAR_END = 30;
+/** Below this width, `narrowColumns` apply. */
+const NARROW = 680;
 const DESC = 'Desc';
 
 const touch = matchMedia('(max-width: 640px)');
@@ -78,12 +82,13 @@ function Head<Row>({ columns, order }: { columns: Column<Row>[]; order: string }
   );
 }
 
-export function Table<Row>({ label, columns, rows, keyOf, opens, empty, scrolls, onEnd, isBusy, isPartial }: Props<Row>) {
+export function Table<Row>({ label, columns: wideColumns, narrowColumns, rows, keyOf, opens, empty, scrolls, onEnd, isBusy, isPartial }: Props<Row>) {
   const box = useRef<HTMLDivElement>(null);
   const [size, setSize] = useState({ width: innerWidth, height: innerHeight });
   const [top, setTop] = useState(0);
   const [active, setActive] = useState(-1);
   const height = rowHeight();
+  const columns = narrowColumns && size.width < NARROW ? narrowColumns : wideColumns;
   useLayoutEffect(() => {
     const element = box.current;
     if (!element) return;
