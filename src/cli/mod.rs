@@ -237,7 +237,7 @@ mod tests {
         let args = cluster_args(&["cluster", "--server=h:1", "move", "5", "1001", "1002"]);
         assert_eq!(args.command, ClusterCommand::Move { slot: 5, from: 1001, to: 1002 });
         let args = cluster_args(&["cluster", "remove", "1002", "--no-wait"]);
-        assert_eq!(args.command, ClusterCommand::Remove { node: 1002, no_wait: true });
+        assert_eq!(args.command, ClusterCommand::Remove { node: 1002, no_wait: true, yes: false });
         let args = cluster_args(&["cluster", "keep", "1002", "--config", "wk.yaml"]);
         assert_eq!(args.command, ClusterCommand::Keep { node: 1002 });
         let args = cluster_args(&["cluster", "replace", "1003", "10.0.0.7:11110"]);

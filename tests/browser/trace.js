@@ -294,6 +294,9 @@ async function main(browser, people) {
   say('held: a chat is found by each of its names');
 
   const desktop = await operator(browser, people, {});
+  await desktop.goto(`${manager}/web/data/channel?uid=bob`);
+  await desktop.getByRole('row').filter({ hasText: /bob.*ann/ }).waitFor();
+  await desktop.goto(`${manager}/web/monitor/trace`);
   await operatorPicksMessage(desktop);
   say('held: an operator picks a message and names a recipient');
 

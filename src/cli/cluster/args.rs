@@ -98,6 +98,9 @@ pub enum ClusterCommand {
         /// Start the removal without waiting for it
         #[arg(long)]
         no_wait: bool,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
     },
     /// Cancel a removal that is still in progress
     Keep {

@@ -41,7 +41,11 @@ impl AdminClient {
             return self.recover(&RecoverArgs { node: keep, ..RecoverArgs::default() }, out);
         }
         for node in &info.diverged {
-            self.execute(&ClusterCommand::Remove { node: *node, no_wait: false }, out, interval)?;
+            self.execute(
+                &ClusterCommand::Remove { node: *node, no_wait: false, yes: true },
+                out,
+                interval,
+            )?;
         }
         Ok(writeln!(
             out,

@@ -38,8 +38,8 @@ const PROBE_POLLS_MAX: u32 = 5;
 pub fn run(args: &ClusterArgs, sources: &Sources, out: &mut dyn Write) -> anyhow::Result<()> {
     let (url, token) = (args.server.as_deref(), args.token.as_deref());
     let server = AdminClient::resolve(url, token, || Ok(config::load(sources)?))?;
-    if let ClusterCommand::Remove { node, .. } = args.command {
-        let is_interactive = io::stdin().is_terminal() && io::stdout().is_terminal();
+    if let ClusterCommand::Remove { node, yes, .. } = args.command {
+        let is_interactive = !yes && io::stdin().is_terminal() && io::stdout().is_terminal();
         server.confirm_removal(node, is_interactive.then(|| io::stdin().lock()), out)?;
     }
     server.execute(&args.command, out, POLL_INTERVAL)
@@ -139,7 +139,7 @@ impl AdminClient {
                 )?;
                 Ok(())
             }
-            ClusterCommand::Remove { node, no_wait } => {
+            ClusterCommand::Remove { node, no_wait, .. } => {
                 self.request("POST", &format!("/cluster/nodes/{node}/remove"), "{}")?;
                 writeln!(
                     out,

@@ -253,7 +253,7 @@ fn changes_are_posted() {
             r#"{"migrate_from":1001,"migrate_to":1002}"#,
         ),
         (
-            ClusterCommand::Remove { node: 1002, no_wait: true },
+            ClusterCommand::Remove { node: 1002, no_wait: true, yes: false },
             "POST /cluster/nodes/1002/remove HTTP/1.1",
             "{}",
         ),
@@ -438,7 +438,7 @@ fn remove_warns_before_dropping_replicas() {
 
 #[test]
 fn remove_waits_for_completion() {
-    let command = ClusterCommand::Remove { node: 1002, no_wait: false };
+    let command = ClusterCommand::Remove { node: 1002, no_wait: false, yes: false };
     let fewer = r#"{"leader":1001,"replicas":[1001,1003]},{"id":1,"leader":1001,"replicas":[1001,1003]},
         {"id":2,"leader":1003,"replicas":[1003,1001,1002]}"#;
     let down = || (502, "gone".to_owned());

@@ -209,6 +209,8 @@ struct NodeChannelJson {
     slot_leader_id: u64,
     last_message_seq: u64,
     last_append_time: String,
+    /// Unix seconds, or 0.
+    last_msg_time: i64,
     active: u8,
     active_format: &'static str,
     status: u8,
@@ -235,6 +237,7 @@ impl NodeChannelJson {
             slot_leader_id: leader,
             last_message_seq: found.last_seq,
             last_append_time: time(found.last_timestamp.saturating_mul(1000), zone),
+            last_msg_time: found.last_timestamp,
             // A channel is active whenever its Raft group is.
             active: 1,
             active_format: "运行中",

@@ -101,13 +101,14 @@ function Details({ open, row }: { open: string; row: Channel | undefined }) {
 
 function List({ path, title, note, columns }: { path: string; title: string; note: string; columns: Column<Channel>[] }) {
   const [channel_id, channel_type] = [param('channel_id'), param('channel_type')];
-  const next = (last?: Channel) => withQuery(path, { channel_id, channel_type, limit: LIMIT, offset_created_at: last?.created_at });
+  const next = (last?: Channel) => withQuery(path, { channel_id, channel_type, uid: param('uid'), limit: LIMIT, offset_created_at: last?.created_at });
   const pages = usePages<Channel>(next, keyOf, LIMIT);
   const open = param('open');
   const filters = (
     <>
       <TextFilter name="channel_id" label={t('Channel')} />
       <PickFilter name="channel_type" label={t('Type')} options={channelTypes()} />
+      <TextFilter name="uid" label={t('Direct chats of')} />
       {path.includes('/nodes/') && <OneNodeFilter />}
     </>
   );
@@ -125,7 +126,7 @@ function List({ path, title, note, columns }: { path: string; title: string; not
 
 export function ChannelsPage() {
   const columns = useMemo(dataColumns, []);
-  return <List path="/cluster/channels" title={t('Channels')} note={t('To find a direct chat, enter its users or select the type person.')} columns={columns} />;
+  return <List path="/cluster/channels" title={t('Channels')} note={t('Direct chats are listed by user, or by both users, as in ann@bob.')} columns={columns} />;
 }
 
 export function LedChannelsPage() {
