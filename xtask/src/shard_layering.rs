@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 /// Shared modules that any component may use.
 const COMMON: &[&str] = &[
     "top_channels",
+    "recent_rejections",
     "context",
     "flow",
     "hooks",
