@@ -110,8 +110,21 @@ async function stageReads() {
       // Receipts are limited to groups of 2,000 members.
       if (uid === 'cat' && chat.to === group) continue;
       await read(chat, id);
-      expect(search, 'read', `${uid} has read the message.`, `${uid} 已读这条消息。`, evidence);
+      if (uid === 'eve') expect(search, 'read', 'eve has written in the chat since, which counts as reading the message.', 'eve 之后在这个会话中发过言，这算作已读这条消息。', evidence);
+      else expect(search, 'read', `${uid} has read the message.`, `${uid} 已读这条消息。`, evidence);
     }
+  }
+}
+
+/** Oli misses a message, and then asks for it. */
+async function stageQuestion() {
+  await (await Session.open('oli', APP, 0)).close();
+  await nextSecond();
+  for (const chat of chatsOf('oli')) {
+    const { search } = await chat.send('missed');
+    await post('/message/send', { from_uid: 'oli', payload: payload('did you send it?'), ...chat.own });
+    const english = 'oli was offline when the message was sent, and has written since without marking it as read.';
+    expect(search, 'unknown', english, '消息发送时 oli 不在线；之后发过言，但没有将它标为已读。', /oli wrote in the chat afterwards/);
   }
 }
 
@@ -154,7 +167,7 @@ async function stageTrims() {
   expect({ from_uid: 'ann', channel_id: 'kim' }, 'trimmed', 'All messages of this chat have been trimmed.', '这个会话的所有消息都已被裁剪。', /up to seq 1\./);
   expect({ from_uid: 'ann', channel_id: 'town', time }, 'trimmed', 'No message of that time remains. If it was stored, it has been trimmed.', '那个时间的消息已不存在。如果它曾被存储，那么它已被裁剪。', /oldest remaining message/);
   const lost = { from_uid: 'ann', channel_id: 'town', client_msg_no: 'group kim trimmed' };
-  expect(lost, 'unknown', 'No stored message or recorded rejection matches.', '没有匹配的已存储消息或拒绝记录。', /messages of town up to seq 1\./);
+  expect(lost, 'unknown', 'No stored message or recorded rejection matches. It may have been trimmed.', '没有匹配的已存储消息或拒绝记录。它可能已被裁剪。', /messages of town up to seq 1\./);
 }
 
 async function stageMembers() {
@@ -254,7 +267,7 @@ async function reads(page, language) {
 async function operatorPicksMessage(page) {
   await show(page, {});
   const now = new Date(Date.now() - new Date().getTimezoneOffset() * 60_000).toISOString().slice(0, 16);
-  for (const [label, text] of [['From', 'ann'], ['To (user or group)', 'bob'], ['Around (your time)', now]]) {
+  for (const [label, text] of [['From', 'ann'], ['To (user or group)', 'bob'], ['Around', now]]) {
     await page.getByLabel(label, { exact: true }).fill(text);
     await page.getByLabel(label, { exact: true }).press('Enter');
   }
@@ -262,7 +275,8 @@ async function operatorPicksMessage(page) {
   await page.getByRole('link', { name: /direct bob offline/ }).click();
   await page.getByRole('heading', { name: 'bob was offline when the message was sent.' }).waitFor();
 
-  await show(page, { from_uid: 'ann', channel_id: 'town' });
+  await page.getByLabel('To (user or group)').fill('town');
+  await page.getByLabel('To (user or group)').press('Enter');
   await page.getByRole('link', { name: /members$/ }).click();
   await page.getByText('Enter a recipient, or choose one below.').waitFor();
   await page.getByLabel('Recipient', { exact: true }).fill(`citizen-${MEMBERS}`);
@@ -281,13 +295,13 @@ function cliGivesSameAnswers() {
 }
 
 async function main(browser, people) {
-  const names = ['ann', 'bob', 'cat', 'dan', 'eve', 'fay', 'gus', 'hal', 'ivy', 'jan', 'kim', 'leo', 'ned', 'newcomer'];
+  const names = ['ann', 'bob', 'cat', 'dan', 'eve', 'fay', 'gus', 'hal', 'ivy', 'jan', 'kim', 'leo', 'ned', 'newcomer', 'oli'];
   await post('/channel', { ...group, subscribers: names });
   for (let first = 1; first <= MEMBERS; first += 2000) {
     await post('/channel/subscriber_add', { ...group, subscribers: Array.from({ length: 2000 }, (_, index) => `citizen-${first + index}`) });
   }
-  for (const [uid, device_flag] of [['bob', APP], ['bob', WEB], ['zed', APP]]) await post('/user/token', { uid, token: 'secret', device_flag });
-  for (const stage of [stageTrims, stageConnections, stageReads, stageViews, stageRemovals, stageMembers, stageRejections]) await stage();
+  for (const [uid, device_flag] of [['bob', APP], ['bob', WEB], ['oli', APP], ['zed', APP]]) await post('/user/token', { uid, token: 'secret', device_flag });
+  for (const stage of [stageTrims, stageConnections, stageReads, stageQuestion, stageViews, stageRemovals, stageMembers, stageRejections]) await stage();
   say('held: every outcome is staged');
 
   await chatsAreFoundByAnyName();
@@ -302,6 +316,8 @@ async function main(browser, people) {
 
   const phone = { viewport: { width: 360, height: 740 } };
   await desktop.setViewportSize(phone.viewport);
+  const widths = await desktop.locator('.filters input').evaluateAll((inputs) => inputs.map((input) => input.offsetWidth));
+  assert.ok(Math.min(...widths) >= 80, `the fields are ${widths} pixels wide`);
   await reads(desktop, 'english');
   await reads(await operator(browser, people, { ...phone, locale: 'zh-CN' }), 'chinese');
   for (const person of people) assert.deepEqual(person.complaints, []);

@@ -198,16 +198,33 @@ async fn validate_remove(api: &ApiState, req: &ApiRequest) -> ValidatedChange {
         }
     }
     plan.extend(lost_redundancy(&view, removed));
+    plan.extend(awaited_nodes(&view, removed));
     plan.push(json!({"what": "node_leaves", "node": id(node)}));
     Ok((ClusterChange::Remove { node }, plan))
 }
 
+/// The nodes that hold the replicas after a removal.
+fn remaining<'a>(
+    view: &'a ClusterView,
+    removed: &'a NodeView,
+) -> impl Iterator<Item = &'a NodeView> {
+    let stays = |node: &&NodeView| node.can_vote && node.status != NodeStatus::Leaving;
+    view.nodes.iter().filter(move |node| node.id != removed.id).filter(stays)
+}
+
+/// The dry-run steps for the offline nodes without which the replicas have too few places.
+fn awaited_nodes(view: &ClusterView, removed: &NodeView) -> Vec<Value> {
+    let (online, offline): (Vec<_>, Vec<_>) =
+        remaining(view, removed).partition(|node| node.online);
+    if online.len() >= removed.replicas_after_removal {
+        return Vec::new();
+    }
+    offline.iter().map(|node| json!({"what": "node_awaited", "node": id(node.id)})).collect()
+}
+
 /// The dry-run step for a removal that leaves each slot with fewer replicas.
 fn lost_redundancy(view: &ClusterView, removed: &NodeView) -> Option<Value> {
-    let others = || {
-        let stays = |node: &&NodeView| node.can_vote && node.status != NodeStatus::Leaving;
-        view.nodes.iter().filter(|node| node.id != removed.id).filter(stays)
-    };
+    let others = || remaining(view, removed);
     let from = usize::from(view.replica_count).min(others().count() + 1);
     let to = removed.replicas_after_removal;
     let offline = others().filter(|node| !node.online && node.slot_count > 0).count();

@@ -480,6 +480,18 @@ fn removal_with_a_spare_node_moves_replicas() {
 }
 
 #[test]
+fn removal_names_the_offline_node_that_it_needs() {
+    let awaited = |removed: &str| {
+        let mut view = three_nodes();
+        view.nodes[0].online = false;
+        let plan = dry_run(&with_view(view), &format!("nodes/{removed}/remove"));
+        let steps = plan["plan"].as_array().unwrap().iter();
+        Vec::from_iter(steps.filter(|it| it["what"] == "node_awaited").map(|it| it["node"].clone()))
+    };
+    assert_eq!([awaited("1002"), awaited("1003")], [vec![serde_json::json!("1003")], vec![]]);
+}
+
+#[test]
 fn last_node_cannot_be_removed() {
     let rejected = err("no other node would be left to take its slots");
     assert_eq!(with_view(single_node()).post("/cluster/nodes/1001/remove", ""), rejected);

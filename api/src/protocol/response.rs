@@ -27,7 +27,7 @@ pub(crate) const CAUSE: HeaderName = HeaderName::from_static("x-cause");
 pub(crate) const CONTENT_EPOCH: HeaderName = HeaderName::from_static("x-wk-content-epoch");
 
 /// v2's error for a leaderless slot.
-const NO_LEADER: &str = "获取频道所在节点失败！";
+pub(crate) const NO_LEADER: &str = "获取频道所在节点失败！";
 
 /// The value of `Retry-After`: a channel's window holds about one second of deliveries.
 pub(crate) const RETRY_SECONDS: HeaderValue = HeaderValue::from_static("1");

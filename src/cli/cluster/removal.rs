@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, Write};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use serde::Deserialize;
 
 use super::AdminClient;
@@ -11,6 +11,7 @@ use super::AdminClient;
 #[derive(Deserialize)]
 struct Plan {
     plan: Vec<Step>,
+    why_not: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -20,6 +21,9 @@ enum Step {
         from: usize,
         to: usize,
         tolerates: usize,
+    },
+    NodeAwaited {
+        node: String,
     },
     #[serde(other)]
     Other,
@@ -35,9 +39,21 @@ impl AdminClient {
         out: &mut dyn Write,
     ) -> anyhow::Result<()> {
         let path = format!("/manager/plan/cluster/nodes/{node}/remove");
-        let Plan { plan } = serde_json::from_str(&self.request("POST", &path, "{}")?)
+        let Plan { plan, why_not } = serde_json::from_str(&self.request("POST", &path, "{}")?)
             .with_context(|| format!("POST {path}: invalid response"))?;
-        let fall = plan.into_iter().find(|step| !matches!(step, Step::Other));
+        if let Some(reason) = why_not {
+            bail!("request rejected: {}", reason.escape_debug());
+        }
+        for step in &plan {
+            if let Step::NodeAwaited { node } = step {
+                let node = node.escape_debug();
+                writeln!(
+                    out,
+                    "WARNING: node {node} is offline, so the removal may wait until it is back or removed"
+                )?;
+            }
+        }
+        let fall = plan.into_iter().find(|step| matches!(step, Step::ReplicaCountFalls { .. }));
         let Some(Step::ReplicaCountFalls { from, to, tolerates }) = fall else { return Ok(()) };
         writeln!(
             out,

@@ -420,6 +420,9 @@ fn remove_warns_before_dropping_replicas() {
     let moves = json!({"what": "leader_moves", "slot": 1, "from": "3", "to": null});
     assert_eq!(confirm_removal(&json!([moves]), Some("")), (String::new(), true));
 
+    let awaited = json!({"what": "node_awaited", "node": "4"});
+    assert!(confirm_removal(&json!([awaited]), None).0.starts_with("WARNING: node 4 is offline"));
+
     let falls = |from: u8, to: u8, tolerates: u8| {
         let step =
             json!({"what": "replica_count_falls", "from": from, "to": to, "tolerates": tolerates});

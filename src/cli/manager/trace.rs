@@ -4,7 +4,6 @@ use std::io::{self, Write};
 
 use anyhow::Context as _;
 use clap::{ArgGroup, Args};
-use jiff::{Timestamp, tz::TimeZone};
 use jindou_api::percent_encoded;
 use jindou_backup::parse_time;
 use serde::Deserialize;
@@ -60,6 +59,7 @@ struct Attempt {
     channel_id: String,
     from_uid: String,
     timestamp: i64,
+    time: String,
     removal: Option<String>,
     answer: Option<Answer>,
 }
@@ -108,16 +108,15 @@ impl Answer {
 }
 
 impl Attempt {
-    fn show(&self, out: &mut dyn Write) -> anyhow::Result<()> {
-        let Self { message_idstr: id, client_msg_no: number, channel_id, from_uid, .. } = self;
-        let time = Timestamp::from_second(self.timestamp.div_euclid(1000))?;
-        let time = time.display_with_offset(TimeZone::system().to_offset(time));
+    fn show(&self, out: &mut dyn Write) -> io::Result<()> {
+        let Self { message_idstr: id, client_msg_no: number, channel_id, from_uid, time, .. } =
+            self;
         let removal = self.removal.as_ref().map(|state| format!(", {state}")).unwrap_or_default();
         let head = format!(
             "{time} from {from_uid} in {channel_id}: ID {id}, client_msg_no {number}{removal}"
         );
         writeln!(out, "\n{}", printable(&head))?;
-        Ok(self.answer.as_ref().map_or(Ok(()), |answer| answer.show("  ", out))?)
+        self.answer.as_ref().map_or(Ok(()), |answer| answer.show("  ", out))
     }
 }
 

@@ -31,12 +31,19 @@ fn by_seq(messages: &Value) -> BTreeMap<u64, Value> {
     list(messages).into_iter().map(|it| (it["message_seq"].as_u64().unwrap(), it)).collect()
 }
 
+/// The `conversation.userMaxCount` of these tests.
+const CHATS_MAX: usize = 3;
+
 #[derive(Default)]
 pub struct Device {
     pub uid: &'static str,
     pub chats: BTreeMap<ChatId, (Value, BTreeMap<u64, Value>)>,
     /// The cached messages that a sync has replaced.
     pub update_count: usize,
+}
+
+fn floor_of(chat: &Value) -> u64 {
+    chat["offset_msg_seq"].as_u64().unwrap()
 }
 
 impl Device {
@@ -71,25 +78,48 @@ impl Device {
         eventually("a complete sync", || self.sync_once(api).then_some(()));
     }
 
+    /// Compares the cached list with `/conversation/sync`, which omits groups without a visible message.
+    fn check_list(&self, api: &Api) {
+        let uid = self.uid;
+        let listed = list(&post(api, "/conversation/sync", &json!({"uid": uid, "msg_count": 1})));
+        let cached = self.chats.values().map(|(chat, _)| chat).filter(|it| it["state"] == "listed");
+        let (new_groups, others): (Vec<_>, Vec<_>) = cached.partition(|it| {
+            it["channel_type"] == 2 && it["last_msg_seq"].as_u64() <= Some(floor_of(it))
+        });
+        let displaced =
+            if new_groups.len() + others.len() == CHATS_MAX { new_groups.len() } else { 0 };
+        let context = format!("{uid}: {listed:?} {:?}", self.chats);
+        assert!((others.len()..=others.len() + displaced).contains(&listed.len()), "{context}");
+        for chat in others {
+            let expected = listed.iter().find(|it| id_of(it) == id_of(chat)).expect(&context);
+            for name in ["last_msg_seq", "readed_to_msg_seq", "unread", "timestamp"] {
+                assert_eq!(chat[name], expected[name], "{uid}, {name}: {expected}");
+            }
+            if floor_of(chat) != floor_of(expected) {
+                assert!(floor_of(chat) > floor_of(expected), "{context}");
+                self.check_deletion(api, chat);
+            }
+        }
+    }
+
+    /// Only `/sync` reports a deletion as a floor. `/conversation/sync` omits the same messages.
+    fn check_deletion(&self, api: &Api, chat: &Value) {
+        let (uid, id) = (self.uid, &id_of(chat));
+        let all = list(&post(api, "/conversation/sync", &json!({"uid": uid, "msg_count": 1_000})));
+        let recents = by_seq(&all.iter().find(|it| id_of(it) == *id).unwrap()["recents"]);
+        let history = post(api, "/channel/messagesync", &body(uid, id, json!({"limit": 1_000})));
+        let visible = by_seq(&history["messages"]).split_off(&(floor_of(chat) + 1));
+        assert_eq!(visible.keys().next(), recents.keys().next(), "{uid}: {chat}");
+    }
+
     /// Compares the cache with the list and the history, and pages back by one message.
     pub fn check(&mut self, api: &Api) {
         let uid = self.uid;
-        let listed = list(&post(api, "/conversation/sync", &json!({"uid": uid, "msg_count": 1})));
-        let cached = self.chats.values().filter(|(chat, _)| chat["state"] == "listed");
-        assert_eq!(cached.count(), listed.len(), "{uid}: {listed:?} {:?}", self.chats);
-        for expected in &listed {
-            let (chat, _) = &self.chats[&id_of(expected)];
-            assert_eq!(chat["state"], "listed");
-            for name in
-                ["last_msg_seq", "offset_msg_seq", "readed_to_msg_seq", "unread", "timestamp"]
-            {
-                assert_eq!(chat[name], expected[name], "{uid}, {name}: {expected}");
-            }
-        }
-        for (id, (_, messages)) in &mut self.chats {
+        self.check_list(api);
+        for (id, (chat, messages)) in &mut self.chats {
             let fields = json!({"limit": messages.len() + 1, "details": 1});
-            let mut history =
-                by_seq(&post(api, "/channel/messagesync", &body(uid, id, fields))["messages"]);
+            let history = post(api, "/channel/messagesync", &body(uid, id, fields));
+            let mut history = by_seq(&history["messages"]).split_off(&(floor_of(chat) + 1));
             let has_older = history.len() > messages.len().max(3);
             let older = has_older.then(|| history.pop_first()).flatten();
             assert_eq!(*messages, history, "{uid} in {id:?}");

@@ -21,7 +21,7 @@ use jindou_core::{
         message::Message,
         rejection::RejectedSend,
     },
-    request::{Reply, Request, Target},
+    request::{Failure, Reply, Request, Target},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -30,12 +30,12 @@ use self::{
     evidence::{Evidence, chat_of},
     recipient::removal,
     search::{Results, Search},
-    statement::{AnswerJson, Outcome},
+    statement::{AnswerJson, Outcome, format_second},
 };
 use crate::{
     json::{Base64, Quoted},
     manager::search::users::online,
-    protocol::response::{ApiError, ApiResult, json_response},
+    protocol::response::{ApiError, ApiResult, NO_LEADER, json_response},
     request::ApiRequest,
     state::ApiState,
 };
@@ -56,6 +56,8 @@ struct FoundJson<'a> {
     from_uid: Name,
     /// In ms, with one-second resolution.
     timestamp: i64,
+    /// The same in RFC 3339, in the node's zone.
+    time: String,
     /// The first 4 KiB. Empty unless the caller may read contents.
     payload: Base64<'a>,
     /// `recalled`, `deleted` or `expired`.
@@ -113,6 +115,8 @@ struct RejectedJson {
     from_uid: Name,
     /// Unix ms.
     timestamp: i64,
+    /// Its second in RFC 3339, in the node's zone.
+    time: String,
     /// The SENDACK reason code.
     reason: u8,
     answer: AnswerJson,
@@ -199,6 +203,7 @@ impl Trace<'_> {
             message_seq: message.seq,
             from_uid: message.from.clone(),
             timestamp: message.timestamp.saturating_mul(1000),
+            time: format_second(message.timestamp.saturating_mul(1000), self.api.settings.zone),
             payload: Base64(preview.unwrap_or_default()),
             removal: removal(message, node.now().unix_ms).map(|answer| answer.outcome),
             slot: node.layout().slot_of(&message.channel.id),
@@ -219,6 +224,7 @@ impl Trace<'_> {
             channel_type,
             from_uid: send.from,
             timestamp: send.time_ms,
+            time: format_second(send.time_ms, self.api.settings.zone),
             reason: send.reason,
             answer,
         }
@@ -227,6 +233,15 @@ impl Trace<'_> {
 
 /// GET /manager/message.
 pub(crate) async fn message(api: &ApiState, req: &ApiRequest) -> ApiResult {
+    // Only v2's routes need v2's Chinese text for this error.
+    let in_english = |error| {
+        let has_no_leader = matches!(error, ApiError::FailedAs(NO_LEADER));
+        if has_no_leader { ApiError::Failed(Failure::NoLeader) } else { error }
+    };
+    respond(api, req).await.map_err(in_english)
+}
+
+async fn respond(api: &ApiState, req: &ApiRequest) -> ApiResult {
     let uid = req.query.text("uid").trim();
     api.settings.check_uid("uid", uid)?;
     let search = Search::read(api, req).await?;

@@ -123,11 +123,20 @@ impl Recipient<'_> {
         if let Some(hiding) = hiding {
             return hiding.with(self.reached(s::RECEIPT, self.state.receipt));
         }
+        let mut presence = connections::explain(self.uid, intervals, SendTime::of(self.message));
         let marks = self.read_marks();
         if !marks.is_empty() {
-            return Answer::new(Outcome::Read, say(s::READ, [user()])).with(marks);
+            // A user can write without having synced, for example to ask for the message.
+            let has_only_replied = marks.iter().all(|mark| mark.template == s::REPLY);
+            let (outcome, template) = match (has_only_replied, presence.outcome) {
+                (false, _) => (Outcome::Read, s::READ),
+                (true, Outcome::Offline) => (Outcome::Unknown, s::REPLIED_AFTER_ABSENCE),
+                (true, _) => (Outcome::Read, s::REPLIED),
+            };
+            return Answer::new(outcome, say(template, [user()]))
+                .with(marks)
+                .with([presence.sentence]);
         }
-        let mut presence = connections::explain(self.uid, intervals, SendTime::of(self.message));
         if !self.has_positions() {
             return presence;
         }

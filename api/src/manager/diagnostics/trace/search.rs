@@ -259,7 +259,8 @@ impl Search {
             {
                 (Outcome::Trimmed, s::TRIMMED)
             }
-            _ => (Outcome::Unknown, s::NOT_FOUND),
+            [] => (Outcome::Unknown, s::NOT_FOUND),
+            _ => (Outcome::Unknown, s::NOT_FOUND_OR_TRIMMED),
         };
         Answer::new(outcome, say(template, []))
     }

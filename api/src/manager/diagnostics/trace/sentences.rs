@@ -13,6 +13,7 @@ sentences! {
     // The result of a search.
     FOUND = "Stored messages: {0}. Rejected sends: {1}.";
     NOT_FOUND = "No stored message or recorded rejection matches.";
+    NOT_FOUND_OR_TRIMMED = "No stored message or recorded rejection matches. It may have been trimmed.";
     SEARCH_INCOMPLETE = "Not found, but the search was incomplete.";
     TRIMMED = "No message of that time remains. If it was stored, it has been trimmed.";
     ALL_TRIMMED = "All messages of this chat have been trimmed.";
@@ -63,6 +64,8 @@ sentences! {
     USER_FLOOR = "The floor of {0} hides all messages up to seq {1}.";
     DELETED_TO = "The conversation of {0} is deleted up to seq {1}.";
     READ = "{0} has read the message.";
+    REPLIED = "{0} has written in the chat since, which counts as reading the message.";
+    REPLIED_AFTER_ABSENCE = "{0} was offline when the message was sent, and has written since without marking it as read.";
     RECEIPT = "{0} has sent a read receipt for seq {1}, which also covers earlier messages.";
     READ_POSITION = "The read position of {0} is seq {1}.";
     REPLY = "{0} wrote in the chat afterwards, last with seq {1}.";
@@ -77,7 +80,7 @@ sentences! {
     CONNECTION_UNKNOWN = "It is not known whether {0} was connected when the message was sent.";
     INTERVAL = "Connected on {0} from {1} to {2}.";
     OPEN_INTERVAL = "Connected on {0} since {1}.";
-    LOST_INTERVAL = "Connected on {0} from {1} until a time before {2} that a node failure has lost.";
+    LOST_INTERVAL = "Connected on {0} from {1}. A node failure has lost the end, which was before {2}.";
     NO_LATER_CONNECTION = "No connection has started since.";
     NO_EARLIER_CONNECTION = "No earlier connection is recorded: the user had never logged in, or not since the upgrade or import.";
     CONNECTIONS_DROPPED = "Only the last 16 connections per device flag are kept, and later ones have displaced those of that time.";

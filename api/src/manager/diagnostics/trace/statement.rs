@@ -5,6 +5,11 @@ use serde::Serialize;
 
 use crate::protocol::time::{Zone, rfc3339};
 
+/// Formats Unix ms as RFC 3339, without the fraction.
+pub(super) fn format_second(unix_ms: i64, zone: Zone) -> String {
+    rfc3339(unix_ms.saturating_sub(unix_ms.rem_euclid(1000)), zone)
+}
+
 /// What a template's `{0}`, `{1}` and so on stand for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -30,7 +35,7 @@ impl Value {
     fn render(&self, zone: Zone) -> String {
         match self {
             Self::Text(text) => text.clone(),
-            Self::Time(ms) => rfc3339(ms.saturating_sub(ms.rem_euclid(1000)), zone),
+            Self::Time(ms) => format_second(*ms, zone),
             Self::Terms(terms) => terms.join(", "),
         }
     }

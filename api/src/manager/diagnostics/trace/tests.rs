@@ -176,6 +176,12 @@ fn unreachable_evidence_is_not_guessed() {
 }
 
 #[test]
+fn unavailable_chat_is_reported_in_english() {
+    let fixture = Fixture::with_responder(|_, _| Reply::Failed(Failure::NoLeader));
+    assert_eq!(fixture.get("/manager/message?channel_id=g"), err("slot leader not found"));
+}
+
+#[test]
 fn time_is_found_by_bisection() {
     let fixture = fixture();
     let response = trace(&fixture, &format!("from_uid=ann&time={}", time_of(2_000_000) + 10));

@@ -27,6 +27,8 @@ export type Message = {
   revoke?: number;
   revoker?: string;
   is_deleted?: number;
+  /** Seconds, or 0. */
+  expire?: number;
 };
 
 const LIMIT = 100;
@@ -37,6 +39,8 @@ const keyOf = ({ message_id }: Message) => message_id;
 const isRemoved = ({ revoke, is_deleted }: Message) => Boolean(revoke || is_deleted);
 
 function changeOf(one: Message) {
+  // Expiry keeps the version, and a deletion raises it.
+  if (one.is_deleted && one.expire && !one.revoke) return <State is="off">{Number(one.version ?? 0) ? t('deleted or expired') : t('expired')}</State>;
   if (isRemoved(one)) return <State is="off">{one.is_deleted ? t('deleted') : t('recalled')}</State>;
   return one.version && <State is="busy">{t('edited')}</State>;
 }

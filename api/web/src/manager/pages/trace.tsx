@@ -43,6 +43,9 @@ const PREVIEW_MAX = 140;
 /** This page, with some parameters changed. */
 const here = (changes: Record<string, string | number>) => at('/monitor/trace', { ...Object.fromEntries(query.value), ...changes });
 
+/** A new search ends the choice of a message, and of the channel type that came with it. */
+const unpicked = (): Record<string, string> => (param('message_id') ? { message_id: '', channel_type: '' } : {});
+
 function readState(read: Reader['read']) {
   if (read === null) return <span class="muted">{t('not known')}</span>;
   return <State is={read ? 'good' : 'off'}>{read ? t('read') : t('not marked read')}</State>;
@@ -160,10 +163,10 @@ function Search({ path, isExact }: { path: string; isExact: boolean }) {
 function TimeFilter() {
   const seconds = Number(param('time'));
   const local = seconds > 0 && seconds < 2 ** 32 ? timestamp(seconds * 1000).slice(0, 'YYYY-MM-DDThh:mm'.length) : '';
-  const apply = (text: string) => setParams({ time: text && String(new Date(text).getTime() / 1000) });
+  const apply = (text: string) => text !== local && setParams({ ...unpicked(), time: text && String(new Date(text).getTime() / 1000) });
   return (
-    <label class="filter">
-      <span>{t('Around (your time)')}</span>
+    <label class="filter wide">
+      <span>{t('Around')}</span>
       <input key={local} type="datetime-local" defaultValue={local} onBlur={(event) => apply(event.currentTarget.value)} onKeyDown={(event) => event.key === 'Enter' && apply(event.currentTarget.value)} />
     </label>
   );
@@ -177,13 +180,13 @@ export function TracePage() {
   const path = withQuery('/manager/message', { client_msg_no, message_id, from_uid, channel_id, channel_type: param('channel_type'), time: param('time'), uid: param('uid') });
   const filters = (
     <>
-      <TextFilter name="from_uid" label={t('From')} />
-      <TextFilter name="channel_id" label={t('To (user or group)')} />
+      <TextFilter name="from_uid" label={t('From')} resets={unpicked()} />
       <PickFilter name="channel_type" label={t('Type')} options={channelTypes()} />
+      <TextFilter name="channel_id" label={t('To (user or group)')} resets={unpicked()} wide />
       <TimeFilter />
-      <TextFilter name="uid" label={t('Recipient')} />
-      <TextFilter name="client_msg_no" label={t('Client message number')} />
-      <TextFilter name="message_id" label={t('Message ID')} />
+      <TextFilter name="uid" label={t('Recipient')} wide />
+      <TextFilter name="client_msg_no" label={t('Client message number')} wide />
+      <TextFilter name="message_id" label={t('Message ID')} wide />
     </>
   );
   return (

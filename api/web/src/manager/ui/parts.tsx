@@ -67,8 +67,8 @@ export function Empty({ isBusy, isPartial, children }: { isBusy?: boolean; isPar
   return <p class="empty">{isBusy ? t('Loading …') : isPartial ? t('Unknown: the data is not fully available.') : children}</p>;
 }
 
-/** A text filter; it applies with Enter, or when the field is left. */
-export function TextFilter({ name, label, wide }: { name: string; label: string; wide?: boolean }) {
+/** A text filter; it applies with Enter, or when the field is left, and then also sets the parameters in `resets`. */
+export function TextFilter({ name, label, wide, resets }: { name: string; label: string; wide?: boolean; resets?: Record<string, string> }) {
   const value = param(name);
   const field = useRef<HTMLInputElement>(null);
   useEffect(() => {
@@ -77,7 +77,7 @@ export function TextFilter({ name, label, wide }: { name: string; label: string;
   return (
     <label class={`filter ${wide ? 'wide' : ''}`}>
       <span>{label}</span>
-      <input ref={field} type="search" autocomplete="off" spellcheck={false} defaultValue={value} onChange={(event) => setParams({ [name]: event.currentTarget.value.trim() })} />
+      <input ref={field} type="search" autocomplete="off" spellcheck={false} defaultValue={value} onChange={(event) => setParams({ ...resets, [name]: event.currentTarget.value.trim() })} />
     </label>
   );
 }

@@ -65,6 +65,8 @@ function planLine({ what, ...details }: PlanStep): string {
       return t('Replicas per slot fall from {0} to {1}.', from, to);
     case 'connection_ends':
       return t('A connection of {0} on node {1} will be closed.', uid, node);
+    case 'node_awaited':
+      return t('Node {0} is offline, so the removal may wait until it is back or removed.', node);
     case 'node_leaves':
       return t('Node {0} leaves the cluster.', node);
     case 'node_stays':
