@@ -125,6 +125,8 @@ fn assert_converged(source: &Source, node: &Node) {
         assert_eq!(actual, expected);
     }
     assert_eq!(history(&api, ("g", 2))[0]["header"]["red_dot"], 1);
+    let streams = history(&api, ("ai", 2));
+    assert!(streams.as_array().unwrap().iter().any(|it| it["stalled"] == 1), "{streams}");
     assert_eq!(api.get("/user/systemuids"), json!(["robot"]));
     let channels = [(ODD, 2), ("no device", 1), ("bob", 1), ("cat", 1)]
         .map(|(id, kind)| json!({"channel_id": id, "channel_type": kind}));

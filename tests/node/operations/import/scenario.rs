@@ -98,6 +98,10 @@ pub fn client_view(api: &Api) -> Vec<Value> {
         let mut messages = history(api, channel);
         // v2.2.5 zeroes it.
         messages[0]["header"].take();
+        // It does not have this field, which the recording's open stream gets by its age.
+        for message in messages.as_array_mut().unwrap() {
+            message.as_object_mut().unwrap().remove("stalled");
+        }
         view.push(messages);
     }
     view.push(post_to(api, "/message/eventsync", ("ai", 2), json!({"client_msg_no": "closed"})));
