@@ -91,7 +91,8 @@ impl Device {
         let context = format!("{uid}: {listed:?} {:?}", self.chats);
         assert!((others.len()..=others.len() + displaced).contains(&listed.len()), "{context}");
         for chat in others {
-            let expected = listed.iter().find(|it| id_of(it) == id_of(chat)).expect(&context);
+            let expected = listed.iter().find(|it| id_of(it) == id_of(chat));
+            let expected = expected.unwrap_or_else(|| panic!("{context}"));
             for name in ["last_msg_seq", "readed_to_msg_seq", "unread", "timestamp"] {
                 assert_eq!(chat[name], expected[name], "{uid}, {name}: {expected}");
             }
