@@ -115,7 +115,8 @@ impl InjectedBug {
             }
             Self::SnapshotLosesRow => Scenario::new(nodes(3), "G16", catch_up_by_snapshot),
             Self::EntriesSwapped => Scenario::new(nodes(3), "G16", catch_up_by_log),
-            Self::StaleReads | Self::PromiseBroken => Scenario::new(nodes(3), "G7", isolate_leader),
+            Self::StaleReads => Scenario::new(nodes(3), "G7", isolate_leader),
+            Self::PromiseBroken => Scenario::new(nodes(3), "G7", isolate_leaders_repeatedly),
             Self::SilenceNoticedLate => {
                 Scenario::new(nodes(3), "G13", silence_leader).with_text("p99")
             }
@@ -397,6 +398,14 @@ async fn isolate_leader(c: Controller) -> ScriptResult {
     c.isolate(leader);
     c.wait(FAILOVER_MS + TRAFFIC_MS).await;
     c.heal(outage).await
+}
+
+/// Two leases overlap only briefly, so about one isolation in twelve meets a read.
+async fn isolate_leaders_repeatedly(c: Controller) -> ScriptResult {
+    for _ in 0..12 {
+        isolate_leader(c.clone()).await?;
+    }
+    Ok(())
 }
 
 /// With latency, several envelopes are in flight on a link.
