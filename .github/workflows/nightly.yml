@@ -12,8 +12,9 @@ jobs:
     timeout-minutes: 180
     container:
       image: rust:1.100.1-bookworm
-      # The tests create namespaces and loop devices, and store data in /tmp.
-      options: --privileged --init --volume /dev:/dev --volume /tmp
+      # The tests create namespaces, loop devices and cgroups, and store data in /tmp. A private
+      # cgroup namespace has no I/O controller.
+      options: --privileged --cgroupns=host --init --volume /dev:/dev --volume /tmp
       # The checkout belongs to the runner's user.
       env: { GIT_CONFIG_COUNT: 1, GIT_CONFIG_KEY_0: safe.directory, GIT_CONFIG_VALUE_0: "*" }
     steps:
@@ -22,7 +23,7 @@ jobs:
       - uses: actions/setup-python@v6
       - uses: actions/setup-node@v5
         with: { node-version: 26 }
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with: { init-shell: none, environment-name: gcc, create-args: gcc=16 }
       - run: echo "$MAMBA_ROOT_PREFIX/envs/gcc/bin" >> "$GITHUB_PATH"
       - run: .ci/run

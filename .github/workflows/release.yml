@@ -31,7 +31,7 @@ jobs:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
       - uses: actions/setup-python@v6
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with: { init-shell: none }
       - run: deploy/package/setup.sh
       - run: ${{ matrix.compile }}
@@ -41,7 +41,7 @@ jobs:
       - run: deploy/package/build.sh ${{ matrix.binary }}
       - if: matrix.arch == 'amd64'
         run: tests/guide/install.py target/packages
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages-${{ matrix.arch }}
           path: target/packages
@@ -58,7 +58,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with: { path: packages, merge-multiple: true }
       - uses: actions/setup-node@v5
         with: { node-version: 26 }
