@@ -1,13 +1,22 @@
 //! Decides when the shards bypass their WALs and share the log thread's commits (decision 0016).
 //!
-//! A shard whose writes keep waiting beside other shards' starts the sharing. It lasts while shared appends are faster
-//! than those writes were, and for a limited time, because only the WALs can show that the disk has recovered.
+//! Each shard normally makes its appends durable with its own write. On a disk with limited IOPS those writes queue
+//! behind each other, and one commit for all shards is faster. On a disk that is merely slow they run in parallel, and a
+//! shared commit is slower. The latency of a write does not tell the two apart, so the node tries:
+//!
+//! ```text
+//!            writes keep waiting              shared appends are slower
+//! Separate ───────────────────────► Shared ─────────────────────────────► BackingOff
+//!     ▲                              │  ▲   writes still wait afterwards      │
+//!     └──────── the time is up ──────┘  └─────────────────────────────────────┘
+//! ```
+//!
+//! Sharing is limited in time, because only the WALs can show that the disk has recovered.
 
 #[cfg(test)]
 mod tests;
 
 use std::{
-    mem,
     sync::{
         Mutex,
         atomic::{AtomicBool, Ordering},
@@ -19,25 +28,33 @@ use nix::time::ClockId;
 
 /// A commit takes several disk operations, so it must replace more writes than that.
 const OVERLAP_COUNT_MIN: u64 = 4;
-/// A window is slow if this many writes, or fewer, wait that long in total. Throttled disks delay only some writes.
+/// A window is slow once its writes have waited [`WINDOW_WAIT`] in total, and fast if this many writes pass without
+/// that. The wait is summed because a throttled disk delays only some writes.
 const WINDOW_WRITE_COUNT: u32 = 16;
 const WINDOW_WAIT: Duration = Duration::from_millis(32);
 /// Consecutive slow windows that start the sharing. A stall makes only one.
 const SLOW_WINDOW_COUNT: u32 = 4;
-/// Times as multiples of the WALs' latency, and their limits.
-const HOLD: (u32, Duration) = (4096, Duration::from_mins(5));
-const BACKOFF: (u32, Duration) = (16, Duration::from_mins(1));
-/// Slow appends per shard that end the sharing.
-const LOSS_COUNT_MAX: u32 = 6;
+/// The sharing lasts for this many WAL latencies, so that probing the WALs again takes a small part of the time.
+const SHARING_LATENCIES: u32 = 4096;
+const SHARING_MAX: Duration = Duration::from_mins(5);
+/// The first backoff lasts for this many WAL latencies, and each further one is longer by a factor.
+const BACKOFF_LATENCIES: u32 = 16;
+const BACKOFF_FACTOR: u32 = 4;
+const BACKOFF_MAX: Duration = Duration::from_mins(1);
+/// The sharing ends once each shard has lost this many WAL latencies to it.
+const LOST_LATENCIES_MAX: u32 = 6;
 
 /// Watches the writes of one WAL.
 #[derive(Default)]
 pub(super) struct QueueDetector {
-    /// The writes of the current window, and their wait.
-    window: (u32, Duration),
+    window_writes: u32,
+    /// How long the window's writes have waited beside others.
+    window_wait: Duration,
+    /// Consecutive slow windows.
     slow_count: u32,
-    /// The writes since the first slow window, and their latency.
-    total: (u32, Duration),
+    /// The writes after the first slow window, from which the WALs' latency is measured.
+    measured_writes: u32,
+    measured_latency: Duration,
 }
 
 impl QueueDetector {
@@ -56,21 +73,26 @@ impl QueueDetector {
         overlap_count: u64,
     ) -> Option<Duration> {
         if self.slow_count > 0 {
-            self.total = (self.total.0 + 1, self.total.1 + latency);
+            self.measured_writes += 1;
+            self.measured_latency += latency;
         }
-        self.window.0 += 1;
+        self.window_writes += 1;
         if overlap_count >= OVERLAP_COUNT_MIN {
-            self.window.1 += latency.saturating_sub(busy);
+            self.window_wait += latency.saturating_sub(busy);
         }
-        if self.window.1 >= WINDOW_WAIT {
-            self.window = Default::default();
+        if self.window_wait >= WINDOW_WAIT {
             self.slow_count += 1;
-        } else if self.window.0 == WINDOW_WRITE_COUNT {
+            self.window_writes = 0;
+            self.window_wait = Duration::ZERO;
+        } else if self.window_writes == WINDOW_WRITE_COUNT {
             *self = Self::default();
         }
-        let (count, total) =
-            (self.slow_count == SLOW_WINDOW_COUNT).then(|| mem::take(self).total)?;
-        Some(total / count)
+        if self.slow_count < SLOW_WINDOW_COUNT {
+            return None;
+        }
+        let mean_latency = self.measured_latency / self.measured_writes;
+        *self = Self::default();
+        Some(mean_latency)
     }
 }
 
@@ -78,19 +100,35 @@ impl QueueDetector {
 #[derive(Default)]
 pub struct Sharing {
     wal_count: u32,
+    /// Whether the phase is [`Phase::Shared`]. Every append reads it.
     is_active: AtomicBool,
     /// No shard waits for this: one that finds it taken discards its sample.
-    trial: Mutex<Trial>,
+    phase: Mutex<Phase>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
+enum Phase {
+    /// Each shard writes its WAL.
+    #[default]
+    Separate,
+    Shared(Trial),
+    /// Sharing was slower. Each shard writes its WAL, even if the writes queue.
+    BackingOff {
+        until: Instant,
+        backoff: Duration,
+    },
+}
+
+/// Compares shared appends with the WAL writes that they have replaced.
+#[derive(Clone, Copy)]
 struct Trial {
     wal_latency: Duration,
-    /// How far shared appends have fallen behind that.
-    loss: Duration,
-    /// The end of the sharing, or of the backoff after it was slower.
-    until: Option<Instant>,
-    backoff: Duration,
+    /// The time that shared appends have lost against `wal_latency`. Faster ones win it back, down to zero, so a long
+    /// good period does not hide a later bad one. One append loses at most one latency, so a stall does not end the trial.
+    lost: Duration,
+    until: Instant,
+    /// The backoff that preceded this trial, if any.
+    last_backoff: Duration,
 }
 
 impl Sharing {
@@ -105,28 +143,34 @@ impl Sharing {
 
     /// Reports that WAL writes queue, with their mean latency.
     pub fn on_queueing(&self, wal_latency: Duration, now: Instant) {
-        if u64::from(self.wal_count) > OVERLAP_COUNT_MIN
-            && let Ok(mut trial) = self.trial.try_lock()
-            && trial.until <= Some(now)
-        {
-            let until = Some(now + (wal_latency * HOLD.0).min(HOLD.1));
-            *trial = Trial { wal_latency, loss: Duration::ZERO, until, ..*trial };
-            self.is_active.store(true, Ordering::Relaxed);
+        if u64::from(self.wal_count) <= OVERLAP_COUNT_MIN {
+            return;
         }
+        let Ok(mut phase) = self.phase.try_lock() else { return };
+        let last_backoff = match *phase {
+            Phase::Separate => Duration::ZERO,
+            Phase::BackingOff { until, backoff } if until <= now => backoff,
+            Phase::Shared(trial) if trial.until <= now => trial.last_backoff,
+            Phase::BackingOff { .. } | Phase::Shared(_) => return,
+        };
+        let until = now + (wal_latency * SHARING_LATENCIES).min(SHARING_MAX);
+        *phase = Phase::Shared(Trial { wal_latency, lost: Duration::ZERO, until, last_backoff });
+        self.is_active.store(true, Ordering::Relaxed);
     }
 
     /// Reports a shared append. A shard times one at a time, so a stall counts once per shard.
     pub fn on_shared_append(&self, latency: Duration, now: Instant) {
-        let Some(mut trial) = self.trial.try_lock().ok().filter(|_| self.is_active()) else {
-            return;
-        };
-        let limit = trial.wal_latency;
-        trial.loss = (trial.loss + latency.min(2 * limit)).saturating_sub(limit);
-        if trial.loss > limit * LOSS_COUNT_MAX * self.wal_count {
-            trial.backoff = (4 * trial.backoff).max(limit * BACKOFF.0).min(BACKOFF.1);
-            trial.until = Some(now + trial.backoff);
-        } else if trial.until <= Some(now) {
-            trial.backoff = Duration::ZERO;
+        let Ok(mut phase) = self.phase.try_lock() else { return };
+        let Phase::Shared(trial) = &mut *phase else { return };
+        let wal_latency = trial.wal_latency;
+        trial.lost = (trial.lost + latency.min(2 * wal_latency)).saturating_sub(wal_latency);
+        if trial.lost > wal_latency * LOST_LATENCIES_MAX * self.wal_count {
+            let backoff = (trial.last_backoff * BACKOFF_FACTOR)
+                .max(wal_latency * BACKOFF_LATENCIES)
+                .min(BACKOFF_MAX);
+            *phase = Phase::BackingOff { until: now + backoff, backoff };
+        } else if trial.until <= now {
+            *phase = Phase::Separate;
         } else {
             return;
         }
