@@ -1,12 +1,9 @@
-// What the first page shows. A node of the release before has no route for it: then the page gathers what there is.
+// The response of /manager/overview, which the first page shows.
 
-import { useState } from 'preact/hooks';
-import { call, type Problem } from './api';
-import { handled, useAsk, useRounds } from './ask';
+import { useAsk } from './ask';
 import type { Advice } from './ui/advice';
 import type { Alarm } from './ui/alarms';
 import type { AuditRow } from './ui/audit';
-import type { Slot } from './ui/slot-map';
 
 /** Older releases lack the optional fields. */
 type Disk = {
@@ -81,73 +78,4 @@ export type Overview = {
 
 const EVERY_MS = 5000;
 
-type OlderNode = { id: number; cluster_addr: string; online?: number; app_version?: string };
-/** Whether the replicas of all slots allow a node to stop. */
-function stop(id: number, slots: Slot[], isOnline: (id: number) => boolean): NonNullable<NodeRow['stop']> {
-  const reasons = new Set<string>();
-  for (const { replicas } of slots.filter((slot) => slot.replicas.includes(id))) {
-    const left = replicas.filter((other) => other !== id && isOnline(other)).length;
-    if (replicas.length === 1) reasons.add('last_replica');
-    else if (left <= replicas.length / 2) reasons.add('would_lose_majority');
-  }
-  return { safe: reasons.size === 0, reasons: [...reasons] };
-}
-
-async function gather(signal: AbortSignal): Promise<Overview> {
-  const [{ data: nodes }, { data: slots }] = await Promise.all([
-    call<{ data: OlderNode[] }>('/cluster/nodes', { signal }),
-    call<{ data: Slot[] }>('/cluster/allslot', { signal }),
-  ]);
-  const isOnline = (id: number) => nodes.some((node) => node.id === id && node.online === 1);
-  const errors: Overview['errors'] = [];
-  const rows = await Promise.all(nodes.map(async ({ id, cluster_addr, app_version }): Promise<NodeRow> => {
-    const asked = isOnline(id) ? call<{ total: number }>(`/connz?node_id=${id}&limit=1`, { signal }) : undefined;
-    const connections = await asked?.catch((error: Problem) => void errors.push({ node_id: String(id), msg: error.message }));
-    return {
-      id: String(id),
-      addr: cluster_addr,
-      online: isOnline(id),
-      since: null,
-      version: app_version ?? '',
-      leads: slots.filter((slot) => slot.leader_id === id).length,
-      replicas: slots.filter((slot) => slot.replicas.includes(id)).length,
-      lag_entries: null,
-      lag_since: null,
-      connections: connections?.total ?? null,
-      users: null,
-      sends_per_s: null,
-      ack_p50_us: null,
-      ack_p99_us: null,
-      disk: null,
-      memory: null,
-      cpu_percent: null,
-      // Of a slot without a leader nobody knows who holds it.
-      stop: slots.every((slot) => slot.leader_id) ? stop(id, slots, isOnline) : null,
-    };
-  }));
-  const count = {
-    count: slots.length,
-    led: slots.filter((slot) => slot.leader_id).length,
-    replicated: slots.filter((slot) => slot.replicas.every(isOnline)).length,
-    moving: slots.filter((slot) => slot.status === 2).length,
-  };
-  return { time: Date.now(), version: '', slots: count, nodes: rows, failures: [], hot: [], changes: null, errors };
-}
-
-/** The overview, and whether the node is too old to give all of it. */
-export function useOverview(): { data: Overview | undefined; problem: Problem | undefined; isOlder: boolean } {
-  const { data, problem } = useAsk<Overview>('/manager/overview', EVERY_MS);
-  const isOlder = problem?.status === 404;
-  const [gathered, setGathered] = useState<{ data?: Overview; problem?: Problem }>({});
-  useRounds(async (signal) => {
-    if (!isOlder) return 0;
-    try {
-      setGathered({ data: await gather(signal) });
-    } catch (error) {
-      if (signal.aborted) return 0;
-      setGathered((before) => ({ ...before, problem: handled(error, { isRetried: true, isStale: !!before.data }) }));
-    }
-    return EVERY_MS;
-  }, String(isOlder));
-  return isOlder ? { data: gathered.data, problem: gathered.problem, isOlder } : { data, problem, isOlder };
-}
+export const useOverview = () => useAsk<Overview>('/manager/overview', EVERY_MS);

@@ -73,7 +73,7 @@ function findings({ slots, nodes, tolerates, throttled, overloaded = [], alarms 
 /** What is good to know when all is well. */
 function comfort(nodes: NodeRow[]): string {
   if (nodes.length === 1) return t('This is a single-node cluster: its data is not replicated.');
-  // One of an older release is reached, and does not tell how it is.
+  // A node can be online and still not answer in time.
   const answered = nodes.filter(({ version }) => version !== undefined).length;
   if (answered < nodes.length) return t('{0} of {1} nodes are responding.', answered, nodes.length);
   const isTold = nodes.every(({ lag_entries }) => lag_entries !== null);
@@ -111,8 +111,8 @@ const worst = (values: number[]) => Math.max(...values);
 /** What there is: of a node that is away, nothing. */
 const told = (values: unknown[]) => values.filter((value) => typeof value === 'number');
 
-function Figures({ nodes, isOlder }: { nodes: NodeRow[]; isOlder: boolean }) {
-  const { data: samples } = useAsk<Samples>(isOlder ? null : '/manager/samples?range=300&names=users,connections,sends,ack_p99_us', EVERY_MS);
+function Figures({ nodes }: { nodes: NodeRow[] }) {
+  const { data: samples } = useAsk<Samples>('/manager/samples?range=300&names=users,connections,sends,ack_p99_us', EVERY_MS);
   const total = (pick: (node: NodeRow) => unknown) => {
     const values = told(nodes.map(pick));
     return values.length ? sum(values) : null;
@@ -129,7 +129,7 @@ function Figures({ nodes, isOlder }: { nodes: NodeRow[]; isOlder: boolean }) {
   ];
   return (
     <section class="figures" aria-label={t('Now')}>
-      {figures.filter(([, value]) => !isOlder || value !== NONE).map(([name, value, note, line, address]) => (
+      {figures.map(([name, value, note, line, address]) => (
         <a key={name} href={address}>
           <span>{name}</span>
           <strong>{value}</strong>
@@ -153,29 +153,26 @@ function Disk({ disk }: { disk: NodeRow['disk'] }) {
   );
 }
 
-/** A node of the release before fills only some. */
-type NodeColumn = Column<NodeRow> & { isOld?: true };
-
 function stateOf({ id, online, since }: NodeRow, { drained, leaving }: Maintenance) {
   if (!online) return <State is="bad">{since ? t('offline {0}', moment(since)) : t('offline')}</State>;
   if (leaving.includes(id)) return <State is="busy">{t('being removed')}</State>;
   return drained.includes(id) ? <State is="busy">{t('drained')}</State> : <State is="good">{t('online')}</State>;
 }
 
-const columns = (hasZones: boolean, maintenance: Maintenance): NodeColumn[] => [
-  { isOld: true, title: t('Node'), width: 92, cell: ({ id }) => <a href={at('/cluster/nodes', { open: id })}><NodeMark id={id} /></a> },
-  { isOld: true, title: t('State'), width: 128, cell: (node) => stateOf(node, maintenance) },
+const columns = (hasZones: boolean, maintenance: Maintenance): Column<NodeRow>[] => [
+  { title: t('Node'), width: 92, cell: ({ id }) => <a href={at('/cluster/nodes', { open: id })}><NodeMark id={id} /></a> },
+  { title: t('State'), width: 128, cell: (node) => stateOf(node, maintenance) },
   ...(hasZones ? [{ title: t('Zone'), width: 130, from: 660, cell: ({ zone }: NodeRow) => zone ?? NONE }] : []),
-  { isOld: true, title: t('Leads'), width: 84, from: 620, isNumber: true, cell: ({ leads, replicas }) => (leads === undefined ? NONE : <>{leads}<span class="muted"> / {replicas}</span></>) },
+  { title: t('Leads'), width: 84, from: 620, isNumber: true, cell: ({ leads, replicas }) => (leads === undefined ? NONE : <>{leads}<span class="muted"> / {replicas}</span></>) },
   { title: t('Lag'), width: 76, from: 940, isNumber: true, cell: ({ online, lag_entries }) => (online ? count(lag_entries) : NONE) },
-  { isOld: true, title: t('Connections'), width: 100, from: 720, isNumber: true, cell: ({ connections }) => count(connections) },
+  { title: t('Connections'), width: 100, from: 720, isNumber: true, cell: ({ connections }) => count(connections) },
   { title: t('Sends/s'), width: 80, from: 800, isNumber: true, cell: ({ sends_per_s }) => count(sends_per_s) },
   { title: 'p50', width: 78, from: 1340, isNumber: true, cell: ({ ack_p50_us }) => microseconds(ack_p50_us) },
   { title: 'p99', width: 78, from: 1000, isNumber: true, cell: ({ ack_p99_us }) => microseconds(ack_p99_us) },
   { title: t('CPU'), width: 70, from: 1100, isNumber: true, cell: ({ cpu_percent }) => percent(cpu_percent) },
   { title: t('Memory'), width: 86, from: 1240, isNumber: true, cell: ({ memory }) => bytes(memory) },
   { title: t('Disk'), width: 164, from: 520, cell: ({ disk }) => <Disk disk={disk} /> },
-  { isOld: true, title: t('Safe to stop?'), cell: ({ online, stop }) => (!online || !stop ? NONE : stop.safe ? <State is="good">{t('yes')}</State> : <State is="busy">{`${t('no')}: ${stop.reasons.map(whyNot).join(', ')}`}</State>) },
+  { title: t('Safe to stop?'), cell: ({ online, stop }) => (!online || !stop ? NONE : stop.safe ? <State is="good">{t('yes')}</State> : <State is="busy">{`${t('no')}: ${stop.reasons.map(whyNot).join(', ')}`}</State>) },
 ];
 
 function channelLink(channel_id: string, channel_type: number) {
@@ -234,7 +231,7 @@ function Hottest({ hot, hasGaps }: { hot: Hot[]; hasGaps: boolean }) {
 }
 
 export function OverviewPage() {
-  const { data: latest, problem, isOlder } = useOverview();
+  const { data: latest, problem } = useOverview();
   // An earlier response says nothing about the cluster's health now.
   const data = problem ? undefined : latest;
   const maintenance = useMaintenance();
@@ -243,7 +240,6 @@ export function OverviewPage() {
   const hasZones = !!data?.nodes.some(({ zone }) => zone);
   const hasGaps = !!data?.errors.length;
   const senders = data?.overloaded?.filter(({ users }) => users.length > 0) ?? [];
-  const shown = columns(hasZones, maintenance).filter(({ isOld }) => isOld || !isOlder);
   return (
     <Page title={t('Overview')}>
       <div class="flow overview">
@@ -260,17 +256,16 @@ export function OverviewPage() {
             <Verdict overview={data} maintenance={maintenance} />
             <Risks overview={data} />
             <Gaps errors={data.errors.filter((error) => !isAway(error))} />
-            {isOlder && <p class="muted">{t('This node runs an older release that does not report latency, disk usage, failures or admin actions.')}</p>}
             {data.alarms && <Alarms alarms={data.alarms} now={data.time} isPartial={hasGaps} />}
             {!!data.throttled?.length && <ThrottledChannels channels={data.throttled} />}
             {senders.length > 0 && <BusiestSenders overloaded={senders} />}
-            <Figures nodes={data.nodes} isOlder={isOlder} />
+            <Figures nodes={data.nodes} />
             <section class="block">
               <h2>{t('Nodes')}</h2>
-              <Table label={t('Nodes')} columns={shown} rows={data.nodes} keyOf={({ id }) => id} empty="" />
+              <Table label={t('Nodes')} columns={columns(hasZones, maintenance)} rows={data.nodes} keyOf={({ id }) => id} empty="" />
             </section>
             {isGuest.value && <LoginCommand />}
-            {!isOlder && !isGuest.value && <div class="columns">
+            {!isGuest.value && <div class="columns">
               {data.advice && <ConfigAdvice advice={data.advice} isPartial={hasGaps} />}
               <Hottest hot={data.hot} hasGaps={hasGaps} />
               <section class="block">
