@@ -1,5 +1,6 @@
 //! A rolling upgrade of three nodes to the current build, its rollback, and the final upgrade, under
-//! writes to small group channels and a large one, and with continuous backups.
+//! writes to small group channels and a large one, and with continuous backups. Also an upgrade of four
+//! nodes of which one is dead.
 //!
 //! The nodes start on the current build by default. `JINDOU_FROM` selects the previous release, as a
 //! commit or an absolute path: `JINDOU_FROM=75ee1c40`, `JINDOU_FROM=/usr/bin/jindou`.
@@ -25,6 +26,7 @@ use jindou_testkit::{
 use serde_json::{Value, json};
 
 use crate::{
+    FEW_GROUPS,
     acked::AckedMessages,
     backup::cli,
     large_group::LargeGroup,
@@ -50,6 +52,15 @@ fn build(commit: &str) -> PathBuf {
     cargo.args(["build", "--release", "--bin", "jindou", "--target-dir"]).arg(&target);
     assert!(cargo.current_dir(&dir).status().unwrap().success());
     target.join("release/jindou")
+}
+
+/// The binary that the nodes start on.
+fn earlier_binary() -> PathBuf {
+    match std::env::var("JINDOU_FROM") {
+        Ok(path) if path.starts_with('/') => PathBuf::from(path),
+        Ok(commit) => build(&commit),
+        Err(_) => server_binary(),
+    }
 }
 
 /// Routes that change a message, and read the change.
@@ -94,6 +105,26 @@ struct Load {
 }
 
 impl Load {
+    /// Creates the channels and users, and writes the first messages.
+    fn new(node: &Node) -> Self {
+        let mut written = WRITERS.map(AckedMessages::with_prefix);
+        for writer in &mut written {
+            writer.write_without_retries(node, 24);
+        }
+        let large = LargeGroup::create(node);
+        for uid in large.uids().chain(["ann", "viewer0", "viewer1", "viewer2"]) {
+            node.api().post_with_retries("/user/token", &json!({"uid": uid, "token": "any"}));
+        }
+        Self { written, large }
+    }
+
+    fn print_counts(&self) {
+        let Self { written, large } = self;
+        println!("large group: {} messages, {} disconnects", large.count(), large.disconnects);
+        let count: usize = written.iter().map(AckedMessages::count).sum();
+        println!("{count} messages were acknowledged");
+    }
+
     /// Writes through these nodes during an action.
     fn run<'a>(
         &mut self,
@@ -122,11 +153,22 @@ impl Load {
 
     /// Stops, changes and starts one node while the others take writes.
     fn restart(&mut self, cluster: &mut TestCluster, index: usize, change: impl FnOnce(&mut Node)) {
-        let mut endpoints = cluster.endpoints();
+        let endpoints = cluster.endpoints();
         cluster.await_replicas(index, 3);
+        self.restart_among(cluster, endpoints, index, change);
+        check_client_api(cluster);
+    }
+
+    fn restart_among(
+        &mut self,
+        running: &mut [Node],
+        mut endpoints: Vec<Endpoint>,
+        index: usize,
+        change: impl FnOnce(&mut Node),
+    ) {
         self.large.cycle(&endpoints);
         endpoints.remove(index);
-        let (before, rest) = cluster.split_at_mut(index);
+        let (before, rest) = running.split_at_mut(index);
         let (node, after) = rest.split_first_mut().unwrap();
         self.run(&endpoints, before.iter().chain(after.iter()), || {
             let (status, _) = node.terminate();
@@ -134,7 +176,6 @@ impl Load {
             change(node);
             node.restart();
         });
-        check_client_api(cluster);
     }
 
     fn roll(&mut self, cluster: &mut TestCluster, binary: &Path, is_held: bool) {
@@ -201,11 +242,7 @@ fn assert_rejects_older_hold(node: &mut Node, earlier: &Path) {
 
 #[test]
 fn rolling_upgrade_loses_nothing() {
-    let earlier = match std::env::var("JINDOU_FROM") {
-        Ok(path) if path.starts_with('/') => PathBuf::from(path),
-        Ok(commit) => build(&commit),
-        Err(_) => server_binary(),
-    };
+    let earlier = earlier_binary();
     let backups = tempfile::tempdir().unwrap();
     let backups = backups.path();
     let settings = [(HOLD, "true"), ("WK_BACKUP_DESTINATION", backups.to_str().unwrap())];
@@ -215,17 +252,9 @@ fn rolling_upgrade_loses_nothing() {
         node.enable_client_api("0");
     }
     cluster.bootstrap();
-    let mut written = WRITERS.map(AckedMessages::with_prefix);
-    for writer in &mut written {
-        writer.write_without_retries(&cluster[0], 24);
-    }
     let addresses = cluster.endpoints();
-    let large = LargeGroup::create(&cluster[0]);
-    for uid in large.uids().chain(["ann", "viewer0", "viewer1", "viewer2"]) {
-        cluster[0].api().post_with_retries("/user/token", &json!({"uid": uid, "token": "any"}));
-    }
+    let mut load = Load::new(&cluster[0]);
     let recalls = prepare_recalls(&cluster[0]);
-    let mut load = Load { written, large };
     if earlier != server_binary() {
         load.restart(&mut cluster, 0, |node| assert_rejects_older_hold(node, &earlier));
         load.roll(&mut cluster, &earlier, false);
@@ -267,12 +296,9 @@ fn rolling_upgrade_loses_nothing() {
         assert_not_restored(backups, &earlier, "the backup has record format");
         load.restart(&mut cluster, 2, |node| assert_locked_out(node, &earlier, &copy));
     }
-    let Load { written, large } = &mut load;
     cluster.await_replicas(0, 3);
-    large.cycle(&addresses);
-    println!("large group: {} messages, {} disconnects", large.count(), large.disconnects);
-    let count: usize = written.iter().map(AckedMessages::count).sum();
-    println!("{count} messages were acknowledged");
+    load.large.cycle(&addresses);
+    load.print_counts();
     for node in cluster.iter() {
         load.check(node);
         assert_eq!(node.api().content_epoch(), 0);
@@ -287,5 +313,65 @@ fn rolling_upgrade_loses_nothing() {
         assert_eq!(payload(), br#"{"type":1006,"content":""}"#);
     }
     assert_room_works(&cluster);
+    verify(&cluster);
+}
+
+/// Waits as the manual says before each restart. A healed node does not count.
+fn await_safe_to_stop(cluster: &TestCluster, index: usize) {
+    let output = cluster.run_cli(index, &["cluster", "wait", "--stable", "1", "--timeout", "120"]);
+    assert!(output.status.success(), "{output:?}");
+}
+
+/// The dead node may return on the previous release, so the formats stay until it is removed.
+#[test]
+fn upgrade_with_a_dead_node_loses_nothing() {
+    const DEAD: usize = 3;
+    let earlier = earlier_binary();
+    let mut cluster =
+        TestCluster::prepare(4, &[FEW_GROUPS, &[("WK_CLUSTER_HEALAFTER", "5s")]].concat());
+    for node in cluster.iter_mut() {
+        node.set_binary(&earlier);
+        // The current build stands in for the previous release by keeping that release's formats.
+        node.set(HOLD, &(earlier == server_binary()).to_string());
+    }
+    cluster.bootstrap();
+    let mut load = Load::new(&cluster[0]);
+    let everyone = cluster.endpoints();
+    let survivors = &everyone[..DEAD];
+    load.large.cycle(&everyone);
+
+    cluster[DEAD].kill();
+    eventually("node 4 to be offline", || {
+        (cluster.info(0)["nodes"][DEAD]["online"] != true).then_some(())
+    });
+    for index in 0..DEAD {
+        await_safe_to_stop(&cluster, index);
+        load.restart_among(&mut cluster[..DEAD], survivors.to_vec(), index, |node| {
+            node.set_binary(&server_binary());
+            node.set(HOLD, "false");
+        });
+    }
+    await_status(&cluster[0], "the upgrade waits for offline node 4");
+    assert!(cluster.iter().all(|node| data_format(node) == PREVIOUS.data_format));
+
+    // It returns unchanged, and gets its replicas back from upgraded leaders.
+    let (upgraded, dead) = cluster.split_at_mut(DEAD);
+    load.run(survivors, upgraded.iter(), || _ = dead[0].restart());
+    cluster.await_balance();
+    load.large.cycle(&everyone);
+    load.check(&cluster[DEAD]);
+    verify(&cluster);
+
+    cluster[DEAD].kill();
+    await_status(&cluster[0], "the upgrade waits for offline node 4");
+    await_safe_to_stop(&cluster, 0);
+    load.run(survivors, cluster[..DEAD].iter(), || {
+        let output = cluster.run_cli(0, &["cluster", "remove", "4"]);
+        assert!(output.status.success(), "{output:?}");
+        await_raised(&cluster[..DEAD], CURRENT);
+    });
+    load.large.cycle(survivors);
+    load.print_counts();
+    cluster[..DEAD].iter().for_each(|node| load.check(node));
     verify(&cluster);
 }

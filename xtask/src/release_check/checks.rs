@@ -126,9 +126,12 @@ JINDOU_COMMIT={PREVIOUS_RELEASE} cargo build --locked --release --target-dir tar
                 .needs(&["previous-libraries"], &[]),
         ],
     };
-    let script = cargo_test(parameters, "JINDOU_FROM=$PREVIOUS/jindou", "clusters rolling_upgrade");
-    let figure = |log: &str| line_with(log, " messages were acknowledged");
-    steps.push(Step::new("upgrade", &script, figure).needs(&["server", "previous"], &[]));
+    for (name, test) in [("upgrade-1", "rolling_upgrade"), ("upgrade-2", "with_a_dead_node")] {
+        let test = format!("clusters {test}");
+        let script = cargo_test(parameters, "JINDOU_FROM=$PREVIOUS/jindou", &test);
+        let figure = |log: &str| line_with(log, " messages were acknowledged");
+        steps.push(Step::new(name, &script, figure).needs(&["server", "previous"], &[]));
+    }
     steps
 }
 
