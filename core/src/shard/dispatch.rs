@@ -7,12 +7,17 @@ use super::{
     ops,
     routing::Caller,
     sources, system_accounts,
-    task::{Completion, FanOut, RoomTask, Task},
+    task::{Completion, FanOut, RoomTask, SessionUpdates, Task},
     webhook::{self, Sources},
 };
 use crate::{
-    model::{channel_info::List, id::ChannelId, webhook_event::webhook_flag},
-    peer::envelope::{BatchContent, Part},
+    model::{
+        channel_info::List,
+        id::{ChannelId, Name, RaftGroupId},
+        message::SharedMessage,
+        webhook_event::webhook_flag,
+    },
+    peer::envelope::{BatchContent, Except, Part},
 };
 
 impl Shard {
@@ -64,13 +69,7 @@ impl Shard {
                 );
             }
             Task::DeliverUnstored { raft_group, message, recipients, except } => {
-                if ctx.event_mask_of(&message.channel) & webhook_flag::OFFLINE != 0 {
-                    let subject = (message.clone(), recipients.clone());
-                    self.webhook.on_unstored(ctx, sources!(self), raft_group, subject);
-                }
-                let plan = recipients.map(|uids| Part::plan(uids, ctx.settings.raft_group_count));
-                let subject = (message, plan);
-                self.delivery.deliver(ctx, &mut self.cache, subject, (except, Completion::None));
+                self.deliver_unstored(raft_group, message, recipients, except);
             }
             Task::PushChanges { channel, after, through } => {
                 self.changes.pushes.on_changed(ctx, &mut self.cache, channel, after, through);
@@ -90,39 +89,7 @@ impl Shard {
                 self.send_gate.cursors.on_delivered(ctx, parts, &base, seq);
             }
             Task::UpdateSessions { raft_group, index, updates } => {
-                let completion = Completion::Callers(raft_group, index);
-                self.delivery.completions.hold(completion);
-                for (uid, device_flag, is_replaced) in updates.kicked {
-                    self.presence.kick_device(ctx, (&uid, device_flag), is_replaced);
-                }
-                for uid in updates.closed {
-                    for session in self.presence.take_sessions(ctx, &uid) {
-                        let kick = BatchContent::Kick { conn: session.conn, text: Some("".into()) };
-                        self.delivery.send_batch(ctx, session.shard(), kick, completion);
-                    }
-                }
-                for (room, eviction) in updates.evictions {
-                    let parts = (&mut *ctx, &mut self.delivery);
-                    self.rooms.audiences.evict(parts, (&room, completion), eviction);
-                }
-                for channel in updates.flags_changed {
-                    self.update_session_flags(&channel, completion);
-                }
-                let ctx = &mut self.ctx;
-                for (uid, device_id) in updates.devices {
-                    for session in self.presence.known_sessions_of(ctx, &uid, Some(&device_id)) {
-                        let content = BatchContent::DeviceRegistered { conn: session.conn };
-                        self.delivery.send_batch(ctx, session.shard(), content, completion);
-                    }
-                }
-                if updates.system_account_changes > 0 {
-                    system_accounts::broadcast(
-                        ctx,
-                        (&self.replicas, &mut self.delivery),
-                        completion,
-                    );
-                }
-                self.delivery.completions.release(ctx, completion);
+                self.update_sessions(updates, Completion::Callers(raft_group, index));
             }
             Task::AppendEvent { caller, event, surrogates } => {
                 self.append_event(caller, *event, surrogates);
@@ -178,6 +145,23 @@ impl Shard {
         }
     }
 
+    fn deliver_unstored(
+        &mut self,
+        raft_group: RaftGroupId,
+        message: SharedMessage,
+        recipients: Option<Vec<Name>>,
+        except: Except,
+    ) {
+        let ctx = &mut self.ctx;
+        if ctx.event_mask_of(&message.channel) & webhook_flag::OFFLINE != 0 {
+            let subject = (message.clone(), recipients.clone());
+            self.webhook.on_unstored(ctx, sources!(self), raft_group, subject);
+        }
+        let plan = recipients.map(|uids| Part::plan(uids, ctx.settings.raft_group_count));
+        let subject = (message, plan);
+        self.delivery.deliver(ctx, &mut self.cache, subject, (except, Completion::None));
+    }
+
     fn on_room_task(&mut self, task: RoomTask) {
         let Self { ctx, rooms, delivery, .. } = self;
         match task {
@@ -199,6 +183,39 @@ impl Shard {
                 rooms.audiences.on_members_changed((ctx, delivery), &room, (added, removed));
             }
         }
+    }
+
+    /// Applies an entry's effects on open sessions. Its callers are answered once all have arrived.
+    fn update_sessions(&mut self, updates: SessionUpdates, completion: Completion) {
+        let ctx = &mut self.ctx;
+        self.delivery.completions.hold(completion);
+        for (uid, device_flag, is_replaced) in updates.kicked {
+            self.presence.kick_device(ctx, (&uid, device_flag), is_replaced);
+        }
+        for uid in updates.closed {
+            for session in self.presence.take_sessions(ctx, &uid) {
+                let kick = BatchContent::Kick { conn: session.conn, text: Some("".into()) };
+                self.delivery.send_batch(ctx, session.shard(), kick, completion);
+            }
+        }
+        for (room, eviction) in updates.evictions {
+            let parts = (&mut *ctx, &mut self.delivery);
+            self.rooms.audiences.evict(parts, (&room, completion), eviction);
+        }
+        for channel in updates.flags_changed {
+            self.update_session_flags(&channel, completion);
+        }
+        let ctx = &mut self.ctx;
+        for (uid, device_id) in updates.devices {
+            for session in self.presence.known_sessions_of(ctx, &uid, Some(&device_id)) {
+                let content = BatchContent::DeviceRegistered { conn: session.conn };
+                self.delivery.send_batch(ctx, session.shard(), content, completion);
+            }
+        }
+        if updates.system_account_changes > 0 {
+            system_accounts::broadcast(ctx, (&self.replicas, &mut self.delivery), completion);
+        }
+        self.delivery.completions.release(ctx, completion);
     }
 
     /// Sends a personal channel's changed flags to the user's sessions, so that they apply to the

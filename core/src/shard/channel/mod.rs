@@ -3,6 +3,7 @@
 
 mod admission;
 mod command_cursors;
+mod decision;
 mod permissions;
 mod rejections;
 mod room_limits;
@@ -14,12 +15,12 @@ use std::sync::Arc;
 pub(super) use self::permissions::{check_open, for_channel_type};
 use self::{
     command_cursors::Cursors,
+    decision::Decided,
     permissions::{addressee, bypasses_lists, check_lists, check_member, check_person},
     rejections::Unconfirmed,
     room_limits::RoomLimits,
 };
 use crate::{
-    entry::{Command, NewMessage},
     model::{
         access::visitor,
         channel_info::{
@@ -27,9 +28,7 @@ use crate::{
             kind::{self, is_pair},
         },
         demo,
-        id::{ChannelId, Name, RaftGroupId, SYSTEM_UID, ShardAddr},
-        message::{SharedMessage, flag},
-        webhook_event::webhook_flag,
+        id::{ChannelId, RaftGroupId, SYSTEM_UID, ShardAddr},
     },
     peer::envelope::{
         Envelope, Epoch, RemoteLookup, SendOutcome, SendTask, ShardRequest, ShardResponse,
@@ -37,9 +36,8 @@ use crate::{
     protocol::reason_code::Code,
     shard::{
         cache::{Channel, Gated, StateCache},
-        context::{Context, Rejected},
-        rate_limit,
-        replica::{Replicas, Waiter, digest_of, other_digest_of},
+        context::Context,
+        replica::Replicas,
         routing::{Caller, Destination, Rejections, Requester},
         system_accounts::SystemAccounts,
         task::Task,
@@ -174,7 +172,14 @@ impl SendGate {
         (verdict, waiting): (Verdict, usize),
     ) {
         if let (Verdict::Decided(code), 0) = (&verdict, waiting) {
-            return self.on_decided(ctx, authorizer, (raft_group, &task, epoch), (*code, false));
+            let send = Decided {
+                raft_group,
+                task: &task,
+                epoch,
+                permission: *code,
+                creates_sender_cursor: false,
+            };
+            return self.on_decided(ctx, authorizer, send);
         }
         let Some(channel) = authorizer.cache.loaded_channel(&task.message.channel) else {
             return;
@@ -227,176 +232,11 @@ impl SendGate {
         };
         let raft_group = channel_id.raft_group(ctx.settings.raft_group_count);
         for Gated { task, epoch, verdict, creates_sender_cursor, .. } in decided {
-            let code = verdict.unwrap_or(Code::SystemError);
-            self.on_decided(
-                ctx,
-                authorizer,
-                (raft_group, &task, epoch),
-                (code, creates_sender_cursor),
-            );
+            let permission = verdict.unwrap_or(Code::SystemError);
+            let send =
+                Decided { raft_group, task: &task, epoch, permission, creates_sender_cursor };
+            self.on_decided(ctx, authorizer, send);
         }
-    }
-
-    /// Completes authorization: proposes, delivers or rejects the send.
-    fn on_decided(
-        &mut self,
-        ctx: &mut Context,
-        authorizer: &mut Authorizer<'_>,
-        (raft_group, task, epoch): (RaftGroupId, &Arc<SendTask>, Epoch),
-        (code, creates_sender_cursor): (Code, bool),
-    ) {
-        let rejected = self.inflows.get(&(raft_group, task.from)).is_some_and(|i| i.rejects(epoch));
-        let message = &task.message;
-        if code == Code::SystemError || rejected {
-            return self.request_retry(ctx, raft_group, task, epoch);
-        }
-        let lacks_permission = code != Code::Success;
-        let code = match code == Code::Success && authorizer.is_forbidden_command(ctx, task) {
-            true => {
-                let reason = "clientCommands does not list this command (payload type 99); add its cmd name, or send it from the backend";
-                ctx.log_rejection(Rejected::Send, &message.from, reason);
-                Code::NotAllowSend
-            }
-            false => code,
-        };
-        if code != Code::Success
-            && !task.trusted
-            && authorizer.system_accounts.waits_for_datasource(ctx, &message.from)
-        {
-            return self.request_retry(ctx, raft_group, task, epoch);
-        }
-        if code == Code::Success && !message.is_stored() && ctx.is_overloaded {
-            ctx.metrics.shed += 1;
-            return self.request_retry(ctx, raft_group, task, epoch);
-        }
-        let is_from_viewer = code == Code::Success && task.origin.is_viewer();
-        let (code, charge) =
-            match is_from_viewer.then(|| self.room_limits.check(ctx, authorizer, task)) {
-                None => (code, None),
-                Some(Ok(charge)) => (code, charge),
-                Some(Err(code)) => {
-                    ctx.metrics.rooms.refused += 1;
-                    (code, None)
-                }
-            };
-        let now_us = rate_limit::now_us(ctx);
-        let is_from_demo = code == Code::Success && !task.trusted && demo::is_name(&message.from);
-        let code = match is_from_demo && !ctx.limits.acquire_for_demo(message, now_us) {
-            true => Code::RateLimit,
-            false => code,
-        };
-        let is_counted = code == Code::Success && authorizer.is_rate_limited(ctx, task);
-        let code = match is_counted && !ctx.limits.channels.has_room(&message.channel, now_us) {
-            true => {
-                ctx.metrics.sends_limited.channel += 1;
-                Code::RateLimit
-            }
-            false => code,
-        };
-        let code = match self.unconfirmed_code(task, epoch).filter(|_| code == Code::Success) {
-            None => code,
-            // A retry would let a flooding client delay the other sends of its shard.
-            Some(Code::RateLimit) => {
-                ctx.metrics.sends_limited.channel += 1;
-                Code::RateLimit
-            }
-            Some(_) => return self.request_retry(ctx, raft_group, task, epoch),
-        };
-        let code = match code == Code::Success && message.is_stored() {
-            true => authorizer.reserve_dedupe_record(ctx, raft_group, &message.from),
-            false => code,
-        };
-        if code != Code::Success || !message.is_stored() {
-            // Without a lease, another leader may have permitted or stored this message (G5, G7).
-            if !matches!(code, Code::Success | Code::RateLimit) && !ctx.has_lease(raft_group) {
-                return self.request_retry(ctx, raft_group, task, epoch);
-            }
-            if is_counted && code == Code::Success {
-                ctx.limits.channels.spend(&message.channel, 1, now_us);
-            }
-            // The sending shard handles a retransmission that is rate limited.
-            let is_denied = message.is_stored() && code != Code::RateLimit;
-            let done = is_denied
-                .then(|| self.earlier_outcome(ctx, authorizer.replicas, (raft_group, task)))
-                .flatten()
-                .unwrap_or(SendOutcome::Done { message_id: message.id, seq: 0, code });
-            self.respond(ctx, raft_group, (task, epoch), done);
-            if lacks_permission || code == Code::RateLimit {
-                self.confirm_rejection(ctx, task, epoch, code);
-            }
-            // A dry run has an empty recipient list.
-            let has_recipients = task.recipients.as_ref().is_none_or(|plan| !plan.is_empty());
-            if code == Code::Success && has_recipients {
-                self.room_limits.charge(ctx, task, charge);
-                let mut message = message.clone();
-                message.timestamp = ctx.now.unix_ms.div_euclid(1000);
-                let message: SharedMessage = message.into();
-                let recipients = task.recipients.clone();
-                if recipients.is_none() {
-                    ctx.publish_to_viewers(&message, task.origin.session());
-                }
-                let except = task.origin.session().into();
-                ctx.tasks.push_back(Task::DeliverUnstored {
-                    raft_group,
-                    message,
-                    recipients,
-                    except,
-                });
-            }
-            return;
-        }
-        let new = new_message(ctx, task, creates_sender_cursor);
-        let command = match &task.recipients {
-            Some(recipients) => {
-                let recipients = recipients.clone();
-                Command::MessageTo { message: Box::new(new), recipients }
-            }
-            None => Command::Message(new),
-        };
-        let sent = (command, Waiter::Send(task.clone(), epoch));
-        let changed =
-            task.original.map(|original| Command::Rewritten { original: original.to_le_bytes() });
-        let is_guarded = message.is_stream() && !task.trusted;
-        let (replicas, marker) = (&mut authorizer.replicas, |command| (command, Waiter::Detached));
-        let is_accepted = match (changed, is_guarded.then_some(Command::FromClient)) {
-            (None, None) => replicas.offer(ctx, raft_group, [sent]),
-            (Some(only), None) | (None, Some(only)) => {
-                replicas.offer(ctx, raft_group, [marker(only), sent])
-            }
-            (Some(changed), Some(guard)) => {
-                replicas.offer(ctx, raft_group, [marker(changed), marker(guard), sent])
-            }
-        };
-        if !is_accepted {
-            return self.request_retry(ctx, raft_group, task, epoch);
-        }
-        self.room_limits.charge(ctx, task, charge);
-        if is_counted {
-            ctx.limits.channels.spend(&message.channel, 1, now_us);
-        }
-        if message.channel.kind == kind::VISITORS {
-            authorizer.open_for_visitor(ctx, &message.channel);
-        }
-    }
-
-    /// The response to a denied send that was accepted before its sender lost permission. A retry
-    /// returns the original (G4), and a rejection must be definite (G5).
-    #[cold]
-    fn earlier_outcome(
-        &self,
-        ctx: &Context,
-        replicas: &Replicas,
-        (raft_group, task): (RaftGroupId, &SendTask),
-    ) -> Option<SendOutcome> {
-        let (replica, new) = (replicas.get(raft_group)?, new_message(ctx, task, false));
-        let other = other_digest_of(&new, replica.dedupe.has_plain());
-        let mut digests = [Some(digest_of(&new)), other, task.original].into_iter().flatten();
-        if let Some((message_id, seq)) = digests.find_map(|digest| replica.dedupe.find(digest)) {
-            return Some(SendOutcome::Done { message_id, seq, code: Code::Success });
-        }
-        let earlier_last = self.inflows.get(&(raft_group, task.from))?.earlier_last?;
-        let unknown = SendOutcome::Done { message_id: new.id, seq: 0, code: Code::SystemError };
-        (task.number <= earlier_last && replica.is_in_flight(new.id)).then_some(unknown)
     }
 
     /// Requests retransmission of this send and all later ones.
@@ -433,37 +273,6 @@ impl SendGate {
 }
 
 impl Authorizer<'_> {
-    /// Whether `clientCommands` forbids a send. Hooks have already rewritten its payload.
-    fn is_forbidden_command(&self, ctx: &Context, task: &SendTask) -> bool {
-        !task.trusted
-            && !ctx.settings.client_commands.allows(&task.message.payload)
-            && !self.system_accounts.is_system(&task.message.from)
-    }
-
-    /// Throttles a sender whose share of the deduplication window is used up.
-    #[inline]
-    fn reserve_dedupe_record(
-        &mut self,
-        ctx: &mut Context,
-        raft_group: RaftGroupId,
-        sender: &Name,
-    ) -> Code {
-        if self.replicas.dedupe_memory.admit(ctx, raft_group, sender) {
-            return Code::Success;
-        }
-        ctx.metrics.sends_limited.deduplication += 1;
-        let reason = "a replica lacks the memory to deduplicate this send rate; add memory to the smallest node, or lower limits.dedupeTimeMax below 2m";
-        ctx.log_rejection(Rejected::Send, sender, reason);
-        Code::RateLimit
-    }
-
-    /// Whether a send counts against its channel's rate limit. Only client sends do.
-    fn is_rate_limited(&self, ctx: &Context, task: &SendTask) -> bool {
-        ctx.limits.channels.is_enabled()
-            && task.origin.session().is_some()
-            && !self.system_accounts.is_system(&task.message.from)
-    }
-
     /// Authorizes a send from cached state, or returns the remote lookup that it needs.
     pub(crate) fn authorize(&mut self, ctx: &Context, task: &SendTask) -> Verdict {
         let message = &task.message;
@@ -591,39 +400,6 @@ pub(crate) fn on_remote_lookup(
         }
     };
     ctx.respond(caller, ShardResponse::Code(code));
-}
-
-/// Builds the command that stores a message, according to the leader's settings.
-fn new_message(ctx: &Context, task: &SendTask, creates_sender_cursor: bool) -> NewMessage {
-    let message = &task.message;
-    let opens_conversations = match (message.channel.command_base(), message.channel.kind) {
-        (Some(base), _) => is_pair(base.kind) || creates_sender_cursor,
-        (None, kind::PERSON) => ctx.settings.person_allow_off || demo::is_name(&message.from),
-        // The visitor is not a member, so nothing else creates its conversation.
-        (None, kind::CUSTOMER_SERVICE | kind::VISITORS) => true,
-        (None, _) => false,
-    };
-    // Several messages may share a client message number, such as an order number. A stream is
-    // identified by its number alone.
-    let by_content = if message.is_stream() { 0 } else { flag::BY_CONTENT };
-    let expires = message.expire > 0 && ctx.settings.expire_on;
-    NewMessage {
-        id: message.id,
-        channel: message.channel.clone(),
-        from: message.from.clone(),
-        client_msg_no: message.client_msg_no.clone(),
-        flags: message.flags & !flag::DUP & !flag::EXPIRES & !webhook_flag::ALL
-            | ctx.event_mask_of(&message.channel)
-            | by_content
-            | if expires { flag::EXPIRES } else { 0 },
-        setting: message.setting,
-        expire: message.expire,
-        topic: message.topic.clone(),
-        stream_no: message.stream_no.clone(),
-        display_channel_id: message.display_channel_id.clone(),
-        opens_conversations,
-        payload: message.payload.clone(),
-    }
 }
 
 #[cfg(test)]

@@ -6,7 +6,8 @@ use std::collections::VecDeque;
 use siphasher::sip::SipHasher13;
 
 use super::{
-    Authorizer, new_message,
+    Authorizer,
+    decision::new_message,
     room_rate::{Sender, SharedRate},
 };
 use crate::{

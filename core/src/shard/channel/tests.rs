@@ -2,7 +2,11 @@
 
 use super::*;
 use crate::{
-    model::{id::ShardId, message::Message, row::ChannelRows},
+    model::{
+        id::ShardId,
+        message::{Message, flag},
+        row::ChannelRows,
+    },
     peer::envelope::Origin,
     request::RequestToken,
     settings::Settings,
