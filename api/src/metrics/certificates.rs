@@ -2,7 +2,7 @@
 
 use prometheus::Opts;
 
-use super::{Gauge, Scrape};
+use super::scrape::{Kind::Gauge, Scrape};
 use crate::CertificateStats;
 
 pub(super) fn put(page: &Scrape, stats: &CertificateStats) -> prometheus::Result<()> {

@@ -70,6 +70,17 @@ pub enum Port {
     Client,
 }
 
+/// The head of a request that is being authorized.
+#[derive(Clone, Copy)]
+struct Incoming<'a> {
+    port: Port,
+    head: &'a HttpRequest,
+    /// Decoded, and without the prefix of a dry run.
+    path: &'a str,
+    client: IpAddr,
+    is_dry_run: bool,
+}
+
 /// A request that is routed and authorized, but whose body is not read yet.
 pub struct AuthorizedRequest {
     handler: Handler,
@@ -196,9 +207,8 @@ impl Api {
             self.state.log_rejection(path, &client.to_string(), reason);
             return Err(HttpResponse::empty(StatusCode::UNAUTHORIZED));
         }
-        let authorized = self
-            .authorize_route((port, head), found, (path, dry_run_target.is_some()), client)
-            .await;
+        let incoming = Incoming { port, head, path, client, is_dry_run: dry_run_target.is_some() };
+        let authorized = self.authorize_route(incoming, found).await;
         authorized.map_err(|mut response| {
             self.add_cors_headers(&mut response.headers, self.allowed_origin(&head.headers));
             response
@@ -217,11 +227,10 @@ impl Api {
 
     async fn authorize_route(
         &self,
-        (port, head): (Port, &HttpRequest),
+        incoming: Incoming<'_>,
         found: RouteMatch,
-        (path, is_dry_run): (&str, bool),
-        client: IpAddr,
     ) -> Result<AuthorizedRequest, HttpResponse> {
+        let Incoming { port, head, path, client, is_dry_run } = incoming;
         if port == Port::Api && !self.state.requires_manager_token() && !found.is_health() {
             self.check_perimeter(head, path)
                 .map_err(|violation| self.deny_outsider(path, &violation))?;
@@ -241,38 +250,7 @@ impl Api {
         if is_dry_run && dry_run.is_none() {
             return Err(HttpResponse::not_found());
         }
-        let (caller, is_allowed) = match port {
-            Port::Client => return Err(HttpResponse::not_found()),
-            Port::Metrics if path != METRICS => return Err(HttpResponse::not_found()),
-            Port::Metrics => {
-                let is_open = self.state.settings.metrics.token.is_none();
-                if !(is_open || self.state.has_metrics_token(&head.headers)) {
-                    return Err(unauthorized(AuthError::Missing));
-                }
-                (Caller::Anonymous, true)
-            }
-            Port::Manager if self.is_public(path, &head.headers) => {
-                (self.public_caller(head, &query, path).await, true)
-            }
-            Port::Manager => {
-                let caller = self.state.manager_caller(head, &query).await.map_err(|error| {
-                    if error.is_forged() || head.headers.contains_key(TOKEN) {
-                        self.state.settings.login.attempts.record_invalid_token();
-                        self.state.log_rejection(path, &client.to_string(), "invalid token");
-                    }
-                    unauthorized(error)
-                })?;
-                let is_allowed = matches!(found, RouteMatch::NotFound)
-                    || self.permissions.allow_manager(&caller, users, &head.method, path);
-                (caller, is_allowed)
-            }
-            Port::Api => {
-                let caller = self.state.caller(head, &query).await;
-                let is_allowed = matches!(found, RouteMatch::NotFound)
-                    || self.permissions.allow(&caller, users, &head.method, path);
-                (caller, is_allowed)
-            }
-        };
+        let (caller, is_allowed) = self.identify(incoming, &found, &query).await?;
         if caller.is_guest() && matches!(found, RouteMatch::Route(route, _) if !route.is_for_guests)
         {
             return Err(self.deny_guest(path, client));
@@ -290,58 +268,107 @@ impl Api {
             RouteMatch::NotFound => Err(HttpResponse::not_found()),
             RouteMatch::Redirect(location) => Err(trailing_slash_redirect(head, location)),
             RouteMatch::Route(route, params) => {
-                let handler = match route.endpoint {
-                    Endpoint::NotImplemented => return Err(not_implemented()),
-                    Endpoint::Page(page) => return Err(page(path, head)),
-                    Endpoint::Handler(handler) => handler,
-                };
-                self.state.settings.pauses.admit(route).map_err(ApiError::into_response)?;
-                let action = route.action.zip(audit_source(route, port, &caller));
-                let origin = self.allowed_origin(&head.headers);
-                let count_max = self.state.settings.uids_per_request_max;
                 let is_for_plugin = is_under(path, PLUGINS);
                 let mut headers =
                     if is_for_plugin { head.headers.clone() } else { HeaderMap::new() };
                 headers.remove(OperatorCredential::HEADER);
-                let (method, body) = (head.method.clone(), Bytes::new());
                 let req = ApiRequest {
-                    method,
+                    method: head.method.clone(),
                     headers,
                     params,
                     query,
                     client,
                     caller,
                     dry_run,
-                    body,
+                    body: Bytes::new(),
                     upload: None,
-                    count_max,
+                    count_max: self.state.settings.uids_per_request_max,
                 };
-                let is_upload = route.is_upload && dry_run.is_none();
-                if is_upload && let Err(refusal) = install::check(&self.state, &req) {
-                    self.state.log_rejection(path, &client.to_string(), &refusal.cause());
-                    return Err(refusal.into_response());
-                }
-                let use_gzip = port == Port::Manager
-                    && !path.starts_with(CHARTS)
-                    && gzip::accepts_gzip(&head.headers);
-                let path = path.to_owned();
-                Ok(AuthorizedRequest {
-                    handler,
-                    body_size_max: route.body_size_max,
-                    declared_body: route.body.as_ref().map(|body| body.kind),
-                    action,
-                    has_content_epoch: route.has_content_epoch,
-                    path,
-                    origin,
-                    is_upload,
-                    is_dropped_on_disconnect: route.is_dropped_on_disconnect,
-                    has_left: None,
-                    use_gzip,
-                    client: None,
-                    req,
-                })
+                self.admit(incoming, route, req)
             }
         }
+    }
+
+    /// Authenticates the caller as the port requires, and returns whether it may use the route.
+    async fn identify(
+        &self,
+        incoming: Incoming<'_>,
+        found: &RouteMatch,
+        query: &Query,
+    ) -> Result<(Caller, bool), HttpResponse> {
+        let Incoming { port, head, path, client, .. } = incoming;
+        let users = &self.state.settings.login.users;
+        let identified = match port {
+            Port::Client => return Err(HttpResponse::not_found()),
+            Port::Metrics if path != METRICS => return Err(HttpResponse::not_found()),
+            Port::Metrics => {
+                let is_open = self.state.settings.metrics.token.is_none();
+                if !(is_open || self.state.has_metrics_token(&head.headers)) {
+                    return Err(unauthorized(AuthError::Missing));
+                }
+                (Caller::Anonymous, true)
+            }
+            Port::Manager if self.is_public(path, &head.headers) => {
+                (self.public_caller(head, query, path).await, true)
+            }
+            Port::Manager => {
+                let caller = self.state.manager_caller(head, query).await.map_err(|error| {
+                    if error.is_forged() || head.headers.contains_key(TOKEN) {
+                        self.state.settings.login.attempts.record_invalid_token();
+                        self.state.log_rejection(path, &client.to_string(), "invalid token");
+                    }
+                    unauthorized(error)
+                })?;
+                let is_allowed = matches!(found, RouteMatch::NotFound)
+                    || self.permissions.allow_manager(&caller, users, &head.method, path);
+                (caller, is_allowed)
+            }
+            Port::Api => {
+                let caller = self.state.caller(head, query).await;
+                let is_allowed = matches!(found, RouteMatch::NotFound)
+                    || self.permissions.allow(&caller, users, &head.method, path);
+                (caller, is_allowed)
+            }
+        };
+        Ok(identified)
+    }
+
+    /// Prepares an authorized request for its handler, unless the route cannot take it now.
+    fn admit(
+        &self,
+        incoming: Incoming<'_>,
+        route: &RouteSpec,
+        req: ApiRequest,
+    ) -> Result<AuthorizedRequest, HttpResponse> {
+        let Incoming { port, head, path, client, .. } = incoming;
+        let handler = match route.endpoint {
+            Endpoint::NotImplemented => return Err(not_implemented()),
+            Endpoint::Page(page) => return Err(page(path, head)),
+            Endpoint::Handler(handler) => handler,
+        };
+        self.state.settings.pauses.admit(route).map_err(ApiError::into_response)?;
+        let is_upload = route.is_upload && req.dry_run.is_none();
+        if is_upload && let Err(refusal) = install::check(&self.state, &req) {
+            self.state.log_rejection(path, &client.to_string(), &refusal.cause());
+            return Err(refusal.into_response());
+        }
+        let use_gzip =
+            port == Port::Manager && !path.starts_with(CHARTS) && gzip::accepts_gzip(&head.headers);
+        Ok(AuthorizedRequest {
+            handler,
+            body_size_max: route.body_size_max,
+            declared_body: route.body.as_ref().map(|body| body.kind),
+            action: route.action.zip(audit_source(route, port, &req.caller)),
+            has_content_epoch: route.has_content_epoch,
+            path: path.to_owned(),
+            origin: self.allowed_origin(&head.headers),
+            is_upload,
+            is_dropped_on_disconnect: route.is_dropped_on_disconnect,
+            has_left: None,
+            use_gzip,
+            client: None,
+            req,
+        })
     }
 
     /// Identifies the caller of a public path. Callers with read permission may chart more than one

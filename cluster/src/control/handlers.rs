@@ -156,20 +156,7 @@ impl Handler {
             ControlRequest::Hash { slot: raft_group, index } => {
                 self.verifier.on_hash(RaftGroupId(raft_group), index).await
             }
-            ControlRequest::Groups => {
-                let now = self.client.host().now();
-                ControlResponse::Groups {
-                    groups: self.client.reports(),
-                    shard_count: self.client.settings().shard_count,
-                    uptime_s: now.mono_ms / 1_000,
-                    version: self.client.settings().version.clone(),
-                    format: self.client.host().positions().formats.prepared(),
-                    zone: self.client.settings().zone.clone().unwrap_or_default(),
-                    unix_ms: now.unix_ms,
-                    vitals: self.vitals(),
-                    served: current_offer(&self.client),
-                }
-            }
+            ControlRequest::Groups => self.status(),
             ControlRequest::HandOver => {
                 self.prepare_shutdown().await;
                 ControlResponse::Done
@@ -179,14 +166,7 @@ impl Handler {
                 Err(error) => ControlResponse::retryable(error),
             },
             ControlRequest::ClusterTime { medians } => {
-                let has_age_limit = self.client.metadata().read(|metadata| metadata.has_age_limit);
-                let time = |(lower_ms, upper_ms, limit_ms)| ClusterTime::Medians {
-                    lower_ms,
-                    upper_ms,
-                    limit_ms,
-                    has_age_limit,
-                };
-                self.client.host().set_cluster_time(medians.map_or(ClusterTime::Local, time));
+                self.set_cluster_time(medians);
                 ControlResponse::Done
             }
             ControlRequest::IdTimes { after_ms, until_ms } => {
@@ -253,6 +233,34 @@ impl Handler {
                 self.read_logs(RaftGroupId(raft_group), after, before, limit).await
             }
         }
+    }
+
+    /// The status of this shard's replicas, and of its node.
+    fn status(&self) -> ControlResponse {
+        let (host, settings) = (self.client.host(), self.client.settings());
+        let now = host.now();
+        ControlResponse::Groups {
+            groups: self.client.reports(),
+            shard_count: settings.shard_count,
+            uptime_s: now.mono_ms / 1_000,
+            version: settings.version.clone(),
+            format: host.positions().formats.prepared(),
+            zone: settings.zone.clone().unwrap_or_default(),
+            unix_ms: now.unix_ms,
+            vitals: self.vitals(),
+            served: current_offer(&self.client),
+        }
+    }
+
+    fn set_cluster_time(&self, medians: Option<(i64, i64, i64)>) {
+        let has_age_limit = self.client.metadata().read(|metadata| metadata.has_age_limit);
+        let time = match medians {
+            Some((lower_ms, upper_ms, limit_ms)) => {
+                ClusterTime::Medians { lower_ms, upper_ms, limit_ms, has_age_limit }
+            }
+            None => ClusterTime::Local,
+        };
+        self.client.host().set_cluster_time(time);
     }
 
     fn vitals(&self) -> Option<Vitals> {
