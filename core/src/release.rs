@@ -44,28 +44,22 @@ pub const PREVIOUS: Release = {
 pub const CURRENT: Release =
     Release { name: "0.6.0", entry_format: 11, data_format: 13, record_version: 3, ..PREVIOUS };
 
-/// Entry formats: one per feature up to 0.3.0, then one per release. A command, request or envelope
-/// declares the first format whose nodes all understand it.
+/// Entry formats: one per feature up to 0.3.0, then one per release.
+///
+/// Peers run at least the previous release, so only newer commands and requests name a format. The
+/// older formats below are those that code must still tell apart: the metadata group of a cluster
+/// that was stopped in one of them has to work until it has raised the format.
 pub mod format {
     pub const INITIAL: u8 = 1;
     /// Writes that take effect once, however often they are retried.
     pub const IDEMPOTENCY: u8 = 2;
-    /// Device cursors, conversations that follow membership, deduplication by content, stream
-    /// appends, online records and the audit log.
-    pub const DEVICES: u8 = 3;
-    /// Messages rewritten by hooks, and JWT logins.
-    pub const HOOKS: u8 = 4;
-    /// Single flags, compare-and-swap, import updates and flow control.
-    pub const ATOMIC_UPDATES: u8 = 5;
-    /// Send permits and their revocation.
-    pub const PERMITS: u8 = 6;
-    /// Message changes, expiry, retention and erasure.
-    pub const CHANGES: u8 = 7;
-    pub const ROOMS: u8 = 8;
-    /// Everything that 0.4.0 added, such as seq gaps and imports of message changes.
-    pub const RELEASE_0_4: u8 = 9;
-    /// Everything that 0.5.0 added, such as the stored delivered index.
+    /// Lists in the metadata, such as the audit log.
+    pub const METADATA_LISTS: u8 = 3;
+    pub const COMPARE_AND_SWAP: u8 = 5;
+    /// Clusters that were created in this format or later place their first replicas differently.
     pub const RELEASE_0_5: u8 = 10;
+    /// Everything that the previous release understands.
+    pub const RELEASED: u8 = super::PREVIOUS.entry_format;
     /// Everything that 0.6.0 adds.
     pub const RELEASE_0_6: u8 = 11;
     /// Not a format: marks what never leaves its node.

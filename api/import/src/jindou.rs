@@ -2,7 +2,10 @@
 
 use std::sync::{Arc, Mutex};
 
-use jindou_core::model::{channel_info::kind, content_epoch::merge, id::Name, seq_gaps::SeqGaps};
+use jindou_core::{
+    model::{content_epoch::merge, id::Name, seq_gaps::SeqGaps},
+    release::PREVIOUS,
+};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -26,7 +29,7 @@ const ORIGIN_KEY: u32 = u32::MAX;
 
 pub(super) struct Jindou {
     pub(super) api: RetryingClient,
-    /// Of the last read as a source. Empty for 0.3.0.
+    /// Of the last read as a source.
     positions: Positions,
 }
 
@@ -44,10 +47,9 @@ impl Jindou {
         self.api.post("/migrate/checkpoint/read", &json!({}))
     }
 
-    /// Reads everything. `source` adds the channels that a 0.3.0 target cannot enumerate.
+    /// Reads everything. `source` determines the size of requests.
     pub(super) fn snapshot(&self, source: &Snapshot, workers: &Workers) -> Result<Snapshot> {
-        let (mut keys, _) = self.keys(workers)?;
-        keys.channels.extend(source.channels.keys().chain(source.last_seqs.keys()).cloned());
+        let (keys, _) = self.keys(workers)?;
         let mut snapshot = Snapshot::default();
         self.refresh(&mut snapshot, keys, source, workers)?;
         Ok(snapshot)
@@ -64,6 +66,12 @@ impl Jindou {
 
         let read = |part: u32| self.api.post::<Part>("/migrate/keys/read", &json!({"part": part}));
         let Part { part_count, origin, keys } = read(0)?;
+        let origin = origin.ok_or_else(|| {
+            ImportError::Request(format!(
+                "a Jindou server is too old: upgrade it to {}",
+                PREVIOUS.name
+            ))
+        })?;
         let keys = Mutex::new(keys);
         workers.map(1..part_count, |part| {
             let (part, mut keys) = (read(part)?.keys, lock(&keys));
@@ -71,7 +79,7 @@ impl Jindou {
             keys.channels.extend(part.channels);
             Ok(())
         })?;
-        let positions = origin.map(|origin| (ORIGIN_KEY, origin)).into_iter().collect();
+        let positions = Positions::from([(ORIGIN_KEY, origin)]);
         Ok((std::mem::take(&mut lock(&keys)), positions))
     }
 
@@ -193,15 +201,8 @@ impl Jindou {
 
 impl Source for Jindou {
     fn read(&mut self, workers: &Workers) -> Result<SourceState> {
-        let (mut keys, positions) = self.keys(workers)?;
+        let (keys, positions) = self.keys(workers)?;
         let mut state = SourceState { positions, ..SourceState::default() };
-        if state.positions.is_empty() {
-            let personal = |uid: &Name| Channel { id: uid.clone(), kind: kind::PERSON };
-            keys.channels.extend(keys.uids.iter().map(personal));
-            let unlisted =
-                ["channels that have neither flags nor conversations", "changes during this run"];
-            state.omitted.extend(unlisted.map(|what| format!("{what} (upgrade the source)")));
-        }
         self.refresh(&mut state.snapshot, keys, &Snapshot::default(), workers)?;
         let viewed = state.snapshot.histories.iter().filter(|(_, it)| it.has_user_views);
         state.omitted.extend(viewed.map(|(channel, _)| format!("per-user deletions in {channel}")));

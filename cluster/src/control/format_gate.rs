@@ -5,10 +5,7 @@
 
 use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
 
-use jindou_core::{
-    model::id::NodeId,
-    release::{PREVIOUS, format},
-};
+use jindou_core::{model::id::NodeId, release::PREVIOUS};
 
 use super::admission::AdmissionError;
 
@@ -44,13 +41,18 @@ impl FormatGate {
         [self.readable.load(SeqCst), self.prepared()]
     }
 
-    /// Checks the formats of an authenticated member. Release 0.4.0 sends none.
+    /// Checks the formats of an authenticated member.
     pub(super) fn admit(
         &self,
         peer: NodeId,
         formats: Option<[u8; 2]>,
     ) -> Result<(), AdmissionError> {
-        let [readable, prepared] = formats.unwrap_or([format::RELEASE_0_4; 2]);
+        let Some([readable, prepared]) = formats else {
+            return Err(AdmissionError::Denied(format!(
+                "node {} runs a release before {}: upgrade it",
+                peer.0, PREVIOUS.name
+            )));
+        };
         if readable < self.enabled.load(SeqCst) {
             return Err(AdmissionError::Denied(format!(
                 "the cluster uses an entry format that node {} cannot read: it is too late for a rollback, so upgrade that node",
@@ -92,8 +94,13 @@ mod tests {
         assert_eq!(old.admit(NodeId(1), Some(new.encode())), Ok(()));
         assert_eq!(new.admit(NodeId(2), Some(old.encode())), Ok(()));
         new.set(NEW, NEW, NEW);
-        for formats in [None, Some(old.encode())] {
-            assert!(matches!(new.admit(NodeId(2), formats), Err(AdmissionError::Denied(_))));
-        }
+        assert!(matches!(new.admit(NodeId(2), Some(old.encode())), Err(AdmissionError::Denied(_))));
+    }
+
+    #[test]
+    fn member_that_reports_no_formats_is_denied() {
+        let gate = FormatGate::default();
+        gate.set(NEW, 0, OLD - 1);
+        assert!(matches!(gate.admit(NodeId(2), None), Err(AdmissionError::Denied(_))));
     }
 }

@@ -255,14 +255,14 @@ pub struct Vitals {
     /// The peers to which its links are up.
     pub linked: Vec<u64>,
     pub disk: DiskReport,
-    /// The newest entry format that it can read; 0 from release 0.4.0.
+    /// The newest entry format that it can read.
     pub readable_format: u8,
-    /// See [`super::Host::directory_format`]; 0 from release 0.4.0.
+    /// See [`super::Host::directory_format`].
     pub directory_format: u8,
     /// If it has `cluster.upgradeHold`: the entry format of the release before its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_format: Option<u8>,
-    /// Digests of [`super::Settings::cluster_wide`]. 0.4.0 reports none.
+    /// Digests of [`super::Settings::cluster_wide`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<BTreeMap<String, u32>>,
     /// See [`super::Settings::volatile`].

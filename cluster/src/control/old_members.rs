@@ -1,8 +1,11 @@
 //! Stops this node if a member runs a release before the previous one (decision 0014).
 //!
-//! The handshake cannot reject such a release if it has the same link version, so members are asked
-//! for their entry format. This node exits, because it would hold the writes of every group that it
-//! leads, while the older nodes can serve without it.
+//! Such a member keeps the cluster in an old format, in which this node would hold the writes of
+//! every group that it leads. The other nodes can serve without this one, so it exits.
+//!
+//! Rejecting the member's handshake is not enough, because this node could still be elected by
+//! members of the previous release. Nor does a handshake show that one of those has an upgrade hold.
+//! So the members are asked for their entry format.
 
 use std::time::Duration;
 

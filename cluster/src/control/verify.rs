@@ -162,9 +162,6 @@ fn hex(hash: u128) -> String {
 /// The reason in a response that is not the expected one.
 pub fn failure(response: ControlResponse) -> String {
     match response {
-        ControlResponse::Failed { reason, .. } if reason.contains("unknown variant") => {
-            "the replica runs a release without verification".to_owned()
-        }
         ControlResponse::Failed { reason, .. } => reason,
         _ => "unexpected response".to_owned(),
     }

@@ -3,10 +3,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::AsStr;
-use crate::{
-    model::id::{ChannelId, Name},
-    release::format,
-};
+use crate::model::id::{ChannelId, Name};
 
 /// A change to a user's conversation row.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,24 +101,5 @@ impl DeviceChange {
             DeviceAction::Register | DeviceAction::AckFetched => 0,
         };
         96 + self.uid.len() + self.device_id.len() + channels
-    }
-}
-
-impl ConversationAction {
-    /// The first entry format that has this action.
-    pub(crate) fn format(self) -> u8 {
-        match self {
-            Self::OpenIfAbsent { .. }
-            | Self::Reopen { .. }
-            | Self::ReadTo { .. }
-            | Self::DeleteTo { .. }
-            | Self::Remove
-            | Self::AckTo { .. } => format::INITIAL,
-            Self::Join { .. }
-            | Self::Leave
-            | Self::Hide
-            | Self::Show
-            | Self::CreateCursor { .. } => format::DEVICES,
-        }
     }
 }

@@ -7,12 +7,9 @@ use rkyv::{
 };
 
 use super::{AsStr, ConversationAction, ConversationChange};
-use crate::{
-    model::{
-        id::{ChannelId, Name},
-        stream::StreamKey,
-    },
-    release::format,
+use crate::model::{
+    id::{ChannelId, Name},
+    stream::StreamKey,
 };
 
 /// An item of an outbox row.
@@ -47,15 +44,6 @@ impl OutboxChange {
     /// The user whose rows change.
     pub(crate) fn user(&self) -> Option<&Name> {
         if let Self::Conversation(change) = self { Some(&change.uid) } else { None }
-    }
-
-    /// The first entry format that has this change.
-    pub(crate) fn format(&self) -> u8 {
-        match self {
-            Self::Conversation(change) => change.action.format(),
-            Self::RevokePermit { .. } => format::PERMITS,
-            Self::ReleaseClaim { .. } | Self::DeleteSenderless(_) => format::RELEASE_0_4,
-        }
     }
 
     /// The approximate size in bytes.

@@ -11,10 +11,9 @@ use crate::{
     entry::{AsStr, AsStrList},
     model::{
         change::Change,
-        channel_info::{List, kind},
+        channel_info::List,
         id::{ChannelId, Name, RaftGroupId, names_size},
     },
-    release::format,
 };
 
 /// The erasures in an [`ErasureReply::List`].
@@ -204,33 +203,6 @@ impl ErasureCommand {
             Self::Step(_, ClearLists { channel }) => channel.id.len(),
             Self::Step(_, DeleteKeys { prefix }) => prefix.len(),
             Self::Step(_, Seal) | Self::Claim { .. } | Self::Prune { .. } => 0,
-        }
-    }
-
-    /// The first entry format whose nodes all apply the command alike.
-    pub(crate) fn format(&self) -> u8 {
-        match self {
-            Self::Claim { epoch_min: EPOCH_MIN.. }
-            | Self::Step(
-                _,
-                ErasureStep::Demote { .. }
-                | ErasureStep::Unbar { .. }
-                | ErasureStep::DeleteClaims { .. },
-            ) => format::RELEASE_0_4,
-            Self::Step(_, ErasureStep::Unlist { channel, list: List::Allow, .. })
-                if channel.kind != kind::PERSON =>
-            {
-                format::RELEASE_0_4
-            }
-            Self::Step(_, ErasureStep::Detach { channel, .. }) if !kind::is_pair(channel.kind) => {
-                format::RELEASE_0_4
-            }
-            Self::Start { .. }
-            | Self::Claim { .. }
-            | Self::Step(..)
-            | Self::Advance { .. }
-            | Self::Finish { .. }
-            | Self::Prune { .. } => format::CHANGES,
         }
     }
 

@@ -13,7 +13,7 @@ use rkyv::{
     ser::{Positional, Writer},
 };
 
-pub use super::compatibility::required_format;
+pub use super::compatibility::is_released;
 use super::envelope::Envelope;
 
 /// The only supported record version.

@@ -214,7 +214,7 @@ impl ChannelRequest {
             | Self::Read(..)
             | Self::Summaries(_)
             | Self::CachedSummaries(_)
-            | Self::Streams(_) => format::RELEASE_0_4,
+            | Self::Streams(_) => format::RELEASED,
             Self::Query(query) => query.format(),
             Self::Change(change) => change.operation.format(),
             Self::Typing(_) => format::RELEASE_0_6,

@@ -40,7 +40,7 @@ pub enum Selection {
 }
 
 impl Selection {
-    /// The request without a reader, which every release accepts.
+    /// The request without a reader.
     pub fn into_request(self, channel: ChannelId) -> Request {
         match self {
             Self::Range { first, last, count_max, from_start } => {

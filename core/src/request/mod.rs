@@ -289,7 +289,7 @@ pub enum Request {
         from: Name,
     },
     /// To [`crate::shard::METADATA_GROUP`] → [`Reply::Done`]. Appends to a metadata list
-    /// ([`crate::entry::Command::AppendClusterKey`]). Requires support on all nodes.
+    /// ([`crate::entry::Command::AppendClusterKey`]).
     AppendClusterKey {
         /// The key prefix.
         list: String,
@@ -297,8 +297,7 @@ pub enum Request {
         /// The number of items retained.
         count_max: u32,
     },
-    /// By uid → [`Reply::Unread`] with the user's total unread count, if it is cached. This request
-    /// and the next require support on all nodes.
+    /// By uid → [`Reply::Unread`] with the user's total unread count, if it is cached.
     Unread {
         #[rkyv(with = AsStr)]
         uid: Name,
@@ -313,7 +312,7 @@ pub enum Request {
         ends: Vec<UnreadRange>,
     },
     /// By stored channel ID → [`Reply::PendingWebhooks`]: the Raft group's messages whose webhook
-    /// events are still queued. Requires support on all nodes.
+    /// events are still queued.
     PendingWebhooks {
         channel: ChannelId,
         /// The first event number.

@@ -107,8 +107,7 @@ pub enum Reply {
     Info(Option<ChannelInfo>),
     /// One item per connection.
     Online(Vec<OnlineItem>),
-    /// A user's rows, unordered. Nodes running 0.1.0 send and expect them in descending
-    /// `updated_ms` order.
+    /// A user's rows, unordered.
     Conversations(Vec<(ChannelId, Conversation)>),
     /// Every connection of the shard.
     Connections(Vec<ConnectionInfo>),

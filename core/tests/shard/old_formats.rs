@@ -184,7 +184,7 @@ fn older_cluster_writes_only_metadata_until_its_format_is_raised() {
             nodes.take_reply(token)
         };
         let swap = crate::atomic_updates::swap(&[("a", "", "1")]);
-        let can_swap = release.entry_format >= format::ATOMIC_UPDATES;
+        let can_swap = release.entry_format >= format::COMPARE_AND_SWAP;
         let expected = if can_swap { Reply::Done } else { Reply::Failed(Failure::Busy) };
         assert_eq!(write_metadata(swap), Some(expected));
         let raise = ClusterWrite { key: FORMAT_KEY.into(), value: vec![FORMAT], if_absent: false };

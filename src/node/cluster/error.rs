@@ -24,8 +24,6 @@ pub(in crate::node) enum AdminError {
     LoginKeyNotStored,
     #[error("failed to store the manager token")]
     TokenNotStored,
-    #[error("the node runs an older release that does not support this report")]
-    ReportUnsupported,
     /// A node or shard rejected the request, with this message.
     #[error("{0}")]
     Rejected(String),

@@ -42,9 +42,6 @@ impl ClusterAdmin {
 fn read(response: ControlResponse) -> Result<String, AdminError> {
     match response {
         ControlResponse::Report { told: report } => Ok(report),
-        ControlResponse::Failed { reason, .. } if reason.contains("unknown variant") => {
-            Err(AdminError::ReportUnsupported)
-        }
         ControlResponse::Failed { reason, .. } => Err(AdminError::Rejected(reason)),
         _ => Err(AdminError::UnexpectedResponse("node")),
     }

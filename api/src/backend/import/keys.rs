@@ -142,7 +142,7 @@ async fn read_histories(api: &ApiState, raft_group: RaftGroupId, mut keys: KeysJ
 }
 
 /// A new cluster serves before it has stored its ID. Until then this fails with an error that an
-/// import retries, because a response without an origin means 0.3.0.
+/// import retries.
 async fn origin(api: &ApiState) -> Result<(u64, String), ApiError> {
     let request = Request::ReadClusterKeys { prefix: CLUSTER_ID_KEY.to_owned() };
     let reply = api.node.request(Target::RaftGroup(METADATA_GROUP), request).await;

@@ -214,7 +214,8 @@ mod tests {
                 let merged = node.merge_history(NodeId(9), &peer.history());
                 assert!(matches!(merged, Err(AdmissionError::Forked(_))), "{merged:?}");
                 assert_eq!((node.diverged().len(), node.lost_position()), (1, 0));
-                assert_eq!(node.merge_history(NodeId(9), &[]), Ok(()), "the peer was wiped");
+                let wiped = DiskPositions::new(Arc::new(jindou_storage::MemoryLog::new()));
+                assert_eq!(node.merge_history(NodeId(9), &wiped.history()), Ok(()));
                 assert!(node.diverged().is_empty());
             }
         }

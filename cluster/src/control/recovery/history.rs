@@ -97,7 +97,7 @@ pub(in crate::control) fn encode(spans: &[Span]) -> Vec<u8> {
     out
 }
 
-/// Inserts a content epoch after the spans. 0.4.0 ignores it as an incomplete span.
+/// Inserts a content epoch after the spans.
 pub(in crate::control) fn with_epoch(encoded: &[u8], epoch: u64) -> Vec<u8> {
     let (spans, rest) = encoded.as_chunks::<SPAN_SIZE>();
     [spans.as_flattened(), &epoch.to_le_bytes(), rest].concat()

@@ -6,7 +6,7 @@ use crate::{
         id::RaftGroupId,
         search::{FieldQuery, Search, SearchFilter, SearchRange, Searched},
     },
-    release::format::RELEASE_0_4,
+    release::format,
     request::Request,
 };
 
@@ -27,7 +27,7 @@ fn whole() -> SearchRange {
 fn step(store: &Fixture, uid: &str, filter: SearchFilter, ranges: &[SearchRange]) -> Vec<Searched> {
     let (raft_group, reader, ranges) = (RaftGroupId(0), uid.into(), ranges.to_vec());
     let query = Query::Search(Box::new(Search { raft_group, reader, filter, ranges }));
-    assert_eq!(Request::Query(Box::new(query.clone())).format(), RELEASE_0_4);
+    assert_eq!(Request::Query(Box::new(query.clone())).format(), format::RELEASED);
     let Ok(Page::Search(results)) = store.query(&query) else { panic!() };
     results
 }

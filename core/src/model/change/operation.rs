@@ -109,13 +109,7 @@ pub enum ImportedChange {
 impl Operation {
     /// The entry format that it requires.
     pub(crate) fn format(&self) -> u8 {
-        if let Self::Configure(_) = self {
-            format::RELEASE_0_6
-        } else if let Self::EraseStreams { .. } = self {
-            format::RELEASE_0_5
-        } else {
-            format::RELEASE_0_4
-        }
+        if matches!(self, Self::Configure(_)) { format::RELEASE_0_6 } else { format::RELEASED }
     }
 
     /// The approximate size in bytes.

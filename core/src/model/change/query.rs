@@ -107,8 +107,9 @@ impl Query {
             | Self::Traces { .. }
             | Self::Channels(_)
             | Self::Claims { .. }
-            | Self::Search(_) => format::RELEASE_0_4,
-            Self::Sync(_) | Self::Details(_) => format::RELEASE_0_5,
+            | Self::Search(_)
+            | Self::Sync(_)
+            | Self::Details(_) => format::RELEASED,
             Self::Flags(_)
             | Self::Muted(_)
             | Self::Members(_)

@@ -184,7 +184,7 @@ pub enum Envelope {
     },
     /// To the other shards of this node, if per-user or per-address rate limits are enabled.
     RateUsage(Vec<RateUsage>),
-    /// Like [`Self::Send`], for a message rewritten by a hook. Sent only to nodes that support it.
+    /// Like [`Self::Send`], for a message rewritten by a hook.
     SendRewritten {
         #[rkyv(with = Shared)]
         task: Arc<SendTask>,

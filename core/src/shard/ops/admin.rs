@@ -10,7 +10,6 @@ use crate::{
 
 requests! {
     Leaders {} => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -18,7 +17,6 @@ requests! {
         },
     }
     Connections {} => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -27,7 +25,6 @@ requests! {
         },
     }
     CloseConnection { uid, conn, kick } => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -36,7 +33,6 @@ requests! {
         },
     }
     Metrics {} => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -45,7 +41,6 @@ requests! {
         },
     }
     Throttled {} => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -54,7 +49,6 @@ requests! {
         },
     }
     Overload {} => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -63,7 +57,6 @@ requests! {
         },
     }
     Busiest {} => {
-        format: format::DEVICES,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {

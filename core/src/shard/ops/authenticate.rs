@@ -16,7 +16,6 @@ use crate::{
     },
     peer::envelope::{ShardRequest, ShardResponse},
     protocol::reason_code::Code,
-    release::format,
     request::{Credentials, Denial, Failure, Proof, Reply, Request, RequestToken},
     shard::{
         Shard,
@@ -29,7 +28,6 @@ use crate::{
 
 requests! {
     Authenticate(credentials) => {
-        format: format::RELEASE_0_4,
         size: credentials.uid.len() + match &credentials.proof {
             Proof::Token { token, .. } => token.len(),
             Proof::Jwt { .. } => 0,

@@ -57,7 +57,6 @@ requests! {
 
 commands! {
     Patch { patch, results } => {
-        format: format::CHANGES,
         size: 96 + 48 * results.len() + patch.as_deref().map_or(0, Patch::size),
         reads: |need| if let Some(patch) = patch {
             need(RowKey::Channel(&patch.channel));

@@ -30,7 +30,6 @@ use crate::{
 
 requests! {
     WriteChannel { channel, info, reset, members } => {
-        format: format::INITIAL,
         size: uids_size(members),
         adds_data: !members.is_empty(),
         serve: |shard, (caller, _)| {
@@ -49,7 +48,6 @@ requests! {
         },
     }
     Disband { channel } => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -58,7 +56,6 @@ requests! {
         },
     }
     ChangeList { channel, list, change, uids } => {
-        format: format::INITIAL,
         size: uids_size(uids),
         adds_data: {
             let adds = matches!(change, ListChange::Add | ListChange::Set);
@@ -70,7 +67,6 @@ requests! {
         },
     }
     ReadInfo { channel } => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| {
@@ -78,13 +74,11 @@ requests! {
         },
     }
     ReadList { channel, list } => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.read_list(incoming, &channel, list),
     }
     ReadRecipients { channel } => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.read_recipients(incoming, &channel),
@@ -93,7 +87,6 @@ requests! {
 
 commands! {
     SetInfo { channel, info } => {
-        format: format::INITIAL,
         size: 96,
         reads: |need| need(RowKey::Channel(channel)),
         apply: |state| set_info(state, channel, info),
@@ -108,20 +101,17 @@ commands! {
         },
     }
     Disband { channel } => {
-        format: format::INITIAL,
         size: 96,
         reads: |need| need(RowKey::Channel(channel)),
         apply: |state| disband(state, &channel),
     }
     ChangeList { channel, list, change, uids } => {
-        format: list_format(*list, *change),
         size: 96 + uids_size(uids),
         users_changed: uids.len(),
         reads: |need| need(RowKey::Channel(channel)),
         apply: |state| change_list(state, &channel, list, change, uids),
     }
     ChangeListV3 { channel, list, change, uids } => {
-        format: list_format(*list, *change).max(format::DEVICES),
         size: 96 + uids_size(uids),
         users_changed: uids.len(),
         reads: |need| need(RowKey::Channel(channel)),
@@ -250,17 +240,8 @@ pub(in crate::shard) fn banned_user(command: &Command) -> Option<&Name> {
 
 fn flag_format(flag: Flag) -> u8 {
     match flag {
-        Flag::Ban | Flag::Disband | Flag::SendBan => format::ATOMIC_UPDATES,
+        Flag::Ban | Flag::Disband | Flag::SendBan => format::RELEASED,
         Flag::Large | Flag::AllowStranger => format::RELEASE_0_6,
-    }
-}
-
-fn list_format(list: List, change: ListChange) -> u8 {
-    match (list, change) {
-        (
-            List::Members | List::Deny | List::Allow | List::Recipients,
-            ListChange::Add | ListChange::Remove | ListChange::Set | ListChange::Clear,
-        ) => format::INITIAL,
     }
 }
 

@@ -25,25 +25,21 @@ use crate::{
 
 requests! {
     CommandConversations { uid } => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.read_command_conversations(incoming, &uid),
     }
     MarkFetched { uid, positions } => {
-        format: format::INITIAL,
         size: positions_size(positions),
         adds_data: false,
         serve: |shard, (caller, _)| shard.mark_fetched(caller, uid, positions),
     }
     AckFetched { uid } => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.ack_fetched(incoming, uid),
     }
     AckCommand { uid, channel, seq } => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.ack_command(incoming, (uid, channel, seq), ack_to),
@@ -58,13 +54,11 @@ requests! {
         },
     }
     CommandPositions { uid, device_id } => {
-        format: format::DEVICES,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.read_command_positions(incoming, uid, device_id),
     }
     ChangeDevice(change) => {
-        format: device_format(&change.action),
         size: change.size(),
         adds_data: false,
         serve: |shard, incoming| shard.change_device(incoming, *change),
@@ -85,7 +79,6 @@ commands! {
         },
     }
     CreateCursors { base, uids } => {
-        format: format::INITIAL,
         size: 96 + uids_size(uids),
         users_changed: uids.len(),
         reads: |_| (),
@@ -94,14 +87,12 @@ commands! {
         },
     }
     CreateCursorsAfter { base, uids, read_to } => {
-        format: format::DEVICES,
         size: 96 + uids_size(uids),
         users_changed: uids.len(),
         reads: |need| need(RowKey::Channel(base)),
         apply: |state| create_cursors_after(state, &base, uids, read_to),
     }
     MarkFetched { uid, positions } => {
-        format: format::INITIAL,
         size: 96 + positions_size(positions),
         reads: |need| need(RowKey::User(uid)),
         apply: |state| {
@@ -110,7 +101,6 @@ commands! {
         },
     }
     AckFetched { uid } => {
-        format: format::INITIAL,
         size: 96,
         reads: |need| need(RowKey::User(uid)),
         apply: |state| {
@@ -118,7 +108,6 @@ commands! {
         },
     }
     Device(change) => {
-        format: device_format(&change.action),
         size: change.size(),
         reads: |need| need(RowKey::User(&change.uid)),
         apply: |state| apply_device(state, &change),
@@ -211,16 +200,6 @@ fn ack_to(uid: Name, channel: ChannelId, seq: u64) -> Command {
 
 fn positions_size(positions: &[(ChannelId, u64)]) -> usize {
     positions.iter().map(|(channel, _)| 32 + channel.id.len()).sum()
-}
-
-fn device_format(action: &DeviceAction) -> u8 {
-    match action {
-        DeviceAction::Register
-        | DeviceAction::MarkFetched { .. }
-        | DeviceAction::AckFetched
-        | DeviceAction::Acknowledge { .. } => format::DEVICES,
-        DeviceAction::Skip { .. } => format::CHANGES,
-    }
 }
 
 fn create_cursors_after(

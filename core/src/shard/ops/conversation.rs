@@ -26,7 +26,6 @@ use crate::{
 
 requests! {
     Conversations { uid } => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| shard.read_conversations(caller, uid, None),
@@ -49,13 +48,11 @@ requests! {
         },
     }
     Summaries { uid, items } => {
-        format: format::INITIAL,
         size: items.iter().map(|item| 64 + item.channel.id.len()).sum(),
         adds_data: false,
         serve: |shard, (caller, _)| shard.read_summaries(caller, uid, items),
     }
     CachedSummaries { uid, items } => {
-        format: format::INITIAL,
         size: items.iter().map(|item| 64 + item.channel.id.len()).sum(),
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -63,7 +60,6 @@ requests! {
         },
     }
     ReadTo { uid, channel, seq } => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -72,7 +68,6 @@ requests! {
         },
     }
     DeleteConversation { uid, channel, seq } => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -80,19 +75,16 @@ requests! {
         },
     }
     Unread { uid, new } => {
-        format: format::DEVICES,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.read_unread(incoming, &uid, new.as_ref()),
     }
     CacheUnread { uid, ends } => {
-        format: format::DEVICES,
         size: ends.iter().map(|end| 40 + end.channel.id.len()).sum(),
         adds_data: false,
         serve: |shard, incoming| shard.cache_unread(incoming, &uid, ends),
     }
     InvalidateUnread { uid } => {
-        format: format::CHANGES,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| {
@@ -103,7 +95,6 @@ requests! {
         },
     }
     OwnMessage { uid, channel, seq } => {
-        format: format::RELEASE_0_5,
         size: uid.len() + channel.id.len(),
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -115,7 +106,6 @@ requests! {
         },
     }
     ReadPosition { uid, channel } => {
-        format: format::RELEASE_0_4,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| {
@@ -126,7 +116,6 @@ requests! {
 
 commands! {
     Conversation(change) => {
-        format: change.format(),
         size: change.size(),
         reads: |need| outbox::row_of(change).into_iter().for_each(need),
         apply: |state| outbox::apply_change(state, &change),

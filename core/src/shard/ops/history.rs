@@ -17,13 +17,11 @@ use crate::{
 
 requests! {
     LastSeq { channel } => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.read_last_seq(incoming, channel),
     }
     Messages { channel, first, last, count_max, from_start } => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -32,7 +30,6 @@ requests! {
         },
     }
     Find { channel, selectors } => {
-        format: format::INITIAL,
         size: selectors.iter().map(MessageSelector::size).sum(),
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -41,7 +38,6 @@ requests! {
         },
     }
     ReadAs(read) => {
-        format: format::CHANGES,
         size: match &read.selection {
             Selection::Range { .. } => 0,
             Selection::Find(selectors) => selectors.iter().map(MessageSelector::size).sum(),
@@ -99,17 +95,5 @@ impl Shard {
 }
 
 fn scan_format(query: &ScanQuery) -> u8 {
-    match query {
-        ScanQuery::List { .. }
-        | ScanQuery::Channels { .. }
-        | ScanQuery::ChannelsOf { .. }
-        | ScanQuery::Users { .. }
-        | ScanQuery::User { .. }
-        | ScanQuery::Devices { .. }
-        | ScanQuery::DevicesOf { .. }
-        | ScanQuery::Conversations { .. }
-        | ScanQuery::ChannelMessages { .. }
-        | ScanQuery::Messages { .. } => format::INITIAL,
-        ScanQuery::PlainTokens => format::RELEASE_0_6,
-    }
+    if matches!(query, ScanQuery::PlainTokens) { format::RELEASE_0_6 } else { format::RELEASED }
 }

@@ -5,6 +5,7 @@ use crate::{release::format, shard::replica::ApplyContext};
 
 commands! {
     Once { key, count } => {
+        // The metadata group writes it in any format.
         format: format::IDEMPOTENCY,
         size: 96,
         reads: |_| (),

@@ -22,14 +22,12 @@ use crate::{
         row::Row,
         stream::StreamKey,
     },
-    release::format,
     request::{ChannelRequest, Reply, Request},
     shard::replica::{ApplyContext, Outcome, RowKey},
 };
 
 requests! {
     Import(import) => {
-        format: import_format(import),
         size: import.size(),
         adds_data: true,
         serve: |shard, (caller, _)| {
@@ -41,7 +39,6 @@ requests! {
         },
     }
     ImportUpdate(update) => {
-        format: format::ATOMIC_UPDATES,
         size: update.size(),
         adds_data: matches!(**update, ImportUpdate::Substream { .. }),
         serve: |shard, (caller, _)| {
@@ -50,7 +47,6 @@ requests! {
         },
     }
     DeviceDigests { uid } => {
-        format: format::ATOMIC_UPDATES,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| {
@@ -61,17 +57,11 @@ requests! {
 
 commands! {
     Import(import) => {
-        format: import_format(import),
         size: import.size(),
         reads: |need| need_import(import, need),
         apply: |state| apply_import(state, *import),
     }
     ImportUpdate(update) => {
-        format: match **update {
-            ImportUpdate::RemoveFromList { .. }
-            | ImportUpdate::RemoveConversations { .. }
-            | ImportUpdate::Substream { .. } => format::ATOMIC_UPDATES,
-        },
         size: update.size(),
         reads: |need| match &**update {
             ImportUpdate::RemoveFromList { channel, .. } => need(RowKey::Channel(channel)),
@@ -116,16 +106,6 @@ pub(super) fn is_spoiled_by(request: &Request) -> bool {
         }
         Request::Room(room) => matches!(**room, RoomRequest::Change(_)),
         _ => false,
-    }
-}
-
-fn import_format(import: &Import) -> u8 {
-    match import {
-        Import::Messages { .. }
-        | Import::Conversations { .. }
-        | Import::List { .. }
-        | Import::Device { .. } => format::INITIAL,
-        Import::MessagesAfterGap(_) => format::RELEASE_0_4,
     }
 }
 

@@ -50,7 +50,6 @@ use crate::{
 
 requests! {
     Send(send) => {
-        format: format::INITIAL,
         size: send.payload.len() + send.recipients.as_deref().map_or(0, uids_size),
         adds_data: send.flags & flag::NO_PERSIST == 0,
         serve: |shard, (caller, _)| shard.ctx.reply(caller, Reply::Failed(Failure::Busy)),
@@ -62,13 +61,11 @@ requests! {
         serve: |shard, (caller, _)| shard.ctx.reply(caller, Reply::Failed(Failure::Busy)),
     }
     PushCommand { uid, payload } => {
-        format: format::RELEASE_0_4,
         size: uid.len() + payload.len(),
         adds_data: false,
         serve: |shard, (caller, _)| shard.push_command(caller, uid, payload),
     }
     TrySend { .. } => {
-        format: format::DEVICES,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| shard.ctx.reply(caller, Reply::Failed(Failure::Busy)),
@@ -77,30 +74,27 @@ requests! {
 
 commands! {
     Message(message) => {
-        format: format::INITIAL,
         size: message_size(message),
         reads: |need| need_message(message, need),
         apply: |state| apply_message(state, message, None),
     }
     MessageTo { message, recipients } => {
-        format: format::INITIAL,
         size: message_size(message) + uids_size(recipients),
         reads: |need| need_message(message, need),
         apply: |state| apply_message(state, *message, Some(recipients)),
     }
     Rewritten { original } => {
-        format: format::HOOKS,
         size: 96,
         reads: |_| (),
         apply: |state| state.output.original = Some(u128::from_le_bytes(original)),
     }
     FromClient {} => {
-        format: format::RELEASE_0_4,
         size: 96,
         reads: |_| (),
         apply: |state| state.output.is_from_client = true,
     }
     Delivered { index } => {
+        // The metadata group writes it in any format.
         format: format::INITIAL,
         size: 96,
         reads: |_| (),
@@ -110,7 +104,6 @@ commands! {
         },
     }
     TrackDelivery {} => {
-        format: format::RELEASE_0_5,
         size: 96,
         reads: |_| (),
         apply: |state| state.replica.redelivery.start_tracking(&mut state.output.rows),

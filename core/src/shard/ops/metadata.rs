@@ -26,26 +26,23 @@ use crate::{
 
 requests! {
     ReadClusterKeys { prefix } => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| shard.read_cluster_keys(caller, &prefix),
     }
     WriteClusterKeys { entries } => {
-        format: format::INITIAL,
         size: entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum(),
         adds_data: false,
         serve: |shard, (caller, _)| shard.write_cluster_keys(caller, entries),
     }
     SwapClusterKeys(swap) => {
         // Every demo login writes a key. An older node would treat its token as a real user's.
-        format: if swap.prefix == demo::KEY_PREFIX { format::RELEASE_0_6 } else { format::ATOMIC_UPDATES },
+        format: if swap.prefix == demo::KEY_PREFIX { format::RELEASE_0_6 } else { format::RELEASED },
         size: swap.size(),
         adds_data: false,
         serve: |shard, (caller, _)| shard.swap_cluster_keys(caller, swap),
     }
     AppendClusterKey { list, value, count_max } => {
-        format: format::DEVICES,
         size: value.len(),
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -54,7 +51,6 @@ requests! {
         },
     }
     ChangeSystemAccounts { add, uids } => {
-        format: format::INITIAL,
         size: uids_size(uids),
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -62,7 +58,6 @@ requests! {
         },
     }
     CacheSystemAccounts { add, uids } => {
-        format: format::DEVICES,
         size: uids_size(uids),
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -79,6 +74,7 @@ requests! {
     }
 }
 
+// These name their old formats, because the metadata group must work until it has raised the format.
 commands! {
     SetClusterKey { key, value } => {
         format: format::INITIAL,
@@ -97,13 +93,13 @@ commands! {
         apply: |state| write_cluster_key(state, key, value.into()),
     }
     SwapClusterKeys { request, swap } => {
-        format: format::ATOMIC_UPDATES,
+        format: format::COMPARE_AND_SWAP,
         size: swap.size(),
         reads: |_| (),
         apply: |state| apply_swap(state, u128::from_le_bytes(request), *swap),
     }
     AppendClusterKey { list, value, count_max } => {
-        format: format::DEVICES,
+        format: format::METADATA_LISTS,
         size: 64 + list.len() + value.len(),
         reads: |_| (),
         apply: |state| append_cluster_key(state, &list, &value, count_max),

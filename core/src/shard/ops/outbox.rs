@@ -9,7 +9,6 @@ use crate::{
         row::Row,
         stream::StreamKey,
     },
-    release::format,
     shard::{
         context::Context,
         replica::{ApplyContext, ApplyOutput, RowKey},
@@ -18,14 +17,12 @@ use crate::{
 
 commands! {
     FromOutbox { source, index, changes } => {
-        format: changes.iter().map(OutboxChange::format).max().unwrap_or(format::INITIAL),
         size: 64 + changes.iter().map(OutboxChange::size).sum::<usize>(),
         users_changed: changes.len(),
         reads: |need| changes.iter().filter_map(row_of).for_each(need),
         apply: |state| apply_outbox_row(state, source, index, &changes),
     }
     OutboxDone { target, index } => {
-        format: format::INITIAL,
         size: 96,
         reads: |_| (),
         apply: |state| clear_outbox(state, target, index),

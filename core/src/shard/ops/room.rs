@@ -11,7 +11,6 @@ use crate::{
         id::{ChannelId, Name},
         room::{RoomChange, RoomCommand, RoomReply, RoomRequest, RoomStatus},
     },
-    release::format,
     request::{Failure, Reply},
     shard::{
         Shard,
@@ -22,7 +21,6 @@ use crate::{
 
 requests! {
     Room(request) => {
-        format: if let RoomRequest::Change(command) = &**request { format_of(command) } else { format::ROOMS },
         size: if let RoomRequest::Change(command) = &**request { command.size() } else { 0 },
         adds_data: false,
         serve: |shard, incoming| match *request {
@@ -40,18 +38,9 @@ requests! {
 
 commands! {
     Room(command) => {
-        format: format_of(command),
         size: command.size(),
         reads: |need| need(RowKey::Channel(&command.channel)),
         apply: |state| apply(state, *command),
-    }
-}
-
-fn format_of(command: &RoomCommand) -> u8 {
-    match command.change {
-        RoomChange::Update(_) | RoomChange::Kick { .. } => format::ROOMS,
-        RoomChange::Prune => format::RELEASE_0_4,
-        RoomChange::Delete => format::RELEASE_0_5,
     }
 }
 

@@ -7,7 +7,6 @@ use super::table::commands;
 use crate::{
     history::gaps_row,
     model::{content_epoch::SEQ_MAX, id::ChannelId, row::Row},
-    release::format,
     shard::{
         cache::{Channel, StateCache},
         context::Context,
@@ -18,7 +17,6 @@ use crate::{
 
 commands! {
     RaiseSeqOffset { offset } => {
-        format: format::RELEASE_0_4,
         size: 96,
         reads: |_| (),
         apply: |state| state.output.rows.extend(state.replica.raise_seq_offset(offset)),

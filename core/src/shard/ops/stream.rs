@@ -46,7 +46,6 @@ use crate::{
 
 requests! {
     StreamEvent(event) => {
-        format: format::INITIAL,
         size: event.size(),
         adds_data: true,
         serve: |shard, incoming| shard.admit_event(incoming, *event, Surrogates::default()),
@@ -58,19 +57,16 @@ requests! {
         serve: |shard, incoming| shard.admit_event(incoming, delta.append.event, delta.surrogates),
     }
     ClaimStream(claim) => {
-        format: format::INITIAL,
         size: 0,
         adds_data: true,
         serve: |shard, (caller, _)| shard.claim_stream(caller, claim),
     }
     ReadClaim { client_msg_no } => {
-        format: format::INITIAL,
         size: 0,
         adds_data: false,
         serve: |shard, incoming| shard.read_claim(incoming, client_msg_no),
     }
     Streams { streams } => {
-        format: format::INITIAL,
         size: streams.iter().map(|key| 32 + key.channel.id.len() + key.client_msg_no.len()).sum(),
         adds_data: false,
         serve: |shard, (caller, _)| shard.read_streams(caller, streams),
@@ -79,7 +75,6 @@ requests! {
 
 commands! {
     StreamEvent(event) => {
-        format: format::INITIAL,
         size: event.size(),
         reads: |need| need_stream(&event.stream, need),
         apply: |state| {
@@ -88,7 +83,6 @@ commands! {
         },
     }
     AppendEvent(append) => {
-        format: format::DEVICES,
         size: append.size(),
         reads: |need| need_stream(&append.event.stream, need),
         apply: |state| {
@@ -123,7 +117,6 @@ commands! {
         },
     }
     ClaimStream(claim) => {
-        format: format::INITIAL,
         size: 96 + claim.client_msg_no.len() + claim.channel.id.len() + claim.from.len(),
         reads: |need| need(RowKey::Stream(StreamKey::claim(claim.client_msg_no.clone()))),
         apply: |state| apply_claim(state, &claim),

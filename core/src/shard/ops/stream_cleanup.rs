@@ -9,7 +9,6 @@ use crate::{
         row::Row,
         stream::{StreamHead, StreamKey},
     },
-    release::format,
     shard::{
         cache::stream::Stream,
         replica::{ApplyContext, RowKey},
@@ -18,7 +17,6 @@ use crate::{
 
 commands! {
     ReleaseClaims(streams) => {
-        format: format::RELEASE_0_4,
         size: streams.iter().map(|key| 64 + key.channel.id.len() + key.client_msg_no.len()).sum(),
         reads: |need| streams.iter().for_each(|key| need(RowKey::Stream(key.clone()))),
         apply: |state| release_claims(state, streams),

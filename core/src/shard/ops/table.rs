@@ -9,6 +9,7 @@ use std::sync::Arc;
 use crate::{
     entry::Command,
     peer::envelope::ShardRequest,
+    release::format,
     request::Request,
     shard::{
         Shard,
@@ -22,9 +23,10 @@ pub(super) type Incoming<'a> = (Caller, &'a Arc<ShardRequest>);
 
 /// The definition of one [`Command`] variant. Implement it with [`commands`].
 pub(super) trait Operation {
-    /// The first entry format that has the command. Match nested enums exhaustively, so that a new
-    /// variant cannot default to an old format.
-    fn format(command: &Command) -> u8;
+    /// The entry format that the command requires. Only what the previous release lacks names one.
+    fn format(_: &Command) -> u8 {
+        format::RELEASED
+    }
     /// The approximate encoded size in bytes.
     fn size(command: &Command) -> usize;
     /// The number of users that a bulk command changes. Large entries are spread over turns.
@@ -40,9 +42,11 @@ pub(super) trait Operation {
 
 /// The definition of one [`Request`] variant. Implement it with [`requests`].
 pub(super) trait Handler {
-    /// The first entry format whose nodes all serve the request. Until the cluster has enabled it,
-    /// the request fails with `Unsupported`.
-    fn format(request: &Request) -> u8;
+    /// The entry format that the request requires. Until the cluster has enabled it, the request
+    /// fails with `Unsupported`. Only what the previous release lacks names one.
+    fn format(_: &Request) -> u8 {
+        format::RELEASED
+    }
     /// The approximate size in bytes; 0 for inherently small requests.
     fn size(request: &Request) -> usize;
     /// Whether it is rejected while the cluster is out of disk space. The small writes that logins,
@@ -66,7 +70,7 @@ macro_rules! with_fields {
 /// [`Outcome`], or `()` for `Done`. The other properties borrow them.
 macro_rules! commands {
     ($($name:ident $fields:tt => {
-        format: $format:expr,
+        $(format: $format:expr,)?
         size: $size:expr,
         $(users_changed: $users:expr,)?
         reads: |$need:pat_param| $reads:expr,
@@ -76,9 +80,9 @@ macro_rules! commands {
         use $crate::shard::{ops::table, replica};
 
         impl table::Operation for table::command::$name {
-            fn format(command: &Variant) -> u8 {
+            $(fn format(command: &Variant) -> u8 {
                 table::with_fields!(command, Variant::$name $fields, $format)
-            }
+            })?
             #[inline(always)]
             fn size(command: &Variant) -> usize {
                 table::with_fields!(command, Variant::$name $fields, $size)
@@ -102,7 +106,7 @@ macro_rules! commands {
 /// properties borrow them.
 macro_rules! requests {
     ($($name:ident $fields:tt => {
-        format: $format:expr,
+        $(format: $format:expr,)?
         size: $size:expr,
         adds_data: $adds_data:expr,
         serve: |$shard:ident, $incoming:pat_param| $serve:expr,
@@ -111,9 +115,9 @@ macro_rules! requests {
         use $crate::shard::{self, ops::table};
 
         impl table::Handler for table::request::$name {
-            fn format(request: &Variant) -> u8 {
+            $(fn format(request: &Variant) -> u8 {
                 table::with_fields!(request, Variant::$name $fields, $format)
-            }
+            })?
             fn size(request: &Variant) -> usize {
                 table::with_fields!(request, Variant::$name $fields, $size)
             }
@@ -142,7 +146,7 @@ macro_rules! table {
         }
 
         impl Command {
-            /// The first entry format that has this command.
+            /// The entry format that this command requires.
             pub fn format(&self) -> u8 {
                 match self { $(Self::$c { .. } => command::$c::format(self),)* }
             }
@@ -165,7 +169,8 @@ macro_rules! table {
             pub fn size(&self) -> usize {
                 match self { $(Self::$r { .. } => request::$r::size(self),)* }
             }
-            pub(crate) fn format(&self) -> u8 {
+            /// The entry format that this request requires.
+            pub fn format(&self) -> u8 {
                 match self { $(Self::$r { .. } => request::$r::format(self),)* }
             }
             pub(super) fn adds_data(&self) -> bool {

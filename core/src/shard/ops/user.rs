@@ -26,19 +26,16 @@ use crate::{
 
 requests! {
     SetToken { uid, device_flag, device_level, token } => {
-        format: format::INITIAL,
         size: token.len(),
         adds_data: false,
         serve: |shard, incoming| shard.set_token(incoming, uid, device_flag, device_level, token),
     }
     QuitDevices { uid, device_flags } => {
-        format: format::INITIAL,
         size: device_flags.len(),
         adds_data: false,
         serve: |shard, incoming| shard.quit_devices(incoming, uid, device_flags),
     }
     Online { uids } => {
-        format: format::INITIAL,
         size: uids_size(uids),
         adds_data: false,
         serve: |shard, (caller, _)| shard.read_online_status(caller, uids),
@@ -47,7 +44,6 @@ requests! {
 
 commands! {
     SetToken { uid, device_flag, device_level, token, only_existing } => {
-        format: format::INITIAL,
         size: 64 + token.len() + uid.len(),
         reads: |need| need(RowKey::User(uid)),
         apply: |state| {

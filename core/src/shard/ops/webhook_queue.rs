@@ -1,14 +1,10 @@
 //! The replicated queue of webhook events. `shard/webhook` proposes these commands.
 
 use super::table::{commands, requests};
-use crate::{
-    model::{row::Read, webhook_event::WebhookRecord},
-    release::format,
-};
+use crate::model::{row::Read, webhook_event::WebhookRecord};
 
 requests! {
     PendingWebhooks { channel, first } => {
-        format: format::DEVICES,
         size: 0,
         adds_data: false,
         serve: |shard, (caller, _)| {
@@ -22,13 +18,11 @@ requests! {
 
 commands! {
     NotifyStatus { item } => {
-        format: format::INITIAL,
         size: 64 + item.len(),
         reads: |_| (),
         apply: |state| state.output.webhook_events.push((WebhookRecord::Status { item }, None)),
     }
     NotifyPresence { item, uid, device_flag, conn } => {
-        format: format::DEVICES,
         size: 80 + item.len() + uid.len(),
         reads: |_| (),
         apply: |state| {
@@ -39,7 +33,6 @@ commands! {
         },
     }
     WebhooksDone { up_to, total } => {
-        format: format::INITIAL,
         size: 96,
         reads: |_| (),
         apply: |state| state.replica.webhook_queue.remove(up_to, total, &mut state.output.rows),

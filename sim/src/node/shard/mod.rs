@@ -391,8 +391,8 @@ const HOOK_STALL: Duration = Duration::from_secs(2);
 fn assert_supported(event: &Event, format: u8) {
     if let Event::Remote(envelope) = event {
         // Links admit no older release.
-        let (needed, format) = (link::required_format(envelope), format.max(PREVIOUS.entry_format));
-        assert!(needed <= format, "a release that reads format {format} got {event:?}");
+        let is_decoded = format > PREVIOUS.entry_format || link::is_released(envelope);
+        assert!(is_decoded, "the previous release got {event:?}");
     } else if let Event::Format(enabled) = *event {
         assert!(
             enabled <= format,

@@ -26,11 +26,6 @@ use crate::{
 
 requests! {
     Erasure(request) => {
-        format: if let ErasureRequest::Write(_, command) = &**request {
-            command.format()
-        } else {
-            format::CHANGES
-        },
         size: request.size(),
         adds_data: false,
         serve: |shard, incoming| {
@@ -43,7 +38,6 @@ requests! {
 
 commands! {
     Erasure(command) => {
-        format: command.format(),
         size: command.size(),
         reads: |need| apply::reads(command, need),
         apply: |state| apply::apply(state, *command),
