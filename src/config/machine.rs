@@ -5,6 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use jindou_core::util::text_file;
+
 /// The container image's entry point, a link to this binary.
 pub(crate) const ENTRY_POINT: &str = "/home/app";
 
@@ -35,9 +37,9 @@ impl Machine {
             cores: std::thread::available_parallelism().map_or(1, usize::from),
             memory: super::memory_limit::detect(|path| std::fs::read_to_string(path).ok()),
             addresses: addresses(),
-            external_ip: std::fs::read_to_string(directory.join("external_ip.txt"))
+            external_ip: std::fs::read(directory.join("external_ip.txt"))
                 .ok()
-                .map(|text| text.trim().to_owned())
+                .and_then(|file| Some(text_file::decode(&file).ok()?.trim().to_owned()))
                 .filter(|text| text.parse::<IpAddr>().is_ok()),
             directory,
         }

@@ -13,7 +13,6 @@ pub mod operator;
 pub mod redact;
 pub mod shards;
 mod signing;
-mod text_file;
 pub mod trust_roots;
 pub mod webhook;
 pub mod worker;

@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::Context as _;
+use jindou_core::util::text_file;
 use mio::net::TcpStream;
 use nix::sys::socket::{setsockopt, sockopt::IpBindAddressNoPort};
 use rustls::{
@@ -37,9 +38,10 @@ impl std::str::FromStr for CaBundle {
     type Err = String;
 
     fn from_str(path: &str) -> Result<CaBundle, String> {
-        let certificates =
-            CertificateDer::pem_file_iter(path).map_err(|error| error.to_string())?;
-        let certificates: Result<Vec<_>, _> = certificates.collect();
+        let file = std::fs::read(path).map_err(|error| error.to_string())?;
+        let text = text_file::decode(&file).map_err(|error| error.to_string())?;
+        let certificates: Result<Vec<_>, _> =
+            CertificateDer::pem_slice_iter(text.as_bytes()).collect();
         let certificates = certificates.map_err(|error| error.to_string())?;
         if certificates.is_empty() {
             return Err("the file contains no PEM certificate".to_owned());

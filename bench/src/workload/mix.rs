@@ -3,6 +3,7 @@
 use std::{collections::HashSet, time::Duration};
 
 use anyhow::{Context, ensure};
+use jindou_core::util::text_file;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
@@ -116,9 +117,12 @@ impl Mix {
         let included = BUILT_IN.iter().find(|(known, _)| *known == name);
         let text = match included {
             Some((_, text)) => (*text).to_owned(),
-            None => std::fs::read_to_string(name).with_context(|| {
-                format!("{name} is neither messenger, support, office, live nor a file")
-            })?,
+            None => {
+                let file = std::fs::read(name).with_context(|| {
+                    format!("{name} is neither messenger, support, office, live nor a file")
+                })?;
+                text_file::decode(&file).with_context(|| name.to_owned())?.into_owned()
+            }
         };
         let mix: Mix = toml::from_str(&text)
             .map_err(|error| anyhow::anyhow!("{name}: {}", error.message().replace('\n', " ")))?;

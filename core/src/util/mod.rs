@@ -1,5 +1,6 @@
 //! Small utilities: deterministic maps, histograms, prefetching, decaying counts, log throttling,
-//! timer alignment, secret comparison and the syntax of sizes and durations.
+//! timer alignment, secret comparison, the decoding of text files and the syntax of sizes and
+//! durations.
 
 pub mod histogram;
 pub mod map;
@@ -7,6 +8,7 @@ pub(crate) mod prefetch;
 pub mod recent_usage;
 pub mod rejection_log;
 pub mod secret;
+pub mod text_file;
 pub mod timer_alignment;
 pub mod units;
 pub mod warning;

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use der::{Reader as _, SliceReader};
+use jindou_core::util::text_file;
 use rustls::{
     Error, RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, pem::PemObject},
@@ -67,19 +68,18 @@ impl PemFile<'_> {
 
     /// `command` is the `openssl` subcommand that converts the expected item from DER.
     fn blocks(self, command: &str) -> Result<Vec<Block>, TlsError> {
-        let blocks = pem_text::blocks(self.bytes)
-            .ok_or_else(|| unusable(self, "BEGIN line has no matching END line".to_owned()))?;
-        match self.bytes {
-            _ if !blocks.is_empty() => Ok(blocks),
+        let text = text_file::decode(self.bytes).map_err(|error| match self.bytes {
             // A sequence that starts with version 3.
             [0x30, 0x82, _, _, 2, 1, 3, ..] | [0x30, 0x80, 2, 1, 3, ..] => {
-                Err(self.wrong_format("PKCS#12", "pkcs12 -nodes"))
+                self.wrong_format("PKCS#12", "pkcs12 -nodes")
             }
             [0x30, 0x81..=0x83, ..] | [0x30, _, 2, 1, ..] => {
-                Err(self.wrong_format("DER", &format!("{command} -inform DER")))
+                self.wrong_format("DER", &format!("{command} -inform DER"))
             }
-            _ => Ok(blocks),
-        }
+            _ => unusable(self, error.to_string()),
+        })?;
+        pem_text::blocks(&text)
+            .ok_or_else(|| unusable(self, "BEGIN line has no matching END line".to_owned()))
     }
 
     fn decode<T: PemObject>(self, block: &Block, label: &str) -> Result<T, TlsError> {

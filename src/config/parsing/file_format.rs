@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use jindou_core::util::text_file;
 use saphyr::{LoadableYamlNode, ScalarStyle, Yaml, YamlLoader};
 
 use crate::config::ConfigError;
@@ -31,7 +32,7 @@ pub(in crate::config) fn read(path: &Path) -> Result<Vec<(String, RawValue)>, Co
         .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
     let extension = path.extension().and_then(|e| e.to_str()).unwrap_or("").to_ascii_lowercase();
     let syntax = |reason: String| ConfigError::Syntax { path: path.to_owned(), reason };
-    let text = decode(&bytes).map_err(syntax)?;
+    let text = text_file::decode(&bytes).map_err(|error| syntax(error.to_string()))?;
     match extension.as_str() {
         "yaml" | "yml" => yaml(&text).map_err(|reason| syntax(add_syntax_hint(&text, reason))),
         "json" => json(&text).map_err(syntax),
@@ -40,33 +41,8 @@ pub(in crate::config) fn read(path: &Path) -> Result<Vec<(String, RawValue)>, Co
     }
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark as written by PowerShell.
-fn decode(bytes: &[u8]) -> Result<String, String> {
-    let units = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, _) = bytes.as_chunks::<2>();
-        let text: Result<String, _> =
-            char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect();
-        text.map_err(|_| "invalid UTF-16: save the file as UTF-8".to_owned())
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => return units(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => return units(rest, u16::from_be_bytes),
-        _ => {}
-    }
-    let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    let position = match std::str::from_utf8(text) {
-        Ok(text) if !text.contains('\0') => return Ok(text.to_owned()),
-        Ok(text) => text.find('\0').unwrap_or(0),
-        Err(error) => error.valid_up_to(),
-    };
-    let before = text.get(..position).unwrap_or_default();
-    let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
-    Err(format!("line {line} is not UTF-8: save the file as UTF-8"))
-}
-
 /// Flattens a YAML document into dotted keys, in order, omitting nulls.
 pub(in crate::config) fn yaml(text: &str) -> Result<Vec<(String, RawValue)>, String> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     // This loader reports duplicate keys, the one below keeps scalars as they were written.
     Yaml::load_from_str(text).map_err(|e| e.to_string())?;
     let mut parser = saphyr_parser::Parser::new_from_str(text);
@@ -285,25 +261,25 @@ mod tests {
         );
         assert_eq!(yaml(""), Ok(Vec::new()));
         assert_eq!(yaml("# nothing\n"), Ok(Vec::new()));
-        assert_eq!(yaml("\u{feff}a: ~"), Ok(Vec::new()));
+        assert_eq!(yaml("a: ~"), Ok(Vec::new()));
         assert_eq!(yaml("a: [{b: 1}]"), Ok(vec![("a".to_owned(), RawValue::Nested)]));
     }
 
     #[test]
     fn accepts_utf16_and_rejects_other_encodings() {
-        let text = "mode: release # 模式\n";
-        for big in [false, true] {
-            let mut bytes = if big { vec![0xfe, 0xff] } else { vec![0xff, 0xfe] };
-            for unit in text.encode_utf16() {
-                bytes.extend(if big { unit.to_be_bytes() } else { unit.to_le_bytes() });
-            }
-            assert_eq!(decode(&bytes).as_deref(), Ok(text));
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("wk.yaml");
+        let read_bytes = |bytes: &[u8]| {
+            std::fs::write(&path, bytes).unwrap();
+            read(&path).map_err(|error| error.to_string())
+        };
+        let text = "\u{feff}mode: release # 模式\n";
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [text.as_bytes(), &utf16] {
+            assert_eq!(read_bytes(bytes), Ok(vec![("mode".to_owned(), bare("release"))]));
         }
-        assert_eq!(decode(b"\xef\xbb\xbfa: 1").as_deref(), Ok("a: 1"));
-        // GBK, and UTF-16 without a byte order mark.
-        let expected = Err("line 2 is not UTF-8: save the file as UTF-8".to_owned());
-        assert_eq!(decode(b"a: 1\nb: \xc4\xe3\n"), expected);
-        assert!(decode(b"a\0:\0").is_err());
+        let gbk = read_bytes(b"a: 1\nb: \xc4\xe3\n").unwrap_err();
+        assert!(gbk.contains("wk.yaml") && gbk.contains("line 2 is not valid UTF-8"), "{gbk}");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::{
     path::Path,
 };
 
-use jindou_core::util::secret::trim_newline;
+use jindou_core::util::{secret::trim_newline, text_file};
 
 use crate::config::current_user;
 
@@ -74,9 +74,8 @@ pub(super) fn read(path: &Path) -> Result<String, Fault> {
     if file.limit() == 0 {
         return Err(Fault::TooLarge);
     }
-    // UTF-16 without a byte order mark is valid UTF-8, but has zero bytes.
-    let text = str::from_utf8(&bytes).ok().filter(|text| !text.contains('\0'));
-    let text = trim_newline(text.ok_or(Fault::NotText)?.trim_start_matches('\u{feff}'));
+    let text = text_file::decode(&bytes).map_err(|_| Fault::NotText)?;
+    let text = trim_newline(&text);
     if text.trim().is_empty() { Err(Fault::Empty) } else { Ok(text.to_owned()) }
 }
 

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use jindou_core::util::text_file::{self, EncodingError};
+
 use super::{
     decode::{Escapes, units},
     fold::Folded,
 };
-use crate::text_file::{self, EncodingError};
 
 /// Maximum distinct entries in a word list.
 pub(super) const COUNT_MAX: usize = 100_000;
@@ -40,7 +41,9 @@ pub(in crate::hooks) enum WordListError {
 
 /// Returns the distinct folded patterns.
 pub(super) fn parse(file: &[u8]) -> Result<BTreeSet<(String, Wildcards)>, WordListError> {
+    // Lists that were concatenated have mixed line endings, and byte order marks in the middle.
     let text = text_file::decode(file)?;
+    let text = text.replace("\r\n", "\n").replace('\r', "\n").replace('\u{feff}', "");
     let rest = text.trim_start().strip_prefix(['[', '{']);
     let is_json = rest.is_some_and(|rest| rest.trim_start().starts_with(['"', '{', ']']));
     let entries = if is_json { serde_json::from_str(&text)? } else { lines(&text)? };

@@ -5,12 +5,14 @@ mod formats;
 #[cfg(test)]
 mod tests;
 
-use jindou_core::model::jwt::TokenError;
+use jindou_core::{
+    model::jwt::TokenError,
+    util::text_file::{self, EncodingError},
+};
 use jsonwebtoken::{Algorithm, DecodingKey, crypto};
 use serde_json::{Map, Value};
 
 use super::token::Token;
-use crate::text_file::{self, EncodingError};
 
 /// Maximum signature checks for one token.
 const TRY_COUNT_MAX: usize = 16;

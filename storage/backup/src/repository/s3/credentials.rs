@@ -17,7 +17,7 @@ use rusty_s3::Credentials;
 use serde::Deserialize;
 
 use super::settings::{Environment, setting};
-use crate::repository::{Error, S3Config};
+use crate::repository::{Error, S3Config, TextDecoder};
 
 const VARIABLES: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 const MISSING: &str = "S3 credentials are missing or incomplete; set backup.s3.accessKeyId and \
@@ -35,6 +35,7 @@ pub(super) enum Source {
     File {
         path: String,
         profile: String,
+        decoder: TextDecoder,
     },
     Process(Process),
 }
@@ -55,11 +56,12 @@ impl Source {
     pub(super) fn new(config: &S3Config, env: Environment<'_>) -> Result<Self, Error> {
         validate(config)?;
         let profile = env("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
+        let decoder = config.decoder;
         if !config.credential_process.is_empty() {
             return Ok(Self::Process(Process::new(&config.credential_process, COMMAND_TIMEOUT)));
         }
         if !config.credentials_file.is_empty() {
-            return Ok(Self::File { path: config.credentials_file.clone(), profile });
+            return Ok(Self::File { path: config.credentials_file.clone(), profile, decoder });
         }
         let configured = [&config.access_key_id, &config.secret_access_key, &config.session_token]
             .map(|value| setting(value, &[], env));
@@ -70,15 +72,17 @@ impl Source {
         let default = env("HOME").map(|home| format!("{home}/.aws/credentials"));
         let default = default.filter(|path| File::open(path).is_ok());
         let path = env("AWS_SHARED_CREDENTIALS_FILE").or(default);
-        Ok(Self::File { path: path.ok_or_else(|| Error::Config(MISSING.to_owned()))?, profile })
+        let path = path.ok_or_else(|| Error::Config(MISSING.to_owned()))?;
+        Ok(Self::File { path, profile, decoder })
     }
 
     /// The error contains no secrets.
     pub(super) fn get(&self, now: Timestamp) -> Result<Credentials, String> {
         match self {
             Self::Fixed(credentials) => Ok(credentials.clone()),
-            Self::File { path, profile } => {
-                let text = File::open(path).and_then(read_text).map_err(|error| error.to_string());
+            Self::File { path, profile, decoder } => {
+                let file = read_file(path).map_err(|error| error.to_string());
+                let text = file.and_then(|file| decoder.decode(&file));
                 let credentials = text.and_then(|text| parse_file(&text, profile));
                 credentials.map_err(|reason| format!("S3 credentials file {path}: {reason}"))
             }
@@ -107,13 +111,18 @@ fn combine(parts: [Option<String>; 3]) -> Result<Credentials, String> {
     }
 }
 
+fn read_file(path: &str) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MAX_TEXT_BYTES).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
 fn read_text(reader: impl Read) -> io::Result<String> {
     io::read_to_string(reader.take(MAX_TEXT_BYTES))
 }
 
 /// Accepts an AWS credentials file, or the output of a credential process.
 pub(super) fn parse_file(text: &str, profile: &str) -> Result<Credentials, String> {
-    let text = text.trim_start_matches('\u{feff}');
     if text.trim_start().starts_with('{') {
         return Ok(parse_json(text)?.0);
     }

@@ -106,8 +106,9 @@ pub(super) fn tls(config: &S3Config, env: Environment<'_>) -> Result<TlsConfig, 
     let mut roots = Vec::new();
     if let Some(path) = setting(&config.ca_file, &["AWS_CA_BUNDLE"], env) {
         let invalid = |reason: String| Error::Config(format!("S3 CA file {path}: {reason}"));
-        let pem = fs::read(&path).map_err(|error| invalid(error.to_string()))?;
-        for item in parse_pem(&pem) {
+        let file = fs::read(&path).map_err(|error| invalid(error.to_string()))?;
+        let pem = config.decoder.decode(&file).map_err(invalid)?;
+        for item in parse_pem(pem.as_bytes()) {
             if let PemItem::Certificate(root) = item.map_err(|_| invalid("invalid PEM".into()))? {
                 roots.push(root);
             }
