@@ -1,6 +1,4 @@
 //! Webhooks over gRPC (docs/develop/webhooks.md#grpc-transport): one unary method over plaintext HTTP/2.
-//!
-//! Both messages have only two fields, so they are encoded without generated code.
 
 use std::{
     convert::Infallible,
@@ -21,6 +19,7 @@ use hyper::client::conn::http2::{SendRequest, handshake};
 use monoio::{LegacyDriver, RuntimeBuilder, net::TcpStream};
 use monoio_compat::hyper::{MonoioExecutor, MonoioIo};
 use percent_encoding::percent_decode;
+use prost::Message;
 
 use super::transport::{DeliveryError, WebhookTransport};
 use crate::worker::spawn_small;
@@ -30,8 +29,10 @@ const METHOD: &str = "/wkhook.WebhookService/SendWebhook";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Generous: a response has two small fields.
 const RESPONSE_SIZE_MAX: usize = 1 << 20;
+/// A gRPC frame starts with a compression flag and the message's size.
+const FRAME_HEAD_SIZE: usize = 5;
 /// `EventStatus`.
-const SUCCESS: u64 = 1;
+const SUCCESS: i32 = 1;
 /// Transient gRPC codes: deadline exceeded, resource exhausted, unavailable.
 const UNAVAILABLE_CODES: [&str; 3] = ["4", "8", "14"];
 /// Client error codes: invalid argument, unimplemented.
@@ -45,6 +46,23 @@ const TOO_LARGE_PATTERNS: [&str; 3] =
 /// `SIZE_LIMIT_MIN`.
 const OUT_OF_RANGE: &str = "11";
 const SIZE_LIMIT_MIN: usize = 16 << 10;
+
+/// `wkhook.EventReq`.
+#[derive(Message)]
+struct EventRequest {
+    #[prost(string, tag = "1")]
+    event: String,
+    #[prost(bytes = "bytes", tag = "2")]
+    data: Bytes,
+}
+
+/// `wkhook.EventResp`, without its unused `data`.
+#[derive(Message)]
+struct EventResponse {
+    /// An `EventStatus`.
+    #[prost(int32, tag = "1")]
+    status: i32,
+}
 
 /// One worker's gRPC client. Its connection runs on a separate thread, so that PING and GOAWAY are
 /// handled while the worker waits for events or backs off.
@@ -270,74 +288,25 @@ fn check_status(headers: &HeaderMap, size: usize) -> Result<(), DeliveryError> {
     }
 }
 
-/// Encodes `EventReq { string event = 1; bytes data = 2; }` as a gRPC frame.
-fn request_frame(event: &str, data: &[u8]) -> Result<Bytes, DeliveryError> {
-    let mut message = BytesMut::with_capacity(data.len() + event.len() + 16);
-    for (tag, field) in [(0x0a, event.as_bytes()), (0x12, data)] {
-        message.put_u8(tag);
-        put_varint(&mut message, field.len());
-        message.put(field);
-    }
-    let size = u32::try_from(message.len())
-        .map_err(|_| DeliveryError::Rejected("the event is too large for gRPC".to_owned()))?;
-    let mut frame = BytesMut::with_capacity(message.len() + 5);
+/// Encodes an event as an uncompressed gRPC frame.
+fn request_frame(event: &str, data: &Bytes) -> Result<Bytes, DeliveryError> {
+    let too_large = || DeliveryError::Rejected("the event is too large for gRPC".to_owned());
+    let request = EventRequest { event: event.to_owned(), data: data.clone() };
+    let size = request.encoded_len();
+    let mut frame = BytesMut::with_capacity(FRAME_HEAD_SIZE + size);
     frame.put_u8(0);
-    frame.put_u32(size);
-    frame.put(message);
+    frame.put_u32(u32::try_from(size).map_err(|_| too_large())?);
+    request.encode(&mut frame).map_err(|_| too_large())?;
     Ok(frame.freeze())
 }
 
-fn put_varint(out: &mut BytesMut, mut n: usize) {
-    loop {
-        let low = u8::try_from(n & 0x7f).unwrap_or(0);
-        n >>= 7;
-        out.put_u8(if n == 0 { low } else { low | 0x80 });
-        if n == 0 {
-            return;
-        }
-    }
-}
-
-/// Decodes `status` from a gRPC frame with `EventResp { EventStatus status = 1; bytes data = 2;
-/// }`. Returns 0 if omitted and `None` if malformed.
-fn event_status(frame: &[u8]) -> Option<u64> {
-    let (head, message) = frame.split_first_chunk::<5>()?;
+/// Decodes the status from a response's gRPC frame. Returns 0 if omitted and `None` if malformed.
+fn event_status(frame: &[u8]) -> Option<i32> {
+    let (head, rest) = frame.split_first_chunk::<FRAME_HEAD_SIZE>()?;
     let [compressed, size @ ..] = *head;
     let size = usize::try_from(u32::from_be_bytes(size)).ok()?;
-    let mut rest = message.get(..size).filter(|_| compressed == 0)?;
-    let mut status = 0;
-    while !rest.is_empty() {
-        let tag = take_varint(&mut rest)?;
-        match tag & 7 {
-            0 => {
-                let value = take_varint(&mut rest)?;
-                if tag >> 3 == 1 {
-                    status = value;
-                }
-            }
-            1 => rest = rest.get(8..)?,
-            2 => {
-                let size = usize::try_from(take_varint(&mut rest)?).ok()?;
-                rest = rest.get(size..)?;
-            }
-            5 => rest = rest.get(4..)?,
-            _ => return None,
-        }
-    }
-    Some(status)
-}
-
-fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut value = 0u64;
-    for shift in (0..64).step_by(7) {
-        let (first, rest) = bytes.split_first()?;
-        *bytes = rest;
-        value |= u64::from(first & 0x7f) << shift;
-        if first & 0x80 == 0 {
-            return Some(value);
-        }
-    }
-    None
+    let message = rest.get(..size).filter(|_| compressed == 0)?;
+    Some(EventResponse::decode(message).ok()?.status)
 }
 
 /// A body with a single data frame.
@@ -466,9 +435,9 @@ mod tests {
 
     #[test]
     fn request_encoding_matches_protoc() {
-        let frame = request_frame("msg.notify", b"[]").unwrap();
+        let frame = request_frame("msg.notify", &Bytes::from_static(b"[]")).unwrap();
         assert_eq!(&*frame, b"\0\0\0\0\x10\x0a\x0amsg.notify\x12\x02[]");
-        let long = request_frame("e", &[7; 300]).unwrap();
+        let long = request_frame("e", &Bytes::from_static(&[7; 300])).unwrap();
         assert_eq!(long.get(8..11), Some(&b"\x12\xac\x02"[..]));
     }
 
