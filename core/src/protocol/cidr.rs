@@ -5,6 +5,11 @@ use std::{
     str::FromStr,
 };
 
+use ipnet::IpNet;
+
+/// The bits of an IPv4-mapped IPv6 address that precede the IPv4 address.
+const MAPPED_PREFIX_BITS: u8 = 96;
+
 /// The key for per-address limits: an IPv4 address or an IPv6 /64 prefix, as assigned to one ISP
 /// customer. IPv4-mapped addresses (`::ffff:…`) count as IPv4.
 #[must_use]
@@ -21,10 +26,7 @@ pub struct CidrSet(Vec<Cidr>);
 
 /// A CIDR block, such as `10.0.0.0/8`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cidr {
-    net: IpAddr,
-    bits: u8,
-}
+pub struct Cidr(IpNet);
 
 /// An invalid CIDR string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,7 +51,7 @@ impl CidrSet {
                 }
             };
         }
-        self.0.iter().any(|block| block.contains(ip))
+        self.0.iter().any(|Cidr(block)| block.contains(&ip))
     }
 }
 
@@ -59,42 +61,27 @@ impl FromIterator<Cidr> for CidrSet {
     }
 }
 
-impl Cidr {
-    fn contains(self, ip: IpAddr) -> bool {
-        match (self.net, ip) {
-            (IpAddr::V4(net), IpAddr::V4(ip)) => {
-                let mask = u32::MAX.checked_shl(32 - u32::from(self.bits)).unwrap_or(0);
-                (net.to_bits() ^ ip.to_bits()) & mask == 0
-            }
-            (IpAddr::V6(net), IpAddr::V6(ip)) => {
-                let mask = u128::MAX.checked_shl(128 - u32::from(self.bits)).unwrap_or(0);
-                (net.to_bits() ^ ip.to_bits()) & mask == 0
-            }
-            (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => false,
-        }
-    }
-}
-
 impl FromStr for Cidr {
     type Err = ParseCidrError;
 
-    /// Parses an address with an optional prefix length.
+    /// Parses an address with an optional prefix length. `IpNet`'s own parser requires the length,
+    /// and would read `010.0.0.0/8`, which other tools take as octal.
     fn from_str(text: &str) -> Result<Self, ParseCidrError> {
         let (ip, bits) = match text.split_once('/') {
             Some((ip, bits)) => (ip, Some(bits.parse::<u8>().map_err(|_| ParseCidrError)?)),
             None => (text, None),
         };
-        let net: IpAddr = ip.parse().map_err(|_| ParseCidrError)?;
-        let bits_max = if net.is_ipv4() { 32 } else { 128 };
-        let bits = bits.unwrap_or(bits_max);
-        if bits > bits_max {
-            return Err(ParseCidrError);
-        }
-        // `::ffff:10.0.0.0/104` is `10.0.0.0/8`.
-        match (net.to_canonical(), bits.checked_sub(96)) {
-            (v4 @ IpAddr::V4(_), Some(bits)) if net.is_ipv6() => Ok(Self { net: v4, bits }),
-            _ => Ok(Self { net, bits }),
-        }
+        let ip: IpAddr = ip.parse().map_err(|_| ParseCidrError)?;
+        let canonical = ip.to_canonical();
+        let block = match bits {
+            None => Ok(IpNet::from(canonical)),
+            // `::ffff:10.0.0.0/104` is `10.0.0.0/8`.
+            Some(bits @ MAPPED_PREFIX_BITS..) if canonical != ip => {
+                IpNet::new(canonical, bits - MAPPED_PREFIX_BITS)
+            }
+            Some(bits) => IpNet::new(ip, bits),
+        };
+        block.map(Self).map_err(|_| ParseCidrError)
     }
 }
 
@@ -126,6 +113,14 @@ mod tests {
         assert!(nets(&["0.0.0.0/0"]).contains(ip("8.8.8.8")));
         assert!(!nets(&["0.0.0.0/0"]).contains(ip("2001:db8::1")));
         assert!(nets(&["::/0"]).contains(ip("2001:db8::1")));
+    }
+
+    #[test]
+    fn host_bits_and_mapped_addresses_are_accepted() {
+        assert!(nets(&["10.2.3.4/8"]).contains(ip("10.0.0.1")));
+        assert!(nets(&["fd00::5/64"]).contains(ip("fd00::1")));
+        assert_eq!(nets(&["::ffff:1.2.3.4"]), nets(&["1.2.3.4/32"]));
+        assert_eq!("::ffff:1.2.3.4/129".parse::<Cidr>(), Err(ParseCidrError));
     }
 
     #[test]
