@@ -32,7 +32,7 @@ fn suggest(name: &str) -> Option<&'static Key> {
 fn nearest(name: &str) -> Option<&'static Key> {
     let name = name.to_lowercase();
     parsed_keys()
-        .map(|key| (distance(&name, &key.name.to_lowercase()), key))
+        .map(|key| (strsim::levenshtein(&name, &key.name.to_lowercase()), key))
         .filter(|(d, key)| *d <= 3 && d * 4 <= key.name.len())
         .min_by_key(|(d, _)| *d)
         .map(|(_, key)| key)
@@ -42,32 +42,12 @@ fn parsed_keys() -> impl Iterator<Item = &'static Key> {
     keys::ALL.iter().copied().filter(|key| key.is_parsed())
 }
 
-/// The Levenshtein distance in bytes.
-fn distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut diagonal = i;
-        let mut left = i + 1;
-        if let Some(first) = row.first_mut() {
-            *first = left;
-        }
-        for (cell, y) in row.iter_mut().skip(1).zip(b.bytes()) {
-            let best = (diagonal + usize::from(x != y)).min(left + 1).min(*cell + 1);
-            diagonal = *cell;
-            *cell = best;
-            left = best;
-        }
-    }
-    row.last().copied().unwrap_or(0)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn suggests_only_for_typos_and_wrong_sections() {
-        assert_eq!(distance("kitten", "sitting"), 3);
         for (written, expected) in [
             ("tokenAuthOm", Some("tokenAuthOn")),
             ("token_auth_on", Some("tokenAuthOn")),
