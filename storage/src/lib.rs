@@ -91,7 +91,7 @@ pub use raft_log::{
 };
 pub use state::{
     DiskState, IndexBackfill, OnSynced, OpenedRaftGroup, PartitionedState, Partitioning,
-    SnapshotReader, StateOptions, StateStorage, empty_snapshot,
+    STATE_SYNC_INTERVAL, SnapshotReader, StateOptions, StateStorage, empty_snapshot,
 };
 pub use storage::{
     EXTRA_FD_COUNT_MAX, OPEN_COUNT_MAX, PARTITION_FD_COUNT_MAX, Storage, StorageOptions,

@@ -56,7 +56,8 @@ pub struct StorageOptions {
     pub open_count_max: usize,
     /// The number of shards that can write a WAL ([`LogOptions::wal_count`]).
     pub wal_count: u16,
-    /// Maximum time between a state write and its fsync ([`StateOptions::sync_interval`]).
+    /// Maximum time between a state write and its fsync. Only tests deviate from
+    /// [`STATE_SYNC_INTERVAL`](crate::STATE_SYNC_INTERVAL).
     pub state_sync_interval: Duration,
     /// Called when a database fails. The process must stop acknowledging writes and exit.
     pub on_fatal: OnFatal,
@@ -80,7 +81,7 @@ impl StorageOptions {
             buffer_size_max: u64::MAX,
             open_count_max: OPEN_COUNT_MAX,
             wal_count: 1,
-            state_sync_interval: Duration::from_secs(5),
+            state_sync_interval: crate::STATE_SYNC_INTERVAL,
             on_fatal: Arc::new(|error| panic!("{error}")),
             on_idle: OnIdle::default(),
             on_synced: Arc::new(|_| {}),

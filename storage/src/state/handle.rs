@@ -35,6 +35,9 @@ use crate::{
     raft_log::OnFatal,
 };
 
+/// The longest time between a state write and its fsync. The Raft log covers newer writes.
+pub const STATE_SYNC_INTERVAL: Duration = Duration::from_secs(5);
+
 /// State database options. The defaults suit a node with 2 cores and 4 GiB.
 #[derive(Clone, Debug)]
 pub struct StateOptions {
@@ -87,7 +90,7 @@ impl StateOptions {
             open_count_max: 512,
             memtable_size_max: 32 << 20,
             index_buffer_max: 128 << 10,
-            sync_interval: Duration::from_secs(5),
+            sync_interval: STATE_SYNC_INTERVAL,
             sync_size_max: 6 << 20,
             idle_timeout: Duration::from_secs(10),
             on_idle: OnIdle::default(),

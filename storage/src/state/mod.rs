@@ -33,7 +33,7 @@ use jindou_core::model::{
 
 pub use self::{
     channel_index::IndexBackfill,
-    handle::{DiskState, StateOptions},
+    handle::{DiskState, STATE_SYNC_INTERVAL, StateOptions},
     partition::{Partition, PartitionedState, Partitioning},
 };
 pub(crate) use self::{keyspace_options::table_options, writer::lower_priority};
