@@ -319,7 +319,6 @@ limits:
   sendRatePerUserMax: 21
   sendRatePerIpMax: 22
   sendRatePerChannelMax: 23
-  accumulatorMax: 2MiB
   stateQueueMax: 8MiB
   cacheMax: 16MiB
   dedupeTimeMax: 2m
@@ -327,7 +326,6 @@ limits:
   channelIdMax: 200
   membersPerRequestMax: 10
   drainTimeMax: 4s
-batch: {sizeMax: 32KiB}
 ";
 
     #[test]
@@ -346,7 +344,6 @@ batch: {sizeMax: 32KiB}
         assert_eq!(times, [9_000, 1_000, 5_000, 3_000]);
         assert_eq!((core.retry_ms, core.retry_scan_ms, core.retry_count_max), (11_000, 12_000, 13));
         assert_eq!(core.dedupe_ms, 120_000);
-        assert_eq!((core.accumulator_size_max, core.entry_size_target), (2 << 20, 32 << 10));
         assert_eq!((core.cache_size_max, core.state_queue_size_max), (16 << 20, 8 << 20));
         assert_eq!((core.sends_per_second_max, core.sessions_per_user_max), (20, 3));
         let rates =

@@ -326,7 +326,7 @@ fn open_storage(
         buffer_size_max: config.memory.storage_buffers_max as u64,
         open_count_max: fd_budget.open_count,
         wal_count,
-        state_sync_interval: config.storage.persist_interval,
+        state_sync_interval: jindou_storage::STATE_SYNC_INTERVAL,
         on_fatal: Arc::new(on_fatal),
         on_synced: Arc::new(on_synced),
         on_idle: OnIdle::new(jindou_allocator::release_unused),
