@@ -612,11 +612,6 @@ limits:
   # (0 to 1000000)
   #sendRatePerChannelMax: 0
 
-  # maximum size per slot of messages waiting for the Raft log; further sends wait for up to
-  # cluster.reqTimeout, then fail with reason 15 or HTTP 400 and may be retried
-  # (64KiB to 8MiB)
-  #accumulatorMax: 4MiB
-
   # maximum size per shard of rows queued for the state store before proposals pause; 0: 1/16 of the
   # shard's memory budget
   # (1MiB to 64GiB)
@@ -651,15 +646,6 @@ limits:
   # (100ms to 1h)
   #drainTimeMax: 8s
 
-# condition for acknowledging a write; fsync: on disk on a majority of replicas
-# (fsync)
-#durability: fsync
-
-batch:
-  # size at which a Raft group's pending messages are proposed as a log entry
-  # (1KiB to 16MiB)
-  #sizeMax: 64KiB
-
 storage:
   # total block cache size of the state store; 0: 1/16 of memory, at most 128MiB per shard
   # (1MiB to 1024GiB)
@@ -669,10 +655,6 @@ storage:
   # state at the next start, and lowering it has no effect; 0: derived from the shard count
   # (0 to 32)
   #partitionCount: 0
-
-  # fsync interval of the state store; the Raft log covers newer writes
-  # (100ms to 1h)
-  #persistInterval: 5s
 
   # free disk space below which new data is rejected; 0: 5% of the file system, between 1GiB and
   # 2GiB (256MiB per state partition if that is more), at most half of it

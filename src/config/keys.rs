@@ -239,7 +239,6 @@ keys! {
         _ = int("limits.sendRatePerUserMax", core_field!(sends_per_user_max), 0, 1_000_000, "rate limit per uid on this node, in SENDs per second; excess gets reason 22; system accounts are exempt; 0: no limit").security();
         _ = int("limits.sendRatePerIpMax", core_field!(sends_per_address_max), 0, 1_000_000, "rate limit per IP address (IPv6: per /64) on this node, in SENDs per second; excess gets reason 22; system accounts are exempt; 0: no limit").security();
         _ = int("limits.sendRatePerChannelMax", core_field!(sends_per_channel_max), 0, 1_000_000, "rate limit per channel, in SENDs per second; excess gets reason 22; backends and system accounts are exempt; 0: no limit").security();
-        _ = bytes("limits.accumulatorMax", core_field!(accumulator_size_max), 64 * KIB, 8 * MIB, "maximum size per slot of messages waiting for the Raft log; further sends wait for up to cluster.reqTimeout, then fail with reason 15 or HTTP 400 and may be retried");
         STATE_QUEUE_MAX = bytes("limits.stateQueueMax", "0", MIB, 1 << 36, "maximum size per shard of rows queued for the state store before proposals pause; 0: 1/16 of the shard's memory budget");
         ROW_CACHE = bytes("limits.cacheMax", "0", MIB, 1 << 40, "cache size per shard for channels, members and conversations; 0: up to 1/8 of memory divided by the shards, at most 128MiB");
         _ = time("limits.dedupeTimeMax", core_field!(dedupe_ms), s(1), s(7 * DAY), "deduplication window: how long a client_msg_no is retained; heavy traffic shortens a longer time to 2m, and it is never below twice cluster.reqTimeout");
@@ -249,11 +248,8 @@ keys! {
         DRAIN_MAX = time("limits.drainTimeMax", "8s", ms(100), s(3600), "graceful shutdown timeout for leadership transfer and in-flight work after SIGTERM; the process exits at most 1 s later");
     }
     "Storage" {
-        _ = key("durability", Kind::Choice(&["fsync"]), "fsync", "condition for acknowledging a write; fsync: on disk on a majority of replicas");
-        _ = bytes("batch.sizeMax", core_field!(entry_size_target), KIB, 16 * MIB, "size at which a Raft group's pending messages are proposed as a log entry");
         STORE_CACHE = bytes("storage.cacheMax", "0", MIB, 1 << 40, "total block cache size of the state store; 0: 1/16 of memory, at most 128MiB per shard");
         STORE_PARTITIONS = int("storage.partitionCount", "0", 0, 32, "independent databases of the state store, at most one per Raft group; raising it copies the state at the next start, and lowering it has no effect; 0: derived from the shard count");
-        STORE_PERSIST = time("storage.persistInterval", "5s", ms(100), s(3600), "fsync interval of the state store; the Raft log covers newer writes");
         DISK_RESERVE = bytes("storage.diskReserve", "0", 16 * MIB, 1 << 40, "free disk space below which new data is rejected; 0: 5% of the file system, between 1GiB and 2GiB (256MiB per state partition if that is more), at most half of it");
     }
     "Retention" {

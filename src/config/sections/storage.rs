@@ -1,7 +1,5 @@
 //! State store and disk space settings.
 
-use std::time::Duration;
-
 use crate::config::{keys, parsing::reader::Reader};
 
 /// Storage settings.
@@ -9,8 +7,6 @@ use crate::config::{keys, parsing::reader::Reader};
 pub struct Storage {
     /// The minimum number of state partitions; `None`: derived from the shard count.
     pub partition_count: Option<u16>,
-    /// How often the state store is made durable.
-    pub persist_interval: Duration,
     /// Bytes to keep free; `None`: derived from the size of the file system.
     pub disk_reserve: Option<u64>,
 }
@@ -21,7 +17,6 @@ impl Storage {
             partition_count: u16::try_from(reader.number(&keys::STORE_PARTITIONS))
                 .ok()
                 .filter(|count| *count > 0),
-            persist_interval: reader.duration(&keys::STORE_PERSIST),
             disk_reserve: Some(reader.number(&keys::DISK_RESERVE)).filter(|size| *size > 0),
         }
     }
