@@ -33,8 +33,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "jindou-plugins",
         &["jindou-core", "jindou-net", "jindou-cluster", "jindou-api", "jindou-integrations"],
     ),
-    ("jindou-import", &["jindou-core", "jindou-api", "jindou-integrations"]),
-    ("jindou-bench", &["jindou-core"]),
+    ("jindou-import", &["jindou-core", "jindou-api", "jindou-integrations", "jindou-progress"]),
+    ("jindou-progress", &[]),
+    ("jindou-bench", &["jindou-core", "jindou-progress"]),
     ("jindou-history", &[]),
     ("jindou-workload", &["jindou-history"]),
     (
@@ -63,6 +64,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "jindou-integrations",
             "jindou-plugins",
             "jindou-bench",
+            "jindou-progress",
         ],
     ),
     // Few crates of the server, so that editing it seldom rebuilds the process tests.

@@ -1,13 +1,15 @@
 //! The terminal progress line: rate, latency, errors and remaining time.
 
 use std::{
-    io::{IsTerminal as _, Write as _},
+    io::IsTerminal as _,
     sync::{
         Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
+
+use jindou_progress::ProgressDisplay;
 
 use crate::{
     engine::schedule::Window,
@@ -21,6 +23,7 @@ const REFRESH_INTERVAL: u64 = 500_000_000;
 pub(crate) struct ProgressLine {
     /// Name of the counted unit.
     unit: &'static str,
+    display: ProgressDisplay,
     threads: Vec<ThreadProgress>,
     phase: Mutex<Phase>,
     last: Mutex<(u64, Progress)>,
@@ -54,7 +57,8 @@ pub(crate) struct Progress {
 }
 
 impl ProgressLine {
-    /// Returns `None` unless stderr is a terminal.
+    /// Returns `None` unless stderr is a terminal, so that a scripted measurement does not spend
+    /// time on percentiles that nobody watches.
     pub(crate) fn if_terminal(
         threads: usize,
         connections: usize,
@@ -66,6 +70,7 @@ impl ProgressLine {
     fn new(threads: usize, connections: usize, unit: &'static str) -> ProgressLine {
         ProgressLine {
             unit,
+            display: ProgressDisplay::status(),
             threads: (0..threads).map(|_| ThreadProgress::default()).collect(),
             phase: Mutex::new(Phase::Dialling { connections }),
             last: Mutex::default(),
@@ -80,8 +85,7 @@ impl ProgressLine {
     /// Records a thread's progress at most twice per second. Thread 0 prints the line.
     pub(crate) fn update(&self, thread: usize, now: u64, progress: impl FnOnce() -> Progress) {
         if self.record(thread, now, progress) && thread == 0 {
-            // The terminal may be gone.
-            let _ = write!(std::io::stderr(), "\r\x1b[K{}", self.line(now));
+            self.display.show_status(|| self.line(now));
         }
     }
 
@@ -125,15 +129,6 @@ impl ProgressLine {
     }
 }
 
-/// Clears the line for subsequent output.
-impl Drop for ProgressLine {
-    fn drop(&mut self) {
-        if self.threads.iter().any(|state| state.next.load(Relaxed) > 0) {
-            let _ = write!(std::io::stderr(), "\r\x1b[K");
-        }
-    }
-}
-
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -159,6 +154,5 @@ mod tests {
         assert_eq!(live.line(3 * S), "3,000 acked/s, 2 errors, p50 3.0 ms, p99 12.0 ms, 2 s left");
         assert!(live.line(5 * S).ends_with("draining"));
         assert!(!live.record(2, 6 * S, progress(0, 0, 0)));
-        live.threads.iter().for_each(|state| state.next.store(0, Relaxed));
     }
 }

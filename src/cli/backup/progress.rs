@@ -1,15 +1,16 @@
-//! Progress on stderr: one updated line on a terminal, otherwise a line every few seconds.
+//! Shows the progress of backup commands, and cancels them on a signal.
 
 use std::{
-    io::{self, IsTerminal as _, Write as _, stderr},
+    io,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use jindou_backup::{Observer, Progress};
+use jindou_progress::{ProgressDisplay, Start};
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
     flag,
@@ -17,23 +18,16 @@ use signal_hook::{
 
 use super::format_bytes;
 
-const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
-const LINE_INTERVAL: Duration = Duration::from_secs(5);
-const CLEAR_LINE: &str = "\r\x1b[K";
-
 /// Clears its line when dropped.
 pub(crate) struct ProgressPrinter {
-    unit: &'static str,
-    is_terminal: bool,
-    started: Instant,
-    printed: Mutex<Instant>,
+    display: ProgressDisplay,
     is_cancelled: Arc<AtomicBool>,
 }
 
 impl ProgressPrinter {
     pub(crate) fn new(unit: &'static str) -> Self {
-        let (started, is_terminal) = (Instant::now(), stderr().is_terminal());
-        Self { unit, is_terminal, started, printed: started.into(), is_cancelled: Arc::default() }
+        let display = ProgressDisplay::counter(unit, Start::AfterInterval, None);
+        Self { display, is_cancelled: Arc::default() }
     }
 
     /// The first SIGINT or SIGTERM cancels the operation so that it can clean up. The second
@@ -59,34 +53,12 @@ impl Observer for ProgressPrinter {
     }
 
     fn progress(&self, progress: Progress) {
-        let (interval, start, end) = match self.is_terminal {
-            true => (REDRAW_INTERVAL, CLEAR_LINE, ""),
-            false => (LINE_INTERVAL, "", "\n"),
-        };
-        let mut printed = self.printed.lock().unwrap_or_else(PoisonError::into_inner);
-        if printed.elapsed() >= interval {
-            *printed = Instant::now();
-            // stderr may be closed.
-            let _ = write!(
-                stderr(),
-                "{start}{}{end}",
-                line(progress, self.unit, *printed - self.started)
-            );
-        }
+        let Progress { done, total, bytes } = progress;
+        self.display.show_count(done, total, || Some(throughput(bytes, self.display.elapsed())));
     }
 }
 
-impl Drop for ProgressPrinter {
-    fn drop(&mut self) {
-        if self.is_terminal {
-            let _ = write!(stderr(), "{CLEAR_LINE}");
-        }
-    }
-}
-
-pub(super) fn line(progress: Progress, unit: &str, elapsed: Duration) -> String {
-    let Progress { done, total, bytes } = progress;
+pub(super) fn throughput(bytes: u64, elapsed: Duration) -> String {
     let rate = u64::try_from(u128::from(bytes) * 1000 / elapsed.as_millis().max(1));
-    let [bytes, rate] = [bytes, rate.unwrap_or(u64::MAX)].map(format_bytes);
-    format!("{done}/{total} {unit}, {bytes}, {rate}/s")
+    format!("{}, {}/s", format_bytes(bytes), format_bytes(rate.unwrap_or(u64::MAX)))
 }

@@ -3,7 +3,6 @@
 use std::{fs, time::Duration};
 
 use clap::Parser as _;
-use jindou_backup::Progress;
 
 use super::*;
 use crate::cli::{Cli, Command};
@@ -65,7 +64,5 @@ fn exit_code_finds_the_cause_below_any_context() {
 fn formats_times_sizes_and_progress() {
     assert_eq!(format_time(86_400_500), "1970-01-02T00:00:00.500Z");
     assert_eq!([1023, 1536, 5 << 30].map(format_bytes), ["1023 B", "1.5 KiB", "5.0 GiB"]);
-    let progress = Progress { done: 1, total: 4, bytes: 3 << 20 };
-    let line = progress::line(progress, "objects", Duration::from_secs(2));
-    assert_eq!(line, "1/4 objects, 3.0 MiB, 1.5 MiB/s");
+    assert_eq!(progress::throughput(3 << 20, Duration::from_secs(2)), "3.0 MiB, 1.5 MiB/s");
 }
