@@ -2,6 +2,9 @@
 //!
 //! It is a library only so that tests can use it.
 
+// The standard macros panic on a broken pipe, as in `jindou -d | head -1`. Use those of anstream.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
 pub mod backup;
 pub mod cli;
 pub mod config;

@@ -1,11 +1,15 @@
 //! The `jindou` binary.
 
+// The standard macros panic on a broken pipe, as in `jindou -d | head -1`. Use those of anstream.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
 use std::{
     io::{IsTerminal as _, Write as _},
     os::unix::process::CommandExt as _,
     process::{self, ExitCode},
 };
 
+use anstream::{eprintln, print};
 use anyhow::Context as _;
 use clap::Parser;
 use jindou::{

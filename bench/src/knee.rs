@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use anstream::eprintln;
 use anyhow::bail;
 use serde_json::{Value, json};
 

@@ -23,6 +23,9 @@
 //! (`--rate`) sends on a fixed schedule and measures latency from the scheduled time, which avoids
 //! coordinated omission. A run fails if an acknowledged message does not reach an online receiver.
 
+// The standard macros panic on a broken pipe, as in `jindou -d | head -1`. Use those of anstream.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
 mod args;
 mod client;
 mod content;
@@ -58,6 +61,7 @@ use std::{
     time::{Instant, SystemTime, UNIX_EPOCH},
 };
 
+use anstream::print;
 use anyhow::Context;
 use serde_json::Value;
 

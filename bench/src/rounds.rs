@@ -1,5 +1,6 @@
 //! Repeats a run. The spread between rounds is the noise that a significant change must exceed.
 
+use anstream::eprintln;
 use serde_json::{Value, json};
 
 use crate::report::{

@@ -15,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use anstream::{print, println};
 use anyhow::{Context as _, bail};
 use nix::{
     sys::signal::{Signal, kill},

@@ -22,6 +22,7 @@ mod values;
 
 use std::ffi::OsString;
 
+use anstream::eprintln;
 use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
 
 pub(crate) use agent::AgentArgs;

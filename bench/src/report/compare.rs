@@ -1,5 +1,6 @@
 //! `jindou bench compare`: shows changes between reports that exceed run-to-run noise.
 
+use anstream::print;
 use anyhow::Context;
 use serde_json::Value;
 

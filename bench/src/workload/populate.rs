@@ -10,6 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use anstream::eprintln;
 use anyhow::{anyhow, ensure};
 use memchr::memmem;
 use serde::Deserialize;

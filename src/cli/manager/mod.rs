@@ -4,6 +4,7 @@ mod trace;
 
 use std::{env, io::Write, path::Path};
 
+use anstream::eprintln;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use serde::Deserialize;

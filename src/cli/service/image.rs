@@ -10,6 +10,7 @@ use std::{
     process,
 };
 
+use anstream::eprintln;
 use anyhow::Context as _;
 use clap::Parser as _;
 use jindou_import::conversion::Conversion;

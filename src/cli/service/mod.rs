@@ -18,6 +18,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use anstream::eprintln;
 use anyhow::Context as _;
 use clap::Parser as _;
 use jindou_core::util::text_file;

@@ -2,6 +2,7 @@
 
 use std::{
     fs::{self, File},
+    io,
     os::unix::{
         fs::MetadataExt as _,
         net::{UnixDatagram, UnixStream},
@@ -94,6 +95,19 @@ fn daemon_is_ready_on_return_and_stops() {
         assert!(log(&node.0, "focus.log").lines().last().unwrap().contains("stopped"));
     }
     assert_eq!(node.0.log(), "", "a daemon must not write to stdout");
+}
+
+#[test]
+fn commands_succeed_with_closed_output() {
+    let node = Detached(Node::prepare(&[]));
+    for args in [&["config"][..], &["config", "--example"], &["-d"], &["stop"]] {
+        let (reader, writer) = io::pipe().unwrap();
+        drop(reader);
+        let mut command = node.0.command();
+        command.args(args).stdout(writer.try_clone().unwrap()).stderr(writer);
+        let status = command.status().unwrap();
+        assert!(status.success(), "{args:?}: {status}");
+    }
 }
 
 #[test]

@@ -19,6 +19,8 @@ use std::{
     time::Instant,
 };
 
+use anstream::eprintln;
+
 use crate::{
     args::{CommonArgs, Observation, Sizes},
     engine::nanos,

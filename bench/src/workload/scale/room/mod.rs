@@ -7,6 +7,7 @@ pub(super) mod viewers;
 
 use std::time::Instant;
 
+use anstream::eprintln;
 use anyhow::{Context, bail, ensure};
 use jindou_core::model::{channel_info::kind, room::VIEWER_PAYLOAD_SIZE_MAX};
 use serde_json::json;
