@@ -9,7 +9,8 @@ without --fresh the command continues where it stopped. The exit status is 1 if 
 The sections shards, reads, features, streams, apps, fanout and nodes record their own build and machine, so --section with --repeat
 can update them alone.
 
-This script only starts servers and `jindou bench`. The text and the tables' rows are in bench/benchmarks.md.in.
+This script only starts servers and `jindou bench`, and `cargo xtask page` computes the page. The text and the tables' rows are in
+bench/benchmarks.md.in.
 """
 import argparse
 import concurrent.futures
@@ -469,7 +470,7 @@ class Sections:
         """One cluster at a time, because each needs thousands of chats. Latency decides, so peers keep Go's default threads."""
 
         def next_rate(server: Server) -> str:
-            return subprocess.check_output([self.bench, "bench", "page", "next-rate", self.results.path, server.name], text=True).strip()
+            return xtask_page("next-rate", self.results.path.parent.resolve(), server.name)
 
         for server in self.servers:
             while server.role != "build" and next_rate(server):
@@ -730,6 +731,11 @@ SECTIONS = {
 STANDALONE = ("shards", "reads", "features", "streams", "apps", "fanout", "nodes")
 
 
+def xtask_page(*arguments: str | pathlib.Path) -> str:
+    """Runs `cargo xtask page` in the repository, so paths must be absolute."""
+    return subprocess.check_output(["cargo", "xtask", "page", *arguments], cwd=HERE.parent, text=True).strip()
+
+
 def list_servers(options: argparse.Namespace) -> list[Server]:
     servers = [Server("Jindou", "subject", [options.program])]
     for name, _, program in (build.partition("=") for build in options.build):
@@ -812,12 +818,14 @@ def main() -> None:
     options.bench = options.bench or options.program
     output = options.output or HERE.parent / ("target/benchmarks" if options.quick else "docs")
     output.mkdir(parents=True, exist_ok=True)
-    data, page, chart = (output / f"benchmarks.{suffix}" for suffix in ("json", "md", "svg"))
+    data = output / "benchmarks.json"
     if options.render and not data.exists():
         parser.error(f"--render needs saved results in {data}")
+    # Now, so that the compiler does not compete with a measurement.
+    subprocess.run(["cargo", "build", "--quiet", "--package", "xtask"], cwd=HERE.parent, check=True)
     with tempfile.TemporaryDirectory() as temporary:
         problems = [] if options.render else measure(options, data, pathlib.Path(options.stores or temporary).resolve())
-    subprocess.run([options.bench, "bench", "page", "render", data, HERE / "benchmarks.md.in", page, chart], check=True)
+    xtask_page("render", output.resolve())
     if problems:
         sys.exit("\n".join(problems))
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anstream::eprintln;
 use anyhow::bail;
+use jindou_bench_common::{next_rate, round_rate};
 use serde_json::{Value, json};
 
 use crate::{
@@ -70,7 +71,7 @@ pub(crate) fn measure(
         };
         let p99_ms = median("sendack").unwrap_or(0.0).max(median("recv").unwrap_or(0.0));
         if p99_ms > bound.as_secs_f64() * 1000.0 {
-            rate = round(rate / PRECISION);
+            rate = round_rate(rate / PRECISION);
             continue;
         }
         let limit = if knee.missed.is_generator_limited { "the generator" } else { "the server" };
@@ -121,23 +122,6 @@ pub(crate) fn search(
             bail!("no knee found: the server sustained every rate");
         }
     }
-}
-
-/// The rate to try after the highest sustained and the lowest missed one. `None` if they are within
-/// the factor `precision`, or if neither is known.
-pub(crate) fn next_rate(held: Option<f64>, missed: Option<f64>, precision: f64) -> Option<f64> {
-    match (held, missed) {
-        (Some(held), Some(missed)) => {
-            (missed / held > precision).then(|| round((held * missed).sqrt()))
-        }
-        (Some(held), None) => Some(held * 2.0),
-        (None, missed) => missed.map(|missed| round(missed / 2.0)),
-    }
-}
-
-/// Rounds rates whose fractional part is insignificant.
-fn round(rate: f64) -> f64 {
-    if rate >= 100.0 { rate.round() } else { rate }
 }
 
 impl Step {

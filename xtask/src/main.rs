@@ -4,12 +4,15 @@
 //!
 //! `release-check` runs the long checks before a release.
 //!
+//! `page` computes the benchmark page from the results of `bench/page.py`.
+//!
 //! `tidy` checks crate layering (ARCHITECTURE.md), the purity of `core`, manifests, dependency
 //! policy, documentation links and translations. `cargo test -p xtask` runs the same checks.
 
 mod code_references;
 mod dependencies;
 mod doc_links;
+mod page;
 mod release_check;
 mod shard_layering;
 mod tidy;
@@ -29,9 +32,10 @@ fn main() -> ExitCode {
         }),
         Some("sim") => return simulate(args),
         Some("release-check") => release_check::run(&tidy::root(), args),
+        Some("page") => page::run(&tidy::root(), args),
         Some(_) | None => {
             eprintln!(
-                "usage: cargo xtask tidy | sim [OPTION]... | release-check [OPTION]... [STEP]..."
+                "usage: cargo xtask tidy | sim [OPTION]... | release-check [OPTION]... [STEP]... | page COMMAND"
             );
             return ExitCode::from(2);
         }

@@ -35,7 +35,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("jindou-import", &["jindou-core", "jindou-api", "jindou-integrations", "jindou-progress"]),
     ("jindou-progress", &[]),
-    ("jindou-bench", &["jindou-core", "jindou-progress"]),
+    ("jindou-bench", &["jindou-core", "jindou-progress", "jindou-bench-common"]),
+    ("jindou-bench-common", &[]),
     ("jindou-history", &[]),
     ("jindou-workload", &["jindou-history"]),
     (
@@ -84,7 +85,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("jindou-model", &["jindou-core"]),
     ("jindou-testkit", &["jindou-core", "jindou-history"]),
     ("jindou-features", &["jindou", "jindou-model", "jindou-sim", "jindou-testkit"]),
-    ("xtask", &[]),
+    ("xtask", &["jindou-bench-common"]),
 ];
 
 /// Tokens banned in `core/src` because they imply a clock, I/O, threads, randomness or

@@ -9,7 +9,6 @@ mod idle;
 mod load;
 mod manager;
 mod neighbours;
-mod page;
 mod population;
 mod requests;
 mod room;
@@ -34,7 +33,6 @@ pub(crate) use idle::IdleArgs;
 pub(crate) use load::{Arrivals, Guarantees, Load, Pairs, Until};
 pub(crate) use manager::ManagerArgs;
 pub(crate) use neighbours::{Disturbance, NeighboursArgs};
-pub(crate) use page::PageCommand;
 pub(crate) use population::{PopulationArgs, ReadKind, ReadsArgs};
 pub(crate) use requests::{RequestsArgs, Route};
 pub(crate) use room::RoomArgs;
@@ -66,9 +64,6 @@ pub(crate) enum Command {
     Agent(AgentArgs),
     /// Generate load for the stress test page of a Jindou or WuKongIM manager
     Tester(TesterArgs),
-    /// The statistics of bench/page.py
-    #[command(hide = true, subcommand)]
-    Page(PageCommand),
     /// The HTTP client of bench/changes.py and bench/retention.py
     #[command(hide = true)]
     Replay {
@@ -214,11 +209,9 @@ fn read(argv: &[OsString]) -> Result<Command, clap::Error> {
     let common = match &mut command {
         Command::Run(workload) => workload.common_mut(),
         Command::Tester(args) => &mut args.common,
-        Command::Compare(_)
-        | Command::Agent(_)
-        | Command::Page(_)
-        | Command::Replay { .. }
-        | Command::Worker => return Ok(command),
+        Command::Compare(_) | Command::Agent(_) | Command::Replay { .. } | Command::Worker => {
+            return Ok(command);
+        }
     };
     common.argv = argv.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     common.generate_token()?;
@@ -257,7 +250,6 @@ mod tests {
             Command::Compare(_)
             | Command::Agent(_)
             | Command::Tester(_)
-            | Command::Page(_)
             | Command::Replay { .. }
             | Command::Worker => {
                 panic!("{line}")

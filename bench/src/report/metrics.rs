@@ -1,6 +1,7 @@
 //! Extracts metrics from any JSON report by key suffix. Across repeated runs, each metric has a
 //! median and a range; the range estimates its noise.
 
+pub(crate) use jindou_bench_common::Spread;
 use serde_json::{Map, Value, json};
 
 use crate::report::format_number;
@@ -28,14 +29,6 @@ pub(crate) struct Metric {
     pub(crate) kind: Kind,
     /// One value per run, in the metric's unit.
     pub(crate) values: Vec<f64>,
-}
-
-/// Median and range.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Spread {
-    pub(crate) low: f64,
-    pub(crate) median: f64,
-    pub(crate) high: f64,
 }
 
 /// The change of a metric between two reports.
@@ -162,39 +155,12 @@ impl Metric {
     }
 }
 
-impl Spread {
-    pub(crate) fn of(values: &[f64]) -> Spread {
-        let mut sorted = values.to_vec();
-        sorted.sort_by(f64::total_cmp);
-        let at = |index: usize| sorted.get(index).copied().unwrap_or(f64::NAN);
-        let half = sorted.len() / 2;
-        let median = match sorted.len() % 2 {
-            1 => at(half),
-            _ => f64::midpoint(at(half.wrapping_sub(1)), at(half)),
-        };
-        Spread { low: at(0), median, high: at(sorted.len().wrapping_sub(1)) }
-    }
-
-    pub(crate) fn json(&self) -> Value {
-        json!({ "median": self.median, "low": self.low, "high": self.high })
-    }
-
-    /// Half of the range, in percent of the median.
-    pub(crate) fn noise(&self) -> f64 {
-        match self.median {
-            0.0 => 0.0,
-            median => (self.high - self.low) / 2.0 / median.abs() * 100.0,
-        }
-    }
-}
-
 /// All metrics with their spread, for the JSON report.
 pub(crate) fn json(metrics: &[Metric]) -> Value {
     let one = |metric: &Metric| {
-        let mut spread = metric.spread().json();
-        if let Some(members) = spread.as_object_mut() {
-            members.insert("unit".to_owned(), metric.kind.unit.into());
-        }
+        let Spread { low, median, high } = metric.spread();
+        let spread =
+            json!({ "median": median, "low": low, "high": high, "unit": metric.kind.unit });
         (metric.name.clone(), spread)
     };
     metrics.iter().map(one).collect::<Map<_, _>>().into()

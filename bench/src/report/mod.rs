@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+pub(crate) use jindou_bench_common::{thousands, thousands_f};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -528,18 +529,6 @@ fn reasons(counts: &Counts) -> String {
     format!(" ({})", list.join(", "))
 }
 
-pub(crate) fn thousands(n: u64) -> String {
-    let digits = n.to_string();
-    let mut text = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
 /// Formats a number with a precision suited to its magnitude.
 pub(crate) fn format_number(n: f64) -> String {
     match n {
@@ -549,10 +538,6 @@ pub(crate) fn format_number(n: f64) -> String {
         n if n >= 10.0 => format!("{n:.1}"),
         _ => format!("{n:.3}"),
     }
-}
-
-pub(crate) fn thousands_f(n: f64) -> String {
-    thousands(Duration::try_from_secs_f64(n.round()).unwrap_or_default().as_secs())
 }
 
 #[cfg(test)]

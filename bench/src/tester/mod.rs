@@ -85,7 +85,6 @@ pub fn serve(listener: &TcpListener, argv: impl Iterator<Item = OsString>) -> an
         Command::Run(_)
         | Command::Compare(_)
         | Command::Agent(_)
-        | Command::Page(_)
         | Command::Replay { .. }
         | Command::Worker => {
             bail!("expected the tester subcommand")

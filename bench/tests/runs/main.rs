@@ -9,7 +9,6 @@
 )]
 
 mod distributed;
-mod docs;
 mod mock;
 mod neighbours;
 mod relay;

@@ -6,6 +6,7 @@ mod details;
 
 use std::fmt::Write as _;
 
+use jindou_bench_common::escape;
 use serde_json::Value;
 
 use crate::report::compare::{Row, compare_metrics};
@@ -56,22 +57,6 @@ pub(crate) fn render_page(named: &[NamedReport<'_>]) -> String {
     page.push_str(&details::section("Settings", named, details::settings));
     page.push_str("</html>\n");
     page
-}
-
-/// Escapes a string for HTML content and quoted attributes.
-pub(crate) fn escape(text: &str) -> String {
-    let mut safe = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
-            '&' => safe.push_str("&amp;"),
-            '<' => safe.push_str("&lt;"),
-            '>' => safe.push_str("&gt;"),
-            '"' => safe.push_str("&quot;"),
-            '\'' => safe.push_str("&#39;"),
-            other => safe.push(other),
-        }
-    }
-    safe
 }
 
 fn verdict(named: &NamedReport<'_>, is_named: bool) -> String {

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use jindou_bench_common::Spread;
 use serde::Deserialize;
-
-use crate::report::metrics::Spread;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Results {

@@ -1,8 +1,9 @@
 //! The highest rate at which a server stays within the latency limit. Unlike `--knee`, this search
 //! advances one stored run at a time, tolerates no failed send, and has a lowest rate.
 
+use jindou_bench_common::next_rate;
+
 use super::results::{Results, Run, SearchSettings};
-use crate::knee::next_rate;
 
 /// The larger p99 of SENDACK and RECV.
 pub(super) const P99: &str = "slower_p99_ms";

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, bail};
+use jindou_bench_common::Spread;
 
 use super::{
     number,
     results::{Results, Role, Run, Server, spread},
     search::{Progress, Search},
 };
-use crate::report::metrics::Spread;
 
 /// For all other figures, less is better.
 const MORE_IS_BETTER: [&str; 3] = ["per_s", "goodput_percent", "rate"];

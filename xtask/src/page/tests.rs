@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{
-    chart, number,
+    Output, PUBLISHED, chart, number, outputs, read,
     results::Results,
     search::{Progress, Search},
     template::render,
@@ -167,4 +167,14 @@ fn template_errors_are_reported() {
 fn numbers_have_three_digits() {
     let numbers = [0.0, 0.456, 2.5, 10.0, 12.34, 99.99, 100.0, 999.6, 19_649.0].map(number);
     assert_eq!(numbers, ["0", "0.46", "2.5", "10", "12.3", "100", "100", "1,000", "19,600"]);
+}
+
+#[test]
+fn published_page_matches_its_results_and_template() {
+    let root = crate::tidy::root();
+    let dir = root.join(PUBLISHED);
+    for Output { name, text } in outputs(&root, &dir).unwrap() {
+        let is_current = read(&dir.join(name)).unwrap() == text;
+        assert!(is_current, "docs/{name} is stale; run `cargo xtask page render`");
+    }
 }

@@ -1,11 +1,12 @@
 //! A standalone SVG of p99 latency against the offered rate, on logarithmic axes.
 
+use jindou_bench_common::escape;
+
 use super::{
     number,
     results::{Results, spread},
     search::{P99, Search, Step, Verdict},
 };
-use crate::report::html::escape;
 
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 400.0;
