@@ -284,8 +284,8 @@ class Results:
             "workloads": {workload: self.header["workloads"][workload] for workload in SECTIONS[name]},
         }
         if not any(run["workload"] in SECTIONS[name] for run in self.data["runs"]):
-            versions = " and ".join(f"{server.name} ({machine.version(server.command[0])})" for server in servers)
-            text = "Measured on {date} with {0}. Jindou's Cargo profile: `{profile}`. Machine: {machine}."
+            versions = ", ".join(f"{server.name} ({machine.version(server.command[0])})" for server in servers)
+            text = "Measured on {date}: {0}, Cargo profile `{profile}`; {machine}."
             self.data["about"][name] = text.format(versions, **self.header["about"])
             self.data["sections"][name] = record
         elif self.data["sections"][name] != record:

@@ -5,8 +5,10 @@
 //! | `about NAME` | A text of the results, such as `date` |
 //! | `median FIGURE` | The figure's median over all runs |
 //! | `table TITLE`, and a line per row | A [`Table`] |
+//! | `grid TITLE`, and a line per figure and per workload | A [`Table`] with every figure for every workload |
+//! | `comment TEXT` | Nothing |
 //! | `promise WORKLOAD FIGURE MIN TEXT` | Nothing. A median below `MIN` is listed by `not-ahead` |
-//! | `not-ahead` | The rows of all tables in which Jindou is not ahead, and the missed promises |
+//! | `not-ahead` | List items, if any: the rows in which Jindou is not ahead, and the missed promises |
 
 use anyhow::{Context, bail};
 
@@ -32,23 +34,26 @@ pub(super) fn render(template: &str, results: &Results) -> anyhow::Result<String
                 let spread = spread(&results.runs, argument);
                 page += &spread.map_or("–".to_owned(), |spread| number(spread.median));
             }
-            "table" => {
-                let table = Table::parse(argument, results)?;
+            "table" | "grid" => {
+                let parse = if name == "grid" { Table::parse_grid } else { Table::parse };
+                let table = parse(argument, results)?;
                 page += &table.render();
                 not_ahead.extend(table.not_ahead());
             }
-            "promise" => {
-                not_ahead.extend(missed_promise(argument, results)?);
-                rest = rest.strip_prefix('\n').unwrap_or(rest);
-            }
+            "comment" => {}
+            "promise" => not_ahead.extend(missed_promise(argument, results)?),
             "not-ahead" => not_ahead_at = Some(page.len()),
             _ => bail!("unknown directive {name}"),
+        }
+        // These must leave no empty line behind.
+        if matches!(name, "comment" | "promise" | "not-ahead") {
+            rest = rest.strip_prefix('\n').unwrap_or(rest);
         }
         page += rest;
     }
     if let Some(at) = not_ahead_at {
-        let list = not_ahead.join("\n");
-        page.insert_str(at, if list.is_empty() { "No such result in this run." } else { &list });
+        let list: String = not_ahead.into_iter().map(|item| item + "\n").collect();
+        page.insert_str(at, &list);
     }
     Ok(page)
 }

@@ -114,8 +114,35 @@ fn table_has_medians_ranges_ratios_and_failures() {
         render(template, &results(&runs.concat())).unwrap(),
         "2026-01-02\n| T | Jindou | A<B |\n|---|---|---|\n| CPU | 400 (390–1,230) | 1,000 |\n\
          | Ratio | 1 × | 2.5 × |\n\n- A<B, 2 of 3 runs: messages were lost.\n\
-         U: not measured in this run."
+         U: not measured."
     );
+}
+
+#[test]
+fn grid_has_a_column_per_figure_and_server() {
+    let template = "{{comment Hidden}}\n{{not-ahead}}\n\
+                    {{grid T\nus median | CPU, µs\nms median | p50\nw | W\nother | Other\n}}";
+    let own = [rounds("Jindou", "us", &[4.0]), rounds("Jindou", "ms", &[5.0])].concat();
+    assert_eq!(
+        render(template, &results(&own)).unwrap(),
+        "| T | CPU, µs | p50 |\n|---|---|---|\n| W | 4 | 5 |\n| Other | – | – |"
+    );
+    assert_eq!(
+        render(template, &results(&[own, rounds("A<B", "us", &[3.0])].concat())).unwrap(),
+        "- **T, behind A<B.** W: CPU.\n\
+         | T | Jindou<br>CPU, µs | A<B<br>CPU, µs | Jindou<br>p50 | A<B<br>p50 |\n\
+         |---|---|---|---|---|\n| W | 4 | 3 | 5 | – |\n| Other | – | – | – | – |"
+    );
+}
+
+#[test]
+fn notes_do_not_quote_responses() {
+    let failures =
+        ["jindou: POST /channel returned 400: {}", "2 users missed messages: status 500"];
+    let runs = failures.map(|text| json!({ "workload": "w", "server": "A<B", "failures": [text] }));
+    let page = render("{{table T\nw us median | CPU\n}}", &results(&runs)).unwrap();
+    let note = "- A<B, 2 of 2 runs: aborted by an error; users missed messages.";
+    assert!(page.ends_with(note), "{page}");
 }
 
 #[test]
@@ -134,31 +161,37 @@ fn not_ahead_follows_the_data() {
         let runs = [rounds("Jindou", figure, &[4.0, 5.0, 6.0]), rounds(server, figure, values)];
         let template = "{{not-ahead}}\n{{table T\nw F median | Row\nw F context | Other\n}}";
         let page = render(&template.replace('F', figure), &results(&runs.concat())).unwrap();
-        page.split_once("\n|").unwrap().0.to_owned()
+        page.split_once('|').unwrap().0.to_owned()
     };
-    let none = "No such result in this run.";
+    let none = "";
     assert_eq!(list("us", "A<B", &[7.0, 9.0]), none);
-    assert_eq!(list("us", "A<B", &[6.0, 8.0]), "- T. Row: 5, level with A<B at 7.");
-    assert_eq!(list("us", "A<B", &[1.0, 3.0]), "- T. Row: 5, behind A<B at 2.");
+    assert_eq!(list("us", "A<B", &[6.0, 8.0]), "- **T, level with A<B.** Row.\n");
+    assert_eq!(list("us", "A<B", &[1.0, 3.0]), "- **T, behind A<B.** Row.\n");
     assert_eq!(list("per_s", "A<B", &[1.0, 3.0]), none);
-    assert_eq!(list("per_s", "A<B", &[7.0, 9.0]), "- T. Row: 5, behind A<B at 8.");
+    assert_eq!(list("per_s", "A<B", &[7.0, 9.0]), "- **T, behind A<B.** Row.\n");
     // Of another build, only a regression is listed.
     assert_eq!(list("us", "Old", &[6.0, 8.0]), none);
-    assert_eq!(list("us", "Old", &[1.0, 3.0]), "- T. Row: 5, behind Old at 2.");
+    assert_eq!(list("us", "Old", &[1.0, 3.0]), "- **T, behind Old.** Row.\n");
 }
 
 #[test]
 fn missed_promise_is_listed() {
     let template = "{{promise w percent 90 Goodput, %}}\n{{not-ahead}}";
     let page = |values| render(template, &results(&rounds("Jindou", "percent", values))).unwrap();
-    assert_eq!(page(&[80.0, 88.0, 99.0]), "- Goodput, %: 88, below 90.");
-    assert_eq!(page(&[80.0, 90.0, 99.0]), "No such result in this run.");
+    assert_eq!(page(&[80.0, 88.0, 99.0]), "- Goodput, %: 88, below 90.\n");
+    assert_eq!(page(&[80.0, 90.0, 99.0]), "");
 }
 
 #[test]
 fn template_errors_are_reported() {
-    for template in ["{{about", "{{about x}}", "{{x}}", "{{table T\nw us x | L}}", "{{promise w}}"]
-    {
+    for template in [
+        "{{about",
+        "{{about x}}",
+        "{{x}}",
+        "{{table T\nw us x | L}}",
+        "{{promise w}}",
+        "{{grid T\nw | L}}",
+    ] {
         assert!(render(template, &results(&[])).is_err(), "{template}");
     }
 }
