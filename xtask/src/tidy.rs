@@ -19,7 +19,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("jindou-net", &["jindou-core", "jindou-model"]),
     // The last two are for the `memory` feature, which its own tests enable.
     ("jindou-storage", &["jindou-core", "jindou-backup", "jindou-model", "jindou-storage"]),
-    ("jindou-backup", &["jindou-http-pool", "jindou-mock-s3"]),
+    ("jindou-backup", &["jindou-core", "jindou-http-pool", "jindou-mock-s3"]),
     ("jindou-http-pool", &[]),
     ("jindou-cluster", &["jindou-core", "jindou-storage"]),
     ("jindou-api", &["jindou-core", "jindou-model"]),

@@ -68,18 +68,19 @@ impl PemFile<'_> {
 
     /// `command` is the `openssl` subcommand that converts the expected item from DER.
     fn blocks(self, command: &str) -> Result<Vec<Block>, TlsError> {
-        let text = text_file::decode(self.bytes).map_err(|error| match self.bytes {
+        let blocks = pem_text::blocks(&text_file::decode_lossy(self.bytes))
+            .ok_or_else(|| unusable(self, "BEGIN line has no matching END line".to_owned()))?;
+        match self.bytes {
+            _ if !blocks.is_empty() => Ok(blocks),
             // A sequence that starts with version 3.
             [0x30, 0x82, _, _, 2, 1, 3, ..] | [0x30, 0x80, 2, 1, 3, ..] => {
-                self.wrong_format("PKCS#12", "pkcs12 -nodes")
+                Err(self.wrong_format("PKCS#12", "pkcs12 -nodes"))
             }
             [0x30, 0x81..=0x83, ..] | [0x30, _, 2, 1, ..] => {
-                self.wrong_format("DER", &format!("{command} -inform DER"))
+                Err(self.wrong_format("DER", &format!("{command} -inform DER")))
             }
-            _ => unusable(self, error.to_string()),
-        })?;
-        pem_text::blocks(&text)
-            .ok_or_else(|| unusable(self, "BEGIN line has no matching END line".to_owned()))
+            _ => Ok(blocks),
+        }
     }
 
     fn decode<T: PemObject>(self, block: &Block, label: &str) -> Result<T, TlsError> {

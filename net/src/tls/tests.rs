@@ -74,8 +74,10 @@ fn reads_common_pem_layouts() {
         ),
         text.replace(" CERTIFICATE", " TRUSTED CERTIFICATE"),
     ];
-    let utf16 = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for bytes in breaks.into_iter().chain(others).map(String::into_bytes).chain([utf16]) {
+    let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let gbk_comment = [b"friendlyName: \xb1\xbf\n", text.as_bytes()].concat();
+    let encodings = [utf16(&text), utf16(&format!("\u{feff}{text}")), gbk_comment];
+    for bytes in breaks.into_iter().chain(others).map(String::into_bytes).chain(encodings) {
         assert_eq!(file(&bytes).certificates().unwrap(), file(CERTIFICATE).certificates().unwrap());
         assert_eq!(file(&bytes).private_key().unwrap(), file(KEY).private_key().unwrap());
     }
@@ -103,7 +105,6 @@ fn explains_unsupported_keys() {
     for (key, expected) in [
         (KeyPair::generate().unwrap().serialize_der(), "openssl pkey -inform DER"),
         (vec![0x30, 0x82, 9, 9, 2, 1, 3], "openssl pkcs12"),
-        ([b"# \xb1\xbf\n", KEY.as_bytes()].concat(), "line 1 is not valid UTF-8"),
         (block("ENCRYPTED PRIVATE", "AAAA"), "is encrypted"),
         (block("RSA PRIVATE", "Proc-Type: 4,ENCRYPTED\nAAAA"), "is encrypted"),
         (block("OPENSSH PRIVATE", "AAAA"), "unsupported key format"),

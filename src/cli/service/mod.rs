@@ -272,8 +272,7 @@ fn read_unit() -> Result<Option<Unit>, Unreadable> {
 }
 
 fn read_unit_file(path: &Path) -> io::Result<String> {
-    let bytes = fs::read(path)?;
-    Ok(text_file::decode(&bytes).map_err(io::Error::other)?.into_owned())
+    Ok(text_file::decode_lossy(&fs::read(path)?).into_owned())
 }
 
 /// Whether two paths, which need not exist, name the same file.

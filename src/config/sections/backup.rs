@@ -2,8 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use jindou_backup::repository::{self, S3Config, TextDecoder};
-use jindou_core::util::text_file;
+use jindou_backup::repository::{self, S3Config};
 
 use crate::config::{
     ConfigError, keys,
@@ -31,10 +30,6 @@ pub struct Backup {
     pub rate_max: u64,
 }
 
-fn decode_text(file: &[u8]) -> Result<String, String> {
-    text_file::decode(file).map(String::from).map_err(|error| error.to_string())
-}
-
 impl Backup {
     pub(in crate::config) fn read(reader: &mut Reader<'_>) -> Result<Backup, ConfigError> {
         let mut path = |key| reader.path(key).unwrap_or_default().display().to_string();
@@ -53,7 +48,6 @@ impl Backup {
                     credentials_file,
                     credential_process: reader.string(&keys::S3_CREDENTIAL_PROCESS),
                     ca_file,
-                    decoder: TextDecoder(decode_text),
                 },
             },
             interval: reader.duration(&keys::BACKUP_INTERVAL),

@@ -2,8 +2,8 @@
 //! (docs/internals/backup-format.md).
 //!
 //! A coordinator reads a cluster through a [`Source`] and writes a [`repository::Repository`]. A
-//! restore reads it back into a [`Sink`]. Records are opaque here, so this crate depends on no
-//! other part of the server. Every operation blocks, and must stay off the shard threads.
+//! restore reads it back into a [`Sink`]. Records are opaque here, so this crate knows nothing of
+//! the server's rows. Every operation blocks, and must stay off the shard threads.
 
 mod archive;
 mod catalog;

@@ -1,6 +1,6 @@
 //! The settings of a repository and their validation.
 
-use std::{fmt, path::Path, ptr};
+use std::{fmt, path::Path};
 
 use super::{Error, is_valid_segment, s3};
 
@@ -41,35 +41,7 @@ pub struct S3Config {
     pub credential_process: String,
     /// A PEM file with CAs to trust in addition to the system's.
     pub ca_file: String,
-    /// Decodes `credentials_file` and `ca_file`.
-    pub decoder: TextDecoder,
 }
-
-/// Turns a file's bytes into text, or returns the reason why it cannot. The server passes the decoder
-/// of all its text files, which is in a crate that this one may not depend on.
-#[derive(Clone, Copy, Debug)]
-pub struct TextDecoder(pub fn(&[u8]) -> Result<String, String>);
-
-impl TextDecoder {
-    pub(super) fn decode(self, file: &[u8]) -> Result<String, String> {
-        self.0(file)
-    }
-}
-
-/// Accepts only plain UTF-8.
-impl Default for TextDecoder {
-    fn default() -> Self {
-        Self(|file| String::from_utf8(file.to_vec()).map_err(|error| error.to_string()))
-    }
-}
-
-impl PartialEq for TextDecoder {
-    fn eq(&self, other: &Self) -> bool {
-        ptr::fn_addr_eq(self.0, other.0)
-    }
-}
-
-impl Eq for TextDecoder {}
 
 pub(super) enum Location<'a> {
     Directory(&'a Path),

@@ -32,7 +32,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 pub(crate) use self::faults::{Faults, Verb, mock_config};
 use self::{config::Location, control::Control, directory::Directory, object::Key, s3::S3};
 pub use self::{
-    config::{Config, S3Config, TextDecoder},
+    config::{Config, S3Config},
     control::Retry,
 };
 

@@ -12,12 +12,13 @@ use std::{
 };
 
 use jiff::Timestamp;
+use jindou_core::util::text_file;
 use rustix::process::{Pid, Signal, kill_process_group};
 use rusty_s3::Credentials;
 use serde::Deserialize;
 
 use super::settings::{Environment, setting};
-use crate::repository::{Error, S3Config, TextDecoder};
+use crate::repository::{Error, S3Config};
 
 const VARIABLES: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 const MISSING: &str = "S3 credentials are missing or incomplete; set backup.s3.accessKeyId and \
@@ -35,7 +36,6 @@ pub(super) enum Source {
     File {
         path: String,
         profile: String,
-        decoder: TextDecoder,
     },
     Process(Process),
 }
@@ -56,12 +56,11 @@ impl Source {
     pub(super) fn new(config: &S3Config, env: Environment<'_>) -> Result<Self, Error> {
         validate(config)?;
         let profile = env("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
-        let decoder = config.decoder;
         if !config.credential_process.is_empty() {
             return Ok(Self::Process(Process::new(&config.credential_process, COMMAND_TIMEOUT)));
         }
         if !config.credentials_file.is_empty() {
-            return Ok(Self::File { path: config.credentials_file.clone(), profile, decoder });
+            return Ok(Self::File { path: config.credentials_file.clone(), profile });
         }
         let configured = [&config.access_key_id, &config.secret_access_key, &config.session_token]
             .map(|value| setting(value, &[], env));
@@ -72,17 +71,15 @@ impl Source {
         let default = env("HOME").map(|home| format!("{home}/.aws/credentials"));
         let default = default.filter(|path| File::open(path).is_ok());
         let path = env("AWS_SHARED_CREDENTIALS_FILE").or(default);
-        let path = path.ok_or_else(|| Error::Config(MISSING.to_owned()))?;
-        Ok(Self::File { path, profile, decoder })
+        Ok(Self::File { path: path.ok_or_else(|| Error::Config(MISSING.to_owned()))?, profile })
     }
 
     /// The error contains no secrets.
     pub(super) fn get(&self, now: Timestamp) -> Result<Credentials, String> {
         match self {
             Self::Fixed(credentials) => Ok(credentials.clone()),
-            Self::File { path, profile, decoder } => {
-                let file = read_file(path).map_err(|error| error.to_string());
-                let text = file.and_then(|file| decoder.decode(&file));
+            Self::File { path, profile } => {
+                let text = read_file(path).map_err(|error| error.to_string());
                 let credentials = text.and_then(|text| parse_file(&text, profile));
                 credentials.map_err(|reason| format!("S3 credentials file {path}: {reason}"))
             }
@@ -111,10 +108,10 @@ fn combine(parts: [Option<String>; 3]) -> Result<Credentials, String> {
     }
 }
 
-fn read_file(path: &str) -> io::Result<Vec<u8>> {
+fn read_file(path: &str) -> io::Result<String> {
     let mut bytes = Vec::new();
     File::open(path)?.take(MAX_TEXT_BYTES).read_to_end(&mut bytes)?;
-    Ok(bytes)
+    Ok(text_file::decode(&bytes).map_err(io::Error::other)?.into_owned())
 }
 
 fn read_text(reader: impl Read) -> io::Result<String> {

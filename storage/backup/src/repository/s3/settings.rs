@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use jindou_core::util::text_file;
 use rusty_s3::{Bucket, UrlStyle};
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 
@@ -106,9 +107,8 @@ pub(super) fn tls(config: &S3Config, env: Environment<'_>) -> Result<TlsConfig, 
     let mut roots = Vec::new();
     if let Some(path) = setting(&config.ca_file, &["AWS_CA_BUNDLE"], env) {
         let invalid = |reason: String| Error::Config(format!("S3 CA file {path}: {reason}"));
-        let file = fs::read(&path).map_err(|error| invalid(error.to_string()))?;
-        let pem = config.decoder.decode(&file).map_err(invalid)?;
-        for item in parse_pem(pem.as_bytes()) {
+        let pem = fs::read(&path).map_err(|error| invalid(error.to_string()))?;
+        for item in parse_pem(text_file::decode_lossy(&pem).as_bytes()) {
             if let PemItem::Certificate(root) = item.map_err(|_| invalid("invalid PEM".into()))? {
                 roots.push(root);
             }
