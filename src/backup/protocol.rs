@@ -7,7 +7,7 @@ use bytes::{Buf as _, Bytes};
 use jindou_backup::{ClusterInfo, MAX_PAGE_BYTES, SourceError, Trust};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// Precedes a request in a control message. A release without backups rejects it with a JSON object.
+/// Precedes a request in a control message.
 pub(crate) const LINK_PREFIX: &[u8] = b"backup";
 /// Links do not fragment responses, so Raft's wait behind a chunk. Few pages need more than one.
 pub(super) const CHUNK_SIZE_MAX: usize = 1 << 20;
@@ -67,8 +67,7 @@ pub(crate) struct Description {
     pub(crate) members: Vec<Member>,
     /// The time of the nodes' clocks.
     pub(crate) unix_ms: u64,
-    /// `None` from release 0.3.0, which reports the contact node's own clock.
-    pub(crate) trust: Option<Trust>,
+    pub(crate) trust: Trust,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

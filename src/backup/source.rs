@@ -78,8 +78,7 @@ impl<T: Transport> ClusterSource<T> {
         if known.cluster_id == 0 {
             known.cluster_id = description.cluster_id;
         }
-        let time =
-            Time { ms: description.unix_ms, trust: description.trust.unwrap_or(Trust::Alone) };
+        let time = Time { ms: description.unix_ms, trust: description.trust };
         known.reading = Some(Reading { time, sent, received: Instant::now() });
         Ok(description)
     }

@@ -143,7 +143,7 @@ impl BackupServer {
             server_version: self.cluster.settings.version.clone(),
             node_ids: self.cluster.metadata.read(|all| all.nodes.keys().map(|id| id.0).collect()),
         };
-        let (unix_ms, trust) = (time.ms, Some(time.trust));
+        let (unix_ms, trust) = (time.ms, time.trust);
         Description { cluster_id, info, members: members.collect(), unix_ms, trust }
     }
 

@@ -174,8 +174,7 @@ fn expired_ids(
     let needed = needed.unwrap_or_default();
     let is_silent = |run: &Run| run.end.time_ms < clocks.cluster_ms.saturating_sub(ABANDONED_MS);
     for StoredRun { run, is_sealed } in &catalog.stored_runs {
-        // Release 0.3.0 may still be writing to a run that counts as sealed.
-        let has_ended = is_silent(run) || (*is_sealed && run.sequence > 0);
+        let has_ended = *is_sealed || is_silent(run);
         if (run.generation, run.end.time_ms) < needed && has_ended {
             expired.insert(run.id.clone());
         }
