@@ -10,5 +10,6 @@ pub mod cli;
 pub mod config;
 pub mod logging;
 pub mod node;
+mod request_pool;
 mod systemd;
 pub mod time_zone;

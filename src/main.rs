@@ -13,8 +13,9 @@ use anstream::{eprintln, print};
 use anyhow::Context as _;
 use clap::Parser;
 use jindou::{
+    backup::{self, cli::restore},
     cli::{
-        Cli, Command, backup, banner, cluster, daemon, data, health, manager, restore,
+        Cli, Command, banner, cluster, daemon, data, health, manager,
         service::{Service, name_user},
     },
     config, logging, node, time_zone,
@@ -39,7 +40,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             logging::print_fatal(&error);
-            backup::exit_code(&error).into()
+            backup::cli::exit_code(&error).into()
         }
     }
 }
@@ -65,7 +66,9 @@ fn run(cli: &Cli, sources: &config::Sources) -> anyhow::Result<()> {
         Some(Command::Bench { args }) => jindou_bench::run(args.iter().cloned()),
         Some(Command::Cluster(args)) => cluster::run(args, sources, &mut std::io::stdout().lock()),
         Some(Command::Manager(args)) => manager::run(args, sources, &mut std::io::stdout().lock()),
-        Some(Command::Backup(args)) => backup::run(args, sources, &mut std::io::stdout().lock()),
+        Some(Command::Backup(args)) => {
+            backup::cli::run(args, sources, &mut std::io::stdout().lock())
+        }
         Some(Command::Restore(args)) => restore::run(args, sources, &mut std::io::stdout().lock()),
         Some(Command::Data(args)) => data::run(args, sources, &mut std::io::stdout().lock()),
         Some(Command::Import(args)) => jindou_import::run(args, &mut std::io::stdout().lock()),

@@ -17,7 +17,6 @@
 
 mod auth;
 mod backend;
-mod backup;
 mod client;
 mod cluster;
 mod demo;
@@ -54,10 +53,6 @@ pub use self::{
         plugin::install::{PLUGIN_CHUNK_SIZE, PLUGIN_SIZE_MAX, PLUGIN_TOO_LARGE, is_plugin_name},
         webhook::{OfflineEvent, changed_body, notify_body, status_body},
     },
-    backup::{
-        BackupIntegrity, BackupSchedule, BackupStatus, BackupSummary, Backups,
-        UNKNOWN_BACKUP_SESSION,
-    },
     client::{
         ClientApiSettings, WordList, fuzz::fuzz_client_request, limits::ClientLimits,
         response::ClientRejection,
@@ -70,6 +65,10 @@ pub use self::{
         stats::{ClusterStats, GroupStats, PeerStats},
     },
     demo::limits::DemoLimits,
+    manager::backups::{
+        BackupIntegrity, BackupSchedule, BackupStatus, BackupSummary, Backups,
+        UNKNOWN_BACKUP_SESSION,
+    },
     manager::{
         alarms::Alarms,
         config::{Advice, AdviceKind, ConfigReport, Setting, SettingSource},

@@ -12,10 +12,9 @@ use jindou_core::{
 
 use crate::{
     auth::{LoginSettings, OperatorCredential, secret::Secret},
-    backup::Backups,
     client::{ClientApiSettings, WordList},
     demo::limits::DemoLimits,
-    manager::{alarms::Alarms, config::ConfigReport},
+    manager::{alarms::Alarms, backups::Backups, config::ConfigReport},
     metrics::samples::history::Samples,
     pause::Pauses,
     protocol::time::Zone,

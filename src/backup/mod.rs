@@ -2,12 +2,14 @@
 //!
 //! ```text
 //! engine ─► ClusterSource ─► Transport ─► contact node ─► peer link ─► replica's storage
-//!           source.rs        remote.rs    node/backup/
+//!           source.rs        remote.rs    node/
 //! ```
 //!
 //! The *coordinator* runs the engine: it is either the CLI or the metadata leader. It sends every
 //! request to one *contact node*, which keeps no state for it and can be replaced at any time.
 
+pub mod cli;
+pub(crate) mod node;
 pub(crate) mod protocol;
 mod remote;
 mod source;

@@ -1,7 +1,6 @@
 //! The command line (docs/reference/cli.md). Flags match v2.2.5 so that scripts and images
 //! work unchanged; boolean flags accept a value (`--ignoreMissingConfig=true`).
 
-pub mod backup;
 pub mod banner;
 pub mod cluster;
 pub mod daemon;
@@ -10,7 +9,6 @@ pub mod health;
 pub mod manager;
 #[cfg(test)]
 mod reference;
-pub mod restore;
 mod secrets;
 pub mod service;
 
@@ -23,10 +21,8 @@ use clap::{
 use jindou_import::ImportArgs;
 
 use crate::{
-    cli::{
-        backup::BackupArgs, cluster::ClusterArgs, data::DataArgs, manager::ManagerArgs,
-        restore::RestoreArgs,
-    },
+    backup::cli::{BackupArgs, restore::RestoreArgs},
+    cli::{cluster::ClusterArgs, data::DataArgs, manager::ManagerArgs},
     config::Sources,
 };
 

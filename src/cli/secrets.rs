@@ -3,8 +3,11 @@
 
 use std::ffi::OsString;
 
-use super::{Cli, Command, backup::BackupCommand};
-use crate::config::{SecretError, secret_variable};
+use super::{Cli, Command};
+use crate::{
+    backup::cli::BackupCommand,
+    config::{SecretError, secret_variable},
+};
 
 const MANAGER_TOKEN: &str = "WK_MANAGERTOKEN";
 /// Flags of `jindou bench` and their variables. It does not read `WK_MANAGERTOKEN`, because its

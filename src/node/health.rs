@@ -27,7 +27,7 @@ const PROBE_AGE_MAX: Duration = Duration::from_secs(8);
 
 /// The state of this node.
 #[derive(Debug)]
-pub(super) struct NodeHealth {
+pub(crate) struct NodeHealth {
     /// The number of Raft groups, including the metadata group.
     raft_group_count: usize,
     /// The latest result of the probes, and its time.
@@ -55,8 +55,8 @@ pub(super) struct NodeHealth {
     pub(super) volume_size: AtomicU64,
     pub(super) volume_free: AtomicU64,
     group_sizes: Mutex<BTreeMap<u16, u64>>,
-    pub(super) disk_space: DiskSpace,
-    pub(super) pauses: Arc<Pauses>,
+    pub(crate) disk_space: DiskSpace,
+    pub(crate) pauses: Arc<Pauses>,
     /// The last count of open files, for kernels that do not report it.
     pub(super) open_files: AtomicU64,
     pub(super) webhooks: Arc<webhook::WebhookCounters>,
@@ -190,7 +190,7 @@ impl NodeHealth {
     }
 
     /// Whether the node is shutting down.
-    pub(super) fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Acquire)
     }
 
@@ -237,7 +237,7 @@ impl NodeHealth {
     }
 
     /// The fatal error, if any.
-    pub(super) fn fatal_error(&self) -> Option<&str> {
+    pub(crate) fn fatal_error(&self) -> Option<&str> {
         self.fatal_error.get().map(String::as_str)
     }
 

@@ -1,15 +1,14 @@
 //! Node lifecycle: wires the components from the configuration, runs them and shuts them down.
 
-mod backup;
 mod certificate;
-mod cluster;
+pub(crate) mod cluster;
 mod conversion;
 mod cpu_starvation;
-mod disk_space;
+pub(crate) mod disk_space;
 mod disk_watchdog;
 mod executor;
 mod fd_budget;
-mod health;
+pub(crate) mod health;
 mod http_api;
 mod integration_settings;
 pub(crate) mod layout;

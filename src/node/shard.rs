@@ -32,7 +32,6 @@ use jindou_storage::{Storage, completions};
 
 use super::{
     RunningShards,
-    backup::BackupService,
     cluster::{ClusterAdmin, ClusterParts, Inbound, LinkTransport, NodeHost},
     disk_space,
     executor::{NodeExecutor, drain_completions},
@@ -47,7 +46,7 @@ use super::{
     restart::RestartHandle,
     shutdown_watchdog::{ShutdownCause, ShutdownWatchdog},
 };
-use crate::logging;
+use crate::{backup::node::BackupService, logging};
 
 /// Range of the Raft tick interval, in milliseconds.
 const TICK_MIN_MS: u64 = 5;

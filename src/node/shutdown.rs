@@ -9,14 +9,13 @@ use jindou_storage::Storage;
 
 use super::{
     Exit, Signals,
-    backup::BackupService,
     cluster::Mailboxes,
     health::NodeHealth,
     restart::RestartHandle,
     shutdown_watchdog::{ShutdownCause, ShutdownTimeouts, ShutdownWatchdog},
     signals::SignalHandlers,
 };
-use crate::{config::Config, logging::FOCUS, systemd};
+use crate::{backup::node::BackupService, config::Config, logging::FOCUS, systemd};
 
 /// The components of a started node that signals and shutdown act on.
 pub(super) struct RunningNode {

@@ -24,7 +24,6 @@ use jindou_storage::{
 
 use super::{
     RunningShards,
-    backup::BackupService,
     certificate::Certificates,
     cluster::{ClusterParts, ClusterSettings},
     conversion::{self, Converter},
@@ -44,6 +43,7 @@ use super::{
     shutdown_watchdog::{ShutdownCause, ShutdownWatchdog},
 };
 use crate::{
+    backup::node::BackupService,
     config::{Config, Role, Tls},
     logging::FOCUS,
     systemd,

@@ -63,7 +63,6 @@ pub mod memory;
 mod mutex;
 mod purge;
 pub mod raft_log;
-pub mod restore;
 pub mod salvage;
 mod scan;
 pub mod state;

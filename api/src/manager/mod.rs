@@ -1,9 +1,10 @@
 //! The manager's web UI and handlers: overview, alarms, configuration, search, diagnostics, audit
-//! log, dry runs, rooms and load tests.
+//! log, backups, dry runs, rooms and load tests.
 
 pub(crate) mod admin_routes;
 pub(crate) mod alarms;
 pub(crate) mod audit;
+pub(crate) mod backups;
 pub(crate) mod bans;
 pub(crate) mod config;
 pub(crate) mod diagnostics;

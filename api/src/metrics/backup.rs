@@ -3,7 +3,7 @@
 use prometheus::Opts;
 
 use super::scrape::{Kind::Gauge, Scrape};
-use crate::backup::{BackupView, Backups};
+use crate::manager::backups::{BackupView, Backups};
 
 pub(super) fn put(page: &Scrape, backups: &Backups) -> prometheus::Result<()> {
     let view = backups.view();

@@ -47,9 +47,9 @@ pub fn run(args: &ClusterArgs, sources: &Sources, out: &mut dyn Write) -> anyhow
 
 /// The URL and manager token of the node to contact.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct AdminClient {
-    pub(super) url: String,
-    pub(super) token: Option<String>,
+pub(crate) struct AdminClient {
+    pub(crate) url: String,
+    pub(crate) token: Option<String>,
 }
 
 /// The body of an API error response.
@@ -69,7 +69,7 @@ struct Unhealthy {
 impl AdminClient {
     /// The token from a flag or variable overrides the configuration. The configuration is
     /// read only for the local node: its token must not be sent to a server given with `--server`.
-    pub(super) fn resolve(
+    pub(crate) fn resolve(
         server: Option<&str>,
         token: Option<&str>,
         load: impl FnOnce() -> anyhow::Result<Config>,

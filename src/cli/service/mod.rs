@@ -28,8 +28,11 @@ use self::{
     account::{Account, CAP_DAC_READ_SEARCH},
     unit::Unit,
 };
-use super::{Cli, Command, backup::BackupCommand};
-use crate::config::{self, Sources, current_user, is_image};
+use super::{Cli, Command};
+use crate::{
+    backup::cli::BackupCommand,
+    config::{self, Sources, current_user, is_image},
+};
 
 const UNIT: &str = "jindou.service";
 /// In order of precedence.

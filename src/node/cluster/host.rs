@@ -42,7 +42,7 @@ use crate::node::{
 
 const REMOVAL_MARKER: &str = "removed";
 
-pub(in crate::node) struct NodeHost {
+pub(crate) struct NodeHost {
     pub(super) handle: Handle,
     pub(super) links: Links,
     pub(super) identity: Arc<Identity>,
@@ -67,7 +67,7 @@ pub(in crate::node) struct NodeHost {
 
 impl NodeHost {
     /// The instant from which [`Now::mono_ms`] counts on all shards.
-    pub(in crate::node) fn clock_origin(&self) -> std::time::Instant {
+    pub(crate) fn clock_origin(&self) -> std::time::Instant {
         self.handle.instant(0)
     }
 }

@@ -22,7 +22,7 @@ use jindou_net::{
     link::{HelloInfo, LinkError, LinkInbound, LinkRejection, Links, RejectionCode, Responder},
 };
 
-use crate::{backup::protocol::LINK_PREFIX, node::backup::BackupServer};
+use crate::backup::{node::BackupServer, protocol::LINK_PREFIX};
 
 /// The capacity that [`Inbound::decoded`] keeps after a burst.
 const DECODED_KEEP_COUNT: usize = 256;

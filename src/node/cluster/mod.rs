@@ -45,23 +45,22 @@ use jindou_net::{
 use jindou_storage::Storage;
 
 use self::peer_admission::PeerAdmission;
-pub(crate) use self::secrets::token_from;
 pub(super) use self::{
     admin::ClusterAdmin,
-    host::NodeHost,
     inbound::{Inbound, LinkTransport},
     mailbox::Mailboxes,
     secrets::{logouts, manager_token},
     settings::ClusterSettings,
 };
+pub(crate) use self::{host::NodeHost, secrets::token_from};
 use super::{health::NodeHealth, random, shard::ShardDeps};
 
 /// Cluster state shared by all shards of the node.
 #[derive(Clone)]
-pub(super) struct ClusterParts {
+pub(crate) struct ClusterParts {
     settings: Arc<ClusterSettings>,
-    pub(super) common: Arc<ControlShared>,
-    pub(super) positions: Arc<DiskPositions>,
+    pub(crate) common: Arc<ControlShared>,
+    pub(crate) positions: Arc<DiskPositions>,
     identity: Arc<Identity>,
     pub(super) mailboxes: Mailboxes,
     incarnation: u64,
@@ -119,7 +118,7 @@ impl ClusterParts {
     }
 
     /// The mapping from slots to Raft groups.
-    pub(super) fn layout(&self) -> SlotLayout {
+    pub(crate) fn layout(&self) -> SlotLayout {
         self.settings.layout
     }
 

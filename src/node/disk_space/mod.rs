@@ -34,7 +34,7 @@ pub(super) fn usable(dir: &std::path::Path, reserve: Option<u64>) -> std::io::Re
 
 /// State shared by the monitor, the coordinator and the shards.
 #[derive(Debug)]
-pub(super) struct DiskSpace {
+pub(crate) struct DiskSpace {
     state: Mutex<State>,
     /// Counts changes of the status, so that shards take no lock while there are none.
     version: AtomicU64,
@@ -82,7 +82,7 @@ impl DiskSpace {
     }
 
     /// Whether less than twice the reserve is free.
-    pub(super) fn is_near_reserve(&self) -> bool {
+    pub(crate) fn is_near_reserve(&self) -> bool {
         let space = self.state().space;
         space.free / 2 < space.reserve
     }

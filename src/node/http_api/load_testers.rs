@@ -6,8 +6,10 @@ use std::time::Duration;
 use jindou_integrations::http_client;
 use ureq::{Agent, tls::TlsConfig};
 
-use super::request_pool::{PoolError, RequestPool};
-use crate::config::Admission;
+use crate::{
+    config::Admission,
+    request_pool::{PoolError, RequestPool},
+};
 
 /// Must stay below the manager's 15 s timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);

@@ -6,7 +6,6 @@ pub(crate) mod large_requests;
 pub(crate) mod load_testers;
 pub(crate) mod operator_file;
 pub(crate) mod prometheus;
-pub(crate) mod request_pool;
 mod unsent_responses;
 
 use std::{
@@ -36,7 +35,6 @@ use jindou_storage::Storage;
 
 use super::{
     RunningShards,
-    backup::ShardServer,
     cluster::ClusterAdmin,
     health::NodeHealth,
     http_api::{
@@ -46,6 +44,7 @@ use super::{
     },
     process_metrics, random,
 };
+use crate::backup::node::ShardServer;
 
 /// The API's interface to the shard that accepted the connection.
 pub(super) struct ShardNode {

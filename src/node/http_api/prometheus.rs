@@ -7,8 +7,10 @@ use jindou_api::{PrometheusQuery, Series};
 use jindou_integrations::http_client;
 use ureq::{Agent, tls::TlsConfig};
 
-use super::request_pool::{PoolError, RequestPool};
-use crate::config::Integrations;
+use crate::{
+    config::Integrations,
+    request_pool::{PoolError, RequestPool},
+};
 
 /// The manager waits 15 s, which covers a query and those queued before it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);

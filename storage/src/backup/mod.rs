@@ -5,6 +5,7 @@ pub(crate) mod export;
 pub(crate) mod feed;
 mod pins;
 pub mod record;
+pub mod restore;
 
 use std::{
     sync::{Arc, PoisonError, RwLock},

@@ -4,8 +4,8 @@ use jindou_core::{disk_space::DiskStatus, model::id::NodeId};
 
 use self::Condition::{Cluster, Local, Peer, Unmeasured};
 use crate::{
-    backup::BackupView,
     cluster::stats::PeerStats,
+    manager::backups::BackupView,
     metrics::samples::{BEHIND_ENTRIES, Reading},
     node::health::HealthError,
     pause::{Pause, Pauses},

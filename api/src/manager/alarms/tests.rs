@@ -12,7 +12,7 @@ use serde_json::json;
 use super::{Alarm, Alarms, ENDED_MAX, merge, rules::RULES};
 use crate::{
     ClientApiSettings, ClientRejection, ClusterStats, HealthError, PeerStats, Port,
-    backup::{BackupIntegrity, BackupSchedule, BackupStatus, Backups},
+    manager::backups::{BackupIntegrity, BackupSchedule, BackupStatus, Backups},
     testing::{Fixture, MockNode, request},
 };
 

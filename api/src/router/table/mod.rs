@@ -6,7 +6,7 @@
 mod unimplemented;
 
 use crate::{
-    backend, backup, cluster, docs, manager, retention,
+    backend, cluster, docs, manager, retention,
     route_spec::{Ports::Api, RouteGroup, RouteSpec, get, routes},
 };
 
@@ -24,7 +24,7 @@ pub(crate) static GROUPS: &[RouteGroup] = &[
     ("Tags and plugins", backend::plugin::routes::ROUTES),
     ("Import", backend::import::routes::ROUTES),
     ("Cluster", cluster::routes::ROUTES),
-    ("Backups", backup::ROUTES),
+    ("Backups", manager::backups::ROUTES),
     ("Search", manager::search::routes::ROUTES),
     ("Manager", manager::routes::ROUTES),
     ("Admin actions", manager::admin_routes::ROUTES),

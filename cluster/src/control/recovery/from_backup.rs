@@ -14,7 +14,7 @@ use jindou_core::{
     },
 };
 use jindou_storage::{
-    restore::{Regrouped, RestoreOptions},
+    backup::restore::{Regrouped, RestoreOptions},
     salvage::{GroupLog, RebuildPlan},
 };
 use openraft::EntryPayload;

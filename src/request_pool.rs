@@ -1,4 +1,4 @@
-//! A thread pool with a bounded queue, for blocking work that API handlers await.
+//! A thread pool with a bounded queue, for blocking work that shards await.
 
 use std::thread;
 
@@ -6,16 +6,16 @@ use anyhow::Context as _;
 
 /// The shards' handle to a pool that answers requests `Q` with responses `R`.
 #[derive(Clone)]
-pub(in crate::node) struct RequestPool<Q, R>(flume::Sender<(Q, flume::Sender<R>)>);
+pub(crate) struct RequestPool<Q, R>(flume::Sender<(Q, flume::Sender<R>)>);
 
-pub(in crate::node) enum PoolError {
+pub(crate) enum PoolError {
     Full,
     Stopped,
 }
 
 impl<Q: Send + 'static, R: Send + 'static> RequestPool<Q, R> {
     /// Spawns the threads, which skip cancelled requests.
-    pub(in crate::node) fn start(
+    pub(crate) fn start(
         name: &str,
         thread_count: usize,
         queue_len_max: usize,
@@ -37,7 +37,7 @@ impl<Q: Send + 'static, R: Send + 'static> RequestPool<Q, R> {
         Ok(Self(requests))
     }
 
-    pub(in crate::node) async fn call(&self, request: Q) -> Result<R, PoolError> {
+    pub(crate) async fn call(&self, request: Q) -> Result<R, PoolError> {
         let (reply, response) = flume::bounded(1);
         self.0.try_send((request, reply)).map_err(|_| PoolError::Full)?;
         response.into_recv_async().await.map_err(|_| PoolError::Stopped)

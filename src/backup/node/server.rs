@@ -23,10 +23,8 @@ use jindou_storage::backup::{BackupReader, ExportError};
 
 use crate::{
     backup::protocol::{self, Description, LINK_PREFIX, Leader, Member, Operation, Read, Request},
-    node::{
-        cluster::{ClusterParts, NodeHost},
-        http_api::request_pool::RequestPool,
-    },
+    node::cluster::{ClusterParts, NodeHost},
+    request_pool::RequestPool,
 };
 
 /// How long the change feed is kept after a coordinator's last renewal.
@@ -39,7 +37,7 @@ const THREAD_COUNT: usize = 2;
 const QUEUE_LEN_MAX: usize = 16;
 
 /// Serves the requests that need no shard. All responses are encoded.
-pub(in crate::node) struct BackupServer {
+pub(crate) struct BackupServer {
     pub(super) cluster: Arc<ControlShared>,
     pub(super) reader: Arc<BackupReader>,
     /// The start of the shards' monotonic clock.
@@ -75,7 +73,7 @@ impl BackupServer {
     }
 
     /// Serves a request from a peer link. Links also accept control messages from non-members.
-    pub(in crate::node) async fn serve_peer(&self, from: HelloInfo, request: &[u8]) -> Bytes {
+    pub(crate) async fn serve_peer(&self, from: HelloInfo, request: &[u8]) -> Bytes {
         let is_member = self.cluster.metadata.read(|all| all.nodes.contains_key(&from.node));
         if !(is_member && from.is_proven) {
             return protocol::unavailable("the contact node is not an authenticated member");
@@ -190,14 +188,14 @@ fn read_storage(
 
 /// Serves any request, on a shard of the contact node.
 #[derive(Clone)]
-pub(in crate::node) struct ShardServer {
+pub(crate) struct ShardServer {
     pub(super) node: Arc<BackupServer>,
     pub(super) control: Control,
     pub(super) host: Rc<NodeHost>,
 }
 
 impl ShardServer {
-    pub(in crate::node) async fn serve(&self, request: Request) -> Bytes {
+    pub(crate) async fn serve(&self, request: Request) -> Bytes {
         if let Some(response) = self.node.serve(request).await {
             return response;
         }

@@ -6,7 +6,7 @@ use jindou_api::Pause;
 use jindou_backup::{LaterReport, Window};
 use serde::Serialize;
 
-use crate::cli::backup::{format_bytes, format_time};
+use crate::backup::cli::{format_bytes, format_time};
 
 #[derive(Serialize)]
 pub(super) struct Report {

@@ -12,18 +12,20 @@ use std::{rc::Rc, sync::Arc};
 use jindou_cluster::{Router, control::Control};
 use jindou_storage::Storage;
 
-pub(super) use self::server::{BackupServer, ShardServer};
+pub(crate) use self::server::{BackupServer, ShardServer};
 use self::{coordinator::Coordinator, local::LocalTransport};
-use super::{
-    cluster::{ClusterParts, NodeHost},
-    health::NodeHealth,
+use crate::{
+    config::Config,
+    node::{
+        cluster::{ClusterParts, NodeHost},
+        health::NodeHealth,
+    },
 };
-use crate::config::Config;
 
 /// The handle to a node's backup threads. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct BackupService {
-    pub(super) server: Arc<BackupServer>,
+pub(crate) struct BackupService {
+    pub(crate) server: Arc<BackupServer>,
     coordinator: Option<Arc<Coordinator>>,
 }
 
@@ -32,7 +34,7 @@ impl BackupService {
     ///
     /// # Errors
     /// A thread cannot be spawned.
-    pub(super) fn start(
+    pub(crate) fn start(
         config: &Config,
         storage: &Storage,
         cluster: &ClusterParts,
@@ -51,7 +53,7 @@ impl BackupService {
     }
 
     /// Connects a shard, and returns its handler for requests from the API.
-    pub(super) fn attach(&self, control: &Control, host: &Rc<NodeHost>) -> ShardServer {
+    pub(crate) fn attach(&self, control: &Control, host: &Rc<NodeHost>) -> ShardServer {
         self.server.clock_origin.get_or_init(|| host.clock_origin());
         let shard =
             ShardServer { node: self.server.clone(), control: control.clone(), host: host.clone() };
@@ -62,14 +64,14 @@ impl BackupService {
     }
 
     /// Records the final positions of a shard that applies no more entries.
-    pub(super) fn on_shard_stopped(&self, control: &Control) {
+    pub(crate) fn on_shard_stopped(&self, control: &Control) {
         if let Some(coordinator) = &self.coordinator {
             coordinator.transport.on_shard_stopped(control.reports());
         }
     }
 
     /// Archives a single node's last changes. Call it after the shards stop and before storage does.
-    pub(super) fn finish(&self) {
+    pub(crate) fn finish(&self) {
         if let Some(coordinator) = &self.coordinator {
             coordinator.finish();
         }

@@ -4,6 +4,7 @@
 mod args;
 mod progress;
 mod report;
+pub mod restore;
 #[cfg(test)]
 mod tests;
 
@@ -20,9 +21,9 @@ pub(crate) use self::{
     progress::ProgressPrinter,
     report::{format_bytes, format_time, print_json},
 };
-use super::cluster::AdminClient;
 use crate::{
     backup::RemoteSource,
+    cli::cluster::AdminClient,
     config::{self, Config, Sources},
     logging::format_error,
     node,
@@ -36,7 +37,7 @@ const EXIT_UNAVAILABLE: u8 = 5;
 /// The command printed its report, which lists problems.
 #[derive(Debug, thiserror::Error)]
 #[error("the repository has corrupt or missing objects")]
-pub(super) struct ProblemsFound;
+struct ProblemsFound;
 
 /// Runs a command and writes its result to `out`.
 ///

@@ -32,7 +32,7 @@ const AGREEMENT_WAIT: Duration = Duration::from_secs(15);
 
 /// The state of one term. Its `Duration`s are readings of [`Now::mono`], except for backoffs.
 #[derive(Default)]
-pub(in crate::node::backup) struct Term {
+pub(in crate::backup::node) struct Term {
     state: State,
     cluster_id: String,
     manual_ms: u64,

@@ -29,12 +29,12 @@ use jindou_core::{
 };
 use jindou_import::conversion::Conversion;
 use jindou_storage::{
+    backup::restore::{Regrouped, Restore, RestoreOptions},
     data_dir::DataDir,
-    restore::{Regrouped, Restore, RestoreOptions},
 };
 
 use self::report::{LaterErasure, Report};
-use super::backup::{ProblemsFound, ProgressPrinter, RepositoryArgs, print_json};
+use super::{ProblemsFound, ProgressPrinter, RepositoryArgs, print_json};
 use crate::{
     config::{self, Config, Sources},
     node,
@@ -57,7 +57,7 @@ pub struct RestoreArgs {
 
     /// Empty data directory to fill [default: dataDir of the settings]
     #[arg(long, value_name = "DIR")]
-    pub(super) dir: Option<PathBuf>,
+    pub(crate) dir: Option<PathBuf>,
 
     /// Make a copy for testing, with a new manager token and no calls to production
     #[arg(long, conflicts_with = "send_webhooks")]
