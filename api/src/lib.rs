@@ -65,12 +65,9 @@ pub use self::{
         stats::{ClusterStats, GroupStats, PeerStats},
     },
     demo::limits::DemoLimits,
-    manager::backups::{
-        BackupIntegrity, BackupSchedule, BackupStatus, BackupSummary, Backups,
-        UNKNOWN_BACKUP_SESSION,
-    },
     manager::{
         alarms::Alarms,
+        backups::{BackupSummary, BackupView, Backups, MANUAL_BACKUP_KEY, UNKNOWN_BACKUP_SESSION},
         config::{Advice, AdviceKind, ConfigReport, Setting, SettingSource},
     },
     metrics::samples::{PrometheusQuery, history::Samples, query::Series},

@@ -28,7 +28,7 @@ use jindou_net::{
 use jindou_storage::{Completion, CompletionSender, Outcome, StateStorage, StorageError};
 
 use super::{cluster::Mailboxes, health::NodeHealth, pauses::PauseStore};
-use crate::logging::TRACE;
+use crate::{backup::node::BackupService, logging::TRACE};
 
 /// Completions handled per turn; the rest wait for the next turn.
 const COMPLETIONS_PER_TURN_MAX: usize = 256;
@@ -44,7 +44,7 @@ pub(super) struct NodeExecutor {
     pub(super) health: Arc<NodeHealth>,
     pub(super) cluster: Arc<ControlShared>,
     pub(super) mailboxes: Mailboxes,
-    pub(super) backups: Arc<jindou_api::Backups>,
+    pub(super) backups: BackupService,
     pub(super) retention: Arc<jindou_api::RetentionTriggers>,
     pub(super) pauses: PauseStore,
     pub(super) webhooks: Webhooks,

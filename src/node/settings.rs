@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use jindou_api::{
-    Addresses, ApiSettings, BackupSchedule, Backups, LoginSettings, ManagerUser, MetricsAccess,
-    PluginUploads, Secret, Version,
+    Addresses, ApiSettings, LoginSettings, ManagerUser, MetricsAccess, PluginUploads, Secret,
+    Version,
 };
 use jindou_core::{
     memory_budget::{Queue, Usage},
@@ -210,25 +210,11 @@ pub(super) fn api(config: &Config) -> ApiSettings {
         retention_stats: Arc::default(),
         retention_triggers: Arc::default(),
         searches: Arc::default(),
-        backups: Arc::new(Backups::new(backup_schedule(config))),
+        backups: Arc::default(),
         pauses: Arc::default(),
         client_jwt_on: admission.client_jwt.is_some(),
         has_wukongim_files: Arc::default(),
         zone: crate::time_zone::offset,
-    }
-}
-
-fn backup_schedule(config: &Config) -> BackupSchedule {
-    let backup = &config.backup;
-    if !backup.is_scheduled() {
-        return BackupSchedule::default();
-    }
-    BackupSchedule {
-        destination: crate::config::redact_url(&backup.repository.destination),
-        interval_s: backup.interval.as_secs(),
-        retention_s: backup.retention.as_secs(),
-        archive_on: backup.archive_on,
-        encrypted: !backup.repository.secret().is_empty(),
     }
 }
 

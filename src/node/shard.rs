@@ -214,7 +214,7 @@ async fn try_run(
         health: parts.health.clone(),
         cluster: parts.cluster.common.clone(),
         mailboxes: parts.cluster.mailboxes.clone(),
-        backups: parts.api.backups.clone(),
+        backups: parts.backups.clone(),
         retention: parts.api.retention_triggers.clone(),
         pauses: parts.pauses.clone(),
         webhooks: parts.webhooks.clone(),
@@ -281,7 +281,7 @@ async fn close(groups: &Groups, poll_completions: impl Fn() -> bool) {
 fn sink(handle: &Handle, parts: &ShardDeps) -> Sink {
     let (handle, mailboxes) = (handle.clone(), parts.cluster.mailboxes.clone());
     let cluster = parts.cluster.common.clone();
-    let (health, backups) = (parts.health.clone(), parts.api.backups.clone());
+    let (health, backups) = (parts.health.clone(), parts.backups.clone());
     let pauses = parts.pauses.clone();
     Rc::new(move |event| {
         if let Event::RaftGroupOpened { raft_group: METADATA_GROUP, rows } = &event {

@@ -13,7 +13,6 @@ use std::{
 };
 
 use anyhow::Context as _;
-use jindou_api::{BackupStatus, Backups};
 use jindou_backup::{Trust, repository::Repository};
 use jindou_cluster::Router;
 use jindou_core::shard::METADATA_GROUP;
@@ -21,7 +20,8 @@ use jindou_core::shard::METADATA_GROUP;
 use super::{
     jobs,
     local::LocalTransport,
-    schedule::{Assignment, Event, Job, Now, Report, Schedule, Term, Tick},
+    published::Published,
+    schedule::{Assignment, BackupStatus, Event, Job, Now, Report, Schedule, Term, Tick},
     server::{LEASE, format_cluster_id},
 };
 use crate::{
@@ -44,7 +44,7 @@ pub(super) struct Coordinator {
     pub(super) data_dir: PathBuf,
     pub(super) transport: LocalTransport,
     pub(super) health: Arc<NodeHealth>,
-    published: Arc<Backups>,
+    published: Arc<Published>,
     /// Held while the destination is opened, so that two jobs do not both initialize it.
     pub(super) opening: Mutex<()>,
     /// By term, the handle that each job opened last.
@@ -70,7 +70,7 @@ impl Coordinator {
         transport: LocalTransport,
         router: &Router,
         health: &Arc<NodeHealth>,
-        published: &Arc<Backups>,
+        published: &Arc<Published>,
     ) -> anyhow::Result<Arc<Self>> {
         let threads = THREADS.map(|(job, name)| (job, name, flume::unbounded()));
         let this = Arc::new(Self {

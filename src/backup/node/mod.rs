@@ -4,6 +4,7 @@
 mod coordinator;
 mod jobs;
 mod local;
+mod published;
 mod schedule;
 mod server;
 
@@ -13,7 +14,7 @@ use jindou_cluster::{Router, control::Control};
 use jindou_storage::Storage;
 
 pub(crate) use self::server::{BackupServer, ShardServer};
-use self::{coordinator::Coordinator, local::LocalTransport};
+use self::{coordinator::Coordinator, local::LocalTransport, published::Published};
 use crate::{
     config::Config,
     node::{
@@ -26,6 +27,7 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct BackupService {
     pub(crate) server: Arc<BackupServer>,
+    published: Arc<Published>,
     coordinator: Option<Arc<Coordinator>>,
 }
 
@@ -40,16 +42,17 @@ impl BackupService {
         cluster: &ClusterParts,
         router: &Router,
         health: &Arc<NodeHealth>,
-        published: &Arc<jindou_api::Backups>,
+        api: &Arc<jindou_api::Backups>,
     ) -> anyhow::Result<Self> {
         let (settings, reader) = (&config.backup, storage.backup_reader());
         let server = BackupServer::start(reader, cluster, config.memory.feed_max)?;
+        let published = Arc::new(Published::new(settings, api.clone()));
         if !settings.is_scheduled() {
-            return Ok(Self { server, coordinator: None });
+            return Ok(Self { server, published, coordinator: None });
         }
         let transport = LocalTransport::new(server.clone());
-        let coordinator = Coordinator::start(config, transport, router, health, published)?;
-        Ok(Self { server, coordinator: Some(coordinator) })
+        let coordinator = Coordinator::start(config, transport, router, health, &published)?;
+        Ok(Self { server, published, coordinator: Some(coordinator) })
     }
 
     /// Connects a shard, and returns its handler for requests from the API.
@@ -61,6 +64,11 @@ impl BackupService {
             coordinator.transport.attach(&shard);
         }
         shard
+    }
+
+    /// A key of the metadata group has a new value.
+    pub(crate) fn on_cluster_key(&self, key: &str, value: &[u8]) {
+        self.published.on_cluster_key(key, value);
     }
 
     /// Records the final positions of a shard that applies no more entries.

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::{Alarm, Alarms, ENDED_MAX, merge, rules::RULES};
 use crate::{
     ClientApiSettings, ClientRejection, ClusterStats, HealthError, PeerStats, Port,
-    manager::backups::{BackupIntegrity, BackupSchedule, BackupStatus, Backups},
+    manager::backups::{BackupView, Backups},
     testing::{Fixture, MockNode, request},
 };
 
@@ -136,23 +136,18 @@ fn each_fault_raises_and_ends_its_alarm() {
 
 #[test]
 fn backup_alarms_follow_the_published_status() {
-    let schedule = BackupSchedule { interval_s: 100, archive_on: true, ..Default::default() };
-    let timeline = Timeline { backups: Arc::new(Backups::new(schedule)), ..Timeline::default() };
+    let timeline = Timeline::default();
     for second in (0..=400).step_by(5) {
         let is_failing = (10..400).contains(&second);
         let success_ms = (START_S + if is_failing { 5 } else { second }) * 1000;
-        let status = BackupStatus {
+        timeline.backups.set_view(BackupView {
+            interval_s: 100,
+            archive_on: true,
             restorable_ms: success_ms,
-            integrity: BackupIntegrity {
-                loss_found_ms: if is_failing { success_ms } else { 0 },
-                ..BackupIntegrity::default()
-            },
-            archive_error: if is_failing { "unreachable" } else { "" }.to_owned(),
-            ..BackupStatus::default()
-        };
-        for write in timeline.backups.writes(&status) {
-            timeline.backups.on_cluster_key(&write.key, &write.value);
-        }
+            loss_found_ms: if is_failing { success_ms } else { 0 },
+            error: if is_failing { "unreachable" } else { "" }.to_owned(),
+            ..BackupView::default()
+        });
         timeline.sample(second, |_| ());
     }
     let expected = [

@@ -5,18 +5,17 @@
 //! reads present the session's secret.
 
 mod sessions;
-mod status;
 #[cfg(test)]
 mod tests;
+mod view;
 
 use http::{HeaderValue, StatusCode};
 use jindou_core::{
-    request::{Request, Target},
+    request::{ClusterWrite, Request, Target},
     shard::METADATA_GROUP,
 };
 
-pub(crate) use self::status::BackupView;
-pub use self::status::{BackupIntegrity, BackupSchedule, BackupStatus, BackupSummary, Backups};
+pub use self::view::{BackupSummary, BackupView, Backups};
 use crate::{
     auth::{Access::Write, BACKUP},
     json::body,
@@ -31,6 +30,8 @@ use crate::{
 
 /// The error of a read that must be preceded by `/backup/begin` on the same node.
 pub const UNKNOWN_BACKUP_SESSION: &str = "unknown backup session";
+/// The metadata key with the time of the last successful `jindou backup create`, in decimal Unix ms.
+pub const MANUAL_BACKUP_KEY: &str = "backup/manual";
 const BODY_SIZE_MAX: usize = 16 << 10;
 const BINARY: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
@@ -101,7 +102,8 @@ async fn end(api: &ApiState, req: &ApiRequest) -> ApiResult {
     if id.is_empty() {
         return Ok(ok());
     }
-    let entries = vec![status::manual_success(api.node.now().unix_ms)];
+    let value = api.node.now().unix_ms.to_string().into_bytes();
+    let entries = vec![ClusterWrite { key: MANUAL_BACKUP_KEY.to_owned(), value, if_absent: false }];
     let request = Request::WriteClusterKeys { entries };
     write_result(&api.node.request(Target::RaftGroup(METADATA_GROUP), request).await, "")
 }

@@ -6,8 +6,9 @@
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
-use jindou_api::{BackupStatus, BackupSummary};
 use jindou_backup::{BackupInfo, Error, Listing, Problem, VerifyReport, repository};
+
+use super::{BackupStatus, BackupSummary};
 
 /// After this many failed checks, restarting the archiver has not helped.
 const FAILED_CHECKS_MAX: u32 = 3;

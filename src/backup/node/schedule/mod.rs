@@ -8,6 +8,7 @@
 //! is cancelled, and its reports are ignored.
 
 mod integrity;
+mod status;
 mod term;
 #[cfg(test)]
 mod tests;
@@ -15,10 +16,12 @@ mod tests;
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::bail;
-use jindou_api::BackupStatus;
 use jindou_backup::{Listing, Problem, PruneOptions, Trust, VerifyReport};
 
-pub(super) use self::term::Term;
+pub(super) use self::{
+    status::{BackupIntegrity, BackupStatus, BackupSummary},
+    term::Term,
+};
 use crate::config::Backup;
 
 #[derive(Clone, Copy)]

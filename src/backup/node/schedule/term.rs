@@ -2,11 +2,10 @@
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
-use jindou_api::BackupStatus;
 use jindou_backup::{Error, Listing};
 
 use super::{
-    Access, Job, Now, Outcome, Report, Task, Tick,
+    Access, BackupStatus, Job, Now, Outcome, Report, Task, Tick,
     integrity::{self, Claim, State, truncate},
 };
 use crate::config::Backup;

@@ -1,8 +1,6 @@
 //! Manager responses with non-empty lists, which the fixture validates against their schemas.
 #![expect(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests")]
 
-use std::sync::Arc;
-
 use jindou_core::{
     model::{
         channel_info::ChannelInfo,
@@ -16,7 +14,7 @@ use jindou_core::{
 use serde_json::{Value, json};
 
 use crate::{
-    BackupStatus, BackupSummary, Backups, ReplicaRole, Verification,
+    BackupSummary, BackupView, ReplicaRole, Verification,
     cluster::tests as cluster,
     testing::{Fixture, succeed},
 };
@@ -72,13 +70,8 @@ fn fixture() -> Fixture {
             view.raft_groups.iter_mut().for_each(|group| group.learners.push(NodeId(1002)));
             node.cluster = Ok(view);
             node.replicas = Ok(vec![cluster::replica(1001, ReplicaRole::Leader)]);
-            let backups = Backups::default();
-            let status =
-                BackupStatus { backups: vec![BackupSummary::default()], ..BackupStatus::default() };
-            for write in backups.writes(&status) {
-                backups.on_cluster_key(&write.key, &write.value);
-            }
-            settings.backups = Arc::new(backups);
+            let backups = vec![BackupSummary::default()];
+            settings.backups.set_view(BackupView { backups, ..BackupView::default() });
         },
     )
 }

@@ -1,0 +1,79 @@
+//! The backup status. The coordinator publishes it, so every node reports it and the next
+//! coordinator inherits it. Its JSON is a stored format. Times are in Unix ms, and 0 means none.
+
+use serde::{Deserialize, Serialize};
+
+/// The state of scheduled backups and archiving for one destination.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct BackupStatus {
+    pub(crate) destination: String,
+    /// The ID of the node that published this.
+    pub(crate) coordinator: u64,
+    pub(crate) running_since_ms: u64,
+    pub(crate) last_success_ms: u64,
+    /// Everything acknowledged before this time is in the destination.
+    pub(crate) archived_ms: u64,
+    /// The newest time that is known to be restorable. It falls when a check finds a loss.
+    pub(crate) restorable_ms: u64,
+    pub(crate) checked_ms: u64,
+    /// Each job's error is empty unless its last attempt failed.
+    pub(crate) backup_error: String,
+    pub(crate) archive_error: String,
+    pub(crate) check_error: String,
+    pub(crate) prune_error: String,
+    pub(crate) verify_error: String,
+    /// The error of a request that is still being retried.
+    pub(crate) retry_error: String,
+    pub(crate) failing_since_ms: u64,
+    /// Newest first.
+    #[serde(skip)]
+    pub(crate) backups: Vec<BackupSummary>,
+    #[serde(skip)]
+    pub(crate) integrity: BackupIntegrity,
+}
+
+impl BackupStatus {
+    /// The most important error, if anything is failing.
+    pub(crate) fn error(&self) -> Option<&str> {
+        let errors = [
+            &self.archive_error,
+            &self.backup_error,
+            &self.check_error,
+            &self.retry_error,
+            &self.prune_error,
+            &self.verify_error,
+        ];
+        errors.into_iter().map(String::as_str).find(|error| !error.is_empty())
+    }
+}
+
+/// The progress of verification, and what it and the checks have found.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct BackupIntegrity {
+    pub(crate) verified_ms: u64,
+    /// Where an unfinished verification resumes.
+    pub(crate) cursor: String,
+    /// The last finding. It outlasts the backup that follows it.
+    pub(crate) loss: String,
+    pub(crate) loss_found_ms: u64,
+    /// The IDs of the backups and runs whose problems have been reported.
+    pub(crate) damaged: Vec<String>,
+    /// Limits the restorable time until the next backup, because the destination failed to record
+    /// a finding.
+    pub(crate) restorable_ms_max: Option<u64>,
+}
+
+/// An intact backup in the destination.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct BackupSummary {
+    pub(crate) id: String,
+    pub(crate) time_ms: u64,
+    pub(crate) incremental: bool,
+    /// The bytes that it added to the destination.
+    pub(crate) size: u64,
+    /// The end of the archive that follows it, up to the next backup.
+    pub(crate) restorable_until_ms: u64,
+}
