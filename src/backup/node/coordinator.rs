@@ -13,7 +13,11 @@ use std::{
 };
 
 use anyhow::Context as _;
-use jindou_backup::{Trust, repository::Repository};
+use jindou_backup::{
+    Trust,
+    repository::Repository,
+    schedule::{self, Assignment, BackupStatus, Event, Job, Now, Report, Schedule, Term, Tick},
+};
 use jindou_cluster::Router;
 use jindou_core::shard::METADATA_GROUP;
 
@@ -21,7 +25,6 @@ use super::{
     jobs,
     local::LocalTransport,
     published::Published,
-    schedule::{Assignment, BackupStatus, Event, Job, Now, Report, Schedule, Term, Tick},
     server::{LEASE, format_cluster_id},
 };
 use crate::{
@@ -64,6 +67,16 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+pub(super) fn schedule_settings(backup: &Backup) -> schedule::Settings {
+    schedule::Settings {
+        interval: backup.interval,
+        archive_on: backup.archive_on,
+        retention: backup.retention,
+        verify_interval: backup.verify_interval,
+        is_directory: backup.directory().is_some(),
+    }
+}
+
 impl Coordinator {
     pub(super) fn start(
         config: &Config,
@@ -84,7 +97,7 @@ impl Coordinator {
             repositories: Mutex::default(),
             router: router.clone(),
             flush_timeout: config.limits.drain_time_max / 4,
-            schedule: Mutex::new(Schedule::new(config.backup.clone(), router.node().0)),
+            schedule: Mutex::new(Schedule::new(schedule_settings(&config.backup), router.node().0)),
             schedule_changed: Condvar::new(),
             queues: threads.iter().map(|(job, _, (queue, _))| (*job, queue.clone())).collect(),
             started: Instant::now(),

@@ -13,13 +13,12 @@ use std::{
 use anyhow::{Context as _, ensure};
 use jindou_backup::{
     ARCHIVE_INTERVAL, BackupInfo, CreateOptions, Observer, Progress, PruneReport, VerifyOptions,
-    agreed_time, repository::Repository,
-};
-
-use super::{
-    coordinator::{Coordinator, lock},
+    agreed_time,
+    repository::Repository,
     schedule::{Access, Assignment, Job, Outcome, Report, Task, Term, prune_options},
 };
+
+use super::coordinator::{Coordinator, lock, schedule_settings};
 use crate::backup::ClusterSource;
 
 /// Verification reads at this fraction of `backup.rateMax`.
@@ -105,7 +104,7 @@ impl Attempt<'_> {
             }
             Task::Prune => {
                 let time = agreed_time(&source, repository);
-                let options = prune_options(settings, time.trust)?;
+                let options = prune_options(&schedule_settings(settings), time.trust)?;
                 let PruneReport { removed, bytes, retained: objects, .. } =
                     jindou_backup::prune(repository, &options, time.ms, self)
                         .context("failed to prune backups")?;

@@ -5,7 +5,6 @@ mod coordinator;
 mod jobs;
 mod local;
 mod published;
-mod schedule;
 mod server;
 
 use std::{rc::Rc, sync::Arc};

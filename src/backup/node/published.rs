@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use jindou_api::{BackupView, Backups, MANUAL_BACKUP_KEY};
+use jindou_backup::schedule::{BackupIntegrity, BackupStatus, BackupSummary};
 use jindou_core::request::ClusterWrite;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::schedule::{BackupIntegrity, BackupStatus, BackupSummary};
 use crate::config::{Backup, redact_url};
 
 const STATUS_KEY: &str = "backup/status";

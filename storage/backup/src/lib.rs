@@ -34,6 +34,7 @@ mod record;
 pub mod repository;
 mod restore;
 mod run;
+pub mod schedule;
 mod segment;
 mod series;
 mod source;

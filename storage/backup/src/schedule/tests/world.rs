@@ -2,9 +2,8 @@
 
 use std::{collections::BTreeSet, mem};
 
-use jindou_backup::{BackupInfo, Window, repository::Error};
-
 use super::*;
+use crate::{BackupInfo, Window, repository::Error};
 
 const CLUSTER: &str = "ours";
 /// How far back the change feed reaches.
@@ -49,7 +48,7 @@ impl Model {
         self.unchecked_loss_ms = Some(self.now_ms);
     }
 
-    fn perform(&mut self, work: &Assignment, settings: &Backup) -> anyhow::Result<Vec<Report>> {
+    fn perform(&mut self, work: &Assignment, settings: &Settings) -> anyhow::Result<Vec<Report>> {
         let (time_ms, operation, reason) = (self.now_ms, String::new(), String::new());
         ensure!(!self.is_down, Error::Unavailable { operation, reason });
         if work.access == Access::OpenOrCreate {
@@ -109,9 +108,9 @@ pub(super) struct World {
 }
 
 impl World {
-    /// Runs the first half minute with these `backup` settings.
-    pub(super) fn new(settings: &str) -> Self {
-        let schedule = Schedule::new(config(&format!("backup: {{{settings}}}"), &[]).backup, 1);
+    /// Runs the first half minute.
+    pub(super) fn new(settings: Settings) -> Self {
+        let schedule = Schedule::new(settings, 1);
         let (model, status, started, running) = Default::default();
         let mut world = Self { schedule, model, status, started, running };
         world.run(30);

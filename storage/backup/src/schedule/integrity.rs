@@ -6,9 +6,8 @@
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
-use jindou_backup::{BackupInfo, Error, Listing, Problem, VerifyReport, repository};
-
 use super::{BackupStatus, BackupSummary};
+use crate::{BackupInfo, Error, Listing, Problem, VerifyReport, repository};
 
 /// After this many failed checks, restarting the archiver has not helped.
 const FAILED_CHECKS_MAX: u32 = 3;

@@ -9,15 +9,27 @@ use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
 
 use self::world::World;
 use super::*;
-use crate::config::tests::config;
 
-const BUCKET: &str = "destination: 's3://bucket', s3: {accessKeyId: a, secretAccessKey: b}";
-const DAILY: &str = "destination: /b, archiveOn: false";
-const EVERY_MINUTE: &str = "destination: /b, archiveOn: false, interval: 1m";
+const DAY: Duration = Duration::from_hours(24);
+const WEEK: Duration = Duration::from_hours(7 * 24);
+const MINUTE: Duration = Duration::from_mins(1);
+
+/// The default settings.
+const DIRECTORY: Settings = Settings {
+    interval: DAY,
+    archive_on: true,
+    retention: WEEK,
+    verify_interval: WEEK,
+    is_directory: true,
+};
+const BUCKET: Settings = Settings { is_directory: false, ..DIRECTORY };
+const DAILY: Settings = Settings { archive_on: false, ..DIRECTORY };
+const EVERY_MINUTE: Settings = Settings { interval: MINUTE, ..DAILY };
 
 #[test]
 fn jobs_run_at_their_intervals() {
-    let mut world = World::new(&format!("{DAILY}, interval: 150m, verifyInterval: 2h"));
+    let mut world =
+        World::new(Settings { interval: 150 * MINUTE, verify_interval: 120 * MINUTE, ..DAILY });
     world.run(3 * 3600);
     assert_eq!(world.gaps(&Task::Create), [9003]);
     assert_eq!(world.gaps(&Task::Verify(String::new())), [7201]);
@@ -27,7 +39,7 @@ fn jobs_run_at_their_intervals() {
 
 #[test]
 fn outage_is_retried_with_backoff_and_its_error_outlasts_a_failover() {
-    let mut world = World::new("destination: /b");
+    let mut world = World::new(DIRECTORY);
     (world.model.is_down, world.started) = (true, Vec::new());
     world.run(120);
     assert_eq!(world.gaps(&Task::Archive), [3, 6, 12, 24, 31, 31]);
@@ -45,8 +57,11 @@ fn outage_is_retried_with_backoff_and_its_error_outlasts_a_failover() {
 fn corrupt_or_emptied_bucket_gets_a_new_backup() {
     for archive_on in [false, true] {
         for (is_emptied, restarts) in [(false, false), (true, false), (true, true)] {
-            let mut world =
-                World::new(&format!("{BUCKET}, verifyInterval: 9s, archiveOn: {archive_on}"));
+            let mut world = World::new(Settings {
+                verify_interval: Duration::from_secs(9),
+                archive_on,
+                ..BUCKET
+            });
             assert_eq!(world.status.integrity.loss, "");
             match is_emptied {
                 true => drop(world.model.empty()),
@@ -86,7 +101,7 @@ fn destination_that_loses_every_backup_gets_one_per_check_interval() {
 
 #[test]
 fn full_destination_is_pruned_once_the_clocks_agree_and_backups_resume() {
-    let mut world = World::new(&format!("{EVERY_MINUTE}, retention: 1m"));
+    let mut world = World::new(Settings { retention: MINUTE, ..EVERY_MINUTE });
     (world.model.capacity, world.model.is_disputed) = (Some(4), true);
     world.run(600);
     assert!(world.status.backup_error.contains("full") && world.status.backups.len() == 4);
@@ -158,8 +173,13 @@ proptest! {
         archive_on: bool,
         faults in vec((0..16_usize, 0..12_u64), 0..50),
     ) {
-        let intervals = "interval: 1m, retention: 2m, verifyInterval: 20s";
-        let mut world = World::new(&format!("{BUCKET}, {intervals}, archiveOn: {archive_on}"));
+        let mut world = World::new(Settings {
+            interval: MINUTE,
+            retention: 2 * MINUTE,
+            verify_interval: Duration::from_secs(20),
+            archive_on,
+            ..BUCKET
+        });
         for (fault, seconds) in faults.into_iter().chain([(15, 240)]) {
             let (model, jobs) = (&mut world.model, [Job::Backup, Job::Prune, Job::Check, Job::Verify]);
             match fault {

@@ -2,13 +2,11 @@
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
-use jindou_backup::{Error, Listing};
-
 use super::{
-    Access, BackupStatus, Job, Now, Outcome, Report, Task, Tick,
+    Access, BackupStatus, Job, Now, Outcome, Report, Settings, Task, Tick,
     integrity::{self, Claim, State, truncate},
 };
-use crate::config::Backup;
+use crate::{Error, Listing};
 
 /// The backoff after a failure is as long as the job has been failing, within these limits.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
@@ -31,7 +29,7 @@ const AGREEMENT_WAIT: Duration = Duration::from_secs(15);
 
 /// The state of one term. Its `Duration`s are readings of [`Now::mono`], except for backoffs.
 #[derive(Default)]
-pub(in crate::backup::node) struct Term {
+pub struct Term {
     state: State,
     cluster_id: String,
     manual_ms: u64,
@@ -90,7 +88,7 @@ struct CheckJob {
 
 impl Term {
     /// Errors and findings are inherited, so that a failover does not resolve an alert.
-    pub(super) fn inherit(settings: &Backup, node: u64, tick: &Tick<'_>) -> Self {
+    pub(super) fn inherit(settings: &Settings, node: u64, tick: &Tick<'_>) -> Self {
         let mut term = Self { cluster_id: tick.cluster_id.to_owned(), ..Self::default() };
         let status = &mut term.state.status;
         *status = BackupStatus { coordinator: node, running_since_ms: 0, ..tick.published.clone() };
@@ -102,7 +100,7 @@ impl Term {
     }
 
     /// The status, if it should replace the published one.
-    pub(crate) fn status_update(&self, mut published: BackupStatus) -> Option<BackupStatus> {
+    pub fn status_update(&self, mut published: BackupStatus) -> Option<BackupStatus> {
         let status = &self.state.status;
         for (old_ms, new_ms) in [
             (&mut published.archived_ms, status.archived_ms),
@@ -117,11 +115,11 @@ impl Term {
     }
 
     /// Whether the shards have stopped, and their last changes are not archived yet.
-    pub(crate) fn needs_flush(&self) -> bool {
+    pub fn needs_flush(&self) -> bool {
         self.stopped_ms.is_some_and(|stopped_ms| self.state.status.archived_ms <= stopped_ms)
     }
 
-    pub(crate) fn delays_shutdown(&self) -> bool {
+    pub fn delays_shutdown(&self) -> bool {
         self.needs_flush() && self.state.status.retry_error.is_empty()
     }
 
@@ -149,7 +147,7 @@ impl Term {
     /// What an idle job does now, if anything.
     pub(super) fn next_task(
         &mut self,
-        settings: &Backup,
+        settings: &Settings,
         job: Job,
         now: Now,
     ) -> Option<(Task, Access)> {
@@ -168,12 +166,12 @@ impl Term {
         // be an unmounted volume, or not shared by the nodes. An emptied bucket is, once a check
         // has reported it.
         let BackupStatus { last_success_ms, restorable_ms, .. } = self.state.status;
-        let is_new = last_success_ms == 0 || (settings.directory().is_none() && restorable_ms == 0);
+        let is_new = last_success_ms == 0 || (!settings.is_directory && restorable_ms == 0);
         Some((task, if is_new { Access::OpenOrCreate } else { Access::Open }))
     }
 
     /// Takes a backup whenever the newest is too old or damaged.
-    fn next_backup(&mut self, settings: &Backup, now: Now) -> Option<Task> {
+    fn next_backup(&mut self, settings: &Settings, now: Now) -> Option<Task> {
         let Self { state, backup, prune, .. } = self;
         if let Some(deadline) = backup.waits_until {
             let is_pruned = prune.started.is_none() && !prune.due.is_zero();
@@ -216,7 +214,7 @@ impl Term {
     }
 
     /// Looks for missing objects at an interval, and after every event that changes the destination.
-    fn next_check(&mut self, settings: &Backup, now: Now) -> Option<Task> {
+    fn next_check(&mut self, settings: &Settings, now: Now) -> Option<Task> {
         let Self { state, check, .. } = self;
         let is_unconfirmed = state.checkpoint_ms.is_some() && !state.is_timeline_intact;
         let has_waited = |delay| check.ended.is_none_or(|ended| now.mono >= ended + delay);
@@ -230,7 +228,7 @@ impl Term {
     }
 
     /// Reads the whole destination at an interval, and continues where another coordinator stopped.
-    fn next_verification(&mut self, settings: &Backup, now: Now) -> Option<Task> {
+    fn next_verification(&mut self, settings: &Settings, now: Now) -> Option<Task> {
         let status = &mut self.state.status;
         let last_ms = Some(status.integrity.verified_ms).filter(|time_ms| *time_ms > 0);
         if !status.backups.is_empty() && is_due(last_ms, settings.verify_interval, now.ms) {
@@ -240,7 +238,7 @@ impl Term {
         None
     }
 
-    pub(super) fn on_report(&mut self, settings: &Backup, job: Job, report: Report, now: Now) {
+    pub(super) fn on_report(&mut self, settings: &Settings, job: Job, report: Report, now: Now) {
         if job == Job::Archive && matches!(report, Report::BackingUp | Report::Finished(_)) {
             self.state.leave_timeline();
         }
@@ -269,7 +267,7 @@ impl Term {
 
     fn on_done(
         &mut self,
-        settings: &Backup,
+        settings: &Settings,
         job: Job,
         outcome: Outcome,
         now: Now,
@@ -378,7 +376,7 @@ fn is_due(last_ms: Option<u64>, interval: Duration, now_ms: u64) -> bool {
     })
 }
 
-fn check_interval(settings: &Backup) -> Duration {
+fn check_interval(settings: &Settings) -> Duration {
     settings.interval.min(CHECK_INTERVAL_MAX)
 }
 

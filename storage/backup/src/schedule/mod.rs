@@ -16,25 +16,39 @@ mod tests;
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::bail;
-use jindou_backup::{Listing, Problem, PruneOptions, Trust, VerifyReport};
 
-pub(super) use self::{
+pub use self::{
     status::{BackupIntegrity, BackupStatus, BackupSummary},
     term::Term,
 };
-use crate::config::Backup;
+use crate::{Listing, Problem, PruneOptions, Trust, VerifyReport};
+
+/// The `backup.*` settings that the schedule depends on.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// The time from the end of a backup to the start of the next.
+    pub interval: Duration,
+    /// Changes are archived between backups.
+    pub archive_on: bool,
+    /// The period that stays restorable.
+    pub retention: Duration,
+    /// The time from the end of a verification to the start of the next.
+    pub verify_interval: Duration,
+    /// The destination is a directory rather than a bucket.
+    pub is_directory: bool,
+}
 
 #[derive(Clone, Copy)]
-pub(super) struct Now {
+pub struct Now {
     /// The monotonic clock, for backoffs and timeouts.
-    pub(super) mono: Duration,
+    pub mono: Duration,
     /// The cluster's Unix time, which no single clock decides; 0 until it is known.
-    pub(super) ms: u64,
-    pub(super) is_disputed: bool,
+    pub ms: u64,
+    pub is_disputed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Job {
+pub enum Job {
     Archive,
     Backup,
     Prune,
@@ -42,9 +56,9 @@ pub(super) enum Job {
     Verify,
 }
 
-/// A blocking operation of [`jindou_backup`].
+/// A blocking operation of this crate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Task {
+pub enum Task {
     /// Runs until it fails or is cancelled.
     Archive,
     List,
@@ -57,7 +71,7 @@ pub(super) enum Task {
 
 /// How a task gets its handle of the destination.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Access {
+pub enum Access {
     /// From the job's previous task.
     Reuse,
     Open,
@@ -65,14 +79,14 @@ pub(super) enum Access {
 }
 
 #[derive(Clone)]
-pub(super) struct Assignment {
-    pub(super) term: u64,
-    pub(super) job: Job,
-    pub(super) task: Task,
-    pub(super) access: Access,
+pub struct Assignment {
+    pub term: u64,
+    pub job: Job,
+    pub task: Task,
+    pub access: Access,
 }
 
-pub(super) enum Event<'a> {
+pub enum Event<'a> {
     /// Time has passed, and this node has the coordinator's role.
     Tick(Tick<'a>),
     RoleLost,
@@ -82,18 +96,18 @@ pub(super) enum Event<'a> {
 }
 
 /// The inputs that are sampled, because nothing announces their changes.
-pub(super) struct Tick<'a> {
-    pub(super) cluster_id: &'a str,
-    pub(super) published: &'a BackupStatus,
+pub struct Tick<'a> {
+    pub cluster_id: &'a str,
+    pub published: &'a BackupStatus,
     /// The time of the last `jindou backup create`, to any destination.
-    pub(super) manual_ms: u64,
-    pub(super) is_disk_low: bool,
+    pub manual_ms: u64,
+    pub is_disk_low: bool,
     /// The age and last error of the oldest request that is being retried.
-    pub(super) retrying: Option<(Duration, String)>,
+    pub retrying: Option<(Duration, String)>,
 }
 
 /// What a running task reports.
-pub(super) enum Report {
+pub enum Report {
     BackingUp,
     BackedUp { finished_ms: u64 },
     Archived { time_ms: u64, is_exact: bool },
@@ -101,7 +115,7 @@ pub(super) enum Report {
     Finished(anyhow::Result<Outcome>),
 }
 
-pub(super) enum Outcome {
+pub enum Outcome {
     Cancelled,
     Listed(Listing),
     Created,
@@ -112,8 +126,8 @@ pub(super) enum Outcome {
     Verified(VerifyReport, Vec<Problem>),
 }
 
-pub(super) struct Schedule {
-    settings: Backup,
+pub struct Schedule {
+    settings: Settings,
     node: u64,
     term: Option<Term>,
     term_count: u64,
@@ -122,12 +136,12 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    pub(super) fn new(settings: Backup, node: u64) -> Self {
+    pub fn new(settings: Settings, node: u64) -> Self {
         Self { settings, node, term: None, term_count: 0, running: BTreeMap::new() }
     }
 
     /// Returns the tasks to start. Each must end with [`Report::Finished`].
-    pub(super) fn handle(&mut self, event: Event<'_>, now: Now) -> Vec<Assignment> {
+    pub fn handle(&mut self, event: Event<'_>, now: Now) -> Vec<Assignment> {
         match event {
             Event::Tick(tick) => {
                 if self.term.is_none() && now.ms > 0 {
@@ -158,22 +172,22 @@ impl Schedule {
         jobs.into_iter().filter_map(start).collect()
     }
 
-    pub(super) fn term(&self) -> Option<&Term> {
+    pub fn term(&self) -> Option<&Term> {
         self.term.as_ref()
     }
 
-    pub(super) fn is_current(&self, term: u64) -> bool {
+    pub fn is_current(&self, term: u64) -> bool {
         self.term.is_some() && term == self.term_count
     }
 
-    pub(super) fn is_cancelled(&self, assignment: &Assignment) -> bool {
+    pub fn is_cancelled(&self, assignment: &Assignment) -> bool {
         !self.is_current(assignment.term)
             || (assignment.job == Job::Archive && self.term().is_some_and(Term::restarts_archive))
     }
 }
 
 /// What to keep, given how far the time of the nodes and the destination can be trusted.
-pub(super) fn prune_options(settings: &Backup, trust: Trust) -> anyhow::Result<PruneOptions> {
+pub fn prune_options(settings: &Settings, trust: Trust) -> anyhow::Result<PruneOptions> {
     let keep = match trust {
         Trust::Agreed => 1,
         // A single clock may have been wrong since boot, so the number of backups must agree.

@@ -6,36 +6,36 @@ use serde::{Deserialize, Serialize};
 /// The state of scheduled backups and archiving for one destination.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct BackupStatus {
-    pub(crate) destination: String,
+pub struct BackupStatus {
+    pub destination: String,
     /// The ID of the node that published this.
-    pub(crate) coordinator: u64,
-    pub(crate) running_since_ms: u64,
-    pub(crate) last_success_ms: u64,
+    pub coordinator: u64,
+    pub running_since_ms: u64,
+    pub last_success_ms: u64,
     /// Everything acknowledged before this time is in the destination.
-    pub(crate) archived_ms: u64,
+    pub archived_ms: u64,
     /// The newest time that is known to be restorable. It falls when a check finds a loss.
-    pub(crate) restorable_ms: u64,
-    pub(crate) checked_ms: u64,
+    pub restorable_ms: u64,
+    pub checked_ms: u64,
     /// Each job's error is empty unless its last attempt failed.
-    pub(crate) backup_error: String,
-    pub(crate) archive_error: String,
-    pub(crate) check_error: String,
-    pub(crate) prune_error: String,
-    pub(crate) verify_error: String,
+    pub backup_error: String,
+    pub archive_error: String,
+    pub check_error: String,
+    pub prune_error: String,
+    pub verify_error: String,
     /// The error of a request that is still being retried.
-    pub(crate) retry_error: String,
-    pub(crate) failing_since_ms: u64,
+    pub retry_error: String,
+    pub failing_since_ms: u64,
     /// Newest first.
     #[serde(skip)]
-    pub(crate) backups: Vec<BackupSummary>,
+    pub backups: Vec<BackupSummary>,
     #[serde(skip)]
-    pub(crate) integrity: BackupIntegrity,
+    pub integrity: BackupIntegrity,
 }
 
 impl BackupStatus {
     /// The most important error, if anything is failing.
-    pub(crate) fn error(&self) -> Option<&str> {
+    pub fn error(&self) -> Option<&str> {
         let errors = [
             &self.archive_error,
             &self.backup_error,
@@ -51,29 +51,29 @@ impl BackupStatus {
 /// The progress of verification, and what it and the checks have found.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct BackupIntegrity {
-    pub(crate) verified_ms: u64,
+pub struct BackupIntegrity {
+    pub verified_ms: u64,
     /// Where an unfinished verification resumes.
-    pub(crate) cursor: String,
+    pub cursor: String,
     /// The last finding. It outlasts the backup that follows it.
-    pub(crate) loss: String,
-    pub(crate) loss_found_ms: u64,
+    pub loss: String,
+    pub loss_found_ms: u64,
     /// The IDs of the backups and runs whose problems have been reported.
-    pub(crate) damaged: Vec<String>,
+    pub damaged: Vec<String>,
     /// Limits the restorable time until the next backup, because the destination failed to record
     /// a finding.
-    pub(crate) restorable_ms_max: Option<u64>,
+    pub restorable_ms_max: Option<u64>,
 }
 
 /// An intact backup in the destination.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct BackupSummary {
-    pub(crate) id: String,
-    pub(crate) time_ms: u64,
-    pub(crate) incremental: bool,
+pub struct BackupSummary {
+    pub id: String,
+    pub time_ms: u64,
+    pub incremental: bool,
     /// The bytes that it added to the destination.
-    pub(crate) size: u64,
+    pub size: u64,
     /// The end of the archive that follows it, up to the next backup.
-    pub(crate) restorable_until_ms: u64,
+    pub restorable_until_ms: u64,
 }
