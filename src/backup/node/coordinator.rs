@@ -16,7 +16,9 @@ use anyhow::Context as _;
 use jindou_backup::{
     Trust,
     repository::Repository,
-    schedule::{self, Assignment, BackupStatus, Event, Job, Now, Report, Schedule, Term, Tick},
+    schedule::{
+        self, Assignment, BackupStatus, Event, Job, Now, Report, Retrying, Schedule, Term, Tick,
+    },
 };
 use jindou_cluster::Router;
 use jindou_core::shard::METADATA_GROUP;
@@ -190,12 +192,13 @@ impl Coordinator {
         repositories.retain(|term, _| schedule.is_current(*term));
         let opened = repositories.values().flat_map(BTreeMap::values);
         let published = self.has_role().then(|| self.published.status())?;
+        let oldest_retry = opened.filter_map(Repository::retrying).max();
         let tick = Tick {
             cluster_id: &format_cluster_id(self.transport.server.cluster_id()),
             published: &published,
             manual_ms: self.published.last_manual_ms(),
             is_disk_low: self.health.disk_space.is_near_reserve(),
-            retrying: opened.filter_map(Repository::retrying).max(),
+            retrying: oldest_retry.map(|(age, last_error)| Retrying { age, last_error }),
         };
         self.handle(&mut schedule, Event::Tick(tick));
         schedule.term()?.status_update(published)

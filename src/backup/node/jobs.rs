@@ -126,7 +126,8 @@ impl Attempt<'_> {
                 let problems = report.problems.len();
                 tracing::info!(bytes = report.bytes, problems, "backups verified");
                 let listing = (problems > 0).then(|| jindou_backup::list(repository).ok());
-                Outcome::Verified(report, listing.flatten().unwrap_or_default().problems)
+                let recorded = listing.flatten().unwrap_or_default().problems;
+                Outcome::Verified { report, recorded }
             }
         })
     }

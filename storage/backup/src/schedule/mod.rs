@@ -1,17 +1,25 @@
-//! The backup schedule as a state machine (docs/internals/backup-format.md#the-schedule).
+//! Decides when backups, archiving, pruning, checks and verifications run
+//! (docs/internals/backup-format.md#the-schedule).
 //!
-//! [`Schedule::handle`] takes an event and the time, and returns the tasks to start. It reads no
-//! clock and does no I/O except logging. Each [`Job`] runs one task at a time.
+//! These jobs block on a destination that can hang, fill up or lose objects, and the node that runs
+//! them can lose its role at any time. Yet the published status must not call a time restorable
+//! that is not. So that such histories can be tested in virtual time, the decisions are a state
+//! machine that reads no clock and does no I/O except logging: [`Schedule::handle`] takes an event
+//! and the time, and returns the tasks to start. Each [`Job`] runs one task at a time.
 //!
 //! A *term* is a period in which this node is the coordinator. Only the published status is handed
 //! over, because the next coordinator resumes from the destination. A task that outlives its term
 //! is cancelled, and its reports are ignored.
 
+mod backup_job;
+mod check_job;
 mod integrity;
+mod prune_job;
 mod status;
 mod term;
 #[cfg(test)]
 mod tests;
+mod worker;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -22,6 +30,10 @@ pub use self::{
     term::Term,
 };
 use crate::{Listing, Problem, PruneOptions, Trust, VerifyReport};
+
+const CHECK_INTERVAL_MAX: Duration = Duration::from_mins(10);
+/// An event from further in the future is repeated, so that it does not suspend the schedule.
+const CLOCK_SKEW_MAX_MS: u64 = 60_000;
 
 /// The `backup.*` settings that the schedule depends on.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +50,13 @@ pub struct Settings {
     pub is_directory: bool,
 }
 
+impl Settings {
+    /// How long the destination may go unread.
+    fn check_interval(&self) -> Duration {
+        self.interval.min(CHECK_INTERVAL_MAX)
+    }
+}
+
 #[derive(Clone, Copy)]
 pub struct Now {
     /// The monotonic clock, for backoffs and timeouts.
@@ -47,6 +66,16 @@ pub struct Now {
     pub is_disputed: bool,
 }
 
+impl Now {
+    /// Whether an interval has passed since an event, or there was none.
+    fn is_due(self, last_ms: Option<u64>, interval: Duration) -> bool {
+        last_ms.is_none_or(|last_ms| {
+            Duration::from_millis(self.ms.saturating_sub(last_ms)) >= interval
+                || last_ms.saturating_sub(self.ms) > CLOCK_SKEW_MAX_MS
+        })
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Job {
     Archive,
@@ -54,6 +83,10 @@ pub enum Job {
     Prune,
     Check,
     Verify,
+}
+
+impl Job {
+    const ALL: [Self; 5] = [Self::Archive, Self::Backup, Self::Prune, Self::Check, Self::Verify];
 }
 
 /// A blocking operation of this crate.
@@ -102,8 +135,14 @@ pub struct Tick<'a> {
     /// The time of the last `jindou backup create`, to any destination.
     pub manual_ms: u64,
     pub is_disk_low: bool,
-    /// The age and last error of the oldest request that is being retried.
-    pub retrying: Option<(Duration, String)>,
+    pub retrying: Option<Retrying>,
+}
+
+/// The oldest request to the destination that is being retried.
+#[derive(Clone)]
+pub struct Retrying {
+    pub age: Duration,
+    pub last_error: String,
 }
 
 /// What a running task reports.
@@ -122,14 +161,18 @@ pub enum Outcome {
     /// The number of backups that were removed.
     Pruned(usize),
     Checked(Listing),
-    /// With the problems that the destination has recorded.
-    Verified(VerifyReport, Vec<Problem>),
+    Verified {
+        report: VerifyReport,
+        /// The problems that the destination has recorded, which later checks will see.
+        recorded: Vec<Problem>,
+    },
 }
 
 pub struct Schedule {
     settings: Settings,
     node: u64,
     term: Option<Term>,
+    /// The number of the current term, or of the last one.
     term_count: u64,
     /// The term of each running task.
     running: BTreeMap<Job, u64>,
@@ -146,7 +189,7 @@ impl Schedule {
             Event::Tick(tick) => {
                 if self.term.is_none() && now.ms > 0 {
                     self.term_count += 1;
-                    self.term = Some(Term::inherit(&self.settings, self.node, &tick));
+                    self.term = Some(Term::inherit(self.settings, self.node, &tick));
                 }
                 self.term.iter_mut().for_each(|term| term.on_tick(&tick, now));
             }
@@ -158,18 +201,23 @@ impl Schedule {
                     self.running.remove(&job);
                 }
                 if is_current && let Some(term) = &mut self.term {
-                    term.on_report(&self.settings, job, report, now);
+                    term.on_report(job, report, now);
                 }
             }
         }
-        let start = |job| {
-            let term = self.term.as_mut().filter(|_| !self.running.contains_key(&job))?;
-            let (task, access) = term.next_task(&self.settings, job, now)?;
-            self.running.insert(job, self.term_count);
-            Some(Assignment { term: self.term_count, job, task, access })
-        };
-        let jobs = [Job::Archive, Job::Backup, Job::Prune, Job::Check, Job::Verify];
-        jobs.into_iter().filter_map(start).collect()
+        Job::ALL.into_iter().filter_map(|job| self.start_if_idle(job, now)).collect()
+    }
+
+    /// A task of an earlier term occupies its job until it has ended.
+    fn start_if_idle(&mut self, job: Job, now: Now) -> Option<Assignment> {
+        if self.running.contains_key(&job) {
+            return None;
+        }
+        let term = self.term.as_mut()?;
+        let task = term.next_task(job, now)?;
+        let access = term.next_access(job);
+        self.running.insert(job, self.term_count);
+        Some(Assignment { term: self.term_count, job, task, access })
     }
 
     pub fn term(&self) -> Option<&Term> {

@@ -3,6 +3,12 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::Listing;
+
+/// These two limit the size of the published status.
+const LISTED_MAX: usize = 100;
+const ERROR_CHARS_MAX: usize = 500;
+
 /// The state of scheduled backups and archiving for one destination.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -76,4 +82,30 @@ pub struct BackupSummary {
     pub size: u64,
     /// The end of the archive that follows it, up to the next backup.
     pub restorable_until_ms: u64,
+}
+
+/// The intact backups, newest first.
+pub(super) fn summarize(listing: &Listing) -> Vec<BackupSummary> {
+    let intact = listing.backups.iter().filter(|backup| !listing.unrestorable.contains(&backup.id));
+    let mut summaries = Vec::new();
+    let mut next_backup_ms = u64::MAX;
+    for backup in intact.rev().take(LISTED_MAX) {
+        let time_ms = backup.finished_ms;
+        let started = listing.windows.iter().filter(|window| window.from_ms <= time_ms);
+        let window_end_ms = started.map(|window| window.to_ms).max().unwrap_or(0);
+        summaries.push(BackupSummary {
+            id: backup.id.clone(),
+            time_ms,
+            incremental: backup.parent.is_some(),
+            size: backup.stored_bytes,
+            restorable_until_ms: window_end_ms.min(next_backup_ms).max(time_ms),
+        });
+        next_backup_ms = time_ms;
+    }
+    summaries
+}
+
+/// Shortens an error for the published status.
+pub(super) fn truncate(error: &str) -> String {
+    error.chars().take(ERROR_CHARS_MAX).collect()
 }

@@ -158,7 +158,8 @@ fn retries_show_in_the_status_and_do_not_delay_a_shutdown() {
     world.model.stalled.insert(Job::Archive);
     world.handle(Event::ShardsStopped);
     for (seconds, error) in [(9, None), (10, Some("throttled"))] {
-        world.model.retrying = Some((Duration::from_secs(seconds), "throttled".into()));
+        let age = Duration::from_secs(seconds);
+        world.model.retrying = Some(Retrying { age, last_error: "throttled".into() });
         world.run(1);
         assert_eq!(world.status.error(), error);
         assert_eq!(world.schedule.term().unwrap().delays_shutdown(), error.is_none());

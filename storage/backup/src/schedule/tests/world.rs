@@ -15,7 +15,7 @@ pub(super) struct Model {
     pub(super) is_follower: bool,
     pub(super) is_disputed: bool,
     pub(super) manual_ms: u64,
-    pub(super) retrying: Option<(Duration, String)>,
+    pub(super) retrying: Option<Retrying>,
     /// `None` if the destination is not initialized.
     pub(super) stored: Option<Listing>,
     pub(super) is_down: bool,
@@ -89,7 +89,7 @@ impl Model {
             }
             (Task::Verify(_), _) => {
                 let report = VerifyReport { problems: stored.problems.clone(), ..<_>::default() };
-                Outcome::Verified(report, stored.problems.clone())
+                Outcome::Verified { report, recorded: stored.problems.clone() }
             }
         };
         Ok(vec![Report::Finished(Ok(outcome))])
