@@ -37,6 +37,7 @@ pub mod admission;
 mod bootstrap;
 mod client;
 mod clock_sampler;
+pub mod disk_space;
 mod error;
 mod format_gate;
 #[cfg(test)]

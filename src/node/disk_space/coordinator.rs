@@ -11,7 +11,11 @@ use std::{
 use jindou_api::RetentionTriggers;
 use jindou_cluster::{
     AsyncRuntime as _, Runtime,
-    control::{Control, Host, metadata::MemberStatus},
+    control::{
+        Control, Host,
+        disk_space::{self as policy, Member},
+        metadata::MemberStatus,
+    },
 };
 use jindou_core::{
     disk_space::DiskStatus,
@@ -20,10 +24,7 @@ use jindou_core::{
 };
 use jindou_net::Handle;
 
-use super::{
-    LOW_PREFIX, State,
-    policy::{self, Member},
-};
+use super::{LOW_PREFIX, State};
 use crate::node::{RunningShards, health::NodeHealth, shard::ShardDeps};
 
 /// Long enough for a follower to apply its own write to the metadata group.

@@ -3,10 +3,8 @@
 //! The monitor measures this node's disk. The coordinator publishes in the metadata group whether it is low, and derives
 //! a [`DiskStatus`] from what all nodes have published. Every shard follows that status.
 
-mod ballast;
 mod coordinator;
 mod monitor;
-mod policy;
 mod usage;
 
 use std::{
@@ -19,8 +17,8 @@ use std::{
 
 use jindou_api::Check;
 use jindou_core::{disk_space::DiskStatus, model::id::NodeId};
+use jindou_storage::disk::reserve::Space;
 
-use self::{ballast::BALLAST_FILE, policy::Space};
 pub(super) use self::{coordinator::attach, monitor::Monitor, usage::start_usage_monitor};
 
 /// The metadata group has a key with this prefix and the node ID for each low node.

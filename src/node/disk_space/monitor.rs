@@ -8,9 +8,11 @@ use std::{
     time::Duration,
 };
 
-use jindou_storage::{Storage, Volume};
+use jindou_storage::{
+    Storage, Volume,
+    disk::{ballast::Ballast, reserve::Space},
+};
 
-use super::{ballast::Ballast, policy::Space};
 use crate::{config::Config, node::health::NodeHealth};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,9 +8,8 @@ use std::{
     time::Duration,
 };
 
-use jindou_storage::{Storage, Volume, disk_usage};
+use jindou_storage::{Storage, Volume, disk::ballast::BALLAST_FILE, disk_usage};
 
-use super::BALLAST_FILE;
 use crate::node::{health::NodeHealth, process_metrics};
 
 /// Interval between measurements of the data directory.

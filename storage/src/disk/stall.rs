@@ -6,6 +6,11 @@ use std::sync::{
     atomic::{AtomicU32, Ordering},
 };
 
+/// The disk is stalled once a write has been in flight for this many samples.
+const STALLED_SAMPLES: u32 = 10;
+/// It has recovered after this many samples without a write half that old.
+const RECOVERY_SAMPLES: u32 = 6;
+
 static THREADS: Mutex<Vec<Weak<AtomicU32>>> = Mutex::new(Vec::new());
 
 thread_local! {
@@ -45,4 +50,40 @@ pub fn sample() -> u32 {
     ages.filter_map(|age| age.try_update(Ordering::Relaxed, Ordering::Relaxed, older).ok())
         .max()
         .unwrap_or(0)
+}
+
+#[derive(Default)]
+pub struct Detector {
+    /// Good samples still needed for recovery.
+    remaining: u32,
+}
+
+impl Detector {
+    pub fn is_stalled(&mut self, write_age: u32) -> bool {
+        let limit = if self.remaining > 0 { STALLED_SAMPLES / 2 } else { STALLED_SAMPLES };
+        self.remaining =
+            if write_age >= limit { RECOVERY_SAMPLES } else { self.remaining.saturating_sub(1) };
+        self.remaining > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How often the state changes over consecutive writes of these lengths.
+    fn transitions(writes: &[u32]) -> usize {
+        let mut detector = Detector::default();
+        let ages = writes.iter().flat_map(|length| 1..=*length);
+        let mut states: Vec<bool> = ages.map(|age| detector.is_stalled(age)).collect();
+        states.dedup();
+        states.len() - 1
+    }
+
+    #[test]
+    fn a_slow_disk_does_not_flap() {
+        assert_eq!(transitions(&[9; 20]), 0);
+        assert_eq!(transitions(&[11, 9, 8, 11, 1, 9, 12]), 1);
+        assert_eq!(transitions(&[50, 2, 2, 2, 9]), 2);
+    }
 }

@@ -14,23 +14,23 @@ use nix::{
     sys::statfs::{TMPFS_MAGIC, fstatfs},
 };
 
-use super::policy::Space;
+use super::reserve::Space;
 
-pub(in crate::node) const BALLAST_FILE: &str = ".reserve";
+pub const BALLAST_FILE: &str = ".reserve";
 
-pub(super) struct Ballast {
+pub struct Ballast {
     path: PathBuf,
     /// The size last attempted, so that a failure is not repeated at every poll. `None`: as the previous run left it.
     size: Option<u64>,
 }
 
 impl Ballast {
-    pub(super) fn new(data_dir: &Path) -> Self {
+    pub fn new(data_dir: &Path) -> Self {
         Self { path: data_dir.join(BALLAST_FILE), size: None }
     }
 
     /// Releases the space when it is needed, and allocates it when that cannot make the node low. Returns whether it tried either.
-    pub(super) fn adjust(&mut self, space: Space) -> bool {
+    pub fn adjust(&mut self, space: Space) -> bool {
         let before = self.size;
         if space.free < space.ballast {
             self.release();
@@ -45,7 +45,7 @@ impl Ballast {
         self.size != before
     }
 
-    pub(super) fn release(&mut self) {
+    pub fn release(&mut self) {
         if self.size.replace(0) == Some(0) {
             return;
         }
