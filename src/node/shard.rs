@@ -224,7 +224,7 @@ async fn try_run(
         jwt_verifier: parts.jwt_verifier.clone(),
         proposals: Vec::new(),
     };
-    disk_space::attach(&handle, &parts, &control, host.clone());
+    disk_space::attach(&handle, &parts, &control, &groups);
     parts.pauses.attach(&handle, parts.cluster.common.clone());
     parts.webhooks.attach(&handle, id);
     parts.hooks.attach(&handle, id);

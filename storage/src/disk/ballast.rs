@@ -20,35 +20,50 @@ pub const BALLAST_FILE: &str = ".reserve";
 
 pub struct Ballast {
     path: PathBuf,
-    /// The size last attempted, so that a failure is not repeated at every poll. `None`: as the previous run left it.
-    size: Option<u64>,
+    state: State,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// As the previous run left it.
+    Unknown,
+    Released,
+    /// Also after a failure, so that it is not repeated at every poll.
+    Allocated {
+        size: u64,
+    },
 }
 
 impl Ballast {
     pub fn new(data_dir: &Path) -> Self {
-        Self { path: data_dir.join(BALLAST_FILE), size: None }
+        Self { path: data_dir.join(BALLAST_FILE), state: State::Unknown }
     }
 
-    /// Releases the space when it is needed, and allocates it when that cannot make the node low. Returns whether it tried either.
+    /// Releases the space when it is needed, and allocates it when that cannot make the node low.
+    /// Returns whether it tried either.
     pub fn adjust(&mut self, space: Space) -> bool {
-        let before = self.size;
+        let before = self.state;
+        let size = match before {
+            State::Unknown | State::Released => 0,
+            State::Allocated { size } => size,
+        };
         if space.free < space.ballast {
             self.release();
-        } else if self.size.unwrap_or(0) < space.ballast
-            && space.free >= space.resume_at() + space.ballast
-        {
-            self.size = Some(space.ballast);
+        } else if size < space.ballast && space.free >= space.resume_at() + space.ballast {
+            self.state = State::Allocated { size: space.ballast };
             if let Err(error) = self.allocate(space.ballast) {
                 tracing::warn!(path = %self.path.display(), %error, "failed to allocate ballast file");
             }
         }
-        self.size != before
+        self.state != before
     }
 
+    /// Deletes the file, unless that has been tried since the last allocation.
     pub fn release(&mut self) {
-        if self.size.replace(0) == Some(0) {
+        if self.state == State::Released {
             return;
         }
+        self.state = State::Released;
         let path = self.path.display();
         match fs::remove_file(&self.path) {
             Ok(()) => tracing::warn!(%path, "deleted ballast file to free disk space"),

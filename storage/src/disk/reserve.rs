@@ -1,12 +1,46 @@
-//! The thresholds and decisions of the disk reserve, without I/O.
+//! The thresholds of the disk reserve, without I/O (docs/operate/disk-space.md).
+//!
+//! A store whose disk fills up cannot flush, compact or recover, so it cannot even delete data to
+//! make room. A node therefore stops growing while some space is left. As free space falls:
+//!
+//! | Free space | Effect | Ends at |
+//! |---|---|---|
+//! | below the reserve | the node is *low* | 5/4 of the reserve |
+//! | below half the reserve | it pauses replication, unless a quorum needs it | 5/4 of the reserve |
+//! | below the ballast's size | it deletes the [ballast](super::ballast) | |
+//! | below half the ballast's size | it pauses replication in any case | 3/4 of that size |
 
 use std::time::Duration;
 
 use crate::Volume;
 
 const MIB: u64 = 1 << 20;
+
+/// The default reserve is this fraction of the file system, within the limits below.
+const RESERVE_DIVISOR: u64 = 20;
+const RESERVE_MIN: u64 = 1024 * MIB;
+/// The upper limit, unless the partitions need more.
+const RESERVE_MAX: u64 = 2048 * MIB;
+/// Half of it must hold the memtables, which are flushed after writes have stopped, and a compaction.
+const RESERVE_PER_PARTITION: u64 = 256 * MIB;
+
+const BALLAST_MIN: u64 = 64 * MIB;
+/// For each partition, and for the Raft log.
+const BALLAST_PER_JOURNAL: u64 = 128 * MIB;
+
+/// The Raft log may take this fraction of the space above the reserve.
+const LOG_DIVISOR: u64 = 3;
+/// Its limit is a multiple of this, which keeps changes rare.
+const LOG_SIZE_STEP: u64 = 64 * MIB;
+/// Spares healthy followers a snapshot.
+const LOG_SIZE_MIN: u64 = LOG_SIZE_STEP;
+/// Limits the startup time.
+const LOG_SIZE_MAX: u64 = 256 * LOG_SIZE_STEP;
+
 /// Free space is polled often enough for a writer of this speed.
 const BYTES_PER_MS: u64 = 2 * MIB;
+const POLL_INTERVAL_MIN_MS: u64 = 20;
+const POLL_INTERVAL_MAX_MS: u64 = 1_000;
 
 /// One measurement of this node's disk, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,46 +55,69 @@ pub struct Space {
 }
 
 impl Space {
-    /// The measurement after this one.
+    /// The measurement after this one. `reserve` is the configured one, if any.
     pub fn next(self, volume: Volume, reserve: Option<u64>, data_size: u64) -> Self {
-        let Volume { size, free } = volume;
-        // Half of it must hold the memtables, which are flushed after writes have stopped, and a compaction.
-        let reserve_max = (u64::from(self.partition_count) * 256 * MIB).max(2048 * MIB);
-        let reserve = reserve.unwrap_or((size / 20).clamp(1024 * MIB, reserve_max).min(size / 2));
-        // A recovery rewrites the journals of all partitions at once. They are no larger than the data.
-        let ballast_max = (u64::from(self.partition_count.max(1)) + 1) * 128 * MIB;
-        let ballast = data_size.clamp(64 * MIB, ballast_max).next_power_of_two();
-        let ballast = ballast.min(ballast_max).min(reserve / 2);
-        let next = Self { free, reserve, ballast, is_low: false, ..self };
-        Self { is_low: free < if self.is_low { next.resume_at() } else { reserve }, ..next }
+        let reserve = reserve.unwrap_or(self.default_reserve(volume.size));
+        let ballast = self.wanted_ballast(data_size).min(reserve / 2);
+        let mut next = Self { free: volume.free, reserve, ballast, ..self };
+        let threshold = if self.is_low { next.resume_at() } else { reserve };
+        next.is_low = next.free < threshold;
+        next
     }
 
+    fn default_reserve(self, volume_size: u64) -> u64 {
+        let limit = (u64::from(self.partition_count) * RESERVE_PER_PARTITION).max(RESERVE_MAX);
+        (volume_size / RESERVE_DIVISOR).clamp(RESERVE_MIN, limit).min(volume_size / 2)
+    }
+
+    /// A recovery rewrites the journals of all partitions at once. They are no larger than the data.
+    fn wanted_ballast(self, data_size: u64) -> u64 {
+        let journal_count = u64::from(self.partition_count.max(1)) + 1;
+        let limit = journal_count * BALLAST_PER_JOURNAL;
+        data_size.clamp(BALLAST_MIN, limit).next_power_of_two().min(limit)
+    }
+
+    /// The free space at which a low node recovers.
     pub fn resume_at(self) -> u64 {
         self.reserve + self.reserve / 4
     }
 
-    /// The limit for the Raft log, which shrinks as the log grows and the reserve nears. The lower bound spares
-    /// healthy followers a snapshot, and the upper one limits the startup time. Steps keep changes rare.
+    pub fn above_reserve(self) -> u64 {
+        self.free.saturating_sub(self.reserve)
+    }
+
+    /// The space that the node offers for new data: none until a low disk has recovered.
+    pub fn room(self) -> u64 {
+        if self.is_low { 0 } else { self.above_reserve() }
+    }
+
+    /// Whether less than twice the reserve is free.
+    pub fn is_near_reserve(self) -> bool {
+        self.free / 2 < self.reserve
+    }
+
+    /// The limit for the Raft log, which shrinks as the log grows and the reserve nears.
     pub fn log_size_max(self) -> u64 {
-        (self.free.saturating_sub(self.reserve) / 3 / (64 * MIB)).clamp(1, 256) * 64 * MIB
+        let steps = self.above_reserve() / LOG_DIVISOR / LOG_SIZE_STEP;
+        (steps * LOG_SIZE_STEP).clamp(LOG_SIZE_MIN, LOG_SIZE_MAX)
     }
 
     pub fn poll_interval(self) -> Duration {
-        Duration::from_millis(
-            (self.free.saturating_sub(self.reserve) / BYTES_PER_MS).clamp(20, 1_000),
-        )
+        let until_low_ms = self.above_reserve() / BYTES_PER_MS;
+        Duration::from_millis(until_low_ms.clamp(POLL_INTERVAL_MIN_MS, POLL_INTERVAL_MAX_MS))
     }
 
-    /// A low node pauses early, which leaves room for flushes and compactions. If the quorum may need it, writes are
-    /// being rejected, and it pauses only just before the disk is full.
+    /// A low node pauses early, which leaves room for flushes and compactions. If the quorum may
+    /// need it, writes are being rejected, and it pauses only just before the disk is full.
     pub fn pauses_replication(self, is_needed: bool, is_paused: bool) -> bool {
-        self.is_low
-            && match (is_needed, is_paused) {
-                (false, false) => self.free < self.reserve / 2,
-                (false, true) => true,
-                (true, false) => self.free < self.ballast / 2,
-                (true, true) => self.free < self.ballast / 4 * 3,
-            }
+        if !self.is_low {
+            return false;
+        }
+        if is_needed {
+            let threshold = if is_paused { self.ballast / 4 * 3 } else { self.ballast / 2 };
+            return self.free < threshold;
+        }
+        is_paused || self.free < self.reserve / 2
     }
 }
 

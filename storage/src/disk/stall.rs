@@ -7,8 +7,9 @@ use std::sync::{
 };
 
 /// The disk is stalled once a write has been in flight for this many samples.
-const STALLED_SAMPLES: u32 = 10;
-/// It has recovered after this many samples without a write half that old.
+const STALLED_AGE: u32 = 10;
+/// A stalled disk has recovered after [`RECOVERY_SAMPLES`] samples without a write this old.
+const SLOW_AGE: u32 = STALLED_AGE / 2;
 const RECOVERY_SAMPLES: u32 = 6;
 
 static THREADS: Mutex<Vec<Weak<AtomicU32>>> = Mutex::new(Vec::new());
@@ -52,18 +53,29 @@ pub fn sample() -> u32 {
         .unwrap_or(0)
 }
 
-#[derive(Default)]
-pub struct Detector {
-    /// Good samples still needed for recovery.
-    remaining: u32,
+/// Decides from the samples whether the disk is stalled. Each change takes the node out of service
+/// or back into it, so a disk must become clearly faster to count as recovered.
+#[derive(Clone, Copy, Default)]
+pub enum Detector {
+    #[default]
+    Working,
+    Stalled {
+        /// Consecutive samples without a slow write.
+        good_samples: u32,
+    },
 }
 
 impl Detector {
+    /// Takes the result of each [`sample`].
     pub fn is_stalled(&mut self, write_age: u32) -> bool {
-        let limit = if self.remaining > 0 { STALLED_SAMPLES / 2 } else { STALLED_SAMPLES };
-        self.remaining =
-            if write_age >= limit { RECOVERY_SAMPLES } else { self.remaining.saturating_sub(1) };
-        self.remaining > 0
+        *self = match *self {
+            Self::Working if write_age >= STALLED_AGE => Self::Stalled { good_samples: 0 },
+            Self::Working => Self::Working,
+            Self::Stalled { .. } if write_age >= SLOW_AGE => Self::Stalled { good_samples: 0 },
+            Self::Stalled { good_samples } if good_samples + 1 == RECOVERY_SAMPLES => Self::Working,
+            Self::Stalled { good_samples } => Self::Stalled { good_samples: good_samples + 1 },
+        };
+        matches!(self, Self::Stalled { .. })
     }
 }
 
