@@ -1,5 +1,5 @@
-//! Node health for /health and /readyz, shared by all shards: the result of the latest probes
-//! (`jindou_cluster::control::health`), and the local conditions that take the node out of service.
+//! The state behind /health, /readyz and the process metrics, shared by all threads. It collects
+//! the inputs of the verdict, which `jindou_cluster::control::health` makes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,33 +7,25 @@ use std::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock,
         atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
     },
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use jindou_api::{CertificateStats, Check, Health, HealthError, Pauses};
-use jindou_cluster::control::health::{Availability, Readiness};
-use jindou_core::{
-    model::id::{NodeId, RaftGroupId},
-    release::PREVIOUS,
-    shard::METADATA_GROUP,
-};
+use jindou_cluster::control::health::{Availability, Conditions, Fault, LatestRound, Verdict};
+use jindou_core::model::id::{NodeId, RaftGroupId};
 use jindou_integrations::webhook;
 
 use super::disk_space::DiskSpace;
 use crate::systemd;
-
-/// The groups are probed every few seconds. An older result means that a shard of this node is stuck.
-const PROBE_AGE_MAX: Duration = Duration::from_secs(8);
 
 /// The state of this node.
 #[derive(Debug)]
 pub(crate) struct NodeHealth {
     /// The number of Raft groups, including the metadata group.
     raft_group_count: usize,
-    /// The latest result of the probes, and its time.
-    availability: Mutex<(Availability, Instant)>,
-    /// Whether the node has ever been ready.
-    has_served: AtomicBool,
+    /// The origin of the times in `probes`.
+    started: Instant,
+    probes: Mutex<LatestRound>,
     /// The last known leader of each Raft group.
     last_leaders: Mutex<BTreeMap<RaftGroupId, NodeId>>,
     /// The number of observed leader changes.
@@ -73,8 +65,8 @@ impl NodeHealth {
     pub(super) fn new(raft_group_count: u16, io_uring: bool, started_ms: i64) -> Self {
         Self {
             raft_group_count: usize::from(raft_group_count) + 1,
-            availability: Mutex::new((Availability::at_startup(raft_group_count), Instant::now())),
-            has_served: AtomicBool::new(false),
+            started: Instant::now(),
+            probes: Mutex::new(LatestRound::at_startup(raft_group_count)),
             last_leaders: Mutex::default(),
             leader_changes: AtomicU64::new(0),
             disk_stalled: AtomicBool::new(false),
@@ -113,34 +105,9 @@ impl NodeHealth {
         self.leader_changes.load(Ordering::Relaxed)
     }
 
-    /// Records a round of probes. Once the node has been ready, logs what has changed.
+    /// Records a round of probes.
     pub(super) fn set_availability(&self, new: &Availability) {
-        let (mut old, _) =
-            std::mem::replace(&mut *lock(&self.availability), (new.clone(), Instant::now()));
-        let is_ready = new.readiness == Readiness::Ready;
-        if !self.has_served.fetch_or(is_ready, Ordering::AcqRel) {
-            if !is_ready {
-                return;
-            }
-            old = Availability { readiness: Readiness::Ready, unavailable: BTreeSet::new() };
-        }
-        let name = |raft_group: &RaftGroupId| match *raft_group {
-            METADATA_GROUP => "metadata".to_owned(),
-            other => other.0.to_string(),
-        };
-        let groups: Vec<String> = new.unavailable.difference(&old.unavailable).map(name).collect();
-        if !groups.is_empty() {
-            tracing::error!(
-                groups = groups.join(","),
-                "Raft groups unavailable: no leader with a quorum, or no progress"
-            );
-        }
-        if let (Readiness::Ready, Readiness::Outranked { by }) = (old.readiness, new.readiness) {
-            tracing::warn!(peer = by.0, "node not ready: a peer can use more Raft groups");
-        }
-        if (old.readiness, new.readiness) == (Readiness::Ready, Readiness::Flapping) {
-            tracing::warn!("node not ready: its links to other nodes keep failing");
-        }
+        lock(&self.probes).record(new, self.started.elapsed());
     }
 
     /// The bytes on disk by Raft group, as last measured.
@@ -150,29 +117,33 @@ impl NodeHealth {
 
     /// The groups that this node cannot use.
     pub(super) fn unserved(&self) -> BTreeSet<RaftGroupId> {
-        lock(&self.availability).0.unavailable.clone()
+        lock(&self.probes).unavailable().clone()
     }
 
     /// Whether this node has been ready since it started.
     pub(super) fn has_served(&self) -> bool {
-        self.has_served.load(Ordering::Acquire) && !self.is_stopping()
+        lock(&self.probes).has_been_ready() && !self.conditions().is_stopping()
     }
 
     /// Whether recent probes have found a Raft group available.
     pub(super) fn serves(&self, raft_group: RaftGroupId) -> bool {
-        let (availability, probed_at) = &*lock(&self.availability);
-        !availability.unavailable.contains(&raft_group)
-            && probed_at.elapsed() < PROBE_AGE_MAX
-            && !self.is_stopping()
-    }
-
-    fn is_stopping(&self) -> bool {
-        self.is_draining() || self.fatal_error().is_some()
+        lock(&self.probes).serves(raft_group, self.started.elapsed())
+            && !self.conditions().is_stopping()
     }
 
     /// Whether this node takes no traffic, whatever groups it can use.
     pub(super) fn is_withdrawn(&self) -> bool {
-        self.is_stopping() || self.is_disk_stalled() || self.suspension().is_some()
+        self.conditions().is_withdrawn()
+    }
+
+    fn conditions(&self) -> Conditions {
+        Conditions {
+            has_failed: self.fatal_error().is_some(),
+            is_disk_stalled: self.is_disk_stalled(),
+            is_draining: self.is_draining(),
+            format: self.format.load(Ordering::Relaxed),
+            pause: self.pauses.suspension(),
+        }
     }
 
     /// Returns the previous value.
@@ -220,16 +191,6 @@ impl NodeHealth {
         self.format.fetch_max(format, Ordering::Relaxed);
     }
 
-    /// Why the node holds all requests of clients, if it does.
-    fn suspension(&self) -> Option<&'static str> {
-        // Shards write no format older than the previous release's. A new cluster has one too,
-        // until all its members have reported.
-        if (1..PREVIOUS.entry_format).contains(&self.format.load(Ordering::Relaxed)) {
-            return Some("writes are suspended until every member has started on this release");
-        }
-        self.pauses.suspension()
-    }
-
     /// Records a fatal error.
     pub(super) fn set_fatal_error(&self, text: String) {
         // Keep the first error; later ones are consequences.
@@ -247,28 +208,9 @@ impl NodeHealth {
     }
 
     pub(super) fn report(&self) -> Health {
-        let (Availability { readiness, unavailable }, probed_at) = lock(&self.availability).clone();
-        let obstacle = match (self.suspension(), readiness) {
-            (Some(text), _) => Some(text.to_owned()),
-            _ if probed_at.elapsed() > PROBE_AGE_MAX => {
-                Some("a shard of this node is not responding".to_owned())
-            }
-            (None, Readiness::Outranked { by }) => {
-                Some(format!("node {} can use more Raft groups than this node", by.0))
-            }
-            (None, Readiness::Flapping) => Some("links to other nodes keep failing".to_owned()),
-            (None, Readiness::Starting | Readiness::ServesNothing | Readiness::Ready) => None,
-        };
-        let error = match self.fatal_error() {
-            Some(_) => Some(HealthError::Storage),
-            None if self.is_disk_stalled() => Some(HealthError::DiskStalled),
-            None if self.is_draining() => Some(HealthError::Draining),
-            None if readiness == Readiness::ServesNothing => Some(HealthError::NoSlots),
-            None if readiness != Readiness::Ready || obstacle.is_some() => {
-                Some(HealthError::NotReady)
-            }
-            None => None,
-        };
+        let probes = lock(&self.probes).clone();
+        let Verdict { fault, obstacle } = probes.verdict(self.conditions(), self.started.elapsed());
+        let unavailable = Vec::from_iter(probes.unavailable().iter().copied());
         let groups = self.raft_group_count;
         let served = groups.saturating_sub(unavailable.len());
         let storage =
@@ -294,7 +236,17 @@ impl NodeHealth {
         if let Some(text) = &waiting {
             checks.push(Check { name: "cluster", ok: false, detail: text.clone() });
         }
-        Health { error, waiting, unavailable: unavailable.into_iter().collect(), checks }
+        Health { error: fault.map(to_health_error), waiting, unavailable, checks }
+    }
+}
+
+fn to_health_error(fault: Fault) -> HealthError {
+    match fault {
+        Fault::Failed => HealthError::Storage,
+        Fault::DiskStalled => HealthError::DiskStalled,
+        Fault::Draining => HealthError::Draining,
+        Fault::ServesNothing => HealthError::NoSlots,
+        Fault::NotReady => HealthError::NotReady,
     }
 }
 
@@ -305,6 +257,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
+    use jindou_cluster::control::health::Readiness;
+    use jindou_core::release::PREVIOUS;
+
     use super::*;
 
     fn probed(readiness: Readiness, unavailable: &[RaftGroupId]) -> NodeHealth {
@@ -330,23 +285,11 @@ mod tests {
     }
 
     #[test]
-    fn unhealthy_until_ready() {
+    fn faults_of_a_starting_node_have_v2_errors() {
         assert_eq!(NodeHealth::new(2, true, 0).report().error, Some(HealthError::NoSlots));
-        for readiness in
-            [Readiness::Starting, Readiness::Flapping, Readiness::Outranked { by: NodeId(2) }]
-        {
-            let health = probed(readiness, &[RaftGroupId(1)]);
-            assert_eq!(health.report().error, Some(HealthError::NotReady));
-            assert!(!health.has_served());
-        }
-    }
-
-    #[test]
-    fn stuck_shard_is_unhealthy() {
-        let health = ready();
-        lock(&health.availability).1 -= PROBE_AGE_MAX + Duration::from_millis(10);
+        let health = probed(Readiness::Starting, &[RaftGroupId(1)]);
         assert_eq!(health.report().error, Some(HealthError::NotReady));
-        assert!(!health.serves(RaftGroupId(0)));
+        assert!(!health.has_served());
     }
 
     #[test]

@@ -20,7 +20,7 @@ use jindou_cluster::{
     Groups, METADATA_GROUP, Node, Router,
     control::{
         self, Control, ControlError, DiskPositions,
-        health::{Availability, Readiness},
+        health::{Availability, Conditions},
         metadata::{Member, Metadata},
     },
     placement,
@@ -321,11 +321,14 @@ async fn monitor_health(
     is_healthy: Rc<Cell<bool>>,
     bug: Option<InjectedBug>,
 ) {
+    // Local faults, drains and pauses are not simulated here.
+    let conditions = Conditions::default();
     let report = |Availability { readiness, unavailable, .. }: &Availability| {
         let is_withheld = bug == Some(InjectedBug::HealthNeedsAllGroups) && !unavailable.is_empty();
-        is_healthy.set(*readiness == Readiness::Ready && !is_withheld);
+        let verdict = conditions.verdict(*readiness, Duration::ZERO);
+        is_healthy.set(verdict.fault.is_none() && !is_withheld);
     };
-    control.monitor_health(&|| false, &report).await;
+    control.monitor_health(&|| conditions.is_withdrawn(), &report).await;
 }
 
 /// Syncs the state store periodically, so that logs can be purged.

@@ -4,6 +4,7 @@
 //! requests take, and compares the number of groups that respond with its peers' numbers.
 
 mod flapping;
+mod verdict;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,6 +22,7 @@ use jindou_core::{
 use openraft::AsyncRuntime;
 
 pub(super) use self::flapping::LinkOutages;
+pub use self::verdict::{Conditions, Fault, LatestRound, Verdict};
 use super::{Client, ClusterView};
 use crate::{METADATA_GROUP, Runtime};
 
