@@ -79,7 +79,8 @@ pub(super) fn start(
     let watchdog = ShutdownWatchdog::start(config.limits.drain_time_max)?;
 
     let is_converting = conversion::begin(config)?;
-    let layout = super::layout::at_startup(config, DataDir::read_layout(&config.data_dir)?);
+    let layout =
+        super::layout::settings(config).at_startup(DataDir::read_layout(&config.data_dir)?);
     let peers = config.cluster.init_nodes.len().saturating_sub(1);
     let fd_budget = FdBudget::new(file_max, shard_count, socket_count, peers, layout.group_count)
         .with_http_reserve(http_socket_count);

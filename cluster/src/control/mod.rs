@@ -47,6 +47,7 @@ pub mod health;
 mod host;
 mod id_reservation;
 mod join;
+pub mod layout;
 mod log_line;
 pub mod message;
 pub mod metadata;

@@ -17,6 +17,7 @@ use jindou_cluster::{
     Groups, Router,
     control::{
         DiskPositions, Host, HostError,
+        layout::Negotiation,
         message::{ControlRequest, ControlResponse, DiskReport},
     },
 };
@@ -36,9 +37,7 @@ use jindou_storage::Storage;
 
 use super::mailbox::Mailboxes;
 use super::peer_secret::PeerSecret;
-use crate::node::{
-    health::NodeHealth, layout::Negotiation, pauses::PauseStore, random, restart::RestartHandle,
-};
+use crate::node::{health::NodeHealth, pauses::PauseStore, random, restart::RestartHandle};
 
 const REMOVAL_MARKER: &str = "removed";
 

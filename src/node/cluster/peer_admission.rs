@@ -5,12 +5,13 @@ use std::sync::Arc;
 use jindou_cluster::control::{
     ControlShared, DiskPositions,
     admission::{AdmissionError, PeerHello, admit},
+    layout::Negotiation,
 };
 use jindou_core::model::id::NodeId;
 use jindou_net::link::{Gatekeeper, HelloInfo, LinkRejection, Purpose, RejectionCode};
 
 use super::peer_secret::PeerSecret;
-use crate::node::{health::NodeHealth, layout::Negotiation};
+use crate::node::health::NodeHealth;
 
 /// Shared by all shards of the node.
 pub(super) struct PeerAdmission {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use jindou_cluster::control::Settings;
+use jindou_cluster::control::{Settings, layout::Negotiation};
 use jindou_core::{
     entry::FORMAT,
     model::id::{NodeId, SlotLayout},
@@ -12,7 +12,7 @@ use jindou_net::link::LinkTls;
 use super::peer_secret::PeerSecret;
 use crate::{
     config::Config,
-    node::{layout::Negotiation, volatile_storage},
+    node::{self, volatile_storage},
 };
 
 /// See [`crate::config::Cluster`].
@@ -67,7 +67,10 @@ impl ClusterSettings {
             directory_id: None,
             volatile: volatile_storage::find(config),
         };
-        let negotiation = Arc::new(Negotiation::new(config, layout));
+        let negotiation =
+            Arc::new(Negotiation::new(node::layout::settings(config), layout, |slot_count| {
+                config.fingerprint(slot_count)
+            }));
         Ok(Self { control, layout, negotiation, secret: Arc::new(PeerSecret::new(config)), tls })
     }
 }

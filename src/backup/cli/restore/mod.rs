@@ -178,7 +178,7 @@ fn options(config: &Config, plan: &Plan, keeps_webhooks: bool) -> anyhow::Result
          {old_ids:?}: set it to the ID that this node will start with (the default is {node_id})"
     );
     let old_group_count = old.raft_groups.saturating_sub(1);
-    let layout = node::layout::for_restore(config, old.slots, old_group_count);
+    let layout = node::layout::settings(config).for_restore(old.slots, old_group_count);
     let dedupe_count = config.memory.dedupe_target * config.runtime.shards / DEDUPE_RECORD_SIZE;
     Ok(RestoreOptions {
         path: config.data_dir.clone(),
