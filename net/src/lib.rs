@@ -61,5 +61,5 @@ pub use crate::{
         wake::ShardWaker,
     },
     settings::NetSettings,
-    tls::{client::ClientTls, tls_provider, validity::Validity},
+    tls::{client::ClientTls, expiry::ExpiryLog, tls_provider, validity::Validity},
 };

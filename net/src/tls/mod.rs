@@ -3,6 +3,7 @@
 mod chain;
 pub(crate) mod client;
 pub(crate) mod client_session;
+pub(crate) mod expiry;
 pub(crate) mod link_config;
 pub(crate) mod pem_file;
 mod pem_text;

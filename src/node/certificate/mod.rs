@@ -1,7 +1,6 @@
 //! The TLS certificates for clients and for the cluster. They are loaded at startup and reloaded on
 //! SIGHUP or a file change, so renewal needs no restart.
 
-mod expiry;
 mod files;
 
 use std::{
@@ -15,9 +14,9 @@ use anyhow::Context as _;
 use flume::RecvTimeoutError;
 use jindou_api::CertificateStats;
 use jindou_core::model::id::NodeId;
-use jindou_net::{ClientTls, LinkTls, Validity};
+use jindou_net::{ClientTls, ExpiryLog, LinkTls, Validity};
 
-use self::{expiry::ExpiryLog, files::Files};
+use self::files::Files;
 use super::health::NodeHealth;
 use crate::config::{Certificate, Config, TlsFiles};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use jindou_net::Validity;
+use super::validity::Validity;
 
 const DAY_S: u64 = 86_400;
 /// How long before expiry the warnings start.
@@ -31,11 +31,11 @@ impl State {
 
 /// Each setting's last state, and the day on which it was checked.
 #[derive(Default)]
-pub(super) struct ExpiryLog(BTreeMap<&'static str, (State, u64)>);
+pub struct ExpiryLog(BTreeMap<&'static str, (State, u64)>);
 
 impl ExpiryLog {
     /// Logs a problem when it appears, then daily.
-    pub(super) fn check(&mut self, setting: &'static str, valid: Validity, now: u64) {
+    pub fn check(&mut self, setting: &'static str, valid: Validity, now: u64) {
         let (state, day) = (State::at(now, valid), now / DAY_S);
         if self.0.insert(setting, (state, day)) == Some((state, day)) {
             return;
