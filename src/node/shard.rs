@@ -25,10 +25,10 @@ use jindou_integrations::{
     datasource::Datasource, hooks::Hooks, jwt::JwtService, webhook::Webhooks,
 };
 use jindou_net::{
-    Admission, ClientTls, Counters, Driver, Handle, HttpSettings, Machine, ShardAffinity,
+    Admission, ClientTls, Counters, Driver, Handle, HttpSettings, Links, Machine, ShardAffinity,
     ShardContext,
 };
-use jindou_storage::{Storage, completions};
+use jindou_storage::{Completion, CompletionSender, Storage, completions};
 
 use super::{
     RunningShards,
@@ -188,14 +188,44 @@ async fn try_run(
     let listeners = Listeners::of_shard(&parts.listeners.cluster, id)?;
     let (control, host) = parts.cluster.control(&handle, &parts, &links, &groups, listeners);
     inbound.open(&groups, &control);
+    forward_storage_events(&handle, &parts, &groups, completed.clone());
+    let executor = executor(id, &parts, &groups, &links, completions);
+    attach_components(&handle, &parts, &control, &groups);
+    let driver = Driver::new(context, core, executor)?;
+    let _keeping = jindou_allocator::enable_thread_cache();
+    spawn_ticker(&handle, &groups, &parts, host.clone(), fail.clone());
+    let opening = async {
+        serve(&handle, id, &parts, (&control, &host), &is_congested, fail)?;
+        open_groups(id, &parts, &control, fail).await
+    };
+    // Opening Raft groups needs the driver, so run both. A shutdown cancels the opening.
+    let driving = Box::pin(driver.run());
+    if let Either::Left((opened, driving)) = select(Box::pin(opening), driving).await {
+        if let Err(error) = &opened {
+            fail(error);
+        }
+        driving.await;
+    }
+    parts.backups.on_shard_stopped(&control);
+    close(&groups, || drain_completions(&completed, &groups, &handle)).await;
+    Ok(())
+}
+
+/// Passes the storage's completions and sync notifications to the Raft groups.
+fn forward_storage_events(
+    handle: &Handle,
+    parts: &ShardDeps,
+    groups: &Groups,
+    completed: flume::Receiver<Completion>,
+) {
     {
-        let (groups, completed) = (groups.clone(), completed.clone());
+        let groups = groups.clone();
         // The turn that follows then also sends the responses and applies the commits that result.
         handle.add_source(move |handle| {
             run_tasks_woken_by(|| drain_completions(&completed, &groups, handle))
         });
     }
-    if let Some(synced) = parts.synced.get(usize::from(id.0)).cloned() {
+    if let Some(synced) = parts.synced.get(usize::from(handle.shard().0)).cloned() {
         let groups = groups.clone();
         handle.add_source(move |_| {
             for moved in synced.try_iter() {
@@ -204,10 +234,18 @@ async fn try_run(
             false
         });
     }
-    let state = parts.storage.state();
-    let executor = NodeExecutor {
+}
+
+fn executor(
+    id: ShardId,
+    parts: &ShardDeps,
+    groups: &Groups,
+    links: &Links,
+    completions: CompletionSender,
+) -> NodeExecutor {
+    NodeExecutor {
         groups: groups.clone(),
-        state,
+        state: parts.storage.state(),
         completions,
         links: links.clone(),
         router: parts.router.clone(),
@@ -223,40 +261,38 @@ async fn try_run(
         datasource: parts.datasource.clone(),
         jwt_verifier: parts.jwt_verifier.clone(),
         proposals: Vec::new(),
-    };
-    disk_space::attach(&handle, &parts, &control, &groups);
-    parts.pauses.attach(&handle, parts.cluster.common.clone());
-    parts.webhooks.attach(&handle, id);
-    parts.hooks.attach(&handle, id);
-    parts.datasource.attach(&handle, id);
-    parts.jwt_verifier.iter().for_each(|jwts| jwts.attach(&handle, id));
-    let driver = Driver::new(context, core, executor)?;
-    let _keeping = jindou_allocator::enable_thread_cache();
-    spawn_ticker(&handle, &groups, &parts, host.clone(), fail.clone());
-    let opening = async {
-        serve(&handle, id, &parts, (&control, &host), &is_congested, fail)?;
-        control.bootstrap(&parts.raft_groups_of(id)).await.map_err(anyhow::Error::msg)?;
-        if id == ShardId(0) {
-            parts.pauses.may_call_out.get_or_init(|| ());
-            let (control, fail) = (control.clone(), fail.clone());
-            drop(Runtime::spawn(async move {
-                if let Err(reason) = control.reconcile().await {
-                    fail(&anyhow::Error::msg(reason));
-                }
-            }));
-        }
-        Ok(())
-    };
-    // Opening Raft groups needs the driver, so run both. A shutdown cancels the opening.
-    let driving = Box::pin(driver.run());
-    if let Either::Left((opened, driving)) = select(Box::pin(opening), driving).await {
-        if let Err(error) = &opened {
-            fail(error);
-        }
-        driving.await;
     }
-    parts.backups.on_shard_stopped(&control);
-    close(&groups, || drain_completions(&completed, &groups, &handle)).await;
+}
+
+/// Lets the node-wide components send events to this shard.
+fn attach_components(handle: &Handle, parts: &ShardDeps, control: &Control, groups: &Groups) {
+    let id = handle.shard();
+    disk_space::attach(handle, parts, control, groups);
+    parts.pauses.attach(handle, parts.cluster.common.clone());
+    parts.webhooks.attach(handle, id);
+    parts.hooks.attach(handle, id);
+    parts.datasource.attach(handle, id);
+    parts.jwt_verifier.iter().for_each(|jwts| jwts.attach(handle, id));
+}
+
+/// Opens the shard's Raft groups, once the node belongs to a cluster. The first shard then starts
+/// the control plane's background work.
+async fn open_groups(
+    id: ShardId,
+    parts: &ShardDeps,
+    control: &Control,
+    fail: &(impl Fn(&anyhow::Error) + Clone + 'static),
+) -> anyhow::Result<()> {
+    control.bootstrap(&parts.raft_groups_of(id)).await.map_err(anyhow::Error::msg)?;
+    if id == ShardId(0) {
+        parts.pauses.may_call_out.get_or_init(|| ());
+        let (control, fail) = (control.clone(), fail.clone());
+        drop(Runtime::spawn(async move {
+            if let Err(reason) = control.reconcile().await {
+                fail(&anyhow::Error::msg(reason));
+            }
+        }));
+    }
     Ok(())
 }
 
