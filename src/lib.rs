@@ -1,4 +1,4 @@
-//! Library part of the `jindou` binary: the CLI, configuration, logging and node wiring.
+//! Library part of the `jindou` binary: the CLI, configuration, logging, backups and node wiring.
 //!
 //! It is a library only so that tests can use it.
 

@@ -1,4 +1,14 @@
-//! Reads a running cluster for the backup engine (`jindou_backup`).
+//! The program's side of backups: the commands, a node's threads, and the protocol between them.
+//!
+//! Backup code has three places:
+//!
+//! | Place | Job |
+//! |---|---|
+//! | `storage/backup/` | The engine: destinations, formats and the schedule. Records are opaque to it |
+//! | `storage/src/backup/` | Turns a node's rows into records, and records into a data directory |
+//! | `src/backup/` | Runs the engine against a cluster, from a command ([`cli`]) or a node (`node`) |
+//!
+//! The settings, the metrics and the HTTP routes (`api/src/manager/backups/`) are with their own kind.
 //!
 //! ```text
 //! engine ─► ClusterSource ─► Transport ─► contact node ─► peer link ─► replica's storage

@@ -1,4 +1,7 @@
 //! Node lifecycle: wires the components from the configuration, runs them and shuts them down.
+//!
+//! Threads, file descriptors and /proc are here. A decision belongs in the crate that it concerns,
+//! where the simulator can link it.
 
 mod certificate;
 pub(crate) mod cluster;

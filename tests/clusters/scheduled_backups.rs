@@ -1,5 +1,5 @@
 //! Scheduled backups and continuous archiving on real nodes. The decisions themselves are tested in
-//! virtual time, in `src/node/backup/schedule/tests/`.
+//! virtual time, in `storage/backup/src/schedule/tests/`.
 
 use std::{fs, path::Path, time::Duration};
 

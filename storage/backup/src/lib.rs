@@ -1,9 +1,9 @@
-//! Online backups, continuous archiving and point-in-time restore
-//! (docs/internals/backup-format.md).
+//! The backup engine: online backups, continuous archiving, point-in-time restore, and the
+//! [`schedule`] that decides when its jobs run (docs/internals/backup-format.md).
 //!
 //! A coordinator reads a cluster through a [`Source`] and writes a [`repository::Repository`]. A
 //! restore reads it back into a [`Sink`]. Records are opaque here, so this crate knows nothing of
-//! the server's rows. Every operation blocks, and must stay off the shard threads.
+//! the server's rows. Its I/O blocks, and must stay off the shard threads.
 
 mod archive;
 mod catalog;

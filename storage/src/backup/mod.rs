@@ -1,5 +1,6 @@
-//! What a backup reads from a node: snapshots of its replicas and their change feed, both as pages
-//! of [`record`]s.
+//! The part of backups that knows rows. It reads a node's replicas and their change feed as pages of
+//! [`record`]s, and builds a data directory from such records ([`restore`]). `jindou_backup` stores
+//! them without looking inside.
 
 pub(crate) mod export;
 pub(crate) mod feed;
